@@ -92,7 +92,8 @@ fn operators_clear_the_cache_and_add_signing_keys() {
 #[test]
 fn a_chain_that_cannot_work_stops_the_start() {
     for (lines, expected) in [
-        ("ldap", "one of internal, oauth2, http, cache"),
+        ("amqp", "one of internal, oauth2, http, ldap, cache"),
+        ("ldap", "auth_ldap.servers.1 must be set"),
         ("http", "auth_http.vhost_path must be set"),
         ("oauth2", "auth_oauth2.resource_server_id must be set"),
         ("oauth2\nauth_oauth2.resource_server_id = mq", "issuer, jwks_uri or signing_keys must be set"),

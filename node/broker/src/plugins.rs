@@ -40,6 +40,7 @@ const CATALOGUE: &[(&str, &[&str])] = &[
     ("rabbitmq_amqp1_0", &[]),
     ("rabbitmq_auth_backend_cache", &[]),
     ("rabbitmq_auth_backend_http", &[]),
+    ("rabbitmq_auth_backend_ldap", &[]),
     ("rabbitmq_auth_backend_oauth2", &[]),
     ("rabbitmq_auth_mechanism_ssl", &[]),
     ("rabbitmq_consistent_hash_exchange", &[]),

@@ -123,7 +123,7 @@ fn what_cannot_be_applied_stops_the_boot_with_its_line() {
         ("rabbit", "{heartbeat, soon}", "heartbeat"),
         ("rabbit", "{heartbeat 5}", "expected `,`"),
         ("rabbit", "{default_pass, [115, 51]}", "rabbit.default_pass"),
-        ("rabbit", "{auth_backends, [rabbit_auth_backend_ldap]}", "auth_backends.1"),
+        ("rabbit", "{auth_backends, [rabbit_auth_backend_amqp]}", "auth_backends.1"),
         ("rabbit", "{auth_backends, rabbit_auth_backend_http}", "expected a list"),
         ("rabbit", "{auth_mechanisms, []}", "permit nothing"),
         ("rabbit", "{ssl_options, [{verify_fun, {own, check}}]}", "ssl_options.verify_fun"),
@@ -149,7 +149,7 @@ fn what_protects_nothing_draws_one_warning_and_replaces_nothing() {
         ("rabbit", "{msg_store_credit_disc_bound, {4000, 800}}"),
         ("rabbit", "{management, [{path_prefix, \"/other\"}]}"),
         ("rabbitmq_management", "{sample_retention_policies, [{global, [{60, 5}]}]}"),
-        ("rabbitmq_auth_backend_ldap", "{tag_queries, [{administrator, {constant, false}}]}"),
+        ("rabbitmq_trust_store", "{refresh_interval, {seconds, 30}}"),
         ("ssl", "{protocol_version, ['tlsv1.2', 'tlsv1.3']}"),
         ("kernel", "{net_ticktime, 120}"),
     ] {
@@ -160,6 +160,22 @@ fn what_protects_nothing_draws_one_warning_and_replaces_nothing() {
     for empty in ["", "% note", "[].", "[{rabbit, []}, {rabbit, []}]."] {
         assert!(load_both("", empty, "").unwrap().warnings.is_empty());
     }
+}
+
+#[test]
+fn ldap_settings_have_twins_and_count_only_if_the_backend_is_used() {
+    let app = "rabbitmq_auth_backend_ldap";
+    for (entry, lines) in [
+        ("{pool_size, 2}, {other_bind, anon}", "connection_pool_size = 2; other_bind = anon"),
+        (r#"{other_bind, {"cn=a", <<"b">>}}"#, "other_bind.user_dn = cn=a; other_bind.password = b"),
+        (r#"{ssl_options, [{server_name_indication, "h"}]}"#, "ssl_options.sni = h"),
+        ("{tag_queries, []}", "queries.tags = []"),
+    ] {
+        assert_eq!(twins(app, entry).replace("auth_ldap.", ""), lines);
+    }
+    let terms = format!("[{{{app}, [{{ssl_options, [{{verify_fun, {{own, check}}}}]}}]}}].");
+    assert_eq!(load_both("", &terms, "").unwrap().warnings.len(), 1);
+    assert!(load_both("auth_backends.1 = ldap", &terms, "").map(drop).unwrap_err()[0].contains("verify_fun"));
 }
 
 #[test]

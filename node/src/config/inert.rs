@@ -58,7 +58,6 @@ const INERT: &[InertKey] = &[
     ("amqp_client.**", any, Why::NotYet),
     ("amqp10_client.**", any, Why::NotYet),
     ("consumer_timeout_response", any, Why::NotYet),
-    ("auth_ldap.**", any, Why::NotYet),
     ("default_policies.operator.*.classic_queues.*", any, Why::NoMeaning),
     ("cluster_formation.lock_retry_limit", limit, Why::NotYet),
     ("cluster_formation.lock_retry_timeout", time, Why::NotYet),

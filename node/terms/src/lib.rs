@@ -1,4 +1,8 @@
 //! Erlang's syntax for literal terms, as `file:consult/1` reads it. Errors never quote the text: it may hold passwords.
+//!
+//! [`parse`] reads a [`Term`], and `Display` writes one.
+
+mod print;
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 

@@ -97,7 +97,7 @@ impl Principal {
         match self.authority {
             Authority::Internal => metadata.user(&self.name).is_some_and(|user| user.has_tag(tag)),
             Authority::Scopes => self.token.load().iter().flat_map(|token| token.tags()).any(|own| own == tag),
-            Authority::Http(_) | Authority::Unrestricted => self.has_tag(tag),
+            Authority::Http(_) | Authority::Ldap(_) | Authority::Unrestricted => self.has_tag(tag),
         }
     }
 
@@ -119,6 +119,7 @@ impl Principal {
                 Authority::Internal => internal(),
                 Authority::Scopes => self.token.load().as_ref().is_some_and(|token| token.allows(vhost, question)),
                 Authority::Http(session) => session.allows(&self.client, vhost, question),
+                Authority::Ldap(session) => session.allows(&self.client, vhost, question),
                 Authority::Unrestricted => true,
             }
     }

@@ -50,6 +50,11 @@ impl TlsConnector {
         socket.start_tls(self.session(host)?.into()).await
     }
 
+    /// The configuration, for a library that runs the handshake itself.
+    pub fn config(&self) -> Arc<ClientConfig> {
+        Arc::clone(&self.0)
+    }
+
     /// A session with `host` for a caller that does its own I/O.
     pub fn session(&self, host: &str) -> Result<ClientConnection, HandshakeError> {
         Ok(ClientConnection::new(self.0.clone(), server_name(host)?)?)

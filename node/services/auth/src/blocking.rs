@@ -12,7 +12,7 @@ static WAITING: Semaphore = Semaphore::const_new(256);
 const CONCURRENT_LOGINS: usize = 32;
 
 /// Blocks the calling task, after moving the thread's other tasks elsewhere. Permission checks are synchronous, because
-/// all but the HTTP backend decide them from memory, for each message.
+/// all but the HTTP and LDAP backends decide them from memory, for each message.
 pub fn wait<T>(work: impl FnOnce() -> Result<T, AuthError>) -> Result<T, AuthError> {
     let _permit = WAITING.try_acquire().map_err(|_| AuthError::Overloaded)?;
     warren_env::blocking::in_place(work)

@@ -4,8 +4,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::http::HttpBackend;
+use crate::ldap::LdapBackend;
 use crate::oauth2::OAuth2;
-use crate::{AuthError, Client, HttpSession, Token};
+use crate::{AuthError, Client, HttpSession, LdapSession, Token};
 
 /// Looks a user up in the internal database, checks the password if there is one, and returns the tags.
 type InternalUsers<'a> = &'a (dyn Fn(&str, Option<&[u8]>) -> Option<Vec<String>> + Sync);
@@ -15,6 +16,7 @@ pub(crate) enum Backend {
     Internal,
     OAuth2(Arc<OAuth2>),
     Http(Arc<HttpBackend>),
+    Ldap(Arc<LdapBackend>),
 }
 
 impl fmt::Debug for Backend {
@@ -23,6 +25,7 @@ impl fmt::Debug for Backend {
             Backend::Internal => f.write_str("internal"),
             Backend::OAuth2(backend) => fmt::Debug::fmt(backend, f),
             Backend::Http(_) => f.write_str("http"),
+            Backend::Ldap(_) => f.write_str("ldap"),
         }
     }
 }
@@ -52,6 +55,8 @@ pub enum Authority {
     Scopes,
     /// An HTTP server.
     Http(Box<HttpSession>),
+    /// An LDAP directory.
+    Ldap(Box<LdapSession>),
     /// Nobody: everything is allowed. No backend returns this.
     Unrestricted,
 }
@@ -83,7 +88,7 @@ impl Chain {
         let mut reasons = Vec::new();
         for entry in &self.0 {
             let login = match (entry.authn.login(name, password, client, users).await, &entry.authz) {
-                (Ok(login), Some(authz)) => authz.authorise(login, client, users).await,
+                (Ok(login), Some(authz)) => authz.authorise(login, password, client, users).await,
                 (login, _) => login,
             };
             match login {
@@ -97,8 +102,10 @@ impl Chain {
     /// Forgets the replies that the `cache` backend holds. Open connections keep their own.
     pub fn clear_cache(&self) {
         for backend in self.backends() {
-            if let Backend::Http(backend) = backend {
-                backend.clear_cache();
+            match backend {
+                Backend::Http(backend) => backend.clear_cache(),
+                Backend::Ldap(backend) => backend.clear_cache(),
+                Backend::Internal | Backend::OAuth2(_) => {}
             }
         }
     }
@@ -139,14 +146,26 @@ impl Backend {
                 let session = HttpSession::new(Arc::clone(backend), name, &tags);
                 (tags, None, Authority::Http(Box::new(session)))
             }
+            Backend::Ldap(backend) => {
+                let (tags, session) = backend.login(name, password, client).await?;
+                (tags, None, Authority::Ldap(Box::new(session)))
+            }
         };
         let name = token.as_ref().map_or(name, Token::user).to_owned();
         Ok(Login { name, tags, token, authority, has_record: matches!(self, Backend::Internal) })
     }
 
     /// Takes over a user whom another backend has authenticated.
-    async fn authorise(&self, mut login: Login, client: &Client, users: InternalUsers<'_>) -> Result<Login, AuthError> {
-        let own = self.login(&login.name, None, client, users).await?;
+    async fn authorise(
+        &self,
+        mut login: Login,
+        password: Option<&[u8]>,
+        client: &Client,
+        users: InternalUsers<'_>,
+    ) -> Result<Login, AuthError> {
+        // As in RabbitMQ, the directory checks the password too. A token is no password, and stays on the node.
+        let password = password.filter(|_| matches!(self, Backend::Ldap(_)) && login.token.is_none());
+        let own = self.login(&login.name, password, client, users).await?;
         login.tags.retain(|tag| !own.tags.contains(tag));
         login.tags.extend(own.tags);
         Ok(Login { authority: own.authority, has_record: login.has_record || own.has_record, ..login })

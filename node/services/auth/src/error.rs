@@ -20,6 +20,9 @@ pub enum AuthError {
         /// What went wrong.
         reason: String,
     },
+    /// The directory gave no decision.
+    #[error("LDAP: {0}")]
+    Ldap(#[from] crate::LdapError),
     /// Too many requests wait for servers already.
     #[error("too many requests are waiting for the backend")]
     Overloaded,
@@ -40,6 +43,9 @@ pub enum SettingError {
     /// A feature or a combination is not available.
     #[error("{0} is not supported")]
     Unsupported(&'static str),
+    /// An LDAP query cannot be read.
+    #[error(transparent)]
+    Query(#[from] crate::QueryError),
     /// A file cannot be read.
     #[error(transparent)]
     File(#[from] std::io::Error),

@@ -2,7 +2,7 @@
 //!
 //! [`ChainSettings`] reads the configuration and builds a [`Chain`], which tries its backends in order. The resulting
 //! [`Login`] names the [`Authority`] that decides each later [`Question`]: the internal database, which belongs to the
-//! broker, a [`Token`], or an HTTP server. A backend that cannot be reached denies.
+//! broker, a [`Token`], an HTTP server or an LDAP directory. A backend that cannot be reached denies.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files, sockets and threads"))]
 
@@ -12,6 +12,7 @@ mod chain;
 mod error;
 mod fetch;
 mod http;
+mod ldap;
 mod oauth2;
 mod question;
 mod settings;
@@ -21,6 +22,7 @@ mod value;
 pub use chain::{Authority, Chain, Login};
 pub use error::{AuthError, SettingError};
 pub use http::HttpSession;
+pub use ldap::{LdapError, LdapSession, QueryError};
 pub use oauth2::Token;
 pub use oauth2::sign_in::{
     Attempt, Grant, RelyingParty, SignIn, SignInError, SignInResource, SignInSettings, SignInWarning,

@@ -1,4 +1,4 @@
-//! Builds the chain from the keys under `auth_backends`, `auth_cache`, `auth_http` and `auth_oauth2`.
+//! Builds the chain from the keys under `auth_backends`, `auth_cache`, `auth_http`, `auth_ldap` and `auth_oauth2`.
 
 use std::sync::Arc;
 
@@ -7,6 +7,7 @@ use warren_net::Applied;
 use crate::cache::Caching;
 use crate::chain::{Backend, Entry};
 use crate::http::HttpSettings;
+use crate::ldap::LdapSettings;
 use crate::oauth2::OAuth2Settings;
 use crate::value::{self, List};
 use crate::{Chain, SettingError};
@@ -17,6 +18,7 @@ enum Kind {
     Internal,
     OAuth2,
     Http,
+    Ldap,
     Cache,
 }
 
@@ -32,8 +34,9 @@ impl Roles {
             "internal" => Kind::Internal,
             "oauth2" | "oauth" => Kind::OAuth2,
             "http" => Kind::Http,
+            "ldap" => Kind::Ldap,
             "cache" => Kind::Cache,
-            _ => return Err(SettingError::Expected("one of internal, oauth2, http, cache")),
+            _ => return Err(SettingError::Expected("one of internal, oauth2, http, ldap, cache")),
         };
         match role {
             [] | ["authn"] => self.authn = kind,
@@ -61,13 +64,14 @@ pub struct ChainSettings {
     cached: Roles,
     caching: Caching,
     http: HttpSettings,
+    ldap: LdapSettings,
     oauth2: OAuth2Settings,
 }
 
 impl ChainSettings {
     /// The prefixes of the keys, in the order in which they must be set: each decides whether later ones are used.
-    pub const SECTIONS: [&str; 5] =
-        ["auth_backends", "http_dispatch.auth_backends", "auth_cache", "auth_http", "auth_oauth2"];
+    pub const SECTIONS: [&str; 6] =
+        ["auth_backends", "http_dispatch.auth_backends", "auth_cache", "auth_http", "auth_ldap", "auth_oauth2"];
 
     /// Sets a key, given as its parts. Keys of a backend that is not in the chain are not checked.
     pub fn set(&mut self, key: &[&str], text: &str) -> Result<Applied, SettingError> {
@@ -80,6 +84,7 @@ impl ChainSettings {
             }
             ["auth_cache", key @ ..] if self.uses(Kind::Cache) => self.set_cache(key, text),
             ["auth_http", key @ ..] if self.uses(Kind::Http) => self.http.set(key, text),
+            ["auth_ldap", key @ ..] if self.uses(Kind::Ldap) => self.ldap.set(key, text),
             ["auth_oauth2", key @ ..] if self.uses(Kind::OAuth2) => self.oauth2.set(key, text),
             _ => Ok(Applied::NoEffect("auth_backends does not name this backend")),
         }
@@ -87,7 +92,11 @@ impl ChainSettings {
 
     /// Why a key that was set has no effect beside the others. All keys must have been set.
     pub fn ignores(&self, key: &[&str]) -> Option<&'static str> {
-        self.oauth2.ignores(key.strip_prefix(&["auth_oauth2"])?)
+        match key {
+            ["auth_ldap", key @ ..] => self.ldap.ignores(key),
+            ["auth_oauth2", key @ ..] => self.oauth2.ignores(key),
+            _ => None,
+        }
     }
 
     fn set_cache(&mut self, key: &[&str], text: &str) -> Result<Applied, SettingError> {
@@ -137,12 +146,13 @@ impl ChainSettings {
         Ok(Entry { authn: self.backend(authn)?, authz: (authn != authz).then(|| self.backend(authz)).transpose()? })
     }
 
-    /// Only the HTTP backend gains from a cache: the others decide from memory.
+    /// Only the HTTP and LDAP backends gain from a cache: the others decide from memory.
     fn backend(&self, (kind, cached): (Kind, bool)) -> Result<Backend, SettingError> {
         match kind {
             Kind::Internal => Ok(Backend::Internal),
             Kind::OAuth2 => Ok(Backend::OAuth2(Arc::new(self.oauth2.build()?))),
             Kind::Http => Ok(Backend::Http(Arc::new(self.http.build(cached.then_some(self.caching))?))),
+            Kind::Ldap => Ok(Backend::Ldap(Arc::new(self.ldap.build(cached.then_some(self.caching))?))),
             Kind::Cache => Err(SettingError::Unsupported("cache as auth_cache.cached_backend")),
         }
     }

@@ -1,10 +1,10 @@
-//! The TLS options of the HTTP client.
+//! The TLS options of the backends' clients.
 
 use warren_net::{Applied, TlsOptions};
 
 use crate::SettingError;
 
-/// Sets a key under `auth_http.ssl_options` or `auth_oauth2.https`.
+/// Sets a key under `auth_http.ssl_options`, `auth_ldap.ssl_options` or `auth_oauth2.https`.
 pub fn set_option(options: &mut TlsOptions, key: &[&str], text: &str) -> Result<Applied, SettingError> {
     match (key, text) {
         (["hostname_verification"], "wildcard") => Ok(Applied::Yes),

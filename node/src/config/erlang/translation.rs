@@ -266,6 +266,10 @@ impl Translation<'_> {
                     "`{pem_file, Path}`, `{pem, Text}` or `{map, Key}`",
                 );
             }
+            (Shape::Bind, _, Some([dn, _]), _) if dn.atom().is_none() => {
+                self.shaped(place, term, Shape::Fields(&["user_dn", "password"]))
+            }
+            (Shape::Verbatim, ..) => self.set(place, term, term.to_string()),
             (Shape::Shovels, ..) => {
                 for (name, shovel) in self.properties(place, term) {
                     shovels::translate(self, &place.join(&name), &shovel);

@@ -15,6 +15,7 @@ const APPLICATIONS: &[(&str, &str)] = &[
     ("rabbit", ""),
     ("rabbitmq_auth_backend_cache", "auth_cache"),
     ("rabbitmq_auth_backend_http", "auth_http"),
+    ("rabbitmq_auth_backend_ldap", "auth_ldap"),
     ("rabbitmq_auth_backend_oauth2", "auth_oauth2"),
     ("rabbitmq_event_exchange", "event_exchange"),
     ("rabbitmq_exchange_federation", "federation.exchanges"),
@@ -85,6 +86,18 @@ const RENAMED: &[(&str, &[(&str, &str)])] = &[
         ],
     ),
     ("rabbitmq_auth_backend_http", &[("ssl_hostname_verification", "auth_http.ssl_options.hostname_verification")]),
+    (
+        "rabbitmq_auth_backend_ldap",
+        &[
+            ("pool_size", "auth_ldap.connection_pool_size"),
+            ("resource_access_query", "auth_ldap.queries.resource_access"),
+            ("ssl_hostname_verification", "auth_ldap.ssl_options.hostname_verification"),
+            ("ssl_options.server_name_indication", "auth_ldap.ssl_options.sni"),
+            ("tag_queries", "auth_ldap.queries.tags"),
+            ("topic_access_query", "auth_ldap.queries.topic_access"),
+            ("vhost_access_query", "auth_ldap.queries.vhost_access"),
+        ],
+    ),
     (
         "rabbitmq_auth_backend_oauth2",
         &[
@@ -175,6 +188,10 @@ pub enum Shape {
     Table,
     /// `{pem_file, Path}`, `{pem, Text}`, `{json, Text}` or `{map, Jwk}`.
     SigningKey,
+    /// `{"DN", Password}`, or an atom.
+    Bind,
+    /// Any term, written out for the key to judge.
+    Verbatim,
     /// Static shovels by name.
     Shovels,
 }
@@ -183,6 +200,10 @@ const SHAPES: &[(&str, Shape)] = &[
     ("anonymous_login_user", Shape::Off(&["undefined"], "none")),
     ("auth_backends.*", Shape::Backend),
     ("auth_cache.cached_backend", Shape::Backend),
+    ("auth_ldap.dn_lookup_bind|other_bind", Shape::Bind),
+    ("auth_ldap.queries.*", Shape::Verbatim),
+    // The backend refuses these, so they stop the start only if it is in use.
+    ("auth_ldap.ssl_options.cacerts|crl_cache|customize_hostname_check|partial_chain|verify_fun", Shape::Verbatim),
     ("auth_oauth2.additional_scopes_key", Shape::Joined(" ")),
     ("auth_oauth2.oauth_providers.*.signing_keys.*", Shape::SigningKey),
     ("auth_oauth2.resource_servers.*.additional_scopes_key", Shape::Joined(" ")),

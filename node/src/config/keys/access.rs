@@ -49,5 +49,5 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
     ("auth_backends.*.authz", auth::deferred),
     ("http_dispatch.auth_backends.*", auth::deferred),
     ("http_dispatch.auth_backends.*.authn|authz", auth::deferred),
-    ("auth_oauth2|auth_http|auth_cache.**", auth::deferred),
+    ("auth_oauth2|auth_http|auth_ldap|auth_cache.**", auth::deferred),
 ];

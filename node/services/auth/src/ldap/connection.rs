@@ -1,0 +1,150 @@
+//! One connection to one server, and the two operations that the backend needs. The caller bounds their time.
+
+use ldap3::{
+    DerefAliases, Ldap, LdapConnAsync, LdapConnSettings, LdapResult, Scope, SearchEntry, SearchOptions, StdStream,
+};
+use tokio::task::JoinSet;
+use url::Host;
+use warren_net::TlsConnector;
+
+use super::error::{LdapError, code};
+
+/// Bytes that the entries of one search may take: several thousand groups.
+pub const MAX_RESULT_BYTES: usize = 1 << 20;
+/// Asks for no attribute.
+const NO_ATTRIBUTES: &str = "1.1";
+
+/// The outer error is the server's or the network's, so another server may do better. The inner one is an answer.
+pub type Outcome<T> = Result<Result<T, LdapError>, ldap3::LdapError>;
+
+/// Whom a connection acts as.
+#[derive(Clone)]
+pub enum Identity {
+    Anonymous,
+    Account(Account),
+}
+
+#[derive(Clone)]
+pub struct Account {
+    dn: String,
+    password: String,
+}
+
+impl Identity {
+    /// `None` if a part is empty, or is so as a C string: servers may report success for such a bind unchecked.
+    pub fn account(dn: &str, password: &str) -> Option<Self> {
+        let is_usable = [dn, password].iter().all(|part| !part.is_empty() && !part.starts_with('\0'));
+        is_usable.then(|| Identity::Account(Account { dn: dn.to_owned(), password: password.to_owned() }))
+    }
+
+    pub fn dn(&self) -> &str {
+        match self {
+            Identity::Anonymous => "",
+            Identity::Account(account) => &account.dn,
+        }
+    }
+}
+
+pub struct Search<'a> {
+    pub base: &'a str,
+    pub scope: Scope,
+    /// An attribute and a value that entries must have.
+    pub having: Option<(&'a str, &'a str)>,
+    /// The attribute to return.
+    pub attribute: Option<&'a str>,
+}
+
+impl Search<'_> {
+    pub fn filter(&self) -> String {
+        match self.having {
+            Some((attribute, value)) => format!("({attribute}={})", ldap3::ldap_escape(value)),
+            None => "(objectClass=*)".to_owned(),
+        }
+    }
+}
+
+#[derive(Debug)]
+pub struct Entry {
+    pub dn: String,
+    /// Of the attribute that was asked for.
+    pub values: Vec<String>,
+}
+
+pub struct Tls {
+    pub connector: TlsConnector,
+    /// Whether the connection begins in the clear and is upgraded.
+    pub starttls: bool,
+    /// What certificates must name, instead of each server's own name.
+    pub server_name: Option<Host>,
+}
+
+pub struct Connection {
+    ldap: Ldap,
+    /// Owns the socket, and is aborted on drop.
+    _driver: JoinSet<Result<(), ldap3::LdapError>>,
+}
+
+impl Connection {
+    pub async fn open(host: &Host, port: u16, tls: Option<&Tls>) -> Result<Self, ldap3::LdapError> {
+        #[allow(clippy::disallowed_methods, reason = "ldap3 takes only the system's sockets")]
+        let socket = tokio::net::TcpStream::connect(format!("{host}:{port}")).await?;
+        socket.set_nodelay(true)?;
+        let mut settings = LdapConnSettings::new().set_std_stream(StdStream::Tcp(socket.into_std()?));
+        if let Some(tls) = tls {
+            settings = settings.set_config(tls.connector.config()).set_starttls(tls.starttls);
+        }
+        // Given a socket, ldap3 uses the URL's host only to verify the certificate.
+        let name = tls.and_then(|tls| tls.server_name.as_ref()).unwrap_or(host);
+        let scheme = if tls.is_some_and(|tls| !tls.starttls) { "ldaps" } else { "ldap" };
+        let (connection, ldap) = LdapConnAsync::with_settings(settings, &format!("{scheme}://{name}")).await?;
+        let mut driver = JoinSet::new();
+        driver.spawn(connection.drive());
+        Ok(Connection { ldap, _driver: driver })
+    }
+
+    pub fn is_closed(&mut self) -> bool {
+        self.ldap.is_closed()
+    }
+
+    pub async fn bind(&mut self, identity: &Identity) -> Outcome<()> {
+        let result = served(match identity {
+            Identity::Anonymous => self.ldap.simple_bind("", "").await?,
+            Identity::Account(account) => self.ldap.simple_bind(&account.dn, &account.password).await?,
+        })?;
+        Ok(match (result.rc, identity) {
+            // A server may refuse anonymous binds and yet serve anonymous searches. A failed bind drops the identity too.
+            (code::SUCCESS, _) | (code::INAPPROPRIATE_AUTHENTICATION, Identity::Anonymous) => Ok(()),
+            (code, _) => Err(LdapError::Bind { dn: identity.dn().to_owned(), code, result: result.to_string() }),
+        })
+    }
+
+    /// Follows aliases, but no referrals: credentials go to the configured servers only.
+    pub async fn search(&mut self, search: &Search<'_>) -> Outcome<Vec<Entry>> {
+        let attribute = search.attribute.unwrap_or(NO_ATTRIBUTES);
+        let ldap = self.ldap.with_search_options(SearchOptions::new().deref(DerefAliases::Always));
+        let mut stream =
+            ldap.streaming_search(search.base, search.scope, &search.filter(), vec![attribute.to_owned()]).await?;
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        while let Some(item) = stream.next().await? {
+            if item.is_ref() || item.is_intermediate() {
+                continue;
+            }
+            let SearchEntry { dn, mut attrs, .. } = SearchEntry::construct(item);
+            let values = attrs.remove(attribute).unwrap_or_default();
+            bytes += values.iter().chain([&dn]).map(|text| size_of::<String>() + text.len()).sum::<usize>();
+            if bytes > MAX_RESULT_BYTES {
+                return Ok(Err(LdapError::TooLarge { base: search.base.to_owned() }));
+            }
+            entries.push(Entry { dn, values });
+        }
+        let result = served(stream.finish().await)?;
+        Ok(match result.rc {
+            code::SUCCESS => Ok(entries),
+            code => Err(LdapError::Search { base: search.base.to_owned(), code, result: result.to_string() }),
+        })
+    }
+}
+
+fn served(result: LdapResult) -> Result<LdapResult, ldap3::LdapError> {
+    if matches!(result.rc, code::BUSY | code::UNAVAILABLE) { Err(result.into()) } else { Ok(result) }
+}

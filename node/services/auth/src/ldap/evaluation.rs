@@ -1,0 +1,194 @@
+//! Answers a query from the directory. A failed request fails the whole query, so `not` never turns it into a right.
+
+use std::collections::{HashSet, VecDeque};
+use std::pin::Pin;
+
+use ldap3::Scope;
+use warren_metastore::projections::ResourcePattern;
+
+use super::connection::{Entry, MAX_RESULT_BYTES, Search};
+use super::error::{LdapError, code};
+use super::pool::Lease;
+use super::query::{Case, Operand, Query};
+use super::template::{Syntax, Template, Variables};
+
+/// `None` is unknown: the entry is missing, or no case of a `for` applies. That denies, and cannot be negated.
+type Answer = Result<Option<bool>, LdapError>;
+
+pub struct Evaluation<'a> {
+    pub lease: Lease<'a>,
+    pub variables: &'a Variables,
+    pub user_dn: &'a str,
+    pub group_base: &'a str,
+}
+
+impl Evaluation<'_> {
+    pub async fn holds(&mut self, query: &Query) -> Result<bool, LdapError> {
+        Ok(self.answer(query).await? == Some(true))
+    }
+
+    /// The parser of terms bounds the recursion.
+    fn answer<'s>(&'s mut self, query: &'s Query) -> Pin<Box<dyn Future<Output = Answer> + Send + 's>> {
+        Box::pin(async move {
+            match query {
+                Query::Constant(value) => Ok(Some(*value)),
+                Query::Exists(entry) => self.exists(entry, None).await,
+                Query::InGroup { group, attribute } => self.exists(group, Some((attribute, self.user_dn))).await,
+                Query::InGroupNested { group, attribute, scope } => self.reaches(group, attribute, *scope).await,
+                Query::For(cases) => self.select(cases).await,
+                Query::Not(inner) => Ok(Some(!self.answer(inner).await?.ok_or(LdapError::NegatedUnknown)?)),
+                Query::And(queries) => self.until(false, queries).await,
+                Query::Or(queries) => self.until(true, queries).await,
+                Query::Equals(left, right) => {
+                    let left = self.values(left, Syntax::Text).await?;
+                    Ok(Some(equals(&left, &self.values(right, Syntax::Text).await?)))
+                }
+                Query::Match { text, pattern } => {
+                    let texts = self.values(text, Syntax::Text).await?;
+                    any_matches(&texts, &self.values(pattern, Syntax::Regex).await?).map(Some)
+                }
+            }
+        })
+    }
+
+    /// Stops at the first `decisive` answer. As in RabbitMQ, unknown counts as false, except from the last query.
+    async fn until(&mut self, decisive: bool, queries: &[Query]) -> Answer {
+        let Some((last, others)) = queries.split_last() else { return Ok(Some(!decisive)) };
+        for query in others {
+            if self.holds(query).await? == decisive {
+                return Ok(Some(decisive));
+            }
+        }
+        self.answer(last).await
+    }
+
+    async fn select(&mut self, cases: &[Case]) -> Answer {
+        for case in cases {
+            let Some(value) = self.variables.get(&case.variable) else { break };
+            if value == case.value {
+                return self.answer(&case.query).await;
+            }
+        }
+        Ok(None)
+    }
+
+    async fn exists(&mut self, entry: &Template, having: Option<(&str, &str)>) -> Answer {
+        let base = &entry.fill(self.variables, Syntax::Dn);
+        let found = self.search(Search { base, scope: Scope::Base, having, attribute: None }).await?;
+        Ok(found.map(|entries| !entries.is_empty()))
+    }
+
+    /// Walks up from the user, breadth first. Each group is searched once, so cycles end.
+    async fn reaches(&mut self, group: &Template, attribute: &str, scope: Scope) -> Answer {
+        let (base, target) = (self.group_base, comparable(&group.fill(self.variables, Syntax::Dn)));
+        let (mut members, mut seen, mut bytes) = (VecDeque::from([self.user_dn.to_owned()]), HashSet::new(), 0);
+        while let Some(member) = members.pop_front() {
+            let search = Search { base, scope, having: Some((attribute, &member)), attribute: None };
+            for parent in self.search(search).await?.unwrap_or_default() {
+                let name = comparable(&parent.dn);
+                if name == target {
+                    return Ok(Some(true));
+                }
+                if seen.insert(name) {
+                    bytes += parent.dn.len();
+                    members.push_back(parent.dn);
+                }
+            }
+            if bytes > MAX_RESULT_BYTES {
+                return Err(LdapError::TooLarge { base: base.to_owned() });
+            }
+        }
+        Ok(Some(false))
+    }
+
+    async fn values(&mut self, operand: &Operand, syntax: Syntax) -> Result<Vec<String>, LdapError> {
+        match operand {
+            Operand::String(text) => Ok(vec![text.fill(self.variables, syntax)]),
+            Operand::Attribute { entry, name } => {
+                let base = &entry.fill(self.variables, Syntax::Dn);
+                // RabbitMQ takes the first entry at or below the DN that has the attribute.
+                let search = Search { base, scope: Scope::Subtree, having: None, attribute: Some(name) };
+                let entries = self.search(search).await?.unwrap_or_default();
+                Ok(entries.into_iter().map(|entry| entry.values).find(|values| !values.is_empty()).unwrap_or_default())
+            }
+        }
+    }
+
+    /// `None` if the server shows no entry at the base.
+    async fn search(&mut self, search: Search<'_>) -> Result<Option<Vec<Entry>>, LdapError> {
+        match self.lease.search(search).await {
+            Err(LdapError::Search {
+                code: code::NO_SUCH_OBJECT | code::INVALID_DN_SYNTAX | code::INSUFFICIENT_ACCESS | code::REFERRAL,
+                ..
+            }) => Ok(None),
+            result => result.map(Some),
+        }
+    }
+}
+
+/// A DN in lower case and with one form of escapes: OpenLDAP writes `\2C` where Active Directory writes `\,`.
+fn comparable(dn: &str) -> String {
+    let (mut result, mut escaped) = (String::new(), false);
+    for character in dn.chars() {
+        if escaped && !character.is_ascii_hexdigit() {
+            result.push_str(&format!("{:02x}", u32::from(character)));
+        } else {
+            result.extend(character.to_lowercase());
+        }
+        escaped = !escaped && character == '\\';
+    }
+    result
+}
+
+fn equals(left: &[String], right: &[String]) -> bool {
+    match (left, right) {
+        ([one], others) | (others, [one]) => others.contains(one),
+        _ => !left.is_empty() && left == right,
+    }
+}
+
+/// As in RabbitMQ, only one side may have several values.
+fn any_matches(texts: &[String], patterns: &[String]) -> Result<bool, LdapError> {
+    if texts.len() > 1 && patterns.len() > 1 {
+        return Ok(false);
+    }
+    for pattern in patterns {
+        let (compiled, unusable) = (ResourcePattern::new(pattern), || LdapError::Pattern { pattern: pattern.clone() });
+        for text in texts {
+            // `ResourcePattern::matches` reports a failure as a mismatch, which `not` would grant.
+            let matches = match &compiled {
+                ResourcePattern::Nothing if pattern.is_empty() => true,
+                ResourcePattern::Nothing => return Err(unusable()),
+                ResourcePattern::Backtracking(regex) => regex.is_match(text.as_str()).map_err(|_| unusable())?,
+                ResourcePattern::Everything | ResourcePattern::Linear(_) => compiled.matches(text),
+            };
+            if matches {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn group_names_compare_across_case_and_forms_of_escapes() {
+        assert_eq!(comparable(r"CN=A\, B\\,O=x"), comparable(r"cn=a\2C b\5c,o=X"));
+        assert_ne!(comparable(r"cn=a\,o=x"), comparable("cn=a,o=x"));
+    }
+
+    #[test]
+    fn an_invalid_pattern_is_an_error_and_not_a_mismatch() {
+        assert!(any_matches(&["a".to_owned()], &["(".to_owned()]).is_err());
+    }
+
+    #[test]
+    fn a_name_in_a_pattern_matches_itself_whatever_its_characters() {
+        let name: String = (' '..='~').chain(['é']).collect();
+        let pattern = Template::new("^${username}$").fill(&Variables::of_user(&name), Syntax::Regex);
+        assert_eq!(any_matches(&[name], &[pattern]), Ok(true));
+    }
+}

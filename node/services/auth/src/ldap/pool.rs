@@ -1,0 +1,215 @@
+//! A node's connections to the directory, with failover between its servers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use url::Host;
+use warren_env::time::Instant;
+
+use super::connection::{Connection, Entry, Identity, Outcome, Search, Tls};
+use super::error::LdapError;
+
+/// How long a server that failed is tried after the others.
+const DEMOTION: Duration = Duration::from_secs(60);
+
+pub struct PoolConfig {
+    pub servers: Vec<Host>,
+    pub port: u16,
+    pub tls: Option<Tls>,
+    pub size: usize,
+    /// For one request to one server, with the connection and the bind that it needs.
+    pub timeout: Duration,
+    pub idle_timeout: Duration,
+    pub log: bool,
+}
+
+pub struct Pool {
+    pub config: PoolConfig,
+    leases: Semaphore,
+    logins: Arc<Semaphore>,
+    /// Most recently used last.
+    idle: Arc<Mutex<Vec<Idle>>>,
+    /// By server.
+    failed_at: Mutex<Vec<Option<Instant>>>,
+}
+
+struct Link {
+    server: usize,
+    connection: Connection,
+}
+
+struct Idle {
+    link: Link,
+    since: Instant,
+    /// Aborted on drop.
+    _expiry: JoinSet<()>,
+}
+
+impl Pool {
+    pub fn new(config: PoolConfig) -> Self {
+        Pool {
+            leases: Semaphore::new(config.size),
+            logins: Arc::new(Semaphore::new(config.size.div_ceil(2))),
+            idle: Arc::default(),
+            failed_at: Mutex::new(vec![None; config.servers.len()]),
+            config,
+        }
+    }
+
+    /// Logins get half of the pool, so that a burst of them does not queue ahead of the checks of open connections.
+    pub async fn admit_login(&self) -> Result<OwnedSemaphorePermit, LdapError> {
+        self.queue(Arc::clone(&self.logins).acquire_owned()).await
+    }
+
+    /// Waits for a free place in the pool, and binds.
+    pub async fn lease(&self, identity: &Identity) -> Result<Lease<'_>, LdapError> {
+        let _permit = self.queue(self.leases.acquire()).await?;
+        let mut lease = Lease { pool: self, link: self.take_idle(), identity: Identity::Anonymous, _permit };
+        lease.bind(identity).await?;
+        Ok(lease)
+    }
+
+    /// Waits for as long as a request that is ahead can take.
+    async fn queue<T, E>(&self, permit: impl Future<Output = Result<T, E>>) -> Result<T, LdapError> {
+        let waited = self.config.timeout.saturating_mul(self.config.servers.len() as u32 + 1);
+        timeout(waited, permit).await.ok().and_then(Result::ok).ok_or(LdapError::PoolExhausted { waited })
+    }
+
+    fn take_idle(&self) -> Option<Link> {
+        let mut idle = self.idle.lock();
+        idle.retain_mut(|idle| !idle.link.connection.is_closed());
+        idle.pop().map(|idle| idle.link)
+    }
+
+    fn keep_idle(&self, link: Link) {
+        let (limit, since, all) = (self.config.idle_timeout, Instant::now(), Arc::downgrade(&self.idle));
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        let expire = async move {
+            tokio::time::sleep(limit).await;
+            if let Some(all) = all.upgrade() {
+                all.lock().retain(|idle| idle.since > since);
+            }
+        };
+        // Locked before the timer starts, or a short one could miss its entry.
+        let (mut idle, mut expiry) = (self.idle.lock(), JoinSet::new());
+        expiry.spawn_on(expire, &runtime);
+        idle.push(Idle { link, since, _expiry: expiry });
+    }
+
+    /// In the configured order, but those that failed lately come last.
+    fn servers_by_preference(&self) -> Vec<usize> {
+        let (failed_at, now) = (self.failed_at.lock(), Instant::now());
+        let mut servers: Vec<usize> = (0..failed_at.len()).collect();
+        servers.sort_by_key(|server| failed_at[*server].filter(|at| now.duration_since(*at) < DEMOTION));
+        servers
+    }
+
+    fn demote(&self, index: usize, reason: String) -> LdapError {
+        let server = format!("{}:{}", self.config.servers[index], self.config.port);
+        let earlier = self.failed_at.lock()[index].replace(Instant::now());
+        if earlier.is_none_or(|at| at.elapsed() >= DEMOTION) {
+            tracing::warn!(server, reason, "LDAP server failed");
+        }
+        // Each of its other connections could cost another client a timeout.
+        self.idle.lock().retain(|idle| idle.link.server != index);
+        LdapError::Unreachable { server, reason }
+    }
+}
+
+/// The sole use of a connection. It begins with a bind, so it never acts as the previous user.
+pub struct Lease<'p> {
+    pool: &'p Pool,
+    /// Taken out during a request, so that a connection with a reply outstanding never returns to the pool.
+    link: Option<Link>,
+    identity: Identity,
+    _permit: SemaphorePermit<'p>,
+}
+
+impl Lease<'_> {
+    pub async fn bind(&mut self, identity: &Identity) -> Result<(), LdapError> {
+        self.identity = identity.clone();
+        let result = self.request(None).await.map(drop);
+        if self.pool.config.log {
+            tracing::info!(dn = ?identity.dn(), ?result, "LDAP bind");
+        }
+        result
+    }
+
+    pub async fn search(&mut self, search: Search<'_>) -> Result<Vec<Entry>, LdapError> {
+        let result = self.request(Some(&search)).await;
+        if self.pool.config.log {
+            let entries = result.as_ref().map(Vec::len);
+            tracing::info!(base = ?search.base, filter = ?search.filter(), ?entries, "LDAP search");
+        }
+        result
+    }
+
+    /// Searches, or else only binds. Tries the open connection, and then a new one to each server: that includes the
+    /// server which just failed, because firewalls drop idle connections silently.
+    async fn request(&mut self, search: Option<&Search<'_>>) -> Result<Vec<Entry>, LdapError> {
+        let mut result = Err(LdapError::Aborted);
+        let is_answer = |result: &Result<_, _>| !matches!(result, Err(LdapError::Unreachable { .. }));
+        if let Some(Link { server, connection }) = self.link.take() {
+            result = self.attempt(server, Some(connection), search).await;
+            if is_answer(&result) {
+                return result;
+            }
+        }
+        for server in self.pool.servers_by_preference() {
+            result = self.attempt(server, None, search).await;
+            if is_answer(&result) {
+                break;
+            }
+        }
+        result
+    }
+
+    async fn attempt(
+        &mut self,
+        server: usize,
+        open: Option<Connection>,
+        search: Option<&Search<'_>>,
+    ) -> Result<Vec<Entry>, LdapError> {
+        let (pool, limit) = (self.pool, self.pool.config.timeout);
+        match timeout(limit, self.exchange(server, open, search)).await {
+            Ok(Ok(answer)) => answer,
+            Ok(Err(error)) => Err(pool.demote(server, error.to_string())),
+            Err(_) => Err(pool.demote(server, format!("timed out after {limit:?}"))),
+        }
+    }
+
+    async fn exchange(
+        &mut self,
+        server: usize,
+        open: Option<Connection>,
+        search: Option<&Search<'_>>,
+    ) -> Outcome<Vec<Entry>> {
+        let (config, must_bind) = (&self.pool.config, open.is_none() || search.is_none());
+        let mut connection = match open {
+            Some(connection) => connection,
+            None => Connection::open(&config.servers[server], config.port, config.tls.as_ref()).await?,
+        };
+        let bound = if must_bind { connection.bind(&self.identity).await? } else { Ok(()) };
+        let answer = match (bound, search) {
+            (Ok(()), Some(search)) => connection.search(search).await?,
+            (bound, _) => bound.map(|()| Vec::new()),
+        };
+        // The rest of an oversized result is still on its way.
+        if !matches!(answer, Err(LdapError::TooLarge { .. })) {
+            self.link = Some(Link { server, connection });
+        }
+        Ok(answer)
+    }
+}
+
+impl Drop for Lease<'_> {
+    fn drop(&mut self) {
+        if let Some(link) = self.link.take().filter(|_| !self.pool.config.idle_timeout.is_zero()) {
+            self.pool.keep_idle(link);
+        }
+    }
+}
