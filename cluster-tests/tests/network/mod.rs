@@ -3,10 +3,12 @@
 mod auth_backends;
 mod client_tls;
 mod https;
+mod ldap;
 mod listeners;
 mod metrics_tls;
 mod peer_tls;
 pub mod pki;
+mod sign_in;
 mod stream_tls;
 mod tap;
 mod tls_settings;

@@ -23,6 +23,11 @@ const VHOST = '<b>v/h</b> ?#%2F+é';
 const QUEUE = '<img src=x onerror=alert(1)>';
 const MARKUP = '<script>alert("1")</script>';
 
+function launchChromium() {
+  const executablePath = execFileSync('sh', ['-c', 'command -v "${CHROMIUM:-chromium}"'], { encoding: 'utf8' }).trim();
+  return chromium.launch({ executablePath, args: FLAGS });
+}
+
 class Ui {
   /** @type {string[]} */
   problems = [];
@@ -48,10 +53,7 @@ class Ui {
 
   /** @param {ConstructorParameters<typeof Ui>[1]} scenario */
   static async launch(scenario) {
-    const executablePath = execFileSync('sh', ['-c', 'command -v "${CHROMIUM:-chromium}"'], {
-      encoding: 'utf8',
-    }).trim();
-    const browser = await chromium.launch({ executablePath, args: FLAGS });
+    const browser = await launchChromium();
     return new Ui(await browser.newPage(), scenario);
   }
 
@@ -123,4 +125,4 @@ class Ui {
   };
 }
 
-module.exports = { Ui, VHOST, QUEUE, MARKUP };
+module.exports = { Ui, launchChromium, VHOST, QUEUE, MARKUP };
