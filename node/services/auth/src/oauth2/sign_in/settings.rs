@@ -14,7 +14,8 @@ use crate::fetch::Fetcher;
 use crate::oauth2::provider::Provider;
 use crate::{Chain, SettingError, value};
 
-const DEFAULT_SCOPES: &str = "openid profile";
+/// What RabbitMQ's UI sends, although its schema also names `profile`.
+const DEFAULT_SCOPES: &str = "openid";
 /// Parameters that the flow depends on.
 const OWN_AUTHORIZATION_PARAMS: &str =
     "client_id code_challenge code_challenge_method nonce redirect_uri response_mode response_type scope state";

@@ -30,7 +30,7 @@ fn resource_servers_inherit_from_the_root_and_listed_ones_come_first() {
         let party = resource.relying_party.as_ref().unwrap();
         (&*resource.id, &*party.client_id, &*party.scopes, party.secret.is_some())
     });
-    assert_eq!(Vec::from_iter(offered), [("dev", "ui", "a", false), ("mq", "ui", "openid profile", true)]);
+    assert_eq!(Vec::from_iter(offered), [("dev", "ui", "a", false), ("mq", "ui", "openid", true)]);
     assert!(!format!("{sign_in:?}").contains("hidden"));
 }
 
