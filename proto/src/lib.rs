@@ -5,7 +5,7 @@
 //!
 //! | module | what it encodes |
 //! |---|---|
-//! | [`amqp091`], [`amqp10`], [`mqtt`], [`stream`] | the frames or packets of each client protocol |
+//! | [`amqp091`], [`amqp10`], [`mqtt`], [`stomp`], [`stream`] | the frames or packets of each client protocol |
 //! | [`message`], [`table`] | stored messages, and the field tables of arguments and headers |
 //! | [`path`] | names in addresses and URIs |
 //! | [`batch`] | the commands in one Raft log entry |
@@ -21,6 +21,7 @@ pub mod message;
 pub mod mqtt;
 pub mod path;
 pub mod peer;
+pub mod stomp;
 pub mod stream;
 pub mod table;
 pub mod test_service;
