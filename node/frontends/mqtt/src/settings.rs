@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use warren_connection::websocket::{RequestLimits, WebSocketSettings};
+use warren_connection::websocket::WebSocketSettings;
 use warren_metastore::records::QueueKind;
 use warren_net::LoginFrom;
 use warren_proto::mqtt::Qos;
@@ -102,16 +102,7 @@ impl Default for Settings {
             max_retained_messages: 100_000,
             max_retained_bytes: 64 << 20,
             annotate_client_id: false,
-            websocket: WebSocketSettings {
-                path: "/ws".into(),
-                allowed_origins: Vec::new(),
-                hsts: None,
-                idle_timeout: Duration::from_secs(60),
-                compress: true,
-                max_frame_size: usize::MAX,
-                max_connections: usize::MAX,
-                request: RequestLimits::default(),
-            },
+            websocket: WebSocketSettings::default(),
         }
     }
 }

@@ -23,7 +23,7 @@ pub(crate) use carrier::Carrier;
 pub use carrier::Peer;
 pub use options::TransportOptions;
 
-use crate::websocket::{CloseStatus, WebSocket};
+use crate::websocket::{CloseStatus, MessageKind, WebSocket};
 
 /// How long a connection keeps its read size without reading.
 const READ_SIZE_TIMEOUT: Duration = Duration::from_millis(100);
@@ -36,7 +36,7 @@ const MAX_UNSENT_BEFORE_LOGIN: usize = 16 << 10;
 pub enum Framing {
     /// Not at all.
     Stream,
-    /// In binary WebSocket frames.
+    /// In WebSocket frames.
     WebSocket,
 }
 
@@ -368,6 +368,20 @@ impl Transport {
     /// Whether output is discarded.
     pub fn is_muted(&self) -> bool {
         self.muted
+    }
+
+    /// Makes one WebSocket message of the output since the last call. A protocol marks either all of its output, before
+    /// the next write, or none. Does nothing on a plain stream.
+    #[inline]
+    pub fn end_message(&mut self, kind: MessageKind) {
+        if let Some(websocket) = self.websocket.as_mut().filter(|_| !self.muted) {
+            websocket.end_message(&self.output, kind);
+        }
+    }
+
+    /// The `Authorization` header of a WebSocket's upgrade request.
+    pub fn take_authorization(&mut self) -> Option<Box<str>> {
+        self.websocket.as_mut()?.authorization.take()
     }
 
     /// Sends a WebSocket ping. Does nothing on a plain stream.

@@ -1,8 +1,9 @@
 //! WebSocket frames (RFC 6455) as a byte stream.
 //!
-//! Frame boundaries mean nothing to the protocols inside, so payloads are passed on as they arrive. tungstenite reads and writes the
-//! headers; its `WebSocket` would buffer whole messages, and keep those buffers while the connection is idle.
+//! The boundaries of incoming frames mean nothing to the protocols inside, so payloads are passed on as they arrive. tungstenite reads and
+//! writes the headers; its `WebSocket` would buffer whole messages, and keep those buffers while the connection is idle.
 
+use std::collections::VecDeque;
 use std::io::{self, Cursor};
 
 use bytes::{Buf, BufMut, BytesMut};
@@ -19,6 +20,17 @@ const MAX_CONTROL: usize = 125;
 const DEFLATE_STEP: usize = 64 << 10;
 /// Shorter output gains too little from compression.
 const MIN_COMPRESSED: usize = 256;
+/// Bytes of small messages that are copied together, to be written with one system call.
+const MAX_GATHERED: usize = 64 << 10;
+
+/// How a WebSocket message reaches a script.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MessageKind {
+    /// As a string. It must be UTF-8.
+    Text,
+    /// As bytes.
+    Binary,
+}
 
 /// What a close frame tells the client, unless the WebSocket itself has failed (section 7.4.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,6 +46,9 @@ pub enum CloseStatus {
 #[derive(Default)]
 pub struct WebSocket {
     pub input: BytesMut,
+    pub accepts_text: bool,
+    /// That header of the upgrade request.
+    pub authorization: Option<Box<str>>,
     max_frame_size: usize,
     deflate: Option<Deflate>,
     /// Payload bytes of the current incoming frame that are still to come, and their mask.
@@ -49,6 +64,9 @@ pub struct WebSocket {
     unwritten: usize,
     /// Bytes of output for the later fragments of a compressed message.
     uncompressed: usize,
+    /// The lengths of the messages behind the current one, if the protocol marks them, and their sum.
+    marked: VecDeque<(usize, MessageKind)>,
+    marked_bytes: usize,
     /// The next control frame. A newer one replaces it, which bounds the replies to a flood of pings.
     control: Option<(Control, Vec<u8>)>,
     failure: Option<CloseCode>,
@@ -59,7 +77,7 @@ impl WebSocket {
         WebSocket { max_frame_size, deflate, ..WebSocket::default() }
     }
 
-    /// Moves the payload of binary frames from `input` to `out`. It may leave a [backlog](Self::has_backlog).
+    /// Moves the payload of data frames from `input` to `out`. It may leave a [backlog](Self::has_backlog).
     pub fn decode(&mut self, out: &mut BytesMut) -> io::Result<()> {
         self.decode_frames(out).map_err(|code| {
             self.failure = Some(code);
@@ -111,6 +129,7 @@ impl WebSocket {
     }
 
     pub fn shrink(&mut self) {
+        self.marked.shrink_to_fit();
         for buffer in [&mut self.input, &mut self.frame] {
             if buffer.is_empty() {
                 *buffer = BytesMut::new();
@@ -142,7 +161,8 @@ impl WebSocket {
         let reserved = (header.rsv1 && !compressible) || header.rsv2 || header.rsv3;
         self.mask = mask.filter(|_| !reserved).ok_or(CloseCode::Protocol)?;
         match (header.opcode, self.fragmented) {
-            (OpCode::Data(Data::Binary), false) | (OpCode::Data(Data::Continue), true) => {
+            (OpCode::Data(Data::Text), _) if !self.accepts_text => return Err(CloseCode::Unsupported),
+            (OpCode::Data(Data::Binary | Data::Text), false) | (OpCode::Data(Data::Continue), true) => {
                 self.input.advance(start);
                 (self.unread, self.fragmented) = (len, !header.is_final);
                 if header.rsv1 {
@@ -161,7 +181,6 @@ impl WebSocket {
                 }
             }
             (OpCode::Control(Control::Close), _) => return Err(CloseCode::Normal),
-            (OpCode::Data(Data::Text), _) => return Err(CloseCode::Unsupported),
             _ => return Err(CloseCode::Protocol),
         }
         Ok(true)
@@ -171,10 +190,22 @@ impl WebSocket {
         self.control.is_some() || !self.frame.is_empty()
     }
 
-    /// Writes once. All output that waits when a message begins goes into that message.
+    /// Makes one message of all that was added to `output` since the last call.
+    pub fn end_message(&mut self, output: &Egress, kind: MessageKind) {
+        let len = output.len() - self.unwritten - self.uncompressed - self.marked_bytes;
+        self.marked.push_back((len, kind));
+        self.marked_bytes += len;
+    }
+
+    /// Writes once. Unless messages are marked, all output that waits when a message begins goes into that message.
     pub fn write(&mut self, carrier: &mut Carrier, output: &mut Egress) -> io::Result<usize> {
         if self.unwritten == 0 && self.frame.is_empty() {
+            let waiting = output.len();
             self.begin_frame(output)?;
+            while !self.marked.is_empty() && waiting - output.len() + self.unwritten < MAX_GATHERED {
+                self.frame.put(Buf::take(&mut *output, std::mem::take(&mut self.unwritten)));
+                self.begin_frame(output)?;
+            }
         }
         let buffered = self.frame.len();
         let len = carrier.try_write_buf(&mut Buf::chain(&mut self.frame, Buf::take(output, self.unwritten)))?;
@@ -183,24 +214,32 @@ impl WebSocket {
     }
 
     fn begin_frame(&mut self, output: &mut Egress) -> io::Result<()> {
-        let mut header = FrameHeader { opcode: OpCode::Data(Data::Binary), ..FrameHeader::default() };
+        let mut header = FrameHeader::default();
         let payload = if let Some((kind, payload)) = self.control.take() {
             header.opcode = OpCode::Control(kind);
             payload
         } else if self.uncompressed > 0 {
             header.opcode = OpCode::Data(Data::Continue);
             self.compress_fragment(&mut header, output)?
-        } else if output.len() >= MIN_COMPRESSED && self.deflate.is_some_and(Deflate::may_compress) {
-            (header.rsv1, self.uncompressed) = (true, output.len());
-            self.compress_fragment(&mut header, output)?
         } else {
-            self.unwritten = output.len();
-            Vec::new()
+            self.begin_message(&mut header, output)?
         };
         let len = payload.len() + self.unwritten;
         header.format(len as u64, &mut (&mut self.frame).writer()).map_err(io::Error::other)?;
         self.frame.extend_from_slice(&payload);
         Ok(())
+    }
+
+    fn begin_message(&mut self, header: &mut FrameHeader, output: &mut Egress) -> io::Result<Vec<u8>> {
+        let marked = self.marked.pop_front().inspect(|(len, _)| self.marked_bytes -= len);
+        let (len, kind) = marked.unwrap_or((output.len(), MessageKind::Binary));
+        header.opcode = OpCode::Data(if kind == MessageKind::Text { Data::Text } else { Data::Binary });
+        if len >= MIN_COMPRESSED && self.deflate.is_some_and(Deflate::may_compress) {
+            (header.rsv1, self.uncompressed) = (true, len);
+            return self.compress_fragment(header, output);
+        }
+        self.unwritten = len;
+        Ok(Vec::new())
     }
 
     fn compress_fragment(&mut self, header: &mut FrameHeader, output: &mut Egress) -> io::Result<Vec<u8>> {

@@ -13,8 +13,8 @@ mod settings;
 mod tests;
 mod upgrade;
 
-pub use frames::CloseStatus;
 pub(crate) use frames::WebSocket;
+pub use frames::{CloseStatus, MessageKind};
 pub use http2::serve_http2;
 pub(crate) use http2_stream::Http2Stream;
 pub use settings::{Endpoint, RequestLimits, WebSocketSettings};

@@ -7,8 +7,19 @@ use std::time::Duration;
 pub struct Endpoint<'a> {
     /// What the operator has set.
     pub settings: &'a WebSocketSettings,
-    /// The protocol's names in `Sec-WebSocket-Protocol`. A client must offer one, and its first match is chosen.
+    /// The protocol's names in `Sec-WebSocket-Protocol`. The client's first match is chosen.
     pub subprotocols: &'static [&'static str],
+    /// Whether a client that offers none of them is refused.
+    pub requires_subprotocol: bool,
+    /// Whether a client may send text messages as well as binary ones.
+    pub accepts_text: bool,
+}
+
+impl<'a> Endpoint<'a> {
+    /// For a binary protocol, which clients must name.
+    pub fn new(settings: &'a WebSocketSettings, subprotocols: &'static [&'static str]) -> Self {
+        Endpoint { settings, subprotocols, requires_subprotocol: true, accepts_text: false }
+    }
 }
 
 /// What an operator sets for a protocol's WebSocket listeners.
@@ -30,6 +41,21 @@ pub struct WebSocketSettings {
     pub max_connections: usize,
     /// Limits on the upgrade request.
     pub request: RequestLimits,
+}
+
+impl Default for WebSocketSettings {
+    fn default() -> Self {
+        WebSocketSettings {
+            path: "/ws".into(),
+            allowed_origins: Vec::new(),
+            hsts: None,
+            idle_timeout: Duration::from_secs(60),
+            compress: true,
+            max_frame_size: usize::MAX,
+            max_connections: usize::MAX,
+            request: RequestLimits::default(),
+        }
+    }
 }
 
 /// Limits on the parts of a WebSocket upgrade request. A part without one is bounded by the size of the whole.

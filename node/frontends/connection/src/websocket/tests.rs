@@ -1,7 +1,5 @@
 //! WebSocket under a protocol that names its own subprotocol.
 
-use std::time::Duration;
-
 use bytes::BufMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -12,17 +10,7 @@ use crate::transport::tests::{pair, receive};
 use crate::{Framing, Transport};
 
 async fn upgrade(transport: &mut Transport) -> std::io::Result<()> {
-    let settings = WebSocketSettings {
-        path: "/ws".into(),
-        allowed_origins: Vec::new(),
-        hsts: None,
-        idle_timeout: Duration::from_secs(60),
-        compress: false,
-        max_frame_size: usize::MAX,
-        max_connections: usize::MAX,
-        request: RequestLimits::default(),
-    };
-    transport.upgrade(Endpoint { settings: &settings, subprotocols: &["amqp"] }).await
+    transport.upgrade(Endpoint::new(&WebSocketSettings::default(), &["amqp"])).await
 }
 
 fn request(subprotocols: &str) -> Vec<u8> {
@@ -72,6 +60,22 @@ async fn amqp_runs_over_websocket_by_naming_its_subprotocol() {
     };
     let (_, frames) = tokio::join!(transport.close(CloseStatus::GoingAway), reading);
     assert_eq!(frames, [&[0x82, 8][..], HEADER, &[0x88, 2], &1001_u16.to_be_bytes()].concat());
+}
+
+#[tokio::test]
+async fn output_keeps_the_message_boundaries_that_a_protocol_marks() {
+    let (mut transport, mut client) = pair().await;
+    client.write_all(&request("amqp")).await.unwrap();
+    upgrade(&mut transport).await.unwrap();
+    response(&mut client).await;
+    for (payload, kind) in [("ab", MessageKind::Text), ("c", MessageKind::Binary)] {
+        transport.output.buffer().put_slice(payload.as_bytes());
+        transport.end_message(kind);
+    }
+    transport.flush().await.unwrap();
+    let mut frames = [0; 7];
+    client.read_exact(&mut frames).await.unwrap();
+    assert_eq!(&frames, b"\x81\x02ab\x82\x01c");
 }
 
 #[tokio::test]

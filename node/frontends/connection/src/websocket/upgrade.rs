@@ -41,7 +41,7 @@ impl Transport {
 pub(super) fn accept(
     request: &Request,
     response: Option<Response>,
-    Endpoint { settings, subprotocols }: Endpoint<'_>,
+    Endpoint { settings, subprotocols, requires_subprotocol, accepts_text }: Endpoint<'_>,
 ) -> Result<(Response, Box<WebSocket>), StatusCode> {
     check_limits(request, &settings.request)?;
     if request.uri().path() != settings.path {
@@ -55,8 +55,10 @@ pub(super) fn accept(
     }
     let chosen = offers(request, header::SEC_WEBSOCKET_PROTOCOL)
         .find_map(|offered| subprotocols.iter().copied().find(|name| *name == offered));
-    let (mut response, chosen) = response.zip(chosen).ok_or(StatusCode::BAD_REQUEST)?;
-    response.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(chosen));
+    let mut response = response.filter(|_| chosen.is_some() || !requires_subprotocol).ok_or(StatusCode::BAD_REQUEST)?;
+    if let Some(chosen) = chosen {
+        response.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(chosen));
+    }
     if let Some(policy) = settings.hsts.as_ref().and_then(|policy| HeaderValue::from_str(policy).ok()) {
         response.headers_mut().insert(header::STRICT_TRANSPORT_SECURITY, policy);
     }
@@ -66,7 +68,11 @@ pub(super) fn accept(
         let value = HeaderValue::from_str(&deflate.response()).map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)?;
         response.headers_mut().insert(header::SEC_WEBSOCKET_EXTENSIONS, value);
     }
-    Ok((response, Box::new(WebSocket::new(settings.max_frame_size, deflate))))
+    let mut websocket = Box::new(WebSocket::new(settings.max_frame_size, deflate));
+    websocket.accepts_text = accepts_text;
+    websocket.authorization =
+        request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()).map(Box::from);
+    Ok((response, websocket))
 }
 
 fn check_limits(request: &Request, limits: &RequestLimits) -> Result<(), StatusCode> {
