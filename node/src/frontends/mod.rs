@@ -6,6 +6,7 @@
 
 mod amqp;
 mod description;
+mod endpoints;
 mod mqtt;
 mod stream;
 

@@ -1,6 +1,5 @@
 //! MQTT, also over WebSocket: its keys `mqtt.*` and `web_mqtt.*`, its listeners and its listings.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
@@ -8,10 +7,11 @@ use warren_broker::plugins::Plugin;
 use warren_management::connections::ConnectionInfo;
 use warren_management::wire::Row;
 use warren_metastore::records::QueueKind;
-use warren_net::{ListenerOptions, LoginFrom, SanType, TcpOptions, TlsAcceptor, TlsOptions};
+use warren_net::{ListenerOptions, LoginFrom, SanType, TlsAcceptor};
 use warren_proto::mqtt::topic::Translation;
 use warren_proto::mqtt::{MAX_REMAINING_LENGTH, Qos};
 
+use super::endpoints::{Endpoints, WebDraft, byte_limit, limit, set_request_limit, set_websocket, timeout};
 use super::{ConnectionListing, Context, Frontend, ListenerKind, LocalListener};
 use crate::config::erlang::Shape;
 use crate::config::inert::{InertKey, Why, any, boolean, integer};
@@ -20,17 +20,13 @@ use crate::config::listener_list::ListenerList;
 use crate::config::protective::ProtectiveKey;
 use crate::config::section::Section;
 use crate::config::settings::Settings as NodeSettings;
-use crate::config::value::{self, Listen, ValueError};
+use crate::config::value::{self, ValueError};
 use crate::config::{Origin, Problem, tls};
 use crate::listeners::Service;
 
 const PLUGIN: &str = "rabbitmq_mqtt";
 const WEB_PLUGIN: &str = Plugin::WebMqtt.name();
 const PORT: u16 = 1883;
-/// Devices reconnect all at once after an outage.
-const BACKLOG: u32 = 1024;
-/// The most that the parser of upgrade requests takes.
-const MAX_HEADERS: usize = 124;
 
 pub const FRONTEND: Frontend = Frontend {
     sections: SECTIONS,
@@ -116,16 +112,11 @@ fn start(&Context { broker, settings, plain, .. }: &Context<'_>) -> Vec<Service>
     let mqtt =
         warren_mqtt::Mqtt::start(Arc::clone(broker), warren_mqtt::Settings { certificate_login, ..frontend.clone() });
     let (stream, websocket) = (mqtt.handler(), mqtt.websocket_handler());
-    let options = |endpoints: &Endpoints| ListenerOptions {
-        tcp: endpoints.tcp.clone(),
-        proxy_protocol: endpoints.proxy_protocol,
-        ..plain.clone()
-    };
     vec![
-        PLAIN.service(settings, options(native), stream.clone()),
-        SECURE.service(settings, options(native), stream),
-        WEB.service(settings, options(web), websocket.clone()),
-        WEB_SECURE.service(settings, ListenerOptions { tls: web_tls.clone(), ..options(web) }, websocket),
+        PLAIN.service(settings, native.options(plain), stream.clone()),
+        SECURE.service(settings, native.options(plain), stream),
+        WEB.service(settings, web.options(plain), websocket.clone()),
+        WEB_SECURE.service(settings, ListenerOptions { tls: web_tls.clone(), ..web.options(plain) }, websocket),
     ]
 }
 
@@ -267,30 +258,6 @@ const PROTECTIVE_KEYS: &[ProtectiveKey] = &[
     ("web_mqtt.ssl.ip|port|verify|fail_if_no_peer_cert", &["false", "verify_none"]),
 ];
 
-/// The listeners of MQTT, or of MQTT over WebSocket.
-#[derive(Clone, Debug)]
-struct Endpoints {
-    /// Addresses without TLS.
-    plain: Vec<Listen>,
-    /// Addresses with TLS.
-    secure: Vec<Listen>,
-    /// Socket options.
-    tcp: TcpOptions,
-    /// Whether connections begin with a PROXY header.
-    proxy_protocol: bool,
-}
-
-impl Default for Endpoints {
-    fn default() -> Self {
-        Endpoints {
-            plain: Vec::new(),
-            secure: Vec::new(),
-            tcp: TcpOptions { backlog: BACKLOG, ..TcpOptions::default() },
-            proxy_protocol: false,
-        }
-    }
-}
-
 /// The MQTT settings of a node.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
@@ -304,45 +271,17 @@ pub struct Settings {
     web_tls: Option<TlsAcceptor>,
 }
 
-#[derive(Debug, Default)]
-struct WebListener {
-    ip: Option<IpAddr>,
-    port: Option<u16>,
-    off: bool,
-}
-
-impl WebListener {
-    fn addresses(&self, default_port: Option<u16>) -> Vec<Listen> {
-        self.port
-            .or(default_port)
-            .filter(|_| !self.off)
-            .map(|port| Listen::Tcp { ip: self.ip, port })
-            .into_iter()
-            .collect()
-    }
-}
-
 /// The keys that depend on others.
 #[derive(Debug, Default)]
 pub struct Draft {
     plain: ListenerList,
     secure: ListenerList,
-    web_plain: WebListener,
-    web_secure: WebListener,
-    web_tls: Option<TlsOptions>,
+    web: WebDraft,
     denies_anonymous: bool,
     certificate_login: bool,
     san_type: SanType,
     san_index: usize,
     max_packet_size: Option<usize>,
-}
-
-fn limit(text: &str) -> Result<usize, ValueError> {
-    Ok(value::limit(text)?.map_or(usize::MAX, |limit| limit as usize))
-}
-
-fn byte_limit(text: &str) -> Result<usize, ValueError> {
-    if text == "infinity" { Ok(usize::MAX) } else { Ok(value::bytes(text)? as usize) }
 }
 
 fn packet_size(text: &str) -> Result<usize, ValueError> {
@@ -351,12 +290,6 @@ fn packet_size(text: &str) -> Result<usize, ValueError> {
 
 fn short(text: &str, min: u64) -> Result<u16, ValueError> {
     Ok(value::integer(text, min..=u16::MAX.into())? as u16)
-}
-
-fn timeout(text: &str) -> Result<std::time::Duration, ValueError> {
-    Some(value::milliseconds_or_infinity(text)?)
-        .filter(|time| !time.is_zero())
-        .ok_or(ValueError::Must { rule: "be more than 0" })
 }
 
 fn unknown() -> Result<(), ValueError> {
@@ -371,13 +304,8 @@ fn listener(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), Value
 fn socket_option(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
     let Settings { frontend, native, .. } = &mut draft.settings.frontends.mqtt;
     match key[0] {
-        "backlog" => native.tcp.backlog = short(text, 1)?.into(),
-        "nodelay" => native.tcp.nodelay = value::boolean(text)?,
-        "keepalive" => native.tcp.keepalive = value::boolean(text)?,
-        "sndbuf" => native.tcp.sndbuf = Some(value::bytes(text)? as usize),
-        "recbuf" => native.tcp.recbuf = Some(value::bytes(text)? as usize),
         "send_timeout" => frontend.send_timeout = timeout(text)?,
-        _ => return unknown(),
+        option => native.set_socket_option(option, text)?,
     }
     Ok(())
 }
@@ -446,75 +374,35 @@ fn behaviour(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), Valu
 }
 
 fn web_listener(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
-    let listener =
-        if key[0] == "tcp" { &mut draft.frontends.mqtt.web_plain } else { &mut draft.frontends.mqtt.web_secure };
-    match (key[1], text) {
-        ("listener", "none") => listener.off = true,
-        ("listener", _) => match value::listener(text)? {
-            Listen::Tcp { ip, port } => (listener.ip, listener.port) = (ip.or(listener.ip), Some(port)),
-            Listen::Unix(_) => return Err(ValueError::Unsupported { reason: "Unix sockets are not supported" }),
-        },
-        ("ip", _) => listener.ip = Some(value::ip(text)?),
-        ("port", _) => listener.port = Some(value::port(text)?),
-        ("backlog", _) => draft.settings.frontends.mqtt.web.tcp.backlog = short(text, 1)?.into(),
-        _ => return unknown(),
-    }
-    Ok(())
+    draft.frontends.mqtt.web.set_listener(&mut draft.settings.frontends.mqtt.web, key, text)
 }
 
 fn web_tls(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
-    draft.no_effect = tls::set_option(draft.frontends.mqtt.web_tls.get_or_insert_default(), key, text)?;
+    draft.no_effect = tls::set_option(draft.frontends.mqtt.web.tls.get_or_insert_default(), key, text)?;
     Ok(())
 }
 
 fn web(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
-    let websocket = &mut draft.settings.frontends.mqtt.frontend.websocket;
+    let Settings { frontend, web, .. } = &mut draft.settings.frontends.mqtt;
     match key[0] {
-        "ws_path" if !text.starts_with('/') => return Err(ValueError::Must { rule: "begin with `/`" }),
-        "ws_path" => websocket.path = text.to_owned(),
-        "allow_origins" => websocket.allowed_origins.push(text.to_owned()),
-        "hsts" => websocket.hsts = Some(text.to_owned()),
-        "max_connections" => websocket.max_connections = limit(text)?,
-        "compress" => websocket.compress = value::boolean(text)?,
-        "max_frame_size" => websocket.max_frame_size = byte_limit(text)?,
-        "idle_timeout" => websocket.idle_timeout = timeout(text)?,
-        "proxy_protocol" => draft.settings.frontends.mqtt.web.proxy_protocol = value::boolean(text)?,
-        _ => return unknown(),
+        "proxy_protocol" => set(&mut web.proxy_protocol, value::boolean(text)),
+        other => set_websocket(&mut frontend.websocket, other, text),
     }
-    Ok(())
 }
 
 fn web_request(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
-    let limits = &mut draft.settings.frontends.mqtt.frontend.websocket.request;
-    let limit = Some(value::integer(text, 1..=u32::MAX.into())? as usize);
-    match key[0] {
-        "max_headers" if limit > Some(MAX_HEADERS) => {
-            draft.no_effect = Some("an HTTP/1.1 request has 124 headers at most")
-        }
-        "max_headers" => limits.headers = limit,
-        "max_header_name_length" => limits.header_name = limit,
-        "max_header_value_length" => limits.header_value = limit,
-        "max_request_line_length" => limits.request_line = limit,
-        _ => return unknown(),
-    }
+    draft.no_effect = set_request_limit(&mut draft.settings.frontends.mqtt.frontend.websocket.request, key[0], text)?;
     Ok(())
 }
 
 impl Draft {
     /// Combines the keys with those of the core.
     fn finish(self, settings: &mut NodeSettings, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) {
-        let mut refuse = |text: String| problems.push(Problem::new(Origin::File("configuration".into()), text));
         let Settings { frontend, native, web, web_tls } = &mut settings.frontends.mqtt;
         native.plain = self.plain.finish("mqtt.listeners.tcp", warnings).unwrap_or_else(|| PLAIN.default_addresses());
         native.secure = self.secure.finish("mqtt.listeners.ssl", warnings).unwrap_or_default();
-        web.plain = self.web_plain.addresses(WEB.default_port);
-        web.secure = self.web_secure.addresses(self.web_tls.as_ref().and(WEB_SECURE.default_port));
-        if !web.secure.is_empty() {
-            *web_tls = TlsAcceptor::new(&self.web_tls.unwrap_or_default())
-                .map(|acceptor| acceptor.with_alpn(warren_mqtt::Mqtt::WEBSOCKET_ALPN))
-                .map_err(|error| refuse(format!("web_mqtt.ssl: {error}")))
-                .ok();
-        }
+        *web_tls = self.web.finish("web_mqtt", [&WEB, &WEB_SECURE], web, problems);
+        let mut refuse = |text: String| problems.push(Problem::new(Origin::File("configuration".into()), text));
         let max_message_size = settings.limits.max_message_size as usize;
         frontend.max_packet_size = self.max_packet_size.unwrap_or(frontend.max_packet_size.min(max_message_size));
         if frontend.max_packet_size > max_message_size {

@@ -36,9 +36,6 @@ pub struct Mqtt {
 }
 
 impl Mqtt {
-    /// What a TLS listener for WebSocket negotiates.
-    pub const WEBSOCKET_ALPN: &[&str] = websocket::ALPN;
-
     /// Starts the task that expires sessions and retained messages. It ends when the frontend is dropped.
     pub fn start(broker: Arc<Broker>, settings: Settings) -> Arc<Self> {
         let limits = [settings.max_connections, settings.websocket.max_connections];
