@@ -90,6 +90,7 @@ fn a_frontend_is_named_in_ten_files_at_most() {
         ("amqp091", r"amqp.?0.?9.?1"),
         ("amqp10", r"amqp.?1.?0|amqp 1"),
         ("mqtt", r"mqtt"),
+        ("stomp", r"stomp"),
         // The word alone is the queue type, which works without the frontend and shares its codec.
         (
             "stream",

@@ -9,6 +9,8 @@ pub enum Plugin {
     Prometheus,
     /// MQTT over WebSocket.
     WebMqtt,
+    /// STOMP over WebSocket.
+    WebStomp,
     /// Stream protocol listeners. Stream queues work without them.
     Stream,
     /// Shovels.
@@ -26,6 +28,7 @@ impl Plugin {
             Plugin::Management => "rabbitmq_management",
             Plugin::Prometheus => "rabbitmq_prometheus",
             Plugin::WebMqtt => "rabbitmq_web_mqtt",
+            Plugin::WebStomp => "rabbitmq_web_stomp",
             Plugin::Stream => "rabbitmq_stream",
             Plugin::Shovel => "rabbitmq_shovel",
             Plugin::Federation => "rabbitmq_federation",
@@ -61,10 +64,12 @@ const CATALOGUE: &[(&str, &[&str])] = &[
     ("rabbitmq_shovel", &[]),
     ("rabbitmq_shovel_management", &["rabbitmq_management", "rabbitmq_shovel"]),
     ("rabbitmq_shovel_prometheus", &["rabbitmq_prometheus", "rabbitmq_shovel"]),
+    ("rabbitmq_stomp", &[]),
     ("rabbitmq_stream", &[]),
     ("rabbitmq_stream_management", &["rabbitmq_management", "rabbitmq_stream"]),
     ("rabbitmq_web_dispatch", &[]),
     ("rabbitmq_web_mqtt", &["rabbitmq_mqtt"]),
+    ("rabbitmq_web_stomp", &["rabbitmq_stomp"]),
 ];
 
 /// A set of plugins that includes their dependencies.

@@ -88,6 +88,11 @@ fn each_form_of_a_setting_has_its_twin() {
         ),
         ("rabbitmq_management", "{listener, [ssl]}", "management.listener.ssl = true"),
         ("rabbitmq_prometheus", "{tcp_config, []}", "prometheus.tcp.listener = none"),
+        (
+            "rabbitmq_stomp",
+            r#"{default_user, [{login, "a"}, {passcode, "b"}]}"#,
+            "stomp.default_user = a\nstomp.default_pass = b",
+        ),
         ("rabbitmq_mqtt", "{allow_anonymous, false}", "mqtt.allow_anonymous = false"),
         (
             "rabbitmq_auth_backend_oauth2",

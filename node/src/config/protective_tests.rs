@@ -97,6 +97,12 @@ const RESTRICTIONS: &str = r#"
     federation.enabled = false
     ssl_cert_login_from = common_name
     ssl_handshake_timeout = 1s
+    stomp.default_pass = other
+    stomp.default_user = sensor
+    stomp.listeners.tcp.1 = 127.0.0.1:1 | stomp.listeners.tcp = none
+    stomp.login_timeout = 1s
+    stomp.max_frame_size = 500
+    stomp.proxy_protocol = true
     stream.data_dir = /volume
     stream.frame_max = 500
     stream.listeners.tcp.1 = 127.0.0.1:1 | stream.listeners.tcp = none
@@ -111,6 +117,11 @@ const RESTRICTIONS: &str = r#"
     web_mqtt.proxy_protocol = true
     web_mqtt.tcp.ip = 127.0.0.1 | web_mqtt.tcp.listener = none
     web_mqtt.ws_opts.max_frame_size = 500
+    web_stomp.allow_origins.1 = https://example.com
+    web_stomp.max_connections = 5
+    web_stomp.proxy_protocol = true
+    web_stomp.tcp.ip = 127.0.0.1 | web_stomp.tcp.listener = none
+    web_stomp.ws_opts.max_frame_size = 500
 "#;
 
 /// The same for keys that need certificates.
@@ -127,10 +138,14 @@ const TLS_RESTRICTIONS: &str = "
     prometheus.ssl.versions.1 = tlsv1.3
     ssl_options.verify = verify_peer
     ssl_options.versions.1 = tlsv1.3 | ssl_options.ciphers.1 = TLS_AES_256_GCM_SHA384
+    stomp.listeners.ssl.1 = 127.0.0.1:1
     stream.listeners.ssl.1 = 127.0.0.1:1
     web_mqtt.ssl.ip = 127.0.0.1
     web_mqtt.ssl.verify = verify_peer
     web_mqtt.ssl.versions.1 = tlsv1.3
+    web_stomp.ssl.ip = 127.0.0.1
+    web_stomp.ssl.verify = verify_peer
+    web_stomp.ssl.versions.1 = tlsv1.3
 ";
 
 /// The beginnings of the keys that restrict nothing by themselves, or that share their code with a line above.
@@ -152,9 +167,12 @@ const OTHERS: &str = "
     prometheus.path prometheus.return_per_object_metrics prometheus.ssl. prometheus.tcp.compress
     prometheus.tcp.idle_timeout prometheus.tcp.port queue_leader_locator queue_master_locator quorum_queue.
     raft.disk_stall_timeout server_properties. shovel. shutdown. ssl_cert_login_san_ ssl_options statistics.
+    stomp.default_nack_requeue stomp.default_topic_exchange stomp.default_vhost stomp.hide_server_info
+    stomp.implicit_connect stomp.listeners.ssl stomp.ssl_cert_login stomp.tcp_listen_options. stomp.trailing_lf
     stream.advertised_ stream.credits_ stream.heartbeat stream.initial_credits stream.listeners.ssl
     tcp_listen_options. total_memory_ track_auth_attempt_source vm_memory_calculation_strategy web_mqtt.cowboy_opts.
-    web_mqtt.ssl. web_mqtt.tcp.backlog web_mqtt.tcp.port web_mqtt.ws_
+    web_mqtt.ssl. web_mqtt.tcp.backlog web_mqtt.tcp.port web_mqtt.ws_ web_stomp.cowboy_opts. web_stomp.port
+    web_stomp.ssl. web_stomp.tcp.backlog web_stomp.tcp.port web_stomp.use_http_auth web_stomp.ws_
 ";
 
 fn rows(table: &str) -> Vec<Vec<&str>> {
@@ -212,7 +230,7 @@ fn each_restriction_of_tls_changes_the_settings_or_who_is_admitted() {
     }
     let files = ["cacertfile", "certfile", "keyfile"].map(|key| (key, root.path().join(key).display().to_string()));
     let mut base = "listeners.ssl.default = 5671\nmanagement.ssl.port = 15671\n".to_owned();
-    for prefix in ["ssl_options", "management.ssl", "prometheus.ssl", "web_mqtt.ssl", "peer.tls"] {
+    for prefix in ["ssl_options", "management.ssl", "prometheus.ssl", "web_mqtt.ssl", "web_stomp.ssl", "peer.tls"] {
         base.extend(files.iter().map(|(key, path)| format!("{prefix}.{key} = {path}\n")));
     }
     let client = |keys: &[(&str, String)]| {
@@ -225,7 +243,14 @@ fn each_restriction_of_tls_changes_the_settings_or_who_is_admitted() {
     assert_each_line_counts(&base, TLS_RESTRICTIONS, |settings| {
         let Settings { tls, management, prometheus, frontends, .. } = settings;
         let peers = tls.peers.as_ref().map(|peers| peers.acceptor().clone());
-        let servers = [&tls.clients, &management.tls, &prometheus.tls, frontends.web_mqtt_tls(), &peers];
+        let servers = [
+            &tls.clients,
+            &management.tls,
+            &prometheus.tls,
+            frontends.web_mqtt_tls(),
+            frontends.web_stomp_tls(),
+            &peers,
+        ];
         let admitted = servers
             .map(|server| clients.each_ref().map(|client| runtime.block_on(admits(server.as_ref().unwrap(), client))));
         format!("{settings:?} {admitted:?}")

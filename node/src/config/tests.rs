@@ -147,10 +147,10 @@ fn what_rabbitmq_accepts_keeps_no_node_from_starting() {
         quorum_queue.wal_max_size_bytes = 536870912
         sole_connection.tick_interval = 5000
         ssl_allow_poodle_attack = false
-        stomp.listeners.tcp.1 = 127.0.0.1:61613
+        stomp.num_acceptors.tcp = 10
         tracing.dir = /tmp
         trust_store.refresh_interval = 30
-        web_stomp.tcp.port = 15674
+        web_stomp.cowboy_opts.max_keepalive = 10
     ";
     let warned = load_text(without, &[]).unwrap().warnings.len();
     assert_eq!(warned, without.lines().filter(|line| line.contains('=')).count());

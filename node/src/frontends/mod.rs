@@ -8,6 +8,7 @@ mod amqp;
 mod description;
 mod endpoints;
 mod mqtt;
+mod stomp;
 mod stream;
 
 pub use description::{ConnectionListing, Context, Frontend, ListenerKind, LocalListener};
@@ -35,7 +36,7 @@ macro_rules! frontends {
     };
 }
 
-frontends!(amqp, mqtt, stream);
+frontends!(amqp, mqtt, stream, stomp);
 
 /// The rows of one table, from all frontends.
 pub fn rows<T: 'static>(table: fn(&Frontend) -> &'static [T]) -> impl Iterator<Item = &'static T> {

@@ -21,13 +21,22 @@ pub enum Protocol {
     Mqtt311,
     Mqtt50,
     Stream,
+    Stomp,
     Http,
 }
 
 impl Protocol {
     /// Every protocol.
-    pub const ALL: [Self; 7] =
-        [Self::Amqp091, Self::Amqp10, Self::Mqtt310, Self::Mqtt311, Self::Mqtt50, Self::Stream, Self::Http];
+    pub const ALL: [Self; 8] = [
+        Self::Amqp091,
+        Self::Amqp10,
+        Self::Mqtt310,
+        Self::Mqtt311,
+        Self::Mqtt50,
+        Self::Stream,
+        Self::Stomp,
+        Self::Http,
+    ];
 
     /// Its name in counts of logins, where the versions of MQTT are one.
     pub fn family(self) -> &'static str {
@@ -48,6 +57,7 @@ impl Protocol {
             Self::Mqtt311 => "mqtt311",
             Self::Mqtt50 => "mqtt50",
             Self::Stream => "stream",
+            Self::Stomp => "stomp",
             Self::Http => "http",
         }
     }

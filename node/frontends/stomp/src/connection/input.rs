@@ -1,0 +1,99 @@
+//! Takes the client's frames in order, and holds them back while there is no room for what they cause.
+
+use std::io;
+use std::time::Duration;
+
+use warren_broker::Hold;
+use warren_proto::stomp::{Frame, Headers};
+
+use super::{BATCH_BYTES, CONFIRM_TIMEOUT, Connection, GRACE};
+use crate::fault::{End, Fault};
+
+impl Connection {
+    /// Handles all complete frames of the input.
+    pub(super) async fn handle_input(&mut self) -> Result<(), End> {
+        let mut allowance = 0_usize;
+        loop {
+            self.note_activity();
+            if self.reply_hold() != Hold::Nothing {
+                self.wait_out(Self::reply_hold).await?;
+            }
+            // Before the frame is complete, so that the rest of a large one stays in the socket.
+            if self.socket.is_at_send() && (allowance == 0 || self.session.is_saturated()) {
+                self.wait_out(Self::message_hold).await?;
+                allowance = BATCH_BYTES;
+            }
+            let Some(frame) = self.socket.next_frame()? else { return Ok(()) };
+            allowance = allowance.saturating_sub(frame.size());
+            let headers = frame.headers();
+            match self.handle_frame(&frame, &headers).await {
+                Ok(()) => {}
+                Err(End::Fault(fault)) if fault.is_recoverable() => {
+                    self.socket.send_error(&fault, headers.get("receipt"))
+                }
+                Err(end) => {
+                    self.last_receipt = headers.get("receipt").map(<[u8]>::to_vec);
+                    return Err(end);
+                }
+            }
+        }
+    }
+
+    async fn handle_frame(&mut self, frame: &Frame, headers: &Headers<'_>) -> Result<(), End> {
+        match frame.command() {
+            b"SEND" if headers.get("transaction").is_some() => return Ok(self.defer_send(frame, headers)?),
+            b"SEND" => self.send(frame, headers).await?,
+            b"ACK" => self.ack(headers)?,
+            b"NACK" => self.nack(headers)?,
+            b"SUBSCRIBE" => return Ok(Box::pin(self.subscribe(headers)).await?),
+            b"UNSUBSCRIBE" => Box::pin(self.unsubscribe(headers)).await?,
+            b"BEGIN" => self.begin(headers)?,
+            b"COMMIT" => Box::pin(self.commit(headers)).await?,
+            b"ABORT" => self.abort(headers)?,
+            b"DISCONNECT" => return Err(self.disconnect().await),
+            b"CONNECT" | b"STOMP" => return Err(Fault::AlreadyConnected.into()),
+            other => return Err(Fault::UnknownCommand { command: String::from_utf8_lossy(other).into() }.into()),
+        }
+        self.add_receipt(headers);
+        Ok(())
+    }
+
+    /// Sends the receipt that a frame asks for, now or in its turn.
+    pub(super) fn add_receipt(&mut self, headers: &Headers<'_>) {
+        if let Some(id) = headers.get("receipt") {
+            self.receipts.push(id);
+            self.send_receipts();
+        }
+    }
+
+    fn message_hold(&self) -> Hold {
+        match self.alarms.borrow().is_empty() {
+            false => Hold::Alarm,
+            true if self.session.is_blocked() => Hold::Queues,
+            true => Hold::Nothing,
+        }
+    }
+
+    fn reply_hold(&self) -> Hold {
+        if self.receipts.is_full() || self.socket.is_full() { Hold::Queues } else { Hold::Nothing }
+    }
+
+    async fn wait_out(&mut self, hold: fn(&Self) -> Hold) -> Result<(), End> {
+        self.session.flush();
+        loop {
+            let reason = hold(self);
+            self.registration.connection().set_hold(reason);
+            // What a client sent before it left still counts, but an alarm can last for hours.
+            let patience = match reason {
+                Hold::Nothing => return Ok(()),
+                Hold::Queues => CONFIRM_TIMEOUT,
+                Hold::Alarm => GRACE,
+            };
+            if self.socket.has_been_gone(patience) {
+                return Err(End::Lost(io::Error::other("the client left while it was blocked")));
+            }
+            let has_changed = |this: &Self| hold(this) != reason || this.socket.has_been_gone(patience);
+            Box::pin(self.wait_until(Duration::MAX, has_changed)).await?;
+        }
+    }
+}

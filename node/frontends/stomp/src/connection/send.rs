@@ -1,0 +1,106 @@
+//! SEND: checks a message, declares what it needs, and publishes it.
+
+use bytes::Bytes;
+use warren_broker::operations::{QueueDeclared, QueueSpec};
+use warren_broker::session::confirms::Token;
+use warren_broker::{Attributes, PublishOptions, QueuedMessage};
+use warren_proto::amqp091::{Properties, PropertiesRef};
+use warren_proto::message::{Message, parse_expiration};
+use warren_proto::stomp::{Destination, Frame, Headers, InvalidHeader, properties};
+
+use super::{Connection, Scratch};
+use crate::arguments;
+use crate::fault::Fault;
+
+/// Memory that the heads of messages are built in at a time.
+const ARENA: usize = 16 << 10;
+
+/// What the headers of a SEND come to.
+pub struct Envelope<'a> {
+    pub destination: Destination<'a>,
+    properties: Properties,
+    attributes: Attributes,
+}
+
+impl Connection {
+    pub(super) fn envelope<'a>(&self, frame: &Frame, headers: &'a Headers<'_>) -> Result<Envelope<'a>, Fault> {
+        let destination = arguments::destination(headers)?;
+        if headers.get("message-id").is_some() {
+            return Err(
+                InvalidHeader { name: "message-id", expected: "left out of a SEND; use amqp-message-id" }.into()
+            );
+        }
+        if let Some(name) = ["CC", "BCC"].into_iter().find(|name| headers.get(name).is_some()) {
+            return Err(Fault::Unacceptable(InvalidHeader { name, expected: "an array, which STOMP cannot express" }));
+        }
+        let (size, limit) = (frame.body.len(), self.stomp.settings.max_message_size);
+        if size > limit {
+            return Err(Fault::MessageTooLarge { size, limit });
+        }
+        let properties = properties::from_headers(headers)?;
+        if let Some(claimed) = &properties.user_id {
+            self.publisher.check_user_id(claimed.as_bytes())?;
+        }
+        let invalid =
+            |_| Fault::Unacceptable(InvalidHeader { name: "expiration", expected: "a number of milliseconds" });
+        let ttl_ms = properties.expiration.as_deref().map(parse_expiration).transpose().map_err(invalid)?;
+        let attributes = Attributes { delivery_count: 0, priority: properties.priority, ttl_ms };
+        Ok(Envelope { destination, properties, attributes })
+    }
+
+    pub(super) async fn send(&mut self, frame: &Frame, headers: &Headers<'_>) -> Result<(), Fault> {
+        let mut envelope = self.envelope(frame, headers)?;
+        if let Destination::Queue(name) = &envelope.destination
+            && !self.has_declared(name)
+        {
+            Box::pin(self.declare(arguments::queue(&envelope.destination, headers)?)).await?;
+        }
+        if let Some(reply_to) = envelope.properties.reply_to.as_mut().filter(|to| to.starts_with("/temp-queue/")) {
+            *reply_to = Box::pin(self.temporary_queue(reply_to)).await?;
+        }
+        let needs_confirm = headers.get("receipt").or(headers.get("transaction")).is_some();
+        let token = needs_confirm.then(|| self.receipts.next_token());
+        self.publish(&envelope, frame.body.clone(), token)
+    }
+
+    fn publish(&mut self, envelope: &Envelope<'_>, body: Bytes, token: Option<Token>) -> Result<(), Fault> {
+        let Scratch { arena, properties: block, .. } = &mut self.scratch;
+        block.clear();
+        envelope.properties.encode(block);
+        let properties = PropertiesRef::locate(block).unwrap_or(PropertiesRef::EMPTY);
+        let (exchange, key) = envelope.destination.address(&self.stomp.settings.topic_exchange);
+        self.publisher.check_readable(key.as_bytes(), &properties)?;
+        let route = self.publisher.route(exchange, &[key.as_bytes()], Some(&properties))?;
+        if arena.capacity() == 0 {
+            arena.reserve(ARENA);
+        }
+        let message = Message::published(self.publisher.format(), arena, exchange, key.as_bytes(), block, false, body);
+        let message = QueuedMessage {
+            head: message.head().clone(),
+            body: message.body().clone(),
+            attributes: envelope.attributes,
+        };
+        Ok(self.session.submit(&route, message, PublishOptions { token, mandatory: false })?)
+    }
+
+    /// Whether the connection has declared a queue of this name, and that still exists.
+    pub(super) fn has_declared(&self, name: &str) -> bool {
+        let target = self.stomp.broker.metadata().queue_target(&self.caller.vhost, name);
+        target.is_some_and(|target| self.declared.contains(&target.group))
+    }
+
+    /// It is not interrupted if the client leaves: an exclusive queue would outlive its connection.
+    pub(super) async fn declare(&mut self, spec: QueueSpec) -> Result<QueueDeclared, Fault> {
+        // Frames keep arriving meanwhile, so a long run of declares would otherwise starve everything else.
+        self.catch_up(None)?;
+        self.flush()?;
+        let (topology, metadata) = (self.stomp.broker.topology(), self.stomp.broker.metadata());
+        let queue = self.socket.while_waiting(topology.queue_declare(&self.caller, spec)).await?;
+        if self.declared.len() == self.declared.capacity() {
+            self.declared.retain(|group| metadata.has_queue(*group));
+            self.declared.reserve(self.declared.len());
+        }
+        self.declared.extend(metadata.queue_target(&self.caller.vhost, &queue.name).map(|target| target.group));
+        Ok(queue)
+    }
+}

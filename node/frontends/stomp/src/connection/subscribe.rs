@@ -1,0 +1,209 @@
+//! SUBSCRIBE and UNSUBSCRIBE, and the subscriptions behind `/temp-queue`.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use warren_broker::access::{Permission, Resource};
+use warren_broker::operations::BindingSpec;
+use warren_broker::{ConsumerSpec, SessionEvent};
+use warren_env::time::Instant;
+use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::{DestinationKind, QueueKind};
+use warren_proto::amqp091::ShortStr;
+use warren_proto::stomp::{Destination, Headers, InvalidHeader};
+use warren_proto::table::{FieldTable, FieldValue};
+
+use super::acknowledge::AckMode;
+use super::{Connection, GRACE, TEARDOWN_TIMEOUT};
+use crate::arguments;
+use crate::fault::Fault;
+use crate::framed_socket::{IDLE, Reading};
+
+pub struct Subscription {
+    /// STOMP 1.0 needs none.
+    pub id: Option<Box<str>>,
+    pub ack: AckMode,
+    queue: String,
+    /// The binding key of a `/topic`.
+    topic: Option<Box<str>>,
+}
+
+/// The consumer tag, as RabbitMQ makes it.
+fn tag(headers: &Headers<'_>) -> Result<String, Fault> {
+    match (arguments::name(headers, "id")?, headers.text("destination")?) {
+        (Some(id), _) => Ok(format!("T_{id}")),
+        (None, Some(destination)) => Ok(format!("Q_{destination}")),
+        (None, None) => Err(Fault::UnnamedSubscription),
+    }
+}
+
+impl Connection {
+    pub(super) async fn subscribe(&mut self, headers: &Headers<'_>) -> Result<(), Fault> {
+        let (destination, tag) = (arguments::destination(headers)?, tag(headers)?);
+        if self.subscriptions.contains_key(tag.as_bytes()) {
+            return Err(Fault::DuplicateSubscription { tag });
+        }
+        let (id, ack, table) = (headers.text("id")?, AckMode::of(headers)?, arguments::consumer(headers)?);
+        self.prefetch = headers.number("prefetch-count")?.unwrap_or(self.prefetch);
+        let (queue, created) = match &destination {
+            Destination::ExistingQueue(name) => (name.to_string(), false),
+            // After an UNSUBSCRIBE, an auto-delete queue may be about to go. Only a declare finds out.
+            Destination::Queue(name)
+                if self.has_declared(name) && !arguments::queue(&destination, headers)?.auto_delete =>
+            {
+                (name.to_string(), false)
+            }
+            Destination::Queue(_) => (self.declare(arguments::queue(&destination, headers)?).await?.name, false),
+            Destination::Topic(_) | Destination::Exchange { .. } => {
+                let declared = self.declare(arguments::queue(&destination, headers)?).await?;
+                (declared.name, declared.created)
+            }
+        };
+        let topic = if let Destination::Topic(key) = &destination { Some(Box::from(&**key)) } else { None };
+        let subscription = Subscription { id: id.map(Box::from), ack, queue: queue.clone(), topic };
+        let started = match self.bind(&destination, &queue).await {
+            Ok(()) => self.consume(tag.into(), subscription, &table).await,
+            Err(fault) => Err(fault),
+        };
+        if started.is_err() && created {
+            // An auto-delete queue that never had a consumer would stay, one for each attempt of a refused client.
+            let deleting = self.stomp.broker.topology().queue_delete(&self.caller, &queue, true, false);
+            if let Err(error) = self.socket.while_waiting(deleting).await {
+                tracing::warn!(queue, reason = error.to_string(), "failed to delete a refused subscription's queue");
+            }
+        }
+        let events = started?;
+        self.add_receipt(headers);
+        self.catch_up(events)
+    }
+
+    async fn bind(&mut self, destination: &Destination<'_>, queue: &str) -> Result<(), Fault> {
+        let (exchange, key) = destination.address(&self.stomp.settings.topic_exchange);
+        if exchange.is_empty() {
+            return Ok(());
+        }
+        let binding = BindingSpec {
+            source: exchange.to_owned(),
+            kind: DestinationKind::Queue,
+            destination: queue.to_owned(),
+            key: key.into(),
+            arguments: FieldTable::new(),
+        };
+        self.socket.while_waiting(self.stomp.broker.topology().bind(&self.caller, binding)).await?;
+        Ok(())
+    }
+
+    /// The queue behind a `/temp-queue`. Its first use declares it and subscribes to it.
+    pub(super) async fn temporary_queue(&mut self, destination: &str) -> Result<ShortStr, Fault> {
+        let tag = Bytes::from(format!("T_{destination}"));
+        if let Some(subscription) = self.subscriptions.get(&tag) {
+            return Ok(ShortStr::truncated(&subscription.queue));
+        }
+        let queue = self.declare(arguments::temporary_queue()).await?.name;
+        let name = ShortStr::truncated(&queue);
+        let subscription = Subscription { id: Some(destination.into()), ack: AckMode::Auto, queue, topic: None };
+        let events = self.consume(tag, subscription, &FieldTable::new()).await?;
+        self.catch_up(events).map(|()| name)
+    }
+
+    /// Starts a subscription's consumer. Returns the events that came meanwhile.
+    async fn consume(
+        &mut self,
+        tag: Bytes,
+        subscription: Subscription,
+        table: &FieldTable,
+    ) -> Result<Vec<SessionEvent>, Fault> {
+        let limit = self.stomp.settings.max_subscriptions;
+        if self.subscriptions.len() >= limit {
+            return Err(Fault::TooManySubscriptions { limit });
+        }
+        let finding = self.stomp.broker.topology().queue_to_read(&self.caller, &subscription.queue);
+        let target = self.socket.while_waiting(finding).await?;
+        if target.kind != QueueKind::Stream
+            && let Some(name) = arguments::STREAM_ARGUMENTS.into_iter().find(|name| table.get(name).is_some())
+        {
+            return Err(Fault::Unacceptable(InvalidHeader { name, expected: "left out unless the queue is a stream" }));
+        }
+        let spec = ConsumerSpec {
+            tag: tag.clone(),
+            no_ack: matches!(subscription.ack, AckMode::Auto),
+            exclusive: false,
+            prefetch: self.prefetch,
+            priority: table.get("x-priority").and_then(FieldValue::as_int).unwrap_or(0) as i32,
+            arguments: table.to_bytes(),
+            user: self.caller.user.name.to_string(),
+            timeout_ms: None,
+        };
+        let events = self.attach(&target, spec).await?;
+        self.subscriptions.insert(tag, subscription);
+        Ok(events)
+    }
+
+    /// Waits for the queue, but not for long once the client has left or the node closes the connection: the other
+    /// subscriptions hold messages meanwhile. What a client sent behind the SUBSCRIBE before it left still counts.
+    async fn attach(&mut self, target: &Arc<QueueTarget>, spec: ConsumerSpec) -> Result<Vec<SessionEvent>, Fault> {
+        // The session is busy, so its events are kept for later. Those with bodies stay where the budget counts them.
+        self.events.pause_deliveries(true);
+        let (mut events, since) = (Vec::new(), Instant::now());
+        let mut attaching = pin!(self.session.consume(target, spec));
+        loop {
+            let deadline = self.socket.left_at().map_or(since + IDLE, |at| at.max(since) + GRACE);
+            if deadline <= Instant::now() {
+                return Ok(events);
+            }
+            self.socket.transport.cooperate().await;
+            tokio::select! {
+                biased;
+                attached = &mut attaching => return Ok(attached.map(|()| events)?),
+                Some(event) = self.events.recv() => match event {
+                    SessionEvent::Close(reason) => return Err(Fault::Forced(reason)),
+                    event => events.push(event),
+                },
+                () = self.socket.wait(Reading::Ahead, deadline) => {}
+            }
+        }
+    }
+
+    pub(super) async fn unsubscribe(&mut self, headers: &Headers<'_>) -> Result<(), Fault> {
+        let tag = Bytes::from(tag(headers)?);
+        let subscription = self.subscriptions.get(&tag).ok_or(Fault::UnknownSubscription)?;
+        let durable_topic = subscription.topic.as_ref().filter(|_| arguments::durable(headers) == Some(true));
+        let durable_queue = durable_topic.map(|key| arguments::subscription_queue(key, headers)).transpose()?;
+        if let Some(barrier) = self.session.cancel(&tag) {
+            let is_done = |this: &Self| this.session.has_passed(barrier) || this.socket.has_been_gone(GRACE);
+            // Before the wait: the client has dropped its handler, and an auto-delete queue's end is no news to it.
+            self.session.cancelled(&tag);
+            self.wait_until(TEARDOWN_TIMEOUT, is_done).await?;
+        }
+        self.subscriptions.remove(&tag);
+        if let Some(queue) = durable_queue {
+            let deleting = self.stomp.broker.topology().queue_delete(&self.caller, &queue, false, false);
+            self.socket.while_waiting(deleting).await?;
+        }
+        Ok(())
+    }
+
+    /// Ends the subscriptions whose queues the user may no longer read.
+    pub(super) fn revoke_subscriptions(&mut self) {
+        let (access, user, vhost) = (self.stomp.broker.access(), &self.caller.user, &self.caller.vhost);
+        let refused = self.session.consumed().filter_map(|(tag, queue)| {
+            let error = access.check(user, vhost, Permission::Read, Resource::Queue(&queue.name)).err()?;
+            Some((tag.clone(), error.to_string()))
+        });
+        for (tag, reason) in refused.collect::<Vec<_>>() {
+            tracing::warn!(consumer = ?tag, reason, "consumer cancelled");
+            self.session.cancel(&tag);
+            self.session.cancelled(&tag);
+            self.note_activity();
+            self.report_cancelled(&tag, reason);
+        }
+    }
+
+    /// Forgets a subscription whose consumer has ended, and tells the client.
+    pub(super) fn report_cancelled(&mut self, tag: &[u8], reason: String) {
+        if let Some(subscription) = self.subscriptions.remove(tag) {
+            self.socket.send_error(&Fault::Cancelled { subscription: subscription.id, reason }, None);
+        }
+    }
+}

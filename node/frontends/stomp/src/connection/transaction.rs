@@ -1,0 +1,128 @@
+//! BEGIN, COMMIT and ABORT. A connection can have many transactions open and work outside them too, which the session's
+//! transaction mode does not allow.
+//!
+//! A commit first publishes, and settles only when every queue has accepted every message. It is not atomic, but an
+//! interrupted one never acknowledges a message whose follow-up messages are missing.
+
+use std::collections::HashMap;
+
+use warren_broker::BrokerError;
+use warren_broker::error::Precondition;
+use warren_broker::session::unacked::UnknownTag;
+use warren_proto::stomp::{Destination, Frame, Headers};
+
+use super::acknowledge::Acknowledgement;
+use super::{BATCH_BYTES, CONFIRM_TIMEOUT, Connection};
+use crate::arguments::{self, required};
+use crate::fault::Fault;
+
+#[derive(Default)]
+pub struct Transactions {
+    open: HashMap<String, Transaction>,
+    /// Memory that all of them take.
+    bytes: usize,
+}
+
+#[derive(Default)]
+struct Transaction {
+    sends: Vec<Frame>,
+    acknowledgements: Vec<Acknowledgement>,
+    bytes: usize,
+}
+
+fn unknown(name: &str) -> Fault {
+    Fault::UnknownTransaction { name: name.to_owned() }
+}
+
+impl Connection {
+    /// A repeated BEGIN is no error in RabbitMQ, and changes nothing here.
+    pub(super) fn begin(&mut self, headers: &Headers<'_>) -> Result<(), Fault> {
+        let (name, open) = (required(headers, "transaction")?, &mut self.transactions.open);
+        if !open.contains_key(name) {
+            self.stomp.broker.sessions().budget().check_room_beyond_allowance("a transaction", open.len())?;
+            open.insert(name.to_owned(), Transaction::default());
+            self.grow_transaction(name, size_of::<(String, Transaction)>() + name.len())?;
+        }
+        Ok(())
+    }
+
+    fn grow_transaction(&mut self, name: &str, bytes: usize) -> Result<&mut Transaction, Fault> {
+        let transaction = self.transactions.open.get_mut(name).ok_or_else(|| unknown(name))?;
+        let limit = self.stomp.settings.max_transaction_size;
+        if self.transactions.bytes + bytes > limit {
+            return Err(BrokerError::from(Precondition::TransactionTooLarge { limit }).into());
+        }
+        self.transactions.bytes += bytes;
+        transaction.bytes += bytes;
+        Ok(transaction)
+    }
+
+    fn take_transaction(&mut self, headers: &Headers<'_>) -> Result<Transaction, Fault> {
+        let name = required(headers, "transaction")?;
+        let transaction = self.transactions.open.remove(name).ok_or_else(|| unknown(name))?;
+        self.transactions.bytes -= transaction.bytes;
+        Ok(transaction)
+    }
+
+    /// Keeps a SEND, and its receipt, for the commit.
+    pub(super) fn defer_send(&mut self, frame: &Frame, headers: &Headers<'_>) -> Result<(), Fault> {
+        // All recoverable faults are found now, so that none stops a commit halfway and leaves the connection open.
+        if let destination @ Destination::Queue(_) = self.envelope(frame, headers)?.destination {
+            arguments::queue(&destination, headers)?;
+        }
+        let limit = self.stomp.settings.max_transaction_messages;
+        let transaction =
+            self.grow_transaction(required(headers, "transaction")?, size_of::<Frame>() + frame.size())?;
+        if transaction.sends.len() >= limit {
+            return Err(BrokerError::from(Precondition::TransactionTooLong { limit }).into());
+        }
+        transaction.sends.push(frame.detached());
+        Ok(())
+    }
+
+    pub(super) fn defer_acknowledgement(&mut self, name: &str, acknowledgement: Acknowledgement) -> Result<(), Fault> {
+        let unsettled = self.session.unacknowledged();
+        let deferred = &mut self.grow_transaction(name, size_of::<Acknowledgement>())?.acknowledgements;
+        // No alarm holds these back, so they are bounded by what there is to settle. More would fail the commit anyway.
+        if deferred.len() >= unsettled {
+            return Err(UnknownTag(acknowledgement.delivery_tag).into());
+        }
+        deferred.push(acknowledgement);
+        Ok(())
+    }
+
+    pub(super) fn abort(&mut self, headers: &Headers<'_>) -> Result<(), Fault> {
+        self.take_transaction(headers).map(drop)
+    }
+
+    pub(super) async fn commit(&mut self, headers: &Headers<'_>) -> Result<(), Fault> {
+        let Transaction { sends, acknowledgements, .. } = self.take_transaction(headers)?;
+        let mut allowance = 0_usize;
+        for frame in sends {
+            // An alarm does not stop it: the messages are in memory already, and publishing them frees that.
+            if allowance == 0 || self.session.is_saturated() {
+                self.await_queues(|this| !this.session.is_blocked()).await?;
+                allowance = BATCH_BYTES;
+            }
+            allowance = allowance.saturating_sub(frame.size());
+            let headers = frame.headers();
+            self.send(&frame, &headers).await?;
+            self.add_receipt(&headers);
+            tokio::task::consume_budget().await;
+        }
+        if acknowledgements.is_empty() {
+            return Ok(());
+        }
+        self.await_queues(|this| this.receipts.is_resolved()).await?;
+        acknowledgements.into_iter().try_for_each(|acknowledgement| self.settle(acknowledgement))?;
+        if headers.get("receipt").is_some() {
+            let checkpoint = self.session.checkpoint();
+            self.await_queues(|this| this.session.has_settled(checkpoint)).await?;
+        }
+        Ok(())
+    }
+
+    async fn await_queues(&mut self, is_done: impl Fn(&Self) -> bool) -> Result<(), Fault> {
+        self.wait_until(CONFIRM_TIMEOUT, is_done).await?.then_some(()).ok_or(Fault::QueueTimeout)
+    }
+}

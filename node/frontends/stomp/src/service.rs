@@ -1,0 +1,69 @@
+//! What the STOMP connections of a node share.
+
+use std::sync::Arc;
+
+use futures_util::future::Either;
+use warren_broker::Broker;
+use warren_broker::plugins::Plugin;
+use warren_connection::websocket::{self, Endpoint};
+use warren_connection::{Framing, Slots, Transport};
+use warren_net::{Handler, Socket};
+
+use crate::framed_socket::OPTIONS;
+use crate::handshake;
+use crate::settings::Settings;
+
+/// The STOMP frontend of a node.
+pub struct Stomp {
+    pub(crate) broker: Arc<Broker>,
+    pub(crate) settings: Settings,
+    pub(crate) websockets: Slots,
+}
+
+impl Stomp {
+    /// A frontend without connections.
+    pub fn new(broker: Arc<Broker>, settings: Settings) -> Arc<Self> {
+        Arc::new(Stomp { broker, websockets: Slots::new(settings.websocket.max_connections), settings })
+    }
+
+    /// Serves STOMP over TCP or TLS.
+    pub fn handler(self: &Arc<Self>) -> Handler {
+        let stomp = Arc::clone(self);
+        Handler::new(move |socket| stomp.serve(Transport::new(socket, &OPTIONS), Framing::Stream))
+    }
+
+    /// Serves STOMP over WebSocket.
+    pub fn websocket_handler(self: &Arc<Self>) -> Handler {
+        let stomp = Arc::clone(self);
+        Handler::new(move |socket| match socket.alpn_protocol() {
+            Some(b"h2") => Either::Left(Box::pin(Arc::clone(&stomp).serve_http2(socket))),
+            _ => Either::Right(stomp.serve(Transport::new(socket, &OPTIONS), Framing::WebSocket)),
+        })
+    }
+
+    fn serve(self: &Arc<Self>, transport: Transport, framing: Framing) -> impl Future<Output = ()> + Send + use<> {
+        warren_connection::serve(handshake::open(Arc::clone(self), transport, framing))
+    }
+
+    async fn serve_http2(self: Arc<Self>, socket: Socket) {
+        let (peer, timeout) = (socket.peer_addr(), self.settings.login_timeout);
+        // The connection outlives its listener.
+        let is_listening =
+            || !self.broker.maintenance().is_in_maintenance() && self.broker.plugins().is_enabled(Plugin::WebStomp);
+        let serve = |transport| self.serve(transport, Framing::WebSocket);
+        if let Err(error) =
+            websocket::serve_http2(socket, self.endpoint(), &OPTIONS, timeout, is_listening, serve).await
+        {
+            tracing::info!(%peer, %error, "Web STOMP HTTP/2 connection lost");
+        }
+    }
+
+    pub(crate) fn endpoint(&self) -> Endpoint<'_> {
+        Endpoint {
+            // Many pages open a plain `new WebSocket(url)` and hand it to their library.
+            requires_subprotocol: false,
+            accepts_text: true,
+            ..Endpoint::new(&self.settings.websocket, &["v12.stomp", "v11.stomp", "v10.stomp"])
+        }
+    }
+}

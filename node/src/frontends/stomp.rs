@@ -1,0 +1,323 @@
+//! STOMP, also over WebSocket: its keys `stomp.*` and `web_stomp.*`, its listeners and its listing.
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use warren_broker::plugins::Plugin;
+use warren_management::connections::ConnectionInfo;
+use warren_management::wire::Row;
+use warren_net::{ListenerOptions, TlsAcceptor};
+use warren_stomp::{MessageKind, Stomp};
+
+use super::endpoints::{Endpoints, WebDraft, set_request_limit, set_websocket, timeout};
+use super::{ConnectionListing, Context, Drafts, Frontend, ListenerKind, LocalListener};
+use crate::config::erlang::Shape;
+use crate::config::inert::{InertKey, Why, any, boolean, integer};
+use crate::config::keys::{Apply, Draft as NodeDraft, name};
+use crate::config::listener_list::ListenerList;
+use crate::config::protective::ProtectiveKey;
+use crate::config::section::Section;
+use crate::config::settings::Settings as NodeSettings;
+use crate::config::value::{self, ValueError};
+use crate::config::{Problem, tls};
+use crate::listeners::Service;
+
+const PLUGIN: &str = "rabbitmq_stomp";
+const WEB_PLUGIN: &str = Plugin::WebStomp.name();
+const PORT: u16 = 61613;
+const WEB_PORT: u16 = 15674;
+
+pub const FRONTEND: Frontend = Frontend {
+    sections: SECTIONS,
+    keys: KEYS,
+    inert_keys: INERT_KEYS,
+    protective_keys: PROTECTIVE_KEYS,
+    address_keys: &["stomp.listeners.tcp", "stomp.listeners.tcp|ssl.*", "web_stomp.tcp.ip"],
+    protective_terms: &[("rabbitmq_stomp.tcp_listen_options.ip|ifaddr", &[], "give each listener its address")],
+    finish,
+    effective: |_| Row::new(),
+    listeners: &[PLAIN, SECURE, WEB, WEB_SECURE],
+    start,
+    listings: &[LISTING],
+    protocol_terms: &[],
+    metrics: |_| Vec::new(),
+};
+
+const PLAIN: ListenerKind = ListenerKind {
+    protocol: "stomp",
+    aliases: &[],
+    purpose: "STOMP",
+    plugin: Some(PLUGIN),
+    default_port: Some(PORT),
+    uses_ssl_options: false,
+    addresses: |settings| settings.frontends.stomp.native.plain.clone(),
+    local: Some(LocalListener {
+        heading: "STOMP",
+        path: "",
+        first_port: |_| PORT,
+        configuration: |port| format!("stomp.listeners.tcp.1 = 127.0.0.1:{port}\n"),
+    }),
+};
+
+const SECURE: ListenerKind = ListenerKind {
+    protocol: "stomp/ssl",
+    aliases: &["stomps"],
+    purpose: "STOMP over TLS",
+    plugin: Some(PLUGIN),
+    default_port: None,
+    uses_ssl_options: true,
+    addresses: |settings| settings.frontends.stomp.native.secure.clone(),
+    local: None,
+};
+
+const WEB: ListenerKind = ListenerKind {
+    protocol: "http/web-stomp",
+    aliases: &["web-stomp", "web_stomp"],
+    purpose: "STOMP over WebSockets",
+    plugin: Some(WEB_PLUGIN),
+    default_port: Some(WEB_PORT),
+    uses_ssl_options: false,
+    addresses: |settings| settings.frontends.stomp.web.plain.clone(),
+    local: Some(LocalListener {
+        heading: "Web STOMP",
+        path: "/ws",
+        // In a cluster, the ports from 15674 on belong to other listeners.
+        first_port: |nodes| if nodes == 1 { WEB_PORT } else { WEB_PORT + 100 },
+        configuration: |port| format!("web_stomp.tcp.listener = 127.0.0.1:{port}\n"),
+    }),
+};
+
+/// It has its own certificates, in `web_stomp.ssl`, and its default port only if one of those keys is set.
+const WEB_SECURE: ListenerKind = ListenerKind {
+    protocol: "https/web-stomp",
+    aliases: &[],
+    purpose: "STOMP over WebSockets and TLS",
+    plugin: Some(WEB_PLUGIN),
+    default_port: Some(15673),
+    uses_ssl_options: false,
+    addresses: |settings| settings.frontends.stomp.web.secure.clone(),
+    local: None,
+};
+
+fn start(&Context { broker, settings, shared, plain }: &Context<'_>) -> Vec<Service> {
+    let Settings { frontend, certificate_login, native, web, web_tls } = &settings.frontends.stomp;
+    let frontend = warren_stomp::Settings {
+        certificate_login: certificate_login.then_some(shared.login_from),
+        auth_failure_delay: shared.auth_failure_delay,
+        max_message_size: shared.max_message_size as usize,
+        max_transaction_size: shared.max_transaction_size,
+        max_transaction_messages: shared.max_transaction_messages,
+        max_subscriptions: shared.consumer_max_per_channel.map_or(usize::MAX, |limit| limit as usize),
+        max_connections: shared.max_connections,
+        ..frontend.clone()
+    };
+    let stomp = Stomp::new(Arc::clone(broker), frontend);
+    let secure_web = ListenerOptions { tls: web_tls.clone(), ..web.options(plain) };
+    vec![
+        PLAIN.service(settings, native.options(plain), stomp.handler()),
+        SECURE.service(settings, native.options(plain), stomp.handler()),
+        WEB.service(settings, web.options(plain), stomp.websocket_handler()),
+        WEB_SECURE.service(settings, secure_web, stomp.websocket_handler()),
+    ]
+}
+
+const LISTING: ConnectionListing = ConnectionListing {
+    command: "list_stomp_connections",
+    banner: "Listing STOMP connections ...",
+    about: "Lists the STOMP connections of all nodes",
+    protocol: "STOMP",
+    columns: &[
+        "conn_name",
+        "connection",
+        "connection_state",
+        "session_id",
+        "channel",
+        "version",
+        "implicit_connect",
+        "auth_login",
+        "auth_mechanism",
+        "peer_addr",
+        "host",
+        "port",
+        "peer_host",
+        "peer_port",
+        "protocol",
+        "channels",
+        "channel_max",
+        "frame_max",
+        "client_properties",
+        "ssl",
+        "ssl_protocol",
+        "ssl_key_exchange",
+        "ssl_cipher",
+        "ssl_hash",
+    ],
+    default_columns: &["session_id", "conn_name"],
+    row: connection_row,
+};
+
+fn connection_row(connection: ConnectionInfo) -> Value {
+    let mut row = json!(connection);
+    for (column, field) in [
+        ("conn_name", "name"),
+        ("connection", "pid"),
+        ("connection_state", "state"),
+        ("auth_login", "user"),
+        ("peer_addr", "peer_host"),
+    ] {
+        row[column] = row[field].clone();
+    }
+    // RabbitMQ's plugin is a client of the broker, with a channel.
+    row["channel"] = json!("");
+    row
+}
+
+const SECTIONS: &[Section] = &[
+    Section {
+        plugin: PLUGIN,
+        prefix: "stomp",
+        enables_plugin: true,
+        renamed: &[
+            ("default_user.login", "stomp.default_user"),
+            ("default_user.passcode", "stomp.default_pass"),
+            ("ssl_listeners", "stomp.listeners.ssl"),
+            ("tcp_listeners", "stomp.listeners.tcp"),
+        ],
+        shapes: &[("stomp.listeners.tcp|ssl", Shape::Listeners)],
+    },
+    Section {
+        plugin: WEB_PLUGIN,
+        prefix: "web_stomp",
+        enables_plugin: true,
+        renamed: &[
+            ("cowboy_ws_opts", "web_stomp.ws_opts"),
+            ("ssl_config", "web_stomp.ssl"),
+            ("tcp_config", "web_stomp.tcp"),
+        ],
+        shapes: &[("web_stomp.tcp", Shape::Endpoint)],
+    },
+];
+
+const KEYS: &[(&str, Apply)] = &[
+    ("stomp.listeners.tcp|ssl", listener),
+    ("stomp.listeners.tcp|ssl.*", listener),
+    ("stomp.tcp_listen_options.backlog|nodelay|keepalive|sndbuf|recbuf|send_timeout", native),
+    ("stomp.default_user|default_pass|default_vhost|implicit_connect|ssl_cert_login|login_timeout", native),
+    ("stomp.default_topic_exchange|default_nack_requeue|hide_server_info|trailing_lf", native),
+    ("stomp.max_frame_size|proxy_protocol", native),
+    ("web_stomp.port", |d, _, v| web_listener(d, &["tcp", "port"], v)),
+    ("web_stomp.tcp|ssl.listener|ip|port|backlog", web_listener),
+    ("web_stomp.ssl.*", web_tls),
+    ("web_stomp.ssl.*.*", web_tls),
+    ("web_stomp.ws_path|ws_frame|use_http_auth|max_connections|proxy_protocol", web),
+    ("web_stomp.ws_opts.compress|max_frame_size|idle_timeout", web),
+    ("web_stomp.cowboy_opts.max_headers|max_request_line_length", web_request),
+    ("web_stomp.cowboy_opts.max_header_name_length|max_header_value_length", web_request),
+    ("web_stomp.allow_origins.*", |d, _, v| web(d, &["allow_origins"], v)),
+];
+
+const INERT_KEYS: &[InertKey] = &[
+    ("stomp.tcp_listen_options", any, Why::NoMeaning),
+    ("stomp.tcp_listen_options.**", any, Why::NotYet),
+    ("stomp|web_stomp.num_acceptors.*", integer, Why::NoMeaning),
+    ("web_stomp.cowboy_opts.*", any, Why::NoMeaning),
+    ("web_stomp.use_file_handle_cache", boolean, Why::NoMeaning),
+];
+
+const PROTECTIVE_KEYS: &[ProtectiveKey] = &[
+    ("stomp.default_user|default_pass", &["guest"]),
+    ("stomp.max_frame_size|proxy_protocol", &["false"]),
+    ("web_stomp.max_connections|proxy_protocol", &["infinity", "false"]),
+    ("web_stomp.tcp.listener", &[]),
+    ("web_stomp.ssl.ip|port|verify|fail_if_no_peer_cert", &["false", "verify_none"]),
+];
+
+/// The STOMP settings of a node.
+#[derive(Clone, Debug, Default)]
+pub struct Settings {
+    /// The protocol's own, without those that it takes from the core.
+    frontend: warren_stomp::Settings,
+    /// `stomp.ssl_cert_login`.
+    certificate_login: bool,
+    /// `stomp.listeners`.
+    native: Endpoints,
+    /// `web_stomp.tcp` and `web_stomp.ssl`.
+    web: Endpoints,
+    /// From `web_stomp.ssl`.
+    web_tls: Option<TlsAcceptor>,
+}
+
+/// The lines about listeners that have been read.
+#[derive(Debug, Default)]
+pub struct Draft {
+    plain: ListenerList,
+    secure: ListenerList,
+    web: WebDraft,
+}
+
+fn listener(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
+    let Draft { plain, secure, .. } = &mut draft.frontends.stomp;
+    if key[0] == "tcp" { plain } else { secure }.set(&key[1..], text)
+}
+
+fn native(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
+    let Settings { frontend, certificate_login, native, .. } = &mut draft.settings.frontends.stomp;
+    match key[0] {
+        "default_user" => frontend.default_user = text.to_owned(),
+        "default_pass" => frontend.default_pass = text.to_owned(),
+        "default_vhost" => name(&mut frontend.default_vhost, text)?,
+        "implicit_connect" => frontend.implicit_connect = value::boolean(text)?,
+        "ssl_cert_login" => *certificate_login = value::boolean(text)?,
+        "login_timeout" => frontend.login_timeout = timeout(text)?,
+        "default_topic_exchange" => name(&mut frontend.topic_exchange, text)?,
+        "default_nack_requeue" => frontend.nack_requeues = value::boolean(text)?,
+        "hide_server_info" => frontend.hide_server_info = value::boolean(text)?,
+        "trailing_lf" => frontend.trailing_lf = value::boolean(text)?,
+        "max_frame_size" => frontend.max_frame_size = value::bytes(text)? as usize,
+        "proxy_protocol" => native.proxy_protocol = value::boolean(text)?,
+        "send_timeout" => frontend.send_timeout = Some(timeout(text)?),
+        option => native.set_socket_option(option, text)?,
+    }
+    Ok(())
+}
+
+fn web_listener(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
+    draft.frontends.stomp.web.set_listener(&mut draft.settings.frontends.stomp.web, key, text)
+}
+
+fn web_tls(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
+    draft.no_effect = tls::set_option(draft.frontends.stomp.web.tls.get_or_insert_default(), key, text)?;
+    Ok(())
+}
+
+fn web(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
+    let Settings { frontend, web, .. } = &mut draft.settings.frontends.stomp;
+    let kinds = [("text", MessageKind::Text), ("binary", MessageKind::Binary)];
+    match key[0] {
+        "ws_frame" => frontend.websocket_messages = value::word(text, &kinds)?,
+        "use_http_auth" => frontend.use_http_auth = value::boolean(text)?,
+        "proxy_protocol" => web.proxy_protocol = value::boolean(text)?,
+        other => set_websocket(&mut frontend.websocket, other, text)?,
+    }
+    Ok(())
+}
+
+fn web_request(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
+    draft.no_effect = set_request_limit(&mut draft.settings.frontends.stomp.frontend.websocket.request, key[0], text)?;
+    Ok(())
+}
+
+fn finish(drafts: &mut Drafts, settings: &mut NodeSettings, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) {
+    let (Draft { plain, secure, web }, own) = (std::mem::take(&mut drafts.stomp), &mut settings.frontends.stomp);
+    own.native.plain = plain.finish("stomp.listeners.tcp", warnings).unwrap_or_else(|| PLAIN.default_addresses());
+    own.native.secure = secure.finish("stomp.listeners.ssl", warnings).unwrap_or_default();
+    own.web_tls = web.finish("web_stomp", [&WEB, &WEB_SECURE], &mut own.web, problems);
+}
+
+#[cfg(test)]
+impl super::Settings {
+    /// What `web_stomp.ssl` comes to.
+    pub fn web_stomp_tls(&self) -> &Option<TlsAcceptor> {
+        &self.stomp.web_tls
+    }
+}
