@@ -3,12 +3,14 @@
 //! A [`Uri`] says where to connect. The clients spawn no task: their methods buffer frames, and the owner drives the
 //! socket, so one read or write serves many messages. Only a shared [`amqp091::Connection`] has a task.
 //!
-//! Start at the `Client` of a protocol: [`amqp091::Client`], [`amqp10::Client`], [`mqtt::Client`] or [`stream::Client`].
+//! Start at the `Client` of a protocol: [`amqp091::Client`], [`amqp10::Client`], [`mqtt::Client`], [`stomp::Client`] or
+//! [`stream::Client`].
 
 pub mod amqp091;
 pub mod amqp10;
 pub mod mqtt;
 mod redact;
+pub mod stomp;
 pub mod stream;
 mod uri;
 mod wire;

@@ -1,6 +1,6 @@
 //! The command line.
 
-use crate::{Error, Options, Protocol, Report, amqp10, declarations, mqtt};
+use crate::{Error, Options, Protocol, Report, amqp10, declarations, mqtt, stomp};
 
 /// The subcommands of `warren perf`.
 #[derive(clap::Subcommand)]
@@ -11,6 +11,8 @@ pub enum Command {
     Amqp10(Options),
     /// The same over the stream protocol, with stream:// URIs; --prefetch is the credit in chunks
     Stream(Options),
+    /// The same over STOMP, with receipts as confirms; --uri is for AMQP 0-9-1, which prepares the queues
+    Stomp(stomp::Options),
     /// Drives a broker over MQTT
     Mqtt(mqtt::messages::Options),
     /// Measures the rate and the memory of MQTT connections
@@ -28,6 +30,7 @@ impl Command {
             Command::Amqp091(options) => crate::run(Protocol::Amqp091, options),
             Command::Amqp10(options) => crate::run(Protocol::Amqp10, options),
             Command::Stream(options) => crate::run(Protocol::Stream, options),
+            Command::Stomp(options) => stomp::run(options),
             Command::Mqtt(options) => mqtt::messages::run(options),
             Command::MqttConnections(options) => mqtt::connections::run(options),
             Command::Amqp10Idle(options) => amqp10::idle::run(options),

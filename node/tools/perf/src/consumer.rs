@@ -48,6 +48,7 @@ pub async fn consume(protocol: Protocol, plan: ConsumerPlan, run: Arc<Run>) {
         let uri = &plan.uris[attempt % plan.uris.len()];
         let result = match protocol {
             Protocol::Amqp091 => session(uri, &plan, &run, &mut latencies).await,
+            Protocol::Stomp => crate::stomp::consumer::session(uri, &plan, &run, &mut latencies).await,
             Protocol::Stream => crate::stream::consumer::session(uri, &plan, &run, &mut latencies).await,
             Protocol::Amqp10 => amqp10::consumer::session(uri, &plan, &run, &mut latencies).await,
         };

@@ -23,6 +23,7 @@ mod producer;
 mod progress;
 mod publication;
 mod report;
+mod stomp;
 mod stream;
 
 use std::io::{self, IsTerminal};
@@ -59,6 +60,8 @@ pub enum Protocol {
     Amqp10,
     /// The stream protocol.
     Stream,
+    /// STOMP.
+    Stomp,
 }
 
 /// Why a run produced no report.
@@ -109,6 +112,9 @@ pub enum UsageError {
     /// The stream protocol cannot carry this load.
     #[error("the stream protocol needs a --window, has no --priorities, and takes up to 256 --queues")]
     UnsupportedByStreams,
+    /// The ports cannot be matched with the nodes.
+    #[error("--port takes one port, or one for each --uri")]
+    PortsDiffer,
     /// A process to watch does not exist.
     #[error("--pids: there is no process {pid}")]
     NoSuchProcess {
@@ -132,6 +138,10 @@ pub fn run(protocol: Protocol, options: Options) -> Result<Report, Error> {
         return Err(UsageError::GetNeedsAmqp091.into());
     }
     let plan = if matches!(protocol, Protocol::Stream) { stream::plan(options) } else { options.plan() }?;
+    run_plan(protocol, &plan)
+}
+
+fn run_plan(protocol: Protocol, plan: &Plan) -> Result<Report, Error> {
     let runtime = match plan.threads {
         1 => tokio::runtime::Builder::new_current_thread().enable_all().build(),
         threads => tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build(),
@@ -139,13 +149,13 @@ pub fn run(protocol: Protocol, options: Options) -> Result<Report, Error> {
     let result = runtime.and_then(|runtime| {
         runtime.block_on(async {
             tokio::select! {
-                result = load(protocol, &plan) => result,
+                result = load(protocol, plan) => result,
                 _ = tokio::signal::ctrl_c() => Err(io::Error::new(io::ErrorKind::Interrupted, "interrupted")),
             }
         })
     });
     let outcome = result?;
-    let output = if plan.json { format!("{}\n", report::json(&plan, &outcome)) } else { report::text(&plan, &outcome) };
+    let output = if plan.json { format!("{}\n", report::json(plan, &outcome)) } else { report::text(plan, &outcome) };
     Ok(Report { output, failed: outcome.end.errors > 0 && !plan.reconnect })
 }
 

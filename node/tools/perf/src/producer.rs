@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::measure::{Latencies, Run};
 use crate::publication::Bodies;
-use crate::{Protocol, Uri, amqp10, stream};
+use crate::{Protocol, Uri, amqp10, stomp, stream};
 use window::Window;
 
 /// How often an idle producer looks whether the run is over.
@@ -62,6 +62,7 @@ pub async fn produce(protocol: Protocol, plan: ProducerPlan, bodies: Arc<Bodies>
         let result = match protocol {
             Protocol::Amqp091 => amqp091::session(uri, &mut producer).await,
             Protocol::Amqp10 => amqp10::producer::session(uri, &mut producer).await,
+            Protocol::Stomp => stomp::producer::session(uri, &mut producer).await,
             Protocol::Stream => stream::producer::session(uri, &mut producer).await,
         };
         run.totals.unknown.fetch_add(producer.window.open() as u64, Relaxed);
