@@ -161,6 +161,11 @@ impl Cutover<'_, '_> {
                 warnings.push(format!("the source has a listener for {protocol}, and the target has none"));
             }
         }
+        for protocol in ["stomp", "stomp/ssl", "http/web-stomp", "https/web-stomp"] {
+            if !self.source.api.ports(protocol)?.is_empty() && self.target.api.ports(protocol)?.is_empty() {
+                warnings.push(format!("the source has a listener for {protocol}, and the target has none"));
+            }
+        }
         warnings.extend(self.unlisted_retained()?);
         Ok(warnings)
     }

@@ -35,7 +35,7 @@ pub struct Queue {
     pub has_single_consumer: bool,
     /// It has a dead-letter exchange.
     pub dead_letters: bool,
-    /// Its messages' routing keys decide where they go next, or are their MQTT topics.
+    /// Its messages' routing keys decide where they go next, or are their topics in MQTT or STOMP.
     pub needs_keys: bool,
 }
 
@@ -55,7 +55,7 @@ impl Queue {
             has_single_consumer: queue["arguments"]["x-single-active-consumer"] == true,
             dead_letters,
             needs_keys: (dead_letters && setting(queue, "dead-letter-routing-key").is_none())
-                || text(queue, "name").starts_with("mqtt-"),
+                || ["mqtt-", "stomp-subscription-"].iter().any(|prefix| text(queue, "name").starts_with(prefix)),
         }
     }
 }
