@@ -47,7 +47,7 @@ pub fn from_headers(headers: &Headers<'_>) -> Result<Properties, InvalidHeader> 
 }
 
 fn is_standard(name: &[u8]) -> bool {
-    matches!(name, b"destination" | b"content-length" | b"persistent" | b"priority" | b"reply-to" | b"timestamp")
+    matches!(name, b"destination" | b"persistent" | b"priority" | b"reply-to" | b"timestamp")
         || TEXTS.iter().any(|(text, _)| text.as_bytes() == name)
 }
 
