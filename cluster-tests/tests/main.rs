@@ -58,6 +58,7 @@ mod released_data;
 mod runbook;
 mod settings;
 mod slow_consumer;
+mod stomp;
 mod streams;
 mod suspended_nodes;
 mod tested_node;

@@ -1,0 +1,74 @@
+"""Alarms, permissions, maintenance, listings and the load generator."""
+
+import json
+
+from .case import Case, becomes, equal
+from .raw import frame
+
+
+def states(case: Case) -> list[str]:
+    return sorted(found["state"] for found in case.api("GET", "vhosts/{}/connections") if "STOMP" in found["protocol"])
+
+
+def test_an_alarm_blocks_senders_and_lets_subscribers_drain(case: Case) -> None:
+    sender, leaver, reader = case.raw(), case.raw(), case.raw()
+    reader.call("SEND", b"before", destination="q")
+    case.ctl("set_disk_free_limit", "1000000GB")
+    try:
+        becomes(lambda: states(case), ["blocking"] * 3)
+        sender.send("SEND", b"during", destination="q", receipt="r")
+        leaver.send("SEND", b"dropped", destination="q")
+        leaver.close()
+        reader.call("SUBSCRIBE", destination="q", ack="client")
+        reader.call("ACK", id=reader.expect("MESSAGE").headers["ack"])
+        becomes(lambda: states(case), ["blocked", "blocking"])
+    finally:
+        case.ctl("set_disk_free_limit", "50MB")
+    sender.expect("RECEIPT")
+    equal(reader.expect("MESSAGE").body, b"during")
+
+
+def test_what_a_client_sent_before_it_left_arrives(case: Case) -> None:
+    client = case.raw()
+    client.socket.sendall(frame("SEND", b"x" * 100, destination="q", x_queue_type="quorum") * 20_000)
+    client.close()
+    becomes(lambda: list(case.queues()), ["q"])
+    case.holds("q", 20_000)
+
+
+def test_revoked_rights_end_a_subscription_and_a_deleted_user_its_connection(case: Case) -> None:
+    client = case.raw(1, **case.add_user("leaving"))
+    client.call("SUBSCRIBE", destination="q", id=1)
+    case.permit("leaving", read="^$")
+    case.raw().call("SEND", destination="q")
+    client.expect("ERROR", message="Server cancelled subscription", subscription=1)
+    case.holds("q", 1)
+    case.api("DELETE", "users/leaving")
+    client.fails("connection_forced")
+
+
+def test_connections_are_listed_and_limited(case: Case) -> None:
+    case.api("PUT", "vhost-limits/{}/max-connections", {"value": 1})
+    session = case.dial(1).connect(host=case.vhost).headers["session"]
+    assert f"{session}\t1.2\tguest" in case.ctl("list_stomp_connections", "session_id", "version", "auth_login")
+    refused = case.dial()
+    refused.send("CONNECT", host=case.vhost)
+    assert b"limit" in refused.fails("Bad CONNECT").body
+
+
+def test_the_load_generator_gets_all_its_messages(case: Case) -> None:
+    uris = ",".join(f"amqp://127.0.0.1:{port}/{case.vhost}" for port in case.scenario.ports)
+    ports = ",".join(str(node["stomp"]) for node in case.nodes)
+    report = json.loads(case.warren(*f"perf stomp --json --uri {uris} --port {ports} -x 2 --queues 2 --messages 10000".split()))
+    equal([report["confirmed"], report["consumed"]], [10_000] * 2)
+
+
+def test_maintenance_closes_connections_and_returns_their_messages(case: Case) -> None:
+    client = case.raw()
+    client.call("SEND", destination="q", x_queue_type="quorum")
+    client.call("SUBSCRIBE", destination="q", ack="client")
+    client.expect("MESSAGE")
+    case.ctl("drain", tool="upgrade")
+    client.fails("connection_forced")
+    case.holds("q", 1, node=1)
+    case.ctl("revive", tool="upgrade")
