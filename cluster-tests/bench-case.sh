@@ -1,7 +1,7 @@
 #!/bin/bash
 # One run of one case of bench.sh against a running broker. Prints JSON objects, one per line.
 #   bench-case.sh PATH/TO/warren CASE ADDRESSES PIDS
-# ADDRESSES are URIs in the case's protocol, or HOST:PORT for MQTT. Both lists have commas; PIDS may be empty.
+# ADDRESSES are URIs in the case's protocol, AMQP's for STOMP, or HOST:PORT for MQTT. Both lists have commas; PIDS may be empty.
 set -euo pipefail
 (($# == 4)) || { sed -n 2,4p "$0" >&2; exit 64; }
 warren=$1 case=$2 addresses=$3 pids=$4
@@ -59,13 +59,13 @@ counting_syncs() {
     '{ syncs += $1 } END { printf "{\"syncs_per_second\": %.0f}\n", syncs / (now - began) }' "$counts"
 }
 
-# load PROTOCOL CASE
+# load PROTOCOL CASE [OPTION...]
 load() {
   local options
   options=$(options_of "$2")
   [[ $options = *--warmup* || $options = *--messages* ]] || options+=" --warmup ${BENCH_WARMUP:-2}"
   # shellcheck disable=SC2086 # options are words
-  counting_syncs "$warren" perf "$1" --json --quiet --duration "$seconds" --uri "$addresses" ${pids:+--pids "$pids"} $options
+  counting_syncs "$warren" perf "$1" --json --quiet --duration "$seconds" --uri "$addresses" ${pids:+--pids "$pids"} $options "${@:3}"
 }
 
 mqtt() { "$warren" perf "$@" --json --address "$addresses" ${pids:+--pids "$pids"}; }
@@ -117,6 +117,7 @@ case $case in
     python3 "$here/bench_http.py" "http://127.0.0.1:$(port 4)" --metrics "http://127.0.0.1:$(port 40)/metrics" \
       --type "${case#http-}" --queues "$(scaled 10000)" --keep ;;
   amqp10-*) load amqp10 "${case#amqp10-}" ;;
+  stomp-*) load stomp "${case#stomp-}" --port "$(for first in ${addresses//,/ }; do port -3200; done | paste -sd,)" ;;
   native-*) load stream "$case" ;;
   *) load amqp091 "$case" ;;
 esac

@@ -8,7 +8,7 @@ warren=${1:?usage: bench.sh PATH/TO/warren}
 here=$(cd "$(dirname "$0")" && pwd)
 export BENCH_SECONDS=${BENCH_SECONDS:-10} LC_ALL=C.UTF-8
 rounds=${BENCH_ROUNDS:-3}
-cases=${BENCH_CASES:-amqp10-idle small large tls many confirm confirm-ack confirm-8k workers huge paced get classic-small classic-large amqp10-small amqp10-classic-small mqtt-qos0 mqtt-qos1}
+cases=${BENCH_CASES:-amqp10-idle small large tls many confirm confirm-ack confirm-8k workers huge paced get classic-small classic-large amqp10-small amqp10-classic-small mqtt-qos0 mqtt-qos1 stomp-small stomp-classic-small}
 work=$(mktemp -d "${TMPDIR:-/tmp}/warren-bench-XXXXXX")
 running=()
 results=${BENCH_RESULTS:-$work/results}
@@ -47,6 +47,7 @@ warren_nodes() {
       echo "listeners.tcp.1 = 127.0.0.1:$((15680 + i))"
       echo "listeners.ssl.1 = 127.0.0.1:$((15700 + i))"
       echo "stream.listeners.tcp.1 = 127.0.0.1:$((15750 + i))"
+      echo "stomp.listeners.tcp.1 = 127.0.0.1:$((12480 + i))"
       echo "mqtt.listeners.tcp.1 = 127.0.0.1:$((12680 + i))"
       printf '%s.tcp.ip = 127.0.0.1\n' management prometheus
       echo "management.tcp.port = $((15684 + i))"
@@ -100,6 +101,7 @@ start() {
     *)
       # Only where needed, since they slow RabbitMQ down.
       [[ $2 != shovel && $2 != http-* ]] || plugins=rabbitmq_shovel_management,rabbitmq_prometheus
+      [[ $2 != stomp-* ]] || plugins=rabbitmq_stomp
       peer=$1
       BENCH_RABBITMQ_PLUGINS=$plugins limited "$peers" start "$peer" >/dev/null || return
       uris=$("$peers" url "$peer" | sed -E 's#([^,]+)#amqp://guest:guest@\1/%2f#g')
@@ -114,7 +116,7 @@ applies() {
   case $1:$2 in
     external:mqtt-*) [ -n "${BENCH_MQTT:-}" ] ;;
     external:native-*) [ -n "${BENCH_STREAM_URL:-}" ] ;;
-    external:*idle | external:fill-* | external:http-* | external:shovel | external:failover | external:tls) false ;;
+    external:*idle | external:fill-* | external:http-* | external:shovel | external:stomp-* | external:failover | external:tls) false ;;
     external:*) [[ -n ${BENCH_URL:-} && ($2 != *classic-* || $BENCH_URL != *,*) ]] ;;
     *:tls) [[ $1 = warren* ]] ;;
     *:*classic-* | *:amqp*-idle) [[ $1 = *1 ]] ;;
@@ -144,11 +146,11 @@ run_case() {
 run_rounds() {
   local count=$rounds round
   ((EPOCHSECONDS < ${BENCH_DEADLINE:-EPOCHSECONDS + 1})) || { echo "no time left" >&2; return 1; }
-  if has_own_broker "$2" || [ "$2" = idle ]; then stop; fi
+  if has_own_broker "$2" || [[ $2 = idle || $2 = stomp-* ]]; then stop; fi
   if has_own_broker "$2" || [[ $2 = failover || $2 = mqtt-connect || $2 = declare-* ]]; then count=1; fi
   $up || start "$1" "$2" || return
   for round in $(seq "$count"); do run_case "$1" "$2" >"$3/$round.jsonl" || return; done
-  if has_own_broker "$2" || [ "$2" = failover ]; then stop; fi
+  if has_own_broker "$2" || [[ $2 = failover || $2 = stomp-* ]]; then stop; fi
 }
 
 # measure BROKER

@@ -36,6 +36,7 @@ END
     printf 'management.tcp.ip = 127.0.0.1\nmanagement.tcp.port = %s\n' $((port + 4)) >>"$home/rabbitmq.conf"
     [[ $BENCH_RABBITMQ_PLUGINS != *stream* ]] ||
       printf 'stream.listeners.tcp.1 = 127.0.0.1:%s\nstream.advertised_host = 127.0.0.1\n' $((port - 3100)) >>"$home/rabbitmq.conf"
+    [[ $BENCH_RABBITMQ_PLUGINS != *stomp* ]] || echo "stomp.listeners.tcp.1 = 127.0.0.1:$((port - 3200))" >>"$home/rabbitmq.conf"
     [[ $BENCH_RABBITMQ_PLUGINS != *prometheus* ]] ||
       printf 'prometheus.tcp.ip = 127.0.0.1\nprometheus.tcp.port = %s\n' $((port + 40)) >>"$home/rabbitmq.conf"
   else
