@@ -146,7 +146,7 @@ class Pods(unittest.TestCase):
             self.assertRegex(first.log(), r"started TLS \(SSL\) listener on \S+:5671")
             listening = {int(port) for port in re.findall(r"port: (\d+)", first.exec("rabbitmq-diagnostics", "listeners"))}
             self.assertEqual(listening, {port["containerPort"] for port in pods.main["ports"]})
-            self.assertEqual(listening, {5551, 5671, 8883, 15671, 15676, 15692, 25672})
+            self.assertEqual(listening, {5551, 5671, 8883, 15671, 15673, 15676, 15692, 25672, 61614})
 
             context = ssl.create_default_context(cafile=authority)
             nodes = clients(pods, "shop", "secret", port=5671, ssl_options=pika.SSLOptions(context, first.spec.hostname))

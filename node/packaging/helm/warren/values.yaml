@@ -17,7 +17,7 @@ auth:
   # Set it if your tool renders the chart without access to the cluster: each rendering would generate other secrets.
   existingSecret: ""
 
-# Beside rabbitmq_management and rabbitmq_prometheus. The ports of MQTT and the stream protocol are added to the Service.
+# Beside rabbitmq_management and rabbitmq_prometheus. The ports of MQTT, STOMP and the stream protocol are added to the Service.
 plugins: []
 
 # Lines in the syntax of rabbitmq.conf. They override the chart's own.

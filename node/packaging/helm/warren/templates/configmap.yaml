@@ -36,7 +36,7 @@ data:
     ssl_options.verify = verify_peer
     ssl_options.fail_if_no_peer_cert = true
     {{- end }}
-    {{- range $protocol := list "mqtt" "stream" }}
+    {{- range $protocol := list "mqtt" "stomp" "stream" }}
     {{- with get $ports (printf "%ss" $protocol) }}
     {{ $protocol }}.listeners.ssl.default = {{ . }}
     {{- if $tls.only }}
@@ -44,17 +44,19 @@ data:
     {{- end }}
     {{- end }}
     {{- end }}
-    {{- with get $ports "web-mqtts" }}
-    web_mqtt.ssl.port = {{ . }}
-    web_mqtt.ssl.certfile = /etc/warren-tls/tls.crt
-    web_mqtt.ssl.keyfile = /etc/warren-tls/tls.key
+    {{- range $protocol := list "mqtt" "stomp" }}
+    {{- with get $ports (printf "web-%ss" $protocol) }}
+    web_{{ $protocol }}.ssl.port = {{ . }}
+    web_{{ $protocol }}.ssl.certfile = /etc/warren-tls/tls.crt
+    web_{{ $protocol }}.ssl.keyfile = /etc/warren-tls/tls.key
     {{- if $tls.verifyClients }}
-    web_mqtt.ssl.cacertfile = /etc/warren-tls/ca.crt
-    web_mqtt.ssl.verify = verify_peer
-    web_mqtt.ssl.fail_if_no_peer_cert = true
+    web_{{ $protocol }}.ssl.cacertfile = /etc/warren-tls/ca.crt
+    web_{{ $protocol }}.ssl.verify = verify_peer
+    web_{{ $protocol }}.ssl.fail_if_no_peer_cert = true
     {{- end }}
     {{- if $tls.only }}
-    web_mqtt.tcp.listener = none
+    web_{{ $protocol }}.tcp.listener = none
+    {{- end }}
     {{- end }}
     {{- end }}
     {{- end }}
