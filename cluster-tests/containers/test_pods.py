@@ -135,7 +135,7 @@ class Pods(unittest.TestCase):
             }
             manifests = render(
                 "tls.secretName=tls,tls.peerSecretName=tls,tls.only=true,tls.verifyClients=true",
-                "definitions.secretName=definitions,plugins={rabbitmq_web_mqtt,rabbitmq_stream}",
+                "definitions.secretName=definitions,plugins={rabbitmq_web_mqtt,rabbitmq_web_stomp,rabbitmq_stream}",
             )
             manifests.append(secret("tls", {path.name: path.read_text() for path in [certificate, key, authority]}))
             manifests.append(secret("definitions", {"definitions.json": json.dumps(definitions)}))
