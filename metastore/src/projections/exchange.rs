@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use warren_proto::amqp10::filter::Selector;
 use warren_proto::amqp091::TableRef;
 use warren_proto::ids::NodeId;
 
@@ -32,6 +33,7 @@ enum Table {
     Fanout(Fanout),
     Topic(Topic),
     Headers(Headers),
+    Selectors(Headers<Option<Selector>>),
     Balancer(Box<Balancer>),
     /// Of a type that this binary does not know.
     None,
@@ -47,6 +49,7 @@ impl ExchangeView {
             ExchangeKind::Other(_) => match record.kind.balancing() {
                 Some(balancing) => Table::Balancer(Box::new(Balancer::new(balancing, &record.arguments))),
                 None if record.kind.is_federation_upstream() => Table::Fanout(Fanout::default()),
+                None if record.kind.is_jms_topic() => Table::Selectors(Headers::default()),
                 None => Table::None,
             },
         };
@@ -83,6 +86,7 @@ impl ExchangeView {
         match &mut self.table {
             Table::Balancer(balancer) => balancer.set(key, destination, of.created(tree).filter(|_| is)),
             Table::Headers(headers) => headers.change(destination, change),
+            Table::Selectors(selectors) => selectors.change(destination, change),
             Table::Direct(direct) if is => direct.insert(key, destination),
             Table::Direct(direct) => direct.remove(key, &destination),
             Table::Topic(topic) if is => topic.insert(key, destination),
@@ -97,7 +101,12 @@ impl ExchangeView {
     pub(super) fn direct(&self, key: &[u8]) -> Option<&Destinations> {
         match &self.table {
             Table::Direct(direct) => direct.get(key),
-            Table::Fanout(_) | Table::Topic(_) | Table::Headers(_) | Table::Balancer(_) | Table::None => None,
+            Table::Fanout(_)
+            | Table::Topic(_)
+            | Table::Headers(_)
+            | Table::Selectors(_)
+            | Table::Balancer(_)
+            | Table::None => None,
         }
     }
 
@@ -124,6 +133,7 @@ impl ExchangeView {
             Table::Fanout(fanout) => fanout.iter().for_each(found),
             Table::Topic(topic) => keys.iter().for_each(|key| topic.for_each_match(key, found)),
             Table::Headers(bindings) => bindings.for_each_match(headers, found),
+            Table::Selectors(bindings) => bindings.for_each_match(headers, found),
             Table::Balancer(balancer) => balancer.choose(node, keys, headers).into_iter().for_each(found),
             Table::None => {}
         }
@@ -137,7 +147,7 @@ impl ExchangeView {
             Table::Fanout(fanout) => fanout.iter().count(),
             Table::Topic(topic) => topic.nodes(),
             Table::Balancer(balancer) => balancer.len(),
-            Table::Headers(_) | Table::None => 0,
+            Table::Headers(_) | Table::Selectors(_) | Table::None => 0,
         }
     }
 }

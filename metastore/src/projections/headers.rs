@@ -77,17 +77,31 @@ impl HeaderLookup for TableRef<'_> {
 type Place = (Destination, Arc<[u8]>);
 
 /// The bindings, by destination and key; each holds one matcher for each table of arguments.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Headers(OrderedMap<Place, OrderedMap<Arc<[u8]>, Arc<Matcher>>>);
+#[derive(Clone, Debug)]
+pub(super) struct Headers<C = Matcher>(OrderedMap<Place, ByArguments<C>>);
 
-impl Headers {
+type ByArguments<C> = OrderedMap<Arc<[u8]>, Arc<C>>;
+
+/// What a binding's arguments ask of a message's headers.
+pub(super) trait Condition {
+    fn of(arguments: &[u8]) -> Self;
+    fn matches(&self, headers: &dyn HeaderLookup) -> bool;
+}
+
+impl<C> Default for Headers<C> {
+    fn default() -> Self {
+        Headers(OrderedMap::default())
+    }
+}
+
+impl<C: Condition> Headers<C> {
     pub(super) fn change(&mut self, destination: Destination, change: &BindingChange) {
         let place = (destination, change.of.key.clone());
         // A map keeps the key that it has, so the old destination has to go first.
         let mut matchers = self.0.remove(&place).unwrap_or_default();
         if change.is_bound {
             change.removed.iter().for_each(|table| drop(matchers.remove(table)));
-            change.added.iter().for_each(|table| drop(matchers.insert(Arc::clone(table), Matcher::of(table).into())));
+            change.added.iter().for_each(|table| drop(matchers.insert(Arc::clone(table), Arc::new(C::of(table)))));
             self.0.insert(place, matchers);
         }
     }
@@ -116,13 +130,13 @@ impl HeaderLookup for NoHeaders {
 
 /// One binding's arguments, ready to compare.
 #[derive(Clone, Debug)]
-struct Matcher {
+pub(super) struct Matcher {
     /// One field that agrees is enough.
     any: bool,
     fields: Box<[(Box<[u8]>, FieldValue)]>,
 }
 
-impl Matcher {
+impl Condition for Matcher {
     /// Arguments that cannot be read match nothing: a declare refuses them, an import may not.
     fn of(arguments: &[u8]) -> Self {
         let nothing = Matcher { any: true, fields: Box::default() };

@@ -22,7 +22,7 @@ pub enum ExchangeKind {
     Topic,
     /// Binding arguments against message headers.
     Headers,
-    /// A [`Balancing`] type, or a type of a newer binary, which routes nowhere here.
+    /// A type that begins with `x-`, or a type of a newer binary, which routes nowhere here.
     Other(Arc<str>),
 }
 
@@ -43,6 +43,11 @@ impl ExchangeKind {
     /// Whether it is the type that federation links declare at their upstream: a fanout with a hop limit.
     pub fn is_federation_upstream(&self) -> bool {
         self.name() == "x-federation-upstream"
+    }
+
+    /// Whether it is the type that routes by JMS selectors.
+    pub fn is_jms_topic(&self) -> bool {
+        self.name() == "x-jms-topic"
     }
 
     /// How the type chooses a destination, if it chooses one.

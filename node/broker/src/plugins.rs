@@ -53,6 +53,7 @@ const CATALOGUE: &[(&str, &[&str])] = &[
     ("rabbitmq_federation_common", &[]),
     ("rabbitmq_federation_management", &["rabbitmq_federation", "rabbitmq_management"]),
     ("rabbitmq_federation_prometheus", &["rabbitmq_federation", "rabbitmq_prometheus"]),
+    ("rabbitmq_jms_topic_exchange", &[]),
     ("rabbitmq_management", &["rabbitmq_management_agent"]),
     ("rabbitmq_management_agent", &["rabbitmq_web_dispatch"]),
     ("rabbitmq_mqtt", &[]),

@@ -98,7 +98,12 @@ fn integers<T: TryFrom<i128>, const N: usize>(items: &[Term]) -> Option<[T; N]> 
 
 /// Parses one term, with or without its full stop. `None` if there are only blanks and comments.
 pub fn parse(text: &str) -> Result<Option<Term>, SyntaxError> {
-    let mut parser = Parser { rest: text, line: 1 };
+    parse_to_depth(text, MAX_DEPTH)
+}
+
+/// [`parse`] with another bound on nesting.
+pub fn parse_to_depth(text: &str, max_depth: usize) -> Result<Option<Term>, SyntaxError> {
+    let mut parser = Parser { rest: text, line: 1, max_depth };
     if parser.peek().is_none() {
         return Ok(None);
     }
@@ -112,6 +117,7 @@ pub fn parse(text: &str) -> Result<Option<Term>, SyntaxError> {
 
 struct Parser<'t> {
     rest: &'t str,
+    max_depth: usize,
     line: usize,
 }
 
@@ -156,8 +162,8 @@ impl<'t> Parser<'t> {
     }
 
     fn term(&mut self, depth: usize) -> Result<Term, SyntaxError> {
-        if depth > MAX_DEPTH {
-            return Err(self.expected("at most 64 levels of nesting"));
+        if depth > self.max_depth {
+            return Err(self.expected("fewer levels of nesting"));
         }
         let (first, line) = (self.peek(), self.line);
         let element = |parser: &mut Self| parser.term(depth + 1);

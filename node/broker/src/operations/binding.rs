@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use warren_cluster::events::Attributed;
 use warren_cluster::metadata::{Metadata, WriteError};
-use warren_metastore::projections::{MAX_HASH_WORDS, MAX_WEIGHT, binding_weight, hash_words};
+use warren_metastore::projections::{MAX_HASH_WORDS, MAX_WEIGHT, binding_selector, binding_weight, hash_words};
 use warren_metastore::records::{Balancing, Binding, DestinationKind, Exchange, ExchangeKind};
 use warren_metastore::tree::{AbortCode, MetaError};
-use warren_proto::table::FieldTable;
+use warren_proto::table::{FieldTable, TableRef};
 use warren_queue_host::capabilities::Capabilities;
 use warren_queue_host::error::{BrokerError, Precondition, Refusal, no_exchange, no_queue};
 
@@ -126,6 +126,7 @@ pub(crate) fn fits(metadata: &Metadata, source: &Exchange, spec: &BindingSpec) -
         ExchangeKind::Topic => check_topic_key(spec),
         ExchangeKind::Headers => check_x_match(spec),
         ExchangeKind::Direct | ExchangeKind::Fanout => Ok(()),
+        ExchangeKind::Other(_) if source.kind.is_jms_topic() => check_selector(spec),
         ExchangeKind::Other(_) => match source.kind.balancing() {
             Some(Balancing::ConsistentHash) => check_weight(spec),
             Some(Balancing::LocalRandom) => check_local_random(metadata, &source.vhost, spec),
@@ -143,6 +144,11 @@ pub(crate) fn binding(vhost: &Arc<str>, spec: &BindingSpec) -> Binding {
         key: spec.key.as_slice().into(),
         arguments: bare(&spec.arguments.sorted()),
     }
+}
+
+fn check_selector(spec: &BindingSpec) -> Result<(), BrokerError> {
+    let selector = binding_selector(TableRef::new(&bare(&spec.arguments)));
+    selector.map(drop).map_err(|cause| Precondition::InvalidSelector { exchange: spec.source.clone(), cause }.into())
 }
 
 fn check_weight(spec: &BindingSpec) -> Result<(), BrokerError> {

@@ -43,6 +43,17 @@ impl Topology {
         Some(limit.saturating_sub(others.map(|other| other.exchange_count()).sum()))
     }
 
+    /// Fails while the cluster may have a node that does not know the type, and so would drop its messages.
+    pub(crate) fn check_all_nodes_route(&self, kind: &ExchangeKind) -> Result<(), BrokerError> {
+        let feature = || format!("exchange type '{}'", kind.name());
+        if kind.balancing().is_some() || kind.is_federation_upstream() {
+            self.flags.require_warren_0_2(&feature())?;
+        } else if kind.is_jms_topic() {
+            self.flags.require_warren_0_3(&feature())?;
+        }
+        Ok(())
+    }
+
     /// Declares an exchange, or checks that it exists.
     pub async fn exchange_declare(&self, cx: &Context, spec: ExchangeSpec) -> Result<(), BrokerError> {
         let name = clean_name(&spec.name);
@@ -59,9 +70,7 @@ impl Topology {
         }
         let kind = ExchangeKind::from_name(&spec.kind);
         check_type(&kind, &spec.arguments)?;
-        if kind.balancing().is_some() || kind.is_federation_upstream() {
-            self.flags.require_warren_0_2(&format!("exchange type '{}'", spec.kind))?;
-        }
+        self.check_all_nodes_route(&kind)?;
         self.access.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Exchange(&name))?;
         let alternate = alternate_of(cx, &name, &spec.arguments)?;
         if self.metadata.exchange(&cx.vhost, &name).is_none() {
@@ -136,7 +145,7 @@ impl Topology {
 /// Checks that the exchange type exists and takes these arguments.
 pub fn check_type(kind: &ExchangeKind, arguments: &FieldTable) -> Result<(), BrokerError> {
     let checked = match (kind, kind.balancing()) {
-        (ExchangeKind::Other(name), None) if !kind.is_federation_upstream() => {
+        (ExchangeKind::Other(name), None) if !kind.is_federation_upstream() && !kind.is_jms_topic() => {
             Err(Precondition::UnknownExchangeType { kind: name.to_string() })
         }
         (_, Some(Balancing::ConsistentHash)) => HashOn::from_arguments(TableRef::new(&bare(arguments)))

@@ -39,6 +39,8 @@ pub enum Precondition {
     InUse { kind: &'static str, name: String, vhost: String },
     #[error("unknown exchange type '{kind}'")]
     UnknownExchangeType { kind: String },
+    #[error("invalid arg 'rjms_erlang_selector' for a binding of exchange '{exchange}': {cause}")]
+    InvalidSelector { exchange: String, cause: warren_proto::amqp10::filter::SelectorError },
     #[error("{reason}")]
     InvalidHashArguments { reason: String },
     #[error("invalid type '{found}' for arg 'alternate-exchange' in exchange '{exchange}' in vhost '{vhost}'")]

@@ -44,6 +44,19 @@ pub enum Expression {
     Binary(Operator, Box<[Expression; 2]>),
     Like(Box<Expression>, Pattern),
     In(Box<Expression>, Vec<Expression>),
+    /// A value, and its lowest and highest bound.
+    Between(Box<[Expression; 3]>),
+}
+
+/// A message whose fields an expression reads.
+pub trait Subject<'a> {
+    fn field(&self, field: &Field) -> Option<Value<'a>>;
+}
+
+impl<'a, 'm: 'a> Subject<'a> for Sections<'m> {
+    fn field(&self, field: &Field) -> Option<Value<'a>> {
+        field.get(self)
+    }
 }
 
 impl Expression {
@@ -51,14 +64,14 @@ impl Expression {
         Self::Binary(operator, Box::new([left, right]))
     }
 
-    pub fn evaluate<'a>(&'a self, message: &Sections<'a>, now_ms: u64) -> Scalar<'a> {
+    pub fn evaluate<'a>(&'a self, message: &impl Subject<'a>, now_ms: u64) -> Scalar<'a> {
         let value = |expression: &'a Expression| expression.evaluate(message, now_ms);
         match self {
             Self::Literal(Scalar::Bytes(bytes)) => Scalar::Bytes(Cow::Borrowed(&bytes[..])),
             Self::Literal(scalar) => scalar.clone(),
-            Self::Field(field) => field.get(message).unwrap_or_default().into(),
-            Self::Exists(field) => Scalar::Bool(field.get(message).is_some()),
-            Self::IsNull(field) => Scalar::Bool(field.get(message).unwrap_or_default() == Value::Null),
+            Self::Field(field) => message.field(field).unwrap_or_default().into(),
+            Self::Exists(field) => Scalar::Bool(message.field(field).is_some()),
+            Self::IsNull(field) => Scalar::Bool(message.field(field).unwrap_or_default() == Value::Null),
             Self::Now => Scalar::Integer(now_ms.into()),
             Self::Not(inner) => value(inner).truth().map_or(Scalar::Unknown, |truth| Scalar::Bool(!truth)),
             Self::Binary(operator, operands) => match (operator, value(&operands[0])) {
@@ -69,6 +82,12 @@ impl Expression {
                 Scalar::Bytes(text) => Scalar::Bool(pattern.matches(&text)),
                 _ => Scalar::Unknown,
             },
+            Self::Between(operands) => {
+                let subject = value(&operands[0]);
+                let above = Operator::GreaterOrEqual.apply(&subject, &value(&operands[1]));
+                let below = Operator::LessOrEqual.apply(&subject, &value(&operands[2]));
+                above.zip(below).and_then(|(a, b)| Operator::And.apply(&a, &b)).unwrap_or(Scalar::Unknown)
+            }
             Self::In(subject, members) => match value(subject) {
                 Scalar::Unknown => Scalar::Unknown,
                 subject => Scalar::Bool(members.iter().any(|member| subject.equals(&value(member)))),

@@ -1,4 +1,4 @@
-//! Property and SQL filters (AMQP Filter Expressions 1.0). Both compile to one expression tree.
+//! Property and SQL filters (AMQP Filter Expressions 1.0), and JMS selectors. All compile to one expression tree.
 
 mod expression;
 mod field;
@@ -6,11 +6,13 @@ mod lexer;
 mod like;
 mod parser;
 mod property;
+mod selector;
 #[cfg(test)]
 mod tests;
 
 use super::{Map, Sections};
 use expression::Expression;
+pub use selector::{Selector, SelectorError};
 
 /// Why a filter is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -39,9 +39,7 @@ impl Run<'_> {
             ));
             return Ok(None);
         }
-        if (kind.balancing().is_some() || kind.is_federation_upstream())
-            && let Err(error) = self.broker.flags.require_warren_0_2(&of.kind)
-        {
+        if let Err(error) = self.broker.topology.check_all_nodes_route(&kind) {
             self.notice(format!("exchange '{}' in virtual host '{vhost}' is left out: {error}", of.name));
             return Ok(None);
         }
@@ -160,7 +158,11 @@ impl Run<'_> {
             key: of.routing_key.clone().into_bytes(),
             arguments,
         };
-        fits(metadata, &source, &spec)?;
+        match fits(metadata, &source, &spec) {
+            // RabbitMQ stores a binding before it reads the selector, so it exports invalid ones too.
+            Err(error) if source.kind.is_jms_topic() => return left_out(&error.to_string()),
+            checked => checked?,
+        }
         let binding = binding(&source.vhost, &spec);
         if binding.exists(metadata.projections().peek().tree()).unwrap_or(false) {
             return Ok(None);

@@ -13,12 +13,13 @@ use crate::Role::{Anyone, Management, Monitoring};
 use crate::rates::{self, Rates};
 use crate::{Call, Result, Route, ok, openapi};
 
-const EXCHANGE_TYPES: [(&str, &str); 8] = [
+const EXCHANGE_TYPES: [(&str, &str); 9] = [
     ("direct", "Routes by equal keys"),
     ("fanout", "Routes to every binding"),
     ("headers", "Routes by message headers"),
     ("topic", "Routes by key patterns"),
     ("x-consistent-hash", "Spreads keys over weighted bindings"),
+    ("x-jms-topic", "Routes by JMS message selectors"),
     ("x-local-random", "Routes to a random queue on the publisher's node"),
     ("x-modulus-hash", "Spreads keys evenly over bindings"),
     ("x-random", "Routes to a random binding"),
