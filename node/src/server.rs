@@ -521,6 +521,7 @@ impl Server {
             default_permissions: settings.defaults.permissions.clone(),
             vhost_defaults: settings.defaults.new_vhosts.clone(),
             statistics: settings.statistics,
+            interceptors: settings.interceptors,
             event_vhost: settings.event_vhost.clone().unwrap_or_else(|| settings.defaults.vhost.clone()),
             auth_backends: settings.auth.backends.clone(),
             http_auth_backends: settings.auth.http_backends.clone(),

@@ -10,11 +10,12 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 use warren_metastore::projections::HeaderLookup;
 use warren_proto::amqp091::PropertiesRef;
-use warren_proto::message::Format;
+use warren_proto::message::{Format, Stamps};
 use warren_queue_host::error::{BrokerError, Precondition, Refusal, no_exchange};
 use warren_queue_host::route::{Route, Traced};
 
 use crate::access::{IMPERSONATOR, Permission, Principal, Resource, check_topics};
+use crate::interceptors::StampedHeaders;
 use crate::node::Broker;
 
 pub use put::adopt_deaths;
@@ -30,12 +31,14 @@ pub struct Publisher {
     /// Exchanges that the user may write to as of `generation`, oldest first.
     writable: SmallVec<[Arc<str>; 2]>,
     generation: u64,
+    stamps: Option<Arc<Stamps>>,
 }
 
 impl Publisher {
     /// A publisher for an authenticated user.
     pub fn new(broker: Arc<Broker>, user: Arc<Principal>, vhost: Arc<str>) -> Self {
-        Publisher { broker, user, vhost, writable: SmallVec::new(), generation: 0 }
+        let stamps = broker.config.interceptors.incoming(broker.name());
+        Publisher { broker, user, vhost, writable: SmallVec::new(), generation: 0, stamps }
     }
 
     /// Routes a message by its routing keys and headers.
@@ -73,6 +76,10 @@ impl Publisher {
         if vhost.record().is_some_and(|vhost| vhost.tracing) {
             route.traced = Some(Arc::new(Traced { vhost: Arc::clone(&self.vhost), user: Arc::clone(&self.user.name) }));
         }
+        // Stamps are annotations, which the legacy format lacks.
+        route.stamps = self.stamps.clone().filter(|_| self.format() != Format::Legacy);
+        let stamped = route.stamps.as_deref().map(|stamps| StampedHeaders { stamps, published: headers });
+        let headers = stamped.as_ref().map(|stamped| stamped as &dyn HeaderLookup).or(headers);
         route.repeatable = vhost.route_on(self.broker.me(), exchange, keys, headers, &mut route.queues);
         Ok(route)
     }

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use warren_metastore::projections::Routed;
+use warren_proto::message::{Message, Stamps};
 
 use crate::direct_reply::ReplyAddress;
+use crate::queue_rpc::protocol::QueuedMessage;
 
 /// The destinations of an authorised publish.
 #[derive(Debug, Clone, Default)]
@@ -13,6 +15,8 @@ pub struct Route {
     pub exchange: Option<Arc<str>>,
     /// Set while the virtual host is traced.
     pub traced: Option<Arc<Traced>>,
+    /// Set if the node intercepts incoming messages.
+    pub stamps: Option<Arc<Stamps>>,
     /// The queues, each once.
     pub queues: Routed,
     /// The direct reply addresses, each once.
@@ -35,6 +39,16 @@ pub struct Traced {
 }
 
 impl Route {
+    /// Applies the interceptors. Frontends cache heads and routes, so the time can only be added after them.
+    #[inline]
+    pub(crate) fn stamp(&self, message: &mut QueuedMessage) {
+        if let Some(stamps) = &self.stamps
+            && let Ok(head) = Message::parse(message.head.clone())
+        {
+            message.head = head.stamped(stamps, warren_env::time::wall_ms()).head().clone();
+        }
+    }
+
     /// Whether the message is unroutable.
     pub fn is_empty(&self) -> bool {
         self.queues.is_empty() && self.replies.is_empty()

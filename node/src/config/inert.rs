@@ -113,7 +113,6 @@ const INERT: &[InertKey] = &[
     ("log.prelaunch.**", any, Why::NoMeaning),
     ("log.connection|channel|queue|federation|upgrade|ra|mirroring|user|default.file", any, Why::NotYet),
     ("log.connection|channel|queue|federation|upgrade|ra|mirroring|user|default.rotation.*", any, Why::NotYet),
-    ("message_interceptors.**", any, Why::NotYet),
     ("channel_interceptor.**", any, Why::NoMeaning),
     ("runtime_parameters.**", any, Why::NotYet),
     ("sole_connection.**", any, Why::NotYet),

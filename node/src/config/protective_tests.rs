@@ -159,7 +159,8 @@ const OTHERS: &str = "
     management.disable_stats management.enable_queue_totals management.headers. management.listener.port
     management.oauth_
     management.listener.ssl management.path_prefix management.rates_mode management.ssl. management.tcp.compress
-    management.tcp.idle_timeout management.tcp.port memory_ metadata_store. mnesia_ mqtt.disconnect_on_unauthorized
+    management.tcp.idle_timeout management.tcp.port memory_ message_interceptors.
+    metadata_store. mnesia_ mqtt.disconnect_on_unauthorized
     mqtt.durable_queue_type mqtt.exchange mqtt.ignore_colons_in_username mqtt.listeners.ssl mqtt.mailbox_soft_limit
     mqtt.max_keepalive mqtt.max_qos mqtt.max_session_expiry mqtt.max_topic_slashes mqtt.message_interceptors.
     mqtt.prefetch mqtt.receive_maximum mqtt.retained_message_store mqtt.shared_subscriptions mqtt.sparkplug

@@ -26,6 +26,8 @@ pub struct Settings {
     pub management: Management,
     /// The metrics endpoint.
     pub prometheus: super::prometheus::Prometheus,
+    /// `message_interceptors.*`.
+    pub interceptors: warren_broker::Interceptors,
     /// `event_exchange.vhost`.
     pub event_vhost: Option<String>,
     /// What is counted and sampled.
@@ -466,6 +468,7 @@ impl Default for Settings {
             tls: Tls::default(),
             management: Management::default(),
             prometheus: Default::default(),
+            interceptors: Default::default(),
             event_vhost: None,
             statistics: Default::default(),
             listeners: Listeners {

@@ -268,6 +268,11 @@ impl<'a> PropertiesRef<'a> {
         }
     }
 
+    /// Writes the block with its timestamp replaced or added.
+    pub fn write_with_timestamp(&self, seconds: u64, out: &mut BytesMut) {
+        self.write_replacing(Property::Timestamp, out, |out| out.put_u64(seconds));
+    }
+
     fn copy_headers(&self, out: &mut BytesMut, keep: impl Fn(&[u8]) -> bool) {
         let Some(table) = self.headers() else { return };
         let mut rest = table.as_bytes();

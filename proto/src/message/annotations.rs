@@ -18,6 +18,8 @@ pub const TTL: &str = "ttl";
 pub const TIMESTAMP: &str = "timestamp";
 /// When the broker received the message, in ms since 1970.
 pub const RECEIVED_AT: &str = "received-at";
+/// The same by the wall clock, set by an interceptor. Consumers see it under a name of their protocol.
+pub const RECEIVED_STAMP: &str = "received-stamp";
 /// For each record of `x-death`, when the first and the last of its deaths happened: a flat array of ms since 1970.
 pub const DEATH_TIMES: &str = "death-times";
 

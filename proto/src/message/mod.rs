@@ -13,6 +13,7 @@ mod expiration;
 mod head;
 mod keys;
 mod mqtt;
+mod stamps;
 mod stream;
 
 use std::borrow::Cow;
@@ -27,6 +28,7 @@ pub use expiration::{InvalidExpiration, MAX_EXPIRATION_MS, parse_expiration};
 pub use head::{Format, head_is_durable};
 pub use keys::{KeysHeader, KeysNotArray, keys_in};
 pub use mqtt::{MqttAttributes, MqttEnvelope};
+pub use stamps::{ROUTED_BY, Stamping, Stamps};
 pub use stream::{Record, RecordPrefix};
 
 /// The protocol's own section of a message, as it was published.

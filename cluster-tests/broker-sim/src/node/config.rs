@@ -86,6 +86,7 @@ pub fn config(node: usize, plan: &Plan) -> NodeConfig {
         default_user_tags: vec!["administrator".into()],
         default_permissions: [".*"; 3].map(String::from),
         vhost_defaults: Default::default(),
+        interceptors: Default::default(),
         event_vhost: "/".into(),
         statistics: Default::default(),
         auth_backends: Default::default(),

@@ -161,6 +161,8 @@ pub struct NodeConfig {
     pub vhost_defaults: VhostDefaults,
     /// The virtual host of the event exchange.
     pub event_vhost: String,
+    /// What messages are stamped with.
+    pub interceptors: crate::Interceptors,
     /// What is counted and sampled.
     pub statistics: warren_queue_host::stats::StatsSettings,
     /// Who authenticates and authorises clients.

@@ -28,6 +28,7 @@ impl Publisher {
         self.check_put()?;
         let mut route = self.route("", &[queue.as_bytes()], None)?;
         route.replies.clear();
+        route.stamps = None;
         if route.is_empty() { Err(no_queue(&self.vhost, queue)) } else { Ok(route) }
     }
 }

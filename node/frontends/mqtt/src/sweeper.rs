@@ -10,7 +10,7 @@ use futures_util::StreamExt as _;
 use warren_broker::access::Principal;
 use warren_broker::clock::now_ms;
 use warren_broker::queue_rpc::registry::Sessions;
-use warren_broker::{Publisher, Session};
+use warren_broker::{PublishOptions, Publisher, Session};
 use warren_metastore::machine::Write;
 use warren_metastore::records::{Invalid, MqttAssignment, MqttSession, Stored};
 use warren_metastore::tree::Tree;
@@ -162,7 +162,7 @@ impl Mqtt {
         let mut publisher = Publisher::new(Arc::clone(&self.broker), Principal::system("mqtt-will"), vhost);
         let route = publisher.route(will.exchange(), &[will.routing_key()], Some(&will))?;
         let mut session = Session::open(self.broker.router(), Sessions::channel(self.broker.entry_reader()).0);
-        session.publish(&route.queues, queued(&will));
+        session.submit(&route, queued(&will), PublishOptions { token: None, mandatory: false })?;
         let _ = tokio::time::timeout(WILL_TIMEOUT, session.close()).await;
         Ok(())
     }

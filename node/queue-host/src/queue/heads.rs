@@ -57,5 +57,6 @@ impl QueueHosts {
 
 fn timestamp_of(body: &Body) -> Option<u64> {
     let Body::Here(container) = body else { return None };
-    Message::parse(container.clone()).ok()?.into_amqp091().properties().timestamp()
+    let message = Message::parse(container.clone()).ok()?;
+    message.stamped_timestamp().or_else(|| message.into_amqp091().properties().timestamp())
 }

@@ -60,9 +60,10 @@ impl Session {
     pub fn submit(
         &mut self,
         route: &Route,
-        message: QueuedMessage,
+        mut message: QueuedMessage,
         options: PublishOptions,
     ) -> Result<(), BrokerError> {
+        route.stamp(&mut message);
         if let Some(tx) = &mut self.transaction {
             return tx.publish(route, message, options.mandatory);
         }

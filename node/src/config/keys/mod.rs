@@ -6,6 +6,7 @@ mod cluster;
 mod definitions;
 mod forwarding;
 mod http;
+mod interceptors;
 mod limits;
 mod log;
 mod network;
@@ -95,6 +96,7 @@ pub fn all() -> impl Iterator<Item = &'static (&'static str, Apply)> {
         definitions::KEYS,
         forwarding::KEYS,
         http::KEYS,
+        interceptors::KEYS,
         limits::KEYS,
         log::KEYS,
         network::KEYS,

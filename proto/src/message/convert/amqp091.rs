@@ -3,8 +3,9 @@
 use bytes::BytesMut;
 
 use crate::amqp091::PropertiesRef;
-use crate::message::annotations::is_public;
+use crate::message::annotations::{RECEIVED_STAMP, is_public};
 use crate::message::head::HIDES_BCC;
+use crate::message::stamps::RECEIVED_HEADER;
 use crate::message::{DeliveryCounts, KeysHeader, Message};
 use crate::table::FieldValue;
 
@@ -23,14 +24,19 @@ impl Message {
     }
 
     fn write_changed_properties(&self, counts: DeliveryCounts, out: &mut BytesMut) {
-        let mut without_bcc = BytesMut::new();
+        let (mut without_bcc, mut stamped) = (BytesMut::new(), BytesMut::new());
         let mut properties = self.properties();
         if self.has(HIDES_BCC) {
             properties.write_without_header(KeysHeader::Bcc.name(), &mut without_bcc);
             properties = PropertiesRef::locate(&without_bcc).unwrap_or(PropertiesRef::EMPTY);
         }
+        if let Some(seconds) = self.stamped_timestamp() {
+            properties.write_with_timestamp(seconds, &mut stamped);
+            properties = PropertiesRef::locate(&stamped).unwrap_or(PropertiesRef::EMPTY);
+        }
         let public = self.annotations().iter().map_while(Result::ok).filter(|(name, _)| is_public(name));
         let mut added: Vec<_> = public.filter_map(|(name, value)| Some((name, value.to_value().ok()?))).collect();
+        added.extend(self.number(RECEIVED_STAMP).map(|ms| (RECEIVED_HEADER, FieldValue::I64(ms))));
         if counts.acquired > 0 {
             let long = |n: u64| FieldValue::I64(i64::try_from(n).unwrap_or(i64::MAX));
             added.push(("x-acquired-count", long(counts.acquired)));

@@ -11,7 +11,8 @@ use crate::amqp10::{
     write_descriptor, write_map,
 };
 use crate::amqp091::{PropertiesRef, Property};
-use crate::message::annotations::{DEATH_TIMES, is_public};
+use crate::message::annotations::{DEATH_TIMES, RECEIVED_STAMP, is_public};
+use crate::message::stamps::RECEIVED_ANNOTATION;
 use crate::message::{CC_ANNOTATION, DeliveryCounts, KeysHeader, Message};
 use crate::table::{FieldTable, FieldValue};
 
@@ -67,6 +68,10 @@ impl Message {
         }
         let cc = headers.get(KeysHeader::Cc.name()).map(|keys| (CC_ANNOTATION, keys));
         let mut written = HashSet::new();
+        if let Some(ms) = own.get(RECEIVED_STAMP).and_then(FieldValue::as_int) {
+            map.entry(Symbol(RECEIVED_ANNOTATION), Value::Timestamp(ms));
+            written.insert(RECEIVED_ANNOTATION);
+        }
         let is_address = |name: &str| name == EXCHANGE || name == ROUTING_KEY;
         for (name, value) in own.iter().chain(cc).chain(headers.iter()) {
             let deaths = value.as_array().filter(|_| name == "x-death" && self.is_dead_lettered());

@@ -7,6 +7,7 @@ use super::{ENCODED_BODY, TYPE_ANNOTATION};
 use crate::amqp10::address::Address;
 use crate::amqp10::{Sections, Unrepresentable, Value};
 use crate::amqp091::{Properties, ShortStr};
+use crate::message::stamps::{RECEIVED_ANNOTATION, RECEIVED_HEADER};
 use crate::message::{CC_ANNOTATION, Content, KeysHeader, Message};
 use crate::table::{FieldTable, FieldValue};
 
@@ -78,8 +79,13 @@ fn properties(sections: &Sections<'_>) -> Properties {
 }
 
 fn headers(sections: &Sections<'_>) -> FieldTable {
+    let received = match sections.annotations.get(RECEIVED_ANNOTATION) {
+        Some(Value::Timestamp(ms)) => Some(ms),
+        _ => None,
+    };
     let annotations = sections.annotations.named().filter_map(|(name, value)| match name {
         CC_ANNOTATION => Some((KeysHeader::Cc.name(), value)),
+        RECEIVED_ANNOTATION if received.is_some() => None,
         "x-exchange" | "x-routing-key" => None,
         _ => (!name.starts_with("x-basic-")).then_some((name, value)),
     });
@@ -90,5 +96,10 @@ fn headers(sections: &Sections<'_>) -> FieldTable {
         Value::Uuid(id) => Some(FieldValue::text(urn(id))),
         other => other.to_field(Unrepresentable::Skip),
     };
-    annotations.chain(application).filter_map(|(name, value)| Some((short(name)?, field(value)?))).collect()
+    let mut headers: FieldTable =
+        annotations.chain(application).filter_map(|(name, value)| Some((short(name)?, field(value)?))).collect();
+    if let Some(ms) = received {
+        headers.set(RECEIVED_HEADER, ms);
+    }
+    headers
 }

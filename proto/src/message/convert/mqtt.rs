@@ -5,9 +5,9 @@ use std::borrow::Cow;
 use super::ENCODED_BODY;
 use crate::amqp10::address::Address;
 use crate::amqp091::Property;
-use crate::message::Message;
 use crate::message::annotations::is_public;
 use crate::message::mqtt::{CORRELATION_ID, FULL_TOPIC, REPLY_TO_TOPIC};
+use crate::message::{Message, ROUTED_BY};
 use crate::mqtt::properties::{Value, id, put, text};
 use crate::mqtt::topic::Translation;
 use crate::table::ValueRef;
@@ -25,7 +25,7 @@ impl Message {
         }
         let annotations = self.annotations().iter().map_while(Result::ok);
         annotations
-            .filter(|(name, _)| is_public(name) && *name != FULL_TOPIC)
+            .filter(|(name, _)| is_public(name) && ![FULL_TOPIC, ROUTED_BY].contains(name))
             .for_each(|header| put_user_property(out, header));
     }
 

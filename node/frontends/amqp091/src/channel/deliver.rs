@@ -102,7 +102,7 @@ impl Channel {
     }
 
     fn deliver(&self, delivered: &Delivered, context: &Context, egress: &mut Egress) {
-        let Some(message) = readable(delivered) else {
+        let Some(message) = readable(delivered, context) else {
             return;
         };
         let deliver = RawDeliver {
@@ -123,7 +123,7 @@ impl Channel {
 
     /// Writes `basic.get-ok` with its message; `ready` are waiting behind it.
     pub fn write_got(&self, delivered: &Delivered, ready: u64, context: &Context, egress: &mut Egress) {
-        let Some(message) = readable(delivered) else {
+        let Some(message) = readable(delivered, context) else {
             return;
         };
         let method = BasicGetOk {
@@ -154,9 +154,9 @@ fn timed_out(channel: u16, queue: &QueueTarget, count: u64) -> ProtocolError {
 }
 
 /// The stored message. One that cannot be read stays unacknowledged, so it is not lost, and the log says so.
-fn readable(delivered: &Delivered) -> Option<Message> {
+fn readable(delivered: &Delivered, context: &Context) -> Option<Message> {
     match Message::parse(delivered.container.clone()) {
-        Ok(message) => Some(message.into_amqp091()),
+        Ok(message) => Some(context.broker.config().interceptors.outgoing(message.into_amqp091())),
         Err(error) => {
             error!(%error, delivery_tag = delivered.delivery_tag, "a stored message cannot be read and is not delivered");
             None

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::{Buf, Bytes, BytesMut};
 use warren_broker::Delivered;
+use warren_broker::Interceptors;
 use warren_broker::queue_rpc::protocol::{Body, QueueEvent};
 use warren_proto::amqp10::condition;
 use warren_proto::message::{Content, DeliveryCounts, Message, MessageError};
@@ -24,18 +25,24 @@ pub struct Prefix {
 impl Prefix {
     /// Encodes the prefix of a stored message, and returns its body.
     #[inline]
-    fn update(&mut self, mut stored: Bytes, redelivered: bool, counts: DeliveryCounts) -> Result<Bytes, MessageError> {
+    fn update(
+        &mut self,
+        mut stored: Bytes,
+        redelivered: bool,
+        counts: DeliveryCounts,
+        interceptors: Interceptors,
+    ) -> Result<Bytes, MessageError> {
         let first = !redelivered && counts == DeliveryCounts::default();
         if first && !self.head.is_empty() && stored.starts_with(&self.head) {
             stored.advance(self.head.len());
             return Ok(stored);
         }
-        let message = Message::parse(stored)?;
+        let message = interceptors.outgoing(Message::parse(stored)?);
         self.encoded.clear();
         self.head.clear();
         message.write_amqp10_prefix(redelivered, counts, &mut self.encoded);
         // The prefix of a converted message depends on its body.
-        if first && matches!(message.content(), Content::Amqp10(_)) {
+        if first && !interceptors.sent_time && matches!(message.content(), Content::Amqp10(_)) {
             self.head.extend_from_slice(message.head());
         }
         Ok(message.body().clone())
@@ -84,8 +91,8 @@ impl Session {
         io: &mut Io,
     ) -> Result<(), Fault> {
         let Some(Link::Outgoing(link)) = self.links.get_mut(&handle) else { return Ok(()) };
-        let body =
-            link.prefix.update(stored, redelivered, counts).map_err(|e| Fault::new(condition::INTERNAL_ERROR, e))?;
+        let body = link.prefix.update(stored, redelivered, counts, self.cx.broker.config().interceptors);
+        let body = body.map_err(|e| Fault::new(condition::INTERNAL_ERROR, e))?;
         let envelope = link.admit(link.prefix.encoded.len() + body.len(), tag)?;
         self.windows.send(envelope, &link.prefix.encoded, body, &mut self.queues, io);
         Ok(())

@@ -32,7 +32,7 @@ impl Connection {
         let Delivered { tag, delivery_tag, redelivered, acquired_count, delivery_count, container } = delivered;
         let Some(subscription) = self.subscriptions.get_mut(&tag) else { return };
         let message = match Message::parse(container) {
-            Ok(message) => message.into_amqp091(),
+            Ok(message) => self.stomp.broker.config().interceptors.outgoing(message.into_amqp091()),
             Err(error) => return tracing::error!(%error, "a stored message cannot be read and is not delivered"),
         };
         if let AckMode::Client { unsettled } = &mut subscription.ack {
