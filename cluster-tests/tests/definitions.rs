@@ -144,12 +144,12 @@ fn comes_through(file: &str, expected_left_out: &[&str]) {
 
 #[test]
 fn the_definitions_of_a_node_of_rabbitmq_come_through() {
-    comes_through("definitions-3.10-node.json", &["rhx"]);
+    comes_through("definitions-3.10-node.json", &[]);
 }
 
 #[test]
 fn the_definitions_of_a_cluster_of_rabbitmq_come_through_without_its_mirroring() {
-    comes_through("definitions-3.10-cluster.json", &["ha", "rhx"]);
+    comes_through("definitions-3.10-cluster.json", &["ha"]);
 }
 
 /// A document with one object of each kind.

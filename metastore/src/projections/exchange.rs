@@ -50,6 +50,7 @@ impl ExchangeView {
                 Some(balancing) => Table::Balancer(Box::new(Balancer::new(balancing, &record.arguments))),
                 None if record.kind.is_federation_upstream() => Table::Fanout(Fanout::default()),
                 None if record.kind.is_jms_topic() => Table::Selectors(Headers::default()),
+                None if record.kind.is_recent_history() => Table::Fanout(Fanout::default()),
                 None => Table::None,
             },
         };

@@ -13,9 +13,13 @@ use super::exchange::ExchangeView;
 use super::headers::HeaderLookup;
 use super::queue_target::QueueTarget;
 use super::vhost::VhostView;
+use crate::records::{Exchange, Stored};
 
 /// The queues that a message reaches, each once. Up to four need no allocation.
 pub type Routed = SmallVec<[Arc<QueueTarget>; 4]>;
+
+/// The `x-recent-history` exchanges that a message passes, each once.
+pub type HistoryExchanges = Vec<Arc<Stored<Exchange>>>;
 
 /// Things remembered by a plain search before a hash set is worth it.
 const SEARCHED: usize = 16;
@@ -41,11 +45,24 @@ impl VhostView {
         headers: Option<&dyn HeaderLookup>,
         out: &mut Routed,
     ) -> bool {
+        self.route_with_history(node, exchange, keys, headers, out, &mut Vec::new())
+    }
+
+    /// [`route_on`](Self::route_on) that also adds to `passed` the exchanges that are to remember the message.
+    pub fn route_with_history(
+        &self,
+        node: NodeId,
+        exchange: &str,
+        keys: &[&[u8]],
+        headers: Option<&dyn HeaderLookup>,
+        out: &mut Routed,
+        passed: &mut HistoryExchanges,
+    ) -> bool {
         if exchange.is_empty() {
             self.route_default(keys, out);
             return true;
         }
-        self.exchange(exchange).is_none_or(|exchange| self.walk(Some(node), exchange, keys, headers, out))
+        self.exchange(exchange).is_none_or(|exchange| self.walk(Some(node), exchange, keys, headers, out, passed))
     }
 
     /// [`route_into`](Self::route_into) for an exchange already looked up in this view.
@@ -56,7 +73,7 @@ impl VhostView {
         headers: Option<&dyn HeaderLookup>,
         out: &mut Routed,
     ) {
-        self.walk(None, exchange, keys, headers, out);
+        self.walk(None, exchange, keys, headers, out, &mut Vec::new());
     }
 
     fn walk(
@@ -66,6 +83,7 @@ impl VhostView {
         keys: &[&[u8]],
         headers: Option<&dyn HeaderLookup>,
         out: &mut Routed,
+        passed: &mut HistoryExchanges,
     ) -> bool {
         debug_assert!(out.is_empty());
         if let [key] = keys
@@ -79,7 +97,7 @@ impl VhostView {
             return true;
         }
         let walk = Walk { vhost: self, node, keys, headers, queues: Seen::default(), exchanges: Seen::default(), out };
-        walk.run(exchange)
+        walk.run(exchange, passed)
     }
 
     fn route_default(&self, keys: &[&[u8]], out: &mut Routed) {
@@ -107,13 +125,16 @@ struct Walk<'v, 'm> {
 
 impl<'v> Walk<'v, '_> {
     /// Returns whether the result is repeatable.
-    fn run(mut self, first: &'v ExchangeView) -> bool {
+    fn run(mut self, first: &'v ExchangeView, passed: &mut HistoryExchanges) -> bool {
         let mut open: SmallVec<[&'v ExchangeView; 4]> = SmallVec::new();
         self.exchanges.insert(first);
         open.push(first);
         let mut next = 0;
         while let Some(&exchange) = open.get(next) {
             next += 1;
+            if exchange.record().kind.is_recent_history() {
+                passed.push(Arc::clone(exchange.record()));
+            }
             let mut none = true;
             if exchange.record().name.is_empty() {
                 none = self.default_exchange();

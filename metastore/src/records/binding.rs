@@ -143,6 +143,11 @@ impl Binding {
         }
     }
 
+    /// The command that last added or removed a binding of its source, destination and key; `None` without any.
+    pub fn mod_revision(&self, tree: &Tree) -> Option<Reference> {
+        Some(tree.node(&self.path())?.properties().mod_revision)
+    }
+
     /// All bindings from an exchange, by destination, key and arguments.
     pub fn list_from(tree: &Tree, vhost: &str, source: &str) -> Result<Vec<Binding>, Invalid> {
         let mut found = Vec::new();

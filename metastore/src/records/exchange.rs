@@ -50,6 +50,11 @@ impl ExchangeKind {
         self.name() == "x-jms-topic"
     }
 
+    /// Whether it is the fanout that gives its latest messages to each new binding.
+    pub fn is_recent_history(&self) -> bool {
+        matches!(self, ExchangeKind::Other(name) if &**name == "x-recent-history")
+    }
+
     /// How the type chooses a destination, if it chooses one.
     pub fn balancing(&self) -> Option<Balancing> {
         match self.name() {

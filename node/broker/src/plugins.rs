@@ -62,6 +62,7 @@ const CATALOGUE: &[(&str, &[&str])] = &[
     ("rabbitmq_prometheus", &["rabbitmq_management_agent"]),
     ("rabbitmq_queue_federation", &["rabbitmq_federation"]),
     ("rabbitmq_random_exchange", &[]),
+    ("rabbitmq_recent_history_exchange", &[]),
     ("rabbitmq_shovel", &[]),
     ("rabbitmq_shovel_management", &["rabbitmq_management", "rabbitmq_shovel"]),
     ("rabbitmq_shovel_prometheus", &["rabbitmq_prometheus", "rabbitmq_shovel"]),

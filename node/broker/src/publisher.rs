@@ -80,7 +80,9 @@ impl Publisher {
         route.stamps = self.stamps.clone().filter(|_| self.format() != Format::Legacy);
         let stamped = route.stamps.as_deref().map(|stamps| StampedHeaders { stamps, published: headers });
         let headers = stamped.as_ref().map(|stamped| stamped as &dyn HeaderLookup).or(headers);
-        route.repeatable = vhost.route_on(self.broker.me(), exchange, keys, headers, &mut route.queues);
+        let (queues, passed) = (&mut route.queues, &mut route.history.exchanges);
+        route.repeatable = vhost.route_with_history(self.broker.me(), exchange, keys, headers, queues, passed);
+        route.history.routed_at = view.applied();
         Ok(route)
     }
 

@@ -20,6 +20,7 @@ pub mod error;
 pub mod intake;
 pub mod queue;
 pub mod queue_rpc;
+pub mod recent_history;
 pub mod route;
 pub mod session;
 pub mod stats;

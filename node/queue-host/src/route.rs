@@ -7,6 +7,7 @@ use warren_proto::message::{Message, Stamps};
 
 use crate::direct_reply::ReplyAddress;
 use crate::queue_rpc::protocol::QueuedMessage;
+use crate::recent_history::Passed;
 
 /// The destinations of an authorised publish.
 #[derive(Debug, Clone, Default)]
@@ -19,6 +20,8 @@ pub struct Route {
     pub stamps: Option<Arc<Stamps>>,
     /// The queues, each once.
     pub queues: Routed,
+    /// The exchanges that are to remember the message.
+    pub history: Passed,
     /// The direct reply addresses, each once.
     pub replies: Vec<ReplyAddress>,
     /// The metadata generation plus the revision of the user's token, so a change of either outdates the route.

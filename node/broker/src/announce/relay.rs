@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use warren_cluster::events::Backlog;
 use warren_env::time::Instant;
-use warren_metastore::projections::{HeaderLookup, Routed};
 use warren_proto::message::Message;
 use warren_queue_host::queue_rpc::protocol::{Attributes, QueuedMessage};
 use warren_queue_host::queue_rpc::registry::{SessionEvent, Sessions};
 use warren_queue_host::queue_rpc::router::QueueRouter;
+use warren_queue_host::recent_history;
 use warren_queue_host::session::Session;
 
 const BATCH: usize = 128;
@@ -59,12 +59,9 @@ pub async fn run<T>(
 
 /// Returns whether all of the message's queues had room.
 fn publish(router: &QueueRouter, session: &mut Session, vhost: &str, message: &Message) -> bool {
-    let mut queues = Routed::default();
-    if let Some(vhost) = router.metadata().projections().peek().vhost(vhost) {
-        let headers = message.headers();
-        let headers = headers.as_ref().map(|headers| headers as &dyn HeaderLookup);
-        vhost.route_into(message.exchange(), &[message.routing_key()], headers, &mut queues);
-    }
+    let (view, keys) = (router.metadata().projections().peek(), [message.routing_key()]);
+    let (mut queues, passed) = recent_history::route(&view, router.me(), (vhost, message.exchange()), &keys, message);
+    router.history.record(&passed, message.head(), message.body());
     let routed = queues.len();
     queues.retain(|queue| !session.is_blocked_at(queue.group));
     let (head, body) = (message.head().clone(), message.body().clone());

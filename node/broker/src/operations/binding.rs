@@ -48,6 +48,11 @@ impl Topology {
         let binding = binding(&cx.vhost, &spec);
         self.check_room_for(&binding)?;
         match self.metadata.write(binding.put()).by(&cx.user.name).await {
+            Ok(reply) if reply.changed() && source.kind.is_recent_history() => {
+                // Boxed, or every connection's task would have room for a session.
+                Box::pin(self.replay_history(&source, &binding)).await;
+                Ok(())
+            }
             Ok(_) => Ok(()),
             Err(WriteError::Refused(MetaError::Aborted { code })) => Err(match code {
                 AbortCode::NoSuchDestination => missing_destination(cx, &spec),

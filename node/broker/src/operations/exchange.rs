@@ -8,6 +8,7 @@ use warren_metastore::records::{Balancing, DeleteExchange, Exchange, ExchangeKin
 use warren_metastore::tree::{AbortCode, MetaError};
 use warren_proto::table::{FieldTable, FieldValue, TableRef};
 use warren_queue_host::error::{BrokerError, Precondition, Refusal, no_exchange};
+use warren_queue_host::recent_history::LENGTH_ARGUMENT;
 
 use super::arguments::show;
 use super::{Context, clean_name, write_failed};
@@ -48,7 +49,7 @@ impl Topology {
         let feature = || format!("exchange type '{}'", kind.name());
         if kind.balancing().is_some() || kind.is_federation_upstream() {
             self.flags.require_warren_0_2(&feature())?;
-        } else if kind.is_jms_topic() {
+        } else if kind.is_jms_topic() || kind.is_recent_history() {
             self.flags.require_warren_0_3(&feature())?;
         }
         Ok(())
@@ -145,6 +146,12 @@ impl Topology {
 /// Checks that the exchange type exists and takes these arguments.
 pub fn check_type(kind: &ExchangeKind, arguments: &FieldTable) -> Result<(), BrokerError> {
     let checked = match (kind, kind.balancing()) {
+        _ if kind.is_recent_history() => match arguments.get(LENGTH_ARGUMENT) {
+            Some(length) if length.as_int().is_none_or(|length| length < 1) => {
+                Err(Precondition::InvalidHistoryLength { value: show(Some(length)) })
+            }
+            _ => Ok(()),
+        },
         (ExchangeKind::Other(name), None) if !kind.is_federation_upstream() && !kind.is_jms_topic() => {
             Err(Precondition::UnknownExchangeType { kind: name.to_string() })
         }

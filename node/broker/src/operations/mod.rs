@@ -17,6 +17,7 @@ pub(crate) mod parameter_limits;
 pub mod policy;
 pub(crate) mod queue;
 pub mod reconcile;
+mod replay;
 pub mod reply_address;
 pub mod rules;
 pub mod stream;

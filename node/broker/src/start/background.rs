@@ -71,6 +71,7 @@ pub(super) fn spawn(
     });
     broker.metadata.observe(Arc::new(sampler::QueueChurn(broker.me, Arc::clone(broker.stats()))));
     tasks.spawn("URI encryption", Arc::downgrade(&broker.parameters), crate::operations::uri_encryption::run);
+    tasks.spawn("recent history", Arc::clone(&broker.router.history), |history| history.maintain());
     tasks.spawn("statistics", Arc::downgrade(broker), sampler::run);
     tasks.spawn("own removal", Arc::clone(&broker.member), removal::watch);
     tasks.spawn("calling clusters", Arc::clone(&broker.member), callers::watch);

@@ -13,6 +13,7 @@ use warren_queue_host::queue::hosts::QueueHosts;
 use warren_queue_host::queue::quarantine::Quarantine;
 use warren_queue_host::queue::queue_transport::QueueTransport;
 use warren_queue_host::queue_rpc::router::{ClientSettings, QueueRouter};
+use warren_queue_host::recent_history::RecentHistory;
 use warren_queue_host::stats::Stats;
 use warren_queue_host::stream::Streams;
 use warren_queues::quorum::{LATEST, SUPPORTED};
@@ -114,7 +115,10 @@ pub(super) fn start_hosts(
 pub(super) fn connect(boot: &Boot, hosts: &Arc<QueueHosts>) -> Arc<QueueRouter> {
     let entries = hosts.quorum.entry_reader();
     hosts.queue_transport.connect(hosts.clone(), Arc::clone(&entries));
+    // A 32nd of the memory watermark. Consuming frees none of it, so it must stay far from raising the alarm.
+    let history_bytes = boot.sessions.budget().intake.limit() / 4;
     let router = Arc::new(QueueRouter {
+        history: Arc::new(RecentHistory::new(hosts.me, boot.metadata.clone(), boot.transport.clone(), history_bytes)),
         me: hosts.me,
         sessions: Arc::clone(&boot.sessions),
         queue_transport: Arc::clone(&hosts.queue_transport),

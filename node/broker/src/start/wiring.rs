@@ -164,6 +164,7 @@ impl Boot {
         broker.flags.connect(broker.metadata.clone(), broker.hosts.clone());
         broker.member.register_calls(&calls);
         broker.metadata.register_calls(&calls);
+        broker.router.history.register_calls(&calls);
         broker.limits.register_calls(&calls);
         broker.replicas.register_member_calls(&calls);
         broker.reply_addresses.register_reply_calls(&calls);

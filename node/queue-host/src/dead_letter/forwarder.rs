@@ -27,6 +27,8 @@ struct InFlight {
     pending: usize,
     /// Whether a target refused the latest attempt.
     refused: bool,
+    /// Whether any attempt had a target.
+    routed: bool,
     tried_at: Instant,
 }
 
@@ -124,7 +126,8 @@ impl Forwarder {
         let swept = self.parked.sweep(self.source.router.metadata().projections().generation(), room, now);
         let fresh = if swept.is_empty() { room.min(self.fresh.len()) } else { 0 };
         for kept in swept.into_iter().chain(self.fresh.drain(..fresh)) {
-            let message = InFlight { kept, confirmed: Vec::new(), pending: 0, refused: false, tried_at: now };
+            let message =
+                InFlight { kept, confirmed: Vec::new(), pending: 0, refused: false, routed: false, tried_at: now };
             self.ready.insert(message.kept.msg_id, message);
         }
     }
@@ -162,6 +165,9 @@ impl Forwarder {
                 }
                 if message.pending > 0 && warren_raft::failpoint::is_set("defect.settle_dead_letters") {
                     self.finished.push(kept.msg_id);
+                }
+                if message.pending > 0 && !std::mem::replace(&mut message.routed, true) {
+                    self.source.record_history(rewritten);
                 }
                 if message.pending == 0 {
                     if !message.confirmed.is_empty() {

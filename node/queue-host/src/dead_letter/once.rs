@@ -335,6 +335,7 @@ impl Task<'_> {
                 if outcome.is_err() && self.catch_up(posted_at).await {
                     outcome = self.try_publish(&rewritten, reason, delivery.delivery_count, &lease);
                 }
+                self.source.record_history(&rewritten);
                 match outcome {
                     Ok(token) => self.held.extend(token.map(|token| (token, delivery.msg_id))),
                     Err(_) => dropped.push(delivery.msg_id),

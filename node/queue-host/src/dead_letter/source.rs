@@ -15,6 +15,7 @@ use super::deaths::{Rewritten, rewrite};
 use super::quota::{Lease, Quota};
 use crate::queue_rpc::protocol::{Body, Delivery, QueuedMessage, load_bodies};
 use crate::queue_rpc::router::QueueRouter;
+use crate::recent_history::{self, Passed};
 
 /// Bytes that are read from the log at a time.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -35,6 +36,8 @@ pub(super) struct Source {
     pub vhost: Arc<str>,
     pub name: Arc<str>,
     told: FxHashSet<Arc<str>>,
+    /// Of the latest route.
+    passed: Passed,
 }
 
 /// Where a dead message goes.
@@ -55,7 +58,15 @@ impl Source {
     /// For a queue that may be gone.
     pub fn of(router: Arc<QueueRouter>, queue: &Queue) -> Self {
         let (vhost, name) = (queue.vhost.clone(), queue.name.clone());
-        Source { router, group: queue.group, kind: queue.kind, vhost, name, told: FxHashSet::default() }
+        Source {
+            router,
+            group: queue.group,
+            kind: queue.kind,
+            vhost,
+            name,
+            told: FxHashSet::default(),
+            passed: Passed::default(),
+        }
     }
 
     pub fn quota(&self) -> Quota {
@@ -137,10 +148,16 @@ impl Source {
         rewritten
     }
 
+    /// Adds the message that was routed last to the histories on its way. Routing is retried, so it cannot do that itself.
+    pub fn record_history(&mut self, rewritten: &Rewritten) {
+        let message = &rewritten.message;
+        self.router.history.record(&std::mem::take(&mut self.passed), message.head(), message.body());
+    }
+
     /// Where it goes now.
     pub fn route(&mut self, rewritten: &Rewritten, reason: DeadReason) -> Route {
         let message = &rewritten.message;
-        let mut queues = Routed::new();
+        let mut queues;
         {
             let view = self.router.metadata().projections().peek();
             let Some(vhost) = view.vhost(&self.vhost) else { return Route::NoExchange };
@@ -148,7 +165,8 @@ impl Source {
                 return Route::NoExchange;
             }
             let keys: Vec<&[u8]> = rewritten.keys.iter().map(|key| &key[..]).collect();
-            vhost.route_on(self.router.me(), message.exchange(), &keys, Some(message), &mut queues);
+            (queues, self.passed) =
+                recent_history::route(&view, self.router.me(), (&self.vhost, message.exchange()), &keys, message);
         }
         let all = queues.len();
         if reason != DeadReason::Rejected {

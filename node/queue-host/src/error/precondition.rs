@@ -39,6 +39,8 @@ pub enum Precondition {
     InUse { kind: &'static str, name: String, vhost: String },
     #[error("unknown exchange type '{kind}'")]
     UnknownExchangeType { kind: String },
+    #[error("invalid argument {value}, 'x-recent-history-length' must be a positive integer")]
+    InvalidHistoryLength { value: String },
     #[error("invalid arg 'rjms_erlang_selector' for a binding of exchange '{exchange}': {cause}")]
     InvalidSelector { exchange: String, cause: warren_proto::amqp10::filter::SelectorError },
     #[error("{reason}")]

@@ -64,6 +64,8 @@ pub struct QueueRouter {
     pub locator: Arc<dyn QueueLocator>,
     /// The streams' data.
     pub streams: Arc<crate::stream::Streams>,
+    /// The messages that exchanges remember.
+    pub history: Arc<crate::recent_history::RecentHistory>,
     /// Peers that have stopped in order.
     pub stopped: StoppedPeers,
 }

@@ -76,6 +76,7 @@ impl Session {
         if let Some(traced) = &route.traced {
             self.trace_publish(traced, route, &message);
         }
+        self.broker.history.record(&route.history, &message.head, &message.body);
         if options.mandatory && route.is_empty() {
             let container = [message.head, message.body].concat().into();
             self.confirms.unroutable(Unroutable { token: options.token, container });

@@ -98,6 +98,13 @@ pub async fn render(process: &dyn Process) -> Result<String> {
     render_with(process, &databases(process.broker()?).await)
 }
 
+fn recent_history(page: &mut Page, broker: &Broker) {
+    let usage = broker.router().history.usage();
+    page.family("warren_recent_history_bytes", "Memory of the exchanges' histories.", one(usage.bytes as u64));
+    page.family("warren_recent_history_limit_bytes", "The most memory that histories take.", one(usage.limit as u64));
+    page.family("warren_recent_history_evicted_total", "Messages that histories had no room for.", one(usage.evicted));
+}
+
 /// The same, for a caller that has the [`databases`] already.
 pub fn render_with(process: &dyn Process, databases: &[Database]) -> Result<String> {
     let broker = process.broker()?;
@@ -114,6 +121,7 @@ pub fn render_with(process: &dyn Process, databases: &[Database]) -> Result<Stri
     dead_letters(&mut page, broker);
     classic_store(&mut page, broker);
     streams(&mut page, broker);
+    recent_history(&mut page, broker);
     for family in process.frontend_metrics(broker) {
         page.family(family.name, family.help, family.samples);
     }

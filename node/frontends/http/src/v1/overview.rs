@@ -13,7 +13,7 @@ use crate::Role::{Anyone, Management, Monitoring};
 use crate::rates::{self, Rates};
 use crate::{Call, Result, Route, ok, openapi};
 
-const EXCHANGE_TYPES: [(&str, &str); 9] = [
+const EXCHANGE_TYPES: [(&str, &str); 10] = [
     ("direct", "Routes by equal keys"),
     ("fanout", "Routes to every binding"),
     ("headers", "Routes by message headers"),
@@ -23,6 +23,7 @@ const EXCHANGE_TYPES: [(&str, &str); 9] = [
     ("x-local-random", "Routes to a random queue on the publisher's node"),
     ("x-modulus-hash", "Spreads keys evenly over bindings"),
     ("x-random", "Routes to a random binding"),
+    ("x-recent-history", "Routes to every binding, and gives new ones the latest messages"),
 ];
 
 pub fn routes() -> Vec<Route> {

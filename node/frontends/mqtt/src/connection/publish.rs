@@ -70,6 +70,7 @@ impl Connection {
         };
         if retain_only.is_some() {
             prepared.route.queues.clear();
+            prepared.route.history.exchanges.clear();
             // Or the commit would route it again if a binding changes meanwhile.
             prepared.route.repeatable = false;
         }

@@ -1,0 +1,150 @@
+//! The latest messages of `x-recent-history` exchanges, in memory.
+//!
+//! The node that routes a message records it, and copies it to the other nodes in the background. Copies merge in any
+//! order, since a history is the newest entries of their union. So a publish waits for nobody, and the history lasts
+//! as long as any node runs.
+
+mod replication;
+mod store;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use warren_cluster::clock;
+use warren_cluster::metadata::Metadata;
+use warren_metastore::projections::{HeaderLookup, HistoryExchanges, Routed, View};
+use warren_metastore::records::{Exchange, Stored};
+use warren_proto::ids::{NodeId, Reference};
+use warren_proto::message::Message;
+use warren_proto::table::{TableRef, ValueRef};
+use warren_raft::transport::Transport;
+
+pub use store::Usage;
+use store::{Entry, EntryId, Key, Store};
+
+/// The exchange argument that says how many messages are kept.
+pub const LENGTH_ARGUMENT: &str = "x-recent-history-length";
+const DEFAULT_LENGTH: u64 = 20;
+const NO_STORE_HEADER: &str = "x-recent-history-no-store";
+/// How soon the history of a deleted exchange is freed.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The history exchanges on a message's route.
+#[derive(Debug, Clone, Default)]
+pub struct Passed {
+    /// Empty for most routes.
+    pub exchanges: HistoryExchanges,
+    /// The metadata revision of the route. Bindings up to it get the message at once, and need no replay.
+    pub routed_at: Reference,
+}
+
+/// Routes a message that the broker publishes itself, from `exchange` on.
+pub fn route(
+    view: &View,
+    node: NodeId,
+    (vhost, exchange): (&str, &str),
+    keys: &[&[u8]],
+    message: &dyn HeaderLookup,
+) -> (Routed, Passed) {
+    let (mut queues, mut exchanges) = (Routed::new(), Vec::new());
+    if let Some(vhost) = view.vhost(vhost) {
+        vhost.route_with_history(node, exchange, keys, Some(message), &mut queues, &mut exchanges);
+    }
+    (queues, Passed { exchanges, routed_at: view.applied() })
+}
+
+/// This node's copy of all histories.
+pub struct RecentHistory {
+    me: NodeId,
+    metadata: Metadata,
+    transport: Transport,
+    store: Mutex<Store>,
+    changed: Notify,
+}
+
+impl RecentHistory {
+    /// Empty, with room for `limit` bytes.
+    pub fn new(me: NodeId, metadata: Metadata, transport: Transport, limit: usize) -> Self {
+        RecentHistory { me, metadata, transport, store: Mutex::new(Store::new(limit)), changed: Notify::new() }
+    }
+
+    /// Adds a message to the histories that it passed, unless it asks not to be stored.
+    #[inline]
+    pub fn record(&self, passed: &Passed, head: &Bytes, body: &Bytes) {
+        if !passed.exchanges.is_empty() {
+            self.append(passed, head, body);
+        }
+    }
+
+    fn append(&self, passed: &Passed, head: &Bytes, body: &Bytes) {
+        if Message::parse(head.clone()).is_ok_and(|head| head.header(NO_STORE_HEADER) == Some(ValueRef::Bool(true))) {
+            return;
+        }
+        // Copied, because slices would pin socket buffers that the bound does not count.
+        let container = Bytes::from([&head[..], body].concat());
+        for key in passed.exchanges.iter().map(|exchange| key_of(exchange)) {
+            let mut store = self.store.lock();
+            let id = EntryId { time_us: store.next_time(now_us()), node: self.me.0 };
+            store.insert(&key, Entry { id, routed_at: passed.routed_at.0, container: container.clone() });
+        }
+        self.changed.notify_one();
+    }
+
+    /// What a binding that was made at revision `bound_at` has missed, oldest first.
+    pub async fn missed(&self, exchange: &Stored<Exchange>, bound_at: Reference) -> Vec<Bytes> {
+        let key = key_of(exchange);
+        self.fetch(&key).await;
+        let store = self.store.lock();
+        store.entries(&key).filter(|entry| entry.routed_at < bound_at.0).map(|entry| entry.container.clone()).collect()
+    }
+
+    /// For metrics.
+    pub fn usage(&self) -> Usage {
+        self.store.lock().usage()
+    }
+
+    /// Replicates histories and frees those of deleted exchanges, for good. It sets no timer while there is none.
+    pub async fn maintain(self: Arc<Self>) {
+        let (mut events, mut progress) = (self.transport.events(), replication::Progress::default());
+        let mut sweeps = tokio::time::interval(SWEEP_INTERVAL);
+        sweeps.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                () = self.changed.notified() => {}
+                event = events.recv() => progress.note(event.ok()),
+                _ = sweeps.tick(), if self.usage().bytes > 0 => self.sweep(),
+            }
+            if self.usage().bytes > 0 {
+                self.push(&mut progress).await;
+            }
+        }
+    }
+
+    fn sweep(&self) {
+        let view = self.metadata.projections().load();
+        self.store.lock().retain(|key| {
+            // A peer may send the history of an exchange that this node has yet to hear of.
+            view.applied().0 < key.created
+                || view.exchange(&key.vhost, &key.name).is_some_and(|now| now.record().create_revision.0 == key.created)
+        });
+    }
+}
+
+fn key_of(exchange: &Stored<Exchange>) -> Key {
+    let length = TableRef::new(&exchange.arguments).get(LENGTH_ARGUMENT).and_then(ValueRef::as_int);
+    Key {
+        created: exchange.create_revision.0,
+        vhost: exchange.vhost.to_string(),
+        name: exchange.name.to_string(),
+        length: length.map_or(DEFAULT_LENGTH, i64::unsigned_abs),
+    }
+}
+
+/// Cluster time, with the wall clock's fraction: publishes through two nodes can follow each other within a millisecond.
+fn now_us() -> u64 {
+    let wall_us = warren_env::time::since_epoch().as_micros() as u64;
+    clock::from_wall(wall_us / 1000).saturating_mul(1000).saturating_add(wall_us % 1000)
+}

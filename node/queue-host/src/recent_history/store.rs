@@ -1,0 +1,203 @@
+//! Histories within a bound on their bytes. Keys and entries are also what nodes send each other.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+/// Memory of an entry besides its message, and of a history besides its entries and names, in half-full tree nodes.
+const ENTRY_OVERHEAD: usize = 192;
+const HISTORY_OVERHEAD: usize = 1024;
+
+/// One incarnation of an exchange.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
+pub(super) struct Key {
+    /// The metadata revision that created it.
+    #[prost(uint64, tag = "1")]
+    pub created: u64,
+    #[prost(string, tag = "2")]
+    pub vhost: String,
+    #[prost(string, tag = "3")]
+    pub name: String,
+    /// How many messages it keeps.
+    #[prost(uint64, tag = "4")]
+    pub length: u64,
+}
+
+/// When and where a message was recorded. It orders a history.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
+pub(super) struct EntryId {
+    #[prost(uint64, tag = "1")]
+    pub time_us: u64,
+    #[prost(uint64, tag = "2")]
+    pub node: u64,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct Entry {
+    #[prost(message, required, tag = "1")]
+    pub id: EntryId,
+    /// See [`Passed::routed_at`](super::Passed::routed_at).
+    #[prost(uint64, tag = "2")]
+    pub routed_at: u64,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub container: Bytes,
+}
+
+impl Key {
+    fn bytes(&self) -> usize {
+        HISTORY_OVERHEAD + self.vhost.len() + self.name.len()
+    }
+}
+
+impl Entry {
+    pub fn bytes(&self) -> usize {
+        ENTRY_OVERHEAD + self.container.len()
+    }
+}
+
+/// What the histories of a node take.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Usage {
+    /// Bytes in use.
+    pub bytes: usize,
+    /// Their limit.
+    pub limit: usize,
+    /// Messages that were dropped for lack of room.
+    pub evicted: u64,
+}
+
+#[derive(Default)]
+struct History {
+    entries: BTreeMap<EntryId, Entry>,
+    bytes: usize,
+}
+
+impl History {
+    fn drop_oldest(&mut self) {
+        self.bytes -= self.entries.pop_first().map_or(0, |(_, entry)| entry.bytes());
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Store {
+    /// None is empty.
+    histories: BTreeMap<Arc<Key>, History>,
+    by_size: BTreeSet<(usize, Arc<Key>)>,
+    usage: Usage,
+    newest_us: u64,
+}
+
+impl Store {
+    pub fn new(limit: usize) -> Self {
+        Store { usage: Usage { limit, ..Usage::default() }, ..Store::default() }
+    }
+
+    pub fn usage(&self) -> Usage {
+        self.usage
+    }
+
+    /// The time of a new entry: later than all that were seen, whatever the clock does.
+    pub fn next_time(&self, now_us: u64) -> u64 {
+        now_us.max(self.newest_us.saturating_add(1))
+    }
+
+    /// Repeatable. The largest history makes room, so that a busy exchange cannot empty a quiet one.
+    pub fn insert(&mut self, key: &Key, entry: Entry) {
+        self.newest_us = self.newest_us.max(entry.id.time_us);
+        if key.bytes() + entry.bytes() > self.usage.limit {
+            self.usage.evicted += 1;
+            return;
+        }
+        self.change(key, |history| {
+            history.bytes += entry.bytes();
+            history.bytes -= history.entries.insert(entry.id, entry).map_or(0, |same| same.bytes());
+            if history.entries.len() as u64 > key.length {
+                history.drop_oldest();
+            }
+        });
+        while self.usage.bytes > self.usage.limit
+            && let Some((_, largest)) = self.by_size.last().cloned()
+        {
+            self.change(&largest, History::drop_oldest);
+            self.usage.evicted += 1;
+        }
+    }
+
+    pub fn retain(&mut self, keep: impl Fn(&Key) -> bool) {
+        for key in self.keys().into_iter().filter(|key| !keep(key)) {
+            self.change(&key, |history| history.entries.clear());
+        }
+    }
+
+    pub fn keys(&self) -> Vec<Arc<Key>> {
+        self.histories.keys().cloned().collect()
+    }
+
+    /// Oldest first.
+    pub fn entries(&self, key: &Key) -> impl Iterator<Item = &Entry> {
+        self.entries_from(key, EntryId::default())
+    }
+
+    pub fn entries_from(&self, key: &Key, first: EntryId) -> impl Iterator<Item = &Entry> {
+        self.histories
+            .get(key)
+            .into_iter()
+            .flat_map(move |history| history.entries.range(first..))
+            .map(|(_, entry)| entry)
+    }
+
+    /// Keeps the accounts around a change of one history.
+    fn change(&mut self, key: &Key, change: impl FnOnce(&mut History)) {
+        let (key, mut history) =
+            self.histories.remove_entry(key).unwrap_or_else(|| (Arc::new(key.clone()), History::default()));
+        if self.by_size.remove(&(history.bytes, Arc::clone(&key))) {
+            self.usage.bytes -= key.bytes() + history.bytes;
+        }
+        change(&mut history);
+        if !history.entries.is_empty() {
+            self.usage.bytes += key.bytes() + history.bytes;
+            self.by_size.insert((history.bytes, Arc::clone(&key)));
+            self.histories.insert(key, history);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn key(created: u64, length: u64) -> Key {
+        Key { created, length, ..Key::default() }
+    }
+
+    fn entry(time_us: u64, bytes: usize) -> Entry {
+        Entry { id: EntryId { time_us, node: 1 }, routed_at: 0, container: vec![0; bytes].into() }
+    }
+
+    fn times(store: &Store, key: &Key) -> Vec<u64> {
+        store.entries(key).map(|entry| entry.id.time_us).collect()
+    }
+
+    #[test]
+    fn copies_merge_to_the_newest_entries_in_any_order() {
+        for order in [[1, 2, 3, 4, 4, 1], [4, 3, 3, 2, 1, 2]] {
+            let (mut store, key) = (Store::new(1 << 20), key(1, 3));
+            order.into_iter().for_each(|time| store.insert(&key, entry(time, 0)));
+            assert_eq!(times(&store, &key), [2, 3, 4]);
+            assert_eq!(store.usage().bytes, HISTORY_OVERHEAD + 3 * ENTRY_OVERHEAD);
+            assert_eq!([0, 9].map(|now| store.next_time(now)), [5, 9]);
+        }
+    }
+
+    #[test]
+    fn the_largest_history_makes_room() {
+        let (mut store, quiet, busy) = (Store::new(100_000), key(1, 20), key(2, 20));
+        store.insert(&quiet, entry(1, 10));
+        (2..10).for_each(|time| store.insert(&busy, entry(time, 40_000)));
+        store.insert(&busy, entry(10, 100_000));
+        assert_eq!((times(&store, &quiet), times(&store, &busy), store.usage().evicted), (vec![1], vec![8, 9], 7));
+        store.retain(|_| false);
+        assert_eq!((store.usage().bytes, store.by_size.len()), (0, 0));
+    }
+}
