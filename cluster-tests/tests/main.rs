@@ -55,6 +55,7 @@ mod rabbitmq;
 mod real_disks;
 mod redeclared_queues;
 mod released_data;
+mod routing;
 mod runbook;
 mod settings;
 mod slow_consumer;

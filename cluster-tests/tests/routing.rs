@@ -1,0 +1,64 @@
+//! The exchange types `x-recent-history` and `x-jms-topic`, and message interceptors.
+
+use std::time::Duration;
+
+use warren_cluster_tests::{Claim, Node, Program, Setup, Stop, wait_for};
+
+const SOON: Duration = Duration::from_secs(60);
+
+fn history(ports: impl ToString, steps: &str) {
+    Program::python("recent_history.py").arg("--ports", ports).arg("--steps", steps).pass();
+}
+
+fn history_bytes(node: &Node) -> u64 {
+    let metrics = node.ctl_ok(&["metrics"]);
+    metrics
+        .lines()
+        .find_map(|line| line.strip_prefix("warren_recent_history_bytes ")?.parse().ok())
+        .expect("the metric")
+}
+
+#[test]
+fn a_history_is_shared_bounded_and_outlasts_a_rolling_restart() {
+    // Histories get 16 MiB of it.
+    let mut cluster = Setup::new().line("vm_memory_high_watermark.absolute = 512MiB").start(3);
+    history(cluster.ports(), "fill");
+    let quiet = history_bytes(&cluster[0]);
+    let await_quiet =
+        |node: &Node| wait_for("only the quiet history", SOON, || (history_bytes(node) == quiet).then_some(()));
+    history(cluster.ports(), "flood");
+    (0..3).for_each(|index| await_quiet(&cluster[index]));
+    for index in 0..3 {
+        cluster[index].stop(Stop::Kill);
+        cluster.restart(index);
+        await_quiet(&cluster[index]);
+    }
+    history(cluster.ports(), "kept,replays,sources,races");
+}
+
+#[test]
+fn selectors_route_once_every_node_knows_their_exchange_type() {
+    let cluster = Setup::new().line("feature_flags.forced_on_init = -warren_0.3.0").start(1);
+    history(cluster.ports(), "gated");
+    cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.3.0"]);
+    Program::python("jms_topic.py").arg("--ports", cluster.ports()).pass();
+}
+
+#[test]
+fn interceptors_stamp_the_messages_of_each_protocol() {
+    for overwrite in [false, true] {
+        let ports = Claim::new();
+        let cluster = Setup::new()
+            .line(&format!("mqtt.listeners.tcp.1 = 127.0.0.1:{}", ports.amqp(0)))
+            .line(&format!("message_interceptors.incoming.set_header_timestamp.overwrite = {overwrite}"))
+            .line(&format!("message_interceptors.incoming.set_header_routing_node.overwrite = {overwrite}"))
+            .line("message_interceptors.outgoing.timestamp.enabled = true")
+            .start(1);
+        Program::python("interceptors.py")
+            .arg("--ports", cluster.ports())
+            .arg("--mqtt", ports.amqp(0))
+            .arg("--node", cluster[0].name())
+            .arg("--overwrite", overwrite)
+            .pass();
+    }
+}
