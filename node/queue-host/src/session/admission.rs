@@ -10,11 +10,10 @@ use warren_proto::ids::{GroupId, NodeId};
 
 use super::Session;
 
-/// Copies of messages, one for each queue, that a session gathers before it sends them. One read of a socket holds thousands
-/// of messages, and each may go to thousands of queues.
+/// Copies of messages, one for each queue, that a session gathers before it sends them.
 const MAX_GATHERED: usize = 32_768;
 /// Copies without a reply. Those for queues without a leader are not sent, and so count in no budget.
-const MAX_PENDING: usize = 65_536;
+pub(super) const MAX_PENDING: usize = 65_536;
 
 /// What a queue client will do once there is room.
 #[derive(Debug, Clone, Copy)]
@@ -34,7 +33,9 @@ impl Session {
     /// help, replies of its queues will. It is cheap enough to ask for each message.
     #[inline]
     pub fn is_saturated(&self) -> bool {
-        self.gathered >= MAX_GATHERED || self.clients.counted_publishes() >= MAX_PENDING
+        self.gathered >= MAX_GATHERED
+            || self.clients.counted_publishes() >= MAX_PENDING
+            || self.backlog.as_ref().is_some_and(|backlog| backlog.is_full())
     }
 
     /// Whether further publishes would have to wait.

@@ -40,6 +40,9 @@ impl Session {
     /// Acknowledgements are not awaited: they make no message ready, and a loop of get and ack would take two commits
     /// for each message.
     pub fn has_passed(&self, barrier: Barrier) -> bool {
+        if self.has_backlog_for(barrier.group) {
+            return false;
+        }
         let Some(client) = self.clients.get(&barrier.group).filter(|c| !c.gone && !c.is_away()) else { return true };
         let commutes = |request: &QueueRequest| {
             matches!(request, QueueRequest::Settle { settlement: Settlement::Ack, .. } | QueueRequest::Sent { .. })

@@ -28,7 +28,7 @@ impl Session {
         self.consumers = Default::default();
         self.unacked = Default::default();
         let (done, closed) = tokio::sync::oneshot::channel();
-        if self.stranded.is_none() && self.clients.values().all(|c| c.gone) {
+        if self.stranded.is_none() && self.backlog.is_none() && self.clients.values().all(|c| c.gone) {
             self.broker.sessions().unregister(self.me);
             let _ = done.send(());
             return closed;
@@ -44,7 +44,7 @@ impl Session {
             client.hurry(now, &mut self.outbox);
         }
         tokio::spawn(async move {
-            let deadline = Instant::now() + LINGER;
+            let mut deadline = Instant::now() + LINGER;
             let mut tick = tokio::time::interval(LINGER_TICK);
             let mut done = Some(done);
             loop {
@@ -52,8 +52,12 @@ impl Session {
                 if !self.is_waiting() {
                     break;
                 }
+                if let Some(backlog) = &self.backlog {
+                    deadline = deadline.max(backlog.served_at() + LINGER);
+                }
                 // Nobody is kept waiting for a node that is down.
                 if self.stranded.is_none()
+                    && self.backlog.is_none()
                     && self.clients.values().all(|c| c.gone || c.is_idle() || c.is_away())
                     && let Some(done) = done.take()
                 {
@@ -99,7 +103,10 @@ impl Session {
         if self.stranded.is_some() {
             return self.flush();
         }
-        for (_, client) in self.clients.iter_mut().filter(|(_, c)| !c.gone && !c.leaving && c.is_idle()) {
+        for (group, client) in self.clients.iter_mut().filter(|(_, c)| !c.gone && !c.leaving && c.is_idle()) {
+            if self.backlog.as_ref().is_some_and(|backlog| backlog.holds(*group)) {
+                continue;
+            }
             client.leaving = true;
             for session in [Some(self.me), Some(client.enqueuer).filter(|e| *e != self.me)].into_iter().flatten() {
                 self.next_correlation += 1;

@@ -16,6 +16,7 @@ mod credit;
 mod credited;
 mod deliver;
 mod events;
+mod fanout;
 mod feed;
 mod get;
 mod leadership;
@@ -76,6 +77,8 @@ pub struct Session {
     dirty: Vec<GroupId>,
     /// Copies of messages, one for each queue, that were gathered since all were last sent.
     gathered: usize,
+    /// The rest of a burst to many queues.
+    backlog: Option<Box<fanout::Backlog>>,
     /// Queues whose publishes wait for room in the node's budget.
     deferred: VecDeque<GroupId>,
     confirms: Confirms,
@@ -115,6 +118,7 @@ impl Session {
             clients: Clients::default(),
             dirty: Vec::new(),
             gathered: 0,
+            backlog: None,
             deferred: VecDeque::new(),
             confirms: Confirms::default(),
             mail: mail::Mail::default(),
@@ -202,14 +206,19 @@ impl Session {
         self.flush_counts();
         self.mail.flush(self.broker.queue_transport());
         self.report_consumers();
-        if self.dirty.is_empty() && self.outbox.is_empty() && self.deferred.is_empty() {
+        if self.dirty.is_empty() && self.outbox.is_empty() && self.deferred.is_empty() && self.backlog.is_none() {
             return self.send();
         }
         let now = Instant::now();
+        self.flush_dirty(now);
+        self.serve_backlog(now);
+        self.send();
+    }
+
+    fn flush_dirty(&mut self, now: Instant) {
         let mut dirty = std::mem::take(&mut self.dirty);
         dirty.drain(..).for_each(|group| self.flush_queue(group, now));
         self.dirty = dirty;
-        self.send();
     }
 
     fn send(&mut self) {

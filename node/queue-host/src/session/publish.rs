@@ -8,6 +8,7 @@ use warren_proto::ids::{GroupId, NodeId, SessionRef};
 
 use super::Session;
 use super::confirms::{Cause, Resolved, Token, UNREPORTED, Unroutable};
+use super::fanout::Backlog;
 use super::queue_client::PendingPublish;
 use super::reroute::Addressing;
 use crate::error::BrokerError;
@@ -141,13 +142,16 @@ impl Session {
     pub(super) fn enqueue_at_all(&mut self, targets: &[Arc<QueueTarget>], publish: PendingPublish) {
         let mut others = targets.iter().filter(|target| !super::mail::is_mailbox(target));
         let Some(last) = others.next_back() else { return };
+        if self.needs_backlog(targets.len()) {
+            return self.backlog.get_or_insert_with(|| Box::new(Backlog::new())).push(others.chain([last]), publish);
+        }
         for target in others {
             self.enqueue_at(target, publish.clone());
         }
         self.enqueue_at(last, publish);
     }
 
-    fn enqueue_at(&mut self, target: &Arc<QueueTarget>, publish: PendingPublish) {
+    pub(super) fn enqueue_at(&mut self, target: &Arc<QueueTarget>, publish: PendingPublish) {
         let client = Self::client(&self.broker, &mut self.clients, &mut self.dirty, self.me, target);
         if client.gone {
             self.strand(target, None, publish);

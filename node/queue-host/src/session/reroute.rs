@@ -61,6 +61,10 @@ impl Stranded {
         self.publishes.push(StrandedPublish { target: Arc::clone(target), sent_as, publish, fenced: false });
     }
 
+    pub fn len(&self) -> usize {
+        self.publishes.len()
+    }
+
     /// Whether the session should stop taking publishes.
     pub fn is_full(&self) -> bool {
         self.bytes >= BYTES_SOFT_LIMIT
@@ -103,6 +107,7 @@ impl Session {
     /// Whether a publish to this queue has no outcome yet.
     pub fn has_publishes_for(&self, group: GroupId) -> bool {
         self.clients.get(&group).is_some_and(|client| client.has_pending_publishes())
+            || self.has_backlog_for(group)
             || self.stranded.iter().flat_map(|all| &all.publishes).any(|stranded| stranded.target.group == group)
     }
 
@@ -130,6 +135,7 @@ impl Session {
 
     /// The same for all queues that this node knows to be deleted.
     pub(super) fn strand_deleted(&mut self) {
+        self.strand_deleted_shares();
         if self.clients.load().publishes == 0 {
             return;
         }

@@ -92,7 +92,7 @@ impl Session {
         for group in gone {
             self.queue_gone(group, out);
         }
-        if self.stranded.is_some() {
+        if self.stranded.is_some() || self.backlog.is_some() {
             self.flush();
         }
         self.look_for_homes();
@@ -169,7 +169,7 @@ impl Session {
 
     /// Whether something waits for a reply.
     pub fn is_waiting(&self) -> bool {
-        self.stranded.is_some() || self.clients.load().busy > 0
+        self.stranded.is_some() || self.backlog.is_some() || self.clients.load().busy > 0
     }
 
     /// Whether something waits for a reply, or for messages.

@@ -15,6 +15,8 @@ use crate::retained::Updates;
 
 /// Copies of staged publishes, one for each queue, at which the batch ends.
 const MAX_STAGED_COPIES: usize = 8192;
+/// The same for a client that is gone or replaced. Its successor waits for each commit, so there should be few.
+const MAX_FINAL_COPIES: usize = 1 << 20;
 
 /// What waits for the next commit: the work of one read of the socket, at most.
 #[derive(Default)]
@@ -33,6 +35,10 @@ pub struct Staged {
 impl Staged {
     pub fn is_full(&self) -> bool {
         self.copies >= MAX_STAGED_COPIES
+    }
+
+    pub fn is_overfull(&self) -> bool {
+        self.copies >= MAX_FINAL_COPIES
     }
 
     pub fn retain(&mut self, message: Message, token: Option<Token>) {

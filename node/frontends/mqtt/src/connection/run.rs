@@ -117,6 +117,9 @@ impl Connection {
                     if (self.session.is_saturated() || self.staged.is_full()) && self.pacing.pause() {
                         break;
                     }
+                    if self.staged.is_overfull() {
+                        Box::pin(self.commit()).await?;
+                    }
                 }
                 Packet::Ack { kind, packet_id, reason } => self.acknowledged(kind, packet_id, reason)?,
                 Packet::Subscribe { packet_id, subscription_id, filters } => {

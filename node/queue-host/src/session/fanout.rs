@@ -1,0 +1,177 @@
+//! Keeps a burst to many queues as one copy of each message, and hands it to one queue after another.
+//!
+//! One read of a socket holds thousands of messages, and each may go to thousands of queues. A copy for each queue would not fit
+//! in memory, and a few messages at a time to all queues would take a request for every few copies.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustc_hash::FxHashMap;
+use warren_env::time::Instant;
+use warren_metastore::projections::QueueTarget;
+use warren_proto::ids::GroupId;
+
+use super::Session;
+use super::admission::MAX_PENDING;
+use super::queue_client::{BYTES_SOFT_LIMIT, PendingPublish};
+
+/// Targets from which a route counts as wide.
+const WIDE: usize = 32;
+/// Copies that a session gathers for wide routes before it starts a backlog.
+const DIRECT_COPIES: usize = 2048;
+/// Messages that a queue gets in one turn, and that fill the backlog.
+const BATCH: usize = 1024;
+/// Runs that fill it. Messages that alternate between routes need one for each copy.
+const MAX_RUNS: usize = 65_536;
+/// How long queues without a majority may hold all the room before the others pass them.
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// Messages that each of the others then has on their way.
+const STALLED_BATCH: usize = 16;
+
+/// What one queue has yet to get.
+struct Share {
+    target: Arc<QueueTarget>,
+    /// Positions in the backlog, ascending. There is at least one.
+    runs: VecDeque<Range<u32>>,
+}
+
+/// Publishes that some of their queues' clients do not have yet. They are newer than all that those clients hold.
+pub(super) struct Backlog {
+    publishes: Vec<PendingPublish>,
+    shares: FxHashMap<GroupId, Share>,
+    /// The queues with a share, in the order of their turns.
+    turns: VecDeque<GroupId>,
+    /// Bytes and runs that were added. Nothing is freed before all queues have everything.
+    bytes: usize,
+    runs: usize,
+    /// When a queue last got a full turn.
+    served_at: Instant,
+}
+
+impl Backlog {
+    pub fn new() -> Self {
+        Backlog {
+            publishes: Vec::new(),
+            shares: FxHashMap::default(),
+            turns: VecDeque::new(),
+            bytes: 0,
+            runs: 0,
+            served_at: Instant::now(),
+        }
+    }
+
+    pub fn push<'a>(&mut self, targets: impl Iterator<Item = &'a Arc<QueueTarget>>, publish: PendingPublish) {
+        let position = self.publishes.len() as u32;
+        self.bytes += publish.message.len();
+        self.publishes.push(publish);
+        for target in targets {
+            let share = self.shares.entry(target.group).or_insert_with(|| {
+                self.turns.push_back(target.group);
+                Share { target: Arc::clone(target), runs: VecDeque::new() }
+            });
+            match share.runs.back_mut() {
+                Some(run) if run.end == position => run.end += 1,
+                _ => {
+                    share.runs.push_back(position..position + 1);
+                    self.runs += 1;
+                }
+            }
+        }
+    }
+
+    /// Whether the session should take no more publishes.
+    pub fn is_full(&self) -> bool {
+        self.publishes.len() >= BATCH || self.bytes >= BYTES_SOFT_LIMIT || self.runs >= MAX_RUNS
+    }
+
+    /// Whether it holds something for this queue.
+    pub fn holds(&self, group: GroupId) -> bool {
+        self.shares.contains_key(&group)
+    }
+
+    pub fn served_at(&self) -> Instant {
+        self.served_at
+    }
+
+    /// Gives `take` up to `limit` of the oldest publishes for the queue whose turn it is, and passes the turn on.
+    fn serve_next(&mut self, limit: usize, mut take: impl FnMut(&Arc<QueueTarget>, PendingPublish)) {
+        let Some(group) = self.turns.pop_front() else { return };
+        let Some(Share { target, runs }) = self.shares.get_mut(&group) else { return };
+        for position in runs.iter_mut().flatten().take(limit) {
+            take(target, self.publishes[position as usize].clone());
+        }
+        while runs.pop_front_if(|run| run.start == run.end).is_some() {}
+        if runs.is_empty() {
+            self.shares.remove(&group);
+        } else {
+            self.turns.push_back(group);
+        }
+    }
+}
+
+impl Session {
+    /// Whether a message for so many queues goes to the backlog. While there is one, all do, so that none overtakes it.
+    #[inline]
+    pub(super) fn needs_backlog(&self, targets: usize) -> bool {
+        self.backlog.is_some() || (targets >= WIDE && (self.gathered >= DIRECT_COPIES || self.is_saturated()))
+    }
+
+    pub(super) fn has_backlog_for(&self, group: GroupId) -> bool {
+        self.backlog.as_ref().is_some_and(|backlog| backlog.holds(group))
+    }
+
+    /// Gives queues their turns while there is room. It stops only for something whose reply wakes the session.
+    pub(super) fn serve_backlog(&mut self, now: Instant) {
+        let Some(mut backlog) = self.backlog.take() else { return };
+        let is_stalled = now.duration_since(backlog.served_at) >= STALL_TIMEOUT;
+        self.admit();
+        for _ in 0..backlog.turns.len() {
+            self.clients.recount();
+            let has_room = self.clients.counted_publishes() < MAX_PENDING;
+            if self.is_over_budget() || !(has_room || is_stalled) {
+                break;
+            }
+            let group = backlog.turns[0];
+            let client = self.clients.get(&group);
+            if client.is_some_and(|client| client.gone) || !self.broker.metadata().has_queue(group) {
+                let has_room = self.stranded.as_ref().is_none_or(|stranded| stranded.len() < MAX_PENDING);
+                self.strand_share(&mut backlog, if has_room { usize::MAX } else { 0 });
+                continue;
+            }
+            let limit = match client {
+                // It keeps none of them.
+                Some(client) if !client.takes_publishes() => usize::MAX,
+                _ if has_room => {
+                    backlog.served_at = now;
+                    BATCH
+                }
+                Some(client) if client.has_pending_publishes() => 0,
+                _ => STALLED_BATCH,
+            };
+            backlog.serve_next(limit, |target, publish| self.enqueue_at(target, publish));
+            self.flush_dirty(now);
+        }
+        self.backlog = Some(backlog).filter(|backlog| !backlog.turns.is_empty());
+    }
+
+    /// Takes out all that is for deleted queues, so that it can precede a message for their successors.
+    pub(super) fn strand_deleted_shares(&mut self) {
+        let Some(mut backlog) = self.backlog.take() else { return };
+        for _ in 0..backlog.turns.len() {
+            if self.broker.metadata().has_queue(backlog.turns[0]) {
+                backlog.turns.rotate_left(1);
+            } else {
+                self.strand_share(&mut backlog, usize::MAX);
+            }
+        }
+        self.backlog = Some(backlog).filter(|backlog| !backlog.turns.is_empty());
+    }
+
+    /// The turn of a deleted queue. What its client holds is older, and goes first.
+    fn strand_share(&mut self, backlog: &mut Backlog, limit: usize) {
+        self.strand_pending(backlog.turns[0]);
+        backlog.serve_next(limit, |target, publish| self.strand(target, None, publish));
+    }
+}
