@@ -221,11 +221,13 @@ impl Running {
                     }
                     Ok(Wake::Wrote) => self.resume()?,
                     Ok(Wake::Budget) => {}
-                    // What it sent before counts, also what waits for busy channels.
-                    Err(error) if self.has_unfinished_methods() => {
+                    // What it sent before counts, also what waits for busy channels or for its queues.
+                    Err(error) if self.has_unfinished_methods() || self.held.is_some() || !self.late.is_empty() => {
                         self.framed.end();
                         self.left = Some(error);
                         self.context.departure.announce();
+                        self.note_holding();
+                        self.resume()?;
                     }
                     Err(error) => return Err(error.into()),
                 },
@@ -304,7 +306,7 @@ impl Running {
             self.arena.reserve(ARENA);
         }
         match channel.frame(frame, &self.context, &mut self.arena, &mut self.framed.transport.output) {
-            Ok(Step::Done) if channel.is_saturated() && !self.holding => self.end_batch(),
+            Ok(Step::Done) if channel.is_saturated() && !self.holding && self.left.is_none() => self.end_batch(),
             Ok(Step::Done) => Ok(()),
             step => self.step(number, step),
         }

@@ -23,6 +23,11 @@ impl Running {
     }
 
     pub(super) async fn finish(&mut self, end: End) {
+        if matches!(end, End::Lost(_)) && self.unhandled.is_some() {
+            // A write has failed, and what the client sent before it left still counts.
+            self.has_hung_up = true;
+            let _ = self.handle_frames().await;
+        }
         self.sessions.drain().filter_map(|(_, session)| session).for_each(|session| session.end(&mut self.io));
         let _ = timeout(TEARDOWN_TIMEOUT, std::mem::take(&mut self.io.operations).count()).await;
         self.registration.unlist().await;

@@ -144,7 +144,8 @@ impl Running {
     }
 
     pub(super) fn note_holding(&mut self) {
-        self.holding = !self.short.is_empty() || !self.blocking.is_empty();
+        // A client that has left cannot be slowed down, and the rest of its input is in memory already.
+        self.holding = !self.short.is_empty() || (!self.blocking.is_empty() && self.left.is_none());
         let hold = match (&self.blocked, self.blocking.is_empty() && !self.framed.throttled) {
             (Some(_), _) => Hold::Alarm,
             (None, false) => Hold::Queues,
