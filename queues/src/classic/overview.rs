@@ -57,6 +57,11 @@ impl Machine {
         self.messages.iter()
     }
 
+    /// The numbers of ready messages and of attached consumers.
+    pub fn ready_and_consumers(&self) -> (u64, u64) {
+        (self.messages.ready(), self.attached)
+    }
+
     /// The counts now.
     pub fn overview(&self) -> Overview {
         let totals = self.messages.totals();

@@ -90,6 +90,11 @@ impl Queue {
         Some((first.0, last.0))
     }
 
+    /// The numbers of ready messages and of attached consumers.
+    pub fn ready_and_consumers(&self) -> (u64, u64) {
+        (self.messages.ready(), self.consumers.iter().filter(|c| c.attached()).count() as u64)
+    }
+
     /// The counts now.
     pub fn overview(&self) -> Overview {
         let totals = self.messages.totals();

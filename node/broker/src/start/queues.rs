@@ -49,12 +49,14 @@ pub(super) fn start_hosts(
 
     let (deleted, configured, nodes) = (metadata.clone(), metadata.clone(), metadata.clone());
     let noted = Arc::clone(&unreachable);
+    let flags = Arc::clone(&boot.flags);
     let groups = Arc::new(GroupContext {
         me,
         sessions: Arc::clone(sessions),
         queue_transport: Arc::clone(&queue_transport),
         confirm_on_append: config.faults.has(Fault::ConfirmOnAppend),
         supported: *SUPPORTED.start()..=config.machine_version.min(LATEST),
+        has_warren_0_3: Box::new(move || flags.has_warren_0_3()),
         is_deleted: Box::new(move |group| deleted.is_queue_deleted(group)),
         dead_letters: Arc::new(DeadLetters::new(Handle::current())),
         unused,

@@ -59,6 +59,8 @@ pub struct GroupContext {
     pub confirm_on_append: bool,
     /// Machine versions that this node supports.
     pub supported: RangeInclusive<MachineVersion>,
+    /// Whether every node reads the peer messages of Warren 0.3. For replies only: it must not change what is applied.
+    pub has_warren_0_3: Box<dyn Fn() -> bool + Send + Sync>,
     /// Whether the metadata says that this group's queue is gone.
     pub is_deleted: Box<dyn Fn(GroupId) -> bool + Send + Sync>,
     /// The way of dead messages.

@@ -472,6 +472,8 @@ pub struct QueueStats {
     pub publishers: u64,
     /// Consumers.
     pub consumers: Vec<ConsumerStats>,
+    /// Further consumers, which are only counted.
+    pub unlisted_consumers: u64,
     /// Dead messages that are kept until they have arrived elsewhere.
     pub dead: u64,
     /// Bytes of their bodies.
@@ -501,6 +503,17 @@ pub struct QueueStats {
 }
 
 impl QueueStats {
+    /// All that a declare needs. Each of a queue's consumers may declare it, so listing them would take quadratic work.
+    /// A node of 0.2 counts only the consumers that are listed, and must not get this.
+    pub fn of_declare(ready: u64, consumers: u64) -> Self {
+        QueueStats { ready, unlisted_consumers: consumers, ..QueueStats::default() }
+    }
+
+    /// All consumers, listed or not.
+    pub fn consumer_count(&self) -> u64 {
+        self.consumers.len() as u64 + self.unlisted_consumers
+    }
+
     /// All messages that the queue holds.
     pub fn messages(&self) -> u64 {
         self.ready + self.unacknowledged + self.delayed + self.dead

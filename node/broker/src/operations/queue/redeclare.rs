@@ -84,7 +84,7 @@ impl Topology {
             name: spec.name.clone(),
             messages: stats.ready,
             created: false,
-            consumers: stats.consumers.len() as u64,
+            consumers: stats.consumer_count(),
         }))
     }
 

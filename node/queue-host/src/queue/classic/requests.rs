@@ -9,7 +9,7 @@ use warren_queues::classic::{Attach, ConsumerTimeout, Response};
 use warren_queues::{ConsumerId, ConsumerKey, ConsumerMeta, Origin};
 
 use super::queue::{ClassicQueue, Phase, State};
-use super::stats::stats;
+use super::stats::{counts, stats};
 use crate::queue::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest, Settlement, ToQueue};
 
 impl ClassicQueue {
@@ -42,7 +42,7 @@ impl ClassicQueue {
                     self.reply(state, session, correlation, Response::NotFound);
                 }
                 QueueItem::Stat { correlation, renew } => {
-                    let mut stats = stats(state);
+                    let mut stats = if renew && self.cx.flags.has_warren_0_3() { counts(state) } else { stats(state) };
                     // Without the flag, a declare through another node looks like a listing.
                     if renew || session.node != self.cx.me && !self.cx.flags.has_warren_0_2() {
                         state.machine.renew(now_ms);

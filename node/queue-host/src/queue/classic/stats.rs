@@ -3,6 +3,11 @@
 use super::queue::State;
 use crate::queue::protocol::{ConsumerStats, ConsumerStatus, QueueStats};
 
+pub(super) fn counts(state: &State) -> QueueStats {
+    let (ready, consumers) = state.machine.ready_and_consumers();
+    QueueStats::of_declare(ready, consumers)
+}
+
 pub(super) fn stats(state: &State) -> QueueStats {
     let machine = &state.machine;
     let overview = machine.overview();

@@ -94,7 +94,7 @@ impl QuorumMachine {
 
     fn reply(&mut self, awaited: Awaited, reply: Reply, bodies: &mut Bodies<'_>, cx: &GroupCx<'_>) {
         if awaited.awaits == Awaits::Stats && reply == Reply::Ok {
-            let stats = QueueEvent::Stats { correlation: awaited.correlation, stats: Box::new(self.stats()) };
+            let stats = QueueEvent::Stats { correlation: awaited.correlation, stats: Box::new(self.counts()) };
             return self.say(awaited.session, cx, stats);
         }
         if let Awaits::Credit(key) = awaited.awaits {

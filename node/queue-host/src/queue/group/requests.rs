@@ -109,8 +109,9 @@ impl QuorumMachine {
             QueueItem::Stat { correlation, renew: true } if out.effective() >= MV3 && self.may_expire() => {
                 self.append_awaited(&Command::Renew, (from, correlation), Awaits::Stats, out, cx);
             }
-            QueueItem::Stat { correlation, .. } => {
-                self.say(from, cx, QueueEvent::Stats { correlation, stats: Box::new(self.stats()) });
+            QueueItem::Stat { correlation, renew } => {
+                let stats = Box::new(if renew { self.counts() } else { self.stats() });
+                self.say(from, cx, QueueEvent::Stats { correlation, stats });
             }
             QueueItem::Redeliver { tag, from_msg_id } => self.redeliver(from, tag, from_msg_id, cx),
             QueueItem::Ended => {

@@ -26,6 +26,15 @@ impl QuorumMachine {
         (overview.bytes + overview.bytes_dead, self.queue.reclaimable_bytes())
     }
 
+    /// The reply to a declare.
+    pub(super) fn counts(&self) -> QueueStats {
+        if !(self.context.has_warren_0_3)() {
+            return self.stats();
+        }
+        let (ready, consumers) = self.queue.ready_and_consumers();
+        QueueStats::of_declare(ready, consumers)
+    }
+
     /// The queue's depths and consumers.
     pub fn stats(&self) -> QueueStats {
         let overview = self.queue.overview();
@@ -44,6 +53,7 @@ impl QuorumMachine {
             delayed_until: self.queue.delayed_until(),
             delivery_limit: self.queue.config().delivery_limit,
             delayed_retry: self.queue.config().delayed_retry,
+            unlisted_consumers: 0,
             transient: 0,
             transient_bytes: 0,
             in_memory: 0,
