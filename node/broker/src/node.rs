@@ -311,6 +311,7 @@ impl Broker {
     /// Whether the user may open one more connection to the virtual host.
     pub async fn admit_connection(&self, user: &str, vhost: &str) -> Result<Admission, BrokerError> {
         self.legacy.check_not_paused()?;
+        self.sessions.budget().check_room_for_connection(self.connections.len())?;
         self.limits.admit_connection(user, vhost).await
     }
 

@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 use warren_cluster::alarms::Exhaustion;
 use warren_raft::meter::Meter;
 
-use crate::error::{BrokerError, Precondition};
+use crate::error::{BrokerError, Precondition, Restriction};
 use crate::intake::Intake;
 
 /// The smallest budget. Below it batches are too small to be of use.
@@ -27,6 +27,8 @@ const MAX_POOL: usize = 256 << 20;
 /// Channels of a connection, or consumers or links of a channel, that are never refused for lack of memory: it takes some to
 /// drain a queue.
 const ALLOWANCE: usize = 16;
+/// The same for the connections of a node.
+const CONNECTION_ALLOWANCE: usize = 128;
 /// Entries for which a buffer keeps room however few it has.
 const KEPT_CAPACITY: usize = 32;
 
@@ -189,6 +191,12 @@ impl Budget {
     /// The same for what a client needs in order to consume, and of which it `has` so many in that place.
     pub fn check_room_beyond_allowance(&self, object: &'static str, has: usize) -> Result<(), BrokerError> {
         if has < ALLOWANCE { Ok(()) } else { self.check_room(object) }
+    }
+
+    /// The same for a connection to a node that `has` so many.
+    pub fn check_room_for_connection(&self, has: usize) -> Result<(), BrokerError> {
+        let is_refused = has >= CONNECTION_ALLOWANCE && self.exhaustion.is_near();
+        if is_refused { Err(Restriction::MemoryExhausted.into()) } else { Ok(()) }
     }
 
     /// At most half the watermark. The rest is for what grows with use: queues, connections, the index of messages.

@@ -55,6 +55,8 @@ pub enum Restriction {
     VhostConnectionLimit { vhost: String, user: String, limit: u64 },
     #[error("connection refused for user '{user}': user connection limit ({limit}) is reached")]
     UserConnectionLimit { user: String, limit: u64 },
+    #[error("connection refused: the node's memory is nearly exhausted")]
+    MemoryExhausted,
     #[error("number of channels opened for user '{user}' has reached the maximum allowed user limit of ({limit})")]
     UserChannelLimit { user: String, limit: u64 },
 }

@@ -12,7 +12,7 @@ use crate::queue_rpc::protocol::QueueRequest;
 /// What an unacknowledged delivery costs in its session and its queue, with the spare room of their buffers.
 const UNACKNOWLEDGED_BYTES: usize = 128;
 /// Deliveries that any consumer may hold: as many as a quorum queue gives to one without a prefetch limit.
-const RESERVE: usize = 2000;
+pub(super) const RESERVE: usize = 2000;
 
 pub(super) struct Overdraft {
     charge: Charge,

@@ -45,7 +45,12 @@ impl Session {
                 Unsupported::GlobalQos { queue: target.name.to_string(), vhost: target.vhost.to_string() }.into()
             );
         }
-        self.broker.sessions().budget().check_room_beyond_allowance("a consumer", self.consumers.len())?;
+        let budget = self.broker.sessions().budget();
+        budget.check_room_beyond_allowance("a consumer", self.consumers.len())?;
+        if usize::from(self.window.cap(spec.prefetch)) > super::overdraft::RESERVE && !spec.no_ack {
+            // Its queue assigns that many at once, and the session cannot withhold them.
+            budget.check_room("a consumer with so large a prefetch")?;
+        }
         if target.kind == QueueKind::Stream {
             return Box::pin(self.consume_stream(target, spec)).await;
         }

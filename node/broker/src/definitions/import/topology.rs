@@ -48,6 +48,7 @@ impl Run<'_> {
         if arguments.get("alternate-exchange").is_some_and(|value| value.as_str().is_none()) {
             return Err(Rejection::AlternateExchange);
         }
+        self.broker.sessions.budget().check_room("an exchange")?;
         let exchange = records::Exchange {
             durable: of.durable.unwrap_or(true),
             auto_delete: of.auto_delete,
@@ -115,6 +116,7 @@ impl Run<'_> {
         }
         self.broker.topology.check_deprecated(&spec)?;
         self.broker.topology.check_type_enabled(kind)?;
+        self.broker.sessions.budget().check_room("a queue")?;
         let queue = self.broker.topology.new_queue(&vhost.into(), &self.user, kind, &spec, None);
         arguments::check_version(&spec.arguments, queue.machine_version, named)?;
         let bytes = 2 * (vhost.len() + of.name.len()) + queue.arguments.len() + 50 * queue.members.len() + 80;
@@ -167,6 +169,7 @@ impl Run<'_> {
         if binding.exists(metadata.projections().peek().tree()).unwrap_or(false) {
             return Ok(None);
         }
+        self.broker.sessions.budget().check_room("a binding")?;
         let names = vhost.len() + of.source.len() + of.destination.len();
         Ok(Some((binding.put(), 6 * names + of.routing_key.len() + binding.arguments.len() + 100)))
     }
