@@ -9,7 +9,7 @@ use super::exchange::present;
 use super::layout::{self, Place};
 use super::stored::Invalid;
 use crate::machine::Write;
-use crate::tree::{AbortCode, Component, Guard, Node, Op, Path, Payload, Tree, Watch, set_elements};
+use crate::tree::{AbortCode, Component, Guard, Node, Op, Path, Payload, Tree, Watch, set, set_elements};
 
 /// The payload kind of the set of bindings that differ in their arguments only.
 pub(crate) const KIND: u16 = 1;
@@ -138,7 +138,10 @@ impl Binding {
     /// Whether this very binding exists.
     pub fn exists(&self, tree: &Tree) -> Result<bool, Invalid> {
         match tree.node(&self.path()).and_then(Node::payload) {
-            Some(payload) => Ok(arguments(payload)?.contains(&self.arguments)),
+            Some(payload) => {
+                let found = set::contains(&payload.bytes, &self.arguments).ok().filter(|_| payload.kind == KIND);
+                found.ok_or(Invalid { what: "binding" })
+            }
             None => Ok(false),
         }
     }

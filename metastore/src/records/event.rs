@@ -126,15 +126,28 @@ impl BindingChange {
 
 /// The bindings that changed, in path order.
 pub fn binding_changes(changes: &Changes) -> impl Iterator<Item = BindingChange> {
+    changes.iter().filter_map(|(path, change)| binding_change(Place::of(path.components())?, change))
+}
+
+/// [`record_changes`] in which the `old` and `new` bindings leave out those that both have.
+pub fn record_differences(changes: &Changes) -> impl Iterator<Item = RecordChange> {
+    changes.iter().filter_map(|(path, change)| match Place::of(path.components())? {
+        place @ Place::Binding { .. } => {
+            let BindingChange { of, removed, added, .. } = binding_change(place, change)?;
+            Some(RecordChange::Bindings { of, old: removed, new: added })
+        }
+        place => record_change(place, change),
+    })
+}
+
+fn binding_change(place: Place<'_>, change: &Change) -> Option<BindingChange> {
     fn tables(payload: Option<&Payload>) -> &[u8] {
         payload.filter(|payload| payload.kind == binding::KIND).map_or(&[], |payload| &payload.bytes)
     }
-    changes.iter().filter_map(|(path, change)| {
-        let of = BindingNode::of_place(Place::of(path.components())?)?;
-        let (old, new) = (tables(change.old_payload()), tables(change.new_payload()));
-        let [removed, added] = (old != new).then(|| set::difference(old, new))?;
-        Some(BindingChange { of, removed, added, was_bound: !old.is_empty(), is_bound: !new.is_empty() })
-    })
+    let of = BindingNode::of_place(place)?;
+    let (old, new) = (tables(change.old_payload()), tables(change.new_payload()));
+    let [removed, added] = (old != new).then(|| set::difference(old, new))?;
+    Some(BindingChange { of, removed, added, was_bound: !old.is_empty(), is_bound: !new.is_empty() })
 }
 
 fn record_change(place: Place<'_>, change: &Change) -> Option<RecordChange> {

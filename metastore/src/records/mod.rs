@@ -30,7 +30,9 @@ mod vhost;
 
 pub use binding::{Binding, BindingNode, DestinationKind};
 pub use cluster::Cluster;
-pub use event::{BindingChange, Delta, RecordChange, binding_changes, object_changes, record_changes};
+pub use event::{
+    BindingChange, Delta, RecordChange, binding_changes, object_changes, record_changes, record_differences,
+};
 pub use exchange::{Balancing, DeleteExchange, Exchange, ExchangeKind};
 pub use feature_flags::FeatureFlags;
 pub use fields::{Fields, described};

@@ -49,6 +49,14 @@ fn locate(set: &[u8], wanted: &[u8]) -> Option<Range<usize>> {
     Some(found.unwrap_or(set.len()..set.len()))
 }
 
+/// Whether the set has this element.
+pub(crate) fn contains(set: &[u8], element: &[u8]) -> Result<bool, prost::DecodeError> {
+    match locate(set, element) {
+        Some(place) => Ok(!place.is_empty()),
+        None => Ok(elements(set)?.iter().any(|other| other == element)),
+    }
+}
+
 /// The canonical set in which `element` is `present` or not. `None` if it is so already.
 pub(crate) fn edit(set: &[u8], element: &[u8], present: bool) -> Result<Option<Arc<[u8]>>, prost::DecodeError> {
     let Some(place) = locate(set, element) else {
@@ -63,9 +71,22 @@ pub(crate) fn edit(set: &[u8], element: &[u8], present: bool) -> Result<Option<A
     Ok(Some([&set[..place.start], &added, &set[place.end..]].concat().into()))
 }
 
+/// The bytes of most of the elements with which both sets begin. Comparing blocks is much quicker than comparing elements.
+fn common_start(old: &[u8], new: &[u8]) -> usize {
+    const BLOCK: usize = 256;
+    let equal = BLOCK * old.chunks_exact(BLOCK).zip(new.chunks_exact(BLOCK)).take_while(|(a, b)| a == b).count();
+    let mut rest = &old[..equal];
+    while let Some((_, after)) = split_first(rest) {
+        rest = after;
+    }
+    equal - rest.len()
+}
+
 /// The elements that only the `old` set has, and those that only the `new` one has. Both sets must be canonical.
 pub(crate) fn difference<'a>(mut old: &'a [u8], mut new: &'a [u8]) -> [Vec<Arc<[u8]>>; 2] {
     let (mut removed, mut added) = (Vec::new(), Vec::new());
+    let common = common_start(old, new);
+    (old, new) = (&old[common..], &new[common..]);
     loop {
         let order = match (split_first(old), split_first(new)) {
             (None, None) => break,
@@ -108,9 +129,17 @@ mod tests {
         #[test]
         fn an_edit_of_any_encoding_gives_the_canonical_set(stored in vec(element(), 0..8), one in element(), present: bool) {
             let mut model: BTreeSet<_> = stored.iter().cloned().collect();
+            prop_assert_eq!(contains(&encoded(stored.clone()), &one).unwrap(), model.contains(&one));
             let changed = if present { model.insert(one.clone()) } else { model.remove(&one) };
             let edited = edit(&encoded(stored), &one, present).unwrap();
             prop_assert_eq!(edited, changed.then(|| encoded(model).into()));
+        }
+
+        #[test]
+        fn one_change_is_found_anywhere_in_a_long_set(all in btree_set(vec(any::<u8>(), 0..200), 1..40), at: prop::sample::Index) {
+            let one = all.iter().nth(at.index(all.len())).unwrap().clone();
+            let others = encoded(all.iter().filter(|element| **element != one).cloned());
+            prop_assert_eq!(difference(&others, &encoded(all)), [vec![], vec![Arc::from(one)]]);
         }
 
         #[test]

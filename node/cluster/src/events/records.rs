@@ -5,7 +5,7 @@ use std::sync::Arc;
 use warren_metastore::projections::{Applied, QueueTarget};
 use warren_metastore::records::{
     BindingNode, Delta, DestinationKind, Exchange, MaintenanceStatus, Parameter, Permission, Policy, Queue,
-    RecordChange, TopicPermission, User, Vhost, record_changes,
+    RecordChange, TopicPermission, User, Vhost, record_differences,
 };
 use warren_metastore::tree::Changes;
 use warren_proto::table::FieldTable;
@@ -19,7 +19,7 @@ impl Events {
     /// Reports what one command of `user` did.
     pub(crate) fn metadata_changed(&self, changes: &Changes, user: &str) {
         let command = Command { events: self, user };
-        record_changes(changes).for_each(|change| command.report(&change));
+        record_differences(changes).for_each(|change| command.report(&change));
     }
 
     /// Reports that other policies apply to a queue, if they do.
@@ -67,8 +67,8 @@ impl Command<'_> {
             }
             RecordChange::Parameter(delta) => self.setting(delta, [ParameterSet, ParameterCleared], parameter),
             RecordChange::Bindings { of, old, new } => {
-                self.bindings(BindingDeleted, of, old, new);
-                self.bindings(BindingCreated, of, new, old);
+                self.bindings(BindingDeleted, of, old);
+                self.bindings(BindingCreated, of, new);
             }
             RecordChange::Maintenance(delta) => {
                 if delta.new.as_ref().is_none_or(|new| new.status != MaintenanceStatus::Regular) {
@@ -95,8 +95,8 @@ impl Command<'_> {
         }
     }
 
-    fn bindings(&self, kind: EventKind, of: &BindingNode, these: &[Arc<[u8]>], except: &[Arc<[u8]>]) {
-        for arguments in these.iter().filter(|arguments| except.binary_search(arguments).is_err()) {
+    fn bindings(&self, kind: EventKind, of: &BindingNode, tables: &[Arc<[u8]>]) {
+        for arguments in tables {
             self.emit(kind, || binding(of).with("arguments", table(arguments)));
         }
     }
