@@ -28,7 +28,7 @@ fn grow_at(scale: u64, rows: &str) {
 
 #[test]
 fn queues_and_exchanges_grow_within_bounds() {
-    grow("classic,quorum,exchanges");
+    grow("classic,quorum,exchanges,definitions");
 }
 
 #[test]
@@ -38,12 +38,30 @@ fn bindings_and_filters_grow_within_bounds() {
 
 #[test]
 fn consumers_and_their_deliveries_grow_within_bounds() {
-    grow("consumers,links,gets,unacknowledged");
+    grow("consumers,links,gets,unacknowledged,workers");
 }
 
 #[test]
 fn fanouts_grow_within_bounds() {
     grow("fanout");
+}
+
+#[test]
+fn a_burst_to_many_queues_arrives_whole_and_in_order() {
+    let ports = Claim::new();
+    let mqtt = ports.amqp(0);
+    let mut cluster = Setup::new().http().line("memory_budget = 768MiB").lay_out(3);
+    cluster[0].configure(|text| format!("{text}\nmqtt.listeners.tcp.1 = 127.0.0.1:{mqtt}\n"));
+    cluster.start_all();
+    let (pid, amqp, http) = (cluster[0].pid(), cluster[0].amqp_port(), cluster.http_port(0));
+    let node = json!({"pid": pid, "amqp": amqp, "http": http, "mqtt": mqtt});
+    let peers = json!([cluster[1].pid(), cluster[2].pid()]);
+    Program::python("fanout_bursts.py").arg("--ports", amqp).arg("--node", node).arg("--peers", peers).pass();
+}
+
+#[test]
+fn connections_grow_within_bounds() {
+    grow("connections");
 }
 
 #[test]

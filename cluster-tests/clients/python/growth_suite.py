@@ -2,13 +2,14 @@
 
 import argparse
 import json
+import resource
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import scenario
 from growth.amqp import Amqp
 from growth.node import MIB, Node, Refused
-from growth.rows import BURST, ROWS, Row, connect_mqtt
+from growth.rows import ROWS, Row, connect_mqtt
 from pika import spec
 from scenario import Scenario
 
@@ -96,6 +97,8 @@ def check_limit_under_concurrency(run: Scenario, node: Node) -> None:
 
 
 def main(run: Scenario) -> None:
+    # A flood of connections takes a few thousand sockets.
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     node = Node(json.loads(run.options.node))
     names = [name for name in ROWS if name.startswith(tuple(run.options.rows.split(",")))]
     for name, row in ((name, ROWS[name]) for name in names):
@@ -104,8 +107,7 @@ def main(run: Scenario) -> None:
         for step, (allocations, seconds) in large.items():
             # Processor time also shows searches that allocate nothing, but it is too noisy to assert.
             print(f"{name} {step}: allocations {small[step][0]} -> {allocations}, seconds {small[step][1]:.2f} -> {seconds:.2f}")
-            if step != BURST:
-                run.check(f"{name}: {step} takes linear work", allocations <= MAX_RATIO * (small[step][0] + BASE_ALLOCATIONS))
+            run.check(f"{name}: {step} takes linear work", allocations <= MAX_RATIO * (small[step][0] + BASE_ALLOCATIONS))
         if row.floods:
             flood(run, node, name, row)
     if "limits" in run.options.rows:

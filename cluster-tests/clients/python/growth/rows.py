@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
+from urllib.error import HTTPError
 
 from amqp10 import raw as amqp10
 from mqtt import raw as mqtt
@@ -23,8 +24,8 @@ from .node import Node, Refused
 Steps = Iterator[str]
 QUOTA_EXCEEDED = 0x97
 LARGE = 64 << 10
-# A step that is checked for its memory alone: the more queues share a bounded burst, the smaller the batch of each.
-BURST = "burst"
+# Updates of retained messages may write so many times their payloads.
+MAX_WRITE_RATIO = 5
 
 
 def padded(padding: str) -> dict[str, str]:
@@ -51,6 +52,30 @@ def exchanges(node: Node, count: int, padding: str) -> Steps:
     yield "declare"
     client.all(spec.Exchange.Delete(exchange=f"e{n}") for n in range(count))
     yield "delete"
+
+
+def definitions(node: Node, count: int, padding: str) -> Steps:
+    """Queues, imported fifty at a time."""
+    for first in range(0, count, 50):
+        made = [{"vhost": "/", "name": f"q{n}", "arguments": padded(padding)} for n in range(first, first + 50)]
+        try:
+            node.api("POST", "definitions", {"queues": made})
+        except HTTPError as error:
+            raise Refused(error.read().decode()) from error
+    yield "import"
+
+
+def connections(node: Node, count: int, padding: str) -> Steps:
+    """Each has a channel. Their padding is the start of a message."""
+    clients = []
+    for _ in range(count):
+        clients.append(Amqp(node, 1))
+        if padding:
+            clients[-1].socket.sendall(message("", "q0", padding.encode() * 4)[:-1])
+    yield "connect"
+    for client in clients:
+        client.call(spec.Connection.Close(200, "", 0, 0), 0)
+    yield "close"
 
 
 def bindings(exchange: str, node: Node, count: int, padding: str) -> Steps:
@@ -88,6 +113,16 @@ def consumers(shared: bool, node: Node, count: int, padding: str) -> Steps:
     client.all((spec.Basic.Cancel(str(n)) for n in range(count)), one_channel=True)
     client.call(spec.Channel.Close(200, "", 0, 0))
     yield "cancel"
+
+
+def workers(kind: str, node: Node, count: int, _: str) -> Steps:
+    """Each declares the queue before it consumes from it."""
+    client = Amqp(node)
+    for n in range(count):
+        declared = client.call(spec.Queue.Declare(queue="q0", durable=True, arguments={"x-queue-type": kind}))
+        assert declared.consumer_count == n
+        client.call(spec.Basic.Consume(queue="q0"))
+    yield "start"
 
 
 def unacknowledged(node: Node, count: int, _: str) -> Steps:
@@ -145,7 +180,7 @@ def connect_mqtt(node: Node, client_id: str, will: str | None = None, **properti
 
 def fanout(protocol: str, node: Node, count: int, _: str) -> Steps:
     """One write of tiny messages, each for every queue. The publisher does not wait for replies."""
-    client, messages = Amqp(node), 1000
+    client, messages = Amqp(node), 3000 if protocol == "takeover" else 1000
     names = client.queues(count, fanout=True)
     client.call(spec.Exchange.Bind(destination="amq.fanout", source="amq.topic", routing_key="t"))
     yield "declare"
@@ -156,6 +191,9 @@ def fanout(protocol: str, node: Node, count: int, _: str) -> Steps:
         yield "publish"
 
         client.publish(message("amq.fanout", "", b"x") * messages, messages)
+    elif protocol == "takeover":
+        connect_mqtt(node, "device").send(mqtt.packet(0x30, mqtt.text("t") + b"\0x") * messages)
+        connect_mqtt(node, "device")
     elif protocol == "mqtt":
         device = connect_mqtt(node, "")
         device.send(mqtt.packet(0x30, mqtt.text("t") + b"\0x") * messages + mqtt.packet(0xE0))
@@ -167,7 +205,7 @@ def fanout(protocol: str, node: Node, count: int, _: str) -> Steps:
                 sender.transfer(link, settled=True)
         sender.echo()
     until(lambda: client.ready(names[0]) == client.ready(names[-1]) == messages)
-    yield BURST
+    yield "burst"
     client.call(spec.Exchange.Unbind(destination="amq.fanout", source="amq.topic", routing_key="t"))
 
 
@@ -246,6 +284,7 @@ def retained(node: Node, count: int, _: str) -> Steps:
         retain(client, range(count), 200)
     ratio = (node.field("io", "write_bytes") - written) / (4 * count * 200)
     print(f"updates of {count} retained messages wrote {ratio:.1f} times their payloads")
+    assert ratio <= MAX_WRITE_RATIO
     yield "update"
     retain(client, range(count), 0)
     yield "clear"
@@ -329,15 +368,20 @@ ROWS = {
     "classic queues": Row(partial(queues, "classic"), 5000, True),
     "quorum queues": Row(partial(queues, "quorum"), 1000, True),
     "exchanges": Row(exchanges, 5000, True),
+    "definitions": Row(definitions, 2000, True),
+    "connections": Row(connections, 500, True),
     "topic bindings": Row(partial(bindings, "amq.topic"), 5000, True),
     "header bindings": Row(partial(bindings, "amq.headers"), 5000, True),
     "consumers of one queue": Row(partial(consumers, True), 5000, True),
     "consumers of many queues": Row(partial(consumers, False), 5000),
+    "workers classic": Row(partial(workers, "classic"), 3000),
+    "workers quorum": Row(partial(workers, "quorum"), 2000),
     "unacknowledged": Row(unacknowledged, 2_000_000),
     "gets": Row(gets, 10_000),
     "fanout amqp091": Row(partial(fanout, "amqp091"), 1300),
     "fanout amqp10": Row(partial(fanout, "amqp10"), 1300),
     "fanout mqtt": Row(partial(fanout, "mqtt"), 1300),
+    "fanout takeover": Row(partial(fanout, "takeover"), 1300),
     "links": Row(links, 2000, True),
     "sessions": Row(sessions, 500, True),
     "filters": Row(filters, 5000, True),
