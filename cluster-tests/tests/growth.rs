@@ -10,10 +10,11 @@ fn grow(rows: &str) {
 
 fn grow_at(scale: u64, rows: &str) {
     let ports = Claim::new();
-    let (total, mqtt, stream) = (256 * scale, ports.amqp(0), ports.amqp(1));
+    let (total, mqtt, stream, stomp) = (256 * scale, ports.amqp(0), ports.amqp(1), ports.amqp(2));
     let lines = format!(
         "total_memory_available_override_value = {total}MiB
          mqtt.listeners.tcp.1 = 127.0.0.1:{mqtt}
+         stomp.listeners.tcp.1 = 127.0.0.1:{stomp}
          stream.listeners.tcp.1 = 127.0.0.1:{stream}"
     );
     let mut cluster = Setup::new().http().shovels().line(&lines).lay_out(1);
@@ -21,7 +22,7 @@ fn grow_at(scale: u64, rows: &str) {
     cluster[0].set_variable("MALLOC_CONF", "tcache:false");
     cluster.start_all();
     let (pid, amqp, http) = (cluster[0].pid(), cluster[0].amqp_port(), cluster.http_port(0));
-    let node = json!({"pid": pid, "amqp": amqp, "http": http, "mqtt": mqtt, "stream": stream});
+    let node = json!({"pid": pid, "amqp": amqp, "http": http, "mqtt": mqtt, "stream": stream, "stomp": stomp});
     let program = Program::python("growth_suite.py").arg("--ports", amqp).arg("--limit", 900).arg("--node", node);
     program.arg("--total", total).arg("--scale", scale).arg("--rows", rows).pass();
 }
@@ -39,6 +40,11 @@ fn bindings_and_filters_grow_within_bounds() {
 #[test]
 fn consumers_and_their_deliveries_grow_within_bounds() {
     grow("consumers,links,gets,unacknowledged,workers");
+}
+
+#[test]
+fn stomp_subscriptions_and_transactions_grow_within_bounds() {
+    grow("stomp");
 }
 
 #[test]

@@ -18,6 +18,7 @@ from proton import symbol
 from scenario import eventually
 from streams import frames as stream
 
+from . import stomp_rows
 from .amqp import Amqp, message, method, send_in_background
 from .node import Node, Refused
 
@@ -194,6 +195,8 @@ def fanout(protocol: str, node: Node, count: int, _: str) -> Steps:
     elif protocol == "takeover":
         connect_mqtt(node, "device").send(mqtt.packet(0x30, mqtt.text("t") + b"\0x") * messages)
         connect_mqtt(node, "device")
+    elif protocol == "stomp":
+        stomp_rows.burst(node, messages)
     elif protocol == "mqtt":
         device = connect_mqtt(node, "")
         device.send(mqtt.packet(0x30, mqtt.text("t") + b"\0x") * messages + mqtt.packet(0xE0))
@@ -381,6 +384,7 @@ ROWS = {
     "fanout amqp091": Row(partial(fanout, "amqp091"), 1300),
     "fanout amqp10": Row(partial(fanout, "amqp10"), 1300),
     "fanout mqtt": Row(partial(fanout, "mqtt"), 1300),
+    "fanout stomp": Row(partial(fanout, "stomp"), 1300),
     "fanout takeover": Row(partial(fanout, "takeover"), 1300),
     "links": Row(links, 2000, True),
     "sessions": Row(sessions, 500, True),
@@ -390,7 +394,10 @@ ROWS = {
     "stalled quorum": Row(partial(stalled, stall_amqp091, "quorum"), 30),
     "stalled amqp10": Row(partial(stalled, stall_amqp10, "classic"), 50),
     "stalled mqtt": Row(partial(stalled, stall_mqtt, None), 100),
+    "stalled stomp": Row(partial(stalled, stomp_rows.stall, "classic"), 50),
     "stalled stream": Row(partial(stalled, stall_stream, "stream"), 100),
+    "stomp subscriptions": Row(stomp_rows.subscriptions, 500),
+    "stomp transactions": Row(stomp_rows.transactions, 2000, True),
     "shovels": Row(shovels, 20),
     "before login": Row(before_login, 100),
 }
