@@ -93,9 +93,13 @@ impl<'a> Reader<'a> {
     }
 
     pub fn u64_le(&mut self) -> Result<u64, DecodeError> {
-        let bytes = self.data[self.at..].first_chunk::<8>().ok_or(DecodeError::Truncated)?;
-        self.at += 8;
-        Ok(u64::from_le_bytes(*bytes))
+        self.array().map(u64::from_le_bytes)
+    }
+
+    pub fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
+        let bytes = self.data[self.at..].first_chunk().ok_or(DecodeError::Truncated)?;
+        self.at += N;
+        Ok(*bytes)
     }
 
     pub fn varint(&mut self) -> Result<u64, DecodeError> {

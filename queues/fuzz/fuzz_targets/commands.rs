@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
 use warren_proto::ids::Reference;
-use warren_queues::quorum::{Config, Decoder, Effects, MV1, MV2, MV3, Meta, Queue, stored_message};
+use warren_queues::quorum::{Config, Decoder, Effects, MV1, MV2, MV3, MV4, Meta, Queue, stored_message};
 
 fuzz_target!(|data: &[u8]| {
     let [declared, length, rest @ ..] = data else { return };
@@ -29,7 +29,7 @@ fuzz_target!(|data: &[u8]| {
             // the state's last reference is at the end of what a log can have
             return;
         }
-        let version = [MV1, MV2, MV2, MV3][usize::from((control & 1) | (declared & 2))];
+        let version = [MV1, MV2, MV2, MV3, MV3, MV4, MV4, MV4][usize::from((control & 1) | (declared & 6))];
         let meta = Meta { reference: Reference::new(index, 0), term: 1, ts_ms, version };
         let command = Bytes::copy_from_slice(command);
         let _ = stored_message(&command);

@@ -29,6 +29,8 @@
 //! | 28, 29 | Renew, Expire; from version 3 | |
 //! | 30 | SetPriorityMode; from version 3 | 0 = strict, 1 = fair |
 //! | 31 | DlxPrefetch; from version 3 | session, prefetch |
+//! | 32 | Enqueue with handling; from version 4 | flags (1 = time, 2 = key, 4 = TTL of the key, 8 = group), [time], [key, 16 bytes], [TTL], [group, 8 bytes], then a whole enqueue with its tag |
+//! | 33 | SetFeatures; from version 4 | forwards, deduplicates, [TTL, most keys] |
 //!
 //! An enqueue that *follows* has the session of the last one with an origin in the same log entry, and the next number:
 //! most publishes of an entry do, and this saves them some twenty bytes.
@@ -46,7 +48,8 @@ use warren_proto::ids::{MachineVersion, NodeId};
 use super::command::{Attach, Attributes, Command, Enqueue, Mode, Modify};
 use super::config::{Config, DeadLetter, DeadLetterStrategy, DelayedRetry, Overflow, PriorityMode, RetryOn};
 use super::effects::TimerKey;
-use super::version::{MV2, MV3};
+use super::handling::{Features, Handling, Operation};
+use super::version::{MV2, MV3, MV4};
 use crate::consumer::{ConsumerId, ConsumerKey, ConsumerMeta, ConsumerRef};
 use crate::enqueuer::Origin;
 use crate::message::StoredMessage;
@@ -85,6 +88,8 @@ const RENEW: u8 = 28;
 const EXPIRE: u8 = 29;
 const SET_PRIORITY_MODE: u8 = 30;
 const DLX_PREFETCH: u8 = 31;
+const HANDLING: u8 = 32;
+const SET_FEATURES: u8 = 33;
 
 const WITH_ORIGIN: u8 = 1;
 const WITH_DELIVERY_COUNT: u8 = 2;
@@ -233,6 +238,34 @@ impl Decoder {
         read.map(Command::Enqueue)
     }
 
+    /// [`decode`](Self::decode) for all that a log can hold, which a log of version 4 needs.
+    #[inline]
+    pub fn decode_operation(&mut self, bytes: Bytes) -> Result<Operation, DecodeError> {
+        match bytes.first().copied() {
+            Some(tag @ (HANDLING | SET_FEATURES)) if self.version < MV4 => {
+                Err(DecodeError::NotInVersion { tag, version: self.version })
+            }
+            Some(HANDLING) => self.handled(bytes).inspect_err(|_| self.last = None),
+            Some(SET_FEATURES) => {
+                let mut r = Reader::new(&bytes[1..]);
+                let features = Features::decode(&mut r)?;
+                r.end().map(|()| Operation::SetFeatures(features))
+            }
+            _ => self.decode(bytes).map(Operation::Command),
+        }
+    }
+
+    fn handled(&mut self, mut bytes: Bytes) -> Result<Operation, DecodeError> {
+        let mut r = Reader::new(&bytes[1..]);
+        let handling = Handling::decode(&mut r)?;
+        let prefix = 1 + r.position();
+        bytes.advance(prefix);
+        match self.decode(bytes)? {
+            Command::Enqueue(enqueue) => Ok(Operation::Enqueue(enqueue, handling)),
+            _ => Err(DecodeError::Value("command with handling")),
+        }
+    }
+
     /// Reads an enqueue after its tag.
     fn enqueue(&self, mut bytes: Bytes) -> Result<Enqueue, DecodeError> {
         let mut r = Reader::new(&bytes);
@@ -319,6 +352,9 @@ fn decode(version: MachineVersion, bytes: Bytes) -> Result<Command, DecodeError>
 /// command is another one.
 pub fn stored_message(command: &Bytes) -> Option<StoredMessage> {
     let mut r = Reader::new(command);
+    if command.first() == Some(&HANDLING) {
+        r.u8().and_then(|_| Handling::decode(&mut r)).ok()?;
+    }
     if r.u8() != Ok(ENQUEUE) {
         return None;
     }
@@ -341,6 +377,17 @@ impl Source {
     pub fn of(origin: Option<Origin>) -> Self {
         origin.map_or(Source::Nowhere, Source::Origin)
     }
+}
+
+/// Goes before an enqueue, in the same command.
+pub(super) fn put_handling(out: &mut BytesMut, handling: &Handling) {
+    out.put_u8(HANDLING);
+    handling.encode(out);
+}
+
+pub(super) fn put_features(out: &mut BytesMut, features: &Features) {
+    out.put_u8(SET_FEATURES);
+    features.encode(out);
 }
 
 pub(super) fn put_enqueue(out: &mut BytesMut, source: Source, enqueue: &Enqueue) {

@@ -8,7 +8,7 @@ use super::Reply;
 use super::consumer::{delivered, shown};
 use super::effects::{DeadReason, Delivered, Effect, Effects, push_dead, push_dropped, push_kept};
 use super::messages::{Message, Messages};
-use super::state::Queue;
+use super::state::{Meta, Queue};
 use crate::checked_out::CheckedOut;
 use crate::defect::{Defect, broken};
 use crate::msg_ids::MsgIds;
@@ -142,6 +142,7 @@ impl Dlx {
 impl Queue {
     /// A message that is in no container any more has died.
     pub(super) fn dead_letter(&mut self, reason: DeadReason, message: Message, fx: &mut Effects) {
+        self.messages.depart(message.reference);
         if self.config.at_least_once() {
             push_kept(fx, reason);
             self.dlx.push(reason, message);
@@ -151,6 +152,20 @@ impl Queue {
         match self.config.dead_letter {
             Some(_) => push_dead(fx, reason, shown(&message)),
             None => push_dropped(fx, reason),
+        }
+    }
+
+    pub(super) fn forwards(&self) -> bool {
+        self.features().forwards && self.config.at_least_once()
+    }
+
+    /// Keeps all ready messages for the worker, if the queue forwards them. One apply makes a bounded number ready.
+    pub(super) fn forward(&mut self, meta: &Meta) {
+        while self.forwards()
+            && let Some(message) = self.messages.take_ready(meta.version)
+        {
+            self.messages.depart(message.reference);
+            self.dlx.push(DeadReason::Expired, message);
         }
     }
 

@@ -3,9 +3,10 @@
 use warren_proto::batch::{BatchBuilder, MAX_COMMANDS, UnsupportedVersion};
 use warren_proto::ids::MachineVersion;
 
-use super::codec::{MAX_ANNOTATIONS, Source, put_enqueue, put_publish};
+use super::codec::{MAX_ANNOTATIONS, Source, put_enqueue, put_features, put_handling, put_publish};
 use super::command::{Attributes, Command, Request};
-use super::version::{MV1, MV2};
+use super::handling::{Handling, Operation};
+use super::version::{MV1, MV2, MV4};
 use crate::enqueuer::Origin;
 use crate::msg_ids::MsgIds;
 
@@ -69,6 +70,51 @@ impl Encoder {
             return Ok(out.push(needed, |bytes| put_enqueue(bytes, source, enqueue))?);
         }
         Ok(out.push(needed, |bytes| request.encode(self.version, bytes))?)
+    }
+
+    /// [`encode`](Self::encode) for all that a log can hold.
+    pub fn encode_operation(&self, operation: &Operation, out: &mut BatchBuilder) -> Result<u16, EncodeError> {
+        match operation {
+            Operation::Command(command) => self.encode(command, out),
+            Operation::Enqueue(enqueue, handling) => {
+                self.check_mv4(out)?;
+                let source = enqueue.origin.map_or(Source::Nowhere, |origin| self.source(origin, out));
+                Ok(out.push(MV4, |bytes| {
+                    put_handling(bytes, handling);
+                    put_enqueue(bytes, source, enqueue);
+                })?)
+            }
+            Operation::SetFeatures(features) => {
+                self.check_mv4(out)?;
+                Ok(out.push(MV4, |bytes| put_features(bytes, features))?)
+            }
+        }
+    }
+
+    /// [`encode_publish`](Self::encode_publish) with a [`Handling`]. From version 4.
+    pub fn encode_handled(
+        &self,
+        origin: Origin,
+        attributes: &Attributes,
+        handling: &Handling,
+        meta: &[u8],
+        body: &[u8],
+        out: &mut BatchBuilder,
+    ) -> Result<u16, EncodeError> {
+        self.check_mv4(out)?;
+        let source = self.source(origin, out);
+        Ok(out.push(MV4, |bytes| {
+            put_handling(bytes, handling);
+            put_publish(bytes, source, attributes, meta, body);
+        })?)
+    }
+
+    /// Comes before [`source`](Self::source), after which the batch expects the publish.
+    fn check_mv4(&self, out: &BatchBuilder) -> Result<(), EncodeError> {
+        if self.version < MV4 {
+            return Err(UnsupportedVersion { effective: self.version, needed: MV4 }.into());
+        }
+        if out.len() < MAX_COMMANDS { Ok(()) } else { Err(EncodeError::BatchFull) }
     }
 
     /// How to write where the next publish in the batch comes from.

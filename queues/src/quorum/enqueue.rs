@@ -5,6 +5,8 @@ use warren_proto::ids::SessionRef;
 use super::Reply;
 use super::command::Enqueue;
 use super::effects::{Effect, Effects};
+use super::handling::Handling;
+use super::messages::Pending;
 use super::state::{Meta, Queue};
 use crate::enqueuer::{Admission, Enqueuer, Origin};
 
@@ -22,20 +24,35 @@ impl Queue {
         Reply::Registered { next_seq, blocked }
     }
 
-    pub(super) fn enqueue(&mut self, meta: &Meta, enqueue: &Enqueue, fx: &mut Effects) -> Reply {
+    pub(super) fn enqueue(
+        &mut self,
+        meta: &Meta,
+        enqueue: &Enqueue,
+        handling: Option<&Handling>,
+        fx: &mut Effects,
+    ) -> Reply {
         let size = enqueue.message.body_size();
         let refusal = match enqueue.origin {
             None => None,
             Some(origin) => self.admit(origin, fx),
         };
-        match refusal {
-            None => {
+        match (refusal, handling) {
+            (None, Some(handling)) => {
+                let not_before_ms = handling.not_before_ms.unwrap_or(0);
+                let when_due = Meta { ts_ms: meta.ts_ms.max(not_before_ms), ..*meta };
+                let expiry = self.expiry(&when_due, enqueue.ttl_ms);
+                let (carried, priority) = (enqueue.delivery_count, enqueue.priority.filter(|_| !self.forwards()));
+                let pending = Pending { not_before_ms, reference: meta.reference, size, carried, expiry, priority };
+                self.messages.enqueue_gated(meta, pending, handling);
+                Reply::Ok
+            }
+            (None, None) => {
                 let expiry = self.expiry(meta, enqueue.ttl_ms);
                 let carried = enqueue.delivery_count;
                 self.messages.enqueue(enqueue.priority, meta.version, meta.reference, size, carried, expiry);
                 Reply::Ok
             }
-            Some(reply) => {
+            (Some(reply), _) => {
                 self.messages.refused(size);
                 reply
             }

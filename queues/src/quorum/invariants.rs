@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use warren_proto::ids::{Reference, SessionRef};
 
 use super::consumer::{Base, Kind};
-use super::messages::{Message, When};
+use super::messages::{Gates, Message, When};
 use super::state::Queue;
 use crate::consumer::ConsumerKey;
 use crate::consumers::Seated;
@@ -56,6 +56,8 @@ enum Violation {
     UnusedSession(SessionRef),
     #[error("session {0:?} is not known")]
     UnknownSession(SessionRef),
+    #[error("message {0:?} has left, but still has a key or heads a group")]
+    StaleGate(Reference),
 }
 
 impl Queue {
@@ -68,6 +70,7 @@ impl Queue {
         let lanes = self.check_single_place()?;
         self.check_counters(&lanes)?;
         self.check_counts()?;
+        self.check_gates()?;
         self.check_consumers()?;
         self.check_single_active()?;
         self.check_sessions()
@@ -75,7 +78,32 @@ impl Queue {
 
     /// Every message that is in the queue, wherever it is there. For tests and simulation, like all here.
     pub fn references(&self) -> impl Iterator<Item = Reference> {
-        self.messages.lanes().messages().map(|m| m.reference).chain(self.scattered().map(|m| m.reference))
+        let pending = self.messages.gates().into_iter().flat_map(Gates::messages).map(|pending| pending.reference);
+        self.messages
+            .lanes()
+            .messages()
+            .map(|m| m.reference)
+            .chain(self.scattered().map(|m| m.reference))
+            .chain(pending)
+    }
+
+    /// Keys and groups are those of messages that are in the queue: a group whose head is gone would wait for ever.
+    fn check_gates(&self) -> Result<(), Violation> {
+        let Some(gates) = self.messages.gates() else { return Ok(()) };
+        same("consistent keys", gates.keys.is_consistent(), true)?;
+        same("consistent groups", gates.groups.is_consistent(), true)?;
+        same("scheduled bytes", gates.scheduled_bytes, gates.scheduled.iter().map(|m| u64::from(m.size)).sum())?;
+        let max_keys = gates.features.deduplication.map_or(0, |deduplication| deduplication.max_keys);
+        same("keys beyond the limit", gates.keys.len().saturating_sub(max_keys), 0)?;
+        let (all, dead) = (sorted(self.references()), sorted(self.dead_references()));
+        let blocked = sorted(gates.groups.messages().map(|pending| pending.reference));
+        let has_left =
+            |reference: &Reference| all.binary_search(reference).is_err() || dead.binary_search(reference).is_ok();
+        let mut heads = gates.groups.iter().map(|(head, ..)| head);
+        let stale = heads.find(|head| has_left(head) || blocked.binary_search(head).is_ok());
+        stale
+            .or_else(|| gates.keys.references().find(has_left))
+            .map_or(Ok(()), |stale| Err(Violation::StaleGate(stale)))
     }
 
     /// Those of them that are dead and kept.
@@ -95,7 +123,8 @@ impl Queue {
         let totals = self.messages.totals();
         same("ready messages", self.messages.ready(), ready.messages + returned.0)?;
         same("ready bytes", totals.ready_bytes, ready.bytes + returned.1)?;
-        same("waiting messages", self.messages.waiting(), ready.messages + returned.0 + delayed.0)?;
+        let pending = self.messages.gates().map_or(0, |gates| gates.messages().count() as u64);
+        same("waiting messages", self.messages.waiting(), ready.messages + returned.0 + delayed.0 + pending)?;
         same("delayed bytes", totals.delayed_bytes, delayed.1)?;
         same("held messages", totals.held, held.0)?;
         same("held bytes", totals.held_bytes, held.1)?;
@@ -144,10 +173,14 @@ impl Queue {
     /// A message is in one place, and was enqueued before now. What lies in the lanes is counted on the way: most
     /// messages do, and to look at one takes time.
     fn check_single_place(&self) -> Result<Lanes, Violation> {
-        let mut places: Vec<_> = self.scattered().map(|m| m.reference).collect();
+        let mut places: Vec<_> =
+            self.scattered().map(|m| m.reference).chain(self.messages.gated_references()).collect();
         let mut newest = places.iter().copied().max().unwrap_or_default();
         places.sort_unstable();
         let mut lanes = Lanes::default();
+        for (.., message) in self.messages.lanes().admitted() {
+            lanes.add(message.size, message.expiry);
+        }
         // Most queues have one lane, which is in order by itself: only what lies beside it has to be sorted.
         let one_lane = self.messages.lanes().iter().count() <= 1;
         let mut all = Vec::new();
@@ -155,9 +188,7 @@ impl Queue {
             let mut last = Reference::default();
             let mut beside = places.iter().copied().peekable();
             lane.outlines().try_for_each(|(reference, size, expiry)| {
-                lanes.messages += 1;
-                lanes.bytes += u64::from(size);
-                lanes.expiring += u64::from(expiry != When::NEVER);
+                lanes.add(size, expiry);
                 if reference <= last {
                     return Err(Violation::OutOfOrder { reference, last });
                 }
@@ -261,6 +292,20 @@ struct Lanes {
     messages: u64,
     bytes: u64,
     expiring: u64,
+}
+
+impl Lanes {
+    fn add(&mut self, size: u32, expiry: When) {
+        self.messages += 1;
+        self.bytes += u64::from(size);
+        self.expiring += u64::from(expiry != When::NEVER);
+    }
+}
+
+fn sorted(references: impl Iterator<Item = Reference>) -> Vec<Reference> {
+    let mut references = Vec::from_iter(references);
+    references.sort_unstable();
+    references
 }
 
 fn same<T: PartialEq + std::fmt::Debug>(what: &'static str, counted: T, expected: T) -> Result<(), Violation> {

@@ -10,6 +10,7 @@ impl Queue {
         let mut scattered: Vec<u64> = self.messages.returns().iter().map(|m| m.reference.index()).collect();
         scattered.extend(self.messages.delayed().values().map(|m| m.reference.index()));
         scattered.extend(self.dlx.iter().map(|(_, m)| m.reference.index()));
+        scattered.extend(self.messages.gated_references().map(|reference| reference.index()));
         for consumer in self.consumers.iter() {
             scattered.extend(consumer.held.iter().map(|(_, m)| m.reference.index()));
         }

@@ -1,6 +1,7 @@
 //! What a queue shows of itself.
 
 use super::command::Mode;
+use super::messages::Pending;
 use super::state::Queue;
 use crate::consumer::{ConsumerId, ConsumerKey, ConsumerMeta};
 
@@ -9,13 +10,13 @@ use crate::consumer::{ConsumerId, ConsumerKey, ConsumerMeta};
 pub struct Overview {
     /// All messages.
     pub messages: u64,
-    /// Those that no consumer holds.
+    /// Those that wait for a consumer, or behind another message of their group.
     pub ready: u64,
     /// Those of them that were held before.
     pub ready_returned: u64,
     /// Those of the others that have a high priority: 5 and above.
     pub ready_high: u64,
-    /// Those that were requeued and are not ready before their time.
+    /// Those that are not ready before their time.
     pub delayed: u64,
     /// Those that are dead and kept until they have arrived elsewhere. Not among `messages`.
     pub dead: u64,
@@ -35,6 +36,23 @@ pub struct Overview {
     pub publishers: u64,
     /// When the queue was last used or lost a consumer, ms.
     pub last_active_ms: u64,
+}
+
+/// The counts of delays, deduplication and groups.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct GateCounts {
+    /// Delayed messages that have never been ready.
+    pub scheduled: u64,
+    /// Groups with a message in the queue.
+    pub groups: u64,
+    /// Messages behind another one of their group.
+    pub blocked: u64,
+    /// Deduplication keys that are known.
+    pub keys: u64,
+    /// Publishes that were dropped for their key, ever.
+    pub duplicates: u64,
+    /// Keys that were forgotten early for lack of room, ever.
+    pub evictions: u64,
 }
 
 /// A consumer as it is listed.
@@ -78,37 +96,66 @@ impl Queue {
         ready.map(|message| super::consumer::shown(&message))
     }
 
+    /// The messages that wait for something other than a consumer: to be forwarded, for their group, for a retry, and for
+    /// their time, in this order.
+    pub fn peek_waiting(&self) -> impl Iterator<Item = super::Delivered> + '_ {
+        let forwarded = self.dlx.iter().take_while(|_| self.forwards()).map(|(_, message)| message.clone());
+        let gates = || self.messages.gates().into_iter();
+        let blocked = gates().flat_map(|gates| gates.groups.messages()).map(Pending::message);
+        let scheduled = gates().flat_map(|gates| &gates.scheduled).map(Pending::message);
+        let waiting = forwarded.chain(blocked).chain(self.messages.delayed().values().cloned()).chain(scheduled);
+        waiting.map(|message| super::consumer::shown(&message))
+    }
+
+    /// The counts of version 4.
+    pub fn gate_counts(&self) -> GateCounts {
+        self.messages.gates().map_or_else(GateCounts::default, |gates| GateCounts {
+            scheduled: gates.scheduled.len() as u64,
+            groups: gates.groups.len(),
+            blocked: gates.groups.blocked,
+            keys: gates.keys.len(),
+            duplicates: gates.keys.duplicates,
+            evictions: gates.keys.evictions,
+        })
+    }
+
     /// Ready messages by priority, the highest first, without those that were held before.
     pub fn ready_by_priority(&self) -> impl Iterator<Item = (u8, u64)> + '_ {
-        self.messages.lanes().iter().map(|(priority, lane)| (priority, lane.len() as u64))
+        self.messages.lanes().lengths()
     }
 
     /// When the first and the last delayed message get ready, ms.
     pub fn delayed_until(&self) -> Option<(u64, u64)> {
-        let (first, _) = self.messages.delayed().first_key_value()?;
-        let (last, _) = self.messages.delayed().last_key_value()?;
-        Some((first.0, last.0))
+        let retries = || self.messages.delayed().keys().map(|(at, _)| *at);
+        let scheduled =
+            || self.messages.gates().into_iter().flat_map(|gates| &gates.scheduled).map(|m| m.not_before_ms);
+        let first = retries().take(1).chain(scheduled().take(1)).min();
+        first.zip(retries().next_back().max(scheduled().next_back()))
     }
 
     /// The numbers of ready messages and of attached consumers.
     pub fn ready_and_consumers(&self) -> (u64, u64) {
-        (self.messages.ready(), self.consumers.iter().filter(|c| c.attached()).count() as u64)
+        (
+            self.messages.ready() + self.gate_counts().blocked,
+            self.consumers.iter().filter(|c| c.attached()).count() as u64,
+        )
     }
 
     /// The counts now.
     pub fn overview(&self) -> Overview {
         let totals = self.messages.totals();
-        let ready = self.messages.ready();
+        let gated = self.gate_counts();
+        let ready = self.messages.ready() + gated.blocked;
         Overview {
             messages: self.messages.waiting() + totals.held,
             ready,
             ready_returned: self.messages.returns().len() as u64,
             ready_high: self.messages.lanes().high(),
-            delayed: self.messages.delayed().len() as u64,
+            delayed: self.messages.delayed().len() as u64 + gated.scheduled,
             dead: self.dlx.len(),
             unacked: totals.held,
             bytes: self.messages.waiting_bytes() + totals.held_bytes,
-            bytes_ready: totals.ready_bytes,
+            bytes_ready: totals.ready_bytes + self.messages.gates().map_or(0, |gates| gates.groups.blocked_bytes),
             bytes_unacked: totals.held_bytes,
             bytes_dead: self.dlx.bytes(),
             consumers: self.consumers.iter().filter(|c| c.counts()).count() as u64,
@@ -119,7 +166,8 @@ impl Queue {
 
     /// Whether a consumer could get another message at once by settling one.
     pub fn has_more_for(&self, key: crate::ConsumerKey) -> bool {
-        self.messages.ready() > 0 && self.consumers.get(key).is_some_and(|consumer| consumer.attached())
+        (self.messages.ready() > 0 && self.consumers.get(key).is_some_and(|consumer| consumer.attached()))
+            || self.gate_counts().blocked > 0
     }
 
     /// All messages that the queue holds, dead letters included.

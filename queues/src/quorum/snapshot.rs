@@ -8,6 +8,9 @@
 //!
 //! Format 3 appends the priority mode, whether the queue has expired, and recent purges (id, count, time). It is written only
 //! once a command of machine version 3 has changed one of these, so members that know version 2 alone never receive it.
+//!
+//! Format 4 appends to that the features, the deduplication keys, the groups with their blocked messages, the scheduled messages,
+//! and the ready messages that have waited at one of these gates. It is written once an operation of machine version 4 was applied.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -19,7 +22,7 @@ use super::config::PriorityMode;
 use super::consumer::{Base, Consumer, Kind};
 use super::dlx::{Dead, Dlx, Worker};
 use super::effects::DeadReason;
-use super::messages::{Annotations, Lanes, MAX_PRIORITY, Message, Messages, PackedFifo, When};
+use super::messages::{Annotations, Gates, Lanes, MAX_PRIORITY, Message, Messages, PackedFifo, When};
 use super::state::Queue;
 use crate::checked_out::CheckedOut;
 use crate::consumer::ConsumerKey;
@@ -31,6 +34,7 @@ use crate::wire::{DecodeError, Reader, option, put_bytes, put_option, put_sessio
 
 const FORMAT: u8 = 2;
 const FORMAT_MV3: u8 = 3;
+const FORMAT_MV4: u8 = 4;
 
 /// Message ids stay below this, so that counting on from a decoded one cannot overflow.
 const MAX_MSG_ID: u64 = 1 << 62;
@@ -40,7 +44,12 @@ impl Queue {
     pub fn encode_state(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(256 + 4 * self.messages.ready() as usize);
         let extended = self.priority_mode() != PriorityMode::Strict || self.expired || !self.purges.is_empty();
-        out.put_u8(if extended { FORMAT_MV3 } else { FORMAT });
+        let format = match self.messages.gates() {
+            Some(_) => FORMAT_MV4,
+            None if extended => FORMAT_MV3,
+            None => FORMAT,
+        };
+        out.put_u8(format);
         codec::put_config(&mut out, &self.config);
         put_varint(&mut out, self.applied.0);
         put_varint(&mut out, self.last_active_ms);
@@ -76,10 +85,14 @@ impl Queue {
         for (_, key) in self.consumers.service().iter() {
             put_varint(&mut out, key.0);
         }
-        if extended {
+        if format >= FORMAT_MV3 {
             codec::put_priority_mode(&mut out, self.priority_mode());
             out.put_u8(u8::from(self.expired));
             self.purges.encode(&mut out);
+        }
+        if let Some(gates) = self.messages.gates() {
+            gates.encode(&mut out);
+            put_admitted(&mut out, lanes);
         }
         out
     }
@@ -89,7 +102,7 @@ impl Queue {
         let bytes = Bytes::copy_from_slice(state);
         let mut r = Reader::new(&bytes);
         let format = r.u8()?;
-        if !matches!(format, FORMAT | FORMAT_MV3) {
+        if !matches!(format, FORMAT | FORMAT_MV3 | FORMAT_MV4) {
             return Err(DecodeError::Value("state format"));
         }
         let config = codec::config(&mut r)?;
@@ -146,12 +159,16 @@ impl Queue {
                 return Err(DecodeError::Value("service queue"));
             }
         }
-        let (expired, purges) = if format == FORMAT_MV3 {
+        let (expired, purges) = if format >= FORMAT_MV3 {
             messages.set_priority_mode(codec::priority_mode(&mut r)?);
             (r.flag("expired")?, RecentPurges::decode(&mut r)?)
         } else {
             (false, RecentPurges::default())
         };
+        if format == FORMAT_MV4 {
+            messages.restore_gates(Gates::decode(&mut r, applied)?);
+            admitted(&mut r, &bytes, &mut messages)?;
+        }
         r.end()?;
         let mut queue = Queue {
             config,
@@ -243,6 +260,33 @@ fn lane(r: &mut Reader<'_>) -> Result<PackedFifo, DecodeError> {
         lane.push(Reference(last), size, carried, expiry);
     }
     Ok(lane)
+}
+
+fn put_admitted(out: &mut Vec<u8>, lanes: &Lanes) {
+    put_varint(out, lanes.admitted().count() as u64);
+    let (mut last, mut last_position) = (0, 0);
+    for (lane, position, message) in lanes.admitted() {
+        out.put_u8(lane);
+        put_zigzag(out, position.0.wrapping_sub(last_position) as i64);
+        last_position = position.0;
+        put_message(out, &mut last, message);
+    }
+}
+
+fn admitted(r: &mut Reader<'_>, bytes: &Bytes, messages: &mut Messages) -> Result<(), DecodeError> {
+    let (mut last, mut position) = (0, 0u64);
+    for _ in 0..r.count(10)? {
+        let lane = r.u8()?;
+        position = position.wrapping_add_signed(r.zigzag()?);
+        let message = message(r, bytes, &mut last)?;
+        if lane > MAX_PRIORITY
+            || message != Message::fresh(message.reference, message.size, message.carried(), message.expiry)
+        {
+            return Err(DecodeError::Value("admitted message"));
+        }
+        messages.admit(lane, Reference(position), message);
+    }
+    Ok(())
 }
 
 fn put_message(out: &mut Vec<u8>, last: &mut u64, message: &Message) {

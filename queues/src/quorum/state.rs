@@ -11,8 +11,10 @@ use super::consumer::Consumer;
 use super::dispatch::MAX_WORK;
 use super::dlx::Dlx;
 use super::effects::{Effect, Effects, TimerKey};
+use super::handling::{Features, Operation};
 use super::messages::{Compare, Messages, ReturnRule};
-use super::version::{MV2, MV3};
+use super::version::{MV2, MV3, MV4};
+use crate::consumer::ConsumerKey;
 use crate::consumers::Consumers;
 use crate::purges::RecentPurges;
 use crate::sessions::Sessions;
@@ -36,6 +38,16 @@ pub struct Meta {
     pub ts_ms: u64,
     /// The group's effective machine version at the entry.
     pub version: MachineVersion,
+}
+
+/// What a command leaves to [`Queue::finish`].
+struct Sequel {
+    budget: usize,
+    turns_may_change: bool,
+    /// The consumer that got credit.
+    granted: Option<ConsumerKey>,
+    /// Whether an earlier command had left work.
+    owed: bool,
 }
 
 /// A quorum queue's replicated state. See the [module](super) for what it is and how it changes.
@@ -82,12 +94,8 @@ impl Queue {
     /// Applies one command of the log. Total: there is a reply in every state, and no panic. What must happen outside
     /// is added to `fx`; it happens after the reply has been given.
     pub fn apply(&mut self, meta: &Meta, command: Command, fx: &mut Effects) -> Reply {
-        if meta.reference <= self.applied {
+        if !self.begin(meta) {
             return Reply::AlreadyApplied;
-        }
-        self.applied = meta.reference;
-        if self.last_active_ms == 0 {
-            self.last_active_ms = meta.ts_ms;
         }
         // A publish changes no consumer, so nobody's turn either; nor does a settlement by the one whose turn it is,
         // and keeps being.
@@ -120,7 +128,7 @@ impl Queue {
                 self.messages.reclaimed(REGISTER_BYTES);
                 self.register(session, fx)
             }
-            Command::Enqueue(enqueue) => self.enqueue(meta, &enqueue, fx),
+            Command::Enqueue(enqueue) => self.enqueue(meta, &enqueue, None, fx),
             Command::Attach(attach) => {
                 self.messages.reclaimed(ATTACH_BYTES);
                 self.attach(meta, &attach, fx)
@@ -233,6 +241,62 @@ impl Queue {
                 Reply::Ok
             }
         };
+        self.finish(meta, Sequel { budget, turns_may_change, granted, owed }, fx);
+        reply
+    }
+
+    /// [`apply`](Self::apply) for all that a log can hold.
+    #[inline]
+    pub fn apply_operation(&mut self, meta: &Meta, operation: Operation, fx: &mut Effects) -> Reply {
+        match operation {
+            Operation::Command(command) => self.apply(meta, command, fx),
+            Operation::Enqueue(enqueue, handling) => {
+                self.apply_mv4(meta, fx, |queue, fx| queue.enqueue(meta, &enqueue, Some(&handling), fx))
+            }
+            Operation::SetFeatures(features) => self.apply_mv4(meta, fx, |queue, _| {
+                queue.messages.reclaimed(OTHER_BYTES);
+                queue.messages.set_features(meta, features);
+                Reply::Ok
+            }),
+        }
+    }
+
+    fn apply_mv4(
+        &mut self,
+        meta: &Meta,
+        fx: &mut Effects,
+        change: impl FnOnce(&mut Self, &mut Effects) -> Reply,
+    ) -> Reply {
+        if meta.version < MV4 {
+            return Reply::Unsupported;
+        }
+        if !self.begin(meta) {
+            return Reply::AlreadyApplied;
+        }
+        let sequel = Sequel { budget: MAX_WORK, turns_may_change: false, granted: None, owed: self.work_owed() };
+        let reply = change(self, fx);
+        self.finish(meta, sequel, fx);
+        reply
+    }
+
+    /// Returns whether the command is new.
+    #[inline]
+    fn begin(&mut self, meta: &Meta) -> bool {
+        if meta.reference <= self.applied {
+            return false;
+        }
+        self.applied = meta.reference;
+        if self.last_active_ms == 0 {
+            self.last_active_ms = meta.ts_ms;
+        }
+        self.messages.begin(meta);
+        true
+    }
+
+    /// What follows every command: time passes, messages are handed out, and limits are enforced.
+    #[inline]
+    fn finish(&mut self, meta: &Meta, sequel: Sequel, fx: &mut Effects) {
+        let Sequel { mut budget, turns_may_change, granted, owed } = sequel;
         self.pass_time(meta, &mut budget, fx);
         if turns_may_change {
             self.activate(fx);
@@ -247,14 +311,13 @@ impl Queue {
         self.dlx_checkout(fx);
         self.enforce_limits(meta, &mut budget, fx);
         self.arm_expiry(fx);
-        reply
     }
 
     /// Decodes and applies one command of the entry that `decoder` reads. Bytes that are none at the group's version change
     /// nothing and are counted.
     pub fn apply_encoded(&mut self, meta: &Meta, decoder: &mut Decoder, command: Bytes, fx: &mut Effects) -> Reply {
-        match decoder.decode(command) {
-            Ok(command) => self.apply(meta, command, fx),
+        match decoder.decode_operation(command) {
+            Ok(operation) => self.apply_operation(meta, operation, fx),
             Err(_) => {
                 self.undecodable += 1;
                 Reply::Unsupported
@@ -265,6 +328,11 @@ impl Queue {
     /// The configuration in force.
     pub fn config(&self) -> &Config {
         &self.config
+    }
+
+    /// The features in force.
+    pub fn features(&self) -> Features {
+        self.messages.gates().map(|gates| gates.features).unwrap_or_default()
     }
 
     /// How priorities order messages from version 2 on.
@@ -329,7 +397,8 @@ impl Queue {
         if meta.version >= MV2 {
             count += self.messages.purge_delayed() + self.dlx_purge();
         }
-        count
+        let held = self.consumers.iter().flat_map(|c| c.held.iter()).map(|(_, message)| message.reference);
+        count + self.messages.purge_gated(held)
     }
 
     fn update_config(&mut self, meta: &Meta, config: Config, fx: &mut Effects) -> Reply {

@@ -26,6 +26,12 @@ impl Queue {
         {
             *budget -= usize::from(ready);
         }
+        if self.messages.gates().is_some() {
+            while *budget > 0 && self.messages.admit_due(meta) {
+                *budget -= 1;
+            }
+            self.forward(meta);
+        }
         self.expire(meta, budget, fx);
     }
 

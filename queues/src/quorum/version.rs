@@ -10,7 +10,9 @@ pub const MV1: MachineVersion = MachineVersion(1);
 pub const MV2: MachineVersion = MachineVersion(2);
 /// The third version.
 pub const MV3: MachineVersion = MachineVersion(3);
+/// The fourth version.
+pub const MV4: MachineVersion = MachineVersion(4);
 /// The version that a new group starts at if all its members support it.
-pub const LATEST: MachineVersion = MV3;
+pub const LATEST: MachineVersion = MV4;
 /// What this binary can apply.
-pub const SUPPORTED: RangeInclusive<MachineVersion> = MV1..=MV3;
+pub const SUPPORTED: RangeInclusive<MachineVersion> = MV1..=MV4;

@@ -1,5 +1,6 @@
 //! Messages that were never handed out: a FIFO for each priority.
 
+use std::collections::VecDeque;
 use std::mem;
 
 use warren_proto::ids::{MachineVersion, Reference};
@@ -24,6 +25,46 @@ const TURNS: u8 = 3;
 struct Lane {
     priority: u8,
     fifo: PackedFifo,
+    /// Those that waited at a gate, so their references do not ascend. Each has the place in the log at which it got
+    /// ready, which orders it among those of `fifo`.
+    admitted: VecDeque<(Reference, Message)>,
+}
+
+impl Lane {
+    fn len(&self) -> usize {
+        self.fifo.len() + self.admitted.len()
+    }
+
+    /// The first admitted message, if it is the first of all.
+    fn admitted_head(&self) -> Option<&(Reference, Message)> {
+        self.admitted.front().filter(|(position, _)| self.fifo.head().is_none_or(|head| *position <= head))
+    }
+
+    fn head(&self) -> Option<Reference> {
+        self.admitted_head().map(|(position, _)| *position).or_else(|| self.fifo.head())
+    }
+
+    fn head_expiry(&self) -> When {
+        self.admitted_head().map_or_else(|| self.fifo.head_expiry(), |(_, message)| message.expiry)
+    }
+
+    fn pop(&mut self) -> Option<Message> {
+        if self.admitted_head().is_none() {
+            return self.fifo.pop();
+        }
+        if super::is_sparse(self.admitted.len(), self.admitted.capacity()) {
+            self.admitted.shrink_to(2 * self.admitted.len());
+        }
+        self.admitted.pop_front().map(|(_, message)| message)
+    }
+
+    fn messages(&self) -> impl Iterator<Item = Message> + '_ {
+        let (mut fifo, mut admitted) = (self.fifo.iter().peekable(), self.admitted.iter().peekable());
+        std::iter::from_fn(move || {
+            let first = admitted.next_if(|(position, _)| fifo.peek().is_none_or(|head| *position <= head.reference));
+            first.map(|(_, message)| message.clone()).or_else(|| fifo.next())
+        })
+    }
 }
 
 #[derive(Debug, Default)]
@@ -48,7 +89,10 @@ fn lane_of(priority: Option<u8>, strict: bool) -> u8 {
 
 impl Lanes {
     pub fn memory(&self) -> usize {
-        self.lanes.iter().map(|lane| lane.fifo.memory()).sum()
+        self.lanes
+            .iter()
+            .map(|lane| lane.fifo.memory() + lane.admitted.capacity() * size_of::<(Reference, Message)>())
+            .sum()
     }
 
     pub fn len(&self) -> usize {
@@ -70,18 +114,28 @@ impl Lanes {
 
     /// All messages, by descending priority.
     pub fn messages(&self) -> impl Iterator<Item = Message> + '_ {
-        self.iter().flat_map(|(_, fifo)| fifo.iter())
+        self.lanes.iter().flat_map(Lane::messages)
+    }
+
+    /// Lane, position and message of those that are in no FIFO.
+    pub fn admitted(&self) -> impl Iterator<Item = (u8, Reference, &Message)> {
+        self.lanes.iter().flat_map(|lane| lane.admitted.iter().map(|(at, message)| (lane.priority, *at, message)))
+    }
+
+    /// The lengths of the lanes that are not empty, by descending priority.
+    pub fn lengths(&self) -> impl Iterator<Item = (u8, u64)> + '_ {
+        self.lanes.iter().filter(|lane| lane.len() > 0).map(|lane| (lane.priority, lane.len() as u64))
     }
 
     /// Messages of a high priority.
     pub fn high(&self) -> u64 {
-        self.iter().filter(|(priority, _)| *priority >= FIRST_HIGH).map(|(_, fifo)| fifo.len() as u64).sum()
+        self.lengths().filter(|(priority, _)| *priority >= FIRST_HIGH).map(|(_, len)| len).sum()
     }
 
     pub fn restore(&mut self, priority: u8, fifo: PackedFifo) {
         self.len += fifo.len();
         let at = self.lanes.partition_point(|lane| lane.priority > priority);
-        self.lanes.insert(at, Lane { priority, fifo });
+        self.lanes.insert(at, Lane { priority, fifo, admitted: VecDeque::new() });
     }
 
     #[allow(clippy::too_many_arguments)]
@@ -95,18 +149,32 @@ impl Lanes {
         expiry: When,
     ) {
         let priority = lane_of(priority, self.is_strict(version));
+        self.lane_or_insert(priority).fifo.push(reference, size, carried, expiry);
+        self.len += 1;
+    }
+
+    /// The lane of a priority, from version 2 on.
+    pub fn lane_of(&self, priority: Option<u8>) -> u8 {
+        lane_of(priority, self.is_strict(MV2))
+    }
+
+    pub fn admit(&mut self, lane: u8, position: Reference, message: Message) {
+        self.lane_or_insert(lane).admitted.push_back((position, message));
+        self.len += 1;
+    }
+
+    fn lane_or_insert(&mut self, priority: u8) -> &mut Lane {
         let at = self.lanes.partition_point(|lane| lane.priority > priority);
         if self.lanes.get(at).is_none_or(|lane| lane.priority != priority) {
-            self.lanes.insert(at, Lane { priority, fifo: PackedFifo::default() });
+            self.lanes.insert(at, Lane { priority, fifo: PackedFifo::default(), admitted: VecDeque::new() });
         }
-        self.lanes[at].fifo.push(reference, size, carried, expiry);
-        self.len += 1;
+        &mut self.lanes[at]
     }
 
     /// Takes the next message: of the highest priority, or as fair mode shares turns.
     pub fn take(&mut self, version: MachineVersion) -> Option<Message> {
         let at = if self.is_strict(version) { self.first() } else { self.fair() }?;
-        let message = self.lanes[at].fifo.pop()?;
+        let message = self.lanes[at].pop()?;
         self.len -= 1;
         Some(message)
     }
@@ -122,7 +190,7 @@ impl Lanes {
     }
 
     fn first(&self) -> Option<usize> {
-        self.lanes.iter().position(|lane| lane.fifo.len() > 0)
+        self.lanes.iter().position(|lane| lane.len() > 0)
     }
 
     /// Two high ones for one normal one, but no older high one behind a normal one.
@@ -134,20 +202,20 @@ impl Lanes {
         if turn + 1 < TURNS || high.priority < FIRST_HIGH {
             return Some(first);
         }
-        let normal = self.lanes.iter().position(|lane| lane.priority < FIRST_HIGH && lane.fifo.len() > 0);
-        Some(normal.filter(|at| self.lanes[*at].fifo.head() < high.fifo.head()).unwrap_or(first))
+        let normal = self.lanes.iter().position(|lane| lane.priority < FIRST_HIGH && lane.len() > 0);
+        Some(normal.filter(|at| self.lanes[*at].head() < high.head()).unwrap_or(first))
     }
 
     /// Takes the head of a lane that has expired, the highest lane first.
     pub fn take_expired(&mut self, now_ms: u64) -> Option<Message> {
-        let lane = self.lanes.iter_mut().find(|lane| lane.fifo.head_expiry().is_past(now_ms))?;
-        let message = lane.fifo.pop()?;
+        let lane = self.lanes.iter_mut().find(|lane| lane.head_expiry().is_past(now_ms))?;
+        let message = lane.pop()?;
         self.len -= 1;
         Some(message)
     }
 
     /// When the first head expires.
     pub fn next_expiry(&self) -> Option<u64> {
-        self.lanes.iter().filter_map(|lane| lane.fifo.head_expiry().get()).min()
+        self.lanes.iter().filter_map(|lane| lane.head_expiry().get()).min()
     }
 }

@@ -3,9 +3,13 @@
 //! Consumers hold what is checked out, the [`Dlx`](super::dlx::Dlx) what is dead and kept; every message passes through here
 //! on its way to them and back, so that the counters are kept in one place.
 
+mod gates;
+mod groups;
+mod keys;
 mod lanes;
 mod message;
 mod packed;
+mod pending;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,13 +18,20 @@ use warren_proto::ids::{MachineVersion, Reference};
 use super::config::{DelayedRetry, PriorityMode, RetryOn};
 use crate::defect::{Defect, broken};
 
+pub(super) use gates::Gates;
 pub(super) use lanes::{Lanes, MAX_PRIORITY};
 pub use message::Annotations;
 pub(super) use message::{Message, When};
 pub(super) use packed::PackedFifo;
+pub(super) use pending::Pending;
 
 /// Log bytes that a dead enqueue frees beyond its body.
 const ENQUEUE_OVERHEAD: u64 = 256;
+
+/// Whether a container is so empty that it should give memory back.
+fn is_sparse(len: usize, capacity: usize) -> bool {
+    capacity > 4096.max(8 * len)
+}
 
 /// How a message is requeued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,6 +97,7 @@ pub(super) struct Messages {
     returns: VecDeque<Message>,
     /// Requeued and not ready before their time.
     delayed: BTreeMap<(u64, Reference), Message>,
+    gates: Option<Box<Gates>>,
     totals: Totals,
     /// Not state: how many in the lanes and returns have an expiry time.
     expiring: u64,
@@ -103,7 +115,7 @@ impl Messages {
             ..Totals::default()
         };
         let expiring = ready().filter(|m| m.expiry != When::NEVER).count() as u64;
-        Messages { lanes, returns, delayed, totals, expiring, reclaimable: 0 }
+        Messages { lanes, returns, delayed, gates: None, totals, expiring, reclaimable: 0 }
     }
 
     pub fn restore_held(&mut self, message: &Message) {
@@ -117,18 +129,24 @@ impl Messages {
 
     /// Those that nobody holds, ready or not.
     pub fn waiting(&self) -> u64 {
-        self.ready() + self.delayed.len() as u64
+        self.ready() + self.delayed.len() as u64 + self.gates().map_or(0, Gates::len)
     }
 
     /// Bytes of the same.
     pub fn waiting_bytes(&self) -> u64 {
-        self.totals.ready_bytes + self.totals.delayed_bytes
+        self.totals.ready_bytes + self.totals.delayed_bytes + self.gates().map_or(0, Gates::bytes)
     }
 
     /// Bytes of memory, with the messages that consumers hold.
     pub fn memory(&self) -> usize {
         let unpacked = self.returns.capacity() + self.delayed.len() + self.totals.held as usize;
-        self.lanes.memory() + unpacked * size_of::<Message>()
+        self.lanes.memory() + unpacked * size_of::<Message>() + self.gates().map_or(0, Gates::memory)
+    }
+
+    /// The messages that wait at a gate, or did so and are in a lane now.
+    pub fn gated_references(&self) -> impl Iterator<Item = Reference> + '_ {
+        let pending = self.gates().into_iter().flat_map(Gates::messages).map(|pending| pending.reference);
+        pending.chain(self.lanes.admitted().map(|(.., message)| message.reference))
     }
 
     pub fn totals(&self) -> &Totals {
@@ -186,7 +204,7 @@ impl Messages {
         Some(message)
     }
 
-    /// Takes the message that makes room for others out of the queue: the next one, or else the first that is delayed.
+    /// Takes the message that makes room for others out of the queue: the next one, or else one that is not ready.
     pub fn take_dropped(&mut self, version: MachineVersion) -> Option<Message> {
         if broken(Defect::DropPassesReturns)
             && let Some(message) = self.lanes.take(version)
@@ -194,7 +212,7 @@ impl Messages {
             self.left(&message);
             return Some(message);
         }
-        self.take_ready(version).or_else(|| self.take_delayed())
+        self.take_ready(version).or_else(|| self.take_delayed()).or_else(|| self.gates.as_mut()?.take_dropped())
     }
 
     /// Takes a message out of the queue that has expired and is at a head: of the returned ones, then of the lanes from the
@@ -241,13 +259,14 @@ impl Messages {
             _ => self.returns.front().and_then(|m| m.expiry.get()).into_iter().chain(self.lanes.next_expiry()).min(),
         };
         let delayed = self.delayed.first_key_value().map(|((at, _), _)| *at);
-        expiry.into_iter().chain(delayed).min()
+        expiry.into_iter().chain(delayed).chain(self.gates().and_then(Gates::next_due)).min()
     }
 
     /// A held message is gone for good.
     pub fn release(&mut self, message: &Message) {
         self.not_held(message);
         self.gone(message);
+        self.depart(message.reference);
     }
 
     /// A held message is nowhere now.

@@ -9,6 +9,7 @@ mod dead_letters;
 mod delayed_retry;
 mod delivering;
 mod expiry;
+mod gate_histories;
 mod hostile;
 mod limits;
 mod model;
@@ -21,6 +22,7 @@ mod sessions;
 mod single_active;
 mod snapshots;
 mod version_3;
+mod version_4;
 
 use bytes::Bytes;
 use warren_proto::batch::{Batch, BatchBuilder};

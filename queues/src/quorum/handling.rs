@@ -1,0 +1,113 @@
+//! What version 4 adds to the log. It stands beside [`Command`], whose variants and fields users match exhaustively.
+
+use bytes::BufMut;
+
+use super::command::{Command, Enqueue};
+use crate::wire::{DecodeError, Reader, put_varint};
+
+const WITH_TIME: u8 = 1;
+const WITH_KEY: u8 = 2;
+const WITH_KEY_TTL: u8 = 4;
+const WITH_GROUP: u8 = 8;
+
+/// Anything that a log of any version can hold.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Operation {
+    /// A command of versions 1 to 3.
+    Command(Command),
+    /// A publish that is delayed, deduplicated or in a group. A duplicate returns `Ok` too. From version 4.
+    Enqueue(Enqueue, Handling),
+    /// Replaces the queue's features. From version 4.
+    SetFeatures(Features),
+}
+
+/// The digest of a deduplication key.
+pub type Key = [u8; 16];
+
+/// What a publish asks for. The leader reads it from the message, so no member's state depends on a parser of headers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Handling {
+    /// It is not ready before this time of the log, in ms.
+    pub not_before_ms: Option<u64>,
+    /// A queue with [`Deduplication`] drops it if it knows this key.
+    pub key: Option<Key>,
+    /// Takes the place of [`Deduplication::ttl_ms`].
+    pub key_ttl_ms: Option<u64>,
+    /// It is not ready before all earlier messages of this group have left the queue.
+    pub group: Option<u64>,
+}
+
+/// The part of a queue's configuration that came with version 4.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Features {
+    /// Switching it off forgets all keys.
+    pub deduplication: Option<Deduplication>,
+    /// Ready messages go to the dead-letter worker and not to consumers; their priority and time to live are left to
+    /// their next queue. It needs [`Config::at_least_once`](super::Config::at_least_once).
+    pub forwards: bool,
+}
+
+/// Which keys a queue knows, besides those of its messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Deduplication {
+    /// For how long after its publish a key is known, in ms; `u64::MAX` = until it is evicted.
+    pub ttl_ms: u64,
+    /// Keys beyond this number are evicted.
+    pub max_keys: u64,
+}
+
+impl Deduplication {
+    /// The memory that a key takes, whatever the length of its header.
+    pub const KEY_BYTES: u64 = 96;
+}
+
+impl Handling {
+    pub(super) fn encode(&self, out: &mut impl BufMut) {
+        let Handling { not_before_ms, key, key_ttl_ms, group } = *self;
+        out.put_u8(
+            not_before_ms.map_or(0, |_| WITH_TIME)
+                | key.map_or(0, |_| WITH_KEY)
+                | key_ttl_ms.map_or(0, |_| WITH_KEY_TTL)
+                | group.map_or(0, |_| WITH_GROUP),
+        );
+        not_before_ms.into_iter().for_each(|at| put_varint(out, at));
+        key.into_iter().for_each(|key| out.put_slice(&key));
+        key_ttl_ms.into_iter().for_each(|ttl| put_varint(out, ttl));
+        group.into_iter().for_each(|group| out.put_u64_le(group));
+    }
+
+    pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let flags = r.u8()?;
+        if flags & !(WITH_TIME | WITH_KEY | WITH_KEY_TTL | WITH_GROUP) != 0 {
+            return Err(DecodeError::Value("handling flags"));
+        }
+        let with = |flag: u8| flags & flag != 0;
+        Ok(Handling {
+            not_before_ms: with(WITH_TIME).then(|| r.varint()).transpose()?,
+            key: with(WITH_KEY).then(|| r.array()).transpose()?,
+            key_ttl_ms: with(WITH_KEY_TTL).then(|| r.varint()).transpose()?,
+            group: with(WITH_GROUP).then(|| r.u64_le()).transpose()?,
+        })
+    }
+}
+
+impl Features {
+    pub(super) fn encode(&self, out: &mut impl BufMut) {
+        out.put_u8(u8::from(self.forwards));
+        out.put_u8(u8::from(self.deduplication.is_some()));
+        if let Some(Deduplication { ttl_ms, max_keys }) = self.deduplication {
+            put_varint(out, ttl_ms);
+            put_varint(out, max_keys);
+        }
+    }
+
+    pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let forwards = r.flag("forwarding")?;
+        let deduplication = match r.flag("deduplication")? {
+            true => Some(Deduplication { ttl_ms: r.varint()?, max_keys: r.varint()? }),
+            false => None,
+        };
+        Ok(Features { deduplication, forwards })
+    }
+}

@@ -1,0 +1,177 @@
+//! What a publish passes before it is ready, in this order: deduplication, its group, and its time.
+
+use std::collections::BTreeSet;
+
+use warren_proto::ids::Reference;
+
+use super::groups::Groups;
+use super::keys::Keys;
+use super::{ENQUEUE_OVERHEAD, Message, Messages, Pending, When};
+use crate::quorum::handling::{Deduplication, Features, Handling};
+use crate::quorum::state::Meta;
+use crate::wire::{DecodeError, Reader};
+
+/// The state of version 4. A queue has none until it uses one of the gates.
+#[derive(Debug, Default)]
+pub(in crate::quorum) struct Gates {
+    pub features: Features,
+    pub keys: Keys,
+    pub groups: Groups,
+    /// Waiting only for their time.
+    pub scheduled: BTreeSet<Pending>,
+    pub scheduled_bytes: u64,
+    /// Not state: the time and place of the command that is being applied.
+    now_ms: u64,
+    applying: Reference,
+}
+
+impl Gates {
+    /// The messages that are scheduled or blocked.
+    pub fn messages(&self) -> impl Iterator<Item = &Pending> {
+        self.scheduled.iter().chain(self.groups.messages())
+    }
+
+    pub fn len(&self) -> u64 {
+        self.scheduled.len() as u64 + self.groups.blocked
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.scheduled_bytes + self.groups.blocked_bytes
+    }
+
+    pub fn memory(&self) -> usize {
+        // The nodes of a tree are half empty where keys only ascend.
+        let scheduled = self.scheduled.len() * 2 * size_of::<Pending>();
+        scheduled + self.groups.memory() + (self.keys.len() * Deduplication::KEY_BYTES) as usize
+    }
+
+    pub fn next_due(&self) -> Option<u64> {
+        self.scheduled.first().map(|first| first.not_before_ms).into_iter().chain(self.keys.next_sweep()).min()
+    }
+
+    fn schedule(&mut self, pending: Pending) {
+        self.scheduled_bytes += u64::from(pending.size);
+        self.scheduled.insert(pending);
+    }
+
+    fn take_scheduled(&mut self) -> Option<Pending> {
+        self.scheduled.pop_first().inspect(|first| self.scheduled_bytes -= u64::from(first.size))
+    }
+
+    /// Takes a message to make room for others: the one that is due first, or else a blocked one.
+    pub fn take_dropped(&mut self) -> Option<Message> {
+        self.take_scheduled().or_else(|| self.groups.take_blocked()).map(|pending| pending.message())
+    }
+
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        self.features.encode(out);
+        self.keys.encode(out);
+        self.groups.encode(out);
+        Pending::encode_list(out, self.scheduled.iter());
+    }
+
+    pub fn decode(r: &mut Reader<'_>, applied: Reference) -> Result<Self, DecodeError> {
+        let (features, keys, groups) = (Features::decode(r)?, Keys::decode(r, applied)?, Groups::decode(r)?);
+        let mut gates = Gates { features, keys, groups, ..Gates::default() };
+        Pending::decode_list(r, |pending| gates.schedule(pending))?;
+        Ok(gates)
+    }
+}
+
+impl Messages {
+    pub fn gates(&self) -> Option<&Gates> {
+        self.gates.as_deref()
+    }
+
+    pub fn restore_gates(&mut self, gates: Gates) {
+        self.gates = Some(Box::new(gates));
+    }
+
+    fn gates_or_insert(&mut self, meta: &Meta) -> &mut Gates {
+        let new = || Box::new(Gates { now_ms: meta.ts_ms, applying: meta.reference, ..Gates::default() });
+        self.gates.get_or_insert_with(new)
+    }
+
+    /// Comes before each command, so that no publish is dropped for a key that has expired.
+    #[inline]
+    pub fn begin(&mut self, meta: &Meta) {
+        if let Some(gates) = &mut self.gates {
+            (gates.now_ms, gates.applying) = (meta.ts_ms, meta.reference);
+            gates.keys.expire(meta.ts_ms);
+        }
+    }
+
+    pub fn set_features(&mut self, meta: &Meta, features: Features) {
+        let gates = self.gates_or_insert(meta);
+        gates.features = features;
+        match features.deduplication {
+            Some(deduplication) => gates.keys.evict_beyond(deduplication.max_keys),
+            None => gates.keys.clear(),
+        }
+    }
+
+    /// Takes a new message as far as it can go now.
+    pub fn enqueue_gated(&mut self, meta: &Meta, pending: Pending, handling: &Handling) {
+        let Pending { reference, size, carried, expiry, priority, not_before_ms } = pending;
+        let gates = self.gates_or_insert(meta);
+        if let Some((key, deduplication)) = handling.key.zip(gates.features.deduplication) {
+            let until_ms = meta.ts_ms.saturating_add(handling.key_ttl_ms.unwrap_or(deduplication.ttl_ms));
+            if !gates.keys.insert(key, reference, until_ms) {
+                return self.refused(size);
+            }
+            gates.keys.evict_beyond(deduplication.max_keys);
+        }
+        if handling.group.is_some_and(|group| !gates.groups.join(group, pending)) {
+            return;
+        }
+        if not_before_ms > meta.ts_ms {
+            gates.schedule(pending);
+        } else {
+            self.enqueue(priority, meta.version, reference, size, carried, expiry);
+        }
+    }
+
+    /// Makes the first scheduled message ready if its time has come, and returns whether it did.
+    pub fn admit_due(&mut self, meta: &Meta) -> bool {
+        let Some(gates) = &mut self.gates else { return false };
+        let is_due = gates.scheduled.first().is_some_and(|first| first.not_before_ms <= meta.ts_ms);
+        let Some(mut due) = is_due.then(|| gates.take_scheduled()).flatten() else { return false };
+        // Its time to live starts now: a late timer or an outage must not expire what nobody could have consumed.
+        due.expiry = When::from(due.expiry.get().map(|at| at.saturating_add(meta.ts_ms - due.not_before_ms)));
+        self.admit(self.lanes.lane_of(due.priority), meta.reference, due.message());
+        true
+    }
+
+    /// Puts a message at the end of a lane, as if the command at `position` had published it.
+    pub fn admit(&mut self, lane: u8, position: Reference, message: Message) {
+        self.totals.ready_bytes += u64::from(message.size);
+        self.expiring += u64::from(message.expiry != When::NEVER);
+        self.lanes.admit(lane, position, message);
+    }
+
+    /// A message has left the queue, consumed or not: its key is free to expire, and its group goes on.
+    #[inline]
+    pub fn depart(&mut self, reference: Reference) {
+        let Some(gates) = &mut self.gates else { return };
+        gates.keys.depart(reference, gates.now_ms);
+        let position = gates.applying;
+        match gates.groups.depart(reference) {
+            Some(next) if next.not_before_ms > gates.now_ms => gates.schedule(next),
+            // Behind all that is ready, so groups take turns however long one of them is.
+            Some(next) => self.admit(self.lanes.lane_of(next.priority), position, next.message()),
+            None => {}
+        }
+    }
+
+    /// Drops what is scheduled or blocked, and returns how many. Of the other messages, only those `held` are left.
+    pub fn purge_gated(&mut self, held: impl Iterator<Item = Reference>) -> u64 {
+        let Some(gates) = &mut self.gates else { return 0 };
+        let (count, bytes, held) = (gates.len(), gates.bytes(), BTreeSet::from_iter(held));
+        (gates.scheduled, gates.scheduled_bytes) = (BTreeSet::new(), 0);
+        gates.groups.purge(|head| held.contains(head));
+        let purged: Vec<Reference> = gates.keys.references().filter(|reference| !held.contains(reference)).collect();
+        purged.into_iter().for_each(|reference| gates.keys.depart(reference, gates.now_ms));
+        self.reclaimed(bytes + count * ENQUEUE_OVERHEAD);
+        count
+    }
+}

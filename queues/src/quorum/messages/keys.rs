@@ -1,0 +1,132 @@
+//! The deduplication keys that a queue knows.
+
+#![allow(clippy::disallowed_types, reason = "the set is never listed, and clients choose its keys, so it needs a seed")]
+
+use std::collections::{BTreeMap, HashSet};
+
+use warren_proto::ids::Reference;
+
+use crate::quorum::handling::Key;
+use crate::wire::{DecodeError, Reader, put_varint, put_zigzag};
+
+/// An idle queue frees expired keys at multiples of this time, so that they cost few log entries.
+const SWEEP_MS: u64 = 5_000;
+
+#[derive(Debug, Default)]
+pub(in crate::quorum) struct Keys {
+    /// Those of both maps.
+    known: HashSet<Key, foldhash::fast::RandomState>,
+    /// Of messages in the queue, each with the end of its window.
+    queued: BTreeMap<Reference, (u64, Key)>,
+    /// Of messages that have left, by the end of their window.
+    lingering: BTreeMap<(u64, Reference), Key>,
+    pub duplicates: u64,
+    pub evictions: u64,
+}
+
+impl Keys {
+    pub fn len(&self) -> u64 {
+        self.known.len() as u64
+    }
+
+    /// Returns whether the key is new. A duplicate does not extend the window.
+    pub fn insert(&mut self, key: Key, reference: Reference, until_ms: u64) -> bool {
+        let is_new = self.known.insert(key);
+        if is_new {
+            self.queued.insert(reference, (until_ms, key));
+        } else {
+            self.duplicates = self.duplicates.saturating_add(1);
+        }
+        is_new
+    }
+
+    /// Evicts the keys that would expire first, and then those of the oldest messages.
+    pub fn evict_beyond(&mut self, max_keys: u64) {
+        while self.len() > max_keys {
+            let lingering = self.lingering.pop_first().map(|(_, key)| key);
+            let Some(key) = lingering.or_else(|| self.queued.pop_first().map(|(_, (_, key))| key)) else { return };
+            self.forget(&key);
+            self.evictions = self.evictions.saturating_add(1);
+        }
+    }
+
+    /// A message has left the queue.
+    pub fn depart(&mut self, reference: Reference, now_ms: u64) {
+        match self.queued.remove(&reference) {
+            Some((until_ms, key)) if until_ms > now_ms => drop(self.lingering.insert((until_ms, reference), key)),
+            Some((_, key)) => self.forget(&key),
+            None => {}
+        }
+    }
+
+    pub fn expire(&mut self, now_ms: u64) {
+        while let Some(first) = self.lingering.first_entry().filter(|first| first.key().0 <= now_ms) {
+            let key = first.remove();
+            self.forget(&key);
+        }
+    }
+
+    fn forget(&mut self, key: &Key) {
+        self.known.remove(key);
+        if super::is_sparse(self.known.len(), self.known.capacity()) {
+            self.known.shrink_to(2 * self.known.len());
+        }
+    }
+
+    pub fn clear(&mut self) {
+        *self = Keys { duplicates: self.duplicates, evictions: self.evictions, ..Keys::default() };
+    }
+
+    pub fn next_sweep(&self) -> Option<u64> {
+        self.lingering.first_key_value()?.0.0.checked_next_multiple_of(SWEEP_MS)
+    }
+
+    /// The messages in the queue whose keys are known.
+    pub fn references(&self) -> impl Iterator<Item = Reference> + '_ {
+        self.queued.keys().copied()
+    }
+
+    pub fn is_consistent(&self) -> bool {
+        let mut listed = self.queued.values().map(|(_, key)| key).chain(self.lingering.values());
+        self.known.len() == self.queued.len() + self.lingering.len() && listed.all(|key| self.known.contains(key))
+    }
+
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.duplicates);
+        put_varint(out, self.evictions);
+        put_list(out, self.queued.iter().map(|(reference, (until_ms, key))| (*reference, *until_ms, key)));
+        put_list(out, self.lingering.iter().map(|((until_ms, reference), key)| (*reference, *until_ms, key)));
+    }
+
+    pub fn decode(r: &mut Reader<'_>, applied: Reference) -> Result<Self, DecodeError> {
+        let mut keys = Keys { duplicates: r.varint()?, evictions: r.varint()?, ..Keys::default() };
+        for is_queued in [true, false] {
+            let (mut reference, mut until_ms) = (Reference(0), 0u64);
+            for _ in 0..r.count(18)? {
+                reference.0 = reference.0.wrapping_add_signed(r.zigzag()?);
+                until_ms = until_ms.wrapping_add_signed(r.zigzag()?);
+                let key = r.array()?;
+                if reference > applied || keys.queued.contains_key(&reference) || !keys.known.insert(key) {
+                    return Err(DecodeError::Value("deduplication key"));
+                }
+                if is_queued {
+                    keys.queued.insert(reference, (until_ms, key));
+                } else {
+                    keys.lingering.insert((until_ms, reference), key);
+                }
+            }
+        }
+        Ok(keys)
+    }
+}
+
+fn put_list<'a>(out: &mut Vec<u8>, list: impl ExactSizeIterator<Item = (Reference, u64, &'a Key)>) {
+    put_varint(out, list.len() as u64);
+    let (mut last, mut last_ms) = (0, 0);
+    for (reference, until_ms, key) in list {
+        put_zigzag(out, reference.0.wrapping_sub(last) as i64);
+        put_zigzag(out, until_ms.wrapping_sub(last_ms) as i64);
+        out.extend_from_slice(key);
+        (last, last_ms) = (reference.0, until_ms);
+    }
+}
