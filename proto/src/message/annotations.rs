@@ -22,6 +22,10 @@ pub const RECEIVED_AT: &str = "received-at";
 pub const RECEIVED_STAMP: &str = "received-stamp";
 /// For each record of `x-death`, when the first and the last of its deaths happened: a flat array of ms since 1970.
 pub const DEATH_TIMES: &str = "death-times";
+/// For how long its exchange's queue holds the message, in ms, where no header says so.
+pub const DELAY: &str = "delay";
+/// How many exchanges have held the message, while it is on its way to another one.
+pub const HOLDS: &str = "holds";
 
 /// Whether consumers see the annotation of this name.
 pub(super) fn is_public(name: &str) -> bool {

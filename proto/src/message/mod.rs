@@ -9,6 +9,7 @@
 mod amqp10;
 pub mod annotations;
 mod convert;
+pub mod directives;
 mod expiration;
 mod head;
 mod keys;

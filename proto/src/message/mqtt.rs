@@ -164,7 +164,8 @@ impl Message {
         Some(format!("/exchanges/{}/{}", encode_segment(self.exchange().as_bytes()), encode_segment(key)))
     }
 
-    pub(super) fn with_annotation(&self, name: &str, value: FieldValue) -> Self {
+    /// The same message with this annotation set.
+    pub fn with_annotation(&self, name: &str, value: FieldValue) -> Self {
         let mut annotations = self.annotations().to_table().unwrap_or_default();
         annotations.set(name, value);
         self.with_annotations(&annotations)
