@@ -215,6 +215,11 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
+    /// A time that [`wake_at`](Self::wake_at) covers, and that is to be met to the millisecond rather than at Raft's next tick.
+    fn deadline(&self) -> Option<u64> {
+        None
+    }
+
     /// Estimated log bytes that a snapshot taken now would free since the last one.
     fn reclaimable_bytes(&self) -> u64;
 

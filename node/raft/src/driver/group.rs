@@ -97,6 +97,8 @@ pub(crate) struct Group<M: StateMachine> {
     pub installed: Option<u64>,
     /// When the machine's timer is due next, in the group's time.
     pub next_machine_tick: u64,
+    /// Its entry among the driver's deadlines.
+    pub deadline_ms: Option<u64>,
     /// The group's time minus the node's time, in ms. At least the cluster's offset.
     pub offset_ms: i64,
     /// Leader: how far the log was committed lately.
@@ -175,6 +177,7 @@ impl<M: StateMachine> Group<M> {
             offered: (0, 0),
             installed: None,
             next_machine_tick: 0,
+            deadline_ms: None,
             offset_ms: shared.cluster_offset_ms,
             commit_mark: CommitMark::default(),
             tail_kept: 0,

@@ -10,6 +10,7 @@ mod change;
 mod commit_latency;
 mod config;
 mod counters;
+mod deadlines;
 mod election;
 mod entry_cache;
 mod fault;
@@ -77,6 +78,7 @@ pub struct Driver<M: StateMachine> {
     /// Groups that are ticked: those that do not sleep, and a few that just fell asleep.
     awake: Vec<usize>,
     timers: Timers,
+    deadlines: deadlines::Deadlines,
     /// Writes that are not durable: number, when it was handed out, whose.
     in_flight: VecDeque<(u64, u64, Vec<GroupId>)>,
     early: EarlyMail,
@@ -128,6 +130,7 @@ impl<M: StateMachine> Driver<M> {
             dirty: VecDeque::new(),
             awake: Vec::new(),
             timers: Timers::default(),
+            deadlines: Default::default(),
             in_flight: VecDeque::new(),
             early: EarlyMail::default(),
             unopened: FxHashSet::default(),
@@ -423,6 +426,7 @@ impl<M: StateMachine> Driver<M> {
                 self.mark(slot);
             }
             self.place(slot);
+            self.note_deadline(slot);
         }
         let shared = &mut self.shared;
         std::mem::swap(&mut out.messages, &mut shared.messages);

@@ -226,8 +226,9 @@ impl<M: StateMachine> Core<M> {
 
     /// When the shard's thread has to wake by itself.
     fn wake_at(&self) -> Instant {
-        let tick = self.pace.next_tick;
-        if self.driver.lingers() { tick.min(Instant::now() + Duration::from_millis(1)) } else { tick }
+        let deadline = self.driver.next_deadline_ms().map(|at| at.saturating_sub(clock::local_ms()));
+        let wait_ms = deadline.into_iter().chain(self.driver.lingers().then_some(1)).min();
+        wait_ms.map_or(self.pace.next_tick, |ms| self.pace.next_tick.min(Instant::now() + Duration::from_millis(ms)))
     }
 
     /// Whether the shard's thread is to go on, or to wake sooner than it would.
@@ -242,6 +243,7 @@ impl<M: StateMachine> Core<M> {
         self.driver.set_congested(self.backlog.used() >= CONGESTED_BYTES);
         if on_thread {
             self.take_peer_statuses();
+            self.driver.meet_deadlines();
         }
         let now = Instant::now();
         let ticks = on_thread && now >= self.pace.next_tick;

@@ -1,0 +1,44 @@
+//! Ticks a leader's machine at the millisecond of its [deadline](StateMachine::deadline), between the ticks of Raft.
+
+use std::collections::BTreeSet;
+
+use super::Driver;
+use crate::machine::{Role, StateMachine};
+
+/// The node's time in ms and the slot, at most once for each group.
+pub(super) type Deadlines = BTreeSet<(u64, usize)>;
+
+impl<M: StateMachine> Driver<M> {
+    /// The node's time in ms at which [`meet_deadlines`](Self::meet_deadlines) has something to do.
+    pub fn next_deadline_ms(&self) -> Option<u64> {
+        self.deadlines.first().map(|(at, _)| *at)
+    }
+
+    /// Ticks the machines whose deadline has come.
+    pub fn meet_deadlines(&mut self) {
+        while self.next_deadline_ms().is_some_and(|at| at <= self.shared.now_ms)
+            && let Some((at, slot)) = self.deadlines.pop_first()
+        {
+            // The slot may belong to another group by now.
+            let group = self.groups.get_mut(slot).and_then(Option::as_mut);
+            if group.and_then(|group| group.deadline_ms.take_if(|known| *known == at)).is_some() {
+                self.guarded(slot, |group, shared| group.tick_machine(shared));
+                self.mark(slot);
+            }
+        }
+    }
+
+    pub(super) fn note_deadline(&mut self, slot: usize) {
+        let group = self.groups.get_mut(slot).and_then(Option::as_mut);
+        let Some(group) = group.filter(|group| group.role == Role::Leader && group.stop.is_none()) else { return };
+        let Some(at) = group.state.machine.deadline() else { return };
+        // Never now, or a machine that cannot be ticked, as during a transfer, would keep its shard spinning.
+        let at = at.saturating_add_signed(-group.offset_ms).max(self.shared.now_ms + 1);
+        if group.deadline_ms.is_none_or(|known| at < known) {
+            if let Some(later) = group.deadline_ms.replace(at) {
+                self.deadlines.remove(&(later, slot));
+            }
+            self.deadlines.insert((at, slot));
+        }
+    }
+}
