@@ -5,6 +5,7 @@ use std::sync::Arc;
 use warren_proto::amqp10::filter::Selector;
 use warren_proto::amqp091::TableRef;
 use warren_proto::ids::NodeId;
+use warren_proto::message::directives::{DEDUPLICATION_KEY, DELAY, exchange_delay_ms};
 
 use super::balancer::Balancer;
 use super::destinations::{Destination, Destinations};
@@ -14,7 +15,7 @@ use super::headers::{HeaderLookup, Headers};
 use super::hop_limit;
 use super::policies::Policies;
 use super::topic::Topic;
-use crate::records::{BindingChange, Exchange, ExchangeKind, Stored};
+use crate::records::{BindingChange, Exchange, ExchangeKind, Hold, Stored};
 use crate::tree::Tree;
 
 const ALTERNATE_EXCHANGE: &str = "alternate-exchange";
@@ -25,6 +26,8 @@ pub struct ExchangeView {
     record: Arc<Stored<Exchange>>,
     alternate: Option<Arc<str>>,
     table: Table,
+    /// Why it holds messages, and the name of its holding queue.
+    holding: Option<Arc<(Hold, String)>>,
 }
 
 #[derive(Clone, Debug)]
@@ -41,20 +44,22 @@ enum Table {
 
 impl ExchangeView {
     pub(super) fn new(record: Arc<Stored<Exchange>>, policies: &Policies) -> Self {
-        let table = match record.kind {
+        let kind = record.routing_kind();
+        let table = match *kind {
             ExchangeKind::Direct => Table::Direct(Direct::default()),
             ExchangeKind::Fanout => Table::Fanout(Fanout::default()),
             ExchangeKind::Topic => Table::Topic(Topic::default()),
             ExchangeKind::Headers => Table::Headers(Headers::default()),
-            ExchangeKind::Other(_) => match record.kind.balancing() {
+            ExchangeKind::Other(_) => match kind.balancing() {
                 Some(balancing) => Table::Balancer(Box::new(Balancer::new(balancing, &record.arguments))),
-                None if record.kind.is_federation_upstream() => Table::Fanout(Fanout::default()),
-                None if record.kind.is_jms_topic() => Table::Selectors(Headers::default()),
-                None if record.kind.is_recent_history() => Table::Fanout(Fanout::default()),
+                None if kind.is_federation_upstream() => Table::Fanout(Fanout::default()),
+                None if kind.is_jms_topic() => Table::Selectors(Headers::default()),
+                None if kind.is_recent_history() => Table::Fanout(Fanout::default()),
                 None => Table::None,
             },
         };
-        ExchangeView { alternate: alternate(&record, policies), record, table }
+        let holding = record.hold().map(|hold| Arc::new((hold, hold.queue_name(&record.name))));
+        ExchangeView { alternate: alternate(&record, policies), record, table, holding }
     }
 
     /// The exchange.
@@ -65,6 +70,21 @@ impl ExchangeView {
     /// Where messages go that it routes nowhere.
     pub fn alternate_exchange(&self) -> Option<&Arc<str>> {
         self.alternate.as_ref()
+    }
+
+    /// The name of its holding queue, if its type holds messages.
+    pub fn holding_queue(&self) -> Option<&str> {
+        self.holding.as_deref().map(|(_, queue)| queue.as_str())
+    }
+
+    /// The same, if it holds this message.
+    pub(super) fn holds(&self, headers: Option<&dyn HeaderLookup>) -> Option<&str> {
+        let (hold, queue) = self.holding.as_deref()?;
+        let is_held = match hold {
+            Hold::Delay => headers?.header(DELAY).and_then(exchange_delay_ms).is_some(),
+            Hold::Deduplication => headers?.has_header(DEDUPLICATION_KEY),
+        };
+        is_held.then_some(queue)
     }
 
     pub(super) fn set_record(&mut self, record: Arc<Stored<Exchange>>, policies: &Policies) {

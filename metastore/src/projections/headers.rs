@@ -19,6 +19,11 @@ pub trait HeaderLookup {
         self.header(std::str::from_utf8(name).ok()?)
     }
 
+    /// Whether there is such a header, even if its value has no type of a field table.
+    fn has_header(&self, name: &str) -> bool {
+        self.header(name).is_some()
+    }
+
     /// The timestamp or a text property, for exchanges that hash one.
     fn property(&self, _property: Property) -> Option<ValueRef<'_>> {
         None
@@ -40,6 +45,13 @@ impl HeaderLookup for PropertiesRef<'_> {
 }
 
 impl HeaderLookup for Message {
+    fn has_header(&self, name: &str) -> bool {
+        let in_sections = || {
+            self.sections().and_then(|all| all.annotations.get(name).or_else(|| all.application_properties.get(name)))
+        };
+        Message::header(self, name).is_some() || in_sections().is_some()
+    }
+
     fn header(&self, name: &str) -> Option<ValueRef<'_>> {
         Message::header(self, name)
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::permission::ResourcePattern;
-use crate::records::{ApplyTo, Definition, OperatorPolicy, Policy, QueueKind, Stored};
+use crate::records::{ApplyTo, Definition, Hold, OperatorPolicy, Policy, QueueKind, Stored};
 
 const ALTERNATE_EXCHANGE: &str = "alternate-exchange";
 
@@ -46,6 +46,8 @@ const NOT_FOR_STREAMS: &[&str] = &[
     "queue-master-locator",
     "target-group-size",
 ];
+/// All that holding queues support. A limit or an expiry that was meant for all queues must not drop delayed messages.
+const FOR_HOLDING_QUEUES: &[&str] = &["member-placement-tag", "queue-leader-locator", "target-group-size"];
 
 /// The policies and operator policies of a vhost, with their expressions compiled. Never changes: a change makes another.
 #[derive(Clone, Debug, Default)]
@@ -114,8 +116,11 @@ impl PolicyView {
         }
     }
 
-    fn is_for(&self, kind: QueueKind) -> bool {
+    fn is_for(&self, name: &str, kind: QueueKind) -> bool {
         match kind {
+            QueueKind::Quorum if Hold::of_queue(name, kind).is_some() => {
+                self.quorum && self.record.definition.keys().all(|key| FOR_HOLDING_QUEUES.contains(&key.as_str()))
+            }
             QueueKind::MqttQos0 => self.record.apply_to == ApplyTo::Qos0Queues,
             QueueKind::Classic => self.classic,
             QueueKind::Quorum => self.quorum,
@@ -128,7 +133,7 @@ impl Policies {
     /// What applies to a queue: of the policies that match its name and type, and that its type supports as a whole, the
     /// one of the highest priority; of several such, the first by name.
     pub fn of_queue(&self, name: &str, kind: QueueKind) -> Applied {
-        let find = |all| first(all, name, |view| view.is_for(kind));
+        let find = |all| first(all, name, |view| view.is_for(name, kind));
         Applied { policy: find(&self.policies), operator_policy: find(&self.operators) }
     }
 
@@ -140,7 +145,7 @@ impl Policies {
 
     /// All policies that match a queue. The first one applies.
     pub fn matching_queue(&self, name: &str, kind: QueueKind) -> Vec<Arc<Stored<Policy>>> {
-        self.matching(name, |view| view.is_for(kind))
+        self.matching(name, |view| view.is_for(name, kind))
     }
 
     /// All policies that match an exchange. The first one applies.

@@ -13,7 +13,7 @@ use super::exchange::ExchangeView;
 use super::headers::HeaderLookup;
 use super::queue_target::QueueTarget;
 use super::vhost::VhostView;
-use crate::records::{Exchange, Stored};
+use crate::records::{Exchange, Hold, Stored};
 
 /// The queues that a message reaches, each once. Up to four need no allocation.
 pub type Routed = SmallVec<[Arc<QueueTarget>; 4]>;
@@ -76,6 +76,25 @@ impl VhostView {
         self.walk(None, exchange, keys, headers, out, &mut Vec::new());
     }
 
+    /// Routes a message that leaves an exchange's holding queue.
+    pub fn route_released(
+        &self,
+        node: NodeId,
+        exchange: &str,
+        hold: Hold,
+        keys: &[&[u8]],
+        headers: &dyn HeaderLookup,
+    ) -> (Routed, HistoryExchanges) {
+        let (mut routed, mut passed) = (Routed::new(), Vec::new());
+        if let Some(exchange) = self.exchange(exchange) {
+            let (node, headers, out) = (Some(node), Some(headers), &mut routed);
+            let walk =
+                Walk { vhost: self, node, keys, headers, queues: Seen::default(), exchanges: Seen::default(), out };
+            walk.run(exchange, exchange.record().hold() == Some(hold), &mut passed);
+        }
+        (routed, passed)
+    }
+
     fn walk(
         &self,
         node: Option<NodeId>,
@@ -88,6 +107,7 @@ impl VhostView {
         debug_assert!(out.is_empty());
         if let [key] = keys
             && let Some(Destinations::One(Destination::Queue(queue))) = exchange.direct(key)
+            && exchange.holding_queue().is_none()
         {
             out.push(queue.clone());
             return true;
@@ -97,7 +117,7 @@ impl VhostView {
             return true;
         }
         let walk = Walk { vhost: self, node, keys, headers, queues: Seen::default(), exchanges: Seen::default(), out };
-        walk.run(exchange, passed)
+        walk.run(exchange, false, passed)
     }
 
     fn route_default(&self, keys: &[&[u8]], out: &mut Routed) {
@@ -124,14 +144,18 @@ struct Walk<'v, 'm> {
 }
 
 impl<'v> Walk<'v, '_> {
-    /// Returns whether the result is repeatable.
-    fn run(mut self, first: &'v ExchangeView, passed: &mut HistoryExchanges) -> bool {
+    /// Returns whether the result is repeatable. `is_released`: the first exchange has held the message already.
+    fn run(mut self, first: &'v ExchangeView, is_released: bool, passed: &mut HistoryExchanges) -> bool {
         let mut open: SmallVec<[&'v ExchangeView; 4]> = SmallVec::new();
         self.exchanges.insert(first);
         open.push(first);
         let mut next = 0;
         while let Some(&exchange) = open.get(next) {
             next += 1;
+            if let Some(name) = exchange.holds(self.headers).filter(|_| next > 1 || !is_released) {
+                self.out.extend(self.vhost.queue(name).filter(|queue| self.queues.insert(Arc::as_ptr(queue))).cloned());
+                continue;
+            }
             if exchange.record().kind.is_recent_history() {
                 passed.push(Arc::clone(exchange.record()));
             }
