@@ -122,7 +122,7 @@ def consumer_arguments(run, connection):
 
 
 def exchange_types(run, connection):
-    for kind in ("x-delayed-message", "bogus"):
+    for kind in ("x-lvc", "bogus"):
         refused(
             run,
             f"exchange type {kind}",

@@ -50,6 +50,10 @@ impl HeaderLookup for StampedHeaders<'_> {
         if is_stamped { Some(ValueRef::LongStr(self.stamps.node.as_bytes())) } else { own }
     }
 
+    fn has_header(&self, name: &str) -> bool {
+        self.header(name).is_some() || self.published.is_some_and(|headers| headers.has_header(name))
+    }
+
     fn property(&self, property: Property) -> Option<ValueRef<'_>> {
         let own = self.published.and_then(|headers| headers.property(property));
         let is_stamped = matches!(property, Property::Timestamp) && self.stamps.timestamp.applies(|| own.is_some());

@@ -200,6 +200,11 @@ impl Broker {
         &self.hosts.groups.dead_letters
     }
 
+    /// Counters of deduplication and of holding queues.
+    pub fn gate_totals(&self) -> &warren_queue_host::queue::group::GateTotals {
+        &self.hosts.groups.totals
+    }
+
     /// Feature flags and deprecated features.
     pub fn feature_flags(&self) -> &Arc<FeatureFlags> {
         &self.flags

@@ -47,6 +47,7 @@ const CATALOGUE: &[(&str, &[&str])] = &[
     ("rabbitmq_auth_backend_oauth2", &[]),
     ("rabbitmq_auth_mechanism_ssl", &[]),
     ("rabbitmq_consistent_hash_exchange", &[]),
+    ("rabbitmq_delayed_message_exchange", &[]),
     ("rabbitmq_event_exchange", &[]),
     ("rabbitmq_exchange_federation", &["rabbitmq_federation"]),
     ("rabbitmq_federation", &[]),
@@ -56,6 +57,7 @@ const CATALOGUE: &[(&str, &[&str])] = &[
     ("rabbitmq_jms_topic_exchange", &[]),
     ("rabbitmq_management", &["rabbitmq_management_agent"]),
     ("rabbitmq_management_agent", &["rabbitmq_web_dispatch"]),
+    ("rabbitmq_message_deduplication", &[]),
     ("rabbitmq_mqtt", &[]),
     ("rabbitmq_peer_discovery_common", &[]),
     ("rabbitmq_peer_discovery_k8s", &["rabbitmq_peer_discovery_common"]),
@@ -75,8 +77,14 @@ const CATALOGUE: &[(&str, &[&str])] = &[
 ];
 
 /// A set of plugins that includes their dependencies.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Plugins([bool; CATALOGUE.len()]);
+
+impl Default for Plugins {
+    fn default() -> Self {
+        Plugins([false; CATALOGUE.len()])
+    }
+}
 
 impl Plugins {
     /// All that Warren provides.

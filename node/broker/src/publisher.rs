@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 use warren_metastore::projections::HeaderLookup;
 use warren_proto::amqp091::PropertiesRef;
 use warren_proto::message::{Format, Stamps};
-use warren_queue_host::error::{BrokerError, Precondition, Refusal, no_exchange};
+use warren_queue_host::error::{BrokerError, Precondition, Refusal, no_exchange, no_queue};
 use warren_queue_host::route::{Route, Traced};
 
 use crate::access::{IMPERSONATOR, Permission, Principal, Resource, check_topics};
@@ -63,7 +63,12 @@ impl Publisher {
                 }
             }
         } else {
-            let record = vhost.exchange(exchange).ok_or_else(missing)?.record();
+            let found = vhost.exchange(exchange).ok_or_else(missing)?;
+            // It goes with the node of its last replica. Until a declare brings it back, messages must not be confirmed.
+            if let Some(lost) = found.holding_queue().filter(|name| vhost.queue(name).is_none()) {
+                return Err(no_queue(&self.vhost, lost));
+            }
+            let record = found.record();
             if record.internal {
                 return Err(Refusal::InternalExchange {
                     exchange: exchange.to_string(),

@@ -260,8 +260,10 @@ fn topology<S: FnMut(String) -> bool>(out: &mut Out<S>, view: &View, vhosts: &[&
         for vhost in vhosts.iter().filter_map(|vhost| view.vhost(vhost)) {
             let mut queues: Vec<_> = vhost.queues().collect();
             queues.sort_by(|a, b| a.name.cmp(&b.name));
-            for queue in
-                queues.into_iter().map(|target| target.record()).filter(|queue| queue.exclusive_owner.is_none())
+            for queue in queues
+                .into_iter()
+                .map(|target| target.record())
+                .filter(|queue| queue.exclusive_owner.is_none() && queue.holds_for().is_none())
             {
                 out.item(&QueueOut {
                     name: &queue.name,

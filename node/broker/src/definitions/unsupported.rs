@@ -15,7 +15,7 @@ pub(super) fn take_mirroring(definition: &mut Map<String, Value>) -> Vec<String>
 }
 
 /// Types of exchanges that RabbitMQ and its plugins have.
-const EXCHANGE_TYPES: &[&str] = &["x-delayed-message", "x-event"];
+const EXCHANGE_TYPES: &[&str] = &["x-event"];
 
 /// Whether the exchange is of a type that RabbitMQ has and Warren does not.
 pub(super) fn is_foreign_exchange(kind: &ExchangeKind) -> bool {

@@ -9,12 +9,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::metadata::now_ms;
-use warren_cluster::policy::locator;
-use warren_metastore::records::QueueKind;
+use warren_cluster::policy::{MAX_DEDUPLICATION_KEYS, locator};
+use warren_metastore::records::{Hold, QueueKind};
 use warren_proto::table::{FieldTable, FieldValue};
 use warren_queue_host::capabilities::Capabilities;
 use warren_queue_host::error::{BrokerError, Precondition};
-use warren_queues::quorum::{MV3, PriorityMode};
+use warren_queues::quorum::{MV3, MV4, PriorityMode};
 
 use super::zones;
 
@@ -60,6 +60,11 @@ const ARGUMENTS: &[(&str, Support, Support)] = {
         ("x-delayed-retry-max", No, Yes),
         ("x-consumer-timeout", Flagged, Yes),
         ("x-consumer-disconnected-timeout", No, Yes),
+        ("x-message-deduplication", No, Yes),
+        ("x-cache-size", No, Yes),
+        ("x-cache-ttl", No, Yes),
+        ("x-message-groups", No, Yes),
+        (Hold::ARGUMENT, No, No),
         ("x-max-in-memory-length", No, Ignored),
         ("x-max-in-memory-bytes", No, Ignored),
         ("x-max-age", No, No),
@@ -82,7 +87,14 @@ const STREAM_ARGUMENTS: &[&str] = &[
 ];
 
 /// Arguments that RabbitMQ accepts for every queue type, and does not compare when a queue is declared again.
-const UNCOMPARED: &[&str] = &["x-consumer-timeout", "x-quorum-target-group-size", "x-stream-filter-size-bytes"];
+const UNCOMPARED: &[&str] = &[
+    "x-consumer-timeout",
+    "x-quorum-target-group-size",
+    "x-stream-filter-size-bytes",
+    "x-message-deduplication",
+    "x-cache-size",
+    "x-cache-ttl",
+];
 /// Arguments of which RabbitMQ stores any value.
 const UNVALIDATED: &[&str] =
     &["x-consumer-timeout", "x-quorum-target-group-size", "x-delivery-limit", "x-queue-master-locator"];
@@ -193,7 +205,8 @@ fn check_value(name: &str, value: &FieldValue, arguments: &FieldTable, queue: Na
             _ => wrong("invalid_max_age"),
         },
         "x-max-priority" => integer(name, value, queue, 0..=u8::MAX.into()),
-        "x-message-ttl" => integer(name, value, queue, 0..=MAX_EXPIRY),
+        "x-cache-size" => integer(name, value, queue, 1..=MAX_DEDUPLICATION_KEYS as i64),
+        "x-message-ttl" | "x-cache-ttl" => integer(name, value, queue, 0..=MAX_EXPIRY),
         "x-expires" => integer(name, value, queue, 1..=MAX_EXPIRY),
         "x-delayed-retry-min" | "x-delayed-retry-max" => integer(name, value, queue, 1..=i64::MAX),
         "x-quorum-initial-group-size" | "x-quorum-target-group-size" => match value.as_int() {
@@ -228,7 +241,7 @@ fn check_value(name: &str, value: &FieldValue, arguments: &FieldTable, queue: Na
             "disabled" | "all" | "failed" | "returned" => Ok(()),
             _ => wrong("invalid_delayed_retry_type"),
         },
-        "x-single-active-consumer" => match value.as_bool() {
+        "x-single-active-consumer" | "x-message-deduplication" | "x-message-groups" => match value.as_bool() {
             Some(_) => Ok(()),
             None => Err(unacceptable(name, value, queue)),
         },
@@ -311,7 +324,14 @@ pub(crate) fn check_version(arguments: &FieldTable, machine_version: u16, queue:
     if warren_cluster::policy::priority_mode(arguments) == PriorityMode::Fair && machine_version < MV3.0 {
         return Err(invalid("x-priority-mode", queue, "'fair' needs machine version 3 on all of the queue's nodes"));
     }
-    Ok(())
+    let is_old_quorum = machine_version < MV4.0 && matches!(queue_kind(arguments, queue), Ok(Some(QueueKind::Quorum)));
+    let is_on = |name: &&str| arguments.get(name).and_then(FieldValue::as_bool) == Some(true);
+    match ["x-message-deduplication", "x-message-groups"].into_iter().find(is_on) {
+        Some(name) if is_old_quorum => {
+            Err(invalid(name, queue, "it needs machine version 4 on all of the queue's nodes"))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Compares the arguments that the queue's type knows with those that it was declared with.

@@ -109,6 +109,7 @@ impl Topology {
             && let Some(queue) = self.metadata.queue(&cx.vhost, &spec.destination)
         {
             self.check_exclusive(cx, &queue)?;
+            super::holding::check_not_holding(&queue)?;
         }
         Ok(())
     }
@@ -127,12 +128,13 @@ fn missing_destination(cx: &Context, spec: &BindingSpec) -> BrokerError {
 
 /// Whether an exchange of this type can have the binding.
 pub(crate) fn fits(metadata: &Metadata, source: &Exchange, spec: &BindingSpec) -> Result<(), BrokerError> {
-    match source.kind {
+    let kind = source.routing_kind();
+    match *kind {
         ExchangeKind::Topic => check_topic_key(spec),
         ExchangeKind::Headers => check_x_match(spec),
         ExchangeKind::Direct | ExchangeKind::Fanout => Ok(()),
-        ExchangeKind::Other(_) if source.kind.is_jms_topic() => check_selector(spec),
-        ExchangeKind::Other(_) => match source.kind.balancing() {
+        ExchangeKind::Other(_) if kind.is_jms_topic() => check_selector(spec),
+        ExchangeKind::Other(_) => match kind.balancing() {
             Some(Balancing::ConsistentHash) => check_weight(spec),
             Some(Balancing::LocalRandom) => check_local_random(metadata, &source.vhost, spec),
             Some(Balancing::Random | Balancing::ModulusHash) | None => Ok(()),

@@ -4,7 +4,7 @@ use warren_cluster::events::Attributed;
 use warren_cluster::metadata::WriteError;
 use warren_metastore::projections::HashOn;
 use warren_metastore::records::CreateOrGet;
-use warren_metastore::records::{Balancing, DeleteExchange, Exchange, ExchangeKind, Record};
+use warren_metastore::records::{Balancing, DeleteExchange, Exchange, ExchangeKind, Hold, Record};
 use warren_metastore::tree::{AbortCode, MetaError};
 use warren_proto::table::{FieldTable, FieldValue, TableRef};
 use warren_queue_host::error::{BrokerError, Precondition, Refusal, no_exchange};
@@ -49,7 +49,7 @@ impl Topology {
         let feature = || format!("exchange type '{}'", kind.name());
         if kind.balancing().is_some() || kind.is_federation_upstream() {
             self.flags.require_warren_0_2(&feature())?;
-        } else if kind.is_jms_topic() || kind.is_recent_history() {
+        } else if kind.is_jms_topic() || Hold::of_type(kind.name()).is_some() || kind.is_recent_history() {
             self.flags.require_warren_0_3(&feature())?;
         }
         Ok(())
@@ -90,7 +90,11 @@ impl Topology {
         };
         self.finish_deletes_behind(&cx.vhost, &name).await?;
         if let Some(existing) = self.metadata.exchange(&cx.vhost, &name) {
-            return equivalent(&existing, &wanted);
+            equivalent(&existing, &wanted)?;
+            return match existing.hold() {
+                Some(hold) => Box::pin(self.ensure_holding_queue(&existing, hold)).await,
+                None => Ok(()),
+            };
         }
         if name.starts_with("amq.") {
             return Err(Refusal::ReservedPrefix { kind: "exchange", name: name.to_string() }.into());
@@ -104,13 +108,19 @@ impl Topology {
             Some(limit) => wanted.require_room(limit).and(wanted.create_or_get()),
             None => wanted.create_or_get(),
         };
+        // In one command, so that no node ever sees the exchange without its queue.
+        let holding = wanted.hold().map(|hold| self.plan_holding_queue(&wanted, hold)).transpose()?;
+        let create = holding.iter().fold(create, |create, queue| create.and(queue.create_for_exchange(&name)));
         let reply = match self.metadata.write(create).by(&cx.user.name).await {
             Ok(reply) => Ok(reply),
             Err(WriteError::Refused(error)) => Err(error),
             Err(error) => return Err(write_failed(error, "declaring exchange", &name)),
         };
         match Exchange::created(reply) {
-            Ok(CreateOrGet::Created) => Ok(()),
+            Ok(CreateOrGet::Created) => match &holding {
+                Some(queue) => Box::pin(self.start_holding_queue(queue)).await,
+                None => Ok(()),
+            },
             Ok(CreateOrGet::Exists(existing)) => equivalent(&existing, &wanted),
             Err(MetaError::Aborted { code: AbortCode::LIMIT_REACHED }) => {
                 let limit = self.config.limits.exchanges.unwrap_or_default();
@@ -145,6 +155,9 @@ impl Topology {
 
 /// Checks that the exchange type exists and takes these arguments.
 pub fn check_type(kind: &ExchangeKind, arguments: &FieldTable) -> Result<(), BrokerError> {
+    if let Some(hold) = Hold::of_type(kind.name()) {
+        return super::holding::check_arguments(hold, arguments);
+    }
     let checked = match (kind, kind.balancing()) {
         _ if kind.is_recent_history() => match arguments.get(LENGTH_ARGUMENT) {
             Some(length) if length.as_int().is_none_or(|length| length < 1) => {

@@ -8,6 +8,7 @@ pub(crate) mod binding;
 pub(crate) mod exchange;
 pub(crate) mod expiry;
 pub mod forget;
+mod holding;
 pub mod legacy;
 pub mod maintenance;
 pub mod members;

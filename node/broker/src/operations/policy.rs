@@ -132,8 +132,9 @@ impl Parameters {
 
     /// Fails for keys that a node might ignore because it is not upgraded yet.
     pub(crate) fn check_flagged_keys(&self, policy: &Policy) -> Result<(), FlagRequired> {
-        match policy.definition.get(zones::POLICY_KEY) {
-            Some(_) => self.flags.require_warren_0_3(&format!("the policy key '{}'", zones::POLICY_KEY)),
+        let mut flagged = warren_cluster::policy::DEDUPLICATION_KEYS.into_iter().chain([zones::POLICY_KEY]);
+        match flagged.find(|key| policy.definition.contains_key(*key)) {
+            Some(key) => self.flags.require_warren_0_3(&format!("the policy key '{key}'")),
             None => Ok(()),
         }
     }

@@ -418,6 +418,7 @@ impl Topology {
         let queue = self.metadata.find(|| self.metadata.queue(&cx.vhost, name)).await;
         let queue = queue.ok_or_else(|| no_queue(&cx.vhost, name))?;
         self.check_exclusive(cx, &queue)?;
+        self.check_holder(&cx.user, Permission::Read, &queue)?;
         self.target(cx, name)
     }
 
@@ -444,6 +445,8 @@ impl Topology {
         self.access.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Queue(&name))?;
         let Some(queue) = self.metadata.queue(&cx.vhost, &name) else { return Ok(0) };
         self.check_exclusive(cx, &queue)?;
+        self.check_holder(&cx.user, Permission::Configure, &queue)?;
+        self.check_deletable(&queue)?;
         if !Capabilities::of(queue.kind).conditional_delete && (if_unused || if_empty) {
             return Err(Unsupported::ConditionalDelete { queue: name.to_string(), vhost: cx.vhost.to_string() }.into());
         }

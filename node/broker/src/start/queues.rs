@@ -48,6 +48,7 @@ pub(super) fn start_hosts(
     let unreachable = Arc::new(Unreachable::default());
 
     let (deleted, configured, nodes) = (metadata.clone(), metadata.clone(), metadata.clone());
+    let featured = metadata.clone();
     let noted = Arc::clone(&unreachable);
     let flags = Arc::clone(&boot.flags);
     let groups = Arc::new(GroupContext {
@@ -61,6 +62,8 @@ pub(super) fn start_hosts(
         dead_letters: Arc::new(DeadLetters::new(Handle::current())),
         unused,
         configuration: Box::new(move |group| configured.quorum_config(group)),
+        features: Box::new(move |group| featured.quorum_features(group)),
+        totals: Arc::default(),
         unreachable: Box::new(move |group, node| {
             if !nodes.has_node(node) {
                 noted.note(group, node);

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use warren_metastore::projections::{Applied, QueueTarget};
-use warren_metastore::records::{Exchange, Node, Queue, QueueKind, Stored, User, Vhost};
+use warren_metastore::records::{Definition, Exchange, Node, Queue, QueueKind, Stored, User, Vhost};
 use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::table::FieldTable;
-use warren_queues::quorum::Config;
+use warren_queues::quorum::{Config, Features};
 
 use super::Metadata;
 use crate::policy;
@@ -68,13 +68,23 @@ impl Metadata {
     /// What a quorum queue's arguments and policies make together now; `None` where the queue is gone, or where this node
     /// may know old policies only.
     pub fn quorum_config(&self, group: GroupId) -> Option<Config> {
+        let (arguments, policies) = self.queue_settings(group)?;
+        Some(policy::quorum_config(&arguments, &policies, &self.shared.queue_defaults))
+    }
+
+    /// [`quorum_config`](Self::quorum_config) for the features of machine version 4.
+    pub fn quorum_features(&self, group: GroupId) -> Option<Features> {
+        self.queue_settings(group).map(|(arguments, policies)| policy::quorum_features(&arguments, &policies))
+    }
+
+    fn queue_settings(&self, group: GroupId) -> Option<(FieldTable, Definition)> {
         if !self.shared.current.load(Ordering::Acquire) {
             return None;
         }
         let queue = self.queue_of_group(group)?;
         let arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
         let policies = self.queue_policies(&queue.vhost, &queue.name, queue.kind);
-        Some(policy::quorum_config(&arguments, &policy::merged(&policies), &self.shared.queue_defaults))
+        Some((arguments, policy::merged(&policies)))
     }
 
     /// [`quorum_config`](Self::quorum_config) for a stream.

@@ -10,9 +10,9 @@ use super::LeaderLocator;
 use super::merge::delivery_limit;
 
 /// What a queue was declared with and what its policies say, by the key that both have.
-struct Sources<'a> {
-    arguments: &'a FieldTable,
-    policies: &'a Definition,
+pub(super) struct Sources<'a> {
+    pub arguments: &'a FieldTable,
+    pub policies: &'a Definition,
 }
 
 impl<'a> Sources<'a> {
@@ -29,7 +29,7 @@ impl<'a> Sources<'a> {
     }
 
     /// The lower one of those that are there.
-    fn least(&self, key: &str) -> Option<u64> {
+    pub fn least(&self, key: &str) -> Option<u64> {
         let (argument, policy) = self.numbers(key);
         argument.into_iter().chain(policy).filter_map(|n| u64::try_from(n).ok()).min()
     }

@@ -7,6 +7,7 @@ use warren_metastore::projections::ResourcePattern;
 use warren_metastore::records::Definition;
 
 use super::effective::locator;
+use super::features::MAX_DEDUPLICATION_KEYS;
 
 /// Which of the two a definition belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,6 +40,8 @@ enum Values {
     Between(i64, i64),
     /// Any integer.
     Integer,
+    /// True or false.
+    Boolean,
     /// A text.
     Text,
     /// A text that is not empty.
@@ -69,11 +72,13 @@ const fn key_of(name: &'static str, values: Values, valid: &'static str, operato
 
 const KEYS: &[Key] = {
     use Merge::{DeliveryLimit, Least, Most, Operators};
-    use Values::{Age, Between, From, Integer, Locator, Name, OneOf, Text};
+    use Values::{Age, Between, Boolean, From, Integer, Locator, Name, OneOf, Text};
     const OVERFLOWS: Values = OneOf(&["drop-head", "reject-publish", "reject-publish-dlx"]);
     const RETRIES: Values = OneOf(&["disabled", "all", "failed", "returned"]);
     &[
         key_of("alternate-exchange", Text, "a valid alternate exchange name", None),
+        key_of("cache-size", Between(1, MAX_DEDUPLICATION_KEYS as i64), "a valid cache size", Some(Least)),
+        key_of("cache-ttl", From(0), "a valid cache TTL", Some(Least)),
         key_of("consumer-timeout", From(0), "a valid consumer timeout", None),
         key_of("consumer-disconnected-timeout", From(0), "a valid consumer disconnected timeout", None),
         key_of("dead-letter-exchange", Text, "a valid dead letter exchange name", None),
@@ -94,6 +99,7 @@ const KEYS: &[Key] = {
         key_of("max-length", From(0), "a valid maximum length", Some(Least)),
         key_of("max-length-bytes", From(0), "a valid maximum length in bytes", Some(Least)),
         key_of("member-placement-tag", Name, "a valid member placement tag", Some(Operators)),
+        key_of("message-deduplication", Boolean, "a valid message-deduplication value", None),
         key_of("message-ttl", From(0), "a valid message TTL", Some(Least)),
         key_of("overflow", OVERFLOWS, "a valid overflow value", Some(Operators)),
         key_of("queue-leader-locator", Locator, "a valid queue leader locator value", None),
@@ -103,6 +109,7 @@ const KEYS: &[Key] = {
         key_of("stream-filter-size-bytes", Between(16, 255), "a valid filter size. Valid range is 16-255", None),
         key_of("stream-max-segment-size-bytes", Between(0, 3_000_000_000), "a valid segment size", None),
         key_of("target-group-size", From(1), "a valid target group size", Some(Most)),
+        key_of("x-message-deduplication", Boolean, "a valid x-message-deduplication value", None),
     ]
 };
 
@@ -116,6 +123,7 @@ impl Values {
             Values::From(least) => value.as_i64().is_some_and(|n| n >= least),
             Values::Between(least, most) => value.as_i64().is_some_and(|n| (least..=most).contains(&n)),
             Values::Integer => value.as_i64().is_some(),
+            Values::Boolean => value.is_boolean(),
             Values::Text => value.is_string(),
             Values::Name => value.as_str().is_some_and(|text| !text.is_empty()),
             Values::Pattern => value.as_str().is_some_and(|text| ResourcePattern::fault(text).is_none()),

@@ -3,6 +3,7 @@
 //! Which policy applies to what is the metadata's business ([`Policies`](warren_metastore::projections::Policies)).
 
 mod effective;
+mod features;
 mod keys;
 mod leader_locator;
 mod merge;
@@ -10,6 +11,7 @@ mod priority_mode;
 mod stream;
 
 pub use effective::{classic_config, leader_locator, locator, quorum_config, target_group_size, warn_of_fallback};
+pub use features::{DEDUPLICATION_KEYS, MAX_DEDUPLICATION_KEYS, has_message_groups, hold, quorum_features};
 pub use keys::term;
 pub use keys::{Kind, problems};
 pub use leader_locator::LeaderLocator;

@@ -105,9 +105,7 @@ pub(super) fn rewrite(
     let records = if annotated { &mut annotations } else { &mut headers };
     let mut deaths = if message.is_dead_lettered() { known_deaths(records) } else { Vec::new() };
     record(&mut deaths, queue, reason, message, &own_keys, expiration, now_ms);
-    // The newest first: what came before a rejection is no part of a cycle.
-    let since_rejected = deaths.iter().take_while(|death| *death.reason != *b"rejected");
-    let died_in = since_rejected.map(|death| death.queue.clone()).collect();
+    let died_in = since_rejected(&deaths);
 
     let exchange = message.exchange();
     if !message.is_dead_lettered() {
@@ -134,6 +132,17 @@ pub(super) fn rewrite(
         });
     let message = if annotated { message.with_annotations(&annotations) } else { message };
     Some(Rewritten { message, keys, died_in })
+}
+
+/// The newest come first, and what came before a rejection is no part of a cycle.
+fn since_rejected(deaths: &[Death]) -> Vec<Bytes> {
+    deaths.iter().take_while(|death| *death.reason != *b"rejected").map(|death| death.queue.clone()).collect()
+}
+
+/// The queues that a message has died in since it was last rejected.
+pub(super) fn died_in(message: &Message) -> Vec<Bytes> {
+    let deaths = message.is_dead_lettered().then(|| message.header(DEATHS)?.to_value().ok()).flatten();
+    deaths.map(|deaths| since_rejected(&known_deaths(&FieldTable::new().with(DEATHS, deaths)))).unwrap_or_default()
 }
 
 fn known_deaths(headers: &FieldTable) -> Vec<Death> {

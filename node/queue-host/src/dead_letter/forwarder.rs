@@ -15,6 +15,7 @@ use super::drops::WARNING_INTERVAL;
 use super::parked::{Kept, Parked};
 use super::quota::{Lease, Quota};
 use super::source::{Route, Source, Unread, queued, stored};
+use super::worker::{Forward, Link};
 use super::{DeadLetters, DropCause, Handout};
 use crate::queue_rpc::protocol::{Body, Delivery};
 use crate::session::Session;
@@ -32,7 +33,7 @@ struct InFlight {
     tried_at: Instant,
 }
 
-fn in_log(kept: &Kept) -> Unread {
+pub(super) fn in_log(kept: &Kept) -> Unread {
     let body = Body::InLog(kept.reference, kept.annotations.clone());
     (Delivery { msg_id: kept.msg_id, acquired_count: 0, delivery_count: kept.delivery_count, body }, kept.size)
 }
@@ -42,11 +43,11 @@ pub(super) struct Unreadable;
 
 pub(super) struct Forwarder {
     shared: Arc<DeadLetters>,
-    pub source: Source,
-    pub session: Session,
-    pub quota: Quota,
+    source: Source,
+    session: Session,
+    quota: Quota,
     /// To be settled at the queue.
-    pub finished: MsgIds,
+    finished: MsgIds,
     to: Option<DeadLetter>,
     may_park: bool,
     /// Handed out and not yet tried.
@@ -63,9 +64,7 @@ pub(super) struct Forwarder {
 }
 
 impl Forwarder {
-    pub fn new(shared: Arc<DeadLetters>, source: Source, mut session: Session) -> Self {
-        session.select_confirms();
-        session.wait_for_leaders();
+    pub fn new(shared: Arc<DeadLetters>, source: Source, session: Session) -> Self {
         Forwarder {
             shared,
             quota: source.quota(),
@@ -84,36 +83,8 @@ impl Forwarder {
         }
     }
 
-    pub fn has_work(&self) -> bool {
-        !self.window.is_empty() || !self.ready.is_empty() || !self.parked.is_empty() || self.session.is_waiting()
-    }
-
     fn window_size(&self) -> usize {
         self.source.router.settings.dead_letter_prefetch.max(1) as usize
-    }
-
-    /// How many messages the queue should let the worker hold.
-    pub fn prefetch(&self) -> u32 {
-        u32::try_from(self.window_size() + self.parked.len()).unwrap_or(u32::MAX)
-    }
-
-    pub fn receive(&mut self, handout: Handout) {
-        if handout.session == self.session.id() {
-            (self.to, self.may_park) = (Some(handout.to), handout.may_park);
-            self.fresh.extend(handout.messages);
-        }
-    }
-
-    /// Fills the window once, and publishes as far as memory allows. Returns whether it published any.
-    pub async fn fill_window(&mut self) -> Result<bool, Unreadable> {
-        self.take_next();
-        let waiting = self.ready.len();
-        while !self.session.is_blocked() {
-            let Some(lease) = self.quota.lease(self.ready.values().map(|message| message.kept.size)) else { break };
-            self.publish_ready(lease).await?;
-            self.session.flush();
-        }
-        Ok(self.ready.len() < waiting)
     }
 
     /// Gives out the free places of the window; parked messages go first, since they are older.
@@ -205,13 +176,6 @@ impl Forwarder {
         self.shared.dropped(self.source.group, cause, 1);
     }
 
-    pub fn take_confirms(&mut self) {
-        if let Some(resolved) = self.session.take_confirms() {
-            resolved.acks.into_iter().for_each(|tag| self.resolve(tag, true));
-            resolved.nacks.into_iter().for_each(|tag| self.resolve(tag, false));
-        }
-    }
-
     fn resolve(&mut self, tag: u64, accepted: bool) {
         self.quota.release(tag);
         let Some((msg_id, target)) = self.publishes.remove(&tag) else { return };
@@ -232,9 +196,48 @@ impl Forwarder {
             self.finish(kept);
         }
     }
+}
+
+impl Forward for Forwarder {
+    fn link(&mut self) -> Link<'_> {
+        Link { source: &self.source, session: &mut self.session, quota: &mut self.quota, finished: &mut self.finished }
+    }
+
+    fn has_work(&self) -> bool {
+        !self.window.is_empty() || !self.ready.is_empty() || !self.parked.is_empty() || self.session.is_waiting()
+    }
+
+    fn prefetch(&self) -> u32 {
+        u32::try_from(self.window_size() + self.parked.len()).unwrap_or(u32::MAX)
+    }
+
+    fn receive(&mut self, handout: Handout) {
+        if handout.session == self.session.id() {
+            (self.to, self.may_park) = (Some(handout.to), handout.may_park);
+            self.fresh.extend(handout.messages);
+        }
+    }
+
+    async fn fill_window(&mut self) -> Result<bool, Unreadable> {
+        self.take_next();
+        let waiting = self.ready.len();
+        while !self.session.is_blocked() {
+            let Some(lease) = self.quota.lease(self.ready.values().map(|message| message.kept.size)) else { break };
+            self.publish_ready(lease).await?;
+            self.session.flush();
+        }
+        Ok(self.ready.len() < waiting)
+    }
+
+    fn take_confirms(&mut self) {
+        if let Some(resolved) = self.session.take_confirms() {
+            resolved.acks.into_iter().for_each(|tag| self.resolve(tag, true));
+            resolved.nacks.into_iter().for_each(|tag| self.resolve(tag, false));
+        }
+    }
 
     /// Retries what is stuck in the window: after the retry interval, or when the topology has changed.
-    pub fn retry(&mut self) {
+    fn retry(&mut self) {
         let generation = self.source.router.metadata().projections().generation();
         let changed = std::mem::replace(&mut self.generation, generation) != generation;
         let interval = self.source.router.settings.dead_letter_retry;

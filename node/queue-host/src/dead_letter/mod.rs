@@ -3,6 +3,7 @@
 //! The queue's leader asks for it; bodies are read, and messages rewritten and routed, by a task of the queue's own, so that
 //! no target that is slow or gone holds up the queue or another one's dead letters. [`once`] does not repeat what a target refuses;
 //! [`worker`] publishes with confirms, and the queue keeps a message until all of its targets have confirmed it.
+//! The holding queue of an exchange keeps its due messages in the same way, for a worker with a [`releaser`].
 
 mod deaths;
 mod drops;
@@ -11,6 +12,8 @@ mod once;
 mod parked;
 mod pins;
 mod quota;
+mod released;
+mod releaser;
 mod source;
 mod worker;
 

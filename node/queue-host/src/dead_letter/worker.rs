@@ -8,14 +8,19 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior};
+use warren_metastore::records::Hold;
 use warren_proto::ids::{GroupId, SessionRef};
+use warren_queues::MsgIds;
 use warren_queues::quorum::DeadLetter;
 
-use super::forwarder::Forwarder;
+use super::forwarder::{Forwarder, Unreadable};
+use super::quota::Quota;
+use super::releaser::Releaser;
 use super::source::Source;
 use super::{DeadLetters, Kept};
+use crate::queue::group::{GateTotals, GroupContext};
 use crate::queue_rpc::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest, ToQueue, ToSession};
-use crate::queue_rpc::registry::{SessionEvent, Sessions};
+use crate::queue_rpc::registry::{EventReceiver, SessionEvent, Sessions};
 use crate::session::Session;
 
 /// How often the worker looks at what is pending.
@@ -34,14 +39,39 @@ pub(crate) struct Handout {
     pub messages: Vec<Kept>,
 }
 
+/// What a worker does with the messages that it gets.
+pub(super) trait Forward {
+    fn link(&mut self) -> Link<'_>;
+    /// Whether it needs ticks.
+    fn has_work(&self) -> bool;
+    /// How many messages the queue should let the worker hold.
+    fn prefetch(&self) -> u32;
+    fn receive(&mut self, handout: Handout);
+    /// Publishes as far as the window and memory allow. Returns whether it got any further.
+    fn fill_window(&mut self) -> impl Future<Output = Result<bool, Unreadable>> + Send;
+    fn take_confirms(&mut self);
+    /// Called with each tick.
+    fn retry(&mut self);
+}
+
+/// The parts of a [`Forward`] that the worker's loop drives.
+pub(super) struct Link<'a> {
+    pub source: &'a Source,
+    pub session: &'a mut Session,
+    pub quota: &'a mut Quota,
+    /// To be settled at the queue.
+    pub finished: &'a mut MsgIds,
+}
+
 /// The leader's end of its worker, which ends with it.
 pub(crate) struct Worker(mpsc::UnboundedSender<Handout>);
 
 impl Worker {
-    /// Starts a worker for the queue that `group` runs.
-    pub fn start(shared: &Arc<DeadLetters>, group: GroupId) -> Self {
+    /// Starts a worker for the queue that `group` runs. `hold` is set for a holding queue.
+    pub fn start(context: &GroupContext, group: GroupId, hold: Option<Hold>) -> Self {
+        let (shared, totals) = (&context.dead_letters, Arc::clone(&context.totals));
         let (sender, receiver) = mpsc::unbounded_channel();
-        shared.runtime.spawn(run(Arc::clone(shared), group, receiver));
+        shared.runtime.spawn(run(Arc::clone(shared), group, hold, totals, receiver));
         Worker(sender)
     }
 
@@ -56,12 +86,32 @@ impl Worker {
     }
 }
 
-async fn run(shared: Arc<DeadLetters>, group: GroupId, mut handouts: mpsc::UnboundedReceiver<Handout>) {
+async fn run(
+    shared: Arc<DeadLetters>,
+    group: GroupId,
+    hold: Option<Hold>,
+    totals: Arc<GateTotals>,
+    handouts: mpsc::UnboundedReceiver<Handout>,
+) {
     let Some(source) = shared.booted().await.and_then(|router| Source::new(router, group)) else { return };
     let _working = shared.working(group);
-    let (events, mut receiver) = Sessions::channel(source.router.entry_reader());
-    let session = Session::open(&source.router, events);
-    let mut forwarder = Forwarder::new(Arc::clone(&shared), source, session);
+    let (events, receiver) = Sessions::channel(source.router.entry_reader());
+    let mut session = Session::open(&source.router, events);
+    session.select_confirms();
+    session.wait_for_leaders();
+    let shared = Arc::clone(&shared);
+    match hold {
+        Some(hold) => serve(Releaser::new(shared, source, session, hold, totals), receiver, handouts).await,
+        None => serve(Forwarder::new(shared, source, session), receiver, handouts).await,
+    }
+}
+
+async fn serve(
+    mut forwarder: impl Forward,
+    mut receiver: EventReceiver,
+    mut handouts: mpsc::UnboundedReceiver<Handout>,
+) {
+    let group = forwarder.link().source.group;
     let mut commands = Commands { pending: Vec::new(), sent_at: Instant::now(), correlation: OWN, prefetch: 0 };
     let mut tick = tokio::time::interval(TICK);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -81,26 +131,27 @@ async fn run(shared: Arc<DeadLetters>, group: GroupId, mut handouts: mpsc::Unbou
                         break;
                     }
                 }
-                Some(SessionEvent::Queue(to)) => forwarder.session.handle(to, &mut unused),
-                Some(SessionEvent::NodeUp(node)) => forwarder.session.node_up(node),
+                Some(SessionEvent::Queue(to)) => forwarder.link().session.handle(to, &mut unused),
+                Some(SessionEvent::NodeUp(node)) => forwarder.link().session.node_up(node),
                 Some(_) => {}
                 None => break,
             },
             _ = tick.tick(), if forwarder.has_work() || !commands.pending.is_empty() => {
-                forwarder.session.tick(&mut unused);
+                forwarder.link().session.tick(&mut unused);
                 forwarder.retry();
             }
-            () = forwarder.quota.turn() => {}
+            () = forwarder.link().quota.turn() => {}
             () = tokio::task::yield_now(), if more => {}
         }
         unused.clear();
         forwarder.take_confirms();
         let Ok(took) = forwarder.fill_window().await else {
-            tracing::warn!(queue = &*forwarder.source.name, "failed to read dead letters; restarting their worker");
+            let queue = &*forwarder.link().source.name;
+            tracing::warn!(queue, "failed to read dead letters; restarting their worker");
             break;
         };
         more = took;
-        forwarder.session.flush();
+        forwarder.link().session.flush();
     }
     // Not closed in order: what is pending is the next worker's.
 }
@@ -125,15 +176,15 @@ struct Commands {
 }
 
 impl Commands {
-    fn send(&mut self, forwarder: &mut Forwarder) {
+    fn send(&mut self, forwarder: &mut impl Forward) {
         if self.pending.is_empty() {
             // Before the settlement, or the queue would refill the places of messages that were parked.
             if self.prefetch != forwarder.prefetch() {
                 self.prefetch = forwarder.prefetch();
                 self.pending.push(QueueRequest::DlxAttach { prefetch: self.prefetch });
             }
-            if !forwarder.finished.is_empty() {
-                self.pending.push(QueueRequest::DlxSettle { ids: std::mem::take(&mut forwarder.finished) });
+            if !forwarder.link().finished.is_empty() {
+                self.pending.push(QueueRequest::DlxSettle { ids: std::mem::take(forwarder.link().finished) });
             }
         } else if self.sent_at.elapsed() < RESEND_INTERVAL {
             return;
@@ -146,10 +197,10 @@ impl Commands {
             self.correlation += 1;
             QueueItem::Command { correlation: self.correlation, request }
         });
-        let Source { router, group, .. } = &forwarder.source;
+        let Link { source: Source { router, group, .. }, session, .. } = forwarder.link();
         router
             .queue_transport()
-            .to_queue(router.me(), ToQueue { group: *group, from: forwarder.session.id(), items: items.collect() });
+            .to_queue(router.me(), ToQueue { group: *group, from: session.id(), items: items.collect() });
     }
 
     /// Returns whether this worker is still wanted.

@@ -26,6 +26,8 @@ pub enum Refusal {
     DefaultExchange,
     #[error("a direct reply-to name cannot be bound")]
     BindingReplyAddress,
+    #[error("queue '{queue}' belongs to exchange '{exchange}': it cannot be bound, and is deleted with the exchange")]
+    HoldingQueue { queue: String, exchange: String },
     #[error("{kind} name '{name}' contains reserved prefix 'amq.*'")]
     ReservedPrefix { kind: &'static str, name: String },
     #[error("deletion of system exchange '{exchange}' in vhost '{vhost}' not allowed")]

@@ -39,6 +39,10 @@ pub enum Precondition {
     InUse { kind: &'static str, name: String, vhost: String },
     #[error("unknown exchange type '{kind}'")]
     UnknownExchangeType { kind: String },
+    #[error("invalid arg '{argument}' for an exchange of type '{kind}': expected {expected}")]
+    InvalidExchangeArgument { argument: &'static str, kind: &'static str, expected: &'static str },
+    #[error("queue '{queue}' needs machine version {needed} on all of its nodes")]
+    MachineVersion { queue: String, needed: u16 },
     #[error("invalid argument {value}, 'x-recent-history-length' must be a positive integer")]
     InvalidHistoryLength { value: String },
     #[error("invalid arg 'rjms_erlang_selector' for a binding of exchange '{exchange}': {cause}")]

@@ -3,6 +3,7 @@
 mod apply;
 mod delivery;
 mod effects;
+mod handling;
 mod requests;
 mod sessions;
 mod stats;
@@ -16,7 +17,7 @@ use bytes::Bytes;
 use warren_proto::batch::{Batch, BatchBuilder};
 use warren_proto::ids::{GroupId, MachineVersion, NodeId, SessionRef};
 use warren_queues::SessionLoss;
-use warren_queues::quorum::{Command, Config, Effect, Effects, MV1, PriorityMode, Queue, TimerKey};
+use warren_queues::quorum::{Command, Config, Effect, Effects, Features, MV1, PriorityMode, Queue, TimerKey};
 use warren_raft::machine::{Applied, GroupCx, MachineSnapshot, Refusal, RestoreError, Role, StateMachine};
 
 use self::requests::not_leader;
@@ -26,6 +27,7 @@ use crate::queue::queue_transport::QueueTransport;
 use crate::queue_rpc::small::{SMALL_BYTES, SMALL_ITEMS};
 use crate::session::registry::Sessions;
 
+pub use handling::GateTotals;
 pub(super) use requests::refusal;
 pub use requests::refuse;
 
@@ -69,6 +71,10 @@ pub struct GroupContext {
     pub unused: tokio::sync::mpsc::UnboundedSender<(GroupId, warren_env::time::Instant)>,
     /// How the metadata says that this group's queue is configured; `None` where it does not know.
     pub configuration: Box<dyn Fn(GroupId) -> Option<Config> + Send + Sync>,
+    /// The same for its features.
+    pub features: Box<dyn Fn(GroupId) -> Option<Features> + Send + Sync>,
+    /// Counters of deduplication and of holding queues.
+    pub totals: Arc<GateTotals>,
     /// Told by a group's leader of nodes with sessions at its queue that are still out of reach. If one has left the cluster,
     /// the reply is [`GroupRequest::NodesLeft`].
     pub unreachable: Box<dyn Fn(GroupId, NodeId) + Send + Sync>,
@@ -137,6 +143,9 @@ pub struct QuorumMachine {
     unconfigured: bool,
     /// Leader: the configuration that was appended last. The queue has it once that is applied.
     appended_config: Option<Config>,
+    /// The same of the features.
+    appended_features: Option<Features>,
+    declared: handling::Declared,
     /// As declared. The queue gets it through the log, since older members ignore the argument.
     priority_mode: PriorityMode,
     force_snapshot: bool,
@@ -173,6 +182,8 @@ impl QuorumMachine {
             configure_at: 0,
             unconfigured: false,
             appended_config: None,
+            appended_features: None,
+            declared: Default::default(),
             priority_mode: PriorityMode::default(),
             force_snapshot: false,
             outlet: Outlet::default(),
@@ -271,7 +282,7 @@ impl StateMachine for QuorumMachine {
             self.owed.clear();
             self.delivering.clear();
             self.fx.clear();
-            (self.configure_at, self.appended_config) = (0, None);
+            (self.configure_at, self.appended_config, self.appended_features) = (0, None, None);
             self.queue.become_leader(&mut self.fx);
             self.perform(None, cx);
             if self.queue.work_owed() {
@@ -310,6 +321,10 @@ impl StateMachine for QuorumMachine {
 
     fn wake_at(&self) -> Option<u64> {
         self.next_tick_at()
+    }
+
+    fn deadline(&self) -> Option<u64> {
+        self.next_delivery_at()
     }
 
     fn reclaimable_bytes(&self) -> u64 {

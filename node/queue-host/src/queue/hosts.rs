@@ -198,6 +198,7 @@ pub(crate) fn quorum_machine(context: &Arc<GroupContext>, arguments: &[u8]) -> Q
     let arguments = FieldTable::decode_bare(arguments).unwrap_or_default();
     QuorumMachine::new(Arc::clone(context), quorum_config(&arguments, &Definition::new(), &Config::default()))
         .with_priority_mode(warren_cluster::policy::priority_mode(&arguments))
+        .with_features(&arguments)
 }
 
 /// A classic queue exists as soon as its record does. Replicated queues are left to the supervisor.

@@ -124,6 +124,10 @@ impl StateMachine for GroupMachine {
         forward!(self.wake_at())
     }
 
+    fn deadline(&self) -> Option<u64> {
+        forward!(self.deadline())
+    }
+
     fn reclaimable_bytes(&self) -> u64 {
         forward!(self.reclaimable_bytes())
     }

@@ -478,7 +478,7 @@ pub struct QueueStats {
     pub dead: u64,
     /// Bytes of their bodies.
     pub dead_bytes: u64,
-    /// Messages that were requeued and are not ready before their time.
+    /// Messages that are not ready before their time.
     pub delayed: u64,
     /// Bytes of their bodies.
     pub delayed_bytes: u64,
@@ -492,6 +492,8 @@ pub struct QueueStats {
     pub delivery_limit: Option<u32>,
     /// How returned messages wait. Not sent to other nodes.
     pub delayed_retry: Option<warren_queues::quorum::DelayedRetry>,
+    /// The counts of delays, deduplication and groups.
+    pub gates: warren_queues::quorum::GateCounts,
     /// Messages that would not survive a restart.
     pub transient: u64,
     /// Bytes of their bodies.

@@ -158,6 +158,12 @@ pub fn encode_to_session(to: ToSession) -> peer::ToSession {
             transient_bytes: stats.transient_bytes,
             in_memory: stats.in_memory,
             memory_bytes: stats.memory_bytes,
+            scheduled: stats.gates.scheduled,
+            groups: stats.gates.groups,
+            blocked: stats.gates.blocked,
+            deduplication_keys: stats.gates.keys,
+            duplicates: stats.gates.duplicates,
+            evicted_keys: stats.gates.evictions,
             consumer_infos: stats
                 .consumers
                 .into_iter()
@@ -259,6 +265,14 @@ pub fn decode_to_session(to: peer::ToSession) -> Result<ToSession, WireError> {
                 delayed_retry: None,
                 in_memory: s.in_memory,
                 memory_bytes: s.memory_bytes,
+                gates: warren_queues::quorum::GateCounts {
+                    scheduled: s.scheduled,
+                    groups: s.groups,
+                    blocked: s.blocked,
+                    keys: s.deduplication_keys,
+                    duplicates: s.duplicates,
+                    evictions: s.evicted_keys,
+                },
                 consumers: s
                     .consumer_infos
                     .into_iter()

@@ -58,7 +58,10 @@ impl Run<'_> {
             ..records::Exchange::named(vhost, &of.name, kind)
         };
         let bytes = 2 * (vhost.len() + of.name.len()) + exchange.arguments.len() + 50;
-        Ok(Some((exchange.create_if_absent(), bytes)))
+        let Some(hold) = exchange.hold() else { return Ok(Some((exchange.create_if_absent(), bytes))) };
+        let queue = self.broker.topology.plan_holding_queue(&exchange, hold)?;
+        let write = exchange.create_if_absent().and(queue.create_for_exchange(&of.name));
+        Ok(Some((write, 3 * bytes + queue.arguments.len() + 50 * queue.members.len())))
     }
 
     pub(super) fn queue(&self, of: &document::Queue) -> Made {

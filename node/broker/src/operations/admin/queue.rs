@@ -15,7 +15,7 @@ use crate::operations::{Actor, Topology};
 /// What must hold for a queue to be deleted.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct DeleteConditions {
-    /// It has no ready messages.
+    /// It has no ready or scheduled messages.
     pub if_empty: bool,
     /// It has no consumers.
     pub if_unused: bool,
@@ -48,13 +48,14 @@ impl Topology {
         timeout: Duration,
     ) -> Result<u64, AdminError> {
         let queue = self.authorised_queue(actor, Permission::Configure, vhost, name)?;
+        self.check_deletable(&queue.record())?;
         let stats = match self.router.queue_stats(&queue, timeout).await {
             Ok(stats) => stats,
             Err(error) if conditions.if_empty || conditions.if_unused => return Err(error.into()),
             // A queue without a leader can still be deleted unconditionally.
             Err(_) => QueueStats::default(),
         };
-        if conditions.if_empty && stats.ready > 0 {
+        if conditions.if_empty && stats.ready + stats.gates.scheduled > 0 {
             return Err(AdminError::QueueNotEmpty { vhost: vhost.to_owned(), name: name.to_owned() });
         }
         if conditions.if_unused && !stats.consumers.is_empty() {
@@ -78,6 +79,9 @@ impl Topology {
         }
         let queue = self.existing_queue(vhost, name)?;
         let record = queue.record();
+        if let Actor::User(user) = actor {
+            self.check_holder(user, permission, &record)?;
+        }
         // As in RabbitMQ, only the command line overrides a connection's exclusive use.
         if record.exclusive_owner.is_some() && matches!(actor, Actor::User(_)) {
             return Err(locked(&record).into());

@@ -2,7 +2,7 @@
 
 use warren_proto::ids::{Reference, SessionRef};
 use warren_queues::Origin;
-use warren_queues::quorum::{Command, Decoder, Effect, Meta, Reply};
+use warren_queues::quorum::{Command, Decoder, Effect, MV4, Meta, Operation, Reply};
 use warren_raft::machine::{Applied, GroupCx, Role};
 
 use super::delivery::Bodies;
@@ -23,6 +23,11 @@ impl QuorumMachine {
         let mut awaited = awaited.into_iter().peekable();
         let mut bodies = Bodies::new(cx, Some((entry.index, &entry.batch)));
         let mut confirms = Confirms::default();
+        let before = self.queue.gate_counts();
+        if self.version < MV4 && entry.version >= MV4 {
+            // The features could not be set until now.
+            self.configure_at = 0;
+        }
         // What a worker has in hand is not true any more: the next one gets what there is.
         let mut stale_worker =
             std::mem::replace(&mut self.version, entry.version) != entry.version && self.queue.overview().dead > 0;
@@ -35,8 +40,8 @@ impl QuorumMachine {
                 version: entry.version,
             };
             let mut origin = None;
-            let reply = match decoder.decode(bytes) {
-                Ok(command) => {
+            let reply = match decoder.decode_operation(bytes) {
+                Ok(Operation::Command(command)) => {
                     stale_worker |= match &command {
                         Command::Purge | Command::PurgeOnce { .. } => true,
                         Command::UpdateConfig(config) => config.dead_letter != self.queue.config().dead_letter,
@@ -50,6 +55,12 @@ impl QuorumMachine {
                         origin = enqueue.origin;
                     }
                     self.queue.apply(&meta, command, &mut self.fx)
+                }
+                Ok(operation) => {
+                    if let Operation::Enqueue(enqueue, _) = &operation {
+                        origin = enqueue.origin;
+                    }
+                    self.queue.apply_operation(&meta, operation, &mut self.fx)
                 }
                 Err(error) => {
                     tracing::error!(group = %cx.group, reference = ?meta.reference, %error, "a command cannot be read; it changes nothing");
@@ -66,6 +77,7 @@ impl QuorumMachine {
             }
         }
         if speaks {
+            self.context.totals.add(&before, &self.queue.gate_counts());
             for effect in self.fx.iter() {
                 match effect {
                     Effect::LeaderChange(session) => self.say(*session, cx, QueueEvent::LeaderChanged),

@@ -109,7 +109,7 @@ impl QuorumMachine {
     }
 
     pub(super) fn set_worker(&mut self, needed: bool, cx: &GroupCx<'_>) {
-        self.worker = needed.then(|| Worker::start(&self.context.dead_letters, cx.group));
+        self.worker = needed.then(|| Worker::start(&self.context, cx.group, self.declared.hold));
     }
 
     /// Leader: starts a worker where one is needed and has ended.

@@ -2,7 +2,7 @@
 
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{NodeId, SessionRef};
-use warren_queues::quorum::{Attach, Command, Encoder, MV3, Mode, Modify};
+use warren_queues::quorum::{Attach, Command, Encoder, MV3, Mode, Modify, TimerKey};
 use warren_queues::{ConsumerId, ConsumerKey, ConsumerMeta, ConsumerRef, Origin, SessionLoss};
 use warren_raft::machine::{GroupCx, Refusal};
 
@@ -64,12 +64,9 @@ impl QuorumMachine {
         match item {
             QueueItem::Publishes { first_seq, messages } => {
                 let mut staged = Staged { session: from, first_seq, count: 0 };
-                let encoder = Encoder::for_group(out.effective());
                 for (seq, message) in (first_seq..).zip(&messages) {
                     let origin = Origin { session: from, seq };
-                    if let Err(error) =
-                        encoder.encode_publish(origin, &message.attributes, &message.head, &message.body, out)
-                    {
+                    if let Err(error) = self.append_publish(origin, message, out, cx) {
                         // The session resends from here on.
                         tracing::debug!(%error, "a publish was not appended");
                         self.say(from, cx, not_leader(None, Vec::new(), Some(seq), true));
@@ -133,7 +130,11 @@ impl QuorumMachine {
                 }
             }
             Err(why) => {
-                (self.configure_at, self.appended_config) = (0, None);
+                (self.configure_at, self.appended_config, self.appended_features) = (0, None, None);
+                if self.queue.gate_counts().scheduled > 0 {
+                    // The batch may have held their timeout, and the queue sets no timer until it has seen that.
+                    self.timers.entry(TimerKey::ExpireMessages).or_insert(cx.now_ms);
+                }
                 let (leader, busy) = refusal(why);
                 for awaited in std::mem::take(&mut self.staged) {
                     self.say(awaited.session, cx, not_leader(leader, vec![awaited.correlation], None, busy));

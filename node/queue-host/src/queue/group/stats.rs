@@ -7,10 +7,11 @@ use crate::queue::inspect::PEEK_BYTES;
 use crate::queue::protocol::{Body, ConsumerStats, Delivery, QueueStats, Room};
 
 impl QuorumMachine {
-    /// Up to `count` ready messages from `offset` on.
+    /// Up to `count` messages from `offset` on: the ready ones, and then those that wait.
     pub fn peek(&self, offset: usize, count: usize) -> Vec<Delivery> {
         let mut room = Room::new(PEEK_BYTES);
-        let messages = self.queue.peek().skip(offset).take(count).take_while(|message| room.take(message.size));
+        let all = self.queue.peek().chain(self.queue.peek_waiting());
+        let messages = all.skip(offset).take(count).take_while(|message| room.take(message.size));
         messages
             .map(|message| Delivery {
                 msg_id: 0,
@@ -54,6 +55,7 @@ impl QuorumMachine {
             delivery_limit: self.queue.config().delivery_limit,
             delayed_retry: self.queue.config().delayed_retry,
             unlisted_consumers: 0,
+            gates: self.queue.gate_counts(),
             transient: 0,
             transient_bytes: 0,
             in_memory: 0,

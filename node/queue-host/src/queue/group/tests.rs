@@ -69,6 +69,8 @@ impl Fixture {
             dead_letters: Arc::new(DeadLetters::new(tokio::runtime::Handle::current())),
             unused: tokio::sync::mpsc::unbounded_channel().0,
             configuration: Box::new(move |_| configuration.lock().clone()),
+            features: Box::new(|_| None),
+            totals: Arc::default(),
             unreachable: Box::new(move |group, node| noted.lock().push((group, node))),
         };
         let member = QuorumMachine::new(Arc::new(context), Config::default());

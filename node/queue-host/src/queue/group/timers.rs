@@ -85,6 +85,14 @@ impl QuorumMachine {
         timers.min().into_iter().chain(recheck).chain(unused).chain(configure).min()
     }
 
+    /// When a scheduled message may be due. Other timers can wait for Raft's tick, and so share log entries.
+    pub(super) fn next_delivery_at(&self) -> Option<u64> {
+        let is_awaited = self.queue.gate_counts().scheduled > 0
+            && !self.is_paused()
+            && !self.outlet.is_crowded(&self.context.dead_letters);
+        is_awaited.then(|| self.timers.get(&TimerKey::ExpireMessages).copied()).flatten()
+    }
+
     /// When [`expire`](Self::expire) has its next step to take.
     fn expiry_due_at(&self) -> Option<u64> {
         let report_at = (self.unused_said_at + RESTING_RECHECK_MS).max(self.expiry_proposed_at + EXPIRY_RETRY_MS);
@@ -128,6 +136,7 @@ impl QuorumMachine {
         let wanted = (self.context.configuration)(cx.group);
         self.unconfigured = wanted.is_none();
         self.configure_at = cx.now_ms + if self.unconfigured { RECHECK_MS } else { CONFIGURE_MS };
+        self.configure_features(out, cx);
         let Some(wanted) = wanted else { return };
         if wanted == *self.appended_config.as_ref().unwrap_or(self.queue.config()) {
             return;

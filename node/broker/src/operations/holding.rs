@@ -1,0 +1,139 @@
+//! The holding queues of exchanges that delay or deduplicate. One is created with its exchange and deleted with it.
+
+use warren_cluster::policy::MAX_DEDUPLICATION_KEYS;
+use warren_metastore::records::{Exchange, ExchangeKind, Hold, Queue, QueueKind};
+use warren_proto::table::{FieldTable, FieldValue};
+use warren_queue_host::error::{BrokerError, Precondition, Refusal};
+use warren_queues::quorum::MV4;
+
+use super::exchange::check_type;
+use super::{QueueSpec, Topology, write_failed};
+use crate::access::{Permission, Principal, Resource};
+use crate::node::QUEUE_TIMEOUT;
+
+const CACHE_SIZE: &str = "x-cache-size";
+/// The arguments that a deduplicating exchange passes on to its queue.
+const WINDOW: [&str; 2] = [CACHE_SIZE, "x-cache-ttl"];
+
+/// RabbitMQ's plugin takes strings too, which is what its web UI sends by default.
+fn positive(value: &FieldValue) -> Option<i64> {
+    value.as_int().or_else(|| value.as_str()?.parse().ok()).filter(|number| *number > 0)
+}
+
+/// Checks the arguments of an exchange that holds messages.
+pub(super) fn check_arguments(hold: Hold, arguments: &FieldTable) -> Result<(), BrokerError> {
+    let invalid = |argument, expected| {
+        Err(Precondition::InvalidExchangeArgument { argument, kind: hold.exchange_type(), expected }.into())
+    };
+    if hold == Hold::Delay {
+        let kind = arguments.get(Hold::DELAYED_TYPE).and_then(FieldValue::as_str).map(ExchangeKind::from_name);
+        let has_state = |kind: &ExchangeKind| {
+            Hold::of_type(kind.name()).is_some() || kind.is_recent_history() || kind.is_federation_upstream()
+        };
+        return match kind.filter(|kind| !has_state(kind) && check_type(kind, &FieldTable::new()).is_ok()) {
+            Some(kind) => check_type(&kind, arguments),
+            None => invalid(Hold::DELAYED_TYPE, "an existing exchange type that only routes"),
+        };
+    }
+    if let Some(name) =
+        WINDOW.into_iter().find(|name| arguments.get(name).is_some_and(|value| positive(value).is_none()))
+    {
+        return invalid(name, "a positive integer");
+    }
+    match arguments.get("x-cache-persistence").map(FieldValue::as_str) {
+        None | Some(Some("disk" | "memory")) => Ok(()),
+        Some(_) => invalid("x-cache-persistence", "'disk' or 'memory'"),
+    }
+}
+
+fn queue_arguments(exchange: &Exchange, hold: Hold) -> FieldTable {
+    let mut arguments = FieldTable::new()
+        .with("x-queue-type", QueueKind::Quorum.name())
+        .with(Hold::ARGUMENT, hold.exchange_type())
+        .with("x-dead-letter-exchange", &*exchange.name)
+        .with("x-dead-letter-strategy", "at-least-once")
+        .with("x-overflow", "reject-publish");
+    if hold == Hold::Deduplication {
+        let declared = FieldTable::decode_bare(&exchange.arguments).unwrap_or_default();
+        arguments.push("x-message-deduplication", true);
+        for name in WINDOW {
+            declared.get(name).and_then(positive).into_iter().for_each(|number| arguments.push(name, number));
+        }
+    }
+    arguments
+}
+
+impl Topology {
+    /// Places a holding queue and returns its record, for [`Queue::create_for_exchange`].
+    pub(crate) fn plan_holding_queue(&self, exchange: &Exchange, hold: Hold) -> Result<Queue, BrokerError> {
+        let (name, arguments) = (hold.queue_name(&exchange.name), queue_arguments(exchange, hold));
+        self.flags.require_warren_0_3(&format!("queue '{name}'"))?;
+        self.check_queue_limit(&exchange.vhost, &name)?;
+        if arguments.get(CACHE_SIZE).and_then(positive) > Some(MAX_DEDUPLICATION_KEYS as i64) {
+            tracing::warn!(exchange = %exchange.name, vhost = %exchange.vhost, limit = MAX_DEDUPLICATION_KEYS, "x-cache-size is above its limit");
+        }
+        let spec = QueueSpec {
+            name,
+            passive: false,
+            durable: true,
+            exclusive: false,
+            auto_delete: false,
+            nowait: true,
+            arguments,
+        };
+        let queue = self.new_queue(&exchange.vhost, &exchange.user, QueueKind::Quorum, &spec, None);
+        if queue.machine_version < MV4.0 {
+            return Err(Precondition::MachineVersion { queue: spec.name, needed: MV4.0 }.into());
+        }
+        Ok(queue)
+    }
+
+    /// Gives an exchange its holding queue, unless it has it. The caller checks permissions.
+    pub async fn ensure_holding_queue(&self, exchange: &Exchange, hold: Hold) -> Result<(), BrokerError> {
+        if self.metadata.queue_target(&exchange.vhost, &hold.queue_name(&exchange.name)).is_some() {
+            return Ok(());
+        }
+        let queue = self.plan_holding_queue(exchange, hold)?;
+        let created = self.metadata.write(queue.create_for_exchange(&exchange.name)).await;
+        created.map_err(|error| write_failed(error, "declaring queue", &queue.name))?;
+        self.start_holding_queue(&queue).await
+    }
+
+    /// Returns once the queue of that name, which a concurrent declare may have created, has a leader.
+    pub(super) async fn start_holding_queue(&self, planned: &Queue) -> Result<(), BrokerError> {
+        if let Some(target) = self.metadata.queue_target(&planned.vhost, &planned.name) {
+            self.replicas.start_here(&target.record()).await;
+            self.router.renew(&target, QUEUE_TIMEOUT).await?;
+        }
+        Ok(())
+    }
+
+    /// A holding queue's messages are its exchange's, and many users may touch all names that begin with `amq.`.
+    pub(super) fn check_holder(
+        &self,
+        user: &Principal,
+        permission: Permission,
+        queue: &Queue,
+    ) -> Result<(), BrokerError> {
+        queue
+            .holds_for()
+            .map_or(Ok(()), |exchange| self.access.check(user, &queue.vhost, permission, Resource::Exchange(exchange)))
+    }
+
+    /// Fails for a queue that its exchange cannot do without. That of MQTT is created whenever it is needed.
+    pub(super) fn check_deletable(&self, queue: &Queue) -> Result<(), BrokerError> {
+        match queue.holds_for().and_then(|name| self.metadata.exchange(&queue.vhost, name)) {
+            Some(exchange) if exchange.hold().is_some() => check_not_holding(queue),
+            _ => Ok(()),
+        }
+    }
+}
+
+pub(super) fn check_not_holding(queue: &Queue) -> Result<(), BrokerError> {
+    match queue.holds_for() {
+        Some(exchange) => {
+            Err(Refusal::HoldingQueue { queue: queue.name.to_string(), exchange: exchange.to_owned() }.into())
+        }
+        None => Ok(()),
+    }
+}

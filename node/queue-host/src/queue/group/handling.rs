@@ -1,0 +1,115 @@
+//! The leader's part of delays, deduplication and groups. It reads the headers of each publish, so they work alike for
+//! every protocol, for dead letters and for shovels.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use warren_cluster::policy;
+use warren_metastore::records::{Definition, Hold};
+use warren_proto::batch::BatchBuilder;
+use warren_proto::message::directives::Directives;
+use warren_proto::table::FieldTable;
+use warren_queues::Origin;
+use warren_queues::quorum::{EncodeError, Encoder, Features, GateCounts, Handling, MV4, Operation};
+use warren_raft::machine::GroupCx;
+use warren_raft::runtime::clock::local_ms;
+
+use super::QuorumMachine;
+use crate::queue::protocol::QueuedMessage;
+
+/// What happened since this node started in the queues that it led.
+#[derive(Debug, Default)]
+pub struct GateTotals {
+    /// Publishes that were dropped for their key.
+    pub duplicates: AtomicU64,
+    /// Keys that were forgotten early.
+    pub evictions: AtomicU64,
+    /// Messages that left a holding queue and reached a queue.
+    pub routed: AtomicU64,
+    /// Messages that left a holding queue without a route.
+    pub unroutable: AtomicU64,
+}
+
+impl GateTotals {
+    pub(super) fn add(&self, before: &GateCounts, after: &GateCounts) {
+        // All shards share the counters, so most entries should not touch them.
+        if (before.duplicates, before.evictions) != (after.duplicates, after.evictions) {
+            self.duplicates.fetch_add(after.duplicates - before.duplicates, Ordering::Relaxed);
+            self.evictions.fetch_add(after.evictions - before.evictions, Ordering::Relaxed);
+        }
+    }
+}
+
+/// What a queue's arguments alone say.
+#[derive(Debug, Default)]
+pub(super) struct Declared {
+    pub hold: Option<Hold>,
+    has_groups: bool,
+    features: Features,
+}
+
+impl QuorumMachine {
+    /// Sets the features that the queue was declared with.
+    pub fn with_features(self, arguments: &FieldTable) -> Self {
+        let features = policy::quorum_features(arguments, &Definition::new());
+        let declared =
+            Declared { hold: policy::hold(arguments), has_groups: policy::has_message_groups(arguments), features };
+        QuorumMachine { declared, ..self }
+    }
+
+    /// The features at the end of the log.
+    fn latest_features(&self) -> Features {
+        self.appended_features.unwrap_or_else(|| self.queue.features())
+    }
+
+    /// Appends the features that the queue should have, unless it has them.
+    pub(super) fn configure_features(&mut self, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
+        let latest = self.latest_features();
+        // A node that is starting does not know the policies yet, and must not undo what they have set.
+        let fallback = if latest == Features::default() { self.declared.features } else { latest };
+        let wanted = (self.context.features)(cx.group).unwrap_or(fallback);
+        if wanted == latest || out.effective() < MV4 {
+            return;
+        }
+        match Encoder::for_group(out.effective()).encode_operation(&Operation::SetFeatures(wanted), out) {
+            Ok(_) => self.appended_features = Some(wanted),
+            Err(_) => self.configure_at = 0,
+        }
+    }
+
+    #[inline]
+    pub(super) fn append_publish(
+        &self,
+        origin: Origin,
+        message: &QueuedMessage,
+        out: &mut BatchBuilder,
+        cx: &GroupCx<'_>,
+    ) -> Result<u16, EncodeError> {
+        let (encoder, QueuedMessage { head, body, attributes }) = (Encoder::for_group(out.effective()), message);
+        if out.effective() >= MV4
+            && let Some(directives) = &Directives::of(head)
+            && let Some(handling) = self.handling(directives, cx)
+        {
+            return encoder.encode_handled(origin, attributes, &handling, head, body, out);
+        }
+        encoder.encode_publish(origin, attributes, head, body, out)
+    }
+
+    fn handling(&self, directives: &Directives<'_>, cx: &GroupCx<'_>) -> Option<Handling> {
+        let delay_ms = match self.declared.hold {
+            None => directives.queue_delay_ms(warren_env::time::wall_ms),
+            Some(Hold::Delay) => directives.exchange_delay_ms(),
+            Some(Hold::Deduplication) => None,
+        };
+        // The round's time may be from before the message was sent, and the clock rounds down. Either would make it early.
+        let now_ms = || local_ms().saturating_add_signed(cx.offset_ms).max(cx.now_ms) + 1;
+        let key = self.latest_features().deduplication.and_then(|_| directives.key());
+        let handling = Handling {
+            not_before_ms: delay_ms.map(|delay_ms| now_ms() + delay_ms),
+            key,
+            key_ttl_ms: key.and_then(|_| directives.key_ttl_ms()),
+            group: self.declared.has_groups.then(|| directives.group()).flatten(),
+        };
+        (handling != Handling::default() && !warren_raft::failpoint::is_set("defect.ignore_handling"))
+            .then_some(handling)
+    }
+}
