@@ -4,6 +4,7 @@ mod acks;
 mod assignments;
 mod close;
 mod commit;
+mod delayed;
 mod deliver;
 mod fencing;
 mod open;

@@ -9,7 +9,7 @@ use warren_proto::message::{Message, MqttAttributes, MqttEnvelope};
 use warren_proto::mqtt::properties::id;
 use warren_proto::mqtt::{Properties, Publish, Qos, Reason, Version, Violation, topic};
 
-use super::Connection;
+use super::{Connection, delayed};
 use crate::fault::Fault;
 use crate::flows::Arrival;
 use crate::settings::Settings;
@@ -55,10 +55,11 @@ impl Connection {
     pub(super) fn publish(&mut self, publish: &Publish<'_>, buffer: &Bytes) -> Result<(), Fault> {
         self.has_published = true;
         let aliased = self.resolve_alias(publish)?;
-        let topic = aliased.as_deref().unwrap_or(publish.topic);
+        let (seconds, topic) = delayed::split(aliased.as_deref().unwrap_or(publish.topic), publish.retain)?;
         let retain_only = self.retain_only(publish, topic);
         let publish = &Publish { topic: retain_only.unwrap_or(topic), ..*publish };
         let Some(attributes) = self.begin_flow(publish)? else { return Ok(()) };
+        let attributes = delayed::identify(publish, seconds, attributes);
         let payload = buffer.slice_ref(publish.payload);
         let mut prepared = match self.prepare(publish, attributes, &payload) {
             Ok(prepared) => prepared,
@@ -73,6 +74,9 @@ impl Connection {
             prepared.route.history.exchanges.clear();
             // Or the commit would route it again if a binding changes meanwhile.
             prepared.route.repeatable = false;
+        }
+        if seconds > 0 {
+            self.delay(seconds, &mut prepared.message, &mut prepared.route)?;
         }
         let token = self.acks.owe(publish, None);
         let partial = publish.qos == Qos::Two && self.narrow_resend(publish, &mut prepared.route);

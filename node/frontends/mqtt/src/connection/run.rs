@@ -113,6 +113,9 @@ impl Connection {
             self.transport.took(frame.body.len());
             match frame.packet(self.version)? {
                 Packet::Publish(publish) => {
+                    if publish.topic.starts_with(super::delayed::PREFIX) {
+                        Box::pin(self.ensure_holding_queue()).await?;
+                    }
                     self.publish(&publish, &frame.body)?;
                     if (self.session.is_saturated() || self.staged.is_full()) && self.pacing.pause() {
                         break;
