@@ -217,7 +217,7 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         warren_shovel::COMMAND => reply(warren_shovel::serve(broker, request)),
 
         // Topology.
-        "list_exchanges" => rows(topology::exchanges(broker, vhost)?),
+        "list_exchanges" => rows(topology::exchanges_with_counts(broker, vhost).await?),
         "list_bindings" => rows(topology::bindings(broker, vhost)?),
         "list_queues" => queues::list(broker, request).await,
         "list_unresponsive_queues" => rows(management::queues::unresponsive(broker, vhost, timeout).await?),

@@ -36,6 +36,12 @@ const SIZES: &[Column<QueueStats>] = &[
         |q| if q.in_memory > 0 { q.memory_bytes } else { 0 },
     ),
 ];
+const GATES: &[Column<QueueStats>] = &[
+    ("queue_messages_delayed", "Messages that wait for their time or for a retry.", |q| q.delayed),
+    ("queue_messages_blocked", "Ready messages behind another one of their group.", |q| q.gates.blocked),
+    ("queue_message_groups", "Groups with a message in the queue.", |q| q.gates.groups),
+    ("queue_deduplication_keys", "Deduplication keys that are known.", |q| q.gates.keys),
+];
 const SEGMENTS: &[Column<u64>] = &[("stream_segments", "Segments of the replica here.", |segments| *segments)];
 
 fn messages(queue: &QueueStats) -> u64 {
@@ -66,7 +72,7 @@ pub fn write(page: &mut Page, selection: &Selection, broker: &Broker, led: Vec<(
     }
     let view = broker.metadata().projections().load();
     let rows = labelled(selection, broker, led);
-    let all = [CONSUMERS, SIZES].concat();
+    let all = [CONSUMERS, SIZES, GATES].concat();
     let families = [("queue_coarse_metrics", DEPTHS), ("queue_consumer_count", CONSUMERS), ("queue_metrics", &all[..])];
     families.iter().for_each(|(family, columns)| selection.write(page, family, columns, &rows));
     if !selection.is_aggregated() && families.iter().any(|(family, _)| selection.has_family(family)) {

@@ -119,6 +119,7 @@ pub fn render_with(process: &dyn Process, databases: &[Database]) -> Result<Stri
     let queues = broker.metadata().projections().load().queues().count();
     page.family("rabbitmq_queues", "Queues of the cluster.", one(queues as u64));
     dead_letters(&mut page, broker);
+    gates(&mut page, broker);
     classic_store(&mut page, broker);
     streams(&mut page, broker);
     recent_history(&mut page, broker);
@@ -198,6 +199,18 @@ fn dead_letters(page: &mut Page, broker: &Broker) {
     );
     let drops = dead.drops().counts().map(|(cause, count)| (format!("{{cause=\"{cause}\"}}"), count));
     page.family("warren_dead_letters_dropped_total", "Dead-lettered messages that were dropped, by cause.", drops);
+}
+
+fn gates(page: &mut Page, broker: &Broker) {
+    let totals = broker.gate_totals();
+    for (name, help, counter) in [
+        ("warren_deduplication_duplicates_total", "Publishes that were dropped for their key.", &totals.duplicates),
+        ("warren_deduplication_evictions_total", "Keys that were forgotten early for lack of room.", &totals.evictions),
+        ("warren_held_messages_routed_total", "Messages that exchanges held and then routed.", &totals.routed),
+        ("warren_held_messages_unroutable_total", "Held messages that had no route when due.", &totals.unroutable),
+    ] {
+        page.family(name, help, one(counter.load(std::sync::atomic::Ordering::Relaxed)));
+    }
 }
 
 fn classic_store(page: &mut Page, broker: &Broker) {

@@ -1,12 +1,17 @@
 //! Exchanges and bindings.
 
+use std::time::Duration;
+
 use serde::Serialize;
 use serde_json::{Value, json};
 use warren_broker::Broker;
 use warren_broker::field_json::encoded;
-use warren_metastore::records::{Binding, DestinationKind, Exchange};
+use warren_metastore::records::{Binding, DestinationKind, Exchange, Hold};
 
 use crate::{Result, queues};
+
+/// How long a listing waits for a holding queue.
+const STATS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An exchange.
 #[derive(Debug, Clone, Serialize)]
@@ -20,6 +25,11 @@ pub struct ExchangeInfo {
     pub internal: bool,
     pub arguments: Value,
     pub policy: Option<String>,
+    /// The queue in which it holds messages.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub holding_queue: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub messages_delayed: Option<u64>,
 }
 
 /// A binding.
@@ -46,6 +56,8 @@ pub fn exchanges(broker: &Broker, vhost: &str) -> Result<Vec<ExchangeInfo>> {
         internal: false,
         arguments: json!({}),
         policy: None,
+        holding_queue: None,
+        messages_delayed: None,
     });
     let declared = stored.iter().map(|exchange| ExchangeInfo {
         name: exchange.name.to_string(),
@@ -55,8 +67,30 @@ pub fn exchanges(broker: &Broker, vhost: &str) -> Result<Vec<ExchangeInfo>> {
         internal: exchange.internal,
         arguments: encoded(&exchange.arguments),
         policy: broker.metadata().exchange_policies(vhost, &exchange.name).policy.map(|policy| policy.name.to_string()),
+        // That of MQTT can have one whatever its type.
+        holding_queue: Some(exchange.hold().unwrap_or(Hold::Delay).queue_name(&exchange.name))
+            .filter(|name| broker.metadata().queue_target(vhost, name).is_some()),
+        messages_delayed: None,
     });
     Ok(default.into_iter().chain(declared).collect())
+}
+
+/// [`exchanges`] with their `messages_delayed`.
+pub async fn exchanges_with_counts(broker: &Broker, vhost: &str) -> Result<Vec<ExchangeInfo>> {
+    let mut all = exchanges(broker, vhost)?;
+    let counts = all.iter_mut().map(|exchange| async move {
+        if let Some(queue) = &exchange.holding_queue {
+            exchange.messages_delayed = messages_delayed(broker, vhost, queue).await;
+        }
+    });
+    futures_util::future::join_all(Vec::from_iter(counts)).await;
+    Ok(all)
+}
+
+/// How many messages of a holding queue have not reached their queues. `None` while it has no leader.
+pub async fn messages_delayed(broker: &Broker, vhost: &str, holding_queue: &str) -> Option<u64> {
+    let queue = broker.metadata().queue_target(vhost, holding_queue)?;
+    Some(broker.router().queue_stats(&queue, STATS_TIMEOUT).await.ok()?.messages())
 }
 
 /// The bindings of a virtual host, including the implicit one from the default exchange to each queue.

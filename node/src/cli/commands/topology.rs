@@ -41,6 +41,11 @@ pub const COMMANDS: &[Command] = &[
                 "messages_delayed",
                 "next_delayed_at",
                 "last_delayed_at",
+                "message_groups",
+                "messages_blocked",
+                "deduplication_keys",
+                "deduplication_evictions",
+                "messages_deduplicated",
                 "messages_dlx",
                 "message_bytes_dlx",
                 "publishers",
@@ -86,7 +91,7 @@ pub const COMMANDS: &[Command] = &[
         &[],
         "Listing exchanges for vhost {vhost} ...",
         Kind::Listing {
-            columns: &["name", "type", "durable", "auto_delete", "internal", "arguments", "policy"],
+            columns: &["name", "type", "durable", "auto_delete", "internal", "arguments", "policy", "messages_delayed"],
             default: &["name", "type"],
         },
     )

@@ -58,6 +58,13 @@ async fn views(call: &Call) -> Result<Vec<Value>> {
     if rates::are_disabled(call)? {
         return Ok(views);
     }
+    let held = views.iter_mut().filter(|view| view.get("holding_queue").is_some()).map(|view| async move {
+        let text = |field: &str| view[field].as_str().unwrap_or_default();
+        if let Some(count) = topology::messages_delayed(&call.broker, text("vhost"), text("holding_queue")).await {
+            view["messages_delayed"] = count.into();
+        }
+    });
+    futures_util::future::join_all(Vec::from_iter(held)).await;
     let key = |view: &Value| {
         exchange_key(view["vhost"].as_str().unwrap_or_default(), view["name"].as_str().unwrap_or_default())
     };

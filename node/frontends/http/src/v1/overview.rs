@@ -13,14 +13,16 @@ use crate::Role::{Anyone, Management, Monitoring};
 use crate::rates::{self, Rates};
 use crate::{Call, Result, Route, ok, openapi};
 
-const EXCHANGE_TYPES: [(&str, &str); 10] = [
+const EXCHANGE_TYPES: [(&str, &str); 12] = [
     ("direct", "Routes by equal keys"),
     ("fanout", "Routes to every binding"),
     ("headers", "Routes by message headers"),
     ("topic", "Routes by key patterns"),
     ("x-consistent-hash", "Spreads keys over weighted bindings"),
+    ("x-delayed-message", "Routes by x-delayed-type once the x-delay of a message has passed"),
     ("x-jms-topic", "Routes by JMS message selectors"),
     ("x-local-random", "Routes to a random queue on the publisher's node"),
+    ("x-message-deduplication", "Routes to every binding, once for each key"),
     ("x-modulus-hash", "Spreads keys evenly over bindings"),
     ("x-random", "Routes to a random binding"),
     ("x-recent-history", "Routes to every binding, and gives new ones the latest messages"),

@@ -155,6 +155,8 @@ declare namespace Api {
     durable: boolean;
     auto_delete: boolean;
     internal?: boolean;
+    holding_queue?: string;
+    messages_delayed?: number;
     arguments: Table;
     policy?: string | null;
     incoming?: Flow[];
@@ -184,7 +186,11 @@ declare namespace Api {
     messages_ready_high?: number;
     messages_ready_normal?: number;
     messages_ready_returned?: number;
-    messages_delayed?: number;
+    message_groups?: number;
+    messages_blocked?: number;
+    deduplication_keys?: number;
+    deduplication_evictions?: number;
+    messages_deduplicated?: number;
     messages_dlx?: number;
     delivery_limit?: number | string;
   }

@@ -53,6 +53,11 @@ pub struct QuorumCounts {
     /// Milliseconds since the Unix epoch, like `last_delayed_at`.
     pub next_delayed_at: Option<u64>,
     pub last_delayed_at: Option<u64>,
+    pub message_groups: u64,
+    pub messages_blocked: u64,
+    pub deduplication_keys: u64,
+    pub deduplication_evictions: u64,
+    pub messages_deduplicated: u64,
     pub messages_dlx: u64,
     pub message_bytes_dlx: u64,
     #[serde(serialize_with = "limit_or_unlimited")]
@@ -122,13 +127,18 @@ impl QuorumCounts {
             stats.by_priority.iter().filter(|(priority, _)| *priority >= HIGH_PRIORITY).map(|(_, n)| n).sum();
         QuorumCounts {
             messages_ready_high: high,
-            messages_ready_normal: stats.ready.saturating_sub(high + stats.returned),
+            messages_ready_normal: stats.ready.saturating_sub(high + stats.returned + stats.gates.blocked),
             messages_ready_returned: stats.returned,
             messages_by_priority: stats.by_priority.iter().copied().collect(),
             messages_active_priorities: stats.by_priority.len(),
             messages_delayed: stats.delayed,
             next_delayed_at: stats.delayed_until.map(|(next, _)| to_wall(next)),
             last_delayed_at: stats.delayed_until.map(|(_, last)| to_wall(last)),
+            message_groups: stats.gates.groups,
+            messages_blocked: stats.gates.blocked,
+            deduplication_keys: stats.gates.keys,
+            deduplication_evictions: stats.gates.evictions,
+            messages_deduplicated: stats.gates.duplicates,
             messages_dlx: stats.dead,
             message_bytes_dlx: stats.dead_bytes,
             delivery_limit: stats.delivery_limit,

@@ -1,9 +1,9 @@
 // Exchanges.
 
-import { get, getCached, path, put, scoped } from "../api.js";
+import { get, getCached, path, put, remove, scoped } from "../api.js";
 import { Charts } from "../components/charts.js";
 import { optional, rateColumn, textColumn, VHOST } from "../components/columns.js";
-import { deleteButton, openForm } from "../components/dialog.js";
+import { confirmButton, deleteButton, openForm } from "../components/dialog.js";
 import {
   button,
   card,
@@ -11,6 +11,7 @@ import {
   facts,
   features,
   heading,
+  link,
   notice,
   pairs,
   sideBySide,
@@ -19,9 +20,10 @@ import {
 import { checkbox, inline, nameField, select, vhostField } from "../components/fields.js";
 import { TableEditor } from "../components/table-editor.js";
 import { pagedTable } from "../components/table.js";
+import { count } from "../format.js";
 import { bindingsCard } from "./bindings.js";
 import { flowCards } from "./flows.js";
-import { publish } from "./messages.js";
+import { peek, publish } from "./messages.js";
 
 /** Loaded once. @type {Pick<Api.Overview, "exchange_types"> | undefined} */
 let supported;
@@ -38,13 +40,19 @@ const COLUMNS = [
   optional(rateColumn("Confirm", "confirm")),
 ];
 
+/** The arguments of exchange types, with their value types. @type {Record<string, Record<string, string>>} */
+const ARGUMENTS = {
+  "x-delayed-message": { "x-delayed-type": "string" },
+  "x-message-deduplication": { "x-cache-size": "number", "x-cache-ttl": "number" },
+};
+
 function addExchange() {
   const editor = new TableEditor("Arguments");
   const types = supported?.exchange_types.map(({ name }) => name) ?? [];
   openForm({
     title: "Add exchange",
     verb: "Add",
-    fields: () => [
+    fields: ({ type = "" }) => [
       nameField(),
       inline(vhostField(), select("type", "Type", types, "direct")),
       inline(
@@ -52,7 +60,7 @@ function addExchange() {
         checkbox("autoDelete", "Auto-delete"),
         checkbox("internal", "Internal"),
       ),
-      editor.view({ "alternate-exchange": "string" }),
+      editor.view({ "alternate-exchange": "string", ...ARGUMENTS[type] }),
     ],
     submit: ({ vhost, name, type, durable, autoDelete, internal }) =>
       put(path`exchanges/${vhost}/${name}`, {
@@ -90,12 +98,25 @@ const bindings = async (vhost, name) => {
   ];
 };
 
+/** @param {Api.Exchange} exchange */
+function holdingCard({ vhost, name, holding_queue: queue, messages_delayed: waiting }) {
+  if (!queue) return null;
+  const purge = () => remove(path`queues/${vhost}/${queue}/contents`);
+  return card(
+    "Waiting messages",
+    facts({ Messages: count(waiting), Queue: link(queue, "queues", vhost, queue) }),
+    button("Peek", () => peek({ vhost, name: queue })),
+    confirmButton("Purge", name, `All waiting messages are discarded (now ${count(waiting)}).`, purge, "danger"),
+  );
+}
+
 /** @type {Page} */
 export const exchangePage = async (vhost, name) => {
   const charts = new Charts("exchange");
   const resource = path`exchanges/${vhost}/${name}`;
   /** @type {[Api.Exchange, View]} */
   const [exchange, bindingCards] = await Promise.all([get(resource, charts.query), bindings(vhost, name)]);
+  const contents = exchange.holding_queue ? "bindings and waiting messages" : "bindings";
   const details = facts({
     Type: exchange.type,
     Features: features(exchange),
@@ -110,9 +131,10 @@ export const exchangePage = async (vhost, name) => {
         !exchange.internal,
         button("Publish", () => publish(vhost, name)),
       ),
-      when(!name.startsWith("amq."), deleteButton(name, "Its bindings are deleted too.", resource, "exchanges")),
+      when(!name.startsWith("amq."), deleteButton(name, `Its ${contents} are deleted too.`, resource, "exchanges")),
     ),
     sideBySide(charts.card("routing", exchange.message_stats), card("Details", details)),
+    holdingCard(exchange),
     flowCards(["From channels", exchange.incoming, "publish"], ["To queues", exchange.outgoing, "publish"]),
     bindingCards,
   ];

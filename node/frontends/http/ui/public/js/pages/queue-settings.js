@@ -14,6 +14,7 @@ const RETRIES = {
   "delayed-retry-min": "number",
   "delayed-retry-max": "number",
 };
+const CACHE = { "cache-size": "number", "cache-ttl": "number" };
 const COMMON = { ...LIMITS, ...DEAD_LETTERS, "single-active-consumer": "boolean" };
 
 /** @type {Record<string, Record<string, string>>} */
@@ -23,6 +24,9 @@ const BY_TYPE = {
     ...COMMON,
     ...RETRIES,
     "dead-letter-strategy": "string",
+    "message-deduplication": "boolean",
+    ...CACHE,
+    "message-groups": "boolean",
     "priority-mode": "string",
     "quorum-initial-group-size": "number",
   },
@@ -40,12 +44,13 @@ export const QUEUE_TYPES = Object.keys(BY_TYPE);
 export const queueArguments = (type) =>
   Object.fromEntries(Object.entries(BY_TYPE[type] ?? COMMON).map(([key, kind]) => [`x-${key}`, kind]));
 
-export const OPERATOR_POLICY_KEYS = { ...LIMITS, ...RETRIES, "target-group-size": "number" };
+export const OPERATOR_POLICY_KEYS = { ...LIMITS, ...RETRIES, ...CACHE, "target-group-size": "number" };
 
 export const POLICY_KEYS = {
   ...OPERATOR_POLICY_KEYS,
   ...DEAD_LETTERS,
   "dead-letter-strategy": "string",
+  "message-deduplication": "boolean",
   "consumer-timeout": "number",
   "max-age": "string",
   "alternate-exchange": "string",

@@ -44,6 +44,7 @@ function lanesCard(queue) {
   const others = {
     Returned: queue.messages_ready_returned ?? 0,
     Delayed: queue.messages_delayed ?? 0,
+    ...(queue.message_groups ? { "Behind their group": queue.messages_blocked ?? 0 } : {}),
     "Being dead-lettered": queue.messages_dlx ?? 0,
   };
   const fair = queue.arguments["x-priority-mode"] === "fair";
@@ -67,6 +68,10 @@ const detailsCard = (queue) =>
       "Operator policy": queue.operator_policy,
       "Effective policy": pairs(queue.effective_policy_definition),
       "Delivery limit": queue.delivery_limit,
+      "Message groups": when(queue.message_groups, count(queue.message_groups)),
+      "Deduplication keys": when(queue.deduplication_keys, count(queue.deduplication_keys)),
+      "Duplicates dropped": when(queue.messages_deduplicated, count(queue.messages_deduplicated)),
+      "Keys evicted early": when(queue.deduplication_evictions, count(queue.deduplication_evictions)),
       "Consumer capacity": when(queue.consumer_capacity, `${Math.round((queue.consumer_capacity ?? 0) * 100)} %`),
       "Idle since": queue.idle_since && new Date(queue.idle_since).toLocaleString(),
     }),
@@ -74,6 +79,7 @@ const detailsCard = (queue) =>
 
 /** @param {Api.Queue} queue */
 function actions(queue) {
+  const delayed = queue.messages_delayed ? `, and ${count(queue.messages_delayed)} delayed ones` : "";
   const { vhost, name } = queue;
   const resource = path`queues/${vhost}/${name}`;
   return [
@@ -88,7 +94,7 @@ function actions(queue) {
       confirmButton(
         "Purge",
         name,
-        `All ready messages are discarded (now ${count(queue.messages_ready)}).`,
+        `All ready messages are discarded (now ${count(queue.messages_ready)})${delayed}.`,
         () => remove(`${resource}/contents`),
         "danger",
       ),
