@@ -42,8 +42,12 @@ impl Connection {
     }
 
     /// Declares a durable queue of the given type.
-    pub async fn declare(&mut self, queue: &str, kind: Option<&str>) -> io::Result<QueueDeclareOk> {
-        let mut arguments = FieldTable::new();
+    pub async fn declare(
+        &mut self,
+        queue: &str,
+        kind: Option<&str>,
+        mut arguments: FieldTable,
+    ) -> io::Result<QueueDeclareOk> {
         if let Some(kind) = kind {
             arguments.push("x-queue-type", FieldValue::text(kind));
         }

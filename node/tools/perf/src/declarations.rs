@@ -178,7 +178,9 @@ async fn work(
         for repeat in 0..repeats {
             let began = clock.now();
             match phase {
-                Phase::Declare => connection.declare(&name, options.queue_type.argument()).await.map(|_| ())?,
+                Phase::Declare => {
+                    connection.declare(&name, options.queue_type.argument(), Default::default()).await.map(|_| ())?
+                }
                 Phase::Bind => connection.bind(&name, EXCHANGE, &format!("{repeat}.of.{name}")).await?,
                 Phase::Delete => connection.delete(&name).await?,
             }

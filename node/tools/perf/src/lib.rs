@@ -14,6 +14,7 @@ mod command;
 mod connection;
 mod consumer;
 pub mod declarations;
+mod features;
 mod inbox;
 mod measure;
 pub mod mqtt;
@@ -109,6 +110,9 @@ pub enum UsageError {
     /// The protocol cannot poll.
     #[error("--get needs AMQP 0-9-1")]
     GetNeedsAmqp091,
+    /// Only one protocol's producer sends headers.
+    #[error("--delay, --deduplicate and --groups need AMQP 0-9-1")]
+    FeaturesNeedAmqp091,
     /// The stream protocol cannot carry this load.
     #[error("the stream protocol needs a --window, has no --priorities, and takes up to 256 --queues")]
     UnsupportedByStreams,
@@ -134,6 +138,9 @@ pub struct Report {
 
 /// Publishes and consumes as the options say. Blocks until the run ends.
 pub fn run(protocol: Protocol, options: Options) -> Result<Report, Error> {
+    if options.features != Default::default() && !matches!(protocol, Protocol::Amqp091) {
+        return Err(UsageError::FeaturesNeedAmqp091.into());
+    }
     if options.get && !matches!(protocol, Protocol::Amqp091) {
         return Err(UsageError::GetNeedsAmqp091.into());
     }
@@ -287,7 +294,7 @@ async fn prepare(plan: &Plan) -> io::Result<()> {
         if plan.delete_before {
             connection.delete(queue).await?;
         }
-        connection.declare(queue, plan.queue_type.argument()).await?;
+        connection.declare(queue, plan.queue_type.argument(), plan.features.arguments()).await?;
     }
     connection.close().await;
     Ok(())

@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 
 use super::consumer::ConsumerPlan;
+use super::features::Features;
 use super::producer::ProducerPlan;
 use crate::{Uri, UsageError};
 
@@ -65,6 +66,8 @@ pub struct Options {
     /// Priorities that messages have in turn, from 0 on; 0: they have none
     #[arg(long, default_value_t = 0)]
     pub priorities: u8,
+    #[command(flatten)]
+    pub(crate) features: Features,
     /// Only publishes; the queues are kept
     #[arg(long, conflicts_with = "no_publish")]
     pub no_consume: bool,
@@ -125,6 +128,8 @@ pub struct Plan {
     pub queues: Vec<String>,
     /// The queues' type.
     pub queue_type: QueueKind,
+    /// What messages ask of the queues.
+    pub features: Features,
     /// Body size.
     pub size: usize,
     /// The producers.
@@ -192,6 +197,7 @@ impl Options {
             size: self.size,
             persistent: self.persistent,
             priorities: self.priorities,
+            features: self.features,
             window: self.window,
             interval: self.rate.map(|rate| producers as f64 * 1e9 / rate),
             messages: self.messages.map(|messages| part(messages, index, producers)),
@@ -229,6 +235,7 @@ impl Options {
             json: self.json,
             quiet: self.quiet,
             queue_type: self.queue_type,
+            features: self.features,
             size: self.size,
             uris,
             queues,

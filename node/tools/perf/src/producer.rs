@@ -32,6 +32,8 @@ pub struct ProducerPlan {
     pub persistent: bool,
     /// Priorities that they have in turn; 0: none.
     pub priorities: u8,
+    /// What its messages ask of the queues.
+    pub features: crate::features::Features,
     /// Unconfirmed messages at most; 0: no confirms.
     pub window: usize,
     /// Nanoseconds between messages in an open loop; `None`: as fast as the window allows.

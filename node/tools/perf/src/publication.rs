@@ -5,6 +5,7 @@ use bytes::BytesMut;
 use warren_proto::amqp091::{BasicPublish, FRAME_END, FRAME_OVERHEAD, FrameKind, ShortStr};
 
 use super::connection::CHANNEL;
+use super::features::{Features, Headers};
 
 /// A message's first bytes: when it was meant to be sent (8 bytes), then its number (4 bytes).
 pub const STAMP: usize = 12;
@@ -45,13 +46,24 @@ impl Bodies {
 #[derive(Debug)]
 pub struct Publication {
     head: Vec<u8>,
+    headers: Headers,
+    /// Where their table is in `head`.
+    headers_at: usize,
+    delay_ns: u64,
     /// Largest body part of one frame.
     part: usize,
 }
 
 impl Publication {
     /// Lays out messages of `size` bytes to `queue`, through the default exchange.
-    pub fn new(queue: &str, size: usize, persistent: bool, priority: Option<u8>, frame_max: u32) -> Self {
+    pub fn new(
+        queue: &str,
+        size: usize,
+        persistent: bool,
+        priority: Option<u8>,
+        features: Features,
+        frame_max: u32,
+    ) -> Self {
         let mut head = BytesMut::new();
         BasicPublish { routing_key: ShortStr::truncated(queue), ..Default::default() }.write_frame(CHANNEL, &mut head);
         let mut head = head.to_vec();
@@ -61,18 +73,29 @@ impl Publication {
         header.extend_from_slice(&0u16.to_be_bytes());
         header.extend_from_slice(&(size as u64).to_be_bytes());
         let flags = if priority.is_some() { 0x1800u16 } else { 0x1000 };
-        header.extend_from_slice(&flags.to_be_bytes());
+        let headers = Headers::new(features);
+        if headers.table.is_empty() {
+            header.extend_from_slice(&flags.to_be_bytes());
+        } else {
+            header.extend_from_slice(&(flags | 0x2000).to_be_bytes());
+            header.extend_from_slice(&(headers.table.len() as u32).to_be_bytes());
+        }
+        let before_table = header.len();
+        header.extend_from_slice(&headers.table);
         header.push(delivery_mode);
         header.extend(priority);
         frame_head(&mut head, FrameKind::Header, header.len());
+        let (headers_at, delay_ns) = (head.len() + before_table, u64::from(features.delay) * 1_000_000);
         head.extend_from_slice(&header);
         head.push(FRAME_END);
-        Publication { head, part: frame_max as usize - FRAME_OVERHEAD }
+        Publication { head, headers, headers_at, delay_ns, part: frame_max as usize - FRAME_OVERHEAD }
     }
 
     /// Appends message `number`, meant to be sent at `due`.
     pub fn write(&self, out: &mut Vec<u8>, bodies: &Bodies, number: u64, due: u64) {
+        let (headers_at, due) = (out.len() + self.headers_at, due + self.delay_ns);
         out.extend_from_slice(&self.head);
+        self.headers.fill(&mut out[headers_at..], number);
         let body = bodies.body(number);
         let mut first = true;
         for part in body.chunks(self.part) {
@@ -104,7 +127,7 @@ mod tests {
     use super::*;
 
     fn frames(size: usize, frame_max: u32) -> Vec<(FrameKind, Bytes)> {
-        let publication = Publication::new("q", size, true, Some(9), frame_max);
+        let publication = Publication::new("q", size, true, Some(9), Features::default(), frame_max);
         let mut out = Vec::new();
         publication.write(&mut out, &Bodies::new(size), 7, 0x0102_0304_0506_0708);
         FrameLimits::new(frame_max)

@@ -28,7 +28,9 @@ pub async fn session(uri: &Uri, producer: &mut Producer<'_>) -> io::Result<()> {
     let publications: Vec<Publication> = priorities
         .into_iter()
         .flat_map(|priority| plan.queues.iter().map(move |queue| (queue, priority)))
-        .map(|(queue, priority)| Publication::new(queue, plan.size, plan.persistent, priority, connection.frame_max))
+        .map(|(queue, priority)| {
+            Publication::new(queue, plan.size, plan.persistent, priority, plan.features, connection.frame_max)
+        })
         .collect();
     publish(&mut connection, &publications, producer).await?;
     connection.close().await;
