@@ -140,6 +140,11 @@ impl Cutover<'_, '_> {
         let overview = self.source.api.get("overview")?;
         let (from_rabbitmq, target_limit) = (!self.source.api.is_warren()?, target_limit.unwrap_or(u64::MAX));
         let mut warnings = queue_warnings(&self.source.api.queues()?, from_rabbitmq, target_limit);
+        warnings.extend(about(
+            &self.source.api.list("exchanges")?,
+            |exchange| exchange["type"] == "x-delayed-message",
+            "messages that wait in a delayed exchange are not moved, so keep the source until the last is due",
+        ));
         // RabbitMQ does not tell its limit, so this is its default.
         let default = if text(&overview, "rabbitmq_version").starts_with("3.") { 128 << 20 } else { 16 << 20 };
         if source_limit.unwrap_or(default) > target_limit {
