@@ -32,6 +32,8 @@ pub enum Defect {
     SendRefused,
     /// At-least-once dead letters are settled as soon as they are sent
     SettleDeadLetters,
+    /// Quorum queues ignore delays, deduplication keys and groups
+    IgnoreHandling,
 }
 
 impl Defect {
@@ -49,6 +51,7 @@ impl Defect {
             Defect::ReturnToLane => std::mem::forget(break_rule(Rule::ReturnToLane)),
             Defect::TwoActive => std::mem::forget(break_rule(Rule::TwoActive)),
             Defect::QuiescingServed => std::mem::forget(break_rule(Rule::QuiescingServed)),
+            Defect::IgnoreHandling => set("defect.ignore_handling"),
             Defect::Unmarked => set("defect.unmarked"),
             Defect::SendRefused => set("defect.send_refused"),
             Defect::SettleDeadLetters => set("defect.settle_dead_letters"),

@@ -1,6 +1,6 @@
 //! Accounts for each message of a workload, from its publish to its acknowledgement, as the clients saw it.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -68,10 +68,13 @@ struct Entries {
     deletions: Vec<(u64, u64)>,
 }
 
+type Check = Box<dyn Fn(&Ledger, u64)>;
+
 pub struct Ledger {
     pub name: String,
     pub promises: Promises,
     entries: RefCell<Entries>,
+    check: OnceCell<Check>,
 }
 
 fn body(id: u64, length: usize) -> Bytes {
@@ -84,7 +87,8 @@ impl Ledger {
     /// Opens a ledger, which the end of the run checks.
     pub fn open(world: &World, name: &str, promises: Promises) -> Rc<Self> {
         note!("{name}: {promises:?}");
-        let ledger = Rc::new(Ledger { name: name.into(), promises, entries: RefCell::default() });
+        let ledger =
+            Rc::new(Ledger { name: name.into(), promises, entries: RefCell::default(), check: OnceCell::new() });
         world.ledgers.borrow_mut().push(Rc::clone(&ledger));
         ledger
     }
@@ -140,7 +144,25 @@ impl Ledger {
         id
     }
 
+    /// Has a workload's own check called with the number of each message that is delivered.
+    pub fn check_deliveries(&self, check: impl Fn(&Ledger, u64) + 'static) {
+        self.check.get_or_init(|| Box::new(check));
+    }
+
+    pub fn is_consumed(&self, id: u64) -> bool {
+        self.entries.borrow().messages[id as usize].is_consumed
+    }
+
+    /// The confirmed messages that entered the queue before this one: by their channel's order, or by their confirms.
+    pub fn predecessors(&self, id: u64) -> Vec<u64> {
+        let messages = &self.entries.borrow().messages;
+        let Message { publisher, sent_at, .. } = messages[id as usize];
+        let is_before = |other: &Message| matches!(other.outcome, Some((Outcome::Confirmed, at)) if at < sent_at || other.publisher == publisher);
+        (0..id).filter(|other| is_before(&messages[*other as usize])).collect()
+    }
+
     pub fn deliver(&self, id: u64, consumer: u64, redelivered: bool) {
+        self.check.get().into_iter().for_each(|check| check(self, id));
         let (name, entries) = (&self.name, &mut *self.entries.borrow_mut());
         note!("{name}#{id} {} to c{consumer}", if redelivered { "redelivered" } else { "delivered" });
         let message = &mut entries.messages[id as usize];

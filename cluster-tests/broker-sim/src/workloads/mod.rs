@@ -1,6 +1,7 @@
 //! What clients and operators do. Each workload declares what it needs, and then starts tasks that last through the faults.
 
 mod bindings;
+mod gates;
 mod mqtt;
 mod operator;
 mod pipelines;
@@ -31,6 +32,9 @@ pub enum Workload {
     MqttSessions,
     MqttRetained,
     MqttWills,
+    Delays,
+    Deduplication,
+    Groups,
 }
 
 impl Workload {
@@ -52,6 +56,8 @@ impl Workload {
         Workload::MqttRetained,
         Workload::MqttWills,
     ];
+    /// They are not drawn with the others, so that the seeds that are known to find a fault keep their plans.
+    pub const GATES: [Workload; 3] = [Workload::Delays, Workload::Deduplication, Workload::Groups];
 }
 
 /// Returns once all workloads of the plan are set up.
@@ -80,6 +86,9 @@ pub async fn start(world: Rc<World>) {
             Workload::MqttSessions => mqtt::start_sessions(world, name).await,
             Workload::MqttRetained => mqtt::start_retained(world, name),
             Workload::MqttWills => mqtt::start_wills(world, name).await,
+            Workload::Delays => gates::start_delays(world, name).await,
+            Workload::Deduplication => gates::start_deduplication(world, name).await,
+            Workload::Groups => gates::start_groups(world, name).await,
         }
     }
     if let Some(upgrade) = world.plan.upgrade {
