@@ -22,6 +22,7 @@ mod feature_flags;
 mod foreign_data;
 mod forget;
 mod forwarding;
+mod gates;
 mod growth;
 mod http_api;
 mod idle;

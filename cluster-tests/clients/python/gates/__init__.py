@@ -1,0 +1,1 @@
+"""Delayed delivery, deduplication and message groups."""
