@@ -14,7 +14,6 @@ impl Connection {
     pub(super) async fn handle_input(&mut self) -> Result<(), End> {
         let mut allowance = 0_usize;
         loop {
-            self.note_activity();
             if self.reply_hold() != Hold::Nothing {
                 self.wait_out(Self::reply_hold).await?;
             }
@@ -24,6 +23,7 @@ impl Connection {
                 allowance = BATCH_BYTES;
             }
             let Some(frame) = self.socket.next_frame()? else { return Ok(()) };
+            self.note_activity();
             allowance = allowance.saturating_sub(frame.size());
             let headers = frame.headers();
             match self.handle_frame(&frame, &headers).await {
