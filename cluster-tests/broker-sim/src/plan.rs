@@ -73,16 +73,7 @@ impl Plan {
         }
     }
 
-    /// The plan of a seed. One that ends in 1 or 9 has one of the [`Workload::GATES`] first.
-    pub fn of_seed(rng: &mut Rng) -> Self {
-        let (seed, mut plan) = (rng.get_seed(), Plan::draw(rng));
-        if matches!(seed % 10, 1 | 9) {
-            plan.workloads[0] = Workload::GATES[(seed % 3) as usize];
-        }
-        plan
-    }
-
-    fn draw(rng: &mut Rng) -> Self {
+    pub fn draw(rng: &mut Rng) -> Self {
         let upgrade = match rng.u8(..10) {
             0 => Some(Upgrade::Khepri),
             1 => Some(Upgrade::Latest),

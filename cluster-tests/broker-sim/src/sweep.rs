@@ -81,7 +81,7 @@ impl Sweep {
     }
 
     fn judge(&self, seed: u64, totals: &Mutex<Totals>) {
-        let plan = format!("{:?}", Plan::of_seed(&mut Rng::with_seed(seed)));
+        let plan = format!("{:?}", Plan::draw(&mut Rng::with_seed(seed)));
         if !self.with.iter().all(|wanted| plan.contains(wanted)) {
             totals.lock().skipped += 1;
             return;

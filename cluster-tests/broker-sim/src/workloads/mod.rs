@@ -55,9 +55,10 @@ impl Workload {
         Workload::MqttSessions,
         Workload::MqttRetained,
         Workload::MqttWills,
+        Workload::Delays,
+        Workload::Deduplication,
+        Workload::Groups,
     ];
-    /// They are not drawn with the others, so that the seeds that are known to find a fault keep their plans.
-    pub const GATES: [Workload; 3] = [Workload::Delays, Workload::Deduplication, Workload::Groups];
 }
 
 /// Returns once all workloads of the plan are set up.
