@@ -193,7 +193,7 @@ impl Ledger {
     }
 
     /// A queue that is deleted may deliver a message, and never confirm it.
-    fn is_never_deleted(&self) -> bool {
+    pub fn is_never_deleted(&self) -> bool {
         !self.promises.losses.contains(&Loss::Deletion)
     }
 

@@ -60,7 +60,7 @@ impl Consumer {
     async fn session(&self, node: usize, me: u64) -> Attempt {
         let Consumer { world, queue, ledger, needs, seats, .. } = self;
         let is_draining = world.phase.get() == Phase::Drain;
-        let mode = world.pick(&[Mode::Consume, Mode::Consume, Mode::Consume, Mode::Consume, Mode::Amqp10, Mode::Get]);
+        let mode = world.pick(&[Mode::Consume, Mode::Consume, Mode::Consume, Mode::Stomp, Mode::Amqp10, Mode::Get]);
         let (mode, prefetch, hold_ms) = if is_draining {
             (Mode::Consume, 100, 1)
         } else {
@@ -107,7 +107,7 @@ impl Consumer {
             let exchange = receiver.exchange(wait);
             let deliveries = match mode {
                 Mode::Get => world.expect("a get", node, *needs, exchange).await?,
-                Mode::Consume | Mode::Amqp10 => exchange.await?,
+                Mode::Consume | Mode::Amqp10 | Mode::Stomp => exchange.await?,
             };
             for delivery in deliveries {
                 let Some(id) = ledger.identify(&delivery.body) else { continue };

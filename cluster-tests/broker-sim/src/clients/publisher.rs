@@ -71,12 +71,22 @@ impl Publisher {
         self.world.number(0..most) as usize
     }
 
+    fn any_mode(&self) -> Mode {
+        use Mode::*;
+        let may_vanish = !self.ledger.is_never_deleted() || self.world.plan.faults.contains(&Fault::DiskLoss);
+        match self.world.pick(&[Confirms, Confirms, Confirms, Amqp10, Transactions, Stomp]) {
+            // What a full queue refuses closes their channel or connection.
+            Transactions | Stomp if self.queue.is_bounded => Confirms,
+            // A message without a route gets its receipt too.
+            Stomp if may_vanish => Confirms,
+            mode => mode,
+        }
+    }
+
     async fn session(&self, node: usize, me: u64) -> Attempt {
         let Publisher { world, queue, ledger, .. } = self;
         let needs = ledger.promises.needs;
-        let mode = world.pick(&[Mode::Confirms, Mode::Confirms, Mode::Confirms, Mode::Amqp10, Mode::Transactions]);
-        // A commit that a full queue refuses closes its channel.
-        let mode = if queue.is_bounded && mode == Mode::Transactions { Mode::Confirms } else { mode };
+        let mode = self.any_mode();
         note!("c{me} publishes to {} at {} with {mode:?}", queue.name, HOSTS[node]);
         let open = async {
             if queue.is_declared_by_clients {
@@ -111,7 +121,7 @@ impl Publisher {
             let exchange = sender.exchange(world, ledger, wait);
             let outcomes = match mode {
                 Mode::Transactions => world.expect("a transaction", node, needs, exchange).await?,
-                Mode::Confirms | Mode::Amqp10 => exchange.await?,
+                Mode::Confirms | Mode::Amqp10 | Mode::Stomp => exchange.await?,
             };
             for (id, outcome) in outcomes {
                 ledger.resolve(id, outcome);

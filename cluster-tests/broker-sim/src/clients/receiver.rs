@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use warren_client::{amqp10, amqp091};
+use warren_client::{amqp10, amqp091, stomp};
 use warren_proto::amqp10::{Accepted, DeliveryId, Rejected, Released, Role, Sections};
 use warren_proto::amqp091::{BasicAck, BasicConsume, BasicGet, BasicNack, BasicQos, FieldTable, Method};
 
 use super::{connect, short, uri};
-use crate::node::AMQP_PORT;
+use crate::node::{AMQP_PORT, STOMP_PORT};
 use crate::world::Attempt;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,6 +16,7 @@ pub enum Mode {
     Consume,
     Get,
     Amqp10,
+    Stomp,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,6 +38,8 @@ pub enum Receiver {
     Get(amqp091::Client, String),
     /// With the credit.
     Amqp10(amqp10::Client, u16),
+    /// With the `ack` header of each delivery, by its tag.
+    Stomp(stomp::Client, Vec<Vec<u8>>),
 }
 
 impl Receiver {
@@ -55,6 +58,13 @@ impl Receiver {
                 client.attach(Role::Receiver, queue, false).await?;
                 Receiver::Amqp10(client, prefetch)
             }
+            Mode::Stomp => {
+                let mut client = stomp::Client::open(&uri(node, STOMP_PORT, "guest")).await?;
+                let mut subscribe = client.write("SUBSCRIBE");
+                subscribe.header("destination", format!("/amq/queue/{queue}")).header("id", "0");
+                subscribe.header("ack", "client-individual").number("prefetch-count", prefetch).body(&[]);
+                Receiver::Stomp(client, Vec::new())
+            }
         })
     }
 
@@ -72,6 +82,16 @@ impl Receiver {
                     deliveries.push(Delivery { tag: id.0.into(), redelivered, body });
                 };
                 client.exchange(wait, on_event).await?;
+                return Ok(deliveries);
+            }
+            Receiver::Stomp(client, acks) => {
+                tokio::time::timeout(wait, client.exchange()).await.unwrap_or(Ok(()))?;
+                let mut deliveries = Vec::new();
+                while let Some(frame) = client.frame()? {
+                    let (tag, redelivered) = (acks.len() as u64, frame.headers().flag("redelivered") == Some(true));
+                    acks.push(frame.headers().get("ack").ok_or("a frame that is no message")?.to_vec());
+                    deliveries.push(Delivery { tag, redelivered, body: frame.body });
+                }
                 return Ok(deliveries);
             }
             Receiver::Consume(client) => {
@@ -110,6 +130,13 @@ impl Receiver {
                     requeue: settlement == Settlement::Requeue,
                 }),
             },
+            Receiver::Stomp(client, acks) => {
+                let mut frame = client.write(if settlement == Settlement::Ack { "ACK" } else { "NACK" });
+                if settlement == Settlement::Reject {
+                    frame.header("requeue", "false");
+                }
+                frame.header("id", &acks[tag as usize]).body(&[]);
+            }
             Receiver::Amqp10(client, _) => {
                 let id = DeliveryId(tag as u32);
                 match settlement {

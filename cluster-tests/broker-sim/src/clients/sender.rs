@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use warren_client::{amqp10, amqp091};
+use warren_client::{amqp10, amqp091, stomp};
 use warren_proto::amqp10::{DeliveryState, Encode, Header, Role, Sections};
 use warren_proto::amqp091::{ConfirmSelect, Properties, RawPublish, TxCommit, TxRollback, TxSelect};
 
 use super::{connect, uri};
 use crate::ledger::{Ledger, Outcome};
-use crate::node::AMQP_PORT;
+use crate::node::{AMQP_PORT, STOMP_PORT};
 use crate::world::{Attempt, World};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,12 +18,14 @@ pub enum Mode {
     Confirms,
     Transactions,
     Amqp10,
+    Stomp,
 }
 
 enum Wire {
     Confirms(amqp091::Client),
     Transactions(amqp091::Client),
     Amqp10(amqp10::Client),
+    Stomp(stomp::Client),
 }
 
 pub struct Sender {
@@ -50,6 +52,8 @@ impl Sender {
             let mut client = amqp10::Client::open(&uri(node, AMQP_PORT, "guest"), 1).await?;
             client.attach(Role::Sender, queue, false).await?;
             Wire::Amqp10(client)
+        } else if mode == Mode::Stomp {
+            Wire::Stomp(stomp::Client::open(&uri(node, STOMP_PORT, "guest")).await?)
         } else if mode == Mode::Transactions {
             let mut client = connect(node).await?;
             client.call(TxSelect {}).await?;
@@ -72,6 +76,7 @@ impl Sender {
             Wire::Confirms(client) | Wire::Transactions(client) => client.can_publish(),
             // With room for the sections around the body.
             Wire::Amqp10(client) => client.can_send(0, length + 64),
+            Wire::Stomp(client) => client.unsent() < 1 << 20,
         }
     }
 
@@ -88,6 +93,14 @@ impl Sender {
                 Sections::begin_data(&mut message, body.len());
                 message.extend_from_slice(body);
                 client.send(0, &message);
+            }
+            Wire::Stomp(client) => {
+                let mut send = client.write("SEND");
+                send.header("destination", format!("/amq/queue/{}", self.queue)).header("persistent", "true");
+                if let Some(priority) = priority {
+                    send.number("priority", priority);
+                }
+                send.number("receipt", self.published - 1).body(body);
             }
         }
     }
@@ -111,6 +124,13 @@ impl Sender {
                     resolve(&mut outcomes, first.0.into(), last.0.into(), outcome);
                 };
                 client.exchange(wait, on_event).await?;
+            }
+            Wire::Stomp(client) => {
+                tokio::time::timeout(wait, client.exchange()).await.unwrap_or(Ok(()))?;
+                while let Some(frame) = client.frame()? {
+                    let number = frame.headers().number("receipt-id")?.ok_or("a frame that is no receipt")?;
+                    resolve(&mut outcomes, number, number, Outcome::Confirmed);
+                }
             }
             Wire::Transactions(client) if is_pending => {
                 let commits = !world.one_in(5);

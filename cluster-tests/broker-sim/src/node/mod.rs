@@ -24,6 +24,7 @@ use server::Control;
 pub const HOSTS: [&str; 5] = ["n0", "n1", "n2", "n3", "n4"];
 pub const AMQP_PORT: u16 = 5672;
 pub const MQTT_PORT: u16 = 1883;
+pub const STOMP_PORT: u16 = 61613;
 const PEER_PORT: u16 = 25672;
 const DATA: &str = "/data";
 /// A disk that may fill up is this small, so that its node checks it every two seconds.

@@ -12,7 +12,7 @@ use warren_metastore::records::QueueKind;
 use warren_net::{AmqpDispatch, Handler, Listener, ListenerOptions};
 use warren_raft::transport::{CallHandler, IncomingCall, Replies};
 
-use super::{AMQP_PORT, MQTT_PORT};
+use super::{AMQP_PORT, MQTT_PORT, STOMP_PORT};
 use crate::trace::{note, violation};
 
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -56,7 +56,9 @@ pub async fn serve(config: NodeConfig, mqtt_queue_type: QueueKind, control: Arc<
     let shovels = warren_shovel::Service::start(&broker, Default::default());
     let settings = warren_mqtt::Settings { durable_queue_type: mqtt_queue_type, ..Default::default() };
     let mqtt = warren_mqtt::Mqtt::start(Arc::clone(&broker), settings);
-    let listeners = [(AMQP_PORT, amqp(&broker)), (MQTT_PORT, mqtt.handler())].map(|(port, handler)| {
+    let stomp = warren_stomp::Stomp::new(Arc::clone(&broker), Default::default());
+    let handlers = [(AMQP_PORT, amqp(&broker)), (MQTT_PORT, mqtt.handler()), (STOMP_PORT, stomp.handler())];
+    let listeners = handlers.map(|(port, handler)| {
         let address = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), port);
         Listener::bind(address, ListenerOptions::default()).expect("the port is free").serve(handler)
     });
