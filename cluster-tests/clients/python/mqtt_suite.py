@@ -18,7 +18,7 @@ def body(scenario: Scenario) -> None:
     failed = []
     for selection in scenario.options.modules.split(","):
         module, _, part = selection.partition(":")
-        for name, test in vars(importlib.import_module(f"{scenario.options.package}.{module}")).items():
+        for name, test in vars(importlib.import_module(f"{scenario.options.package}.{module}")).copy().items():
             if name.startswith("test_") and part in name:
                 try:
                     with Case(scenario, name, "classic") as case:

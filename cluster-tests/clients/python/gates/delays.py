@@ -9,7 +9,17 @@ from mqtt.case import Case, becomes, equal
 from pika.adapters.blocking_connection import BlockingChannel
 from proton import Message, symbol, timestamp
 
-from gates.clients import HOUR, bodies, delayed_exchange, http, is_withheld, quorum, refused, send, take
+from gates.clients import (
+    HOUR,
+    bodies,
+    delayed_exchange,
+    http,
+    is_withheld,
+    quorum,
+    refused,
+    send,
+    take,
+)
 
 
 def test_a_queue_holds_the_messages_of_each_protocol(case: Case) -> None:

@@ -4,7 +4,15 @@ import subprocess
 
 from mqtt.case import Case, becomes, equal
 
-from gates.clients import HOUR, bodies, delayed_exchange, is_withheld, quorum, send, take
+from gates.clients import (
+    HOUR,
+    bodies,
+    delayed_exchange,
+    is_withheld,
+    quorum,
+    send,
+    take,
+)
 
 
 def test_before(case: Case) -> None:
