@@ -182,8 +182,11 @@ impl FramedSocket {
 
     fn give_up(&mut self, error: io::Error) {
         self.end_input(error);
+        // The kernel would go on offering its buffer to a client that does not read.
+        if self.transport.has_output() {
+            self.transport.abort();
+        }
         self.transport.mute();
-        self.transport.abort();
         self.write();
     }
 
