@@ -1,6 +1,5 @@
 //! What an ERROR frame reports, and why a connection ends.
 
-use std::borrow::Cow;
 use std::io;
 
 use warren_broker::access::Revoked;
@@ -8,7 +7,6 @@ use warren_broker::intake::Stalled;
 use warren_broker::session::unacked::UnknownTag;
 use warren_broker::{BrokerError, CloseReason};
 use warren_connection::{Refusal, close_text};
-use warren_proto::amqp091::ReplyCode;
 use warren_proto::stomp::{DestinationError, FrameError, InvalidHeader, Version};
 
 /// Its text is the body of the ERROR frame.
@@ -50,7 +48,7 @@ pub enum Fault {
     Cancelled { subscription: Option<Box<str>>, reason: String },
     #[error("Invalid transaction identifier: {name:?}")]
     UnknownTransaction { name: String },
-    #[error("{code} - {0}", code = reply_name(.0))]
+    #[error("{code} - {0}", code = reply_name(.0).to_uppercase())]
     Broker(#[from] BrokerError),
     #[error("PRECONDITION_FAILED - {0}")]
     UnknownDelivery(#[from] UnknownTag),
@@ -75,13 +73,21 @@ pub enum Fault {
 }
 
 fn reply_name(error: &BrokerError) -> &'static str {
-    ReplyCode::from_code(error.reply_code().0).unwrap_or(ReplyCode::InternalError).name()
+    match error {
+        BrokerError::NotFound(_) => "not_found",
+        BrokerError::AccessRefused(_) => "access_refused",
+        BrokerError::ResourceLocked(_) => "resource_locked",
+        BrokerError::PreconditionFailed(_) => "precondition_failed",
+        BrokerError::NotImplemented(_) => "not_implemented",
+        BrokerError::NotAllowed(_) => "not_allowed",
+        BrokerError::Timeout(_) | BrokerError::Deprecated(_) | BrokerError::Internal(_) => "internal_error",
+    }
 }
 
 impl Fault {
     /// The header `message`. Programs match on it, so it is in RabbitMQ's words.
-    pub fn message(&self) -> Cow<'static, str> {
-        Cow::Borrowed(match self {
+    pub fn message(&self) -> &'static str {
+        match self {
             Fault::Frame(FrameError::TooLarge { .. } | FrameError::HeadTooLarge) => "Frame too large",
             Fault::Frame(_) => "Malformed frame",
             Fault::NotConnected | Fault::AlreadyConnected => "Illegal command",
@@ -101,7 +107,7 @@ impl Fault {
             Fault::NoSubscription { .. } => "Subscription not found",
             Fault::Cancelled { .. } => "Server cancelled subscription",
             Fault::UnknownTransaction { .. } => "Bad transaction",
-            Fault::Broker(error) => return reply_name(error).to_lowercase().into(),
+            Fault::Broker(error) => reply_name(error),
             Fault::UnknownDelivery(_)
             | Fault::Unacceptable(_)
             | Fault::MessageTooLarge { .. }
@@ -111,7 +117,7 @@ impl Fault {
             Fault::QueueTimeout => "internal_error",
             Fault::Stalled(_) => "resource_error",
             Fault::Forced(_) | Fault::Expired => "connection_forced",
-        })
+        }
     }
 
     /// Whether only the frame is refused. The specification closes the connection after any ERROR; RabbitMQ does not

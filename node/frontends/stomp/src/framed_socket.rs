@@ -146,7 +146,7 @@ impl FramedSocket {
     /// `receipt` is the one that the frame at fault asked for.
     pub fn send_error(&mut self, fault: &Fault, receipt: Option<&[u8]>) {
         self.reply("ERROR", &fault.to_string().into(), |frame| {
-            frame.header("message", &*fault.message());
+            frame.header("message", fault.message());
             frame.header("content-type", "text/plain").header("version", Version::SUPPORTED);
             match (fault, receipt) {
                 (Fault::Cancelled { subscription: Some(id), .. }, _) => _ = frame.header("subscription", &**id),

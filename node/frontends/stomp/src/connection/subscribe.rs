@@ -192,7 +192,7 @@ impl Connection {
             Some((tag.clone(), error.to_string()))
         });
         for (tag, reason) in refused.collect::<Vec<_>>() {
-            tracing::warn!(consumer = ?tag, reason, "consumer cancelled");
+            tracing::warn!(consumer = &*String::from_utf8_lossy(&tag), reason, "consumer cancelled");
             self.session.cancel(&tag);
             self.session.cancelled(&tag);
             self.note_activity();
