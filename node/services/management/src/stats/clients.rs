@@ -28,9 +28,10 @@ fn connection(broker: &Broker, query: &Query, connection: &Connection) -> Option
     Some(row)
 }
 
-/// The HTTP API writes versions with dashes.
+/// The HTTP API writes versions with dashes, except those of STOMP.
 fn protocol(connection: &Connection) -> String {
-    connection.info.protocol.replace('.', "-")
+    let name = connection.info.protocol;
+    if name.contains("STOMP") { name.to_owned() } else { name.replace('.', "-") }
 }
 
 pub fn channels(broker: &Broker, query: &Query) -> Vec<Row> {
