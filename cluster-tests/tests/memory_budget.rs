@@ -147,16 +147,18 @@ fn dead_letters_that_wait_for_their_target_stay_on_disk() {
 
 #[test]
 fn large_messages_that_arrive_at_once_stay_within_memory() {
-    let (total, mqtt) = (scaled(256, 512), Claim::new());
+    let (total, ports) = (scaled(256, 512), Claim::new());
     let cluster = Setup::new()
         .line(&format!("total_memory_available_override_value = {total}MiB"))
-        .line(&format!("mqtt.listeners.tcp.1 = 127.0.0.1:{}", mqtt.amqp(0)))
+        .line(&format!("mqtt.listeners.tcp.1 = 127.0.0.1:{}", ports.amqp(0)))
+        .line(&format!("stomp.listeners.tcp.1 = 127.0.0.1:{}\nstomp.max_frame_size = 16MiB", ports.amqp(1)))
         .http()
         .start(1);
     // The intake has to hold without the alarm, under which HTTP refuses publishes.
     cluster[0].ctl_ok(&["set_vm_memory_high_watermark", "absolute", "2GB"]);
     let program = Program::python("large_publishers.py").arg("--ports", cluster.ports());
-    program.arg("--mqtt", mqtt.amqp(0)).arg("--http", cluster.http_port(0)).arg("--size", scaled(4, 8) * MIB).pass();
+    let program = program.arg("--mqtt", ports.amqp(0)).arg("--stomp", ports.amqp(1));
+    program.arg("--http", cluster.http_port(0)).arg("--size", scaled(4, 8) * MIB).pass();
     assert_peaks(&cluster, total);
 }
 

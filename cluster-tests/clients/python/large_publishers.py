@@ -16,6 +16,7 @@ import scenario
 import wire
 from amqp10 import raw
 from scenario import HOST, QUORUM, Scenario
+from stomp_cases.raw import Raw
 
 CLIENTS = 60
 # The others' messages have no route, which spares the disk.
@@ -103,6 +104,12 @@ def over_mqtt(port: int, key: str, body: bytes) -> None:
     paho.mqtt.publish.single(key, body, qos=1, hostname=HOST, port=port, auth=login, keepalive=TIMEOUT)
 
 
+def over_stomp(port: int, key: str, body: bytes) -> None:
+    with contextlib.closing(Raw(socket.create_connection((HOST, port), TIMEOUT))) as client:
+        client.connect()
+        client.call("SEND", body, destination=f"/topic/{key}")
+
+
 def over_http(port: int, key: str, body: bytes) -> None:
     fields = json.dumps({"properties": {}, "routing_key": key, "payload_encoding": "string", "payload": "|"})
     before, after = fields.encode().split(b"|")
@@ -133,7 +140,7 @@ def main(run: Scenario) -> None:
         intact = [(got := scenario.get_within(channel, "q", 60, True)) and got[2] == body for _ in range(count)]
         run.equal(f"intact messages: {what}", intact, [True] * count)
 
-    ports = {over_amqp091: amqp, over_amqp10: amqp, over_mqtt: run.options.mqtt, over_http: run.options.http}
+    ports = {over_amqp091: amqp, over_amqp10: amqp, over_mqtt: run.options.mqtt, over_stomp: run.options.stomp, over_http: run.options.http}
     for publish, port in ports.items():
         at_once(publish, port, body)
         expect(publish.__name__, ROUTED)
@@ -155,7 +162,7 @@ def main(run: Scenario) -> None:
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
-    for name in ("mqtt", "http", "size"):
+    for name in ("mqtt", "stomp", "http", "size"):
         parser.add_argument(f"--{name}", type=int, required=True)
 
 
