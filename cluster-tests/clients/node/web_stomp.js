@@ -1,6 +1,6 @@
 'use strict';
 // @stomp/stompjs in Chromium. The port is a Web STOMP listener. With `--text-only`, it also passes on RabbitMQ.
-/* global StompJs, WebSocket */
+/* global StompJs */
 
 const { once } = require('node:events');
 const http = require('node:http');
