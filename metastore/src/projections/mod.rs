@@ -21,6 +21,7 @@ mod permission;
 mod policies;
 mod queue_target;
 mod router;
+mod stamped;
 #[cfg(test)]
 mod tests;
 mod topic;
@@ -43,6 +44,7 @@ pub use permission::{Access, PermissionView, ResourcePattern};
 pub use policies::{Applied, Policies};
 pub use queue_target::QueueTarget;
 pub use router::{HistoryExchanges, Routed};
+pub use stamped::StampedHeaders;
 pub use topic::{MAX_HASH_WORDS, hash_words};
 pub use topic_permission::TopicPermissionView;
 pub use vhost::VhostView;

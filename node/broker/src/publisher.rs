@@ -8,14 +8,14 @@ mod put;
 use std::sync::Arc;
 
 use smallvec::SmallVec;
-use warren_metastore::projections::HeaderLookup;
+use warren_env::time::wall_ms;
+use warren_metastore::projections::{HeaderLookup, StampedHeaders};
 use warren_proto::amqp091::PropertiesRef;
 use warren_proto::message::{Format, Stamps};
 use warren_queue_host::error::{BrokerError, Precondition, Refusal, no_exchange, no_queue};
 use warren_queue_host::route::{Route, Traced};
 
 use crate::access::{IMPERSONATOR, Permission, Principal, Resource, check_topics};
-use crate::interceptors::StampedHeaders;
 use crate::node::Broker;
 
 pub use put::adopt_deaths;
@@ -83,7 +83,8 @@ impl Publisher {
         }
         // Stamps are annotations, which the legacy format lacks.
         route.stamps = self.stamps.clone().filter(|_| self.format() != Format::Legacy);
-        let stamped = route.stamps.as_deref().map(|stamps| StampedHeaders { stamps, published: headers });
+        let stamped =
+            route.stamps.as_deref().map(|stamps| StampedHeaders { stamps, now_ms: wall_ms(), published: headers });
         let headers = stamped.as_ref().map(|stamped| stamped as &dyn HeaderLookup).or(headers);
         let (queues, passed) = (&mut route.queues, &mut route.history.exchanges);
         route.repeatable = vhost.route_with_history(self.broker.me(), exchange, keys, headers, queues, passed);
