@@ -3,6 +3,7 @@
 use regex::bytes::{Regex, RegexBuilder};
 
 use super::FilterError;
+use super::wildcards::Wildcards;
 
 /// Bytes of a compiled pattern, and of its cache, at most.
 const MAX_REGEX_BYTES: usize = 256 << 10;
@@ -13,6 +14,7 @@ pub enum Pattern {
     Suffix(Vec<u8>),
     /// Matches in linear time.
     Regex(Regex),
+    Wildcards(Wildcards),
 }
 
 impl Pattern {
@@ -36,6 +38,7 @@ impl Pattern {
         match self {
             Pattern::Prefix(prefix) => text.starts_with(prefix),
             Pattern::Suffix(suffix) => text.ends_with(suffix),
+            Pattern::Wildcards(wildcards) => std::str::from_utf8(text).is_ok_and(|text| wildcards.matches(text)),
             Pattern::Regex(regex) => regex.is_match(text),
         }
     }

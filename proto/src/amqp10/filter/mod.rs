@@ -9,6 +9,7 @@ mod property;
 mod selector;
 #[cfg(test)]
 mod tests;
+mod wildcards;
 
 use super::{Map, Sections};
 use expression::Expression;

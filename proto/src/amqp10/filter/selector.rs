@@ -7,14 +7,15 @@ use super::FilterError;
 use super::expression::{Expression, Operator, Scalar, Subject};
 use super::field::Field;
 use super::like::Pattern;
+use super::wildcards::Wildcards;
 use crate::amqp10;
 use crate::table::ValueRef;
 
 const MAX_BYTES: usize = 64 << 10;
 /// Bounds recursion. The client nests one level for each `AND` or `OR`.
 const MAX_DEPTH: usize = 256;
-/// A compiled pattern is far larger than its text, and every node holds one.
-const MAX_PATTERNS: usize = 64;
+/// Bounds the passes over the headers of each message. A `_` between two `%` costs as much as a pattern.
+const MAX_PATTERNS: usize = 128;
 const MAX_PATTERN_BYTES: usize = 4096;
 
 /// Why a selector is invalid.
@@ -127,12 +128,13 @@ impl Compiler {
             Value::Text(text) => Some(text.parse().map_err(|_| FilterError("an escape must be one character"))?),
             _ => return Err(SelectorError::Operator),
         };
-        self.patterns += 1;
+        let wildcards = Wildcards::parse(pattern, escape)?;
+        self.patterns += 1 + wildcards.floating_wildcards();
         self.pattern_bytes += pattern.len();
         if self.patterns > MAX_PATTERNS || self.pattern_bytes > MAX_PATTERN_BYTES {
             return Err(SelectorError::TooManyPatterns);
         }
-        Ok(Pattern::like(pattern, escape)?)
+        Ok(Pattern::Wildcards(wildcards))
     }
 }
 
