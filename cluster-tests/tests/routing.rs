@@ -33,7 +33,11 @@ fn a_history_is_shared_bounded_and_outlasts_a_rolling_restart() {
         cluster.restart(index);
         await_quiet(&cluster[index]);
     }
-    history(cluster.ports(), "kept,replays,sources,races");
+    history(cluster.ports(), "kept,replays,sources,races,crowd");
+    cluster[0].ctl_ok(&["set_disk_free_limit", "1000000GB"]);
+    let is_alarmed = || cluster[0].ctl_ok(&["metrics"]).contains("rabbitmq_alarms_free_disk_space_watermark 1");
+    wait_for("the alarm", SOON, || is_alarmed().then_some(()));
+    history(cluster.ports(), "withheld");
 }
 
 #[test]

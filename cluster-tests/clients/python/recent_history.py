@@ -41,7 +41,7 @@ def replays(run: Scenario) -> None:
     queue = q.new("replicated")
     q.channel.queue_bind(queue, exchange, "a")
     q.channel.queue_bind(queue, exchange, "a")
-    q.publish("", "live", exchange, headers={"x-recent-history-no-store": True})
+    q.publish("", "live", exchange, priority=3, headers={"x-recent-history-no-store": True})
     method, properties, _ = q.take(queue)
     run.equal("a message is replayed as published", (method.exchange, method.routing_key, properties.priority), (exchange, "k10", 3))
     run.equal("a repeated bind replays nothing", q.drain(queue), [*latest[1:], "live"])
@@ -116,13 +116,28 @@ def kept(run: Scenario) -> None:
     run.equal("the history is kept", history(Queues(run), "quiet"), ["kept"])
 
 
+def crowd(run: Scenario) -> None:
+    q = Queues(run)
+    exchange = declare(q, run.name_of("crowd"), 300)
+    subscribers = [Queues(run, node) for node in range(12)]
+    for number in range(300):
+        q.publish("", str(number).ljust(1000), exchange)
+    with ThreadPoolExecutor(len(subscribers)) as pool:
+        counts = list(pool.map(lambda subscriber: subscriber.ready(bound(subscriber, exchange)), subscribers))
+    run.equal("concurrent binds each get all of it", counts, [300] * len(subscribers))
+
+
+def withheld(run: Scenario) -> None:
+    run.equal("an alarm stops replays", history(Queues(run), "quiet"), [])
+
+
 def gated(run: Scenario) -> None:
     for kind in (KIND, "x-jms-topic"):
         text = refused(run, kind, 406, partial(run.connect().channel().exchange_declare, "early", kind))
         run.check("the refusal names the flag", "warren_0.3.0" in text, text)
 
 
-STEPS = {step.__name__: step for step in (replays, sources, races, fill, flood, kept, gated)}
+STEPS = {step.__name__: step for step in (replays, sources, races, fill, flood, kept, crowd, withheld, gated)}
 
 
 def body(run: Scenario) -> None:

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
+use warren_env::time::Instant;
 use warren_metastore::projections::Routed;
 use warren_metastore::records::{Binding, DestinationKind, Exchange, Stored};
 use warren_proto::message::{KeysHeader, Message};
-use warren_queue_host::recent_history;
+use warren_queue_host::recent_history::{self, Missed};
 use warren_queue_host::session::registry::Sessions;
 
 use super::Topology;
@@ -14,6 +14,8 @@ use crate::{Attributes, EventReceiver, QueuedMessage, Session, SessionEvent};
 
 /// How long a bind waits for queues to take the history.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long one queue behind a bound exchange may hold up the others. After that it misses messages.
+const MAX_STALL: Duration = Duration::from_secs(5);
 /// Interval of retries while a queue owes a reply.
 const TICK: Duration = Duration::from_millis(100);
 /// Messages between two flushes, at which back-pressure shows.
@@ -28,45 +30,57 @@ impl Topology {
         let (sender, mut events) = Sessions::channel(self.router.entry_reader());
         let mut session = Session::open(&self.router, sender);
         session.select_confirms();
+        session.wait_for_leaders();
         let replay = self.publish_history(history, binding, &mut session, &mut events);
         if tokio::time::timeout(REPLAY_TIMEOUT, replay).await != Ok(0) {
             let Binding { vhost, source, destination, .. } = binding;
-            tracing::warn!(%vhost, exchange = %source, %destination, "a full or unavailable queue missed recent history");
+            tracing::warn!(%vhost, exchange = %source, %destination, "history not fully replayed: an alarm, or a full or unavailable queue");
         }
         drop(session.close());
     }
 
-    /// Returns how many messages were rejected.
+    /// Returns how many messages missed a queue.
     async fn publish_history(
         &self,
-        history: Vec<Bytes>,
+        history: Missed<'_>,
         binding: &Binding,
         session: &mut Session,
         events: &mut EventReceiver,
     ) -> usize {
-        let (mut history, mut rejected) = (history.into_iter(), 0);
+        let (mut history, mut rejected) = (history.peekable(), 0);
+        let mut blocked_since: Option<Instant> = None;
         let mut ticks = tokio::time::interval(TICK);
         loop {
+            blocked_since = session.is_blocked().then(|| blocked_since.unwrap_or_else(Instant::now));
+            let skips_blocked = binding.destination_kind == DestinationKind::Exchange
+                && blocked_since.is_some_and(|since| since.elapsed() >= MAX_STALL);
+            // An alarm holds up no bind, but a replay fills memory and disk as publishes do.
+            let is_alarmed = !self.replicas.alarms.now().is_empty();
+            let may_publish = |session: &Session| !is_alarmed && (skips_blocked || !session.is_blocked());
             for _ in 0..BATCH {
-                if session.is_blocked() {
+                if !may_publish(session) {
                     break;
                 }
                 let Some(Ok(message)) = history.next().map(Message::parse) else { break };
                 let attributes =
                     Attributes { delivery_count: 0, priority: message.priority(), ttl_ms: message.expiration_ms() };
                 let queued = QueuedMessage { head: message.head().clone(), body: message.body().clone(), attributes };
-                session.publish(&self.route_replayed(&message, binding), queued);
+                let mut queues = self.route_replayed(&message, binding);
+                let routed = queues.len();
+                queues.retain(|queue| !(skips_blocked && session.is_blocked_at(queue.group)));
+                rejected += usize::from(queues.len() < routed);
+                session.publish(&queues, queued);
             }
             session.flush();
             rejected += session.take_confirms().map_or(0, |resolved| resolved.nacks.len());
-            let has_more = !history.as_slice().is_empty();
+            let has_more = history.peek().is_some();
             if !has_more && session.unconfirmed() == 0 {
                 return rejected;
             }
             tokio::select! {
                 Some(SessionEvent::Queue(event)) = events.recv() => session.handle(event, &mut Vec::new()),
                 _ = ticks.tick() => session.tick(&mut Vec::new()),
-                () = tokio::task::yield_now(), if has_more && !session.is_blocked() => {}
+                () = tokio::task::yield_now(), if has_more && may_publish(session) => {}
             }
         }
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::watch;
 use warren_cluster::clock;
 use warren_cluster::metadata::Metadata;
 use warren_metastore::projections::{HeaderLookup, HistoryExchanges, Routed, View};
@@ -62,13 +62,21 @@ pub struct RecentHistory {
     metadata: Metadata,
     transport: Transport,
     store: Mutex<Store>,
-    changed: Notify,
+    changed: watch::Sender<()>,
+    replication: replication::State,
 }
 
 impl RecentHistory {
     /// Empty, with room for `limit` bytes.
     pub fn new(me: NodeId, metadata: Metadata, transport: Transport, limit: usize) -> Self {
-        RecentHistory { me, metadata, transport, store: Mutex::new(Store::new(limit)), changed: Notify::new() }
+        RecentHistory {
+            me,
+            metadata,
+            transport,
+            store: Mutex::new(Store::new(limit)),
+            changed: watch::Sender::new(()),
+            replication: Default::default(),
+        }
     }
 
     /// Adds a message to the histories that it passed, unless it asks not to be stored.
@@ -90,15 +98,14 @@ impl RecentHistory {
             let id = EntryId { time_us: store.next_time(now_us()), node: self.me.0 };
             store.insert(&key, Entry { id, routed_at: passed.routed_at.0, container: container.clone() });
         }
-        self.changed.notify_one();
+        self.changed.send_replace(());
     }
 
-    /// What a binding that was made at revision `bound_at` has missed, oldest first.
-    pub async fn missed(&self, exchange: &Stored<Exchange>, bound_at: Reference) -> Vec<Bytes> {
+    /// What a binding that was made at revision `bound_at` has missed, oldest first. It is read as it is taken.
+    pub async fn missed(&self, exchange: &Stored<Exchange>, bound_at: Reference) -> Missed<'_> {
         let key = key_of(exchange);
         self.fetch(&key).await;
-        let store = self.store.lock();
-        store.entries(&key).filter(|entry| entry.routed_at < bound_at.0).map(|entry| entry.container.clone()).collect()
+        Missed { store: &self.store, key, bound_at, next: EntryId::default(), batch: Vec::new().into_iter() }
     }
 
     /// For metrics.
@@ -108,18 +115,14 @@ impl RecentHistory {
 
     /// Replicates histories and frees those of deleted exchanges, for good. It sets no timer while there is none.
     pub async fn maintain(self: Arc<Self>) {
-        let (mut events, mut progress) = (self.transport.events(), replication::Progress::default());
-        let mut sweeps = tokio::time::interval(SWEEP_INTERVAL);
-        sweeps.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        loop {
-            tokio::select! {
-                () = self.changed.notified() => {}
-                event = events.recv() => progress.note(event.ok()),
-                _ = sweeps.tick(), if self.usage().bytes > 0 => self.sweep(),
-            }
-            if self.usage().bytes > 0 {
-                self.push(&mut progress).await;
-            }
+        tokio::join!(self.replicate(), self.keep_swept());
+    }
+
+    async fn keep_swept(&self) {
+        let mut changed = self.changed.subscribe();
+        while self.usage().bytes > 0 || changed.changed().await.is_ok() {
+            tokio::time::sleep(SWEEP_INTERVAL).await;
+            self.sweep();
         }
     }
 
@@ -130,6 +133,27 @@ impl RecentHistory {
             view.applied().0 < key.created
                 || view.exchange(&key.vhost, &key.name).is_some_and(|now| now.record().create_revision.0 == key.created)
         });
+    }
+}
+
+/// The stored messages that a new binding is to get.
+pub struct Missed<'a> {
+    store: &'a Mutex<Store>,
+    key: Key,
+    bound_at: Reference,
+    next: EntryId,
+    batch: std::vec::IntoIter<Entry>,
+}
+
+impl Iterator for Missed<'_> {
+    type Item = Bytes;
+
+    fn next(&mut self) -> Option<Bytes> {
+        if self.batch.as_slice().is_empty() {
+            let is_missed = |entry: &Entry| entry.routed_at < self.bound_at.0;
+            self.batch = self.store.lock().batch(&self.key, &mut self.next, is_missed).into_iter();
+        }
+        self.batch.next().map(|entry| entry.container)
     }
 }
 

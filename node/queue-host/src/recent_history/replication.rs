@@ -4,12 +4,16 @@
 //! The exchange type needs `warren_0.3.0`, so no older node gets these calls.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use prost::Message as _;
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
 use warren_cluster::peer_calls::{Callers, PeerCalls};
 use warren_proto::ids::NodeId;
 use warren_raft::transport::{CallError, CallTarget, PeerEvent, Replies};
@@ -22,8 +26,8 @@ const FETCH: &str = "recent-history/fetch";
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a push. What a busy exchange displaces meanwhile is never sent.
 const PUSH_INTERVAL: Duration = Duration::from_millis(100);
-/// A batch ends with the entry that exceeds this.
-const BATCH_BYTES: usize = 256 << 10;
+/// Fetches at a time. Each takes one of the calls that a peer serves at once.
+const MAX_FETCHES: usize = 16;
 
 #[derive(prost::Message)]
 struct Batch {
@@ -42,18 +46,31 @@ struct Fetch {
     known: Vec<EntryId>,
 }
 
-/// For each peer, the time from which on it lacks this node's entries. One that is not listed may lack anything.
-#[derive(Default)]
-pub(super) struct Progress(BTreeMap<NodeId, u64>);
+/// Held during the fetch of one history. Binds with a lower ticket than its value need no further fetch.
+type Turn = tokio::sync::Mutex<u64>;
 
-impl Progress {
-    /// `None` stands for events that were missed.
-    pub fn note(&mut self, event: Option<PeerEvent>) {
-        match event {
-            Some(PeerEvent::Up(node, _) | PeerEvent::Down(node)) => _ = self.0.remove(&node),
-            Some(PeerEvent::Gap(..)) => {}
-            None => self.0.clear(),
-        }
+pub(super) struct State {
+    /// For each peer, the time from which on it lacks this node's entries.
+    pushed: Mutex<BTreeMap<NodeId, u64>>,
+    turns: Mutex<BTreeMap<Key, Weak<Turn>>>,
+    tickets: AtomicU64,
+    fetches: Semaphore,
+}
+
+impl Default for State {
+    fn default() -> Self {
+        let fetches = Semaphore::new(MAX_FETCHES);
+        State { pushed: Mutex::default(), turns: Mutex::default(), tickets: AtomicU64::new(0), fetches }
+    }
+}
+
+impl State {
+    fn turn(&self, key: &Key) -> Arc<Turn> {
+        let mut turns = self.turns.lock();
+        turns.retain(|_, turn| turn.strong_count() > 0);
+        let turn = turns.get(key).and_then(Weak::upgrade).unwrap_or_default();
+        turns.insert(key.clone(), Arc::downgrade(&turn));
+        turn
     }
 }
 
@@ -74,24 +91,62 @@ impl RecentHistory {
         });
     }
 
-    /// One round to all peers. One that fails is tried again in the next.
-    pub(super) async fn push(&self, progress: &mut Progress) {
-        let (peers, until) = (self.running_peers(), self.store.lock().next_time(0));
-        let outcomes =
-            join_all(peers.iter().map(|peer| self.push_to(*peer, progress.0.get(peer).copied(), until))).await;
-        for (peer, outcome) in peers.into_iter().zip(outcomes) {
-            match outcome {
-                Ok(()) => _ = progress.0.insert(peer, until),
-                Err(error) => {
-                    tracing::debug!(%peer, %error, "failed to push recent history");
-                    self.changed.notify_one();
-                }
+    /// Runs a task for each peer, so that a slow one holds up no other.
+    pub(super) async fn replicate(self: &Arc<Self>) {
+        let (mut events, mut nodes) = (self.transport.events(), self.metadata.nodes_changed());
+        // Dropping a set ends its task.
+        let mut tasks: BTreeMap<NodeId, JoinSet<()>> = BTreeMap::new();
+        loop {
+            let peers = self.running_peers();
+            tasks.retain(|peer, _| peers.contains(peer));
+            self.replication.pushed.lock().retain(|peer, _| tasks.contains_key(peer));
+            for peer in peers {
+                tasks.entry(peer).or_insert_with(|| JoinSet::from_iter([Arc::clone(self).keep_pushing(peer)]));
+            }
+            tokio::select! {
+                Ok(()) = nodes.changed() => {}
+                event = events.recv() => match event {
+                    // It may have restarted, and a new task sends it everything.
+                    Ok(PeerEvent::Up(peer, _) | PeerEvent::Down(peer)) => drop(tasks.remove(&peer)),
+                    Ok(PeerEvent::Gap(..)) => {}
+                    Err(_) => tasks.clear(),
+                },
             }
         }
-        tokio::time::sleep(PUSH_INTERVAL).await;
     }
 
-    async fn push_to(&self, peer: NodeId, since: Option<u64>, until: u64) -> Result<(), CallError> {
+    async fn keep_pushing(self: Arc<Self>, peer: NodeId) {
+        let (mut changed, mut since) = (self.changed.subscribe(), None);
+        changed.mark_changed();
+        while changed.changed().await.is_ok() {
+            match self.push_to(peer, since).await {
+                Ok(until) => {
+                    since = Some(until);
+                    self.replication.pushed.lock().insert(peer, until);
+                }
+                Err(error) => {
+                    tracing::debug!(%peer, %error, "failed to push recent history");
+                    changed.mark_changed();
+                }
+            }
+            tokio::time::sleep(PUSH_INTERVAL).await;
+        }
+    }
+
+    /// The last push of a node that stops. It takes a bounded time.
+    pub async fn hand_over(&self) {
+        let push = |peer: NodeId| async move {
+            let since = self.replication.pushed.lock().get(&peer).copied();
+            if !matches!(tokio::time::timeout(CALL_TIMEOUT, self.push_to(peer, since)).await, Ok(Ok(_))) {
+                tracing::warn!(%peer, "failed to hand over recent history");
+            }
+        };
+        join_all(self.running_peers().into_iter().map(push)).await;
+    }
+
+    /// Sends this node's entries from `since` on, or else all entries. Returns where the next push begins.
+    async fn push_to(&self, peer: NodeId, since: Option<u64>) -> Result<u64, CallError> {
+        let until = self.store.lock().next_time(0);
         let keys = self.store.lock().keys();
         let wanted = |id: EntryId| since.is_none() || id.node == self.me.0;
         for key in keys {
@@ -103,11 +158,28 @@ impl RecentHistory {
                 self.transport.call(CallTarget::Node(peer), PUSH, batch, CALL_TIMEOUT).await?.one().await?;
             }
         }
-        Ok(())
+        Ok(until)
     }
 
-    /// Adds what the running peers have of a history and this node lacks.
+    /// Adds what the running peers have of a history and this node lacks. Callers that wait share the next fetch.
     pub(super) async fn fetch(&self, key: &Key) {
+        let state = &self.replication;
+        let (ticket, turn) = (state.tickets.fetch_add(1, Ordering::SeqCst), state.turn(key));
+        let shared = async {
+            let mut served = turn.lock().await;
+            if ticket >= *served {
+                let _permit = state.fetches.acquire().await;
+                let waiting = state.tickets.load(Ordering::SeqCst);
+                self.fetch_from_all(key).await;
+                *served = waiting;
+            }
+        };
+        if tokio::time::timeout(CALL_TIMEOUT, shared).await.is_err() {
+            tracing::warn!(vhost = key.vhost, exchange = key.name, "timed out fetching recent history");
+        }
+    }
+
+    async fn fetch_from_all(&self, key: &Key) {
         let known = self.store.lock().entries(key).map(|entry| entry.id).collect();
         let request = &Bytes::from(Fetch { key: key.clone(), known }.encode_to_vec());
         let ask = |peer| async move {
@@ -138,20 +210,10 @@ impl RecentHistory {
         }
     }
 
-    /// Encodes wanted entries from `next` on, and advances it. Reading a batch at a time pins no displaced entries.
+    /// Encodes wanted entries from `next` on, and advances it.
     fn next_batch(&self, key: &Key, next: &mut EntryId, wanted: impl Fn(EntryId) -> bool) -> Option<Vec<u8>> {
-        let (mut entries, mut bytes) = (Vec::new(), 0);
-        for entry in self.store.lock().entries_from(key, *next).filter(|entry| wanted(entry.id)) {
-            entries.push(entry.clone());
-            bytes += entry.bytes();
-            if bytes > BATCH_BYTES {
-                break;
-            }
-        }
-        let last = entries.last()?.id;
-        let (node, carry) = last.node.overflowing_add(1);
-        *next = EntryId { time_us: last.time_us.saturating_add(carry.into()), node };
-        Some(Batch { key: key.clone(), entries }.encode_to_vec())
+        let entries = self.store.lock().batch(key, next, |entry| wanted(entry.id));
+        (!entries.is_empty()).then(|| Batch { key: key.clone(), entries }.encode_to_vec())
     }
 
     /// Decoding from a slice gives each message memory of its own.
@@ -159,7 +221,7 @@ impl RecentHistory {
         let Batch { key, entries } = Batch::decode(batch)?;
         let mut store = self.store.lock();
         entries.into_iter().for_each(|entry| store.insert(&key, entry));
-        self.changed.notify_one();
+        self.changed.send_replace(());
         Ok(())
     }
 

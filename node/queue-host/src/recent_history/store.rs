@@ -9,6 +9,9 @@ use bytes::Bytes;
 const ENTRY_OVERHEAD: usize = 192;
 const HISTORY_OVERHEAD: usize = 1024;
 
+/// A batch ends with the entry that exceeds this.
+const BATCH_BYTES: usize = 64 << 10;
+
 /// One incarnation of an exchange.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
 pub(super) struct Key {
@@ -139,7 +142,24 @@ impl Store {
         self.entries_from(key, EntryId::default())
     }
 
-    pub fn entries_from(&self, key: &Key, first: EntryId) -> impl Iterator<Item = &Entry> {
+    /// Wanted entries from `next` on, which it advances. Reading a batch at a time pins few displaced entries.
+    pub fn batch(&self, key: &Key, next: &mut EntryId, wanted: impl Fn(&Entry) -> bool) -> Vec<Entry> {
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        for entry in self.entries_from(key, *next) {
+            let (node, carry) = entry.id.node.overflowing_add(1);
+            *next = EntryId { time_us: entry.id.time_us.saturating_add(carry.into()), node };
+            if wanted(entry) {
+                entries.push(entry.clone());
+                bytes += entry.bytes();
+            }
+            if bytes > BATCH_BYTES {
+                break;
+            }
+        }
+        entries
+    }
+
+    fn entries_from(&self, key: &Key, first: EntryId) -> impl Iterator<Item = &Entry> {
         self.histories
             .get(key)
             .into_iter()

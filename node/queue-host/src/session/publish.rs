@@ -37,7 +37,7 @@ impl Session {
     }
 
     /// Lets even a first publish wait for its queue to have a leader, for callers that have nobody to pass a rejection on to.
-    pub(crate) fn wait_for_leaders(&mut self) {
+    pub fn wait_for_leaders(&mut self) {
         self.waits_for_leaders = true;
     }
 
