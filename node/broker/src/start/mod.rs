@@ -145,6 +145,7 @@ impl Broker {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         self.dead_letters().drain().await;
+        self.router.history.hand_over().await;
         self.legacy.leave_legacy_store().await;
         let (queues, metadata) = (Arc::clone(&self.hosts), self.metadata.host().cloned());
         let stores = self.stores.clone();
