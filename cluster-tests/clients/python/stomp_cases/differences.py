@@ -72,3 +72,16 @@ def test_a_refused_subscription_leaves_no_queue(case: Case) -> None:
         client.send(command, destination="/topic/other")
         client.fails("access_refused")
     becomes(case.queues, {})
+
+
+def test_a_transaction_with_a_refused_send_commits_nothing(case: Case) -> None:
+    client = case.raw()
+    client.call("SEND", destination="q")
+    client.call("SUBSCRIBE", destination="q", ack="client")
+    client.send("BEGIN", transaction="t")
+    client.send("ACK", id=client.expect("MESSAGE").headers["ack"], transaction="t")
+    client.send("SEND", destination="/topic/a/b", transaction="t")
+    client.send("COMMIT", transaction="t", receipt="c")
+    client.expect("ERROR", message="Invalid destination")
+    client.fails("Bad transaction", receipt_id="c")
+    case.holds("q", 1)

@@ -48,6 +48,8 @@ pub enum Fault {
     Cancelled { subscription: Option<Box<str>>, reason: String },
     #[error("Invalid transaction identifier: {name:?}")]
     UnknownTransaction { name: String },
+    #[error("A SEND of the transaction was refused, so none of it is committed")]
+    IncompleteTransaction,
     #[error("{code} - {0}", code = reply_name(.0).to_uppercase())]
     Broker(#[from] BrokerError),
     #[error("PRECONDITION_FAILED - {0}")]
@@ -106,7 +108,7 @@ impl Fault {
             Fault::UnknownSubscription => "No subscription found",
             Fault::NoSubscription { .. } => "Subscription not found",
             Fault::Cancelled { .. } => "Server cancelled subscription",
-            Fault::UnknownTransaction { .. } => "Bad transaction",
+            Fault::UnknownTransaction { .. } | Fault::IncompleteTransaction => "Bad transaction",
             Fault::Broker(error) => reply_name(error),
             Fault::UnknownDelivery(_)
             | Fault::Unacceptable(_)

@@ -27,6 +27,8 @@ pub struct Transactions {
 struct Transaction {
     sends: Vec<Frame>,
     acknowledgements: Vec<Acknowledgement>,
+    /// A SEND was refused. The client may have sent its COMMIT before it saw the ERROR.
+    incomplete: bool,
     bytes: usize,
 }
 
@@ -66,13 +68,21 @@ impl Connection {
 
     /// Keeps a SEND, and its receipt, for the commit.
     pub(super) fn defer_send(&mut self, frame: &Frame, headers: &Headers<'_>) -> Result<(), Fault> {
+        let name = required(headers, "transaction")?;
+        self.buffer_send(name, frame, headers).inspect_err(|_| {
+            if let Some(transaction) = self.transactions.open.get_mut(name) {
+                transaction.incomplete = true;
+            }
+        })
+    }
+
+    fn buffer_send(&mut self, name: &str, frame: &Frame, headers: &Headers<'_>) -> Result<(), Fault> {
         // All recoverable faults are found now, so that none stops a commit halfway and leaves the connection open.
         if let destination @ Destination::Queue(_) = self.envelope(frame, headers)?.destination {
             arguments::queue(&destination, headers)?;
         }
         let limit = self.stomp.settings.max_transaction_messages;
-        let transaction =
-            self.grow_transaction(required(headers, "transaction")?, size_of::<Frame>() + frame.size())?;
+        let transaction = self.grow_transaction(name, size_of::<Frame>() + frame.size())?;
         if transaction.sends.len() >= limit {
             return Err(BrokerError::from(Precondition::TransactionTooLong { limit }).into());
         }
@@ -96,7 +106,10 @@ impl Connection {
     }
 
     pub(super) async fn commit(&mut self, headers: &Headers<'_>) -> Result<(), Fault> {
-        let Transaction { sends, acknowledgements, .. } = self.take_transaction(headers)?;
+        let Transaction { sends, acknowledgements, incomplete, .. } = self.take_transaction(headers)?;
+        if incomplete {
+            return Err(Fault::IncompleteTransaction);
+        }
         let mut allowance = 0_usize;
         for frame in sends {
             // An alarm does not stop it: the messages are in memory already, and publishing them frees that.
