@@ -4,6 +4,7 @@ import os
 import signal
 
 from .case import Case, equal
+from .raw import frame
 
 WINDOW, MESSAGES = 200, 2000
 
@@ -11,6 +12,7 @@ WINDOW, MESSAGES = 200, 2000
 def test_without_a_majority_receipts_wait_and_a_client_that_leaves_is_released(case: Case) -> None:
     sender, leaver = case.raw(heart_beat="0,1000"), case.raw()
     sender.call("SEND", destination="replicated", x_queue_type="quorum")
+    leaver.call("SEND", destination="/amq/queue/replicated")
     leaver.call("SEND", destination="local")
     leaver.call("SUBSCRIBE", destination="local", ack="client")
     leaver.expect("MESSAGE")
@@ -20,6 +22,9 @@ def test_without_a_majority_receipts_wait_and_a_client_that_leaves_is_released(c
         os.kill(node["pid"], signal.SIGSTOP)
     try:
         sender.send("SEND", destination="replicated", receipt="r")
+        # The first is more than a queue takes without replying, so the others are held back.
+        leaver.send("SEND", b"x" * (3 << 20), destination="/amq/queue/replicated")
+        leaver.socket.sendall(frame("SEND", destination="/amq/queue/replicated") * 10)
         leaver.send("SUBSCRIBE", destination="/amq/queue/replicated")
         leaver.close()
         watcher.expect("MESSAGE", redelivered="true")
@@ -29,7 +34,7 @@ def test_without_a_majority_receipts_wait_and_a_client_that_leaves_is_released(c
         for node in case.nodes[1:]:
             os.kill(node["pid"], signal.SIGCONT)
     sender.expect("RECEIPT", receipt_id="r")
-    case.holds("replicated", 2)
+    case.holds("replicated", 14)
 
 
 def test_receipted_messages_survive_the_death_of_their_leader(case: Case) -> None:

@@ -113,6 +113,11 @@ impl FramedSocket {
         self.left_at.is_some_and(|at| at.elapsed() >= time)
     }
 
+    /// Whether the rest of the input is at most a socket's buffer. That of a WebSocket may inflate a thousandfold.
+    pub fn has_bounded_rest(&self) -> bool {
+        self.ended.is_some() || (self.left_at.is_some() && self.transport.framing() == Framing::Stream)
+    }
+
     /// Whether the client has left so many replies unread that its frames should wait.
     pub fn is_full(&self) -> bool {
         self.unsent_replies >= MAX_UNSENT_REPLIES

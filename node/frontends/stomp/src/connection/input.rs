@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use warren_broker::Hold;
+use warren_env::time::Instant;
 use warren_proto::stomp::{Frame, Headers};
 
 use super::{BATCH_BYTES, CONFIRM_TIMEOUT, Connection, GRACE};
@@ -78,21 +79,32 @@ impl Connection {
         if self.receipts.is_full() || self.socket.is_full() { Hold::Queues } else { Hold::Nothing }
     }
 
+    /// Whether slow queues no longer hold frames back. A client that has left cannot be slowed down, and its
+    /// subscriptions must end. The session still brings its messages to their queues after it is closed.
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.socket.has_been_gone(GRACE) && self.socket.has_bounded_rest()
+    }
+
     async fn wait_out(&mut self, hold: fn(&Self) -> Hold) -> Result<(), End> {
         self.session.flush();
+        let since = Instant::now();
         loop {
             let reason = hold(self);
             self.registration.connection().set_hold(reason);
             // What a client sent before it left still counts, but an alarm can last for hours.
             let patience = match reason {
                 Hold::Nothing => return Ok(()),
+                Hold::Queues if self.is_abandoned() => return Ok(()),
                 Hold::Queues => CONFIRM_TIMEOUT,
                 Hold::Alarm => GRACE,
             };
-            if self.socket.has_been_gone(patience) {
+            let is_overdue = |this: &Self| this.socket.has_been_gone(patience) && since.elapsed() >= patience;
+            if is_overdue(self) {
                 return Err(End::Lost(io::Error::other("the client left while it was blocked")));
             }
-            let has_changed = |this: &Self| hold(this) != reason || this.socket.has_been_gone(patience);
+            let has_changed = |this: &Self| {
+                hold(this) != reason || is_overdue(this) || (reason == Hold::Queues && this.is_abandoned())
+            };
             Box::pin(self.wait_until(Duration::MAX, has_changed)).await?;
         }
     }

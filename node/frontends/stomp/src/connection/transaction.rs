@@ -9,10 +9,11 @@ use std::collections::HashMap;
 use warren_broker::BrokerError;
 use warren_broker::error::Precondition;
 use warren_broker::session::unacked::UnknownTag;
+use warren_env::time::Instant;
 use warren_proto::stomp::{Destination, Frame, Headers};
 
 use super::acknowledge::Acknowledgement;
-use super::{BATCH_BYTES, CONFIRM_TIMEOUT, Connection};
+use super::{BATCH_BYTES, CONFIRM_TIMEOUT, Connection, TEARDOWN_TIMEOUT};
 use crate::arguments::{self, required};
 use crate::fault::Fault;
 
@@ -114,7 +115,7 @@ impl Connection {
         for frame in sends {
             // An alarm does not stop it: the messages are in memory already, and publishing them frees that.
             if allowance == 0 || self.session.is_saturated() {
-                self.await_queues(|this| !this.session.is_blocked()).await?;
+                self.await_queues(|this| !this.session.is_blocked() || this.is_abandoned()).await?;
                 allowance = BATCH_BYTES;
             }
             allowance = allowance.saturating_sub(frame.size());
@@ -135,7 +136,11 @@ impl Connection {
         Ok(())
     }
 
+    /// Gives up sooner once the client has left, whose unsettled messages then return to their queues.
     async fn await_queues(&mut self, is_done: impl Fn(&Self) -> bool) -> Result<(), Fault> {
-        self.wait_until(CONFIRM_TIMEOUT, is_done).await?.then_some(()).ok_or(Fault::QueueTimeout)
+        let since = Instant::now();
+        let is_overdue = |this: &Self| this.socket.left_at().is_some() && since.elapsed() >= TEARDOWN_TIMEOUT;
+        self.wait_until(CONFIRM_TIMEOUT, |this| is_done(this) || is_overdue(this)).await?;
+        is_done(self).then_some(()).ok_or(Fault::QueueTimeout)
     }
 }
