@@ -85,3 +85,19 @@ def test_a_transaction_with_a_refused_send_commits_nothing(case: Case) -> None:
     client.expect("ERROR", message="Invalid destination")
     client.fails("Bad transaction", receipt_id="c")
     case.holds("q", 1)
+
+
+def test_messages_can_be_settled_after_their_subscription_has_ended(case: Case) -> None:
+    client = case.client()
+    client.send("q", *"abcde")
+    client.subscribe("q", ack="client")
+    ids = [client.get().headers["ack"] for _ in "abcde"]
+    client.call("begin", "t")
+    client.call("ack", ids[1], "t")
+    client.call("unsubscribe", "s")
+    client.call("commit", "t")
+    client.call("nack", ids[3])
+    client.subscribe("q")
+    equal(client.bodies(2), "cd")
+    client.close()
+    case.holds("q", 1)

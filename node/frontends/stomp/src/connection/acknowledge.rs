@@ -35,7 +35,8 @@ impl AckMode {
 
 /// What an ACK or a NACK asks for.
 pub struct Acknowledgement {
-    consumer: Bytes,
+    /// `None` if nothing is left of its subscription.
+    consumer: Option<Bytes>,
     pub delivery_tag: u64,
     settlement: Settlement,
 }
@@ -67,9 +68,12 @@ impl Connection {
         let (consumer, session, delivery_tag) =
             parse_id(id).ok_or(InvalidHeader { name, expected: "the id of a MESSAGE" })?;
         // After a reconnect, the same tags stand for another message.
-        let known = self.subscriptions.get_key_value(consumer.as_bytes()).filter(|_| session == self.state.session_id);
-        let (consumer, _) = known.ok_or_else(|| Fault::NoSubscription { id: id.to_owned() })?;
-        let acknowledgement = Acknowledgement { consumer: consumer.clone(), delivery_tag, settlement };
+        if session != self.state.session_id {
+            return Err(Fault::NoSubscription { id: id.to_owned() });
+        }
+        let live = self.subscriptions.get_key_value(consumer.as_bytes()).map(|(tag, _)| tag);
+        let consumer = live.or_else(|| self.ended.get_key_value(consumer.as_bytes()).map(|(tag, _)| tag)).cloned();
+        let acknowledgement = Acknowledgement { consumer, delivery_tag, settlement };
         match headers.text("transaction")? {
             Some(transaction) => self.defer_acknowledgement(transaction, acknowledgement),
             None => self.settle(acknowledgement),
@@ -78,11 +82,27 @@ impl Connection {
 
     pub(super) fn settle(&mut self, acknowledgement: Acknowledgement) -> Result<(), Fault> {
         let Acknowledgement { consumer, delivery_tag, settlement } = acknowledgement;
-        if let Some(AckMode::Client { unsettled }) = self.subscriptions.get_mut(&consumer).map(|found| &mut found.ack)
-            && let Ok(last) = unsettled.binary_search(&delivery_tag)
+        let earlier = consumer.and_then(|consumer| self.take_covered(&consumer, delivery_tag)).unwrap_or_default();
+        Ok(earlier.into_iter().chain([delivery_tag]).try_for_each(|tag| self.session.settle(tag, false, settlement))?)
+    }
+
+    /// Forgets a delivery with `ack:client` and the earlier ones of its subscription, and returns the latter.
+    fn take_covered(&mut self, consumer: &Bytes, delivery_tag: u64) -> Option<Vec<u64>> {
+        let take = |unsettled: &mut VecDeque<u64>| {
+            let last = unsettled.binary_search(&delivery_tag).ok()?;
+            Some(unsettled.drain(..=last).take(last).collect::<Vec<_>>())
+        };
+        if let Some(AckMode::Client { unsettled }) = self.subscriptions.get_mut(consumer).map(|live| &mut live.ack)
+            && let Some(earlier) = take(unsettled)
         {
-            return Ok(unsettled.drain(..=last).try_for_each(|tag| self.session.settle(tag, false, settlement))?);
+            return Some(earlier);
         }
-        Ok(self.session.settle(delivery_tag, false, settlement)?)
+        let ended = self.ended.get_mut(consumer)?;
+        let earlier = ended.iter_mut().find_map(take);
+        ended.retain(|unsettled| !unsettled.is_empty());
+        if ended.is_empty() {
+            self.ended.remove(consumer);
+        }
+        earlier
     }
 }

@@ -9,7 +9,7 @@ mod send;
 mod subscribe;
 mod transaction;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,6 +64,8 @@ pub struct Connection {
     declared: FxHashSet<GroupId>,
     /// By consumer tag.
     subscriptions: HashMap<Bytes, subscribe::Subscription>,
+    /// The unsettled delivery tags of each ended subscription with `ack:client`. A consumer tag can be used again.
+    ended: HashMap<Bytes, Vec<VecDeque<u64>>>,
     /// The last `prefetch-count`. As in RabbitMQ, it also holds for later subscriptions without one.
     prefetch: u16,
     scratch: Scratch,
@@ -105,6 +107,7 @@ impl Connection {
             transactions: Default::default(),
             declared: FxHashSet::default(),
             subscriptions: HashMap::new(),
+            ended: HashMap::new(),
             prefetch: 0,
             scratch: Scratch::default(),
             stomp,

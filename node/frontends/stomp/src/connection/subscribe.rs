@@ -176,7 +176,7 @@ impl Connection {
             self.session.cancelled(&tag);
             self.wait_until(TEARDOWN_TIMEOUT, is_done).await?;
         }
-        self.subscriptions.remove(&tag);
+        self.end_subscription(&tag);
         if let Some(queue) = durable_queue {
             let deleting = self.stomp.broker.topology().queue_delete(&self.caller, &queue, false, false);
             self.socket.while_waiting(deleting).await?;
@@ -200,9 +200,20 @@ impl Connection {
         }
     }
 
+    /// Its messages can still be settled afterwards.
+    fn end_subscription(&mut self, tag: &[u8]) -> Option<Subscription> {
+        let (tag, mut subscription) = self.subscriptions.remove_entry(tag)?;
+        if let AckMode::Client { unsettled } = &mut subscription.ack
+            && !unsettled.is_empty()
+        {
+            self.ended.entry(tag).or_default().push(std::mem::take(unsettled));
+        }
+        Some(subscription)
+    }
+
     /// Forgets a subscription whose consumer has ended, and tells the client.
     pub(super) fn report_cancelled(&mut self, tag: &[u8], reason: String) {
-        if let Some(subscription) = self.subscriptions.remove(tag) {
+        if let Some(subscription) = self.end_subscription(tag) {
             self.socket.send_error(&Fault::Cancelled { subscription: subscription.id, reason }, None);
         }
     }
