@@ -73,13 +73,13 @@ impl Connection {
         }
     }
 
-    /// Handles the events that were `taken` already, those that wait, and a tick that is due.
-    pub(super) fn catch_up(&mut self, taken: impl IntoIterator<Item = SessionEvent>) -> Result<(), Fault> {
+    /// Handles the events that were postponed or `taken`, those that wait, and a tick that is due.
+    pub(super) fn catch_up(&mut self, taken: Option<SessionEvent>) -> Result<(), Fault> {
         // First, so that nothing is delivered with a permission that is gone.
         if self.registration.check_access(&self.caller)? {
             self.revoke_subscriptions();
         }
-        taken.into_iter().try_for_each(|event| self.handle_event(event))?;
+        std::mem::take(&mut self.postponed).into_iter().chain(taken).try_for_each(|event| self.handle_event(event))?;
         for _ in 0..EVENTS_PER_BATCH {
             self.pace_deliveries();
             let Some(event) = self.events.try_recv() else { break };

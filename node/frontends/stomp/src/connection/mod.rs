@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use warren_broker::alarms::Resources;
 use warren_broker::operations::Context;
 use warren_broker::stats::Protocol;
-use warren_broker::{EventReceiver, Publisher, Session};
+use warren_broker::{EventReceiver, Publisher, Session, SessionEvent};
 use warren_connection::{OpenConnection, Registration};
 use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
@@ -48,6 +48,8 @@ pub struct Connection {
     registration: Registration,
     session: Session,
     events: EventReceiver,
+    /// Events that came while the session was busy.
+    postponed: Vec<SessionEvent>,
     alarms: watch::Receiver<Resources>,
     next_tick: Instant,
     /// The time between ticks; zero if something has happened since the last.
@@ -98,6 +100,7 @@ impl Connection {
             registration,
             session,
             events,
+            postponed: Vec::new(),
             alarms: broker.alarms().changes(),
             next_tick: Instant::now(),
             pause: Duration::ZERO,

@@ -73,9 +73,9 @@ impl Connection {
                 tracing::warn!(queue, reason = error.to_string(), "failed to delete a refused subscription's queue");
             }
         }
-        let events = started?;
+        started?;
         self.add_receipt(headers);
-        self.catch_up(events)
+        self.catch_up(None)
     }
 
     async fn bind(&mut self, destination: &Destination<'_>, queue: &str) -> Result<(), Fault> {
@@ -103,17 +103,12 @@ impl Connection {
         let queue = self.declare(arguments::temporary_queue()).await?.name;
         let name = ShortStr::truncated(&queue);
         let subscription = Subscription { id: Some(destination.into()), ack: AckMode::Auto, queue, topic: None };
-        let events = self.consume(tag, subscription, &FieldTable::new()).await?;
-        self.catch_up(events).map(|()| name)
+        self.consume(tag, subscription, &FieldTable::new()).await?;
+        self.catch_up(None).map(|()| name)
     }
 
-    /// Starts a subscription's consumer. Returns the events that came meanwhile.
-    async fn consume(
-        &mut self,
-        tag: Bytes,
-        subscription: Subscription,
-        table: &FieldTable,
-    ) -> Result<Vec<SessionEvent>, Fault> {
+    /// Starts a subscription's consumer. The caller then catches up with the events that came meanwhile.
+    async fn consume(&mut self, tag: Bytes, subscription: Subscription, table: &FieldTable) -> Result<(), Fault> {
         let limit = self.stomp.settings.max_subscriptions;
         if self.subscriptions.len() >= limit {
             return Err(Fault::TooManySubscriptions { limit });
@@ -135,30 +130,30 @@ impl Connection {
             user: self.caller.user.name.to_string(),
             timeout_ms: None,
         };
-        let events = self.attach(&target, spec).await?;
+        self.attach(&target, spec).await?;
         self.subscriptions.insert(tag, subscription);
-        Ok(events)
+        Ok(())
     }
 
     /// Waits for the queue, but not for long once the client has left or the node closes the connection: the other
     /// subscriptions hold messages meanwhile. What a client sent behind the SUBSCRIBE before it left still counts.
-    async fn attach(&mut self, target: &Arc<QueueTarget>, spec: ConsumerSpec) -> Result<Vec<SessionEvent>, Fault> {
+    async fn attach(&mut self, target: &Arc<QueueTarget>, spec: ConsumerSpec) -> Result<(), Fault> {
         // The session is busy, so its events are kept for later. Those with bodies stay where the budget counts them.
         self.events.pause_deliveries(true);
-        let (mut events, since) = (Vec::new(), Instant::now());
+        let since = Instant::now();
         let mut attaching = pin!(self.session.consume(target, spec));
         loop {
             let deadline = self.socket.left_at().map_or(since + IDLE, |at| at.max(since) + GRACE);
             if deadline <= Instant::now() {
-                return Ok(events);
+                return Ok(());
             }
             self.socket.transport.cooperate().await;
             tokio::select! {
                 biased;
-                attached = &mut attaching => return Ok(attached.map(|()| events)?),
+                attached = &mut attaching => return Ok(attached?),
                 Some(event) = self.events.recv() => match event {
                     SessionEvent::Close(reason) => return Err(Fault::Forced(reason)),
-                    event => events.push(event),
+                    event => self.postponed.push(event),
                 },
                 () = self.socket.wait(Reading::Ahead, deadline) => {}
             }
