@@ -101,3 +101,8 @@ def test_messages_can_be_settled_after_their_subscription_has_ended(case: Case) 
     equal(client.bodies(2), "cd")
     client.close()
     case.holds("q", 1)
+
+
+def test_a_line_end_in_a_queues_name_loses_no_message(case: Case) -> None:
+    case.client().send("/queue/jobs\n", "a")
+    case.holds("jobs", 1)

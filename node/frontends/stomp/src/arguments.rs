@@ -5,7 +5,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use md5::{Digest, Md5};
 use warren_broker::operations::QueueSpec;
 use warren_proto::amqp091::ShortStr;
-use warren_proto::stomp::{Destination, Headers, InvalidHeader};
+use warren_proto::stomp::{Destination, DestinationError, Headers, InvalidHeader};
 use warren_proto::table::{FieldTable, FieldValue};
 
 use crate::fault::Fault;
@@ -39,7 +39,15 @@ pub fn name<'a>(headers: &'a Headers<'_>, name: &'static str) -> Result<Option<&
 
 pub fn destination<'a>(headers: &'a Headers<'_>) -> Result<Destination<'a>, Fault> {
     let text = required(headers, "destination")?;
-    Destination::parse(text).map_err(|cause| Fault::Destination { destination: text.to_owned(), cause })
+    let destination = match Destination::parse(text) {
+        // A declare drops line ends from the name, and messages must go to the queue that it makes.
+        Ok(Destination::Queue(name)) if name.contains(['\r', '\n']) => match name.replace(['\r', '\n'], "") {
+            name if name.is_empty() => Err(DestinationError::Blank),
+            name => Ok(Destination::Queue(name.into())),
+        },
+        parsed => parsed,
+    };
+    destination.map_err(|cause| Fault::Destination { destination: text.to_owned(), cause })
 }
 
 pub fn durable(headers: &Headers<'_>) -> Option<bool> {
