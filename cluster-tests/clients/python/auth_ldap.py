@@ -85,12 +85,13 @@ def permissions(s: Scenario) -> None:
         ("alice", "bob-1", False),
         ("bob", "blue-1", False),
         ("bob", "negated-missing", False),
-        ("bob", "negated-or", True),
         ("j.r", "j.r-1", True),
     ]:
         s.equal(f"{user} declares {name}", declares(login(s, PASSWORD, user), name), expected)
     bob, outsider = login(s, PASSWORD, "bob"), login(s, PASSWORD, "j.r")
     unlike_rabbitmq(s, "a name is no pattern", not declares(outsider, "jar-1"))
+    for name in ["negated-or", "negated-hidden"]:
+        unlike_rabbitmq(s, f"an unknown answer grants nothing: {name}", not declares(bob, name))
     unlike_rabbitmq(s, "a case may be a string", declares(bob, "as-string"))
     refused(s, "what no case covers", 403, bob.channel().exchange_declare, "bob-1")
     refused(s, "a publisher outside the group", 403, confirming(outsider).basic_publish, "", "j.r-1", b"")

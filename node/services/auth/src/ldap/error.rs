@@ -18,8 +18,6 @@ pub enum LdapError {
     TooLarge { base: String },
     #[error("a login without a password needs auth_ldap.other_bind")]
     NoPassword,
-    #[error("'not' is applied to a missing entry, or to a 'for' without a matching case")]
-    NegatedUnknown,
     #[error("the regular expression {pattern:?} is invalid or too costly")]
     Pattern { pattern: String },
     #[error("the request was aborted")]

@@ -12,7 +12,7 @@ use super::pool::Lease;
 use super::query::{Case, Operand, Query};
 use super::template::{Syntax, Template, Variables};
 
-/// `None` is unknown: the entry is missing, or no case of a `for` applies. That denies, and cannot be negated.
+/// `None` is unknown: the entry is missing, or no case of a `for` applies. That denies, negated or not.
 type Answer = Result<Option<bool>, LdapError>;
 
 pub struct Evaluation<'a> {
@@ -36,30 +36,34 @@ impl Evaluation<'_> {
                 Query::InGroup { group, attribute } => self.exists(group, Some((attribute, self.user_dn))).await,
                 Query::InGroupNested { group, attribute, scope } => self.reaches(group, attribute, *scope).await,
                 Query::For(cases) => self.select(cases).await,
-                Query::Not(inner) => Ok(Some(!self.answer(inner).await?.ok_or(LdapError::NegatedUnknown)?)),
+                Query::Not(inner) => Ok(self.answer(inner).await?.map(|holds| !holds)),
                 Query::And(queries) => self.until(false, queries).await,
                 Query::Or(queries) => self.until(true, queries).await,
                 Query::Equals(left, right) => {
                     let left = self.values(left, Syntax::Text).await?;
-                    Ok(Some(equals(&left, &self.values(right, Syntax::Text).await?)))
+                    let right = self.values(right, Syntax::Text).await?;
+                    Ok(left.zip(right).map(|(left, right)| equals(&left, &right)))
                 }
                 Query::Match { text, pattern } => {
                     let texts = self.values(text, Syntax::Text).await?;
-                    any_matches(&texts, &self.values(pattern, Syntax::Regex).await?).map(Some)
+                    let patterns = self.values(pattern, Syntax::Regex).await?;
+                    texts.zip(patterns).map(|(texts, patterns)| any_matches(&texts, &patterns)).transpose()
                 }
             }
         })
     }
 
-    /// Stops at the first `decisive` answer. As in RabbitMQ, unknown counts as false, except from the last query.
+    /// Stops at the first `decisive` answer. Without one, an unknown answer might have been it.
     async fn until(&mut self, decisive: bool, queries: &[Query]) -> Answer {
-        let Some((last, others)) = queries.split_last() else { return Ok(Some(!decisive)) };
-        for query in others {
-            if self.holds(query).await? == decisive {
-                return Ok(Some(decisive));
+        let mut result = Some(!decisive);
+        for query in queries {
+            match self.answer(query).await? {
+                Some(answer) if answer == decisive => return Ok(Some(decisive)),
+                Some(_) => {}
+                None => result = None,
             }
         }
-        self.answer(last).await
+        Ok(result)
     }
 
     async fn select(&mut self, cases: &[Case]) -> Answer {
@@ -84,7 +88,8 @@ impl Evaluation<'_> {
         let (mut members, mut seen, mut bytes) = (VecDeque::from([self.user_dn.to_owned()]), HashSet::new(), 0);
         while let Some(member) = members.pop_front() {
             let search = Search { base, scope, having: Some((attribute, &member)), attribute: None };
-            for parent in self.search(search).await?.unwrap_or_default() {
+            let Some(parents) = self.search(search).await? else { return Ok(None) };
+            for parent in parents {
                 let name = comparable(&parent.dn);
                 if name == target {
                     return Ok(Some(true));
@@ -101,15 +106,16 @@ impl Evaluation<'_> {
         Ok(Some(false))
     }
 
-    async fn values(&mut self, operand: &Operand, syntax: Syntax) -> Result<Vec<String>, LdapError> {
+    async fn values(&mut self, operand: &Operand, syntax: Syntax) -> Result<Option<Vec<String>>, LdapError> {
         match operand {
-            Operand::String(text) => Ok(vec![text.fill(self.variables, syntax)]),
+            Operand::String(text) => Ok(Some(vec![text.fill(self.variables, syntax)])),
             Operand::Attribute { entry, name } => {
                 let base = &entry.fill(self.variables, Syntax::Dn);
                 // RabbitMQ takes the first entry at or below the DN that has the attribute.
                 let search = Search { base, scope: Scope::Subtree, having: None, attribute: Some(name) };
-                let entries = self.search(search).await?.unwrap_or_default();
-                Ok(entries.into_iter().map(|entry| entry.values).find(|values| !values.is_empty()).unwrap_or_default())
+                let Some(entries) = self.search(search).await? else { return Ok(None) };
+                let values = entries.into_iter().map(|entry| entry.values).find(|values| !values.is_empty());
+                Ok(Some(values.unwrap_or_default()))
             }
         }
     }
