@@ -170,8 +170,20 @@ def failover(s: Scenario) -> None:
             first.kill()
             first.wait()
             s.check("a dead server is passed over", admits(s, "alice"))
-    with slapd(s):
+    with slapd(s) as first:
         s.check("a server that failed is used again", eventually(lambda: admits(s, "alice"), 30))
+        if not s.options.rabbitmq:
+            silence(s, first)
+
+
+def silence(s: Scenario, server: subprocess.Popen) -> None:
+    def is_skipped() -> bool:
+        return not admits(s, "alice") and "skipped until it answers" in s.options.log.read_text()
+
+    server.send_signal(signal.SIGSTOP)
+    s.check("logins stop waiting for a silent server", eventually(is_skipped, 90))
+    server.send_signal(signal.SIGCONT)
+    s.check("until it answers", eventually(lambda: admits(s, "alice"), 60))
 
 
 def is_stopped(pid: int) -> bool:
@@ -207,6 +219,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--case", choices=CASES, required=True)
     parser.add_argument("--ctl", required=True, help="the node's control command, as a JSON list")
     parser.add_argument("--rabbitmq", action="store_true", help="expect RabbitMQ's results where they differ")
+    parser.add_argument("--log", type=Path, help="the log of a Warren node")
     for listener in ["http", "mqtt", "tls"]:
         parser.add_argument(f"--{listener}", type=int, required=True, help="port of this listener")
 

@@ -32,6 +32,7 @@ fn passes(case: &str, logged: &[&str]) {
         .arg("--mqtt", mqtt)
         .arg("--tls", tls)
         .arg("--listen", ldap)
+        .arg("--log", cluster[0].log_path().display())
         .arg("--pki", pki.path(""))
         .arg("--ctl", &crate::amqp10::describe(&cluster[0])["ctl"])
         .pass();

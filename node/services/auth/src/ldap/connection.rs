@@ -1,8 +1,11 @@
 //! One connection to one server, and the two operations that the backend needs. The caller bounds their time.
 
+use std::time::Duration;
+
 use ldap3::{
     DerefAliases, Ldap, LdapConnAsync, LdapConnSettings, LdapResult, Scope, SearchEntry, SearchOptions, StdStream,
 };
+use socket2::{SockRef, TcpKeepalive};
 use tokio::task::JoinSet;
 use url::Host;
 use warren_net::TlsConnector;
@@ -11,6 +14,8 @@ use super::error::{LdapError, code};
 
 /// Bytes that the entries of one search may take: several thousand groups.
 pub const MAX_RESULT_BYTES: usize = 1 << 20;
+/// Ends a request to a host that has vanished, even with `timeout = infinity`.
+const KEEPALIVE: Duration = Duration::from_secs(15);
 /// Asks for no attribute.
 const NO_ATTRIBUTES: &str = "1.1";
 
@@ -89,6 +94,7 @@ impl Connection {
         #[allow(clippy::disallowed_methods, reason = "ldap3 takes only the system's sockets")]
         let socket = tokio::net::TcpStream::connect(format!("{host}:{port}")).await?;
         socket.set_nodelay(true)?;
+        SockRef::from(&socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE))?;
         let mut settings = LdapConnSettings::new().set_std_stream(StdStream::Tcp(socket.into_std()?));
         if let Some(tls) = tls {
             settings = settings.set_config(tls.connector.config()).set_starttls(tls.starttls);

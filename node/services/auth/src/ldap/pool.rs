@@ -27,14 +27,31 @@ pub struct PoolConfig {
     pub log: bool,
 }
 
+impl PoolConfig {
+    async fn connect(&self, server: usize) -> Result<Connection, ldap3::LdapError> {
+        Connection::open(&self.servers[server], self.port, self.tls.as_ref()).await
+    }
+}
+
 pub struct Pool {
-    pub config: PoolConfig,
+    pub config: Arc<PoolConfig>,
     leases: Semaphore,
     logins: Arc<Semaphore>,
     /// Most recently used last.
     idle: Arc<Mutex<Vec<Idle>>>,
     /// By server.
     failed_at: Mutex<Vec<Option<Instant>>>,
+    probes: Vec<Arc<Mutex<Probe>>>,
+}
+
+/// A request that timed out may only have been slow, so a probe decides whether its server is silent.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Probe {
+    #[default]
+    Idle,
+    Running,
+    /// Requests skip the server. Otherwise each would spend the time that the chain's next backend needs.
+    Unanswered,
 }
 
 struct Link {
@@ -56,7 +73,8 @@ impl Pool {
             logins: Arc::new(Semaphore::new(config.size.div_ceil(2))),
             idle: Arc::default(),
             failed_at: Mutex::new(vec![None; config.servers.len()]),
-            config,
+            probes: config.servers.iter().map(|_| Arc::default()).collect(),
+            config: Arc::new(config),
         }
     }
 
@@ -106,6 +124,30 @@ impl Pool {
         let mut servers: Vec<usize> = (0..failed_at.len()).collect();
         servers.sort_by_key(|server| failed_at[*server].filter(|at| now.duration_since(*at) < DEMOTION));
         servers
+    }
+
+    /// Binds anonymously in the background, until the server answers or refuses in time.
+    fn probe(&self, server: usize) {
+        let (config, state) = (Arc::clone(&self.config), Arc::clone(&self.probes[server]));
+        match &mut *state.lock() {
+            state @ Probe::Idle => *state = Probe::Running,
+            Probe::Running | Probe::Unanswered => return,
+        }
+        let unanswered = Arc::clone(&state);
+        let probing = tokio::spawn(async move {
+            loop {
+                let bind = async { config.connect(server).await?.bind(&Identity::Anonymous).await };
+                if timeout(config.timeout, bind).await.is_ok() {
+                    break;
+                }
+                *unanswered.lock() = Probe::Unanswered;
+            }
+        });
+        // Apart, so that a panic of ldap3 does not leave the server skipped for good.
+        tokio::spawn(async move {
+            let _ = probing.await;
+            *state.lock() = Probe::Idle;
+        });
     }
 
     fn demote(&self, index: usize, reason: String) -> LdapError {
@@ -175,10 +217,16 @@ impl Lease<'_> {
         search: Option<&Search<'_>>,
     ) -> Result<Vec<Entry>, LdapError> {
         let (pool, limit) = (self.pool, self.pool.config.timeout);
+        if *pool.probes[server].lock() == Probe::Unanswered {
+            return Err(pool.demote(server, "skipped until it answers a probe".to_owned()));
+        }
         match timeout(limit, self.exchange(server, open, search)).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(error)) => Err(pool.demote(server, error.to_string())),
-            Err(_) => Err(pool.demote(server, format!("timed out after {limit:?}"))),
+            Err(_) => {
+                pool.probe(server);
+                Err(pool.demote(server, format!("timed out after {limit:?}")))
+            }
         }
     }
 
@@ -191,7 +239,7 @@ impl Lease<'_> {
         let (config, must_bind) = (&self.pool.config, open.is_none() || search.is_none());
         let mut connection = match open {
             Some(connection) => connection,
-            None => Connection::open(&config.servers[server], config.port, config.tls.as_ref()).await?,
+            None => config.connect(server).await?,
         };
         let bound = if must_bind { connection.bind(&self.identity).await? } else { Ok(()) };
         let answer = match (bound, search) {

@@ -54,6 +54,7 @@ impl LdapSettings {
             ["servers", index] => _ = self.servers.insert(value::position(index), host(text)?),
             ["port"] => self.port = Some(positive(text)?),
             ["connection_pool_size"] => self.pool_size = Some(positive(text)?),
+            ["timeout"] if duration(text)?.is_zero() => return Err(SettingError::Expected("a time above zero")),
             ["timeout"] => self.timeout = Some(duration(text)?),
             ["idle_timeout"] => self.idle_timeout = Some(duration(text)?),
             ["log"] => self.log = matches!(text, "network" | "network_unsafe") || value::boolean(text)?,
