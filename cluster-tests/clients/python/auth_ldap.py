@@ -120,6 +120,7 @@ def queries(s: Scenario) -> None:
         s.check("unless its account is locked", not declares(bob, "bob-2"))
     with slapd(s, "sizelimit 1"):
         unlike_rabbitmq(s, "a failed search denies", not admits(s, "alice"))
+        unlike_rabbitmq(s, "a rejected password is not tried again", not declares(bob, "bob-3"))
 
 
 def lookup(s: Scenario) -> None:
@@ -129,6 +130,8 @@ def lookup(s: Scenario) -> None:
         s.equal("a name may have a filter's characters", tags(s, "c(a)*rol"), set())
         for user, password in [("bob", "wrong"), ("bob", ""), ("ali*", PASSWORD), ("shared", PASSWORD)]:
             refused(s, f"{user} with {password!r}", 403, login, s, password, user)
+        bob = login(s, PASSWORD, "bob")
+    unlike_rabbitmq(s, "a constant query needs no server", declares(bob, "any"))
     with slapd(s, tls(s), locked="cn=broker,o=shop"):
         s.check("a locked service account denies", not admits(s, "bob"))
     for what, settings in [("no TLS", ""), *((name, tls(s, name)) for name in ["untrusted", "expired", "client"])]:

@@ -13,7 +13,7 @@ pub type Key = [u8; 32];
 const ENTRY_OVERHEAD: usize = 128;
 const NODE_CACHE_BYTES: usize = 16 << 20;
 /// A connection remembers what it was allowed, or it would ask for every message.
-const SESSION_CACHE_BYTES: usize = 32 << 10;
+pub const SESSION_CACHE_BYTES: usize = 32 << 10;
 const SESSION_CACHE_TTL: Duration = Duration::from_secs(60);
 
 pub fn key(kind: &str, request: &str) -> Key {
@@ -90,6 +90,14 @@ impl Cache {
         }
     }
 
+    /// Takes time in proportion to the entries.
+    pub fn remove(&mut self, key: &Key) {
+        if let Some(reply) = self.replies.remove(key) {
+            self.bytes -= ENTRY_OVERHEAD + reply.len();
+            self.inserted.retain(|(_, other)| other != key);
+        }
+    }
+
     pub fn clear(&mut self) {
         *self = Cache::new(self.ttl, self.max_bytes);
     }
@@ -107,6 +115,16 @@ impl Cache {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_reply_that_is_removed_and_inserted_again_gets_a_new_lifetime() {
+        let (now, ttl) = (Instant::now(), Duration::from_secs(15));
+        let mut cache = Cache::new(ttl, ENTRY_OVERHEAD);
+        cache.insert([1; 32], "", now);
+        cache.remove(&[1; 32]);
+        cache.insert([1; 32], "", now + ttl / 2);
+        assert!(cache.get(&[1; 32], now + ttl).is_some());
+    }
 
     #[test]
     fn replies_leave_by_age_and_by_size() {
