@@ -5,7 +5,7 @@ use super::syntax::Assignment;
 use crate::secrets::Scheme;
 
 /// What stands before an encrypted value.
-const PREFIX: &str = "encrypted:";
+pub const PREFIX: &str = "encrypted:";
 /// The keys that say how values are decrypted begin with this.
 const DECODER: &str = "config_entry_decoder.";
 /// Their pattern.

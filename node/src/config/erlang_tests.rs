@@ -176,7 +176,8 @@ fn ldap_settings_have_twins_and_count_only_if_the_backend_is_used() {
         (r#"{ssl_options, [{server_name_indication, "h"}]}"#, "ssl_options.sni = h"),
         ("{tag_queries, []}", "queries.tags = []"),
     ] {
-        assert_eq!(twins(app, entry).replace("auth_ldap.", ""), lines);
+        let sections = format!("{{auth_backends, [ldap]}}]}}, {{{app}, [{entry}");
+        assert_eq!(twins("rabbit", &sections).replace("auth_ldap.", ""), format!("auth_backends.1 = ldap; {lines}"));
     }
     let terms = format!("[{{{app}, [{{ssl_options, [{{verify_fun, {{own, check}}}}]}}]}}].");
     assert_eq!(load_both("", &terms, "").unwrap().warnings.len(), 1);

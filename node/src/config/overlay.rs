@@ -25,7 +25,15 @@ const NOT_FROM_ARGUMENTS: [(&str, bool); 2] =
 pub fn apply(lines: &mut Vec<Assignment>, settings: &[Setting], findings: &mut Findings) -> Vec<Assignment> {
     let keys: Vec<&str> = keys::all().map(|(key, _)| *key).chain([encrypted::KEYS]).collect();
     let mut twins: Vec<Assignment> = Vec::new();
+    let uses_ldap = lines.iter().any(may_name_ldap)
+        || settings.iter().any(|setting| erlang::translate(setting, &keys).lines.iter().any(may_name_ldap));
     for setting in settings {
+        // A section that is left over must not stop the boot with a value that has no twin.
+        if !uses_ldap && setting.name().starts_with("rabbitmq_auth_backend_ldap.") {
+            let text = format!("{} has no effect: auth_backends does not name this backend", setting.name());
+            findings.warnings.push(Problem::new(setting.origin(), text));
+            continue;
+        }
         let mut translation = erlang::translate(setting, &keys);
         findings.problems.append(&mut translation.problems);
         translation.ignored.iter().for_each(|ignored| judge(ignored, findings));
@@ -45,6 +53,12 @@ pub fn apply(lines: &mut Vec<Assignment>, settings: &[Setting], findings: &mut F
     }
     lines.extend(twins.iter().cloned());
     twins
+}
+
+/// Values are not decrypted yet, so an encrypted one may name any backend.
+fn may_name_ldap(line: &Assignment) -> bool {
+    line.key.iter().any(|part| part == "auth_backends" || part == "cached_backend")
+        && (line.value.ends_with("ldap") || line.value.starts_with(encrypted::PREFIX))
 }
 
 fn is_withheld(setting: &Setting, line: &Assignment, findings: &mut Findings) -> bool {

@@ -214,8 +214,6 @@ const SHAPES: &[(&str, Shape)] = &[
     ("auth_cache.cached_backend", Shape::Backend),
     ("auth_ldap.dn_lookup_bind|other_bind", Shape::Bind),
     ("auth_ldap.queries.*", Shape::Verbatim),
-    // The backend refuses these, so they stop the start only if it is in use.
-    ("auth_ldap.ssl_options.cacerts|crl_cache|customize_hostname_check|partial_chain|verify_fun", Shape::Verbatim),
     ("auth_oauth2.additional_scopes_key", Shape::Joined(" ")),
     ("auth_oauth2.oauth_providers.*.signing_keys.*", Shape::SigningKey),
     ("auth_oauth2.resource_servers.*.additional_scopes_key", Shape::Joined(" ")),
