@@ -35,7 +35,7 @@ class Visitor extends Ui {
   };
 
   /** @param {string} user */
-  isLoggedInAs = (user) => this.sees(user, this.page.locator('.topbar'));
+  isLoggedInAs = (user) => this.sees(user, this.page.locator('.topbar > span'));
 
   /** The buttons of the login page. */
   async choices() {
