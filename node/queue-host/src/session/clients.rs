@@ -73,6 +73,10 @@ pub(super) struct Clients {
 }
 
 impl Clients {
+    pub fn len(&self) -> usize {
+        self.slots.len()
+    }
+
     pub fn get(&self, group: &GroupId) -> Option<&QueueClient> {
         self.slots.get(group).map(|slot| &*slot.client)
     }

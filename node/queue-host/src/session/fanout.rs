@@ -18,7 +18,7 @@ use super::admission::MAX_PENDING;
 use super::queue_client::{BYTES_SOFT_LIMIT, PendingPublish};
 
 /// Targets from which a route counts as wide.
-const WIDE: usize = 32;
+pub(super) const WIDE: usize = 32;
 /// Copies that a session gathers for wide routes before it starts a backlog.
 const DIRECT_COPIES: usize = 2048;
 /// Messages that a queue gets in one turn, and that fill the backlog.

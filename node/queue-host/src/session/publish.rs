@@ -8,7 +8,7 @@ use warren_proto::ids::{GroupId, NodeId, SessionRef};
 
 use super::Session;
 use super::confirms::{Cause, Resolved, Token, UNREPORTED, Unroutable};
-use super::fanout::Backlog;
+use super::fanout::{Backlog, WIDE};
 use super::queue_client::PendingPublish;
 use super::reroute::Addressing;
 use crate::error::BrokerError;
@@ -208,12 +208,17 @@ impl Session {
         if outcome == EnqueueOutcome::Enqueued {
             self.confirm_stranded(group, enqueuer, first..=last);
         }
+        let has_many_queues = self.clients.len() >= WIDE;
         let Some(client) = self.clients.get_mut(&group) else { return };
         if client.enqueuer != enqueuer {
             return;
         }
         let confirms = &mut self.confirms;
         let again = client.enqueued(first, last, outcome, leader, now, &mut confirms.resolver(group, Cause::Full));
+        if has_many_queues && !client.has_pending_publishes() {
+            // Frees the empty buffer. Its few kilobytes would stay for each pair of a channel and a queue.
+            drop(client.take_pending());
+        }
         if again && outcome == EnqueueOutcome::UnknownEnqueuer {
             self.renew(group);
         }

@@ -193,7 +193,8 @@ impl Recorder {
         }
         self.totals.iter().for_each(|meter| meter.add_all(&total));
         if self.queues.len() > CACHED_QUEUES {
-            self.queues.clear();
+            self.queues = FxHashMap::default();
+            self.dirty = Vec::new();
         }
     }
 
