@@ -8,8 +8,8 @@ from contextlib import suppress
 
 import scenario
 from growth.amqp import Amqp
-from growth.node import MIB, Node, Refused
-from growth.rows import ROWS, Row, connect_mqtt
+from growth.node import MIB, Node, Refused, report
+from growth.rows import ROWS, Row, connect_mqtt, until
 from pika import spec
 from scenario import Scenario
 
@@ -38,13 +38,15 @@ def accepts_objects(node: Node) -> bool:
 def clean_up(run: Scenario, node: Node, name: str, before: int) -> None:
     """Ends the row's connections and objects, and checks that their memory returns."""
     node.close()
+    # Until the node has seen them end, it may refuse another.
+    until(lambda: not node.api("GET", "connections?columns=name"))
     with node:
         client = Amqp(node)
         client.delete([queue["name"] for queue in node.api("GET", "queues?columns=name") if queue["name"][0] in "qt"])
         made = [exchange["name"] for exchange in node.api("GET", "exchanges?columns=name") if exchange["name"].startswith("e")]
         client.all(spec.Exchange.Delete(exchange=exchange) for exchange in made)
     peak = node.take_peak()
-    print(f"{name}: peak {peak // MIB} MiB")
+    report(f"{name}: peak {peak // MIB} MiB")
     run.check(f"{name} stays within the node's memory", peak < run.options.total * MIB, f"{peak // MIB} MiB")
     returned = scenario.eventually(lambda: outside_caches(node) < before + RESIDUE, 30, every=0.3)
     run.check(f"the memory of {name} returns", returned, json.dumps(node.memory()))
@@ -59,7 +61,7 @@ def measure(run: Scenario, node: Node, name: str, row: Row, count: int) -> dict[
         ended, memory = node.processor_seconds(), node.memory()
         work[step] = (memory["total"]["allocations"] - allocations, ended - seconds)
         share = 100 * memory["objects"]["unaccounted"] / memory["total"]["allocated"]
-        print(f"{name} x{count} {step}: {(outside_caches(node) - before) // count} bytes each, {share:.0f} % unaccounted")
+        report(f"{name} x{count} {step}: {(outside_caches(node) - before) // count} bytes each, {share:.0f} % unaccounted")
         allocations, seconds = node.memory()["total"]["allocations"], node.processor_seconds()
     clean_up(run, node, f"{name} x{count}", before)
     return work
@@ -106,7 +108,7 @@ def main(run: Scenario) -> None:
         small, large = (measure(run, node, name, row, size) for size in (count // 10, count))
         for step, (allocations, seconds) in large.items():
             # Processor time also shows searches that allocate nothing, but it is too noisy to assert.
-            print(f"{name} {step}: allocations {small[step][0]} -> {allocations}, seconds {small[step][1]:.2f} -> {seconds:.2f}")
+            report(f"{name} {step}: allocations {small[step][0]} -> {allocations}, seconds {small[step][1]:.2f} -> {seconds:.2f}")
             run.check(f"{name}: {step} takes linear work", allocations <= MAX_RATIO * (small[step][0] + BASE_ALLOCATIONS))
         if row.floods:
             flood(run, node, name, row)

@@ -3,12 +3,18 @@
 import base64
 import json
 import socket
+import sys
 import urllib.request
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
 MIB = 1 << 20
+
+
+def report(figures: str) -> None:
+    """Standard output is for the verdict alone."""
+    print(figures, file=sys.stderr)
 
 
 class Refused(Exception):

@@ -20,7 +20,7 @@ from streams import frames as stream
 
 from . import stomp_rows
 from .amqp import Amqp, message, method, send_in_background
-from .node import Node, Refused
+from .node import Node, Refused, report
 
 Steps = Iterator[str]
 QUOTA_EXCEEDED = 0x97
@@ -206,10 +206,24 @@ def fanout(protocol: str, node: Node, count: int, _: str) -> Steps:
         for link in [sender.sender("/exchanges/amq.fanout") for _ in range(10)]:
             for _ in range(messages // 10):
                 sender.transfer(link, settled=True)
-        sender.echo()
+            # The session's window holds only a few hundred transfers.
+            sender.flow(echo=True)
+            sender.expect("flow", handle=None, next_in=sender.next_out)
     until(lambda: client.ready(names[0]) == client.ready(names[-1]) == messages)
     yield "burst"
     client.call(spec.Exchange.Unbind(destination="amq.fanout", source="amq.topic", routing_key="t"))
+
+
+def publishers(node: Node, count: int, _: str) -> Steps:
+    """Each sends a few messages to the same thousand queues, and stays."""
+    client, each = Amqp(node), 30
+    names = client.queues(1000, fanout=True)
+    yield "declare"
+    for _ in range(count):
+        Amqp(node, 1).publish(message("amq.fanout", "", b"x") * each, each)
+    assert client.ready(names[-1]) == count * each
+    assert node.memory()["objects"]["unaccounted"] < (10 << 20) + 2000 * count * len(names)
+    yield "publish"
 
 
 def links(node: Node, count: int, padding: str) -> Steps:
@@ -286,8 +300,9 @@ def retained(node: Node, count: int, _: str) -> Steps:
     for _ in range(4):
         retain(client, range(count), 200)
     ratio = (node.field("io", "write_bytes") - written) / (4 * count * 200)
-    print(f"updates of {count} retained messages wrote {ratio:.1f} times their payloads")
-    assert ratio <= MAX_WRITE_RATIO
+    report(f"updates of {count} retained messages wrote {ratio:.1f} times their payloads")
+    # Beside a few megabytes, the space that the log fills in advance would count for too much.
+    assert ratio <= MAX_WRITE_RATIO or count < 10_000
     yield "update"
     retain(client, range(count), 0)
     yield "clear"
@@ -381,6 +396,7 @@ ROWS = {
     "workers quorum": Row(partial(workers, "quorum"), 2000),
     "unacknowledged": Row(unacknowledged, 2_000_000),
     "gets": Row(gets, 10_000),
+    "fanout publishers": Row(publishers, 10),
     "fanout amqp091": Row(partial(fanout, "amqp091"), 1300),
     "fanout amqp10": Row(partial(fanout, "amqp10"), 1300),
     "fanout mqtt": Row(partial(fanout, "mqtt"), 1300),
