@@ -148,7 +148,7 @@ fn dead_letters_that_are_settled_before_they_arrive_are_found() {
 
 #[test]
 fn an_early_delivery_a_repeated_key_and_a_group_out_of_order_are_found() {
-    is_found("ignore-handling", "ms early", 9, "[Delays]");
-    is_found("ignore-handling", "for the first time again", 1, "[Deduplication]");
-    is_found("ignore-handling", "of its group", 11, "[Groups]");
+    is_found("ignore-handling", "ms early", 388, "[Delays]");
+    is_found("ignore-handling", "for the first time again", 14, "[Deduplication]");
+    is_found("ignore-handling", "of its group", 27, "[Groups]");
 }
