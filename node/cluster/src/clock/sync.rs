@@ -7,7 +7,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -71,6 +71,9 @@ pub struct ClusterClock {
     floor_ms: AtomicU64,
     /// Locked while the time is set.
     provisional: Mutex<bool>,
+    /// The node is starting, and has its time from a reply that was too slow to show a small difference. As a leader it would
+    /// deliver delayed messages early by that much, so it asks again.
+    is_coarse: AtomicBool,
     /// The skew at the last save, and when that was. `None` until the node is in service.
     saved: Mutex<Option<(i64, Instant)>>,
 }
@@ -93,6 +96,7 @@ impl ClusterClock {
             cluster: cluster.unwrap_or(0).into(),
             floor_ms: saved.map_or(0, |saved| saved.cluster_ms).into(),
             provisional: Mutex::new(true),
+            is_coarse: AtomicBool::new(false),
             saved: Mutex::new(None),
         });
         calls.register(TIME, Callers::Nodes, Arc::downgrade(&clock), |clock, payload, replies| async move {
@@ -107,6 +111,10 @@ impl ClusterClock {
     /// The node has found its cluster.
     pub fn joined(&self, cluster: u64) {
         self.cluster.store(cluster, Ordering::Relaxed);
+    }
+
+    fn is_unsure(&self) -> bool {
+        *self.provisional.lock() || self.is_coarse.load(Ordering::Relaxed)
     }
 
     fn time(&self) -> Time {
@@ -138,6 +146,7 @@ impl ClusterClock {
 
     /// Asks `peers` for their time, and follows it. Returns whether there is no need to ask them again.
     pub async fn compare(&self, peers: impl IntoIterator<Item = CallTarget>) -> bool {
+        let began_ms = local_ms();
         let mut calls: FuturesUnordered<_> = peers.into_iter().map(|peer| self.ask(peer)).collect();
         let (mut replied, mut in_service) = (calls.is_empty(), Vec::new());
         while let Some(reply) = calls.next().await {
@@ -147,7 +156,8 @@ impl ClusterClock {
                 Ok(Some((time, offset_ms))) if time.provisional => self.bound_if_provisional(time.floor_ms, offset_ms),
                 Ok(Some((_, offset_ms))) => {
                     let mut provisional = self.provisional.lock();
-                    if std::mem::take(&mut *provisional) {
+                    if std::mem::take(&mut *provisional) || self.is_coarse.load(Ordering::Relaxed) {
+                        self.is_coarse.store(local_ms() > began_ms + TOLERANCE_MS, Ordering::Relaxed);
                         adjust(offset_ms);
                         return true;
                     }
@@ -179,11 +189,15 @@ impl ClusterClock {
     /// Ends the provisional time. The node has to be in contact with a majority.
     pub async fn settle(self: &Arc<Self>) {
         for _ in 0..BOOT_ATTEMPTS {
-            if !self.time().provisional || self.compare(self.running_peers()).await {
+            if !self.is_unsure() || self.compare(self.running_peers()).await {
                 break;
             }
         }
-        *self.provisional.lock() = false;
+        {
+            let mut provisional = self.provisional.lock();
+            *provisional = false;
+            self.is_coarse.store(false, Ordering::Relaxed);
+        }
         *self.saved.lock() = Some((0, Instant::now()));
         self.save().await;
     }
@@ -224,7 +238,7 @@ impl ClusterClock {
     /// Compares the time with the running nodes for as long as this one runs.
     pub async fn keep_in_step(self: Arc<Self>) {
         loop {
-            let pause = if self.time().provisional { TICK } else { COMPARE_INTERVAL };
+            let pause = if self.is_unsure() { TICK } else { COMPARE_INTERVAL };
             tokio::time::sleep(pause).await;
             self.compare(self.running_peers()).await;
         }
