@@ -68,6 +68,27 @@ module.exports = {
     await publish('No queue is bound');
   },
 
+  async 'a delayed exchange shows and purges its waiting messages'(ui) {
+    await ui.open('exchanges');
+    await ui.click('Add exchange');
+    await ui.fill({ Name: 'later', Type: 'x-delayed-message' });
+    await ui.click('x-delayed-type', ui.dialog);
+    await ui.fill({ Value: 'direct' });
+    await ui.submit();
+    const message = { routing_key: '', payload: MARKUP, payload_encoding: 'string' };
+    const properties = { headers: { 'x-delay': 3_600_000 } };
+    await ui.api('POST', ['exchanges', VHOST, 'later', 'publish'], { ...message, properties });
+    await ui.open('exchanges', VHOST, 'later');
+    const waiting = ui.card('Waiting messages');
+    await ui.sees(/Messages\s*1/, waiting);
+    await ui.click('Peek', waiting);
+    await ui.sees(MARKUP, ui.dialog);
+    await ui.click('Close', ui.dialog);
+    await ui.act('Purge', {}, waiting);
+    await ui.sees(/Messages\s*0/, waiting);
+    await ui.api('DELETE', ['exchanges', VHOST, 'later']);
+  },
+
   async 'editing a policy keeps the types of its values'(ui) {
     await ui.open('policies');
     await ui.click('Add policy');
