@@ -155,7 +155,9 @@ pub(crate) fn binding(vhost: &Arc<str>, spec: &BindingSpec) -> Binding {
 
 fn check_selector(spec: &BindingSpec) -> Result<(), BrokerError> {
     let selector = binding_selector(TableRef::new(&bare(&spec.arguments)));
-    selector.map(drop).map_err(|cause| Precondition::InvalidSelector { exchange: spec.source.clone(), cause }.into())
+    selector.map(drop).map_err(|cause| {
+        Precondition::InvalidSelector { exchange: spec.source.clone(), cause: cause.to_string() }.into()
+    })
 }
 
 fn check_weight(spec: &BindingSpec) -> Result<(), BrokerError> {

@@ -46,7 +46,7 @@ pub enum Precondition {
     #[error("invalid argument {value}, 'x-recent-history-length' must be a positive integer")]
     InvalidHistoryLength { value: String },
     #[error("invalid arg 'rjms_erlang_selector' for a binding of exchange '{exchange}': {cause}")]
-    InvalidSelector { exchange: String, cause: warren_proto::amqp10::filter::SelectorError },
+    InvalidSelector { exchange: String, cause: String },
     #[error("{reason}")]
     InvalidHashArguments { reason: String },
     #[error("invalid type '{found}' for arg 'alternate-exchange' in exchange '{exchange}' in vhost '{vhost}'")]
