@@ -31,6 +31,9 @@ pub struct Sweep {
     /// Skips the seeds whose plan does not name all of these, such as Pause,Quorum
     #[arg(long, value_delimiter = ',')]
     with: Vec<String>,
+    /// Prints the seeds and their plans, and runs none
+    #[arg(long)]
+    list: bool,
     /// Runs each seed twice, and fails it if the traces differ
     #[arg(long)]
     twice: bool,
@@ -71,6 +74,9 @@ impl Sweep {
                 scope.spawn(|| std::iter::from_fn(next_seed).for_each(|seed| self.judge(seed, &totals)));
             }
         });
+        if self.list {
+            return ExitCode::SUCCESS;
+        }
         let Totals { begun, skipped, failed, simulated_s, faults, confirmed, excused } = totals.into_inner();
         let pace = simulated_s as f64 / processor_time_of_runs().as_secs_f64() * if self.twice { 2.0 } else { 1.0 };
         println!(
@@ -85,6 +91,9 @@ impl Sweep {
         if !self.with.iter().all(|wanted| plan.contains(wanted)) {
             totals.lock().skipped += 1;
             return;
+        }
+        if self.list {
+            return println!("seed={seed} {plan}");
         }
         let outcome = |seed| self.run_seed(seed).unwrap_or_else(|error| format!("seed={seed} FAILED: {error}"));
         let mut line = outcome(seed);
