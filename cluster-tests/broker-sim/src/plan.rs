@@ -83,7 +83,11 @@ impl Plan {
         let is_allowed = |fault: &Fault| upgrade != Some(Upgrade::Khepri) || !fault.can_split_the_cluster();
         let faults: Vec<Fault> = Fault::ALL.iter().copied().filter(is_allowed).collect();
         let (fault_kinds, workloads) = (pick(rng, &[1, 2, 2, 3, 4, 6, Fault::ALL.len()]), pick(rng, &[1, 2, 3, 4]));
-        let faults = some_of(rng, &faults, fault_kinds);
+        let mut faults = some_of(rng, &faults, fault_kinds);
+        // A lost disk rules out most classic queues, which would thus never meet a wide mix of faults.
+        if fault_kinds > 4 && rng.u8(..3) > 0 {
+            faults.retain(|fault| *fault != Fault::DiskLoss);
+        }
         // A session whose classic queue is lost begins anew, without its subscriptions.
         let is_replicated = faults.contains(&Fault::DiskLoss) || rng.bool();
         Plan {
