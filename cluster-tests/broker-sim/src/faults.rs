@@ -200,8 +200,13 @@ impl Faults {
                 // A suspended machine takes only what was under way. The rest is sent again a little after it resumes,
                 // so the node first goes on as if nothing had happened.
                 if world.phase.get() == Phase::Faults && rng.bool() {
-                    let inbound = Effect::Cut(all_links.filter(|(_, to)| *to == a).collect());
+                    let inbound = Effect::Cut(all_links.clone().filter(|(_, to)| *to == a).collect());
                     self.scheduled.push((now() + 50, inbound, now() + lasts_ms + rng.u64(10..200)));
+                }
+                // A real process is also stopped between deciding something and sending it, and says it much later.
+                if world.phase.get() == Phase::Faults && rng.u8(..3) > 0 {
+                    let outbound = Effect::Cut(all_links.filter(|(from, _)| *from == a).collect());
+                    self.active.push((outbound, now() + lasts_ms));
                 }
                 Some(Effect::Paused(a))
             }
