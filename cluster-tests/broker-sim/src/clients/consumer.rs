@@ -63,10 +63,12 @@ impl Consumer {
         let mode = world.pick(&[Mode::Consume, Mode::Consume, Mode::Consume, Mode::Stomp, Mode::Amqp10, Mode::Get]);
         let (mode, prefetch, hold_ms) = if is_draining {
             (Mode::Consume, 100, 1)
+        } else if seats.is_some() {
+            // A hand-over is hardest while the active consumer always holds something.
+            (Mode::Consume, world.pick(&[1, 10, 50]), world.pick(&[1, 600, 1_500]))
         } else {
             (mode, world.pick(&[1, 10, 50]), world.pick(&[1, 1, 50, 600]))
         };
-        let mode = if seats.is_some() { Mode::Consume } else { mode };
         // The active consumer of a classic queue makes way for nobody.
         let priority = if seats.is_some() && queue.kind == QueueKind::Quorum { world.pick(&[0, 0, 1, 2]) } else { 0 };
         note!(
@@ -82,7 +84,8 @@ impl Consumer {
         };
         let mut receiver = world.expect("connecting a consumer", node, *needs, open).await?;
         seats.iter().for_each(|seats| seats.subscribe(me, priority));
-        let leaves_at = if is_draining { u64::MAX } else { now() + world.number(2_000..40_000) };
+        let longest_stay = if seats.is_some() { 15_000 } else { 40_000 };
+        let leaves_at = if is_draining { u64::MAX } else { now() + world.number(2_000..longest_stay) };
         // Each with the time when it is settled.
         let mut held: VecDeque<(u64, u64, u64)> = VecDeque::new();
         let mut idle_since = now();
