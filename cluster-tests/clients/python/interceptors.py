@@ -6,9 +6,8 @@ from queue import SimpleQueue
 
 import paho.mqtt.client as mqtt
 import proton
-from proton.utils import BlockingConnection
-
 import scenario
+from proton.utils import BlockingConnection
 from quorum_queue import Queues
 from scenario import HOST, Scenario
 
