@@ -72,6 +72,14 @@ impl Id<'_> {
     }
 }
 
+/// What a record of `x-death` adds to a key. The queue counts, since copies that died in different queues are no duplicates
+/// of each other. The time does not, since it differs when a dead letter is sent again.
+fn death_salt(death: ValueRef<'_>) -> Option<u64> {
+    let ValueRef::Table(death) = death else { return None };
+    let count = death.get("count")?.as_int()?;
+    Id::Field(death.get("queue")?).digest(count as u64)?.first_chunk().copied().map(u64::from_le_bytes)
+}
+
 /// What a message's headers ask for. Of several with one name the first counts, in the order of [`Message::header`].
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Directives<'a> {
@@ -159,12 +167,14 @@ impl<'a> Directives<'a> {
     /// The digest of its deduplication key. Each death changes it, or a message that comes back from a retry queue would be
     /// dropped as a duplicate of itself. Queues store digests, so the function must not change.
     pub fn key(&self) -> Option<[u8; 16]> {
-        let count = |death| if let Ok(ValueRef::Table(death)) = death { death.get("count")?.as_int() } else { None };
-        let deaths = match self.deaths {
-            Some(ValueRef::Array(deaths)) => deaths.iter().filter_map(count).fold(0, i64::wrapping_add),
+        let key = self.key?;
+        let salt = match self.deaths {
+            Some(ValueRef::Array(deaths)) => {
+                deaths.iter().map_while(Result::ok).filter_map(death_salt).fold(0, u64::wrapping_add)
+            }
             _ => 0,
         };
-        self.key?.digest(deaths as u64)
+        key.digest(salt)
     }
 
     /// For how long its key is to be known, in ms.
@@ -223,6 +233,21 @@ mod tests {
             assert_eq!(delay(value), None);
         }
         assert_eq!(with(DELAY, "5").with_delay_served().header(DELAY), Some(ValueRef::I64(-5)));
+    }
+
+    #[test]
+    fn dead_letters_are_duplicates_only_after_the_same_deaths() {
+        let key = |queue: &str, count: i64, time: u64| {
+            let death = FieldTable::new().with("count", count).with("queue", queue);
+            let deaths = FieldValue::Array(vec![FieldValue::Table(death.with("time", FieldValue::Timestamp(time)))]);
+            let headers = FieldTable::new().with(DEDUPLICATION_KEY, "7").with("x-death", deaths);
+            let block = Properties { headers: Some(headers), ..Properties::default() };
+            let message = Message::dead_lettered("x", b"key", &block.to_bytes(), Bytes::new());
+            Directives::of(message.head()).unwrap().key().unwrap()
+        };
+        assert_eq!(key("billing", 1, 10), key("billing", 1, 20));
+        assert_ne!(key("billing", 1, 10), key("billing", 2, 10));
+        assert_ne!(key("billing", 1, 10), key("shipping", 1, 10));
     }
 
     #[test]
