@@ -204,6 +204,8 @@ mod tests {
     fn every_key_has_values_that_are_right_and_wrong() {
         for (key, right, wrong) in [
             ("alternate-exchange", json!("x"), json!(1)),
+            ("cache-size", json!(1), json!(0)),
+            ("cache-ttl", json!(0), json!(-1)),
             ("consumer-timeout", json!(0), json!(-1)),
             ("consumer-disconnected-timeout", json!(5), json!("5")),
             ("dead-letter-exchange", json!(""), json!(null)),
@@ -224,6 +226,7 @@ mod tests {
             ("max-length", json!(0), json!(-1)),
             ("max-length-bytes", json!(0), json!(true)),
             ("member-placement-tag", json!("az"), json!("")),
+            ("message-deduplication", json!(true), json!("true")),
             ("message-ttl", json!(0), json!("1s")),
             ("overflow", json!("reject-publish-dlx"), json!("drop-tail")),
             ("queue-leader-locator", json!("min-masters"), json!("here")),
@@ -233,11 +236,12 @@ mod tests {
             ("stream-filter-size-bytes", json!(16), json!(15)),
             ("stream-max-segment-size-bytes", json!(5), json!(-5)),
             ("target-group-size", json!(1), json!(0)),
+            ("x-message-deduplication", json!(false), json!(0)),
         ] {
             assert_eq!(problems(Kind::Policy, &json!({key: right})), Vec::<String>::new(), "{key}");
             assert_eq!(problems(Kind::Policy, &json!({key: wrong})).len(), 1, "{key}");
         }
-        assert_eq!(KEYS.len(), 30, "every key is in the list above");
+        assert_eq!(KEYS.len(), 34, "every key is in the list above");
     }
 
     #[test]
