@@ -15,7 +15,7 @@ use super::drops::WARNING_INTERVAL;
 use super::parked::{Kept, Parked};
 use super::quota::{Lease, Quota};
 use super::source::{Route, Source, Unread, queued, stored};
-use super::worker::{Forward, Link};
+use super::worker::{Forward, Parts};
 use super::{DeadLetters, DropCause, Handout};
 use crate::queue_rpc::protocol::{Body, Delivery};
 use crate::session::Session;
@@ -199,8 +199,8 @@ impl Forwarder {
 }
 
 impl Forward for Forwarder {
-    fn link(&mut self) -> Link<'_> {
-        Link { source: &self.source, session: &mut self.session, quota: &mut self.quota, finished: &mut self.finished }
+    fn parts(&mut self) -> Parts<'_> {
+        Parts { source: &self.source, session: &mut self.session, quota: &mut self.quota, finished: &mut self.finished }
     }
 
     fn has_work(&self) -> bool {

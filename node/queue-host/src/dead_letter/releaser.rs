@@ -18,7 +18,7 @@ use super::forwarder::{Unreadable, in_log};
 use super::quota::{Lease, Quota};
 use super::released::Released;
 use super::source::{Source, Unread, stored};
-use super::worker::{Forward, Link};
+use super::worker::{Forward, Parts};
 use super::{DeadLetters, DropCause, Handout, Kept};
 use crate::queue::group::GateTotals;
 use crate::session::Session;
@@ -264,8 +264,8 @@ impl Releaser {
 }
 
 impl Forward for Releaser {
-    fn link(&mut self) -> Link<'_> {
-        Link { source: &self.source, session: &mut self.session, quota: &mut self.quota, finished: &mut self.finished }
+    fn parts(&mut self) -> Parts<'_> {
+        Parts { source: &self.source, session: &mut self.session, quota: &mut self.quota, finished: &mut self.finished }
     }
 
     fn has_work(&self) -> bool {

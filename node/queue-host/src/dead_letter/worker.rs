@@ -41,7 +41,7 @@ pub(crate) struct Handout {
 
 /// What a worker does with the messages that it gets.
 pub(super) trait Forward {
-    fn link(&mut self) -> Link<'_>;
+    fn parts(&mut self) -> Parts<'_>;
     /// Whether it needs ticks.
     fn has_work(&self) -> bool;
     /// How many messages the queue should let the worker hold.
@@ -55,7 +55,7 @@ pub(super) trait Forward {
 }
 
 /// The parts of a [`Forward`] that the worker's loop drives.
-pub(super) struct Link<'a> {
+pub(super) struct Parts<'a> {
     pub source: &'a Source,
     pub session: &'a mut Session,
     pub quota: &'a mut Quota,
@@ -111,7 +111,7 @@ async fn serve(
     mut receiver: EventReceiver,
     mut handouts: mpsc::UnboundedReceiver<Handout>,
 ) {
-    let group = forwarder.link().source.group;
+    let group = forwarder.parts().source.group;
     let mut commands = Commands { pending: Vec::new(), sent_at: Instant::now(), correlation: OWN, prefetch: 0 };
     let mut tick = tokio::time::interval(TICK);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -131,27 +131,27 @@ async fn serve(
                         break;
                     }
                 }
-                Some(SessionEvent::Queue(to)) => forwarder.link().session.handle(to, &mut unused),
-                Some(SessionEvent::NodeUp(node)) => forwarder.link().session.node_up(node),
+                Some(SessionEvent::Queue(to)) => forwarder.parts().session.handle(to, &mut unused),
+                Some(SessionEvent::NodeUp(node)) => forwarder.parts().session.node_up(node),
                 Some(_) => {}
                 None => break,
             },
             _ = tick.tick(), if forwarder.has_work() || !commands.pending.is_empty() => {
-                forwarder.link().session.tick(&mut unused);
+                forwarder.parts().session.tick(&mut unused);
                 forwarder.retry();
             }
-            () = forwarder.link().quota.turn() => {}
+            () = forwarder.parts().quota.turn() => {}
             () = tokio::task::yield_now(), if more => {}
         }
         unused.clear();
         forwarder.take_confirms();
         let Ok(took) = forwarder.fill_window().await else {
-            let queue = &*forwarder.link().source.name;
+            let queue = &*forwarder.parts().source.name;
             tracing::warn!(queue, "failed to read dead letters; restarting their worker");
             break;
         };
         more = took;
-        forwarder.link().session.flush();
+        forwarder.parts().session.flush();
     }
     // Not closed in order: what is pending is the next worker's.
 }
@@ -183,8 +183,8 @@ impl Commands {
                 self.prefetch = forwarder.prefetch();
                 self.pending.push(QueueRequest::DlxAttach { prefetch: self.prefetch });
             }
-            if !forwarder.link().finished.is_empty() {
-                self.pending.push(QueueRequest::DlxSettle { ids: std::mem::take(forwarder.link().finished) });
+            if !forwarder.parts().finished.is_empty() {
+                self.pending.push(QueueRequest::DlxSettle { ids: std::mem::take(forwarder.parts().finished) });
             }
         } else if self.sent_at.elapsed() < RESEND_INTERVAL {
             return;
@@ -197,7 +197,7 @@ impl Commands {
             self.correlation += 1;
             QueueItem::Command { correlation: self.correlation, request }
         });
-        let Link { source: Source { router, group, .. }, session, .. } = forwarder.link();
+        let Parts { source: Source { router, group, .. }, session, .. } = forwarder.parts();
         router
             .queue_transport()
             .to_queue(router.me(), ToQueue { group: *group, from: session.id(), items: items.collect() });
