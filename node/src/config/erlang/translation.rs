@@ -152,6 +152,12 @@ impl Translation<'_> {
         self.keys.iter().any(|known| pattern::continues(known, &place.key))
     }
 
+    /// Whether an entry has a twin with a name of its own, which need not lie below the twin of the list.
+    fn has_renamed_entry(&self, place: &Place, items: &[Term]) -> bool {
+        let mut entries = items.iter().filter_map(Term::pair);
+        entries.any(|(name, _)| twins::renamed(&self.setting.app, &place.join(name).path).is_some())
+    }
+
     fn walk(&mut self, place: &Place, term: &Term) {
         match twins::shape(&place.key) {
             _ if !self.is_read(place) && !self.has_subkeys(place) => self.ignore(place, term),
@@ -162,7 +168,7 @@ impl Translation<'_> {
 
     fn plain(&mut self, place: &Place, term: &Term) {
         let is_allow_list = place.key.last().is_some_and(|last| twins::ALLOW_LISTS.contains(&last.as_str()));
-        match term.list().filter(|_| self.has_subkeys(place)) {
+        match term.list().filter(|items| self.has_subkeys(place) || self.has_renamed_entry(place, items)) {
             Some([]) if is_allow_list => self.refuse(place, term, "an empty list would permit nothing"),
             Some(items)
                 if is_allow_list
