@@ -58,7 +58,8 @@ pub struct RelyingParty {
     /// What it asks for, separated by spaces.
     pub scopes: String,
     pub(super) secret: Option<String>,
-    pub(super) provider_url: String,
+    /// The configured one.
+    pub(super) issuer: Option<String>,
     pub(super) authorization_params: Parameters,
     pub(super) token_params: Parameters,
     pub(super) discovery: Discovery,
@@ -107,7 +108,7 @@ impl RelyingParty {
         let code = reply.get("code").ok_or(SignInError::Mismatch { parameter: "code" })?;
         let grant = self.step(|provider| {
             // All providers share the redirect, and one must not be sent another's code.
-            let is_own = |issuer: &String| provider.issuer.as_ref() == Some(issuer) || *issuer == self.provider_url;
+            let is_own = |issuer: &String| self.is_issuer(issuer, provider.issuer.as_deref());
             ensure("iss", reply.get("iss").map_or(!provider.sends_issuer, is_own))?;
             let (redirect_uri, verifier) = (attempt.redirect_uri(), attempt.derive("verifier"));
             let form = [
@@ -152,6 +153,13 @@ impl RelyingParty {
             .extend_pairs(id_token.map(|token| ("id_token_hint", token)))
             .append_pair("post_logout_redirect_uri", home.as_str());
         Ok(Some(url))
+    }
+
+    /// A document can claim another provider's issuer, so it counts only if none is configured.
+    pub(super) fn is_issuer(&self, name: &str, discovered: Option<&str>) -> bool {
+        let Some(own) = &self.issuer else { return discovered == Some(name) };
+        let (Ok(own), Ok(named)) = (Url::parse(own), Url::parse(name)) else { return own == name };
+        own.origin() == named.origin() && own.path().trim_end_matches('/') == named.path().trim_end_matches('/')
     }
 
     fn nonce(&self, attempt: &Attempt) -> Option<String> {

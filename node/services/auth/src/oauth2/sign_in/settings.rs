@@ -150,7 +150,7 @@ impl ResourceSettings {
             client_id: client.client_id.ok_or_else(|| self.missing("oauth_client_id", "it"))?,
             scopes: client.scopes.unwrap_or_else(|| DEFAULT_SCOPES.to_owned()),
             secret: client.secret.filter(|secret| !secret.is_empty()),
-            provider_url: address.to_owned(),
+            issuer: backend.issuer.clone(),
             authorization_params: client.authorization_params.unwrap_or_default(),
             token_params: client.token_params.unwrap_or_default(),
             discovery: Discovery::new(discovery_url, backend.endpoints.clone()),

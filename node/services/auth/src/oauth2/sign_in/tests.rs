@@ -35,6 +35,16 @@ fn resource_servers_inherit_from_the_root_and_listed_ones_come_first() {
 }
 
 #[test]
+fn only_the_configured_issuer_is_accepted() {
+    let party =
+        sign_in("management.oauth_provider_url = http://127.0.0.1/b").resources.remove(0).relying_party.unwrap();
+    assert!(party.is_issuer("http://127.0.0.1/", None));
+    for other in ["http://127.0.0.1/b", "http://127.0.0.1:81", "other"] {
+        assert!(!party.is_issuer(other, Some(other)), "{other}");
+    }
+}
+
+#[test]
 fn a_refusal_quotes_no_secret() {
     let party = sign_in("").resources.remove(0).relying_party.unwrap();
     let refusal = party.refusal("invalid_grant", "hidden/1 hidden%2F1\nr3fresh", &[("refresh_token", "r3fresh")]);
