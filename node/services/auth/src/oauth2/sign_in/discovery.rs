@@ -37,24 +37,38 @@ pub struct Discovery {
     configured: EndpointSettings,
     /// Locked during a download, so that those who wait share its outcome.
     last: Mutex<Option<(Instant, Download)>>,
+    /// Serves while a download is under way, and after one has failed.
+    last_good: Mutex<Option<Arc<Metadata>>>,
 }
 
 impl Discovery {
     pub fn new(url: Url, configured: EndpointSettings) -> Self {
-        Discovery { url, configured, last: Mutex::new(None) }
+        Discovery { url, configured, last: Mutex::new(None), last_good: Mutex::new(None) }
+    }
+
+    /// The last good document, however old.
+    pub fn cached(&self) -> Option<Arc<Metadata>> {
+        self.last_good.lock().clone()
     }
 
     /// Blocks the thread.
     pub fn metadata(&self, fetcher: &Fetcher) -> Download {
-        let mut last = self.last.lock();
+        let mut last = match (self.last.try_lock(), self.cached()) {
+            (Some(last), _) => last,
+            (None, Some(known)) => return Ok(known),
+            (None, None) => self.last.lock(),
+        };
         if let Some((at, outcome)) = &*last
             && at.elapsed() < if outcome.is_ok() { MAX_AGE } else { RETRY_AFTER }
         {
-            return outcome.clone();
+            return self.cached().map_or_else(|| outcome.clone(), Ok);
         }
         let outcome = fetcher.fetch(&self.url, None).and_then(|text| self.parse(&text)).map(Arc::new);
         *last = Some((Instant::now(), outcome.clone()));
-        outcome
+        if let Ok(fresh) = &outcome {
+            *self.last_good.lock() = Some(Arc::clone(fresh));
+        }
+        self.cached().map_or(outcome, Ok)
     }
 
     pub fn parse(&self, text: &str) -> Result<Metadata, AuthError> {
