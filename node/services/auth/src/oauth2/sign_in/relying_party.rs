@@ -16,7 +16,7 @@ use crate::{AuthError, blocking};
 
 /// RabbitMQ's redirect, which providers have registered already.
 const CALLBACK: &str = "js/oidc-oauth/login-callback.html";
-/// Steps that may wait for one provider. They need no login, so they must leave threads for the backends.
+/// Steps of each kind that may wait for one provider. Some need no login, so they must leave threads for the backends.
 pub(super) const CONCURRENT_STEPS: usize = 32;
 /// Characters of a provider's error that are shown and logged.
 const MAX_ERROR: usize = 500;
@@ -65,6 +65,8 @@ pub struct RelyingParty {
     pub(super) discovery: Discovery,
     pub(super) fetcher: Fetcher,
     pub(super) steps: Semaphore,
+    /// For steps that hold a session, so that anonymous ones cannot starve them.
+    pub(super) session_steps: Semaphore,
 }
 
 impl fmt::Debug for RelyingParty {
@@ -76,7 +78,7 @@ impl fmt::Debug for RelyingParty {
 impl RelyingParty {
     /// Where the browser signs in. A `prompt` is added to the configured ones.
     pub fn authorization_url(&self, attempt: &Attempt, prompt: Option<&str>) -> Result<Url, SignInError> {
-        let mut url = self.step(|provider| Ok(provider.authorization.clone()))?;
+        let mut url = self.step(&self.steps, |provider| Ok(provider.authorization.clone()))?;
         let mut more = self.authorization_params.clone();
         if let Some(prompt) = prompt {
             let all = more.entry("prompt".to_owned()).or_default();
@@ -106,7 +108,7 @@ impl RelyingParty {
             return Err(self.refusal(code, reply.get("error_description").map_or("", String::as_str), &[]));
         }
         let code = reply.get("code").ok_or(SignInError::Mismatch { parameter: "code" })?;
-        let grant = self.step(|provider| {
+        let grant = self.step(&self.steps, |provider| {
             // All providers share the redirect, and one must not be sent another's code.
             let is_own = |issuer: &String| self.is_issuer(issuer, provider.issuer.as_deref());
             ensure("iss", reply.get("iss").map_or(!provider.sends_issuer, is_own))?;
@@ -131,12 +133,12 @@ impl RelyingParty {
     /// Obtains the next access token.
     pub fn refresh(&self, home: &Url, refresh_token: &str) -> Result<Grant, SignInError> {
         let form = [("grant_type", "refresh_token"), ("refresh_token", refresh_token)];
-        self.step(|provider| self.request_tokens(provider, home, &form))
+        self.step(&self.session_steps, |provider| self.request_tokens(provider, home, &form))
     }
 
     /// Revokes a refresh token, if the provider has an endpoint for that.
     pub fn revoke(&self, home: &Url, refresh_token: &str) -> Result<(), SignInError> {
-        self.step(|provider| {
+        self.step(&self.session_steps, |provider| {
             let Some(url) = &provider.revocation else { return Ok(()) };
             self.post(provider, url, home, vec![("token", refresh_token), ("token_type_hint", "refresh_token")])
                 .map(drop)
@@ -145,7 +147,11 @@ impl RelyingParty {
 
     /// Where the browser ends its session with the provider, if there is such a page.
     pub fn logout_url(&self, home: &Url, id_token: Option<&str>) -> Result<Option<Url>, SignInError> {
-        let Some(mut url) = self.step(|provider| Ok(provider.end_session.clone()))? else { return Ok(None) };
+        let page = match self.discovery.cached() {
+            Some(provider) => provider.end_session.clone(),
+            None => self.step(&self.session_steps, |provider| Ok(provider.end_session.clone()))?,
+        };
+        let Some(mut url) = page else { return Ok(None) };
         // For providers with a logout of their own, operators write the whole query into `end_session_endpoint`.
         let has_client_id = url.query_pairs().any(|(name, _)| name == "client_id");
         url.query_pairs_mut()
@@ -166,8 +172,12 @@ impl RelyingParty {
         self.scopes.split_whitespace().any(|scope| scope == "openid").then(|| attempt.derive("nonce"))
     }
 
-    fn step<T>(&self, work: impl FnOnce(&Metadata) -> Result<T, SignInError>) -> Result<T, SignInError> {
-        let _permit = self.steps.try_acquire().map_err(|_| AuthError::Overloaded)?;
+    fn step<T>(
+        &self,
+        permits: &Semaphore,
+        work: impl FnOnce(&Metadata) -> Result<T, SignInError>,
+    ) -> Result<T, SignInError> {
+        let _permit = permits.try_acquire().map_err(|_| AuthError::Overloaded)?;
         blocking::wait(|| self.discovery.metadata(&self.fetcher).map(|provider| work(&provider)))?
     }
 

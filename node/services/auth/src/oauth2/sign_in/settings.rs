@@ -157,6 +157,7 @@ impl ResourceSettings {
             fetcher: Fetcher::unpooled(needs_tls.then_some(&backend.tls))
                 .map_err(|cause| self.unusable("https", cause))?,
             steps: Semaphore::new(CONCURRENT_STEPS),
+            session_steps: Semaphore::new(CONCURRENT_STEPS),
         })
     }
 
