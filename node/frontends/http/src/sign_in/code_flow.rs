@@ -14,7 +14,7 @@ use warren_auth::{Attempt, Grant, RelyingParty, SignInError};
 use warren_management::Error;
 
 use crate::Role::Anyone;
-use crate::auth::{Purpose, now_s, unauthenticated};
+use crate::auth::{Purpose, login, now_s, unauthenticated};
 use crate::{ApiError, Call, Result, Route, ok};
 
 /// Seconds that a user may spend on the provider's pages.
@@ -99,13 +99,22 @@ async fn logout(call: Call) -> Result {
 /// Sets no cookie: one that holds an access token overflows the header buffers of common proxies.
 async fn respond(call: &Call, mut session: Ticket<SessionTokens>, grant: Grant) -> Result {
     let lifetime = Duration::from_secs(session.expiry.saturating_sub(now_s()));
-    let (user, token) = super::admit(&call.api, call.peer, &grant.access_token, lifetime).await?;
+    let is_refresh = session.secrets.refresh.is_some();
     let SessionTokens { refresh, id } = session.secrets;
     session.secrets = SessionTokens { refresh: grant.refresh_token.or(refresh), id: grant.id_token.or(id) };
+    let sealed = call.api.tokens.seal(Purpose::Session, &session)?;
+    let Ok(user) = login(&call.api, call.peer, "", &grant.access_token).await else {
+        if !is_refresh {
+            return Err(unauthenticated(super::NOT_ACCEPTED));
+        }
+        // The fault may pass, and this is the only copy of a rotated refresh token.
+        return ok(json!({"session": sealed, "reason": super::NOT_ACCEPTED}));
+    };
+    let token = super::login_token(&call.api, &user, &grant.access_token, lifetime)?;
     let time_left = user.time_left().filter(|_| session.secrets.refresh.is_some());
     ok(json!({
         "token": token,
-        "session": call.api.tokens.seal(Purpose::Session, &session)?,
+        "session": sealed,
         // Relative, because the browser's clock may be wrong.
         "refresh_in": time_left.map(|left| (left - REFRESH_MARGIN.min(left / 2)).as_secs_f64()),
     }))

@@ -14,6 +14,8 @@ use warren_broker::access::Principal;
 use crate::api::Api;
 use crate::{ApiError, Peer, Result, Role, auth};
 
+const NOT_ACCEPTED: &str = "the node does not accept the identity provider's access token, and its log says why";
+
 /// The reply to `GET /api/auth`. Anyone can read it, so it has neither secrets nor parameters, which may hold some.
 pub fn describe(sign_in: Option<&SignIn>) -> Value {
     let Some(sign_in) = sign_in else { return json!({"oauth_enabled": false}) };
@@ -44,11 +46,15 @@ fn view(resource: &SignInResource, index: usize) -> Value {
 
 /// Verifies an access token, and returns its user and a login token. That ends with the access token at the latest.
 async fn admit(api: &Api, peer: Peer, access_token: &str, lifetime: Duration) -> Result<(Arc<Principal>, String)> {
-    let user = auth::login(api, peer, "", access_token).await.map_err(|_| {
-        auth::unauthenticated("the node does not accept the identity provider's access token, and its log says why")
-    })?;
-    if !Role::Management.admits(&user) {
+    let user = auth::login(api, peer, "", access_token).await.map_err(|_| auth::unauthenticated(NOT_ACCEPTED))?;
+    let token = login_token(api, &user, access_token, lifetime)?;
+    Ok((user, token))
+}
+
+fn login_token(api: &Api, user: &Principal, access_token: &str, lifetime: Duration) -> Result<String> {
+    if !Role::Management.admits(user) {
         return Err(ApiError::refused(format!("the token of '{}' has no tag that opens the web UI", &*user.name)));
     }
-    Ok((user, api.tokens.issue("", access_token, lifetime)?))
+    let token = api.tokens.issue("", access_token, lifetime)?;
+    Ok(token)
 }

@@ -37,6 +37,12 @@ declare namespace Api {
     oauth_resource_servers?: Record<string, SignInResource>;
   }
 
+  /** A refresh whose access token the node has not accepted. */
+  interface UnverifiedGrant {
+    session: string;
+    reason: string;
+  }
+
   interface Grant {
     token: string;
     session: string;

@@ -13,7 +13,7 @@ const PROPAGATION_MS = 500;
  * @property {number} [renewAt] Absent if the token cannot be renewed.
  * @property {string} [portal] Where a user who arrived with a token goes after logging out.
  */
-/** @typedef {(session: string) => Promise<Api.Grant | null>} Refresh Null if the session has ended. */
+/** @typedef {(session: string) => Promise<Api.Grant | Api.UnverifiedGrant | null>} Refresh Null if it has ended. */
 
 export const bearerToken = () => stored("token") ?? "";
 
@@ -68,6 +68,10 @@ export async function renew(token, refresh) {
     retryAt = 0;
     // A logout meanwhile stands.
     if (!canRenew()) return;
+    if (grant && "reason" in grant) {
+      setCredentials(token, { session: grant.session, renewAt: Date.now() + RETRY_MS });
+      throw new Error(`The session is not renewed yet: ${grant.reason}.`);
+    }
     if (grant) acceptGrant(grant);
     else setCredentials(token, { session });
   };
