@@ -18,6 +18,7 @@ pub(super) fn read(
     warnings: &mut Vec<Problem>,
 ) -> Option<Arc<SignIn>> {
     let (mut settings, mut applied) = (SignInSettings::default(), Vec::new());
+    let mut invalid = Vec::new();
     for line in assignments.iter().filter(|line| line.name().starts_with("management.oauth_")) {
         let key: Vec<&str> = line.key.iter().skip(1).map(String::as_str).collect();
         match settings.set(&key, &line.value) {
@@ -25,8 +26,13 @@ pub(super) fn read(
             Ok(Applied::NoEffect(reason)) => warn_once(warnings, line, &format!("has no effect: {reason}")),
             // The table of keys has reported it.
             Err(SettingError::UnknownKey) => {}
-            Err(error) => problems.push(Problem::new(line.origin.clone(), format!("{}: {error}", line.name()))),
+            Err(error) => invalid.push(Problem::new(line.origin.clone(), format!("{}: {error}", line.name()))),
         }
+    }
+    if settings.is_enabled() {
+        problems.extend(invalid);
+    } else {
+        warnings.extend(invalid);
     }
     let mut omissions = Vec::new();
     let sign_in = settings.build(chain, &mut omissions);
@@ -67,7 +73,8 @@ mod tests {
 
     #[test]
     fn an_incomplete_sign_in_is_left_out_with_a_warning() {
-        let cases: [(&[&str], &str); 7] = [
+        let cases: [(&[&str], &str); 8] = [
+            (&["management.oauth_enabled = Off", "management.oauth_initiated_logon_type = x"], "sp_initiated or"),
             (&[CLIENT], "do not include oauth2"),
             (&[BACKEND, PROVIDER, CLIENT, "http_dispatch.auth_backends.1 = internal"], "do not include oauth2"),
             (&[BACKEND, CLIENT], "oauth_provider_url: it, or the provider's issuer, must be set"),
