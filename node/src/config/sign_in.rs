@@ -93,6 +93,8 @@ mod tests {
     fn a_key_that_the_flow_cannot_honour_draws_a_warning() {
         for (line, expected) in [
             ("management.oauth_response_type = token", "always code"),
+            ("management.oauth_provider_url = http://127.0.0.1/b", "oauth_provider_url has no effect"),
+            ("management.oauth_initiated_logon_type = idp_initiated", "oauth_client_id has no effect"),
             ("management.oauth_authorization_endpoint_params.state = 1", "the node chooses this parameter"),
             ("management.oauth_resource_servers.other.label = x", "no resource server 'other'"),
         ] {

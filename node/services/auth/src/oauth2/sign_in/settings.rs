@@ -43,6 +43,14 @@ pub enum SignInWarning {
         /// What is wrong with it.
         cause: SettingError,
     },
+    /// A portal needs no client, and an issuer goes before `oauth_provider_url`.
+    #[error("{key} has no effect for the resource server '{id}'")]
+    NoEffect {
+        /// Its id.
+        id: String,
+        /// The key's last part.
+        key: &'static str,
+    },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -95,6 +103,25 @@ impl ClientSettings {
             _ => return Err(SettingError::UnknownKey),
         }
         Ok(Applied::Yes)
+    }
+
+    /// Those of its keys that a resource server with this initiator and issuer does not read.
+    fn unread_keys(&self, initiator: Option<Initiator>, issuer: Option<&str>) -> Vec<&'static str> {
+        if initiator != Some(Initiator::Provider) {
+            let differs = |(url, issuer): (&str, &str)| url.trim_end_matches('/') != issuer.trim_end_matches('/');
+            return Vec::from_iter(
+                self.provider_url.as_deref().zip(issuer).is_some_and(differs).then_some("oauth_provider_url"),
+            );
+        }
+        let keys = [
+            ("oauth_client_id", self.client_id.is_some()),
+            ("oauth_client_secret", self.secret.is_some()),
+            ("oauth_scopes", self.scopes.is_some()),
+            ("oauth_metadata_url", self.metadata_url.is_some()),
+            ("oauth_authorization_endpoint_params", self.authorization_params.is_some()),
+            ("oauth_token_endpoint_params", self.token_params.is_some()),
+        ];
+        keys.into_iter().filter_map(|(key, is_set)| is_set.then_some(key)).collect()
     }
 
     fn or(self, root: Self) -> Self {
@@ -260,7 +287,12 @@ impl SignInSettings {
                 warnings.push(SignInWarning::UnknownResource { id: settings.id });
                 continue;
             };
-            settings.client = settings.client.or(self.root.clone());
+            let merged = settings.client.clone().or(self.root.clone());
+            // Among several resource servers, the keys at the root may be meant for another one.
+            let own = if servers.len() == 1 { &merged } else { &settings.client };
+            let unread = own.unread_keys(merged.initiator, server.provider.settings.issuer.as_deref());
+            warnings.extend(unread.into_iter().map(|key| SignInWarning::NoEffect { id: settings.id.clone(), key }));
+            settings.client = merged;
             match settings.build(&server.provider) {
                 Ok(resource) => {
                     resources.push(resource);
