@@ -28,7 +28,7 @@ pub struct Sweep {
     /// Stops after so many seeds have failed
     #[arg(long, default_value_t = 20)]
     max_failures: u64,
-    /// Skips the seeds whose plan does not name all of these, such as Pause,Quorum
+    /// Skips the seeds whose plan does not name all of these, such as Pause,Quorum,nodes=3
     #[arg(long, value_delimiter = ',')]
     with: Vec<String>,
     /// Prints the seeds and their plans, and runs none
@@ -87,7 +87,7 @@ impl Sweep {
     }
 
     fn judge(&self, seed: u64, totals: &Mutex<Totals>) {
-        let plan = format!("{:?}", Plan::draw(&mut Rng::with_seed(seed)));
+        let plan = format!("{:?}", Plan::draw(&mut Rng::with_seed(seed))).replace(": ", "=");
         if !self.with.iter().all(|wanted| plan.contains(wanted)) {
             totals.lock().skipped += 1;
             return;
