@@ -82,7 +82,7 @@ fn first_failure(defect: &str, seeds: &str) -> Option<(u64, String)> {
 fn is_found(defect: &str, sign: &str, known: u64, plan: &str) {
     let mut from = 1;
     let search = std::iter::from_fn(|| {
-        let failure = first_failure(defect, &format!("--from {from} --count 50000 --with {plan}"))?;
+        let failure = first_failure(defect, &format!("--from {from} --count 2000000 --with {plan}"))?;
         from = failure.0 + 1;
         Some(failure)
     });
@@ -93,57 +93,77 @@ fn is_found(defect: &str, sign: &str, known: u64, plan: &str) {
 
 #[test]
 fn a_node_that_is_stale_behind_one_cut_link_is_found() {
-    is_found("no-relay", "stable", 216, "Bindings,CutLink");
+    is_found("no-relay", "stable", 178320, "[Bindings],[CutLink],step_ms=10");
 }
 
 #[test]
 fn a_confirm_into_a_deleted_queue_is_found() {
-    is_found("confirm-deleted", "are lost", 5783, "[Redeclare]");
+    is_found("confirm-deleted", "are lost", 4421, "[Redeclare],instances=4,step_ms=10");
 }
 
 #[test]
-fn a_consumer_that_stalls_after_a_pause_is_found() {
-    is_found("former-leader", "has got none", 8045, "Quorum,[Pause]");
+fn a_consumer_that_asks_in_vain_and_stalls_is_found() {
+    is_found(
+        "former-leader",
+        "has got none",
+        226991,
+        "[Classic],[Kill],instances=4,step_ms=10,nodes=3,interval_ms=14000",
+    );
+}
+
+#[test]
+fn classic_dead_letters_that_are_released_early_are_found() {
+    is_found("release-dead-letters", "are lost", 30521, "[DeadLetters],[Cascade],instances=4");
+}
+
+#[test]
+fn a_consumer_that_is_served_while_it_should_make_way_is_found() {
+    is_found(
+        "quiescing-served",
+        "has a higher priority",
+        207446,
+        "[Quorum],[ClockStep],instances=4,step_ms=10,nodes=3",
+    );
 }
 
 #[test]
 fn a_dropped_last_copy_of_a_qos_2_message_is_found() {
-    is_found("drop-last-copy", "are lost", 75114, "[MqttSessions],Stop,Classic");
+    is_found("drop-last-copy", "are lost", 45315, "[MqttSessions],[Stop],instances=4,Classic,step_ms=10");
 }
 
 #[test]
 fn a_message_that_is_lost_when_it_is_requeued_is_found() {
-    is_found("return-lost", "are lost", 4, "[Quorum]");
+    is_found("return-lost", "are lost", 272, "[Quorum],step_ms=10");
 }
 
 #[test]
 fn a_publish_that_is_enqueued_again_is_found() {
-    is_found("duplicates", "for the first time again", 22, "[Quorum]");
+    is_found("duplicates", "for the first time again", 272, "[Quorum],step_ms=10");
 }
 
 #[test]
 fn requeued_messages_among_new_ones_are_found() {
-    is_found("return-to-lane", "for the first time again", 4, "[Quorum]");
+    is_found("return-to-lane", "for the first time again", 272, "[Quorum],step_ms=10");
 }
 
 #[test]
 fn a_second_active_consumer_is_found() {
-    is_found("two-active", "is the active consumer", 458, "[Quorum]");
+    is_found("two-active", "is the active consumer", 272, "[Quorum],step_ms=10");
 }
 
 #[test]
 fn an_unmarked_redelivery_is_found() {
-    is_found("unmarked", "for the first time again", 4, "[Quorum]");
+    is_found("unmarked", "for the first time again", 272, "[Quorum],step_ms=10");
 }
 
 #[test]
 fn a_publish_that_is_refused_and_sent_is_found() {
-    is_found("send-refused", "was refused, and delivered", 102, "[Quorum]");
+    is_found("send-refused", "was refused, and delivered", 999, "[Quorum],step_ms=10");
 }
 
 #[test]
 fn dead_letters_that_are_settled_before_they_arrive_are_found() {
-    is_found("settle-dead-letters", "are lost", 5, "[DeadLetters],Kill");
+    is_found("settle-dead-letters", "are lost", 3686, "[DeadLetters],Kill,step_ms=10");
 }
 
 #[test]
