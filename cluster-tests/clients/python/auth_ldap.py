@@ -18,6 +18,7 @@ import paho.mqtt.client as mqtt
 import pika
 from auth_server import PASSWORD, confirming, failure, login, refused
 from directory.slapd import person, slapd, tls
+from freezing import freeze
 from scenario import HOST, Scenario, eventually, run
 
 SECOND_HOST = "127.0.0.2"
@@ -167,7 +168,7 @@ def failover(s: Scenario) -> None:
         s.check("a user needs an internal record", not admits(s, "bob"))
         s.check("a name that is not found is taken for a DN", admits(s, "cn=broker,o=shop"))
         with slapd(s, host=SECOND_HOST):
-            first.send_signal(signal.SIGSTOP)
+            freeze(first.pid)
             s.check("the first server freezes", eventually(lambda: is_stopped(first.pid), 60))
             unlike_rabbitmq(s, "a silent server is passed over", admits(s, "alice"))
             first.kill()
@@ -183,7 +184,7 @@ def silence(s: Scenario, server: subprocess.Popen) -> None:
     def is_skipped() -> bool:
         return not admits(s, "alice") and "skipped until it answers" in s.options.log.read_text()
 
-    server.send_signal(signal.SIGSTOP)
+    freeze(server.pid)
     s.check("logins stop waiting for a silent server", eventually(is_skipped, 90))
     server.send_signal(signal.SIGCONT)
     s.check("until it answers", eventually(lambda: admits(s, "alice"), 60))

@@ -7,6 +7,7 @@ import signal
 import socket
 
 import scenario
+from freezing import freeze
 from growth.amqp import Amqp, message, method, send_in_background
 from growth.node import Node
 from growth.rows import connect_mqtt, until
@@ -80,7 +81,7 @@ def check_lost_majority(run: Scenario, node: Node, client: Amqp) -> None:
     peers = json.loads(run.options.peers)
     try:
         for pid in peers:
-            os.kill(pid, signal.SIGSTOP)
+            freeze(pid)
         publish_and_hang_up(publisher)
         check_arrival(run, client, "while other queues have no majority", NAMES[:CLASSIC])
     finally:

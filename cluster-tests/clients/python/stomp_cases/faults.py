@@ -3,6 +3,8 @@
 import os
 import signal
 
+from freezing import freeze
+
 from .case import Case, equal
 from .raw import frame
 
@@ -19,7 +21,7 @@ def test_without_a_majority_receipts_wait_and_a_client_that_leaves_is_released(c
     watcher = case.raw()
     watcher.call("SUBSCRIBE", destination="local")
     for node in case.nodes[1:]:
-        os.kill(node["pid"], signal.SIGSTOP)
+        freeze(node["pid"])
     try:
         sender.send("SEND", destination="replicated", receipt="r")
         # The first is more than a queue takes without replying, so the others are held back.
