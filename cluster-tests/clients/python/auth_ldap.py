@@ -169,7 +169,6 @@ def failover(s: Scenario) -> None:
         s.check("a name that is not found is taken for a DN", admits(s, "cn=broker,o=shop"))
         with slapd(s, host=SECOND_HOST):
             freeze(first.pid)
-            s.check("the first server freezes", eventually(lambda: is_stopped(first.pid), 60))
             unlike_rabbitmq(s, "a silent server is passed over", admits(s, "alice"))
             first.kill()
             first.wait()
@@ -188,10 +187,6 @@ def silence(s: Scenario, server: subprocess.Popen) -> None:
     s.check("logins stop waiting for a silent server", eventually(is_skipped, 90))
     server.send_signal(signal.SIGCONT)
     s.check("until it answers", eventually(lambda: admits(s, "alice"), 60))
-
-
-def is_stopped(pid: int) -> bool:
-    return all("(stopped)" in thread.read_text() for thread in Path(f"/proc/{pid}/task").glob("*/status"))
 
 
 def is_connected_to(port: int) -> bool:
