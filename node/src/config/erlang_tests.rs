@@ -91,7 +91,7 @@ fn each_form_of_a_setting_has_its_twin() {
         (
             "rabbitmq_stomp",
             r#"{default_user, [{login, "a"}, {passcode, "b"}]}"#,
-            "stomp.default_user = a\nstomp.default_pass = b",
+            "stomp.default_user = a; stomp.default_pass = b",
         ),
         ("rabbitmq_mqtt", "{allow_anonymous, false}", "mqtt.allow_anonymous = false"),
         (
