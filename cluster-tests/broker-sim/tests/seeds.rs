@@ -82,7 +82,7 @@ fn first_failure(defect: &str, seeds: &str) -> Option<(u64, String)> {
 fn is_found(defect: &str, sign: &str, known: u64, plan: &str) {
     let mut from = 1;
     let search = std::iter::from_fn(|| {
-        let failure = first_failure(defect, &format!("--from {from} --count 2000000 --with {plan}"))?;
+        let failure = first_failure(defect, &format!("--from {from} --count 10000000 --with {plan}"))?;
         from = failure.0 + 1;
         Some(failure)
     });
@@ -102,13 +102,8 @@ fn a_confirm_into_a_deleted_queue_is_found() {
 }
 
 #[test]
-fn a_consumer_that_asks_in_vain_and_stalls_is_found() {
-    is_found(
-        "former-leader",
-        "has got none",
-        226991,
-        "[Classic],[Kill],instances=4,step_ms=10,nodes=3,interval_ms=14000",
-    );
+fn a_consumer_that_stalls_after_a_pause_is_found() {
+    is_found("former-leader", "has got none", 2990292, "[Quorum],[Pause],instances=4,step_ms=10,interval_ms=14000");
 }
 
 #[test]
