@@ -1,7 +1,8 @@
 //! Handing ready messages to consumers, and credit.
 
+use super::consumer::Consumer;
 use super::effects::{CreditReply, Effect, Effects};
-use super::messages::When;
+use super::messages::{Message, When};
 use super::state::{Meta, Queue};
 use super::version::MV2;
 use crate::consumer::{ConsumerKey, ConsumerRef};
@@ -27,10 +28,15 @@ impl Queue {
             *budget -= 1;
             let timeout = consumer.timeout_ms.filter(|_| meta.version >= MV2);
             let deadline = When::from(timeout.map(|timeout| meta.ts_ms.saturating_add(timeout)));
-            let (key, message) = (consumer.seat.key, consumer.assign(message, deadline));
-            fx.deliver(&mut consumer.seat.slot, key, message, || {
-                (consumer.seat.id.session, consumer.seat.id.tag.clone())
-            });
+            let (key, followers) = (consumer.seat.key, self.messages.followers(&message));
+            deliver(consumer, message, deadline, fx);
+            if let Some((group, most)) = followers {
+                for _ in 0..usize::from(most).min(consumer.credit() as usize).min(*budget) {
+                    let Some(follower) = self.messages.take_follower(group) else { break };
+                    *budget -= 1;
+                    deliver(consumer, follower, deadline, fx);
+                }
+            }
             if consumer.able() {
                 self.consumers.reschedule(key);
             }
@@ -122,6 +128,12 @@ impl Queue {
         let pending: Vec<_> = pending.map(|c| c.seat.key).collect();
         pending.into_iter().for_each(|key| self.credited(key, fx));
     }
+}
+
+#[inline]
+fn deliver(consumer: &mut Consumer, message: Message, deadline: When, fx: &mut Effects) {
+    let (message, seat) = (consumer.assign(message, deadline), &mut consumer.seat);
+    fx.deliver(&mut seat.slot, seat.key, message, || (seat.id.session, seat.id.tag.clone()));
 }
 
 /// What is left of `credit` that was granted after `seen` deliveries, when there were `sent` (serial numbers, RFC 1982).

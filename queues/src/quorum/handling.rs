@@ -46,6 +46,8 @@ pub struct Features {
     /// Ready messages go to the dead-letter worker and not to consumers; their priority and time to live are left to
     /// their next queue. It needs [`Config::at_least_once`](super::Config::at_least_once).
     pub forwards: bool,
+    /// How many later messages of its group a consumer may be given together with a message.
+    pub group_followers: u16,
 }
 
 /// Which keys a queue knows, besides those of its messages.
@@ -95,6 +97,7 @@ impl Handling {
 impl Features {
     pub(super) fn encode(&self, out: &mut impl BufMut) {
         out.put_u8(u8::from(self.forwards));
+        out.put_u16_le(self.group_followers);
         out.put_u8(u8::from(self.deduplication.is_some()));
         if let Some(Deduplication { ttl_ms, max_keys }) = self.deduplication {
             put_varint(out, ttl_ms);
@@ -104,10 +107,11 @@ impl Features {
 
     pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let forwards = r.flag("forwarding")?;
+        let group_followers = u16::from_le_bytes(r.array()?);
         let deduplication = match r.flag("deduplication")? {
             true => Some(Deduplication { ttl_ms: r.varint()?, max_keys: r.varint()? }),
             false => None,
         };
-        Ok(Features { deduplication, forwards })
+        Ok(Features { deduplication, forwards, group_followers })
     }
 }

@@ -101,7 +101,7 @@ impl Queue {
     pub fn peek_waiting(&self) -> impl Iterator<Item = super::Delivered> + '_ {
         let forwarded = self.dlx.iter().take_while(|_| self.forwards()).map(|(_, message)| message.clone());
         let gates = || self.messages.gates().into_iter();
-        let blocked = gates().flat_map(|gates| gates.groups.messages()).map(Pending::message);
+        let blocked = gates().flat_map(|gates| gates.groups.messages().map(|pending| gates.groups.message(pending)));
         let scheduled = gates().flat_map(|gates| &gates.scheduled).map(Pending::message);
         let waiting = forwarded.chain(blocked).chain(self.messages.delayed().values().cloned()).chain(scheduled);
         waiting.map(|message| super::consumer::shown(&message))

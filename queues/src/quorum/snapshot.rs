@@ -10,6 +10,7 @@
 //! once a command of machine version 3 has changed one of these, so members that know version 2 alone never receive it.
 //!
 //! Format 4 appends to that the features, the deduplication keys, the groups with their blocked messages, the scheduled messages,
+//! the counts of the blocked messages that were requeued,
 //! and the ready messages that have waited at one of these gates. It is written once an operation of machine version 4 was applied.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -92,6 +93,9 @@ impl Queue {
         }
         if let Some(gates) = self.messages.gates() {
             gates.encode(&mut out);
+            put_varint(&mut out, gates.groups.requeued.len() as u64);
+            let mut last = 0;
+            gates.groups.requeued.values().for_each(|message| put_message(&mut out, &mut last, message));
             put_admitted(&mut out, lanes);
         }
         out
@@ -166,7 +170,12 @@ impl Queue {
             (false, RecentPurges::default())
         };
         if format == FORMAT_MV4 {
-            messages.restore_gates(Gates::decode(&mut r, applied)?);
+            let (mut gates, mut last) = (Gates::decode(&mut r, applied)?, 0);
+            for _ in 0..r.count(5)? {
+                let message = message(&mut r, &bytes, &mut last)?;
+                gates.groups.requeued.insert(message.reference, message);
+            }
+            messages.restore_gates(gates);
             admitted(&mut r, &bytes, &mut messages)?;
         }
         r.end()?;

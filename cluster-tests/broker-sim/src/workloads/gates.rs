@@ -103,22 +103,26 @@ pub async fn start_deduplication(world: &Rc<World>, name: &str) {
         .start(&queue);
 }
 
-/// Order per group: a message comes only when consumers are done with all that must be before it.
+/// Order per group: a message comes only when consumers are done with all that must be before it, other than those
+/// of its batch, which must have come first.
 pub async fn start_groups(world: &Rc<World>, name: &str) {
     let mut queue = Queue::new(name, QueueKind::Quorum, 3).with("x-message-groups", true);
     if world.one_in(3) {
         queue = queue.with("x-delayed-retry-type", "all").with("x-delayed-retry-min", 300_i64);
     }
+    let batch_size = world.pick(&[1, 1, 4]);
+    queue = queue.with("x-group-batch-size", batch_size as i64);
     queue.set_up(world).await;
     let (ledger, delivered) = (open_ledger(world, name, true), RefCell::new(BTreeSet::new()));
     ledger.check_deliveries(move |ledger, id| {
         let mut delivered = delivered.borrow_mut();
         delivered.insert(id);
         let others = delivered.iter().copied().chain(ledger.predecessors(id));
-        let mut group = others.filter(|other| *other != id && other % GROUPS == id % GROUPS);
+        let group = others.filter(|other| *other != id && other % GROUPS == id % GROUPS);
+        let open: BTreeSet<u64> = group.filter(|other| !ledger.is_consumed(*other)).collect();
         // A node that was cut off may hand out a message late that another consumer has finished since.
-        if let Some(other) = group.find(|other| !ledger.is_consumed(*other)).filter(|_| !ledger.is_consumed(id)) {
-            violation!("{}#{id} came before #{other} of its group was done", ledger.name);
+        if (open.len() >= batch_size || !open.is_subset(&delivered)) && !ledger.is_consumed(id) {
+            violation!("{}#{id} came before {open:?} of its group were done", ledger.name);
         }
     });
     let headers = |id: u64| {

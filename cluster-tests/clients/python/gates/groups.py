@@ -40,3 +40,17 @@ def test_consumers_work_on_all_groups_at_once_and_on_each_in_order(case: Case) -
         while got:
             _, channel, method = got.pop()
             channel.basic_ack(method.delivery_tag)
+
+
+def test_a_batch_stays_with_one_consumer_and_comes_back_in_order(case: Case) -> None:
+    quorum(case, message_groups=True, group_batch_size=3)
+    for number in range(5):
+        send(case, f"a{number}", group_id="a")
+    channel, got = case.pika(2), []
+    channel.basic_consume("q", lambda _channel, method, _, body: got.append((body.decode(), method.delivery_tag)))
+    collect(channel.connection, got, 3, 60)
+    equal([body for body, _ in got], ["a0", "a1", "a2"])
+    channel.basic_nack(got[2][1], requeue=True)
+    assert is_withheld(case)
+    channel.close()
+    equal(bodies(case, 5), [f"a{number}" for number in range(5)])

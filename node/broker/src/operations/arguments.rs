@@ -64,6 +64,7 @@ const ARGUMENTS: &[(&str, Support, Support)] = {
         ("x-cache-size", No, Yes),
         ("x-cache-ttl", No, Yes),
         ("x-message-groups", No, Yes),
+        ("x-group-batch-size", No, Yes),
         (Hold::ARGUMENT, No, No),
         ("x-max-in-memory-length", No, Ignored),
         ("x-max-in-memory-bytes", No, Ignored),
@@ -244,6 +245,10 @@ fn check_value(name: &str, value: &FieldValue, arguments: &FieldTable, queue: Na
         "x-single-active-consumer" | "x-message-deduplication" | "x-message-groups" => match value.as_bool() {
             Some(_) => Ok(()),
             None => Err(unacceptable(name, value, queue)),
+        },
+        "x-group-batch-size" => match value.as_int() {
+            Some(1..=10_000) => Ok(()),
+            _ => wrong("expected 1 to 10000"),
         },
         "x-queue-mode" => match value.as_str() {
             Some("lazy" | "default") => Ok(()),

@@ -18,6 +18,9 @@ pub struct Features {
     /// Message groups that messages have in turn; 0: they have none (AMQP 0-9-1 only)
     #[arg(long, default_value_t = 0)]
     pub groups: u64,
+    /// Messages of one group that a consumer is given at a time
+    #[arg(long, requires = "groups")]
+    pub group_batch_size: Option<u16>,
 }
 
 impl Features {
@@ -26,6 +29,9 @@ impl Features {
         let mut arguments = FieldTable::new();
         if let Some(ttl) = self.deduplicate {
             arguments = arguments.with("x-message-deduplication", true).with("x-cache-ttl", i64::from(ttl));
+        }
+        if let Some(size) = self.group_batch_size {
+            arguments = arguments.with("x-group-batch-size", i64::from(size));
         }
         if self.groups > 0 { arguments.with("x-message-groups", true) } else { arguments }
     }

@@ -60,7 +60,7 @@ impl Gates {
 
     /// Takes a message to make room for others: the one that is due first, or else a blocked one.
     pub fn take_dropped(&mut self) -> Option<Message> {
-        self.take_scheduled().or_else(|| self.groups.take_blocked()).map(|pending| pending.message())
+        self.take_scheduled().map(|pending| pending.message()).or_else(|| self.groups.take_blocked())
     }
 
     pub fn encode(&self, out: &mut Vec<u8>) {
@@ -154,13 +154,45 @@ impl Messages {
     pub fn depart(&mut self, reference: Reference) {
         let Some(gates) = &mut self.gates else { return };
         gates.keys.depart(reference, gates.now_ms);
-        let position = gates.applying;
-        match gates.groups.depart(reference) {
-            Some(next) if next.not_before_ms > gates.now_ms => gates.schedule(next),
+        self.advance_group(reference);
+    }
+
+    fn advance_group(&mut self, head: Reference) {
+        let Some(gates) = &mut self.gates else { return };
+        let Some(next) = gates.groups.depart(head) else { return };
+        let (position, due) = (gates.applying, Some(next.not_before_ms).filter(|due| *due > gates.now_ms));
+        match gates.groups.requeued.remove(&next.reference) {
+            Some(message) => self.back_at(due, message),
+            None if due.is_some() => gates.schedule(next),
             // Behind all that is ready, so groups take turns however long one of them is.
-            Some(next) => self.admit(self.lanes.lane_of(next.priority), position, next.message()),
-            None => {}
+            None => self.admit(self.lanes.lane_of(next.priority), position, next.message()),
         }
+    }
+
+    /// Returns whether a requeued message now waits in its group, for others that were delivered with it.
+    pub(super) fn block_again(&mut self, message: &Message, ready_at: Option<u64>) -> bool {
+        let Some(gates) = &mut self.gates else { return false };
+        let is_blocked = gates.groups.block_again(message, ready_at.unwrap_or(0));
+        if is_blocked {
+            self.advance_group(message.reference);
+        }
+        is_blocked
+    }
+
+    /// The group of a message that is being delivered, and how many may follow it. A redelivery comes alone, so that a
+    /// poison message does not use up the delivery limit of others.
+    #[inline]
+    pub fn followers(&self, head: &Message) -> Option<(u64, u16)> {
+        let gates = self.gates().filter(|gates| gates.features.group_followers > 0 && head.acquired_count == 0)?;
+        Some((gates.groups.of(head.reference)?, gates.features.group_followers))
+    }
+
+    /// Hands out a group's next message: the holder of its head holds it from here on.
+    pub fn take_follower(&mut self, group: u64) -> Option<Message> {
+        let gates = self.gates.as_mut()?;
+        let message = gates.groups.take_follower(group, gates.now_ms)?.message();
+        self.restore_held(&message);
+        Some(message)
     }
 
     /// Drops what is scheduled or blocked, and returns how many. Of the other messages, only those `held` are left.

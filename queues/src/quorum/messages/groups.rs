@@ -1,71 +1,120 @@
 //! Message groups. Only the oldest message of a group, its *head*, is at large in the queue: scheduled, ready, held or
 //! requeued like any other. The rest are *blocked* here, so dispatch never has to skip a message.
+//!
+//! A consumer may be given *followers* together with a head. They count as heads while it holds them. Whichever of them it
+//! requeues is blocked again, so that no other consumer gets it while the first still works on the group.
 
 #![allow(clippy::disallowed_types, reason = "the map is never listed, and clients choose its keys, so it needs a seed")]
 
-use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use bytes::BufMut;
 use warren_proto::ids::Reference;
 
+use super::message::{Message, When};
 use super::pending::Pending;
 use crate::wire::{DecodeError, Reader, put_varint};
 
 /// The memory of a group's entries in both maps.
-const GROUP_BYTES: usize = 96;
+const GROUP_BYTES: usize = 104;
+
+#[derive(Debug, Default)]
+struct Group {
+    heads: usize,
+    /// Oldest first.
+    backlog: VecDeque<Pending>,
+}
 
 #[derive(Debug, Default)]
 pub(in crate::quorum) struct Groups {
     heads: BTreeMap<Reference, u64>,
-    /// One for each head, oldest message first.
-    backlogs: HashMap<u64, VecDeque<Pending>, foldhash::fast::RandomState>,
+    by_id: HashMap<u64, Group, foldhash::fast::RandomState>,
+    /// The counts and annotations of those blocked messages that were delivered before.
+    pub requeued: BTreeMap<Reference, Message>,
     pub blocked: u64,
     pub blocked_bytes: u64,
 }
 
 impl Groups {
     pub fn len(&self) -> u64 {
-        self.heads.len() as u64
+        self.by_id.len() as u64
     }
 
     pub fn memory(&self) -> usize {
-        self.heads.len() * GROUP_BYTES + self.blocked as usize * size_of::<Pending>()
+        self.heads.len() * GROUP_BYTES
+            + self.blocked as usize * size_of::<Pending>()
+            + self.requeued.len() * 2 * size_of::<Message>()
     }
 
     /// Returns whether the message is its group's head. Otherwise it is kept here.
-    pub fn join(&mut self, group: u64, pending: Pending) -> bool {
-        match self.backlogs.entry(group) {
-            Entry::Vacant(place) => {
-                place.insert(VecDeque::new());
-                self.heads.insert(pending.reference, group);
-                true
-            }
-            Entry::Occupied(mut backlog) => {
-                backlog.get_mut().push_back(pending);
-                self.blocked += 1;
-                self.blocked_bytes += u64::from(pending.size);
-                false
-            }
+    pub fn join(&mut self, id: u64, pending: Pending) -> bool {
+        let group = self.by_id.entry(id).or_default();
+        if group.heads == 0 {
+            group.heads = 1;
+            self.heads.insert(pending.reference, id);
+            return true;
         }
+        group.backlog.push_back(pending);
+        self.blocked += 1;
+        self.blocked_bytes += u64::from(pending.size);
+        false
     }
 
-    /// A message has left the queue. If it was a head, returns the next one.
+    /// A message is no longer at large. If it was its group's last head, returns the next one.
     pub fn depart(&mut self, reference: Reference) -> Option<Pending> {
-        let group = self.heads.remove(&reference)?;
-        let Some(next) = self.pop(group) else {
-            self.backlogs.remove(&group);
-            if super::is_sparse(self.backlogs.len(), self.backlogs.capacity()) {
-                self.backlogs.shrink_to(2 * self.backlogs.len());
+        let id = self.heads.remove(&reference)?;
+        let group = self.by_id.get_mut(&id)?;
+        if group.heads > 1 {
+            group.heads -= 1;
+            return None;
+        }
+        let Some(next) = self.pop(id) else {
+            self.by_id.remove(&id);
+            if super::is_sparse(self.by_id.len(), self.by_id.capacity()) {
+                self.by_id.shrink_to(2 * self.by_id.len());
             }
             return None;
         };
-        self.heads.insert(next.reference, group);
+        self.heads.insert(next.reference, id);
         Some(next)
     }
 
-    fn pop(&mut self, group: u64) -> Option<Pending> {
-        let backlog = self.backlogs.get_mut(&group)?;
+    /// The group of a head.
+    pub fn of(&self, head: Reference) -> Option<u64> {
+        self.heads.get(&head).copied()
+    }
+
+    /// Takes a group's next message if it can be delivered now.
+    pub fn take_follower(&mut self, id: u64, now_ms: u64) -> Option<Pending> {
+        let group = self.by_id.get_mut(&id)?;
+        let next = group.backlog.front()?;
+        if next.not_before_ms > now_ms || next.expiry.is_past(now_ms) || self.requeued.contains_key(&next.reference) {
+            return None;
+        }
+        group.heads += 1;
+        self.heads.insert(next.reference, id);
+        self.pop(id)
+    }
+
+    /// Blocks a requeued message unless it is the oldest and only head of its group, and returns whether it did. The caller
+    /// then has it [`depart`](Self::depart).
+    pub fn block_again(&mut self, message: &Message, not_before_ms: u64) -> bool {
+        let Message { reference, size, expiry, .. } = *message;
+        let Some(group) = self.heads.get(&reference).and_then(|id| self.by_id.get_mut(id)) else { return false };
+        let at = group.backlog.partition_point(|blocked| blocked.reference < reference);
+        if at == 0 && group.heads == 1 {
+            return false;
+        }
+        let pending = Pending { not_before_ms, reference, size, carried: message.carried(), expiry, priority: None };
+        group.backlog.insert(at, pending);
+        self.requeued.insert(reference, message.clone());
+        self.blocked += 1;
+        self.blocked_bytes += u64::from(size);
+        true
+    }
+
+    fn pop(&mut self, id: u64) -> Option<Pending> {
+        let backlog = &mut self.by_id.get_mut(&id)?.backlog;
         let next = backlog.pop_front()?;
         if super::is_sparse(backlog.len(), backlog.capacity()) {
             backlog.shrink_to(2 * backlog.len());
@@ -77,57 +126,79 @@ impl Groups {
 
     /// Takes the first blocked message of the oldest group that has one. The search is short: this is only asked when
     /// consumers hold all heads.
-    pub fn take_blocked(&mut self) -> Option<Pending> {
-        let (_, group, _) = self.iter().find(|(.., backlog)| !backlog.is_empty())?;
-        self.pop(group)
+    pub fn take_blocked(&mut self) -> Option<Message> {
+        let (_, id, _) = self.iter().find(|(.., backlog)| !backlog.is_empty())?;
+        let pending = self.pop(id)?;
+        Some(self.requeued.remove(&pending.reference).unwrap_or_else(|| pending.message()))
     }
 
     /// Drops all blocked messages, and the groups whose heads do not stay.
     pub fn purge(&mut self, stays: impl Fn(&Reference) -> bool) {
-        self.heads.retain(|head, _| stays(head));
-        self.backlogs = self.heads.values().map(|group| (*group, VecDeque::new())).collect();
-        (self.blocked, self.blocked_bytes) = (0, 0);
+        let heads = std::mem::take(self).heads;
+        heads.into_iter().filter(|(head, _)| stays(head)).for_each(|(head, id)| self.add_head(head, id));
     }
 
-    /// Head, id and blocked messages of each group, the oldest head first.
+    fn add_head(&mut self, head: Reference, id: u64) {
+        self.heads.insert(head, id);
+        self.by_id.entry(id).or_default().heads += 1;
+    }
+
+    /// Each head, oldest first, with its group's id. A group's blocked messages come with its oldest head.
     pub fn iter(&self) -> impl Iterator<Item = (Reference, u64, &VecDeque<Pending>)> {
-        self.heads.iter().filter_map(|(head, group)| Some((*head, *group, self.backlogs.get(group)?)))
+        static NONE: VecDeque<Pending> = VecDeque::new();
+        let mut seen = BTreeSet::new();
+        self.heads.iter().filter_map(move |(head, id)| {
+            let group = self.by_id.get(id)?;
+            Some((*head, *id, if group.heads == 1 || seen.insert(*id) { &group.backlog } else { &NONE }))
+        })
     }
 
     pub fn messages(&self) -> impl Iterator<Item = &Pending> {
         self.iter().flat_map(|(.., backlog)| backlog)
     }
 
+    /// A blocked message with its counts.
+    pub fn message(&self, pending: &Pending) -> Message {
+        self.requeued.get(&pending.reference).cloned().unwrap_or_else(|| pending.message())
+    }
+
     pub fn is_consistent(&self) -> bool {
+        let is_requeued = |pending: &Pending| {
+            let message = self.requeued.get(&pending.reference);
+            message.is_some_and(|m| m.deadline == When::NEVER && m.delivery_count <= m.acquired_count)
+        };
         let in_order = self.iter().all(|(head, _, backlog)| {
-            std::iter::once(head).chain(backlog.iter().map(|pending| pending.reference)).is_sorted_by(|a, b| a < b)
+            backlog.iter().is_sorted_by(|a, b| a.reference < b.reference)
+                && backlog.iter().take_while(|pending| pending.reference <= head).all(is_requeued)
         });
+        let mut heads = BTreeMap::<u64, usize>::new();
+        self.heads.values().for_each(|id| *heads.entry(*id).or_default() += 1);
         in_order
-            && [self.backlogs.len(), self.iter().count()] == [self.heads.len(); 2]
+            && heads.len() == self.by_id.len()
+            && heads.iter().all(|(id, count)| self.by_id.get(id).is_some_and(|group| group.heads == *count))
+            && self.requeued.len() == self.messages().filter(|pending| is_requeued(pending)).count()
             && self.blocked == self.messages().count() as u64
             && self.blocked_bytes == self.messages().map(|pending| u64::from(pending.size)).sum::<u64>()
     }
 
     pub fn encode(&self, out: &mut Vec<u8>) {
-        put_varint(out, self.len());
+        put_varint(out, self.heads.len() as u64);
         let mut last = 0;
-        for (head, group, backlog) in self.iter() {
+        for (head, id, backlog) in self.iter() {
             put_varint(out, head.0 - last);
             last = head.0;
-            out.put_u64_le(group);
+            out.put_u64_le(id);
             Pending::encode_list(out, backlog.iter());
         }
     }
 
     pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let (mut groups, mut head) = (Groups::default(), Pending::default());
+        let (mut groups, mut head) = (Groups::default(), 0u64);
         for _ in 0..r.count(10)? {
-            head.reference.0 = head.reference.0.saturating_add(r.varint()?);
-            let group = r.u64_le()?;
-            if !groups.join(group, head) {
-                return Err(DecodeError::Value("message group"));
-            }
-            Pending::decode_list(r, |pending| _ = groups.join(group, pending))?;
+            head = head.saturating_add(r.varint()?);
+            let id = r.u64_le()?;
+            groups.add_head(Reference(head), id);
+            Pending::decode_list(r, |pending| _ = groups.join(id, pending))?;
         }
         Ok(groups)
     }

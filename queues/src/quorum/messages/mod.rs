@@ -291,14 +291,21 @@ impl Messages {
         if broken(Defect::ReturnLost) {
             return None;
         }
-        match rule.ready_at(&message) {
+        let ready_at = rule.ready_at(&message);
+        if !self.block_again(&message, ready_at) {
+            self.back_at(ready_at, message);
+        }
+        None
+    }
+
+    fn back_at(&mut self, ready_at: Option<u64>, message: Message) {
+        match ready_at {
             Some(at) => {
                 self.totals.delayed_bytes += u64::from(message.size);
                 self.delayed.insert((at, message.reference), message);
             }
             None => self.back(message),
         }
-        None
     }
 
     /// Puts a message behind the returned ones.

@@ -57,10 +57,10 @@ fn departures(operation: &Operation, reply: &Reply, fx: &Effects, before: &Overv
 }
 
 /// Checks a history on a member that never restarts, and on one that does after each step. Returns the first.
-fn run(config: Config, ops: &[Op]) -> Queue {
+fn run(config: Config, group_followers: u16, ops: &[Op]) -> Queue {
     let (mut m, mut straight) = (Member::with(MV4, config.clone()), Queue::new(config));
     let deduplication = Some(Deduplication { ttl_ms: WINDOW_MS, max_keys: 100 });
-    let features = Operation::SetFeatures(Features { deduplication, forwards: false });
+    let features = Operation::SetFeatures(Features { deduplication, group_followers, ..Features::default() });
     operate(&mut m, &features);
     straight.apply_operation(&m.meta(), features, &mut Effects::new());
     // Each with the end of its key's window.
@@ -89,7 +89,13 @@ fn run(config: Config, ops: &[Op]) -> Queue {
         for reference in m.delivered().iter().map(|(_, message)| message.reference).chain(got) {
             let Handling { not_before_ms, group, .. } = accepted[&reference].0;
             assert!(not_before_ms <= Some(m.ts_ms), "{reference:?} is early");
-            assert!(group.is_none() || after.range(..reference).all(|older| accepted[older].0.group != group));
+            let in_group = |other: &Reference| group.is_some() && accepted[other].0.group == group;
+            let older: Vec<_> = after.range(..reference).copied().filter(in_group).collect();
+            let delivered = m.delivered().into_iter().map(|(_, message)| message.reference);
+            let batch: Vec<_> = delivered.take_while(|other| *other != reference).filter(in_group).collect();
+            assert!(older.len() <= group_followers.into() && batch.starts_with(&older), "{reference:?} overtakes");
+            let holders = m.queue.consumers.iter().filter(|c| c.held.iter().any(|(_, held)| in_group(&held.reference)));
+            assert!(holders.count() <= 1, "two consumers work on the group of {reference:?}");
         }
         let live: BTreeSet<u64> = m.queue.live().into_iter().flatten().collect();
         assert_eq!(live, m.queue.references().map(|reference| reference.index()).collect());
@@ -100,12 +106,13 @@ fn run(config: Config, ops: &[Op]) -> Queue {
 proptest! {
     #[test]
     fn the_gates_keep_their_promises(config in proptest::option::of(any::<[u8; OP_BYTES]>()), ops in vec(op(), 1..150)) {
-        run(config.as_ref().map(some_config).unwrap_or_default(), &ops);
+        run(config.as_ref().map(some_config).unwrap_or_default(), 0, &ops);
+        run(config.as_ref().map(some_config).unwrap_or_default(), 3, &ops);
     }
 
     #[test]
     fn a_damaged_state_is_refused_or_sound(ops in vec(op(), 1..60), from_end in 0usize..200, byte: u8) {
-        let mut state = run(Config::default(), &ops).encode_state();
+        let mut state = run(Config::default(), 3, &ops).encode_state();
         let at = state.len() - 1 - from_end % state.len();
         state[at] = byte;
         if let Ok(queue) = Queue::decode_state(&state) {

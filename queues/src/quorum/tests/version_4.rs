@@ -58,7 +58,7 @@ fn drain(m: &mut Member) -> Vec<u32> {
 
 fn deduplicating(ttl_ms: u64, max_keys: u64) -> Member {
     let (mut m, deduplication) = (Member::new(MV4), Some(Deduplication { ttl_ms, max_keys }));
-    operate(&mut m, &Operation::SetFeatures(Features { deduplication, forwards: false }));
+    operate(&mut m, &Operation::SetFeatures(Features { deduplication, ..Features::default() }));
     m
 }
 
@@ -153,6 +153,24 @@ fn a_delayed_or_requeued_message_stays_ahead_of_its_group_until_it_dies() {
 }
 
 #[test]
+fn what_is_requeued_of_a_batch_waits_for_the_rest_and_comes_back_alone_and_in_order() {
+    let mut m = Member::new(MV4);
+    operate(&mut m, &Operation::SetFeatures(Features { group_followers: 2, ..Features::default() }));
+    (1..=5).for_each(|size| send(&mut m, size, grouped(1)));
+    let key = m.attach(&consumer(1, "c"), 10);
+    assert_eq!(sizes(&m), [1, 2, 3]);
+    for id in [2, 0] {
+        m.requeue(key, [id], true);
+        assert!(sizes(&m).is_empty());
+    }
+    for (id, next) in [(1, vec![1]), (3, vec![3]), (4, vec![4, 5])] {
+        m.settle(key, [id]);
+        assert_eq!(sizes(&m), next);
+        assert_eq!(m.delivered()[0].1.delivery_count, u32::from(next.len() == 1));
+    }
+}
+
+#[test]
 fn a_limit_holds_behind_a_stuck_head() {
     let mut m = Member::with(MV4, Config { max_length: Some(2), ..Config::default() });
     send(&mut m, 1, grouped(1));
@@ -166,7 +184,7 @@ fn a_limit_holds_behind_a_stuck_head() {
 fn a_forwarding_queue_keeps_due_messages_for_its_worker() {
     let config = Config { dead_letter: dead_letter(true), overflow: Overflow::RejectPublish, ..Config::default() };
     let mut m = Member::with(MV4, config);
-    operate(&mut m, &Operation::SetFeatures(Features { forwards: true, deduplication: None }));
+    operate(&mut m, &Operation::SetFeatures(Features { forwards: true, ..Features::default() }));
     m.attach(&consumer(1, "c"), 10);
     send(&mut m, 1, at(10));
     assert_eq!(m.queue.overview().dead, 0);
