@@ -15,7 +15,7 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use warren_env::time::Instant;
-use warren_raft::runtime::clock::{cluster_offset_ms, local_ms, set_cluster_offset_ms};
+use warren_raft::runtime::clock::{cluster_offset_ms, local_ms, max_lag_ms, set_cluster_offset_ms, set_max_lag_ms};
 use warren_raft::transport::{CallError, CallTarget, Transport};
 
 use super::file::Reading;
@@ -45,14 +45,40 @@ struct Time {
     provisional: bool,
     /// The time that has certainly passed, if the sender is starting; otherwise 0.
     floor_ms: u64,
+    /// How far the sender's time may be behind.
+    #[serde(default)]
+    max_lag_ms: u64,
 }
 
 impl Time {
-    /// The offset from local time that is nearest to `own_ms` and fits this reply, which was made between the local times `sent`
-    /// and `received`. A slow reply therefore moves no clock.
-    fn offset_ms(&self, own_ms: i64, sent: u64, received: u64) -> i64 {
+    /// The offsets that fit this reply, which was made between the local times `sent` and `received`.
+    fn offsets(&self, sent: u64, received: u64) -> Offsets {
         let from = |local: u64| i64::try_from(self.ms).unwrap_or(i64::MAX) - local as i64;
-        own_ms.clamp(from(received), from(sent))
+        Offsets { least_ms: from(received), most_ms: from(sent).saturating_add_unsigned(self.max_lag_ms) }
+    }
+}
+
+/// Bounds of a peer's cluster time minus local time.
+#[derive(Debug, Clone, Copy)]
+struct Offsets {
+    least_ms: i64,
+    most_ms: i64,
+}
+
+impl Offsets {
+    /// A slow reply moves no clock that may be right.
+    fn nearest_ms(self, own_ms: i64) -> i64 {
+        own_ms.clamp(self.least_ms, self.most_ms)
+    }
+
+    /// For a starting node whose time is wrong: the earliest time that fits, and by how much that may lag. As a leader, the node
+    /// releases delayed messages by the first and adds the second to new ones, so that none is early.
+    fn correction_ms(self, own_ms: i64) -> Option<(i64, u64)> {
+        (self.nearest_ms(own_ms).abs_diff(own_ms) > TOLERANCE_MS).then(|| (self.least_ms, self.lag_ms(self.least_ms)))
+    }
+
+    fn lag_ms(self, own_ms: i64) -> u64 {
+        self.most_ms.saturating_sub(own_ms).max(0).unsigned_abs()
     }
 }
 
@@ -71,8 +97,7 @@ pub struct ClusterClock {
     floor_ms: AtomicU64,
     /// Locked while the time is set.
     provisional: Mutex<bool>,
-    /// The node is starting, and has its time from a reply that was too slow to show a small difference. As a leader it would
-    /// deliver delayed messages early by that much, so it asks again.
+    /// The node is starting, and has its time from a reply that was too slow to show a small difference. It asks again.
     is_coarse: AtomicBool,
     /// The skew at the last save, and when that was. `None` until the node is in service.
     saved: Mutex<Option<(i64, Instant)>>,
@@ -120,7 +145,13 @@ impl ClusterClock {
     fn time(&self) -> Time {
         let provisional = self.provisional.lock();
         let floor_ms = if *provisional { self.floor_ms.load(Ordering::Relaxed) } else { 0 };
-        Time { cluster: self.cluster.load(Ordering::Relaxed), ms: now_ms(), provisional: *provisional, floor_ms }
+        Time {
+            cluster: self.cluster.load(Ordering::Relaxed),
+            ms: now_ms(),
+            provisional: *provisional,
+            floor_ms,
+            max_lag_ms: max_lag_ms(),
+        }
     }
 
     /// The caller is starting, and may complete a majority before this node asks again. So its time counts at once.
@@ -153,32 +184,40 @@ impl ClusterClock {
             // A node of an older version refuses the call.
             replied |= matches!(reply, Ok(_) | Err(CallError::Failed { .. }));
             match reply {
-                Ok(Some((time, offset_ms))) if time.provisional => self.bound_if_provisional(time.floor_ms, offset_ms),
-                Ok(Some((_, offset_ms))) => {
+                Ok(Some((time, offsets))) if time.provisional => {
+                    self.bound_if_provisional(time.floor_ms, offsets.nearest_ms(cluster_offset_ms()))
+                }
+                Ok(Some((_, offsets))) => {
                     let mut provisional = self.provisional.lock();
                     if std::mem::take(&mut *provisional) || self.is_coarse.load(Ordering::Relaxed) {
                         self.is_coarse.store(local_ms() > began_ms + TOLERANCE_MS, Ordering::Relaxed);
-                        adjust(offset_ms);
+                        if let Some((offset_ms, lag_ms)) = offsets.correction_ms(cluster_offset_ms()) {
+                            set_max_lag_ms(lag_ms);
+                            adjust(offset_ms);
+                        }
                         return true;
                     }
-                    in_service.push(offset_ms);
+                    in_service.push(offsets);
                 }
                 Ok(None) | Err(_) => {}
             }
         }
         let _setting = self.provisional.lock();
-        in_service.push(cluster_offset_ms());
-        median(in_service).into_iter().for_each(adjust);
+        let own_ms = cluster_offset_ms();
+        let nearest = in_service.iter().map(|offsets| offsets.nearest_ms(own_ms));
+        median(nearest.chain([own_ms]).collect()).into_iter().for_each(adjust);
+        let lags = in_service.iter().map(|offsets| offsets.lag_ms(cluster_offset_ms()));
+        set_max_lag_ms(lags.fold(max_lag_ms(), u64::min));
         replied
     }
 
     /// A peer's time and its offset from local time, if it is of this cluster.
-    async fn ask(&self, peer: CallTarget) -> Result<Option<(Time, i64)>, CallError> {
+    async fn ask(&self, peer: CallTarget) -> Result<Option<(Time, Offsets)>, CallError> {
         let (own, sent) = (self.time(), local_ms());
         let payload = bytes::Bytes::from(serde_json::to_vec(&own).unwrap_or_default());
         let reply = self.transport.call(peer, TIME, payload, CALL_TIMEOUT).await?.one().await?;
         let time = serde_json::from_slice::<Time>(&reply).ok().filter(|time| time.cluster == own.cluster);
-        Ok(time.map(|time| (time, time.offset_ms(cluster_offset_ms(), sent, local_ms()))))
+        Ok(time.map(|time| (time, time.offsets(sent, local_ms()))))
     }
 
     fn running_peers(&self) -> Vec<CallTarget> {
@@ -257,9 +296,19 @@ fn adjust(offset_ms: i64) {
 mod tests {
     use super::*;
 
+    fn slow_reply(ms: u64) -> Offsets {
+        Time { cluster: 1, ms, provisional: false, floor_ms: 0, max_lag_ms: 0 }.offsets(10_000, 12_000)
+    }
+
+    #[test]
+    fn a_starting_node_with_a_wrong_time_ends_up_behind_and_knows_by_how_much_at_most() {
+        let corrections = [9_000, 11_000, 15_000].map(|ms| slow_reply(ms).correction_ms(0));
+        assert_eq!(corrections, [Some((-3_000, 2_000)), None, Some((3_000, 2_000))]);
+    }
+
     #[test]
     fn a_reply_moves_the_clock_only_by_what_its_delay_cannot_explain() {
-        let offset_ms = |ms| Time { cluster: 1, ms, provisional: false, floor_ms: 0 }.offset_ms(0, 10_000, 12_000);
+        let offset_ms = |ms| slow_reply(ms).nearest_ms(0);
         assert_eq!([10_000, 11_000, 12_000].map(offset_ms), [0, 0, 0]);
         assert_eq!([9_000, 15_000].map(offset_ms), [-1_000, 3_000]);
     }

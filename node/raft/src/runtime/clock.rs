@@ -4,7 +4,7 @@
 //! The entries of all groups carry *cluster time*, which is local time plus an offset that the layer above sets.
 
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use warren_env::time::{Instant, wall_ms};
 
@@ -16,10 +16,12 @@ struct Clock {
     /// When local time was first read, and the wall clock then.
     start: OnceLock<(Instant, u64)>,
     cluster_offset_ms: AtomicI64,
+    max_lag_ms: AtomicU64,
 }
 
 fn with_clock<T>(read: impl FnOnce(&Clock) -> T) -> T {
-    static PROCESS: Clock = Clock { start: OnceLock::new(), cluster_offset_ms: AtomicI64::new(0) };
+    static PROCESS: Clock =
+        Clock { start: OnceLock::new(), cluster_offset_ms: AtomicI64::new(0), max_lag_ms: AtomicU64::new(0) };
     #[cfg(feature = "simulation")]
     if let Some(host) = warren_env::simulation::Host::current() {
         return read(&host.device::<Clock>());
@@ -41,6 +43,16 @@ pub fn cluster_offset_ms() -> i64 {
 /// Sets cluster time. Each shard follows in its next round.
 pub fn set_cluster_offset_ms(offset_ms: i64) {
     with_clock(|clock| clock.cluster_offset_ms.store(offset_ms, Ordering::Relaxed));
+}
+
+/// How far cluster time may be behind that of the other nodes, since it was set from a slow reply.
+pub fn max_lag_ms() -> u64 {
+    with_clock(|clock| clock.max_lag_ms.load(Ordering::Relaxed))
+}
+
+/// Sets [`max_lag_ms`].
+pub fn set_max_lag_ms(lag_ms: u64) {
+    with_clock(|clock| clock.max_lag_ms.store(lag_ms, Ordering::Relaxed));
 }
 
 /// The wall clock minus local time: by how much it was set since the process started.

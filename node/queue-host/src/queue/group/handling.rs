@@ -11,7 +11,7 @@ use warren_proto::table::FieldTable;
 use warren_queues::Origin;
 use warren_queues::quorum::{EncodeError, Encoder, Features, GateCounts, Handling, MV4, Operation};
 use warren_raft::machine::GroupCx;
-use warren_raft::runtime::clock::local_ms;
+use warren_raft::runtime::clock::{local_ms, max_lag_ms};
 
 use super::QuorumMachine;
 use crate::queue::protocol::QueuedMessage;
@@ -100,8 +100,9 @@ impl QuorumMachine {
             Some(Hold::Delay) => directives.exchange_delay_ms(),
             Some(Hold::Deduplication) => None,
         };
-        // The round's time may be from before the message was sent, and the clock rounds down. Either would make it early.
-        let now_ms = || local_ms().saturating_add_signed(cx.offset_ms).max(cx.now_ms) + 1;
+        // The round's time may be from before the message was sent, the clock rounds down, and it may be behind
+        // the next leader's. Each would make the message early.
+        let now_ms = || local_ms().saturating_add_signed(cx.offset_ms).max(cx.now_ms) + 1 + max_lag_ms();
         let key = self.latest_features().deduplication.and_then(|_| directives.key());
         let handling = Handling {
             not_before_ms: delay_ms.map(|delay_ms| now_ms() + delay_ms),
