@@ -9,17 +9,18 @@ use clap::ValueEnum;
 use serde_json::json;
 use tokio::time::sleep;
 use warren_broker::operations::Actor;
+use warren_broker::operations::members::MemberError;
 use warren_client::Uri;
 use warren_client::amqp091::{Client, Event};
 use warren_metastore::records::QueueKind;
 use warren_proto::amqp091::{
     BasicAck, BasicConsume, BasicDeliver, BasicGet, BasicQos, BasicReject, ConfirmSelect, Content, FieldTable, Method,
-    PropertiesRef, QueueDeclare,
+    Properties, PropertiesRef, QueueDeclare, RawPublish,
 };
 
 use crate::clients::{Queue, publisher, short, uri};
 use crate::faults::{Fault, Order};
-use crate::node::AMQP_PORT;
+use crate::node::{AMQP_PORT, ip, name};
 use crate::system::now;
 use crate::trace::violation;
 use crate::world::{Attempt, World};
@@ -42,6 +43,8 @@ pub enum Script {
     ShovelSourceRestarts,
     /// A consumer on another node is served as soon as its classic queue's home has booted
     HomeRestarts,
+    /// A node that has corrected its clock over slow links delivers no delayed message early, nor does the next leader
+    WrongClockBehindSlowLink,
 }
 
 impl Script {
@@ -52,6 +55,7 @@ impl Script {
             Script::FirstPublishLost => first_publish_lost(&world).await,
             Script::OffsetAtFormerLeader => offset_at_former_leader(&world).await,
             Script::ShovelSourceRestarts => shovel_source_restarts(&world).await,
+            Script::WrongClockBehindSlowLink => wrong_clock_behind_slow_link(&world).await,
             Script::HomeRestarts => home_restarts(&world).await,
         };
         if let Err(error) = result {
@@ -213,5 +217,41 @@ async fn home_restarts(world: &World) -> Attempt {
     let killed_at = now();
     assert!(delivery(&mut far).await?.method.redelivered);
     assert!(now() - killed_at < 3_000, "served again after {} ms", now() - killed_at);
+    Ok(())
+}
+
+async fn wrong_clock_behind_slow_link(world: &World) -> Attempt {
+    const DELAY_MS: u64 = 3_000;
+    let (mut near, _far) = set_up().await?;
+    near.call(BasicConsume { queue: short(QUEUE), ..Default::default() }).await?;
+    delivery(&mut near).await?;
+    world.order.set(Some(Order { fault: Fault::PowerLoss, node: FAR, lasts_ms: 2_000 }));
+    sleep(Duration::from_secs(1)).await;
+    world.nodes[FAR].borrow_mut().step_clock(3_600_000);
+    let set_delay = |ms| {
+        let links = (0..FAR).flat_map(|peer| [(peer, FAR), (FAR, peer)]);
+        links.for_each(|(from, to)| world.network.set_delay(ip(from), ip(to), Duration::from_millis(ms)));
+    };
+    // Each change of a node's status restores the links.
+    while world.nodes[FAR].borrow().broker().is_none() {
+        set_delay(250);
+        sleep(Duration::from_millis(1)).await;
+    }
+    set_delay(world.plan.step_ms);
+    sleep(Duration::from_secs(2)).await;
+    for next_leader in [FAR, 0] {
+        let headers = Some(FieldTable::new().with("x-opt-delivery-delay", DELAY_MS as i64));
+        let (properties, sent_at) = (Properties { headers, ..Properties::persistent() }, now());
+        let publish = RawPublish { exchange: "", routing_key: QUEUE.as_bytes(), mandatory: false, immediate: false };
+        near.publish(publish, |out| properties.encode(out), &Bytes::from("delayed"));
+        assert_eq!(ready(&mut near).await?, 0);
+        let moved = world.operate(0, |broker| async move {
+            let target = broker.metadata().queue_target("/", QUEUE).ok_or(MemberError::NotFound)?;
+            broker.replicas().transfer_leadership(&target, &name(next_leader)).await
+        });
+        moved.await?;
+        delivery(&mut near).await?;
+        assert!(now() >= sent_at + DELAY_MS, "delivered after {} ms", now() - sent_at);
+    }
     Ok(())
 }

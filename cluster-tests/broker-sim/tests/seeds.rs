@@ -67,6 +67,11 @@ fn a_consumer_is_served_soon_after_its_classic_queues_home_has_restarted() {
     passes("run 1 --script home-restarts");
 }
 
+#[test]
+fn no_delayed_message_is_early_after_a_boot_with_a_wrong_clock_behind_a_slow_link() {
+    passes("run 1 --script wrong-clock-behind-slow-link");
+}
+
 /// The first of `seeds` that fails with a defect, and the line that says why.
 fn first_failure(defect: &str, seeds: &str) -> Option<(u64, String)> {
     let output = simulate(&format!("sweep {seeds} --jobs 1 --max-failures 1 --defect {defect}")).err()?;
