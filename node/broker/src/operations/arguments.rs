@@ -247,6 +247,7 @@ fn check_value(name: &str, value: &FieldValue, arguments: &FieldTable, queue: Na
             None => Err(unacceptable(name, value, queue)),
         },
         "x-group-batch-size" => match value.as_int() {
+            _ if !warren_cluster::policy::has_message_groups(arguments) => wrong("it needs x-message-groups"),
             Some(1..=10_000) => Ok(()),
             _ => wrong("expected 1 to 10000"),
         },
