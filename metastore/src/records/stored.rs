@@ -43,6 +43,28 @@ impl<T> Deref for Stored<T> {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Unknown(Vec<u8>);
 
+impl Unknown {
+    /// Reads fields that a record keeps here because its public struct cannot gain any.
+    pub(super) fn read<M: Message + Default>(&self) -> M {
+        M::decode(&self.0[..]).unwrap_or_default()
+    }
+
+    /// The same fields, with `field` in the place of the one numbered `tag`.
+    pub(super) fn replacing(&self, tag: u32, field: &impl Message) -> Self {
+        let (mut kept, mut start, mut rest) = (Vec::new(), &self.0[..], &self.0[..]);
+        while let Ok((found, wire_type)) = decode_key(&mut rest)
+            && skip_field(wire_type, found, &mut rest, DecodeContext::default()).is_ok()
+        {
+            if found != tag {
+                kept.extend_from_slice(&start[..start.len() - rest.len()]);
+            }
+            start = rest;
+        }
+        kept.extend(field.encode_to_vec());
+        Unknown(kept)
+    }
+}
+
 /// The reply to "create, or tell me what is there".
 #[derive(Clone, PartialEq, Debug)]
 pub enum CreateOrGet<T> {

@@ -19,6 +19,7 @@ impl Machine {
 
     /// Reports on a consumer after the deliveries of a grant. With `drain` it first gives up its unused credit.
     pub fn finish_grant(&mut self, key: ConsumerKey, drain: bool) -> Option<CreditState> {
+        let deliverable = self.deliverable();
         let consumer = self.consumers.get_mut(key).filter(|consumer| consumer.attached())?;
         let Window::Credit { credit, delivery_count } = &mut consumer.window else { return None };
         if drain {
@@ -28,7 +29,7 @@ impl Machine {
             next_msg_id: consumer.held.next_id(),
             delivery_count: *delivery_count,
             credit: *credit,
-            available: if consumer.waiting { 0 } else { self.messages.ready() },
+            available: if consumer.waiting { 0 } else { deliverable },
             active: !consumer.waiting,
         };
         self.consumers.reschedule(key);

@@ -87,7 +87,7 @@ impl Machine {
 
     /// Whether [`advance`](Self::advance) stopped at its bound and has to be called again.
     pub fn work_owed(&self) -> bool {
-        self.messages.ready() > 0 && !self.consumers.service().is_empty()
+        self.deliverable() > 0 && !self.consumers.service().is_empty()
     }
 
     /// The key of a consumer that is attached.

@@ -1,7 +1,9 @@
 //! What a classic queue knows of a message, and a compact FIFO of that.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
+use crate::selection::{Page, Selection};
 use crate::wire::{DecodeError, Reader, put_varint, put_zigzag};
 
 /// Bytes of one chunk of a [`Packed`] list.
@@ -90,13 +92,21 @@ impl Entry {
     }
 }
 
+/// Packed entries. It can be read and rewritten without the chunks around it.
+#[derive(Debug)]
+struct Chunk {
+    /// What its first entry is packed against: the one that preceded it, which may be gone since.
+    base: Entry,
+    bytes: Vec<u8>,
+}
+
 /// A FIFO of entries, each stored as its difference from the one before: two or three bytes as a rule.
 #[derive(Debug, Default)]
 pub(super) struct Packed {
     /// The first entry, unpacked: a queue whose consumers keep up allocates nothing.
     front: Option<Entry>,
     back: Entry,
-    chunks: VecDeque<Vec<u8>>,
+    chunks: VecDeque<Chunk>,
     /// Bytes of the first chunk that have been read.
     read: usize,
 }
@@ -112,12 +122,12 @@ impl Packed {
             self.front = Some(entry);
             return;
         }
-        match self.chunks.back_mut().filter(|chunk| chunk.len() + MAX_ENTRY_BYTES <= CHUNK_BYTES) {
-            Some(chunk) => entry.pack(&before, chunk),
+        match self.chunks.back_mut().filter(|chunk| chunk.bytes.len() + MAX_ENTRY_BYTES <= CHUNK_BYTES) {
+            Some(chunk) => entry.pack(&before, &mut chunk.bytes),
             None => {
-                let mut chunk = Vec::with_capacity(64);
-                entry.pack(&before, &mut chunk);
-                self.chunks.push_back(chunk);
+                let mut bytes = Vec::with_capacity(64);
+                entry.pack(&before, &mut bytes);
+                self.chunks.push_back(Chunk { base: before, bytes });
             }
         }
     }
@@ -125,9 +135,9 @@ impl Packed {
     pub fn pop(&mut self) -> Option<Entry> {
         let entry = self.front.take()?;
         if let Some(chunk) = self.chunks.front() {
-            let mut reader = Reader::new(&chunk[self.read..]);
-            self.front = Entry::unpack(&entry, &mut reader).ok();
-            self.read = chunk.len() - reader.remaining();
+            let mut reader = Reader::new(&chunk.bytes[self.read..]);
+            self.front = Entry::unpack(if self.read == 0 { &chunk.base } else { &entry }, &mut reader).ok();
+            self.read = chunk.bytes.len() - reader.remaining();
             if reader.remaining() == 0 {
                 self.chunks.pop_front();
                 self.read = 0;
@@ -137,14 +147,62 @@ impl Packed {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = Entry> {
-        let mut chunks = self.chunks.iter();
-        let mut reader = Reader::new(chunks.next().map_or(&[], |chunk| &chunk[self.read..]));
-        std::iter::successors(self.front, move |before| {
-            if reader.remaining() == 0 {
-                reader = Reader::new(chunks.next()?);
+        self.front.into_iter().chain((0..self.chunks.len()).flat_map(|at| self.entries_of(at)))
+    }
+
+    /// The unread entries of a chunk.
+    fn entries_of(&self, at: usize) -> impl Iterator<Item = Entry> {
+        let chunk = &self.chunks[at];
+        let (mut before, read) = match self.front {
+            Some(front) if at == 0 && self.read > 0 => (front, self.read),
+            _ => (chunk.base, 0),
+        };
+        let mut reader = Reader::new(&chunk.bytes[read..]);
+        std::iter::from_fn(move || Entry::unpack(&before, &mut reader).ok().inspect(|entry| before = *entry))
+    }
+
+    /// The chunks that may have these positions, which must ascend in the list.
+    fn chunks_with(&self, positions: &Range<u64>) -> Range<usize> {
+        if self.back.position < positions.start {
+            return 0..0;
+        }
+        let before = |position| self.chunks.partition_point(|chunk| chunk.base.position < position);
+        before(positions.start).saturating_sub(1)..before(positions.end)
+    }
+
+    /// Offers its entries to a page. Positions must ascend in the list.
+    pub fn fill(&self, page: &mut Page<Entry>) {
+        let packed = self.chunks_with(&page.ids).flat_map(|at| self.entries_of(at));
+        page.offer_ascending(self.front.into_iter().chain(packed), |entry| entry.position);
+    }
+
+    /// Moves the selected entries to `deleted`, and rewrites only the chunks around them. Positions must ascend in the list.
+    pub fn delete(&mut self, selection: &Selection, deleted: &mut Vec<Entry>) {
+        while self.front.is_some_and(|front| selection.contains(front.position)) {
+            deleted.extend(self.pop());
+        }
+        for at in self.chunks_with(&selection.span()).rev() {
+            let (mut before, mut bytes) = (self.chunks[at].base, Vec::new());
+            for entry in self.entries_of(at) {
+                match selection.contains(entry.position) {
+                    true => deleted.push(entry),
+                    false => entry.pack(&std::mem::replace(&mut before, entry), &mut bytes),
+                }
             }
-            Entry::unpack(before, &mut reader).ok()
-        })
+            if at == 0 {
+                self.read = 0;
+            }
+            let was_last = at + 1 == self.chunks.len();
+            match bytes.is_empty() {
+                true => drop(self.chunks.remove(at)),
+                false => self.chunks[at].bytes = bytes,
+            }
+            if was_last {
+                // The next push is packed against it.
+                let last = self.chunks.len().checked_sub(1).and_then(|at| self.entries_of(at).last());
+                self.back = last.or(self.front).unwrap_or_default();
+            }
+        }
     }
 }
 
@@ -178,11 +236,37 @@ mod tests {
     }
 
     #[test]
+    fn entries_are_paged_and_deleted_anywhere_between_pushes_and_pops() {
+        let entry = |position| Entry { position, expires_at_ms: position * position, ..Entry::default() };
+        let (mut packed, mut model, mut end) = (Packed::default(), VecDeque::new(), 0);
+        for (ids, step) in
+            [(5..900, 3), (1000..9000, 1), (11_000..15_000, 1), (0..20_000, 7), (0..25_000, 1), (0..0, 1)]
+        {
+            for position in end..end + 5000 {
+                packed.push(entry(position));
+                model.push_back(entry(position));
+            }
+            end += 5000;
+            (0..3).for_each(|_| assert_eq!(packed.pop(), model.pop_front()));
+            let mut page = Page::new(ids.clone(), 2000);
+            packed.fill(&mut page);
+            assert!(page.into_messages().eq(model.iter().copied().filter(|e| ids.contains(&e.position)).take(2000)));
+            let (selection, mut deleted) = (ids.step_by(step).collect::<Selection>(), Vec::new());
+            packed.delete(&selection, &mut deleted);
+            deleted.sort_by_key(|entry| entry.position);
+            let (gone, kept): (VecDeque<_>, _) = model.into_iter().partition(|e| selection.contains(e.position));
+            model = kept;
+            assert_eq!(gone, deleted);
+            assert!(packed.iter().eq(model.iter().copied()));
+        }
+    }
+
+    #[test]
     fn a_plain_message_takes_about_two_bytes() {
         let mut packed = Packed::default();
         for position in 0..100_000 {
             packed.push(Entry { position, expires_at_ms: Entry::NEVER, body_size: 1000, ..Entry::default() });
         }
-        assert!(packed.chunks.iter().map(Vec::capacity).sum::<usize>() < 210_000);
+        assert!(packed.chunks.iter().map(|chunk| chunk.bytes.capacity()).sum::<usize>() < 210_000);
     }
 }

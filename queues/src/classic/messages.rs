@@ -2,6 +2,7 @@
 
 use super::entry::{Entry, Packed};
 use super::returned::Returned;
+use crate::selection::{Page, Selection};
 
 /// A number of messages, and the bytes of their bodies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -115,6 +116,25 @@ impl Messages {
         entry.redelivered = true;
         entry.delivery_count = entry.delivery_count.saturating_add(u32::from(failed));
         self.admit(&entry).returned.insert(entry);
+    }
+
+    /// Offers the ready messages to a page.
+    pub fn fill(&self, page: &mut Page<Entry>) {
+        for lane in &self.lanes {
+            lane.returned.fill(page);
+            lane.fresh.fill(page);
+        }
+    }
+
+    /// Removes those of the selected messages that are ready.
+    pub fn delete(&mut self, selection: &Selection) -> Vec<Entry> {
+        let mut deleted = Vec::new();
+        for lane in &mut self.lanes {
+            lane.returned.delete(selection, &mut deleted);
+            lane.fresh.delete(selection, &mut deleted);
+        }
+        deleted.iter().for_each(|entry| self.totals.ready.count(-1, entry));
+        deleted
     }
 
     /// When the first head expires.

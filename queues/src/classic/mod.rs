@@ -25,6 +25,7 @@ mod event;
 mod in_memory;
 mod invariants;
 mod messages;
+mod operator;
 mod outcome;
 mod overview;
 mod publish;

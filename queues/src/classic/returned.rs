@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::entry::{Entry, Packed};
+use crate::selection::{Page, Selection};
 
 /// Entries that are packed into one run.
 const RUN: usize = 1024;
@@ -58,6 +59,23 @@ impl Returned {
             self.keep(run);
             entry
         })
+    }
+
+    pub fn fill(&self, page: &mut Page<Entry>) {
+        self.runs.values().for_each(|run| run.fill(page));
+        page.offer_ascending(self.loose.values().copied(), |entry| entry.position);
+    }
+
+    /// Moves the selected entries to `deleted`.
+    pub fn delete(&mut self, selection: &Selection, deleted: &mut Vec<Entry>) {
+        let before = deleted.len();
+        deleted.extend(selection.ids().iter().filter_map(|position| self.loose.remove(position)));
+        // A run that loses its first entry gets another key.
+        for mut run in std::mem::take(&mut self.runs).into_values() {
+            run.delete(selection, deleted);
+            self.keep(run);
+        }
+        self.len -= deleted.len() - before;
     }
 
     pub fn iter(&self) -> impl Iterator<Item = Entry> {

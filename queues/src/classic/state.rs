@@ -12,6 +12,7 @@ use super::messages::Messages;
 use super::publish::Rejections;
 use crate::consumer::ConsumerKey;
 use crate::consumers::Consumers;
+use crate::pause::PauseEpoch;
 use crate::sessions::Sessions;
 
 /// A classic queue without its messages' content, which the host keeps by [position](Entry::position).
@@ -35,6 +36,7 @@ pub struct Machine {
     /// No consumer is overdue before this time.
     pub(super) next_deadline_ms: u64,
     pub(super) last_active_ms: u64,
+    pub(super) pause: PauseEpoch,
 }
 
 impl Machine {

@@ -114,6 +114,9 @@ impl Machine {
                 (Kind::Dequeue, None) | (Kind::Subscription, _) => Response::IdInUse,
             };
         }
+        if self.pause.is_paused() {
+            return Response::Empty;
+        }
         let Some(entry) = self.messages.take() else {
             return Response::Empty;
         };

@@ -30,7 +30,9 @@
 //! | 30 | SetPriorityMode; from version 3 | 0 = strict, 1 = fair |
 //! | 31 | DlxPrefetch; from version 3 | session, prefetch |
 //! | 32 | Enqueue with handling; from version 4 | flags (1 = time, 2 = key, 4 = TTL of the key, 8 = group), [time], [key, 16 bytes], [TTL], [group, 8 bytes], then a whole enqueue with its tag |
-//! | 33 | SetFeatures; from version 4 | forwards, deduplicates, [TTL, most keys] |
+//! | 33 | SetFeatures; from version 4 | forwards, followers (2 bytes), pause epoch, deduplicates, [TTL, most keys] |
+//! | 40 | Delete; from version 4 | count, then each reference as its distance from the one before |
+//! | 41 | Pause; from version 4 | epoch |
 //!
 //! An enqueue that *follows* has the session of the last one with an origin in the same log entry, and the next number:
 //! most publishes of an entry do, and this saves them some twenty bytes.
@@ -54,6 +56,8 @@ use crate::consumer::{ConsumerId, ConsumerKey, ConsumerMeta, ConsumerRef};
 use crate::enqueuer::Origin;
 use crate::message::StoredMessage;
 use crate::msg_ids::{MsgIds, Run};
+use crate::pause::PauseEpoch;
+use crate::selection::Selection;
 use crate::session::SessionLoss;
 use crate::wire::{DecodeError, Reader, option, put_bytes, put_option, put_session, put_varint, put_zigzag};
 
@@ -90,6 +94,8 @@ const SET_PRIORITY_MODE: u8 = 30;
 const DLX_PREFETCH: u8 = 31;
 const HANDLING: u8 = 32;
 const SET_FEATURES: u8 = 33;
+const DELETE: u8 = 40;
+const PAUSE: u8 = 41;
 
 const WITH_ORIGIN: u8 = 1;
 const WITH_DELIVERY_COUNT: u8 = 2;
@@ -242,10 +248,20 @@ impl Decoder {
     #[inline]
     pub fn decode_operation(&mut self, bytes: Bytes) -> Result<Operation, DecodeError> {
         match bytes.first().copied() {
-            Some(tag @ (HANDLING | SET_FEATURES)) if self.version < MV4 => {
+            Some(tag @ (HANDLING | SET_FEATURES | DELETE | PAUSE)) if self.version < MV4 => {
                 Err(DecodeError::NotInVersion { tag, version: self.version })
             }
             Some(HANDLING) => self.handled(bytes).inspect_err(|_| self.last = None),
+            Some(DELETE) => {
+                let mut r = Reader::new(&bytes[1..]);
+                let selection = Selection::decode(&mut r)?;
+                r.end().map(|()| Operation::Delete(selection))
+            }
+            Some(PAUSE) => {
+                let mut r = Reader::new(&bytes[1..]);
+                let epoch = PauseEpoch(r.varint()?);
+                r.end().map(|()| Operation::Pause(epoch))
+            }
             Some(SET_FEATURES) => {
                 let mut r = Reader::new(&bytes[1..]);
                 let features = Features::decode(&mut r)?;
@@ -383,6 +399,16 @@ impl Source {
 pub(super) fn put_handling(out: &mut BytesMut, handling: &Handling) {
     out.put_u8(HANDLING);
     handling.encode(out);
+}
+
+pub(super) fn put_delete(out: &mut BytesMut, selection: &Selection) {
+    out.put_u8(DELETE);
+    selection.encode(out);
+}
+
+pub(super) fn put_pause(out: &mut BytesMut, epoch: PauseEpoch) {
+    out.put_u8(PAUSE);
+    put_varint(out, epoch.0);
 }
 
 pub(super) fn put_features(out: &mut BytesMut, features: &Features) {

@@ -18,7 +18,7 @@ impl Queue {
     /// Gives messages to consumers that can take one, in turn, until there are no more of either. No message is handed out
     /// that has expired. Takes from `budget` what it moves.
     pub(super) fn checkout(&mut self, meta: &Meta, budget: &mut usize, fx: &mut Effects) {
-        while *budget > 0 && self.messages.ready() > 0 {
+        while *budget > 0 && self.deliverable() > 0 {
             let Some(consumer) = self.consumers.next() else {
                 return;
             };
@@ -55,7 +55,7 @@ impl Queue {
 
     /// Whether that work is for a consumer.
     pub fn deliveries_owed(&self) -> bool {
-        self.messages.ready() > 0 && !self.consumers.service().is_empty()
+        self.deliverable() > 0 && !self.consumers.service().is_empty()
     }
 
     /// Where a consumer stands; `None` unless it is attached and grants credit.
@@ -65,7 +65,7 @@ impl Queue {
             next_msg_id: consumer.held.next_id(),
             delivery_count: consumer.delivery_count,
             credit: consumer.granted,
-            available: if consumer.waiting { 0 } else { self.messages.ready() },
+            available: if consumer.waiting { 0 } else { self.deliverable() },
             active: !consumer.waiting,
         })
     }
@@ -91,7 +91,7 @@ impl Queue {
 
     /// After the deliveries of a grant: gives up what a draining consumer could not use, and tells where it stands.
     pub(super) fn credited(&mut self, key: ConsumerKey, fx: &mut Effects) {
-        let available = self.messages.ready();
+        let available = self.deliverable();
         let Some(consumer) = self.consumers.get_mut(key) else {
             return;
         };

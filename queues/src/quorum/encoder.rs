@@ -3,7 +3,9 @@
 use warren_proto::batch::{BatchBuilder, MAX_COMMANDS, UnsupportedVersion};
 use warren_proto::ids::MachineVersion;
 
-use super::codec::{MAX_ANNOTATIONS, Source, put_enqueue, put_features, put_handling, put_publish};
+use super::codec::{
+    MAX_ANNOTATIONS, Source, put_delete, put_enqueue, put_features, put_handling, put_pause, put_publish,
+};
 use super::command::{Attributes, Command, Request};
 use super::handling::{Handling, Operation};
 use super::version::{MV1, MV2, MV4};
@@ -83,6 +85,14 @@ impl Encoder {
                     put_handling(bytes, handling);
                     put_enqueue(bytes, source, enqueue);
                 })?)
+            }
+            Operation::Delete(selection) => {
+                self.check_mv4(out)?;
+                Ok(out.push(MV4, |bytes| put_delete(bytes, selection))?)
+            }
+            Operation::Pause(epoch) => {
+                self.check_mv4(out)?;
+                Ok(out.push(MV4, |bytes| put_pause(bytes, *epoch))?)
             }
             Operation::SetFeatures(features) => {
                 self.check_mv4(out)?;

@@ -3,6 +3,8 @@
 use bytes::BufMut;
 
 use super::command::{Command, Enqueue};
+use crate::pause::PauseEpoch;
+use crate::selection::Selection;
 use crate::wire::{DecodeError, Reader, put_varint};
 
 const WITH_TIME: u8 = 1;
@@ -20,6 +22,10 @@ pub enum Operation {
     Enqueue(Enqueue, Handling),
     /// Replaces the queue's features. From version 4.
     SetFeatures(Features),
+    /// Drops those of these messages that no consumer holds, without dead-lettering them. Returns `Purged`. From version 4.
+    Delete(Selection),
+    /// Sets [`Features::pause`] alone. From version 4.
+    Pause(PauseEpoch),
 }
 
 /// The digest of a deduplication key.
@@ -48,6 +54,8 @@ pub struct Features {
     pub forwards: bool,
     /// How many later messages of its group a consumer may be given together with a message.
     pub group_followers: u16,
+    /// Whether deliveries are stopped. It never goes back.
+    pub pause: PauseEpoch,
 }
 
 /// Which keys a queue knows, besides those of its messages.
@@ -98,6 +106,7 @@ impl Features {
     pub(super) fn encode(&self, out: &mut impl BufMut) {
         out.put_u8(u8::from(self.forwards));
         out.put_u16_le(self.group_followers);
+        put_varint(out, self.pause.0);
         out.put_u8(u8::from(self.deduplication.is_some()));
         if let Some(Deduplication { ttl_ms, max_keys }) = self.deduplication {
             put_varint(out, ttl_ms);
@@ -108,10 +117,11 @@ impl Features {
     pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let forwards = r.flag("forwarding")?;
         let group_followers = u16::from_le_bytes(r.array()?);
+        let pause = PauseEpoch(r.varint()?);
         let deduplication = match r.flag("deduplication")? {
             true => Some(Deduplication { ttl_ms: r.varint()?, max_keys: r.varint()? }),
             false => None,
         };
-        Ok(Features { deduplication, forwards, group_followers })
+        Ok(Features { deduplication, forwards, group_followers, pause })
     }
 }

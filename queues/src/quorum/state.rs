@@ -253,6 +253,15 @@ impl Queue {
             Operation::Enqueue(enqueue, handling) => {
                 self.apply_mv4(meta, fx, |queue, fx| queue.enqueue(meta, &enqueue, Some(&handling), fx))
             }
+            Operation::Delete(selection) => self.apply_mv4(meta, fx, |queue, _| {
+                queue.messages.reclaimed(OUTCOME_BYTES);
+                Reply::Purged { count: queue.messages.delete(&selection) }
+            }),
+            Operation::Pause(pause) => self.apply_mv4(meta, fx, |queue, _| {
+                queue.messages.reclaimed(OTHER_BYTES);
+                queue.messages.set_features(meta, Features { pause, ..queue.features() });
+                Reply::Ok
+            }),
             Operation::SetFeatures(features) => self.apply_mv4(meta, fx, |queue, _| {
                 queue.messages.reclaimed(OTHER_BYTES);
                 queue.messages.set_features(meta, features);

@@ -100,7 +100,7 @@ impl Queue {
             };
         }
         // Without budget, what is next may have expired.
-        let next = if *budget > 0 { self.messages.take(meta.version) } else { None };
+        let next = if *budget > 0 && self.deliverable() > 0 { self.messages.take(meta.version) } else { None };
         let Some(message) = next else {
             return Reply::Empty;
         };

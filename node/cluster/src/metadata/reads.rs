@@ -74,7 +74,9 @@ impl Metadata {
 
     /// [`quorum_config`](Self::quorum_config) for the features of machine version 4.
     pub fn quorum_features(&self, group: GroupId) -> Option<Features> {
-        self.queue_settings(group).map(|(arguments, policies)| policy::quorum_features(&arguments, &policies))
+        let pause = warren_queues::PauseEpoch(self.queue_of_group(group)?.pause().epoch);
+        self.queue_settings(group)
+            .map(|(arguments, policies)| Features { pause, ..policy::quorum_features(&arguments, &policies) })
     }
 
     fn queue_settings(&self, group: GroupId) -> Option<(FieldTable, Definition)> {

@@ -37,5 +37,5 @@ pub fn quorum_features(arguments: &FieldTable, policies: &Definition) -> Feature
     });
     let batch_size = arguments.get("x-group-batch-size").and_then(FieldValue::as_int);
     let group_followers = batch_size.and_then(|size| u16::try_from(size).ok()).unwrap_or(1).saturating_sub(1);
-    Features { deduplication, forwards, group_followers }
+    Features { deduplication, forwards, group_followers, pause: Default::default() }
 }

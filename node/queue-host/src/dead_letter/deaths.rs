@@ -104,8 +104,14 @@ pub(super) fn rewrite(
     annotations.remove(annotations::TTL);
     let records = if annotated { &mut annotations } else { &mut headers };
     let mut deaths = if message.is_dead_lettered() { known_deaths(records) } else { Vec::new() };
+    // A record that this death renews moves to the front, and counts again.
+    let is_renewed = |death: &Death| *death.queue == *queue.as_bytes() && *death.reason == *reason.name().as_bytes();
+    let handled = deaths.iter().rev().take(handled_deaths(original)).filter(|death| !is_renewed(death)).count();
     record(&mut deaths, queue, reason, message, &own_keys, expiration, now_ms);
-    let died_in = since_rejected(&deaths);
+    let died_in = since_rejected(&deaths, handled);
+    if handled_deaths(original) > 0 {
+        records.set(annotations::HANDLED_DEATHS, handled as i64);
+    }
 
     let exchange = message.exchange();
     if !message.is_dead_lettered() {
@@ -134,15 +140,23 @@ pub(super) fn rewrite(
     Some(Rewritten { message, keys, died_in })
 }
 
-/// The newest come first, and what came before a rejection is no part of a cycle.
-fn since_rejected(deaths: &[Death]) -> Vec<Bytes> {
+fn handled_deaths(message: &Message) -> usize {
+    let count = message.annotations().get(annotations::HANDLED_DEATHS);
+    count.and_then(|count| count.as_int()?.try_into().ok()).unwrap_or(0)
+}
+
+/// The newest come first, and what came before a rejection, or is among the last `handled`, is no part of a cycle.
+fn since_rejected(deaths: &[Death], handled: usize) -> Vec<Bytes> {
+    let deaths = &deaths[..deaths.len().saturating_sub(handled)];
     deaths.iter().take_while(|death| *death.reason != *b"rejected").map(|death| death.queue.clone()).collect()
 }
 
 /// The queues that a message has died in since it was last rejected.
 pub(super) fn died_in(message: &Message) -> Vec<Bytes> {
     let deaths = message.is_dead_lettered().then(|| message.header(DEATHS)?.to_value().ok()).flatten();
-    deaths.map(|deaths| since_rejected(&known_deaths(&FieldTable::new().with(DEATHS, deaths)))).unwrap_or_default()
+    deaths
+        .map(|deaths| since_rejected(&known_deaths(&FieldTable::new().with(DEATHS, deaths)), handled_deaths(message)))
+        .unwrap_or_default()
 }
 
 fn known_deaths(headers: &FieldTable) -> Vec<Death> {

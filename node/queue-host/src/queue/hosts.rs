@@ -206,7 +206,7 @@ impl Observer for QueueHosts {
     fn queue_changed(&self, delta: &Delta<Queue>) {
         // An MQTT client can change the expiry of its session's queues.
         if let (Some(old), Some(new)) = (&delta.old, delta.changed())
-            && old.arguments != new.arguments
+            && (old.arguments != new.arguments || old.pause() != new.pause())
         {
             self.classic.reconfigure(new.group);
             let _ = self.quorum.send(new.group, GroupRequest::Configure);

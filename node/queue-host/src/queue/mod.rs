@@ -1,6 +1,7 @@
 //! The queues that run on this node.
 
 pub mod classic;
+pub mod cursor;
 pub mod exclusive;
 pub(crate) mod feature_usage;
 pub mod group;

@@ -9,7 +9,7 @@ use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};
 use warren_proto::message::Message;
 use warren_queues::quorum::Annotations;
 pub use warren_queues::quorum::{Attributes, ConsumerStatus};
-use warren_queues::{CreditState, MsgIds};
+use warren_queues::{CreditState, MsgIds, PauseEpoch, Selection};
 use warren_raft::machine::EntryReader;
 
 /// Everything that one session sends one queue at once: what one read of the client's socket gave it.
@@ -167,6 +167,10 @@ pub enum QueueRequest {
     },
     /// Replies `NotFound` if the queue has irrevocably decided to be deleted, otherwise `Done`. Changes nothing.
     Probe,
+    /// Drop waiting messages of a replicated queue by their references. Replies `Purged`.
+    Delete(Selection),
+    /// Stop or resume deliveries.
+    Pause(PauseEpoch),
     /// An operation that only streams have.
     Stream(Box<warren_queues::stream::Operation>),
     /// A session ended.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};
 use warren_proto::peer;
-use warren_queues::{CreditState, MsgIds, Run};
+use warren_queues::{CreditState, MsgIds, PauseEpoch, Run};
 
 use super::protocol::{
     Attributes, Body, ConsumerStats, ConsumerStatus, Delivery, EnqueueOutcome, Modification, QueueEvent, QueueItem,
@@ -398,6 +398,10 @@ fn encode_request(request: QueueRequest) -> peer::command::Request {
         }),
         QueueRequest::Purge => Wire::Purge(peer::Purge {}),
         QueueRequest::PurgeOnce { id } => Wire::PurgeOnce(peer::PurgeOnce { id }),
+        QueueRequest::Delete(selection) => {
+            Wire::DeleteMessages(peer::DeleteMessages { references: selection.ids().to_vec() })
+        }
+        QueueRequest::Pause(epoch) => Wire::PauseEpoch(epoch.0),
         QueueRequest::Probe => Wire::Probe(peer::Probe {}),
         QueueRequest::Stream(operation) => {
             Wire::Stream(peer::StreamCommand { operation: Some(*operation), ..Default::default() })
@@ -451,6 +455,8 @@ fn decode_request(request: peer::command::Request) -> Result<QueueRequest, WireE
         }
         Wire::Purge(_) => QueueRequest::Purge,
         Wire::PurgeOnce(p) => QueueRequest::PurgeOnce { id: p.id },
+        Wire::DeleteMessages(d) => QueueRequest::Delete(d.references.into_iter().collect()),
+        Wire::PauseEpoch(epoch) => QueueRequest::Pause(PauseEpoch(epoch)),
         Wire::Probe(_) => QueueRequest::Probe,
         Wire::Stream(s) => QueueRequest::Stream(Box::new(s.operation.ok_or(WireError("stream operation"))?)),
         Wire::SessionGone(g) => QueueRequest::SessionGone { session: session_ref(g.session)? },

@@ -103,7 +103,7 @@ impl Messages {
 
     pub fn set_features(&mut self, meta: &Meta, features: Features) {
         let gates = self.gates_or_insert(meta);
-        gates.features = features;
+        gates.features = Features { pause: features.pause.max(gates.features.pause), ..features };
         match features.deduplication {
             Some(deduplication) => gates.keys.evict_beyond(deduplication.max_keys),
             None => gates.keys.clear(),

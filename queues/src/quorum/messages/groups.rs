@@ -13,6 +13,8 @@ use warren_proto::ids::Reference;
 
 use super::message::{Message, When};
 use super::pending::Pending;
+use super::selected::extract;
+use crate::selection::Selection;
 use crate::wire::{DecodeError, Reader, put_varint};
 
 /// The memory of a group's entries in both maps.
@@ -130,6 +132,21 @@ impl Groups {
         let (_, id, _) = self.iter().find(|(.., backlog)| !backlog.is_empty())?;
         let pending = self.pop(id)?;
         Some(self.requeued.remove(&pending.reference).unwrap_or_else(|| pending.message()))
+    }
+
+    /// Removes those of the selected messages that are blocked.
+    pub fn delete(&mut self, selection: &Selection) -> Vec<Pending> {
+        let mut deleted = Vec::new();
+        for id in self.heads.values() {
+            let Some(group) = self.by_id.get_mut(id) else { continue };
+            deleted.extend(extract(&mut group.backlog, |pending| selection.contains(pending.reference.0)));
+        }
+        for pending in &deleted {
+            self.requeued.remove(&pending.reference);
+            self.blocked -= 1;
+            self.blocked_bytes -= u64::from(pending.size);
+        }
+        deleted
     }
 
     /// Drops all blocked messages, and the groups whose heads do not stay.

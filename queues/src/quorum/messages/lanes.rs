@@ -7,8 +7,10 @@ use warren_proto::ids::{MachineVersion, Reference};
 
 use super::message::{Message, When};
 use super::packed::PackedFifo;
+use super::selected::extract;
 use crate::quorum::config::PriorityMode;
 use crate::quorum::version::MV2;
+use crate::selection::Selection;
 
 /// The highest priority that counts; what is above is treated like it.
 pub(in crate::quorum) const MAX_PRIORITY: u8 = 31;
@@ -182,6 +184,18 @@ impl Lanes {
     /// Version 1 knows fair mode only.
     fn is_strict(&self, version: MachineVersion) -> bool {
         version >= MV2 && self.mode == PriorityMode::Strict
+    }
+
+    /// Removes the selected messages.
+    pub fn delete(&mut self, selection: &Selection) -> Vec<Message> {
+        let mut deleted = Vec::new();
+        for lane in &mut self.lanes {
+            lane.fifo.delete(selection, &mut deleted);
+            let admitted = extract(&mut lane.admitted, |(_, message)| selection.contains(message.reference.0));
+            deleted.extend(admitted.into_iter().map(|(_, message)| message));
+        }
+        self.len -= deleted.len();
+        deleted
     }
 
     /// Drops all messages.

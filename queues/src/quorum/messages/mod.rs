@@ -10,6 +10,7 @@ mod lanes;
 mod message;
 mod packed;
 mod pending;
+mod selected;
 
 use std::collections::{BTreeMap, VecDeque};
 

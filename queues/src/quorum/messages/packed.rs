@@ -5,10 +5,12 @@
 //! over from another queue) is in a side list that most chunks leave empty; so is the column of expiry times, 6 bytes each.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use warren_proto::ids::Reference;
 
 use super::message::{Message, When};
+use crate::selection::{Page, Selection};
 
 const CHUNK: usize = 256;
 
@@ -145,10 +147,47 @@ impl PackedFifo {
 
     /// Oldest first.
     pub fn iter(&self) -> impl Iterator<Item = Message> + '_ {
-        self.chunks.iter().enumerate().flat_map(|(i, chunk)| {
-            let from = if i == 0 { self.head } else { 0 };
-            (from..chunk.slots.len()).filter_map(|at| chunk.message(at))
-        })
+        (0..self.chunks.len()).flat_map(|at| self.messages_of(at))
+    }
+
+    fn messages_of(&self, at: usize) -> impl Iterator<Item = Message> + '_ {
+        let (chunk, from) = (&self.chunks[at], if at == 0 { self.head } else { 0 });
+        (from..chunk.slots.len()).filter_map(|at| chunk.message(at))
+    }
+
+    /// The chunks that may have these references.
+    fn chunks_with(&self, references: &Range<u64>) -> Range<usize> {
+        let before = |reference| self.chunks.partition_point(|chunk| chunk.base < reference);
+        before(references.start).saturating_sub(1)..before(references.end)
+    }
+
+    /// Offers its messages to a page.
+    pub fn fill(&self, page: &mut Page<Message>) {
+        let messages = self.chunks_with(&page.ids).flat_map(|at| self.messages_of(at));
+        page.offer_ascending(messages, |message| message.reference.0);
+    }
+
+    /// Moves the selected messages to `deleted`, and rewrites only the chunks around them.
+    pub fn delete(&mut self, selection: &Selection, deleted: &mut Vec<Message>) {
+        let before = deleted.len();
+        for at in self.chunks_with(&selection.span()).rev() {
+            let mut kept = Chunk { base: self.chunks[at].base, ..Chunk::default() };
+            for message in self.messages_of(at) {
+                let slot = Slot { delta: (message.reference.0 - kept.base) as u32, size: message.size };
+                match selection.contains(message.reference.0) {
+                    true => deleted.push(message),
+                    false => kept.push(slot, message.carried(), message.expiry),
+                }
+            }
+            if at == 0 {
+                self.head = 0;
+            }
+            match kept.slots.is_empty() {
+                true => drop(self.chunks.remove(at)),
+                false => self.chunks[at] = kept,
+            }
+        }
+        self.len -= deleted.len() - before;
     }
 
     /// Reference, size and expiry of each message, in order: quicker than [`iter`](PackedFifo::iter).

@@ -223,3 +223,29 @@ fn a_body_is_read_back_from_behind_its_handling() {
     assert_eq!(stored_message(&encoded(&operation)), Some(message(5).message));
     assert_eq!(Decoder::new(MV4).decode_operation(encoded(&operation)), Ok(operation));
 }
+
+#[test]
+fn a_pause_holds_deliveries_until_a_later_epoch() {
+    let mut m = Member::new(MV4);
+    m.attach(&consumer(1, "c"), 10);
+    operate(&mut m, &Operation::Pause(crate::PauseEpoch(3)));
+    send(&mut m, 1, Handling::default());
+    operate(&mut m, &Operation::Pause(crate::PauseEpoch(2)));
+    operate(&mut m, &Operation::SetFeatures(Features::default()));
+    assert_eq!((m.queue.overview().ready, m.queue.work_owed()), (1, false));
+    operate(&mut m, &Operation::Pause(crate::PauseEpoch(4)));
+    assert_eq!(sizes(&m), [1]);
+}
+
+#[test]
+fn ready_blocked_and_scheduled_messages_are_paged_in_order_and_deleted_once() {
+    let mut m = Member::new(MV4);
+    (1..=3).for_each(|size| send(&mut m, size, grouped(1)));
+    send(&mut m, 4, at(1000));
+    (5..=7).for_each(|size| send(&mut m, size, Handling::default()));
+    let page = m.queue.page(0..m.queue.extent().1, 6);
+    assert!(page.iter().map(|message| message.size).eq(1..=6));
+    let delete = Operation::Delete([0, 1, 3, 5].into_iter().map(|at| page[at].reference.0).collect());
+    assert_eq!([(); 2].map(|()| operate(&mut m, &delete)), [4, 0].map(|count| Reply::Purged { count }));
+    assert_eq!(drain(&mut m), [5, 7, 3]);
+}

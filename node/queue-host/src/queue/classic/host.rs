@@ -15,6 +15,7 @@ use warren_env::time::Instant;
 use warren_metastore::records::Queue;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::table::FieldTable;
+use warren_queues::PauseEpoch;
 use warren_queues::classic::{Assigned, Config, Machine};
 
 use super::context::Context;
@@ -96,6 +97,7 @@ impl ClassicHost {
         // It was recovered while the node's time was provisional.
         machine.renew(now_ms());
         machine.configure(now_ms(), self.config_of(&record));
+        machine.set_pause(PauseEpoch(record.pause().epoch));
         let queue = ClassicQueue::new(Arc::clone(&self.cx), record, machine);
         queues.running.insert(group, Arc::clone(&queue));
         drop(queues);
@@ -107,6 +109,7 @@ impl ClassicHost {
         if let Some(queue) = self.get(group) {
             queue.update(|state, now_ms| {
                 let current = self.cx.metadata.queue_of_group(group);
+                state.machine.set_pause(PauseEpoch(current.as_ref().unwrap_or(&queue.record).pause().epoch));
                 state.machine.configure(now_ms, self.config_of(current.as_ref().unwrap_or(&queue.record)));
             });
         }
@@ -242,7 +245,7 @@ impl ClassicHost {
         }
     }
 
-    fn get(&self, group: GroupId) -> Option<Arc<ClassicQueue>> {
+    pub(super) fn get(&self, group: GroupId) -> Option<Arc<ClassicQueue>> {
         self.queues.read().running.get(&group).cloned()
     }
 

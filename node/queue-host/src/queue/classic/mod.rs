@@ -6,6 +6,7 @@
 
 mod context;
 mod corruption;
+mod cursor;
 mod deliveries;
 mod host;
 mod publish;
@@ -15,5 +16,6 @@ mod stats;
 
 pub use context::Context;
 pub use corruption::report_corruption;
+pub(super) use cursor::ClassicSource;
 pub use host::ClassicHost;
 pub use host::{Machines, recover};

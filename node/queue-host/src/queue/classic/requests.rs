@@ -172,6 +172,12 @@ fn execute(state: &mut State, now_ms: u64, session: SessionRef, request: QueueRe
         }
         QueueRequest::Register => machine.register(session, events),
         QueueRequest::Probe => Response::Ok,
+        QueueRequest::Pause(epoch) => {
+            machine.set_pause(epoch);
+            Response::Ok
+        }
+        // Positions may be used again after a restart, so they mean nothing outside this process.
+        QueueRequest::Delete(_) => Response::Unsupported,
         // Only quorum queues keep dead letters for a worker.
         QueueRequest::DlxAttach { .. } | QueueRequest::DlxSettle { .. } | QueueRequest::Stream(_) => {
             Response::Unsupported

@@ -2,7 +2,7 @@
 
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{NodeId, SessionRef};
-use warren_queues::quorum::{Attach, Command, Encoder, MV3, Mode, Modify, TimerKey};
+use warren_queues::quorum::{Attach, Command, EncodeError, Encoder, MV3, Mode, Modify, Operation, TimerKey};
 use warren_queues::{ConsumerId, ConsumerKey, ConsumerMeta, ConsumerRef, Origin, SessionLoss};
 use warren_raft::machine::{GroupCx, Refusal};
 
@@ -43,6 +43,20 @@ impl QuorumMachine {
         match self.append(command, out) {
             Some(position) => self.staged.push(Awaited { position, session, correlation, awaits }),
             None => self.say(session, cx, QueueEvent::Replied { correlation, reply: QueueReply::Unsupported }),
+        }
+    }
+
+    fn append_operation(
+        &mut self,
+        operation: &Operation,
+        (session, correlation): (SessionRef, u64),
+        out: &mut BatchBuilder,
+        cx: &GroupCx<'_>,
+    ) {
+        match Encoder::for_group(out.effective()).encode_operation(operation, out) {
+            Ok(position) => self.staged.push(Awaited { position, session, correlation, awaits: Awaits::Reply }),
+            Err(EncodeError::BatchFull) => self.say(session, cx, not_leader(None, vec![correlation], None, true)),
+            Err(_) => self.say(session, cx, QueueEvent::Replied { correlation, reply: QueueReply::Unsupported }),
         }
     }
 
@@ -88,6 +102,12 @@ impl QuorumMachine {
             }
             QueueItem::Command { correlation, request: QueueRequest::Probe } => {
                 self.say(from, cx, QueueEvent::Replied { correlation, reply: QueueReply::Done });
+            }
+            QueueItem::Command { correlation, request: QueueRequest::Delete(selection) } => {
+                self.append_operation(&Operation::Delete(selection), (from, correlation), out, cx);
+            }
+            QueueItem::Command { correlation, request: QueueRequest::Pause(epoch) } => {
+                self.append_operation(&Operation::Pause(epoch), (from, correlation), out, cx);
             }
             QueueItem::Command { correlation, request } => {
                 let awaits = match request {
@@ -222,7 +242,11 @@ pub(super) fn command(from: SessionRef, request: QueueRequest) -> Command {
         })),
         QueueRequest::Purge => Command::Purge,
         QueueRequest::PurgeOnce { id } => Command::PurgeOnce { id },
-        QueueRequest::Sent { .. } | QueueRequest::Probe | QueueRequest::Stream(_) => Command::Continue,
+        QueueRequest::Sent { .. }
+        | QueueRequest::Probe
+        | QueueRequest::Stream(_)
+        | QueueRequest::Delete(_)
+        | QueueRequest::Pause(_) => Command::Continue,
         QueueRequest::SessionGone { session } => Command::SessionDown { session, loss: SessionLoss::Gone },
     }
 }

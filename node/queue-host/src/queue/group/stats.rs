@@ -22,6 +22,11 @@ impl QuorumMachine {
             .collect()
     }
 
+    /// The replicated state.
+    pub(crate) fn state(&self) -> &warren_queues::quorum::Queue {
+        &self.queue
+    }
+
     pub(crate) fn log_usage(&self) -> (u64, u64) {
         let overview = self.queue.overview();
         (overview.bytes + overview.bytes_dead, self.queue.reclaimable_bytes())

@@ -1,0 +1,46 @@
+//! A classic queue's side of a [`Cursor`](crate::queue::cursor::Cursor).
+
+use std::ops::Range;
+use std::sync::{Arc, Weak};
+
+use warren_proto::ids::GroupId;
+use warren_queues::Selection;
+
+use super::ClassicHost;
+use super::queue::{ClassicQueue, Phase};
+use crate::queue::protocol::{Body, Delivery};
+
+/// One run of a queue, within which positions are unique. Its methods return `None` once that has ended.
+pub(in crate::queue) struct ClassicSource(Weak<ClassicQueue>);
+
+impl ClassicSource {
+    /// The source with its machine's extent, if the queue runs here.
+    pub fn open(host: &ClassicHost, group: GroupId) -> Option<(Self, (u64, u64))> {
+        let queue = host.get(group)?;
+        let extent = queue.state.lock().machine.extent();
+        Some((ClassicSource(Arc::downgrade(&queue)), extent))
+    }
+
+    /// Unread messages with their sizes.
+    pub fn page(&self, positions: Range<u64>, limit: usize) -> Option<Vec<(Delivery, u32)>> {
+        let queue = self.0.upgrade()?;
+        let state = Some(queue.state.lock()).filter(|state| state.phase == Phase::Running)?;
+        let page = state.machine.page(positions, limit).into_iter().map(|entry| {
+            let body = Body::InStore(queue.clone(), entry.position);
+            (Delivery { msg_id: entry.position, acquired_count: 0, delivery_count: 0, body }, entry.size())
+        });
+        Some(page.collect())
+    }
+
+    /// Returns how many were ready, once a crash cannot bring them back.
+    pub async fn delete(&self, selection: &Selection) -> Option<u64> {
+        let (queue, mut count) = (self.0.upgrade()?, None);
+        queue.update(|state, _| count = (state.phase == Phase::Running).then(|| state.machine.delete(selection)));
+        if count? > 0 && queue.record.durable {
+            let (done, written) = tokio::sync::oneshot::channel();
+            queue.cx.store.after_removals(move || _ = done.send(()));
+            written.await.ok()?;
+        }
+        count
+    }
+}

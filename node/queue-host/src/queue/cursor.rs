@@ -1,0 +1,150 @@
+//! Walks through the messages that wait in a queue of this node, in the order of publishing, and deletes some of them.
+//!
+//! A cursor is only a range of ids, and each page shows the queue as it is then. So however slow its owner is, it holds no
+//! memory or disk, and never returns a message that was consumed, purged or published since it was opened.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use warren_metastore::projections::QueueTarget;
+use warren_queues::Selection;
+use warren_queues::quorum::Queue;
+
+use super::classic::ClassicSource;
+use super::hosts::QueueHosts;
+use super::machine::GroupMachine;
+use super::protocol::{Body, Delivery, QueueReply, QueueRequest, Room, load_bodies};
+use crate::error::BrokerError;
+use crate::queue_rpc::router::QueueRouter;
+
+/// Messages that are read at once. Each may bring a whole log entry into memory, and headers of unknown size.
+const READ_MESSAGES: usize = 32;
+
+/// Why a cursor cannot go on.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages document the variants")]
+pub enum CursorError {
+    #[error("the queue was deleted, or is no longer available on this node")]
+    Stopped,
+    #[error("messages could not be read from disk; see the node's log")]
+    Unreadable,
+    #[error(transparent)]
+    Queue(#[from] BrokerError),
+}
+
+/// A place in a queue.
+pub struct Cursor {
+    hosts: Arc<QueueHosts>,
+    router: Arc<QueueRouter>,
+    queue: Arc<QueueTarget>,
+    /// `None` if the queue is a Raft group. Its member here need not stay the leader.
+    classic: Option<ClassicSource>,
+    ahead: Range<u64>,
+    total: u64,
+}
+
+impl Cursor {
+    /// A cursor before the oldest message.
+    pub async fn open(
+        hosts: Arc<QueueHosts>,
+        router: Arc<QueueRouter>,
+        queue: Arc<QueueTarget>,
+    ) -> Result<Self, CursorError> {
+        let (classic, extent) = ClassicSource::open(&hosts.classic, queue.group).unzip();
+        let mut cursor = Cursor { hosts, router, queue, classic, ahead: 0..0, total: 0 };
+        (cursor.total, cursor.ahead.end) = match extent {
+            Some(extent) => extent,
+            None => {
+                // Shows that the group can delete before anything is copied, and has a new leader apply its whole log.
+                cursor.delete(Selection::default()).await?;
+                cursor.inspect(Queue::extent).await?
+            }
+        };
+        Ok(cursor)
+    }
+
+    /// How many messages waited when it was opened.
+    pub fn total(&self) -> u64 {
+        self.total
+    }
+
+    /// Moves behind the message with this id.
+    pub fn pass(&mut self, id: u64) {
+        self.ahead.start = id + 1;
+    }
+
+    /// The ids and containers of up to `limit` next messages, with about `bytes` or else only one. Empty at the end.
+    pub async fn page(&mut self, limit: usize, bytes: usize) -> Result<Vec<(u64, Bytes)>, CursorError> {
+        loop {
+            let mut room = Room::new(bytes);
+            let unread = self.unread(limit).await?.into_iter().take_while(|(_, size)| room.take(*size));
+            let unread: Vec<Delivery> = unread.map(|(message, _)| message).collect();
+            let Some(last) = unread.last().map(|message| message.msg_id) else { return Ok(Vec::new()) };
+            let page = self.read(unread, bytes).await?;
+            if !page.is_empty() {
+                return Ok(page);
+            }
+            // All were consumed while they were being read.
+            self.pass(last);
+        }
+    }
+
+    /// Deletes messages, and returns how many of them were still waiting.
+    pub async fn delete(&self, selection: Selection) -> Result<u64, CursorError> {
+        if let Some(classic) = &self.classic {
+            return classic.delete(&selection).await.ok_or(CursorError::Stopped);
+        }
+        match self.router.call_queue(self.router.nobody(), &self.queue, QueueRequest::Delete(selection)).await? {
+            QueueReply::Purged { count } => Ok(count),
+            _ => Err(CursorError::Stopped),
+        }
+    }
+
+    async fn unread(&self, limit: usize) -> Result<Vec<(Delivery, u32)>, CursorError> {
+        let Range { start, end } = self.ahead;
+        if let Some(classic) = &self.classic {
+            return classic.page(start..end, limit).ok_or(CursorError::Stopped);
+        }
+        let page = self.inspect(move |queue| queue.page(start..end, limit)).await?.into_iter().map(|message| {
+            let body = Body::InLog(message.reference, message.annotations);
+            (Delivery { msg_id: message.reference.0, acquired_count: 0, delivery_count: 0, body }, message.size)
+        });
+        Ok(page.collect())
+    }
+
+    async fn read(&self, mut messages: Vec<Delivery>, bytes: usize) -> Result<Vec<(u64, Bytes)>, CursorError> {
+        let (group, entries) = (self.queue.group, self.router.entry_reader());
+        let read = move || {
+            let (mut page, mut used) = (Vec::new(), 0);
+            for chunk in messages.chunks_mut(READ_MESSAGES) {
+                load_bodies(group, chunk, &entries);
+                for message in chunk {
+                    used += message.body.len();
+                    match &message.body {
+                        Body::Here(container) => page.push((message.msg_id, container.clone())),
+                        Body::Gone => {}
+                        Body::InLog(..) | Body::InStore(..) | Body::Unreadable => return Err(CursorError::Unreadable),
+                    }
+                }
+                if used > bytes {
+                    break;
+                }
+            }
+            Ok(page)
+        };
+        warren_env::blocking::spawn(read).await.unwrap_or(Err(CursorError::Stopped))
+    }
+
+    async fn inspect<R: Send + 'static>(
+        &self,
+        read: impl Fn(&Queue) -> R + Copy + Send + 'static,
+    ) -> Result<R, CursorError> {
+        let read = move |machine: &GroupMachine| match machine {
+            GroupMachine::Quorum(machine) => Some(read(machine.state())),
+            GroupMachine::Stream(_) => None,
+        };
+        let found = self.hosts.quorum.inspect(&[self.queue.group], read).await.pop();
+        found.and_then(|(_, found)| found).ok_or(CursorError::Stopped)
+    }
+}
