@@ -13,6 +13,7 @@ pub mod classic;
 pub mod quorum;
 pub mod stream;
 
+mod backlog;
 mod checked_out;
 mod consumer;
 mod consumers;
@@ -35,6 +36,7 @@ mod wire;
 #[cfg(feature = "defects")]
 pub use defect::{Defect, break_rule};
 
+pub use backlog::{Arrival, OldestDelivery};
 pub use consumer::{ConsumerId, ConsumerKey, ConsumerMeta, ConsumerRef};
 pub use credit::CreditState;
 pub use effects::{Carries, Deliver, Effects};

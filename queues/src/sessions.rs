@@ -30,6 +30,10 @@ impl Sessions {
         self.all.iter()
     }
 
+    pub fn publishers(&self) -> impl Iterator<Item = SessionRef> {
+        self.all.iter().filter(|(_, state)| state.enqueuer.is_some()).map(|(session, _)| *session)
+    }
+
     pub fn len(&self) -> usize {
         self.all.len()
     }

@@ -137,6 +137,11 @@ impl Messages {
         deleted
     }
 
+    /// The position of the ready message that was published first.
+    pub fn lowest_position(&self) -> Option<u64> {
+        self.lanes.iter().filter_map(Lane::front).map(|entry| entry.position).min()
+    }
+
     /// When the first head expires.
     pub fn next_expiry(&self) -> u64 {
         self.lanes.iter().filter_map(Lane::front).map(|entry| entry.expires_at_ms).min().unwrap_or(Entry::NEVER)

@@ -13,6 +13,7 @@
 //! that it has written messages out with [`Command::Sent`], or, where the client does not acknowledge, with
 //! [`Command::Settle`].
 
+mod backlog;
 mod command;
 mod config;
 mod consumer;

@@ -127,6 +127,7 @@ impl Machine {
         Content { head_size, body_size, durable }: Content,
         attributes: &Attributes,
     ) -> Entry {
+        self.note_arrival(now_ms);
         let position = self.next_position;
         self.next_position += 1;
         Entry {

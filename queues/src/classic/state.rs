@@ -24,6 +24,7 @@ pub struct Machine {
     pub(super) config: Config,
     pub(super) messages: Messages,
     pub(super) next_position: u64,
+    pub(super) arrivals: super::backlog::Arrivals,
     pub(super) departures: Departures,
     pub(super) sessions: Sessions,
     pub(super) rejections: BTreeMap<SessionRef, Rejections>,

@@ -12,6 +12,7 @@
 //!
 //! What a released version does is frozen: a fix that changes state is a new version.
 
+mod backlog;
 mod codec;
 mod command;
 mod config;

@@ -201,6 +201,11 @@ impl Stream {
         self.enqueuers.len()
     }
 
+    /// The sessions that publish.
+    pub fn publisher_sessions(&self) -> impl Iterator<Item = SessionRef> {
+        self.enqueuers.keys().copied()
+    }
+
     /// The sessions that publish or consume.
     pub fn sessions(&self) -> BTreeSet<SessionRef> {
         self.enqueuers.keys().copied().chain(self.consumers().iter().map(|consumer| consumer.session.into())).collect()

@@ -1,0 +1,29 @@
+//! What tells how long a queue's messages have waited.
+
+/// Messages of an unordered list that a search for the oldest looks at. The lists are nearly in order of arrival, and the
+/// queue does nothing else meanwhile.
+pub(crate) const SEARCH_DEPTH: usize = 256;
+
+/// The delivery that a consumer has held the longest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct OldestDelivery {
+    /// The consumer.
+    pub consumer: crate::ConsumerKey,
+    /// The delivery's id at that consumer.
+    pub msg_id: u64,
+    /// When it was made, ms. A quorum queue knows that only of consumers with a timeout.
+    pub at_ms: Option<u64>,
+}
+
+/// What a queue knows of when a message arrived.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Arrival {
+    /// At this time, ms.
+    At(u64),
+    /// Before the node started.
+    Restored,
+    /// At the time of the log entry with this index.
+    InLog(u64),
+    /// At the time of the chunk with this offset.
+    InStream(u64),
+}

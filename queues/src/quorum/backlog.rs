@@ -1,0 +1,32 @@
+//! How long messages have waited, and who sends them.
+
+use warren_proto::ids::SessionRef;
+
+use super::state::Queue;
+use crate::ConsumerKey;
+use crate::backlog::{Arrival, OldestDelivery, SEARCH_DEPTH};
+
+impl Queue {
+    /// The arrival of the oldest message that is ready or unacknowledged.
+    pub fn oldest_arrival(&self) -> Option<Arrival> {
+        let lanes = self.messages.lanes();
+        let fresh = lanes.iter().filter_map(|(_, fifo)| fifo.head());
+        let admitted = lanes.admitted().take(SEARCH_DEPTH).map(|(_, _, message)| message.reference);
+        let returned = self.messages.returns().iter().take(SEARCH_DEPTH).map(|message| message.reference);
+        let held = self.consumers.iter().flat_map(|c| c.held.iter().take(SEARCH_DEPTH)).map(|(_, m)| m.reference);
+        fresh.chain(admitted).chain(returned).chain(held).min().map(|oldest| Arrival::InLog(oldest.index()))
+    }
+
+    /// The delivery that a consumer has held the longest.
+    pub fn oldest_delivery(&self, key: ConsumerKey) -> Option<OldestDelivery> {
+        let consumer = self.consumers.get(key)?;
+        let (msg_id, message) = consumer.held.first()?;
+        let at_ms = message.deadline.get().zip(consumer.timeout_ms).and_then(|(due, timeout)| due.checked_sub(timeout));
+        Some(OldestDelivery { consumer: key, msg_id, at_ms })
+    }
+
+    /// The sessions that have published.
+    pub fn publishers(&self) -> impl Iterator<Item = SessionRef> {
+        self.sessions.publishers()
+    }
+}
