@@ -322,6 +322,11 @@ impl Connections {
         connection.report(EventKind::ConnectionClosed);
     }
 
+    /// The connection with this id.
+    pub fn get(&self, id: u64) -> Option<Arc<Connection>> {
+        self.open.lock().get(&id).cloned()
+    }
+
     /// All connections, oldest first.
     pub fn list(&self) -> Vec<Arc<Connection>> {
         self.open.lock().values().cloned().collect()

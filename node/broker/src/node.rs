@@ -300,7 +300,22 @@ impl Broker {
 
     /// The `timestamp` property of the first ready message, for those of these local queues that have one.
     pub async fn head_timestamps(&self, groups: Vec<GroupId>) -> Vec<(GroupId, u64)> {
-        Arc::clone(&self.hosts).head_timestamps(groups).await
+        self.heads(groups).await.into_iter().filter_map(|(group, head)| Some((group, head.timestamp?))).collect()
+    }
+
+    /// What the first ready message tells, for those of these local queues that have one.
+    pub async fn heads(&self, groups: Vec<GroupId>) -> Vec<(GroupId, warren_queue_host::queue::Head)> {
+        Arc::clone(&self.hosts).read_heads(groups).await
+    }
+
+    /// The cluster time of one log entry, given by its index, of each of these local queues.
+    pub async fn entry_times(&self, indexes: Vec<(GroupId, u64)>) -> Vec<(GroupId, u64)> {
+        Arc::clone(&self.hosts).entry_times(indexes).await
+    }
+
+    /// The cluster time of one message, given by its offset, of each of these streams.
+    pub async fn chunk_times(&self, offsets: Vec<(GroupId, u64)>) -> Vec<(GroupId, u64)> {
+        self.hosts.chunk_times(offsets).await
     }
 
     /// This node's counters.

@@ -37,7 +37,12 @@ pub(crate) async fn run(broker: Weak<Broker>) {
         let now = warren_env::time::since_epoch();
         let next_s = (now.as_secs() / interval_s + 1) * interval_s;
         tokio::time::sleep(Duration::from_secs(next_s) - now).await;
-        let Some(broker) = broker.upgrade().filter(|broker| broker.stats().is_enabled()) else { return };
+        let Some(broker) = broker.upgrade() else { return };
+        // Drops are counted even while statistics are off.
+        broker.dead_letters().queue_drops().retain(|group| broker.metadata().queue_of_group(group).is_some());
+        if !broker.stats().is_enabled() {
+            continue;
+        }
         let queues = broker.local_queue_stats(None).await;
         let _ = warren_env::blocking::spawn(move || sample(&broker, &queues, next_s)).await;
     }

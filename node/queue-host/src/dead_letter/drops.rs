@@ -32,6 +32,12 @@ pub enum DropCause {
 const NAMES: [&str; 7] =
     ["no_exchange", "unroutable", "cycle", "refused", "unreadable", "overload", "strategy_changed"];
 
+impl DropCause {
+    pub(super) fn name(self) -> &'static str {
+        NAMES[self as usize]
+    }
+}
+
 /// Dropped dead letters since this node started.
 #[derive(Default)]
 pub struct Drops {
@@ -53,6 +59,6 @@ impl Drops {
             return None;
         }
         *warned_at = Some(Instant::now());
-        Some(NAMES[cause as usize])
+        Some(cause.name())
     }
 }

@@ -11,6 +11,7 @@ mod forwarder;
 mod once;
 mod parked;
 mod pins;
+mod queue_drops;
 mod quota;
 mod released;
 mod releaser;
@@ -35,6 +36,7 @@ pub use drops::{DropCause, Drops};
 pub(crate) use once::{Holder, Outlet};
 pub(crate) use parked::Kept;
 pub(crate) use pins::Pins;
+pub use queue_drops::{DropCount, QueueDrops};
 pub(crate) use worker::{Handout, Worker};
 
 /// How long shutdown waits for at-most-once dead letters to reach their targets.
@@ -90,6 +92,7 @@ pub struct DeadLetters {
     quorum_counts: Counts,
     confirmed: AtomicU64,
     drops: Drops,
+    queue_drops: QueueDrops,
     phase: watch::Sender<Phase>,
     /// At-most-once dead letters that have left their queues and are not confirmed.
     in_flight: Arc<AtomicUsize>,
@@ -126,6 +129,7 @@ impl DeadLetters {
             quorum_counts: Counts::default(),
             confirmed: AtomicU64::new(0),
             drops: Drops::default(),
+            queue_drops: QueueDrops::default(),
             phase: watch::Sender::new(Phase::Booting),
             in_flight: Arc::default(),
             readers: Arc::new(Semaphore::new(READERS)),
@@ -176,8 +180,20 @@ impl DeadLetters {
         &self.drops
     }
 
+    /// What each queue dropped.
+    pub fn queue_drops(&self) -> &QueueDrops {
+        &self.queue_drops
+    }
+
+    /// Counts messages that died in a queue without a dead-letter exchange.
+    pub(crate) fn discarded(&self, group: GroupId, kind: QueueKind, reason: DeadReason, count: u64) {
+        self.count(kind, reason, Treatment::Disabled, count);
+        self.queue_drops.add(group, reason.name(), count);
+    }
+
     /// Counts and logs dropped dead letters of the group's queue.
     pub(crate) fn dropped(&self, group: GroupId, cause: DropCause, count: usize) {
+        self.queue_drops.add(group, cause.name(), count as u64);
         if count > 0
             && let Some(cause) = self.drops.add(cause, count as u64)
         {

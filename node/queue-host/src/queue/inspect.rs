@@ -17,6 +17,7 @@ impl QueueHosts {
         let mut groups = only.map_or_else(|| self.quorum.groups(), <[_]>::to_vec);
         groups.retain(|group| self.quorum.role(*group) == Some(Role::Leader));
         let mut stats = self.quorum.inspect(&groups, |machine| machine.stats()).await;
+        self.date_deliveries(&mut stats);
         stats.extend(self.classic.stats(only));
         stats.extend(super::mailboxes::local_stats(&self.queue_transport, only));
         stats

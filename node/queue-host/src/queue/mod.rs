@@ -1,5 +1,6 @@
 //! The queues that run on this node.
 
+mod ages;
 pub mod classic;
 pub mod cursor;
 pub mod exclusive;
@@ -16,3 +17,4 @@ pub mod quarantine;
 mod stream;
 
 pub use crate::queue_rpc::{protocol, queue_transport};
+pub use heads::Head;

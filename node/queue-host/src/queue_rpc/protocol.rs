@@ -474,6 +474,10 @@ pub struct QueueStats {
     pub unacknowledged_bytes: u64,
     /// Sessions that publish.
     pub publishers: u64,
+    /// The first [`LISTED_PUBLISHERS`](Self::LISTED_PUBLISHERS) of them. Not sent to other nodes.
+    pub publisher_sessions: Vec<SessionRef>,
+    /// When the oldest ready or unacknowledged message arrived. Not sent to other nodes.
+    pub oldest: Option<warren_queues::Arrival>,
     /// Consumers.
     pub consumers: Vec<ConsumerStats>,
     /// Further consumers, which are only counted.
@@ -509,6 +513,9 @@ pub struct QueueStats {
 }
 
 impl QueueStats {
+    /// Publishers that are named. A queue may have a million.
+    pub const LISTED_PUBLISHERS: usize = 100;
+
     /// All that a declare needs. Each of a queue's consumers may declare it, so listing them would take quadratic work.
     /// A node of 0.2 counts only the consumers that are listed, and must not get this.
     pub fn of_declare(ready: u64, consumers: u64) -> Self {
@@ -547,6 +554,10 @@ pub struct ConsumerStats {
     pub arguments: Bytes,
     /// Whether it is the queue's exclusive consumer.
     pub exclusive: bool,
+    /// The messages that it holds. Known only on the queue's node, and not of streams.
+    pub unacknowledged: Option<u64>,
+    /// The oldest of them.
+    pub oldest_delivery: Option<warren_queues::OldestDelivery>,
 }
 
 /// Fetches the bodies that a delivery left in the log. Blocks on disk reads.

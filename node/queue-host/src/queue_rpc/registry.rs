@@ -83,6 +83,8 @@ pub struct EventSender {
 /// What waits for one connection.
 #[derive(Debug, Default)]
 struct Inbox {
+    /// The connection, unless the broker itself is the client.
+    connection: Option<u64>,
     /// Body bytes of deliveries.
     bytes: usize,
     /// The same in the budget, once a session is registered.
@@ -383,7 +385,14 @@ impl Sessions {
 
     /// Adds a connection to those that hear node and close events.
     pub fn connect(&self, connection: u64, sender: EventSender) {
+        sender.inbox.lock().connection = Some(connection);
         self.connections.lock().insert(connection, sender);
+    }
+
+    /// The connection that has the session with this id.
+    pub fn connection_of(&self, session: u64) -> Option<u64> {
+        let inbox = Arc::clone(&self.shard(session).lock().get(&session)?.inbox);
+        inbox.lock().connection
     }
 
     /// The connection ended.

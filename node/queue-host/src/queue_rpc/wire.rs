@@ -247,6 +247,8 @@ pub fn decode_to_session(to: peer::ToSession) -> Result<ToSession, WireError> {
                 ready_bytes: s.ready_bytes,
                 unacknowledged_bytes: s.unacknowledged_bytes,
                 publishers: s.publishers,
+                publisher_sessions: Vec::new(),
+                oldest: None,
                 unlisted_consumers: s.consumers.saturating_sub(s.consumer_infos.len() as u64),
                 dead: s.dead,
                 dead_bytes: s.dead_bytes,
@@ -279,6 +281,8 @@ pub fn decode_to_session(to: peer::ToSession) -> Result<ToSession, WireError> {
                     .map(|c| {
                         let status = decode_status(&c);
                         Ok(ConsumerStats {
+                            unacknowledged: None,
+                            oldest_delivery: None,
                             arguments: Bytes::new(),
                             exclusive: false,
                             tag: c.tag,

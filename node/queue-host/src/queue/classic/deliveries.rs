@@ -10,7 +10,7 @@ use warren_queues::classic::{Assigned, Machine};
 use warren_queues::{ConsumerId, ConsumerRef, Deliver};
 
 use super::queue::{ClassicQueue, State};
-use crate::dead_letter::{Holder, Treatment};
+use crate::dead_letter::Holder;
 use crate::queue::protocol::{Body, BodySource, DELIVERY_BYTES, Delivery, QueueEvent, Room};
 
 /// Bytes that one operation takes from the cache. The rest is read as fast as its receivers take it.
@@ -84,7 +84,7 @@ impl ClassicQueue {
             };
             let Some(to) = &state.machine.config().dead_letter else {
                 // The policy was cleared while they waited.
-                self.cx.dead_letters.count(self.record.kind, reason, Treatment::Disabled, entries.len() as u64);
+                self.cx.dead_letters.discarded(self.record.group, self.record.kind, reason, entries.len() as u64);
                 self.cx.store.remove(self.record.group, &entries.iter().map(|entry| entry.position).collect());
                 continue;
             };

@@ -15,7 +15,7 @@ use warren_queues::classic::{Event, Events, Machine};
 use warren_queues::{MsgIds, RecentPurges};
 
 use super::context::Context;
-use crate::dead_letter::{Outlet, Treatment};
+use crate::dead_letter::Outlet;
 use crate::queue::protocol::{NO_TERM, QueueEvent, ToSession};
 
 /// A deleted queue with more messages is emptied on another thread than the metadata's.
@@ -125,7 +125,7 @@ impl ClassicQueue {
                 Event::Monitor(session) => _ = state.sessions.insert(session),
                 Event::Demonitor(session) => _ = state.sessions.remove(&session),
                 Event::Dropped { reason, count } => {
-                    self.cx.dead_letters.count(self.record.kind, reason, Treatment::Disabled, count)
+                    self.cx.dead_letters.discarded(self.record.group, self.record.kind, reason, count)
                 }
                 Event::TimedOut { consumer, key, ids, dequeue } => {
                     let event = QueueEvent::Released { tag: consumer.tag, key: Reference(key.0), ids, dequeue };

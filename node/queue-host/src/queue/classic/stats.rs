@@ -23,6 +23,8 @@ pub(super) fn stats(state: &State) -> QueueStats {
             None => ConsumerStatus::Up,
         },
         priority: consumer.priority,
+        unacknowledged: Some(consumer.num_checked_out as u64),
+        oldest_delivery: machine.oldest_delivery(consumer.key),
         arguments: consumer.meta.args,
         exclusive: consumer.exclusive,
         user: String::from_utf8_lossy(&consumer.meta.username).into_owned(),
@@ -39,6 +41,8 @@ pub(super) fn stats(state: &State) -> QueueStats {
         ready_bytes: overview.bytes_ready,
         unacknowledged_bytes: overview.bytes_unacked,
         publishers: overview.publishers,
+        publisher_sessions: machine.publishers().take(QueueStats::LISTED_PUBLISHERS).collect(),
+        oldest: machine.oldest_arrival(),
         consumers: consumers.collect(),
         ..QueueStats::default()
     }

@@ -59,7 +59,9 @@ impl QuorumMachine {
                 Effect::Timer { key, at_ms: None } => {
                     self.timers.remove(&key);
                 }
-                Effect::Dropped { reason, count } => self.count_dead(reason, Treatment::Disabled, count),
+                Effect::Dropped { reason, count } => {
+                    self.context.dead_letters.discarded(cx.group, QueueKind::Quorum, reason, count)
+                }
             }
         }
         for messages in spent {
@@ -81,7 +83,7 @@ impl QuorumMachine {
         cx: &GroupCx<'_>,
     ) {
         let Some(to) = &self.queue.config().dead_letter else {
-            self.count_dead(reason, Treatment::Disabled, messages.len() as u64);
+            self.context.dead_letters.discarded(cx.group, QueueKind::Quorum, reason, messages.len() as u64);
             return;
         };
         let indexes = messages.iter().map(|m| m.reference.index()).collect();

@@ -108,6 +108,8 @@ impl StreamMachine {
             ready: extent.next_offset - extent.first_offset,
             ready_bytes: extent.bytes,
             publishers: self.stream.publishers() as u64,
+            publisher_sessions: self.stream.publisher_sessions().take(QueueStats::LISTED_PUBLISHERS).collect(),
+            oldest: (extent.chunks > 0).then_some(warren_queues::Arrival::InStream(extent.first_offset)),
             consumers: self.stream.consumers().iter().map(|consumer| self.consumer_stats(consumer)).collect(),
             ..QueueStats::default()
         }
@@ -132,6 +134,8 @@ impl StreamMachine {
             user,
             arguments: Default::default(),
             exclusive: false,
+            unacknowledged: None,
+            oldest_delivery: None,
         }
     }
 }

@@ -1,0 +1,41 @@
+//! Counts, for each queue, the messages that left it unconsumed and reached no other queue.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
+use warren_cluster::clock::now_ms;
+use warren_proto::ids::GroupId;
+
+/// The drops of one queue for one reason.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct DropCount {
+    /// How many messages.
+    pub messages: u64,
+    /// The cluster time of the last, ms.
+    pub last_at_ms: u64,
+}
+
+/// What queues dropped while this node led them. A reason is the name of a `DeadReason` or of a `DropCause`.
+#[derive(Default)]
+pub struct QueueDrops(Mutex<FxHashMap<GroupId, BTreeMap<&'static str, DropCount>>>);
+
+impl QueueDrops {
+    pub(crate) fn add(&self, queue: GroupId, reason: &'static str, messages: u64) {
+        if messages > 0 {
+            let (last_at_ms, mut queues) = (now_ms(), self.0.lock());
+            let count = queues.entry(queue).or_default().entry(reason).or_default();
+            *count = DropCount { messages: count.messages + messages, last_at_ms };
+        }
+    }
+
+    /// One queue's drops by reason.
+    pub fn of(&self, queue: GroupId) -> BTreeMap<&'static str, DropCount> {
+        self.0.lock().get(&queue).cloned().unwrap_or_default()
+    }
+
+    /// Forgets the queues that no longer exist.
+    pub fn retain(&self, exists: impl Fn(GroupId) -> bool) {
+        self.0.lock().retain(|queue, _| exists(*queue));
+    }
+}
