@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use serde_json::Value;
+use warren_proto::ids::Reference;
 
 use super::permission::ResourcePattern;
 use crate::records::{ApplyTo, Definition, Hold, OperatorPolicy, Policy, QueueKind, Stored};
@@ -174,6 +175,16 @@ impl Policies {
         self.policies.is_empty() && self.operators.is_empty()
     }
 
+    /// These as they would be with a policy set.
+    pub fn with_draft(&self, draft: Policy) -> Self {
+        Policies { policies: with_unstored(&self.policies, draft), operators: self.operators.clone() }
+    }
+
+    /// These as they would be with an operator policy set.
+    pub fn with_operator_draft(&self, draft: Policy) -> Self {
+        Policies { policies: self.policies.clone(), operators: with_unstored(&self.operators, draft) }
+    }
+
     /// These with a policy set, or removed where there is none any more.
     pub(super) fn with_policy(&self, name: &str, policy: Option<Stored<Policy>>) -> Self {
         Policies { policies: with(&self.policies, name, policy), operators: self.operators.clone() }
@@ -194,6 +205,11 @@ fn first(all: &[Arc<PolicyView>], name: &str, fits: impl Fn(&PolicyView) -> bool
     all.iter().find(|view| fits(view) && view.pattern.matches(name)).map(|view| Arc::clone(&view.record))
 }
 
+fn with_unstored(all: &[Arc<PolicyView>], record: Policy) -> Vec<Arc<PolicyView>> {
+    let name = Arc::clone(&record.name);
+    with(all, &name, Some(Stored { record, create_revision: Reference(0), mod_revision: Reference(0) }))
+}
+
 /// The list with the policy of this name replaced: highest priority first, equal ones by name.
 fn with(all: &[Arc<PolicyView>], name: &str, policy: Option<Stored<Policy>>) -> Vec<Arc<PolicyView>> {
     let mut list: Vec<_> = all.iter().filter(|view| &*view.record.name != name).cloned().collect();
@@ -209,7 +225,6 @@ fn with(all: &[Arc<PolicyView>], name: &str, policy: Option<Stored<Policy>>) -> 
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use warren_proto::ids::Reference;
 
     use super::*;
 

@@ -220,6 +220,7 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         "list_exchanges" => rows(topology::exchanges_with_counts(broker, vhost).await?),
         "list_bindings" => rows(topology::bindings(broker, vhost)?),
         "list_queues" => queues::list(broker, request).await,
+        "list_attention" => queues::attention(state, request).await,
         "list_unresponsive_queues" => rows(management::queues::unresponsive(broker, vhost, timeout).await?),
         "list_consumers" => listing(management::queues::consumers(broker, vhost, timeout).await?, "queues"),
         "purge_queue" => queues::purge(broker, request).await,

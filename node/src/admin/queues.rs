@@ -7,11 +7,12 @@ use serde_json::{Value, json};
 use warren_broker::Broker;
 use warren_broker::operations::admin::DeleteConditions;
 use warren_broker::operations::members::Part;
+use warren_management::attention::{self, Scope, Thresholds};
 use warren_management::members::{Bulk, QueueOutcome, Strategy};
 use warren_management::messages::{self, Rendering};
 use warren_management::queues::{self, Detail, Filter, QueueCounts, Selector};
 use warren_management::wire::Request;
-use warren_management::{Progress, Result, groups, rebalance};
+use warren_management::{Process, Progress, Result, groups, rebalance};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::NodeId;
@@ -32,6 +33,16 @@ pub async fn list(broker: &Arc<Broker>, request: &Request) -> Outcome {
         queues::find_leaders(broker, &request.vhost, &mut found.items, item_timeout(request)).await;
     }
     listing(found, "queues")
+}
+
+pub async fn attention(process: &dyn Process, request: &Request) -> Outcome {
+    let thresholds = Thresholds::parse(|name| request.number(&name.replace('_', "-")))?;
+    let global = request.flag("global");
+    if !global {
+        process.broker()?.accounts().existing_vhost(&request.vhost)?;
+    }
+    let selects = |vhost: &str| global || vhost == request.vhost;
+    listing(attention::list(process, Scope::Vhosts(&selects), thresholds).await?, "nodes")
 }
 
 /// The members of a queue, with their zones if it is spread over any.

@@ -68,7 +68,18 @@ impl<'a> Listing<'a> {
 
     /// The indexes of the page's items. `outline` gives an item with at least [`sort_field`](Self::sort_field).
     pub fn select(&mut self, names: &[&str], outline: &dyn Fn(usize) -> Value) -> Result<Vec<usize>> {
-        let mut order = blocking::in_place(|| self.matching(names).map(|found| self.sorted(found, names, outline)))?;
+        self.select_with_aliases(names, &|_| Vec::new(), outline)
+    }
+
+    /// The same, where the filter may also match one of an item's `aliases`.
+    pub fn select_with_aliases<'n>(
+        &mut self,
+        names: &[&str],
+        aliases: &dyn Fn(usize) -> Vec<&'n str>,
+        outline: &dyn Fn(usize) -> Value,
+    ) -> Result<Vec<usize>> {
+        let mut order =
+            blocking::in_place(|| self.matching(names, aliases).map(|found| self.sorted(found, names, outline)))?;
         if self.reverse {
             order.reverse();
         }
@@ -84,14 +95,15 @@ impl<'a> Listing<'a> {
         }
     }
 
-    fn matching(&self, names: &[&str]) -> Result<Vec<usize>> {
+    fn matching<'n>(&self, names: &[&str], aliases: &dyn Fn(usize) -> Vec<&'n str>) -> Result<Vec<usize>> {
         let Some(filter) = &self.filter else { return Ok((0..names.len()).collect()) };
         let (mut found, deadline) = (Vec::new(), Instant::now() + FILTER_TIMEOUT);
         for (at, &name) in names.iter().enumerate() {
             if Instant::now() > deadline {
                 return Err(ApiError::bad_request("name takes too long to match"));
             }
-            found.extend(filter.is_match(name).unwrap_or(false).then_some(at));
+            let matches = |name: &str| filter.is_match(name).unwrap_or(false);
+            found.extend((matches(name) || aliases(at).into_iter().any(matches)).then_some(at));
         }
         Ok(found)
     }

@@ -9,6 +9,7 @@
 
 pub mod access;
 pub mod any_node;
+pub mod attention;
 pub mod budget;
 pub mod cluster;
 pub mod connections;
@@ -33,6 +34,7 @@ pub mod node;
 mod peers;
 mod pid;
 pub mod policies;
+pub mod policy_preview;
 mod process;
 mod progress;
 pub mod prune;

@@ -78,6 +78,27 @@ pub const COMMANDS: &[Command] = &[
         ("offline", "Lists only the queues that are not running"),
     ]),
     command(
+        "list_attention",
+        &[],
+        "Listing what needs attention ...",
+        Kind::Listing {
+            columns: &["vhost", "name", "problem", "reason", "messages", "channel_pid"],
+            default: &["vhost", "name", "problem", "reason"],
+        },
+    )
+    .within(60)
+    .options(&["global", "older-than", "unacked-for", "growing-for", "dropped-within"])
+    .of(DIAGNOSTICS)
+    .about("Lists the queues that need attention, with the reason")
+    .example("--global --older-than 600")
+    .meanings(&[
+        ("global", "Covers all virtual hosts"),
+        ("older-than", "Seconds after which a message is old (default: 3600)"),
+        ("unacked-for", "Seconds for which a consumer may hold a message (default: 300)"),
+        ("growing-for", "Seconds for which a backlog must have risen (default: 120)"),
+        ("dropped-within", "Seconds for which a drop is reported (default: 900)"),
+    ]),
+    command(
         "list_unresponsive_queues",
         &[],
         "Timeout: {timeout}.0 seconds ...\nListing unresponsive queues for vhost {vhost} ...",

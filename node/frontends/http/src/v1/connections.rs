@@ -12,9 +12,14 @@ use crate::listing::Listing;
 use crate::rates::{self, Rates};
 use crate::{ApiError, Call, Result, Route, no_content};
 
+/// The fields that `name` also matches with `match_client`.
+const CLIENT_NAMES: &[&str] = &["user", "user_provided_name", "client_id", "container_id"];
+
 pub fn routes() -> Vec<Route> {
     let list = |pattern, summary, kind| {
-        Route::new(pattern, Management, summary, move |call| list(call, kind)).paged().query(&["protocol:string?"])
+        Route::new(pattern, Management, summary, move |call| list(call, kind))
+            .paged()
+            .query(&["protocol:string?", "match_client:boolean?"])
     };
     let get = |pattern, summary, kind| {
         Route::new(pattern, Management, summary, move |call| get(call, kind)).query(rates::PARAMETERS)
@@ -41,7 +46,7 @@ pub fn routes() -> Vec<Route> {
 
 /// Enough of every connection or channel to filter it, and one more field.
 async fn outlines(call: &Call, kind: Kind, field: Option<&str>) -> Result<Vec<(String, Row)>> {
-    let fields = ["name", "vhost", "user", "protocol", "connection", field.unwrap_or("name")];
+    let fields = [CLIENT_NAMES, &["name", "vhost", "protocol", "connection", field.unwrap_or("name")]].concat();
     Ok(call.gather(Query::all(kind).fields(&fields)).await?.into_iter().collect())
 }
 
@@ -76,7 +81,9 @@ async fn list(call: Call, kind: Kind) -> Result {
     });
     all.sort_by(|(_, a), (_, b)| (a.text("vhost"), a.text("name")).cmp(&(b.text("vhost"), b.text("name"))));
     let names: Vec<&str> = all.iter().map(|(_, row)| row.text("name")).collect();
-    let page = listing.select(&names, &|at| view(&Rates::default(), kind, all[at].1.clone()))?;
+    let searched = if call.flag("match_client")? { CLIENT_NAMES } else { &[] };
+    let aliases = |at: usize| searched.iter().filter_map(|field| all[at].1.fields.get(*field)?.as_str()).collect();
+    let page = listing.select_with_aliases(&names, &aliases, &|at| view(&Rates::default(), kind, all[at].1.clone()))?;
     let keys: Vec<String> = page.into_iter().map(|at| all[at].0.clone()).collect();
     let mut rows = call.gather(rates.query(kind, keys.clone())?).await?;
     listing.respond(&mut keys.iter().filter_map(|key| Some(view(&rates, kind, rows.remove(key)?))))

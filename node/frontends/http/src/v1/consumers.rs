@@ -1,7 +1,7 @@
 //! Consumers.
 
 use serde_json::{Value, json};
-use warren_management::stats::{Kind, Query, Row};
+use warren_management::stats::{self, Kind, Query, Row};
 
 use crate::Role::Management;
 use crate::{ApiError, Call, Result, Route, rates};
@@ -38,14 +38,32 @@ pub fn queue_of(consumer: &Value) -> [&str; 2] {
     ["vhost", "name"].map(|key| consumer["queue"][key].as_str().unwrap_or_default())
 }
 
-/// Adds `channel_details`, which are empty for protocols without channels.
+/// Adds `client` to the items whose `channel_pid` belongs to a connection that the user may see.
+pub async fn add_clients(call: &Call, items: &mut [Value]) -> Result<()> {
+    let pids: Vec<String> = items.iter().filter_map(|item| item["channel_pid"].as_str().map(str::to_owned)).collect();
+    if pids.is_empty() {
+        return Ok(());
+    }
+    // A node of 0.2 cannot answer this, which does not make the list incomplete.
+    let clients = stats::gather(&*call.process, Query::all(Kind::Clients).only(pids)).await?.rows;
+    for item in items {
+        let client = item["channel_pid"].as_str().and_then(|pid| clients.get(pid));
+        if let Some(client) = client.filter(|client| call.sees_user(client.text("user"))) {
+            item["client"] = client.fields.clone().into();
+        }
+    }
+    Ok(())
+}
+
+/// Adds `client` and `channel_details`, which are empty for protocols without channels.
 pub async fn with_channels(call: &Call, mut consumers: Vec<Value>) -> Result<Vec<Value>> {
     if consumers.is_empty() {
         return Ok(consumers);
     }
     let pid = |consumer: &Value| consumer["channel_pid"].as_str().unwrap_or_default().to_owned();
     let query = Query::all(Kind::Channels).only(consumers.iter().map(pid));
-    let channels = call.gather(query.fields(&["name", "number", "node", "user", "connection_details"])).await?;
+    let query = query.fields(&["name", "number", "node", "user", "connection_details"]);
+    let (channels, ()) = tokio::try_join!(call.gather(query), add_clients(call, &mut consumers))?;
     for consumer in &mut consumers {
         consumer["channel_details"] = channels.get(&pid(consumer)).map_or_else(|| json!({}), channel_details);
     }

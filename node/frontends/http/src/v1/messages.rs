@@ -104,7 +104,9 @@ async fn peek(call: Call) -> Result {
             .collect(),
     );
     let (queue, rendering) = (queues::existing(&call).await?, rendering(&query)?);
-    let offset = size(&query, "offset", MAX_OFFSET)?.unwrap_or_default();
+    // A stream seeks by its index.
+    let is_stream = queue.kind == warren_metastore::records::QueueKind::Stream;
+    let offset = size(&query, "offset", if is_stream { isize::MAX as usize } else { MAX_OFFSET })?.unwrap_or_default();
     let count = size(&query, "count", MAX_PEEK)?.unwrap_or(DEFAULT_PEEK);
     ok(messages::peek(&call.broker, &call.context(), &queue.name, offset, count, rendering).await?.into())
 }

@@ -1,5 +1,6 @@
 //! API v1: RabbitMQ's management API, and Warren's additions to it.
 
+mod attention;
 mod bindings;
 mod cluster;
 mod connections;
@@ -31,6 +32,7 @@ pub fn routes() -> Vec<Route> {
     let tables = [
         login::routes(),
         overview::routes(),
+        attention::routes(),
         cluster::routes(),
         nodes::routes(),
         health::routes(),

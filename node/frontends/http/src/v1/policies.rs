@@ -3,9 +3,11 @@
 use serde_json::{Value, json};
 use warren_broker::operations::policy::PolicySpec;
 use warren_broker::policy::Kind;
-use warren_management::policies;
+use warren_management::{policies, policy_preview};
+use warren_metastore::records::{ApplyTo, Policy};
 
 use crate::Role::{Administrator, Management, Policymaker};
+use crate::listing::Listing;
 use crate::reply::stored;
 use crate::{ApiError, Call, Result, Route, no_content};
 
@@ -27,6 +29,16 @@ pub fn routes() -> Vec<Route> {
         get("GET /operator-policies/{vhost}/{name}", Kind::Operator),
         put("PUT /operator-policies/{vhost}/{name}", Administrator, Kind::Operator),
         delete("DELETE /operator-policies/{vhost}/{name}", Administrator, Kind::Operator),
+        Route::new("POST /policy-preview/{vhost}", Policymaker, "List what a policy would apply to", preview)
+            .paged()
+            .body(&[
+                "pattern:string",
+                "name:string?",
+                "definition:object?",
+                "priority:integer?",
+                "apply-to:string?",
+                "operator:boolean?",
+            ]),
     ]
 }
 
@@ -71,6 +83,27 @@ async fn put(call: Call, kind: Kind) -> Result {
     let existed = !selected(&call, kind)?.is_empty();
     call.broker.parameters().set_policy(&call.actor(), kind, spec).await?;
     stored(existed)
+}
+
+async fn preview(call: Call) -> Result {
+    let (body, mut listing) = (call.json()?, Listing::parse(&call)?);
+    let kind = if body.flag("operator", false)? { Kind::Operator } else { Kind::Policy };
+    let definition = body.value("definition").ok().map(|definition| {
+        definition.as_object().cloned().ok_or_else(|| ApiError::bad_request("definition must be an object"))
+    });
+    let draft = Policy {
+        vhost: call.param("vhost").into(),
+        name: body.optional_text("name")?.unwrap_or_default().into(),
+        pattern: body.text("pattern")?.to_owned(),
+        apply_to: ApplyTo::from_name(body.optional_text("apply-to")?.unwrap_or("all")),
+        priority: body.integer("priority")?.unwrap_or_default(),
+        definition: definition.transpose()?.unwrap_or_default(),
+        ..Policy::default()
+    };
+    let found = warren_env::blocking::in_place(|| policy_preview::matches(&call.broker, kind, &draft))?;
+    let names: Vec<&str> = found.iter().map(|found| found.name.as_str()).collect();
+    let page = listing.select(&names, &|at| json!(found[at]))?;
+    listing.respond(&mut page.into_iter().map(|at| json!(found[at])))
 }
 
 async fn delete(call: Call, kind: Kind) -> Result {

@@ -33,6 +33,7 @@ pub fn routes() -> Vec<Route> {
         list("GET /users/{user}/queues", "List the queues that a user declared", Detail::Listed),
         Route::new("GET /queues/{vhost}/{queue}", Management, "Get a queue with its consumers", get)
             .query(rates::PARAMETERS),
+        Route::new("GET /queues/{vhost}/{queue}/publishers", Management, "List up to 100 publishers", publishers),
         Route::new("PUT /queues/{vhost}/{queue}", Management, "Declare a queue", put).body(&[
             "durable:boolean?",
             "auto_delete:boolean?",
@@ -103,6 +104,14 @@ async fn get(call: Call) -> Result {
     let mut view = view(&call, &rates, &queue, rows.remove(&key(&queue)), Detail::Full);
     flows::add(&call, &mut view, key(&queue), flows::OF_QUEUE).await?;
     call.item(view)
+}
+
+async fn publishers(call: Call) -> Result {
+    let key = key(&*existing(&call).await?);
+    let row = call.gather(Query::all(Kind::Publishers).only([key.clone()])).await?.remove(&key);
+    let mut publishers = row.and_then(|row| row.fields.get("publishers")?.as_array().cloned()).unwrap_or_default();
+    super::consumers::add_clients(&call, &mut publishers).await?;
+    call.list(publishers)
 }
 
 async fn put(call: Call) -> Result {

@@ -9,6 +9,7 @@ use warren_broker::queue::protocol::{ConsumerStats, QueueStats};
 use warren_broker::session::client_tag;
 use warren_broker::{Broker, ConsumerStatus};
 use warren_metastore::records::QueueKind;
+use warren_proto::ids::SessionRef;
 
 use crate::{Pid, peers};
 
@@ -103,7 +104,7 @@ impl QueueCounts {
             publishers: stats.publishers,
             consumers: stats.consumers.iter().filter(|consumer| counted(consumer.status)).count(),
             single_active_consumer_tag: single.map(tag),
-            single_active_consumer_pid: single.map(|consumer| channel_pid(broker, consumer)),
+            single_active_consumer_pid: single.map(|consumer| session_pid(broker, consumer.session)),
             ..QueueCounts::default()
         };
         match kind {
@@ -150,7 +151,7 @@ impl ConsumerInfo {
     pub(crate) fn new(broker: &Broker, queue: &str, consumer: &ConsumerStats) -> Self {
         ConsumerInfo {
             queue_name: queue.to_owned(),
-            channel_pid: channel_pid(broker, consumer),
+            channel_pid: session_pid(broker, consumer.session),
             consumer_tag: tag(consumer),
             ack_required: consumer.ack_required,
             prefetch_count: consumer.prefetch,
@@ -172,8 +173,7 @@ fn tag(consumer: &ConsumerStats) -> String {
     String::from_utf8_lossy(client_tag(&consumer.tag)).into_owned()
 }
 
-fn channel_pid(broker: &Broker, consumer: &ConsumerStats) -> Pid {
-    let session = &consumer.session;
+pub(crate) fn session_pid(broker: &Broker, session: SessionRef) -> Pid {
     Pid::new(peers::name(broker, session.node), session.incarnation, session.id)
 }
 

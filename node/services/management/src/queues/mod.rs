@@ -21,6 +21,7 @@ use warren_raft::log_store::MemberRole;
 use crate::progress::{CONCURRENT_QUEUES, concurrently};
 use crate::{Listing, Pid, Progress, Result, peers};
 
+pub(crate) use counts::session_pid;
 pub use counts::{ConsumerInfo, QueueCounts, QuorumCounts};
 pub use selector::Selector;
 

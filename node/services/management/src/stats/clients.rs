@@ -1,10 +1,12 @@
 //! Rows of this node's connections and channels.
 
-use serde_json::json;
+use serde_json::{Value, json};
 use warren_broker::stats::Subject;
 use warren_broker::{Broker, Channel, Connection};
+use warren_proto::table::TableRef;
 
 use super::{MESSAGES, Query, Row, TRAFFIC};
+use crate::Pid;
 use crate::connections::{channel_info, connection_info, pid};
 
 pub fn connections(broker: &Broker, query: &Query) -> Vec<Row> {
@@ -18,14 +20,40 @@ fn connection(broker: &Broker, query: &Query, connection: &Connection) -> Option
     view["protocol"] = protocol(connection).into();
     view["type"] = "network".into();
     view["user_who_performed_action"] = connection.info.user.as_str().into();
-    if let Some(name) = &connection.info.client_name {
-        view["user_provided_name"] = name.as_str().into();
-    }
+    add_names(&mut view, connection);
     let mut row = query.row(key, view);
     if let Some(meter) = broker.stats().find(&Subject::Connection(connection.id)) {
         query.read(broker, &meter, TRAFFIC, &mut row);
     }
     Some(row)
+}
+
+/// Adds what the client calls itself.
+fn add_names(view: &mut Value, connection: &Connection) {
+    let info = &connection.info;
+    let client_id = TableRef::new(&info.client_properties).get("client_id").and_then(|id| id.to_value().ok());
+    let client_id = client_id.as_ref().and_then(|id| id.as_str());
+    let names = [
+        ("user_provided_name", info.client_name.as_deref()),
+        ("client_id", client_id),
+        ("container_id", info.container_id.as_deref()),
+    ];
+    for (field, name) in names.into_iter().filter(|(_, name)| name.is_some()) {
+        view[field] = name.into();
+    }
+}
+
+pub fn of_sessions(broker: &Broker, query: &Query) -> Vec<Row> {
+    let is_local = |pid: &Pid| pid.node == broker.name() && pid.incarnation == broker.sessions().incarnation();
+    let row = |key: &String| {
+        let session = key.parse().ok().filter(is_local)?.number;
+        let connection = broker.connections().get(broker.sessions().connection_of(session)?)?;
+        let mut view =
+            json!({"name": connection.name(), "user": connection.info.user, "protocol": protocol(&connection)});
+        add_names(&mut view, &connection);
+        Some(query.row(key.clone(), view))
+    };
+    query.keys.iter().flatten().filter_map(row).collect()
 }
 
 /// The HTTP API writes versions with dashes, except those of STOMP.
@@ -51,6 +79,7 @@ fn channel(broker: &Broker, query: &Query, connection: &Connection, channel: &Ch
     view["state"] = if connection.state(broker.alarms().now()) == "flow" { "flow" } else { "running" }.into();
     view["protocol"] = protocol(connection).into();
     view["user_who_performed_action"] = connection.info.user.as_str().into();
+    add_names(&mut view, connection);
     view["connection_details"] =
         json!({"name": connection.name(), "peer_host": peer.ip().to_canonical(), "peer_port": peer.port()});
     let mut row = query.row(key, view);

@@ -3,6 +3,7 @@
 //! Each node reports a [`Row`] for the objects that it knows something about. Rows with the same key are merged: fields
 //! come from the one node that owns the object, and readings add up.
 
+pub(crate) mod ages;
 mod clients;
 mod flows;
 mod node;
@@ -17,6 +18,7 @@ use serde_json::{Map, Value};
 use warren_broker::Broker;
 use warren_broker::stats::{Meter, Metric, RatesMode, Subject};
 
+use crate::attention::{self, Thresholds};
 use crate::wire::{LOCAL_STATS, Request};
 use crate::{Code, Error, Process, Result, peers};
 
@@ -48,6 +50,12 @@ pub enum Kind {
     Sessions,
     /// Pairs among `channel_pid`, `exchange` and `queue`, selected by the key of either.
     Flows,
+    /// By the queue's key, with one field: `findings`.
+    Attention,
+    /// By the queue's key, with one field: `publishers`.
+    Publishers,
+    /// Who is behind a session of any protocol, by the session's pid. Only those that are asked for.
+    Clients,
 }
 
 /// What to gather.
@@ -61,12 +69,15 @@ pub struct Query {
     pub fields: Option<Vec<String>>,
     /// The history to include.
     pub ranges: Ranges,
+    /// For [`Kind::Attention`].
+    #[serde(default)]
+    pub thresholds: Thresholds,
 }
 
 impl Query {
     /// Everything about all objects of a kind, without history.
     pub fn all(kind: Kind) -> Self {
-        Query { kind, keys: None, fields: None, ranges: Ranges::default() }
+        Query { kind, keys: None, fields: None, ranges: Ranges::default(), thresholds: Thresholds::default() }
     }
 
     /// Narrows it to some objects.
@@ -83,7 +94,7 @@ impl Query {
         self.keys.as_ref().is_none_or(|keys| keys.contains(key))
     }
 
-    fn row(&self, key: String, view: Value) -> Row {
+    pub(crate) fn row(&self, key: String, view: Value) -> Row {
         let mut fields = if let Value::Object(fields) = view { fields } else { Map::new() };
         if let Some(wanted) = &self.fields {
             fields.retain(|name, _| wanted.contains(name));
@@ -170,12 +181,18 @@ async fn local(process: &dyn Process, query: Query) -> Result<Vec<Row>> {
     let led = match query.kind {
         Kind::Nodes => return Ok(vec![node::row(process, &broker, &query)]),
         Kind::Vhosts => broker.local_queue_stats(None).await,
-        Kind::Queues | Kind::QueueDetails | Kind::Consumers => {
+        Kind::Queues | Kind::QueueDetails | Kind::Consumers | Kind::Attention | Kind::Publishers => {
             broker.local_queue_stats(queues::groups(&query).as_deref()).await
         }
-        Kind::Exchanges | Kind::Connections | Kind::Channels | Kind::Sessions | Kind::Flows => Vec::new(),
+        Kind::Exchanges | Kind::Connections | Kind::Channels | Kind::Sessions | Kind::Flows | Kind::Clients => {
+            Vec::new()
+        }
     };
-    let heads = if query.kind == Kind::QueueDetails { queues::heads(&broker, &query, &led).await } else { Vec::new() };
+    let heads = match query.kind {
+        Kind::Attention => return Ok(attention::rows(&broker, &query, &led).await),
+        Kind::QueueDetails => queues::heads(&broker, &query, &led).await,
+        _ => Vec::new(),
+    };
     let rows = move || {
         let mut rows = match query.kind {
             Kind::Vhosts => queues::totals(&broker, &query, &led),
@@ -185,7 +202,9 @@ async fn local(process: &dyn Process, query: Query) -> Result<Vec<Row>> {
             Kind::Channels => clients::channels(&broker, &query),
             Kind::Sessions => clients::sessions(&broker, &query),
             Kind::Flows => flows::rows(&broker, &query),
-            Kind::Nodes | Kind::Exchanges => Vec::new(),
+            Kind::Publishers => queues::publishers(&broker, &query, &led),
+            Kind::Clients => clients::of_sessions(&broker, &query),
+            Kind::Nodes | Kind::Exchanges | Kind::Attention => Vec::new(),
         };
         rows.extend(heads);
         rows.extend(metered(&broker, &query));

@@ -4,6 +4,8 @@ use std::collections::HashMap;
 
 use serde_json::{Value, json};
 use warren_broker::Broker;
+use warren_broker::clock::to_wall;
+use warren_broker::dead_letter::DropCount;
 use warren_broker::field_json::encoded;
 use warren_broker::policy::merged;
 use warren_broker::queue::protocol::{ConsumerStats, QueueStats};
@@ -13,8 +15,8 @@ use warren_metastore::records::QueueKind;
 use warren_proto::ids::GroupId;
 use warren_queues::quorum::{DelayedRetry, RetryOn};
 
-use super::{DEPTHS, Query, Reading, Row};
-use crate::queues::{ConsumerInfo, QueueCounts};
+use super::{DEPTHS, Kind, Query, Reading, Row, ages};
+use crate::queues::{ConsumerInfo, QueueCounts, session_pid};
 
 /// Samples that a consumer capacity covers, beside the present: one minute.
 const CAPACITY_SAMPLES: u64 = 11;
@@ -43,6 +45,12 @@ pub fn counts(broker: &Broker, query: &Query, led: &Led) -> Vec<Row> {
         let exclusive = stats.consumers.iter().find(|consumer| consumer.exclusive);
         counts["exclusive_consumer_tag"] =
             exclusive.map(|consumer| ConsumerInfo::new(broker, "", consumer).consumer_tag).into();
+        let drops = broker.dead_letters().queue_drops().of(*group);
+        counts["messages_dropped"] = drops.values().map(|count| count.messages).sum::<u64>().into();
+        if query.kind == Kind::QueueDetails {
+            let view = |(reason, count): (&str, DropCount)| json!({"reason": reason, "messages": count.messages, "last_at": to_wall(count.last_at_ms)});
+            counts["drops"] = drops.into_iter().map(view).collect();
+        }
         counts["node"] = broker.name().into();
         // The asking node may have no member, and then does not know who votes.
         counts["state"] = json!(crate::queues::state(broker, queue));
@@ -77,12 +85,19 @@ pub fn consumer_capacity(broker: &Broker, queue: &QueueTarget, stats: &QueueStat
     Some(ready.iter().filter(|waiting| **waiting == 0).count() as f64 / ready.len() as f64)
 }
 
-/// The `timestamp` property of each queue's first ready message.
+/// The `timestamp` property of each queue's first ready message, and the age of its oldest one.
 pub async fn heads(broker: &Broker, query: &Query, led: &Led) -> Vec<Row> {
     let waiting = led.iter().filter(|(_, stats)| stats.ready > 0).map(|(group, _)| *group).collect();
     let timestamps: HashMap<_, _> = broker.head_timestamps(waiting).await.into_iter().collect();
-    let row =
-        |group: &GroupId| query.row(group.0.to_string(), json!({"head_message_timestamp": timestamps.get(group)}));
+    let ages = ages::oldest_messages(broker, led).await;
+    let row = |group: &GroupId| {
+        let view = json!({
+            "head_message_timestamp": timestamps.get(group),
+            "oldest_message_age": ages.get(group).map(|age| age.seconds),
+            "oldest_message_age_is_lower_bound": ages.get(group).is_some_and(|age| age.is_lower_bound),
+        });
+        query.row(group.0.to_string(), view)
+    };
     led.iter().map(|(group, _)| row(group)).collect()
 }
 
@@ -101,6 +116,15 @@ pub fn totals(broker: &Broker, query: &Query, led: &Led) -> Vec<Row> {
         Row { key: vhost.to_owned(), readings, ..Row::default() }
     };
     totals.into_iter().map(row).collect()
+}
+
+pub fn publishers(broker: &Broker, query: &Query, led: &Led) -> Vec<Row> {
+    let row = |(group, stats): &(GroupId, QueueStats)| {
+        let pids = stats.publisher_sessions.iter().map(|session| session_pid(broker, *session));
+        let publishers: Value = pids.map(|pid| json!({"channel_pid": pid})).collect();
+        query.row(group.0.to_string(), json!({"publishers": publishers}))
+    };
+    led.iter().map(row).collect()
 }
 
 pub fn consumers(broker: &Broker, query: &Query, led: &Led) -> Vec<Row> {
@@ -124,6 +148,12 @@ fn consumer(broker: &Broker, queue: &QueueTarget, stats: &ConsumerStats) -> Valu
     let of_queue = of_queue.into_iter().flatten().filter_map(Value::as_u64).min();
     let own = view["arguments"].get("x-consumer-timeout").and_then(Value::as_u64);
     view["consumer_timeout"] = own.or(of_queue).or(broker.config().consumer_timeout_ms).unwrap_or_default().into();
+    if let Some(held) = stats.unacknowledged {
+        view["messages_unacknowledged"] = held.into();
+    }
+    if let Some(seconds) = ages::oldest_delivery(stats) {
+        view["oldest_unacknowledged_age"] = seconds.into();
+    }
     view["exclusive"] = stats.exclusive.into();
     view["queue"] = json!({"name": &*queue.name, "vhost": &*queue.vhost});
     view

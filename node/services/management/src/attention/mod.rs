@@ -1,0 +1,147 @@
+//! What needs an operator's attention, and why.
+//!
+//! Each node judges the queues that it leads, so only findings travel. The node that asks adds the queues without a
+//! leader.
+
+mod local;
+mod rules;
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use warren_metastore::projections::QueueTarget;
+
+use crate::queues::{self, QueueState};
+use crate::stats::{self, Kind, Query};
+use crate::{Listing, Process, Result};
+
+pub(crate) use local::rows;
+
+/// The field of a queue's row that holds its findings.
+const FINDINGS: &str = "findings";
+
+/// What is wrong, the most urgent first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Problem {
+    /// Too few of the queue's nodes are up.
+    Unavailable,
+    /// Messages left it unconsumed and reached no other queue.
+    Dropping,
+    /// A consumer has held a delivery for long.
+    NotAcknowledging,
+    /// Its backlog keeps rising.
+    Growing,
+    /// An operator has stopped its deliveries.
+    Paused,
+    /// Dead letters wait in it, and nobody consumes them.
+    DeadLetters,
+    /// Other messages wait in it, and nobody consumes them.
+    NoConsumers,
+    /// Its oldest message has waited for long.
+    OldMessages,
+}
+
+/// One problem of one queue.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Finding {
+    /// The queue's virtual host.
+    pub vhost: String,
+    /// The queue.
+    pub name: String,
+    /// What is wrong.
+    pub problem: Problem,
+    /// The evidence, in a sentence or two.
+    pub reason: String,
+    /// The queue's depth, unless it is unavailable.
+    pub messages: Option<u64>,
+    /// The session of the consumer at fault.
+    pub channel_pid: Option<String>,
+}
+
+impl Finding {
+    fn new(queue: &QueueTarget, problem: Problem, reason: String) -> Self {
+        let (vhost, name) = (queue.vhost.to_string(), queue.name.to_string());
+        Finding { vhost, name, problem, reason, messages: None, channel_pid: None }
+    }
+}
+
+/// When something counts as a problem, in seconds.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Thresholds {
+    /// The age of an old message.
+    pub older_than: u32,
+    /// How long a consumer may hold a delivery.
+    pub unacked_for: u32,
+    /// How long a backlog must have risen.
+    pub growing_for: u32,
+    /// How long a drop is reported.
+    pub dropped_within: u32,
+}
+
+impl Default for Thresholds {
+    fn default() -> Self {
+        Thresholds { older_than: 3600, unacked_for: 300, growing_for: 120, dropped_within: 900 }
+    }
+}
+
+impl Thresholds {
+    /// The defaults, except where `given` has a value for a field's name.
+    pub fn parse<E>(given: impl Fn(&str) -> std::result::Result<Option<u32>, E>) -> std::result::Result<Self, E> {
+        let default = Thresholds::default();
+        Ok(Thresholds {
+            older_than: given("older_than")?.unwrap_or(default.older_than),
+            unacked_for: given("unacked_for")?.unwrap_or(default.unacked_for),
+            growing_for: given("growing_for")?.unwrap_or(default.growing_for),
+            dropped_within: given("dropped_within")?.unwrap_or(default.dropped_within),
+        })
+    }
+}
+
+/// The queues to judge.
+#[derive(Clone, Copy)]
+pub enum Scope<'a> {
+    /// Those of the virtual hosts whose names pass.
+    Vhosts(&'a (dyn Fn(&str) -> bool + Sync)),
+    /// One.
+    Queue(&'a Arc<QueueTarget>),
+}
+
+/// The findings by urgency, and then the deepest queue first.
+pub async fn list(process: &dyn Process, scope: Scope<'_>, thresholds: Thresholds) -> Result<Listing<Finding>> {
+    let (broker, query) = (process.broker()?, Query { thresholds, ..Query::all(Kind::Attention) });
+    let (query, targets) = match scope {
+        Scope::Queue(queue) => (query.only([queue.group.0.to_string()]), vec![Arc::clone(queue)]),
+        Scope::Vhosts(passes) => {
+            let view = broker.metadata().projections().load();
+            let vhosts = view.vhosts().filter(|vhost| passes(&vhost.name));
+            (query, vhosts.flat_map(|vhost| vhost.queues().cloned()).collect())
+        }
+    };
+    let mut report = stats::gather(process, query).await?;
+    let judge = |queue: &Arc<QueueTarget>| {
+        let unavailable = |reason: &str| vec![Finding::new(queue, Problem::Unavailable, reason.to_owned())];
+        match queues::state(broker, queue) {
+            QueueState::Down => unavailable("Its node is down."),
+            QueueState::Minority => unavailable("Too few of its replicas are up to form a majority."),
+            QueueState::Running => {
+                let row = report.rows.remove(&queue.group.0.to_string());
+                let Some(Value::Array(found)) = row.and_then(|mut row| row.fields.remove(FINDINGS)) else {
+                    return Vec::new();
+                };
+                // One by one, since a newer node may know further problems.
+                found.into_iter().filter_map(|finding| serde_json::from_value(finding).ok()).collect()
+            }
+        }
+    };
+    let mut items: Vec<Finding> = warren_env::blocking::in_place(|| targets.iter().flat_map(judge).collect());
+    items.sort_by(|a, b| rank(a).cmp(&rank(b)));
+    Ok(Listing { items, unresponsive: report.missing })
+}
+
+fn rank(finding: &Finding) -> impl Ord {
+    (finding.problem, Reverse(finding.messages), &finding.vhost, &finding.name)
+}

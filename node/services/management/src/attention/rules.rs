@@ -1,0 +1,156 @@
+//! Decides what is wrong with one queue, and puts it into words.
+
+use warren_broker::ConsumerStatus;
+use warren_broker::queue::protocol::{ConsumerStats, QueueStats};
+use warren_broker::session::client_tag;
+
+use super::{Problem, Thresholds};
+use crate::stats::ages::{self, Age};
+
+/// A backlog grows if it rose in each of this many parts of the window, so that one burst does not count.
+pub const GROWTH_STEPS: usize = 4;
+/// And if messages wait for this part of the window: the depth of a busy, healthy queue also rises at times.
+const GROWTH_WAIT_DIVISOR: u64 = 20;
+
+/// What is known of a queue.
+pub struct Evidence<'a> {
+    pub stats: &'a QueueStats,
+    pub thresholds: Thresholds,
+    pub oldest: Option<Age>,
+    pub has_dead_letters: bool,
+    pub paused_by: Option<String>,
+    /// A backlog is no problem here.
+    pub is_meant_to_hold: bool,
+    /// Ready messages over the window of growth, oldest first.
+    pub ready_history: [u64; GROWTH_STEPS + 1],
+    /// The reason, the number of messages, and the seconds since the last.
+    pub drops: Vec<(&'static str, u64, u64)>,
+}
+
+impl Evidence<'_> {
+    /// Each problem with its reason.
+    pub fn problems(&self) -> Vec<(Problem, String)> {
+        let mut checks = vec![
+            (Problem::Dropping, self.dropping()),
+            (Problem::NotAcknowledging, self.not_acknowledging()),
+            (Problem::Paused, self.paused_by.as_ref().map(|user| format!("Deliveries were paused by {user}."))),
+        ];
+        if !self.is_meant_to_hold {
+            let unread = if self.has_dead_letters { Problem::DeadLetters } else { Problem::NoConsumers };
+            checks.extend([
+                (Problem::Growing, self.growing()),
+                (unread, self.unread()),
+                (Problem::OldMessages, self.old()),
+            ]);
+        }
+        checks.into_iter().filter_map(|(problem, reason)| Some((problem, reason?))).collect()
+    }
+
+    /// The consumer that has held a delivery the longest, if that is too long, and the seconds; none if it timed out.
+    pub fn stalled_consumer(&self) -> Option<(&ConsumerStats, Option<u64>)> {
+        self.stalled_consumers().max_by_key(|(_, seconds)| *seconds)
+    }
+
+    fn stalled_consumers(&self) -> impl Iterator<Item = (&ConsumerStats, Option<u64>)> {
+        self.stats.consumers.iter().filter(|consumer| consumer.ack_required).filter_map(|consumer| {
+            let held = ages::oldest_delivery(consumer).filter(|held| *held >= u64::from(self.thresholds.unacked_for));
+            (held.is_some() || consumer.status == ConsumerStatus::TimedOut).then_some((consumer, held))
+        })
+    }
+
+    fn not_acknowledging(&self) -> Option<String> {
+        let (consumer, seconds) = self.stalled_consumer()?;
+        let tag = String::from_utf8_lossy(client_tag(&consumer.tag));
+        let held = counted(consumer.unacknowledged.unwrap_or_default(), "unacknowledged message");
+        let first = match seconds {
+            Some(seconds) => format!("Consumer '{tag}' holds {held}, the oldest for {}.", duration(seconds)),
+            None => format!("Consumer '{tag}' timed out, and gets nothing until it acknowledges."),
+        };
+        Some(match self.stalled_consumers().count() {
+            0 | 1 => first,
+            all => format!("{first} In all, {all} consumers are late."),
+        })
+    }
+
+    fn dropping(&self) -> Option<String> {
+        let recent = self.drops.iter().filter(|(_, _, ago)| *ago < u64::from(self.thresholds.dropped_within));
+        let sentence = |&(reason, messages, ago): &(&str, u64, u64)| {
+            format!("It dropped {} {}, the last {} ago.", counted(messages, "message"), why(reason), duration(ago))
+        };
+        Some(recent.map(sentence).collect::<Vec<_>>().join(" ")).filter(|text| !text.is_empty())
+    }
+
+    fn growing(&self) -> Option<String> {
+        let ([from, ..], now, window) = (self.ready_history, self.stats.ready, u64::from(self.thresholds.growing_for));
+        let waits = self.oldest.is_none_or(|age| age.seconds >= window / GROWTH_WAIT_DIVISOR);
+        (waits && now > from && self.ready_history.is_sorted_by(|before, after| before < after))
+            .then(|| format!("Ready messages rose from {from} to {now} in {}.", duration(window)))
+    }
+
+    fn unread(&self) -> Option<String> {
+        (self.stats.ready > 0 && self.stats.consumers.is_empty()).then(|| {
+            let noun = if self.has_dead_letters { "dead letter" } else { "ready message" };
+            format!("It has {} and no consumer.", counted(self.stats.ready, noun))
+        })
+    }
+
+    fn old(&self) -> Option<String> {
+        // An age counts from the publish, so it says nothing where publishers ask for delays.
+        let age = self.oldest.filter(|_| self.stats.gates.scheduled == 0)?;
+        let bound = if age.is_lower_bound { "at least " } else { "" };
+        (age.seconds >= u64::from(self.thresholds.older_than))
+            .then(|| format!("Its oldest message has waited for {bound}{}.", duration(age.seconds)))
+    }
+}
+
+fn why(reason: &str) -> &'static str {
+    match reason {
+        "maxlen" => "at its length limit",
+        "expired" => "that expired",
+        "rejected" => "that consumers rejected",
+        "delivery_limit" => "at its delivery limit",
+        "no_exchange" => "because its dead-letter exchange does not exist",
+        "unroutable" => "that its dead-letter exchange routes nowhere",
+        "cycle" => "in a dead-letter cycle",
+        "refused" => "that its dead-letter queue refused",
+        _ => "that could not be dead-lettered",
+    }
+}
+
+fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// In the largest unit of which there are two.
+fn duration(seconds: u64) -> String {
+    let units = [(86_400, "day"), (3600, "hour"), (60, "minute")];
+    let (size, unit) = units.into_iter().find(|(size, _)| seconds >= 2 * size).unwrap_or((1, "second"));
+    counted(seconds / size, unit)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn grows(ready_history: [u64; GROWTH_STEPS + 1], ready: u64, waited_s: u64) -> bool {
+        let evidence = Evidence {
+            stats: &QueueStats { ready, ..QueueStats::default() },
+            thresholds: Thresholds::default(),
+            oldest: Some(Age { seconds: waited_s, is_lower_bound: false }),
+            has_dead_letters: false,
+            paused_by: None,
+            is_meant_to_hold: false,
+            ready_history,
+            drops: Vec::new(),
+        };
+        evidence.growing().is_some()
+    }
+
+    #[test]
+    fn only_a_steady_rise_that_makes_messages_wait_is_growth() {
+        assert!(grows([0, 10, 20, 30, 40], 41, 100));
+        assert!(!grows([0, 0, 900, 900, 900], 900, 100), "one burst");
+        assert!(!grows([0, 10, 20, 30, 40], 41, 0), "consumers keep up");
+        assert!(!grows([0, 10, 20, 30, 40], 0, 100), "purged since");
+    }
+}

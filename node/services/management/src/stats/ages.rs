@@ -1,0 +1,46 @@
+//! How long messages have waited in the queues that this node leads.
+
+use std::collections::HashMap;
+
+use warren_broker::Broker;
+use warren_broker::clock::now_ms;
+use warren_broker::queue::protocol::{ConsumerStats, QueueStats};
+use warren_proto::ids::GroupId;
+use warren_queues::Arrival;
+
+/// The time since a message arrived.
+#[derive(Debug, Clone, Copy)]
+pub struct Age {
+    pub seconds: u64,
+    /// It may be older: a classic queue stores no times, so this counts from the node's start.
+    pub is_lower_bound: bool,
+}
+
+/// The seconds since a cluster time in ms.
+pub fn seconds_since(at_ms: u64) -> u64 {
+    now_ms().saturating_sub(at_ms) / 1000
+}
+
+/// The age of each queue's oldest message.
+pub async fn oldest_messages(broker: &Broker, led: &[(GroupId, QueueStats)]) -> HashMap<GroupId, Age> {
+    let since = |at_ms| Age { seconds: seconds_since(at_ms), is_lower_bound: false };
+    let uptime = Age { seconds: broker.started().elapsed().as_secs(), is_lower_bound: true };
+    let (mut ages, mut in_log, mut in_stream) = (HashMap::new(), Vec::new(), Vec::new());
+    for (group, stats) in led {
+        match stats.oldest {
+            Some(Arrival::At(at_ms)) => _ = ages.insert(*group, since(at_ms)),
+            Some(Arrival::Restored) => _ = ages.insert(*group, uptime),
+            Some(Arrival::InLog(index)) => in_log.push((*group, index)),
+            Some(Arrival::InStream(offset)) => in_stream.push((*group, offset)),
+            None => {}
+        }
+    }
+    let (entries, chunks) = tokio::join!(broker.entry_times(in_log), broker.chunk_times(in_stream));
+    ages.extend(entries.into_iter().chain(chunks).map(|(group, at_ms)| (group, since(at_ms))));
+    ages
+}
+
+/// The seconds for which a consumer has held its oldest delivery.
+pub fn oldest_delivery(consumer: &ConsumerStats) -> Option<u64> {
+    consumer.oldest_delivery?.at_ms.map(seconds_since)
+}
