@@ -88,11 +88,17 @@ impl Chunk {
 
     /// The messages outside compressed sub-batches, with their offsets.
     pub fn messages(&self) -> impl Iterator<Item = (u64, &[u8])> {
+        self.entries()
+            .flat_map(|(first, entry)| (first..first.saturating_add(entry.records().into())).zip(entry.messages()))
+    }
+
+    /// The entries, each with the offset of its first message.
+    pub fn entries(&self) -> impl Iterator<Item = (u64, Entry<'_>)> {
         let (mut rest, mut next) = (self.at(HEADER), self.first_offset());
-        std::iter::from_fn(move || Entry::read(&mut rest)).flat_map(move |entry| {
+        std::iter::from_fn(move || Entry::read(&mut rest)).map(move |entry| {
             let first = next;
             next = next.saturating_add(entry.records().into());
-            (first..next).zip(entry.messages())
+            (first, entry)
         })
     }
 }

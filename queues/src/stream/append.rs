@@ -28,6 +28,7 @@ impl Stream {
             match publish {
                 _ if !in_sequence || seq < expected => {}
                 Publish::Message { filter_value, entry } => self.push(entry, filter_value, round),
+                Publish::Restored { kind, reference, body } => self.restore(kind, reference, body, round),
                 Publish::Frame { reference, entries } => self.push_frame(reference, entries, round),
             }
             seq = seq.saturating_add(1);

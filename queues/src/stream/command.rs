@@ -8,13 +8,14 @@ use warren_proto::message::RecordPrefix;
 use warren_proto::peer::StreamCommand;
 use warren_proto::stream::{Entry, PublishedEntries};
 
+use super::Restored;
 use crate::wire::{Reader, put_bytes, put_session, put_varint};
 
 pub(super) const APPEND: u8 = 1;
 pub(super) const CONTROL: u8 = 2;
 pub(super) const WALL_OFFSET: u8 = 3;
 
-// Kinds of publishes. Those of frames also begin a head, where they differ from every message format.
+// Kinds of publishes. Those from `FRAME` on also begin a head, where they differ from every message format.
 const MESSAGE: u8 = 0;
 const FRAME: u8 = 0xf1;
 const FILTERED_FRAME: u8 = 0xf2;
@@ -23,6 +24,7 @@ const FILTERED_FRAME: u8 = 0xf2;
 pub(super) enum Publish<'a> {
     Message { filter_value: &'a [u8], entry: Entry<'a> },
     Frame { reference: &'a str, entries: PublishedEntries<'a> },
+    Restored { kind: Restored, reference: &'a str, body: &'a [u8] },
 }
 
 /// The head under which a session publishes the entries of a `Publish` frame as one body.
@@ -53,7 +55,7 @@ pub fn begin_append(session: SessionRef, first_seq: u64, out: &mut BytesMut) {
 /// Adds a message container or a [frame](frame_head). Of a container with an unreadable head, the body is kept.
 #[inline]
 pub fn encode_publish(head: &Bytes, body: &Bytes, prefix: &mut RecordPrefix, out: &mut BytesMut) {
-    if let [kind @ (FRAME | FILTERED_FRAME), reference @ ..] = &head[..] {
+    if let [kind @ FRAME..=u8::MAX, reference @ ..] = &head[..] {
         out.put_u8(*kind);
         put_bytes(out, reference);
         return put_bytes(out, body);
@@ -82,7 +84,11 @@ pub(super) fn decode_append(data: &[u8]) -> Option<(SessionRef, u64, impl Iterat
                 reference: std::str::from_utf8(label).ok()?,
                 entries: PublishedEntries { rest, filtered: kind == FILTERED_FRAME },
             }),
-            _ => None,
+            _ => Some(Publish::Restored {
+                kind: Restored::of(kind)?,
+                reference: std::str::from_utf8(label).ok()?,
+                body: rest,
+            }),
         }
     });
     Some((session, first_seq, publishes))

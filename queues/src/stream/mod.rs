@@ -7,11 +7,12 @@
 //! |---|---|
 //! | 1 to 3 | the first; streams share their version numbers with quorum queues |
 //!
-//! A leader writes [wall offsets](encode_wall_offset) only with the feature flag `warren_0.3.0`.
+//! A leader writes [wall offsets](encode_wall_offset) and [`Restored`] publishes only with the feature flag `warren_0.3.0`.
 
 mod append;
 mod command;
 mod consumers;
+mod restore;
 mod segments;
 mod state;
 #[cfg(test)]
@@ -19,5 +20,6 @@ mod tests;
 mod tracking;
 
 pub use command::{begin_append, encode_control, encode_publish, encode_wall_offset, frame_head};
+pub use restore::Restored;
 pub use state::{Effect, Stream};
 pub use warren_proto::peer::stream_command::Operation;

@@ -32,6 +32,23 @@ impl Segments {
         before
     }
 
+    /// Leaves the offsets up to this one unused. A chunk that begins there must follow.
+    pub fn skip_to(&mut self, offset: u64, now_ms: u64) {
+        let end = self.extent.next_offset;
+        if self.list.is_empty() {
+            self.extent = StreamSegment::starting_at(offset);
+        } else if offset > end {
+            self.list.push_back(StreamSegment {
+                first_offset: end,
+                next_offset: offset,
+                bytes: 0,
+                chunks: 0,
+                ..self.extent
+            });
+            self.written_ms.push_back(now_ms);
+        }
+    }
+
     /// Turns a segment into a gap in the offsets. Returns whether there is such a segment.
     pub fn discard(&mut self, first_offset: u64) -> bool {
         let Some(segment) = self.list.iter_mut().find(|segment| segment.first_offset == first_offset) else {

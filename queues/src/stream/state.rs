@@ -82,7 +82,7 @@ pub struct Stream {
     /// The next sequence number of each publishing session.
     pub(super) enqueuers: BTreeMap<SessionRef, u64>,
     pub(super) sequences: Tracking,
-    offsets: Tracking,
+    pub(super) offsets: Tracking,
     consumers: Consumers,
 }
 
