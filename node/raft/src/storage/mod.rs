@@ -23,6 +23,7 @@ mod quarantine;
 mod ranges;
 mod read;
 mod recovery;
+pub mod salvage;
 #[cfg(feature = "simulation")]
 pub mod simulation;
 mod split;

@@ -13,11 +13,11 @@ use crate::log_store::{Entry, StoreError};
 
 /// Larger entries are split. Smaller ones often die in the memtable, which parts do not.
 pub(super) const THRESHOLD: usize = 20 << 20;
-const PART_BYTES: usize = 1 << 20;
+pub(super) const PART_BYTES: usize = 1 << 20;
 /// Parts in one synced write.
 const PARTS_PER_WRITE: usize = 4;
 /// Set in the kind of an entry whose value holds only the length of its data.
-const SPLIT: u8 = 0x80;
+pub(super) const SPLIT: u8 = 0x80;
 
 pub(super) fn part_key(entry: &EntryKey, number: u32) -> Vec<u8> {
     [entry.encode(&mut [0; ENTRY_KEY + 8]), &number.to_be_bytes()[..]].concat()

@@ -1,0 +1,216 @@
+//! Reads logs out of a quarantine file or a database without a store. It changes no file, and passes over what is corrupt.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+
+use bytes::{Buf, Bytes};
+use rocksdb::{DB, DBRecoveryMode};
+use warren_files::File;
+use warren_proto::ids::{GroupId, MachineVersion};
+use warren_proto::peer::StoredSnapshot;
+
+use super::keys::{self, Chunk, ENTRY_KEY, EntryKey, GroupKey};
+use super::{StoreConfig, options, quarantine, read_error, split, values};
+use crate::log_store::{Entry, StoreError};
+
+/// In the order of their numbers in a quarantine file.
+const FAMILIES: [&str; 3] = [keys::META, keys::SNAP, keys::LOG];
+/// Bytes of a row before its key.
+const ROW_HEADER: usize = 9;
+/// No key is longer: that of a part of a staged entry.
+const MAX_KEY: usize = ENTRY_KEY + 12;
+
+enum Rows {
+    Database(DB),
+    /// With the offset and length of each value, by family and key.
+    File(File, BTreeMap<(&'static str, Vec<u8>), (u64, usize)>),
+}
+
+/// The logs that a file or database has.
+pub struct Salvage {
+    rows: Rows,
+    logs: BTreeMap<GroupId, BTreeMap<u64, EntryKey>>,
+    /// The places at which something unreadable was passed over.
+    pub corrupt: u64,
+}
+
+/// Where the replay of a log begins.
+pub struct Start {
+    /// What the machine was created with.
+    pub init: Bytes,
+    /// The state of its snapshot, if it has one.
+    pub state: Option<Bytes>,
+    /// The machine version of the first entry.
+    pub version: MachineVersion,
+    /// The entries that follow, committed or not.
+    pub indexes: Vec<u64>,
+}
+
+impl Salvage {
+    /// Reads the keys of a database.
+    pub fn of_database(path: &Path) -> Result<Self, StoreError> {
+        let config = StoreConfig::queues();
+        let mut options = options::database(&config)?;
+        options.create_if_missing(false);
+        options.set_paranoid_checks(false);
+        let open = |options: &_| DB::open_cf_descriptors_read_only(options, path, options::families(&config), false);
+        let mut strict = options.clone();
+        strict.set_paranoid_checks(true);
+        options.set_wal_recovery_mode(DBRecoveryMode::SkipAnyCorruptedRecord);
+        let opened = open(&strict).map(|db| (db, 0)).or_else(|_| open(&options).map(|db| (db, 1)));
+        let (db, mut corrupt) = opened.map_err(read_error)?;
+        let mut logs = BTreeMap::new();
+        let family = super::family(&db, keys::LOG)?;
+        let mut last = EntryKey { segment: 0, group: GroupId(0), index: 0, term: 0, staged: 0 };
+        let mut starts = vec![Vec::new()];
+        while let Some(start) = starts.pop() {
+            let (mut rows, before) = (db.raw_iterator_cf(family), last);
+            rows.seek(&start);
+            while let Some(key) = rows.key() {
+                last = note(&mut logs, key).unwrap_or(last);
+                rows.next();
+            }
+            if rows.status().is_ok() {
+                break;
+            }
+            if last != before || start.is_empty() {
+                (starts, corrupt) = (places_after(last), corrupt + 1);
+            }
+        }
+        Ok(Salvage { rows: Rows::Database(db), logs, corrupt })
+    }
+
+    /// Reads the keys of a quarantine file.
+    pub fn of_file(path: &Path) -> io::Result<Self> {
+        let (file, end) = (File::open(path)?, warren_files::metadata(path)?.len);
+        let (mut places, mut logs, mut corrupt) = (BTreeMap::new(), BTreeMap::new(), 0);
+        let (mut offset, mut in_step) = (quarantine::MAGIC.len() as u64, true);
+        while offset < end {
+            let Some((family, key, len)) = row(&file, offset, end) else {
+                corrupt += u64::from(std::mem::take(&mut in_step));
+                offset += 1;
+                continue;
+            };
+            let value_at = offset + (ROW_HEADER + key.len()) as u64;
+            if family == keys::LOG {
+                note(&mut logs, &key);
+            }
+            places.insert((family, key), (value_at, len));
+            (offset, in_step) = (value_at + len as u64 + 4, true);
+        }
+        Ok(Salvage { rows: Rows::File(file, places), logs, corrupt })
+    }
+
+    /// The groups that have entries.
+    pub fn groups(&self) -> Vec<GroupId> {
+        self.logs.keys().copied().collect()
+    }
+
+    /// Whether the group's member was deleted, so that its entries are only leftovers.
+    pub fn is_deleted(&self, group: GroupId) -> bool {
+        let Rows::Database(db) = &self.rows else { return false };
+        let member = db.cf_handle(keys::META).map(|meta| db.get_cf(meta, keys::group(GroupKey::Member, group)));
+        matches!(member, Some(Ok(None)))
+    }
+
+    /// What a group's machine was created with.
+    pub fn init(&self, group: GroupId) -> Option<Bytes> {
+        Some(self.founding(group)?.init)
+    }
+
+    /// All entries of a group that are still there, dead ones included.
+    pub fn indexes(&self, group: GroupId) -> Vec<u64> {
+        self.logs.get(&group).into_iter().flat_map(BTreeMap::keys).copied().collect()
+    }
+
+    /// `None` if the group's state cannot be rebuilt: its snapshot is unreadable, or its log has a gap.
+    pub fn start(&self, group: GroupId) -> Option<Start> {
+        let values::Founding { init, mut version, .. } = self.founding(group)?;
+        let (mut snapshot, mut state) = (StoredSnapshot::default(), None);
+        if let Some(value) = self.get(keys::META, &keys::group(GroupKey::Snapshot, group)) {
+            snapshot = values::parse_message("snapshot", &value).ok()?;
+            let mut whole = Vec::new();
+            for number in 0..snapshot.state_chunks {
+                let chunk = self.get(keys::SNAP, &keys::chunk(group, snapshot.index, Chunk::State, number))?;
+                whole.extend_from_slice(chunk.get(1..)?);
+            }
+            state = Some((crc32c::crc32c(&whole) == snapshot.state_crc).then_some(whole)?.into());
+            version = MachineVersion(snapshot.version.try_into().ok()?);
+        }
+        let (mut indexes, mut term) = (Vec::new(), snapshot.term);
+        let keys = self.logs.get(&group).into_iter().flat_map(BTreeMap::values);
+        for key in keys.filter(|key| key.index > snapshot.index && key.staged == 0) {
+            // A closed segment keeps the end of a log that a later leader replaced by a shorter one.
+            if key.term < std::mem::replace(&mut term, key.term) {
+                break;
+            }
+            if key.index - snapshot.index != indexes.len() as u64 + 1 {
+                return None;
+            }
+            indexes.push(key.index);
+        }
+        Some(Start { init, state, version, indexes })
+    }
+
+    /// An entry, if it can be read.
+    pub fn entry(&self, group: GroupId, index: u64) -> Option<Entry> {
+        let key = self.logs.get(&group)?.get(&index)?;
+        let mut value = self.get(keys::LOG, key.encode(&mut [0; ENTRY_KEY + 8]))?;
+        if let [version, kind, a, b, c, d] = value[..]
+            && kind & split::SPLIT != 0
+        {
+            value = vec![version, kind & !split::SPLIT];
+            for number in 0..u32::from_le_bytes([a, b, c, d]).div_ceil(split::PART_BYTES as u32) {
+                value.extend(self.get(keys::LOG, &split::part_key(key, number))?);
+            }
+        }
+        let (kind, data) = values::entry(value.into()).ok()?;
+        Some(Entry { index, term: key.term, kind, data })
+    }
+
+    fn founding(&self, group: GroupId) -> Option<values::Founding> {
+        values::parse_founding(&self.get(keys::META, &keys::group(GroupKey::Member, group))?).ok()
+    }
+
+    fn get(&self, family: &'static str, key: &[u8]) -> Option<Vec<u8>> {
+        match &self.rows {
+            Rows::Database(db) => db.get_cf(db.cf_handle(family)?, key).ok()?,
+            Rows::File(file, places) => {
+                let (offset, len) = *places.get(&(family, key.to_vec()))?;
+                let mut value = vec![0; len];
+                file.read_exact_at(&mut value, offset).ok().map(|()| value)
+            }
+        }
+    }
+}
+
+/// Keys come in the order of their segments, so of two entries with one index the one that was written later stays.
+fn note(logs: &mut BTreeMap<GroupId, BTreeMap<u64, EntryKey>>, key: &[u8]) -> Option<EntryKey> {
+    let key = EntryKey::parse(key).filter(|key| key.index < super::index::MAX_INDEX)?;
+    logs.entry(key.group).or_default().insert(key.index, key);
+    Some(key)
+}
+
+/// Keys at which reading may go on behind an unreadable block, the nearest last.
+fn places_after(EntryKey { segment, group, index, .. }: EntryKey) -> Vec<Vec<u8>> {
+    let entries = (1..256).chain((8..40).map(|bits| 1 << bits)).map(|step| (segment, group.0, index + step));
+    let groups = (0..64).filter_map(|bits| Some((segment, group.0.checked_add(1 << bits)?, 0)));
+    let segments = (0..32).filter_map(|bits| Some((segment.checked_add(1 << bits)?, 0, 0)));
+    let places = entries.chain(groups).chain(segments);
+    places.map(|(segment, group, index)| keys::entries_from(segment, GroupId(group), index)).rev().collect()
+}
+
+/// The family, the key and the value's length of the row at `offset`, if an intact one begins there.
+fn row(file: &File, offset: u64, end: u64) -> Option<(&'static str, Vec<u8>, usize)> {
+    let mut header = [0; ROW_HEADER];
+    file.read_exact_at(&mut header, offset).ok()?;
+    let mut fields = &header[..];
+    let family = FAMILIES.get(usize::from(fields.get_u8()))?;
+    let (key, value) = (fields.get_u32_le() as usize, fields.get_u32_le() as usize);
+    let len = ROW_HEADER + key + value + 4;
+    let mut row = ((1..=MAX_KEY).contains(&key) && len as u64 <= end - offset).then(|| vec![0; len])?;
+    file.read_exact_at(&mut row, offset).ok()?;
+    let (row, checksum) = row.split_last_chunk()?;
+    (crc32c::crc32c(row) == u32::from_le_bytes(*checksum)).then(|| (*family, row[ROW_HEADER..][..key].to_vec(), value))
+}
