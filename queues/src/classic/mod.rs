@@ -25,6 +25,7 @@ mod entry;
 mod event;
 mod in_memory;
 mod invariants;
+mod inventory;
 mod messages;
 mod operator;
 mod outcome;

@@ -24,6 +24,7 @@ mod encoder;
 mod enqueue;
 mod handling;
 mod invariants;
+mod inventory;
 mod leadership;
 mod limits;
 mod live;
