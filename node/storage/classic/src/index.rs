@@ -9,6 +9,7 @@ use warren_proto::ids::GroupId;
 use crate::cache::Cache;
 use crate::checkpoint::MessageCounts;
 use crate::directory::SegmentId;
+use crate::hold::Held;
 use crate::record::{BlockHeader, BodyId, Key, Summary, bit, bits_below};
 use crate::removals::Removal;
 use crate::segment::Location;
@@ -85,6 +86,7 @@ pub(crate) struct Index {
     bodies: FxHashMap<BodyId, Body>,
     /// For a block that compaction has copied, its earlier places in segments that still exist.
     originals: FxHashMap<Location, Vec<Location>>,
+    pub held: FxHashMap<GroupId, Held>,
     pub cache: Cache,
     pub traffic: Traffic,
     pub segments: BTreeMap<SegmentId, Usage>,
@@ -197,6 +199,11 @@ impl Index {
                 if block.live == before.live {
                     continue;
                 }
+                if let Some(removed) = self.postpone(queue, block.first, before.live & !block.live) {
+                    *block = before;
+                    self.note_removal(&Block { live: before.live & !removed, ..before });
+                    continue;
+                }
                 self.account(block.location, before.live_bytes(), block.live_bytes());
                 self.note_removal(block);
                 if block.live == 0 {
@@ -240,6 +247,9 @@ impl Index {
                 if new.live != header.present {
                     self.account(location, location.len.into(), new.live_bytes());
                     self.note_removal(&new);
+                }
+                if let Some(removed) = self.postponed(header.queue, header.first) {
+                    self.note_removal(&Block { live: new.live & !removed, ..new });
                 }
             }
         }

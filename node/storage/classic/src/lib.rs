@@ -20,12 +20,14 @@ mod driver;
 mod error;
 #[doc(hidden)]
 pub mod fuzzing;
+mod hold;
 mod index;
 mod manifest;
 mod reader;
 mod record;
 mod recovery;
 mod removals;
+mod salvage;
 mod segment;
 mod store;
 mod traffic;
@@ -33,9 +35,11 @@ mod writer;
 
 pub use corruption::Corruption;
 pub use error::StoreError;
+pub use hold::Hold;
 pub use reader::Reader;
 pub use record::NewMessage;
 pub use recovery::Recovered;
+pub use salvage::Salvage;
 pub use store::{Store, StoreConfig, StoreStats};
 pub use traffic::DiskTraffic;
 

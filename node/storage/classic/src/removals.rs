@@ -48,11 +48,20 @@ pub(crate) fn append(directory: &Directory, mut removals: Vec<Removal>, sync: bo
 pub(crate) fn load(directory: &Directory, segment: SegmentId) -> Result<FxHashMap<u32, u64>> {
     let path = directory.path(segment, Part::Removals);
     let data = INDEX_READS.time(|| directory::read(&path))?;
-    let mut live = FxHashMap::default();
-    let mut bytes = data.len() % ENTRY_BYTES;
-    if bytes > 0 {
-        directory::truncate(&path, data.len() - bytes)?;
+    let torn = data.len() % ENTRY_BYTES;
+    if torn > 0 {
+        directory::truncate(&path, data.len() - torn)?;
     }
+    let (live, bytes) = parse(segment, &data);
+    if bytes > 0 {
+        tracing::warn!(path = %path.display(), bytes, "skipped corrupt acknowledgements; messages may be redelivered");
+    }
+    Ok(live)
+}
+
+/// The same from the file's content, and how many of its bytes are corrupt.
+pub(crate) fn parse(segment: SegmentId, data: &[u8]) -> (FxHashMap<u32, u64>, usize) {
+    let (mut live, mut bytes) = (FxHashMap::default(), data.len() % ENTRY_BYTES);
     for entry in data.chunks_exact(ENTRY_BYTES) {
         let (mut fields, mut checksum) = entry.split_at(CHECKED_BYTES);
         if crc32c_append(segment, fields) == checksum.get_u32_le() {
@@ -62,8 +71,5 @@ pub(crate) fn load(directory: &Directory, segment: SegmentId) -> Result<FxHashMa
             bytes += ENTRY_BYTES;
         }
     }
-    if bytes > 0 {
-        tracing::warn!(path = %path.display(), bytes, "skipped corrupt acknowledgements; messages may be redelivered");
-    }
-    Ok(live)
+    (live, bytes)
 }

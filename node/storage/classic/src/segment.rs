@@ -14,9 +14,9 @@ use crate::error::{Result, StoreError, at};
 use crate::record::{Key, Summary};
 
 /// Begins every segment; the last byte is the format version.
-const MAGIC: &[u8; 8] = b"WARRENC1";
+pub(crate) const MAGIC: &[u8; 8] = b"WARRENC1";
 /// Bytes of a frame before its record.
-const FRAME_HEADER: usize = 12;
+pub(crate) const FRAME_HEADER: usize = 12;
 /// Small records are gathered into writes of this size.
 const WRITE_BUFFER: usize = 256 << 10;
 
@@ -41,7 +41,7 @@ fn header_checksum(at: Location, checksum: u32) -> u32 {
 }
 
 /// The record of the frame that `data` begins with, if that is intact.
-fn unframe(segment: SegmentId, offset: u32, data: &[u8]) -> Option<(Location, &[u8])> {
+pub(crate) fn unframe(segment: SegmentId, offset: u32, data: &[u8]) -> Option<(Location, &[u8])> {
     let mut header = data.get(..FRAME_HEADER)?;
     let (at, checksum) = (Location { segment, offset, len: header.get_u32_le() }, header.get_u32_le());
     let record = data.get(FRAME_HEADER..at.len as usize)?;

@@ -248,6 +248,7 @@ impl Store {
 
     /// Writes and syncs everything. At the next start only the `delivered` positions count as redelivered.
     pub fn close(&self, delivered: impl IntoIterator<Item = (GroupId, MsgIds)>) -> Result<()> {
+        self.shared.state.lock().index.release_all();
         if !self.stop_writer() {
             return Ok(());
         }
