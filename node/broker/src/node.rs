@@ -40,6 +40,7 @@ use warren_queue_host::queue::hosts::QueueHosts;
 use warren_queue_host::queue::machine::GroupMachine;
 use warren_queue_host::queue::protocol::{Delivery, QueueReply, QueueRequest, QueueStats};
 use warren_queue_host::queue::queue_transport::QueueTransport;
+use warren_queue_host::queue::scan::Scan;
 pub use warren_queue_host::queue_rpc::router::QUEUE_TIMEOUT;
 use warren_queue_host::queue_rpc::router::QueueRouter;
 use warren_queue_host::session::registry::Sessions;
@@ -296,6 +297,16 @@ impl Broker {
     /// Reads up to `count` ready messages from `offset` on, and leaves the queue as it is. `None` unless it runs here.
     pub async fn peek_local(&self, queue: &QueueTarget, offset: usize, count: usize) -> Option<Vec<Delivery>> {
         self.hosts.peek(queue, offset, count).await
+    }
+
+    /// All messages that a queue has now, without consuming them. `None` unless it runs here.
+    pub async fn scan_local(&self, queue: &QueueTarget) -> Option<Scan> {
+        self.hosts.scan(queue.group).await
+    }
+
+    /// Tells the messages that a local queue has from those that it will get: see [`QueueHosts::upcoming_id`].
+    pub async fn upcoming_message_id(&self, queue: &QueueTarget) -> Option<u64> {
+        self.hosts.upcoming_id(queue.group).await
     }
 
     /// The `timestamp` property of the first ready message, for those of these local queues that have one.

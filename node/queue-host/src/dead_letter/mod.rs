@@ -35,7 +35,7 @@ use crate::queue_rpc::router::QueueRouter;
 pub use drops::{DropCause, Drops};
 pub(crate) use once::{Holder, Outlet};
 pub(crate) use parked::Kept;
-pub(crate) use pins::Pins;
+pub(crate) use pins::{PinnedRanges, Pins};
 pub use queue_drops::{DropCount, QueueDrops};
 pub(crate) use worker::{Handout, Worker};
 

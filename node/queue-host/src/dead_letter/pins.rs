@@ -2,13 +2,35 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
 /// Entries that this member's snapshots must not let go yet.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Pins(Arc<Mutex<BTreeMap<u64, u32>>>);
+pub(crate) struct Pins(Arc<Mutex<Kept>>);
+
+#[derive(Debug, Default)]
+struct Kept {
+    /// How often each entry is pinned.
+    entries: BTreeMap<u64, u32>,
+    ranges: Vec<Weak<PinnedRanges>>,
+}
+
+/// Keeps many entries, for a scan, until it is dropped.
+#[derive(Debug)]
+pub(crate) struct PinnedRanges {
+    ranges: Vec<RangeInclusive<u64>>,
+    in_snapshot: AtomicBool,
+}
+
+impl PinnedRanges {
+    /// Whether a snapshot was taken meanwhile.
+    pub fn is_in_snapshot(&self) -> bool {
+        self.in_snapshot.load(Ordering::Relaxed)
+    }
+}
 
 /// Keeps entries until it is dropped.
 #[derive(Debug)]
@@ -21,19 +43,31 @@ impl Pins {
     pub(super) fn pin(&self, mut indexes: Vec<u64>) -> Pinned {
         indexes.dedup();
         let mut all = self.0.lock();
-        indexes.iter().for_each(|index| *all.entry(*index).or_default() += 1);
+        indexes.iter().for_each(|index| *all.entries.entry(*index).or_default() += 1);
         drop(all);
         Pinned { pins: self.clone(), indexes }
+    }
+
+    pub fn pin_ranges(&self, ranges: Vec<RangeInclusive<u64>>) -> Arc<PinnedRanges> {
+        let pinned = Arc::new(PinnedRanges { ranges, in_snapshot: AtomicBool::new(false) });
+        let all = &mut self.0.lock().ranges;
+        all.retain(|earlier| earlier.strong_count() > 0);
+        all.push(Arc::downgrade(&pinned));
+        pinned
     }
 
     /// Adds what is pinned to ascending ranges of live entries.
     pub fn add_to(&self, live: Vec<RangeInclusive<u64>>) -> Vec<RangeInclusive<u64>> {
         let pinned = self.0.lock();
-        if pinned.is_empty() {
+        if pinned.entries.is_empty() && pinned.ranges.is_empty() {
             return live;
         }
         let mut all = live;
-        all.extend(pinned.keys().map(|index| *index..=*index));
+        all.extend(pinned.entries.keys().map(|index| *index..=*index));
+        for scanned in pinned.ranges.iter().filter_map(Weak::upgrade) {
+            scanned.in_snapshot.store(true, Ordering::Relaxed);
+            all.extend_from_slice(&scanned.ranges);
+        }
         drop(pinned);
         all.sort_unstable_by_key(|range| *range.start());
         let mut joined: Vec<RangeInclusive<u64>> = Vec::with_capacity(all.len());
@@ -51,7 +85,7 @@ impl Pins {
 
 impl Drop for Pinned {
     fn drop(&mut self) {
-        let mut all = self.pins.0.lock();
+        let all = &mut self.pins.0.lock().entries;
         for index in &self.indexes {
             if let Some(count) = all.get_mut(index) {
                 *count -= 1;

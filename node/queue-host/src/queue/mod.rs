@@ -3,6 +3,7 @@
 mod ages;
 pub mod classic;
 pub mod cursor;
+pub mod due;
 pub mod exclusive;
 pub(crate) mod feature_usage;
 pub mod group;
@@ -14,6 +15,7 @@ mod mailboxes;
 pub mod pause;
 pub mod policies;
 pub mod quarantine;
+pub mod scan;
 mod stream;
 
 pub use crate::queue_rpc::{protocol, queue_transport};

@@ -12,6 +12,7 @@ mod host;
 mod publish;
 mod queue;
 mod requests;
+mod scan;
 mod stats;
 
 pub use context::Context;

@@ -14,6 +14,7 @@ use warren_raft::machine::GroupCx;
 use warren_raft::runtime::clock::{local_ms, max_lag_ms};
 
 use super::QuorumMachine;
+use crate::queue::due;
 use crate::queue::protocol::QueuedMessage;
 
 /// What happened since this node started in the queues that it led.
@@ -86,6 +87,14 @@ impl QuorumMachine {
         cx: &GroupCx<'_>,
     ) -> Result<u16, EncodeError> {
         let (encoder, QueuedMessage { head, body, attributes }) = (Encoder::for_group(out.effective()), message);
+        if let Some((due_at_ms, head)) = due::split(head) {
+            if out.effective() < MV4 {
+                return encoder.encode_publish(origin, attributes, head, body, out);
+            }
+            let asked = Directives::of(head).and_then(|directives| self.handling(&directives, cx)).unwrap_or_default();
+            let handling = Handling { not_before_ms: Some(due_at_ms).filter(|at| *at > 0), ..asked };
+            return encoder.encode_handled(origin, attributes, &handling, head, body, out);
+        }
         if out.effective() >= MV4
             && let Some(directives) = &Directives::of(head)
             && let Some(handling) = self.handling(directives, cx)

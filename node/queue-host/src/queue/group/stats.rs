@@ -1,8 +1,12 @@
 //! A quorum queue's statistics.
 
+use std::sync::Arc;
+
+use warren_queues::Inventory;
 use warren_queues::quorum::Mode;
 
 use super::QuorumMachine;
+use crate::dead_letter::PinnedRanges;
 use crate::queue::inspect::PEEK_BYTES;
 use crate::queue::protocol::{Body, ConsumerStats, Delivery, QueueStats, Room};
 
@@ -25,6 +29,11 @@ impl QuorumMachine {
     /// The replicated state.
     pub(crate) fn state(&self) -> &warren_queues::quorum::Queue {
         &self.queue
+    }
+
+    /// All messages, and what keeps their log entries.
+    pub(crate) fn scan(&self) -> (Inventory, Arc<PinnedRanges>) {
+        (self.queue.inventory(), self.pins.pin_ranges(self.queue.live()))
     }
 
     pub(crate) fn log_usage(&self) -> (u64, u64) {

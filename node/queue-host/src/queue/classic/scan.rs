@@ -1,0 +1,25 @@
+//! Opens a [scan](crate::queue::scan) of a classic queue.
+
+use warren_proto::ids::GroupId;
+use warren_queues::{Inventory, Listed, Standing};
+
+use super::ClassicHost;
+use crate::queue::scan::Content;
+
+impl ClassicHost {
+    pub(in crate::queue) fn scan(&self, group: GroupId) -> Option<(Inventory, Content)> {
+        let queue = self.get(group)?;
+        // One lock covers the list and the hold, so that nothing is removed in between.
+        let (state, mut all) = (queue.state.lock(), Inventory::default());
+        let dead = |(&id, &size)| Listed { id, size, standing: Standing::Dead, ..Listed::default() };
+        all.extend(state.dead_lettering.iter().map(dead));
+        state.machine.list_into(&mut all);
+        let hold = queue.cx.store.hold(group, state.machine.upcoming_position());
+        drop(state);
+        Some((all, Content::Store { _hold: hold, queue }))
+    }
+
+    pub(in crate::queue) fn upcoming_position(&self, group: GroupId) -> Option<u64> {
+        Some(self.get(group)?.state.lock().machine.upcoming_position())
+    }
+}
