@@ -10,6 +10,7 @@
 //! it leaves the queue, for the dead-letter exchange if there is one.
 
 pub mod classic;
+pub mod handover;
 pub mod quorum;
 pub mod stream;
 

@@ -9,7 +9,7 @@ const RETENTION_MS: u64 = 300_000;
 /// Bounds the memory of a queue that is purged in a loop, to 96 KiB.
 const MAX_PURGES: usize = 4096;
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Purge {
     id: u64,
     count: u64,
@@ -17,7 +17,7 @@ struct Purge {
 }
 
 /// The results of a queue's latest purges, by the id that the caller chose.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct RecentPurges(VecDeque<Purge>);
 
 impl RecentPurges {

@@ -34,6 +34,11 @@ impl Sessions {
         self.all.iter().filter(|(_, state)| state.enqueuer.is_some()).map(|(session, _)| *session)
     }
 
+    /// The next sequence number of each session that publishes.
+    pub fn publishers(&self) -> impl Iterator<Item = (SessionRef, u64)> {
+        self.all.iter().filter_map(|(session, state)| Some((*session, state.enqueuer?.next_seq)))
+    }
+
     pub fn len(&self) -> usize {
         self.all.len()
     }

@@ -102,7 +102,7 @@ struct Chunk {
 
 /// A FIFO of entries, each stored as its difference from the one before: two or three bytes as a rule.
 #[derive(Debug, Default)]
-pub(super) struct Packed {
+pub(crate) struct Packed {
     /// The first entry, unpacked: a queue whose consumers keep up allocates nothing.
     front: Option<Entry>,
     back: Entry,

@@ -76,6 +76,17 @@ impl Messages {
         self.admit(&entry).fresh.push(entry);
     }
 
+    /// Takes over a ready message of another machine.
+    pub fn restore_ready(&mut self, entry: Entry) {
+        let lane = self.admit(&entry);
+        if entry.redelivered { lane.returned.insert(entry) } else { lane.fresh.push(entry) }
+    }
+
+    /// Counts a message that a consumer got from another machine.
+    pub fn restore_held(&mut self, entry: &Entry) {
+        self.totals.held.count(1, entry);
+    }
+
     /// Counts a message as ready, and returns the lane to put it in.
     fn admit(&mut self, entry: &Entry) -> &mut Lane {
         self.totals.ready.count(1, entry);

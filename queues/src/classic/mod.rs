@@ -23,6 +23,7 @@ mod dispatch;
 mod effects;
 mod entry;
 mod event;
+mod handover;
 mod in_memory;
 mod invariants;
 mod inventory;
@@ -47,6 +48,9 @@ pub use in_memory::Queue;
 pub use overview::{ConsumerInfo, Overview};
 pub use publish::{Content, Published};
 pub use state::Machine;
+
+pub(crate) use entry::Packed;
+pub(crate) use publish::Rejections;
 
 /// The reply to an operation of a [`Machine`].
 pub type Response = crate::reply::Reply<Assigned>;

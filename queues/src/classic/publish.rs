@@ -13,6 +13,7 @@ use super::state::Machine;
 use crate::enqueuer::{Admission, Origin};
 use crate::quorum::{Attributes, DeadReason};
 use crate::retention;
+use crate::wire::{DecodeError, Reader, put_varint};
 
 /// Runs of rejected publishes that are remembered exactly, per session.
 const MAX_REJECTED_RUNS: usize = 256;
@@ -49,11 +50,11 @@ pub enum Published {
 }
 
 /// The sequence numbers of a session that were rejected, so that a resend is not confirmed as a duplicate.
-#[derive(Debug, Default)]
-pub(super) struct Rejections(VecDeque<Range<u64>>);
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Rejections(VecDeque<Range<u64>>);
 
 impl Rejections {
-    fn add(&mut self, seq: u64) {
+    pub fn add(&mut self, seq: u64) {
         match self.0.back_mut() {
             Some(last) if last.end == seq => last.end += 1,
             _ => self.0.push_back(seq..seq + 1),
@@ -66,7 +67,16 @@ impl Rejections {
         }
     }
 
-    fn contains(&self, seq: u64) -> bool {
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.0.len() as u64);
+        self.0.iter().flat_map(|run| [run.start, run.end]).for_each(|seq| put_varint(out, seq));
+    }
+
+    pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        (0..r.count(2)?).map(|_| Ok(r.varint()?..r.varint()?)).collect::<Result<_, _>>().map(Rejections)
+    }
+
+    pub fn contains(&self, seq: u64) -> bool {
         self.0.get(self.0.partition_point(|run| run.end <= seq)).is_some_and(|run| run.contains(&seq))
     }
 }

@@ -192,7 +192,7 @@ impl Machine {
     }
 }
 
-fn new_consumer(id: &ConsumerId, key: ConsumerKey, kind: Kind, window: Window) -> Consumer {
+pub(super) fn new_consumer(id: &ConsumerId, key: ConsumerKey, kind: Kind, window: Window) -> Consumer {
     Consumer {
         seat: Seat::new(id.detached(), key, 0),
         kind,

@@ -33,6 +33,7 @@
 //! | 33 | SetFeatures; from version 4 | forwards, followers (2 bytes), pause epoch, deduplicates, [TTL, most keys] |
 //! | 40 | Delete; from version 4 | count, then each reference as its distance from the one before |
 //! | 41 | Pause; from version 4 | epoch |
+//! | 50 | Mirroring; from version 4 | 0 and the rules (present, [highest priority, dead-letters rejected publishes, auto-delete]); 1 and the fields of an exclusive Attach; 2, key and count sent; 3 and a state to import; or 4 to release |
 //!
 //! An enqueue that *follows* has the session of the last one with an origin in the same log entry, and the next number:
 //! most publishes of an entry do, and this saves them some twenty bytes.
@@ -51,6 +52,7 @@ use super::command::{Attach, Attributes, Command, Enqueue, Mode, Modify};
 use super::config::{Config, DeadLetter, DeadLetterStrategy, DelayedRetry, Overflow, PriorityMode, RetryOn};
 use super::effects::TimerKey;
 use super::handling::{Features, Handling, Operation};
+use super::mirror::Mirroring;
 use super::version::{MV2, MV3, MV4};
 use crate::consumer::{ConsumerId, ConsumerKey, ConsumerMeta, ConsumerRef};
 use crate::enqueuer::Origin;
@@ -94,6 +96,7 @@ const SET_PRIORITY_MODE: u8 = 30;
 const DLX_PREFETCH: u8 = 31;
 const HANDLING: u8 = 32;
 const SET_FEATURES: u8 = 33;
+const MIRRORING: u8 = 50;
 const DELETE: u8 = 40;
 const PAUSE: u8 = 41;
 
@@ -127,7 +130,10 @@ pub(super) fn encode(command: &Command, version: MachineVersion, out: &mut Bytes
             put_session(out, session);
         }
         Command::Enqueue(enqueue) => put_enqueue(out, Source::of(enqueue.origin), enqueue),
-        Command::Attach(attach) => put_attach(out, attach),
+        Command::Attach(attach) => {
+            out.put_u8(ATTACH);
+            put_attach(out, attach);
+        }
         Command::Dequeue { consumer, settled, default_timeout_ms } => {
             out.put_u8(if *settled { DEQUEUE_SETTLED } else { DEQUEUE });
             put_consumer_id(out, consumer);
@@ -248,7 +254,7 @@ impl Decoder {
     #[inline]
     pub fn decode_operation(&mut self, bytes: Bytes) -> Result<Operation, DecodeError> {
         match bytes.first().copied() {
-            Some(tag @ (HANDLING | SET_FEATURES | DELETE | PAUSE)) if self.version < MV4 => {
+            Some(tag @ (HANDLING | MIRRORING | SET_FEATURES | DELETE | PAUSE)) if self.version < MV4 => {
                 Err(DecodeError::NotInVersion { tag, version: self.version })
             }
             Some(HANDLING) => self.handled(bytes).inspect_err(|_| self.last = None),
@@ -262,6 +268,7 @@ impl Decoder {
                 let epoch = PauseEpoch(r.varint()?);
                 r.end().map(|()| Operation::Pause(epoch))
             }
+            Some(MIRRORING) => Mirroring::decode(&bytes.slice(1..)).map(Operation::Mirroring),
             Some(SET_FEATURES) => {
                 let mut r = Reader::new(&bytes[1..]);
                 let features = Features::decode(&mut r)?;
@@ -411,6 +418,11 @@ pub(super) fn put_pause(out: &mut BytesMut, epoch: PauseEpoch) {
     put_varint(out, epoch.0);
 }
 
+pub(super) fn put_mirroring(out: &mut BytesMut, operation: &Mirroring) {
+    out.put_u8(MIRRORING);
+    operation.encode(out);
+}
+
 pub(super) fn put_features(out: &mut BytesMut, features: &Features) {
     out.put_u8(SET_FEATURES);
     features.encode(out);
@@ -517,8 +529,7 @@ fn modify(r: &mut Reader<'_>, bytes: &Bytes) -> Result<Modify, DecodeError> {
     Ok(Modify { consumer, ids, failed, undeliverable_here, deliver_at_ms, annotations })
 }
 
-fn put_attach(out: &mut BytesMut, attach: &Attach) {
-    out.put_u8(ATTACH);
+pub(super) fn put_attach(out: &mut BytesMut, attach: &Attach) {
     put_consumer_id(out, &attach.consumer);
     put_mode(out, attach.mode);
     put_zigzag(out, i64::from(attach.priority));
@@ -527,7 +538,7 @@ fn put_attach(out: &mut BytesMut, attach: &Attach) {
     put_option(out, attach.default_timeout_ms);
 }
 
-fn attach(r: &mut Reader<'_>, bytes: &Bytes) -> Result<Attach, DecodeError> {
+pub(super) fn attach(r: &mut Reader<'_>, bytes: &Bytes) -> Result<Attach, DecodeError> {
     Ok(Attach {
         consumer: consumer_id(r, bytes)?,
         mode: mode(r)?,

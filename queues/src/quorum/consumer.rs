@@ -52,6 +52,8 @@ pub(super) struct Consumer {
     pub delivery_count: u32,
     /// Whether it asked to give up credit that it cannot use, and has not been told yet.
     pub drain: bool,
+    /// Without a prefetch limit at a mirrored queue: what it was given and its session has not written out.
+    pub unsent: Option<u32>,
 }
 
 impl Consumer {
@@ -61,12 +63,17 @@ impl Consumer {
             (Kind::Subscription, Base::Up | Base::Quiescing) => match self.mode.window() {
                 Some(window) => {
                     let window = window.saturating_add(u32::from(broken(Defect::PrefetchOverrun)));
-                    window.saturating_sub(u32::try_from(self.held.len()).unwrap_or(u32::MAX))
+                    window.saturating_sub(self.in_flight())
                 }
                 None => self.granted,
             },
             (Kind::Dequeue, _) | (_, Base::Cancelled) => 0,
         }
+    }
+
+    /// The messages that count against its window. One that was requeued on its way is never reported as sent.
+    pub fn in_flight(&self) -> u32 {
+        u32::try_from(self.held.len()).unwrap_or(u32::MAX).min(self.unsent.unwrap_or(u32::MAX))
     }
 
     /// Whether nothing keeps it: it gets nothing more and holds nothing.
@@ -107,6 +114,7 @@ impl Consumer {
     /// Hands it a message.
     pub fn assign(&mut self, mut message: Message, deadline: When) -> Delivered {
         message.deadline = deadline;
+        self.unsent = self.unsent.map(|_| self.in_flight().saturating_add(1));
         if self.kind == Kind::Subscription && self.mode.window().is_none() {
             self.granted = self.granted.saturating_sub(1);
             self.delivery_count = self.delivery_count.wrapping_add(1);

@@ -4,7 +4,7 @@ use warren_proto::batch::{BatchBuilder, MAX_COMMANDS, UnsupportedVersion};
 use warren_proto::ids::MachineVersion;
 
 use super::codec::{
-    MAX_ANNOTATIONS, Source, put_delete, put_enqueue, put_features, put_handling, put_pause, put_publish,
+    MAX_ANNOTATIONS, Source, put_delete, put_enqueue, put_features, put_handling, put_mirroring, put_pause, put_publish,
 };
 use super::command::{Attributes, Command, Request};
 use super::handling::{Handling, Operation};
@@ -93,6 +93,10 @@ impl Encoder {
             Operation::Pause(epoch) => {
                 self.check_mv4(out)?;
                 Ok(out.push(MV4, |bytes| put_pause(bytes, *epoch))?)
+            }
+            Operation::Mirroring(operation) => {
+                self.check_mv4(out)?;
+                Ok(out.push(MV4, |bytes| put_mirroring(bytes, operation))?)
             }
             Operation::SetFeatures(features) => {
                 self.check_mv4(out)?;

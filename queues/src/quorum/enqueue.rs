@@ -36,6 +36,9 @@ impl Queue {
             None => None,
             Some(origin) => self.admit(origin, fx),
         };
+        if let (None, Some(rules)) = (&refusal, self.classic_rules()) {
+            return self.enqueue_by_rules(meta, rules, enqueue, fx);
+        }
         match (refusal, handling) {
             (None, Some(handling)) => {
                 let not_before_ms = handling.not_before_ms.unwrap_or(0);
@@ -64,6 +67,7 @@ impl Queue {
         match self.sessions.admit(origin, fx) {
             None => Some(Reply::UnknownEnqueuer),
             Some(Admission::Next) => None,
+            Some(Admission::Duplicate) if self.was_rejected(origin) => Some(Reply::NotFound),
             Some(Admission::Duplicate) => Some(Reply::Ok),
             Some(Admission::Ahead { expected }) => Some(Reply::OutOfSequence { expected }),
         }

@@ -239,7 +239,7 @@ impl Queue {
             if !ids.is_sorted_by(|a, b| a < b) || ids.last().is_some_and(|last| *last >= c.held.next_id()) {
                 return Err(Violation::InvalidIds { key: c.seat.key, ids, next: c.held.next_id() });
             }
-            if c.seat.key.0 > self.applied.0 {
+            if c.seat.key > self.key_at(self.applied) {
                 return Err(Violation::FutureConsumer { key: c.seat.key, applied: self.applied });
             }
             if c.finished() {

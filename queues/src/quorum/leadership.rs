@@ -59,7 +59,8 @@ impl Queue {
     /// What a consumer holds, from message id `from` on, ascending: for a session that missed a delivery.
     pub fn held(&self, consumer: &ConsumerRef, from: u64) -> impl Iterator<Item = Delivered> {
         let consumer = self.consumers.key_of(consumer).and_then(|key| self.consumers.get(key));
-        consumer.into_iter().flat_map(held).filter(move |message| message.msg_id >= from)
+        let held = consumer.into_iter().flat_map(move |consumer| consumer.held.iter_from(from));
+        held.map(|(msg_id, message)| delivered(msg_id, message))
     }
 }
 

@@ -22,7 +22,12 @@ impl Queue {
 
     /// Whether publishers have to be told to stop.
     pub(super) fn rejects(&self) -> bool {
-        self.config.overflow == Overflow::RejectPublish && self.over_limit()
+        self.blocks_publishers() && self.over_limit()
+    }
+
+    /// A mirrored queue rejects each publish by itself instead.
+    fn blocks_publishers(&self) -> bool {
+        self.config.overflow == Overflow::RejectPublish && self.classic_rules().is_none()
     }
 
     /// Whether each limit that there is has room again.
@@ -50,7 +55,7 @@ impl Queue {
             self.dead_letter(DeadReason::MaxLen, message, fx);
             self.expire(meta, budget, fx);
         }
-        let rejects = self.config.overflow == Overflow::RejectPublish;
+        let rejects = self.blocks_publishers();
         if rejects && self.over_limit() {
             self.sessions.block_enqueuers(|session| fx.push(Effect::QueueStatus { session, reject: true }));
         } else if self.sessions.any_blocked() && (!rejects || self.well_below_limit()) {

@@ -8,7 +8,7 @@
 //! | [`MV1`] | The first. Two lanes of priority, of which the higher gets two turns of three. The delivery limit compares how often a message was *acquired*; a rejected and requeued message counts as merely returned; when a node is cut off, what all its consumers hold is returned at once as failed. |
 //! | [`MV2`] | 32 lanes of priority, the highest first. Returned messages may be delayed, consumers time out, a purge takes delayed and dead messages as well. The delivery limit compares failed *deliveries*; a rejected and requeued message counts as failed; a consumer that is cut off keeps its messages for [`Config::consumer_disconnected_timeout_ms`], then they are returned as not failed. A new time after which an unused queue expires counts from when it was set. |
 //! | [`MV3`] | [`PriorityMode::Fair`] gives the two lanes of version 1. A declare renews the queue's expiry, and expiring is a command after which the queue takes no consumers. A purge with an id is applied once. The dead-letter worker can change its prefetch. |
-//! | [`MV4`] | A publish may have a [`Handling`]: a time before which it is not ready, a deduplication key, a message group. [`Features`] switch on deduplication, and the forwarding of ready messages. Deliveries can be paused, and waiting messages deleted by their references. |
+//! | [`MV4`] | A publish may have a [`Handling`]: a time before which it is not ready, a deduplication key, a message group. [`Features`] switch on deduplication, and the forwarding of ready messages. [`ClassicRules`] make it a mirrored classic queue. Deliveries can be paused, and waiting messages deleted by their references. |
 //!
 //! What a released version does is frozen: a fix that changes state is a new version.
 
@@ -23,12 +23,14 @@ mod effects;
 mod encoder;
 mod enqueue;
 mod handling;
+mod handover;
 mod invariants;
 mod inventory;
 mod leadership;
 mod limits;
 mod live;
 mod messages;
+mod mirror;
 mod operator;
 mod outcome;
 mod overview;
@@ -47,6 +49,7 @@ pub use effects::{CreditReply, DeadReason, Delivered, Effect, Effects, TimerKey}
 pub use encoder::{EncodeError, Encoder};
 pub use handling::{Deduplication, Features, Handling, Key, Operation};
 pub use messages::Annotations;
+pub use mirror::{ClassicRules, Custody, Mirroring};
 pub use overview::{ConsumerInfo, ConsumerStatus, GateCounts, Overview};
 pub use state::{Meta, Queue};
 pub use version::{LATEST, MV1, MV2, MV3, MV4, SUPPORTED};

@@ -39,6 +39,9 @@ impl Queue {
             self.remove_consumer(meta, key, fx);
         }
         self.sessions.drop_enqueuer(session, fx);
+        if let Some(mirror) = &mut self.mirror {
+            mirror.rejections.remove(&session);
+        }
         self.last_active_ms = self.last_active_ms.max(meta.ts_ms);
     }
 

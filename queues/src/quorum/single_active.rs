@@ -9,9 +9,9 @@ use crate::consumer::{ConsumerKey, ConsumerRef};
 use crate::defect::{Defect, broken};
 
 /// The order of those that wait: who may take over first.
-fn place(consumer: &Consumer) -> (bool, Reverse<i32>, Reverse<u32>, ConsumerKey) {
+fn place(consumer: &Consumer, by_credit: bool) -> (bool, Reverse<i32>, Reverse<u32>, ConsumerKey) {
     let able = consumer.base == Base::Up && consumer.clear();
-    (!able, Reverse(consumer.seat.priority), Reverse(consumer.credit()), consumer.seat.key)
+    (!able, Reverse(consumer.seat.priority), Reverse(if by_credit { consumer.credit() } else { 0 }), consumer.seat.key)
 }
 
 impl Queue {
@@ -29,7 +29,7 @@ impl Queue {
                 self.promote(first.key, fx);
             }
             Some(_) if broken(Defect::TwoActive) => self.promote(first.key, fx),
-            Some((key, Base::Up, priority, idle)) if first.priority > priority => {
+            Some((key, Base::Up, priority, idle)) if first.priority > priority && self.classic_rules().is_none() => {
                 if idle {
                     self.set_waiting(key, fx);
                     self.promote(first.key, fx);
@@ -84,7 +84,9 @@ impl Queue {
     /// The one that takes over next, if one can.
     fn first_waiting(&self) -> Option<Waiting> {
         let waiting = self.consumers.iter().filter(|c| c.waiting);
-        let first = waiting.min_by_key(|c| place(c)).filter(|c| c.base == Base::Up && c.clear())?;
+        let first = waiting
+            .min_by_key(|c| place(c, self.classic_rules().is_none()))
+            .filter(|c| c.base == Base::Up && c.clear())?;
         Some(Waiting { key: first.seat.key, priority: first.seat.priority })
     }
 

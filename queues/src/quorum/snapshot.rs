@@ -12,6 +12,10 @@
 //! Format 4 appends to that the features, the deduplication keys, the groups with their blocked messages, the scheduled messages,
 //! the counts of the blocked messages that were requeued,
 //! and the ready messages that have waited at one of these gates. It is written once an operation of machine version 4 was applied.
+//!
+//! Format 5 is that of a queue that is or was mirrored: its rules, custody, base of consumer keys, exclusive consumer, whether it has
+//! had a consumer, and rejected publishes, followed by a whole state of another format. A message outside the lanes has its priority
+//! above the 32 bits of its size.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -24,6 +28,7 @@ use super::consumer::{Base, Consumer, Kind};
 use super::dlx::{Dead, Dlx, Worker};
 use super::effects::DeadReason;
 use super::messages::{Annotations, Gates, Lanes, MAX_PRIORITY, Message, Messages, PackedFifo, When};
+use super::mirror::Mirror;
 use super::state::Queue;
 use crate::checked_out::CheckedOut;
 use crate::consumer::ConsumerKey;
@@ -36,6 +41,7 @@ use crate::wire::{DecodeError, Reader, option, put_bytes, put_option, put_sessio
 const FORMAT: u8 = 2;
 const FORMAT_MV3: u8 = 3;
 const FORMAT_MV4: u8 = 4;
+const FORMAT_MIRRORED: u8 = 5;
 
 /// Message ids stay below this, so that counting on from a decoded one cannot overflow.
 const MAX_MSG_ID: u64 = 1 << 62;
@@ -50,6 +56,10 @@ impl Queue {
             None if extended => FORMAT_MV3,
             None => FORMAT,
         };
+        if let Some(mirror) = &self.mirror {
+            out.put_u8(FORMAT_MIRRORED);
+            mirror.encode(&mut out);
+        }
         out.put_u8(format);
         codec::put_config(&mut out, &self.config);
         put_varint(&mut out, self.applied.0);
@@ -105,7 +115,10 @@ impl Queue {
     pub fn decode_state(state: &[u8]) -> Result<Queue, DecodeError> {
         let bytes = Bytes::copy_from_slice(state);
         let mut r = Reader::new(&bytes);
-        let format = r.u8()?;
+        let (mirror, format) = match r.u8()? {
+            FORMAT_MIRRORED => (Some(Box::new(Mirror::decode(&mut r)?)), r.u8()?),
+            format => (None, format),
+        };
         if !matches!(format, FORMAT | FORMAT_MV3 | FORMAT_MV4) {
             return Err(DecodeError::Value("state format"));
         }
@@ -122,11 +135,14 @@ impl Queue {
             sessions.restore(session, state);
         }
         let mut lanes = Lanes::default();
+        lanes.max_priority = mirror.as_ref().and_then(|mirror| mirror.rules).map(|rules| rules.max_priority);
         lanes.restore_turn(r.u8()?);
         let mut above = None;
         for _ in 0..r.count(2)? {
             let priority = r.u8()?;
-            if priority > MAX_PRIORITY || above.replace(priority).is_some_and(|above| above <= priority) {
+            if priority > MAX_PRIORITY.max(lanes.max_priority.unwrap_or(0))
+                || above.replace(priority).is_some_and(|above| above <= priority)
+            {
                 return Err(DecodeError::Value("order of priorities"));
             }
             lanes.restore(priority, lane(&mut r)?);
@@ -189,6 +205,7 @@ impl Queue {
             dlx,
             expired,
             purges,
+            mirror,
             armed_expiry: None,
             armed_deadline: None,
             undecodable: 0,
@@ -301,7 +318,8 @@ fn admitted(r: &mut Reader<'_>, bytes: &Bytes, messages: &mut Messages) -> Resul
 fn put_message(out: &mut Vec<u8>, last: &mut u64, message: &Message) {
     put_zigzag(out, message.reference.0.wrapping_sub(*last) as i64);
     *last = message.reference.0;
-    for field in [message.size, message.acquired_count, message.delivery_count, message.carried()] {
+    put_varint(out, u64::from(message.priority()) << 32 | u64::from(message.size));
+    for field in [message.acquired_count, message.delivery_count, message.carried()] {
         put_varint(out, u64::from(field));
     }
     put_option(out, message.expiry.get());
@@ -317,7 +335,8 @@ fn put_message(out: &mut Vec<u8>, last: &mut u64, message: &Message) {
 
 fn message(r: &mut Reader<'_>, bytes: &Bytes, last: &mut u64) -> Result<Message, DecodeError> {
     *last = last.wrapping_add(r.zigzag()? as u64);
-    let size = r.u32("size")?;
+    let size = r.varint()?;
+    let priority = u8::try_from(size >> 32).map_err(|_| DecodeError::Value("size"))?;
     let (acquired_count, delivery_count) = (r.u32("acquired count")?, r.u32("delivery count")?);
     let carried = r.u32("carried delivery count")?;
     let (expiry, deadline) = (When::from(option(r)?), When::from(option(r)?));
@@ -325,7 +344,7 @@ fn message(r: &mut Reader<'_>, bytes: &Bytes, last: &mut u64) -> Result<Message,
     for _ in 0..r.count(2)? {
         notes.push((bytes.slice(r.bytes()?), bytes.slice(r.bytes()?)));
     }
-    let mut message = Message::fresh(Reference(*last), size, carried, expiry);
+    let mut message = Message::fresh(Reference(*last), size as u32, carried, expiry).with_priority(priority);
     (message.acquired_count, message.delivery_count, message.deadline) = (acquired_count, delivery_count, deadline);
     message.annotate(&notes);
     Ok(message)
@@ -416,6 +435,7 @@ fn held<T>(
 
 const WAITING: u8 = 1;
 const DRAIN: u8 = 2;
+const WITH_UNSENT: u8 = 4;
 
 fn put_consumer(out: &mut Vec<u8>, consumer: &Consumer) {
     put_varint(out, consumer.seat.key.0);
@@ -432,7 +452,9 @@ fn put_consumer(out: &mut Vec<u8>, consumer: &Consumer) {
         Base::Cancelled => 1,
         Base::Quiescing => 2,
     });
-    out.put_u8(if consumer.waiting { WAITING } else { 0 } | if consumer.drain { DRAIN } else { 0 });
+    let flags = if consumer.waiting { WAITING } else { 0 } | if consumer.drain { DRAIN } else { 0 };
+    out.put_u8(flags | consumer.unsent.map_or(0, |_| WITH_UNSENT));
+    consumer.unsent.into_iter().for_each(|unsent| put_varint(out, unsent.into()));
     put_option(out, consumer.suspected);
     put_option(out, consumer.timeout_ms);
     put_varint(out, consumer.timed_out.len() as u64);
@@ -467,9 +489,10 @@ fn consumer(r: &mut Reader<'_>, bytes: &Bytes) -> Result<Consumer, DecodeError> 
         _ => return Err(DecodeError::Value("consumer status")),
     };
     let flags = r.u8()?;
-    if flags & !(WAITING | DRAIN) != 0 {
+    if flags & !(WAITING | DRAIN | WITH_UNSENT) != 0 {
         return Err(DecodeError::Value("consumer flags"));
     }
+    let unsent = (flags & WITH_UNSENT != 0).then(|| r.u32("unsent messages")).transpose()?;
     let (suspected, timeout_ms) = (option(r)?, option(r)?);
     let mut timed_out = BTreeSet::new();
     let mut last_id = 0u64;
@@ -494,5 +517,6 @@ fn consumer(r: &mut Reader<'_>, bytes: &Bytes) -> Result<Consumer, DecodeError> 
         granted,
         delivery_count,
         drain: flags & DRAIN != 0,
+        unsent,
     })
 }

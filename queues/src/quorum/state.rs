@@ -13,6 +13,7 @@ use super::dlx::Dlx;
 use super::effects::{Effect, Effects, TimerKey};
 use super::handling::{Features, Operation};
 use super::messages::{Compare, Messages, ReturnRule};
+use super::mirror::Mirror;
 use super::version::{MV2, MV3, MV4};
 use crate::consumer::ConsumerKey;
 use crate::consumers::Consumers;
@@ -65,6 +66,7 @@ pub struct Queue {
     /// Unused for too long, and waiting to be deleted.
     pub(super) expired: bool,
     pub(super) purges: RecentPurges,
+    pub(super) mirror: Option<Box<Mirror>>,
     /// Not state: when the timers of expiry and of consumers' deadlines go off; not later than they have to.
     pub(super) armed_expiry: Option<u64>,
     pub(super) armed_deadline: Option<u64>,
@@ -85,6 +87,7 @@ impl Queue {
             dlx: Dlx::default(),
             expired: false,
             purges: RecentPurges::default(),
+            mirror: None,
             armed_expiry: None,
             armed_deadline: None,
             undecodable: 0,
@@ -131,7 +134,7 @@ impl Queue {
             Command::Enqueue(enqueue) => self.enqueue(meta, &enqueue, None, fx),
             Command::Attach(attach) => {
                 self.messages.reclaimed(ATTACH_BYTES);
-                self.attach(meta, &attach, fx)
+                self.attach_by_rules(meta, &attach, false, fx)
             }
             Command::Dequeue { consumer, settled, default_timeout_ms } => {
                 self.messages.reclaimed(OTHER_BYTES);
@@ -262,6 +265,10 @@ impl Queue {
                 queue.messages.set_features(meta, Features { pause, ..queue.features() });
                 Reply::Ok
             }),
+            Operation::Mirroring(operation) => self.apply_mv4(meta, fx, |queue, fx| {
+                queue.messages.reclaimed(OTHER_BYTES);
+                queue.mirroring(meta, operation, fx)
+            }),
             Operation::SetFeatures(features) => self.apply_mv4(meta, fx, |queue, _| {
                 queue.messages.reclaimed(OTHER_BYTES);
                 queue.messages.set_features(meta, features);
@@ -306,6 +313,7 @@ impl Queue {
     #[inline]
     fn finish(&mut self, meta: &Meta, sequel: Sequel, fx: &mut Effects) {
         let Sequel { mut budget, turns_may_change, granted, owed } = sequel;
+        self.keep_classic_rules();
         self.pass_time(meta, &mut budget, fx);
         if turns_may_change {
             self.activate(fx);
@@ -384,7 +392,7 @@ impl Queue {
         let new = meta.version >= MV2;
         ReturnRule {
             failed,
-            limit: self.config.delivery_limit,
+            limit: self.config.delivery_limit.filter(|_| self.classic_rules().is_none()),
             compare: if new { Compare::Deliveries } else { Compare::Acquired },
             retry: self.config.delayed_retry.filter(|_| new),
             deliver_at: None,

@@ -24,7 +24,8 @@ impl Queue {
                 key
             }
             None => {
-                let mut consumer = new_consumer(meta, &attach.consumer, Kind::Subscription, attach.mode);
+                let mut consumer =
+                    new_consumer(self.key_at(meta.reference), &attach.consumer, Kind::Subscription, attach.mode);
                 consumer.seat.priority = attach.priority;
                 consumer.meta = attach.meta.detached();
                 consumer.waiting = self.config.single_active;
@@ -60,6 +61,7 @@ impl Queue {
         (consumer.granted, consumer.drain) = (0, false);
         if consumer.mode != attach.mode {
             consumer.delivery_count = attach.mode.initial_delivery_count();
+            consumer.unsent = None;
         }
         consumer.mode = attach.mode;
         consumer.meta = attach.meta.detached();
@@ -86,7 +88,7 @@ impl Queue {
         fx: &mut Effects,
     ) -> Reply {
         self.last_active_ms = self.last_active_ms.max(meta.ts_ms);
-        if self.config.single_active {
+        if self.config.single_active && self.classic_rules().is_none() {
             return Reply::SingleActive;
         }
         self.pass_time(meta, budget, fx);
@@ -104,12 +106,12 @@ impl Queue {
         let Some(message) = next else {
             return Reply::Empty;
         };
-        let key = ConsumerKey::from(meta.reference);
+        let key = self.key_at(meta.reference);
         let message = if settled {
             self.messages.release(&message);
             delivered(0, &message)
         } else {
-            let mut consumer = new_consumer(meta, id, Kind::Dequeue, Mode::SimplePrefetch(1));
+            let mut consumer = new_consumer(key, id, Kind::Dequeue, Mode::SimplePrefetch(1));
             consumer.timeout_ms = self.config.consumer_timeout_ms.or(default_timeout_ms);
             let timeout = consumer.timeout_ms.filter(|_| meta.version >= MV2);
             let deadline = When::from(timeout.map(|timeout| meta.ts_ms.saturating_add(timeout)));
@@ -167,9 +169,9 @@ impl Queue {
     }
 }
 
-fn new_consumer(meta: &Meta, id: &ConsumerId, kind: Kind, mode: Mode) -> Consumer {
+pub(super) fn new_consumer(key: ConsumerKey, id: &ConsumerId, kind: Kind, mode: Mode) -> Consumer {
     Consumer {
-        seat: Seat::new(id.detached(), meta.reference.into(), 0),
+        seat: Seat::new(id.detached(), key, 0),
         kind,
         mode,
         meta: ConsumerMeta::default(),
@@ -182,5 +184,6 @@ fn new_consumer(meta: &Meta, id: &ConsumerId, kind: Kind, mode: Mode) -> Consume
         granted: 0,
         delivery_count: mode.initial_delivery_count(),
         drain: false,
+        unsent: None,
     }
 }

@@ -135,10 +135,11 @@ impl Queue {
     }
 
     /// When the queue is to be deleted for want of use, ms: never while it has a consumer that is not cut off, be it a
-    /// cancelled one, or a dequeue, that still holds a message.
+    /// cancelled one, or a dequeue, that still holds a message. A mirrored queue counts the attached ones.
     pub fn expires_at(&self) -> Option<u64> {
         let expires = self.config.expires_ms?;
-        let used = self.consumers.iter().any(|c| c.suspected.is_none());
+        let is_classic = self.classic_rules().is_some();
+        let used = self.consumers.iter().any(|c| if is_classic { c.attached() } else { c.suspected.is_none() });
         (!used).then(|| self.last_active_ms.saturating_add(expires))
     }
 }

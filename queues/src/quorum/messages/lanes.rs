@@ -77,6 +77,8 @@ pub(in crate::quorum) struct Lanes {
     /// Fair mode: whose turn it is.
     turn: u8,
     pub mode: PriorityMode,
+    /// Set in a mirrored queue, whose priorities are its lanes.
+    pub max_priority: Option<u8>,
 }
 
 /// The lane of a message.
@@ -150,7 +152,7 @@ impl Lanes {
         carried: u32,
         expiry: When,
     ) {
-        let priority = lane_of(priority, self.is_strict(version));
+        let priority = self.max_priority.and(priority).unwrap_or_else(|| lane_of(priority, self.is_strict(version)));
         self.lane_or_insert(priority).fifo.push(reference, size, carried, expiry);
         self.len += 1;
     }

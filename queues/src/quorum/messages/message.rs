@@ -52,6 +52,8 @@ pub(in crate::quorum) struct Extra {
     /// Failed deliveries in the queues that it came from.
     pub carried: u32,
     pub annotations: Annotations,
+    /// In a mirrored queue.
+    pub priority: u8,
 }
 
 /// A message outside the packed lanes.
@@ -83,6 +85,18 @@ impl Message {
     /// Failed deliveries in the queues that it came from.
     pub fn carried(&self) -> u32 {
         self.extra.as_ref().map_or(0, |extra| extra.carried)
+    }
+
+    /// Its priority in a mirrored queue; 0 in others.
+    pub fn priority(&self) -> u8 {
+        self.extra.as_ref().map_or(0, |extra| extra.priority)
+    }
+
+    pub fn with_priority(mut self, priority: u8) -> Self {
+        if priority > 0 {
+            self.extra.get_or_insert_default().priority = priority;
+        }
+        self
     }
 
     /// What consumers noted on it.

@@ -3,6 +3,7 @@
 //! Consumers hold what is checked out, the [`Dlx`](super::dlx::Dlx) what is dead and kept; every message passes through here
 //! on its way to them and back, so that the counters are kept in one place.
 
+mod classic_order;
 mod gates;
 mod groups;
 mod keys;
@@ -104,6 +105,8 @@ pub(super) struct Messages {
     expiring: u64,
     /// Not state: what a snapshot could free since the last one.
     reclaimable: u64,
+    /// Not state: the command that is being applied has left `returns` of a mirrored queue out of order.
+    unsorted: bool,
 }
 
 impl Messages {
@@ -116,7 +119,7 @@ impl Messages {
             ..Totals::default()
         };
         let expiring = ready().filter(|m| m.expiry != When::NEVER).count() as u64;
-        Messages { lanes, returns, delayed, gates: None, totals, expiring, reclaimable: 0 }
+        Messages { lanes, returns, delayed, gates: None, totals, expiring, reclaimable: 0, unsorted: false }
     }
 
     pub fn restore_held(&mut self, message: &Message) {
@@ -200,7 +203,10 @@ impl Messages {
 
     /// Takes the next message out of the queue.
     pub fn take_ready(&mut self, version: MachineVersion) -> Option<Message> {
-        let message = self.returns.pop_front().or_else(|| self.lanes.take(version))?;
+        let message = match self.lanes.max_priority {
+            Some(1..) => self.take_by_priority(version)?,
+            Some(0) | None => self.returns.pop_front().or_else(|| self.lanes.take(version))?,
+        };
         self.left(&message);
         Some(message)
     }
@@ -317,7 +323,10 @@ impl Messages {
             let (carried, expiry) = (message.carried(), message.expiry);
             return self.lanes.push(None, MachineVersion(2), message.reference, message.size, carried, expiry);
         }
-        self.returns.push_back(message);
+        match self.lanes.max_priority {
+            Some(_) => self.return_in_order(message),
+            None => self.returns.push_back(message),
+        }
     }
 
     /// Drops all that is ready. Returns how many.

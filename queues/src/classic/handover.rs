@@ -1,0 +1,109 @@
+//! The classic machine's side of a [handover](crate::handover).
+
+use super::config::{Config, ConsumerTimeout};
+use super::consumer::{Base, Consumer, Held, Kind, Window};
+use super::entry::Entry;
+use super::event::Events;
+use super::state::Machine;
+use super::subscription::new_consumer;
+use crate::checked_out::CheckedOut;
+use crate::handover::{Backlog, Clients, Copies, Flow, MovedConsumer, NotCopied, Standing};
+
+impl Machine {
+    /// The ready and unacknowledged messages from a position on.
+    pub fn backlog(&self, from: u64) -> Backlog {
+        let held = self.consumers.iter().flat_map(|consumer| consumer.held.iter()).map(|(_, held)| held.entry);
+        Backlog::new(held.chain(self.messages.iter()), from)
+    }
+
+    /// The sessions that publish or consume here.
+    pub fn sessions(&self) -> impl Iterator<Item = warren_proto::ids::SessionRef> {
+        self.sessions.iter().map(|(session, _)| *session)
+    }
+
+    pub(crate) fn clients(&self) -> Clients {
+        Clients {
+            publishers: self.sessions.publishers().collect(),
+            rejections: self.rejections.clone(),
+            consumers: self.consumers.iter().map(|consumer| moved(consumer, &self.config)).collect(),
+            last_key: self.last_key,
+            last_active_ms: self.last_active_ms,
+        }
+    }
+
+    /// `ready` is in the order of delivery.
+    pub(crate) fn take_over(
+        (config, next_position): (Config, u64),
+        mut ready: impl Iterator<Item = Entry>,
+        clients: Clients,
+        copies: &mut Copies,
+    ) -> Result<Self, NotCopied> {
+        let Clients { publishers, rejections, consumers, last_key, last_active_ms } = clients;
+        let mut machine = Machine { config, next_position, rejections, ..Machine::new(last_active_ms, last_key) };
+        ready.try_for_each(|entry| copies.claim(entry).map(|entry| machine.messages.restore_ready(entry)))?;
+        for (session, next_seq) in publishers {
+            machine.sessions.enqueuer_or_insert(session, &mut Events::new()).next_seq = next_seq;
+        }
+        consumers.into_iter().try_for_each(|consumer| machine.adopt(consumer, copies))?;
+        Ok(machine)
+    }
+
+    fn adopt(&mut self, moved: MovedConsumer, copies: &mut Copies) -> Result<(), NotCopied> {
+        let (window, prefetch) = match moved.flow {
+            Flow::Prefetch(prefetch) => (Window::new(prefetch, moved.meta.ack), prefetch),
+            Flow::Unlimited { unsent } => (Window::Unsent(unsent), 0),
+            Flow::Credit { credit, delivery_count } => (Window::Credit { credit, delivery_count }, 0),
+        };
+        let held = moved.held.into_iter().map(|(msg_id, entry, since_ms)| {
+            let entry = copies.claim(entry)?;
+            self.messages.restore_held(&entry);
+            Ok((msg_id, Held { entry, since_ms }))
+        });
+        let mut consumer = Consumer {
+            prefetch,
+            meta: moved.meta,
+            timeout: ConsumerTimeout { own_ms: moved.timeout_ms, default_ms: None },
+            held: CheckedOut::restore(moved.next_msg_id, held.collect::<Result<_, _>>()?),
+            ..new_consumer(&moved.id, moved.key, Kind::Subscription, window)
+        };
+        consumer.seat.priority = moved.priority;
+        match moved.standing {
+            Standing::Served => self.active = self.config.single_active.then_some(moved.key),
+            Standing::Exclusive => consumer.exclusive = true,
+            Standing::Waiting => consumer.waiting = true,
+            Standing::Cancelled => consumer.base = Base::Cancelled,
+            Standing::Dequeue => consumer.kind = Kind::Dequeue,
+        }
+        if !consumer.finished() {
+            self.attached += u64::from(consumer.attached());
+            self.sessions.consumer_added(moved.id.session, &mut Events::new());
+            self.consumers.insert(consumer);
+            self.consumers.reschedule(moved.key);
+        }
+        Ok(())
+    }
+}
+
+fn moved(consumer: &Consumer, config: &Config) -> MovedConsumer {
+    MovedConsumer {
+        id: consumer.seat.id.clone(),
+        key: consumer.seat.key,
+        priority: consumer.seat.priority,
+        meta: consumer.meta.clone(),
+        standing: match (consumer.kind, consumer.base) {
+            (Kind::Dequeue, _) => Standing::Dequeue,
+            (_, Base::Cancelled) => Standing::Cancelled,
+            _ if consumer.waiting => Standing::Waiting,
+            _ if consumer.exclusive => Standing::Exclusive,
+            _ => Standing::Served,
+        },
+        flow: match consumer.window {
+            Window::Held(_) => Flow::Prefetch(if consumer.meta.ack { consumer.prefetch } else { 0 }),
+            Window::Unsent(unsent) => Flow::Unlimited { unsent },
+            Window::Credit { credit, delivery_count } => Flow::Credit { credit, delivery_count },
+        },
+        timeout_ms: consumer.timeout.own_ms.or(config.consumer_timeout_ms).or(consumer.timeout.default_ms),
+        next_msg_id: consumer.held.next_id(),
+        held: consumer.held.iter().map(|(msg_id, held)| (msg_id, held.entry, held.since_ms)).collect(),
+    }
+}

@@ -1,0 +1,194 @@
+//! The quorum machine's side of a [handover](crate::handover).
+
+use warren_proto::ids::Reference;
+
+use super::Reply;
+use super::command::Mode;
+use super::config::Config;
+use super::consumer::{Base, Consumer, Kind};
+use super::effects::Effects;
+use super::handling::Features;
+use super::messages::{Message, When};
+use super::mirror::{ClassicRules, Custody, Mirror};
+use super::state::{Meta, Queue};
+use super::subscription::new_consumer;
+use super::version::MV4;
+use crate::checked_out::CheckedOut;
+use crate::classic::{self, Entry};
+use crate::handover::{Backlog, Clients, Copies, Flow, MovedConsumer, NotCopied, Standing};
+use crate::purges::RecentPurges;
+
+impl Queue {
+    /// The mirrored queue that goes on where a classic one has stopped. Its [encoded state](Self::encode_state) is what
+    /// a group [imports](super::Mirroring::Import). Pending dead letters do not carry over.
+    pub fn from_classic(
+        machine: &classic::Machine,
+        auto_delete: bool,
+        purges: RecentPurges,
+        copies: &mut Copies,
+    ) -> Result<Queue, NotCopied> {
+        let Clients { publishers, rejections, consumers, last_key, last_active_ms } = machine.clients();
+        let (rules, applied) = (ClassicRules::new(machine.config(), auto_delete), Reference(copies.last_new_id()));
+        let mut queue = Queue { applied, last_active_ms, purges, ..Queue::new(Config::mirrored(machine.config())) };
+        queue.set_mirror(Mirror { custody: Custody::Imported, key_base: last_key, rejections, ..Mirror::new(rules) });
+        machine.peek().try_for_each(|entry| copies.claim(entry).map(|entry| queue.adopt_ready(entry, rules)))?;
+        queue.messages.sort_returns();
+        for (session, next_seq) in publishers {
+            queue.sessions.enqueuer_or_insert(session, &mut Effects::new()).next_seq = next_seq;
+        }
+        consumers.into_iter().try_for_each(|consumer| queue.adopt(consumer, copies))?;
+        Ok(queue)
+    }
+
+    fn adopt_ready(&mut self, entry: Entry, rules: ClassicRules) {
+        if entry.redelivered {
+            return self.messages.back(message_of(entry));
+        }
+        let (lane, reference) = (rules.lane(Some(entry.priority)), Reference(entry.position));
+        self.messages.enqueue(lane, MV4, reference, entry.body_size, entry.delivery_count, expiry_of(entry));
+    }
+
+    fn adopt(&mut self, moved: MovedConsumer, copies: &mut Copies) -> Result<(), NotCopied> {
+        let held = moved.held.into_iter().map(|(msg_id, entry, since_ms)| {
+            let deadline = When::from(moved.timeout_ms.map(|timeout_ms| since_ms.saturating_add(timeout_ms)));
+            let message = Message { deadline, ..message_of(copies.claim(entry)?) };
+            self.messages.restore_held(&message);
+            Ok((msg_id, message))
+        });
+        let mut consumer = Consumer {
+            meta: moved.meta,
+            timeout_ms: moved.timeout_ms,
+            held: CheckedOut::restore(moved.next_msg_id, held.collect::<Result<_, _>>()?),
+            ..new_consumer(moved.key, &moved.id, Kind::Subscription, Mode::SimplePrefetch(0))
+        };
+        consumer.seat.priority = moved.priority;
+        match moved.flow {
+            Flow::Prefetch(prefetch) => consumer.mode = Mode::SimplePrefetch(prefetch),
+            Flow::Unlimited { unsent } => consumer.unsent = Some(unsent),
+            Flow::Credit { credit, delivery_count } => {
+                consumer.mode = Mode::Credited { initial_delivery_count: 0 };
+                (consumer.granted, consumer.delivery_count) = (credit, delivery_count);
+            }
+        }
+        match moved.standing {
+            Standing::Served => {}
+            Standing::Exclusive => self.mirror.iter_mut().for_each(|mirror| mirror.exclusive = Some(moved.key)),
+            Standing::Waiting => consumer.waiting = true,
+            Standing::Cancelled => consumer.base = Base::Cancelled,
+            Standing::Dequeue => consumer.kind = Kind::Dequeue,
+        }
+        self.sessions.consumer_added(moved.id.session, &mut Effects::new());
+        self.consumers.insert(consumer);
+        self.consumers.reschedule(moved.key);
+        Ok(())
+    }
+
+    /// Until now the queue held the copies as ordinary messages, which kept their log entries alive.
+    pub(super) fn import(&mut self, meta: &Meta, state: &[u8]) -> Reply {
+        let fits = |new: &Queue| self.mirror.is_none() && new.applied < meta.reference;
+        let Some(new) = Queue::decode_state(state).ok().filter(fits) else { return Reply::Unsupported };
+        let old = std::mem::replace(self, Queue { applied: meta.reference, ..new });
+        // A paused queue must not deliver in between.
+        if old.features() != Features::default() {
+            self.messages.set_features(meta, old.features());
+        }
+        self.messages.reclaimed(state.len() as u64 + old.overview().bytes.saturating_sub(self.overview().bytes));
+        Reply::Ok
+    }
+
+    pub(super) fn release(&mut self) -> Reply {
+        let Some(rules) = self.classic_rules() else { return Reply::Unsupported };
+        *self = Queue { applied: self.applied, ..Queue::new(Config::default()) };
+        self.set_mirror(Mirror { custody: Custody::Released, ..Mirror::new(rules) });
+        Reply::Ok
+    }
+
+    /// The ready and unacknowledged messages of a mirrored queue, from a reference on.
+    pub fn backlog(&self, from: u64) -> Backlog {
+        let held = self.consumers.iter().flat_map(|consumer| consumer.held.iter());
+        Backlog::new(held.map(|(_, message)| entry_of(message)).chain(self.ready_entries()), from)
+    }
+
+    fn ready_entries(&self) -> impl Iterator<Item = Entry> {
+        let max_priority = self.classic_rules().map_or(0, |rules| rules.max_priority);
+        let fresh = self.messages.lanes().iter().flat_map(move |(lane, fifo)| {
+            fifo.iter().map(move |message| Entry { priority: lane.min(max_priority), ..entry_of(&message) })
+        });
+        self.messages.returns().iter().map(entry_of).chain(fresh)
+    }
+
+    /// The classic queue that goes on where this mirrored one has stopped. `next_position` is above those of all copies.
+    pub fn to_classic(
+        &self,
+        config: classic::Config,
+        next_position: u64,
+        copies: &mut Copies,
+    ) -> Result<(classic::Machine, RecentPurges), NotCopied> {
+        let clients = Clients {
+            publishers: self.sessions.publishers().collect(),
+            rejections: self.mirror.as_ref().map(|mirror| mirror.rejections.clone()).unwrap_or_default(),
+            consumers: self.consumers.iter().map(|consumer| self.moved(consumer)).collect(),
+            last_key: self.key_at(self.applied).0,
+            last_active_ms: self.last_active_ms,
+        };
+        let machine = classic::Machine::take_over((config, next_position), self.ready_entries(), clients, copies)?;
+        Ok((machine, self.purges.clone()))
+    }
+
+    fn moved(&self, consumer: &Consumer) -> MovedConsumer {
+        let since_ms = |message: &Message| match (message.deadline.get(), consumer.timeout_ms) {
+            (Some(deadline), Some(timeout_ms)) => deadline.saturating_sub(timeout_ms),
+            _ => u64::MAX,
+        };
+        MovedConsumer {
+            id: consumer.seat.id.clone(),
+            key: consumer.seat.key,
+            priority: consumer.seat.priority,
+            meta: consumer.meta.clone(),
+            standing: match consumer.kind {
+                Kind::Dequeue => Standing::Dequeue,
+                // A classic queue cancels a consumer that times out.
+                _ if consumer.base == Base::Cancelled || !consumer.timed_out.is_empty() => Standing::Cancelled,
+                _ if consumer.waiting || consumer.base == Base::Quiescing => Standing::Waiting,
+                _ if self.exclusive_consumer() == Some(consumer.seat.key) => Standing::Exclusive,
+                _ => Standing::Served,
+            },
+            flow: match (consumer.mode, consumer.unsent) {
+                (Mode::Credited { .. }, _) => {
+                    Flow::Credit { credit: consumer.granted, delivery_count: consumer.delivery_count }
+                }
+                (Mode::SimplePrefetch(_), Some(_)) => Flow::Unlimited { unsent: consumer.in_flight() },
+                (Mode::SimplePrefetch(prefetch), None) => Flow::Prefetch(prefetch),
+            },
+            timeout_ms: consumer.timeout_ms,
+            next_msg_id: consumer.held.next_id(),
+            held: consumer
+                .held
+                .iter()
+                .map(|(msg_id, message)| (msg_id, entry_of(message), since_ms(message)))
+                .collect(),
+        }
+    }
+}
+
+fn expiry_of(entry: Entry) -> When {
+    When::from(Some(entry.expires_at_ms).filter(|at| *at != Entry::NEVER))
+}
+
+fn message_of(entry: Entry) -> Message {
+    let fresh = Message::fresh(Reference(entry.position), entry.body_size, entry.delivery_count, expiry_of(entry));
+    Message { acquired_count: entry.redelivered.into(), ..fresh }.with_priority(entry.priority)
+}
+
+/// Only its content tells the size of its head, and whether it is durable.
+fn entry_of(message: &Message) -> Entry {
+    Entry {
+        position: message.reference.0,
+        expires_at_ms: message.expiry.get().unwrap_or(Entry::NEVER),
+        body_size: message.size,
+        delivery_count: message.total_delivery_count(),
+        priority: message.priority(),
+        redelivered: message.acquired_count > 0,
+        ..Entry::default()
+    }
+}

@@ -1,0 +1,41 @@
+//! The order of a mirrored queue: by priority and then by age, for requeued messages too.
+
+use std::cmp::Reverse;
+
+use warren_proto::ids::{MachineVersion, Reference};
+
+use super::{Message, Messages};
+
+/// Requeued messages that one insertion may shift. Beyond that, one sort follows all requeues of the command.
+const MAX_SHIFT: usize = 4096;
+
+fn rank(message: &Message) -> (Reverse<u8>, Reference) {
+    (Reverse(message.priority()), message.reference)
+}
+
+impl Messages {
+    /// `None` gives the order of a quorum queue.
+    pub fn set_max_priority(&mut self, max_priority: Option<u8>) {
+        self.lanes.max_priority = max_priority;
+    }
+
+    pub(super) fn return_in_order(&mut self, message: Message) {
+        let at = self.returns.partition_point(|other| rank(other) < rank(&message));
+        self.unsorted |= at.min(self.returns.len() - at) > MAX_SHIFT;
+        if self.unsorted { self.returns.push_back(message) } else { self.returns.insert(at, message) }
+    }
+
+    #[inline]
+    pub fn sort_returns(&mut self) {
+        if std::mem::take(&mut self.unsorted) {
+            self.returns.make_contiguous().sort_by_key(rank);
+        }
+    }
+
+    /// The next message of a queue with priorities. It remembers its priority, in case it comes back.
+    pub(super) fn take_by_priority(&mut self, version: MachineVersion) -> Option<Message> {
+        let highest = self.lanes.lengths().next().map_or(0, |(priority, _)| priority);
+        let returned = self.returns.pop_front_if(|message| message.priority() >= highest);
+        returned.or_else(|| Some(self.lanes.take(version)?.with_priority(highest)))
+    }
+}

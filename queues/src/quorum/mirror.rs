@@ -1,0 +1,336 @@
+//! Mirrored classic queues: the settings with which this machine follows the rules of a classic queue.
+
+use std::collections::BTreeMap;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use warren_proto::ids::{Reference, SessionRef};
+
+use super::command::{Attach, Enqueue, Mode};
+use super::config::{Config, DeadLetter, DeadLetterStrategy, Overflow};
+use super::effects::{DeadReason, Effects};
+use super::messages::{Message, When};
+use super::state::{Meta, Queue};
+use super::{Reply, codec};
+use crate::classic::{self, Rejections};
+use crate::consumer::ConsumerKey;
+use crate::enqueuer::Origin;
+use crate::retention;
+use crate::wire::{DecodeError, Reader, option, put_bytes, put_option, put_session, put_varint};
+
+/// Makes a queue behave as a classic one:
+///
+/// - A requeued message returns to its original position within its priority, however often.
+/// - A full queue rejects each publish by itself, with [`Reply::NotFound`], and blocks no publisher.
+/// - A consumer can be exclusive, and one without a prefetch limit can hold any number of messages.
+/// - A single active consumer does not make way for a higher priority, and does not prevent a dequeue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ClassicRules {
+    /// The highest priority; 0 for a plain queue. A message without one has 0.
+    pub max_priority: u8,
+    /// A rejected publish is dead-lettered.
+    pub dead_letters_rejected: bool,
+    /// The queue [expires](Queue::is_expired) with its last consumer.
+    pub auto_delete: bool,
+}
+
+/// The operations of mirrored queues.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Mirroring {
+    /// Replaces the rules. `None` makes it a quorum queue for good, unless it has priorities.
+    SetRules(Option<ClassicRules>),
+    /// Attaches a consumer that must be the only one. Returns `Attached` or `ExclusiveUse`.
+    AttachExclusive(Box<Attach>),
+    /// The session has written messages out to a consumer without a prefetch limit.
+    Sent {
+        /// The consumer.
+        key: ConsumerKey,
+        /// How many.
+        count: u32,
+    },
+    /// Replaces the state by the encoded result of [`Queue::from_classic`]. Only a queue that never had rules takes it.
+    Import(Bytes),
+    /// Forgets everything, since the result of [`Queue::to_classic`] takes over.
+    Release,
+}
+
+/// How a mirrored queue came by its messages. A change of it is the commit point of a conversion.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Custody {
+    /// It was mirrored from the start.
+    #[default]
+    Declared,
+    /// It took them over from a classic queue.
+    Imported,
+    /// It has left them to a classic queue.
+    Released,
+}
+
+/// The state of a queue that is or was mirrored.
+#[derive(Debug, Default)]
+pub(super) struct Mirror {
+    pub rules: Option<ClassicRules>,
+    pub custody: Custody,
+    /// Added to the keys of new consumers, so that they are above all that an earlier machine gave out.
+    pub key_base: u64,
+    /// Counts only while that consumer is attached.
+    pub exclusive: Option<ConsumerKey>,
+    pub had_consumer: bool,
+    pub rejections: BTreeMap<SessionRef, Rejections>,
+}
+
+impl ClassicRules {
+    /// What [`Config::mirrored`] cannot say of a classic queue.
+    pub fn new(config: &classic::Config, auto_delete: bool) -> Self {
+        let dead_letters_rejected = config.overflow == classic::Overflow::RejectPublishDlx;
+        ClassicRules { max_priority: config.max_priority, dead_letters_rejected, auto_delete }
+    }
+
+    /// A plain queue uses the lane of messages without a priority, so its order holds when it becomes a quorum queue.
+    pub(super) fn lane(self, priority: Option<u8>) -> Option<u8> {
+        (self.max_priority > 0).then(|| priority.unwrap_or(0).min(self.max_priority))
+    }
+}
+
+impl Config {
+    /// The configuration of a classic queue that is mirrored.
+    pub fn mirrored(config: &classic::Config) -> Self {
+        Config {
+            delivery_limit: None,
+            consumer_disconnected_timeout_ms: 0,
+            consumer_timeout_ms: config.consumer_timeout_ms,
+            max_length: config.max_length,
+            max_length_bytes: config.max_length_bytes,
+            overflow: match config.overflow {
+                classic::Overflow::DropHead => Overflow::DropHead,
+                classic::Overflow::RejectPublish | classic::Overflow::RejectPublishDlx => Overflow::RejectPublish,
+            },
+            message_ttl_ms: config.message_ttl_ms,
+            expires_ms: config.expires_ms,
+            single_active: config.single_active,
+            dead_letter: config
+                .dead_letter
+                .clone()
+                .map(|to| DeadLetter { strategy: DeadLetterStrategy::AtMostOnce, ..to }),
+            delayed_retry: None,
+        }
+    }
+}
+
+impl Queue {
+    /// The rules in force, if it is a mirrored queue.
+    #[inline]
+    pub fn classic_rules(&self) -> Option<ClassicRules> {
+        self.mirror.as_ref()?.rules
+    }
+
+    /// `None` if the queue never had classic rules.
+    pub fn custody(&self) -> Option<Custody> {
+        self.mirror.as_ref().map(|mirror| mirror.custody)
+    }
+
+    /// The exclusive consumer of a mirrored queue.
+    pub fn exclusive_consumer(&self) -> Option<ConsumerKey> {
+        self.mirror.as_ref()?.exclusive.filter(|key| self.consumers.get(*key).is_some_and(|c| c.attached()))
+    }
+
+    /// The key of a consumer that the command at `reference` creates.
+    pub(super) fn key_at(&self, reference: Reference) -> ConsumerKey {
+        ConsumerKey(reference.0.wrapping_add(self.mirror.as_ref().map_or(0, |mirror| mirror.key_base)))
+    }
+
+    pub(super) fn set_mirror(&mut self, mirror: Mirror) {
+        self.messages.set_max_priority(mirror.rules.map(|rules| rules.max_priority));
+        self.mirror = Some(Box::new(mirror));
+    }
+
+    pub(super) fn mirroring(&mut self, meta: &Meta, operation: Mirroring, fx: &mut Effects) -> Reply {
+        match operation {
+            Mirroring::SetRules(rules) => self.set_rules(rules),
+            Mirroring::AttachExclusive(_) if self.expired => Reply::NotFound,
+            Mirroring::AttachExclusive(attach) => self.attach_by_rules(meta, &attach, true, fx),
+            Mirroring::Sent { key, count } => {
+                if let Some(consumer) = self.consumers.get_mut(key) {
+                    consumer.unsent = consumer.unsent.map(|_| consumer.in_flight().saturating_sub(count));
+                    self.consumers.reschedule(key);
+                }
+                Reply::Ok
+            }
+            Mirroring::Import(state) => self.import(meta, &state),
+            Mirroring::Release => self.release(),
+        }
+    }
+
+    fn set_rules(&mut self, rules: Option<ClassicRules>) -> Reply {
+        let max_priority = rules.map_or(0, |rules| rules.max_priority);
+        // A leader with old metadata must not make a quorum queue classic again.
+        if self.mirror.is_some() && self.classic_rules().is_none_or(|old| old.max_priority != max_priority) {
+            return Reply::Unsupported;
+        }
+        let old = *self.mirror.take().unwrap_or_default();
+        self.set_mirror(Mirror { rules, exclusive: rules.and(old.exclusive), ..old });
+        Reply::Ok
+    }
+
+    pub(super) fn attach_by_rules(&mut self, meta: &Meta, attach: &Attach, exclusive: bool, fx: &mut Effects) -> Reply {
+        if self.classic_rules().is_none() {
+            return self.attach(meta, attach, fx);
+        }
+        if exclusive || self.exclusive_consumer().is_some() {
+            // Consumers on unreachable nodes make way. They learn of it when they are back.
+            let others = self.consumers.iter().filter(|c| c.attached() && c.seat.id != attach.consumer);
+            let absent: Option<Vec<_>> = others.map(|c| c.suspected.map(|_| c.seat.key)).collect();
+            let Some(absent) = absent.filter(|_| !self.config.single_active) else { return Reply::ExclusiveUse };
+            for key in absent {
+                self.remove(meta, &key.into(), fx);
+            }
+        }
+        let reply = self.attach(meta, attach, fx);
+        if let (Some(mirror), Some(consumer)) = (&mut self.mirror, self.consumers.by_id_mut(&attach.consumer)) {
+            let (key, is_unlimited) = (consumer.seat.key, attach.meta.ack && attach.mode == Mode::SimplePrefetch(0));
+            mirror.exclusive = exclusive.then_some(key);
+            consumer.unsent = is_unlimited.then(|| consumer.unsent.unwrap_or(0));
+            self.consumers.reschedule(key);
+        }
+        reply
+    }
+
+    /// Takes or rejects a publish that is next in its sequence.
+    pub(super) fn enqueue_by_rules(
+        &mut self,
+        meta: &Meta,
+        rules: ClassicRules,
+        enqueue: &Enqueue,
+        fx: &mut Effects,
+    ) -> Reply {
+        let (size, carried) = (enqueue.message.body_size(), enqueue.delivery_count);
+        let length = || (self.messages.waiting() + 1, self.messages.waiting_bytes() + u64::from(size));
+        let Config { overflow, max_length, max_length_bytes, .. } = self.config;
+        if overflow == Overflow::DropHead || !retention::exceeds(length(), max_length, max_length_bytes) {
+            let expiry = self.expiry(meta, enqueue.ttl_ms);
+            self.messages.enqueue(rules.lane(enqueue.priority), meta.version, meta.reference, size, carried, expiry);
+            return Reply::Ok;
+        }
+        if let (Some(mirror), Some(origin)) = (&mut self.mirror, enqueue.origin) {
+            mirror.rejections.entry(origin.session).or_default().add(origin.seq);
+        }
+        if rules.dead_letters_rejected {
+            self.dead_letter(DeadReason::MaxLen, Message::fresh(meta.reference, size, carried, When::NEVER), fx);
+        } else {
+            self.messages.refused(size);
+        }
+        Reply::NotFound
+    }
+
+    pub(super) fn was_rejected(&self, origin: Origin) -> bool {
+        let rejections = self.mirror.as_ref().and_then(|mirror| mirror.rejections.get(&origin.session));
+        rejections.is_some_and(|rejections| rejections.contains(origin.seq))
+    }
+
+    /// Follows every command, before anything is delivered.
+    #[inline]
+    pub(super) fn keep_classic_rules(&mut self) {
+        let Some(mirror) = &mut self.mirror else { return };
+        self.messages.sort_returns();
+        if mirror.rules.is_some_and(|rules| rules.auto_delete) {
+            let has_consumer = self.consumers.iter().any(|consumer| consumer.attached());
+            self.expired |= mirror.had_consumer && !has_consumer;
+            mirror.had_consumer |= has_consumer;
+        }
+    }
+}
+
+const SET_RULES: u8 = 0;
+const ATTACH_EXCLUSIVE: u8 = 1;
+const SENT: u8 = 2;
+const IMPORT: u8 = 3;
+const RELEASE: u8 = 4;
+
+impl Mirroring {
+    pub(super) fn encode(&self, out: &mut BytesMut) {
+        match self {
+            Mirroring::SetRules(rules) => {
+                out.put_u8(SET_RULES);
+                put_rules(out, *rules);
+            }
+            Mirroring::AttachExclusive(attach) => {
+                out.put_u8(ATTACH_EXCLUSIVE);
+                codec::put_attach(out, attach);
+            }
+            Mirroring::Sent { key, count } => {
+                out.put_u8(SENT);
+                put_varint(out, key.0);
+                put_varint(out, u64::from(*count));
+            }
+            Mirroring::Import(state) => {
+                out.put_u8(IMPORT);
+                put_bytes(out, state);
+            }
+            Mirroring::Release => out.put_u8(RELEASE),
+        }
+    }
+
+    pub(super) fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
+        let mut r = Reader::new(bytes);
+        let operation = match r.u8()? {
+            SET_RULES => Mirroring::SetRules(rules(&mut r)?),
+            ATTACH_EXCLUSIVE => Mirroring::AttachExclusive(Box::new(codec::attach(&mut r, bytes)?)),
+            SENT => Mirroring::Sent { key: ConsumerKey(r.varint()?), count: r.u32("count")? },
+            IMPORT => Mirroring::Import(bytes.slice(r.bytes()?)),
+            RELEASE => Mirroring::Release,
+            _ => return Err(DecodeError::Value("operation of a mirrored queue")),
+        };
+        r.end().map(|()| operation)
+    }
+}
+
+impl Mirror {
+    pub fn new(rules: ClassicRules) -> Self {
+        Mirror { rules: Some(rules), ..Mirror::default() }
+    }
+
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        put_rules(out, self.rules);
+        out.put_u8(self.custody as u8);
+        put_varint(out, self.key_base);
+        put_option(out, self.exclusive.map(|key| key.0));
+        out.put_u8(self.had_consumer.into());
+        put_varint(out, self.rejections.len() as u64);
+        for (session, rejections) in &self.rejections {
+            put_session(out, session);
+            rejections.encode(out);
+        }
+    }
+
+    pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let custodies = [Custody::Declared, Custody::Imported, Custody::Released];
+        Ok(Mirror {
+            rules: rules(r)?,
+            custody: *custodies.get(usize::from(r.u8()?)).ok_or(DecodeError::Value("custody"))?,
+            key_base: r.varint()?,
+            exclusive: option(r)?.map(ConsumerKey),
+            had_consumer: r.flag("had a consumer")?,
+            rejections: (0..r.count(18)?)
+                .map(|_| Ok((r.session()?, Rejections::decode(r)?)))
+                .collect::<Result<_, _>>()?,
+        })
+    }
+}
+
+fn put_rules(out: &mut impl BufMut, rules: Option<ClassicRules>) {
+    out.put_u8(rules.is_some().into());
+    if let Some(ClassicRules { max_priority, dead_letters_rejected, auto_delete }) = rules {
+        out.put_slice(&[max_priority, dead_letters_rejected.into(), auto_delete.into()]);
+    }
+}
+
+fn rules(r: &mut Reader<'_>) -> Result<Option<ClassicRules>, DecodeError> {
+    if !r.flag("classic rules")? {
+        return Ok(None);
+    }
+    Ok(Some(ClassicRules {
+        max_priority: r.u8()?,
+        dead_letters_rejected: r.flag("overflow")?,
+        auto_delete: r.flag("auto-delete")?,
+    }))
+}
