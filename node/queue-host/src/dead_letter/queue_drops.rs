@@ -16,6 +16,14 @@ pub struct DropCount {
     pub last_at_ms: u64,
 }
 
+impl DropCount {
+    pub(crate) fn add(&mut self, messages: u64) {
+        if messages > 0 {
+            *self = DropCount { messages: self.messages + messages, last_at_ms: now_ms() };
+        }
+    }
+}
+
 /// What queues dropped while this node led them. A reason is the name of a `DeadReason` or of a `DropCause`.
 #[derive(Default)]
 pub struct QueueDrops(Mutex<FxHashMap<GroupId, BTreeMap<&'static str, DropCount>>>);
@@ -23,9 +31,7 @@ pub struct QueueDrops(Mutex<FxHashMap<GroupId, BTreeMap<&'static str, DropCount>
 impl QueueDrops {
     pub(crate) fn add(&self, queue: GroupId, reason: &'static str, messages: u64) {
         if messages > 0 {
-            let (last_at_ms, mut queues) = (now_ms(), self.0.lock());
-            let count = queues.entry(queue).or_default().entry(reason).or_default();
-            *count = DropCount { messages: count.messages + messages, last_at_ms };
+            self.0.lock().entry(queue).or_default().entry(reason).or_default().add(messages);
         }
     }
 

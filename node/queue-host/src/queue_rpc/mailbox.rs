@@ -52,6 +52,7 @@ struct State {
     /// `bytes` in the budget, if the last batch found the subscriber stalled.
     charge: Option<Charge>,
     deleted: bool,
+    drops: crate::dead_letter::DropCount,
     waker: Option<Waker>,
 }
 
@@ -131,7 +132,9 @@ impl Mailbox {
         if !state.stalled {
             state.wake();
         }
-        before - state.messages
+        let dropped = before - state.messages;
+        state.drops.add(dropped as u64);
+        dropped
     }
 }
 
@@ -166,6 +169,11 @@ impl Mailboxes {
     /// Messages dropped so far because a subscriber, or the link to its node, did not keep up.
     pub fn dropped(&self) -> u64 {
         self.dropped.load(Ordering::Relaxed)
+    }
+
+    /// What one mailbox has dropped, if anything.
+    pub fn drops(&self, group: GroupId) -> Option<crate::dead_letter::DropCount> {
+        self.open.read().get(&group).map(|mailbox| mailbox.state.lock().drops).filter(|drops| drops.messages > 0)
     }
 
     /// The queues that have a mailbox here.

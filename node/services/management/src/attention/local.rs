@@ -16,7 +16,7 @@ use warren_proto::ids::GroupId;
 use super::rules::{Evidence, GROWTH_STEPS};
 use super::{FINDINGS, Finding, Problem};
 use crate::queues::session_pid;
-use crate::stats::{Query, Row, ages};
+use crate::stats::{Query, Row, ages, drops};
 
 /// How the queues of MQTT sessions are named.
 const SESSION_QUEUE_PREFIX: &str = "mqtt-subscription-";
@@ -31,13 +31,14 @@ pub async fn rows(broker: &Broker, query: &Query, led: &[(GroupId, QueueStats)])
     let row = |(group, stats): &(GroupId, QueueStats)| {
         let queue = view.queue_of_group(*group)?;
         let head = heads.get(group).copied().unwrap_or_default();
-        let drops = broker.dead_letters().queue_drops().of(*group).into_iter();
+        let drops = drops(broker, *group).into_iter();
+        let pause = queue.record().pause();
         let evidence = Evidence {
             stats,
             thresholds: query.thresholds,
             oldest: ages.get(group).copied(),
             has_dead_letters: head.is_dead_letter,
-            paused_by: None,
+            paused_by: pause.is_paused().then_some(pause.user),
             is_meant_to_hold: stats.messages() > 0 && is_meant_to_hold(broker, queue, stats, head),
             ready_history: ready_history(broker, *group, query.thresholds.growing_for.into()),
             drops: drops.map(|(why, count)| (why, count.messages, ages::seconds_since(count.last_at_ms))).collect(),

@@ -24,6 +24,7 @@ use crate::{Code, Error, Process, Result, peers};
 
 pub use node::{PROCESS_LIMIT, client_sockets, link_key, silence_limit_s};
 pub use queues::consumer_capacity;
+pub(crate) use queues::drops;
 pub use reading::{CHURN, DEPTHS, IO_TIMES, MESSAGES, RESOURCES, Range, Ranges, Reading, TRAFFIC};
 
 /// The objects to report on, and what their rows are keyed by.

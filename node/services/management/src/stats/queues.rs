@@ -1,6 +1,6 @@
 //! Rows from the queues that this node leads.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use serde_json::{Value, json};
 use warren_broker::Broker;
@@ -45,7 +45,7 @@ pub fn counts(broker: &Broker, query: &Query, led: &Led) -> Vec<Row> {
         let exclusive = stats.consumers.iter().find(|consumer| consumer.exclusive);
         counts["exclusive_consumer_tag"] =
             exclusive.map(|consumer| ConsumerInfo::new(broker, "", consumer).consumer_tag).into();
-        let drops = broker.dead_letters().queue_drops().of(*group);
+        let drops = drops(broker, *group);
         counts["messages_dropped"] = drops.values().map(|count| count.messages).sum::<u64>().into();
         if query.kind == Kind::QueueDetails {
             let view = |(reason, count): (&str, DropCount)| json!({"reason": reason, "messages": count.messages, "last_at": to_wall(count.last_at_ms)});
@@ -57,6 +57,13 @@ pub fn counts(broker: &Broker, query: &Query, led: &Led) -> Vec<Row> {
         Some(query.row(group.0.to_string(), counts))
     };
     led.iter().filter_map(row).collect()
+}
+
+/// What a queue dropped on this node, by reason.
+pub(crate) fn drops(broker: &Broker, queue: GroupId) -> BTreeMap<&'static str, DropCount> {
+    let mut drops = broker.dead_letters().queue_drops().of(queue);
+    drops.extend(broker.queue_transport().mailboxes().drops(queue).map(|count| ("slow_subscriber", count)));
+    drops
 }
 
 fn delayed_retry(retry: DelayedRetry) -> Value {
