@@ -1,5 +1,6 @@
 //! The broker of one node: what all frontends share.
 
+use std::any::Any;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +37,7 @@ use crate::plugins::Plugins;
 pub use warren_cluster::policy::LeaderLocator;
 use warren_cluster::tasks::Tasks;
 use warren_queue_host::queue::classic::ClassicHost;
+use warren_queue_host::queue::cursor::{Cursor, CursorError};
 use warren_queue_host::queue::hosts::QueueHosts;
 use warren_queue_host::queue::machine::GroupMachine;
 use warren_queue_host::queue::protocol::{Delivery, QueueReply, QueueRequest, QueueStats};
@@ -74,6 +76,8 @@ pub struct Broker {
     pub(crate) limits: Arc<ConnectionLimits>,
     /// Definitions that wait until the cluster has its nodes.
     pub(crate) waiting_definitions: parking_lot::Mutex<VecDeque<Arc<Document>>>,
+    /// The state of services that are built on the broker, one of each type.
+    pub(crate) services: parking_lot::Mutex<Vec<Arc<dyn Any + Send + Sync>>>,
     pub(crate) access: Arc<Access>,
     pub(crate) accounts: Arc<Accounts>,
     pub(crate) parameters: Arc<Parameters>,
@@ -327,6 +331,22 @@ impl Broker {
     /// The cluster time of one message, given by its offset, of each of these streams.
     pub async fn chunk_times(&self, offsets: Vec<(GroupId, u64)>) -> Vec<(GroupId, u64)> {
         self.hosts.chunk_times(offsets).await
+    }
+
+    /// A cursor over the messages that wait in a queue of this node.
+    pub async fn cursor(&self, queue: Arc<QueueTarget>) -> Result<Cursor, CursorError> {
+        Cursor::open(Arc::clone(&self.hosts), Arc::clone(&self.router), queue).await
+    }
+
+    /// This node's state of a service that is built on the broker. The first call creates it.
+    pub fn service<T: Any + Default + Send + Sync>(&self) -> Arc<T> {
+        let mut services = self.services.lock();
+        let found = services.iter().find_map(|service| Arc::clone(service).downcast::<T>().ok());
+        found.unwrap_or_else(|| {
+            let service = Arc::<T>::default();
+            services.push(Arc::<T>::clone(&service));
+            service
+        })
     }
 
     /// This node's counters.

@@ -50,6 +50,12 @@ pub enum ForgetError {
          it can be removed"
     )]
     StillRunning(String),
+    /// A queue would go with the node.
+    #[error(
+        "the node has the only copy of queue '{queue}' in vhost '{vhost}', which policy '{policy}' protects from deletion"
+    )]
+    #[allow(missing_docs, reason = "the message documents the fields")]
+    Protected { queue: String, vhost: String, policy: String },
     /// A cluster needs a voter.
     #[error("the metadata store's last voting member cannot be removed")]
     LastVoter,
@@ -157,6 +163,22 @@ impl NodeRemoval {
         if self.responds(name).await {
             return Err(ForgetError::StillRunning(name.to_owned()));
         }
+        self.check_no_protected_queue(node)
+    }
+
+    /// Fails if a node has the only copy of a durable queue that is protected from deletion.
+    pub fn check_no_protected_queue(&self, node: NodeId) -> Result<(), ForgetError> {
+        let replicated = self.queues_with_member(node).into_iter().map(|target| target.record());
+        let lost = replicated.filter(|queue| queue.members.len() == 1).chain(self.queues_alone_on(node));
+        for queue in lost.filter(|queue| queue.durable) {
+            if let Some(policy) = self.metadata.protecting_policy(&queue) {
+                return Err(ForgetError::Protected {
+                    queue: queue.name.to_string(),
+                    vhost: queue.vhost.to_string(),
+                    policy,
+                });
+            }
+        }
         Ok(())
     }
 
@@ -187,7 +209,14 @@ impl NodeRemoval {
     async fn delete_queues_alone_on(&self, node: NodeId) -> Result<usize, ForgetError> {
         let queues = self.queues_alone_on(node);
         self.topology.delete_queues(&queues).await.map_err(|error| ForgetError::Unfinished(error.to_string()))?;
+        queues.iter().filter(|queue| queue.durable).for_each(|queue| Self::log_lost_queue(queue));
         Ok(queues.len())
+    }
+
+    /// Logs a queue that was deleted with its only node, which cannot count its messages any more.
+    pub fn log_lost_queue(queue: &Queue) {
+        let (queue, vhost, user) = (&*queue.name, &*queue.vhost, super::Actor::Operator.name());
+        tracing::warn!(queue, vhost, user, "queue deleted with its node, and may have had messages");
     }
 
     async fn leave_metadata_group(&self, node: NodeId) -> Result<(), ForgetError> {

@@ -132,7 +132,9 @@ impl Parameters {
 
     /// Fails for keys that a node might ignore because it is not upgraded yet.
     pub(crate) fn check_flagged_keys(&self, policy: &Policy) -> Result<(), FlagRequired> {
-        let mut flagged = warren_cluster::policy::DEDUPLICATION_KEYS.into_iter().chain([zones::POLICY_KEY]);
+        let mut flagged = warren_cluster::policy::DEDUPLICATION_KEYS
+            .into_iter()
+            .chain([zones::POLICY_KEY, warren_cluster::policy::PROTECTION_KEY]);
         match flagged.find(|key| policy.definition.contains_key(*key)) {
             Some(key) => self.flags.require_warren_0_3(&format!("the policy key '{key}'")),
             None => Ok(()),

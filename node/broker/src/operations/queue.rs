@@ -24,10 +24,11 @@ use warren_queue_host::error::{
 use warren_queue_host::queue::protocol::QueueStats;
 use warren_queues::quorum::{Config, SUPPORTED};
 
+use super::admin::check_unprotected;
 use super::arguments::{self, Named};
 use super::exchange::bare;
 use super::zones::Zones;
-use super::{Context, clean_name, write_failed};
+use super::{Actor, Context, clean_name, write_failed};
 use crate::access::{Permission, Resource};
 use crate::node::{LeaderLocator, QUEUE_TIMEOUT};
 use crate::operations::Topology;
@@ -425,11 +426,16 @@ impl Topology {
     /// Drops the ready messages of a queue. Returns how many there were.
     pub async fn queue_purge(&self, cx: &Context, name: &str) -> Result<u64, BrokerError> {
         let target = self.queue_to_read(cx, name).await?;
-        self.purge(&target).await
+        let messages = self.purge(&target).await?;
+        if messages > 0 {
+            tracing::info!(actor = %Actor::User(Arc::clone(&cx.user)), queue = name, vhost = &*cx.vhost, messages, "queue purged");
+        }
+        Ok(messages)
     }
 
     /// [`queue_purge`](Self::queue_purge) for operators.
     pub async fn purge(&self, target: &QueueTarget) -> Result<u64, BrokerError> {
+        check_unprotected(&self.metadata, &target.record())?;
         self.router.purge(target).await
     }
 
@@ -447,6 +453,7 @@ impl Topology {
         self.check_exclusive(cx, &queue)?;
         self.check_holder(&cx.user, Permission::Configure, &queue)?;
         self.check_deletable(&queue)?;
+        check_unprotected(&self.metadata, &queue)?;
         if !Capabilities::of(queue.kind).conditional_delete && (if_unused || if_empty) {
             return Err(Unsupported::ConditionalDelete { queue: name.to_string(), vhost: cx.vhost.to_string() }.into());
         }
@@ -459,7 +466,11 @@ impl Topology {
         {
             Ok(stats) => stats,
             // A queue without a leader can be deleted all the same.
-            Err(_) if !conditional => QueueStats::default(),
+            Err(_) if !conditional => {
+                let (vhost, user) = (&*cx.vhost, &*cx.user.name);
+                tracing::warn!(queue = &*name, vhost, user, "deleting unavailable queue, which may have messages");
+                QueueStats::default()
+            }
             Err(error) => return Err(error),
         };
         if if_unused && !stats.consumers.is_empty() {
@@ -480,6 +491,7 @@ impl Topology {
         let stored = Queue::get(&tree, &queue.vhost, &queue.name)
             .map_err(|e| BrokerError::from(Failure::UnreadableRecord { cause: e.to_string() }))?;
         let Some(stored) = stored.filter(|s| s.group == queue.group) else { return Ok(()) };
+        self.metadata.attribute_legacy_deletion(queue.group);
         match self.metadata.write(Queue::delete(&queue.vhost, &queue.name, stored.create_revision)).await {
             Ok(_) => Ok(()),
             Err(error) => Err(write_failed(error, "deleting queue", &queue.name)),

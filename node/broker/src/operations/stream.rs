@@ -157,6 +157,10 @@ impl Topology {
     pub async fn super_stream_delete(&self, cx: &Context, name: &str) -> Result<(), BrokerError> {
         let partitions = self.stream_partitions(&cx.vhost, name)?;
         self.check_configure(cx, name, &partitions)?;
+        // One protected partition keeps all of them.
+        for stream in partitions.iter().filter_map(|partition| self.metadata.queue(&cx.vhost, &partition.stream)) {
+            super::admin::check_unprotected(&self.metadata, &stream)?;
+        }
         check_name(name)?;
         self.delete_partitions(cx, name, &partitions).await
     }

@@ -33,7 +33,7 @@ pub enum QueueChange {
     /// A queue's record changed: perhaps its members did.
     Changed(GroupId),
     /// A queue was deleted.
-    Deleted(GroupId),
+    Deleted(Box<Queue>),
     /// A group has data on this node that cannot be read.
     Corrupted(GroupId),
     /// Anything may have changed.
@@ -50,7 +50,9 @@ impl Observer for Changes {
                 let _ = self.0.send(change(queue.group));
             }
         };
-        send(QueueChange::Deleted, delta.removed());
+        if let Some(queue) = delta.removed().filter(|queue| !queue.members.is_empty()) {
+            let _ = self.0.send(QueueChange::Deleted(Box::new(queue.record.clone())));
+        }
         send(QueueChange::Changed, delta.changed());
         send(QueueChange::Created, delta.created());
     }
@@ -78,7 +80,10 @@ pub async fn run(replicas: std::sync::Weak<Replicas>, changes: &mut mpsc::Unboun
                 replicas.may_grow.notify_one();
             }
             QueueChange::Changed(group) => replicas.follow_members(group).await,
-            QueueChange::Deleted(group) if !replicas.exists(group) => replicas.hosts.remove_member(group).await,
+            QueueChange::Deleted(queue) if !replicas.exists(queue.group) => {
+                replicas.hosts.report_deleted_member(&queue).await;
+                replicas.hosts.remove_member(queue.group).await;
+            }
             QueueChange::Deleted(_) => {}
             QueueChange::Corrupted(group) => {
                 replicas.stop_corrupt_replica(group);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tokio::sync::{Mutex, mpsc};
 use warren_cluster::clock::{ClusterClock, restart_ages_after_steps};
+use warren_cluster::events::Deletions;
 use warren_cluster::membership::{callers, contacts, removal, voters};
 use warren_cluster::metadata::leader_watch;
 use warren_proto::ids::GroupId;
@@ -72,6 +73,8 @@ pub(super) fn spawn(
     broker.metadata.observe(Arc::new(sampler::QueueChurn(broker.me, Arc::clone(broker.stats()))));
     tasks.spawn("URI encryption", Arc::downgrade(&broker.parameters), crate::operations::uri_encryption::run);
     tasks.spawn("recent history", Arc::clone(&broker.router.history), |history| history.maintain());
+    let state = (broker.me, broker.metadata.clone(), broker.transport.clone());
+    tasks.spawn("deletion log", state, |(me, metadata, transport)| Deletions::run(me, metadata, transport));
     tasks.spawn("statistics", Arc::downgrade(broker), sampler::run);
     tasks.spawn("own removal", Arc::clone(&broker.member), removal::watch);
     tasks.spawn("calling clusters", Arc::clone(&broker.member), callers::watch);

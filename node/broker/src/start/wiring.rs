@@ -148,6 +148,7 @@ impl Boot {
             tasks,
             started: Instant::now(),
             may_grow,
+            services: parking_lot::Mutex::default(),
             waiting_definitions: parking_lot::Mutex::default(),
             config,
             access,
@@ -166,6 +167,7 @@ impl Boot {
         broker.metadata.register_calls(&calls);
         broker.router.history.register_calls(&calls);
         broker.limits.register_calls(&calls);
+        broker.metadata.events().deletions.register_calls(&calls);
         broker.replicas.register_member_calls(&calls);
         broker.reply_addresses.register_reply_calls(&calls);
         #[cfg(feature = "test-service")]

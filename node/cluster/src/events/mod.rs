@@ -4,6 +4,7 @@
 
 mod attribution;
 mod backlog;
+mod deletions;
 mod kind;
 mod records;
 mod watchers;
@@ -19,6 +20,7 @@ use warren_proto::table::{FieldTable, FieldValue};
 pub use attribution::Attributed;
 pub(crate) use attribution::acting_user;
 pub use backlog::Backlog;
+pub use deletions::Deletions;
 pub use kind::EventKind;
 pub use watchers::Watcher;
 use watchers::Watchers;
@@ -62,6 +64,8 @@ pub struct Events {
     pub backlog: Backlog<Event>,
     /// Messages that wait for the firehose.
     pub traces: Backlog<Trace>,
+    /// Deleted queues that wait for their line in the log.
+    pub deletions: Arc<Deletions>,
 }
 
 impl Events {

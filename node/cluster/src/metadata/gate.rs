@@ -49,7 +49,7 @@ impl Shared {
         let mut shown = self.gate.shown.lock();
         if shown.take() == attempt.switch.map(|switch| switch.digest) {
             // Equal trees need no comparison, which would prolong the freeze.
-            self.publish(machine.applied(), Changes::default(), machine.tree());
+            self.publish(machine.applied(), Changes::default(), machine.tree(), None);
         } else {
             self.install(machine.tree(), machine.applied(), Absent::Unknown);
         }
@@ -99,7 +99,7 @@ impl Metadata {
             *shown = Some(digest);
             for (revision, outcome, tree) in committed.commands {
                 self.report_legacy(&outcome.changes);
-                self.shared.publish(revision, outcome.changes, tree);
+                self.shared.publish(revision, outcome.changes, tree, None);
                 replies.push(outcome.reply);
             }
         }

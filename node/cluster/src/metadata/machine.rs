@@ -101,9 +101,10 @@ impl StateMachine for MetaMachine {
             let outcome = self.machine.apply(meta, &command);
             self.reclaimable += RECLAIMABLE_PER_COMMAND + command.len() as u64;
             self.shared.report_own(&outcome);
-            self.shared.publish(meta.reference, outcome.changes, self.machine.tree());
-            if let Some(request) = outcome.request.filter(|r| r.origin == self.shared.origin) {
-                finished.push((request.seq, outcome.reply));
+            let own = outcome.request.filter(|r| r.origin == self.shared.origin).map(|request| request.seq);
+            self.shared.publish(meta.reference, outcome.changes, self.machine.tree(), own);
+            if let Some(seq) = own {
+                finished.push((seq, outcome.reply));
             }
         }
         if let Some(visibility) = self.shared.visibility.get() {

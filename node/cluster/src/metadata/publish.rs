@@ -3,9 +3,10 @@
 use warren_metastore::machine::Outcome;
 use warren_metastore::records::{RecordChange, object_changes};
 use warren_metastore::tree::{Changes, Tree};
-use warren_proto::ids::Reference;
+use warren_proto::ids::{GroupId, Reference};
 
 use super::{Metadata, Shared};
+use crate::events::{INTERNAL_USER, acting_user};
 
 /// The acting user of an event, if this node cannot tell.
 const UNKNOWN_USER: &str = "unknown";
@@ -20,6 +21,13 @@ pub(super) enum Absent {
 }
 
 impl Metadata {
+    /// Legacy commands do not name their origin, so whoever is about to delete a queue notes the acting user.
+    pub fn attribute_legacy_deletion(&self, group: GroupId) {
+        if self.is_legacy() {
+            self.events().deletions.attribute(group, acting_user().unwrap_or_else(|| INTERNAL_USER.into()));
+        }
+    }
+
     /// Legacy commands do not name their origin, so the first running node reports the events of all.
     pub(super) fn report_legacy(&self, changes: &Changes) {
         let Shared { events, node, .. } = &*self.shared;
@@ -40,10 +48,10 @@ impl Shared {
         }
     }
 
-    /// Publishes one command; `tree` is the tree after it.
-    pub(super) fn publish(&self, revision: Reference, changes: Changes, tree: Tree) {
+    /// Publishes one command; `tree` is the tree after it. `own` is its number if this process proposed it.
+    pub(super) fn publish(&self, revision: Reference, changes: Changes, tree: Tree, own: Option<u64>) {
         self.project(&changes, tree, revision);
-        self.notify(&changes, Absent::Deleted);
+        self.notify(&changes, Absent::Deleted, own);
         self.followed.push(revision, changes);
     }
 
@@ -51,7 +59,7 @@ impl Shared {
     pub(super) fn install(&self, tree: Tree, revision: Reference, absent: Absent) {
         let changes = tree.changes_since(self.projections.load().tree());
         self.projections.install(tree, revision);
-        self.notify(&changes, absent);
+        self.notify(&changes, absent, None);
         self.followed.replace(revision);
     }
 
@@ -60,13 +68,18 @@ impl Shared {
         self.projections.apply(changes, tree, revision);
     }
 
-    fn notify(&self, changes: &Changes, absent: Absent) {
+    fn notify(&self, changes: &Changes, absent: Absent, own: Option<u64>) {
         let (mut policies, mut nodes) = (false, false);
         for change in object_changes(changes) {
             match change {
                 RecordChange::Queue(mut delta) => {
                     if absent == Absent::Unknown {
                         delta.old.take_if(|old| delta.new.as_ref().is_none_or(|new| new.group != old.group));
+                    }
+                    if let Some(old) = delta.removed()
+                        && let Some(user) = own.and_then(|seq| self.pending.lock().user(seq))
+                    {
+                        self.events.deletions.attribute(old.group, user);
                     }
                     if delta.old.is_some() || delta.new.is_some() {
                         self.observers.read().iter().for_each(|observer| observer.queue_changed(&delta));

@@ -68,7 +68,7 @@ pub fn quorum_config(arguments: &FieldTable, policies: &Definition, default: &Co
             _ => Overflow::DropHead,
         },
         message_ttl_ms: sources.least("message-ttl"),
-        expires_ms: sources.least("expires"),
+        expires_ms: sources.least("expires").filter(|_| !super::protection::protects(policies)),
         single_active: sources.argument("single-active-consumer").and_then(FieldValue::as_bool).unwrap_or_default(),
         dead_letter: dead_letter(&sources),
         delayed_retry: delayed_retry(&sources),

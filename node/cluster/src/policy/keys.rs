@@ -102,6 +102,7 @@ const KEYS: &[Key] = {
         key_of("message-deduplication", Boolean, "a valid message-deduplication value", None),
         key_of("message-ttl", From(0), "a valid message TTL", Some(Least)),
         key_of("overflow", OVERFLOWS, "a valid overflow value", Some(Operators)),
+        key_of(super::PROTECTION_KEY, Boolean, "a valid protected-from-deletion value", Some(Operators)),
         key_of("queue-leader-locator", Locator, "a valid queue leader locator value", None),
         key_of("queue-master-locator", Locator, "a valid queue leader locator value", Some(Operators)),
         key_of("queue-mode", OneOf(&["default", "lazy"]), "a valid queue-mode value", None),

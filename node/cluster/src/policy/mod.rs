@@ -8,6 +8,7 @@ mod keys;
 mod leader_locator;
 mod merge;
 mod priority_mode;
+mod protection;
 mod stream;
 
 pub use effective::{classic_config, leader_locator, locator, quorum_config, target_group_size, warn_of_fallback};
@@ -17,4 +18,5 @@ pub use keys::{Kind, problems};
 pub use leader_locator::LeaderLocator;
 pub use merge::merged;
 pub use priority_mode::priority_mode;
+pub use protection::PROTECTION_KEY;
 pub use stream::{initial_cluster_size, stream_config};

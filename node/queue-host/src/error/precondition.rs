@@ -25,6 +25,8 @@ pub enum Precondition {
         received: String,
         current: String,
     },
+    #[error("queue '{queue}' in vhost '{vhost}' is protected from deletion by policy '{policy}'")]
+    Protected { queue: String, vhost: String, policy: String },
     #[error("binding key '{key}' must be a weight: an integer from 1 to {max}")]
     InvalidWeight { key: String, max: u16 },
     #[error("exchange '{exchange}' of type x-local-random binds only classic queues, with an empty binding key")]

@@ -92,6 +92,13 @@ impl QueueHosts {
         }
     }
 
+    /// Logs the messages in this node's member of a deleted queue. Every member does, since there may be no leader.
+    pub async fn report_deleted_member(&self, queue: &Queue) {
+        for (_, messages) in self.quorum.inspect(&[queue.group], |machine| machine.stats().messages()).await {
+            self.metadata.events().deletions.report(queue, messages);
+        }
+    }
+
     /// Stops this node's member of a replicated queue and deletes its data.
     pub async fn remove_member(&self, group: GroupId) {
         // Segment files go first: after a crash in between, the group that is left leads to them.

@@ -96,10 +96,12 @@ impl From<AdminError> for Error {
             AdminError::VhostLimit { .. } | AdminError::Contended(_) => Code::Unavailable,
             AdminError::VhostProtected(_)
             | AdminError::UserProtected
+            | AdminError::NotPausable { .. }
             | AdminError::QueueNotEmpty { .. }
             | AdminError::QueueInUse { .. }
             | AdminError::Invalid(_) => Code::Invalid,
             AdminError::Denied(_) => Code::AccessRefused,
+            AdminError::PausePending(_) => Code::Timeout,
             AdminError::Record(_) => Code::Internal,
             AdminError::Broker(error) => return error.into(),
             AdminError::Write(error) => return error.into(),
@@ -197,7 +199,10 @@ impl From<MemberError> for Error {
 impl From<ForgetError> for Error {
     fn from(error: ForgetError) -> Self {
         let code = match error {
-            ForgetError::NotMember | ForgetError::StillRunning(_) | ForgetError::LastVoter => Code::Unavailable,
+            ForgetError::NotMember
+            | ForgetError::StillRunning(_)
+            | ForgetError::LastVoter
+            | ForgetError::Protected { .. } => Code::Unavailable,
             ForgetError::NoMajority | ForgetError::Unfinished(_) => Code::Timeout,
         };
         Error::new(code, error.to_string())

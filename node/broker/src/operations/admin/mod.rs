@@ -2,7 +2,9 @@
 //!
 //! Each operation takes an [`Actor`](super::Actor), authorises it, validates its input and logs the change.
 
+mod pause;
 mod permission;
+mod protection;
 mod queue;
 mod user;
 mod vhost;
@@ -17,6 +19,7 @@ use super::Denied;
 use super::rules::Invalid;
 use crate::config::NodeConfig;
 
+pub use protection::check_unprotected;
 pub use queue::DeleteConditions;
 pub use user::Password;
 pub use vhost::VhostChange;
@@ -45,6 +48,10 @@ pub enum AdminError {
     QueueInUse { vhost: String, name: String },
     #[error("'{0}' is being modified concurrently: try again")]
     Contended(String),
+    #[error("Queue '{name}' is of type {kind}: only classic and quorum queues can be paused")]
+    NotPausable { name: String, kind: &'static str },
+    #[error("the change is stored, but the queue has not applied it yet: {0}")]
+    PausePending(BrokerError),
     #[error(transparent)]
     Denied(#[from] Denied),
     #[error(transparent)]

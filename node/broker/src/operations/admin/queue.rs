@@ -49,11 +49,20 @@ impl Topology {
     ) -> Result<u64, AdminError> {
         let queue = self.authorised_queue(actor, Permission::Configure, vhost, name)?;
         self.check_deletable(&queue.record())?;
+        super::check_unprotected(&self.metadata, &queue.record())?;
         let stats = match self.router.queue_stats(&queue, timeout).await {
             Ok(stats) => stats,
             Err(error) if conditions.if_empty || conditions.if_unused => return Err(error.into()),
             // A queue without a leader can still be deleted unconditionally.
-            Err(_) => QueueStats::default(),
+            Err(_) => {
+                tracing::warn!(
+                    queue = name,
+                    vhost,
+                    user = actor.name(),
+                    "deleting unavailable queue, which may have messages"
+                );
+                QueueStats::default()
+            }
         };
         if conditions.if_empty && stats.ready + stats.gates.scheduled > 0 {
             return Err(AdminError::QueueNotEmpty { vhost: vhost.to_owned(), name: name.to_owned() });
@@ -66,7 +75,8 @@ impl Topology {
         Ok(stats.ready)
     }
 
-    fn authorised_queue(
+    /// Looks up a queue on which the actor has a permission.
+    pub fn authorised_queue(
         &self,
         actor: &Actor,
         permission: Permission,

@@ -106,6 +106,9 @@ impl Accounts {
             if stored.protected_from_deletion {
                 return Err(AdminError::VhostProtected(name.to_owned()));
             }
+            for queue in self.metadata.queues().iter().filter(|queue| *queue.vhost == *name) {
+                super::check_unprotected(&self.metadata, queue)?;
+            }
             if self.metadata.write(Vhost::delete(name, stored.mod_revision)).by(actor.name()).await?.changed() {
                 tracing::info!(%actor, vhost = name, "vhost deleted");
                 return Ok(());

@@ -3,6 +3,7 @@
 //! Normally the successor waits for its end. It cannot wait for a node that is stalled or cut off, and records the
 //! takeover in the metadata instead: at once if it has a will, and otherwise with its first write.
 
+use warren_broker::events::Attributed;
 use warren_metastore::machine::Write;
 use warren_metastore::records::{MqttSession, MqttTakeover};
 use warren_metastore::tree::Tree;
@@ -46,7 +47,7 @@ impl Connection {
     /// Applies writes as one command, unless this connection was replaced.
     pub(super) async fn write(&mut self, mut writes: Vec<Write>) -> Result<(), Fault> {
         writes.insert(0, self.fence());
-        self.mqtt.write(writes).await?;
+        self.mqtt.write(writes).by(&self.caller.user.name).await?;
         self.fenced();
         Ok(())
     }
@@ -54,7 +55,7 @@ impl Connection {
     /// The same, and creates the session's record anew, so that earlier connections can no longer change it.
     pub(super) async fn acquire(&mut self, mut writes: Vec<Write>, record: MqttSession) -> Result<(), Fault> {
         writes.insert(0, self.fence());
-        self.record = Some(self.mqtt.acquire(writes, record).await?);
+        self.record = Some(self.mqtt.acquire(writes, record).by(&self.caller.user.name).await?);
         self.fenced();
         Ok(())
     }

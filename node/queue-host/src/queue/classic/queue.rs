@@ -48,6 +48,8 @@ pub(super) struct State {
     pub outlet_busy: bool,
     /// When dead letters first met the node's shutdown.
     pub stopping_since: Option<Instant>,
+    /// Messages that were dropped ahead of the deletion of its record.
+    discarded: u64,
     timer: Option<Timer>,
 }
 
@@ -114,7 +116,7 @@ impl ClassicQueue {
     pub fn follow_up(self: &Arc<Self>, state: &mut State, now_ms: u64) {
         // A durable queue outlives its retirement if the node restarts before the record is deleted.
         if state.phase == Phase::Deleted || state.phase == Phase::Retired && !self.record.durable {
-            state.machine.purge();
+            state.discarded += state.machine.purge();
         }
         state.advance(now_ms);
         let mut unused = state.machine.expires_at().is_some_and(|due_ms| due_ms <= now_ms);
@@ -184,6 +186,10 @@ impl ClassicQueue {
     pub fn delete(self: Arc<Self>) {
         let mut state = self.state.lock();
         state.phase = Phase::Deleted;
+        if !self.cx.metadata.has_queue(self.record.group) {
+            let messages = state.discarded + state.machine.overview().messages;
+            self.cx.metadata.events().deletions.report(&self.record, messages);
+        }
         state.sessions.iter().for_each(|session| self.send(*session, QueueEvent::Eol));
         if state.machine.overview().messages > LONG_QUEUE {
             let queue = Arc::clone(&self);

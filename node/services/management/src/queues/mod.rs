@@ -48,6 +48,11 @@ pub struct QueueInfo {
     pub members: Vec<String>,
     pub online: Vec<String>,
     pub state: QueueState,
+    pub paused: bool,
+    pub paused_by: Option<String>,
+    /// Wall clock ms.
+    pub paused_at: Option<u64>,
+    pub protected_from_deletion: bool,
     /// Absent if the queue was not asked or is unavailable.
     #[serde(flatten)]
     pub counts: Option<QueueCounts>,
@@ -245,8 +250,13 @@ pub fn info(broker: &Broker, target: &QueueTarget, stats: Option<&QueueStats>) -
     let leader = broker.leader_of(target).filter(|node| peers::is_up(broker, *node));
     let owner = record.exclusive_owner;
     let policies = broker.metadata().queue_policies(&target.vhost, &target.name, target.kind);
+    let pause = Some(record.pause()).filter(|pause| pause.is_paused());
     QueueInfo {
         name: target.name.to_string(),
+        paused: pause.is_some(),
+        paused_at: pause.as_ref().map(|pause| pause.at_ms),
+        paused_by: pause.map(|pause| pause.user),
+        protected_from_deletion: broker.metadata().protecting_policy(&record).is_some(),
         durable: record.durable,
         auto_delete: record.auto_delete,
         arguments: encoded(&record.arguments),

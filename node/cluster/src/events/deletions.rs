@@ -1,0 +1,131 @@
+//! Logs each queue that is deleted with messages, whatever deleted it.
+//!
+//! Only the queue's nodes know how many messages it had, and only the node that proposed the command knows for whom. So
+//! proposers remember their latest deletions, and a node that drops messages asks them. Empty queues cause no traffic.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use warren_metastore::records::Queue;
+use warren_proto::ids::{GroupId, NodeId};
+use warren_raft::transport::{CallTarget, Transport};
+
+use super::INTERNAL_USER;
+use crate::metadata::Metadata;
+use crate::peer_calls::{Callers, PeerCalls, reply_json};
+
+const DELETERS: &str = "queues/deleters";
+/// Deletions that a node remembers, and that wait for their user: enough for a large virtual host.
+const MAX_DELETIONS: usize = 1 << 15;
+/// The proposer may apply the command later than this node, so it is asked after each of these delays.
+const DELAYS_MS: [u64; 3] = [0, 100, 1000];
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Messages that went with their queue. It is logged when it is dropped, so also if the node stops first.
+#[derive(Debug)]
+struct Deletion {
+    group: GroupId,
+    vhost: Arc<str>,
+    queue: Arc<str>,
+    messages: u64,
+    /// What it means if the broker itself deleted the queue.
+    lifetime: &'static str,
+    user: Option<String>,
+}
+
+impl Drop for Deletion {
+    fn drop(&mut self) {
+        let (queue, vhost, user) = (&*self.queue, &*self.vhost, self.user.as_deref().unwrap_or("unknown"));
+        let cause = (user == INTERNAL_USER).then_some(self.lifetime);
+        tracing::warn!(queue, vhost, messages = self.messages, user, cause, "queue deleted with messages");
+    }
+}
+
+/// What this node knows of recent deletions.
+#[derive(Debug, Default)]
+pub struct Deletions {
+    proposed: Mutex<VecDeque<(GroupId, Arc<str>)>>,
+    unattributed: Mutex<Vec<Deletion>>,
+    reported: Notify,
+}
+
+impl Deletions {
+    /// Notes who deleted a queue through this node.
+    pub fn attribute(&self, group: GroupId, user: Arc<str>) {
+        let mut proposed = self.proposed.lock();
+        if proposed.len() == MAX_DELETIONS {
+            proposed.pop_front();
+        }
+        proposed.push_back((group, user));
+    }
+
+    /// This node drops its copy of a deleted queue. Never waits.
+    pub fn report(&self, queue: &Queue, messages: u64) {
+        if messages == 0 {
+            return;
+        }
+        let lifetime = match queue.exclusive_owner {
+            Some(_) => "exclusive",
+            None if queue.auto_delete => "auto-delete",
+            None => "expired",
+        };
+        let (group, vhost, queue) = (queue.group, Arc::clone(&queue.vhost), Arc::clone(&queue.name));
+        let user = self.proposed.lock().iter().rfind(|(own, _)| *own == group).map(|(_, user)| user.to_string());
+        let deletion = Deletion { group, vhost, queue, messages, lifetime, user };
+        let mut unattributed = self.unattributed.lock();
+        if deletion.user.is_none() && unattributed.len() < MAX_DELETIONS {
+            unattributed.push(deletion);
+            self.reported.notify_one();
+        }
+    }
+
+    /// Tells other nodes who deleted their queues.
+    pub fn register_calls(self: &Arc<Self>, calls: &PeerCalls) {
+        calls.register(DELETERS, Callers::Nodes, Arc::downgrade(self), |deletions, payload, replies| async move {
+            let users = deletions.users_of(&serde_json::from_slice(&payload).unwrap_or_default());
+            reply_json(&users, &replies).await;
+        });
+    }
+
+    fn users_of(&self, groups: &BTreeSet<u64>) -> Vec<(u64, String)> {
+        let proposed = self.proposed.lock();
+        let asked = proposed.iter().filter(|(group, _)| groups.contains(&group.0));
+        asked.map(|(group, user)| (group.0, user.to_string())).collect()
+    }
+
+    /// Finds the users of the deletions that other nodes proposed. Runs for as long as the node.
+    pub async fn run(me: NodeId, metadata: Metadata, transport: Transport) {
+        let deletions = &metadata.events().deletions;
+        loop {
+            deletions.reported.notified().await;
+            let reported = std::mem::take(&mut *deletions.unattributed.lock());
+            let mut open: BTreeMap<u64, Deletion> = reported.into_iter().map(|one| (one.group.0, one)).collect();
+            for delay_ms in DELAYS_MS {
+                if open.is_empty() {
+                    break;
+                }
+                tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+                let groups = Bytes::from(serde_json::to_vec(&Vec::from_iter(open.keys())).unwrap_or_default());
+                let peers: Vec<NodeId> = metadata.nodes().iter().map(|node| node.id).filter(|id| *id != me).collect();
+                let replies =
+                    futures_util::future::join_all(peers.into_iter().map(|node| ask(&transport, node, groups.clone())))
+                        .await;
+                for (group, user) in replies.into_iter().flatten().flatten() {
+                    if let Some(deletion) = &mut open.remove(&group) {
+                        deletion.user = Some(user);
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// A node of 0.2 refuses the method, which is like knowing nothing.
+async fn ask(transport: &Transport, node: NodeId, groups: Bytes) -> Option<Vec<(u64, String)>> {
+    let reply = transport.call(CallTarget::Node(node), DELETERS, groups, REPLY_TIMEOUT).await.ok()?.one().await.ok()?;
+    serde_json::from_slice(&reply).ok()
+}
