@@ -12,6 +12,7 @@ use warren_management::{
     members, migration, topology, vhosts,
 };
 use warren_proto::ids::GroupId;
+use warren_queue_jobs::{self as jobs, Spec};
 
 use super::response::{Outcome, Response, done, listing, reply, rows, rows_with_json_text, text, value};
 use super::state::NodeState;
@@ -226,6 +227,18 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         "purge_queue" => queues::purge(broker, request).await,
         "peek" => queues::peek(broker, request).await,
         "delete_queue" => queues::delete(broker, request).await,
+
+        // Pauses and jobs.
+        "pause" | "resume" => {
+            reply(broker.topology().set_paused(OPERATOR, vhost, arg("queue")?, command == "pause").await)
+        }
+        "start_job" => {
+            reply(jobs::start(broker, OPERATOR, vhost, arg("queue")?, Spec::parse(request.document("spec")?)?).await)
+        }
+        "get_job" => reply(jobs::find(broker, OPERATOR, vhost, arg("queue")?, request.optional("id")).await),
+        "cancel_job" => reply(jobs::cancel(broker, OPERATOR, vhost, arg("queue")?, request.optional("id")).await),
+        "list_jobs" => listing(jobs::list(broker, OPERATOR, vhost).await?, "nodes"),
+        jobs::COMMAND => reply(jobs::serve(broker, request).await),
 
         // For `warren migrate`.
         "prune_queue" => reply(management::prune::queue(broker, OPERATOR, vhost, arg("name")?, timeout).await),

@@ -144,6 +144,12 @@ const OPTIONS: &[(&str, Option<char>, bool)] = &[
     ("json", None, true),
     ("pem", None, true),
     ("pem-file", None, true),
+    ("to", None, true),
+    ("count", None, true),
+    ("rate", None, true),
+    ("reason", None, true),
+    ("origin", None, true),
+    ("header", None, true),
 ];
 
 /// Whether a value follows a command's option.
@@ -183,7 +189,11 @@ pub fn parse(words: impl IntoIterator<Item = String>) -> Result<Arguments, Usage
         if !global(&mut arguments.globals, &name, attached.as_deref(), &mut value)? {
             match OPTIONS.iter().find(|(long, short, _)| is_option(&name, long, *short)) {
                 Some((long, _, true)) => {
-                    let value = value()?;
+                    let mut value = value()?;
+                    // Dropping an earlier condition would select more than was meant. No argument has a NUL.
+                    if let Some(earlier) = arguments.options.get(long).filter(|_| *long == "header") {
+                        value = format!("{earlier}\0{value}");
+                    }
                     arguments.options.insert(long, value);
                 }
                 Some((long, _, false)) => {

@@ -13,6 +13,7 @@ mod error;
 mod eval;
 mod force_boot;
 mod format;
+mod jobs;
 mod limits;
 mod meanings;
 pub mod migrate;
@@ -103,7 +104,9 @@ pub fn run(tool: Tool, words: impl IntoIterator<Item = String>) -> Exit {
         return Exit::Ok;
     }
     match Call::new(command, arguments) {
-        Ok(call) if call.globals.dry_run => call.rehearse(),
+        Ok(call) if call.globals.dry_run && !matches!(command.kind, Kind::Own(commands::Own::Job(_))) => {
+            call.rehearse()
+        }
         Ok(call) => call.run(tool),
         Err(Refused::Usage(error)) => usage::wrong(Some(command), &error.to_string()),
         Err(Refused::Data(why)) => {

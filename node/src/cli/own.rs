@@ -57,6 +57,7 @@ pub async fn run(call: &Call, own: Own) -> Exit {
         Own::ImportDefinitions => definitions::import(call).await,
         Own::ListLimits => limits::list(call).await,
         Own::Plugins => super::plugins::run(call).await,
+        Own::Job(action) => super::jobs::run(call, action).await,
         Own::Eval => super::eval::run(call).await,
         Own::Report => report::report(call).await,
         Own::CheckPortConnectivity => connectivity::check(call).await,

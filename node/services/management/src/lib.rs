@@ -31,7 +31,7 @@ pub mod messages;
 pub mod metrics;
 pub mod migration;
 pub mod node;
-mod peers;
+pub mod peers;
 mod pid;
 pub mod policies;
 pub mod policy_preview;

@@ -103,17 +103,28 @@ pub(crate) async fn ask<T: DeserializeOwned>(
 /// Extends this node's items with those of all other running nodes.
 pub(crate) async fn list<T: DeserializeOwned>(
     broker: &Broker,
-    mut items: Vec<T>,
+    items: Vec<T>,
     command: &'static str,
     timeout: Duration,
 ) -> Listing<T> {
-    let gathered = gather::<Vec<T>>(broker, &all(broker), command, Request::default(), timeout).await;
+    list_with(broker, items, command, Request::default(), timeout).await
+}
+
+/// The same for a command with arguments.
+pub async fn list_with<T: DeserializeOwned>(
+    broker: &Broker,
+    mut items: Vec<T>,
+    command: &'static str,
+    request: Request,
+    timeout: Duration,
+) -> Listing<T> {
+    let gathered = gather::<Vec<T>>(broker, &all(broker), command, request, timeout).await;
     items.extend(gathered.replies.into_iter().flat_map(|(_, items)| items));
     Listing { items, unresponsive: names(broker, &gathered.unresponsive) }
 }
 
 /// Runs a command on another node and relays its progress, result and error.
-pub(crate) async fn forward<T: DeserializeOwned>(
+pub async fn forward<T: DeserializeOwned>(
     broker: &Broker,
     node: NodeId,
     command: &str,

@@ -3,6 +3,7 @@
 mod clients;
 mod cluster;
 mod health;
+mod jobs;
 mod node;
 mod offline;
 mod plugins;
@@ -104,6 +105,8 @@ pub enum Own {
     Plugins,
     /// Answers the Erlang expressions of common probes.
     Eval,
+    /// Starts a job on a queue, and follows it.
+    Job(warren_queue_jobs::Action),
     /// Usage.
     Help,
 }
@@ -222,7 +225,7 @@ const QUEUES: &[Tool] = &[Tool::Queues];
 const UPGRADE: &[Tool] = &[Tool::Upgrade];
 
 /// The commands by topic, in the order of the help.
-pub fn groups() -> [(&'static str, &'static [Command]); 15] {
+pub fn groups() -> [(&'static str, &'static [Command]); 16] {
     [
         ("Node", node::COMMANDS),
         ("Health checks", health::COMMANDS),
@@ -233,6 +236,7 @@ pub fn groups() -> [(&'static str, &'static [Command]); 15] {
         ("Policies and parameters", policies::COMMANDS),
         ("Shovels and federation", shovels::COMMANDS),
         ("Queues, exchanges and bindings", topology::COMMANDS),
+        ("Pauses and redrives", jobs::COMMANDS),
         ("Clients", clients::COMMANDS.as_slice()),
         ("Quorum queue replicas", replicas::COMMANDS),
         ("Streams", streams::COMMANDS),

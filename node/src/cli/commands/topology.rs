@@ -60,6 +60,8 @@ pub const COMMANDS: &[Command] = &[
                 "consumer_capacity",
                 "memory",
                 "state",
+                "paused",
+                "protected_from_deletion",
                 "type",
                 "leader",
                 "members",

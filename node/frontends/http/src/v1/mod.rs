@@ -18,6 +18,7 @@ mod overview;
 mod parameters;
 mod permissions;
 mod policies;
+mod queue_actions;
 mod queue_views;
 mod queues;
 mod replicas;
@@ -47,6 +48,7 @@ pub fn routes() -> Vec<Route> {
         shovels::routes(),
         exchanges::routes(),
         queues::routes(),
+        queue_actions::routes(),
         replicas::routes(),
         streams::routes(),
         bindings::routes(),

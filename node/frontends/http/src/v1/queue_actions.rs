@@ -1,0 +1,61 @@
+//! Pausing a queue, and the jobs that redrive, move or delete its messages.
+
+use axum::http::StatusCode;
+use serde_json::{Value, json};
+use warren_queue_jobs::{self as jobs, Spec};
+
+use super::queues::existing;
+use crate::Role::Management;
+use crate::{Call, Result, Route, no_content, ok, reply};
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::new("PUT /queues/{vhost}/{queue}/pause", Management, "Pause deliveries", |call| pause(call, true)),
+        Route::new("DELETE /queues/{vhost}/{queue}/pause", Management, "Resume deliveries", |call| pause(call, false)),
+        Route::new("POST /queues/{vhost}/{queue}/jobs", Management, "Redrive, move or delete messages", start).body(&[
+            "action:redrive|move|delete",
+            "to:string?",
+            "count:integer?",
+            "rate:integer?",
+            "reason:rejected|expired|maxlen|delivery_limit?",
+            "origin:string?",
+            "headers:object?",
+            "dry_run:boolean?",
+        ]),
+        Route::new("GET /queues/{vhost}/{queue}/jobs", Management, "List a queue's running and recent jobs", list),
+        Route::new("GET /queues/{vhost}/{queue}/jobs/{id}", Management, "Get a job's progress", get),
+        Route::new("DELETE /queues/{vhost}/{queue}/jobs/{id}", Management, "Cancel a job", cancel),
+    ]
+}
+
+async fn pause(call: Call, paused: bool) -> Result {
+    let queue = existing(&call).await?;
+    call.broker.topology().set_paused(&call.actor(), &queue.vhost, &queue.name, paused).await?;
+    no_content()
+}
+
+async fn start(call: Call) -> Result {
+    let queue = existing(&call).await?;
+    let spec = Spec::parse(Value::Object(call.json()?.0))?;
+    let job = jobs::start(&call.broker, &call.actor(), &queue.vhost, &queue.name, spec).await?;
+    Ok(reply::json(StatusCode::CREATED, &json!(job)))
+}
+
+async fn list(call: Call) -> Result {
+    let queue = existing(&call).await?;
+    let mut jobs = jobs::list(&call.broker, &call.actor(), &queue.vhost).await?.items;
+    jobs.retain(|job| *job.queue == *queue.name);
+    ok(json!(jobs))
+}
+
+async fn get(call: Call) -> Result {
+    let [vhost, queue, id] = ["vhost", "queue", "id"].map(|name| call.param(name));
+    let job = jobs::find(&call.broker, &call.actor(), vhost, queue, Some(id)).await?;
+    ok(json!(job))
+}
+
+async fn cancel(call: Call) -> Result {
+    let [vhost, queue, id] = ["vhost", "queue", "id"].map(|name| call.param(name));
+    jobs::cancel(&call.broker, &call.actor(), vhost, queue, Some(id)).await?;
+    no_content()
+}

@@ -1,0 +1,76 @@
+//! Why a job does not start, fails, or leaves a message behind.
+
+use warren_broker::BrokerError;
+use warren_broker::queue::cursor::CursorError;
+use warren_management::{Code, Error};
+
+#[derive(Debug, thiserror::Error)]
+pub enum JobError {
+    #[error("a move needs `to`, the queue to move to")]
+    NoTarget,
+    #[error("a deletion takes no `to`")]
+    TargetOfDeletion,
+    #[error("`{field}` must be greater than 0")]
+    Zero { field: &'static str },
+    #[error("the filter takes more than {limit} bytes")]
+    LongFilter { limit: usize },
+    #[error("queue '{queue}' is of type {kind}: messages can be taken only from classic and quorum queues")]
+    QueueType { queue: String, kind: &'static str },
+    #[error("job {id} is running on this queue: wait for it, or cancel it")]
+    Busy { id: String },
+    #[error("the queue's node already runs {limit} jobs")]
+    TooMany { limit: usize },
+    #[error("no running node knows this job. If its node has stopped, the remaining messages are still in the queue")]
+    Unknown,
+    #[error("the queue has no reachable leader")]
+    NoLeader,
+    #[error("no reply from {}", nodes.join(", "))]
+    Unresponsive { nodes: Vec<String> },
+    #[error("the job was interrupted")]
+    Interrupted,
+    #[error(transparent)]
+    Target(#[from] Skip),
+    #[error(transparent)]
+    Cursor(#[from] CursorError),
+    #[error(transparent)]
+    Broker(#[from] BrokerError),
+}
+
+/// Why a selected message was not moved or deleted.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum Skip {
+    #[error("not a dead letter")]
+    NeverDied,
+    #[error("not a readable message")]
+    Malformed,
+    #[error("no longer waiting in the queue")]
+    Taken,
+    #[error("the target is the queue itself")]
+    SameQueue,
+    #[error("queue '{queue}' does not exist")]
+    Missing { queue: String },
+    #[error("queue '{queue}' is internal, and takes no moved messages")]
+    Internal { queue: String },
+    #[error("queue '{queue}' is full")]
+    Full { queue: String },
+    #[error("queue '{queue}' is unavailable")]
+    Unavailable { queue: String },
+}
+
+impl From<JobError> for Error {
+    fn from(error: JobError) -> Self {
+        let code = match error {
+            JobError::Broker(error) | JobError::Cursor(CursorError::Queue(error)) => return error.into(),
+            JobError::NoTarget
+            | JobError::TargetOfDeletion
+            | JobError::Zero { .. }
+            | JobError::LongFilter { .. }
+            | JobError::QueueType { .. }
+            | JobError::Target(_) => Code::Invalid,
+            JobError::Busy { .. } | JobError::TooMany { .. } | JobError::Interrupted => Code::Unavailable,
+            JobError::Unknown => Code::NotFound,
+            JobError::NoLeader | JobError::Unresponsive { .. } | JobError::Cursor(_) => Code::Timeout,
+        };
+        Error::new(code, error.to_string())
+    }
+}

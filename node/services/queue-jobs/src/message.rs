@@ -1,0 +1,85 @@
+//! Whether a job selects a message, and the copy that it publishes.
+
+use warren_broker::publisher::adopt_deaths;
+use warren_broker::{Attributes, QueuedMessage};
+use warren_proto::message::{Format, Message, annotations};
+use warren_proto::table::{FieldTable, FieldValue, ValueRef};
+
+use crate::spec::{Action, Spec};
+
+/// A waiting message with its history.
+pub struct Candidate {
+    message: Message,
+    /// The value of `x-death`, if the broker wrote it. A publisher's own header would let it choose any queue for a redrive.
+    deaths: Option<FieldValue>,
+}
+
+impl Candidate {
+    pub fn new(message: Message) -> Self {
+        let deaths = message.is_dead_lettered().then(|| message.header("x-death")?.to_value().ok()).flatten();
+        Candidate { message, deaths }
+    }
+
+    /// The newest first.
+    fn deaths(&self) -> &[FieldValue] {
+        self.deaths.as_ref().and_then(FieldValue::as_array).unwrap_or_default()
+    }
+
+    fn last_death(&self, field: &str) -> Option<&FieldValue> {
+        self.deaths().first()?.as_table()?.get(field)
+    }
+
+    /// The queue that it last died in.
+    pub fn origin(&self) -> Option<&str> {
+        self.last_death("queue")?.as_str()
+    }
+
+    pub fn matches(&self, spec: &Spec) -> bool {
+        spec.reason.is_none_or(|reason| self.last_death("reason").and_then(FieldValue::as_str) == Some(reason.name()))
+            && spec.origin.as_deref().is_none_or(|origin| self.origin() == Some(origin))
+            && spec.headers.iter().flatten().all(|(name, text)| self.has_header(name, text))
+    }
+
+    fn has_header(&self, name: &str, text: &str) -> bool {
+        let has = |message: &Message| message.header(name).is_some_and(|value| reads_as(value, text));
+        // Operators take headers from a peek, which shows the messages of all protocols as AMQP 0-9-1.
+        has(&self.message) || has(&self.message.clone().into_amqp091())
+    }
+
+    /// `None` if it is malformed. The copy has no failed deliveries, and its time to live starts anew.
+    pub fn copy(&self, action: Action) -> Option<QueuedMessage> {
+        let mut message = match (action, self.last_address()) {
+            (Action::Redrive, Some((exchange, key))) => self.message.readdressed(exchange, key),
+            _ => self.message.clone(),
+        };
+        if message.format() == Format::Legacy && message.is_dead_lettered() {
+            // A message with annotations has its history there, and not in its headers.
+            message = adopt_deaths(message.with_annotations(&FieldTable::new())).ok()?;
+        }
+        let mut noted = message.annotations().to_table().ok()?;
+        let moves = noted.get(annotations::MOVES).and_then(FieldValue::as_int).unwrap_or(0);
+        noted.set(annotations::MOVES, moves.saturating_add(1));
+        noted.set(annotations::HANDLED_DEATHS, self.deaths().len() as i64);
+        let message = message.with_annotations(&noted);
+        let attributes =
+            Attributes { delivery_count: 0, priority: message.priority(), ttl_ms: message.expiration_ms() };
+        Some(QueuedMessage { head: message.head().clone(), body: message.body().clone(), attributes })
+    }
+
+    /// Its exchange and routing key before it last died.
+    fn last_address(&self) -> Option<(&str, &[u8])> {
+        let FieldValue::LongStr(key) = self.last_death("routing-keys")?.as_array()?.first()? else { return None };
+        Some((self.last_death("exchange")?.as_str()?, &key[..]))
+    }
+}
+
+fn reads_as(value: ValueRef<'_>, text: &str) -> bool {
+    match value {
+        ValueRef::LongStr(bytes) | ValueRef::ByteArray(bytes) => bytes == text.as_bytes(),
+        ValueRef::Bool(flag) => text.parse() == Ok(flag),
+        ValueRef::Timestamp(seconds) => text.parse() == Ok(seconds),
+        ValueRef::F32(number) => text.parse() == Ok(number),
+        ValueRef::F64(number) => text.parse() == Ok(number),
+        other => other.as_int().is_some_and(|number| text.parse() == Ok(number)),
+    }
+}

@@ -1,0 +1,179 @@
+//! The task of one job: page by page it selects, copies, and deletes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+use warren_broker::Broker;
+use warren_broker::operations::admin::check_unprotected;
+use warren_broker::queue::cursor::Cursor;
+use warren_metastore::projections::QueueTarget;
+use warren_proto::message::Message;
+
+use crate::error::{JobError, Skip};
+use crate::job::{Job, State};
+use crate::message::Candidate;
+use crate::registry::{Registry, Running};
+use crate::sender::{self, Outgoing, Sender};
+use crate::spec::{Action, Spec};
+
+/// A page is also the most that a crash leaves in both queues.
+const PAGE_MESSAGES: usize = 1000;
+const PAGE_BYTES: usize = 1 << 20;
+/// A rate is spread over so many batches a second.
+const BATCHES_PER_SECOND: u32 = 10;
+const ALARM_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Starts a job on a queue of this node. The caller has authorised it.
+pub async fn spawn(broker: &Arc<Broker>, queue: Arc<QueueTarget>, user: String, spec: Spec) -> Result<Job, JobError> {
+    let cursor = broker.cursor(Arc::clone(&queue)).await?;
+    let job = Job {
+        id: format!("{:016x}", warren_env::random::id()),
+        vhost: queue.vhost.to_string(),
+        queue: queue.name.to_string(),
+        node: broker.name().to_owned(),
+        user,
+        spec: spec.clone(),
+        state: State::Running,
+        blocked: false,
+        error: None,
+        started_at: warren_env::time::wall_ms(),
+        finished_at: None,
+        total: cursor.total(),
+        scanned: 0,
+        processed: 0,
+        skipped: 0,
+        skip_reasons: Default::default(),
+    };
+    let running = broker.service::<Registry>().add(job.clone())?;
+    let mut worker = Worker { broker: Arc::clone(broker), queue, spec, cursor, sender: Sender::open(broker), running };
+    tokio::spawn(async move {
+        let outcome = worker.run().await;
+        worker.sender.close();
+        worker.running.end(outcome);
+    });
+    Ok(job)
+}
+
+/// What was selected from a page.
+#[derive(Default)]
+struct Batch {
+    scanned: usize,
+    ids: Vec<u64>,
+    /// One for each id, unless they are to be deleted.
+    copies: Vec<Outgoing>,
+}
+
+struct Worker {
+    broker: Arc<Broker>,
+    queue: Arc<QueueTarget>,
+    spec: Spec,
+    cursor: Cursor,
+    sender: Sender,
+    running: Running,
+}
+
+impl Worker {
+    async fn run(&mut self) -> Result<State, JobError> {
+        let rate = self.spec.rate.filter(|_| !self.spec.dry_run);
+        let per_batch = rate.map_or(PAGE_MESSAGES as u64, |rate| rate.div_ceil(BATCHES_PER_SECOND).into());
+        let (mut left, mut scanned) = (self.spec.count.unwrap_or(u64::MAX), 0);
+        while left > 0 {
+            if self.running.is_cancelled() {
+                return Ok(State::Cancelled);
+            }
+            let is_blocked =
+                self.spec.action != Action::Delete && !self.spec.dry_run && !self.broker.alarms().now().is_empty();
+            self.running.update(|job| job.blocked = is_blocked);
+            if is_blocked {
+                tokio::time::sleep(ALARM_POLL_INTERVAL).await;
+                continue;
+            }
+            let (began, quota) = (Instant::now(), per_batch.min(left) as usize);
+            // What a batch leaves of its page is read again, so a page is about as long as the last one had to be.
+            let limit = quota.max(2 * scanned).min(PAGE_MESSAGES);
+            let mut charge = self.broker.sessions().budget().forwarding.charge(0);
+            let page = self.cursor.page(limit, if charge.is_spent() { 0 } else { PAGE_BYTES }).await?;
+            if page.is_empty() {
+                break;
+            }
+            charge.set(page.iter().map(|(_, container)| container.len()).sum());
+            let batch = self.select(page, quota);
+            let selected = batch.ids.len() as u64;
+            (left, scanned) = (left - selected, batch.scanned);
+            self.carry_out(batch).await?;
+            drop(charge);
+            if let Some(to) = &self.spec.to {
+                self.target(to)?;
+            }
+            if let Some(rate) = rate {
+                tokio::time::sleep_until(began + Duration::from_secs(selected) / rate).await;
+            }
+        }
+        Ok(State::Completed)
+    }
+
+    /// Moves the cursor over a page, until `quota` messages are selected.
+    fn select(&mut self, page: Vec<(u64, Bytes)>, quota: usize) -> Batch {
+        let mut batch = Batch::default();
+        for (id, container) in page {
+            if batch.ids.len() == quota {
+                break;
+            }
+            self.cursor.pass(id);
+            batch.scanned += 1;
+            if let Err(skip) = self.consider(id, container, &mut batch) {
+                self.running.update(|job| job.skip(&skip));
+            }
+        }
+        self.running.update(|job| {
+            job.scanned += batch.scanned as u64;
+            // Consumers may have requeued messages that they held at the start.
+            job.total = job.total.max(job.scanned);
+        });
+        batch
+    }
+
+    fn consider(&self, id: u64, container: Bytes, batch: &mut Batch) -> Result<(), Skip> {
+        let candidate = Candidate::new(Message::parse(container).map_err(|_| Skip::Malformed)?);
+        if !candidate.matches(&self.spec) {
+            return Ok(());
+        }
+        if self.spec.action != Action::Delete {
+            let target = self.target(self.spec.to.as_deref().or(candidate.origin()).ok_or(Skip::NeverDied)?)?;
+            let message = candidate.copy(self.spec.action).ok_or(Skip::Malformed)?;
+            batch.copies.push(Outgoing { id, target, message });
+        }
+        batch.ids.push(id);
+        Ok(())
+    }
+
+    fn target(&self, name: &str) -> Result<Arc<QueueTarget>, Skip> {
+        self.sender.refusal(name).map_or_else(|| sender::target(&self.broker, &self.queue, name), Err)
+    }
+
+    async fn carry_out(&mut self, Batch { ids, copies, .. }: Batch) -> Result<(), JobError> {
+        let selected = ids.len() as u64;
+        if self.spec.dry_run || ids.is_empty() {
+            self.count(selected, &[]);
+        } else if self.spec.action == Action::Delete {
+            // A policy that is set meanwhile saves the rest.
+            check_unprotected(self.broker.metadata(), &self.queue.record())?;
+            let deleted = self.cursor.delete(ids.into_iter().collect()).await?;
+            self.count(deleted, &vec![Skip::Taken; (selected - deleted) as usize]);
+        } else {
+            let (confirmed, skips) = self.sender.send(copies).await;
+            self.count(confirmed.len() as u64, &skips);
+            self.cursor.delete(confirmed.into_iter().collect()).await?;
+        }
+        Ok(())
+    }
+
+    fn count(&self, processed: u64, skips: &[Skip]) {
+        self.running.update(|job| {
+            job.processed += processed;
+            skips.iter().for_each(|skip| job.skip(skip));
+        });
+    }
+}

@@ -1,0 +1,84 @@
+//! Pausing queues, and redriving, moving and deleting messages.
+
+use warren_queue_jobs::Action;
+
+use super::{Command, Kind, Own, QUEUES, Tool, command};
+
+const OPTIONS: &[&str] = &["to", "count", "rate", "reason", "origin", "header", "no-wait"];
+const MEANINGS: &[(&str, &str)] = &[
+    ("to", "Queue that gets the messages, in the same virtual host"),
+    ("count", "Takes at most this many messages, the oldest first"),
+    ("rate", "Takes at most this many messages per second"),
+    ("reason", "Selects by the last death: `rejected`, `expired`, `maxlen` or `delivery_limit`"),
+    ("origin", "Selects the messages that last died in this queue"),
+    ("header", "Selects by a header, as `NAME=VALUE`; may be repeated"),
+    ("no-wait", "Returns once the job has started"),
+];
+
+const fn job(name: &'static str, banner: &'static str, action: Action) -> Command {
+    // A deletion has no `--to`.
+    let from = matches!(action, Action::Delete) as usize;
+    command(name, &["queue"], banner, Kind::Own(Own::Job(action)))
+        .of(QUEUES)
+        .options(OPTIONS.split_at(from).1)
+        .meanings(MEANINGS.split_at(from).1)
+}
+
+pub const COMMANDS: &[Command] = &[
+    command("pause", &["queue"], "Pausing queue '{queue}' in vhost '{vhost}' ...", Kind::Done(""))
+        .of(QUEUES)
+        .within(60)
+        .about("Stops a queue's deliveries while publishes go on")
+        .example("orders"),
+    command("resume", &["queue"], "Resuming queue '{queue}' in vhost '{vhost}' ...", Kind::Done(""))
+        .of(QUEUES)
+        .within(60)
+        .about("Continues the deliveries of a paused queue")
+        .example("orders"),
+    job("redrive", "Redriving messages of queue '{queue}' in vhost '{vhost}' ...", Action::Redrive)
+        .about("Returns dead letters to the queues that they died in")
+        .example("orders.dead --reason rejected --rate 100"),
+    job("move_messages", "Moving messages of queue '{queue}' in vhost '{vhost}' ...", Action::Move)
+        .about("Moves selected messages to the queue that `--to` names")
+        .example("orders --to parked --header tenant=acme"),
+    job("delete_messages", "Deleting messages of queue '{queue}' in vhost '{vhost}' ...", Action::Delete)
+        .about("Deletes selected messages")
+        .example("orders.dead --reason expired"),
+    command(
+        "list_jobs",
+        &[],
+        "Listing jobs for vhost {vhost} ...",
+        Kind::Listing {
+            columns: &[
+                "id",
+                "queue",
+                "action",
+                "state",
+                "total",
+                "scanned",
+                "processed",
+                "skipped",
+                "dry_run",
+                "to",
+                "user",
+                "node",
+                "blocked",
+                "error",
+            ],
+            default: &["id", "queue", "action", "dry_run", "state", "total", "processed", "skipped"],
+        },
+    )
+    .of(&[Tool::Queues, Tool::Diagnostics])
+    .within(60)
+    .about("Lists running and recent redrives, moves and deletions of messages"),
+    command(
+        "cancel_job",
+        &["queue", "id?"],
+        "Cancelling the job on queue '{queue}' in vhost '{vhost}' ...",
+        Kind::Result("Job {id} is {state} after {processed} messages"),
+    )
+    .of(QUEUES)
+    .within(60)
+    .about("Stops a redrive, move or deletion of messages")
+    .example("orders.dead"),
+];
