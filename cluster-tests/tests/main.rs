@@ -51,6 +51,7 @@ mod online_migration;
 mod perf;
 mod policies;
 mod probes;
+mod queue_actions;
 mod quorum_queues;
 mod rabbitmq;
 mod real_disks;

@@ -34,6 +34,8 @@ pub enum Defect {
     SettleDeadLetters,
     /// Quorum queues ignore delays, deduplication keys and groups
     IgnoreHandling,
+    /// A redrive or move deletes messages before their copies are confirmed
+    DeleteUnconfirmed,
 }
 
 impl Defect {
@@ -52,6 +54,7 @@ impl Defect {
             Defect::TwoActive => std::mem::forget(break_rule(Rule::TwoActive)),
             Defect::QuiescingServed => std::mem::forget(break_rule(Rule::QuiescingServed)),
             Defect::IgnoreHandling => set("defect.ignore_handling"),
+            Defect::DeleteUnconfirmed => set("defect.delete_unconfirmed"),
             Defect::Unmarked => set("defect.unmarked"),
             Defect::SendRefused => set("defect.send_refused"),
             Defect::SettleDeadLetters => set("defect.settle_dead_letters"),

@@ -25,14 +25,23 @@ pub struct Control {
     pub stop: Notify,
 }
 
-/// The one management call that nodes make among themselves here.
-struct Shovels(Arc<Control>);
+/// The management calls that nodes make among themselves here.
+struct Admin(Arc<Control>);
 
-impl CallHandler for Shovels {
+impl CallHandler for Admin {
     fn call(&self, call: IncomingCall, replies: Replies) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
         Box::pin(async move {
             let broker = self.0.broker.get().and_then(Weak::upgrade);
             let request = serde_json::from_slice(&call.payload).ok();
+            if let Some((broker, request)) = broker.as_ref().zip(request.as_ref())
+                && call.method.ends_with(warren_queue_jobs::COMMAND)
+            {
+                match warren_queue_jobs::serve(broker, request).await {
+                    Ok(value) => _ = replies.send(serde_json::to_vec(&Reply::Ok(value)).expect("it is JSON")).await,
+                    Err(error) => replies.fail(error.code.word(), error.message).await,
+                }
+                return;
+            }
             let is_for_shovels = call.method.ends_with(warren_shovel::COMMAND);
             if let Some((broker, request)) = broker.zip(request).filter(|_| is_for_shovels)
                 && let Ok(value) = warren_shovel::serve(&broker, &request)
@@ -45,7 +54,7 @@ impl CallHandler for Shovels {
 }
 
 pub async fn serve(config: NodeConfig, mqtt_queue_type: QueueKind, control: Arc<Control>) {
-    let admin = Arc::new(Shovels(Arc::clone(&control)));
+    let admin = Arc::new(Admin(Arc::clone(&control)));
     let broker = tokio::select! {
         started = Broker::start(config, admin, Arc::new(|phase| note!("boot: {phase}"))) => match started {
             Ok(broker) => broker,

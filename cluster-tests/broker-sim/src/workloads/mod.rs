@@ -5,6 +5,7 @@ mod gates;
 mod mqtt;
 mod operator;
 mod pipelines;
+mod queue_actions;
 mod queues;
 mod streams;
 mod users;
@@ -35,6 +36,9 @@ pub enum Workload {
     Delays,
     Deduplication,
     Groups,
+    Redrive,
+    /// A queue is paused and resumed.
+    Resume,
 }
 
 impl Workload {
@@ -58,6 +62,8 @@ impl Workload {
         Workload::Delays,
         Workload::Deduplication,
         Workload::Groups,
+        Workload::Redrive,
+        Workload::Resume,
     ];
 }
 
@@ -89,6 +95,8 @@ pub async fn start(world: Rc<World>) {
             Workload::MqttWills => mqtt::start_wills(world, name).await,
             Workload::Delays => gates::start_delays(world, name).await,
             Workload::Deduplication => gates::start_deduplication(world, name).await,
+            Workload::Redrive => queue_actions::start_redrive(world, name).await,
+            Workload::Resume => queue_actions::start_resume(world, name).await,
             Workload::Groups => gates::start_groups(world, name).await,
         }
     }

@@ -15,13 +15,13 @@ use crate::node::HOSTS;
 use crate::trace::violation;
 use crate::world::World;
 
-fn any_kind(world: &World) -> QueueKind {
+pub(super) fn any_kind(world: &World) -> QueueKind {
     // Nobody would declare a classic queue in the middle again.
     let may_be_classic = !world.plan.faults.contains(&Fault::DiskLoss);
     if may_be_classic && world.one_in(2) { QueueKind::Classic } else { QueueKind::Quorum }
 }
 
-fn open_ledger(world: &World, name: &str, first: &Queue, losses: Vec<Loss>) -> Rc<Ledger> {
+pub(super) fn open_ledger(world: &World, name: &str, first: &Queue, losses: Vec<Loss>) -> Rc<Ledger> {
     let needs = Some(super::needs(world, first.kind, 3));
     // Each step may repeat a message, as a new one.
     Ledger::open(

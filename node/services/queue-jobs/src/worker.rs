@@ -163,6 +163,9 @@ impl Worker {
             let deleted = self.cursor.delete(ids.into_iter().collect()).await?;
             self.count(deleted, &vec![Skip::Taken; (selected - deleted) as usize]);
         } else {
+            if warren_broker::failpoint::is_set("defect.delete_unconfirmed") {
+                self.cursor.delete(ids.into_iter().collect()).await?;
+            }
             let (confirmed, skips) = self.sender.send(copies).await;
             self.count(confirmed.len() as u64, &skips);
             self.cursor.delete(confirmed.into_iter().collect()).await?;

@@ -1,0 +1,64 @@
+//! Redrives, pauses, protection and the log of deletions. The cases are in `clients/python/queue_actions`.
+
+use serde_json::{Value, json};
+use warren_cluster_tests::{Claim, Cluster, Program, Setup, Stop, warren_binary};
+
+/// Three nodes with HTTP, and with MQTT on the claim's AMQP ports.
+fn start() -> (Cluster, Claim) {
+    let (mut cluster, ports) = (Setup::new().http().lay_out(3), Claim::new());
+    for index in 0..3 {
+        cluster[index].configure(|text| format!("{text}mqtt.listeners.tcp.1 = 127.0.0.1:{}\n", ports.amqp(index)));
+    }
+    cluster.start_all();
+    (cluster, ports)
+}
+
+fn pass(cluster: &Cluster, claim: &Claim, nodes: &[usize], modules: &str) {
+    let describe = |&index: &usize| {
+        let node = &cluster[index];
+        let secret = format!("WARREN_ERLANG_COOKIE={}", node.secret());
+        let data = format!("WARREN_DATA_DIR={}", node.data_dir().display());
+        let ctl = json!(["env", secret, data, warren_binary(), "ctl", "-q", "-n", node.name()]);
+        let (mqtt, http) = (claim.amqp(index), cluster.http_port(index));
+        json!({"ctl": ctl, "name": node.name(), "log": node.log_path(), "mqtt": mqtt, "http": http})
+    };
+    let ports: Vec<String> = nodes.iter().map(|index| cluster[*index].amqp_port().to_string()).collect();
+    Program::python("mqtt_suite.py")
+        .arg("--package", "queue_actions")
+        .arg("--ports", ports.join(","))
+        .arg("--nodes", nodes.iter().map(describe).collect::<Value>())
+        .arg("--modules", modules)
+        .pass();
+}
+
+#[test]
+fn selected_messages_are_redriven_moved_and_deleted() {
+    let (cluster, claim) = start();
+    pass(&cluster, &claim, &[0, 1, 2], "jobs");
+}
+
+#[test]
+fn queues_are_paused_and_protected_and_their_deletions_are_logged() {
+    let (cluster, claim) = start();
+    pass(&cluster, &claim, &[0, 1, 2], "pause,deletion");
+}
+
+#[test]
+fn a_killed_node_ends_no_pause_and_its_job_loses_nothing() {
+    let (mut cluster, claim) = start();
+    pass(&cluster, &claim, &[0, 1, 2], "failover:before");
+    cluster[0].stop(Stop::Kill);
+    pass(&cluster, &claim, &[1, 2], "failover:without_the_leader");
+    cluster.restart(0);
+    cluster.kill_all();
+    cluster.start_all();
+    pass(&cluster, &claim, &[0, 1, 2], "failover:after_the_restart");
+}
+
+#[test]
+fn what_an_older_node_would_ignore_waits_for_the_feature_flag() {
+    let mut cluster = Setup::new().http().lay_out(1);
+    cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.3.0");
+    cluster.start_all();
+    pass(&cluster, &Claim::new(), &[0], "old_version");
+}
