@@ -210,6 +210,11 @@ impl Batch {
         Some(self.data.slice(self.body + start..self.body + self.end(i)))
     }
 
+    /// The entry's data, of which the commands are slices.
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.data
+    }
+
     /// The commands in order.
     pub fn iter(&self) -> impl Iterator<Item = Bytes> + '_ {
         (0..self.len()).filter_map(|i| self.get(i))

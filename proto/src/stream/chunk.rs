@@ -52,6 +52,18 @@ impl Chunk {
         Ok(Chunk(stored.split_to(end)))
     }
 
+    /// The length that the chunk at the start of `stored` claims, unverified. `None` if its header is incomplete or no chunk's.
+    pub fn claimed_len(stored: &[u8]) -> Option<usize> {
+        let data_at = PREFIX + usize::from(*stored.get(PREFIX - 1)?) + HEADER;
+        let header = stored.get(data_at - HEADER..data_at).filter(|header| header[0] == MAGIC_AND_VERSION)?;
+        Some(data_at + (&header[DATA_LEN..]).get_u32() as usize)
+    }
+
+    /// The stored form, split before its first entry.
+    pub fn head_and_entries(&self) -> (&[u8], &[u8]) {
+        self.0.split_at(PREFIX + self.bloom().len() + HEADER)
+    }
+
     /// The stored form.
     pub fn stored(&self) -> &Bytes {
         &self.0

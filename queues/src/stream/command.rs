@@ -1,8 +1,11 @@
 //! The encoding of commands. An append holds consecutive publishes of one session; a wall offset is one number;
 //! everything else is protobuf.
 
+use std::ops::Range;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message as _;
+use warren_proto::batch::Batch;
 use warren_proto::ids::SessionRef;
 use warren_proto::message::RecordPrefix;
 use warren_proto::peer::StreamCommand;
@@ -70,6 +73,26 @@ pub fn encode_publish(head: &Bytes, body: &Bytes, prefix: &mut RecordPrefix, out
     out.put_u32(len as u32);
     out.extend_from_slice(&prefix.sections);
     out.extend_from_slice(body);
+}
+
+/// Where the entries that clients published are in the [bytes](Batch::as_bytes) of a batch, in order and with duplicates.
+pub fn entry_ranges(batch: &Batch) -> Vec<Range<usize>> {
+    let range = |entry: Entry<'_>| {
+        let start = entry.as_bytes().as_ptr().addr() - batch.as_bytes().as_ptr().addr();
+        start..start + entry.as_bytes().len()
+    };
+    let mut ranges = Vec::new();
+    for command in batch.iter() {
+        let Some((_, _, publishes)) = command.strip_prefix(&[APPEND]).and_then(decode_append) else { continue };
+        for publish in publishes {
+            match publish {
+                Publish::Message { entry, .. } => ranges.push(range(entry)),
+                Publish::Frame { entries, .. } => ranges.extend(entries.map(|published| range(published.entry))),
+                Publish::Restored { .. } => {}
+            }
+        }
+    }
+    ranges
 }
 
 /// The session, first sequence number and publishes of an append without its tag.

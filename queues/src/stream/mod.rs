@@ -19,7 +19,7 @@ mod state;
 mod tests;
 mod tracking;
 
-pub use command::{begin_append, encode_control, encode_publish, encode_wall_offset, frame_head};
+pub use command::{begin_append, encode_control, encode_publish, encode_wall_offset, entry_ranges, frame_head};
 pub use restore::Restored;
 pub use state::{Effect, Stream};
 pub use warren_proto::peer::stream_command::Operation;
