@@ -30,7 +30,7 @@ impl Sessions {
         self.all.iter()
     }
 
-    pub fn publishers(&self) -> impl Iterator<Item = SessionRef> {
+    pub fn publishing(&self) -> impl Iterator<Item = SessionRef> {
         self.all.iter().filter(|(_, state)| state.enqueuer.is_some()).map(|(session, _)| *session)
     }
 

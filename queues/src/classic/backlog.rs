@@ -73,7 +73,7 @@ impl Machine {
 
     /// The sessions that have published.
     pub fn publishers(&self) -> impl Iterator<Item = SessionRef> {
-        self.sessions.publishers()
+        self.sessions.publishing()
     }
 }
 

@@ -27,6 +27,6 @@ impl Queue {
 
     /// The sessions that have published.
     pub fn publishers(&self) -> impl Iterator<Item = SessionRef> {
-        self.sessions.publishers()
+        self.sessions.publishing()
     }
 }
