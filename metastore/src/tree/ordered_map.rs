@@ -8,6 +8,7 @@ use std::borrow::Borrow;
 use std::fmt;
 
 use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
 
 /// Entries that are kept in a plain array.
 const SMALL: usize = 32;
@@ -19,7 +20,17 @@ pub struct OrderedMap<K, V>(Inner<K, V>);
 #[derive(Clone)]
 enum Inner<K, V> {
     Small(Vec<(K, V)>),
-    Large(OrdMap<K, V>),
+    Large(OrdMap<K, Slot<V>>),
+}
+
+/// A value in the B-tree. Two are equal if two versions of the map share them, so a comparison never looks inside.
+#[derive(Clone)]
+pub struct Slot<V>(V);
+
+impl<V> PartialEq for Slot<V> {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::eq(self, other)
+    }
 }
 
 impl<K, V> Default for OrderedMap<K, V> {
@@ -49,7 +60,7 @@ impl<K: Ord + Clone, V: Clone> OrderedMap<K, V> {
     {
         match &self.0 {
             Inner::Small(list) => find(list, key).ok().map(|at| &list[at].1),
-            Inner::Large(map) => map.get(key),
+            Inner::Large(map) => map.get(key).map(|slot| &slot.0),
         }
     }
 
@@ -71,7 +82,7 @@ impl<K: Ord + Clone, V: Clone> OrderedMap<K, V> {
     {
         match &mut self.0 {
             Inner::Small(list) => find(list, key).ok().map(|at| &mut list[at].1),
-            Inner::Large(map) => map.get_mut(key),
+            Inner::Large(map) => map.get_mut(key).map(|slot| &mut slot.0),
         }
     }
 
@@ -86,13 +97,13 @@ impl<K: Ord + Clone, V: Clone> OrderedMap<K, V> {
                     None
                 }
                 Err(_) => {
-                    let mut map: OrdMap<K, V> = std::mem::take(list).into_iter().collect();
-                    map.insert(key, value);
+                    let mut map: OrdMap<K, Slot<V>> = list.drain(..).map(|(key, value)| (key, Slot(value))).collect();
+                    map.insert(key, Slot(value));
                     self.0 = Inner::Large(map);
                     None
                 }
             },
-            Inner::Large(map) => map.insert(key, value),
+            Inner::Large(map) => map.insert(key, Slot(value)).map(|slot| slot.0),
         }
     }
 
@@ -104,9 +115,9 @@ impl<K: Ord + Clone, V: Clone> OrderedMap<K, V> {
         match &mut self.0 {
             Inner::Small(list) => find(list, key).ok().map(|at| list.remove(at).1),
             Inner::Large(map) => {
-                let old = map.remove(key)?;
+                let Slot(old) = map.remove(key)?;
                 if map.len() <= SMALL / 2 {
-                    self.0 = Inner::Small(std::mem::take(map).into_iter().collect());
+                    self.0 = Inner::Small(std::mem::take(map).into_iter().map(|(key, slot)| (key, slot.0)).collect());
                 }
                 Some(old)
             }
@@ -127,7 +138,24 @@ impl<K: Ord + Clone, V: Clone> OrderedMap<K, V> {
             Inner::Small(list) => (&list[list.partition_point(|(key, _)| *key < first)..], None),
             Inner::Large(map) => (&[][..], Some(map.range(first..))),
         };
-        small.iter().map(|(key, value)| (key, value)).chain(large.into_iter().flatten())
+        small
+            .iter()
+            .map(|(key, value)| (key, value))
+            .chain(large.into_iter().flatten().map(|(key, slot)| (key, &slot.0)))
+    }
+
+    /// The keys whose entries may differ in another version of the map, in order. What both share is skipped unread.
+    pub(crate) fn unshared_keys<'m>(&'m self, other: &'m Self) -> Vec<&'m K> {
+        if let (Inner::Large(ours), Inner::Large(theirs)) = (&self.0, &other.0) {
+            let keys = ours.diff(theirs).map(|item| match item {
+                DiffItem::Add(key, _) | DiffItem::Remove(key, _) | DiffItem::Update { old: (key, _), .. } => key,
+            });
+            return keys.collect();
+        }
+        let mut keys: Vec<_> = self.keys().chain(other.keys()).collect();
+        keys.sort();
+        keys.dedup();
+        keys
     }
 
     /// Values in key order.
@@ -170,7 +198,7 @@ pub enum Iter<'a, K, V> {
     #[doc(hidden)]
     Small(std::slice::Iter<'a, (K, V)>),
     #[doc(hidden)]
-    Large(imbl::ordmap::Iter<'a, K, V, imbl::shared_ptr::DefaultSharedPtr>),
+    Large(imbl::ordmap::Iter<'a, K, Slot<V>, imbl::shared_ptr::DefaultSharedPtr>),
 }
 
 impl<'a, K: Ord, V> Iterator for Iter<'a, K, V> {
@@ -179,7 +207,7 @@ impl<'a, K: Ord, V> Iterator for Iter<'a, K, V> {
     fn next(&mut self) -> Option<Self::Item> {
         match self {
             Iter::Small(iter) => iter.next().map(|(key, value)| (key, value)),
-            Iter::Large(iter) => iter.next(),
+            Iter::Large(iter) => iter.next().map(|(key, slot)| (key, &slot.0)),
         }
     }
 }
@@ -191,6 +219,21 @@ mod tests {
     use super::*;
 
     proptest::proptest! {
+        #[test]
+        fn the_unshared_keys_are_those_near_a_change(
+            len in 0u16..5000,
+            steps in proptest::collection::vec((0u16..5000, proptest::bool::ANY), 0..12)
+        ) {
+            let old: OrderedMap<_, _> = (0..len).map(|key| (key * 2, 0)).collect();
+            let mut new = old.clone();
+            for &(key, insert) in &steps {
+                let _ = if insert { new.insert(key, 1) } else { new.remove(&key) };
+            }
+            let unshared = new.unshared_keys(&old);
+            assert!(unshared.is_sorted_by(|a, b| a < b) && unshared.len() <= SMALL + 200 * steps.len());
+            assert!(steps.iter().all(|(key, _)| old.get(key) == new.get(key) || unshared.contains(&key)));
+        }
+
         #[test]
         fn it_behaves_like_an_ordered_map_and_a_clone_never_changes(
             steps in proptest::collection::vec((0u8..80, proptest::bool::ANY), 0..240)

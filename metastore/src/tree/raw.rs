@@ -1,8 +1,8 @@
 //! Node-by-node access for exact copies: no conditions are evaluated, and no version or revision changes.
 
-use std::cmp::Ordering;
 use std::sync::Arc;
 
+use super::ordered_map::OrderedMap;
 use super::{Component, Keep, Node, Path, Tree};
 
 /// Receives a path with the old and the new node there.
@@ -47,24 +47,15 @@ fn walk(at: &mut Vec<Component>, old: Option<&Node>, new: Option<&Node>, visit: 
     if new.is_some() {
         visit(at, old, new);
     }
-    let (mut olds, mut news) = (old.into_iter().flat_map(Node::children), new.into_iter().flat_map(Node::children));
-    let (mut left, mut right) = (olds.next(), news.next());
-    loop {
-        let (name, order) = match (left, right) {
-            (None, None) => break,
-            // Nodes never move, so a shared one has the same name on both sides.
-            (Some((_, a)), Some((_, b))) if std::ptr::eq(a, b) => {
-                (left, right) = (olds.next(), news.next());
-                continue;
-            }
-            (Some((a, _)), Some((b, _))) => (a.min(b), a.cmp(b)),
-            (Some((a, _)), None) => (a, Ordering::Less),
-            (None, Some((b, _))) => (b, Ordering::Greater),
-        };
-        let before = if order.is_le() { std::mem::replace(&mut left, olds.next()) } else { None };
-        let after = if order.is_ge() { std::mem::replace(&mut right, news.next()) } else { None };
+    let none = OrderedMap::default();
+    let [olds, news] = [old, new].map(|node| node.map_or(&none, |node| &node.children));
+    for name in olds.unshared_keys(news) {
+        let (before, after) = (olds.get(name), news.get(name));
+        if before.map(Arc::as_ptr) == after.map(Arc::as_ptr) {
+            continue;
+        }
         at.push(name.clone());
-        walk(at, before.map(|(_, node)| node), after.map(|(_, node)| node), visit);
+        walk(at, before.map(Arc::as_ref), after.map(Arc::as_ref), visit);
         at.pop();
     }
     if new.is_none() {
