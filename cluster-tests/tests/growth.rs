@@ -2,7 +2,7 @@
 //! `WARREN_TEST_FULL_SIZE=1` doubles the node and the rows.
 
 use serde_json::json;
-use warren_cluster_tests::{Claim, Program, Setup};
+use warren_cluster_tests::{Claim, Program, Setup, Stop};
 
 fn grow(rows: &str) {
     grow_at(1 + u64::from(std::env::var_os("WARREN_TEST_FULL_SIZE").is_some()), rows);
@@ -35,6 +35,22 @@ fn queues_and_exchanges_grow_within_bounds() {
 #[test]
 fn bindings_and_filters_grow_within_bounds() {
     grow("topic,header,filters");
+}
+
+#[test]
+fn bindings_of_one_key_outgrow_their_old_record_after_an_upgrade() {
+    let mut cluster = Setup::new().http().line("feature_flags.forced_on_init = -warren_0.3.0").start(1);
+    let (pid, amqp, http) = (cluster[0].pid(), cluster[0].amqp_port(), cluster.http_port(0));
+    let node = json!({"pid": pid, "amqp": amqp, "http": http});
+    let pass = |step: &str| {
+        Program::python("binding_formats.py").arg("--ports", amqp).arg("--node", &node).arg("--step", step).pass();
+    };
+    pass("old");
+    cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.3.0"]);
+    pass("upgraded");
+    cluster[0].stop(Stop::Kill);
+    cluster.restart(0);
+    pass("restarted");
 }
 
 #[test]

@@ -51,6 +51,7 @@ pub(crate) enum Act {
         name: u8,
     },
     Bind(Bind),
+    BindInLeaf(Bind),
     Unbind(Bind),
     PutUser(u8),
     DeleteUser(u8),
@@ -120,7 +121,8 @@ pub(crate) fn act() -> impl Strategy<Value = Act> {
         2 => (place(), 0u8..4).prop_map(|((vhost, name), members)| Act::ChangeMembers { vhost, name, members }),
         1 => place().prop_map(|(vhost, name)| Act::DeleteQueue { vhost, name }),
         1 => place().prop_map(|(vhost, name)| Act::ReplaceQueue { vhost, name }),
-        14 => bind().prop_map(Act::Bind),
+        7 => bind().prop_map(Act::Bind),
+        7 => bind().prop_map(Act::BindInLeaf),
         4 => bind().prop_map(Act::Unbind),
         2 => (0u8..3).prop_map(Act::PutUser),
         1 => (0u8..3).prop_map(Act::DeleteUser),
@@ -271,6 +273,7 @@ impl Log {
                 write
             }
             Act::Bind(of) => bind(of).put(),
+            Act::BindInLeaf(of) => bind(of).put_in_leaf(),
             Act::Unbind(of) => bind(of).delete(),
             Act::PutUser(n) => User::with_password(&format!("u{n}"), b"secret", [1, 2, 3, *n], vec![]).create(),
             Act::DeleteUser(n) => User::delete(&format!("u{n}")),

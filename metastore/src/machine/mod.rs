@@ -283,6 +283,7 @@ fn is_brief(op: &wire::Op) -> bool {
     match &op.kind {
         Some(OpKind::If(branches)) => branches.then.iter().chain(&branches.otherwise).all(is_brief),
         Some(OpKind::Put(_) | OpKind::SetAdd(_) | OpKind::CounterAdd(_) | OpKind::Abort(_) | OpKind::Return(_)) => true,
+        Some(OpKind::SetRemove(remove)) => !remove.delete_if_empty,
         // Unknown: the whole command is refused.
         None => true,
         _ => false,

@@ -1,7 +1,11 @@
 //! Bindings.
+//!
+//! Those of one source, destination and key share a node, which exists as long as any of them does. A binding's arguments are in
+//! exactly one of two sets: that of the shared node, which each change copies, or that of a *leaf* of its own beneath it.
 
 use std::sync::Arc;
 
+use sha2::{Digest, Sha256};
 use warren_proto::amqp091::{TableError, TableRef};
 use warren_proto::ids::Reference;
 
@@ -9,10 +13,15 @@ use super::exchange::present;
 use super::layout::{self, Place};
 use super::stored::Invalid;
 use crate::machine::Write;
-use crate::tree::{AbortCode, Component, Guard, Node, Op, Path, Payload, Tree, Watch, set, set_elements};
+use crate::tree::{
+    AbortCode, Comparison, Component, Condition, Guard, Node, Op, Path, Payload, Tree, Watch, set, set_elements,
+};
 
 /// The payload kind of the set of bindings that differ in their arguments only.
 pub(crate) const KIND: u16 = 1;
+
+/// In a shared node's set while it has leaves, so that the set is empty only when the last binding is gone. It is no valid table.
+pub(super) const HAS_LEAVES: &[u8] = &[0xff];
 
 /// What a binding leads to.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -76,16 +85,26 @@ impl BindingNode {
 
     /// The bindings, by arguments.
     pub(crate) fn list(&self, tree: &Tree) -> Result<Vec<Binding>, Invalid> {
-        match tree.node(&self.path()).and_then(Node::payload) {
-            Some(payload) => Ok(arguments(payload)?.into_iter().map(|table| self.with_arguments(table)).collect()),
-            None => Ok(Vec::new()),
+        let tables = tree.node(&self.path()).map(all_arguments).transpose()?;
+        Ok(tables.into_iter().flatten().map(|table| self.with_arguments(table)).collect())
+    }
+
+    /// The binding whose arguments have a SHA-256 that begins with `prefix`. It reads one leaf at most.
+    pub fn find_by_digest(&self, tree: &Tree, prefix: &[u8]) -> Result<Option<Binding>, Invalid> {
+        let Some(shared) = tree.node(&self.path()) else { return Ok(None) };
+        let leaf = shared.children.iter_from(Component::name(prefix)).next().and_then(|(_, leaf)| leaf.payload());
+        for payload in leaf.into_iter().chain(shared.payload()) {
+            if let Some(table) = arguments(payload)?.into_iter().find(|table| Sha256::digest(table).starts_with(prefix))
+            {
+                return Ok(Some(self.with_arguments(table)));
+            }
         }
+        Ok(None)
     }
 
     /// Their argument tables; none where they cannot be read.
     pub(crate) fn arguments(&self, tree: &Tree) -> Vec<Arc<[u8]>> {
-        let payload = tree.node(&self.path()).and_then(Node::payload);
-        payload.and_then(|payload| arguments(payload).ok()).unwrap_or_default()
+        tree.node(&self.path()).and_then(|shared| all_arguments(shared).ok()).unwrap_or_default()
     }
 
     fn path(&self) -> Path {
@@ -115,7 +134,17 @@ pub(crate) fn arguments(payload: &Payload) -> Result<Vec<Arc<[u8]>>, Invalid> {
         return Err(invalid);
     }
     let elements = set_elements(payload).map_err(|_| invalid)?;
-    Ok(elements.into_iter().map(Arc::from).collect())
+    Ok(elements.into_iter().filter(|element| element != HAS_LEAVES).map(Arc::from).collect())
+}
+
+/// The argument tables of a shared node and its leaves, in order.
+fn all_arguments(shared: &Node) -> Result<Vec<Arc<[u8]>>, Invalid> {
+    let mut tables = Vec::new();
+    for payload in shared.children().filter_map(|(_, leaf)| leaf.payload()).chain(shared.payload()) {
+        tables.extend(arguments(payload)?);
+    }
+    tables.sort_unstable();
+    Ok(tables)
 }
 
 impl Binding {
@@ -137,7 +166,7 @@ impl Binding {
 
     /// Whether this very binding exists.
     pub fn exists(&self, tree: &Tree) -> Result<bool, Invalid> {
-        match tree.node(&self.path()).and_then(Node::payload) {
+        match self.holder(tree).and_then(Node::payload) {
             Some(payload) => {
                 let found = set::contains(&payload.bytes, &self.arguments).ok().filter(|_| payload.kind == KIND);
                 found.ok_or(Invalid { what: "binding" })
@@ -146,9 +175,10 @@ impl Binding {
         }
     }
 
-    /// The command that last added or removed a binding of its source, destination and key; `None` without any.
+    /// The command that last added or removed a binding of its source, destination and key; `None` without any. A binding in a
+    /// leaf counts only for itself.
     pub fn mod_revision(&self, tree: &Tree) -> Option<Reference> {
-        Some(tree.node(&self.path())?.properties().mod_revision)
+        Some(self.holder(tree)?.properties().mod_revision)
     }
 
     /// All bindings from an exchange, by destination, key and arguments.
@@ -161,7 +191,9 @@ impl Binding {
     /// The first `limit` destinations and keys of an exchange's bindings; the others are not read.
     pub fn first_from(tree: &Tree, vhost: &str, source: &str, limit: usize) -> Vec<BindingNode> {
         fn walk(at: &mut Vec<Component>, node: &Node, limit: usize, found: &mut Vec<BindingNode>) {
-            found.extend(node.payload().and_then(|_| Place::of(at)).and_then(BindingNode::of_place));
+            if let Some(of) = node.payload().and_then(|_| Place::of(at)).and_then(BindingNode::of_place) {
+                return found.push(of);
+            }
             for (component, child) in node.children() {
                 if found.len() >= limit {
                     return;
@@ -202,14 +234,37 @@ impl Binding {
     /// Adds the binding; aborts with `NoSuchExchange`, `NoSuchDestination` or `NoSuchSourceAndDestination`. The reply
     /// says whether it is new ([`Reply::changed`](crate::machine::Reply::changed)).
     pub fn put(&self) -> Write {
+        let (shared, arguments) = (self.path(), self.arguments.clone());
+        let Some(leaf) = self.leaf_name().map(|name| shared.child(name)) else {
+            return self.between_ends(vec![self.add_to_shared(shared, arguments)]);
+        };
+        self.between_ends(vec![Op::If(
+            Guard::Absent(leaf.into()),
+            vec![self.add_to_shared(shared, arguments)],
+            Vec::new(),
+        )])
+    }
+
+    /// [`put`](Self::put) that gives a binding with arguments a leaf, so that its cost does not depend on how many share its key.
+    /// Warren 0.2 cannot read leaves. A binding that `put` has made is moved, and the reply counts that as a change.
+    pub fn put_in_leaf(&self) -> Write {
+        let Some(name) = self.leaf_name() else { return self.put() };
+        let (shared, element) = (self.path(), self.arguments.clone());
+        self.between_ends(vec![
+            Op::SetRemove { path: shared.clone(), kind: KIND, element: element.clone(), delete_if_empty: false },
+            self.add_to_shared(shared.clone(), HAS_LEAVES.into()),
+            Op::SetAdd { path: shared.child(name), kind: KIND, schema: 1, element, keep_while: None },
+        ])
+    }
+
+    fn add_to_shared(&self, path: Path, element: Arc<[u8]>) -> Op {
+        let keep_while = Some(vec![Watch::exists(self.destination_path())]);
+        Op::SetAdd { path, kind: KIND, schema: 1, element, keep_while }
+    }
+
+    /// Does `add` if source and destination exist.
+    fn between_ends(&self, add: Vec<Op>) -> Write {
         let abort = |code| vec![Op::Abort(code)];
-        let add = vec![Op::SetAdd {
-            path: self.path(),
-            kind: KIND,
-            schema: 1,
-            element: self.arguments.clone(),
-            keep_while: Some(vec![Watch::exists(self.destination_path())]),
-        }];
         let (source, destination) = (present(self.source_path()), present(self.destination_path()));
         Op::If(
             source,
@@ -223,9 +278,27 @@ impl Binding {
     /// error.
     pub fn delete(&self) -> Write {
         let both = Guard::All(vec![present(self.source_path()), present(self.destination_path())]);
-        let element = self.arguments.clone();
-        let remove = Op::SetRemove { path: self.path(), kind: KIND, element, delete_if_empty: true };
-        Op::If(both, vec![remove], Vec::new()).into()
+        let remove = |path, element| Op::SetRemove { path, kind: KIND, element, delete_if_empty: true };
+        let shared = self.path();
+        let mut op = remove(shared.clone(), self.arguments.clone());
+        // The command decides where the binding is, because the caller's tree and feature flags may be behind.
+        if let Some(leaf) = self.leaf_name().map(|name| shared.child(name)) {
+            let was_last = Guard::Test(shared.clone(), Condition::ChildListLength(Comparison::Eq, 0));
+            let unmark = Op::If(was_last, vec![remove(shared, HAS_LEAVES.into())], Vec::new());
+            op = Op::If(Guard::Exists(leaf.clone().into()), vec![Op::Delete(leaf.into()), unmark], vec![op]);
+        }
+        Op::If(both, vec![op], Vec::new()).into()
+    }
+
+    /// `None` without arguments: there is only one such binding, and it stays in the shared node.
+    fn leaf_name(&self) -> Option<Component> {
+        (!self.arguments.is_empty()).then(|| Component::name(Sha256::digest(&self.arguments)))
+    }
+
+    /// Its leaf if it has one, or else the shared node.
+    fn holder<'t>(&self, tree: &'t Tree) -> Option<&'t Node> {
+        let shared = tree.node(&self.path())?;
+        Some(self.leaf_name().and_then(|name| shared.child(&name)).unwrap_or(shared))
     }
 
     fn path(&self) -> Path {
@@ -252,10 +325,9 @@ fn sorted(arguments: &[u8]) -> Result<Arc<[u8]>, TableError> {
 /// Every binding beneath a path.
 fn collect(tree: &Tree, path: &Path, found: &mut Vec<Binding>) -> Result<(), Invalid> {
     fn walk(at: &mut Vec<Component>, node: &Node, found: &mut Vec<Binding>) -> Result<(), Invalid> {
-        if let Some(payload) = node.payload()
-            && let Some(of) = Place::of(at).and_then(BindingNode::of_place)
-        {
-            found.extend(arguments(payload)?.into_iter().map(|arguments| of.with_arguments(arguments)));
+        if let Some(of) = Place::of(at).and_then(BindingNode::of_place) {
+            found.extend(all_arguments(node)?.into_iter().map(|arguments| of.with_arguments(arguments)));
+            return Ok(());
         }
         for (component, child) in node.children() {
             at.push(component.clone());

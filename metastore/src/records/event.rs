@@ -1,15 +1,18 @@
 //! What one command did, in terms of records.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use smallvec::{SmallVec, smallvec};
+
 use super::binding::{self, BindingNode};
-use super::layout::Place;
+use super::layout::{Place, SHARED_BINDING_DEPTH};
 use super::stored::{Record, Stored};
 use super::{
     Exchange, FeatureFlags, Node, NodeMaintenance, OperatorPolicy, Parameter, Permission, Policy, Queue,
     TopicPermission, User, Vhost,
 };
-use crate::tree::{Change, Changes, Payload, set};
+use crate::tree::{Change, Changes, Path, Payload, set};
 
 /// A record before and after a command; at least one is there.
 #[derive(Clone, PartialEq, Debug)]
@@ -63,7 +66,8 @@ pub enum RecordChange {
     Exchange(Delta<Exchange>),
     /// A queue.
     Queue(Delta<Queue>),
-    /// The bindings of one source, destination and key: their argument tables before and after.
+    /// The bindings of one source, destination and key: their argument tables before and after. Where some are
+    /// [in leaves](super::Binding::put_in_leaf), only the nodes that the command touched are listed.
     Bindings {
         /// Which.
         of: BindingNode,
@@ -90,15 +94,29 @@ pub enum RecordChange {
 /// bindings, and the bindings before the queues of the vhost. Written but equal records are left out, as are those that
 /// this binary cannot read.
 pub fn record_changes(changes: &Changes) -> impl Iterator<Item = RecordChange> {
-    changes.iter().filter_map(|(path, change)| record_change(Place::of(path.components())?, change))
+    by_place(changes).filter_map(|(place, nodes)| record_change(place, &nodes))
+}
+
+/// The changed nodes of one place, in path order. There is at least one, and only bindings have more.
+type Nodes<'c> = SmallVec<[(&'c Path, &'c Change); 2]>;
+
+fn by_place(changes: &Changes) -> impl Iterator<Item = (Place<'_>, Nodes<'_>)> {
+    let mut placed = changes.iter().filter_map(|node| Some((Place::of(node.0.components())?, node))).peekable();
+    std::iter::from_fn(move || {
+        let (place, first) = placed.next()?;
+        let mut nodes: Nodes<'_> = smallvec![first];
+        while let Some((_, leaf)) = placed.next_if(|(next, _)| *next == place) {
+            nodes.push(leaf);
+        }
+        Some((place, nodes))
+    })
 }
 
 /// [`record_changes`] without the bindings, each change of which would list all that share its destination and key.
 pub fn object_changes(changes: &Changes) -> impl Iterator<Item = RecordChange> {
-    let objects = changes.iter().filter_map(|(path, change)| Some((Place::of(path.components())?, change)));
-    objects
+    by_place(changes)
         .filter(|(place, _)| !matches!(place, Place::Binding { .. }))
-        .filter_map(|(place, change)| record_change(place, change))
+        .filter_map(|(place, nodes)| record_change(place, &nodes))
 }
 
 /// What became of the bindings of one source, destination and key.
@@ -126,31 +144,46 @@ impl BindingChange {
 
 /// The bindings that changed, in path order.
 pub fn binding_changes(changes: &Changes) -> impl Iterator<Item = BindingChange> {
-    changes.iter().filter_map(|(path, change)| binding_change(Place::of(path.components())?, change))
+    by_place(changes).filter_map(|(place, nodes)| binding_change(place, &nodes))
 }
 
 /// [`record_changes`] in which the `old` and `new` bindings leave out those that both have.
 pub fn record_differences(changes: &Changes) -> impl Iterator<Item = RecordChange> {
-    changes.iter().filter_map(|(path, change)| match Place::of(path.components())? {
-        place @ Place::Binding { .. } => {
-            let BindingChange { of, removed, added, .. } = binding_change(place, change)?;
+    by_place(changes).filter_map(|(place, nodes)| match place {
+        Place::Binding { .. } => {
+            let BindingChange { of, removed, added, .. } = binding_change(place, &nodes)?;
             Some(RecordChange::Bindings { of, old: removed, new: added })
         }
-        place => record_change(place, change),
+        _ => record_change(place, &nodes),
     })
 }
 
-fn binding_change(place: Place<'_>, change: &Change) -> Option<BindingChange> {
+fn binding_change(place: Place<'_>, nodes: &Nodes<'_>) -> Option<BindingChange> {
     fn tables(payload: Option<&Payload>) -> &[u8] {
         payload.filter(|payload| payload.kind == binding::KIND).map_or(&[], |payload| &payload.bytes)
     }
     let of = BindingNode::of_place(place)?;
-    let (old, new) = (tables(change.old_payload()), tables(change.new_payload()));
-    let [removed, added] = (old != new).then(|| set::difference(old, new))?;
-    Some(BindingChange { of, removed, added, was_bound: !old.is_empty(), is_bound: !new.is_empty() })
+    let (mut removed, mut added) = (BTreeSet::new(), Vec::new());
+    // A shared node that has not changed was there before, and still is.
+    let (mut was_bound, mut is_bound) = (true, true);
+    for (path, change) in nodes {
+        let (old, new) = (tables(change.old_payload()), tables(change.new_payload()));
+        if path.depth() == SHARED_BINDING_DEPTH {
+            (was_bound, is_bound) = (!old.is_empty(), !new.is_empty());
+        }
+        let [only_old, only_new] = set::difference(old, new);
+        removed.extend(only_old);
+        added.extend(only_new);
+    }
+    removed.remove(binding::HAS_LEAVES);
+    // A binding that moved between the shared node and its leaf has not changed.
+    added.retain(|table| **table != *binding::HAS_LEAVES && !removed.remove(table));
+    let has_changed = !removed.is_empty() || !added.is_empty();
+    has_changed.then(|| BindingChange { of, removed: removed.into_iter().collect(), added, was_bound, is_bound })
 }
 
-fn record_change(place: Place<'_>, change: &Change) -> Option<RecordChange> {
+fn record_change(place: Place<'_>, nodes: &Nodes<'_>) -> Option<RecordChange> {
+    let &(_, change) = nodes.first()?;
     match place {
         Place::Vhost(_) => delta(change).map(RecordChange::Vhost),
         Place::User(_) => delta(change).map(RecordChange::User),
@@ -166,9 +199,13 @@ fn record_change(place: Place<'_>, change: &Change) -> Option<RecordChange> {
         Place::FeatureFlags => delta(change).map(RecordChange::FeatureFlags),
         Place::GlobalParameter(_) => None,
         Place::Binding { .. } => {
-            let tables = |payload| binding::arguments(payload).unwrap_or_default();
-            let old = change.old_payload().map(tables).unwrap_or_default();
-            let new = change.new_payload().map(tables).unwrap_or_default();
+            let tables = |side: fn(&Change) -> Option<&Payload>| {
+                let sets = nodes.iter().filter_map(|(_, change)| binding::arguments(side(change)?).ok());
+                let mut tables: Vec<_> = sets.flatten().collect();
+                tables.sort_unstable();
+                tables
+            };
+            let (old, new) = (tables(Change::old_payload), tables(Change::new_payload));
             (old != new).then_some(RecordChange::Bindings { of: BindingNode::of_place(place)?, old, new })
         }
     }

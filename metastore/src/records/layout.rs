@@ -104,6 +104,9 @@ pub(crate) fn bindings(vhost: &str, source: &str) -> Path {
     exchange(vhost, source).child(word(BINDINGS))
 }
 
+/// Components in the path of the node that the bindings of one key share. Its leaves have one more, and the same [`Place`].
+pub(crate) const SHARED_BINDING_DEPTH: usize = 9;
+
 pub(crate) fn bindings_to(vhost: &str, source: &str, to_queue: bool, destination: &str) -> Path {
     let kind = if to_queue { QUEUE } else { EXCHANGE };
     bindings(vhost, source).join([word(kind), Component::name(destination)])
@@ -272,7 +275,9 @@ impl<'a> Place<'a> {
             (EXCHANGES, [below, user]) if below.as_symbol() == Some(USER_PERMISSIONS) => {
                 Place::TopicPermission { vhost, exchange: name, user: text(user)? }
             }
-            (EXCHANGES, [below, kind, destination, key]) if below.as_symbol() == Some(BINDINGS) => {
+            (EXCHANGES, [below, kind, destination, key] | [below, kind, destination, key, _])
+                if below.as_symbol() == Some(BINDINGS) =>
+            {
                 let to_queue = match kind.as_symbol()? {
                     QUEUE => true,
                     EXCHANGE => false,

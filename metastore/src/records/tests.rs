@@ -238,6 +238,50 @@ fn an_auto_delete_exchange_stays_until_its_last_binding_went() {
     assert!(reasons.contains(&DeleteReason::KeepWhile));
 }
 
+fn numbered(number: i64) -> Binding {
+    let table = if number == 0 { FieldTable::new() } else { FieldTable::new().with("id", number) };
+    Binding::new(&binding("amq.headers", "q", "").node(), &table.to_bytes()).unwrap()
+}
+
+proptest! {
+    #[test]
+    fn bindings_in_leaves_and_in_the_shared_node_form_one_set(steps in vec((0..4i64, 0..4u8), 0..40)) {
+        let (mut log, mut model) = (broker(), std::collections::BTreeSet::new());
+        done(log.write(&queue("q").create_or_get()));
+        for (number, step) in steps {
+            let (one, was_bound) = (numbered(number), !model.is_empty());
+            let table = vec![one.arguments.clone()];
+            let (write, has_changed, removed, added) = match step {
+                0 => (one.put(), model.insert(one.clone()), vec![], table),
+                1 => (one.put_in_leaf(), model.insert(one.clone()), vec![], table),
+                _ => (one.delete(), model.remove(&one), table, vec![]),
+            };
+            let (outcome, tree, is_bound) = (done(log.write(&write)), log.machine.tree(), !model.is_empty());
+            let expected = has_changed.then(|| BindingChange { of: one.node(), removed, added, was_bound, is_bound });
+            assert_eq!(Vec::from_iter(binding_changes(&outcome.changes)), Vec::from_iter(expected));
+            assert_eq!(record_changes(&outcome.changes).count(), usize::from(has_changed));
+            assert_eq!(Binding::list(&tree, "/").unwrap(), Vec::from_iter(model.clone()));
+            assert_eq!(Binding::first_from(&tree, "/", "amq.headers", 9).len(), usize::from(is_bound));
+            assert_eq!(one.exists(&tree).unwrap(), model.contains(&one));
+            let digest = <sha2::Sha256 as sha2::Digest>::digest(&one.arguments);
+            assert_eq!(one.node().find_by_digest(&tree, &digest[..12]).unwrap().as_ref(), model.get(&one));
+        }
+    }
+}
+
+#[test]
+fn a_binding_in_a_leaf_rewrites_no_other() {
+    let mut log = broker();
+    done(log.write(&queue("q").create_or_get()));
+    (1..100).for_each(|number| drop(done(log.write(&numbered(number).put_in_leaf()))));
+    let one = numbered(100);
+    for write in [one.put_in_leaf(), one.delete()] {
+        let changes = done(log.write(&write)).changes;
+        let payloads = changes.iter().flat_map(|(_, change)| [change.old_payload(), change.new_payload()]).flatten();
+        assert!(payloads.map(|payload| payload.bytes.len()).sum::<usize>() < 2 * one.arguments.len());
+    }
+}
+
 #[test]
 fn bindings_that_differ_in_their_arguments_are_separate_and_the_order_of_fields_is_not_a_difference() {
     let mut log = broker();

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use warren_cluster::events::Attributed;
 use warren_cluster::metadata::{Metadata, WriteError};
+use warren_metastore::machine::Write;
 use warren_metastore::projections::{MAX_HASH_WORDS, MAX_WEIGHT, binding_selector, binding_weight, hash_words};
 use warren_metastore::records::{Balancing, Binding, DestinationKind, Exchange, ExchangeKind};
 use warren_metastore::tree::{AbortCode, MetaError};
@@ -47,7 +48,7 @@ impl Topology {
         fits(&self.metadata, &source, &spec)?;
         let binding = binding(&cx.vhost, &spec);
         self.check_room_for(&binding)?;
-        match self.metadata.write(binding.put()).by(&cx.user.name).await {
+        match self.metadata.write(self.put_binding(&binding)).by(&cx.user.name).await {
             Ok(reply) if reply.changed() && source.kind.is_recent_history() => {
                 // Boxed, or every connection's task would have room for a session.
                 Box::pin(self.replay_history(&source, &binding)).await;
@@ -59,6 +60,16 @@ impl Topology {
                 _ => no_exchange(&cx.vhost, &spec.source),
             }),
             Err(error) => Err(write_failed(error, "binding", &spec.destination)),
+        }
+    }
+
+    /// The write that adds a binding, in the newest format that every node reads.
+    pub(crate) fn put_binding(&self, binding: &Binding) -> Write {
+        // One that exists stays where it is: the reply to a move would call it new.
+        if self.flags.has_warren_0_3() && binding.exists(&self.metadata.tree()) == Ok(false) {
+            binding.put_in_leaf()
+        } else {
+            binding.put()
         }
     }
 

@@ -6,7 +6,7 @@ use sha2::{Digest, Sha256};
 use warren_broker::direct_reply::REPLY_TO;
 use warren_broker::operations::{BindingSpec, Context};
 use warren_broker::{Broker, BrokerError};
-use warren_metastore::records::{Binding, DestinationKind};
+use warren_metastore::records::{Binding, BindingNode, DestinationKind};
 use warren_proto::path::{MAX_NAME, decode_segment, encode_segment};
 use warren_proto::table::FieldTable;
 
@@ -50,8 +50,7 @@ pub async fn unbind(broker: &Broker, caller: &Context, id: &str) -> Result<Respo
     let (mut spec, wanted) = parse_id(id)?;
     broker.topology().check_binding(caller, &spec)?;
     if !wanted.is_empty() {
-        let stored =
-            || argument_sets(broker, caller, &spec).map(|all| all.into_iter().find(|a| hash(a) == wanted)).transpose();
+        let stored = || arguments_by_hash(broker, caller, &spec, &wanted).transpose();
         let Some(arguments) = broker.metadata().find(stored).await else { return Ok(Response::NO_CONTENT) };
         spec.arguments = arguments?;
     }
@@ -101,11 +100,25 @@ fn between(broker: &Broker, caller: &Context, spec: &BindingSpec) -> Result<Vec<
         .map_err(|error| ApiError::Internal(error.to_string()))
 }
 
-/// The arguments of each binding with this source, destination and key.
-fn argument_sets(broker: &Broker, caller: &Context, spec: &BindingSpec) -> Result<Vec<FieldTable>, ApiError> {
-    let bindings = between(broker, caller, spec)?;
-    let matching = bindings.iter().filter(|binding| *binding.key == *spec.key);
-    Ok(matching.filter_map(|binding| FieldTable::decode_bare(&binding.arguments).ok()).collect())
+/// The arguments of the binding with this source, destination, key and [`hash`].
+fn arguments_by_hash(
+    broker: &Broker,
+    caller: &Context,
+    spec: &BindingSpec,
+    wanted: &str,
+) -> Result<Option<FieldTable>, ApiError> {
+    let Ok(digest) = URL_SAFE_NO_PAD.decode(wanted) else { return Ok(None) };
+    let of = BindingNode {
+        vhost: caller.vhost.clone(),
+        source: spec.source.as_str().into(),
+        destination_kind: spec.kind,
+        destination: spec.destination.as_str().into(),
+        key: spec.key.as_slice().into(),
+    };
+    let found =
+        of.find_by_digest(&broker.metadata().tree(), &digest).map_err(|error| ApiError::Internal(error.to_string()))?;
+    let arguments = found.and_then(|binding| FieldTable::decode_bare(&binding.arguments).ok());
+    Ok(arguments.filter(|arguments| hash(arguments) == wanted))
 }
 
 /// Hashes the stored form, which is what tells bindings apart. Clients keep locations, so this must never change.

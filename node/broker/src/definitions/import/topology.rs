@@ -174,6 +174,7 @@ impl Run<'_> {
         }
         self.broker.sessions.budget().check_room("a binding")?;
         let names = vhost.len() + of.source.len() + of.destination.len();
-        Ok(Some((binding.put(), 6 * names + of.routing_key.len() + binding.arguments.len() + 100)))
+        let bytes = 8 * names + 3 * of.routing_key.len() + 2 * binding.arguments.len() + 300;
+        Ok(Some((self.broker.topology.put_binding(&binding), bytes)))
     }
 }

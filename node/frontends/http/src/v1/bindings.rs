@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 use warren_broker::field_json::encoded;
 use warren_broker::operations::BindingSpec;
 use warren_metastore::projections::{QueueTarget, View};
-use warren_metastore::records::{Binding, DestinationKind};
+use warren_metastore::records::{Binding, BindingNode, DestinationKind};
 use warren_proto::table::FieldTable;
 
 use crate::Role::Management;
@@ -123,13 +123,28 @@ async fn list(call: Call) -> Result {
     listing.respond(&mut page.into_iter().map(|at| view(&all[at])))
 }
 
+/// The bindings that may have this [`properties_key`], found without reading the others.
+fn candidates(call: &Call, metadata: &View, name: &str) -> Result<Vec<Binding>> {
+    let (vhost, source) = (call.param("vhost"), call.param("source"));
+    let Some((destination_kind, to)) = destination(call).filter(|_| !source.is_empty()) else {
+        return selected(call, metadata, vhost);
+    };
+    let (key, digest) = name.split_once('~').unwrap_or((name, ""));
+    let key = percent_decode_str(key).collect();
+    let of = BindingNode { vhost: vhost.into(), source: source.into(), destination_kind, destination: to.into(), key };
+    let digest = match BASE64_URL_SAFE_NO_PAD.decode(digest) {
+        Ok(digest) if digest.is_empty() => Sha256::digest(b"").to_vec(),
+        Ok(digest) => digest,
+        Err(_) => return Ok(Vec::new()),
+    };
+    Ok(Vec::from_iter(of.find_by_digest(metadata.tree(), &digest)?))
+}
+
 async fn existing(call: &Call) -> Result<Binding> {
     let (metadata, name) = (call.broker.metadata(), canonical(call.param("props")));
     let look = || {
         let named = |binding: &Binding| properties_key(&binding.key, &arguments(binding)) == name;
-        selected(call, &metadata.projections().load(), call.param("vhost"))
-            .map(|all| all.into_iter().find(named))
-            .transpose()
+        candidates(call, &metadata.projections().load(), &name).map(|all| all.into_iter().find(named)).transpose()
     };
     metadata.find(look).await.ok_or_else(ApiError::not_found)?
 }
