@@ -120,10 +120,15 @@ impl VhostView {
         walk.run(exchange, false, passed)
     }
 
+    /// The default exchange does not lead to holding queues: that would bypass the permissions of their exchanges.
+    fn bound_by_default(&self, key: &[u8]) -> Option<&Arc<QueueTarget>> {
+        self.queues.get(key).filter(|queue| Hold::of_queue(&queue.name, queue.kind).is_none())
+    }
+
     fn route_default(&self, keys: &[&[u8]], out: &mut Routed) {
         let mut seen = Seen::default();
         for key in keys {
-            if let Some(queue) = self.queues.get(*key)
+            if let Some(queue) = self.bound_by_default(key)
                 && (keys.len() == 1 || seen.insert(Arc::as_ptr(queue)))
             {
                 out.push(queue.clone());
@@ -187,7 +192,7 @@ impl<'v> Walk<'v, '_> {
     /// The default exchange as somebody's alternate. Returns whether it routed nowhere.
     fn default_exchange(&mut self) -> bool {
         let mut none = true;
-        for queue in self.keys.iter().filter_map(|key| self.vhost.queues.get(*key)) {
+        for queue in self.keys.iter().filter_map(|key| self.vhost.bound_by_default(key)) {
             none = false;
             if self.queues.insert(Arc::as_ptr(queue)) {
                 self.out.push(queue.clone());

@@ -17,6 +17,7 @@ use warren_queue_host::route::{Route, Traced};
 
 use crate::access::{IMPERSONATOR, Permission, Principal, Resource, check_topics};
 use crate::node::Broker;
+use crate::operations::holding::check_not_holding;
 
 pub use put::adopt_deaths;
 
@@ -88,6 +89,11 @@ impl Publisher {
         let headers = stamped.as_ref().map(|stamped| stamped as &dyn HeaderLookup).or(headers);
         let (queues, passed) = (&mut route.queues, &mut route.history.exchanges);
         route.repeatable = vhost.route_with_history(self.broker.me(), exchange, keys, headers, queues, passed);
+        // The default exchange skips holding queues. Say so, rather than confirm a message that goes nowhere.
+        if exchange.is_empty() && route.queues.len() + route.replies.len() < keys.len() {
+            let mut named = keys.iter().filter_map(|key| vhost.queue(std::str::from_utf8(key).ok()?));
+            named.try_for_each(|queue| check_not_holding(&queue.record()))?;
+        }
         route.history.routed_at = view.applied();
         Ok(route)
     }

@@ -98,6 +98,30 @@ def test_a_holding_queue_belongs_to_its_exchange(case: Case) -> None:
     refused(case, 403, "exchange 'later'", BlockingChannel.queue_purge, "amq.delayed.later")
 
 
+def test_the_default_exchange_does_not_lead_to_a_holding_queue(case: Case) -> None:
+    def publish(channel: BlockingChannel, key: str, **headers: list[str]) -> None:
+        channel.confirm_delivery()
+        channel.basic_publish("", key, "direct", pika.BasicProperties(headers=headers))
+
+    case.queue("q")
+    case.queue("witness")
+    case.queue("dying", message_ttl=0, dead_letter_exchange="")
+    delayed_exchange(case, "q", kind="fanout")
+    case.channel.exchange_declare("once", "x-message-deduplication", durable=True)
+    case.channel.queue_bind("q", "once")
+    case.channel.exchange_declare("detour", arguments={"alternate-exchange": ""})
+    for exchange, holding in [("later", "amq.delayed.later"), ("once", "amq.deduplicated.once")]:
+        refused(case, 403, "belongs to", publish, holding)
+        refused(case, 403, "belongs to", publish, "q", BCC=[holding])
+        case.channel.basic_publish("detour", holding, "by an alternate exchange")
+        case.channel.queue_bind("dying", "amq.direct", holding)
+        # Its copy in `witness` shows that the dead letter has been routed.
+        case.channel.basic_publish("amq.direct", holding, "dead", pika.BasicProperties(headers={"CC": ["witness"]}))
+        equal(bodies(case, 1, "witness"), ["dead"])
+        send(case, "proper", exchange=exchange, delay=1, deduplication_header="k")
+        equal(bodies(case, 1), ["proper"])
+
+
 def test_a_wrong_delayed_type_is_refused(case: Case) -> None:
     for arguments in [{}, *({"x-delayed-type": kind} for kind in ["bogus", "x-delayed-message", 5])]:
         refused(case, 406, "x-delayed-type", BlockingChannel.exchange_declare, "x", "x-delayed-message", arguments=arguments)

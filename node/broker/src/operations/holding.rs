@@ -129,7 +129,7 @@ impl Topology {
     }
 }
 
-pub(super) fn check_not_holding(queue: &Queue) -> Result<(), BrokerError> {
+pub(crate) fn check_not_holding(queue: &Queue) -> Result<(), BrokerError> {
     match queue.holds_for() {
         Some(exchange) => {
             Err(Refusal::HoldingQueue { queue: queue.name.to_string(), exchange: exchange.to_owned() }.into())

@@ -8,7 +8,7 @@ pub(crate) mod binding;
 pub(crate) mod exchange;
 pub(crate) mod expiry;
 pub mod forget;
-mod holding;
+pub(crate) mod holding;
 pub mod legacy;
 pub mod maintenance;
 pub mod members;

@@ -23,13 +23,18 @@ impl Publisher {
     }
 
     /// The route of a put. It also needs the permission to publish to the default exchange, and fails with `NotFound`
-    /// for a missing queue.
+    /// for a missing queue. A holding queue needs the write permission on its exchange too.
     pub fn route_put(&mut self, queue: &str) -> Result<Route, BrokerError> {
         self.check_put()?;
-        let mut route = self.route("", &[queue.as_bytes()], None)?;
-        route.replies.clear();
+        let mut route = self.route("", &[], None)?;
+        let target =
+            self.broker.metadata().queue_target(&self.vhost, queue).ok_or_else(|| no_queue(&self.vhost, queue))?;
+        if let Some(exchange) = target.record().holds_for() {
+            self.check_write(exchange, route.generation)?;
+        }
+        route.queues.push(target);
         route.stamps = None;
-        if route.is_empty() { Err(no_queue(&self.vhost, queue)) } else { Ok(route) }
+        Ok(route)
     }
 }
 

@@ -26,7 +26,9 @@ pub enum Refusal {
     DefaultExchange,
     #[error("a direct reply-to name cannot be bound")]
     BindingReplyAddress,
-    #[error("queue '{queue}' belongs to exchange '{exchange}': it cannot be bound, and is deleted with the exchange")]
+    #[error(
+        "queue '{queue}' belongs to exchange '{exchange}': it gets messages only from that exchange, and is deleted with it"
+    )]
     HoldingQueue { queue: String, exchange: String },
     #[error("{kind} name '{name}' contains reserved prefix 'amq.*'")]
     ReservedPrefix { kind: &'static str, name: String },
