@@ -2,8 +2,12 @@
 //!
 //! An exchange serves many applications, so each target has a backlog of its own, and one that is full or down holds up no
 //! other. A message is routed once. The holding queue keeps it until each of its targets has confirmed it or is deleted.
+//!
+//! This node's metadata may be behind, and a route that lacks a binding looks like any other. A message is therefore routed only
+//! after a metadata fence that began when it was already due.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -29,9 +33,12 @@ const WINDOW: usize = 2048;
 const BATCH: usize = 256;
 /// A target lags once it has confirmed nothing for this long.
 const LAG: Duration = Duration::from_millis(500);
-/// The pause after a target has refused a message.
+/// The pause after a target has refused a message, or a fence has failed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-const FENCE_TIMEOUT: Duration = Duration::from_secs(1);
+const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Yields the ids of its messages once this node's metadata has caught up.
+type Fence = Pin<Box<dyn Future<Output = Vec<u64>> + Send>>;
 
 /// A message that the holding queue has checked out.
 struct Outgoing {
@@ -39,8 +46,6 @@ struct Outgoing {
     /// Targets that have yet to confirm it.
     owed: usize,
     has_arrived: bool,
-    /// This node's metadata has caught up since the message was found to have no route.
-    is_fenced: bool,
 }
 
 /// A queue that is owed messages. It goes by its name, so one that is declared again gets them.
@@ -78,11 +83,11 @@ pub(super) struct Releaser {
     hold: Hold,
     exchange: String,
     messages: BTreeMap<u64, Outgoing>,
+    /// Waiting for the next fence.
+    unfenced: Vec<u64>,
+    fence: Option<Fence>,
     /// To be routed.
     fresh: BTreeSet<u64>,
-    /// Without a route by metadata that may be behind.
-    unrouted: Vec<u64>,
-    is_fence_due: bool,
     targets: FxHashMap<Arc<str>, Target>,
     /// Targets that have a backlog, and may have room for some of it.
     runnable: BTreeSet<Arc<str>>,
@@ -111,8 +116,8 @@ impl Releaser {
             exchange: String::new(),
             messages: BTreeMap::new(),
             fresh: BTreeSet::new(),
-            unrouted: Vec::new(),
-            is_fence_due: false,
+            unfenced: Vec::new(),
+            fence: None,
             targets: FxHashMap::default(),
             runnable: BTreeSet::new(),
             publishes: FxHashMap::default(),
@@ -154,9 +159,6 @@ impl Releaser {
         self.fresh.remove(&id);
         let Some(message) = self.messages.get_mut(&id) else { return };
         let ((queues, passed), now) = (released.route(&self.source, &self.exchange), Instant::now());
-        if queues.is_empty() && !message.is_fenced {
-            return self.unrouted.push(id);
-        }
         message.owed = queues.len();
         self.source.router.history.record(&passed, released.message.head(), released.message.body());
         if queues.is_empty() {
@@ -221,7 +223,7 @@ impl Releaser {
         match (message.owed, message.has_arrived) {
             (0, true) => self.finish(id, |totals| &totals.routed),
             // Other queues may have taken the place of the deleted ones.
-            (0, false) => self.unrouted.push(id),
+            (0, false) => self.unfenced.push(id),
             (1.., _) => {}
         }
     }
@@ -251,15 +253,18 @@ impl Releaser {
         self.strike(id, true);
     }
 
-    /// A message is dropped for lack of a route only by metadata that is known to be current.
-    async fn fence(&mut self) {
-        let metadata = self.source.router.metadata();
-        if metadata.has_majority() && metadata.fence(FENCE_TIMEOUT).await.is_ok() {
-            for id in std::mem::take(&mut self.unrouted) {
-                self.messages.entry(id).and_modify(|message| message.is_fenced = true);
-                self.fresh.insert(id);
-            }
+    /// Starts a fence for the messages that wait for one. A running fence may have begun before they were due.
+    fn start_fence(&mut self) {
+        if self.fence.is_some() || self.unfenced.is_empty() {
+            return;
         }
+        let (router, ids) = (Arc::clone(&self.source.router), std::mem::take(&mut self.unfenced));
+        self.fence = Some(Box::pin(async move {
+            while router.metadata().fence(FENCE_TIMEOUT).await.is_err() {
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+            ids
+        }));
     }
 }
 
@@ -280,21 +285,30 @@ impl Forward for Releaser {
         if handout.session == self.session.id() {
             self.exchange = handout.to.exchange;
             for kept in handout.messages {
-                self.fresh.insert(kept.msg_id);
-                self.messages.insert(kept.msg_id, Outgoing { kept, owed: 0, has_arrived: false, is_fenced: false });
+                self.unfenced.push(kept.msg_id);
+                self.messages.insert(kept.msg_id, Outgoing { kept, owed: 0, has_arrived: false });
             }
         }
     }
 
     async fn fill_window(&mut self) -> Result<bool, Unreadable> {
-        if std::mem::take(&mut self.is_fence_due) {
-            self.fence().await;
-        }
         if self.session.is_saturated() {
             return Ok(false);
         }
         let (resumed, fresh) = (self.resume().await?, self.unread(&self.fresh));
         Ok(self.read(&fresh, Self::route).await? || resumed)
+    }
+
+    async fn unblocked(&mut self) {
+        self.start_fence();
+        let Some(fence) = &mut self.fence else { return self.quota.turn().await };
+        tokio::select! {
+            ids = fence => {
+                self.fresh.extend(ids);
+                self.fence = None;
+            }
+            () = self.quota.turn() => {}
+        }
     }
 
     fn take_confirms(&mut self) {
@@ -306,7 +320,7 @@ impl Forward for Releaser {
     }
 
     fn retry(&mut self) {
-        let (mut lagging, now) = (0, Instant::now());
+        let (mut lagging, now) = (0usize, Instant::now());
         for (name, target) in &mut self.targets {
             target.lags |= now >= target.progress_at + LAG;
             lagging += if target.lags { target.owed() } else { 0 };
@@ -318,7 +332,6 @@ impl Forward for Releaser {
         let stalled =
             self.publishes.iter().filter(|(_, (_, name))| self.targets.get(name).is_some_and(|target| target.lags));
         stalled.for_each(|(tag, _)| self.quota.release(*tag));
-        self.set_aside = (lagging + self.unrouted.len()).min(self.messages.len());
-        self.is_fence_due = !self.unrouted.is_empty();
+        self.set_aside = lagging.min(self.messages.len());
     }
 }

@@ -49,6 +49,10 @@ pub(super) trait Forward {
     fn receive(&mut self, handout: Handout);
     /// Publishes as far as the window and memory allow. Returns whether it got any further.
     fn fill_window(&mut self) -> impl Future<Output = Result<bool, Unreadable>> + Send;
+    /// Waits for something that lets [`fill_window`](Self::fill_window) get further. Cancel safe.
+    fn unblocked(&mut self) -> impl Future<Output = ()> + Send {
+        self.parts().quota.turn()
+    }
     fn take_confirms(&mut self);
     /// Called with each tick.
     fn retry(&mut self);
@@ -140,7 +144,7 @@ async fn serve(
                 forwarder.parts().session.tick(&mut unused);
                 forwarder.retry();
             }
-            () = forwarder.parts().quota.turn() => {}
+            () = forwarder.unblocked() => {}
             () = tokio::task::yield_now(), if more => {}
         }
         unused.clear();
