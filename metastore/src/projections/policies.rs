@@ -170,6 +170,14 @@ impl Policies {
         self.policies.iter().any(|view| view.exchanges && view.record.definition.contains_key(ALTERNATE_EXCHANGE))
     }
 
+    /// Whether any of either kind mirrors classic queues.
+    pub fn mirror(&self) -> bool {
+        self.policies
+            .iter()
+            .chain(&self.operators)
+            .any(|view| view.classic && view.record.definition.contains_key("ha-mode"))
+    }
+
     /// Whether there are none of either kind.
     pub fn is_empty(&self) -> bool {
         self.policies.is_empty() && self.operators.is_empty()

@@ -25,7 +25,7 @@ pub struct QueueTarget {
     pub durable: bool,
     /// The command that created it.
     pub create_revision: Reference,
-    record: ArcSwap<Stored<Queue>>,
+    record: Arc<ArcSwap<Stored<Queue>>>,
 }
 
 impl QueueTarget {
@@ -38,13 +38,24 @@ impl QueueTarget {
             home: record.home,
             durable: record.durable,
             create_revision: record.create_revision,
-            record: ArcSwap::new(record),
+            record: Arc::new(ArcSwap::new(record)),
         }
     }
 
     /// The newest record, whichever view this target came from.
     pub fn record(&self) -> Arc<Stored<Queue>> {
         self.record.load_full()
+    }
+
+    /// See [`Queue::is_replicated`]. It can change while the queue lives.
+    pub fn is_replicated(&self) -> bool {
+        self.sole_node().is_none()
+    }
+
+    /// The home node by the newest record, unless the queue is replicated.
+    pub fn sole_node(&self) -> Option<NodeId> {
+        let record = self.record.load();
+        (!record.is_replicated()).then_some(record.home)
     }
 
     /// The newest list of members.
@@ -55,6 +66,16 @@ impl QueueTarget {
     /// Looks at each of the newest list of members.
     pub fn with_members(&self, look: impl FnMut(&Member)) {
         self.record.load().members.iter().for_each(look);
+    }
+
+    /// The target that takes this one's place. Sessions keep theirs while a conversion changes a queue's type or home, so the
+    /// two share the record if they are of the same queue.
+    pub(super) fn successor(&self, record: Arc<Stored<Queue>>) -> Self {
+        if (self.create_revision, self.group) != (record.create_revision, record.group) {
+            return Self::new(record);
+        }
+        self.record.store(Arc::clone(&record));
+        QueueTarget { record: Arc::clone(&self.record), ..Self::new(record) }
     }
 
     /// Takes in a new record of the same queue; false where it needs a new target.

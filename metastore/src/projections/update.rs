@@ -203,7 +203,10 @@ impl View {
         if old.as_ref().is_some_and(|old| old.update(&new)) {
             return;
         }
-        let target = Arc::new(QueueTarget::new(new));
+        let target = Arc::new(match &old {
+            Some(old) => old.successor(new),
+            None => QueueTarget::new(new),
+        });
         vhost.queues.insert(name.as_bytes().into(), target.clone());
         if let Some(old) = old {
             self.groups.remove(&old.group);

@@ -5,6 +5,7 @@
 
 mod binding;
 mod cluster;
+mod conversion;
 mod event;
 mod exchange;
 mod feature_flags;
@@ -32,6 +33,7 @@ mod vhost;
 
 pub use binding::{Binding, BindingNode, DestinationKind};
 pub use cluster::Cluster;
+pub use conversion::{Conversion, Handover};
 pub use event::{
     BindingChange, Delta, RecordChange, binding_changes, object_changes, record_changes, record_differences,
 };

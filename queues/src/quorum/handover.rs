@@ -120,6 +120,7 @@ impl Queue {
     /// The classic queue that goes on where this mirrored one has stopped. `next_position` is above those of all copies.
     pub fn to_classic(
         &self,
+        now_ms: u64,
         config: classic::Config,
         next_position: u64,
         copies: &mut Copies,
@@ -127,7 +128,7 @@ impl Queue {
         let clients = Clients {
             publishers: self.sessions.publishers().collect(),
             rejections: self.mirror.as_ref().map(|mirror| mirror.rejections.clone()).unwrap_or_default(),
-            consumers: self.consumers.iter().map(|consumer| self.moved(consumer)).collect(),
+            consumers: self.consumers.iter().map(|consumer| self.moved(consumer, now_ms)).collect(),
             last_key: self.key_at(self.applied).0,
             last_active_ms: self.last_active_ms,
         };
@@ -135,10 +136,10 @@ impl Queue {
         Ok((machine, self.purges.clone()))
     }
 
-    fn moved(&self, consumer: &Consumer) -> MovedConsumer {
+    fn moved(&self, consumer: &Consumer, now_ms: u64) -> MovedConsumer {
         let since_ms = |message: &Message| match (message.deadline.get(), consumer.timeout_ms) {
             (Some(deadline), Some(timeout_ms)) => deadline.saturating_sub(timeout_ms),
-            _ => u64::MAX,
+            _ => now_ms,
         };
         MovedConsumer {
             id: consumer.seat.id.clone(),
