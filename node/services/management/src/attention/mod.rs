@@ -117,7 +117,7 @@ pub async fn list(process: &dyn Process, scope: Scope<'_>, thresholds: Threshold
         Scope::Queue(queue) => (query.only([queue.group.0.to_string()]), vec![Arc::clone(queue)]),
         Scope::Vhosts(passes) => {
             let view = broker.metadata().projections().load();
-            let vhosts = view.vhosts().filter(|vhost| passes(&vhost.name));
+            let vhosts = view.vhosts().filter(|vhost| passes(&vhost.name)).filter_map(|vhost| view.vhost(&vhost.name));
             (query, vhosts.flat_map(|vhost| vhost.queues().cloned()).collect())
         }
     };
