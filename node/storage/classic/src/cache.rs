@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use rustc_hash::FxHashMap;
 
-use crate::record::{BodyId, Key};
+use crate::record::{BodyId, Key, Record};
 
 /// Bytes of bookkeeping per record, about.
 const OVERHEAD: usize = 192;
@@ -21,7 +20,7 @@ enum Stage {
 }
 
 struct Cached {
-    record: Bytes,
+    record: Record,
     stage: Stage,
     /// Its place in `by_age`; `None` if it is evicted and only waits to be written.
     age: Option<u64>,
@@ -48,7 +47,7 @@ pub(crate) struct Cache {
 }
 
 impl Cache {
-    pub fn insert(&mut self, key: Key, record: Bytes, digest: Option<Digest>) {
+    pub fn insert(&mut self, key: Key, record: Record, digest: Option<Digest>) {
         self.next_age += 1;
         let cached = Cached { record, stage: Stage::Unwritten, age: Some(self.next_age), digest };
         self.bytes += cached.cost();
@@ -59,12 +58,12 @@ impl Cache {
         }
     }
 
-    pub fn get(&self, key: Key) -> Option<Bytes> {
+    pub fn get(&self, key: Key) -> Option<Record> {
         self.records.get(&key).map(|cached| cached.record.clone())
     }
 
     /// A body record with that digest. It counts as new again, since further queues may ask for it.
-    pub fn find_body(&mut self, digest: Digest) -> Option<(BodyId, Bytes)> {
+    pub fn find_body(&mut self, digest: Digest) -> Option<(BodyId, Record)> {
         let id = *self.by_digest.get(&digest)?;
         let cached = self.records.get_mut(&Key::Body(id))?;
         if let Some(age) = &mut cached.age {
@@ -117,7 +116,7 @@ impl Cache {
     }
 
     /// The records to write, in order. What was removed meanwhile is never written.
-    pub fn take_writes(&mut self) -> Vec<Bytes> {
+    pub fn take_writes(&mut self) -> Vec<Record> {
         std::mem::take(&mut self.write_queue).into_iter().filter_map(|key| self.get(key)).collect()
     }
 

@@ -59,6 +59,10 @@ impl Directory {
         self.0.join("clean")
     }
 
+    pub fn spare(&self) -> PathBuf {
+        self.0.join("spare")
+    }
+
     pub fn manifest(&self) -> PathBuf {
         self.0.join(MANIFEST)
     }
@@ -92,8 +96,7 @@ impl Directory {
         let (from, directory) = (self.path(segment, Part::Records), self.quarantine_path());
         let link = || -> io::Result<()> {
             fs::create_dir_all(&directory)?;
-            // The number alone may be used again after a restart.
-            let to = directory.join(format!("{segment:010}-{}.seg", fs::metadata(&from)?.ino));
+            let to = self.quarantine_link(segment)?;
             if !fs::exists(&to) {
                 fs::hard_link(&from, &to)?;
                 quarantine::restart_age(&to)?;
@@ -105,6 +108,16 @@ impl Directory {
             tracing::warn!(path = %from.display(), %error, "failed to quarantine a classic queue segment");
         }
         linked.is_ok()
+    }
+
+    pub fn is_quarantined(&self, segment: SegmentId) -> bool {
+        self.quarantine_link(segment).is_ok_and(fs::exists)
+    }
+
+    fn quarantine_link(&self, segment: SegmentId) -> io::Result<PathBuf> {
+        // The number alone may be used again after a restart.
+        let inode = fs::metadata(self.path(segment, Part::Records))?.ino;
+        Ok(self.quarantine_path().join(format!("{segment:010}-{inode}.seg")))
     }
 
     pub fn quarantine_path(&self) -> PathBuf {

@@ -6,7 +6,7 @@ use warren_files::{self as fs, File};
 use warren_proto::ids::GroupId;
 
 use crate::directory::{Directory, Part};
-use crate::record::OpenBlock;
+use crate::record::{OpenBlock, Record};
 use crate::recovery;
 use crate::removals::{self, Removal};
 use crate::segment::{ActiveSegment, SegmentReader};
@@ -40,7 +40,7 @@ fn write(directory: &Directory, mut script: &[u8]) -> Result<(), Box<dyn std::er
         (bytes, script) = rest.split_at(usize::from(*length).min(rest.len()));
         match (kind % 6, bytes) {
             (0, record) => {
-                active.append(record)?;
+                active.append(&Record::Encoded(record.to_vec().into()))?;
                 active.flush(false)?;
             }
             (1, &[offset, live]) => {

@@ -29,6 +29,7 @@ mod recovery;
 mod removals;
 mod salvage;
 mod segment;
+mod spare;
 mod store;
 mod traffic;
 mod writer;

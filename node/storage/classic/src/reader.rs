@@ -4,7 +4,7 @@ use bytes::Bytes;
 use warren_proto::ids::GroupId;
 
 use crate::error::{Result, StoreError};
-use crate::record::{BODY_HEADER, Key, OpenBlock};
+use crate::record::{Key, OpenBlock, Record};
 use crate::segment::SegmentReader;
 use crate::store::Shared;
 
@@ -43,14 +43,14 @@ impl<'a> Reader<'a> {
         if found.is_none() {
             let key = self.shared.state.lock().index.key_of(self.queue, position);
             let Some(key) = key else { return Ok(None) };
-            self.block = self.record(key, source)?.and_then(OpenBlock::parse);
+            self.block = self.record(key, source)?.and_then(Record::into_block);
             found = self.block.as_ref().and_then(inline);
         }
         let Some((head, Some(body))) = found else { return Ok(found.map(|(content, _)| content)) };
-        Ok(self.record(Key::Body(body), source)?.map(|record| [&head[..], &record[BODY_HEADER..]].concat().into()))
+        Ok(self.record(Key::Body(body), source)?.map(|record| record.into_message(&head)))
     }
 
-    fn record(&mut self, key: Key, source: Source) -> Result<Option<Bytes>> {
+    fn record(&mut self, key: Key, source: Source) -> Result<Option<Record>> {
         let mut location = {
             let index = &mut self.shared.state.lock().index;
             match index.cache.get(key) {
@@ -60,10 +60,10 @@ impl<'a> Reader<'a> {
         };
         while let Some(tried) = location {
             let error = match self.segments.read(&self.shared.directory, tried, key) {
-                Ok(record) => return Ok(Some(record)),
+                Ok(record) => return Ok(Some(Record::Encoded(record))),
                 Err(error) => error,
             };
-            // Compaction may have moved the record and deleted the file.
+            // Compaction may have moved the record and the file may be deleted or reused.
             location = self.shared.state.lock().index.location(key);
             if location == Some(tried) {
                 if matches!(error, StoreError::Corrupt { .. }) {

@@ -88,8 +88,59 @@ impl<'a> Summary<'a> {
     }
 }
 
-pub(crate) fn encode_body(id: BodyId, body: &[u8]) -> Bytes {
-    [&[BODY][..], &id.get().to_le_bytes(), body].concat().into()
+/// A record in memory: its [`start`](Self::start), followed by its [`rest`](Self::rest).
+#[derive(Clone)]
+pub(crate) enum Record {
+    /// As on disk.
+    Encoded(Bytes),
+    /// A body, kept behind the head of the message that brought it. That message is delivered without a copy.
+    Body { header: [u8; BODY_HEADER], message: Bytes, head_size: u32 },
+}
+
+impl Record {
+    pub fn body(id: BodyId, message: &NewMessage<'_>) -> Self {
+        let mut header = [BODY; BODY_HEADER];
+        header[1..].copy_from_slice(&id.get().to_le_bytes());
+        let head_size = message.head.len() as u32;
+        Record::Body { header, message: [message.head, message.body].concat().into(), head_size }
+    }
+
+    /// Its first bytes, which include its [`Summary`].
+    pub fn start(&self) -> &[u8] {
+        match self {
+            Record::Encoded(record) => record,
+            Record::Body { header, .. } => header,
+        }
+    }
+
+    pub fn rest(&self) -> Bytes {
+        match self {
+            Record::Encoded(_) => Bytes::new(),
+            Record::Body { message, head_size, .. } => message.slice(*head_size as usize..),
+        }
+    }
+
+    /// The bytes that it keeps in memory.
+    pub fn len(&self) -> usize {
+        let (Record::Encoded(bytes) | Record::Body { message: bytes, .. }) = self;
+        bytes.len()
+    }
+
+    pub fn into_block(self) -> Option<OpenBlock> {
+        match self {
+            Record::Encoded(record) => OpenBlock::parse(record),
+            Record::Body { .. } => None,
+        }
+    }
+
+    /// The message that consists of `head` and the body in this record.
+    pub fn into_message(self, head: &[u8]) -> Bytes {
+        match self {
+            Record::Body { message, head_size, .. } if message[..head_size as usize] == *head => message,
+            Record::Body { .. } => [head, &self.rest()].concat().into(),
+            Record::Encoded(record) => [head, &record[BODY_HEADER..]].concat().into(),
+        }
+    }
 }
 
 /// Encodes `messages`, one for each bit of `header.present`.

@@ -67,6 +67,7 @@ pub(crate) fn recover(
     }
     manifest::save(directory, &found.index.segments.keys().copied().collect())?;
     directory::remove(&directory.clean_shutdown())?;
+    directory::remove(&directory.spare())?;
     directory.sync()?;
     for (queue, FoundQueue { mut blocks, tables, next_position }) in std::mem::take(&mut found.queues) {
         found.drop_copies(&mut blocks);

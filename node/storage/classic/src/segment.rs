@@ -1,24 +1,27 @@
 //! Segment files: checksummed frames, one record each.
 
-use std::io::{BufWriter, ErrorKind, Write};
+use std::io::{self, ErrorKind, IoSlice, Seek, SeekFrom, Write};
 use std::path::PathBuf;
 
 use bytes::{Buf, Bytes};
-use crc32c::crc32c;
+use crc32c::{crc32c, crc32c_append};
 use warren_files::File;
 use warren_files::stats::{Counted, READS, REOPENS, SYNCS};
+use warren_proto::egress::{Egress, FrameSink};
 
 use crate::checkpoint::Checkpoint;
 use crate::directory::{self, Directory, Part, SegmentId};
 use crate::error::{Result, StoreError, at};
-use crate::record::{Key, Summary};
+use crate::record::{Key, Record, Summary};
 
 /// Begins every segment; the last byte is the format version.
 pub(crate) const MAGIC: &[u8; 8] = b"WARRENC1";
 /// Bytes of a frame before its record.
 pub(crate) const FRAME_HEADER: usize = 12;
-/// Small records are gathered into writes of this size.
-const WRITE_BUFFER: usize = 256 << 10;
+/// Records are gathered into writes of this size. Only small ones are copied for that.
+const WRITE_BYTES: usize = 512 << 10;
+/// Parts of one vectored write.
+const IO_SLICES: usize = 64;
 
 /// Where a frame is on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
@@ -53,34 +56,86 @@ pub(crate) struct ActiveSegment {
     pub id: SegmentId,
     pub checkpoint: Checkpoint,
     path: PathBuf,
-    file: BufWriter<Counted<File>>,
+    file: Counted<File>,
+    unwritten: Egress,
+    /// The file goes on with bytes of a dead segment. Each write then ends with an empty frame, which the next one
+    /// overwrites, so that recovery does not search those bytes.
+    has_stale_tail: bool,
 }
 
 impl ActiveSegment {
     pub fn create(directory: &Directory, id: SegmentId) -> Result<Self> {
         let path = directory.path(id, Part::Records);
         let file = directory::open(&path, File::options().write(true).create_new(true)).map_err(at(&path))?;
-        let mut file = BufWriter::with_capacity(WRITE_BUFFER, Counted(file));
-        file.write_all(MAGIC).map_err(at(&path))?;
-        Ok(ActiveSegment { id, checkpoint: Checkpoint::new(MAGIC.len() as u32), path, file })
+        Ok(Self::new(id, path, file))
+    }
+
+    /// Makes an empty segment of the spare file, which the caller then renames.
+    pub fn in_spare(directory: &Directory, id: SegmentId) -> Result<Self> {
+        let spare = directory.spare();
+        let file = directory::open(&spare, File::options().write(true)).map_err(at(&spare))?;
+        let mut active = Self { has_stale_tail: true, ..Self::new(id, directory.path(id, Part::Records), file) };
+        active.flush(false)?;
+        Ok(active)
+    }
+
+    fn new(id: SegmentId, path: PathBuf, file: File) -> Self {
+        let (checkpoint, mut unwritten) = (Checkpoint::new(MAGIC.len() as u32), Egress::new());
+        unwritten.buffer().extend_from_slice(MAGIC);
+        ActiveSegment { id, checkpoint, path, file: Counted(file), unwritten, has_stale_tail: false }
     }
 
     /// Buffers a record; it can be read after [`flush`](Self::flush).
-    pub fn append(&mut self, record: &[u8]) -> Result<Location> {
-        let len = (FRAME_HEADER + record.len()) as u32;
-        let (location, checksum) = (Location { segment: self.id, offset: self.checkpoint.bytes, len }, crc32c(record));
-        let header = [len, checksum, header_checksum(location, checksum)].map(u32::to_le_bytes);
-        self.file
-            .write_all(header.as_flattened())
-            .and_then(|()| self.file.write_all(record))
-            .map_err(at(&self.path))?;
-        self.checkpoint.add(location, record);
+    pub fn append(&mut self, record: &Record) -> Result<Location> {
+        let (start, rest) = (record.start(), record.rest());
+        let location = self.put_header(start.len() + rest.len(), crc32c_append(crc32c(start), &rest));
+        match record {
+            Record::Encoded(whole) => self.unwritten.put_body(whole),
+            Record::Body { .. } => {
+                self.unwritten.buffer().extend_from_slice(start);
+                self.unwritten.put_body(&rest);
+            }
+        }
+        self.checkpoint.add(location, start);
+        if self.unwritten.len() >= WRITE_BYTES {
+            self.flush(false)?;
+        }
         Ok(location)
     }
 
+    fn put_header(&mut self, record_len: usize, checksum: u32) -> Location {
+        let len = (FRAME_HEADER + record_len) as u32;
+        let location = Location { segment: self.id, offset: self.checkpoint.bytes, len };
+        let header = [len, checksum, header_checksum(location, checksum)].map(u32::to_le_bytes);
+        self.unwritten.buffer().extend_from_slice(header.as_flattened());
+        location
+    }
+
     pub fn flush(&mut self, sync: bool) -> Result<()> {
-        self.file.flush().map_err(at(&self.path))?;
-        if sync { SYNCS.time(|| self.file.get_ref().0.sync_data()).map_err(at(&self.path)) } else { Ok(()) }
+        self.write().map_err(at(&self.path))?;
+        if sync { SYNCS.time(|| self.file.0.sync_data()).map_err(at(&self.path)) } else { Ok(()) }
+    }
+
+    fn write(&mut self) -> io::Result<()> {
+        let marker = (self.has_stale_tail && !self.unwritten.is_empty()).then(|| self.put_header(0, crc32c(&[])));
+        while !self.unwritten.is_empty() {
+            let mut parts = [IoSlice::new(&[]); IO_SLICES];
+            let count = self.unwritten.chunks_vectored(&mut parts);
+            match self.file.write_vectored(&parts[..count]) {
+                Ok(0) => return Err(ErrorKind::WriteZero.into()),
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                written => self.unwritten.advance(written?),
+            }
+        }
+        marker.map_or(Ok(()), |marker| self.file.0.seek(SeekFrom::Start(marker.offset.into())).map(drop))
+    }
+
+    /// Cuts off what is left of the dead segment in a reused file.
+    pub fn trim(&mut self) -> Result<()> {
+        if std::mem::take(&mut self.has_stale_tail) {
+            self.file.0.set_len(self.checkpoint.bytes.into()).map_err(at(&self.path))?;
+        }
+        Ok(())
     }
 }
 
@@ -130,6 +185,11 @@ pub(crate) fn scan(directory: &Directory, segment: SegmentId) -> Result<Checkpoi
             let (offset, bytes) = (checkpoint.bytes, location.offset - checkpoint.bytes);
             tracing::error!(path = %path.display(), offset, bytes, "skipped corrupt classic queue records");
             directory.quarantine(segment);
+        }
+        if record.is_empty() {
+            // The end marker in a reused file.
+            directory::truncate(&path, checkpoint.bytes as usize)?;
+            return Ok(checkpoint);
         }
         checkpoint.add(location, record);
         offset += location.len as usize;

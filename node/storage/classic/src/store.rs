@@ -17,7 +17,7 @@ use crate::driver::{Driver, Signal};
 use crate::error::{Result, StoreError, at};
 use crate::index::{Block, Index};
 use crate::reader::Reader;
-use crate::record::{self, BLOCK_SPAN, BODY_HEADER, BlockHeader, BodyId, Key, NewMessage};
+use crate::record::{self, BLOCK_SPAN, BlockHeader, BodyId, Key, NewMessage, Record};
 use crate::recovery::{self, Recovered};
 use crate::segment::Location;
 use crate::traffic::DiskTraffic;
@@ -130,7 +130,7 @@ impl Store {
             let (block, rest) = messages.split_at(block_len(messages));
             let first = leading.entry.position;
             let present = block.iter().fold(0, |bits, message| bits | record::bit(first, message.entry.position));
-            let body = has_shared_body(leading).then(|| self.add_body(leading.body));
+            let body = has_shared_body(leading).then(|| self.add_body(leading));
             let header = BlockHeader { queue, first, present, body, durable: leading.entry.durable };
             blocks.push((header, record::encode_block(&header, block)));
             messages = rest;
@@ -140,7 +140,7 @@ impl Store {
         for (header, record) in blocks {
             let key = Key::Block { queue, first: header.first };
             index.add_block(queue, Block::new(&header, Location::default()));
-            index.cache.insert(key, record, None);
+            index.cache.insert(key, Record::Encoded(record), None);
             if header.durable {
                 header.body.map(Key::Body).into_iter().chain([key]).for_each(|key| index.cache.write(key));
             }
@@ -155,17 +155,18 @@ impl Store {
     }
 
     /// Bodies are compared by content: each queue gets its own copy of a message that comes from another node.
-    fn add_body(&self, body: &[u8]) -> BodyId {
+    fn add_body(&self, message: &NewMessage<'_>) -> BodyId {
+        let body = message.body;
         let digest = (body.len() as u32, crc32c::crc32c(body));
         let known = self.shared.state.lock().index.cache.find_body(digest);
         if let Some((id, record)) = known
-            && record[BODY_HEADER..] == *body
+            && record.rest() == *body
             && self.shared.state.lock().index.share_body(id)
         {
             return id;
         }
         let id = BodyId::MIN.saturating_add(self.last_body.fetch_add(1, Ordering::Relaxed));
-        let record = record::encode_body(id, body);
+        let record = Record::body(id, message);
         let index = &mut self.shared.state.lock().index;
         index.add_body(id, Location::default());
         index.cache.insert(Key::Body(id), record, Some(digest));

@@ -238,6 +238,41 @@ fn a_large_body_is_stored_once_and_lives_as_long_as_one_queue_has_it() {
 }
 
 #[test]
+fn a_cached_large_message_is_read_without_a_copy() {
+    let mut f = Fixture::new(StoreConfig::default());
+    (1..=2).for_each(|queue| f.append(queue, 1, 100_000, true));
+    let [first, second] = [(); 2].map(|()| f.store.reader(GroupId(1)).cached(0).unwrap());
+    assert_eq!(first.as_ptr(), second.as_ptr());
+    // The second queue has the same body behind another head.
+    f.check();
+}
+
+#[test]
+fn a_reused_file_shows_nothing_of_its_dead_segment_and_a_quarantined_one_is_not_reused() {
+    for quarantined in [false, true] {
+        let root = TempDir::new().unwrap();
+        let (files, mut spare) = (directory::Directory::create(root.path()).unwrap(), spare::Spare::new(0));
+        let message = NewMessage { entry: Entry::default(), head: b"h", body: &[7; 20_000] };
+        let write = |mut active: segment::ActiveSegment, count: usize| {
+            for _ in 0..count {
+                active.append(&record::Record::body(record::BodyId::MIN, &message)).unwrap();
+                active.flush(false).unwrap();
+            }
+            u64::from(active.checkpoint.bytes)
+        };
+        let dead = write(spare.start_segment(&files, 1).unwrap(), 5);
+        assert!(!quarantined || files.quarantine(1));
+        spare.retire(&files, 1).unwrap();
+        let live = write(spare.start_segment(&files, 2).unwrap(), 2);
+        let len = || fs::metadata(files.path(2, directory::Part::Records)).unwrap().len();
+        assert_eq!(len(), if quarantined { live } else { dead });
+
+        assert_eq!(segment::scan(&files, 2).unwrap().records(2).count(), 2);
+        assert_eq!((len(), files.is_quarantined(2)), (live, false));
+    }
+}
+
+#[test]
 fn a_few_old_messages_do_not_keep_their_segments() {
     let mut f = Fixture::new(small());
     f.append(1, 5000, 200, true);

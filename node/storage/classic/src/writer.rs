@@ -8,16 +8,16 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use warren_env::time::Instant;
 
 use crate::compaction::Compaction;
 use crate::directory::{self, Part, SegmentId};
 use crate::error::Result;
 use crate::index::Index;
-use crate::record::Summary;
+use crate::record::{Record, Summary};
 use crate::removals::{self, Removal};
 use crate::segment::ActiveSegment;
+use crate::spare::Spare;
 use crate::store::{Callback, Shared, State};
 use crate::{checkpoint, manifest};
 
@@ -30,7 +30,7 @@ const SMALL_SEGMENT: u32 = 32;
 
 /// What one round does. It is taken under one lock, so that no removal overtakes an earlier append.
 pub(crate) struct Round {
-    records: Vec<Bytes>,
+    records: Vec<Record>,
     callbacks: Vec<Callback>,
     garbage: Garbage,
     after_removals: Vec<Callback>,
@@ -46,6 +46,7 @@ struct Garbage {
 pub(crate) struct Writer {
     shared: Arc<Shared>,
     active: Option<ActiveSegment>,
+    spare: Spare,
     last_segment: SegmentId,
     /// The segments in the manifest.
     listed: BTreeSet<SegmentId>,
@@ -65,6 +66,7 @@ impl Writer {
         Writer {
             shared,
             active: None,
+            spare: Spare::new(last_segment),
             last_segment,
             listed,
             compaction,
@@ -86,7 +88,7 @@ impl Writer {
             return None;
         }
         let timers = self.collect_at.into_iter().chain(self.compaction.next().map(|(due, _)| due));
-        Some(timers.fold(self.expire_at, Instant::min))
+        Some(timers.chain(self.spare.expires_at).fold(self.expire_at, Instant::min))
     }
 
     /// Does one round. Breaks once the store is closed; after that, or after an error, it must not be called again.
@@ -101,6 +103,9 @@ impl Writer {
             return self.close().map(ControlFlow::Break);
         }
         self.compact()?;
+        if self.spare.expires_at.is_some_and(|at| Instant::now() >= at) {
+            self.spare.release(&self.shared.directory, self.active.as_mut())?;
+        }
         if Instant::now() >= self.expire_at {
             self.expire_at = Instant::now() + QUARANTINE_INTERVAL;
             self.shared.directory.expire_quarantine();
@@ -145,12 +150,12 @@ impl Writer {
             }
             manifest::save(directory, &self.listed)?;
         }
-        garbage.segments.into_iter().try_for_each(|segment| directory.delete(segment))?;
+        garbage.segments.into_iter().try_for_each(|segment| self.spare.retire(directory, segment))?;
         if sync { directory.sync() } else { Ok(()) }
     }
 
     /// Appends records and enters them in the index.
-    fn write(&mut self, records: &[Bytes], sync: bool) -> Result<()> {
+    fn write(&mut self, records: &[Record], sync: bool) -> Result<()> {
         let mut locations = Vec::with_capacity(records.len());
         for record in records {
             locations.push(self.segment_with_room()?.append(record)?);
@@ -159,7 +164,7 @@ impl Writer {
         active.flush(sync)?;
         let index = &mut self.shared.state.lock().index;
         for (record, location) in records.iter().zip(locations) {
-            Summary::parse(record).into_iter().for_each(|summary| index.written(&summary, location));
+            Summary::parse(record.start()).into_iter().for_each(|summary| index.written(&summary, location));
         }
         Ok(())
     }
@@ -172,7 +177,7 @@ impl Writer {
             Some(active) => Ok(active),
             vacant => {
                 self.last_segment += 1;
-                let active = ActiveSegment::create(&self.shared.directory, self.last_segment)?;
+                let active = self.spare.start_segment(&self.shared.directory, self.last_segment)?;
                 self.listed.insert(self.last_segment);
                 manifest::save(&self.shared.directory, &self.listed)?;
                 if self.shared.config.fsync {
@@ -186,6 +191,7 @@ impl Writer {
     /// Ends the active segment and writes its checkpoint.
     fn seal(&mut self) -> Result<()> {
         let Some(mut active) = self.active.take() else { return Ok(()) };
+        active.trim()?;
         active.flush(self.shared.config.fsync)?;
         self.collect_at = Some(Instant::now());
         checkpoint::save(&self.shared.directory.path(active.id, Part::Checkpoint), &active.checkpoint)
@@ -204,7 +210,7 @@ impl Writer {
         }
         let (records, from) = (self.compaction.step(&self.shared), self.last_segment);
         if !records.is_empty() {
-            self.write(&records, false)?;
+            self.write(&Vec::from_iter(records.into_iter().map(Record::Encoded)), false)?;
             self.copies.extend(from..=self.last_segment);
         }
         Ok(())
@@ -215,6 +221,7 @@ impl Writer {
         let shared = Arc::clone(&self.shared);
         let garbage = self.take_garbage(&mut shared.state.lock().index);
         self.collect(garbage, false)?;
+        self.spare.release(&shared.directory, None)?;
         for segment in shared.directory.segments()? {
             directory::sync(&shared.directory.path(segment, Part::Records))?;
             directory::sync(&shared.directory.path(segment, Part::Removals))?;

@@ -99,6 +99,10 @@ impl Write for File {
         with_handle!(self, file => Write::write(&mut &*file, bytes))
     }
 
+    fn write_vectored(&mut self, parts: &[io::IoSlice<'_>]) -> io::Result<usize> {
+        with_handle!(self, file => Write::write_vectored(&mut &*file, parts))
+    }
+
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }

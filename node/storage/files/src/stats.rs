@@ -82,6 +82,10 @@ impl<W: Write> Write for Counted<W> {
         WRITES.time(|| self.0.write(bytes)).inspect(|written| WRITES.add_bytes(*written))
     }
 
+    fn write_vectored(&mut self, parts: &[io::IoSlice<'_>]) -> io::Result<usize> {
+        WRITES.time(|| self.0.write_vectored(parts)).inspect(|written| WRITES.add_bytes(*written))
+    }
+
     fn flush(&mut self) -> io::Result<()> {
         self.0.flush()
     }

@@ -32,7 +32,7 @@ pub(super) struct Bodies<'a> {
 impl Bodies<'_> {
     pub fn delivery(&mut self, Assigned { msg_id, entry }: Assigned) -> Delivery {
         let size = entry.size() as usize;
-        let cached = if size <= self.budget.min(DELIVERY_BYTES) { self.reader.cached(entry.position) } else { None };
+        let cached = if size <= self.budget { self.reader.cached(entry.position) } else { None };
         // The neighbours of a message that is not cached are not either, as a rule.
         self.budget = if cached.is_some() { self.budget - size } else { 0 };
         let body = cached.map_or_else(|| Body::InStore(self.queue.clone(), entry.position), Body::Here);
