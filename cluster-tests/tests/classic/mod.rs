@@ -1,6 +1,7 @@
 //! Classic queues: their arguments and policies, and what they keep on disk.
 
 mod arguments;
+mod backlog;
 mod storage;
 
 use std::ops::Range;

@@ -5,7 +5,7 @@
 //! their turn comes. What waits for an unreachable peer is dropped: a session resends what is pending and asks for missed
 //! deliveries once the peer is back.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -22,7 +22,9 @@ use warren_raft::transport::{Lane, Transport};
 
 use super::client_ids::ClientIds;
 use super::mailbox::{MailBatch, Mailboxes};
+use super::pacing::{Lag, Pacing};
 use super::protocol::{QueueItem, ToQueue, ToSession};
+use super::read_ahead::{self, Loaded, READ_AHEAD_BYTES, ReadAhead};
 use super::wire;
 use crate::queue_rpc::registry::Sessions;
 
@@ -83,9 +85,15 @@ impl QueueTransport {
     }
 
     /// Names the queues of this node and the reader of its log. The first call counts.
-    pub fn connect(&self, local: Arc<dyn LocalQueues>, entries: Arc<dyn EntryReader>) {
+    pub fn connect(self: &Arc<Self>, local: Arc<dyn LocalQueues>, entries: Arc<dyn EntryReader>) {
         let _ = self.entries.set(entries);
         let _ = self.local.set(local);
+        let this = Arc::downgrade(self);
+        self.sessions.pacing.connect(self.runtime.clone(), move |to| {
+            if let Some(this) = this.upgrade() {
+                this.send_event(to);
+            }
+        });
     }
 
     /// Whether a peer can be reached now. This node always can.
@@ -115,8 +123,14 @@ impl QueueTransport {
         }
     }
 
-    /// Sends an event to a session. Never blocks.
+    /// Sends an event to a session. Never blocks. A confirm may be held back for the queue's consumers.
     pub fn to_session(&self, to: ToSession) {
+        if let Some(to) = self.sessions.pacing.admit(to) {
+            self.send_event(to);
+        }
+    }
+
+    fn send_event(&self, to: ToSession) {
         if to.session.node == self.me {
             self.sessions.dispatch(to);
         } else {
@@ -210,7 +224,10 @@ impl QueueTransport {
             let (sender, receiver) = mpsc::unbounded_channel();
             let (waiting, queued) = (Arc::default(), Arc::default());
             let out = Outlet { node, transport: self.transport.clone(), frame: peer::BrokerFrame::default(), bytes: 0 };
-            self.runtime.spawn(forward(receiver, Arc::clone(&waiting), Arc::clone(&queued), out, Arc::clone(entries)));
+            let (entries, pacing) = (Arc::clone(entries), Arc::clone(&self.sessions.pacing));
+            let backlog =
+                Backlog { messages: VecDeque::new(), bytes: Arc::clone(&waiting), entries, pacing, lag: None };
+            self.runtime.spawn(forward(receiver, backlog, Arc::clone(&queued), out));
             Forwarder { sender, waiting, queued }
         });
         forwarder.waiting.fetch_add(outgoing.body_bytes(), Ordering::Relaxed);
@@ -231,6 +248,10 @@ impl QueueTransport {
 }
 
 impl Outgoing {
+    fn event(&self) -> Option<&ToSession> {
+        if let Outgoing::Session(to) = self { Some(to) } else { None }
+    }
+
     fn is_small(&self) -> bool {
         match self {
             Outgoing::Queue(to) => to.is_small(),
@@ -250,10 +271,9 @@ impl Outgoing {
 
 async fn forward(
     mut waiting: mpsc::UnboundedReceiver<Outgoing>,
-    bytes_waiting: Arc<AtomicUsize>,
+    mut backlog: Backlog,
     queued: Arc<AtomicUsize>,
     mut out: Outlet,
-    entries: Arc<dyn EntryReader>,
 ) {
     let mut drained = Vec::with_capacity(DRAIN);
     loop {
@@ -262,32 +282,55 @@ async fn forward(
         if count == 0 {
             return;
         }
-        for outgoing in drained.drain(..) {
+        backlog.messages.extend(drained.drain(..));
+        while let Some(outgoing) = backlog.messages.pop_front() {
             let bytes = outgoing.body_bytes();
             if out.transport.is_up(out.node)
-                && let Some(outgoing) = loaded(outgoing, &entries).await
+                && let Some(outgoing) = backlog.load(outgoing).await
             {
                 out.add(encode(outgoing)).await;
             }
-            bytes_waiting.fetch_sub(bytes, Ordering::Relaxed);
+            backlog.bytes.fetch_sub(bytes, Ordering::Relaxed);
         }
         out.flush().await;
+        backlog.lag = None;
         queued.fetch_sub(count, Ordering::Release);
     }
 }
 
-/// The same with the bodies that it left in the log. `None` if they could not be read: the session asks again.
-async fn loaded(outgoing: Outgoing, entries: &Arc<dyn EntryReader>) -> Option<Outgoing> {
-    match outgoing {
-        Outgoing::Session(mut to) if to.event.needs_bodies() => {
-            let entries = Arc::clone(entries);
-            let loading = warren_env::blocking::spawn(move || {
-                to.event.load(to.group, &entries);
-                to
-            });
-            loading.await.ok().filter(|to| !to.event.is_unreadable()).map(Outgoing::Session)
+/// What a forwarder has taken in one wake-up.
+struct Backlog {
+    messages: VecDeque<Outgoing>,
+    /// [`Forwarder::waiting`].
+    bytes: Arc<AtomicUsize>,
+    entries: Arc<dyn EntryReader>,
+    pacing: Arc<Pacing>,
+    lag: Option<Lag>,
+}
+
+impl Backlog {
+    /// Gives a message the bodies that it left in the log. `None` if they could not be read: the session asks again.
+    async fn load(&mut self, outgoing: Outgoing) -> Option<Outgoing> {
+        let Outgoing::Session(mut to) = outgoing else { return Some(outgoing) };
+        if to.event.needs_bodies() {
+            to = self.read(to).await.filter(|to| !to.event.is_unreadable())?;
         }
-        other => Some(other),
+        self.lag.iter().for_each(|lag| lag.count(&to));
+        Some(Outgoing::Session(to))
+    }
+
+    async fn read(&mut self, first: ToSession) -> Option<ToSession> {
+        let (group, read) = (first.group, ReadAhead::new(first, self.messages.iter().map(Outgoing::event)));
+        if read.is_lagging() {
+            self.lag = Some(self.pacing.lag(group));
+        }
+        let Loaded { first, later } = read.start(Arc::clone(&self.entries), READ_AHEAD_BYTES).await.ok()?;
+        for (place, messages) in later {
+            if let Some(Outgoing::Session(to)) = self.messages.get_mut(place) {
+                self.bytes.fetch_add(read_ahead::fill(to, messages), Ordering::Relaxed);
+            }
+        }
+        Some(first)
     }
 }
 

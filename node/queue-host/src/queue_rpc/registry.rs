@@ -11,6 +11,8 @@ use warren_proto::ids::{GroupId, NodeId, SessionRef};
 use warren_raft::machine::EntryReader;
 use warren_raft::meter::Charge;
 
+use super::pacing::{Lag, Pacing};
+use super::read_ahead::{self, Loaded, READ_AHEAD_BYTES, READ_AHEAD_EVENTS, ReadAhead};
 use crate::budget::{self, Budget};
 use crate::queue_rpc::protocol::{QueueEvent, QueueReply, ToSession};
 
@@ -33,6 +35,10 @@ pub enum SessionEvent {
 }
 
 impl SessionEvent {
+    fn of_queue(&self) -> Option<&ToSession> {
+        if let SessionEvent::Queue(to) = self { Some(to) } else { None }
+    }
+
     fn body_bytes(&self) -> usize {
         if let SessionEvent::Queue(to) = self { to.event.body_bytes() } else { 0 }
     }
@@ -64,6 +70,8 @@ pub enum CloseReason {
 /// Body bytes of deliveries that wait for one connection. What comes then is dropped and asked for again, when half of
 /// them have been taken: a client that does not read costs no more than this, however many messages its prefetch allows.
 const INBOX_BYTES: usize = 8 << 20;
+/// Body bytes below which an inbox has room for what is read ahead.
+const READ_AHEAD_BELOW: usize = INBOX_BYTES - 2 * READ_AHEAD_BYTES;
 /// Body bytes that may wait for one connection although the node's budget is spent.
 const INBOX_RESERVE: usize = 256 << 10;
 
@@ -89,6 +97,8 @@ struct Inbox {
     bytes: usize,
     /// The same in the budget, once a session is registered.
     charge: Option<Charge>,
+    /// The node's, once a session is registered.
+    pacing: Option<Arc<Pacing>>,
     /// The connection's unsent output, which counts in the budget too.
     output: usize,
     /// Whose deliveries were dropped since the last `Missed`.
@@ -116,8 +126,9 @@ impl Inbox {
         }
     }
 
-    fn is_above_reserve(&self) -> bool {
-        self.bytes + self.output >= INBOX_RESERVE
+    /// Well before the inbox is full: a dropped delivery costs a round trip, and so does each one behind it.
+    fn is_crowded(&self) -> bool {
+        self.bytes >= INBOX_BYTES / 2 || self.bytes + self.output >= INBOX_RESERVE && self.is_budget_spent()
     }
 
     fn is_budget_spent(&self) -> bool {
@@ -148,7 +159,12 @@ pub struct EventReceiver {
     sender: mpsc::WeakUnboundedSender<Box<SessionEvent>>,
     inbox: Arc<Mutex<Inbox>>,
     entries: EntriesHandle,
-    loading: Option<tokio::task::JoinHandle<SessionEvent>>,
+    /// A read, and the bytes that the inbox has set aside for it. No event moves until it ends.
+    loading: Option<(tokio::task::JoinHandle<Loaded>, usize)>,
+    /// Events that were taken from the channel to be read ahead. They come after the deferred ones.
+    ahead: VecDeque<SessionEvent>,
+    /// There from a read that a consumer's credit is ahead of, until deliveries pause or none waits.
+    lag: Option<Lag>,
     deliveries_paused: bool,
     /// Events that were skipped during a pause. They still count against the inbox.
     deferred: VecDeque<SessionEvent>,
@@ -170,6 +186,9 @@ impl EventReceiver {
     /// Pauses or resumes deliveries, for a client that does not read. Confirms and control events overtake them meanwhile.
     pub fn pause_deliveries(&mut self, paused: bool) {
         self.deliveries_paused = paused;
+        if paused {
+            self.lag = None;
+        }
     }
 
     /// Counts a connection's `unsent` output in the budget, and pauses deliveries while that is at `high_water`. The mark is
@@ -184,22 +203,25 @@ impl EventReceiver {
         let bytes = inbox.bytes;
         (inbox.output, self.output) = (counted, counted);
         inbox.set_bytes(bytes);
-        self.deliveries_paused = counted >= high_water || (counted > 0 && inbox.is_budget_spent());
+        let paused = counted >= high_water || (counted > 0 && inbox.is_budget_spent());
+        drop(inbox);
+        self.pause_deliveries(paused);
     }
 
     /// The next event; `None` once every sender is gone. Cancel safe.
     pub async fn recv(&mut self) -> Option<SessionEvent> {
         loop {
-            if let Some(loading) = self.loading.as_mut() {
-                let loaded = loading.await;
+            if let Some((loading, reserved)) = self.loading.as_mut() {
+                let (loaded, reserved) = (loading.await, *reserved);
                 self.loading = None;
+                self.taken(reserved);
                 match loaded {
-                    Ok(event) => return Some(event),
+                    Ok(loaded) => return Some(self.finish_read(loaded)),
                     // A panic while reading: the session's gap detection asks for the deliveries again.
                     Err(_) => continue,
                 }
             }
-            let event = match self.next_deferred() {
+            let event = match self.next_waiting() {
                 Some(event) => event,
                 None => *self.events.recv().await?,
             };
@@ -215,8 +237,17 @@ impl EventReceiver {
         if self.loading.is_some() {
             return None;
         }
-        let event = self.next_deferred().or_else(|| self.events.try_recv().ok().map(|event| *event))?;
+        let event = self.next_waiting().or_else(|| self.events.try_recv().ok().map(|event| *event))?;
         self.prepared(event)
+    }
+
+    /// The next event that has left the channel already.
+    fn next_waiting(&mut self) -> Option<SessionEvent> {
+        let event = self.next_deferred().or_else(|| self.ahead.pop_front());
+        if event.is_none() {
+            (self.lag, self.ahead) = (None, VecDeque::new());
+        }
+        event
     }
 
     fn next_deferred(&mut self) -> Option<SessionEvent> {
@@ -256,16 +287,54 @@ impl EventReceiver {
             self.taken(bytes);
         }
         match event {
-            SessionEvent::Queue(mut to) if to.event.needs_bodies() => {
-                let entries = Arc::clone(&self.entries.0);
-                self.loading = Some(warren_env::blocking::spawn(move || {
-                    to.event.load(to.group, &entries);
-                    SessionEvent::Queue(to)
-                }));
+            SessionEvent::Queue(to) if to.event.needs_bodies() => {
+                self.start_read(to);
                 None
             }
+            SessionEvent::Queue(to) => Some(self.hand_over(to)),
             event => Some(event),
         }
+    }
+
+    fn hand_over(&self, to: ToSession) -> SessionEvent {
+        self.lag.iter().for_each(|lag| lag.count(&to));
+        SessionEvent::Queue(to)
+    }
+
+    fn start_read(&mut self, first: ToSession) {
+        while self.deferred.len() + self.ahead.len() < READ_AHEAD_EVENTS
+            && let Ok(event) = self.events.try_recv()
+        {
+            self.ahead.push_back(*event);
+        }
+        let group = first.group;
+        let read = ReadAhead::new(first, self.deferred.iter().chain(&self.ahead).map(SessionEvent::of_queue));
+        let mut reserved = 0;
+        if read.is_lagging() {
+            let mut inbox = self.inbox.lock();
+            // Charged before the read, or many connections that start together would each find room.
+            reserved = if inbox.is_budget_spent() || inbox.bytes >= READ_AHEAD_BELOW { 0 } else { READ_AHEAD_BYTES };
+            let (bytes, pacing) = (inbox.bytes + reserved, inbox.pacing.clone());
+            inbox.set_bytes(bytes);
+            drop(inbox);
+            self.lag = pacing.map(|pacing| pacing.lag(group));
+        }
+        self.loading = Some((read.start(Arc::clone(&self.entries.0), reserved), reserved));
+    }
+
+    fn finish_read(&mut self, Loaded { first, later }: Loaded) -> SessionEvent {
+        for (place, messages) in later {
+            let Some(SessionEvent::Queue(to)) = self.deferred.iter_mut().chain(&mut self.ahead).nth(place) else {
+                continue;
+            };
+            let grown = read_ahead::fill(to, messages);
+            if place < self.deferred.len() {
+                self.deferred_bytes += grown;
+            }
+            let inbox = &mut *self.inbox.lock();
+            inbox.set_bytes(inbox.bytes + grown);
+        }
+        self.hand_over(first)
     }
 
     /// Behind what waits already, those who missed deliveries are told.
@@ -290,6 +359,7 @@ pub struct Sessions {
     me: NodeId,
     incarnation: u64,
     budget: Budget,
+    pub(super) pacing: Arc<Pacing>,
     next_session: AtomicU64,
     next_call: AtomicU64,
     shards: [Mutex<FxHashMap<u64, EventSender>>; SHARDS],
@@ -304,6 +374,7 @@ impl Sessions {
             me,
             incarnation,
             budget: Budget::new(budget::MIN_BYTES),
+            pacing: Arc::default(),
             next_session: AtomicU64::new(1),
             next_call: AtomicU64::new(CALL),
             shards: std::array::from_fn(|_| Mutex::default()),
@@ -322,12 +393,11 @@ impl Sessions {
         &self.budget
     }
 
-    /// Whether deliveries to a session of this node should leave their bodies in the log: the budget for deliveries is spent,
-    /// and its connection is one of those that hold it.
+    /// Whether deliveries to a session of this node should leave their bodies in the log: much waits for its connection,
+    /// or the budget for deliveries is spent and its connection is one of those that hold it.
     pub fn is_crowded(&self, session: SessionRef) -> bool {
-        self.budget.deliveries.is_spent()
-            && session.node == self.me
-            && self.shard(session.id).lock().get(&session.id).is_some_and(|s| s.inbox.lock().is_above_reserve())
+        session.node == self.me
+            && self.shard(session.id).lock().get(&session.id).is_some_and(|s| s.inbox.lock().is_crowded())
     }
 
     /// This process's start, part of every session's identity.
@@ -350,6 +420,8 @@ impl Sessions {
             inbox: Arc::clone(&inbox),
             entries: EntriesHandle(entries),
             loading: None,
+            ahead: VecDeque::new(),
+            lag: None,
             deliveries_paused: false,
             deferred: VecDeque::new(),
             deferred_bytes: 0,
@@ -361,6 +433,7 @@ impl Sessions {
     /// Makes a session that gets its events through `sender`.
     pub fn register(&self, sender: EventSender) -> SessionRef {
         sender.inbox.lock().charge.get_or_insert_with(|| self.budget.deliveries.charge(0));
+        sender.inbox.lock().pacing = Some(Arc::clone(&self.pacing));
         let id = self.next_session.fetch_add(1, Ordering::Relaxed);
         self.shard(id).lock().insert(id, sender);
         SessionRef { node: self.me, incarnation: self.incarnation, id }
