@@ -1,7 +1,7 @@
 //! The load generator.
 
 use serde_json::Value;
-use warren_cluster_tests::Cluster;
+use warren_cluster_tests::{Cluster, amqp, runtime};
 
 #[test]
 fn polling_consumers_get_every_message() {
@@ -12,4 +12,21 @@ fn polling_consumers_get_every_message() {
     assert!(output.status.success(), "{output:?}");
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(report["consumed"], 200, "{report}");
+}
+
+#[test]
+fn messages_with_headers_have_ids_of_their_own() {
+    let cluster = Cluster::start(1);
+    let arguments =
+        format!("perf amqp091 --headers --no-consume -C 2 -u q --uri amqp://127.0.0.1:{}", cluster[0].amqp_port());
+    let output = cluster[0].command().args(arguments.split(' ')).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    runtime().block_on(async {
+        let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
+        let get =
+            async || channel.basic_get("q".into(), Default::default()).await.unwrap().unwrap().delivery.properties;
+        let (first, second) = (get().await, get().await);
+        assert_ne!(first.message_id(), second.message_id());
+        assert_eq!(first.headers().as_ref().unwrap().inner().len(), 3);
+    });
 }

@@ -1,6 +1,6 @@
 //! The command line.
 
-use crate::{Error, Options, Protocol, Report, amqp10, declarations, mqtt, stomp};
+use crate::{Error, Options, Protocol, Report, amqp10, declarations, limit, mqtt, stomp};
 
 /// The subcommands of `warren perf`.
 #[derive(clap::Subcommand)]
@@ -21,6 +21,8 @@ pub enum Command {
     Amqp10Idle(amqp10::idle::Options),
     /// Declares, binds and deletes queues over AMQP 0-9-1
     Declarations(declarations::Options),
+    /// Measures how many single confirms of three replicas this machine allows, without a broker
+    Limit(limit::Options),
 }
 
 impl Command {
@@ -35,6 +37,7 @@ impl Command {
             Command::MqttConnections(options) => mqtt::connections::run(options),
             Command::Amqp10Idle(options) => amqp10::idle::run(options),
             Command::Declarations(options) => declarations::run(options),
+            Command::Limit(options) => limit::run(options),
         }
     }
 }

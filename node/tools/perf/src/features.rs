@@ -6,7 +6,7 @@ use clap::Args;
 use warren_proto::message::directives::{DEDUPLICATION_KEY, DELIVERY_DELAY, GROUP_ID};
 use warren_proto::table::FieldTable;
 
-/// What messages ask of a quorum queue.
+/// What messages carry besides their body, and what that asks of a quorum queue.
 #[derive(Args, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Features {
     /// Milliseconds for which the queue holds each message; latencies then count from its due time (AMQP 0-9-1 only)
@@ -21,6 +21,9 @@ pub struct Features {
     /// Messages of one group that a consumer is given at a time
     #[arg(long, requires = "groups")]
     pub group_batch_size: Option<u16>,
+    /// Gives each message three headers and a new message_id, as frameworks do (AMQP 0-9-1 only)
+    #[arg(long)]
+    pub headers: bool,
 }
 
 impl Features {
@@ -50,6 +53,10 @@ pub struct Headers {
 impl Headers {
     pub fn new(features: Features) -> Self {
         let mut table = FieldTable::new();
+        if features.headers {
+            table =
+                table.with("type", "com.example.orders.OrderPlaced").with("origin", "checkout").with("retries", 0_i64);
+        }
         let mut add = |name, value: u32| {
             table.push(name, i64::from(value));
             table.to_bytes().len() - size_of::<i64>()

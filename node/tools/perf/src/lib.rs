@@ -16,6 +16,7 @@ mod consumer;
 pub mod declarations;
 mod features;
 mod inbox;
+mod limit;
 mod measure;
 pub mod mqtt;
 mod options;
@@ -111,7 +112,7 @@ pub enum UsageError {
     #[error("--get needs AMQP 0-9-1")]
     GetNeedsAmqp091,
     /// Only one protocol's producer sends headers.
-    #[error("--delay, --deduplicate and --groups need AMQP 0-9-1")]
+    #[error("--delay, --deduplicate, --groups and --headers need AMQP 0-9-1")]
     FeaturesNeedAmqp091,
     /// The stream protocol cannot carry this load.
     #[error("the stream protocol needs a --window, has no --priorities, and takes up to 256 --queues")]

@@ -12,6 +12,9 @@ pub const STAMP: usize = 12;
 /// Body bytes come from a pool of this size, each message from another place, so that storage which compresses
 /// neighbouring messages gains nothing.
 const POOL: usize = 1 << 20;
+/// A `message_id`. Its last [`ID_DIGITS`] become the message's number.
+const MESSAGE_ID: &[u8] = b"3f2c9a1e-7b4d-4e8a-9c56-000000000000";
+const ID_DIGITS: usize = 12;
 
 /// The pool of body bytes that all queues' messages are cut from.
 #[derive(Debug)]
@@ -49,6 +52,7 @@ pub struct Publication {
     headers: Headers,
     /// Where their table is in `head`.
     headers_at: usize,
+    has_id: bool,
     delay_ns: u64,
     /// Largest body part of one frame.
     part: usize,
@@ -73,6 +77,7 @@ impl Publication {
         header.extend_from_slice(&0u16.to_be_bytes());
         header.extend_from_slice(&(size as u64).to_be_bytes());
         let flags = if priority.is_some() { 0x1800u16 } else { 0x1000 };
+        let flags = if features.headers { flags | 0x0080 } else { flags };
         let headers = Headers::new(features);
         if headers.table.is_empty() {
             header.extend_from_slice(&flags.to_be_bytes());
@@ -84,11 +89,22 @@ impl Publication {
         header.extend_from_slice(&headers.table);
         header.push(delivery_mode);
         header.extend(priority);
+        if features.headers {
+            header.push(MESSAGE_ID.len() as u8);
+            header.extend_from_slice(MESSAGE_ID);
+        }
         frame_head(&mut head, FrameKind::Header, header.len());
         let (headers_at, delay_ns) = (head.len() + before_table, u64::from(features.delay) * 1_000_000);
         head.extend_from_slice(&header);
         head.push(FRAME_END);
-        Publication { head, headers, headers_at, delay_ns, part: frame_max as usize - FRAME_OVERHEAD }
+        Publication {
+            head,
+            headers,
+            headers_at,
+            has_id: features.headers,
+            delay_ns,
+            part: frame_max as usize - FRAME_OVERHEAD,
+        }
     }
 
     /// Appends message `number`, meant to be sent at `due`.
@@ -96,6 +112,12 @@ impl Publication {
         let (headers_at, due) = (out.len() + self.headers_at, due + self.delay_ns);
         out.extend_from_slice(&self.head);
         self.headers.fill(&mut out[headers_at..], number);
+        if self.has_id {
+            // It is the last property, before the frame's end byte.
+            for (place, digit) in out.iter_mut().rev().skip(1).take(ID_DIGITS).enumerate() {
+                *digit = b"0123456789abcdef"[(number >> (4 * place)) as usize & 15];
+            }
+        }
         let body = bodies.body(number);
         let mut first = true;
         for part in body.chunks(self.part) {
