@@ -45,6 +45,7 @@ const MQTT_SESSIONS: &str = "mqtt_sessions";
 const MQTT_SHARES: &str = "mqtt_shares";
 const MQTT_ASSIGNMENTS: &str = "mqtt_assignments";
 const MQTT_RETAINED: &str = "mqtt_retained";
+const RESTORES: &str = "restores";
 const MQTT_TAKEOVERS: &str = "mqtt_takeovers";
 
 /// Components of runtime parameters that are records of their own.
@@ -147,6 +148,10 @@ pub(crate) fn operator_policy(vhost: &str, name: &str) -> Path {
 /// Whether policies or operator policies lie at this component of a vhost's runtime parameters.
 pub(crate) fn holds_policies(component: &Component) -> bool {
     matches!(text(component), Some(POLICY | OPERATOR_POLICY))
+}
+
+pub(crate) fn restore(vhost: &str, queue: &str) -> Path {
+    self::vhost(vhost).child(word(RESTORES)).child(Component::name(queue))
 }
 
 pub(crate) fn mqtt_sessions(vhost: &str) -> Path {

@@ -24,6 +24,7 @@ mod pause;
 mod permission;
 mod policy;
 mod queue;
+mod restore;
 mod stored;
 #[cfg(test)]
 mod tests;
@@ -55,6 +56,7 @@ pub use pause::Pause;
 pub use permission::Permission;
 pub use policy::{ApplyTo, Definition, OperatorPolicy, Policy};
 pub use queue::{Member, Queue, QueueKind, SessionOwner};
+pub use restore::RestoreProgress;
 pub use stored::{CreateOrGet, Invalid, Record, Stored, Unknown};
 pub use topic_permission::TopicPermission;
 pub use user::{HashingAlgorithm, User};
