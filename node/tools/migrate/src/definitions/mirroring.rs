@@ -1,4 +1,4 @@
-//! Classic mirrored queues, which Warren does not have: their policies, and their conversion to quorum queues.
+//! `--mirrored-to`: takes mirroring out of policies, and turns mirrored queues into quorum queues.
 
 use std::collections::HashMap;
 
@@ -106,9 +106,15 @@ pub fn convert_queues(definitions: &mut Definitions, original: &Policies, to: Mi
         let before = original.effective(key, queue);
         let setting = |name: &str| before.iter().flatten().rev().find_map(|policy| policy.definition.get(name));
         if queue["type"] == "classic" && setting("ha-mode").is_some() {
+            let is_kept = remaining
+                .effective(key, queue)
+                .iter()
+                .flatten()
+                .any(|policy| policy.definition.contains_key("ha-mode"));
+            let stays = if is_kept { "stays classic" } else { "stays classic with one replica" };
             let outcome = match (to, obstacle(queue, setting("overflow"))) {
-                (_, Some(why)) => format!("stays classic with one replica: a quorum queue cannot {why}"),
-                (MirroredTo::Classic, None) => "stays classic with one replica; see --mirrored-to".to_owned(),
+                (_, Some(why)) => format!("{stays}: a quorum queue cannot {why}"),
+                (MirroredTo::Classic, None) => format!("{stays}; see --mirrored-to"),
                 (MirroredTo::Quorum, None) => {
                     make_quorum(queue);
                     "becomes a quorum queue; clients must declare it as one".to_owned()

@@ -16,10 +16,10 @@ const OBSOLETE_ARGUMENTS: [&str; 3] = ["x-queue-mode", "x-max-in-memory-length",
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Transformations")]
 pub struct Transform {
-    /// The type for queues that an ha-mode policy mirrors
-    #[arg(long, value_name = "TYPE", default_value = "classic")]
-    mirrored_to: MirroredTo,
-    /// Keeps the ha-* keys of policies, which Warren itself does not store
+    /// Drops the ha-* keys of policies, and gives the queues that they mirror this type
+    #[arg(long, value_name = "TYPE")]
+    mirrored_to: Option<MirroredTo>,
+    /// Keeps the ha-* keys of policies with --mirrored-to as well
     #[arg(long)]
     keep_ha_keys: bool,
     /// Keeps x-queue-mode and x-max-in-memory-*
@@ -46,11 +46,12 @@ impl Transform {
                 drop_obsolete_arguments(key, queue, report);
             }
         }
+        let Some(mirrored_to) = self.mirrored_to else { return Ok(definitions) };
         let policies = mirroring::Policies::of(&definitions, report);
         if !self.keep_ha_keys {
             mirroring::strip_policies(&mut definitions, report);
         }
-        mirroring::convert_queues(&mut definitions, &policies, self.mirrored_to, report);
+        mirroring::convert_queues(&mut definitions, &policies, mirrored_to, report);
         Ok(definitions)
     }
 

@@ -32,7 +32,11 @@ fn mirrored_queues_become_quorum_queues_where_they_can() {
     assert!(!output.out.contains("x-queue-version") && !output.out.contains(r#""ha""#));
     assert_eq!(output.err.matches("a quorum queue cannot").count(), 3);
     assert_eq!(quorum_queues(output), ["mirrored"]);
-    assert!(quorum_queues(transform(&source, "").expect(1, "stays classic with one replica")).is_empty());
+    assert!(transform(&source, "").out.contains("ha-mode"));
+    assert!(
+        quorum_queues(transform(&source, "--mirrored-to classic").expect(1, "stays classic with one replica"))
+            .is_empty()
+    );
     let real = Fixture::new("3.13-killed").run("--out - --mirrored-to quorum").expect(1, "cannot have x-max-priority");
     assert_eq!(quorum_queues(real), ["ha.orders", "payments"]);
 }
