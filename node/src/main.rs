@@ -6,6 +6,7 @@
 //! | `warren ctl`, `diagnostics`, `queues`, `upgrade`, `rabbitmqctl` and its family | [`cli`]; served by [`admin`] |
 //! | `warren local-cluster` | [`local_cluster`] |
 //! | `warren migrate`, `transfer` | [`warren_migrate`], through [`cli::migrate`] |
+//! | `warren backup`, `messages` | [`warren_backup`], through [`cli::backup`] |
 //! | `warren perf` | [`warren_perf`] |
 
 #![allow(
@@ -47,6 +48,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use warren_backup::cli::{Backup, Invocation, Messages};
 
 use cli::Tool;
 use exit::Exit;
@@ -73,6 +75,10 @@ enum Command {
     Migrate(Box<warren_migrate::Command>),
     /// Drains federated queues into another cluster
     Transfer(Box<warren_migrate::TransferCommand>),
+    /// Backs up and restores a cluster with its messages
+    Backup(Box<Invocation<Backup>>),
+    /// Exports, imports and salvages messages as JSON Lines
+    Messages(Box<Invocation<Messages>>),
     /// Operates a running node
     #[command(disable_help_flag = true)]
     Ctl(Words),
@@ -139,6 +145,8 @@ fn run() -> Exit {
             Command::Perf(command) => print_report(command.run()),
             Command::Migrate(command) => cli::migrate::run(&command),
             Command::Transfer(command) => cli::migrate::transfer(&command),
+            Command::Backup(invocation) => cli::backup::run(&*invocation),
+            Command::Messages(invocation) => cli::backup::run(&*invocation),
             Command::Ctl(Words { words }) => cli::run(Tool::Ctl, words),
             Command::Diagnostics(Words { words }) => cli::run(Tool::Diagnostics, words),
             Command::Plugins(Words { words }) => cli::run(Tool::Plugins, words),

@@ -27,7 +27,7 @@ use std::time::Duration;
 use warren_broker::access::Principal;
 use warren_broker::operations::Context;
 use warren_management::wire::{AREA, PROGRESS, Reply, Request};
-use warren_management::{Actor, Code, Error, Progress, Result};
+use warren_management::{Actor, Code, Error, Process, Progress, Result};
 use warren_raft::transport::{CallHandler, IncomingCall, Replies};
 
 use state::NodeState;
@@ -56,18 +56,37 @@ impl CallHandler for Admin {
 }
 
 impl Admin {
+    fn check_name(&self, expected: &str) -> Result<()> {
+        let own = self.0.configuration.node.as_str();
+        if !expected.is_empty() && expected != own {
+            return Err(unavailable(format!(
+                "node name mismatch: expected '{expected}', but '{own}' listens at that address; choose a node with -n"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Its requests and replies carry pages of messages, so they are not JSON alone.
+    async fn serve_backup(&self, call: &IncomingCall, replies: &Replies) -> Result<()> {
+        let request = warren_backup::Request::decode(&call.payload)?;
+        self.check_name(request.node.as_deref().unwrap_or_default())?;
+        let max_message_size = self.0.configuration.settings.limits.max_message_size as usize;
+        let node =
+            warren_backup::Node { broker: Arc::clone(self.0.broker()?), actor: Actor::Operator, max_message_size };
+        let reply = node.serve(request).await?.encode();
+        replies.send(reply).await;
+        Ok(())
+    }
+
     async fn serve(&self, call: IncomingCall, replies: &Replies) -> Result<()> {
+        if call.method == warren_backup::METHOD {
+            return self.serve_backup(&call, replies).await;
+        }
         let unknown = || unavailable(format!("unknown method `{}`", call.method));
         let command = call.method.strip_prefix(AREA).ok_or_else(unknown)?;
         let request: Request =
             serde_json::from_slice(&call.payload).map_err(|error| invalid(format!("malformed request: {error}")))?;
-        let own = self.0.configuration.node.as_str();
-        if !request.node.is_empty() && request.node != own {
-            return Err(unavailable(format!(
-                "node name mismatch: expected '{}', but '{own}' listens at that address; choose a node with -n",
-                request.node
-            )));
-        }
+        self.check_name(&request.node)?;
         let (progress, mut reports) = Progress::watched();
         let mut work = pin!(dispatch::run(&self.0, command, &request, &progress));
         loop {

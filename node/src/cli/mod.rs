@@ -5,6 +5,7 @@
 
 mod alarms;
 mod arguments;
+pub mod backup;
 mod commands;
 mod connectivity;
 mod definitions;

@@ -6,11 +6,12 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bytes::Bytes;
 use serde_json::Value;
 use warren_management::wire::{AREA, Reply, Request, Row};
 use warren_management::{Code, Error};
 use warren_net::{TlsConnector, TlsOptions};
-use warren_raft::transport::{CallError, CallTarget, client_call};
+use warren_raft::transport::{CallError, CallReplies, CallTarget, client_call};
 
 use super::arguments::Globals;
 use super::error::InputError;
@@ -124,6 +125,24 @@ impl Target {
         matches!(self.way().0, CallTarget::Unix(_)) || matches!(self.node.host(), "localhost" | "127.0.0.1")
     }
 
+    /// Calls a method of the node.
+    pub async fn start(&self, method: &str, payload: Bytes, timeout: Duration) -> Result<CallReplies, CallError> {
+        let (way, secret) = self.way();
+        if secret.is_empty() && matches!(way, CallTarget::Address(_)) {
+            let why = format!(
+                "no admin socket in {} and no secret to connect over the network with",
+                data_dir::node_dir(&self.data_dir, &self.node).display()
+            );
+            return Err(CallError::Unreachable(self.explain(&why)));
+        }
+        client_call(way, secret.as_bytes(), self.tls.clone(), method, payload, timeout).await.map_err(|error| {
+            match error {
+                CallError::Unreachable(why) => CallError::Unreachable(self.explain(&why)),
+                error => error,
+            }
+        })
+    }
+
     /// Asks the node.
     pub async fn call(&self, command: &str, request: &Request, timeout: Duration) -> Result<NodeReply, Failure> {
         let mut text = String::new();
@@ -143,22 +162,8 @@ impl Target {
         timeout: Duration,
         mut take: impl FnMut(&str) -> bool,
     ) -> Result<NodeReply, Failure> {
-        let (way, secret) = self.way();
-        if secret.is_empty() && matches!(way, CallTarget::Address(_)) {
-            let why = format!(
-                "no admin socket in {} and no secret to connect over the network with",
-                data_dir::node_dir(&self.data_dir, &self.node).display()
-            );
-            return Err(Failure::Unreachable(self.explain(&why)));
-        }
         let payload = serde_json::to_vec(request).unwrap_or_default();
-        let mut replies =
-            client_call(way, secret.as_bytes(), self.tls.clone(), &format!("{AREA}{command}"), payload, timeout)
-                .await
-                .map_err(|error| match error {
-                    CallError::Unreachable(why) => Failure::Unreachable(self.explain(&why)),
-                    error => error.into(),
-                })?;
+        let mut replies = self.start(&format!("{AREA}{command}"), payload.into(), timeout).await?;
         let mut response = NodeReply::default();
         while let Some(reply) = replies.next().await {
             match reply {

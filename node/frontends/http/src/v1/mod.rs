@@ -1,6 +1,7 @@
 //! API v1: RabbitMQ's management API, and Warren's additions to it.
 
 mod attention;
+mod backups;
 mod bindings;
 mod cluster;
 mod connections;
@@ -39,6 +40,7 @@ pub fn routes() -> Vec<Route> {
         health::routes(),
         feature_flags::routes(),
         definitions::routes(),
+        backups::routes(),
         vhosts::routes(),
         users::routes(),
         permissions::routes(),

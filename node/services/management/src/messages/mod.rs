@@ -1,6 +1,6 @@
 //! Publishing, fetching and peeking at single messages, without a client connection.
 
-mod properties;
+pub mod properties;
 mod publish;
 mod read;
 

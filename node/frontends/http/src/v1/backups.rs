@@ -1,0 +1,168 @@
+//! Backups, and messages as JSON Lines.
+
+use std::io::{self, BufWriter, Write};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::StatusCode;
+use axum::response::IntoResponse;
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use warren_backup::jobs::Action;
+use warren_backup::{ImportOptions, Link, Node, Progress, QueueName, SalvageOptions};
+use warren_management::Error;
+
+use super::queues;
+use crate::Role::{Administrator, Management};
+use crate::{ApiError, Call, Result, Route, no_content, ok};
+
+/// Bytes of one piece of a download, at most.
+const PIECE_BYTES: usize = 64 << 10;
+/// A client that takes no piece for this long loses its download, and with it a thread.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::new("GET /backups", Administrator, "List this node's backups", list),
+        Route::new("GET /backups/{name}", Administrator, "Get a backup and the progress of its job", get),
+        Route::new("PUT /backups/{name}", Administrator, "Start a backup", create)
+            .body(&["skip_unavailable:boolean?", "rate:integer?"]),
+        Route::new("DELETE /backups/{name}", Administrator, "Delete a backup", delete),
+        Route::new("POST /backups/{name}/verify", Administrator, "Start to verify a backup", verify),
+        Route::new("POST /backups/{name}/restore", Administrator, "Start a restore", restore).body(&[
+            "vhost:string?",
+            "queue:string?",
+            "append:boolean?",
+            "restart_ttl:boolean?",
+            "rate:integer?",
+        ]),
+        Route::new("DELETE /backups/{name}/job", Administrator, "Cancel a backup's job", cancel),
+        Route::new("GET /queues/{vhost}/{queue}/export", Management, "Download all messages as JSON Lines", export),
+        Route::new("POST /queues/{vhost}/{queue}/import", Administrator, "Put JSON Lines into a queue", import)
+            .query(&["restart_ttl:boolean?"]),
+        Route::new("GET /quarantine/export", Administrator, "Download this node's quarantined messages", salvage)
+            .query(&["all:boolean?"]),
+    ]
+}
+
+fn node(call: &Call) -> Node {
+    Node { broker: Arc::clone(&call.broker), actor: call.actor(), max_message_size: call.api.settings.max_message_size }
+}
+
+async fn blocking(work: impl FnOnce() -> Result + Send + 'static) -> Result {
+    warren_env::blocking::spawn(work).await.map_err(Error::internal)?
+}
+
+async fn list(call: Call) -> Result {
+    blocking(move || ok(node(&call).backups().into())).await
+}
+
+async fn get(call: Call) -> Result {
+    blocking(move || ok(node(&call).backup(call.param("name"))?)).await
+}
+
+async fn delete(call: Call) -> Result {
+    blocking(move || node(&call).delete_backup(call.param("name")).map(|()| no_content())?).await
+}
+
+async fn cancel(call: Call) -> Result {
+    node(&call).cancel_job(call.param("name"))?;
+    no_content()
+}
+
+async fn create(call: Call) -> Result {
+    start(&call, Action::Create(options(&call)?))
+}
+
+async fn verify(call: Call) -> Result {
+    start(&call, Action::Verify)
+}
+
+async fn restore(call: Call) -> Result {
+    start(&call, Action::Restore(options(&call)?))
+}
+
+/// An unknown field is refused: a misspelt `queue` must not restore everything.
+fn options<T: DeserializeOwned>(call: &Call) -> Result<T> {
+    serde_json::from_value(call.json()?.0.into()).map_err(ApiError::bad_request)
+}
+
+fn start(call: &Call, action: Action) -> Result {
+    node(call).start_job(call.param("name"), action)?;
+    Ok(StatusCode::ACCEPTED.into_response())
+}
+
+async fn queue(call: &Call) -> Result<QueueName> {
+    Ok(QueueName { vhost: call.param("vhost").to_owned(), name: queues::existing(call).await?.name.to_string() })
+}
+
+async fn export(call: Call) -> Result {
+    let queue = queue(&call).await?;
+    download(&call, move |link, out| warren_backup::export(link, &queue, out, &Progress::default())).await
+}
+
+async fn import(call: Call) -> Result {
+    let (queue, lines) = (queue(&call).await?, call.body.clone());
+    if !call.broker.alarms().now().is_empty() {
+        return Err(ApiError::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "service_unavailable",
+            "a resource alarm blocks publishers",
+        ));
+    }
+    let options = ImportOptions { skip: 0, restart_ttl: call.flag("restart_ttl")? };
+    let watched = Arc::new(Progress::default());
+    let progress = Arc::clone(&watched);
+    let importing = node(&call).transfer(move |link| {
+        warren_backup::check_lines(&mut &lines[..], &progress)?;
+        warren_backup::import(link, &queue, &mut &lines[..], &options, &progress)
+    })?;
+    importing.await?;
+    let status = watched.status();
+    ok(json!({"messages": status.messages, "expired": status.expired}))
+}
+
+async fn salvage(call: Call) -> Result {
+    let (node, options) = (node(&call), SalvageOptions { all: call.flag("all")?, ..SalvageOptions::default() });
+    download(&call, move |link, out| node.salvage_quarantine(link, &options, out)).await
+}
+
+/// Streams what `write` writes. A failure before the first piece is the response, and a later one breaks it off.
+async fn download(
+    call: &Call,
+    write: impl FnOnce(&dyn Link, &mut dyn Write) -> warren_backup::Result<()> + Send + 'static,
+) -> Result {
+    let (pieces, mut receiver) = mpsc::channel(2);
+    let out = Download { pieces, runtime: Handle::current() };
+    let outcome = node(call).transfer(move |link| write(link, &mut BufWriter::with_capacity(PIECE_BYTES, out)))?;
+    let end = stream::once(async { outcome.await.map(|()| Bytes::new()) });
+    let mut pieces = stream::poll_fn(move |cx| receiver.poll_recv(cx)).map(Ok).chain(end).boxed();
+    let first = pieces.next().await.transpose()?;
+    let headers =
+        [("content-type", "application/x-ndjson"), ("content-disposition", "attachment; filename=messages.jsonl")];
+    Ok((headers, Body::from_stream(stream::iter(first.map(Ok)).chain(pieces))).into_response())
+}
+
+struct Download {
+    pieces: mpsc::Sender<Bytes>,
+    runtime: Handle,
+}
+
+impl Write for Download {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let len = bytes.len().min(PIECE_BYTES);
+        let (pieces, piece) = (self.pieces.clone(), Bytes::copy_from_slice(&bytes[..len]));
+        // In a task, since a timer on this thread would panic once the node stops.
+        let sending = self.runtime.spawn(async move { pieces.send_timeout(piece, STALL_TIMEOUT).await });
+        self.runtime.block_on(sending)?.map(|()| len).map_err(|_| io::ErrorKind::BrokenPipe.into())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

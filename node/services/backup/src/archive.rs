@@ -1,0 +1,114 @@
+//! Reads and verifies a backup's directory.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use prost::Message as _;
+
+use crate::error::at;
+use crate::format::manifest::{self, CHECKSUM, DEFINITIONS, FORMAT, MANIFEST, MQTT, Manifest, QueueEntry};
+use crate::format::page::Page;
+use crate::format::pages::{Corruption, Reader, Summary};
+use crate::{Error, Progress, QueueName, Result};
+
+/// A backup whose manifest is intact.
+pub struct Archive {
+    directory: PathBuf,
+    pub(crate) manifest: Manifest,
+}
+
+/// The one field that the manifests of all formats have.
+#[derive(serde::Deserialize)]
+struct Version {
+    format: u64,
+}
+
+impl Archive {
+    /// Reads the manifest. Fails for a backup that is incomplete or of a newer format.
+    pub fn open(directory: &Path) -> Result<Self> {
+        fs::read_dir(directory).map_err(at(directory))?;
+        if !directory.join(CHECKSUM).exists() {
+            return Err(Error::Incomplete { path: directory.to_owned() });
+        }
+        let archive = Archive { directory: directory.to_owned(), manifest: Manifest::default() };
+        let text = archive.whole(MANIFEST)?;
+        if archive.whole(CHECKSUM)? != manifest::checksum(&text).as_bytes() {
+            return Err(archive.corrupt(MANIFEST, Corruption::Checksum));
+        }
+        let malformed = |error: serde_json::Error| archive.corrupt(MANIFEST, error.into());
+        let manifest = match serde_json::from_slice(&text).map_err(malformed)? {
+            Version { format: FORMAT } => serde_json::from_slice(&text).map_err(malformed)?,
+            Version { format } => return Err(Error::NewerFormat { format }),
+        };
+        Ok(Archive { manifest, ..archive })
+    }
+
+    /// Checks every checksum, and that this version can read every message.
+    pub fn verify(&self, progress: &Progress) -> Result<()> {
+        self.verify_queues(&self.manifest.queues, progress)
+    }
+
+    /// The same for the metadata and some of the queues.
+    pub(crate) fn verify_queues(&self, queues: &[QueueEntry], progress: &Progress) -> Result<()> {
+        progress.begin("verifying", queues.len(), None);
+        self.definitions()?;
+        let verify = |name: &str, summary| {
+            self.read(name, summary, &mut |_, page| {
+                progress.add(0, page.len())?;
+                self.decode(name, page).map(drop)
+            })
+        };
+        verify(MQTT, self.manifest.mqtt)?;
+        for entry in queues {
+            let queue = QueueName::from(entry);
+            verify(&entry.file_name(), entry.file).map_err(|error| error.of(&queue))?;
+            if let Some(reason) = &entry.skipped {
+                progress.warn(format!("the backup lacks the messages of {queue}: {reason}"));
+            }
+            progress.add(entry.messages, 0)?;
+            progress.update(|status| status.queues_done += 1);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn definitions(&self) -> Result<serde_json::Map<String, serde_json::Value>> {
+        let text = self.whole(DEFINITIONS)?;
+        if crc32c::crc32c(&text) != self.manifest.definitions_crc32c {
+            return Err(self.corrupt(DEFINITIONS, Corruption::Checksum));
+        }
+        serde_json::from_slice(&text).map_err(|error| self.corrupt(DEFINITIONS, error.into()))
+    }
+
+    /// Hands over the encoded pages of a file, with their numbers.
+    pub(crate) fn read(
+        &self,
+        name: &str,
+        summary: Summary,
+        each: &mut dyn FnMut(u64, Bytes) -> Result<()>,
+    ) -> Result<()> {
+        if summary.pages == 0 {
+            return Ok(());
+        }
+        let path = self.directory.join(name);
+        let (mut reader, mut number) = (Reader::new(File::open(&path).map_err(at(&path))?, summary), 0);
+        while let Some(page) = reader.read().map_err(|cause| self.corrupt(name, cause))? {
+            each(number, page)?;
+            number += 1;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn decode(&self, name: &str, page: Bytes) -> Result<Page> {
+        Page::decode(page).ok().filter(Page::is_readable).ok_or_else(|| self.corrupt(name, Corruption::Message))
+    }
+
+    fn whole(&self, name: &str) -> Result<Vec<u8>> {
+        let path = self.directory.join(name);
+        fs::read(&path).map_err(at(&path))
+    }
+
+    fn corrupt(&self, name: &str, cause: Corruption) -> Error {
+        Error::Corrupt { path: self.directory.join(name), cause }
+    }
+}

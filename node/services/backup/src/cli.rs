@@ -1,0 +1,226 @@
+//! `warren backup` and `warren messages`. Standard output is for messages, and everything else goes to standard error.
+
+use std::fs::File;
+use std::io::{self, BufReader, BufWriter, IsTerminal, Seek, Write};
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use clap::{Args, Subcommand};
+
+use crate::create::create_private;
+use crate::error::at;
+use crate::{
+    Archive, CreateOptions, ImportOptions, Link, Progress, QueueName, RestoreOptions, Result, SalvageOptions, Status,
+};
+
+const BUFFER_BYTES: usize = 256 << 10;
+
+/// The node to work through.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Node")]
+pub struct NodeOptions {
+    /// Any node of the cluster
+    #[arg(long, short, global = true)]
+    pub node: Option<String>,
+    /// The data directory that has the node's admin socket
+    #[arg(long, global = true, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// The node's peer port, to reach it from another machine
+    #[arg(long, global = true, value_name = "HOST:PORT")]
+    pub address: Option<String>,
+    /// A file with the cluster's secret, for --address
+    #[arg(long, global = true, value_name = "FILE")]
+    pub cookie_file: Option<PathBuf>,
+}
+
+/// A command with the options that all have.
+#[derive(Debug, Args)]
+pub struct Invocation<C: Subcommand> {
+    #[command(subcommand)]
+    command: C,
+    /// Prints only warnings and errors
+    #[arg(long, short, global = true)]
+    quiet: bool,
+    /// The node.
+    #[command(flatten)]
+    pub node: NodeOptions,
+}
+
+/// The subcommands of `warren backup`.
+#[derive(Debug, Subcommand)]
+#[allow(missing_docs, reason = "flattened options have their own")]
+pub enum Backup {
+    /// Copies a running cluster's definitions and messages, and consumes nothing
+    Create {
+        /// A new or empty directory
+        dir: PathBuf,
+        #[command(flatten)]
+        options: CreateOptions,
+    },
+    /// Fills a cluster from a backup; repeat it to go on after an interruption
+    Restore {
+        /// The backup
+        dir: PathBuf,
+        #[command(flatten)]
+        options: RestoreOptions,
+    },
+    /// Checks every checksum of a backup, without a node
+    Verify {
+        /// The backup
+        dir: PathBuf,
+    },
+}
+
+/// The subcommands of `warren messages`.
+#[derive(Debug, Subcommand)]
+#[allow(missing_docs, reason = "flattened options have their own")]
+pub enum Messages {
+    /// Writes a queue's messages as JSON Lines, and consumes nothing
+    Export {
+        #[command(flatten)]
+        queue: QueueOptions,
+        /// A new file, or - for standard output
+        #[arg(default_value = "-")]
+        file: PathBuf,
+    },
+    /// Puts the messages of a JSON Lines file at the end of a queue
+    Import {
+        #[command(flatten)]
+        queue: QueueOptions,
+        /// The file, or - for standard input
+        #[arg(default_value = "-")]
+        file: PathBuf,
+        #[command(flatten)]
+        options: ImportOptions,
+    },
+    /// Writes the messages in a node's files as JSON Lines, without a node
+    Salvage {
+        /// A stopped node's data directory, a quarantine file or directory, or a backup
+        path: PathBuf,
+        /// A new file, or - for standard output
+        #[arg(default_value = "-")]
+        file: PathBuf,
+        #[command(flatten)]
+        options: SalvageOptions,
+    },
+}
+
+/// Names a queue.
+#[derive(Debug, Args)]
+pub struct QueueOptions {
+    /// The queue or stream
+    queue: String,
+    /// Its virtual host
+    #[arg(long, short = 'p', default_value = "/")]
+    vhost: String,
+}
+
+impl QueueOptions {
+    fn name(&self) -> QueueName {
+        QueueName { vhost: self.vhost.clone(), name: self.queue.clone() }
+    }
+}
+
+/// A set of subcommands.
+pub trait Command: Subcommand {
+    /// Runs one, and returns the word for what it has done.
+    fn run(&self, link: &dyn Link, progress: &Progress) -> Result<&'static str>;
+}
+
+impl Command for Backup {
+    fn run(&self, link: &dyn Link, progress: &Progress) -> Result<&'static str> {
+        match self {
+            Backup::Create { dir, options } => crate::create(link, dir, options, progress).map(|()| "Copied"),
+            Backup::Restore { dir, options } => crate::restore(link, dir, options, progress).map(|()| "Restored"),
+            Backup::Verify { dir } => Archive::open(dir)?.verify(progress).map(|()| "Verified"),
+        }
+    }
+}
+
+impl Command for Messages {
+    fn run(&self, link: &dyn Link, progress: &Progress) -> Result<&'static str> {
+        match self {
+            Messages::Export { queue, file } => {
+                write_to(file, &|out| crate::export(link, &queue.name(), out, progress)).map(|()| "Exported")
+            }
+            Messages::Salvage { path, file, options } => {
+                write_to(file, &|out| crate::salvage(path, options, out, progress)).map(|()| "Salvaged")
+            }
+            Messages::Import { queue, file, options } if file == Path::new("-") => {
+                crate::import(link, &queue.name(), &mut io::stdin().lock(), options, progress).map(|()| "Imported")
+            }
+            Messages::Import { queue, file, options } => {
+                let mut input = BufReader::with_capacity(BUFFER_BYTES, File::open(file).map_err(at(file))?);
+                // A pipe can be read only once.
+                if file.is_file() {
+                    crate::check_lines(&mut input, progress)?;
+                    input.rewind().map_err(at(file))?;
+                }
+                crate::import(link, &queue.name(), &mut input, options, progress).map(|()| "Imported")
+            }
+        }
+    }
+}
+
+/// A file is deleted after a failure, since nothing in it would show that it is incomplete.
+fn write_to(path: &Path, write: &dyn Fn(&mut dyn Write) -> Result<()>) -> Result<()> {
+    if path == Path::new("-") {
+        return write(&mut BufWriter::with_capacity(BUFFER_BYTES, io::stdout().lock()));
+    }
+    let file = create_private(path)?;
+    write(&mut BufWriter::with_capacity(BUFFER_BYTES, &file))
+        .and_then(|()| file.sync_all().map_err(at(path)))
+        .inspect_err(|_| drop(std::fs::remove_file(path)))
+}
+
+impl<C: Command> Invocation<C> {
+    /// Runs the command and prints its progress. Returns the number of its warnings.
+    pub fn run(&self, link: &dyn Link) -> Result<usize> {
+        let (progress, quiet, started) = (&Progress::default(), self.quiet, Instant::now());
+        let outcome = std::thread::scope(|scope| {
+            let (_running, ended) = mpsc::channel::<()>();
+            let interval = Duration::from_secs(if io::stderr().is_terminal() { 1 } else { 5 });
+            scope.spawn(move || {
+                while !quiet && ended.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+                    tell(&interim(&progress.status()));
+                }
+            });
+            self.command.run(link, progress)
+        });
+        let status = progress.status();
+        let warnings = warnings(&status);
+        warnings.iter().for_each(|warning| tell(&format!("Warning: {warning}")));
+        let verb = outcome?;
+        if !quiet {
+            tell(&format!("{verb} {} in {:.1} s", counts(&status), started.elapsed().as_secs_f64()));
+            if let count @ 1.. = status.queues_restored_before {
+                tell(&format!("{count} queues had this backup already. To fill a queue again, delete it first."));
+            }
+        }
+        Ok(warnings.len())
+    }
+}
+
+fn warnings(status: &Status) -> Vec<String> {
+    let counted = [
+        (status.more_warnings as u64, "more warnings are not shown"),
+        (status.expired, "messages were past their time to live and expire at once; --restart-ttl keeps such messages"),
+    ];
+    let counted = counted.into_iter().filter(|(count, _)| *count > 0).map(|(count, text)| format!("{count} {text}"));
+    status.warnings.iter().cloned().chain(counted).collect()
+}
+
+fn interim(status: &Status) -> String {
+    let phase = if status.phase.is_empty() { "starting" } else { status.phase };
+    format!("{phase}: {}{}", counts(status), if status.blocked { "; waiting for a resource alarm to end" } else { "" })
+}
+
+fn counts(Status { queues, queues_done, messages, bytes, .. }: &Status) -> String {
+    let queues = if *queues > 0 { format!("{queues_done} of {queues} queues, ") } else { String::new() };
+    format!("{queues}{messages} messages ({:.1} MB)", *bytes as f64 / 1e6)
+}
+
+fn tell(line: &str) {
+    let _ = writeln!(io::stderr(), "{line}");
+}

@@ -1,0 +1,125 @@
+//! What a backup, a restore or a transfer of messages can fail with.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use warren_management::Code;
+
+use crate::QueueName;
+use crate::format::line::LineError;
+use crate::format::pages::Corruption;
+
+/// The result of this crate's operations.
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// Why an operation stopped.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "each variant's text says what it is")]
+pub enum Error {
+    #[error(transparent)]
+    Node(#[from] warren_management::Error),
+    #[error("{queue}: {cause}")]
+    Queue { queue: QueueName, cause: Box<Error> },
+    #[error("{path}: {cause}")]
+    File { path: PathBuf, cause: io::Error },
+    #[error("failed to write the messages: {0}")]
+    Output(io::Error),
+    #[error(transparent)]
+    ClassicStore(#[from] warren_classic_store::StoreError),
+    #[error("the backup is corrupt: {path}: {cause}")]
+    Corrupt { path: PathBuf, cause: Corruption },
+    #[error("{path} is no complete backup: it has no manifest.crc32c, which is written last")]
+    Incomplete { path: PathBuf },
+    #[error("the backup has format {format}, which this version cannot read: use the Warren that wrote it")]
+    NewerFormat { format: u64 },
+    #[error("{path} is not empty: a backup needs a directory of its own")]
+    NotEmpty { path: PathBuf },
+    #[error("the disk of {path} is nearly full")]
+    DiskFull { path: PathBuf },
+    #[error("{0}; --skip-unavailable leaves such queues out")]
+    Unavailable(Box<Error>),
+    #[error("the backup has no {0}")]
+    QueueNotInBackup(QueueName),
+    #[error("the backup has no virtual host '{0}'")]
+    VhostNotInBackup(String),
+    #[error("{queue} already has {messages} messages: --append adds those of the backup behind them")]
+    Occupied { queue: QueueName, messages: u64 },
+    #[error(
+        "{0} is a stream with messages from elsewhere, so offsets cannot be kept: stop its publishers and delete it"
+    )]
+    StreamInUse(QueueName),
+    #[error("{queue} has the type {found}, and {expected} in the backup: delete it first")]
+    WrongType { queue: QueueName, found: &'static str, expected: String },
+    #[error("it was deleted, or another backup was restored into it, while this restore ran")]
+    Superseded,
+    #[error("the queue is full and rejects messages: raise its length limit")]
+    Rejected,
+    #[error("the queue did not confirm the messages in time")]
+    Unconfirmed,
+    #[error("the queue has no reachable leader")]
+    NoLeader,
+    #[error("the copy was interrupted: its node restarted, or nothing was read for two minutes")]
+    ScanLost,
+    #[error(transparent)]
+    Unreadable(#[from] warren_broker::queue::scan::Unreadable),
+    #[error(transparent)]
+    Stream(#[from] warren_broker::stream::ReadError),
+    #[error("the node is busy with other backups or exports: try again later")]
+    Busy,
+    #[error("it was cancelled")]
+    Cancelled,
+    #[error("a message has {size} bytes, and max_message_size is {limit}")]
+    TooLarge { size: usize, limit: usize },
+    #[error("a compressed sub-batch can be imported only into a stream")]
+    Compressed,
+    #[error("line {number}: {cause}")]
+    Line { number: u64, cause: LineError },
+    #[error(
+        "{cause}; the first {imported} messages are imported, and some later ones may be: --skip {imported} goes on"
+    )]
+    PartlyImported { imported: u64, cause: Box<Error> },
+    #[error("{path} belongs to a running node: stop it, or use `warren messages export`")]
+    Running { path: PathBuf },
+    #[error("{path} has no message files: give one node's data directory, a quarantine file or directory, or a backup")]
+    NothingToSalvage { path: PathBuf },
+    #[error("a backup's name has up to 100 letters, digits, '-', '_' and '.', and does not begin with '.'")]
+    InvalidName,
+    #[error("this node has no backup '{0}'")]
+    NoSuchBackup(String),
+}
+
+impl Error {
+    /// Its class, which decides the exit status or the HTTP status.
+    pub fn code(&self) -> Code {
+        match self {
+            Error::Node(error) => error.code,
+            Error::Queue { cause, .. } | Error::PartlyImported { cause, .. } => cause.code(),
+            Error::Unconfirmed | Error::NoLeader | Error::ScanLost | Error::Unreadable(_) | Error::Busy => {
+                Code::Timeout
+            }
+            Error::Unavailable(_) | Error::Stream(_) | Error::Running { .. } => Code::Unavailable,
+            Error::NoSuchBackup(_) => Code::NotFound,
+            _ => Code::Invalid,
+        }
+    }
+
+    /// Whether another attempt may succeed.
+    pub(crate) fn is_transient(&self) -> bool {
+        matches!(self.code(), Code::Timeout | Code::Unavailable)
+    }
+
+    pub(crate) fn of(self, queue: &QueueName) -> Self {
+        Error::Queue { queue: queue.clone(), cause: Box::new(self) }
+    }
+}
+
+impl From<Error> for warren_management::Error {
+    fn from(error: Error) -> Self {
+        Self::new(error.code(), error.to_string())
+    }
+}
+
+/// Names the file of an I/O error.
+pub(crate) fn at(path: &Path) -> impl Fn(io::Error) -> Error {
+    move |cause| Error::File { path: path.to_owned(), cause }
+}

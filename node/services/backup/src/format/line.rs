@@ -1,0 +1,285 @@
+//! A message as a line of JSON.
+//!
+//! JSON lacks most of AMQP's types, so a line has the message twice. `exchange`, `routing_key` and `properties` are for
+//! people and scripts. `head` is the stored form up to the payload, and makes the line lossless.
+
+use std::io::{self, BufRead, Read};
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use bytes::{Bytes, BytesMut};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use warren_management::messages::properties;
+use warren_proto::amqp10::Sections;
+use warren_proto::amqp091::PropertiesRef;
+use warren_proto::message::{Content, DeliveryCounts, Format, Message, Record, parse_expiration};
+use warren_proto::stream::{Chunk, Entry};
+
+use super::page::{Item, State};
+
+/// Above the base64 of the largest message that a node can be configured to take.
+const MAX_LINE: u64 = 1 << 30;
+/// Properties reach a consumer in one frame, which has 128 KiB by default.
+const MAX_PROPERTIES: usize = 127 << 10;
+const PERSISTENT: u8 = 2;
+
+/// Why a line is no message.
+#[derive(Debug, thiserror::Error)]
+pub enum LineError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("it is longer than 1 GiB")]
+    TooLong,
+    #[error("it is not UTF-8: convert the file, for example with iconv")]
+    Encoding,
+    #[error("it is not one JSON object: `jq -c .` puts each on a line, and `jq -c '.[]'` unpacks an array")]
+    NotAnObject,
+    #[error("{}", .0.to_string().replace(" at line 1 column ", " at column "))]
+    Json(#[from] serde_json::Error),
+    #[error("{0} is not base64")]
+    Base64(&'static str),
+    #[error("payload_bytes is not the size of the payload: was it truncated?")]
+    Truncated,
+    #[error("head and payload are no valid message: remove head from a line that you have changed")]
+    Head,
+    #[error("{0} differs from what head has: remove head from a line that you have changed")]
+    Changed(&'static str),
+    #[error("{field} is longer than {limit} bytes")]
+    FieldTooLong { field: &'static str, limit: usize },
+    #[error("properties must be an object")]
+    PropertiesType,
+    #[error("there is no property `{0}`: your own fields belong in properties.headers")]
+    UnknownProperty(String),
+    #[error("properties.expiration must be a number of milliseconds, as a string")]
+    Expiration,
+    #[error(transparent)]
+    Properties(#[from] warren_management::Error),
+}
+
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Encoding {
+    #[default]
+    String,
+    Base64,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Line {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vhost: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub queue: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    state: Option<State>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    offset: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    appended_at: Option<u64>,
+    /// The number of messages in a sub-batch that its publisher compressed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    compressed: Option<u16>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    delivery_count: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires_at: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    due_at: Option<u64>,
+    exchange: Option<String>,
+    routing_key: Option<String>,
+    properties: Option<Value>,
+    payload: String,
+    #[serde(default)]
+    payload_encoding: Encoding,
+    head: Option<String>,
+    // The HTTP API's `get` and `peek` add these three.
+    #[serde(skip_serializing)]
+    payload_bytes: Option<usize>,
+    #[serde(skip_serializing, rename = "redelivered")]
+    _redelivered: Option<bool>,
+    #[serde(skip_serializing, rename = "message_count")]
+    _message_count: Option<u64>,
+}
+
+impl Line {
+    /// A queue's message, or a stream's entry.
+    pub fn of(item: &Item) -> Self {
+        let (mut line, mut payload) = (Line::default(), Bytes::new());
+        if let Some(stored) = message(item) {
+            let shown = stored.clone().into_amqp091();
+            // An AMQP 1.0 body with a footer or several sections is shown as it is encoded.
+            let bodies = [shown.body(), stored.body()];
+            payload = bodies.into_iter().find(|body| item.content.ends_with(body)).cloned().unwrap_or_default();
+            line = Line::showing(&shown);
+        }
+        // JSON takes six bytes for a control character.
+        let is_text = |text: &&str| text.bytes().all(|byte| byte >= b' ' || byte.is_ascii_whitespace());
+        (line.payload, line.payload_encoding) = match std::str::from_utf8(&payload).ok().filter(is_text) {
+            Some(text) => (text.to_owned(), Encoding::String),
+            None => (BASE64_STANDARD.encode(&payload), Encoding::Base64),
+        };
+        Line {
+            state: item.offset.is_none().then(|| item.state()),
+            offset: item.offset,
+            delivery_count: Some(item.delivery_count).filter(|count| *count > 0),
+            expires_at: item.expires_at,
+            due_at: item.due_at,
+            head: Some(BASE64_STANDARD.encode(&item.content[..item.content.len() - payload.len()])),
+            ..line
+        }
+    }
+
+    /// The messages of a stream's chunk. A compressed sub-batch is one line.
+    pub fn of_chunk(chunk: &Chunk) -> impl Iterator<Item = Self> {
+        let line = |offset, entry: Vec<u8>| {
+            let item = Item { content: entry.into(), offset: Some(offset), ..Item::default() };
+            Line { appended_at: Some(chunk.timestamp_ms()), ..Line::of(&item) }
+        };
+        chunk.entries().flat_map(move |(first, entry)| {
+            let packed = || Line { compressed: Some(entry.records()), ..line(first, entry.as_bytes().to_vec()) };
+            let packed = entry.messages().next().is_none().then(packed);
+            let alone = |record: &[u8]| [&(record.len() as u32).to_be_bytes(), record].concat();
+            (first..u64::MAX)
+                .zip(entry.messages())
+                .map(move |(offset, record)| line(offset, alone(record)))
+                .chain(packed)
+        })
+    }
+
+    /// The fields that an AMQP 0-9-1 consumer would see.
+    fn showing(message: &Message) -> Self {
+        let mut block = BytesMut::new();
+        message.write_delivered_properties(DeliveryCounts::default(), &mut block);
+        let shown = PropertiesRef::locate(&block).and_then(|found| found.to_properties()).map(properties::render);
+        Line {
+            exchange: Some(message.exchange().to_owned()),
+            routing_key: Some(message.routing_key_lossy().into_owned()),
+            properties: Some(shown.ok().filter(Value::is_object).unwrap_or_else(|| Value::Object(Default::default()))),
+            ..Line::default()
+        }
+    }
+
+    /// `queue` is the routing key of a line that has none.
+    fn into_item(mut self, queue: &str) -> Result<Item, LineError> {
+        let payload = match self.payload_encoding {
+            Encoding::String => std::mem::take(&mut self.payload).into_bytes(),
+            Encoding::Base64 => decode("payload", &self.payload)?,
+        };
+        if self.payload_bytes.is_some_and(|bytes| bytes != payload.len()) {
+            return Err(LineError::Truncated);
+        }
+        let head = self.head.as_ref().map_or_else(|| self.new_head(queue), |head| decode("head", head))?;
+        let item = Item {
+            content: [head, payload].concat().into(),
+            state: self.state.unwrap_or(State::Unknown).into(),
+            delivery_count: self.delivery_count.unwrap_or(0),
+            expires_at: self.expires_at,
+            due_at: self.due_at,
+            offset: self.offset.filter(|_| self.head.is_some()),
+        };
+        if self.head.is_some() {
+            self.check_against(&item)?;
+        }
+        Ok(item)
+    }
+
+    /// Refuses what a consumer could not read, and a change that would be ignored.
+    fn check_against(&self, item: &Item) -> Result<(), LineError> {
+        let (stored, mut rest) = (message(item), &item.content[..]);
+        let is_valid = match (item.offset, &stored) {
+            (Some(_), _) => Entry::read(&mut rest).is_some_and(|entry| entry.is_valid(u64::MAX)) && rest.is_empty(),
+            (None, Some(stored)) => match stored.content() {
+                Content::Amqp091(block) => PropertiesRef::parse(block).is_ok(),
+                _ => stored.body().is_empty() || Sections::check_body(stored.body()).is_ok(),
+            },
+            (None, None) => false,
+        };
+        if !is_valid {
+            return Err(LineError::Head);
+        }
+        let shown = stored.map(|stored| Line::showing(&stored.into_amqp091())).unwrap_or_default();
+        let properties = shown.properties.unwrap_or_default();
+        let changes = [
+            ("exchange", self.exchange.is_some() && self.exchange != shown.exchange),
+            ("routing_key", self.routing_key.is_some() && self.routing_key != shown.routing_key),
+            ("properties", self.properties.as_ref().is_some_and(|given| !is_same(given, &properties))),
+        ];
+        changes.into_iter().find(|(_, changed)| *changed).map_or(Ok(()), |(field, _)| Err(LineError::Changed(field)))
+    }
+
+    fn new_head(&self, queue: &str) -> Result<Vec<u8>, LineError> {
+        if self.compressed.is_some() {
+            return Err(LineError::Head);
+        }
+        let given = self.properties.as_ref().unwrap_or(&Value::Null);
+        if !(given.is_object() || given.is_null() || given.as_array().is_some_and(Vec::is_empty)) {
+            return Err(LineError::PropertiesType);
+        }
+        let mut parsed = properties::parse(given)?;
+        parsed.delivery_mode.get_or_insert(PERSISTENT);
+        let has_bcc = given["headers"].get("BCC").is_some();
+        let (block, known) = (parsed.to_bytes(), properties::render(parsed));
+        let mut fields = given.as_object().into_iter().flatten();
+        if let Some((name, _)) = fields.find(|(name, value)| !value.is_null() && known.get(name).is_none()) {
+            return Err(LineError::UnknownProperty(name.clone()));
+        }
+        let expiration = PropertiesRef::locate(&block).ok().and_then(|properties| properties.expiration());
+        expiration.map(parse_expiration).transpose().map_err(|_| LineError::Expiration)?;
+        let (exchange, key) = (self.exchange.as_deref().unwrap_or(""), self.routing_key.as_deref().unwrap_or(queue));
+        let sizes = [
+            ("exchange", exchange.len(), 255),
+            ("routing_key", key.len(), 255),
+            ("properties", block.len(), MAX_PROPERTIES),
+        ];
+        if let Some((field, _, limit)) = sizes.into_iter().find(|(_, len, limit)| len > limit) {
+            return Err(LineError::FieldTooLong { field, limit });
+        }
+        let (arena, key) = (&mut BytesMut::new(), key.as_bytes());
+        Ok(Message::published(Format::Annotated, arena, exchange, key, &block, has_bcc, Bytes::new()).head().to_vec())
+    }
+}
+
+/// The message that a queue would hold. `None` for a sub-batch, and for content that cannot be read.
+pub fn message(item: &Item) -> Option<Message> {
+    let Some(offset) = item.offset else { return Message::parse(item.content.clone()).ok() };
+    let record = Entry::read(&mut &item.content[..]).filter(|entry| entry.records() == 1)?.messages().next()?;
+    Message::parse(Record::parse(record).container("", offset, &mut BytesMut::new())).ok()
+}
+
+fn decode(field: &'static str, text: &str) -> Result<Vec<u8>, LineError> {
+    // Some encoders wrap lines.
+    let unwrapped = |_| BASE64_STANDARD.decode(text.replace(['\r', '\n'], ""));
+    BASE64_STANDARD.decode(text).or_else(unwrapped).map_err(|_| LineError::Base64(field))
+}
+
+/// Equality that outlasts tools such as jq, which pass all numbers through a double.
+fn is_same(a: &Value, b: &Value) -> bool {
+    match (a, b) {
+        (Value::Array(a), Value::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_same(a, b)),
+        (Value::Object(a), Value::Object(b)) => {
+            a.len() == b.len() && a.iter().all(|(name, a)| b.get(name).is_some_and(|b| is_same(a, b)))
+        }
+        _ => a == b || a.as_f64().zip(b.as_f64()).is_some_and(|(a, b)| (a - b).abs() <= a.abs() * 2.0 * f64::EPSILON),
+    }
+}
+
+/// Reads the next message, and counts the lines that it passes in `number`.
+pub fn read(input: &mut dyn BufRead, number: &mut u64, queue: &str) -> Result<Option<Item>, LineError> {
+    loop {
+        let mut bytes = Vec::new();
+        *number += 1;
+        match (&mut *input).take(MAX_LINE).read_until(b'\n', &mut bytes)? as u64 {
+            0 => return Ok(None),
+            MAX_LINE => return Err(LineError::TooLong),
+            _ => {}
+        }
+        let text = std::str::from_utf8(&bytes).ok().filter(|text| !text.contains('\0')).ok_or(LineError::Encoding)?;
+        // Files that were joined have a byte order mark on later lines too.
+        match text.trim_start_matches('\u{feff}').trim() {
+            "" => {}
+            text if text == "{" || !text.starts_with('{') => return Err(LineError::NotAnObject),
+            text => return serde_json::from_str::<Line>(text)?.into_item(queue).map(Some),
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! The manifest: what a backup consists of.
+
+use serde::{Deserialize, Serialize};
+use warren_metastore::records::QueueKind;
+
+use super::pages::Summary;
+
+/// The format that this version writes and reads.
+pub const FORMAT: u64 = 1;
+
+pub const MANIFEST: &str = "manifest.json";
+/// Written last, so that a backup without it is incomplete.
+pub const CHECKSUM: &str = "manifest.crc32c";
+pub const DEFINITIONS: &str = "definitions.json";
+pub const MQTT: &str = "mqtt.pages";
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Manifest {
+    pub format: u64,
+    /// Random, and small enough for any JSON parser.
+    pub id: u64,
+    pub warren_version: String,
+    pub started: String,
+    pub finished: String,
+    pub definitions_crc32c: u32,
+    pub mqtt: Summary,
+    /// In the order in which they were copied.
+    pub queues: Vec<QueueEntry>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct QueueEntry {
+    pub vhost: String,
+    pub name: String,
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// The exchange whose holding queue it is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub holds_for: Option<String>,
+    pub paused: bool,
+    /// Why its messages are missing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub skipped: Option<String>,
+    pub copied: String,
+    pub messages: u64,
+    /// The number in its file's name. A queue without pages has no file.
+    pub number: usize,
+    pub file: Summary,
+}
+
+impl QueueEntry {
+    /// Made of a number, so that no queue's name and no manifest can lead out of the directory.
+    pub fn file_name(&self) -> String {
+        format!("queue-{:06}.pages", self.number)
+    }
+
+    pub fn is_stream(&self) -> bool {
+        self.kind == QueueKind::Stream.name()
+    }
+}
+
+/// The content of [`CHECKSUM`].
+pub fn checksum(manifest: &[u8]) -> String {
+    format!("{:08x}\n", crc32c::crc32c(manifest))
+}

@@ -1,0 +1,102 @@
+//! The page: the unit in which messages travel between a tool and a node, and in which a backup stores them.
+
+use bytes::Bytes;
+use warren_metastore::records::MqttSession;
+use warren_proto::message::Message;
+use warren_proto::peer::StreamTracked;
+use warren_proto::stream::Chunk;
+use warren_queues::{Listed, Standing};
+
+/// A page ends once its content exceeds this size.
+pub const PAGE_BYTES: usize = 2 << 20;
+/// What an item counts besides its content, so that a page of empty ones is bounded too.
+pub const ITEM_BYTES: usize = 128;
+
+/// A part of one queue, of one stream, or of the metadata.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Page {
+    #[prost(message, repeated, tag = "1")]
+    pub messages: Vec<Item>,
+    /// A stream's chunks, as they are stored.
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub chunks: Vec<Bytes>,
+    /// The offsets that a stream's consumers have stored.
+    #[prost(message, repeated, tag = "3")]
+    pub offsets: Vec<StreamTracked>,
+    /// The sequence numbers of its named publishers.
+    #[prost(message, repeated, tag = "4")]
+    pub sequences: Vec<StreamTracked>,
+    #[prost(message, repeated, tag = "5")]
+    pub sessions: Vec<MqttSession>,
+    #[prost(message, repeated, tag = "6")]
+    pub retained: Vec<Retained>,
+}
+
+/// A queue's message. Times are by the wall clock, in ms since 1970, since each cluster has a time of its own.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Item {
+    /// Its head and body.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub content: Bytes,
+    #[prost(enumeration = "State", tag = "2")]
+    pub state: i32,
+    #[prost(uint32, tag = "3")]
+    pub delivery_count: u32,
+    #[prost(uint64, optional, tag = "4")]
+    pub expires_at: Option<u64>,
+    #[prost(uint64, optional, tag = "5")]
+    pub due_at: Option<u64>,
+    /// Set if the content is an entry of a stream instead. A backup has whole chunks, so only an import uses it.
+    #[prost(uint64, optional, tag = "6")]
+    pub offset: Option<u64>,
+}
+
+/// What a message waited for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[repr(i32)]
+pub enum State {
+    Ready = 0,
+    Unacknowledged = 1,
+    Delayed = 2,
+    Dead = 3,
+    /// Nothing is known of its time in a queue, so its headers decide its delay.
+    Unknown = 4,
+}
+
+/// A retained MQTT message.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Retained {
+    #[prost(string, tag = "1")]
+    pub vhost: String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub content: Bytes,
+}
+
+impl Item {
+    /// `to_wall` converts the queue's times.
+    pub fn new(listed: &Listed, content: Bytes, to_wall: fn(u64) -> u64) -> Self {
+        let state = match listed.standing {
+            Standing::Ready => State::Ready,
+            Standing::Unacknowledged => State::Unacknowledged,
+            Standing::Delayed => State::Delayed,
+            Standing::Dead => State::Dead,
+        };
+        let (expires_at, due_at) = (listed.expires_at_ms.map(to_wall), listed.due_at_ms.map(to_wall));
+        Item { content, state: state.into(), delivery_count: listed.delivery_count, expires_at, due_at, offset: None }
+    }
+}
+
+impl Page {
+    /// Whether this version can read each message and chunk.
+    pub fn is_readable(&self) -> bool {
+        let retained = self.retained.iter().map(|retained| &retained.content);
+        let mut contents = self.messages.iter().map(|item| &item.content).chain(retained);
+        contents.all(|content| Message::parse(content.clone()).is_ok())
+            && self.intact_chunks().count() == self.chunks.len()
+    }
+
+    pub fn intact_chunks(&self) -> impl DoubleEndedIterator<Item = Chunk> {
+        self.chunks.iter().filter_map(|stored| Chunk::split_from(&mut stored.clone()).ok())
+    }
+}

@@ -1,0 +1,218 @@
+//! Runs the tools inside a node, for the HTTP API. Its backups are in the directory `backups` beside the node's data, so a
+//! request can name no other path.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, oneshot};
+use warren_broker::alarms::Resource;
+use warren_management::Error as NodeError;
+
+use crate::error::at;
+use crate::{Archive, CreateOptions, Error, Link, Node, Progress, Reply, Request, RestoreOptions, Result};
+
+/// Exports and imports that run at a time. Each has a thread and a page.
+const MAX_TRANSFERS: usize = 8;
+/// Ended jobs that are remembered.
+const MAX_JOBS: usize = 100;
+const MAX_NAME: usize = 100;
+
+/// What to do with a backup.
+pub enum Action {
+    /// Write it.
+    Create(CreateOptions),
+    /// Check it.
+    Verify,
+    /// Fill this cluster from it.
+    Restore(RestoreOptions),
+}
+
+struct Job {
+    name: String,
+    action: &'static str,
+    progress: Progress,
+    outcome: Mutex<Option<Result<()>>>,
+}
+
+impl Job {
+    fn is_running(&self) -> bool {
+        self.outcome.lock().is_none()
+    }
+
+    fn view(&self) -> Value {
+        let (state, error) = match &*self.outcome.lock() {
+            None => ("running", None),
+            Some(Ok(())) => ("done", None),
+            Some(Err(error)) => ("failed", Some(error.to_string())),
+        };
+        let mut view = json!(self.progress.status());
+        (view["action"], view["state"], view["error"]) = (json!(self.action), json!(state), json!(error));
+        view
+    }
+}
+
+struct Jobs {
+    /// The latest job of each backup, oldest first.
+    latest: Mutex<Vec<Arc<Job>>>,
+    transfers: Arc<Semaphore>,
+}
+
+impl Default for Jobs {
+    fn default() -> Self {
+        Jobs { latest: Mutex::default(), transfers: Arc::new(Semaphore::new(MAX_TRANSFERS)) }
+    }
+}
+
+/// The link of a tool that has a thread in the node.
+struct Local {
+    node: Node,
+    runtime: Handle,
+    /// Set while it writes to the node's own disk.
+    fills: Option<PathBuf>,
+}
+
+impl Link for Local {
+    fn call(&self, request: Request) -> Result<Reply, NodeError> {
+        let reply = self.runtime.block_on(self.node.clone().serve(request))?;
+        match &self.fills {
+            Some(path) if !reply.page.is_empty() && self.node.broker.alarms().now().contains(Resource::Disk) => {
+                Err(Error::DiskFull { path: path.clone() }.into())
+            }
+            _ => Ok(reply),
+        }
+    }
+}
+
+impl Node {
+    /// Runs an export, import or salvage on a thread of its own.
+    pub fn transfer(
+        self,
+        work: impl FnOnce(&dyn Link) -> Result<()> + Send + 'static,
+    ) -> Result<impl Future<Output = Result<()>> + Send + 'static> {
+        let permit =
+            Arc::clone(&self.broker.service::<Jobs>().transfers).try_acquire_owned().map_err(|_| Error::Busy)?;
+        let (link, (done, outcome)) =
+            (Local { node: self, runtime: Handle::current(), fills: None }, oneshot::channel());
+        let run = move || {
+            let outcome = work(&link);
+            drop(permit);
+            let _ = done.send(outcome);
+        };
+        warren_env::blocking::thread("messages", run).map_err(NodeError::internal)?;
+        Ok(async { outcome.await.map_err(NodeError::internal)? })
+    }
+
+    /// Starts a job. A node runs one at a time.
+    pub fn start_job(self, name: &str, action: Action) -> Result<()> {
+        let (path, jobs) = (self.backup_path(name)?, self.broker.service::<Jobs>());
+        let (word, fills) = match (&action, path.exists()) {
+            (Action::Create(_), true) => return Err(Error::NotEmpty { path }),
+            (Action::Create(_), false) => ("create", Some(path.clone())),
+            (_, false) => return Err(Error::NoSuchBackup(name.to_owned())),
+            (Action::Verify, true) => ("verify", None),
+            (Action::Restore(_), true) => ("restore", None),
+        };
+        let mut latest = jobs.latest.lock();
+        if latest.iter().any(|job| job.is_running()) {
+            return Err(Error::Busy);
+        }
+        let job = Arc::new(Job {
+            name: name.to_owned(),
+            action: word,
+            progress: Progress::default(),
+            outcome: Mutex::default(),
+        });
+        let (running, link) = (Arc::clone(&job), Local { node: self, runtime: Handle::current(), fills });
+        let run = move || {
+            let (link, progress): (&dyn Link, _) = (&link, &running.progress);
+            let outcome = match &action {
+                Action::Create(options) => {
+                    crate::create(link, &path, options, progress).inspect_err(|_| drop(std::fs::remove_dir(&path)))
+                }
+                Action::Verify => {
+                    link.logged(word, &path.display(), progress, &mut || Archive::open(&path)?.verify(progress))
+                }
+                Action::Restore(options) => crate::restore(link, &path, options, progress),
+            };
+            *running.outcome.lock() = Some(outcome);
+        };
+        warren_env::blocking::thread("backup", run).map_err(NodeError::internal)?;
+        latest.retain(|job| job.name != name);
+        if latest.len() == MAX_JOBS {
+            latest.remove(0);
+        }
+        latest.push(job);
+        Ok(())
+    }
+
+    /// Stops a backup's job after its current page.
+    pub fn cancel_job(&self, name: &str) -> Result<()> {
+        self.backup_path(name)?;
+        self.job(name).map(|job| job.progress.cancel()).ok_or_else(|| Error::NoSuchBackup(name.to_owned()))
+    }
+
+    /// This node's backups, by name. Blocks.
+    pub fn backups(&self) -> Vec<Value> {
+        let stored = std::fs::read_dir(self.backups_directory()).into_iter().flatten().flatten();
+        let mut names: Vec<String> = stored.filter_map(|entry| entry.file_name().into_string().ok()).collect();
+        names.extend(self.broker.service::<Jobs>().latest.lock().iter().map(|job| job.name.clone()));
+        names.sort();
+        names.dedup();
+        names.iter().filter_map(|name| self.backup(name).ok()).collect()
+    }
+
+    /// One backup with its latest job. Blocks.
+    pub fn backup(&self, name: &str) -> Result<Value> {
+        // The job is read first, so that one that is done never comes with an incomplete backup.
+        let (path, job) = (self.backup_path(name)?, self.job(name).map(|job| job.view()));
+        if job.is_none() && !path.is_dir() {
+            return Err(Error::NoSuchBackup(name.to_owned()));
+        }
+        let manifest = Archive::open(&path).ok().map(|archive| archive.manifest);
+        let queues = || manifest.iter().flat_map(|manifest| &manifest.queues);
+        Ok(json!({
+            "name": name,
+            "node": self.broker.name(),
+            "path": path.display().to_string(),
+            "complete": manifest.is_some(),
+            "created": manifest.as_ref().map(|manifest| &manifest.started),
+            "queues": queues().count(),
+            "messages": queues().map(|queue| queue.messages).fold(0, u64::saturating_add),
+            "bytes": queues().map(|queue| queue.file.bytes).fold(0, u64::saturating_add),
+            "job": job,
+        }))
+    }
+
+    /// Deletes a backup that no job uses. Blocks.
+    pub fn delete_backup(&self, name: &str) -> Result<()> {
+        if self.backup(name)?["job"]["state"] == "running" {
+            return Err(Error::Busy);
+        }
+        self.broker.service::<Jobs>().latest.lock().retain(|job| job.name != name || job.is_running());
+        let path = self.backup_path(name)?;
+        if path.exists() {
+            std::fs::remove_dir_all(&path).map_err(at(&path))?;
+            tracing::info!(actor = %self.actor, path = %path.display(), "deleted backup");
+        }
+        Ok(())
+    }
+
+    fn job(&self, name: &str) -> Option<Arc<Job>> {
+        self.broker.service::<Jobs>().latest.lock().iter().find(|job| job.name == name).cloned()
+    }
+
+    fn backups_directory(&self) -> PathBuf {
+        self.broker.config().data.join("backups")
+    }
+
+    /// Every use of a backup passes here, so this is where the caller is checked.
+    fn backup_path(&self, name: &str) -> Result<PathBuf> {
+        self.actor.require_administrator().map_err(NodeError::from)?;
+        let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+        let is_valid = is_plain && !name.starts_with('.') && (1..=MAX_NAME).contains(&name.len());
+        if is_valid { Ok(self.backups_directory().join(name)) } else { Err(Error::InvalidName) }
+    }
+}

@@ -1,0 +1,34 @@
+//! Backups of a running cluster, and messages as JSON Lines.
+//!
+//! The work has two sides. A *tool* ([`create`], [`restore`], [`export`], [`import`]) owns the files and blocks its thread.
+//! It sends [`Request`]s over a [`Link`] to one [`Node`], which passes them on to the queues' leaders. Messages travel and
+//! are stored in *pages* of about 2 MiB, and a tool asks for one at a time: that bounds memory on all sides.
+//!
+//! The [command line](cli) runs a tool in its own process, and the HTTP API runs one as a [job](jobs) inside the node.
+//! [`Archive::verify`] and [`salvage`] need no node. `docs/backup-format.md` describes the files.
+
+#![allow(clippy::disallowed_methods, reason = "the tools work on an operator's real files, on threads of their own")]
+
+mod archive;
+pub mod cli;
+mod create;
+mod definitions;
+mod error;
+mod format;
+pub mod jobs;
+mod messages;
+mod node;
+mod progress;
+mod protocol;
+mod restore;
+mod salvage;
+
+pub use archive::Archive;
+pub use create::{CreateOptions, create};
+pub use error::{Error, Result};
+pub use messages::{ImportOptions, check_lines, export, import};
+pub use node::Node;
+pub use progress::{Progress, Status};
+pub use protocol::{Link, METHOD, QueueName, Reply, Request};
+pub use restore::{RestoreOptions, restore};
+pub use salvage::{SalvageOptions, salvage};

@@ -1,0 +1,101 @@
+//! Exports a queue as JSON Lines, and imports such lines.
+
+use std::io::{BufRead, Write};
+
+use prost::Message as _;
+
+use crate::format::line::{self, Line};
+use crate::format::page::{ITEM_BYTES, PAGE_BYTES, Page};
+use crate::protocol::{Operation, Purpose};
+use crate::{Error, Link, Progress, QueueName, Result};
+
+/// How to import.
+#[derive(Debug, Clone, Default, clap::Args)]
+pub struct ImportOptions {
+    /// Leaves out so many messages at the start, to go on with an import that failed
+    #[arg(long, default_value_t = 0, value_name = "COUNT")]
+    pub skip: u64,
+    /// Gives each message its whole time to live again
+    #[arg(long)]
+    pub restart_ttl: bool,
+}
+
+/// Writes the lines of one queue.
+pub struct Lines<'a> {
+    pub out: &'a mut dyn Write,
+    /// Its virtual host is empty if that is not known.
+    pub queue: QueueName,
+    pub progress: &'a Progress,
+}
+
+impl Lines<'_> {
+    pub fn write(&mut self, mut line: Line) -> Result<()> {
+        line.vhost = Some(self.queue.vhost.clone()).filter(|vhost| !vhost.is_empty());
+        line.queue = Some(self.queue.name.clone());
+        let mut text = serde_json::to_vec(&line).map_err(|error| Error::Output(error.into()))?;
+        text.push(b'\n');
+        self.out.write_all(&text).map_err(Error::Output)?;
+        self.progress.add(1, text.len())
+    }
+
+    pub fn write_page(&mut self, page: &Page) -> Result<()> {
+        page.messages.iter().try_for_each(|item| self.write(Line::of(item)))?;
+        page.intact_chunks().try_for_each(|chunk| Line::of_chunk(&chunk).try_for_each(|line| self.write(line)))
+    }
+}
+
+/// Writes all messages that a queue has now, and consumes none.
+pub fn export(link: &dyn Link, queue: &QueueName, out: &mut dyn Write, progress: &Progress) -> Result<()> {
+    progress.begin("exporting", 0, None);
+    let mut lines = Lines { out, queue: queue.clone(), progress };
+    link.logged("export", queue, progress, &mut || {
+        link.scan(Operation::Scan { queue: queue.clone(), purpose: Purpose::Export }, &mut |reply| {
+            lines.write_page(&Page::decode(reply.page).map_err(warren_management::Error::internal)?)
+        })?;
+        lines.out.flush().map_err(Error::Output)
+    })
+}
+
+/// Fails at the first line that [`import`] could not read.
+pub fn check_lines(input: &mut dyn BufRead, progress: &Progress) -> Result<()> {
+    progress.begin("checking", 0, None);
+    let mut number = 0;
+    while let Some(item) = line::read(input, &mut number, "").map_err(|cause| Error::Line { number, cause })? {
+        progress.add(1, item.content.len())?;
+    }
+    Ok(())
+}
+
+/// Puts messages at the end of a queue, without routing them.
+pub fn import(
+    link: &dyn Link,
+    queue: &QueueName,
+    input: &mut dyn BufRead,
+    options: &ImportOptions,
+    progress: &Progress,
+) -> Result<()> {
+    progress.begin("importing", 0, None);
+    let operation = Operation::Import { queue: queue.clone(), restart_ttl: options.restart_ttl };
+    let send = |page: Page| link.send(&operation, &page.encode_to_vec().into(), progress).map(drop);
+    let imported = link.logged("import", queue, progress, &mut || {
+        let (mut page, mut bytes, mut number, mut read) = (Page::default(), 0, 0, 0);
+        while let Some(item) =
+            line::read(input, &mut number, &queue.name).map_err(|cause| Error::Line { number, cause })?
+        {
+            read += 1;
+            if read > options.skip {
+                bytes += item.content.len() + ITEM_BYTES;
+                page.messages.push(item);
+            }
+            if bytes >= PAGE_BYTES {
+                bytes = 0;
+                send(std::mem::take(&mut page))?;
+            }
+        }
+        send(page)
+    });
+    imported.map_err(|cause| match progress.status().messages {
+        0 => cause,
+        confirmed => Error::PartlyImported { imported: options.skip + confirmed, cause: cause.into() },
+    })
+}

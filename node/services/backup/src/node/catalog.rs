@@ -1,0 +1,87 @@
+//! Reads one version of the metadata for a backup: definitions, the list of queues, and MQTT's state.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message as _;
+use tokio::sync::mpsc;
+use warren_broker::definitions::export::export;
+use warren_broker::{Broker, clock, policy};
+use warren_management::{Error as NodeError, Result};
+use warren_metastore::projections::View;
+use warren_metastore::records::{MqttRetained, MqttSession, Queue, QueueKind};
+use warren_proto::table::TableRef;
+
+use crate::Reply;
+use crate::format::manifest::QueueEntry;
+use crate::format::page::{ITEM_BYTES, PAGE_BYTES, Page, Retained};
+
+const QUEUES_PER_REPLY: usize = 2048;
+
+/// The catalog's replies. `None` marks their end, which a reader that failed never reaches.
+pub type Replies = mpsc::Receiver<Result<Option<Reply>>>;
+
+/// Starts to read what this node has applied now.
+pub fn read(broker: Arc<Broker>) -> Result<Replies> {
+    let (replies, receiver) = mpsc::channel(1);
+    let read = move || {
+        let view = broker.metadata().projections().load();
+        let send = |reply| replies.blocking_send(Ok(Some(reply))).is_ok();
+        let piece = |definitions| send(Reply { definitions, ..Reply::default() });
+        let exported = export(&view, broker.parameters().uri_cipher(), piece);
+        for some in queues(&broker, &view).chunks(QUEUES_PER_REPLY) {
+            send(Reply { queues: some.to_vec(), ..Reply::default() });
+        }
+        mqtt(&view, &|page| _ = send(Reply { page: page.encode_to_vec().into(), ..Reply::default() }));
+        let _ = replies.blocking_send(exported.map(|()| None).map_err(NodeError::internal));
+    };
+    warren_env::blocking::thread("backup-catalog", read).map_err(NodeError::internal)?;
+    Ok(receiver)
+}
+
+/// Sources come before their likely targets, so that a message that moves meanwhile is copied twice rather than never.
+fn queues(broker: &Broker, view: &View) -> Vec<QueueEntry> {
+    let vhosts = view.vhosts().filter_map(|vhost| view.vhost(&vhost.name));
+    let mut queues: Vec<_> = vhosts.flat_map(|vhost| vhost.queues()).map(|target| target.record()).collect();
+    queues.retain(|queue| queue.exclusive_owner.is_none() && queue.kind != QueueKind::MqttQos0);
+    let dead_letters = |queue: &Queue| {
+        let policies = broker.metadata().queue_policies(&queue.vhost, &queue.name, queue.kind);
+        TableRef::new(&queue.arguments).get("x-dead-letter-exchange").is_some()
+            || policy::merged(&policies).contains_key("dead-letter-exchange")
+    };
+    queues.sort_by_cached_key(|queue| {
+        let turn = (queue.kind == QueueKind::Stream, queue.holds_for().is_none(), !dead_letters(queue));
+        (turn, queue.vhost.clone(), queue.name.clone())
+    });
+    let entry = |queue: &Queue| QueueEntry {
+        vhost: queue.vhost.to_string(),
+        name: queue.name.to_string(),
+        kind: queue.kind.name().to_owned(),
+        holds_for: queue.holds_for().map(str::to_owned),
+        paused: queue.pause().is_paused(),
+        ..QueueEntry::default()
+    };
+    queues.iter().map(|queue| entry(queue)).collect()
+}
+
+fn mqtt(view: &View, send: &dyn Fn(Page)) {
+    let (mut page, mut bytes) = (Page::default(), 0);
+    let mut make_room = |page: &mut Page, size: usize| {
+        if bytes >= PAGE_BYTES {
+            bytes = 0;
+            send(std::mem::take(page));
+        }
+        bytes += size + ITEM_BYTES;
+    };
+    for vhost in view.vhosts() {
+        for session in MqttSession::list(view.tree(), &vhost.name).map(|stored| stored.record) {
+            make_room(&mut page, session.encoded_len());
+            page.sessions.push(MqttSession { will_due_ms: session.will_due_ms.map(clock::to_wall), ..session });
+        }
+        MqttRetained::visit(view.tree(), &vhost.name, "", &mut |MqttRetained { container, .. }| {
+            make_room(&mut page, container.len());
+            page.retained.push(Retained { vhost: vhost.name.to_string(), content: Bytes::from_owner(container) });
+        });
+    }
+    send(page);
+}

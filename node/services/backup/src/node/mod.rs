@@ -1,0 +1,135 @@
+//! The node's side: authorises a request, and carries it out or passes it on to the queue's leader.
+
+mod catalog;
+mod prepare;
+mod publish;
+mod put;
+mod scans;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message as _;
+use warren_broker::node::QUEUE_TIMEOUT;
+use warren_broker::operations::Context;
+use warren_broker::{Broker, Publisher};
+use warren_management::{Actor, Code, Error as NodeError, Result};
+use warren_metastore::projections::QueueTarget;
+use warren_proto::ids::NodeId;
+use warren_raft::transport::CallTarget;
+
+use crate::format::page::Page;
+use crate::protocol::{Operation, Purpose};
+use crate::{Error, METHOD, QueueName, Reply, Request};
+
+/// Longer than a leader waits for its queue, so that its own error arrives.
+const PEER_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// A running node, as one caller may use it.
+#[derive(Clone)]
+pub struct Node {
+    /// The node's broker.
+    pub broker: Arc<Broker>,
+    /// Who asks.
+    pub actor: Actor,
+    /// The largest body that an import may have. A restore takes what the backed-up cluster took.
+    pub max_message_size: usize,
+}
+
+impl Node {
+    /// Carries out a request to its end, even if the caller leaves: a page is never left half done for that reason.
+    pub async fn serve(self, request: Request) -> Result<Reply> {
+        tokio::spawn(async move { self.route(request).await }).await.map_err(NodeError::internal)?
+    }
+
+    async fn route(&self, request: Request) -> Result<Reply> {
+        let flag = self.broker.feature_flags().require_warren_0_3("backing up, exporting or importing messages");
+        flag.map_err(|error| NodeError::new(Code::Invalid, error.to_string()))?;
+        self.authorise(&request.operation).await?;
+        if !request.page.is_empty() && !self.broker.alarms().now().is_empty() {
+            return Ok(Reply { blocked: true, ..Reply::default() });
+        }
+        let _charge = self.broker.sessions().budget().forwarding.charge(request.page.len());
+        let node = match &request.operation {
+            _ if request.forwarded => self.broker.me(),
+            Operation::Scan { queue, .. } => self.leader(queue).await?,
+            Operation::Put(put) => self.leader(&put.queue).await?,
+            Operation::Read(cursor) | Operation::Close(cursor) => NodeId(cursor.node),
+            _ => self.broker.me(),
+        };
+        if node == self.broker.me() { self.carry_out(request).await } else { self.forward(node, request).await }
+    }
+
+    async fn authorise(&self, operation: &Operation) -> Result<()> {
+        let Actor::User(user) = &self.actor else { return Ok(()) };
+        match operation {
+            Operation::Scan { queue, purpose: Purpose::Export } => {
+                let caller = Context { user: Arc::clone(user), vhost: queue.vhost.as_str().into(), connection: 0 };
+                self.broker.topology().queue_to_read(&caller, &queue.name).await?;
+            }
+            // A line can claim any `user_id`, exchange and history, as a put can.
+            Operation::Import { queue, .. } => {
+                Publisher::new(Arc::clone(&self.broker), Arc::clone(user), queue.vhost.as_str().into())
+                    .route_put(&queue.name)?;
+            }
+            // A user's requests come from a tool inside the node, which has only the cursors that it was given.
+            Operation::Read(_) | Operation::Close(_) | Operation::Log { .. } => {}
+            _ => self.actor.require_administrator()?,
+        }
+        Ok(())
+    }
+
+    async fn carry_out(&self, Request { operation, page, .. }: Request) -> Result<Reply> {
+        let decoded = |page: Bytes| Page::decode(page).map_err(NodeError::internal);
+        match operation {
+            Operation::Catalog => return self.open_catalog().await,
+            Operation::Scan { queue, purpose } => return self.open_scan(&queue, purpose).await,
+            Operation::Read(cursor) => return self.read_scan(cursor.id).await,
+            Operation::Survey => return self.survey(),
+            Operation::Define => return self.define(page).await,
+            Operation::Begin { backup, queues } => return self.begin(backup, &queues).await,
+            Operation::Put(put) => return self.put(&put, decoded(page)?).await,
+            Operation::Import { queue, restart_ttl } => return self.import(&queue, decoded(page)?, restart_ttl).await,
+            Operation::Close(cursor) => self.close_scan(cursor.id),
+            Operation::Check { backup, queues, append } => self.check(backup, &queues, append).await?,
+            Operation::Declare(definition) => self.declare(&definition).await?,
+            Operation::Await(queue) => self.await_put(&queue).await?,
+            Operation::Mqtt { vhost } => self.restore_mqtt(decoded(page)?, vhost.as_deref()).await?,
+            Operation::Log { action, subject, outcome, messages } => {
+                tracing::info!(actor = %self.actor, action, subject, outcome, messages, "copy of messages");
+            }
+        }
+        Ok(Reply::default())
+    }
+
+    async fn forward(&self, node: NodeId, request: Request) -> Result<Reply> {
+        let payload = Request { node: None, forwarded: true, ..request }.encode();
+        let call = async {
+            self.broker.transport().call(CallTarget::Node(node), METHOD, payload, PEER_TIMEOUT).await?.one().await
+        };
+        Reply::decode(call.await)
+    }
+
+    async fn leader(&self, queue: &QueueName) -> Result<NodeId> {
+        let leader = self.broker.router().locate_leader(&*self.target(queue).await?, QUEUE_TIMEOUT).await;
+        Ok(leader.filter(|node| self.is_up(*node)).ok_or(Error::NoLeader)?)
+    }
+
+    /// A backup takes `NotFound` for a deletion, so a node that may be behind does not say it.
+    async fn target(&self, queue: &QueueName) -> Result<Arc<QueueTarget>> {
+        if self.broker.metadata().queue_target(&queue.vhost, &queue.name).is_none() {
+            self.fence().await?;
+        }
+        let target = self.broker.metadata().queue_target(&queue.vhost, &queue.name);
+        Ok(target.ok_or_else(|| warren_broker::error::no_queue(&queue.vhost, &queue.name))?)
+    }
+
+    fn is_up(&self, node: NodeId) -> bool {
+        node == self.broker.me() || self.broker.queue_transport().is_up(node)
+    }
+
+    async fn fence(&self) -> Result<()> {
+        Ok(self.broker.metadata().fence(QUEUE_TIMEOUT).await?)
+    }
+}

@@ -1,0 +1,160 @@
+//! The steps of a restore that read or change only the metadata.
+
+use bytes::Bytes;
+use prost::Message as _;
+use serde_json::Value;
+use warren_broker::access::Principal;
+use warren_broker::definitions::Document;
+use warren_broker::metadata::batch::{Item, MANY, write_all};
+use warren_broker::node::QUEUE_TIMEOUT;
+use warren_broker::operations::{Context, QueueSpec};
+use warren_broker::{clock, field_json};
+use warren_management::{Error as NodeError, Result, definitions};
+use warren_metastore::machine::Write;
+use warren_metastore::records::{Hold, MqttRetained, MqttSession, QueueKind, RestoreProgress, User};
+use warren_proto::message::Message;
+
+use super::Node;
+use crate::format::manifest::QueueEntry;
+use crate::format::page::{Page, Retained};
+use crate::{Error, QueueName, Reply};
+
+/// An MQTT session's encoded flows when it has none: a packet identifier and three empty lists.
+const NO_FLOWS: [u8; 8] = [0; 8];
+/// Bytes of a write besides its record, at most: it repeats names of up to 255 bytes in its paths.
+const WRITE_BYTES: usize = 2048;
+
+impl Node {
+    pub(super) fn survey(&self) -> Result<Reply> {
+        let view = self.broker.metadata().projections().load();
+        let users = User::list(view.tree())?.iter().map(|user| user.name.to_string()).collect();
+        Ok(Reply { users, vhosts: view.vhosts().map(|vhost| vhost.name.to_string()).collect(), ..Reply::default() })
+    }
+
+    /// What a queue has of this backup, if its restore has begun.
+    pub(super) fn progress(&self, queue: &QueueName, backup: u64) -> Result<Option<RestoreProgress>> {
+        let progress = RestoreProgress::get(&self.broker.metadata().tree(), &queue.vhost, &queue.name)?;
+        Ok(progress.filter(|progress| progress.backup == backup))
+    }
+
+    pub(super) async fn check(&self, backup: u64, queues: &[QueueEntry], append: bool) -> Result<()> {
+        self.fence().await?;
+        for entry in queues.iter().filter(|entry| entry.file.pages > 0) {
+            let queue = QueueName::from(entry);
+            let Some(target) = self.broker.metadata().queue_target(&queue.vhost, &queue.name) else { continue };
+            if entry.is_stream() != (target.kind == QueueKind::Stream) || target.kind == QueueKind::MqttQos0 {
+                return Err(Error::WrongType { queue, found: target.kind.name(), expected: entry.kind.clone() }.into());
+            }
+            if self.progress(&queue, backup)?.is_some() {
+                continue;
+            }
+            match self.broker.queue_stats(&target, QUEUE_TIMEOUT).await?.messages() {
+                1.. if entry.is_stream() => return Err(Error::StreamInUse(queue).into()),
+                messages @ 1.. if !append => return Err(Error::Occupied { queue, messages }.into()),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn define(&self, text: Bytes) -> Result<Reply> {
+        let parsed = warren_env::blocking::spawn(move || Document::parse(&text)).await.map_err(NodeError::internal)?;
+        let document = parsed.map_err(NodeError::internal)?;
+        let summary = definitions::import(&self.broker, &self.actor, document, None, &Default::default()).await?;
+        Ok(Reply { notices: summary.notices, ..Reply::default() })
+    }
+
+    /// Only classic queues are named by the server or transient.
+    pub(super) async fn declare(&self, definition: &Value) -> Result<()> {
+        let [vhost, name] = ["vhost", "name"].map(|field| definition[field].as_str().unwrap_or_default());
+        if self.broker.metadata().queue_target(vhost, name).is_some() {
+            return Ok(());
+        }
+        self.broker.topology().check_queue_limit(vhost, name)?;
+        let spec = QueueSpec {
+            name: name.to_owned(),
+            passive: false,
+            durable: definition["durable"] == true,
+            exclusive: false,
+            auto_delete: definition["auto_delete"] == true,
+            nowait: true,
+            arguments: field_json::table(&definition["arguments"]).map_err(NodeError::internal)?,
+        };
+        let caller = Context { user: Principal::system("definitions"), vhost: vhost.into(), connection: 0 };
+        let queue = self.broker.topology().plan_queue(&caller, QueueKind::Classic, &spec);
+        self.broker.metadata().write(queue.create_if_absent()).await?;
+        Ok(())
+    }
+
+    pub(super) async fn begin(&self, backup: u64, queues: &[QueueEntry]) -> Result<Reply> {
+        self.fence().await?;
+        let (mut pages, mut writes) = (Vec::new(), Vec::new());
+        for entry in queues {
+            let queue = QueueName::from(entry);
+            let begin = RestoreProgress::begin(&self.broker.metadata().tree(), &queue.vhost, &queue.name, backup);
+            let progress = self.progress(&queue, backup)?;
+            pages.push(progress.map_or(0, |progress| progress.pages));
+            if progress.is_some() || entry.file.pages == 0 && !entry.paused {
+                continue;
+            }
+            // That of MQTT's delayed messages comes with no definition.
+            let exchange =
+                entry.holds_for.as_ref().and_then(|name| self.broker.metadata().exchange(&queue.vhost, name));
+            if let Some((exchange, hold)) = exchange.zip(Hold::of_queue(&queue.name, QueueKind::Quorum)) {
+                self.broker.topology().ensure_holding_queue(&exchange, hold).await?;
+            }
+            self.target(&queue).await?;
+            if entry.paused {
+                self.broker
+                    .topology()
+                    .set_paused(&warren_management::Actor::Operator, &queue.vhost, &queue.name, true)
+                    .await?;
+            }
+            writes.push((begin, 0));
+        }
+        self.write(writes).await?;
+        Ok(Reply { pages, ..Reply::default() })
+    }
+
+    /// What the cluster has is newer than the backup, and stays.
+    pub(super) async fn restore_mqtt(&self, page: Page, only: Option<&str>) -> Result<()> {
+        self.fence().await?;
+        let (tree, mut writes) = (self.broker.metadata().tree(), Vec::new());
+        let is_wanted = |vhost: &str| only.is_none_or(|only| only == vhost);
+        for session in page.sessions {
+            if !is_wanted(&session.vhost) || MqttSession::get(&tree, &session.vhost, &session.client_id)?.is_some() {
+                continue;
+            }
+            // The client has gone on since the backup, so a stored packet identifier would make a new publish look like a
+            // duplicate. The old connection's number may be that of a client that runs now.
+            let session = MqttSession {
+                flows: NO_FLOWS.to_vec(),
+                incarnation: 0,
+                disconnected_ms: Some(clock::now_ms()),
+                will_due_ms: session.will_due_ms.map(clock::from_wall),
+                ..session
+            };
+            let shares = session.shares.iter().map(|share| share.join(&session.vhost, &session.client_id));
+            writes.push((
+                shares.fold(session.put(), Write::and),
+                session.encoded_len() + session.shares.len() * WRITE_BYTES,
+            ));
+        }
+        for Retained { vhost, content } in page.retained {
+            let message = Message::parse(content.clone()).map_err(NodeError::internal)?;
+            let key = message.routing_key_str();
+            if is_wanted(&vhost) && MqttRetained::get(&tree, &vhost, key).is_none() {
+                writes.push((MqttRetained::put(&vhost, key, content[..].into()), content.len()));
+            }
+        }
+        self.write(writes).await
+    }
+
+    /// Applies writes, each with the size of its record, in commands of many.
+    async fn write(&self, writes: Vec<(Write, usize)>) -> Result<()> {
+        let item = |(index, (write, bytes))| Item { index, write, bytes: bytes + WRITE_BYTES };
+        let items: Vec<Item> = writes.into_iter().enumerate().map(item).collect();
+        let written = write_all(self.broker.metadata(), Box::new(items.into_iter()), MANY, |_| ()).await;
+        written.map_err(|refused| refused.error.into())
+    }
+}

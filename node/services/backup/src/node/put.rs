@@ -1,0 +1,147 @@
+//! Gives a queue each page of a backup once.
+//!
+//! The queue's leader publishes a page and then counts it in the metadata. A tool that is killed cannot come between the
+//! two, but a crash or a timeout can. The page is then *in doubt*: the next attempt looks at what the queue has got since
+//! the page began, and leaves that out. A stream needs no such look, since it knows a chunk by its offset.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use warren_broker::node::QUEUE_TIMEOUT;
+use warren_broker::queue::scan::Scan;
+use warren_broker::{Attributes, QueuedMessage};
+use warren_management::{Error as NodeError, Result};
+use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::{QueueKind, RestoreProgress};
+use warren_proto::ids::{GroupId, NodeId};
+use warren_queues::stream::{self, Restored};
+
+use super::Node;
+use crate::format::page::{Item, PAGE_BYTES, Page};
+use crate::protocol::{Operation, Put};
+use crate::{Error, QueueName, Reply, Request};
+
+/// Held during a put. In between it has the progress that this process wrote last, unless the next page is in doubt.
+type Turn = Arc<tokio::sync::Mutex<Option<RestoreProgress>>>;
+
+/// Beyond this number, the turns that nobody holds are forgotten.
+const MAX_TURNS: usize = 1024;
+
+#[derive(Default)]
+struct Turns(Mutex<HashMap<GroupId, Turn>>);
+
+impl Node {
+    fn turn(&self, group: GroupId) -> Turn {
+        let turns = self.broker.service::<Turns>();
+        let mut turns = turns.0.lock();
+        if turns.len() >= MAX_TURNS {
+            turns.retain(|_, turn| Arc::strong_count(turn) > 1);
+        }
+        Arc::clone(turns.entry(group).or_default())
+    }
+
+    pub(super) async fn await_put(&self, queue: &QueueName) -> Result<()> {
+        drop(self.turn(self.target(queue).await?.group).lock_owned().await);
+        Ok(())
+    }
+
+    pub(super) async fn put(&self, put: &Put, mut page: Page) -> Result<Reply> {
+        let (queue, me, target) = (&put.queue, self.broker.me(), self.target(&put.queue).await?);
+        // A former leader may still be at this page. It is awaited before the turn is taken, or two could await each other.
+        let former = self.progress(queue, put.backup)?.and_then(|progress| progress.node).map(NodeId);
+        if let Some(node) = former.filter(|node| *node != me && self.is_up(*node)) {
+            self.forward(node, Request::new(Operation::Await(queue.clone()), Bytes::new())).await?;
+        }
+        let mut turn = self.turn(target.group).lock_owned().await;
+        self.fence().await?;
+        let stored =
+            self.progress(queue, put.backup)?.filter(|stored| stored.pages >= put.number).ok_or(Error::Superseded)?;
+        if stored.pages > put.number {
+            return Ok(Reply::default());
+        }
+        let reply = if target.kind == QueueKind::Stream {
+            self.put_chunks(put, &target, page).await?
+        } else {
+            if turn.take() != Some(stored) {
+                page.messages = self.take_over(&target, stored, page.messages).await?;
+            }
+            self.publish_items(&target, &page.messages, put.restart_ttl).await?
+        };
+        let next = self.at_end(&target, RestoreProgress { pages: put.number + 1, ..stored }).await?;
+        self.broker.metadata().write(next.put(&queue.vhost, &queue.name)).await?;
+        *turn = Some(next);
+        Ok(reply)
+    }
+
+    /// The progress for a page that this node begins at the queue's present end.
+    async fn at_end(&self, target: &QueueTarget, progress: RestoreProgress) -> Result<RestoreProgress> {
+        let replicated = self.broker.queues().has_group(target.group);
+        let id = tokio::time::timeout(QUEUE_TIMEOUT, self.broker.upcoming_message_id(target)).await;
+        let first_id = id.ok().flatten().ok_or(Error::NoLeader)?;
+        Ok(RestoreProgress { node: Some(self.broker.me().0), first_id, replicated, ..progress })
+    }
+
+    /// Makes a page this node's, and returns those of its messages that the queue lacks.
+    async fn take_over(
+        &self,
+        target: &QueueTarget,
+        stored: RestoreProgress,
+        mut items: Vec<Item>,
+    ) -> Result<Vec<Item>> {
+        let mut own = self.at_end(target, stored).await?;
+        // Ids of the other kind say nothing. A wrong match would lose a message, where no match only repeats it.
+        if stored.node.is_some() && stored.replicated == own.replicated && stored.first_id < own.first_id {
+            own.first_id = stored.first_id;
+            let scan = self.scan_queue(target).await?;
+            items = warren_env::blocking::spawn(move || missing(scan, stored.first_id, items))
+                .await
+                .map_err(NodeError::internal)??;
+        }
+        self.broker.metadata().write(own.put(&target.vhost, &target.name)).await?;
+        Ok(items)
+    }
+
+    async fn put_chunks(&self, put: &Put, target: &Arc<QueueTarget>, page: Page) -> Result<Reply> {
+        let publish = |head, body| QueuedMessage { head, body, attributes: Attributes::default() };
+        let (reference, router) = (format!("warren-restore-{}", put.backup), self.broker.router());
+        let (mut chunks, mut messages, mut end) = (Vec::new(), 0, None);
+        for chunk in page.intact_chunks() {
+            (messages, end) = (messages + chunk.next_offset() - chunk.first_offset(), Some(chunk.next_offset()));
+            chunks.push(publish(Restored::Chunk.head(&reference), chunk.stored().clone()));
+        }
+        self.publish(target, chunks).await?;
+        if router.call_stream(router.nobody(), target, stream::Operation::QuerySequence(reference)).await?.value < end {
+            return Err(Error::StreamInUse(put.queue.clone()).into());
+        }
+        for (kind, rows) in [(Restored::Offset, page.offsets), (Restored::Sequence, page.sequences)] {
+            let rows = rows
+                .iter()
+                .map(|row| publish(kind.head(&row.reference), row.value.to_be_bytes().to_vec().into()))
+                .collect();
+            self.publish(target, rows).await?;
+        }
+        Ok(Reply { messages, ..Reply::default() })
+    }
+}
+
+/// The items without those that the queue has from `first_id` on. Equal messages are counted.
+#[allow(clippy::mutable_key_type, reason = "bytes are hashed by their content, which does not change")]
+fn missing(mut scan: Scan, first_id: u64, mut items: Vec<Item>) -> Result<Vec<Item>, Error> {
+    let mut arrived: HashMap<Bytes, usize> = items.iter().map(|item| (item.content.clone(), 0)).collect();
+    scan.skip_below(first_id);
+    while scan.inventory().len() > 0 {
+        for (_, content) in scan.read(PAGE_BYTES)? {
+            arrived.entry(content).and_modify(|count| *count += 1);
+        }
+    }
+    items.retain(|item| match arrived.get_mut(&item.content) {
+        Some(count) if *count > 0 => {
+            *count -= 1;
+            false
+        }
+        _ => true,
+    });
+    Ok(items)
+}

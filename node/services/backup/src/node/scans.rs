@@ -1,0 +1,175 @@
+//! The scans that are open on this node, between two reads of their tools.
+
+use std::collections::HashMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use prost::Message as _;
+use tokio::task::AbortHandle;
+use warren_broker::clock;
+use warren_broker::meter::{Charge, Meter};
+use warren_broker::node::QUEUE_TIMEOUT;
+use warren_broker::queue::scan::Scan;
+use warren_broker::stream::Reader;
+use warren_management::{Error as NodeError, Result};
+use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::QueueKind;
+use warren_proto::peer::StreamReply;
+use warren_proto::stream::OffsetSpec;
+use warren_queues::stream::Operation;
+
+use super::{Node, catalog};
+use crate::format::page::{ITEM_BYTES, Item, PAGE_BYTES, Page};
+use crate::protocol::{Cursor, Purpose};
+use crate::{Error, QueueName, Reply};
+
+/// A scan keeps consumed messages on disk, so that of a tool that was killed must end.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+
+#[derive(Default)]
+struct Scans {
+    /// With the timer that closes each.
+    idle: Mutex<HashMap<u64, (Open, AbortHandle)>>,
+    memory: OnceLock<Meter>,
+}
+
+struct Open {
+    source: Source,
+    charge: Charge,
+}
+
+enum Source {
+    Catalog(catalog::Replies),
+    Queue(Box<Scan>),
+    /// With the stream's status at the scan's moment.
+    Stream(Reader, Box<StreamReply>),
+}
+
+impl Scans {
+    fn take(&self, id: u64) -> Option<Open> {
+        let (open, timer) = self.idle.lock().remove(&id)?;
+        timer.abort();
+        Some(open)
+    }
+
+    fn close(&self, id: u64) {
+        let open = self.take(id);
+        warren_env::blocking::spawn(move || drop(open));
+    }
+}
+
+impl Node {
+    pub(super) async fn open_catalog(&self) -> Result<Reply> {
+        // Without a majority, what this node knows is the best that can still be saved.
+        if self.broker.metadata().has_majority() {
+            self.fence().await?;
+        }
+        let charge = self.admit(Purpose::Backup)?;
+        self.advance(Open { source: Source::Catalog(catalog::read(Arc::clone(&self.broker))?), charge }).await
+    }
+
+    pub(super) async fn open_scan(&self, queue: &QueueName, purpose: Purpose) -> Result<Reply> {
+        let (target, mut charge) = (self.target(queue).await?, self.admit(purpose)?);
+        let source = match target.kind {
+            QueueKind::MqttQos0 => return Ok(Reply::default()),
+            QueueKind::Stream => self.scan_stream(&target).await?,
+            QueueKind::Classic | QueueKind::Quorum => {
+                let scan = self.scan_queue(&target).await?;
+                charge.set(PAGE_BYTES + scan.inventory().memory());
+                Source::Queue(Box::new(scan))
+            }
+        };
+        self.advance(Open { source, charge }).await
+    }
+
+    pub(super) async fn read_scan(&self, id: u64) -> Result<Reply> {
+        let open = self.broker.service::<Scans>().take(id).ok_or(Error::ScanLost)?;
+        self.advance(open).await
+    }
+
+    pub(super) fn close_scan(&self, id: u64) {
+        self.broker.service::<Scans>().close(id);
+    }
+
+    pub(super) async fn scan_queue(&self, target: &QueueTarget) -> Result<Scan> {
+        let scan = tokio::time::timeout(QUEUE_TIMEOUT, self.broker.scan_local(target)).await;
+        Ok(scan.ok().flatten().ok_or(Error::NoLeader)?)
+    }
+
+    async fn scan_stream(&self, target: &QueueTarget) -> Result<Source> {
+        let router = self.broker.router();
+        // This query goes through the log, so the status that follows is not that of a former leader.
+        router.call_stream(router.nobody(), target, Operation::QueryOffset(String::new())).await?;
+        let status = router.call_stream(router.nobody(), target, Operation::QueryStatus(true)).await?;
+        let first = OffsetSpec::First.resolve(&status.extent.unwrap_or_default());
+        Ok(Source::Stream(Reader::new(router.streams(), target.group, first), Box::new(status)))
+    }
+
+    /// Any reader of a queue may export it, and must not keep a backup out by doing so.
+    fn admit(&self, purpose: Purpose) -> Result<Charge> {
+        let (scans, budget) = (self.broker.service::<Scans>(), self.broker.sessions().budget());
+        budget.check_room("a copy of a queue")?;
+        let memory = scans.memory.get_or_init(|| Meter::new(budget.forwarding.limit()));
+        if purpose == Purpose::Export && memory.is_spent() {
+            Err(Error::Busy.into())
+        } else {
+            Ok(memory.charge(PAGE_BYTES))
+        }
+    }
+
+    /// Reads a page, and keeps the scan if it has more. Each page has a new cursor, so a lost reply leaves no silent gap.
+    async fn advance(&self, Open { source, charge }: Open) -> Result<Reply> {
+        let _page = self.broker.sessions().budget().forwarding.charge(PAGE_BYTES);
+        let (reply, rest) = match source {
+            Source::Catalog(mut replies) => match replies.recv().await.ok_or(Error::ScanLost)?? {
+                Some(reply) => (reply, Some(Source::Catalog(replies))),
+                None => (Reply::default(), None),
+            },
+            Source::Queue(scan) => {
+                warren_env::blocking::spawn(|| read_queue(scan)).await.map_err(NodeError::internal)??
+            }
+            Source::Stream(reader, status) => read_stream(reader, status).await?,
+        };
+        let Some(source) = rest else { return Ok(reply) };
+        let (scans, id) = (self.broker.service::<Scans>(), warren_env::random::id());
+        let later = Arc::downgrade(&scans);
+        let timer = tokio::spawn(async move {
+            tokio::time::sleep(IDLE_TIMEOUT).await;
+            later.upgrade().into_iter().for_each(|scans| scans.close(id));
+        });
+        scans.idle.lock().insert(id, (Open { source, charge }, timer.abort_handle()));
+        Ok(Reply { cursor: Some(Cursor { node: self.broker.me().0, id }), ..reply })
+    }
+}
+
+fn read_queue(mut scan: Box<Scan>) -> Result<(Reply, Option<Source>), Error> {
+    let read = scan.read(PAGE_BYTES)?.into_iter();
+    let page = Page {
+        messages: read.map(|(listed, content)| Item::new(&listed, content, clock::to_wall)).collect(),
+        ..Page::default()
+    };
+    let reply = Reply { messages: page.messages.len() as u64, page: page.encode_to_vec().into(), ..Reply::default() };
+    Ok((reply, (scan.inventory().len() > 0).then_some(Source::Queue(scan))))
+}
+
+async fn read_stream(mut reader: Reader, mut status: Box<StreamReply>) -> Result<(Reply, Option<Source>), Error> {
+    let end = status.extent.unwrap_or_default().next_offset;
+    let (mut page, mut bytes, mut messages) = (Page::default(), 0, 0);
+    while reader.offset() < end && bytes < PAGE_BYTES {
+        tokio::time::timeout(QUEUE_TIMEOUT, reader.fill()).await.map_err(|_| Error::NoLeader)??;
+        // The whole buffer is taken, so that an idle scan holds none of the consumers' budget.
+        for chunk in std::iter::from_fn(|| reader.pop()).filter(|chunk| chunk.first_offset() < end) {
+            bytes += chunk.stored().len() + ITEM_BYTES;
+            messages += chunk.next_offset() - chunk.first_offset();
+            page.chunks.push(chunk.stored().clone());
+        }
+    }
+    let has_more = reader.offset() < end;
+    if !has_more {
+        // They come last, so that a restored stream never has an offset beyond its end.
+        (page.offsets, page.sequences) = (std::mem::take(&mut status.offsets), std::mem::take(&mut status.sequences));
+    }
+    let reply = Reply { messages, page: page.encode_to_vec().into(), ..Reply::default() };
+    Ok((reply, has_more.then_some(Source::Stream(reader, status))))
+}

@@ -1,0 +1,92 @@
+//! How far a tool is, for whoever watches it from another thread. It also paces and cancels the tool.
+
+use std::num::NonZeroU32;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use serde::Serialize;
+
+use crate::{Error, Result};
+
+/// Warnings that are kept; further ones are counted.
+const MAX_WARNINGS: usize = 1000;
+
+/// The counts of a tool's current phase.
+#[derive(Debug, Clone, Default, Serialize)]
+pub struct Status {
+    /// What it is doing, such as "verifying".
+    pub phase: &'static str,
+    /// The queues to work through.
+    pub queues: usize,
+    /// Those that are done.
+    pub queues_done: usize,
+    /// Those of them that an earlier restore had completed.
+    pub queues_restored_before: usize,
+    /// Messages so far.
+    pub messages: u64,
+    /// Bytes so far.
+    pub bytes: u64,
+    /// Messages that were published with no time left to live.
+    pub expired: u64,
+    /// Whether it waits for a resource alarm to end.
+    pub blocked: bool,
+    /// What was left out, in all phases.
+    pub warnings: Vec<String>,
+    /// Warnings beyond those.
+    pub more_warnings: usize,
+}
+
+/// Shared by a tool and its watcher.
+#[derive(Debug, Default)]
+pub struct Progress {
+    status: Mutex<Status>,
+    /// Megabytes per second, and the time that the bytes so far have used up.
+    pace: Mutex<Option<(NonZeroU32, Instant)>>,
+    cancelled: AtomicBool,
+}
+
+impl Progress {
+    /// The counts now.
+    pub fn status(&self) -> Status {
+        self.status.lock().clone()
+    }
+
+    /// Makes the tool fail after its current page.
+    pub fn cancel(&self) {
+        self.cancelled.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn begin(&self, phase: &'static str, queues: usize, rate: Option<NonZeroU32>) {
+        *self.pace.lock() = rate.map(|rate| (rate, Instant::now()));
+        let status = &mut *self.status.lock();
+        let (warnings, more_warnings) = (std::mem::take(&mut status.warnings), status.more_warnings);
+        *status = Status { phase, queues, warnings, more_warnings, ..Status::default() };
+    }
+
+    pub(crate) fn update(&self, change: impl FnOnce(&mut Status)) {
+        change(&mut self.status.lock());
+    }
+
+    pub(crate) fn warn(&self, warning: String) {
+        self.update(|status| match status.warnings.len() {
+            ..MAX_WARNINGS => status.warnings.push(warning),
+            _ => status.more_warnings += 1,
+        });
+    }
+
+    /// Counts a page, and waits for as long as the rate demands.
+    pub(crate) fn add(&self, messages: u64, bytes: usize) -> Result<()> {
+        self.update(|status| {
+            (status.messages, status.bytes) = (status.messages.saturating_add(messages), status.bytes + bytes as u64)
+        });
+        let wait = self.pace.lock().as_mut().map(|(rate, until)| {
+            let now = Instant::now();
+            // Time that passed unused is not saved up for a burst.
+            *until = now.max(*until + Duration::from_micros(bytes as u64) / rate.get());
+            *until - now
+        });
+        wait.into_iter().for_each(std::thread::sleep);
+        if self.cancelled.load(Ordering::Relaxed) { Err(Error::Cancelled) } else { Ok(()) }
+    }
+}

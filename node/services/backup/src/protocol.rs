@@ -1,0 +1,253 @@
+//! What tools ask of a node, and nodes of each other. Either direction is a line of JSON followed by an encoded page.
+
+use std::fmt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use warren_management::{Code, Error as NodeError};
+use warren_raft::transport::CallError;
+
+use crate::format::manifest::QueueEntry;
+use crate::{Progress, Result};
+
+/// The method on the admin socket and the peer port.
+pub const METHOD: &str = "backup/1";
+/// Attempts at a step that a change of leader may have interrupted.
+const ATTEMPTS: usize = 3;
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Names a queue or stream.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct QueueName {
+    /// Its virtual host.
+    pub vhost: String,
+    /// Its name.
+    pub name: String,
+}
+
+impl fmt::Display for QueueName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "queue '{}' in virtual host '{}'", self.name.escape_debug(), self.vhost.escape_debug())
+    }
+}
+
+impl From<&QueueEntry> for QueueName {
+    fn from(entry: &QueueEntry) -> Self {
+        QueueName { vhost: entry.vhost.clone(), name: entry.name.clone() }
+    }
+}
+
+/// Names an open scan.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Cursor {
+    pub node: u64,
+    pub id: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Purpose {
+    Backup,
+    Export,
+}
+
+/// One page of a queue's file.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Put {
+    pub queue: QueueName,
+    pub backup: u64,
+    pub number: u64,
+    pub restart_ttl: bool,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum Operation {
+    /// Opens a scan of one version of the metadata.
+    Catalog,
+    /// Opens a scan of a queue.
+    Scan {
+        queue: QueueName,
+        purpose: Purpose,
+    },
+    Read(Cursor),
+    Close(Cursor),
+    /// Asks for the users and virtual hosts that exist.
+    Survey,
+    /// Fails if one of the queues cannot take the backup. Changes nothing.
+    Check {
+        backup: u64,
+        queues: Vec<QueueEntry>,
+        append: bool,
+    },
+    /// Imports the definitions that stand in place of the page.
+    Define,
+    /// Declares a queue that only the broker may declare, from its definition.
+    Declare(Value),
+    /// Notes that the queues are being restored, and asks how many pages they have.
+    Begin {
+        backup: u64,
+        queues: Vec<QueueEntry>,
+    },
+    /// Gives a queue a page unless it has it.
+    Put(Put),
+    /// Returns once this node has no `Put` under way for the queue.
+    Await(QueueName),
+    /// Stores the page's MQTT sessions and retained messages, except those that exist.
+    Mqtt {
+        vhost: Option<String>,
+    },
+    Import {
+        queue: QueueName,
+        restart_ttl: bool,
+    },
+    /// Has the node log a tool's start or end.
+    Log {
+        action: String,
+        subject: String,
+        outcome: String,
+        messages: u64,
+    },
+}
+
+/// A request to a node.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Request {
+    pub(crate) operation: Operation,
+    /// The name that the tool expects the node to have.
+    pub node: Option<String>,
+    /// Another node took this one for the right one, so the request goes no further.
+    pub(crate) forwarded: bool,
+    #[serde(skip)]
+    pub(crate) page: Bytes,
+}
+
+/// A node's reply. Each operation fills in a few of its fields.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Reply {
+    /// Set while a scan has more.
+    pub(crate) cursor: Option<Cursor>,
+    /// Messages that were read or published.
+    pub(crate) messages: u64,
+    /// Those of them whose time to live was over.
+    pub(crate) expired: u64,
+    /// A resource alarm is in effect, and nothing was done.
+    pub(crate) blocked: bool,
+    pub(crate) definitions: String,
+    pub(crate) queues: Vec<QueueEntry>,
+    pub(crate) pages: Vec<u64>,
+    pub(crate) users: Vec<String>,
+    pub(crate) vhosts: Vec<String>,
+    pub(crate) notices: Vec<String>,
+    #[serde(skip)]
+    pub(crate) page: Bytes,
+}
+
+fn encode(head: &impl Serialize, page: &[u8]) -> Bytes {
+    [&serde_json::to_vec(head).unwrap_or_default()[..], b"\n", page].concat().into()
+}
+
+fn decode<T: DeserializeOwned>(bytes: &Bytes) -> Result<(T, Bytes), NodeError> {
+    let end = bytes.iter().position(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+    Ok((serde_json::from_slice(&bytes[..end]).map_err(NodeError::internal)?, bytes.slice(end..)))
+}
+
+impl Request {
+    pub(crate) fn new(operation: Operation, page: Bytes) -> Self {
+        Request { operation, node: None, forwarded: false, page }
+    }
+
+    /// The payload of a call of [`METHOD`].
+    pub fn encode(&self) -> Bytes {
+        encode(self, &self.page)
+    }
+
+    /// The other way.
+    pub fn decode(bytes: &Bytes) -> Result<Self, NodeError> {
+        decode(bytes).map(|(head, page)| Request { page, ..head })
+    }
+}
+
+impl Reply {
+    /// The payload of the call's one reply.
+    pub fn encode(&self) -> Bytes {
+        encode(self, &self.page)
+    }
+
+    /// Reads the outcome of a call.
+    pub fn decode(outcome: Result<Bytes, CallError>) -> Result<Self, NodeError> {
+        match outcome {
+            Ok(bytes) => decode(&bytes).map(|(head, page)| Reply { page, ..head }),
+            Err(CallError::Failed { code, message }) => Err(NodeError::new(Code::from_word(&code), message)),
+            Err(error) => Err(NodeError::new(Code::Unavailable, error.to_string())),
+        }
+    }
+}
+
+/// A tool's way to a node.
+pub trait Link: Sync {
+    /// Blocks until the node has replied.
+    fn call(&self, request: Request) -> Result<Reply, NodeError>;
+}
+
+impl dyn Link + '_ {
+    pub(crate) fn ask(&self, operation: Operation) -> Result<Reply> {
+        Ok(self.call(Request::new(operation, Bytes::new()))?)
+    }
+
+    /// Sends a page, and waits out resource alarms as a publisher does.
+    pub(crate) fn send(&self, operation: &Operation, page: &Bytes, progress: &Progress) -> Result<Reply> {
+        loop {
+            let reply = self.call(Request::new(operation.clone(), page.clone()))?;
+            progress.update(|status| status.blocked = reply.blocked);
+            if !reply.blocked {
+                progress.update(|status| status.expired += reply.expired);
+                return progress.add(reply.messages, page.len()).map(|()| reply);
+            }
+            progress.add(0, 0)?;
+            std::thread::sleep(PAUSE);
+        }
+    }
+
+    /// Opens a scan and reads it to its end.
+    pub(crate) fn scan(&self, mut operation: Operation, each: &mut dyn FnMut(Reply) -> Result<()>) -> Result<()> {
+        loop {
+            let reply = self.ask(operation)?;
+            let Some(cursor) = reply.cursor else { return each(reply) };
+            each(reply).inspect_err(|_| drop(self.ask(Operation::Close(cursor))))?;
+            operation = Operation::Read(cursor);
+        }
+    }
+
+    /// Does `work` between two lines in the node's log.
+    pub(crate) fn logged(
+        &self,
+        action: &str,
+        subject: &dyn fmt::Display,
+        progress: &Progress,
+        work: &mut dyn FnMut() -> Result<()>,
+    ) -> Result<()> {
+        let log = |outcome, messages| {
+            self.ask(Operation::Log { action: action.to_owned(), subject: subject.to_string(), outcome, messages })
+        };
+        log("started".to_owned(), 0)?;
+        let result = work();
+        let outcome = result.as_ref().map_or_else(|error| format!("failed: {error}"), |()| "finished".to_owned());
+        // The work counts even if the node has gone since.
+        let _ = log(outcome, progress.status().messages);
+        result
+    }
+}
+
+/// Repeats a step that is safe to repeat while it fails for a reason that may pass.
+pub fn retry<T>(mut step: impl FnMut() -> Result<T>) -> Result<T> {
+    for _ in 1..ATTEMPTS {
+        match step() {
+            Err(error) if error.is_transient() => std::thread::sleep(PAUSE),
+            outcome => return outcome,
+        }
+    }
+    step()
+}

@@ -1,0 +1,140 @@
+//! Fills a cluster from a backup. Every step can be repeated, and all state is in the cluster.
+
+use std::num::NonZeroU32;
+use std::path::Path;
+
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use crate::definitions::Definitions;
+use crate::format::manifest::{MQTT, QueueEntry};
+use crate::protocol::{Operation, Put, retry};
+use crate::{Archive, Error, Link, Progress, QueueName, Result};
+
+/// Queues that are filled at a time.
+const CONCURRENT_QUEUES: usize = 4;
+/// Queues that one request names.
+const QUEUES_PER_REQUEST: usize = 128;
+
+/// What to restore, and how.
+#[derive(Debug, Clone, Default, clap::Args, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct RestoreOptions {
+    /// Restores only this virtual host
+    #[arg(long, short = 'p')]
+    pub vhost: Option<String>,
+    /// Restores only this queue or stream, of --vhost or else of "/"
+    #[arg(long)]
+    pub queue: Option<String>,
+    /// Also fills queues that already have messages
+    #[arg(long)]
+    pub append: bool,
+    /// Gives each message its whole time to live again
+    #[arg(long)]
+    pub restart_ttl: bool,
+    /// Megabytes per second, at most
+    #[arg(long, value_name = "MB")]
+    pub rate: Option<NonZeroU32>,
+}
+
+/// Restores a backup. The cluster is not changed until the files are verified and all queues can take them.
+pub fn restore(link: &dyn Link, directory: &Path, options: &RestoreOptions, progress: &Progress) -> Result<()> {
+    let archive = Archive::open(directory)?;
+    let restore = Restore { link, backup: archive.manifest.id, archive, options, progress };
+    link.logged("restore", &directory.display(), progress, &mut || restore.run())
+}
+
+struct Restore<'a> {
+    link: &'a dyn Link,
+    archive: Archive,
+    backup: u64,
+    options: &'a RestoreOptions,
+    progress: &'a Progress,
+}
+
+impl Restore<'_> {
+    fn run(&self) -> Result<()> {
+        let Restore { link, backup, options, progress, .. } = *self;
+        let (definitions, queues) = self.select()?;
+        self.archive.verify_queues(&queues, progress)?;
+        for some in queues.chunks(QUEUES_PER_REQUEST) {
+            link.ask(Operation::Check { backup, queues: some.to_vec(), append: options.append })?;
+        }
+
+        progress.begin("restoring", queues.len(), options.rate);
+        let steps = definitions.into_steps();
+        self.define(&steps.objects)?;
+        for queue in steps.own_queues {
+            link.ask(Operation::Declare(queue))?;
+        }
+        // All queues are noted before any is filled: a repeat must not refuse one for the dead letters of another.
+        let mut work = Vec::new();
+        for some in queues.chunks(QUEUES_PER_REQUEST) {
+            work.extend(some.iter().zip(retry(|| link.ask(Operation::Begin { backup, queues: some.to_vec() }))?.pages));
+        }
+        // A stream must get nothing else before its own messages, so it is bound only afterwards.
+        self.fill_all(work.extract_if(.., |(queue, _)| queue.is_stream()).collect())?;
+        self.define(&steps.bindings)?;
+        // What a holding queue releases belongs behind the messages that its targets had.
+        self.fill_all(work.extract_if(.., |(queue, _)| queue.holds_for.is_none()).collect())?;
+        self.fill_all(work)?;
+        if options.queue.is_none() {
+            let mqtt = Operation::Mqtt { vhost: options.vhost.clone() };
+            self.archive.read(MQTT, self.archive.manifest.mqtt, &mut |_, page| {
+                retry(|| link.send(&mqtt, &page, progress)).map(drop)
+            })?;
+        }
+        self.define(&steps.links)
+    }
+
+    fn select(&self) -> Result<(Definitions, Vec<QueueEntry>)> {
+        let (mut definitions, mut queues) =
+            (Definitions(self.archive.definitions()?), self.archive.manifest.queues.clone());
+        let RestoreOptions { vhost, queue, .. } = self.options;
+        if let Some(vhost) = vhost.as_deref().or(queue.as_ref().map(|_| "/")) {
+            let existing = self.link.ask(Operation::Survey)?;
+            definitions.keep_vhost(vhost)?;
+            queues.retain(|entry| entry.vhost == vhost && queue.as_ref().is_none_or(|name| *name == entry.name));
+            match (queue, queues.first()) {
+                (None, _) => definitions.keep_known_users(&existing, self.progress),
+                (Some(_), Some(entry)) => definitions.keep_queue(entry, &existing),
+                (Some(name), None) => {
+                    return Err(Error::QueueNotInBackup(QueueName { vhost: vhost.to_owned(), name: name.clone() }));
+                }
+            }
+        }
+        Ok((definitions, queues))
+    }
+
+    fn define(&self, document: &Value) -> Result<()> {
+        let reply = self.link.send(&Operation::Define, &document.to_string().into(), self.progress)?;
+        reply.notices.into_iter().for_each(|notice| self.progress.warn(notice));
+        Ok(())
+    }
+
+    /// Fills queues, each from the page that stands beside it. The last goes first, since a backup has the queues that
+    /// dead-letter before their targets.
+    fn fill_all(&self, work: Vec<(&QueueEntry, u64)>) -> Result<()> {
+        let work = Mutex::new(work);
+        let worker = |_| {
+            std::iter::from_fn(|| work.lock().pop())
+                .try_for_each(|(entry, from)| self.fill(entry, from).map_err(|error| error.of(&entry.into())))
+                .inspect_err(|_| work.lock().clear())
+        };
+        warren_env::blocking::map_in_parallel((0..CONCURRENT_QUEUES).collect(), worker).into_iter().collect()
+    }
+
+    fn fill(&self, entry: &QueueEntry, from: u64) -> Result<()> {
+        if from < entry.file.pages {
+            self.archive.read(&entry.file_name(), entry.file, &mut |number, page| {
+                let (backup, restart_ttl) = (self.backup, self.options.restart_ttl);
+                let put = Operation::Put(Put { queue: entry.into(), backup, number, restart_ttl });
+                if number < from { Ok(()) } else { retry(|| self.link.send(&put, &page, self.progress)).map(drop) }
+            })?;
+        } else if from > 0 {
+            self.progress.update(|status| status.queues_restored_before += 1);
+        }
+        self.progress.update(|status| status.queues_done += 1);
+        Ok(())
+    }
+}

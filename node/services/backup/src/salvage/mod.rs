@@ -1,0 +1,222 @@
+//! Reads messages out of files, without a node. It changes none of them, and goes on past what is corrupt.
+
+mod chunks;
+mod replay;
+mod sources;
+
+use std::collections::HashMap;
+use std::convert::identity;
+use std::fs::File;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use warren_metastore::records::Queue;
+use warren_proto::ids::GroupId;
+use warren_queues::Standing;
+use warren_raft::storage::salvage::Salvage as Logs;
+
+use crate::error::at;
+use crate::format::line::Line;
+use crate::format::manifest::MANIFEST;
+use crate::format::page::{Item, State};
+use crate::messages::Lines;
+use crate::{Archive, Error, Link, Node, Progress, QueueName, Result};
+use sources::Sources;
+
+/// What to salvage.
+#[derive(Debug, Clone, Default, clap::Args)]
+pub struct SalvageOptions {
+    /// Only the queues of this virtual host
+    #[arg(long, short = 'p')]
+    pub vhost: Option<String>,
+    /// Only this queue; one whose name is lost is called group-NUMBER
+    #[arg(long)]
+    pub queue: Option<String>,
+    /// Also the acknowledged, purged and deleted messages that are still in the files
+    #[arg(long)]
+    pub all: bool,
+}
+
+struct Salvage<'a> {
+    options: &'a SalvageOptions,
+    names: HashMap<GroupId, QueueName>,
+    lines: Lines<'a>,
+}
+
+/// Writes the messages of a stopped node's directory, of quarantine files or of a backup as JSON Lines.
+pub fn salvage(path: &Path, options: &SalvageOptions, out: &mut dyn Write, progress: &Progress) -> Result<()> {
+    progress.begin("salvaging", 0, None);
+    let lines = Lines { out, queue: QueueName::default(), progress };
+    let mut salvage = Salvage { options, names: HashMap::new(), lines };
+    if path.join(MANIFEST).exists() {
+        salvage.backup(&Archive::open(path)?)?;
+    } else {
+        salvage.files(&Sources::find(path)?)?;
+    }
+    if progress.status().messages == 0 && (options.queue.is_some() || options.vhost.is_some()) {
+        progress.warn("nothing matches: without --queue and --vhost, the lines show which queues there are".to_owned());
+    }
+    salvage.lines.out.flush().map_err(Error::Output)
+}
+
+impl Node {
+    /// Writes the messages in this node's quarantine. What cannot be read is named in the log.
+    pub fn salvage_quarantine(&self, link: &dyn Link, options: &SalvageOptions, out: &mut dyn Write) -> Result<()> {
+        self.actor.require_administrator().map_err(warren_management::Error::from)?;
+        let (mut sources, progress) = (Sources::default(), &Progress::default());
+        for (file, _) in self.broker.replicas().quarantined().map_err(at(Path::new("quarantine")))? {
+            sources.add(&file)?;
+        }
+        let names = self.broker.metadata().queues().iter().map(|queue| named(queue)).collect();
+        let mut salvage = Salvage { options, names, lines: Lines { out, queue: QueueName::default(), progress } };
+        link.logged("salvage", &"quarantine", progress, &mut || salvage.files(&sources))?;
+        progress.status().warnings.iter().for_each(|reason| tracing::warn!(reason, "salvage is incomplete"));
+        salvage.lines.out.flush().map_err(Error::Output)
+    }
+}
+
+fn named(queue: &Queue) -> (GroupId, QueueName) {
+    (queue.group, QueueName { vhost: queue.vhost.to_string(), name: queue.name.to_string() })
+}
+
+impl Salvage<'_> {
+    fn files(&mut self, sources: &Sources) -> Result<()> {
+        self.names.extend(sources.metadata.as_deref().and_then(replay::queue_names).unwrap_or_default());
+        if let Some(path) = &sources.database {
+            match Logs::of_database(path) {
+                Ok(logs) => self.logs(path, &logs)?,
+                Err(error) => self.warn(format!("{}: {error}", path.display())),
+            }
+        }
+        for path in &sources.rows {
+            let read = Logs::of_file(path).map_err(at(path)).and_then(|logs| self.logs(path, &logs));
+            self.go_on(read)?;
+        }
+        self.classic(&sources.segments)?;
+        for (group, path) in &sources.chunks {
+            let read = if self.select_group(*group) { self.stream(path) } else { Ok(()) };
+            self.go_on(read)?;
+        }
+        Ok(())
+    }
+
+    fn backup(&mut self, archive: &Archive) -> Result<()> {
+        for entry in &archive.manifest.queues {
+            if self.select(entry.into()) {
+                let name = entry.file_name();
+                let read = archive
+                    .read(&name, entry.file, &mut |_, page| self.lines.write_page(&archive.decode(&name, page)?));
+                self.go_on(read)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn logs(&mut self, path: &Path, logs: &Logs) -> Result<()> {
+        self.note_corrupt(path, logs.corrupt as usize, "places");
+        for group in logs.groups() {
+            if !self.select_group(group)
+                || replay::is_stream(logs, group)
+                || logs.is_deleted(group) && !self.options.all
+            {
+                continue;
+            }
+            let inventory = if self.options.all { None } else { replay::inventory(logs, group) };
+            if inventory.is_none() && !self.options.all {
+                self.warn(format!(
+                    "the log of '{}' has gaps, so consumed messages may be among its lines",
+                    self.name()
+                ));
+            }
+            let items: Box<dyn Iterator<Item = Option<Item>>> = match inventory {
+                Some(inventory) => Box::new(replay::listed(logs, group, inventory)),
+                None => Box::new(replay::published(logs, group).map(Some)),
+            };
+            let mut lost = 0;
+            for item in items {
+                self.write(item, &mut lost)?;
+            }
+            self.note_lost(lost);
+        }
+        Ok(())
+    }
+
+    fn classic(&mut self, segments: &[PathBuf]) -> Result<()> {
+        let mut store = warren_classic_store::Salvage::default();
+        for path in segments {
+            match store.add(path, self.options.all) {
+                Ok(bytes) => self.note_corrupt(path, bytes, "bytes"),
+                Err(error) => self.warn(error.to_string()),
+            }
+        }
+        for group in store.queues() {
+            if !self.select_group(group) {
+                continue;
+            }
+            let mut lost = 0;
+            let read = store.take(group, |entry, content| {
+                // The files do not say which messages consumers held.
+                let item = content.map(|content| Item::new(&entry.listed(Standing::Ready), content, identity));
+                self.write(item.map(|item| Item { state: State::Unknown.into(), ..item }), &mut lost)
+            });
+            self.go_on(read)?;
+            self.note_lost(lost);
+        }
+        Ok(())
+    }
+
+    fn stream(&mut self, path: &Path) -> Result<()> {
+        let mut chunks = chunks::Reader::new(File::open(path).map_err(at(path))?);
+        while let Some(chunk) = chunks.read().map_err(at(path))? {
+            Line::of_chunk(&chunk).try_for_each(|line| self.lines.write(line))?;
+        }
+        self.note_corrupt(path, chunks.skipped, "bytes");
+        Ok(())
+    }
+
+    fn write(&mut self, item: Option<Item>, lost: &mut u64) -> Result<()> {
+        *lost += u64::from(item.is_none());
+        item.map_or(Ok(()), |item| self.lines.write(Line::of(&item)))
+    }
+
+    /// Makes it the queue of the following lines, and returns whether they are wanted.
+    fn select(&mut self, queue: QueueName) -> bool {
+        let matches = |wanted: &Option<String>, name: &str| wanted.as_ref().is_none_or(|wanted| wanted == name);
+        self.lines.queue = queue;
+        matches(&self.options.vhost, &self.lines.queue.vhost) && matches(&self.options.queue, &self.lines.queue.name)
+    }
+
+    fn select_group(&mut self, group: GroupId) -> bool {
+        let unnamed = || QueueName { vhost: String::new(), name: format!("group-{group}") };
+        self.select(self.names.get(&group).cloned().unwrap_or_else(unnamed))
+    }
+
+    fn name(&self) -> impl std::fmt::Display {
+        self.lines.queue.name.escape_debug()
+    }
+
+    /// A file that cannot be read costs only its own messages.
+    fn go_on(&self, read: Result<()>) -> Result<()> {
+        match read {
+            Ok(()) | Err(Error::Output(_) | Error::Cancelled) => return read,
+            Err(error) => self.warn(error.to_string()),
+        }
+        Ok(())
+    }
+
+    fn note_corrupt(&self, path: &Path, count: usize, unit: &str) {
+        if count > 0 {
+            self.warn(format!("{}: skipped {count} corrupt {unit}", path.display()));
+        }
+    }
+
+    fn note_lost(&self, count: u64) {
+        if count > 0 {
+            self.warn(format!("{count} messages of '{}' cannot be read", self.name()));
+        }
+    }
+
+    fn warn(&self, warning: String) {
+        self.lines.progress.warn(warning);
+    }
+}

@@ -1,0 +1,132 @@
+//! Replays salvaged Raft logs: a queue's for its messages, and the metadata's for the names of the queues.
+
+use std::collections::HashMap;
+use std::convert::identity;
+use std::path::Path;
+
+use warren_broker::policy;
+use warren_broker::queue::protocol::Body;
+use warren_metastore::machine::{self, Machine};
+use warren_metastore::migration::{self, Migration};
+use warren_metastore::records::{self, Definition, QueueKind, Vhost};
+use warren_proto::batch::Batch;
+use warren_proto::ids::{GroupId, MachineVersion, Reference};
+use warren_proto::table::{FieldTable, FieldValue};
+use warren_queues::Inventory;
+use warren_queues::quorum::{Config, Decoder, Effects, Meta, Queue, stored_message};
+use warren_raft::log_store::{Entry, EntryKind};
+use warren_raft::storage::salvage::{Salvage as Logs, Start};
+
+use crate::QueueName;
+use crate::format::page::{Item, State};
+
+/// Hands each batch after the snapshot to `apply`. `None` if one cannot be read.
+fn replay(
+    logs: &Logs,
+    group: GroupId,
+    start: &Start,
+    apply: &mut dyn FnMut(&Entry, Batch, MachineVersion),
+) -> Option<()> {
+    let mut version = start.version;
+    for index in &start.indexes {
+        let entry = logs.entry(group, *index)?;
+        match entry.kind {
+            EntryKind::Version => version = version.max(MachineVersion(u16::from_le_bytes(*entry.data.first_chunk()?))),
+            EntryKind::Commands if !entry.data.is_empty() => {
+                apply(&entry, Batch::parse(entry.data.clone()).ok()?, version)
+            }
+            EntryKind::Commands | EntryKind::Membership => {}
+        }
+    }
+    Some(())
+}
+
+pub fn queue_names(database: &Path) -> Option<HashMap<GroupId, QueueName>> {
+    let logs = Logs::of_database(database).ok()?;
+    let start = logs.start(GroupId::METADATA)?;
+    let (mut migration, mut machine) = match &start.state {
+        Some(state) => Migration::restore(state).ok()?,
+        None => (Migration::default(), Machine::new()),
+    };
+    // The names up to an unreadable entry are better than none.
+    replay(&logs, GroupId::METADATA, &start, &mut |entry, batch, version| {
+        for (position, command) in batch.iter().enumerate() {
+            let meta = machine::Meta {
+                reference: migration.revision(entry.index, position as u16),
+                ts_ms: batch.ts_ms(),
+                version,
+            };
+            match migration::Command::from_bytes(&command).map(|step| migration.apply(meta, step)) {
+                Some(Some(migrated)) => machine = migrated,
+                Some(None) => {}
+                None => drop(machine.apply(meta, &command)),
+            }
+        }
+    });
+    let vhosts = Vhost::list(machine.tree()).ok()?;
+    let queues = vhosts.iter().flat_map(|vhost| records::Queue::list(machine.tree(), &vhost.name).unwrap_or_default());
+    Some(queues.map(|queue| super::named(&queue)).collect())
+}
+
+/// A stream's messages are read from its segment files instead.
+pub fn is_stream(logs: &Logs, group: GroupId) -> bool {
+    let arguments = logs.init(group).and_then(|init| FieldTable::decode_bare(&init).ok()).unwrap_or_default();
+    arguments.get("x-queue-type").and_then(FieldValue::as_str) == Some(QueueKind::Stream.name())
+}
+
+/// The messages at the end of the log. `None` if it has a gap: acknowledgements after one would remove the wrong messages.
+pub fn inventory(logs: &Logs, group: GroupId) -> Option<Inventory> {
+    let start = logs.start(group)?;
+    let mut queue = match &start.state {
+        Some(state) => Queue::decode_state(state).ok()?,
+        None => {
+            let arguments = FieldTable::decode_bare(&start.init).ok()?;
+            Queue::new(policy::quorum_config(&arguments, &Definition::new(), &Config::default()))
+        }
+    };
+    replay(logs, group, &start, &mut |entry, batch, version| {
+        let (mut decoder, mut effects) = (Decoder::new(version), Effects::new());
+        for (position, command) in batch.iter().enumerate() {
+            let reference = Reference::new(entry.index, position as u16);
+            if let Ok(operation) = decoder.decode_operation(command) {
+                let meta = Meta { reference, term: entry.term, ts_ms: batch.ts_ms(), version };
+                queue.apply_operation(&meta, operation, &mut effects);
+            }
+        }
+    })?;
+    Some(queue.inventory())
+}
+
+fn batch(logs: &Logs, group: GroupId, index: u64) -> Option<Batch> {
+    Batch::parse(logs.entry(group, index).filter(|entry| entry.kind == EntryKind::Commands)?.data).ok()
+}
+
+/// The messages of an inventory; `None` for each whose entry cannot be read.
+pub fn listed(logs: &Logs, group: GroupId, inventory: Inventory) -> impl Iterator<Item = Option<Item>> {
+    let (mut index, mut current) = (0, None);
+    inventory.map(move |listed| {
+        let reference = Reference(listed.id);
+        if std::mem::replace(&mut index, reference.index()) != index {
+            current = batch(logs, group, index);
+        }
+        let stored = stored_message(&current.as_ref()?.get(reference.position().into())?)?;
+        let Body::Here(content) = Body::annotated(stored.into_container(), listed.annotations.as_ref()) else {
+            return None;
+        };
+        Some(Item::new(&listed, content, identity))
+    })
+}
+
+/// Every publish that is still in the log, whatever became of it.
+pub fn published(logs: &Logs, group: GroupId) -> impl Iterator<Item = Item> {
+    let batches = logs.indexes(group).into_iter().filter_map(move |index| batch(logs, group, index));
+    let messages =
+        batches.flat_map(|batch| batch.iter().filter_map(|command| stored_message(&command)).collect::<Vec<_>>());
+    let items = messages.map(|message| Item {
+        content: message.into_container(),
+        state: State::Unknown.into(),
+        ..Item::default()
+    });
+    // Without its member's record a stream's log looks like a queue's, and some of its commands like publishes.
+    items.filter(|item| crate::format::line::message(item).is_some())
+}
