@@ -60,6 +60,8 @@ impl Salvage {
                         self.blocks.entry(header.queue).or_default().push(Found { first: header.first, live, place });
                     }
                 }
+                // The end marker in a reused file.
+                None if record.is_empty() => break,
                 None => corrupt += record.len(),
             }
             offset += location.len as usize;

@@ -63,8 +63,8 @@ pub fn queue_names(database: &Path) -> Option<HashMap<GroupId, QueueName>> {
             }
         }
     });
-    let vhosts = Vhost::list(machine.tree()).ok()?;
-    let queues = vhosts.iter().flat_map(|vhost| records::Queue::list(machine.tree(), &vhost.name).unwrap_or_default());
+    let vhosts = Vhost::list(&machine.tree()).ok()?;
+    let queues = vhosts.iter().flat_map(|vhost| records::Queue::list(&machine.tree(), &vhost.name).unwrap_or_default());
     Some(queues.map(|queue| super::named(&queue)).collect())
 }
 
