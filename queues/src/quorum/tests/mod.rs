@@ -12,6 +12,7 @@ mod expiry;
 mod gate_histories;
 mod hostile;
 mod limits;
+mod mirrored;
 mod model;
 mod ops;
 mod priorities;

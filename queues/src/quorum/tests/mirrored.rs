@@ -1,0 +1,195 @@
+//! A queue that is handed from machine to machine behaves like a classic queue that never was.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use proptest::prelude::*;
+use warren_proto::batch::{Batch, BatchBuilder};
+use warren_proto::ids::{NodeId, Reference, SessionRef};
+
+use crate::classic::{self, ConsumerTimeout, Content, Events, Machine, Published};
+use crate::handover::{Backlog, Copies, NotCopied};
+use crate::quorum::{
+    Attributes, Command, Config, Decoder, Effects, Encoder, Enqueue, MV4, Meta, Mirroring, Operation, Queue, Reply,
+};
+use crate::{ConsumerId, ConsumerKey, Origin, StoredMessage};
+
+const SESSION: SessionRef = SessionRef { node: NodeId(1), incarnation: 1, id: 1 };
+
+#[derive(Debug, Clone, Copy)]
+enum Step {
+    Publish {
+        priority: Option<u8>,
+    },
+    /// Of an earlier publish.
+    Resend(u64),
+    Get,
+    Settle {
+        which: usize,
+        requeue: bool,
+    },
+    HandOver,
+}
+
+enum Side {
+    Classic(Box<Machine>),
+    Mirrored(Box<Queue>),
+}
+
+/// A message is known by its size, which is its sequence number.
+struct Subject {
+    side: Side,
+    config: classic::Config,
+    published: u64,
+    gets: u64,
+    held: BTreeMap<u32, ConsumerKey>,
+}
+
+/// Applies it as a follower would that has just installed a snapshot.
+fn apply(queue: &mut Queue, operation: &Operation) -> Reply {
+    let mut batch = BatchBuilder::new(MV4);
+    Encoder::for_group(MV4).encode_operation(operation, &mut batch).unwrap();
+    let command = Batch::parse(batch.finish(1)).unwrap().get(0).unwrap();
+    *queue = Queue::decode_state(&queue.encode_state()).unwrap();
+    let meta = Meta { reference: Reference::new(queue.applied().index() + 1, 0), term: 1, ts_ms: 1, version: MV4 };
+    queue.apply_encoded(&meta, &mut Decoder::new(MV4), command, &mut Effects::new())
+}
+
+fn copied(backlog: Backlog) -> Copies {
+    let mut copies = Copies::default();
+    backlog.zip(1..).for_each(|(entry, new)| copies.push(entry.position, new, 0, true));
+    copies
+}
+
+impl Subject {
+    fn new(config: classic::Config) -> Self {
+        let mut machine = Machine::new(1, 7);
+        machine.configure(1, config.clone());
+        Subject { side: Side::Classic(Box::new(machine)), config, published: 0, gets: 0, held: BTreeMap::new() }
+    }
+
+    /// Returns whether it is confirmed.
+    fn publish(&mut self, seq: u64, priority: Option<u8>) -> bool {
+        let (origin, fx) = (Some(Origin { session: SESSION, seq }), &mut Events::new());
+        match &mut self.side {
+            Side::Classic(machine) => {
+                let content = Content { body_size: seq as u32, ..Content::default() };
+                machine.publish(1, origin, content, &Attributes { priority, ..Attributes::default() }, fx)
+                    != Published::Rejected
+            }
+            Side::Mirrored(queue) => {
+                let message = StoredMessage::new(0, vec![0; seq as usize].into()).unwrap();
+                let enqueue = Enqueue { origin, delivery_count: 0, priority, ttl_ms: None, message };
+                apply(queue, &Operation::Command(Command::Enqueue(enqueue))) == Reply::Ok
+            }
+        }
+    }
+
+    /// Returns the message, and whether it is redelivered.
+    fn get(&mut self) -> Option<(u32, bool)> {
+        self.gets += 1;
+        let consumer = ConsumerId { session: SESSION, tag: Bytes::from(self.gets.to_string()) };
+        let reply = match &mut self.side {
+            Side::Classic(machine) => machine
+                .dequeue(1, &consumer, false, ConsumerTimeout::default(), &mut Events::new())
+                .map(|got| (got.entry.body_size, got.entry.redelivered)),
+            Side::Mirrored(queue) => {
+                let dequeue = Command::Dequeue { consumer, settled: false, default_timeout_ms: None };
+                apply(queue, &Operation::Command(dequeue)).map(|got| (got.size, got.redelivered()))
+            }
+        };
+        let crate::Reply::Got { key, message, .. } = reply else { return None };
+        self.held.insert(message.0, key);
+        Some(message)
+    }
+
+    fn settle(&mut self, which: usize, requeue: bool) {
+        let Some(key) = self.held.keys().nth(which).copied().and_then(|size| self.held.remove(&size)) else { return };
+        let (consumer, ids) = (key.into(), 0u64.into());
+        match (&mut self.side, requeue) {
+            (Side::Classic(machine), true) => machine.requeue(&consumer, &ids, true, &mut Events::new()),
+            (Side::Classic(machine), false) => machine.acknowledge(&consumer, &ids, &mut Events::new()),
+            (Side::Mirrored(queue), true) => {
+                _ = apply(queue, &Operation::Command(Command::Return { consumer, ids, failed: true }))
+            }
+            (Side::Mirrored(queue), false) => _ = apply(queue, &Operation::Command(Command::Settle { consumer, ids })),
+        }
+    }
+
+    fn hand_over(&mut self) {
+        self.side = match &self.side {
+            Side::Classic(machine) => {
+                let new = Queue::from_classic(machine, false, Default::default(), &mut copied(machine.backlog(0)));
+                let (mut queue, import) =
+                    (Queue::new(Config::default()), Mirroring::Import(new.unwrap().encode_state().into()));
+                assert_eq!(apply(&mut queue, &Operation::Mirroring(import)), Reply::Ok);
+                Side::Mirrored(Box::new(queue))
+            }
+            Side::Mirrored(queue) => {
+                let (machine, _) =
+                    queue.to_classic(1, self.config.clone(), 1000, &mut copied(queue.backlog(0))).unwrap();
+                Side::Classic(Box::new(machine))
+            }
+        };
+    }
+
+    /// What a client sees of a step.
+    fn take(&mut self, step: Step) -> Option<(u32, bool)> {
+        if let Side::Classic(machine) = &mut self.side {
+            machine.advance(1, &mut Events::new());
+            machine.check_invariants().unwrap();
+        }
+        self.published += u64::from(matches!(step, Step::Publish { .. }));
+        match step {
+            Step::Publish { priority } => return Some((0, self.publish(self.published, priority))),
+            Step::Resend(seq) => return Some((0, self.publish(1 + seq.checked_rem(self.published)?, None))),
+            Step::Get => return self.get(),
+            Step::Settle { which, requeue } => self.settle(which, requeue),
+            Step::HandOver => self.hand_over(),
+        }
+        None
+    }
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        5 => prop::sample::select(vec![None, Some(1), Some(40), Some(255)]).prop_map(|priority| Step::Publish { priority }),
+        1 => any::<u64>().prop_map(Step::Resend),
+        4 => Just(Step::Get),
+        3 => (0..4usize, any::<bool>()).prop_map(|(which, requeue)| Step::Settle { which, requeue }),
+        1 => Just(Step::HandOver),
+    ]
+}
+
+proptest! {
+    #[test]
+    fn no_client_can_tell_a_handover(
+        steps in prop::collection::vec(step(), 0..150),
+        max_priority in prop::sample::select(vec![0, 1, 200]),
+        max_length in prop::option::of(0..8u64),
+        overflow in prop::sample::select(vec![classic::Overflow::DropHead, classic::Overflow::RejectPublish]),
+    ) {
+        let config = classic::Config { max_priority, max_length, overflow, ..classic::Config::default() };
+        let (mut moved, mut plain) = (Subject::new(config.clone()), Subject::new(config));
+        for step in steps.into_iter().chain([Step::Get; 50]) {
+            let expected = if matches!(step, Step::HandOver) { None } else { plain.take(step) };
+            prop_assert_eq!(moved.take(step), expected);
+        }
+    }
+}
+
+#[test]
+fn a_message_without_a_copy_stops_the_handover_and_a_spare_copy_is_reported() {
+    let mut machine = Machine::new(1, 0);
+    let publish = |machine: &mut Machine| {
+        machine.publish(1, None, Content::default(), &Attributes::default(), &mut Events::new())
+    };
+    publish(&mut machine);
+    let mut copies = copied(machine.backlog(0));
+    machine.purge();
+    publish(&mut machine);
+    assert_eq!(Queue::from_classic(&machine, false, Default::default(), &mut copies).err(), Some(NotCopied { id: 1 }));
+    copies.push(1, 2, 0, true);
+    assert_eq!(Queue::from_classic(&machine, false, Default::default(), &mut copies).unwrap().message_count(), 1);
+    assert_eq!(copies.unclaimed(), 1u64.into());
+}
