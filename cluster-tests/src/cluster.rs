@@ -28,6 +28,7 @@ pub struct Setup {
     own_disks: Option<u64>,
     tested: bool,
     shovels: bool,
+    prefix: Option<&'static str>,
 }
 
 impl Setup {
@@ -73,6 +74,12 @@ impl Setup {
         self
     }
 
+    /// Begins the nodes' names with this instead of `w`.
+    pub fn named(mut self, prefix: &'static str) -> Setup {
+        self.prefix = Some(prefix);
+        self
+    }
+
     /// Lays out `count` nodes and starts none.
     pub fn lay_out(self, count: usize) -> Cluster {
         let directory =
@@ -80,7 +87,7 @@ impl Setup {
         let ports = Claim::new();
         let http_ports = self.http.then(Claim::new);
         let binary = if self.tested { tested_binary() } else { warren_binary() };
-        let names: Vec<String> = (1..=count).map(|n| format!("w{n}@localhost")).collect();
+        let names: Vec<String> = (1..=count).map(|n| format!("{}{n}@localhost", self.prefix.unwrap_or("w"))).collect();
         let mut peers = String::from("cluster_formation.peer_discovery_backend = classic_config\n");
         for (index, name) in names.iter().enumerate() {
             let (number, port) = (index + 1, ports.peer(index));

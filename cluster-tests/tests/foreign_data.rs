@@ -59,6 +59,9 @@ fn data_of_a_queue_that_the_metadata_does_not_know_is_set_aside() {
     assert!(bytes.starts_with(b"WARRENQ1"));
     let message = b"a message that nobody has read";
     assert!(bytes.windows(message.len()).any(|part| part == message), "the message is not in {}", file.display());
+    let salvaged = cluster[2].command().args(["messages", "salvage"]).arg(&file).output().unwrap();
+    let line: serde_json::Value = serde_json::from_slice(&salvaged.stdout).expect("one line of JSON");
+    assert!(salvaged.status.success() && line["payload"] == "a message that nobody has read", "{salvaged:?}");
     let log = cluster[2].log();
     assert!(log.contains("belongs to no queue") && log.contains(&file.display().to_string()), "{log}");
     assert!(cluster[0].quarantine().is_empty() && cluster[1].quarantine().is_empty());

@@ -3,6 +3,7 @@
 mod alarms;
 mod amqp10;
 mod backlog;
+mod backup;
 mod boot;
 mod broker_model;
 mod busy_channels;

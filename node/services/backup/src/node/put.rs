@@ -69,6 +69,9 @@ impl Node {
             }
             self.publish_items(&target, &page.messages, put.restart_ttl).await?
         };
+        if warren_raft::failpoint::is_set("restore.count") {
+            return Err(Error::Unconfirmed.into());
+        }
         let next = self.at_end(&target, RestoreProgress { pages: put.number + 1, ..stored }).await?;
         self.broker.metadata().write(next.put(&queue.vhost, &queue.name)).await?;
         *turn = Some(next);

@@ -1,0 +1,81 @@
+"""Export and import on the command line."""
+
+import json
+import subprocess
+
+from backup import contents
+from backup.site import KINDS, REFUSED, Site, parse, same
+
+BAD_LINES = {
+    '{"payload": "a"': "line 2: EOF",
+    '[{"payload": "a"}]': "jq",
+    '{"body": "a"}': "unknown field `body`",
+    '{"payload": "!", "payload_encoding": "base64"}': "not base64",
+    '{"payload": "a", "payload_bytes": 9}': "truncated",
+    '{"payload": "a", "head": "AAAA"}': "no valid message",
+    '{"payload": "a", "properties": {"colour": 1}}': "no property `colour`",
+    '{"payload": "a", "properties": {"expiration": "soon"}}': "expiration",
+}
+
+
+def round_trip(site: Site, kind: str) -> None:
+    contents.mixed(site, site.declare(kind, kind))
+    file, copy = site.files / f"{kind}.jsonl", site.declare(f"copy-{kind}", kind)
+    site.run("messages", "export", kind, file)
+    site.run("messages", "export", kind, file, status=REFUSED, says="exists")
+    assert file.stat().st_mode & 0o077 == 0
+    site.run("messages", "import", copy, file)
+    same(site.export(copy), parse(file.read_text()), "queue", "appended_at")
+    if kind == "stream":
+        site.run("messages", "import", "classic", file)
+        assert "Grüße\u2028\n".encode() in [body for *_, body in site.drain("classic")]
+    else:
+        assert site.drain(copy) == site.drain(kind) != []
+
+
+def one_moment(site: Site, kind: str) -> None:
+    """The export waits for its pipe while the queue is emptied, compacted and filled again."""
+    bodies = [f"{number:<3000}" for number in range(3000)]
+    site.publish(kind, bodies)
+    with subprocess.Popen(site.command("messages", "export", kind, "--quiet"), stdout=subprocess.PIPE, text=True) as export:
+        first = export.stdout.readline()
+        assert len(site.drain(kind)) == len(bodies)
+        site.run("queues", "force_checkpoint")
+        site.publish(kind, ["late"])
+        assert [line["payload"] for line in parse(first + export.stdout.read())] == bodies
+    assert export.returncode == 0
+
+
+def written_by_hand(site: Site) -> None:
+    queue, file = site.declare("typed", "quorum"), site.files / "typed.jsonl"
+    for line, reason in BAD_LINES.items():
+        file.write_text('{"payload": "good"}\n' + line)
+        site.run("messages", "import", queue, file, status=REFUSED, says=reason)
+    site.run("messages", "import", "absent", status=REFUSED, says="absent")
+    site.run("messages", "import", queue, given=json.dumps({"payload": "x" * (17 << 20)}), status=REFUSED, says="max_message_size")
+    assert site.depth(queue) == 0
+
+    text = '\ufeff{"payload": "skipped"}\r\n\r\n{"payload": "ü", "properties": {"headers": {"n": 1}}}'
+    site.run("messages", "import", queue, "--skip", 1, given=text)
+    (line,) = site.export(queue)
+    assert (line["routing_key"], line["properties"]) == (queue, {"delivery_mode": 2, "headers": {"n": 1}})
+    site.run("messages", "import", queue, given=json.dumps(line | {"routing_key": "new"}), status=REFUSED, says="remove head")
+    site.run("messages", "import", queue, given=json.dumps(line | {"routing_key": "new", "head": None}))
+    site.run("messages", "import", queue, given=json.dumps(line | {"payload": "mended"}))
+    assert [(key, body.decode()) for _, key, _, body in site.drain(queue)] == [(queue, "ü"), ("new", "ü"), (queue, "mended")]
+
+    old = json.dumps(line | {"expires_at": 1})
+    site.run("messages", "import", queue, given=old, status=1, says="1 messages were past their time to live")
+    site.await_depth(queue, 0)
+    site.run("messages", "import", queue, "--restart-ttl", given=old)
+    same(site.export(queue), [line])
+    full = site.declare("full", "classic", max_length=1, overflow="reject-publish")
+    site.run("messages", "import", full, given=text, status=REFUSED, says="length limit")
+
+
+def run(site: Site) -> None:
+    for kind in KINDS:
+        round_trip(site, kind)
+    for kind in ("classic", "quorum"):
+        one_moment(site, kind)
+    written_by_hand(site)

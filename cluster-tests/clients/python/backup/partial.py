@@ -1,0 +1,50 @@
+"""Backups that are refused, and restores of a part. They use the backup of `whole_cluster`."""
+
+from backup.site import REFUSED, Site, parse
+
+
+def refuse_damage(site: Site) -> None:
+    backup, before = site.files / "backup", site.http("GET", "definitions")
+    last = max(backup.glob("queue-*"))
+    for path in [last, *(path for path in backup.iterdir() if not path.name.startswith("queue-"))]:
+        whole = path.read_bytes()
+        flipped = bytearray(whole)
+        flipped[len(whole) // 2] ^= 1
+        for content in (flipped, whole[:-1], None):
+            path.unlink()
+            if content:
+                path.write_bytes(content)
+            for command in ("verify", "restore"):
+                site.run("backup", command, backup, status=REFUSED, says=path.stem)
+        path.write_bytes(whole)
+    site.run("backup", "create", backup, status=REFUSED, says="not empty")
+    site.run("backup", "restore", backup, "--queue", "absent", status=REFUSED, says="has no queue 'absent'")
+    site.run("backup", "restore", backup, "--vhost", "absent", status=REFUSED, says="has no virtual host")
+    for name, kind, reason in [("quorum", "quorum", "--append"), ("events", "stream", "offsets"), ("events", "classic", "type")]:
+        site.publish(site.declare(name, kind), ["new"])
+        site.run("backup", "restore", backup, status=REFUSED, says=reason)
+        site.channel.queue_delete(name)
+    assert site.http("GET", "definitions") == before
+
+
+def restore_parts(site: Site) -> None:
+    backup = site.files / "backup"
+    site.run("ctl", "delete_vhost", "shop")
+    site.run("ctl", "delete_user", "app")
+    for name in ("quorum", "classic"):
+        site.channel.queue_delete(name)
+    site.run("backup", "restore", backup, "--vhost", "shop", status=1, says='user "app" does not exist')
+    assert [line["payload"] for line in site.export("orders", "shop")] == ["order"]
+
+    # An application has declared its queue again, with another type.
+    site.publish(site.declare("quorum", "classic"), ["new"])
+    site.run("backup", "restore", backup, "--queue", "quorum", "--append")
+    site.publish("quorum", ["bound"], "amq.direct")
+    saved = [line["payload"] for line in parse(site.run("messages", "salvage", backup, "--queue", "quorum"))]
+    assert saved and [line["payload"] for line in site.export("quorum")] == ["new", *saved, "bound"]
+    site.http("GET", "queues/%2F/classic", 404)
+
+
+def without_the_flag(site: Site) -> None:
+    site.run("backup", "create", site.files / "backup", status=REFUSED, says="warren_0.3.0")
+    site.run("messages", "import", site.declare("q", "quorum"), given='{"payload": ""}', status=REFUSED, says="warren_0.3.0")

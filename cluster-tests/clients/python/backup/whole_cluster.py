@@ -1,0 +1,112 @@
+"""A cluster with every kind of data is backed up under load, and restored elsewhere."""
+
+import asyncio
+import json
+import os
+import pickle
+import signal
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import pika
+from scenario import eventually, get_within
+
+from backup import contents
+from backup.site import KINDS, UNAVAILABLE, WAIT, Line, Site, same
+
+BACKLOG = 600
+
+
+def numbered(number: int) -> str:
+    return f"{number:<8000}"
+
+
+class Load:
+    """Publishes consecutive numbers to each type of queue. The queues lose one for each, and so stay as long as they are."""
+
+    def __init__(self, site: Site) -> None:
+        self.confirmed, self.stop, self.channel = BACKLOG, threading.Event(), site.connect(1)
+        self.channel.confirm_delivery()
+        for kind in KINDS:
+            site.channel.queue_bind(site.declare(f"busy-{kind}", kind), "amq.fanout")
+        site.publish("", map(numbered, range(BACKLOG)), "amq.fanout")
+
+    def run(self) -> None:
+        while not self.stop.is_set():
+            self.channel.basic_publish("amq.fanout", "", numbered(self.confirmed), pika.BasicProperties(delivery_mode=2))
+            for queue in ("busy-classic", "busy-quorum"):
+                method, _, body = get_within(self.channel, queue, WAIT)
+                assert int(body) == self.confirmed - BACKLOG and not method.redelivered
+                self.channel.basic_ack(method.delivery_tag)
+            self.confirmed += 1
+
+
+def quiet_queues(site: Site) -> dict[tuple[str, str], list[Line]]:
+    names = [(vhost, row["name"]) for vhost in ("/", "shop") for row in site.rows("list_queues", "-p", vhost, "name")]
+    return {(vhost, name): site.export(name, vhost) for vhost, name in names if not name.startswith("busy-")}
+
+
+def seen_by_clients(site: Site) -> dict[str, Any]:
+    definitions = json.loads(site.http("GET", "definitions"))
+    seen = {name: definitions[name] for name in ("users", "vhosts", "permissions", "policies", "queues", "exchanges", "bindings")}
+    seen |= {name: site.drain(name) for name in ("classic", "quorum", "mirrored", "dead", "delayed", contents.ODD_NAME)}
+    return seen | {"events": asyncio.run(contents.read_events(site))}
+
+
+def back_up(site: Site) -> None:
+    contents.fill(site)
+    lines, load, backup = quiet_queues(site), Load(site), site.files / "backup"
+    for name in ("held-classic", "held-quorum"):
+        assert [line["state"] for line in lines["/", name]] == ["unacknowledged", "ready", "ready"]
+    assert lines["/", "trimmed"][0]["offset"] > 0
+    assert all(lines.values()), [name for name, found in lines.items() if not found]
+    with ThreadPoolExecutor() as pool:
+        running = pool.submit(load.run)
+        try:
+            assert eventually(lambda: load.confirmed > BACKLOG, WAIT)
+            confirmed = load.confirmed
+            site.run("backup", "create", backup, "--rate", 30, says="Copied")
+        finally:
+            load.stop.set()
+        running.result()
+    site.run("backup", "verify", backup, says="Verified")
+    assert all(path.stat().st_mode & 0o077 == 0 for path in [backup, *backup.iterdir()])
+    for name, found in quiet_queues(site).items():
+        same(found, lines[name])
+    (site.files / "expected").write_bytes(pickle.dumps((lines, seen_by_clients(site), confirmed)))
+    back_up_without_a_node(site)
+
+
+def back_up_without_a_node(site: Site) -> None:
+    """The second node has only the classic queue of the virtual host `shop` to itself."""
+    os.kill(site.nodes[1]["pid"], signal.SIGKILL)
+    degraded = site.files / "degraded"
+    site.run("backup", "create", degraded, status=UNAVAILABLE, says="--skip-unavailable")
+    assert not list(degraded.iterdir())
+    site.run("backup", "create", degraded, "--skip-unavailable", status=1, says="lacks the messages of queue 'orders'")
+    site.run("backup", "verify", degraded, status=1, says="lacks the messages of queue 'orders'")
+
+
+def restore(site: Site) -> None:
+    lines, seen, confirmed = pickle.loads((site.files / "expected").read_bytes())
+    site.run("backup", "restore", site.files / "backup", says="Restored")
+    site.run("backup", "restore", site.files / "backup", says=" 0 messages")
+    restored = quiet_queues(site)
+    assert restored.keys() == lines.keys(), restored.keys() ^ lines.keys()
+    for name, expected in lines.items():
+        same(restored[name], [line | {"state": "ready"} if line.get("state") == "unacknowledged" else line for line in expected])
+    for name in ("delayed", "amq.delayed.later", "amq.delayed.amq.topic"):
+        # A delay that began again would end later by all the time since its publish.
+        assert abs(restored["/", name][-1]["due_at"] - lines["/", name][-1]["due_at"]) < 1000
+    for kind in KINDS:
+        numbers = [int(line["payload"]) for line in site.export(f"busy-{kind}")]
+        assert numbers == list(range(numbers[0], numbers[-1] + 1)) and numbers[-1] >= confirmed - 1
+        assert numbers[0] == 0 if kind == "stream" else BACKLOG <= len(numbers) <= BACKLOG + 2, (kind, len(numbers))
+    for name, found in seen_by_clients(site).items():
+        assert found == seen[name], (name, [str(pair)[:600] for pair in zip(found, seen[name], strict=False) if pair[0] != pair[1]][:2])
+    contents.check_mqtt(site)
+    assert site.channel.basic_get("paused")[0] is None
+    assert [site.channel.basic_get("groups")[2] for _ in range(2)] == [b"a", None]
+    site.publish("trimmed", ["next"])
+    assert site.export("trimmed")[-1]["offset"] == 10

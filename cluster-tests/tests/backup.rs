@@ -1,0 +1,83 @@
+//! Backups, and messages as files. The steps are in `clients/python/backup`.
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use warren_cluster_tests::{Claim, Cluster, Program, Setup, Stop, warren_binary};
+
+/// A cluster with HTTP, and with MQTT and the stream protocol on a second claim's ports.
+struct Site {
+    cluster: Cluster,
+    ports: Claim,
+}
+
+impl Site {
+    fn lay_out(setup: Setup, count: usize) -> Site {
+        let (cluster, ports) = (setup.http().lay_out(count), Claim::new());
+        for (index, node) in cluster.iter().enumerate() {
+            node.configure(|text| format!("{text}mqtt.listeners.tcp.1 = 127.0.0.1:{}\n", ports.amqp(index)));
+            node.configure(|text| format!("{text}stream.listeners.tcp.1 = 127.0.0.1:{}\n", ports.peer(index)));
+        }
+        Site { cluster, ports }
+    }
+
+    fn start(setup: Setup, count: usize) -> Site {
+        let mut site = Site::lay_out(setup, count);
+        site.cluster.start_all();
+        site
+    }
+
+    /// Runs functions, given as `MODULE.FUNCTION`. They hand files to later ones in `files`.
+    fn pass(&self, files: &TempDir, steps: &str) {
+        let nodes = self.cluster.iter().enumerate().map(|(index, node)| {
+            json!({
+                "name": node.name(), "data": node.data_dir(), "log": node.log_path(), "pid": node.pid(),
+                "http": self.cluster.http_port(index), "mqtt": self.ports.amqp(index), "stream": self.ports.peer(index),
+            })
+        });
+        Program::python("backup_suite.py")
+            .arg("--ports", self.cluster.ports())
+            .arg("--nodes", nodes.collect::<Value>())
+            .arg("--warren", warren_binary().display())
+            .arg("--files", files.path().display())
+            .arg("--steps", steps)
+            .pass();
+    }
+}
+
+#[test]
+fn a_cluster_under_load_is_restored_into_one_node_and_into_five_with_other_names() {
+    let files = TempDir::new().unwrap();
+    Site::start(Setup::new(), 3).pass(&files, "whole_cluster.back_up");
+    Site::start(Setup::new().named("solo"), 1)
+        .pass(&files, "partial.refuse_damage,whole_cluster.restore,partial.restore_parts");
+    Site::start(Setup::new().named("site"), 5).pass(&files, "whole_cluster.restore");
+}
+
+#[test]
+fn a_restore_repeats_no_message_after_the_command_or_the_node_is_killed() {
+    let (files, mut site) = (TempDir::new().unwrap(), Site::lay_out(Setup::new().tested(), 1));
+    site.cluster[0].set_variable("FAILPOINTS", "restore.count=3*off->return");
+    site.cluster.start_all();
+    site.pass(&files, "interrupted.leave_pages_in_doubt");
+    site.cluster[0].set_variable("FAILPOINTS", "");
+    site.cluster.flush();
+    site.pass(&files, "interrupted.finish,interrupted.kill_the_command");
+}
+
+#[test]
+fn messages_are_exported_imported_and_salvaged() {
+    let (files, mut site) = (TempDir::new().unwrap(), Site::start(Setup::new(), 1));
+    site.pass(&files, "lines.run,over_http.run,salvage.prepare");
+    site.cluster[0].stop(Stop::Terminate);
+    site.pass(&files, "salvage.stopped_node");
+    site.cluster.restart(0);
+    site.pass(&files, "salvage.quarantine");
+}
+
+#[test]
+fn backups_wait_for_the_feature_flag() {
+    let mut site = Site::lay_out(Setup::new(), 1);
+    site.cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.3.0");
+    site.cluster.start_all();
+    site.pass(&TempDir::new().unwrap(), "partial.without_the_flag");
+}
