@@ -101,7 +101,7 @@ fn a_frontend_is_named_in_ten_files_at_most() {
         r"(?m)^\s*//.*",
         r"(?s)#\[cfg\(test\)\]\nmod tests \{.*",
         // Records of the metadata.
-        r"QueueKind::MqttQos0|MqttShare",
+        r"QueueKind::MqttQos0|MqttShare|MqttSession|MqttRetained",
         // The forms of a stored message, and its properties.
         r"Content::Amqp091|into_amqp091|dead_lettered_amqp10",
         r"amqp091::\{?((Properties|PropertiesRef|ShortStr)(, )?)+\}?;",

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::error::at;
-use crate::format::manifest::{self, CHECKSUM, DEFINITIONS, FORMAT, MANIFEST, MQTT, Manifest, QueueEntry};
+use crate::format::manifest::{self, CHECKSUM, DEFINITIONS, FORMAT, MANIFEST, Manifest, QueueEntry, RECORDS};
 use crate::format::page::Page;
 use crate::format::pages::{Corruption, Reader, Summary};
 use crate::{Error, Progress, QueueName, Result};
@@ -59,7 +59,7 @@ impl Archive {
                 self.decode(name, page).map(drop)
             })
         };
-        verify(MQTT, self.manifest.mqtt)?;
+        verify(RECORDS, self.manifest.records)?;
         for entry in queues {
             let queue = QueueName::from(entry);
             verify(&entry.file_name(), entry.file).map_err(|error| error.of(&queue))?;

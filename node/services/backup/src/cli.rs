@@ -11,7 +11,8 @@ use clap::{Args, Subcommand};
 use crate::create::create_private;
 use crate::error::at;
 use crate::{
-    Archive, CreateOptions, ImportOptions, Link, Progress, QueueName, RestoreOptions, Result, SalvageOptions, Status,
+    Archive, CreateOptions, Error, ImportOptions, Link, Progress, QueueName, RestoreOptions, Result, SalvageOptions,
+    Status,
 };
 
 const BUFFER_BYTES: usize = 256 << 10;
@@ -191,7 +192,11 @@ impl<C: Command> Invocation<C> {
         let status = progress.status();
         let warnings = warnings(&status);
         warnings.iter().for_each(|warning| tell(&format!("Warning: {warning}")));
-        let verb = outcome?;
+        let verb = match outcome {
+            // The reader, such as `head`, has what it wanted.
+            Err(Error::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(warnings.len()),
+            outcome => outcome?,
+        };
         if !quiet {
             tell(&format!("{verb} {} in {:.1} s", counts(&status), started.elapsed().as_secs_f64()));
             if let count @ 1.. = status.queues_restored_before {

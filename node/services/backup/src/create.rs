@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use warren_management::Code;
 
 use crate::error::at;
-use crate::format::manifest::{self, CHECKSUM, DEFINITIONS, FORMAT, MANIFEST, MQTT, Manifest, QueueEntry};
+use crate::format::manifest::{self, CHECKSUM, DEFINITIONS, FORMAT, MANIFEST, Manifest, QueueEntry, RECORDS};
 use crate::format::pages::Summary;
 use crate::protocol::{Operation, Purpose, retry};
 use crate::{Error, Link, Progress, QueueName, Result};
@@ -49,7 +49,7 @@ pub fn create(link: &dyn Link, directory: &Path, options: &CreateOptions, progre
         };
         let backup = Backup { link, directory, options, progress };
         backup.write(definitions, &mut manifest).inspect_err(|_| {
-            let others = [CHECKSUM, MANIFEST, MQTT, DEFINITIONS].map(str::to_owned);
+            let others = [CHECKSUM, MANIFEST, RECORDS, DEFINITIONS].map(str::to_owned);
             for name in manifest.queues.iter().map(QueueEntry::file_name).chain(others) {
                 let _ = fs::remove_file(directory.join(name));
             }
@@ -104,15 +104,15 @@ impl Backup<'_> {
     }
 
     fn copy_metadata(&self, mut definitions: File, manifest: &mut Manifest) -> Result<()> {
-        let (path, mut mqtt) = (self.directory.join(DEFINITIONS), PageFile::new(self.directory.join(MQTT)));
+        let (path, mut records) = (self.directory.join(DEFINITIONS), PageFile::new(self.directory.join(RECORDS)));
         self.link.scan(Operation::Catalog, &mut |reply| {
             definitions.write_all(reply.definitions.as_bytes()).map_err(at(&path))?;
             manifest.definitions_crc32c =
                 crc32c::crc32c_append(manifest.definitions_crc32c, reply.definitions.as_bytes());
             manifest.queues.extend(reply.queues);
-            mqtt.append(&reply.page)
+            records.append(&reply.page)
         })?;
-        manifest.mqtt = mqtt.finish()?;
+        manifest.records = records.finish()?;
         definitions.sync_all().map_err(at(&path))
     }
 
@@ -120,9 +120,11 @@ impl Backup<'_> {
     fn copy_queue(&self, entry: &mut QueueEntry) -> Result<()> {
         let (mut file, mut messages) = (PageFile::new(self.directory.join(entry.file_name())), 0);
         entry.copied = now();
-        let scan = Operation::Scan { queue: QueueName::from(&*entry), purpose: Purpose::Backup };
+        let queue = QueueName::from(&*entry);
+        let scan = Operation::Scan { queue: queue.clone(), purpose: Purpose::Backup };
         let copied = self.link.scan(scan, &mut |reply| {
             file.append(&reply.page)?;
+            reply.notices.iter().for_each(|notice| self.progress.warn(format!("{queue}: {notice}")));
             messages += reply.messages;
             self.progress.add(reply.messages, reply.page.len())
         });

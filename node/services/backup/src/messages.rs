@@ -50,6 +50,7 @@ pub fn export(link: &dyn Link, queue: &QueueName, out: &mut dyn Write, progress:
     let mut lines = Lines { out, queue: queue.clone(), progress };
     link.logged("export", queue, progress, &mut || {
         link.scan(Operation::Scan { queue: queue.clone(), purpose: Purpose::Export }, &mut |reply| {
+            reply.notices.into_iter().for_each(|notice| progress.warn(notice));
             lines.write_page(&Page::decode(reply.page).map_err(warren_management::Error::internal)?)
         })?;
         lines.out.flush().map_err(Error::Output)

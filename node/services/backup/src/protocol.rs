@@ -95,7 +95,7 @@ pub enum Operation {
     /// Returns once this node has no `Put` under way for the queue.
     Await(QueueName),
     /// Stores the page's MQTT sessions and retained messages, except those that exist.
-    Mqtt {
+    Records {
         vhost: Option<String>,
     },
     Import {

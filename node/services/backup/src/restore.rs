@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::definitions::Definitions;
-use crate::format::manifest::{MQTT, QueueEntry};
+use crate::format::manifest::{QueueEntry, RECORDS};
 use crate::protocol::{Operation, Put, retry};
 use crate::{Archive, Error, Link, Progress, QueueName, Result};
 
@@ -79,9 +79,9 @@ impl Restore<'_> {
         self.fill_all(work.extract_if(.., |(queue, _)| queue.holds_for.is_none()).collect())?;
         self.fill_all(work)?;
         if options.queue.is_none() {
-            let mqtt = Operation::Mqtt { vhost: options.vhost.clone() };
-            self.archive.read(MQTT, self.archive.manifest.mqtt, &mut |_, page| {
-                retry(|| link.send(&mqtt, &page, progress)).map(drop)
+            let records = Operation::Records { vhost: options.vhost.clone() };
+            self.archive.read(RECORDS, self.archive.manifest.records, &mut |_, page| {
+                retry(|| link.send(&records, &page, progress)).map(drop)
             })?;
         }
         self.define(&steps.links)

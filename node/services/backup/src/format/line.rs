@@ -10,7 +10,6 @@ use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use warren_management::messages::properties;
-use warren_proto::amqp10::Sections;
 use warren_proto::amqp091::PropertiesRef;
 use warren_proto::message::{Content, DeliveryCounts, Format, Message, Record, parse_expiration};
 use warren_proto::stream::{Chunk, Entry};
@@ -191,7 +190,12 @@ impl Line {
             (Some(_), _) => Entry::read(&mut rest).is_some_and(|entry| entry.is_valid(u64::MAX)) && rest.is_empty(),
             (None, Some(stored)) => match stored.content() {
                 Content::Amqp091(block) => PropertiesRef::parse(block).is_ok(),
-                _ => stored.body().is_empty() || Sections::check_body(stored.body()).is_ok(),
+                _ => {
+                    stored.body().is_empty()
+                        || Record::parse(stored.body())
+                            .sections
+                            .is_some_and(|sections| sections.body.len() == stored.body_size())
+                }
             },
             (None, None) => false,
         };

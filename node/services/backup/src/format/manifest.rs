@@ -12,7 +12,8 @@ pub const MANIFEST: &str = "manifest.json";
 /// Written last, so that a backup without it is incomplete.
 pub const CHECKSUM: &str = "manifest.crc32c";
 pub const DEFINITIONS: &str = "definitions.json";
-pub const MQTT: &str = "mqtt.pages";
+/// The records of the metadata that are no definitions: MQTT sessions and retained messages.
+pub const RECORDS: &str = "records.pages";
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Manifest {
@@ -23,7 +24,7 @@ pub struct Manifest {
     pub started: String,
     pub finished: String,
     pub definitions_crc32c: u32,
-    pub mqtt: Summary,
+    pub records: Summary,
     /// In the order in which they were copied.
     pub queues: Vec<QueueEntry>,
 }

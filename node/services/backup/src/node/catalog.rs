@@ -32,7 +32,7 @@ pub fn read(broker: Arc<Broker>) -> Result<Replies> {
         for some in queues(&broker, &view).chunks(QUEUES_PER_REPLY) {
             send(Reply { queues: some.to_vec(), ..Reply::default() });
         }
-        mqtt(&view, &|page| _ = send(Reply { page: page.encode_to_vec().into(), ..Reply::default() }));
+        records(&view, &|page| _ = send(Reply { page: page.encode_to_vec().into(), ..Reply::default() }));
         let _ = replies.blocking_send(exported.map(|()| None).map_err(NodeError::internal));
     };
     warren_env::blocking::thread("backup-catalog", read).map_err(NodeError::internal)?;
@@ -64,7 +64,7 @@ fn queues(broker: &Broker, view: &View) -> Vec<QueueEntry> {
     queues.iter().map(|queue| entry(queue)).collect()
 }
 
-fn mqtt(view: &View, send: &dyn Fn(Page)) {
+fn records(view: &View, send: &dyn Fn(Page)) {
     let (mut page, mut bytes) = (Page::default(), 0);
     let mut make_room = |page: &mut Page, size: usize| {
         if bytes >= PAGE_BYTES {

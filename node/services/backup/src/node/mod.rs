@@ -95,7 +95,7 @@ impl Node {
             Operation::Check { backup, queues, append } => self.check(backup, &queues, append).await?,
             Operation::Declare(definition) => self.declare(&definition).await?,
             Operation::Await(queue) => self.await_put(&queue).await?,
-            Operation::Mqtt { vhost } => self.restore_mqtt(decoded(page)?, vhost.as_deref()).await?,
+            Operation::Records { vhost } => self.restore_records(decoded(page)?, vhost.as_deref()).await?,
             Operation::Log { action, subject, outcome, messages } => {
                 tracing::info!(actor = %self.actor, action, subject, outcome, messages, "copy of messages");
             }

@@ -117,7 +117,7 @@ impl Node {
     }
 
     /// What the cluster has is newer than the backup, and stays.
-    pub(super) async fn restore_mqtt(&self, page: Page, only: Option<&str>) -> Result<()> {
+    pub(super) async fn restore_records(&self, page: Page, only: Option<&str>) -> Result<()> {
         self.fence().await?;
         let (tree, mut writes) = (self.broker.metadata().tree(), Vec::new());
         let is_wanted = |vhost: &str| only.is_none_or(|only| only == vhost);

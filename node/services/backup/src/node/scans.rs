@@ -155,9 +155,16 @@ fn read_queue(mut scan: Box<Scan>) -> Result<(Reply, Option<Source>), Error> {
 
 async fn read_stream(mut reader: Reader, mut status: Box<StreamReply>) -> Result<(Reply, Option<Source>), Error> {
     let end = status.extent.unwrap_or_default().next_offset;
-    let (mut page, mut bytes, mut messages) = (Page::default(), 0, 0);
+    let (mut page, mut bytes, mut messages, mut notices) = (Page::default(), 0, 0, Vec::new());
     while reader.offset() < end && bytes < PAGE_BYTES {
+        let from = reader.offset();
         tokio::time::timeout(QUEUE_TIMEOUT, reader.fill()).await.map_err(|_| Error::NoLeader)??;
+        if reader.offset() > from {
+            notices.push(format!(
+                "offsets {from} to {} were deleted before they could be copied",
+                reader.offset().min(end) - 1
+            ));
+        }
         // The whole buffer is taken, so that an idle scan holds none of the consumers' budget.
         for chunk in std::iter::from_fn(|| reader.pop()).filter(|chunk| chunk.first_offset() < end) {
             bytes += chunk.stored().len() + ITEM_BYTES;
@@ -170,6 +177,6 @@ async fn read_stream(mut reader: Reader, mut status: Box<StreamReply>) -> Result
         // They come last, so that a restored stream never has an offset beyond its end.
         (page.offsets, page.sequences) = (std::mem::take(&mut status.offsets), std::mem::take(&mut status.sequences));
     }
-    let reply = Reply { messages, page: page.encode_to_vec().into(), ..Reply::default() };
+    let reply = Reply { messages, notices, page: page.encode_to_vec().into(), ..Reply::default() };
     Ok((reply, has_more.then_some(Source::Stream(reader, status))))
 }

@@ -149,6 +149,11 @@ impl Salvage<'_> {
                 Err(error) => self.warn(error.to_string()),
             }
         }
+        if segments.iter().any(|path| path.parent().is_some_and(|directory| directory.ends_with("quarantine"))) {
+            self.warn(
+                "quarantined segments also have messages that were consumed, or are still in their queues".to_owned(),
+            );
+        }
         for group in store.queues() {
             if !self.select_group(group) {
                 continue;
