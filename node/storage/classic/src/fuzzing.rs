@@ -27,7 +27,22 @@ pub fn record(data: &[u8]) {
 pub fn files(path: &Path, script: &[u8]) {
     let directory = Directory::create(path).expect("the directory exists");
     write(&directory, script).expect("files can be written");
+    salvage(&directory).expect("damage is no failure of the disk");
     assert_eq!(start(&directory), start(&directory));
+}
+
+/// A salvaged message has the size that its entry says.
+fn salvage(directory: &Directory) -> crate::error::Result<()> {
+    let mut salvage = crate::Salvage::default();
+    for segment in directory.segments()? {
+        salvage.add(&directory.path(segment, Part::Records), false)?;
+    }
+    salvage.queues().into_iter().try_for_each(|queue| {
+        salvage.take(queue, |entry, content| {
+            assert!(content.is_none_or(|content| content.len() == entry.size() as usize));
+            Ok(())
+        })
+    })
 }
 
 /// Follows a script. A step is its kind, a length byte and that many bytes.
