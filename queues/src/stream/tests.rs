@@ -41,6 +41,28 @@ fn resends_gaps_and_old_publishing_ids_append_nothing() {
 }
 
 #[test]
+fn restored_chunks_keep_their_offsets_until_somebody_else_publishes() {
+    use warren_proto::stream::{ChunkBuilder, Entry};
+
+    let restore = |stream: &mut Stream, seq: u64, offset: u64| {
+        let mut chunk = ChunkBuilder::default();
+        chunk.push(Entry::read(&mut &b"\0\0\0\x01m"[..]).unwrap(), b"", 0);
+        let chunk = chunk.finish(offset, 1, 1).unwrap();
+        apply(stream, 1, |out| {
+            begin_append(session(2), seq, out);
+            encode_publish(&Restored::Chunk.head("restore"), chunk.stored(), &mut Default::default(), out);
+        });
+        (stream.extent().first_offset..stream.extent().next_offset, stream.extent().chunks)
+    };
+    let stream = &mut Stream::default();
+    assert_eq!(restore(stream, 1, 7), (7..8, 1));
+    assert_eq!(restore(stream, 2, 7), (7..8, 1));
+    assert_eq!(restore(stream, 3, 20), (7..21, 2));
+    assert_eq!(publish(stream, 1, "", [0]), 22);
+    assert_eq!(restore(stream, 4, 22), (7..22, 3));
+}
+
+#[test]
 fn a_chunk_has_at_most_65535_entries() {
     let stream = &mut Stream::default();
     assert_eq!(publish(stream, 1, "", 0..70_000), 70_000);

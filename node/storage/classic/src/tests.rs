@@ -128,6 +128,23 @@ impl Fixture {
     }
 }
 
+#[test]
+fn a_hold_keeps_removed_messages_readable_and_a_crash_does_not_bring_them_back() {
+    let mut fixture = Fixture::new(small());
+    for body_size in [10, 1000, 5000] {
+        fixture.append(1, 100, body_size, true);
+        fixture.append(2, 100, 1000, true);
+    }
+    let hold = fixture.store.hold(GroupId(1), 300);
+    fixture.store.remove(GroupId(1), &(0..299).collect());
+    fixture.remove(2, |_| true);
+    assert_eq!(Fixture::open(fixture.crash_image(), small()).positions(), [299]);
+    fixture.check();
+    drop(hold);
+    assert_eq!(fixture.store.reader(GroupId(1)).read(0).unwrap(), None);
+    assert_eq!(fixture.restart().positions(), [299]);
+}
+
 fn first(directory: &TempDir, extension: &str) -> PathBuf {
     directory.path().join(format!("0000000001.{extension}"))
 }
