@@ -208,12 +208,7 @@ fn deprecated_verbs_do_nothing_successfully() {
     assert!(ran.stdout.contains("DEPRECATED"), "{}", ran.stdout);
     assert_eq!(warren(&["ctl", "rename_cluster_node", "a"]).code, Some(64));
     // Those that stand in hooks of containers, with the tools that they are called by.
-    for arguments in [
-        &["upgrade", "await_online_synchronized_mirror", "-t", "604800"][..],
-        &["queues", "check_if_node_is_mirror_sync_critical"],
-        &["ctl", "force_boot"],
-        &["diagnostics", "node_health_check"],
-    ] {
+    for arguments in [&["ctl", "force_boot"], &["diagnostics", "node_health_check"]] {
         let ran = warren(arguments);
         assert_eq!(ran.code, Some(0), "{arguments:?}: {}", ran.stderr);
         assert!(ran.stdout.contains("DEPRECATED"), "{}", ran.stdout);

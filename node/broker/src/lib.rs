@@ -19,6 +19,7 @@ pub mod extension;
 mod fault_injection;
 mod interceptors;
 pub mod limits;
+pub mod mirroring;
 pub mod node;
 pub mod operations;
 pub mod plugins;

@@ -19,6 +19,7 @@
 //! | `queue.event` | when an event of another node's queue arrives | it is dropped |
 //! | `queue.expire` | before an expired quorum queue is reported for deletion | it is reported later |
 //! | `restore.count` | after a page of a backup is published, before it is counted | the restore fails |
+//! | `handover.prepared`, `handover.committed` | before and after the commit point of a queue's conversion | the step fails |
 //! | `peer.send` | before frames are put on a lane to a peer | they are dropped |
 //! | `peer.relay` | when a peer asks this node to relay a connection | it is refused |
 //!

@@ -135,6 +135,20 @@ pub async fn quorum_plus_one(broker: &Broker) -> Outcome {
     value(json!({"waits_for": names(&groups)}))
 }
 
+/// One poll of `await_online_synchronized_mirror`.
+pub async fn synchronized_mirror(broker: &Broker) -> Outcome {
+    value(json!({"waits_for": names(&health::mirror_sync_critical(broker).await)}))
+}
+
+pub async fn mirror_sync_critical(broker: &Broker) -> Outcome {
+    let (node, queues) = (broker.name(), health::mirror_sync_critical(broker).await);
+    if queues.is_empty() {
+        return text(format!("No mirrored queue would lose its majority without node {node}"));
+    }
+    let why = format!("The following would lose their majority if node {node} stopped:\n{}", names(&queues).join("\n"));
+    Ok(Response::Failed(json!({"queues": queues}), unavailable(why)))
+}
+
 pub async fn leaders(broker: &Broker, request: &Request) -> Outcome {
     let selector = Selector::new(None, request.optional("pattern"))?;
     let vhost = (!request.flag("across-all-vhosts")).then_some(request.vhost.as_str());

@@ -113,6 +113,8 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         }
         "check_virtual_hosts" => checks::virtual_hosts(state),
         "check_if_node_is_quorum_critical" => checks::quorum_critical(broker).await,
+        "await_online_synchronized_mirror" => checks::synchronized_mirror(broker).await,
+        "check_if_node_is_mirror_sync_critical" => checks::mirror_sync_critical(broker).await,
         "await_online_quorum_plus_one" => checks::quorum_plus_one(broker).await,
         "check_if_metadata_store_is_initialized" => checks::metadata_is_initialized(broker),
         "check_if_metadata_store_is_initialized_with_data" => checks::metadata_has_data(broker),
@@ -274,6 +276,7 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
         "delete_member" | "delete_replica" => {
             reply(members::delete(broker, OPERATOR, &*queue()?, arg("member")?).await)
         }
+        "convert" => reply(queues::convert(broker, &*queue()?, request).await),
         "transfer_leadership" => {
             reply(members::transfer_leadership(broker, OPERATOR, &*queue()?, arg("member")?).await)
         }

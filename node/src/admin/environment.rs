@@ -173,6 +173,10 @@ fn limits(settings: &Settings) -> Row {
         ("node_tags", json!(settings.cluster.node_tags)),
         ("quorum_queue.member_placement_tag", json!(settings.queues.member_placement_tag)),
         (
+            "quorum_queue.property_equivalence.relaxed_checks_on_redeclaration",
+            json!(settings.queues.relaxed_redeclaration),
+        ),
+        (
             "metadata_store.fail_fast_after",
             settings.metadata.fail_fast_after.map_or(json!("off"), |t| json!(millis(t))),
         ),

@@ -17,7 +17,7 @@ use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::NodeId;
 
-use super::response::{Outcome, Response, listing, rows, rows_with_document, value};
+use super::response::{Outcome, listing, rows, rows_with_document, value};
 use super::{OPERATOR, ZONE_COLUMN, context, invalid, item_timeout, operation_timeout, unavailable};
 
 /// Bytes of a payload that `peek` shows.
@@ -92,6 +92,13 @@ pub async fn delete(broker: &Broker, request: &Request) -> Outcome {
     value(json!({"messages": messages}))
 }
 
+pub async fn convert(broker: &Broker, queue: &QueueTarget, request: &Request) -> Result<()> {
+    if request.optional("to") != Some("quorum") {
+        return Err(invalid("`--to quorum` is required; it is an ha-mode policy that mirrors a classic queue"));
+    }
+    queues::convert_to_quorum(broker, OPERATOR, queue, operation_timeout(request)).await
+}
+
 pub async fn grow(broker: &Arc<Broker>, request: &Request, progress: &Progress) -> Outcome {
     let (node, strategy, role) = (request.text("member")?, strategy(request)?, role(request)?);
     outcomes(request, bulk(broker, request, progress)?.grow(node, strategy, role).await?)
@@ -124,11 +131,10 @@ pub async fn force_checkpoint(broker: &Arc<Broker>, request: &Request, progress:
 
 pub async fn rebalance(broker: &Arc<Broker>, request: &Request, queue_type: &str, progress: &Progress) -> Outcome {
     match queue_type {
-        "all" | "quorum" | "stream" => rows(
+        "all" | "classic" | "quorum" | "stream" => rows(
             rebalance::rebalance(broker, OPERATOR, &selector(request)?, operation_timeout(request), progress).await?,
         ),
-        // A classic queue has one node.
-        "classic" => Ok(Response::Rows(Vec::new())),
+
         other => Err(invalid(format!("type must be `all`, `quorum` or `stream`, not `{other}`"))),
     }
 }
@@ -159,6 +165,7 @@ fn strategy(request: &Request) -> Result<Strategy> {
 fn selector(request: &Request) -> Result<Selector> {
     let all = Selector::new(request.optional("vhost-pattern"), request.optional("queue-pattern"))?;
     Ok(match request.optional("type") {
+        Some("classic") => all.of_kind(QueueKind::Classic),
         Some("quorum") => all.of_kind(QueueKind::Quorum),
         Some("stream") => all.of_kind(QueueKind::Stream),
         _ => all,

@@ -71,7 +71,6 @@ const INERT: &[InertKey] = &[
     ("cluster_formation.proxy.**", any, Why::NotYet),
     ("aws.**", any, Why::NotYet),
     ("quorum_queue.compress_mem_tables", boolean, Why::NoMeaning),
-    ("quorum_queue.property_equivalence.relaxed_checks_on_redeclaration", boolean, Why::NotYet),
     ("quorum_queue.compute_checksums|wal_compute_checksums|segment_compute_checksums", boolean, Why::NoMeaning),
     (
         "quorum_queue.max_append_entries_rpc_batch_size|segment_max_entries|wal_max_entries|wal_max_batch_size",

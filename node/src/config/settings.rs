@@ -316,6 +316,8 @@ pub struct Queues {
     pub initial_cluster_size: u64,
     /// The node tag over whose values the replicas of queues and streams are spread.
     pub member_placement_tag: Option<String>,
+    /// Whether a quorum queue may be declared again as a classic one.
+    pub relaxed_redeclaration: bool,
     /// Commands that a queue client sends ahead of their confirmation.
     pub commands_soft_limit: u64,
     /// How long a quorum queue's consumer may hold a message, where neither it nor the queue says so.
@@ -549,6 +551,7 @@ impl Default for Settings {
                 default_type: QueueType::Classic,
                 initial_cluster_size: 3,
                 member_placement_tag: None,
+                relaxed_redeclaration: false,
                 consumer_timeout: Duration::from_secs(30 * 60),
                 consumer_disconnected_timeout: Duration::from_secs(60),
                 dead_letter_prefetch: 32,

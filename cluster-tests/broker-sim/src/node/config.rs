@@ -59,6 +59,7 @@ pub fn config(node: usize, plan: &Plan) -> NodeConfig {
         discovery_pause: Duration::from_secs(1),
         leader_locator: LeaderLocator::ClientLocal,
         member_placement_tag: None,
+        relaxed_redeclaration: false,
         limits: Default::default(),
         parameter_limits: Vec::new(),
         max_global_parameter_size: None,

@@ -137,6 +137,8 @@ pub struct NodeConfig {
     pub quorum_size: u32,
     /// The node tag over whose values replicas are spread, where neither a policy nor an argument names one.
     pub member_placement_tag: Option<String>,
+    /// Whether a quorum queue may be declared again as a classic one.
+    pub relaxed_redeclaration: bool,
     /// Whether classic queues sync a persistent message before they confirm it.
     pub classic_fsync: bool,
     /// Queue type where neither the client nor the vhost names one.

@@ -7,7 +7,7 @@ use warren_metastore::records::ExchangeKind;
 /// Keys of policies that are kept without effect.
 pub(super) const KEPT_POLICY_KEYS: &[&str] = &["routing-key", "shards-per-node"];
 
-/// Takes the keys of mirrored queues, which no version has any more, out of a policy's definition.
+/// Takes the keys of mirrored queues out of a policy's definition.
 pub(super) fn take_mirroring(definition: &mut Map<String, Value>) -> Vec<String> {
     let keys: Vec<String> = definition.keys().filter(|key| key.starts_with("ha-")).cloned().collect();
     definition.retain(|key, _| !key.starts_with("ha-"));

@@ -375,6 +375,28 @@ pub(super) fn equivalent(
     })
 }
 
+/// The relaxed comparison, for a quorum queue that is declared as a classic one.
+pub(super) fn equivalent_across_types(
+    existing: &FieldTable,
+    wanted: &FieldTable,
+    queue: Named<'_>,
+) -> Result<(), BrokerError> {
+    const COMPARED: [&str; 7] = [
+        "x-dead-letter-exchange",
+        "x-dead-letter-routing-key",
+        "x-expires",
+        "x-max-length",
+        "x-max-length-bytes",
+        "x-message-ttl",
+        "x-single-active-consumer",
+    ];
+    let compared = |all: &FieldTable| {
+        let kept = all.iter().filter(|(name, _)| COMPARED.contains(name));
+        kept.fold(FieldTable::new(), |table, (name, value)| table.with(name, value.clone()))
+    };
+    equivalent(QueueKind::Quorum, &compared(existing), &compared(wanted), queue)
+}
+
 fn is_compared(kind: QueueKind, name: &str) -> bool {
     matches!(support(kind, name), Some(Support::Yes | Support::Flagged)) && !UNCOMPARED.contains(&name)
 }

@@ -18,7 +18,6 @@ use warren_cluster::metadata::{Metadata, WriteError};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Node, NodeMaintenance, Queue, Stored};
 use warren_proto::ids::{GroupId, NodeId};
-use warren_queue_host::capabilities::Capabilities;
 use warren_queue_host::queue::group::GroupRequest;
 use warren_queue_host::queue::machine::GroupMachine;
 use warren_queue_host::queue::queue_transport::QueueTransport;
@@ -97,7 +96,7 @@ impl NodeRemoval {
     pub fn queues_with_member(&self, node: NodeId) -> Vec<Arc<QueueTarget>> {
         let view = self.metadata.projections().load();
         let has = |target: &&Arc<QueueTarget>| {
-            Capabilities::of(target.kind).replicated && target.members().iter().any(|member| member.node == node)
+            target.is_replicated() && target.members().iter().any(|member| member.node == node)
         };
         view.queues().filter(has).cloned().collect()
     }
@@ -106,7 +105,7 @@ impl NodeRemoval {
     fn queues_alone_on(&self, node: NodeId) -> Vec<Arc<Stored<Queue>>> {
         let alone = |queue: &Queue| match queue.exclusive_owner {
             Some(owner) if owner.node == node => true,
-            _ => !Capabilities::of(queue.kind).replicated && queue.home == node,
+            _ => !queue.is_replicated() && queue.home == node,
         };
         self.metadata.queues().into_iter().filter(|queue| alone(queue)).collect()
     }
@@ -292,7 +291,7 @@ impl NodeRemoval {
             tracing::info!(%node, queues = groups.len(), "closing sessions of a removed node");
             for group in groups {
                 // A member that is busy asks again.
-                let _ = self.queues.send(group, GroupRequest::NodesLeft(vec![node]));
+                let _ = self.queues.send(group, GroupRequest::NodesLeft(vec![node]).into());
             }
         }
     }

@@ -11,7 +11,6 @@ use warren_cluster::metadata::{Metadata, WriteError};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{MaintenanceStatus, NodeMaintenance};
 use warren_proto::ids::{GroupId, NodeId};
-use warren_queue_host::capabilities::Capabilities;
 use warren_queue_host::queue::machine::GroupMachine;
 use warren_queue_host::queue::queue_transport::QueueTransport;
 use warren_raft::log_store::MemberRole;
@@ -114,7 +113,7 @@ impl Maintenance {
     pub fn led_queues(&self) -> Vec<Arc<QueueTarget>> {
         let view = self.metadata.projections().load();
         let led = |t: &&Arc<QueueTarget>| {
-            Capabilities::of(t.kind).replicated && self.queues.role(t.group).is_some_and(|role| role != Role::Follower)
+            t.is_replicated() && self.queues.role(t.group).is_some_and(|role| role != Role::Follower)
         };
         view.queues().filter(led).cloned().collect()
     }

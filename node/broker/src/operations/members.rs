@@ -18,7 +18,6 @@ use warren_cluster::peer_calls::{Callers, PeerCalls};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{self, Queue, Stored};
 use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
-use warren_queue_host::capabilities::Capabilities;
 use warren_queue_host::queue::classic::ClassicHost;
 use warren_queue_host::queue::hosts::QueueHosts;
 use warren_queue_host::queue::machine::GroupMachine;
@@ -305,7 +304,7 @@ impl Replicas {
     }
 
     /// Whether a node's binary can follow a group of that version. One that did not say is tried.
-    pub(super) fn knows_version(&self, node: NodeId, version: MachineVersion) -> bool {
+    pub(crate) fn knows_version(&self, node: NodeId, version: MachineVersion) -> bool {
         let known = self.metadata.nodes().into_iter().find(|n| n.id == node).map_or(0, |n| n.machine_version);
         known == 0 || known >= version.0
     }
@@ -361,12 +360,10 @@ impl Replicas {
     }
 
     pub(super) fn stored(&self, target: &QueueTarget) -> Result<Stored<Queue>, MemberError> {
-        if !Capabilities::of(target.kind).replicated {
-            return Err(MemberError::NotQuorum);
-        }
         let found = Queue::get(&self.metadata.tree(), &target.vhost, &target.name);
         let stored = found.map_err(|e| MemberError::Metadata(e.to_string()))?;
-        stored.filter(|queue| queue.group == target.group).ok_or(MemberError::NotFound)
+        let stored = stored.filter(|queue| queue.group == target.group).ok_or(MemberError::NotFound)?;
+        if stored.is_replicated() { Ok(stored) } else { Err(MemberError::NotQuorum) }
     }
 
     /// Writes a queue's record with other members, unless somebody else does at the same time: then again.
@@ -390,6 +387,9 @@ impl Replicas {
             change(&mut record);
             if record == stored.record {
                 return Ok(());
+            }
+            if record.members.is_empty() {
+                return Err(MemberError::LastNode);
             }
             if record.members != stored.members {
                 record.founders = stored.founding_members();
@@ -479,7 +479,7 @@ impl Replicas {
     }
 
     /// Removes a member from the group, and then from the record.
-    pub(super) async fn remove_member(&self, target: &QueueTarget, uid: MemberUid) -> Result<(), MemberError> {
+    pub(crate) async fn remove_member(&self, target: &QueueTarget, uid: MemberUid) -> Result<(), MemberError> {
         self.order(target, Order::Remove { uid: uid.0 }, REMOVE_TIME).await?;
         self.write_members(target, |members| members.retain(|m| m.uid != uid)).await
     }
@@ -526,7 +526,7 @@ impl Replicas {
     /// Members of this node that are lost with its old data, or cannot be read, are replaced by new ones, and those that the
     /// group does not know yet are named to it again.
     pub(crate) async fn complete_members(&self) {
-        let quorum = self.metadata.queues().into_iter().filter(|q| Capabilities::of(q.kind).replicated);
+        let quorum = self.metadata.queues().into_iter().filter(|q| q.is_replicated());
         // One without a leader takes its time, and keeps no other waiting.
         stream::iter(quorum)
             .for_each_concurrent(AT_ONCE, |queue| async move { self.complete_member(&queue).await })

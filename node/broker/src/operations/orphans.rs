@@ -14,7 +14,6 @@ use tokio::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Binding, DestinationKind, Queue, Stored};
 use warren_proto::ids::GroupId;
-use warren_queue_host::capabilities::Capabilities;
 use warren_queue_host::error::BrokerError;
 
 use super::members::AT_ONCE;
@@ -128,7 +127,7 @@ impl Topology {
     pub(crate) async fn delete_own_dead_queues(&self) -> HashSet<GroupId> {
         let dead = |queue: &Queue| match queue.exclusive_owner {
             Some(owner) => owner.node == self.me && owner.incarnation != self.sessions.incarnation(),
-            None => Capabilities::of(queue.kind).temporary && queue.home == self.me && !queue.durable,
+            None => !queue.is_replicated() && queue.home == self.me && !queue.durable,
         };
         self.delete_orphans(self.metadata.queues().into_iter().filter(|queue| dead(queue)).collect()).await
     }

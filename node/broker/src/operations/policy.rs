@@ -110,6 +110,11 @@ impl Parameters {
         self.must_exist(&policy.vhost)?;
         self.check_deprecated_keys(&policy).map_err(|why| SetError::Invalid(vec![why.to_string()]))?;
         self.check_flagged_keys(&policy).map_err(|why| SetError::Invalid(vec![why.to_string()]))?;
+        let disabled =
+            |why| SetError::Invalid(vec![format!("the ha-* keys are not recognised policy settings: {why}")]);
+        for note in self.check_mirroring(&policy.definition).map_err(disabled)? {
+            tracing::warn!(policy = %policy.name, vhost = %policy.vhost, "{note}");
+        }
         let vhost = policy.vhost.clone();
         let write = match kind {
             Kind::Policy => policy.set(),
@@ -128,6 +133,18 @@ impl Parameters {
             Some(_) => self.flags.permits(Feature::QueueMasterLocator),
             None => Ok(()),
         }
+    }
+
+    /// Fails for `ha-*` keys that would not be honoured. Otherwise returns what an operator should know of them.
+    pub fn check_mirroring(
+        &self,
+        definition: &warren_metastore::records::Definition,
+    ) -> Result<Vec<&'static str>, crate::mirroring::Disabled> {
+        if warren_cluster::policy::has_mirroring_keys(definition) {
+            crate::mirroring::check_enabled(&self.flags, &self.metadata)?;
+        }
+        let nodes: Vec<_> = self.metadata.nodes().iter().map(|node| node.id).collect();
+        Ok(warren_cluster::policy::mirroring_notes(definition, &nodes))
     }
 
     /// Fails for keys that a node might ignore because it is not upgraded yet.

@@ -22,7 +22,7 @@ use warren_queue_host::error::{
     BrokerError, Failure, Lock, Missing, Precondition, Refusal, Unavailable, Unsupported, no_queue,
 };
 use warren_queue_host::queue::protocol::QueueStats;
-use warren_queues::quorum::{Config, SUPPORTED};
+use warren_queues::quorum::{Config, MV4, SUPPORTED};
 
 use super::admin::check_unprotected;
 use super::arguments::{self, Named};
@@ -314,6 +314,7 @@ impl Topology {
         owner: Option<SessionOwner>,
     ) -> Queue {
         let members = match kind {
+            QueueKind::Classic if owner.is_none() => self.place_mirrors(home, vhost, &spec.name).unwrap_or_default(),
             QueueKind::Classic | QueueKind::MqttQos0 => Vec::new(),
             QueueKind::Quorum | QueueKind::Stream => {
                 let policies = policy::merged(&self.metadata.queue_policies(vhost, &spec.name, kind));
@@ -322,9 +323,11 @@ impl Topology {
                 } else {
                     arguments::initial_group_size(&spec.arguments)
                 };
-                self.place(home, size, &self.replicas.zones_by(&spec.arguments, &policies))
+                self.place(home, size, &self.replicas.zones_by(&spec.arguments, &policies), |_| true)
             }
         };
+        // A policy can keep a mirrored queue off the node that it was declared on.
+        let home = members.first().filter(|_| kind == QueueKind::Classic).map_or(home, |first| first.node);
         Queue {
             vhost: Arc::clone(vhost),
             name: spec.name.as_str().into(),
@@ -335,13 +338,29 @@ impl Topology {
             arguments: bare(&spec.arguments),
             group: new_group(),
             home,
-            leader: Capabilities::of(kind).replicated.then_some(home),
-            machine_version: if Capabilities::of(kind).replicated { self.version_for(&members) } else { 0 },
+            leader: (!members.is_empty()).then_some(home),
+            machine_version: if members.is_empty() { 0 } else { self.version_for(&members) },
             members,
             user: Arc::clone(user),
             created_ms: now_ms(),
             ..Queue::default()
         }
+    }
+
+    /// The members of a new classic queue that a policy mirrors. Nodes that are down get theirs later, unless the queue
+    /// has a majority without them.
+    fn place_mirrors(&self, home: NodeId, vhost: &str, name: &str) -> Option<Vec<Member>> {
+        let mirrors = self.replicas.mirrors_by_policy(vhost, name)?;
+        crate::mirroring::check_enabled(&self.flags, &self.metadata).ok()?;
+        let policies = policy::merged(&self.metadata.queue_policies(vhost, name, QueueKind::Classic));
+        let zones = self.replicas.zones_by(&FieldTable::new(), &policies);
+        let fits = |node| mirrors.allows(node) && self.replicas.knows_version(node, MV4);
+        let mut members = self.place(home, Some(mirrors.size()), &zones, fits);
+        let is_up = |member: &Member| self.queue_transport.is_up(member.node);
+        if members.iter().filter(|member| is_up(member)).count() <= members.len() / 2 {
+            members.retain(is_up);
+        }
+        (self.version_for(&members) >= MV4.0).then_some(members)
     }
 
     /// Whether there are so many queues that chance spreads them as well as counting does.
@@ -374,9 +393,10 @@ impl Topology {
     /// Chooses the nodes of a new quorum queue: this one and its first leader's, then running ones, then others, and those
     /// in maintenance last; among those the ones with the fewest members, or any where there are many queues. The spread
     /// over zones comes before all of that, except for the leader's node.
-    fn place(&self, home: NodeId, size: Option<usize>, zones: &Zones) -> Vec<Member> {
+    fn place(&self, home: NodeId, size: Option<usize>, zones: &Zones, fits: impl Fn(NodeId) -> bool) -> Vec<Member> {
         let size = size.unwrap_or(self.config.quorum_size as usize).max(1);
         let mut nodes = self.metadata.nodes();
+        nodes.retain(|node| fits(node.id));
         let turn = (warren_env::random::id() % nodes.len().max(1) as u64) as usize;
         nodes.rotate_left(turn);
         let loads = if self.has_many_queues() { HashMap::new() } else { self.replicas.members_by_node() };

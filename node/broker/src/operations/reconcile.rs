@@ -100,7 +100,7 @@ impl Replicas {
     }
 
     fn led_here(&self) -> impl Iterator<Item = (Arc<Stored<Queue>>, GroupStatus)> {
-        let queues = self.metadata.queues().into_iter().filter(|q| Capabilities::of(q.kind).replicated);
+        let queues = self.metadata.queues().into_iter().filter(|q| q.is_replicated());
         queues.filter_map(|queue| {
             let status = self.queues.status(queue.group)?;
             (status.role == Role::Leader && !status.membership.is_joint()).then_some((queue, status))

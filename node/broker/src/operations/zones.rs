@@ -71,7 +71,7 @@ impl Zones {
 
 impl Replicas {
     /// The zones by the tag that the policies name, else the arguments, else this node's configuration.
-    pub(super) fn zones_by(&self, arguments: &FieldTable, policies: &Definition) -> Zones {
+    pub(crate) fn zones_by(&self, arguments: &FieldTable, policies: &Definition) -> Zones {
         let tag = policies
             .get(POLICY_KEY)
             .and_then(Value::as_str)

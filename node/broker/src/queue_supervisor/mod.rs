@@ -14,7 +14,6 @@ use tracing::field::display;
 use warren_cluster::metadata::Observer;
 use warren_metastore::records::{Delta, Queue, Stored};
 use warren_proto::ids::GroupId;
-use warren_queue_host::capabilities::Capabilities;
 
 use crate::operations::members::Replicas;
 use crate::operations::reconcile::Doubts;
@@ -45,8 +44,10 @@ pub struct Changes(pub mpsc::UnboundedSender<QueueChange>);
 
 impl Observer for Changes {
     fn queue_changed(&self, delta: &Delta<Queue>) {
+        // Before or after: a classic queue gains and loses its members with a policy.
+        let has_members = delta.old.iter().chain(&delta.new).any(|queue| !queue.members.is_empty());
         let send = |change: fn(GroupId) -> QueueChange, queue: Option<&Stored<Queue>>| {
-            if let Some(queue) = queue.filter(|queue| Capabilities::of(queue.kind).replicated) {
+            if let Some(queue) = queue.filter(|_| has_members) {
                 let _ = self.0.send(change(queue.group));
             }
         };
@@ -129,7 +130,7 @@ impl Replicas {
         let local = self.queues.status(group).map(|s| s.me);
         let Some(queue) = self.metadata.queue_of_group(group) else { return };
         let own = queue.members.iter().find(|m| m.node == self.me).map(|m| m.uid);
-        if Capabilities::of(queue.kind).replicated && local.is_some() && local != own {
+        if local.is_some() && local != own {
             // Legacy tables may have diverged, so their word is not enough to delete data.
             if own.is_some() || self.metadata.is_legacy() {
                 tracing::warn!(queue = %queue.name, vhost = %queue.vhost, "local replica was replaced");

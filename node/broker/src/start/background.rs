@@ -16,7 +16,7 @@ use super::{peers, stores};
 use crate::node::Broker;
 use crate::operations::{expiry, forget, maintenance, orphans, reconcile};
 use crate::queue_supervisor::{self, QueueChange};
-use crate::sampler;
+use crate::{mirroring, sampler};
 
 /// Wraps a task's receiver so that it survives a restart of the task.
 fn inbox<R>(receiver: R) -> Arc<Mutex<R>> {
@@ -65,6 +65,11 @@ pub(super) fn spawn(
         Arc::clone(&hosts.pauses).run(hosts.metadata.clone(), move || hosts.has_peers())
     });
     tasks.spawn("membership reconciliation", Arc::downgrade(&broker.replicas), reconcile::run);
+    let requests = Arc::default();
+    broker.metadata.observe(Arc::new(mirroring::Requests(Arc::clone(&requests))));
+    tasks.spawn("mirroring", (Arc::downgrade(&broker.replicas), requests), |(replicas, requests)| {
+        mirroring::run(replicas, requests)
+    });
     let state = (Arc::clone(&broker.hosts), Arc::clone(&broker.may_grow));
     tasks.spawn("policies", state, |(hosts, may_grow)| policies::run(hosts, may_grow));
     tasks.spawn("removed nodes", (Arc::downgrade(&broker.node_removal), reports.unreachable), |(removal, nodes)| {

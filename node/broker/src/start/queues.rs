@@ -48,7 +48,7 @@ pub(super) fn start_hosts(
     let unreachable = Arc::new(Unreachable::default());
 
     let (deleted, configured, nodes) = (metadata.clone(), metadata.clone(), metadata.clone());
-    let featured = metadata.clone();
+    let (featured, mirrored) = (metadata.clone(), metadata.clone());
     let noted = Arc::clone(&unreachable);
     let flags = Arc::clone(&boot.flags);
     let groups = Arc::new(GroupContext {
@@ -63,6 +63,7 @@ pub(super) fn start_hosts(
         unused,
         configuration: Box::new(move |group| configured.quorum_config(group)),
         features: Box::new(move |group| featured.quorum_features(group)),
+        classic_rules: Box::new(move |group| mirrored.classic_rules(group)),
         totals: Arc::default(),
         unreachable: Box::new(move |group, node| {
             if !nodes.has_node(node) {

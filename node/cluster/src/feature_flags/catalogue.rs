@@ -71,6 +71,8 @@ pub mod features {
     pub const GLOBAL_QOS: &str = "global_qos";
     /// The old name of a new queue's place.
     pub const QUEUE_MASTER_LOCATOR: &str = "queue_master_locator";
+    /// RabbitMQ's own mirroring, which `khepri_db` excludes. Its key also governs the mirroring by Raft.
+    pub const CLASSIC_QUEUE_MIRRORING: &str = "classic_queue_mirroring";
     /// The first address format of AMQP 1.0.
     pub const AMQP_ADDRESS_V1: &str = "amqp_address_v1";
 }
@@ -78,7 +80,11 @@ pub mod features {
 const DEPRECATED: &[(&str, Phase, &str)] = &[
     (features::AMQP_ADDRESS_V1, Phase::PermittedByDefault, "AMQP 1.0 addresses of version 1"),
     ("amqp_filter_set_bug", Phase::PermittedByDefault, "AMQP 1.0 filter sets of streams without descriptors"),
-    ("classic_queue_mirroring", Phase::Removed, "Mirrors of classic queues"),
+    (
+        "classic_queue_mirroring",
+        Phase::Removed,
+        "The mirroring protocol of RabbitMQ 3; ha-mode policies use Raft instead",
+    ),
     (
         features::GLOBAL_QOS,
         Phase::PermittedByDefault,

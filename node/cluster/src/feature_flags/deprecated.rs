@@ -17,7 +17,7 @@ pub type Permits = BTreeMap<String, bool>;
 
 /// The features that phases and configuration deny. What the configuration says in vain is logged.
 pub fn denied(registry: &Registry, permits: &Permits) -> BTreeSet<String> {
-    for name in permits.keys() {
+    for name in permits.keys().filter(|name| *name != features::CLASSIC_QUEUE_MIRRORING) {
         match registry.get(name).and_then(|entry| entry.properties.phase) {
             None => tracing::warn!(
                 "deprecated_features.permit.{name}: there is no deprecated feature of that name; ignored"

@@ -421,6 +421,12 @@ impl FeatureFlags {
         if denied { Err(FeatureDenied { feature, explanation: self.message(feature.name()) }) } else { Ok(()) }
     }
 
+    /// Whether this node's configuration lets `ha-mode` policies mirror queues. The flag of that name cannot say it: every
+    /// cluster has it enabled for good.
+    pub fn permits_mirroring(&self) -> bool {
+        self.permits.get(catalogue::features::CLASSIC_QUEUE_MIRRORING) != Some(&false)
+    }
+
     /// Whether every node reads the formats and peer messages of Warren 0.2. One atomic load.
     pub fn has_warren_0_2(&self) -> bool {
         self.known.warren_0_2.is_some_and(|id| self.member.states().is_on(id))

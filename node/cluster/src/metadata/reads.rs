@@ -7,7 +7,7 @@ use warren_metastore::projections::{Applied, QueueTarget};
 use warren_metastore::records::{Definition, Exchange, Node, Queue, QueueKind, Stored, User, Vhost};
 use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::table::FieldTable;
-use warren_queues::quorum::{Config, Features};
+use warren_queues::quorum::{ClassicRules, Config, Features};
 
 use super::Metadata;
 use crate::policy;
@@ -68,25 +68,36 @@ impl Metadata {
     /// What a quorum queue's arguments and policies make together now; `None` where the queue is gone, or where this node
     /// may know old policies only.
     pub fn quorum_config(&self, group: GroupId) -> Option<Config> {
-        let (arguments, policies) = self.queue_settings(group)?;
+        let (queue, arguments, policies) = self.queue_settings(group)?;
+        if queue.kind == QueueKind::Classic {
+            return Some(Config::mirrored(&policy::classic_config(&arguments, &policies)));
+        }
         Some(policy::quorum_config(&arguments, &policies, &self.shared.queue_defaults))
     }
 
     /// [`quorum_config`](Self::quorum_config) for the features of machine version 4.
     pub fn quorum_features(&self, group: GroupId) -> Option<Features> {
         let pause = warren_queues::PauseEpoch(self.queue_of_group(group)?.pause().epoch);
-        self.queue_settings(group)
-            .map(|(arguments, policies)| Features { pause, ..policy::quorum_features(&arguments, &policies) })
+        let (queue, arguments, policies) = self.queue_settings(group)?;
+        let features = (queue.kind != QueueKind::Classic).then(|| policy::quorum_features(&arguments, &policies));
+        Some(Features { pause, ..features.unwrap_or_default() })
     }
 
-    fn queue_settings(&self, group: GroupId) -> Option<(FieldTable, Definition)> {
+    /// [`quorum_config`](Self::quorum_config) for the rules of a mirrored queue. A quorum queue has none.
+    pub fn classic_rules(&self, group: GroupId) -> Option<Option<ClassicRules>> {
+        let (queue, arguments, policies) = self.queue_settings(group)?;
+        let rules = || ClassicRules::new(&policy::classic_config(&arguments, &policies), queue.auto_delete);
+        Some((queue.kind == QueueKind::Classic).then(rules))
+    }
+
+    fn queue_settings(&self, group: GroupId) -> Option<(Arc<Stored<Queue>>, FieldTable, Definition)> {
         if !self.shared.current.load(Ordering::Acquire) {
             return None;
         }
         let queue = self.queue_of_group(group)?;
         let arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
         let policies = self.queue_policies(&queue.vhost, &queue.name, queue.kind);
-        Some((arguments, policy::merged(&policies)))
+        Some((queue, arguments, policy::merged(&policies)))
     }
 
     /// [`quorum_config`](Self::quorum_config) for a stream.

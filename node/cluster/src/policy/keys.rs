@@ -38,6 +38,8 @@ enum Values {
     From(i64),
     /// An integer between these.
     Between(i64, i64),
+    /// What another key allows.
+    Any,
     /// Any integer.
     Integer,
     /// True or false.
@@ -92,6 +94,17 @@ const KEYS: &[Key] = {
         key_of("federation-upstream", Text, "a valid federation upstream name", None),
         key_of("federation-upstream-pattern", Values::Pattern, "a valid federation upstream pattern", None),
         key_of("federation-upstream-set", Text, "a valid federation upstream set name", None),
+        key_of("ha-mode", OneOf(&["all", "exactly", "nodes"]), "a valid ha-mode value", Some(Operators)),
+        key_of("ha-params", Values::Any, "a valid ha-params value", Some(Most)),
+        key_of("ha-promote-on-failure", OneOf(&["always", "when-synced"]), "a valid ha-promote-on-failure value", None),
+        key_of(
+            "ha-promote-on-shutdown",
+            OneOf(&["always", "when-synced"]),
+            "a valid ha-promote-on-shutdown value",
+            None,
+        ),
+        key_of("ha-sync-batch-size", From(1), "a valid ha-sync-batch-size value", None),
+        key_of("ha-sync-mode", OneOf(&["automatic", "manual"]), "a valid ha-sync-mode value", Some(Operators)),
         key_of("initial-cluster-size", From(0), "a valid cluster size", None),
         key_of("max-age", Age, "a valid max age", None),
         key_of("max-in-memory-bytes", From(0), "a valid maximum memory in bytes", Some(Least)),
@@ -123,6 +136,7 @@ impl Values {
         match self {
             Values::From(least) => value.as_i64().is_some_and(|n| n >= least),
             Values::Between(least, most) => value.as_i64().is_some_and(|n| (least..=most).contains(&n)),
+            Values::Any => true,
             Values::Integer => value.as_i64().is_some(),
             Values::Boolean => value.is_boolean(),
             Values::Text => value.is_string(),
@@ -163,6 +177,7 @@ pub fn problems(kind: Kind, definition: &Value) -> Vec<String> {
         problems.push(format!("{} are not recognised policy settings", pairs(&unknown)));
     }
     problems.extend(crossed(definition));
+    problems.extend(super::mirroring::problem(definition));
     if definition.keys().filter(|key| key.starts_with("federation-upstream")).count() > 1 {
         problems.push("only one of federation-upstream, -set and -pattern may be specified".to_owned());
     }
@@ -249,8 +264,8 @@ mod tests {
     fn problems_are_told_in_rabbitmqs_words_each_on_its_own_line() {
         let told = |definition: Value| problems(Kind::Policy, &definition).join("\n");
         assert_eq!(
-            told(json!({"foo": 1, "ha-mode": "all"})),
-            "[{<<\"foo\">>,1},{<<\"ha-mode\">>,<<\"all\">>}] are not recognised policy settings"
+            told(json!({"foo": 1, "mode": "all"})),
+            "[{<<\"foo\">>,1},{<<\"mode\">>,<<\"all\">>}] are not recognised policy settings"
         );
         assert_eq!(told(json!({"message-ttl": "x"})), "<<\"x\">> is not a valid message TTL");
         assert_eq!(told(json!({"max-length": -1, "expires": 0})).lines().count(), 2);

@@ -5,6 +5,7 @@ use warren_metastore::projections::Applied;
 use warren_metastore::records::Definition;
 
 use super::keys::{Merge, key};
+use super::mirroring::Mirrors;
 
 /// What the policy and the operator policy of a queue or exchange set together (`effective_policy_definition`).
 pub fn merged(applied: &Applied) -> Definition {
@@ -15,6 +16,16 @@ pub fn merged(applied: &Applied) -> Definition {
             None => operators.clone(),
         };
         definition.insert(name.clone(), value);
+    }
+    // These two keys only make sense as a pair. An operator policy can add replicas, but take none away.
+    let both = [applied.definition(), applied.operator_definition()].into_iter().flatten();
+    if let Some((_, larger)) =
+        both.filter_map(|one| Some((Mirrors::of(one)?.size(), one))).max_by_key(|(size, _)| *size)
+    {
+        for name in ["ha-mode", "ha-params"] {
+            definition.remove(name);
+            definition.extend(larger.get(name).map(|value| (name.to_owned(), value.clone())));
+        }
     }
     definition
 }

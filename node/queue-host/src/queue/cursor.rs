@@ -141,7 +141,7 @@ impl Cursor {
         read: impl Fn(&Queue) -> R + Copy + Send + 'static,
     ) -> Result<R, CursorError> {
         let read = move |machine: &GroupMachine| match machine {
-            GroupMachine::Quorum(machine) => Some(read(machine.state())),
+            GroupMachine::Quorum(machine) => machine.has_custody().then(|| read(machine.state())),
             GroupMachine::Stream(_) => None,
         };
         let found = self.hosts.quorum.inspect(&[self.queue.group], read).await.pop();

@@ -4,6 +4,7 @@ mod apply;
 mod delivery;
 mod effects;
 mod handling;
+mod mirror;
 mod requests;
 mod sessions;
 mod stats;
@@ -17,7 +18,9 @@ use bytes::Bytes;
 use warren_proto::batch::{Batch, BatchBuilder};
 use warren_proto::ids::{GroupId, MachineVersion, NodeId, SessionRef};
 use warren_queues::SessionLoss;
-use warren_queues::quorum::{Command, Config, Effect, Effects, Features, MV1, PriorityMode, Queue, TimerKey};
+use warren_queues::quorum::{
+    ClassicRules, Command, Config, Effect, Effects, Features, MV1, PriorityMode, Queue, TimerKey,
+};
 use warren_raft::machine::{Applied, GroupCx, MachineSnapshot, Refusal, RestoreError, Role, StateMachine};
 
 use self::requests::not_leader;
@@ -28,6 +31,8 @@ use crate::queue_rpc::small::{SMALL_BYTES, SMALL_ITEMS};
 use crate::session::registry::Sessions;
 
 pub use handling::GateTotals;
+pub(super) use mirror::member_arguments;
+pub use mirror::{Exported, HandoverRequest, HandoverStep};
 pub(super) use requests::refusal;
 pub use requests::refuse;
 
@@ -73,6 +78,8 @@ pub struct GroupContext {
     pub configuration: Box<dyn Fn(GroupId) -> Option<Config> + Send + Sync>,
     /// The same for its features.
     pub features: Box<dyn Fn(GroupId) -> Option<Features> + Send + Sync>,
+    /// The same for its classic rules.
+    pub classic_rules: Box<dyn Fn(GroupId) -> Option<Option<ClassicRules>> + Send + Sync>,
     /// Counters of deduplication and of holding queues.
     pub totals: Arc<GateTotals>,
     /// Told by a group's leader of nodes with sessions at its queue that are still out of reach. If one has left the cluster,
@@ -146,6 +153,7 @@ pub struct QuorumMachine {
     /// The same of the features.
     appended_features: Option<Features>,
     declared: handling::Declared,
+    mirror: Option<Box<mirror::MirrorState>>,
     /// As declared. The queue gets it through the log, since older members ignore the argument.
     priority_mode: PriorityMode,
     force_snapshot: bool,
@@ -184,6 +192,7 @@ impl QuorumMachine {
             appended_config: None,
             appended_features: None,
             declared: Default::default(),
+            mirror: None,
             priority_mode: PriorityMode::default(),
             force_snapshot: false,
             outlet: Outlet::default(),
@@ -219,11 +228,12 @@ impl StateMachine for QuorumMachine {
     }
 
     fn prepare(&mut self, request: GroupRequest, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
-        if self.configure_at == 0 {
+        if self.configure_at == 0 && self.serves() {
             // What a new leader is asked first finds the queue as its policies want it: so does a new queue's first message.
             self.configure(out, cx);
         }
         match request {
+            request if !self.serves() => self.refuse(request, Refusal::Busy, cx),
             GroupRequest::Session(to) => {
                 for item in to.items {
                     self.item(to.from, item, out, cx);
@@ -252,6 +262,7 @@ impl StateMachine for QuorumMachine {
     }
 
     fn proposed(&mut self, outcome: Result<(u64, u64), Refusal>, cx: &GroupCx<'_>) {
+        self.step_proposed(outcome);
         self.on_proposed(outcome, cx);
     }
 
@@ -262,7 +273,9 @@ impl StateMachine for QuorumMachine {
     }
 
     fn apply(&mut self, entry: Applied, cx: &GroupCx<'_>) {
+        let place = (entry.index, entry.term);
         self.apply_entry(entry, cx);
+        self.step_applied(place, cx);
     }
 
     fn is_deferrable(&self, request: &GroupRequest) -> bool {
@@ -316,11 +329,13 @@ impl StateMachine for QuorumMachine {
     }
 
     fn tick(&mut self, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
-        self.on_tick(out, cx);
+        if self.serves() {
+            self.on_tick(out, cx);
+        }
     }
 
     fn wake_at(&self) -> Option<u64> {
-        self.next_tick_at()
+        self.next_tick_at().filter(|_| self.serves())
     }
 
     fn deadline(&self) -> Option<u64> {
@@ -359,6 +374,7 @@ impl StateMachine for QuorumMachine {
     }
 
     fn stopped(&mut self, cx: &GroupCx<'_>) {
+        self.retire_log();
         if !(self.context.is_deleted)(cx.group) {
             return;
         }

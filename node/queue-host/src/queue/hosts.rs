@@ -16,7 +16,7 @@ use warren_raft::runtime::{CreateError, Host, HostError};
 
 use super::classic::ClassicHost;
 use super::group::{GroupContext, GroupRequest, QuorumMachine, refuse};
-use super::machine::GroupMachine;
+use super::machine::{GroupMachine, MemberRequest};
 use super::protocol::{NO_TERM, QueueItem, ToQueue};
 use super::queue_transport::{LocalQueues, QueueTransport};
 use crate::queue_rpc::router::QueueLocator;
@@ -49,6 +49,7 @@ impl QueueHosts {
     /// Starts this node's part of a queue, unless it is running.
     pub async fn start(&self, queue: &Queue) {
         match queue.kind {
+            QueueKind::Classic if !queue.members.is_empty() => self.start_member(queue).await,
             QueueKind::Classic if queue.home == self.me => self.classic.start(queue.group),
             QueueKind::Classic | QueueKind::MqttQos0 => {}
             QueueKind::Quorum | QueueKind::Stream => self.start_member(queue).await,
@@ -73,6 +74,7 @@ impl QueueHosts {
         let role =
             |uid| if joined && uid == me { MemberRole::Promotable { target: u64::MAX } } else { MemberRole::Voter };
         let members = begin.iter().map(|m| Member { uid: m.uid, node: m.node, role: role(m.uid) }).collect();
+        let init = super::group::member_arguments(queue);
         let spec = GroupSpec {
             group: queue.group,
             me,
@@ -81,9 +83,9 @@ impl QueueHosts {
                 0 => LATEST,
                 version => MachineVersion(version),
             },
-            init: bytes::Bytes::copy_from_slice(&queue.arguments),
+            init: init.clone(),
             campaign: queue.home == self.me && !joined,
-            machine: GroupMachine::new(&self.groups, &self.streams, &queue.arguments),
+            machine: GroupMachine::new(&self.groups, &self.streams, &init),
         };
         if let Err(error) = self.quorum.create_group(spec).await
             && !matches!(error, CreateError::Open(OpenError::Exists))
@@ -113,10 +115,7 @@ impl QueueHosts {
 
     /// The leader of a queue, if this node knows it.
     pub fn leader_of(&self, target: &QueueTarget) -> Option<NodeId> {
-        match target.kind {
-            QueueKind::Classic | QueueKind::MqttQos0 => Some(target.home),
-            QueueKind::Quorum | QueueKind::Stream => self.quorum.leader(target.group),
-        }
+        target.sole_node().or_else(|| self.quorum.leader(target.group))
     }
 
     /// A peer became reachable.
@@ -165,7 +164,7 @@ impl QueueHosts {
 
     fn broadcast(&self, request: impl Fn() -> GroupRequest) {
         for group in self.quorum.groups() {
-            let _ = self.quorum.send(group, request());
+            let _ = self.quorum.send(group, request().into());
         }
     }
 
@@ -206,6 +205,7 @@ pub(crate) fn quorum_machine(context: &Arc<GroupContext>, arguments: &[u8]) -> Q
     QuorumMachine::new(Arc::clone(context), quorum_config(&arguments, &Definition::new(), &Config::default()))
         .with_priority_mode(warren_cluster::policy::priority_mode(&arguments))
         .with_features(&arguments)
+        .with_mirroring(&arguments)
 }
 
 /// A classic queue exists as soon as its record does. Replicated queues are left to the supervisor.
@@ -216,7 +216,7 @@ impl Observer for QueueHosts {
             && (old.arguments != new.arguments || old.pause() != new.pause())
         {
             self.classic.reconfigure(new.group);
-            let _ = self.quorum.send(new.group, GroupRequest::Configure);
+            let _ = self.quorum.send(new.group, GroupRequest::Configure.into());
         }
         if let Some(old) = delta.removed().filter(|queue| queue.home == self.me) {
             match old.kind {
@@ -242,7 +242,8 @@ impl LocalQueues for QueueHosts {
             return refuse(&self.queue_transport, self.me, NO_TERM, to, None, true);
         }
         if let Err(to) = self.classic.accept(to)
-            && let Err(GroupRequest::Session(to)) = self.quorum.send(group, GroupRequest::Session(to))
+            && let Err(MemberRequest::Group(GroupRequest::Session(to))) =
+                self.quorum.send(group, GroupRequest::Session(to).into())
         {
             if self.metadata.queue_of_group(group).is_some_and(|queue| queue.kind == QueueKind::MqttQos0) {
                 return super::mailboxes::accept(&self.queue_transport, self.me, to);
@@ -255,11 +256,9 @@ impl LocalQueues for QueueHosts {
 
 impl QueueLocator for QueueHosts {
     fn find_leader(&self, target: &QueueTarget, member: &mut usize) -> Option<NodeId> {
-        match target.kind {
-            QueueKind::Classic | QueueKind::MqttQos0 => {
-                Some(target.home).filter(|home| self.queue_transport.is_up(*home))
-            }
-            QueueKind::Quorum | QueueKind::Stream => self.find_member(target, member),
+        match target.sole_node() {
+            Some(home) => self.queue_transport.is_up(home).then_some(home),
+            None => self.find_member(target, member),
         }
     }
 
@@ -268,12 +267,7 @@ impl QueueLocator for QueueHosts {
     }
 
     fn home_is_lost(&self, target: &QueueTarget) -> bool {
-        match target.kind {
-            QueueKind::Classic | QueueKind::MqttQos0 => {
-                !self.queue_transport.is_up(target.home) && self.classic.is_lost(target.home)
-            }
-            QueueKind::Quorum | QueueKind::Stream => false,
-        }
+        target.sole_node().is_some_and(|home| !self.queue_transport.is_up(home) && self.classic.is_lost(home))
     }
 
     fn may_refuse_publishes(&self, target: &QueueTarget) -> bool {

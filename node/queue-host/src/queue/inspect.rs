@@ -16,7 +16,8 @@ impl QueueHosts {
     pub async fn local_stats(&self, only: Option<&[GroupId]>) -> Vec<(GroupId, QueueStats)> {
         let mut groups = only.map_or_else(|| self.quorum.groups(), <[_]>::to_vec);
         groups.retain(|group| self.quorum.role(*group) == Some(Role::Leader));
-        let mut stats = self.quorum.inspect(&groups, |machine| machine.stats()).await;
+        let stats = self.quorum.inspect(&groups, |machine| machine.has_custody().then(|| machine.stats())).await;
+        let mut stats: Vec<_> = stats.into_iter().filter_map(|(group, stats)| Some((group, stats?))).collect();
         self.date_deliveries(&mut stats);
         stats.extend(self.classic.stats(only));
         stats.extend(super::mailboxes::local_stats(&self.queue_transport, only));
@@ -28,11 +29,12 @@ impl QueueHosts {
         let (group, entries) = (queue.group, self.quorum.entry_reader());
         let mut messages = match queue.kind {
             QueueKind::MqttQos0 => Vec::new(),
-            QueueKind::Classic => self.classic.peek(group, offset, count)?,
+
             QueueKind::Stream => return super::stream::peek(&self.streams, queue, offset, count).await,
-            QueueKind::Quorum => {
-                self.quorum.inspect(&[group], move |machine| machine.peek(offset, count)).await.pop()?.1
-            }
+            QueueKind::Classic | QueueKind::Quorum => match self.classic.peek(group, offset, count) {
+                Some(messages) => messages,
+                None => self.quorum.inspect(&[group], move |machine| machine.peek(offset, count)).await.pop()?.1,
+            },
         };
         let load = move || {
             load_bodies(group, &mut messages, &entries);

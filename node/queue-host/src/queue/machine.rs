@@ -9,7 +9,7 @@ use warren_proto::ids::{MachineVersion, NodeId};
 use warren_proto::table::{FieldTable, FieldValue};
 use warren_raft::machine::{Applied, GroupCx, MachineSnapshot, Refusal, RestoreError, StateMachine};
 
-use super::group::{GroupContext, GroupRequest, QuorumMachine};
+use super::group::{GroupContext, GroupRequest, HandoverRequest, QuorumMachine};
 use super::protocol::{Delivery, QueueStats};
 use super::stream::StreamMachine;
 use crate::stream::Streams;
@@ -20,6 +20,21 @@ pub enum GroupMachine {
     Quorum(Box<QuorumMachine>),
     /// Of a stream.
     Stream(Box<StreamMachine>),
+}
+
+/// What reaches a member.
+#[derive(Debug)]
+pub enum MemberRequest {
+    /// For a queue of any type.
+    Group(GroupRequest),
+    /// From the conversion of a classic queue.
+    Handover(Box<HandoverRequest>),
+}
+
+impl From<GroupRequest> for MemberRequest {
+    fn from(request: GroupRequest) -> Self {
+        MemberRequest::Group(request)
+    }
 }
 
 impl GroupMachine {
@@ -43,6 +58,14 @@ macro_rules! forward {
 }
 
 impl GroupMachine {
+    /// False for the group of a classic queue whose messages are still, or again, in the classic store.
+    pub(super) fn has_custody(&self) -> bool {
+        match self {
+            Self::Quorum(machine) => machine.has_custody(),
+            Self::Stream(_) => true,
+        }
+    }
+
     pub(super) fn stats(&self) -> QueueStats {
         forward!(self.stats())
     }
@@ -66,14 +89,18 @@ impl GroupMachine {
 
 #[deny(clippy::missing_trait_methods, reason = "a default method would hide the machine's own")]
 impl StateMachine for GroupMachine {
-    type Request = GroupRequest;
+    type Request = MemberRequest;
 
     fn supported(&self) -> RangeInclusive<MachineVersion> {
         forward!(self.supported())
     }
 
     fn prepare(&mut self, request: Self::Request, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
-        forward!(self.prepare(request, out, cx))
+        match (request, self) {
+            (MemberRequest::Group(request), machine) => forward!(machine.prepare(request, out, cx)),
+            (MemberRequest::Handover(request), Self::Quorum(machine)) => machine.hand_over(*request, out, cx),
+            (MemberRequest::Handover(_), Self::Stream(_)) => {}
+        }
     }
 
     fn proposed(&mut self, outcome: Result<(u64, u64), Refusal>, cx: &GroupCx<'_>) {
@@ -81,19 +108,21 @@ impl StateMachine for GroupMachine {
     }
 
     fn refuse(&mut self, request: Self::Request, why: Refusal, cx: &GroupCx<'_>) {
-        forward!(self.refuse(request, why, cx))
+        if let MemberRequest::Group(request) = request {
+            forward!(self.refuse(request, why, cx))
+        }
     }
 
     fn apply(&mut self, entry: Applied, cx: &GroupCx<'_>) {
         forward!(self.apply(entry, cx))
     }
 
-    fn is_small(request: &GroupRequest) -> bool {
-        matches!(request, GroupRequest::Session(to) if to.is_small())
+    fn is_small(request: &MemberRequest) -> bool {
+        matches!(request, MemberRequest::Group(GroupRequest::Session(to)) if to.is_small())
     }
 
-    fn is_deferrable(&self, request: &GroupRequest) -> bool {
-        forward!(self.is_deferrable(request))
+    fn is_deferrable(&self, request: &MemberRequest) -> bool {
+        matches!(request, MemberRequest::Group(request) if forward!(self.is_deferrable(request)))
     }
 
     fn is_brief(&self, batch: &bytes::Bytes) -> bool {

@@ -16,7 +16,6 @@ use warren_raft::machine::Role;
 
 use super::group::GroupRequest;
 use super::hosts::QueueHosts;
-use crate::capabilities::Capabilities;
 
 /// Queues that are looked at before a pause.
 const AT_ONCE: usize = 256;
@@ -39,9 +38,9 @@ pub async fn run(hosts: Arc<QueueHosts>, may_grow: Arc<Notify>) {
         if !std::mem::take(&mut booting) && hosts.metadata.events().is_enabled() {
             hosts.report_policies(&doubtful);
         }
-        for (queue, ..) in doubtful.extract_if(.., |(queue, ..)| !Capabilities::of(queue.kind).replicated) {
-            hosts.classic.reconfigure(queue.group);
-        }
+        // A queue that is being converted may run on either host.
+        doubtful.iter().for_each(|(queue, ..)| hosts.classic.reconfigure(queue.group));
+        doubtful.retain(|(queue, ..)| !queue.record().members.is_empty());
         if !doubtful.is_empty() {
             may_grow.notify_one();
             hosts.tell(doubtful).await;
@@ -74,7 +73,7 @@ impl QueueHosts {
     /// Each queue's event comes from the node that leads it.
     fn report_policies(&self, doubtful: &[Doubtful]) {
         for (queue, before, now) in doubtful {
-            let leads = match Capabilities::of(queue.kind).replicated {
+            let leads = match queue.is_replicated() {
                 true => self.quorum.role(queue.group) == Some(Role::Leader),
                 false => queue.home == self.me,
             };
@@ -96,7 +95,7 @@ impl QueueHosts {
                     continue;
                 }
                 // Refused where the group has too much to do: then it is asked again.
-                if self.quorum.send(queue.group, GroupRequest::Configure).is_err() {
+                if self.quorum.send(queue.group, GroupRequest::Configure.into()).is_err() {
                     doubtful.push((queue, before, now));
                 } else if let Some(config) = self.metadata.quorum_config(queue.group) {
                     warn_of_fallback(&config, &queue.vhost, &queue.name);

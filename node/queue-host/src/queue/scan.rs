@@ -49,7 +49,7 @@ impl QueueHosts {
             None => {
                 self.quorum.read_index(group).await.ok()?;
                 let open = |machine: &GroupMachine| match machine {
-                    GroupMachine::Quorum(machine) => Some(machine.scan()),
+                    GroupMachine::Quorum(machine) => machine.has_custody().then(|| machine.scan()),
                     GroupMachine::Stream(_) => None,
                 };
                 let (inventory, pinned) = self.quorum.inspect(&[group], open).await.pop()?.1?;

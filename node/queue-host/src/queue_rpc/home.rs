@@ -68,9 +68,8 @@ impl QueueRouter {
     /// Whether a client's request that began at `since` goes on waiting for its queue's node.
     pub fn waits_for_home(&self, target: &QueueTarget, since: Instant) -> bool {
         target.kind == QueueKind::Classic
-            && target.home != self.me
             && since.elapsed() < CRASH_WAIT
-            && !self.stopped.0.lock().contains(&target.home)
+            && target.sole_node().is_some_and(|home| home != self.me && !self.stopped.0.lock().contains(&home))
     }
 
     /// Waits after a request has failed for want of its queue's node. Returns whether to try again.
@@ -81,7 +80,9 @@ impl QueueRouter {
         }
         while self.waits_for_home(target, since) {
             tokio::time::sleep(POLL).await;
-            if self.queue_transport.is_up(target.home) || !self.metadata.has_queue(target.group) {
+            if target.sole_node().is_none_or(|home| self.queue_transport.is_up(home))
+                || !self.metadata.has_queue(target.group)
+            {
                 return true;
             }
         }

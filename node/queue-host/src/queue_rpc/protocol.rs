@@ -344,6 +344,8 @@ impl<M> From<&warren_queues::Reply<M>> for EnqueueOutcome {
             warren_queues::Reply::Ok => EnqueueOutcome::Enqueued,
             warren_queues::Reply::OutOfSequence { .. } => EnqueueOutcome::OutOfSequence,
             warren_queues::Reply::UnknownEnqueuer => EnqueueOutcome::UnknownEnqueuer,
+            // From a mirrored queue that is full.
+            warren_queues::Reply::NotFound => EnqueueOutcome::Rejected,
             _ => EnqueueOutcome::Unsupported,
         }
     }
@@ -566,7 +568,7 @@ pub fn load_bodies(group: GroupId, messages: &mut [Delivery], entries: &Arc<dyn 
     load(group, &mut bodies, entries);
 }
 
-fn load(group: GroupId, bodies: &mut [&mut Body], entries: &Arc<dyn EntryReader>) {
+pub(crate) fn load(group: GroupId, bodies: &mut [&mut Body], entries: &Arc<dyn EntryReader>) {
     let source = bodies.iter().find_map(|body| if let Body::InStore(source, _) = body { Some(source) } else { None });
     if let Some(source) = source.cloned() {
         return source.load(bodies);

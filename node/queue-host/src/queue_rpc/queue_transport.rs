@@ -53,7 +53,7 @@ pub struct QueueTransport {
     pub(super) client_ids: Mutex<ClientIds>,
     mailboxes: Mailboxes,
     sessions: Arc<Sessions>,
-    entries: OnceLock<Arc<dyn EntryReader>>,
+    pub(crate) entries: OnceLock<Arc<dyn EntryReader>>,
     transport: Transport,
     runtime: tokio::runtime::Handle,
     local: OnceLock<Arc<dyn LocalQueues>>,

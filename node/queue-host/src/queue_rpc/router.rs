@@ -9,7 +9,6 @@ use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{NodeId, SessionRef};
 use warren_raft::machine::EntryReader;
 
-use crate::capabilities::Capabilities;
 use crate::error::{BrokerError, Failure, Unavailable};
 use crate::queue_rpc::home::{StoppedPeers, home_is_down};
 use crate::queue_rpc::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats, ToQueue, ToSession};
@@ -226,7 +225,7 @@ impl QueueRouter {
                     Ok(Ok(reply)) => return Ok(reply),
                     Ok(Err(_)) | Err(_) => {}
                 }
-            } else if !Capabilities::of(target.kind).replicated {
+            } else if !target.is_replicated() {
                 return Err(home_is_down(target));
             }
             if tokio::time::Instant::now() >= deadline {

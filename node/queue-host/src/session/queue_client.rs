@@ -16,7 +16,6 @@ use warren_raft::meter::{Charge, Meter};
 use super::admission::Deferred;
 use super::reroute::Addressing;
 use crate::budget::shrink;
-use crate::capabilities::Capabilities;
 use crate::queue_rpc::protocol::{
     EnqueueOutcome, NO_TERM, QueueItem, QueueRequest, QueuedMessage, Settlement, ToQueue,
 };
@@ -210,7 +209,7 @@ impl QueueClient {
 
     /// The leader this client last heard of. Of a classic queue there is only one that can be.
     pub fn leader(&self) -> Option<NodeId> {
-        self.leader.or_else(|| (!Capabilities::of(self.target.kind).replicated).then_some(self.target.home))
+        self.leader.or_else(|| self.target.sole_node())
     }
 
     /// The term of the last leader that named one.

@@ -54,8 +54,9 @@ impl Session {
     /// A node is reachable again.
     pub fn node_up(&mut self, node: NodeId) {
         let now = Instant::now();
-        let groups: Vec<GroupId> =
-            self.clients.iter().filter(|(_, c)| c.leader() == Some(node)).map(|(g, _)| *g).collect();
+        // A queue may have ceased to be mirrored, and its last leader is not always its home.
+        let is_there = |client: &QueueClient| [client.leader(), client.target.sole_node()].contains(&Some(node));
+        let groups: Vec<GroupId> = self.clients.iter().filter(|(_, c)| is_there(c)).map(|(g, _)| *g).collect();
         for group in groups {
             if let Some(client) = self.clients.get_mut(&group) {
                 client.set_away(false);

@@ -3,6 +3,7 @@
 use serde::Serialize;
 use warren_broker::Broker;
 use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::log_store::{Member, MemberRole};
 
@@ -90,6 +91,27 @@ pub async fn at_minimum_quorum(broker: &Broker) -> Vec<Affected> {
             found.push(Affected::queue(&queue));
         }
     }
+    found
+}
+
+/// The mirrored queues that other nodes could go on serving without this one, but not yet.
+pub async fn mirror_sync_critical(broker: &Broker) -> Vec<Affected> {
+    // A queue that is to have one or two members never has one to spare, so waiting for it would not end.
+    let nodes = broker.metadata().nodes();
+    let is_redundant = |queue: &warren_metastore::records::Queue| {
+        let mirrors = broker.replicas().wanted_mirrors(queue).filter(|_| queue.kind == QueueKind::Classic);
+        mirrors
+            .is_some_and(|mirrors| nodes.iter().filter(|node| mirrors.allows(node.id)).take(mirrors.size()).count() > 2)
+    };
+    let mut found = at_minimum_quorum(broker).await;
+    let view = broker.metadata().projections().load();
+    found.extend(
+        view.queues().filter(|queue| queue.sole_node() == Some(broker.me())).map(|queue| Affected::queue(queue)),
+    );
+    found.retain(|affected| {
+        let queue = affected.virtual_host.as_ref().and_then(|vhost| view.queue(vhost, &affected.name));
+        queue.is_some_and(|queue| is_redundant(&queue.record()))
+    });
     found
 }
 

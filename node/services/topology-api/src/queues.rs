@@ -4,7 +4,7 @@ use warren_broker::access::Resource;
 use warren_broker::error::no_queue;
 use warren_broker::node::QUEUE_TIMEOUT;
 use warren_broker::operations::{Context, QueueSpec};
-use warren_broker::{Broker, BrokerError, Capabilities};
+use warren_broker::{Broker, BrokerError};
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::NodeId;
 use warren_proto::table::{FieldTable, FieldValue};
@@ -90,7 +90,7 @@ async fn describe(broker: &Broker, target: &QueueTarget) -> Result<Document, Api
     let leader = broker.router().locate_leader(target, QUEUE_TIMEOUT).await;
     let (queue, nodes) = (target.record(), broker.metadata().nodes());
     let name_of = |id: NodeId| nodes.iter().find(|node| node.id == id).map(|node| node.name.to_string());
-    let home = (!Capabilities::of(queue.kind).replicated).then_some(queue.home);
+    let home = queue.members.is_empty().then_some(queue.home);
     let replicas = queue.members.iter().map(|member| member.node).chain(home).filter_map(name_of);
     let mut fields = vec![
         ("name", Document::text(&queue.name)),

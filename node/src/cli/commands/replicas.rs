@@ -77,7 +77,7 @@ pub const COMMANDS: &[Command] = &[
     .of(QUEUES)
     .options(&["vhost-pattern", "queue-pattern"])
     .within(3600)
-    .about("Spreads leaders evenly; the type is `all`, `quorum` or `stream`")
+    .about("Spreads leaders evenly; the type is `all`, `classic`, `quorum` or `stream`")
     .example("quorum"),
     command(
         "transfer_leadership",
@@ -89,6 +89,22 @@ pub const COMMANDS: &[Command] = &[
     .within(60)
     .about("Moves a queue's leader to a node")
     .example("orders w2@host2"),
+    command("convert", &["queue"], "Converting queue {queue} ...", Kind::Done(""))
+        .of(QUEUES)
+        .options(&["to"])
+        .within(3600)
+        .about("Makes a classic queue a quorum queue, with its messages and clients")
+        .example("orders --to quorum")
+        .meanings(&[("to", "The new type, which must be `quorum`")]),
+    command(
+        "check_if_node_is_mirror_sync_critical",
+        &[],
+        "Checking if node {node} is critical for any mirrored queue ...",
+        Kind::Result("{text}"),
+    )
+    .of(&[Tool::Queues, Tool::Diagnostics])
+    .within(60)
+    .about("Fails if stopping the node would cost a mirrored queue its quorum"),
     command(
         "force_checkpoint",
         &[],

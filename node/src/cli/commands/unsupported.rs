@@ -1,9 +1,6 @@
 //! RabbitMQ commands that do nothing or are refused.
 
-use super::{Command, DIAGNOSTICS, Kind, Tool, UPGRADE, command};
-
-/// What is said of mirrors of classic queues.
-const NO_MIRRORS: &str = "DEPRECATED: classic queues have no mirrors. This command does nothing.";
+use super::{Command, DIAGNOSTICS, Kind, command};
 
 pub const COMMANDS: &[Command] = &[
     command(
@@ -28,9 +25,6 @@ pub const COMMANDS: &[Command] = &[
         Kind::Deprecated("DEPRECATED: use check_running. This command does nothing."),
     )
     .of(DIAGNOSTICS),
-    command("await_online_synchronized_mirror", &["words*"], "", Kind::Deprecated(NO_MIRRORS)).of(UPGRADE),
-    command("check_if_node_is_mirror_sync_critical", &["words*"], "", Kind::Deprecated(NO_MIRRORS))
-        .of(&[Tool::Queues, Tool::Diagnostics]),
     command(
         "force_reset",
         &["words*"],

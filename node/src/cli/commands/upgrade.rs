@@ -12,7 +12,8 @@ pub const COMMANDS: &[Command] = &[
     .of(UPGRADE)
     .within(120)
     .about("Waits until the node is not quorum critical"),
-    command(
+    command("await_online_synchronized_mirror", &[], "Will wait until the mirrored queues of node {node} can do without it ...", Kind::Own(Own::AwaitQuorumPlusOne)).of(UPGRADE).within(120).about("Waits until no mirrored queue needs the node for its quorum"),
+command(
         "drain",
         &[],
         "Will put node {node} into maintenance mode. The node will no longer serve any client traffic!",

@@ -25,6 +25,9 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
         let tag = if v.is_empty() { Err(ValueError::malformed(v, "the name of a node tag")) } else { Ok(v) };
         set(&mut d.settings.queues.member_placement_tag, tag.map(|tag| Some(tag.to_owned())))
     }),
+    ("quorum_queue.property_equivalence.relaxed_checks_on_redeclaration", |d, _, v| {
+        set(&mut d.settings.queues.relaxed_redeclaration, value::boolean(v))
+    }),
     ("quorum_queue.commands_soft_limit", |d, _, v| {
         set(&mut d.settings.queues.commands_soft_limit, value::integer(v, 1..=1_000_000))
     }),

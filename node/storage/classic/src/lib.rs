@@ -31,6 +31,7 @@ mod salvage;
 mod segment;
 mod spare;
 mod store;
+mod sync;
 mod traffic;
 mod writer;
 

@@ -102,7 +102,7 @@ impl Run<'_> {
             Value::Object(definition) => definition.clone(),
             other => return Err(Rejection::Definition(other.clone())),
         };
-        if !self.without_mirroring(&what, &mut definition) {
+        if !self.adapt_mirroring(&what, &mut definition) {
             return Ok(None);
         }
         let idle: Vec<&str> = KEPT_POLICY_KEYS.iter().copied().filter(|key| definition.contains_key(*key)).collect();
@@ -132,18 +132,20 @@ impl Run<'_> {
         }
     }
 
-    /// Takes what concerns mirrored queues out of a policy's definition. False if nothing is left.
-    fn without_mirroring(&self, what: &str, definition: &mut Map<String, Value>) -> bool {
+    /// Takes what concerns mirrored queues out of a policy's definition, unless it is honoured. False if nothing is left.
+    fn adapt_mirroring(&self, what: &str, definition: &mut Map<String, Value>) -> bool {
+        let why = match self.broker.parameters.check_mirroring(definition) {
+            Ok(notes) => {
+                notes.into_iter().for_each(|note| self.notice(format!("{what} is imported, but {note}")));
+                return true;
+            }
+            Err(why) => why,
+        };
         let mirroring = take_mirroring(definition).join(", ");
-        if mirroring.is_empty() {
-            return true;
-        }
         match definition.is_empty() {
-            true => self.notice(format!(
-                "{what} is left out: it sets {mirroring} alone, and there are no mirrored queues any more"
-            )),
+            true => self.notice(format!("{what} is left out: it sets {mirroring} alone, and {why}")),
             false => {
-                self.notice(format!("{what} is imported without {mirroring}: there are no mirrored queues any more"));
+                self.notice(format!("{what} is imported without {mirroring}: {why}"));
             }
         }
         !definition.is_empty()
@@ -157,7 +159,7 @@ impl Run<'_> {
                 let mut value = of.value.clone();
                 let what = format!("operator policy '{}' in virtual host '{}'", of.name, of.vhost);
                 if let Some(Value::Object(definition)) = value.get_mut("definition")
-                    && !self.without_mirroring(&what, definition)
+                    && !self.adapt_mirroring(&what, definition)
                 {
                     return Ok(None);
                 }

@@ -100,6 +100,10 @@ impl Topology {
         if existing.exclusive_owner.is_some() != spec.exclusive {
             return Err(locked(existing));
         }
+        if self.config.relaxed_redeclaration && (existing.kind, kind) == (QueueKind::Quorum, QueueKind::Classic) {
+            let current = FieldTable::decode_bare(&existing.arguments).unwrap_or_default();
+            return arguments::equivalent_across_types(&current, &spec.arguments, named);
+        }
         let flags =
             [("durable", spec.durable, existing.durable), ("auto_delete", spec.auto_delete, existing.auto_delete)];
         for (field, received, current) in flags {

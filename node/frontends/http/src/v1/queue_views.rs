@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use warren_broker::Capabilities;
 use warren_management::queues;
 use warren_management::stats::{DEPTHS, Kind, Query, Row};
 use warren_metastore::projections::QueueTarget;
@@ -108,7 +107,7 @@ pub fn view(call: &Call, rates: &Rates, queue: &QueueTarget, row: Option<Row>, d
     }
     if let Value::Object(fields) = &mut view {
         fields.append(&mut row.fields);
-        if !Capabilities::of(queue.kind).replicated {
+        if !queue.is_replicated() {
             fields.retain(|name, _| !matches!(name.as_str(), "leader" | "members" | "online"));
         }
     }

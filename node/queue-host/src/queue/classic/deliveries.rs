@@ -9,7 +9,7 @@ use warren_proto::ids::Reference;
 use warren_queues::classic::{Assigned, Machine};
 use warren_queues::{ConsumerId, ConsumerRef, Deliver};
 
-use super::queue::{ClassicQueue, State};
+use super::queue::{ClassicQueue, Phase, State};
 use crate::dead_letter::Holder;
 use crate::queue::protocol::{Body, BodySource, DELIVERY_BYTES, Delivery, QueueEvent, Room};
 
@@ -127,6 +127,8 @@ impl BodySource for ClassicQueue {
         for body in bodies {
             let Body::InStore(_, position) = **body else { continue };
             **body = match reader.read(position) {
+                // It was not settled, but handed over: the session has to ask its new host.
+                Ok(None) if self.state.lock().phase == Phase::Closed => Body::Unreadable,
                 Ok(content) => content.map_or(Body::Gone, Body::Here),
                 Err(error @ StoreError::Corrupt { .. }) => {
                     lost.push(position);

@@ -48,18 +48,20 @@ fn new_machine() -> Machine {
 }
 
 #[derive(Default)]
-struct Queues {
+pub(super) struct Queues {
     /// From the end of boot to shutdown. Outside of that no queue runs, and sessions are told to retry.
     serving: bool,
-    running: FxHashMap<GroupId, Arc<ClassicQueue>>,
+    pub running: FxHashMap<GroupId, Arc<ClassicQueue>>,
     /// Wait for the metadata to say what they are.
-    recovered: Machines,
+    pub recovered: Machines,
+    /// Of those among them that a Raft group is handing over.
+    pub purges: FxHashMap<GroupId, warren_queues::RecentPurges>,
 }
 
 /// The classic queues of this node.
 pub struct ClassicHost {
-    cx: Arc<Context>,
-    queues: RwLock<Queues>,
+    pub(super) cx: Arc<Context>,
+    pub(super) queues: RwLock<Queues>,
     /// Peers that are unreachable, and since when.
     unreachable: Mutex<BTreeMap<NodeId, Instant>>,
 }
@@ -86,19 +88,29 @@ impl ClassicHost {
 
     /// Starts a queue with the messages that the store has of it. One that is running checks its policies.
     pub fn start(&self, group: GroupId) {
+        // While a queue has a member, only that member's log says who has its messages.
+        self.start_if(group, |queue| queue.members.is_empty());
+    }
+
+    pub(super) fn start_if(&self, group: GroupId, is_ours: impl Fn(&Queue) -> bool) {
         // The metadata is read under the lock, so that neither a deletion nor a new policy is missed.
         let mut queues = self.queues.write();
         if !queues.serving || queues.running.contains_key(&group) {
             drop(queues);
             return self.reconfigure(group);
         }
-        let Some(record) = self.cx.metadata.queue_of_group(group) else { return };
+        let Some(record) =
+            self.cx.metadata.queue_of_group(group).filter(|record| record.home == self.cx.me && is_ours(record))
+        else {
+            return;
+        };
         let mut machine = queues.recovered.remove(&group).unwrap_or_else(new_machine);
         // It was recovered while the node's time was provisional.
         machine.renew(now_ms());
         machine.configure(now_ms(), self.config_of(&record));
         machine.set_pause(PauseEpoch(record.pause().epoch));
         let queue = ClassicQueue::new(Arc::clone(&self.cx), record, machine);
+        queue.state.lock().purges = queues.purges.remove(&group).unwrap_or_default();
         queues.running.insert(group, Arc::clone(&queue));
         drop(queues);
         queue.update(|_, _| {});
@@ -115,7 +127,8 @@ impl ClassicHost {
         }
     }
 
-    fn config_of(&self, queue: &Queue) -> Config {
+    /// What a queue's arguments and policies make together now.
+    pub fn config_of(&self, queue: &Queue) -> Config {
         let arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
         let policies = self.cx.metadata.queue_policies(&queue.vhost, &queue.name, queue.kind);
         policy::classic_config(&arguments, &policy::merged(&policies))

@@ -8,6 +8,7 @@ mod context;
 mod corruption;
 mod cursor;
 mod deliveries;
+mod handover;
 mod host;
 mod publish;
 mod queue;

@@ -25,11 +25,13 @@ const LONG_QUEUE: u64 = 10_000;
 pub(super) enum Phase {
     #[default]
     Running,
+    /// It is being handed over to a Raft group, and its messages stay as they are.
+    Frozen,
     /// Its record is about to be deleted; no declare or consumer revives it.
     Retired,
     /// Only pending dead letters and deliveries keep it.
     Deleted,
-    /// The node stops.
+    /// The node stops, or a Raft group has taken over.
     Closed,
 }
 
@@ -118,7 +120,9 @@ impl ClassicQueue {
         if state.phase == Phase::Deleted || state.phase == Phase::Retired && !self.record.durable {
             state.discarded += state.machine.purge();
         }
-        state.advance(now_ms);
+        if state.phase != Phase::Frozen {
+            state.advance(now_ms);
+        }
         let mut unused = state.machine.expires_at().is_some_and(|due_ms| due_ms <= now_ms);
         let mut bodies = self.bodies();
         for event in state.events.drain() {

@@ -119,7 +119,9 @@ impl QuorumMachine {
             Reply::SingleActive => QueueReply::SingleActive,
             Reply::Attached { key, .. } => QueueReply::Attached { key: Reference(key.0) },
             Reply::Got { key, message, ready } => {
-                QueueReply::Got { key: Reference(key.0), message: bodies.delivery(&message), ready }
+                let mut message = bodies.delivery(&message);
+                self.guard(std::slice::from_mut(&mut message), cx.group);
+                QueueReply::Got { key: Reference(key.0), message, ready }
             }
             Reply::Empty => QueueReply::Empty,
             Reply::Purged { count } => QueueReply::Purged { count },

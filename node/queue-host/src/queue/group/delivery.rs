@@ -22,7 +22,8 @@ impl QuorumMachine {
             let mut room = Room::new(DELIVERY_BYTES);
             let fits = rest.iter().take_while(|m| room.take(m.size)).count();
             let (now, later) = rest.split_at(fits);
-            let messages = now.iter().map(|m| bodies.delivery(m)).collect();
+            let mut messages: Vec<_> = now.iter().map(|m| bodies.delivery(m)).collect();
+            self.guard(&mut messages, cx.group);
             let (tag, key) = (deliver.tag.clone(), Reference(deliver.key.0));
             let event = QueueEvent::Deliver { tag, key, messages, again: false };
             let (session, group, term) = (deliver.session, cx.group, cx.term);
@@ -38,7 +39,8 @@ impl QuorumMachine {
         let mut room = Room::new(DELIVERY_BYTES);
         let messages =
             self.queue.held(&consumer, from_msg_id).take_while(|m| room.take(m.size)).map(|m| bodies.delivery(&m));
-        let messages = messages.collect();
+        let mut messages: Vec<_> = messages.collect();
+        self.guard(&mut messages, cx.group);
         let key = Reference(key.map_or(0, |k| k.0));
         self.say(session, cx, QueueEvent::Deliver { tag, key, messages, again: true });
     }

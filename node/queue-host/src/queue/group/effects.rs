@@ -1,6 +1,5 @@
 //! Carries out the queue machine's effects.
 
-use warren_metastore::records::QueueKind;
 use warren_proto::batch::Batch;
 use warren_proto::ids::{Reference, SessionRef};
 use warren_queues::quorum::{DeadReason, Delivered, Effect, MV3};
@@ -60,7 +59,7 @@ impl QuorumMachine {
                     self.timers.remove(&key);
                 }
                 Effect::Dropped { reason, count } => {
-                    self.context.dead_letters.discarded(cx.group, QueueKind::Quorum, reason, count)
+                    self.context.dead_letters.discarded(cx.group, self.kind(), reason, count)
                 }
             }
         }
@@ -71,7 +70,7 @@ impl QuorumMachine {
     }
 
     pub(super) fn count_dead(&self, reason: DeadReason, treatment: Treatment, count: u64) {
-        self.context.dead_letters.count(QueueKind::Quorum, reason, treatment, count);
+        self.context.dead_letters.count(self.kind(), reason, treatment, count);
     }
 
     /// Has dead messages published where the configuration says.
@@ -83,7 +82,7 @@ impl QuorumMachine {
         cx: &GroupCx<'_>,
     ) {
         let Some(to) = &self.queue.config().dead_letter else {
-            self.context.dead_letters.discarded(cx.group, QueueKind::Quorum, reason, messages.len() as u64);
+            self.context.dead_letters.discarded(cx.group, self.kind(), reason, messages.len() as u64);
             return;
         };
         let indexes = messages.iter().map(|m| m.reference.index()).collect();

@@ -60,12 +60,15 @@ impl QuorumMachine {
         }
     }
 
-    /// Whether it is an acknowledgement that leads to no delivery.
+    /// Whether it is an acknowledgement, or a report of what was sent, that leads to no delivery.
     pub(super) fn is_idle_ack(&self, item: &QueueItem) -> bool {
-        let QueueItem::Command { request: QueueRequest::Settle { key, settlement, .. }, .. } = item else {
-            return false;
-        };
-        *settlement == Settlement::Ack && !self.queue.has_more_for(ConsumerKey(key.0))
+        let QueueItem::Command { request, .. } = item else { return false };
+        match request {
+            QueueRequest::Settle { key, settlement: Settlement::Ack, .. } | QueueRequest::Sent { key, .. } => {
+                !self.queue.has_more_for(ConsumerKey(key.0))
+            }
+            _ => false,
+        }
     }
 
     /// Only such a queue pays a log entry for each declare.
@@ -74,6 +77,11 @@ impl QuorumMachine {
     }
 
     pub(super) fn item(&mut self, from: SessionRef, item: QueueItem, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
+        if let QueueItem::Command { correlation, request } = &item
+            && let Some(operation) = self.classic_operation(from, request)
+        {
+            return self.append_operation(&operation, (from, *correlation), out, cx);
+        }
         let idempotent = item.is_idempotent();
         match item {
             QueueItem::Publishes { first_seq, messages } => {

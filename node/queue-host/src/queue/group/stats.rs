@@ -27,7 +27,7 @@ impl QuorumMachine {
     }
 
     /// The replicated state.
-    pub(crate) fn state(&self) -> &warren_queues::quorum::Queue {
+    pub fn state(&self) -> &warren_queues::quorum::Queue {
         &self.queue
     }
 
@@ -92,7 +92,7 @@ impl QuorumMachine {
                     unacknowledged: Some(c.num_checked_out as u64),
                     oldest_delivery: self.queue.oldest_delivery(c.key),
                     arguments: c.meta.args.clone(),
-                    exclusive: false,
+                    exclusive: self.queue.exclusive_consumer() == Some(c.key),
                     user: String::from_utf8_lossy(&c.meta.username).into_owned(),
                 })
                 .collect(),

@@ -70,6 +70,7 @@ impl Fixture {
             unused: tokio::sync::mpsc::unbounded_channel().0,
             configuration: Box::new(move |_| configuration.lock().clone()),
             features: Box::new(|_| None),
+            classic_rules: Box::new(|_| None),
             totals: Arc::default(),
             unreachable: Box::new(move |group, node| noted.lock().push((group, node))),
         };

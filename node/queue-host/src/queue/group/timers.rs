@@ -133,6 +133,7 @@ impl QuorumMachine {
         if self.queue.priority_mode() != self.priority_mode && out.effective() >= MV3 {
             self.append(&Command::SetPriorityMode(self.priority_mode), out);
         }
+        self.configure_rules(out, cx);
         let wanted = (self.context.configuration)(cx.group);
         self.unconfigured = wanted.is_none();
         self.configure_at = cx.now_ms + if self.unconfigured { RECHECK_MS } else { CONFIGURE_MS };

@@ -1,6 +1,7 @@
 //! Queues and their consumers.
 
 mod counts;
+mod mirroring;
 mod selector;
 
 use std::sync::Arc;
@@ -14,7 +15,6 @@ use warren_broker::operations::admin::AdminError;
 use warren_broker::policy::merged;
 use warren_broker::queue::protocol::QueueStats;
 use warren_metastore::projections::QueueTarget;
-use warren_metastore::records::QueueKind;
 use warren_proto::ids::NodeId;
 use warren_raft::log_store::MemberRole;
 
@@ -23,6 +23,7 @@ use crate::{Listing, Pid, Progress, Result, peers};
 
 pub(crate) use counts::session_pid;
 pub use counts::{ConsumerInfo, QueueCounts, QuorumCounts};
+pub use mirroring::{MirrorInfo, convert_to_quorum};
 pub use selector::Selector;
 
 /// How long a listing waits for a queue that has probably lost its quorum.
@@ -48,6 +49,9 @@ pub struct QueueInfo {
     pub members: Vec<String>,
     pub online: Vec<String>,
     pub state: QueueState,
+    /// Absent unless it is a classic queue that is mirrored or being converted.
+    #[serde(flatten)]
+    pub mirroring: Option<MirrorInfo>,
     pub paused: bool,
     pub paused_by: Option<String>,
     /// Wall clock ms.
@@ -177,17 +181,14 @@ pub(crate) fn targets(broker: &Broker, vhost: &str) -> Result<Vec<Arc<QueueTarge
 
 /// Whether the queue is a Raft group.
 pub(crate) fn is_replicated(target: &QueueTarget) -> bool {
-    match target.kind {
-        QueueKind::Classic | QueueKind::MqttQos0 => false,
-        QueueKind::Quorum | QueueKind::Stream => true,
-    }
+    target.is_replicated()
 }
 
 /// The nodes that host the queue.
 pub(crate) fn hosts(target: &QueueTarget) -> Vec<NodeId> {
-    match target.kind {
-        QueueKind::Classic | QueueKind::MqttQos0 => vec![target.home],
-        QueueKind::Quorum | QueueKind::Stream => target.members().iter().map(|member| member.node).collect(),
+    match target.sole_node() {
+        Some(home) => vec![home],
+        None => target.members().iter().map(|member| member.node).collect(),
     }
 }
 
@@ -207,10 +208,7 @@ pub(crate) fn state(broker: &Broker, target: &QueueTarget) -> QueueState {
     if voters.iter().filter(is_up).count() > voters.len() / 2 {
         return QueueState::Running;
     }
-    match target.kind {
-        QueueKind::Classic | QueueKind::MqttQos0 => QueueState::Down,
-        QueueKind::Quorum | QueueKind::Stream => QueueState::Minority,
-    }
+    if target.is_replicated() { QueueState::Minority } else { QueueState::Down }
 }
 
 /// Whether a queue without a member on this node runs if its members that are down have no vote. Initial members have
@@ -271,6 +269,7 @@ pub fn info(broker: &Broker, target: &QueueTarget, stats: Option<&QueueStats>) -
         members: peers::names(broker, &hosts),
         online: peers::names(broker, &online),
         state: if stats.is_some() { QueueState::Running } else { state(broker, target) },
+        mirroring: MirrorInfo::of(broker, target, leader),
         counts: stats.map(|stats| QueueCounts::new(broker, target.kind, stats)),
     }
 }

@@ -26,7 +26,7 @@ impl Selector {
         Ok(Selector { vhosts: check("vhost", vhosts)?, names: check("queue", names)?, kind: None })
     }
 
-    /// Only the queues of one type.
+    /// Only the queues of one type. Mirrored classic queues count as quorum queues too.
     #[must_use]
     pub fn of_kind(self, kind: QueueKind) -> Self {
         Selector { kind: Some(kind), ..self }
@@ -37,9 +37,12 @@ impl Selector {
         let [vhosts, names] =
             [&self.vhosts, &self.names].map(|pattern| ResourcePattern::new(pattern.as_deref().unwrap_or(".*")));
         let view = broker.metadata().projections().load();
-        let replicated = view
-            .queues()
-            .filter(|queue| super::is_replicated(queue) && self.kind.is_none_or(|kind| kind == queue.kind));
+        let replicated = view.queues().filter(|queue| {
+            super::is_replicated(queue)
+                && self.kind.is_none_or(|kind| {
+                    kind == queue.kind || (kind, queue.kind) == (QueueKind::Quorum, QueueKind::Classic)
+                })
+        });
         let mut found: Vec<_> =
             replicated.filter(|q| vhosts.matches(&q.vhost) && names.matches(&q.name)).cloned().collect();
         found.sort_by(|a, b| (&a.vhost, &a.name).cmp(&(&b.vhost, &b.name)));

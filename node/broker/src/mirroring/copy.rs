@@ -1,0 +1,216 @@
+//! Copies the content of a queue's messages between the classic store and its group's log, one chunk at a time.
+
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+use warren_classic_store::{NewMessage, Store};
+use warren_cluster::clock::now_ms;
+use warren_metastore::records::{Handover, Queue};
+use warren_proto::ids::{GroupId, Reference};
+use warren_proto::message::head_is_durable;
+use warren_queue_host::queue::classic::ClassicHost;
+use warren_queue_host::queue::group::{HandoverRequest, HandoverStep, QuorumMachine};
+use warren_queues::StoredMessage;
+use warren_queues::classic::Entry;
+use warren_queues::handover::{Backlog, Copies};
+use warren_queues::quorum::stored_message;
+use warren_raft::machine::EntryReader;
+
+use super::StepError;
+use super::member::SoleMember;
+
+/// A chunk becomes one log entry, and reading one message later reads all of that.
+const CHUNK_BYTES: usize = 512 << 10;
+const CHUNK_MESSAGES: usize = 4096;
+/// Bytes after which the store is synced, so that little is left for the sync that clients wait for.
+const SYNC_BYTES: usize = 16 << 20;
+/// Positions for each millisecond of cluster time: more than any queue uses.
+const POSITIONS_PER_MS: u64 = 1 << 20;
+
+type Chunk = Vec<(Entry, StoredMessage)>;
+
+/// The two sides of a handover. The *source* is the one that serves.
+pub(super) struct Copier<'a> {
+    queue: &'a Queue,
+    direction: Handover,
+    classic: &'a Arc<ClassicHost>,
+    member: SoleMember<'a>,
+    /// What the last scan found, less what was copied since.
+    pub backlog: Backlog,
+    copies: Copies,
+    next_position: u64,
+    unsynced_bytes: usize,
+}
+
+impl<'a> Copier<'a> {
+    pub fn new(queue: &'a Queue, direction: Handover, classic: &'a Arc<ClassicHost>, member: SoleMember<'a>) -> Self {
+        // The store's files and waiting deliveries may still name positions of the queue's earlier times there.
+        let next_position = now_ms().saturating_mul(POSITIONS_PER_MS);
+        let (backlog, copies) = Default::default();
+        Copier { queue, direction, classic, member, backlog, copies, next_position, unsynced_bytes: 0 }
+    }
+
+    /// Lists what the source has beyond the copies.
+    pub async fn scan(&mut self) -> Result<(), StepError> {
+        let (group, from) = (self.queue.group, self.copies.next_id());
+        self.backlog = match self.direction {
+            Handover::ToLog => {
+                blocking(self.classic, move |host| host.backlog(group, from)).await?.ok_or(StepError::Stopped)?
+            }
+            Handover::ToStore => self.member.inspect(move |machine| machine.state().backlog(from)).await?,
+        };
+        Ok(())
+    }
+
+    /// What is left, in chunks.
+    pub fn chunks_left(&self) -> u64 {
+        self.backlog.messages().div_ceil(CHUNK_MESSAGES as u64).max(self.backlog.bytes().div_ceil(CHUNK_BYTES as u64))
+    }
+
+    pub async fn freeze(&self) -> Result<(), StepError> {
+        match self.direction {
+            Handover::ToLog => self.has_dead_letters().await.map(drop),
+            Handover::ToStore => self.member.step(HandoverStep::Freeze).await.map(drop),
+        }
+    }
+
+    /// Whether the frozen source is still needed for dead letters.
+    pub async fn has_dead_letters(&self) -> Result<bool, StepError> {
+        match self.direction {
+            Handover::ToLog => self.classic.freeze(self.queue.group).ok_or(StepError::Stopped),
+            Handover::ToStore => self.member.inspect(QuorumMachine::has_unread_dead_letters).await,
+        }
+    }
+
+    pub async fn resume(&self) -> Result<(), StepError> {
+        match self.direction {
+            Handover::ToLog => self.classic.resume(self.queue.group),
+            Handover::ToStore => _ = self.member.step(HandoverStep::Resume).await?,
+        }
+        Ok(())
+    }
+
+    /// Copies the next chunk. Messages that have left the queue since the scan may be skipped.
+    pub async fn copy_chunk(&mut self) -> Result<(), StepError> {
+        let (group, direction, entries) = (self.queue.group, self.direction, self.member.host.entry_reader());
+        let mut backlog = std::mem::take(&mut self.backlog);
+        let read = move |host: &ClassicHost| match direction {
+            Handover::ToLog => (read_store(host.store(), group, &mut backlog), backlog),
+            Handover::ToStore => (read_log(&*entries, group, &mut backlog), backlog),
+        };
+        let chunk;
+        (chunk, self.backlog) = blocking(self.classic, read).await?;
+        match direction {
+            Handover::ToLog => self.write_log(chunk?).await,
+            Handover::ToStore => self.write_store(chunk?).await,
+        }
+    }
+
+    async fn write_log(&mut self, chunk: Chunk) -> Result<(), StepError> {
+        let (positions, messages): (Vec<u64>, _) =
+            chunk.into_iter().map(|(entry, message)| (entry.position, message)).unzip();
+        let last = self.member.step(HandoverStep::Copy(messages)).await?;
+        for (reference, position) in (last.0 + 1 - positions.len() as u64..).zip(positions) {
+            self.copies.push(position, reference, 0, true);
+        }
+        Ok(())
+    }
+
+    async fn write_store(&mut self, chunk: Chunk) -> Result<(), StepError> {
+        let mut messages = Vec::with_capacity(chunk.len());
+        for (old, message) in &chunk {
+            let (head_size, position) = (message.meta_size(), self.next_position);
+            let (head, body) = message.container().split_at(head_size as usize);
+            let durable = self.queue.durable && head_is_durable(head);
+            self.copies.push(old.position, position, head_size, durable);
+            messages.push(NewMessage { entry: Entry { position, head_size, durable, ..*old }, head, body });
+            self.next_position += 1;
+            self.unsynced_bytes += message.container().len();
+        }
+        if self.classic.store().append(self.queue.group, &messages) {
+            let (done, written) = oneshot::channel();
+            self.classic.store().after_writes(move || _ = done.send(()));
+            written.await.map_err(|_| StepError::Stopped)?;
+        }
+        if self.unsynced_bytes >= SYNC_BYTES { self.sync().await } else { Ok(()) }
+    }
+
+    /// Makes the copies so far durable. Those in the log always are.
+    pub async fn sync(&mut self) -> Result<(), StepError> {
+        self.unsynced_bytes = 0;
+        if self.direction == Handover::ToStore { sync_store(self.classic).await } else { Ok(()) }
+    }
+
+    /// Builds the successor of the frozen source, all of whose messages are copied. Returns the step that commits to it.
+    pub async fn prepare(self) -> Result<HandoverStep, StepError> {
+        let Copier { queue, classic, mut copies, next_position, .. } = self;
+        let group = queue.group;
+        if self.direction == Handover::ToLog {
+            let export = move |host: &ClassicHost| Some(host.export(group, &mut copies)?.map(|new| new.encode_state()));
+            return Ok(HandoverStep::Import(blocking(classic, export).await?.ok_or(StepError::Stopped)??.into()));
+        }
+        let export = |done| HandoverRequest::Export(classic.config_of(queue), next_position, copies, done);
+        let (machine, purges, copies) = self.member.call(export).await??;
+        blocking(classic, move |host| host.store().remove(group, &copies.unclaimed())).await?;
+        sync_store(classic).await?;
+        classic.stage(group, machine, purges);
+        Ok(HandoverStep::Release)
+    }
+}
+
+/// Takes the next messages of the backlog that `read` still finds.
+fn read_chunk(
+    backlog: &mut Backlog,
+    mut read: impl FnMut(&Entry) -> Result<Option<StoredMessage>, StepError>,
+) -> Result<Chunk, StepError> {
+    let (mut chunk, mut bytes) = (Chunk::new(), 0);
+    while bytes < CHUNK_BYTES
+        && chunk.len() < CHUNK_MESSAGES
+        && let Some(entry) = backlog.next()
+    {
+        if let Some(message) = read(&entry)? {
+            bytes += message.container().len();
+            chunk.push((entry, message));
+        }
+    }
+    Ok(chunk)
+}
+
+/// A slice would keep its whole block or log entry in memory, however little of that is still in the queue.
+fn detached(head_size: u32, container: bytes::Bytes) -> Option<StoredMessage> {
+    let is_small = container.len() < CHUNK_BYTES;
+    StoredMessage::new(head_size, if is_small { bytes::Bytes::copy_from_slice(&container) } else { container })
+}
+
+fn read_store(store: &Store, group: GroupId, backlog: &mut Backlog) -> Result<Chunk, StepError> {
+    let mut reader = store.reader(group);
+    read_chunk(backlog, |entry| Ok(reader.read(entry.position)?.and_then(|content| detached(entry.head_size, content))))
+}
+
+fn read_log(entries: &dyn EntryReader, group: GroupId, backlog: &mut Backlog) -> Result<Chunk, StepError> {
+    let (mut index, mut batch) = (None, None);
+    read_chunk(backlog, |entry| {
+        let reference = Reference(entry.position);
+        if index.replace(reference.index()) != Some(reference.index()) {
+            batch = entries.read(group, &[reference.index()])?.pop().flatten();
+        }
+        let message = batch.as_ref().and_then(|batch| stored_message(&batch.get(reference.position().into())?));
+        Ok(message.and_then(|message| detached(message.meta_size(), message.into_container())))
+    })
+}
+
+/// Makes the appends and removals so far survive a loss of power.
+pub(super) async fn sync_store(classic: &Arc<ClassicHost>) -> Result<(), StepError> {
+    let (done, written) = oneshot::channel();
+    classic.store().after_removals(move || _ = done.send(()));
+    written.await.map_err(|_| StepError::Stopped)?;
+    Ok(blocking(classic, |host| host.store().sync()).await??)
+}
+
+pub(super) async fn blocking<T: Send + 'static>(
+    classic: &Arc<ClassicHost>,
+    work: impl FnOnce(&ClassicHost) -> T + Send + 'static,
+) -> Result<T, StepError> {
+    let classic = Arc::clone(classic);
+    warren_env::blocking::spawn(move || work(&classic)).await.map_err(|_| StepError::Stopped)
+}

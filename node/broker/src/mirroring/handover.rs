@@ -1,0 +1,234 @@
+//! Moves a running queue between this node's classic store and a Raft group whose only member is here.
+//!
+//! 1. The record says that a handover is under way. From now on a node that starts asks the group who has the queue.
+//! 2. The backlog is copied while the queue serves, in rounds, until little is left.
+//! 3. The queue is frozen, the rest is copied, and its successor is built with all its sessions.
+//! 4. **The commit point** is one entry in the group's log: an import, or a release.
+//! 5. The side that has the queue serves, the other is deleted, and the record says so.
+//!
+//! A failure or a crash anywhere leads to step 5. Steps 2 to 4 need no other node, so no partition prolongs the freeze.
+
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::Duration;
+
+use tokio::time::sleep;
+use warren_env::time::Instant;
+use warren_metastore::records::{Conversion, Handover, Member, Queue, Stored};
+use warren_proto::ids::{GroupId, Incarnation, MemberUid};
+use warren_queue_host::queue::group::HandoverStep;
+use warren_queues::quorum::MV4;
+
+use super::StepError;
+use super::copy::{Copier, blocking, sync_store};
+use super::member::SoleMember;
+use crate::operations::members::Replicas;
+
+/// So much is copied in the last freeze.
+const FINAL_CHUNKS: u64 = 2;
+/// How long publishers are held back at a time once they outrun the copy. It doubles with each round that gains too
+/// little, and at the upper bound the queue stays frozen until it is done.
+const THROTTLE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(1280));
+/// Time for the sessions to resend between two freezes.
+const BREATHER: Duration = Duration::from_millis(20);
+/// How long a frozen queue waits for its dead letters. Their way may lead back to it.
+const DEAD_LETTER_TIMEOUT: Duration = Duration::from_millis(250);
+/// Freezes that may end like that before the copy is given up, and the pause between them.
+const DEAD_LETTER_RETRIES: (u32, Duration) = (20, Duration::from_secs(1));
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL: Duration = Duration::from_millis(2);
+const RETRY: Duration = Duration::from_millis(100);
+/// Each report is a write to the metadata.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Replicas {
+    pub(super) async fn hand_over(&self, stored: &Stored<Queue>, direction: Handover) -> Result<(), StepError> {
+        self.check_wanted(stored.group, direction)?;
+        let mut queue =
+            stored.with_conversion(Conversion { handover: Some(direction), percent: 0, ..stored.conversion() });
+        (queue.home, queue.leader) = (self.me, Some(self.me));
+        if direction == Handover::ToLog {
+            let (uid, node_incarnation) = (MemberUid(warren_env::random::id()), Incarnation(self.incarnation));
+            queue.members = vec![Member { uid, node: self.me, node_incarnation, joined: false }];
+            queue.machine_version = MV4.0;
+        }
+        self.metadata.write(queue.update(stored.mod_revision)).await?;
+        let percent = AtomicU8::new(0);
+        let outcome = tokio::select! {
+            outcome = self.copy_and_commit(&queue, direction, &percent) => outcome,
+            never = self.report_progress(queue.group, &percent) => match never {},
+        };
+        self.conclude_handover(queue.group, outcome.as_ref().ok().copied()).await?;
+        if outcome? == (direction == Handover::ToLog) { Ok(()) } else { Err(StepError::Stopped) }
+    }
+
+    fn check_wanted(&self, group: GroupId, direction: Handover) -> Result<(), StepError> {
+        let queue = self.metadata.queue_of_group(group).ok_or(StepError::Stopped)?;
+        if self.wanted_mirrors(&queue).is_some() != (direction == Handover::ToLog) {
+            return Err(StepError::Superseded);
+        }
+        if self.alarms.own().is_empty() { Ok(()) } else { Err(StepError::Alarm) }
+    }
+
+    /// `None` if it was lost with this node's data directory.
+    fn sole_member(&self, queue: &Queue) -> Option<SoleMember<'_>> {
+        let member = queue.members.first().filter(|member| member.node_incarnation.0 == self.incarnation)?;
+        Some(SoleMember { host: &self.queues, group: queue.group, uid: member.uid })
+    }
+
+    /// Returns whether the group has the queue.
+    async fn copy_and_commit(&self, queue: &Queue, direction: Handover, percent: &AtomicU8) -> Result<bool, StepError> {
+        let (started, member, group) =
+            (Instant::now(), self.sole_member(queue).ok_or(StepError::Stopped)?, queue.group);
+        while !member.leads() && started.elapsed() < ELECTION_TIMEOUT && self.metadata.has_queue(group) {
+            sleep(POLL).await;
+        }
+        if direction == Handover::ToStore {
+            blocking(&self.classic, move |host| host.discard(group)).await?;
+        }
+        let mut copier = Copier::new(queue, direction, &self.classic, member);
+        for _ in 0..DEAD_LETTER_RETRIES.0 {
+            catch_up(&mut copier, percent, || self.check_wanted(group, direction)).await?;
+            let frozen_at = Instant::now();
+            if freeze_and_drain(&copier).await? {
+                copier.scan().await?;
+                while copier.chunks_left() > 0 {
+                    copier.copy_chunk().await?;
+                }
+                let commit = copier.prepare().await?;
+                tracing::debug!(queue = %queue.name, vhost = %queue.vhost, frozen_for = ?frozen_at.elapsed(), "conversion prepared");
+                warren_raft::failpoint!("handover.prepared", Err(StepError::Stopped));
+                let in_log = member.custody_after(commit).await?;
+
+                let (took, paused) = (started.elapsed(), frozen_at.elapsed());
+                tracing::info!(queue = %queue.name, vhost = %queue.vhost, mirrored = in_log, ?took, ?paused, "queue converted");
+                warren_raft::failpoint!("handover.committed", Err(StepError::Stopped));
+                return Ok(in_log);
+            }
+            copier.resume().await?;
+            sleep(DEAD_LETTER_RETRIES.1).await;
+        }
+        Err(StepError::DeadLetters)
+    }
+
+    async fn report_progress(&self, group: GroupId, percent: &AtomicU8) -> std::convert::Infallible {
+        loop {
+            sleep(PROGRESS_INTERVAL).await;
+            let percent = percent.load(Ordering::Relaxed);
+            if let Some(stored) =
+                self.metadata.queue_of_group(group).filter(|queue| queue.conversion().percent < percent)
+            {
+                let queue = stored.with_conversion(Conversion { percent, ..stored.conversion() });
+                let _ = self.metadata.write(queue.update(stored.mod_revision)).await;
+            }
+        }
+    }
+
+    /// Step 5, which can be repeated. `in_log`: whether the group has the queue, if that is known.
+    pub(super) async fn conclude_handover(&self, group: GroupId, in_log: Option<bool>) -> Result<(), StepError> {
+        let in_log = if in_log.is_some() { in_log } else { self.ask_for_custody(group).await };
+        if in_log == Some(true) || !self.metadata.has_queue(group) {
+            blocking(&self.classic, move |host| host.discard(group)).await?;
+            sync_store(&self.classic).await?;
+        } else if in_log == Some(false) {
+            self.classic.resume(group);
+        }
+        let (Some(stored), Some(in_log)) = (self.unconcluded(group), in_log) else { return Ok(()) };
+        let mut queue = stored.with_conversion(Conversion { handover: None, percent: 0, ..stored.conversion() });
+        if !in_log {
+            (queue.members, queue.founders, queue.leader) = (Vec::new(), Vec::new(), None);
+        }
+        match self.metadata.write(queue.update(stored.mod_revision)).await {
+            // A report of progress came in between. The next step concludes again.
+            Ok(_) | Err(warren_cluster::metadata::WriteError::Refused(_)) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn unconcluded(&self, group: GroupId) -> Option<std::sync::Arc<Stored<Queue>>> {
+        self.metadata.queue_of_group(group).filter(|queue| queue.conversion().handover.is_some())
+    }
+
+    /// Asks for as long as it takes, since a guess could lose messages. `None` if the queue was deleted, or an earlier
+    /// conclusion has reached the record after all.
+    async fn ask_for_custody(&self, group: GroupId) -> Option<bool> {
+        let mut warn_at = Instant::now() + ELECTION_TIMEOUT;
+        loop {
+            let queue = self.unconcluded(group)?;
+            let Some(member) = self.sole_member(&queue) else { return Some(false) };
+            if let Ok(in_log) = member.custody_after(HandoverStep::Resume).await {
+                return Some(in_log);
+            }
+            if Instant::now() >= warn_at {
+                warn_at = Instant::now() + ELECTION_TIMEOUT;
+                tracing::error!(queue = %queue.name, vhost = %queue.vhost, "conversion waits for the queue's local replica");
+            }
+            sleep(RETRY).await;
+        }
+    }
+}
+
+/// Step 2. `check` fails if the copy is to be given up.
+async fn catch_up(
+    copier: &mut Copier<'_>,
+    percent: &AtomicU8,
+    check: impl Fn() -> Result<(), StepError>,
+) -> Result<(), StepError> {
+    let (mut before, mut throttle, mut copied) = (u64::MAX, Duration::ZERO, 0);
+    loop {
+        copier.sync().await?;
+        copier.scan().await?;
+        let (chunks, total) = (copier.chunks_left(), copied + copier.backlog.messages());
+        if chunks > before - before / 4 {
+            throttle = (throttle * 2).max(THROTTLE.0);
+        }
+        if chunks <= FINAL_CHUNKS || throttle >= THROTTLE.1 {
+            return Ok(());
+        }
+        while copier.chunks_left() > 0 {
+            check()?;
+            if throttle.is_zero() {
+                copier.copy_chunk().await?;
+            } else if copy_frozen(copier, throttle).await? {
+                return Ok(());
+            }
+            percent.fetch_max(((total - copier.backlog.messages()) * 99 / total) as u8, Ordering::Relaxed);
+        }
+        (before, copied) = (chunks - 1, total);
+    }
+}
+
+/// Copies for a time while the queue is frozen. Returns true, and leaves it so, if that has caught up.
+async fn copy_frozen(copier: &mut Copier<'_>, time: Duration) -> Result<bool, StepError> {
+    let until = Instant::now() + time;
+    copier.freeze().await?;
+    while copier.chunks_left() > 0 && Instant::now() < until {
+        copier.copy_chunk().await?;
+    }
+    // What is left of the time goes to what has come since the scan. Whatever remains of that is the next round's.
+    if copier.chunks_left() == 0 {
+        copier.scan().await?;
+        while copier.chunks_left() > 0 && Instant::now() < until {
+            copier.copy_chunk().await?;
+        }
+        if copier.chunks_left() <= FINAL_CHUNKS {
+            return Ok(true);
+        }
+        copier.backlog = Default::default();
+    }
+    copier.resume().await?;
+    sleep(BREATHER).await;
+    Ok(false)
+}
+
+/// Returns whether the dead letters of the frozen queue have left it in time.
+async fn freeze_and_drain(copier: &Copier<'_>) -> Result<bool, StepError> {
+    copier.freeze().await?;
+    let deadline = Instant::now() + DEAD_LETTER_TIMEOUT;
+    while copier.has_dead_letters().await? {
+        if Instant::now() >= deadline {
+            return Ok(false);
+        }
+        sleep(POLL).await;
+    }
+    Ok(true)
+}

@@ -1,0 +1,196 @@
+//! Mirrored classic queues: gives each classic queue the members that its `ha-mode` policy asks for, or none.
+//!
+//! The node that serves a queue takes one [step](plan) at a time, and derives the next from the queue's record, so a
+//! restart or another leader goes on where it stopped. Messages [change sides](handover) only while the queue has one
+//! member; the others are added afterwards, or removed before, like those of a quorum queue.
+
+mod copy;
+mod handover;
+mod member;
+mod plan;
+mod to_quorum;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::Notify;
+use warren_cluster::feature_flags::FeatureFlags;
+use warren_cluster::metadata::{Metadata, Observer, WriteError};
+use warren_env::time::Instant;
+use warren_metastore::records::{Delta, Queue, QueueKind};
+use warren_proto::ids::{GroupId, NodeId};
+
+use self::plan::Step;
+use crate::operations::members::{MemberError, Part, Replicas};
+
+pub use to_quorum::{ConvertError, Obstacle};
+
+/// Queues that a node converts or gives members at a time. Each costs disk and network bandwidth.
+const AT_ONCE: usize = 4;
+/// Interval between looks at all queues, for new nodes and new leaders.
+const SCAN_INTERVAL: Duration = Duration::from_secs(5);
+/// A queue whose step failed rests for ten times as long as it has worked, within these bounds.
+const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+/// After this time a queue that waits for a member to catch up leaves its turn to others.
+const TURN: Duration = Duration::from_secs(600);
+const CATCH_UP_POLL: Duration = Duration::from_millis(20);
+const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A member whose node is down for this long is replaced, if the policy allows another node. Restarts take less.
+const REPLACE_AFTER: Duration = Duration::from_secs(600);
+
+/// Why queues cannot be converted in this cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Disabled {
+    /// The configuration denies mirroring.
+    #[error("deprecated_features.permit.classic_queue_mirroring is false")]
+    Denied,
+    /// A feature flag is missing.
+    #[error("the feature flag '{0}' is not enabled")]
+    Flag(&'static str),
+}
+
+fn check_convertible(flags: &FeatureFlags, metadata: &Metadata) -> Result<(), Disabled> {
+    use warren_cluster::feature_flags::catalogue::{KHEPRI_DB, WARREN_0_3};
+    // Legacy tables can diverge, and a record that went back in time would name the wrong side.
+    let missing = [(WARREN_0_3, !flags.has_warren_0_3()), (KHEPRI_DB, metadata.is_legacy())];
+    missing.into_iter().find(|(_, is_missing)| *is_missing).map_or(Ok(()), |(flag, _)| Err(Disabled::Flag(flag)))
+}
+
+/// Fails unless `ha-mode` policies are honoured.
+pub(crate) fn check_enabled(flags: &FeatureFlags, metadata: &Metadata) -> Result<(), Disabled> {
+    if flags.permits_mirroring() { check_convertible(flags, metadata) } else { Err(Disabled::Denied) }
+}
+
+/// Why a step was not completed. The queue serves as before, and the step is tried again if it is still due.
+#[derive(Debug, thiserror::Error)]
+enum StepError {
+    #[error(transparent)]
+    Member(#[from] MemberError),
+    #[error(transparent)]
+    Metadata(#[from] WriteError),
+    #[error(transparent)]
+    Store(#[from] warren_classic_store::StoreError),
+    #[error(transparent)]
+    Log(#[from] warren_raft::machine::ReadError),
+    #[error(transparent)]
+    NotCopied(#[from] warren_queues::handover::NotCopied),
+    #[error("the queue or its local replica is not running")]
+    Stopped,
+    #[error("the queue's policy has changed again")]
+    Superseded,
+    #[error("the node has a memory or disk alarm")]
+    Alarm,
+    #[error("the queue's dead letters are not being confirmed by their targets")]
+    DeadLetters,
+}
+
+/// Notifies of an operator's request for a quorum queue.
+pub(crate) struct Requests(pub Arc<Notify>);
+
+impl Observer for Requests {
+    fn queue_changed(&self, delta: &Delta<Queue>) {
+        if let (Some(old), Some(new)) = (&delta.old, delta.changed())
+            && new.conversion().to_quorum
+            && !old.conversion().to_quorum
+        {
+            self.0.notify_one();
+        }
+    }
+}
+
+/// Runs until the broker is gone.
+pub(crate) async fn run(replicas: Weak<Replicas>, requests: Arc<Notify>) {
+    let Some(mut policies) = replicas.upgrade().map(|replicas| replicas.metadata.policies_changed()) else { return };
+    let (mut due, mut running, mut busy) = (VecDeque::new(), FuturesUnordered::new(), BTreeSet::new());
+    let (mut resting, mut down_since) = (BTreeMap::<GroupId, Instant>::new(), BTreeMap::new());
+    let mut scan_at = Instant::now();
+    loop {
+        let Some(replicas) = replicas.upgrade() else { return };
+        let (now, lost) = (Instant::now(), replicas.lost_nodes(&mut down_since));
+        if now >= scan_at {
+            scan_at = now + SCAN_INTERVAL;
+            resting.retain(|_, until| *until > now);
+            due = replicas.due_queues(&lost);
+            due.retain(|group| !busy.contains(group) && !resting.contains_key(group));
+        }
+        while running.len() < AT_ONCE
+            && let Some(group) = due.pop_front()
+        {
+            busy.insert(group);
+            let (replicas, lost) = (Arc::clone(&replicas), lost.clone());
+            running.push(async move { (group, replicas.take_steps(group, &lost).await) });
+        }
+        drop(replicas);
+        tokio::select! {
+            Some((group, rest_until)) = running.next() => {
+                busy.remove(&group);
+                resting.extend(rest_until.map(|until| (group, until)));
+                scan_at = scan_at.min(rest_until.unwrap_or(scan_at));
+            }
+            Ok(()) = policies.changed() => scan_at = now,
+            () = requests.notified() => scan_at = now,
+            () = tokio::time::sleep_until(scan_at) => {}
+        }
+    }
+}
+
+impl Replicas {
+    fn lost_nodes(&self, down_since: &mut BTreeMap<NodeId, Instant>) -> Vec<NodeId> {
+        let down = self.metadata.nodes().into_iter().map(|node| node.id).filter(|id| !self.queue_transport.is_up(*id));
+        *down_since = down.map(|id| (id, down_since.get(&id).copied().unwrap_or_else(Instant::now))).collect();
+        down_since.iter().filter(|(_, since)| since.elapsed() >= REPLACE_AFTER).map(|(id, _)| *id).collect()
+    }
+
+    /// Interrupted handovers come first: after a restart their queues do not serve.
+    fn due_queues(&self, lost: &[NodeId]) -> VecDeque<GroupId> {
+        let view = self.metadata.projections().load();
+        let classic = view.queues().filter(|queue| queue.kind == QueueKind::Classic);
+        let due = classic.filter_map(|queue| Some((self.next_step(&queue.record(), lost)?, queue.group)));
+        let ordered: BTreeSet<_> =
+            due.map(|(step, group)| (step != Step::Recover, step == Step::Wait, group)).collect();
+        ordered.into_iter().map(|(.., group)| group).collect()
+    }
+
+    /// Works on a queue until nothing is due. After a failure, returns when to try again.
+    async fn take_steps(&self, group: GroupId, lost: &[NodeId]) -> Option<Instant> {
+        let started = Instant::now();
+        loop {
+            let queue = self.metadata.queue_of_group(group)?;
+            let outcome = match self.next_step(&queue, lost)? {
+                Step::Wait if started.elapsed() >= TURN => return None,
+                step => self.take_step(group, step, lost).await,
+            };
+            if let Err(error) = outcome
+                && !matches!(error, StepError::Superseded)
+                && self.metadata.has_queue(group)
+            {
+                tracing::warn!(queue = %queue.name, vhost = %queue.vhost, %error, "failed to convert queue, will retry");
+                return Some(Instant::now() + (started.elapsed() * 10).clamp(BACKOFF.0, BACKOFF.1));
+            }
+        }
+    }
+
+    async fn take_step(&self, group: GroupId, step: Step, lost: &[NodeId]) -> Result<(), StepError> {
+        // A node that has missed a policy must not take a queue's replicas away.
+        if !matches!(step, Step::Wait | Step::Recover) {
+            self.metadata.fence(FENCE_TIMEOUT).await?;
+        }
+        let target = self.metadata.projections().peek().queue_of_group(group).cloned().ok_or(StepError::Stopped)?;
+        let queue = target.record();
+        if self.next_step(&queue, lost).as_ref() != Some(&step) {
+            return Ok(());
+        }
+        match step {
+            Step::Wait => tokio::time::sleep(CATCH_UP_POLL).await,
+            Step::Recover => self.conclude_handover(group, None).await?,
+            Step::HandOver(direction) => self.hand_over(&queue, direction).await?,
+            Step::Add(node) => self.add_member(&target, &node, Part::Promotable).await?,
+            Step::Remove(member) => self.remove_member(&target, member).await?,
+            Step::BecomeQuorum => self.become_quorum(&queue).await?,
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,118 @@
+//! Decides what a classic queue needs next.
+
+use std::sync::Arc;
+
+use warren_cluster::policy::{self, Mirrors};
+use warren_metastore::records::{Handover, Member, Queue, QueueKind};
+use warren_proto::ids::{MemberUid, NodeId};
+use warren_proto::table::FieldTable;
+use warren_queues::quorum::MV4;
+use warren_raft::log_store::{MemberRole, Membership};
+use warren_raft::machine::Role;
+
+use super::check_enabled;
+use crate::operations::members::Replicas;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Step {
+    /// Concludes a handover that nobody works on.
+    Recover,
+    HandOver(Handover),
+    /// A member on the node of this name.
+    Add(Arc<str>),
+    Remove(MemberUid),
+    BecomeQuorum,
+    /// A member is catching up, or an old one is being deleted.
+    Wait,
+}
+
+impl Replicas {
+    /// What the policies of a classic queue of this name ask for.
+    pub(crate) fn mirrors_by_policy(&self, vhost: &str, name: &str) -> Option<Mirrors> {
+        let view = self.metadata.projections().peek();
+        let policies = Some(view.vhost(vhost)?.policies()).filter(|policies| policies.mirror())?;
+        Mirrors::of(&policy::merged(&policies.of_queue(name, QueueKind::Classic)))
+    }
+
+    /// Where a classic queue is to have members, if anywhere.
+    pub fn wanted_mirrors(&self, queue: &Queue) -> Option<Mirrors> {
+        if queue.conversion().to_quorum {
+            return Some(Mirrors::Exactly(queue.members.len().max(self.config.quorum_size as usize)));
+        }
+        // Denying the feature mirrors no further queue, and takes no replicas from those that have some.
+        let is_allowed = || !queue.members.is_empty() || check_enabled(&self.router.flags, &self.metadata).is_ok();
+        self.mirrors_by_policy(&queue.vhost, &queue.name).filter(|_| queue.exclusive_owner.is_none() && is_allowed())
+    }
+
+    /// `None` if nothing is due, or not on this node. Members on `lost` nodes are replaced where that is possible.
+    pub(super) fn next_step(&self, queue: &Queue, lost: &[NodeId]) -> Option<Step> {
+        if queue.kind != QueueKind::Classic {
+            return None;
+        }
+        if queue.is_replicated() {
+            let status = self.queues.status(queue.group).filter(|status| status.role == Role::Leader)?;
+            return self.member_step(queue, &status.membership, lost);
+        }
+        if queue.home != self.me {
+            return None;
+        }
+        if queue.conversion().handover.is_some() {
+            return Some(Step::Recover);
+        }
+        self.wanted_mirrors(queue).filter(|_| self.config.machine_version >= MV4)?;
+        // The supervisor deletes the member of an earlier conversion, and must not get the new one instead.
+        Some(if self.queues.has_group(queue.group) { Step::Wait } else { Step::HandOver(Handover::ToLog) })
+    }
+
+    fn member_step(&self, queue: &Queue, group: &Membership, lost: &[NodeId]) -> Option<Step> {
+        let is_up = |node: NodeId| self.queue_transport.is_up(node);
+        let role = |member: &Member| group.member(member.uid).filter(|_| is_up(member.node)).map(|known| known.role);
+        let wanted = self.wanted_mirrors(queue);
+        let mirrors = wanted.clone().unwrap_or(Mirrors::Exactly(1));
+
+        // The best come first. Of equals the newer stays, so that an operator can move a replica by adding one.
+        let mut members: Vec<Member> = queue.members.iter().rev().copied().collect();
+        members.sort_by_key(|member| (!mirrors.allows(member.node), member.node != self.me, !is_up(member.node)));
+        let allowed = members.iter().filter(|member| mirrors.allows(member.node)).count();
+        let (kept, surplus) = members.split_at(allowed.min(mirrors.size()));
+
+        if group.is_joint() || kept.iter().any(|member| matches!(role(member), Some(MemberRole::Promotable { .. }))) {
+            return Some(Step::Wait);
+        }
+        if kept.iter().filter(|member| !lost.contains(&member.node)).count() < mirrors.size()
+            && let Some(node) = self.node_to_mirror_on(queue, &mirrors)
+        {
+            return Some(Step::Add(node));
+        }
+        let voters = kept.iter().filter(|member| role(member) == Some(MemberRole::Voter)).count();
+        if voters <= kept.len() / 2 {
+            return None;
+        }
+        // Those that are down go first, since each removal needs a majority of those that are left.
+        if let Some(member) = surplus.iter().max_by_key(|member| (role(member).is_none(), member.node != self.me)) {
+            return Some(Step::Remove(member.uid));
+        }
+        if queue.conversion().to_quorum {
+            return (kept.len() >= mirrors.size().min(self.metadata.nodes().len())).then_some(Step::BecomeQuorum);
+        }
+        (wanted.is_none() && group.members.len() == 1).then_some(Step::HandOver(Handover::ToStore))
+    }
+
+    fn node_to_mirror_on(&self, queue: &Queue, mirrors: &Mirrors) -> Option<Arc<str>> {
+        let members: Vec<NodeId> = queue.members.iter().map(|member| member.node).collect();
+        let mut free = self.metadata.nodes();
+        free.retain(|node| {
+            !members.contains(&node.id)
+                && mirrors.allows(node.id)
+                && self.queue_transport.is_up(node.id)
+                && self.knows_version(node.id, MV4)
+                && !self.maintenance.nodes_in_maintenance().contains(&node.id)
+        });
+        // Group ids are random, so this spreads the queues without counting them, and gives the same answer each time.
+        let turn = queue.group.0.checked_rem(free.len() as u64)?;
+        free.rotate_left(turn as usize);
+        let policies = policy::merged(&self.metadata.queue_policies(&queue.vhost, &queue.name, queue.kind));
+        let zones = self.zones_by(&FieldTable::new(), &policies);
+        free.into_iter().min_by_key(|node| zones.occupancy(node.id, &members)).map(|node| Arc::clone(&node.name))
+    }
+}

@@ -1,0 +1,137 @@
+//! Makes a classic queue a quorum queue: it is mirrored first, and then one write changes its type.
+
+use std::time::Duration;
+
+use warren_cluster::metadata::WriteError;
+use warren_cluster::policy;
+use warren_env::time::Instant;
+use warren_metastore::records::{Conversion, Queue, QueueKind, Stored};
+use warren_proto::ids::GroupId;
+use warren_proto::table::{FieldTable, FieldValue};
+use warren_queues::classic::Overflow;
+use warren_queues::quorum::{Config, MV4};
+
+use super::{Disabled, StepError, check_convertible};
+use crate::operations::exchange::bare;
+use crate::operations::members::Replicas;
+
+/// Arguments that quorum queues refuse and that do not change what clients see. A highest priority above 0 is an obstacle.
+const DROPPED: [&str; 4] = ["x-queue-mode", "x-queue-version", "x-queue-master-locator", "x-max-priority"];
+const POLL: Duration = Duration::from_millis(50);
+
+/// Something that keeps a queue from becoming a quorum queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages document the variants")]
+pub enum Obstacle {
+    #[error("it is {0}")]
+    Property(&'static str),
+    #[error("it has {0}")]
+    Argument(&'static str),
+    #[error("its {0} would change (a policy with ha-* keys or for classic queues does not apply to quorum queues)")]
+    Setting(&'static str),
+    #[error("deduplication, which classic queues ignore, would take effect")]
+    Deduplication,
+    #[error("a node does not support machine version 4")]
+    OldNode,
+    #[error("quorum queues are disabled by the configuration")]
+    TypeDisabled,
+}
+
+/// Why a queue is not a quorum queue yet.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages document the variants")]
+pub enum ConvertError {
+    #[error("the queue does not exist")]
+    NotFound,
+    #[error("queues cannot be converted: {0}")]
+    Disabled(#[from] Disabled),
+    #[error("the queue cannot become a quorum queue:{}", .0.iter().map(|why| format!("\n * {why}")).collect::<String>())]
+    Obstacles(Vec<Obstacle>),
+    #[error(transparent)]
+    Metadata(#[from] WriteError),
+    #[error(
+        "timed out, but the conversion goes on: see `list_queues name type conversion conversion_progress members`"
+    )]
+    Timeout,
+}
+
+impl Replicas {
+    /// Makes a classic queue a quorum queue, and waits for that. One that is a quorum queue already is fine.
+    pub async fn convert_to_quorum(&self, group: GroupId, timeout: Duration) -> Result<(), ConvertError> {
+        let started = Instant::now();
+        loop {
+            let stored = self.metadata.queue_of_group(group).ok_or(ConvertError::NotFound)?;
+            if stored.kind == QueueKind::Quorum {
+                return Ok(());
+            }
+            if !stored.conversion().to_quorum {
+                check_convertible(&self.router.flags, &self.metadata)?;
+                self.check_obstacles(&stored)?;
+                let queue = stored.with_conversion(Conversion { to_quorum: true, ..stored.conversion() });
+                match self.metadata.write(queue.update(stored.mod_revision)).await {
+                    Err(WriteError::Refused(_)) if started.elapsed() < timeout => {}
+                    outcome => drop(outcome?),
+                }
+            } else if started.elapsed() >= timeout {
+                return Err(ConvertError::Timeout);
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    fn check_obstacles(&self, queue: &Queue) -> Result<(), ConvertError> {
+        use Obstacle::{Argument, Property, Setting};
+        if queue.kind != QueueKind::Classic {
+            return Err(ConvertError::Obstacles(vec![Property("not a classic queue")]));
+        }
+        let arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
+        let policies = |kind| policy::merged(&self.metadata.queue_policies(&queue.vhost, &queue.name, kind));
+        let classic = policy::classic_config(&arguments, &policies(QueueKind::Classic));
+        let (old, policies) = (Config::mirrored(&classic), policies(QueueKind::Quorum));
+        let new = policy::quorum_config(&arguments, &policies, &Config::default());
+        let route = |config: &Config| config.dead_letter.clone().map(|to| (to.exchange, to.routing_key));
+        let rejects_to_dlx = classic.overflow == Overflow::RejectPublishDlx;
+        let checks = [
+            (queue.exclusive_owner.is_some(), Property("exclusive")),
+            (!queue.durable, Property("not durable")),
+            (queue.auto_delete, Property("auto-delete")),
+            (queue.name.starts_with("amq."), Property("server-named")),
+            (classic.max_priority > 0, Argument("x-max-priority")),
+            (rejects_to_dlx, Argument("the overflow reject-publish-dlx")),
+            (!rejects_to_dlx && old.overflow != new.overflow, Setting("overflow")),
+            (old.max_length != new.max_length, Setting("max-length")),
+            (old.max_length_bytes != new.max_length_bytes, Setting("max-length-bytes")),
+            (old.message_ttl_ms != new.message_ttl_ms, Setting("message-ttl")),
+            (old.expires_ms != new.expires_ms, Setting("expires")),
+            (route(&old) != route(&new), Setting("dead-letter exchange or key")),
+            (policy::quorum_features(&arguments, &policies).deduplication.is_some(), Obstacle::Deduplication),
+            (self.metadata.nodes().iter().any(|node| !self.knows_version(node.id, MV4)), Obstacle::OldNode),
+            (
+                self.config.disabled_queue_types.iter().any(|name| *name == QueueKind::Quorum.name()),
+                Obstacle::TypeDisabled,
+            ),
+        ];
+        let found: Vec<Obstacle> =
+            checks.into_iter().filter_map(|(is_found, obstacle)| is_found.then_some(obstacle)).collect();
+        if found.is_empty() { Ok(()) } else { Err(ConvertError::Obstacles(found)) }
+    }
+
+    /// The last step. A policy may have changed since the request, and then the queue stays classic.
+    pub(super) async fn become_quorum(&self, stored: &Stored<Queue>) -> Result<(), StepError> {
+        let (mut queue, checked) = (stored.with_conversion(Conversion::default()), self.check_obstacles(stored));
+        if checked.is_ok() {
+            let mut arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
+            DROPPED.into_iter().for_each(|name| drop(arguments.remove(name)));
+            arguments.set("x-queue-type", FieldValue::text(QueueKind::Quorum.name()));
+            (queue.kind, queue.arguments) = (QueueKind::Quorum, bare(&arguments));
+        }
+        self.metadata.write(queue.update(stored.mod_revision)).await?;
+        match checked {
+            Ok(()) => tracing::info!(queue = %queue.name, vhost = %queue.vhost, "queue became a quorum queue"),
+            Err(error) => {
+                tracing::warn!(queue = %queue.name, vhost = %queue.vhost, ?error, "conversion to a quorum queue abandoned")
+            }
+        }
+        Ok(())
+    }
+}

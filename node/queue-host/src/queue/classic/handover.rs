@@ -1,0 +1,80 @@
+//! The classic host's side of a [handover](warren_queues::handover).
+
+use warren_classic_store::Store;
+use warren_proto::ids::GroupId;
+use warren_queues::classic::Machine;
+use warren_queues::handover::{Backlog, Copies, NotCopied};
+use warren_queues::{RecentPurges, quorum};
+
+use super::ClassicHost;
+use super::queue::Phase;
+use crate::queue::protocol::QueueEvent;
+
+impl ClassicHost {
+    /// Holds the content of the messages.
+    pub fn store(&self) -> &Store {
+        &self.cx.store
+    }
+
+    /// A running queue's messages from a position on. Takes time for each message of the queue.
+    pub fn backlog(&self, group: GroupId, from: u64) -> Option<Backlog> {
+        Some(self.get(group)?.state.lock().machine.backlog(from))
+    }
+
+    /// Until it is [resumed](Self::resume), the queue refuses requests, and delivers and expires nothing. Returns whether
+    /// dead letters are still on their way, or `None` if the queue has ended.
+    pub fn freeze(&self, group: GroupId) -> Option<bool> {
+        let queue = self.get(group)?;
+        let mut state = queue.state.lock();
+        state.phase = state.phase.max(Phase::Frozen);
+        (state.phase == Phase::Frozen).then(|| state.dead_letters().0 > 0)
+    }
+
+    /// A frozen queue as a mirrored one.
+    pub fn export(&self, group: GroupId, copies: &mut Copies) -> Option<Result<quorum::Queue, NotCopied>> {
+        let queue = self.get(group)?;
+        let state = Some(queue.state.lock()).filter(|state| state.phase == Phase::Frozen)?;
+        Some(quorum::Queue::from_classic(&state.machine, queue.record.auto_delete, state.purges.clone(), copies))
+    }
+
+    /// Keeps the successor of a mirrored queue as if the store had recovered it, until it is resumed or discarded.
+    pub fn stage(&self, group: GroupId, machine: Machine, purges: RecentPurges) {
+        let mut queues = self.queues.write();
+        queues.recovered.insert(group, machine);
+        queues.purges.insert(group, purges);
+    }
+
+    /// Serves a queue that was frozen, staged or recovered. Its Raft group must be known not to.
+    pub fn resume(&self, group: GroupId) {
+        self.start_if(group, |_| true);
+        let Some(queue) = self.get(group) else { return };
+        queue.update(|state, now_ms| {
+            if state.phase == Phase::Frozen {
+                state.phase = Phase::Running;
+            }
+            state.sessions = state.machine.sessions().collect();
+            // The end of a session or of its node may have been reported to the other side, or refused.
+            for session in &state.sessions {
+                if !self.cx.queue_transport.is_up(session.node) {
+                    state.machine.node_down(now_ms, session.node, &mut state.events);
+                } else if session.node == self.cx.me && !self.cx.sessions.contains(*session) {
+                    state.machine.session_down(now_ms, *session, &mut state.events);
+                } else {
+                    queue.send(*session, QueueEvent::LeaderChanged);
+                }
+            }
+        });
+    }
+
+    /// Deletes all that is here of a queue whose Raft group has its messages. Its sessions are not told.
+    pub fn discard(&self, group: GroupId) {
+        let mut queues = self.queues.write();
+        let (running, _staged) = (queues.running.remove(&group), queues.recovered.remove(&group));
+        queues.purges.remove(&group);
+        drop(queues);
+        if let Some(queue) = running {
+            queue.state.lock().phase = Phase::Closed;
+        }
+        self.cx.store.delete_queue(group);
+    }
+}

@@ -1,0 +1,270 @@
+//! What a member of a mirrored classic queue does besides: it keeps the classic rules, and takes the steps of a
+//! [handover](warren_queues::handover).
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+use warren_cluster::policy::classic_config;
+use warren_metastore::records::{self, Definition, Handover, QueueKind};
+use warren_proto::batch::BatchBuilder;
+use warren_proto::ids::{GroupId, Reference, SessionRef};
+use warren_proto::table::{FieldTable, FieldValue};
+use warren_queues::handover::{Copies, NotCopied};
+use warren_queues::quorum::{ClassicRules, Command, Config, Custody, Encoder, Enqueue, Mirroring, Operation};
+use warren_queues::{ConsumerKey, RecentPurges, StoredMessage, classic};
+use warren_raft::machine::{GroupCx, Refusal, Role, StateMachine as _};
+
+use super::QuorumMachine;
+use super::requests::command;
+use crate::queue::protocol::{Body, BodySource, Delivery, QueueRequest, load};
+use crate::queue::queue_transport::QueueTransport;
+
+/// The `x-queue-type` of a member that must not serve before it has imported its queue. No client can declare it.
+const STANDBY: &str = "classic-standby";
+
+/// A step of a handover that goes through the log.
+#[derive(Debug)]
+pub enum HandoverStep {
+    /// Stores messages under consecutive references.
+    Copy(Vec<StoredMessage>),
+    /// The commit point on the way to the log: installs this state, and serves it.
+    Import(Bytes),
+    /// Appends nothing more but steps.
+    Freeze,
+    /// The commit point on the way to the store.
+    Release,
+    /// Ends a freeze. Once it is applied, so is every earlier step that ever will be.
+    Resume,
+}
+
+/// The classic queue that succeeds a mirrored one, and the copies as it has claimed them.
+pub type Exported = Result<(classic::Machine, RecentPurges, Copies), NotCopied>;
+
+/// A request to the only member of a group, one at a time. If the sender is dropped, the outcome is unknown.
+#[derive(Debug)]
+pub enum HandoverRequest {
+    /// Replies once the step is applied, with the reference of its last command.
+    Step(HandoverStep, oneshot::Sender<Reference>),
+    /// Has a frozen queue build its successor, whose next position is given.
+    Export(classic::Config, u64, Copies, oneshot::Sender<Exported>),
+}
+
+struct PendingStep {
+    position: u16,
+    /// Index and term, once it is proposed.
+    entry: Option<(u64, u64)>,
+    resumes: bool,
+    done: oneshot::Sender<Reference>,
+}
+
+/// The part of a member that was started for a classic queue. None of it is replicated.
+pub(super) struct MirrorState {
+    declared: classic::Config,
+    standby: bool,
+    frozen: bool,
+    pending: Option<PendingStep>,
+    /// Set before this member's log goes.
+    retired: Arc<AtomicBool>,
+}
+
+/// What a queue's member is started with, now and after each restart. It may lead before the metadata is known.
+pub(in crate::queue) fn member_arguments(queue: &records::Queue) -> Bytes {
+    if queue.kind != QueueKind::Classic {
+        return Bytes::copy_from_slice(&queue.arguments);
+    }
+    let mut arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
+    let kind = if queue.conversion().handover == Some(Handover::ToLog) { STANDBY } else { queue.kind.name() };
+    arguments.set("x-queue-type", FieldValue::text(kind));
+    arguments.to_bytes()
+}
+
+impl QuorumMachine {
+    /// Sets what [`member_arguments`] says of a classic queue.
+    pub(in crate::queue) fn with_mirroring(self, arguments: &FieldTable) -> Self {
+        let kind = arguments.get("x-queue-type").and_then(FieldValue::as_str);
+        let standby = kind == Some(STANDBY);
+        if !standby && kind != Some(QueueKind::Classic.name()) {
+            return self;
+        }
+        let declared = classic_config(arguments, &Definition::new());
+        let state = MirrorState { declared, standby, frozen: false, pending: None, retired: Arc::default() };
+        QuorumMachine { mirror: Some(Box::new(state)), declared: Default::default(), ..self }
+    }
+
+    /// Whether the queue's messages are this group's, and not the classic store's.
+    pub fn has_custody(&self) -> bool {
+        match self.queue.custody() {
+            None => self.mirror.as_ref().is_none_or(|mirror| !mirror.standby),
+            Some(custody) => custody != Custody::Released,
+        }
+    }
+
+    /// Whether dead letters are still to be read from this member's log.
+    pub fn has_unread_dead_letters(&self) -> bool {
+        !self.outlet.is_idle()
+    }
+
+    pub(super) fn serves(&self) -> bool {
+        self.mirror.as_ref().is_none_or(|mirror| !mirror.frozen && self.has_custody())
+    }
+
+    /// What the queue is to clients. A new one has its rules before any request, but may not have applied them.
+    pub(super) fn kind(&self) -> QueueKind {
+        let is_new = self.mirror.is_some() && self.queue.custody().is_none();
+        if is_new || self.queue.classic_rules().is_some() { QueueKind::Classic } else { QueueKind::Quorum }
+    }
+
+    /// Appends the rules that the queue should have, unless it has them.
+    pub(super) fn configure_rules(&mut self, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
+        if self.kind() != QueueKind::Classic {
+            return;
+        }
+        let wanted = match ((self.context.classic_rules)(cx.group), &self.mirror) {
+            (Some(wanted), _) => wanted,
+            (None, Some(mirror)) if self.queue.custody().is_none() => {
+                append(&Operation::Command(Command::UpdateConfig(Config::mirrored(&mirror.declared))), out);
+                Some(ClassicRules::new(&mirror.declared, false))
+            }
+            (None, _) => return,
+        };
+        if wanted != self.queue.classic_rules() || self.queue.custody().is_none() {
+            append(&Operation::Mirroring(Mirroring::SetRules(wanted)), out);
+        }
+    }
+
+    /// The operation for a request that means something else to a classic queue.
+    pub(super) fn classic_operation(&self, from: SessionRef, request: &QueueRequest) -> Option<Operation> {
+        match request {
+            _ if self.kind() != QueueKind::Classic => None,
+            QueueRequest::Sent { key, count } => {
+                Some(Operation::Mirroring(Mirroring::Sent { key: ConsumerKey(key.0), count: *count }))
+            }
+            QueueRequest::Attach { exclusive: true, .. } | QueueRequest::Modify { .. } => {
+                match command(from, request.clone()) {
+                    Command::Attach(attach) => Some(Operation::Mirroring(Mirroring::AttachExclusive(attach))),
+                    Command::Modify(mut modify) => {
+                        (modify.deliver_at_ms, modify.annotations) = (None, Vec::new());
+                        Some(Operation::Command(Command::Modify(modify)))
+                    }
+                    _ => None,
+                }
+            }
+            _ => None,
+        }
+    }
+
+    pub(in crate::queue) fn hand_over(&mut self, request: HandoverRequest, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
+        match request {
+            HandoverRequest::Step(step, done) => {
+                let resumes = matches!(step, HandoverStep::Import(_) | HandoverStep::Resume);
+                if let (Some(position), Some(mirror)) = (self.append_step(step, out, cx), &mut self.mirror) {
+                    mirror.pending = Some(PendingStep { position, entry: None, resumes, done });
+                }
+            }
+            HandoverRequest::Export(config, next_position, mut copies, done) => {
+                let exported = self.queue.to_classic(cx.now_ms, config, next_position, &mut copies);
+                let _ = done.send(exported.map(|(machine, purges)| (machine, purges, copies)));
+            }
+        }
+    }
+
+    /// Returns the position of the step's last command.
+    fn append_step(&mut self, step: HandoverStep, out: &mut BatchBuilder, cx: &GroupCx<'_>) -> Option<u16> {
+        match step {
+            HandoverStep::Copy(_) | HandoverStep::Import(_) if self.has_custody() => None,
+            HandoverStep::Copy(messages) => {
+                // Neither a limit nor a time to live may drop a copy.
+                let before = self.append(&Command::UpdateConfig(Config::default()), out)?;
+                messages.into_iter().try_fold(before, |_, message| {
+                    let enqueue = Enqueue { origin: None, delivery_count: 0, priority: None, ttl_ms: None, message };
+                    self.append(&Command::Enqueue(enqueue), out)
+                })
+            }
+            HandoverStep::Import(state) => {
+                self.configure_features(out, cx);
+                append(&Operation::Mirroring(Mirroring::Import(state)), out)
+            }
+            HandoverStep::Freeze => {
+                self.mirror.as_mut()?.frozen = true;
+                self.append(&Command::Continue, out)
+            }
+            HandoverStep::Release => append(&Operation::Mirroring(Mirroring::Release), out),
+            HandoverStep::Resume => self.append(&Command::Continue, out),
+        }
+    }
+
+    pub(super) fn step_proposed(&mut self, outcome: Result<(u64, u64), Refusal>) {
+        if let Some(mirror) = &mut self.mirror
+            && let Some(step) = mirror.pending.take_if(|step| step.entry.is_none())
+        {
+            mirror.pending = outcome.ok().map(|entry| PendingStep { entry: Some(entry), ..step });
+        }
+    }
+
+    /// Follows each entry, given by index and term.
+    pub(super) fn step_applied(&mut self, entry: (u64, u64), cx: &GroupCx<'_>) {
+        if self.queue.custody() == Some(Custody::Released) {
+            self.retire_log();
+        }
+        let Some(mirror) = &mut self.mirror else { return };
+        let Some(step) = mirror.pending.take_if(|step| step.entry == Some(entry)) else { return };
+        // Not when it is appended: a release may be ahead of it, and what followed that would be confirmed and lost.
+        mirror.frozen &= !step.resumes;
+        if step.resumes && cx.role == Role::Leader && self.serves() {
+            // Sets the timers, and has the sessions resend what was refused.
+            self.role_changed(cx);
+        }
+        let _ = step.done.send(Reference::new(entry.0, step.position));
+    }
+
+    pub(super) fn retire_log(&self) {
+        self.mirror.iter().for_each(|mirror| mirror.retired.store(true, Ordering::SeqCst));
+    }
+
+    /// Ties bodies that are still in the log to this member.
+    pub(super) fn guard(&self, messages: &mut [Delivery], group: GroupId) {
+        let (Some(mirror), QueueKind::Classic) = (&self.mirror, self.kind()) else { return };
+        let (transport, mut log) = (&self.context.queue_transport, None);
+        for message in messages {
+            let Some(reference) = message.body.in_log() else { continue };
+            let new = || {
+                Arc::new(MemberLog { group, transport: Arc::clone(transport), retired: Arc::clone(&mirror.retired) })
+            };
+            message.body = Body::InStore(Arc::<MemberLog>::clone(log.get_or_insert_with(new)), reference.0);
+        }
+    }
+}
+
+fn append(operation: &Operation, out: &mut BatchBuilder) -> Option<u16> {
+    Encoder::for_group(out.effective()).encode_operation(operation, out).ok()
+}
+
+/// The log of one member. A delivery can wait for a slow client until that log is gone although its message is not, or
+/// until the queue is mirrored again and has another message under the same reference.
+struct MemberLog {
+    group: GroupId,
+    transport: Arc<QueueTransport>,
+    retired: Arc<AtomicBool>,
+}
+
+impl BodySource for MemberLog {
+    fn load(self: Arc<Self>, bodies: &mut [&mut Body]) {
+        for body in bodies.iter_mut() {
+            if let Body::InStore(_, reference) = **body {
+                **body = Body::InLog(Reference(reference), None);
+            }
+        }
+        let read = self.transport.entries.get().map(|entries| load(self.group, bodies, entries));
+        if read.is_none() || self.retired.load(Ordering::SeqCst) {
+            bodies.iter_mut().for_each(|body| **body = Body::Unreadable);
+        }
+    }
+}
+
+impl std::fmt::Debug for MemberLog {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("MemberLog").field(&self.group).finish()
+    }
+}
