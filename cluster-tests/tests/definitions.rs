@@ -148,8 +148,8 @@ fn the_definitions_of_a_node_of_rabbitmq_come_through() {
 }
 
 #[test]
-fn the_definitions_of_a_cluster_of_rabbitmq_come_through_without_its_mirroring() {
-    comes_through("definitions-3.10-cluster.json", &["ha"]);
+fn the_definitions_of_a_cluster_of_rabbitmq_come_through_with_its_mirroring() {
+    comes_through("definitions-3.10-cluster.json", &[]);
 }
 
 /// A document with one object of each kind.
@@ -308,7 +308,7 @@ fn what_rabbitmq_takes_is_taken_with_a_word_on_what_is_left_out() {
             }),
         ),
     );
-    for said in ["amq.gen-of-a-client", "amq.rabbitmq.log", "ha-mode", "shards-per-node", "x-consumer-timeout"] {
+    for said in ["amq.gen-of-a-client", "amq.rabbitmq.log", "ha-sync-*", "shards-per-node", "x-consumer-timeout"] {
         assert!(warnings.contains(said), "{said}:\n{warnings}");
     }
     assert!(

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use warren_cluster_tests::{Claim, Cluster, Program, Setup, Stop, warren_binary};
 
 /// Nodes with HTTP, with MQTT on the claim's AMQP ports, and with STOMP on its peer ports.
-fn start(count: usize, line: &str) -> (Cluster, Claim) {
+pub fn start(count: usize, line: &str) -> (Cluster, Claim) {
     let (mut cluster, ports) = (Setup::new().http().line(line).lay_out(count), Claim::new());
     for index in 0..count {
         cluster[index].configure(|text| format!("{text}mqtt.listeners.tcp.1 = 127.0.0.1:{}\n", ports.amqp(index)));
@@ -15,6 +15,11 @@ fn start(count: usize, line: &str) -> (Cluster, Claim) {
 }
 
 fn pass(cluster: &Cluster, claim: &Claim, nodes: &[usize], modules: &str) {
+    pass_package(cluster, claim, nodes, "gates", modules);
+}
+
+/// Runs the cases of some modules in a directory of `clients/python`.
+pub fn pass_package(cluster: &Cluster, claim: &Claim, nodes: &[usize], package: &str, modules: &str) {
     let describe = |&index: &usize| {
         let node = &cluster[index];
         let secret = format!("WARREN_ERLANG_COOKIE={}", node.secret());
@@ -26,7 +31,7 @@ fn pass(cluster: &Cluster, claim: &Claim, nodes: &[usize], modules: &str) {
     let ports: Vec<String> = nodes.iter().map(|index| cluster[*index].amqp_port().to_string()).collect();
     let nodes: Value = nodes.iter().map(describe).collect();
     Program::python("mqtt_suite.py")
-        .arg("--package", "gates")
+        .arg("--package", package)
         .arg("--ports", ports.join(","))
         .arg("--nodes", nodes)
         .arg("--modules", modules)

@@ -50,7 +50,7 @@ fn wait_ready(node: &Node, queue: &str, count: usize) {
     });
 }
 
-async fn set_failpoint(node: &Node, name: &str, action: &str) {
+pub async fn set_failpoint(node: &Node, name: &str, action: &str) {
     let mut service = MetaKv::connect(node.peer_address(), node.secret()).await.unwrap();
     service.failpoint(FailpointRequest { name: name.to_owned(), action: action.to_owned() }).await.unwrap();
 }

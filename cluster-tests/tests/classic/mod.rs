@@ -2,6 +2,7 @@
 
 mod arguments;
 mod backlog;
+mod mirrored;
 mod storage;
 
 use std::ops::Range;

@@ -2,6 +2,7 @@
 
 mod bindings;
 mod gates;
+mod mirroring;
 mod mqtt;
 mod operator;
 mod pipelines;
@@ -36,6 +37,9 @@ pub enum Workload {
     Delays,
     Deduplication,
     Groups,
+    Mirrored,
+    /// A classic queue gains and loses its mirrors, and may become a quorum queue.
+    Conversion,
     Redrive,
     /// A queue is paused and resumed.
     Resume,
@@ -62,6 +66,9 @@ impl Workload {
         Workload::Delays,
         Workload::Deduplication,
         Workload::Groups,
+        Workload::Mirrored,
+        Workload::Conversion,
+        Workload::Conversion,
         Workload::Redrive,
         Workload::Resume,
     ];
@@ -97,6 +104,8 @@ pub async fn start(world: Rc<World>) {
             Workload::Deduplication => gates::start_deduplication(world, name).await,
             Workload::Redrive => queue_actions::start_redrive(world, name).await,
             Workload::Resume => queue_actions::start_resume(world, name).await,
+            Workload::Mirrored => mirroring::start_mirrored(world, name).await,
+            Workload::Conversion => mirroring::start_conversion(world, name).await,
             Workload::Groups => gates::start_groups(world, name).await,
         }
     }

@@ -1,0 +1,149 @@
+//! Classic queues under an `ha-mode` policy: mirrored for good, or converted back and forth while messages flow.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use warren_broker::mirroring::ConvertError;
+use warren_broker::operations::Actor;
+use warren_broker::operations::policy::PolicySpec;
+use warren_broker::policy::Kind;
+use warren_metastore::records::QueueKind;
+
+use crate::clients::consumer::{self, Settlement};
+use crate::clients::{Queue, publisher};
+use crate::faults::Fault;
+use crate::health::Needs;
+use crate::ledger::{Ledger, Promises};
+use crate::losses::Loss;
+use crate::node;
+use crate::system::now;
+use crate::trace::{note, violation};
+use crate::world::{Attempt, Phase, World};
+
+/// Longer than a failed step rests, and than the repair of a half-added member takes.
+const SETTLE_TIMEOUT_MS: u64 = 140_000;
+
+/// Nothing excuses a loss, not even that of a disk.
+pub async fn start_mirrored(world: &Rc<World>, name: &str) {
+    if world.plan.upgrade.is_some() {
+        return super::queues::start(world, name, QueueKind::Classic).await;
+    }
+    if let Err(error) = set_policy(world, name, json!({"ha-mode": "all"})).await {
+        violation!("{name} cannot be mirrored: {error}");
+    }
+    // Every node has to know the policy before one of them declares the queue.
+    world.sleep(500..501).await;
+    start_clients(world, name, Vec::new(), Needs::Majority).await;
+}
+
+/// A conversion excuses nothing that a classic queue is not excused for.
+pub async fn start_conversion(world: &Rc<World>, name: &str) {
+    // On its way a queue has one member, and then two. Neither survives the loss of a disk.
+    if world.plan.faults.contains(&Fault::DiskLoss) {
+        return start_mirrored(world, name).await;
+    }
+    let queue =
+        start_clients(world, name, Loss::of_queue(QueueKind::Classic, None, &world.plan), Needs::AllNodes).await;
+    world.spawn_duty(convert(Rc::clone(world), queue));
+}
+
+async fn start_clients(world: &Rc<World>, name: &str, losses: Vec<Loss>, needs: Needs) -> Queue {
+    let mut queue = Queue::new(name, QueueKind::Classic, 1);
+    if world.one_in(4) {
+        queue = queue.with("x-single-active-consumer", true);
+    } else if world.one_in(4) {
+        queue = queue.with("x-max-length", 30_i64).with("x-overflow", "reject-publish");
+        queue.is_bounded = true;
+    }
+    let has_priorities = world.one_in(3);
+    if has_priorities {
+        queue = queue.with("x-max-priority", 9_i64);
+    }
+    queue.set_up(world).await;
+    let (refusal_is_final, needs) = (losses.is_empty(), Some(needs));
+    let promises =
+        Promises { losses, marks_redeliveries: true, keeps_order: true, has_priorities, refusal_is_final, needs };
+    let ledger = Ledger::open(world, name, promises);
+    publisher::spawn(world, &queue, &ledger);
+    consumer::spawn(world, &queue, &ledger, Settlement::Ack);
+    queue
+}
+
+async fn convert(world: Rc<World>, queue: Queue) {
+    let (name, mut is_mirrored) = (&queue.name, false);
+    while world.phase.get() <= Phase::Faults {
+        // A rush ends with a fault, which is to strike in the middle of the conversion.
+        let until = now() + world.number(300..4_000);
+        while now() < until && !world.is_rush() {
+            world.sleep(20..50).await;
+        }
+        let lead_ms = world.rush_ends_at.get().saturating_sub(now() + world.number(0..30 * world.plan.step_ms));
+        world.sleep(lead_ms..lead_ms + 1).await;
+        is_mirrored = !is_mirrored || world.one_in(4);
+        let definition = match world.number(0..3) {
+            _ if !is_mirrored => unmirrored(),
+            0 => json!({"ha-mode": "all"}),
+            1 => json!({"ha-mode": "exactly", "ha-params": world.number(1..4)}),
+            _ => json!({"ha-mode": "nodes", "ha-params": [node::name(world.any_node())]}),
+        };
+        let may_be_quorum = !queue.has("x-max-priority") && !queue.has("x-single-active-consumer");
+        let outcome = match may_be_quorum && world.one_in(40) {
+            true => ask_for_quorum(&world, name).await,
+            false => set_policy(&world, name, definition).await,
+        };
+        if let Err(error) = outcome {
+            note!("{name} is not converted: {error}");
+        }
+        world.sleep(350..400).await;
+    }
+    check_settles(&world, name).await;
+}
+
+/// Whatever the faults have interrupted, the queue ends up as its last policy says.
+async fn check_settles(world: &World, name: &str) {
+    let (members, definition) =
+        if world.one_in(2) { (0, unmirrored()) } else { (world.plan.nodes, json!({"ha-mode": "all"})) };
+    let deadline = now() + SETTLE_TIMEOUT_MS;
+    loop {
+        // Again each time, since a change that timed out may still be applied.
+        let _ = set_policy(world, name, definition.clone()).await;
+        world.sleep(1_000..2_000).await;
+        let queue =
+            world.nodes[world.any_node()].borrow().broker().and_then(|(broker, _)| broker.metadata().queue("/", name));
+        let state = queue.map(|queue| (queue.kind, queue.members.len(), queue.conversion()));
+        if matches!(state, Some((QueueKind::Quorum, 3.., _)))
+            || state == Some((QueueKind::Classic, members, Default::default()))
+        {
+            return;
+        }
+        if now() >= deadline {
+            return violation!("{name} is to have {members} members, but stays {state:?}");
+        }
+    }
+}
+
+/// No run reaches its limit.
+fn unmirrored() -> Value {
+    json!({"consumer-timeout": 3_600_000})
+}
+
+async fn set_policy(world: &World, name: &str, definition: Value) -> Attempt {
+    note!("{name} gets the policy {definition}");
+    let (pattern, apply_to) = (format!("^{name}$"), "queues".into());
+    let spec = PolicySpec { vhost: "/".into(), name: name.into(), pattern, apply_to, priority: 1, definition };
+    let set = world.operate(world.any_node(), |broker| async move {
+        broker.parameters().set_policy(&Actor::Operator, Kind::Policy, spec).await
+    });
+    set.await
+}
+
+async fn ask_for_quorum(world: &World, name: &str) -> Attempt {
+    note!("{name} is to become a quorum queue");
+    let name = name.to_owned();
+    let convert = world.operate(world.any_node(), |broker| async move {
+        let group = broker.metadata().queue("/", &name).ok_or(ConvertError::NotFound)?.group;
+        broker.replicas().convert_to_quorum(group, Duration::from_secs(2)).await
+    });
+    convert.await
+}

@@ -1,0 +1,1 @@
+"""Classic queues under an ha-mode policy."""

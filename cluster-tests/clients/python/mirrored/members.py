@@ -1,0 +1,44 @@
+"""The policy chooses the members, and the commands for replicas work on them."""
+
+import json
+
+from gates.clients import bodies
+from mqtt.case import Case, becomes, equal
+
+from mirrored.admin import NODES, await_members, failure, set_policy, view
+
+
+def test_members_follow_the_policy(case: Case) -> None:
+    set_policy(case, "nodes", ha_params=NODES[1:2])
+    case.queue(messages=3)
+    equal(view(case)["members"], NODES[1:2])
+    set_policy(case, "exactly", ha_params=2, ha_sync_mode="manual", ha_promote_on_failure="when-synced")
+    await_members(case, NODES)
+    equal(len(case.rows("quorum_status", "-p", case.vhost, "q")), 3)
+    case.ctl("transfer_leadership", "-p", case.vhost, "q", NODES[0])
+    becomes(lambda: view(case)["leader"], NODES[0])
+    set_policy(case, "nodes", ha_params=NODES[2:])
+    await_members(case, NODES[2:])
+    case.ctl("set_operator_policy", "-p", case.vhost, "more", ".*", '{"ha-mode": "all"}')
+    await_members(case, NODES)
+    equal(bodies(case, 3), ["0", "1", "2"])
+
+
+def test_leaders_are_rebalanced(case: Case) -> None:
+    set_policy(case)
+    for name in "abc":
+        case.queue(name)
+    case.ctl("rebalance", "classic", "--vhost-pattern", case.vhost)
+    becomes(lambda: sorted(case.queues("leader").values()), NODES)
+
+
+def test_keys_that_do_not_go_together_are_refused(case: Case) -> None:
+    for definition, words in [
+        ({"ha-mode": "some"}, "not a valid ha-mode"),
+        ({"ha-mode": "all", "ha-params": 2}, "no ha-params"),
+        ({"ha-mode": "exactly"}, "positive integer"),
+        ({"ha-mode": "exactly", "ha-params": 0}, "positive integer"),
+        ({"ha-mode": "nodes", "ha-params": [1]}, "node names"),
+        ({"ha-sync-mode": "automatic"}, "needs ha-mode"),
+    ]:
+        assert words in failure(case, "set_policy", "-p", case.vhost, "ha", ".*", json.dumps(definition)), definition
