@@ -1,5 +1,7 @@
 //! Tells a quorum queue when a restored message is due, whatever delay its headers asked for when it was published.
 //!
+//! Such a message is not deduplicated either: the queue may still know its key from before a purge.
+//!
 //! The time travels before the message's head, and the leader takes it off. Warren 0.2 would store it.
 
 use bytes::Bytes;

@@ -92,7 +92,8 @@ impl QuorumMachine {
                 return encoder.encode_publish(origin, attributes, head, body, out);
             }
             let asked = Directives::of(head).and_then(|directives| self.handling(&directives, cx)).unwrap_or_default();
-            let handling = Handling { not_before_ms: Some(due_at_ms).filter(|at| *at > 0), ..asked };
+            let handling =
+                Handling { not_before_ms: Some(due_at_ms).filter(|at| *at > 0), key: None, key_ttl_ms: None, ..asked };
             return encoder.encode_handled(origin, attributes, &handling, head, body, out);
         }
         if out.effective() >= MV4
