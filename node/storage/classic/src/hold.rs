@@ -1,6 +1,7 @@
 //! Keeps a queue's messages readable after their removal, for as long as the queue is being copied.
 //!
-//! Such a removal is written like any other, so a crash does not bring the message back. Only the index postpones it.
+//! Such a removal is written like any other, so a crash does not bring the message back. Only the index postpones it: it
+//! waits with the queue's newest hold, and then with the older ones. No hold keeps what was removed before it began.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,11 +15,11 @@ use crate::store::{Shared, Store};
 /// Blocks that are released under one lock of the index.
 const RELEASE_BLOCKS: usize = 4096;
 
-/// The holds on one queue.
-#[derive(Default)]
-pub(crate) struct Held {
-    holds: usize,
-    /// They cover the blocks that begin before this position.
+/// The holds on one queue, by ascending number.
+pub(crate) type Held = BTreeMap<u64, Postponed>;
+
+pub(crate) struct Postponed {
+    /// The hold covers the blocks that begin before this position.
     end: u64,
     /// The bits of removed messages, by their block's first position.
     removed: BTreeMap<u64, u64>,
@@ -28,24 +29,23 @@ pub(crate) struct Held {
 pub struct Hold {
     shared: Arc<Shared>,
     queue: GroupId,
+    number: u64,
 }
 
 impl Store {
-    /// Holds the messages that a queue has before the position `end`.
+    /// Holds the messages that a queue has. `end` is the position of its next one.
     pub fn hold(&self, queue: GroupId, end: u64) -> Hold {
         let index = &mut self.shared.state.lock().index;
         let held = index.held.entry(queue).or_default();
-        (held.holds, held.end) = (held.holds + 1, held.end.max(end));
-        Hold { shared: Arc::clone(&self.shared), queue }
+        let number = held.last_key_value().map_or(0, |(last, _)| last + 1);
+        held.insert(number, Postponed { end, removed: BTreeMap::new() });
+        Hold { shared: Arc::clone(&self.shared), queue, number }
     }
 }
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        if let Some(held) = self.shared.state.lock().index.held.get_mut(&self.queue) {
-            held.holds -= 1;
-        }
-        while self.shared.state.lock().index.release_some(self.queue) {}
+        while self.shared.state.lock().index.release_some(self.queue, self.number) {}
         self.shared.work.notify_one();
     }
 }
@@ -54,38 +54,42 @@ impl Index {
     /// If the block is held, notes that `bits` are removed and returns all such bits of it.
     #[inline]
     pub fn postpone(&mut self, queue: GroupId, first: u64, bits: u64) -> Option<u64> {
-        let held = self.held.get_mut(&queue).filter(|held| first < held.end)?;
-        let removed = held.removed.entry(first).or_default();
-        *removed |= bits;
-        Some(*removed)
+        let newest = self.held.get_mut(&queue)?.values_mut().rfind(|hold| first < hold.end)?;
+        *newest.removed.entry(first).or_default() |= bits;
+        self.postponed(queue, first)
     }
 
-    /// The messages of a block that only a hold keeps.
+    /// The messages of a block that only holds keep.
     pub fn postponed(&self, queue: GroupId, first: u64) -> Option<u64> {
-        self.held.get(&queue)?.removed.get(&first).copied()
+        self.held.get(&queue)?.values().filter_map(|hold| hold.removed.get(&first).copied()).reduce(|a, b| a | b)
     }
 
     /// Ends all holds, so that a store that closes counts only the messages of its queues.
     pub fn release_all(&mut self) {
-        self.held.values_mut().for_each(|held| held.holds = 0);
-        while let Some(queue) = self.held.keys().min().copied() {
-            self.release_some(queue);
+        for (queue, held) in std::mem::take(&mut self.held) {
+            self.remove_bits(queue, held.into_values().flat_map(|hold| hold.removed));
         }
     }
 
-    /// Carries out postponed removals unless the queue is still held. Returns whether to go on.
-    fn release_some(&mut self, queue: GroupId) -> bool {
-        if self.held.get(&queue).is_some_and(|held| held.holds > 0) {
-            return false;
+    /// Passes on some of a hold's removals, and ends it after the last. Returns whether to go on.
+    fn release_some(&mut self, queue: GroupId, number: u64) -> bool {
+        let Some(older) = self.held.get_mut(&queue) else { return false };
+        // Set aside, so that only older holds can postpone these removals again.
+        let mut rest = older.split_off(&number);
+        if let Some(mut own) = rest.remove(&number) {
+            self.remove_bits(queue, std::iter::from_fn(|| own.removed.pop_first()).take(RELEASE_BLOCKS));
+            rest.extend((!own.removed.is_empty()).then_some((number, own)));
         }
-        let Some(mut held) = self.held.remove(&queue) else { return false };
-        let blocks = std::iter::from_fn(|| held.removed.pop_first()).take(RELEASE_BLOCKS);
+        let has_more = rest.contains_key(&number);
+        rest.extend(self.held.remove(&queue).unwrap_or_default());
+        self.held.extend((!rest.is_empty()).then_some((queue, rest)));
+        has_more
+    }
+
+    fn remove_bits(&mut self, queue: GroupId, blocks: impl Iterator<Item = (u64, u64)>) {
         let positions = |(first, bits): (u64, u64)| {
             (0..BLOCK_SPAN).filter(move |at| bits >> at & 1 != 0).map(move |at| first + at..first + at + 1)
         };
         self.remove(queue, blocks.flat_map(positions));
-        let has_more = !held.removed.is_empty();
-        self.held.extend(has_more.then_some((queue, held)));
-        has_more
     }
 }

@@ -140,6 +140,7 @@ fn a_hold_keeps_removed_messages_readable_and_a_crash_does_not_bring_them_back()
     fixture.remove(2, |_| true);
     assert_eq!(Fixture::open(fixture.crash_image(), small()).positions(), [299]);
     fixture.check();
+    let _later = fixture.store.hold(GroupId(1), 300);
     drop(hold);
     assert_eq!(fixture.store.reader(GroupId(1)).read(0).unwrap(), None);
     assert_eq!(fixture.restart().positions(), [299]);
