@@ -234,7 +234,7 @@ async fn wrong_clock_behind_slow_link(world: &World) -> Attempt {
     };
     // Each change of a node's status restores the links.
     while world.nodes[FAR].borrow().broker().is_none() {
-        set_delay(250);
+        set_delay(180);
         sleep(Duration::from_millis(1)).await;
     }
     set_delay(world.plan.step_ms);
