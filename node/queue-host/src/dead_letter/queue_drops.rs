@@ -35,9 +35,10 @@ impl QueueDrops {
         }
     }
 
-    /// One queue's drops by reason.
-    pub fn of(&self, queue: GroupId) -> BTreeMap<&'static str, DropCount> {
-        self.0.lock().get(&queue).cloned().unwrap_or_default()
+    /// All drops, by queue and reason.
+    pub fn list(&self) -> Vec<(GroupId, &'static str, DropCount)> {
+        let queues = self.0.lock();
+        queues.iter().flat_map(|(queue, drops)| drops.iter().map(move |(why, count)| (*queue, *why, *count))).collect()
     }
 
     /// Forgets the queues that no longer exist.

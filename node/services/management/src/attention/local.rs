@@ -14,14 +14,14 @@ use warren_metastore::records::{Hold, QueueKind};
 use warren_proto::ids::GroupId;
 
 use super::rules::{Evidence, GROWTH_STEPS};
-use super::{FINDINGS, Finding, Problem};
+use super::{CONSUMED, FINDINGS, Finding, LED, MAY_BE_RETRY, Problem};
 use crate::queues::session_pid;
 use crate::stats::{Query, Row, ages, drops};
 
 /// How the queues of MQTT sessions are named.
 const SESSION_QUEUE_PREFIX: &str = "mqtt-subscription-";
 
-/// A row for each queue with findings.
+/// A row for each queue with findings or drops, and one for the node.
 pub async fn rows(broker: &Broker, query: &Query, led: &[(GroupId, QueueStats)]) -> Vec<Row> {
     let unread = led.iter().filter(|(_, stats)| stats.ready > 0 && stats.consumers.is_empty());
     let unread: Vec<GroupId> = unread.map(|(group, _)| *group).collect();
@@ -31,7 +31,6 @@ pub async fn rows(broker: &Broker, query: &Query, led: &[(GroupId, QueueStats)])
     let row = |(group, stats): &(GroupId, QueueStats)| {
         let queue = view.queue_of_group(*group)?;
         let head = heads.get(group).copied().unwrap_or_default();
-        let drops = drops(broker, *group).into_iter();
         let pause = queue.record().pause();
         let evidence = Evidence {
             stats,
@@ -39,9 +38,8 @@ pub async fn rows(broker: &Broker, query: &Query, led: &[(GroupId, QueueStats)])
             oldest: ages.get(group).copied(),
             has_dead_letters: head.is_dead_letter,
             paused_by: pause.is_paused().then_some(pause.user),
-            is_meant_to_hold: stats.messages() > 0 && is_meant_to_hold(broker, queue, stats, head),
+            is_meant_to_hold: is_meant_to_hold(queue, stats),
             ready_history: ready_history(broker, *group, query.thresholds.growing_for.into()),
-            drops: drops.map(|(why, count)| (why, count.messages, ages::seconds_since(count.last_at_ms))).collect(),
         };
         let finding = |(problem, reason)| {
             let consumer = evidence.stalled_consumer().filter(|_| problem == Problem::NotAcknowledging);
@@ -49,23 +47,46 @@ pub async fn rows(broker: &Broker, query: &Query, led: &[(GroupId, QueueStats)])
             Finding { messages: Some(stats.messages()), channel_pid, ..Finding::new(queue, problem, reason) }
         };
         let findings: Vec<Finding> = evidence.problems().into_iter().map(finding).collect();
-        (!findings.is_empty()).then(|| query.row(group.0.to_string(), json!({FINDINGS: findings})))
+        (!findings.is_empty()).then(|| {
+            let may_be_retry = stats.consumers.is_empty() && expires_into_exchange(broker, queue, head);
+            query.row(group.0.to_string(), json!({FINDINGS: findings, MAY_BE_RETRY: may_be_retry}))
+        })
     };
-    warren_env::blocking::in_place(|| led.iter().filter_map(row).collect())
+    warren_env::blocking::in_place(|| {
+        led.iter()
+            .filter_map(row)
+            .chain(drops::rows(broker, query, led))
+            .chain([node_row(broker, query, led)])
+            .collect()
+    })
 }
 
-/// Whether messages wait here by design: in a stream, for their time, for an MQTT client that is away, or to expire into
-/// a retry.
-fn is_meant_to_hold(broker: &Broker, queue: &QueueTarget, stats: &QueueStats, head: Head) -> bool {
-    let is_retry_queue = || {
-        let policy = merged(&broker.metadata().queue_policies(&queue.vhost, &queue.name, queue.kind));
-        let arguments = encoded(&queue.record().arguments);
-        let has = |key: &str| policy.contains_key(key) || arguments.get(format!("x-{key}")).is_some();
-        has("dead-letter-exchange") && (head.expires || has("message-ttl"))
-    };
+fn node_row(broker: &Broker, query: &Query, led: &[(GroupId, QueueStats)]) -> Row {
+    let led: Vec<u64> = led.iter().map(|(group, _)| group.0).collect();
+    let mut consumed = Vec::new();
+    for (subject, meter) in broker.stats().meters() {
+        if let Subject::Queue(group) = subject
+            && meter.get(Metric::Deliver) + meter.get(Metric::DeliverNoAck) > 0
+            && query.wants(&group.0.to_string())
+        {
+            consumed.push(group.0);
+        }
+    }
+    query.row(broker.name().to_owned(), json!({LED: led, CONSUMED: consumed}))
+}
+
+/// Whether messages wait here by design: in a stream, for their time, or for an MQTT client that is away.
+fn is_meant_to_hold(queue: &QueueTarget, stats: &QueueStats) -> bool {
     matches!(queue.kind, QueueKind::Stream | QueueKind::MqttQos0)
         || Hold::of_queue(&queue.name, queue.kind).is_some()
-        || (stats.consumers.is_empty() && (queue.name.starts_with(SESSION_QUEUE_PREFIX) || is_retry_queue()))
+        || (stats.consumers.is_empty() && queue.name.starts_with(SESSION_QUEUE_PREFIX))
+}
+
+fn expires_into_exchange(broker: &Broker, queue: &QueueTarget, head: Head) -> bool {
+    let policy = merged(&broker.metadata().queue_policies(&queue.vhost, &queue.name, queue.kind));
+    let arguments = encoded(&queue.record().arguments);
+    let has = |key: &str| policy.contains_key(key) || arguments.get(format!("x-{key}")).is_some();
+    has("dead-letter-exchange") && (head.expires || has("message-ttl"))
 }
 
 fn ready_history(broker: &Broker, queue: GroupId, window_s: u64) -> [u64; GROWTH_STEPS + 1] {

@@ -1,19 +1,17 @@
 //! What needs an operator's attention, and why.
 //!
-//! Each node judges the queues that it leads, so only findings travel. The node that asks adds the queues without a
-//! leader.
+//! Each node judges the queues that it leads. The node that asks adds drops, and the queues without a leader.
 
 mod local;
 mod rules;
+mod verdict;
 
 use std::cmp::Reverse;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use warren_metastore::projections::QueueTarget;
 
-use crate::queues::{self, QueueState};
 use crate::stats::{self, Kind, Query};
 use crate::{Listing, Process, Result};
 
@@ -21,12 +19,17 @@ pub(crate) use local::rows;
 
 /// The field of a queue's row that holds its findings.
 const FINDINGS: &str = "findings";
+/// The one that says whether the queue's messages expire into a dead-letter exchange while it has no consumer.
+const MAY_BE_RETRY: &str = "may_be_retry";
+/// The fields of a node's row: the queues that it leads, and those that have delivered to its consumers.
+const LED: &str = "led";
+const CONSUMED: &str = "consumed";
 
 /// What is wrong, the most urgent first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Problem {
-    /// Too few of the queue's nodes are up.
+    /// The queue has no leader.
     Unavailable,
     /// Messages left it unconsumed and reached no other queue.
     Dropping,
@@ -55,7 +58,7 @@ pub struct Finding {
     pub problem: Problem,
     /// The evidence, in a sentence or two.
     pub reason: String,
-    /// The queue's depth, unless it is unavailable.
+    /// The queue's depth, except for `Unavailable` and `Dropping`.
     pub messages: Option<u64>,
     /// The session of the consumer at fault.
     pub channel_pid: Option<String>,
@@ -121,23 +124,11 @@ pub async fn list(process: &dyn Process, scope: Scope<'_>, thresholds: Threshold
             (query, vhosts.flat_map(|vhost| vhost.queues().cloned()).collect())
         }
     };
-    let mut report = stats::gather(process, query).await?;
-    let judge = |queue: &Arc<QueueTarget>| {
-        let unavailable = |reason: &str| vec![Finding::new(queue, Problem::Unavailable, reason.to_owned())];
-        match queues::state(broker, queue) {
-            QueueState::Down => unavailable("Its node is down."),
-            QueueState::Minority => unavailable("Too few of its replicas are up to form a majority."),
-            QueueState::Running => {
-                let row = report.rows.remove(&queue.group.0.to_string());
-                let Some(Value::Array(found)) = row.and_then(|mut row| row.fields.remove(FINDINGS)) else {
-                    return Vec::new();
-                };
-                // One by one, since a newer node may know further problems.
-                found.into_iter().filter_map(|finding| serde_json::from_value(finding).ok()).collect()
-            }
-        }
-    };
-    let mut items: Vec<Finding> = warren_env::blocking::in_place(|| targets.iter().flat_map(judge).collect());
+    let report = stats::gather(process, query).await?;
+    let mut items: Vec<Finding> = warren_env::blocking::in_place(|| {
+        let verdict = verdict::Verdict::new(broker, &report, thresholds);
+        targets.iter().flat_map(|queue| verdict.on(queue)).collect()
+    });
     items.sort_by(|a, b| rank(a).cmp(&rank(b)));
     Ok(Listing { items, unresponsive: report.missing })
 }

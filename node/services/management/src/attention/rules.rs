@@ -6,6 +6,7 @@ use warren_broker::session::client_tag;
 
 use super::{Problem, Thresholds};
 use crate::stats::ages::{self, Age};
+use crate::stats::drops::Dropped;
 
 /// A backlog grows if it rose in each of this many parts of the window, so that one burst does not count.
 pub const GROWTH_STEPS: usize = 4;
@@ -23,15 +24,12 @@ pub struct Evidence<'a> {
     pub is_meant_to_hold: bool,
     /// Ready messages over the window of growth, oldest first.
     pub ready_history: [u64; GROWTH_STEPS + 1],
-    /// The reason, the number of messages, and the seconds since the last.
-    pub drops: Vec<(&'static str, u64, u64)>,
 }
 
 impl Evidence<'_> {
     /// Each problem with its reason.
     pub fn problems(&self) -> Vec<(Problem, String)> {
         let mut checks = vec![
-            (Problem::Dropping, self.dropping()),
             (Problem::NotAcknowledging, self.not_acknowledging()),
             (Problem::Paused, self.paused_by.as_ref().map(|user| format!("Deliveries were paused by {user}."))),
         ];
@@ -72,14 +70,6 @@ impl Evidence<'_> {
         })
     }
 
-    fn dropping(&self) -> Option<String> {
-        let recent = self.drops.iter().filter(|(_, _, ago)| *ago < u64::from(self.thresholds.dropped_within));
-        let sentence = |&(reason, messages, ago): &(&str, u64, u64)| {
-            format!("It dropped {} {}, the last {} ago.", counted(messages, "message"), why(reason), duration(ago))
-        };
-        Some(recent.map(sentence).collect::<Vec<_>>().join(" ")).filter(|text| !text.is_empty())
-    }
-
     fn growing(&self) -> Option<String> {
         let ([from, ..], now, window) = (self.ready_history, self.stats.ready, u64::from(self.thresholds.growing_for));
         let waits = self.oldest.is_none_or(|age| age.seconds >= window / GROWTH_WAIT_DIVISOR);
@@ -95,12 +85,23 @@ impl Evidence<'_> {
     }
 
     fn old(&self) -> Option<String> {
-        // An age counts from the publish, so it says nothing where publishers ask for delays.
-        let age = self.oldest.filter(|_| self.stats.gates.scheduled == 0)?;
+        // An age counts from the publish, so where publishers ask for delays it also takes a lasting backlog.
+        let age = self.oldest.filter(|_| self.stats.gates.scheduled == 0 || !self.ready_history.contains(&0))?;
         let bound = if age.is_lower_bound { "at least " } else { "" };
         (age.seconds >= u64::from(self.thresholds.older_than))
             .then(|| format!("Its oldest message has waited for {bound}{}.", duration(age.seconds)))
     }
+}
+
+/// A sentence for each reason with a recent drop.
+pub fn dropping(drops: &[Dropped], thresholds: Thresholds) -> Option<String> {
+    let sentence = |dropped: &Dropped| {
+        let ago = warren_env::time::since_epoch().as_secs().saturating_sub(dropped.last_at / 1000);
+        let (messages, why) = (counted(dropped.messages, "message"), why(&dropped.reason));
+        (ago < u64::from(thresholds.dropped_within))
+            .then(|| format!("It dropped {messages} {why}, the last {} ago.", duration(ago)))
+    };
+    Some(drops.iter().filter_map(sentence).collect::<Vec<_>>().join(" ")).filter(|text| !text.is_empty())
 }
 
 fn why(reason: &str) -> &'static str {
@@ -142,7 +143,6 @@ mod tests {
             paused_by: None,
             is_meant_to_hold: false,
             ready_history,
-            drops: Vec::new(),
         };
         evidence.growing().is_some()
     }

@@ -5,6 +5,7 @@
 
 pub(crate) mod ages;
 mod clients;
+pub(crate) mod drops;
 mod flows;
 mod node;
 mod queues;
@@ -24,7 +25,6 @@ use crate::{Code, Error, Process, Result, peers};
 
 pub use node::{PROCESS_LIMIT, client_sockets, link_key, silence_limit_s};
 pub use queues::consumer_capacity;
-pub(crate) use queues::drops;
 pub use reading::{CHURN, DEPTHS, IO_TIMES, MESSAGES, RESOURCES, Range, Ranges, Reading, TRAFFIC};
 
 /// The objects to report on, and what their rows are keyed by.
@@ -51,7 +51,7 @@ pub enum Kind {
     Sessions,
     /// Pairs among `channel_pid`, `exchange` and `queue`, selected by the key of either.
     Flows,
-    /// By the queue's key, with one field: `findings`.
+    /// Findings by the queue's key, and by each node's name the queues that it serves.
     Attention,
     /// By the queue's key, with one field: `publishers`.
     Publishers,
@@ -91,7 +91,7 @@ impl Query {
         Query { fields: Some(fields.iter().map(|field| (*field).to_owned()).collect()), ..self }
     }
 
-    fn wants(&self, key: &str) -> bool {
+    pub(crate) fn wants(&self, key: &str) -> bool {
         self.keys.as_ref().is_none_or(|keys| keys.contains(key))
     }
 
@@ -158,7 +158,7 @@ pub fn exchange_key(vhost: &str, name: &str) -> String {
 /// Asks all nodes at once.
 pub async fn gather(process: &dyn Process, query: Query) -> Result<Report> {
     let broker = process.broker()?;
-    let mut nodes = peers::all(broker);
+    let (mut nodes, kind) = (peers::all(broker), query.kind);
     let request = Request::default().with("query", serde_json::to_value(&query).map_err(Error::internal)?);
     let (mut replies, own) =
         tokio::join!(peers::ask::<Vec<Row>>(broker, &nodes, LOCAL_STATS, request), local(process, query));
@@ -168,6 +168,7 @@ pub async fn gather(process: &dyn Process, query: Query) -> Result<Report> {
     for mut row in replies.into_iter().flat_map(|(_, rows)| rows) {
         report.rows.entry(std::mem::take(&mut row.key)).or_default().merge(row);
     }
+    report.rows.values_mut().for_each(|row| drops::add_up(row, kind));
     Ok(report)
 }
 
@@ -208,6 +209,9 @@ async fn local(process: &dyn Process, query: Query) -> Result<Vec<Row>> {
             Kind::Nodes | Kind::Exchanges | Kind::Attention => Vec::new(),
         };
         rows.extend(heads);
+        if matches!(query.kind, Kind::Queues | Kind::QueueDetails) {
+            rows.extend(drops::rows(&broker, &query, &led));
+        }
         rows.extend(metered(&broker, &query));
         rows
     };

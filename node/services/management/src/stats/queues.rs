@@ -1,11 +1,9 @@
 //! Rows from the queues that this node leads.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 
 use serde_json::{Value, json};
 use warren_broker::Broker;
-use warren_broker::clock::to_wall;
-use warren_broker::dead_letter::DropCount;
 use warren_broker::field_json::encoded;
 use warren_broker::policy::merged;
 use warren_broker::queue::protocol::{ConsumerStats, QueueStats};
@@ -15,7 +13,7 @@ use warren_metastore::records::QueueKind;
 use warren_proto::ids::GroupId;
 use warren_queues::quorum::{DelayedRetry, RetryOn};
 
-use super::{DEPTHS, Kind, Query, Reading, Row, ages};
+use super::{DEPTHS, Query, Reading, Row, ages};
 use crate::queues::{ConsumerInfo, QueueCounts, session_pid};
 
 /// Samples that a consumer capacity covers, beside the present: one minute.
@@ -45,25 +43,14 @@ pub fn counts(broker: &Broker, query: &Query, led: &Led) -> Vec<Row> {
         let exclusive = stats.consumers.iter().find(|consumer| consumer.exclusive);
         counts["exclusive_consumer_tag"] =
             exclusive.map(|consumer| ConsumerInfo::new(broker, "", consumer).consumer_tag).into();
-        let drops = drops(broker, *group);
-        counts["messages_dropped"] = drops.values().map(|count| count.messages).sum::<u64>().into();
-        if query.kind == Kind::QueueDetails {
-            let view = |(reason, count): (&str, DropCount)| json!({"reason": reason, "messages": count.messages, "last_at": to_wall(count.last_at_ms)});
-            counts["drops"] = drops.into_iter().map(view).collect();
-        }
+        // The asking node adds up the drops of all nodes.
+        counts["messages_dropped"] = 0.into();
         counts["node"] = broker.name().into();
         // The asking node may have no member, and then does not know who votes.
         counts["state"] = json!(crate::queues::state(broker, queue));
         Some(query.row(group.0.to_string(), counts))
     };
     led.iter().filter_map(row).collect()
-}
-
-/// What a queue dropped on this node, by reason.
-pub(crate) fn drops(broker: &Broker, queue: GroupId) -> BTreeMap<&'static str, DropCount> {
-    let mut drops = broker.dead_letters().queue_drops().of(queue);
-    drops.extend(broker.queue_transport().mailboxes().drops(queue).map(|count| ("slow_subscriber", count)));
-    drops
 }
 
 fn delayed_retry(retry: DelayedRetry) -> Value {

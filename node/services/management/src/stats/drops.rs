@@ -1,0 +1,54 @@
+//! The messages that queues dropped. Every node reports those of its time as leader, as readings, so that they add up.
+
+use serde::Serialize;
+use serde_json::json;
+use warren_broker::Broker;
+use warren_broker::clock::to_wall;
+use warren_broker::dead_letter::DropCount;
+use warren_broker::queue::protocol::QueueStats;
+use warren_proto::ids::GroupId;
+
+use super::{Kind, Query, Reading, Row};
+
+/// A reading's name is this and the reason.
+const PREFIX: &str = "dropped:";
+
+/// One queue's drops for one reason.
+#[derive(Debug, Serialize)]
+pub struct Dropped {
+    pub reason: String,
+    pub messages: u64,
+    /// Milliseconds since the Unix epoch.
+    pub last_at: u64,
+}
+
+pub fn rows(broker: &Broker, query: &Query, led: &[(GroupId, QueueStats)]) -> Vec<Row> {
+    let mailboxes = broker.queue_transport().mailboxes();
+    let slow = led.iter().filter_map(|(group, _)| Some((*group, "slow_subscriber", mailboxes.drops(*group)?)));
+    let row = |(group, reason, count): (GroupId, &str, DropCount)| {
+        let key = Some(group.0.to_string()).filter(|key| query.wants(key))?;
+        let changed_at = to_wall(count.last_at_ms) / 1000;
+        let reading = Reading { value: count.messages, changed_at, ..Reading::default() };
+        Some(Row { key, readings: [(format!("{PREFIX}{reason}"), reading)].into(), ..Row::default() })
+    };
+    broker.dead_letters().queue_drops().list().into_iter().chain(slow).filter_map(row).collect()
+}
+
+/// The drops in a queue's merged row.
+pub fn of(row: &Row) -> Vec<Dropped> {
+    let dropped = |(name, reading): (&String, &Reading)| {
+        let reason = name.strip_prefix(PREFIX)?.to_owned();
+        Some(Dropped { reason, messages: reading.value, last_at: reading.changed_at.saturating_mul(1000) })
+    };
+    row.readings.iter().filter_map(dropped).collect()
+}
+
+/// Fills in a merged row's `messages_dropped`, if the queue's leader reported that field.
+pub fn add_up(row: &mut Row, kind: Kind) {
+    let drops = of(row);
+    let Some(total) = row.fields.get_mut("messages_dropped") else { return };
+    *total = drops.iter().map(|dropped| dropped.messages).sum::<u64>().into();
+    if kind == Kind::QueueDetails {
+        row.fields.insert("drops".to_owned(), json!(drops));
+    }
+}
