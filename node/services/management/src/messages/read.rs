@@ -121,7 +121,8 @@ fn view(
     behind: u64,
     rendering: Rendering,
 ) -> Result<Value> {
-    let message = Message::parse(container).map_err(Error::internal)?.into_amqp091();
+    let message = Message::parse(container).map_err(Error::internal)?;
+    let (is_dead_letter, message) = (message.is_dead_lettered(), message.into_amqp091());
     let mut block = BytesMut::new();
     let counts = DeliveryCounts { acquired: acquired.into(), failed: (failed > 0).then_some(failed.into()) };
     message.write_delivered_properties(counts, &mut block);
@@ -131,7 +132,7 @@ fn view(
         Ok(text) if !rendering.base64 => ("string", text[..text.floor_char_boundary(rendering.truncate)].to_owned()),
         _ => ("base64", BASE64_STANDARD.encode(&body[..body.len().min(rendering.truncate)])),
     };
-    Ok(json!({
+    let mut view = json!({
         "exchange": message.exchange(),
         "routing_key": message.routing_key_lossy(),
         "redelivered": redelivered,
@@ -140,5 +141,9 @@ fn view(
         "payload": payload,
         "payload_bytes": body.len(),
         "payload_encoding": encoding,
-    }))
+    });
+    if !is_dead_letter && view["properties"]["headers"].get("x-death").is_some() {
+        view["deaths_from_publisher"] = true.into();
+    }
+    Ok(view)
 }
