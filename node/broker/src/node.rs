@@ -309,7 +309,7 @@ impl Broker {
     }
 
     /// Tells the messages that a local queue has from those that it will get: see [`QueueHosts::upcoming_id`].
-    pub async fn upcoming_message_id(&self, queue: &QueueTarget) -> Option<u64> {
+    pub async fn upcoming_message_id(&self, queue: &QueueTarget) -> Option<(u64, bool)> {
         self.hosts.upcoming_id(queue.group).await
     }
 

@@ -69,8 +69,18 @@ def written_by_hand(site: Site) -> None:
     site.await_depth(queue, 0)
     site.run("messages", "import", queue, "--restart-ttl", given=old)
     same(site.export(queue), [line])
+
+
+def nothing_is_dropped_silently(site: Site) -> None:
+    twins = '{"payload": "a", "properties": {"headers": {"x-deduplication-header": "k"}}}\n' * 2
+    site.run("messages", "import", site.declare("once", "quorum", message_deduplication=True), given=twins)
+    assert site.depth("once") == 2
     full = site.declare("full", "classic", max_length=1, overflow="reject-publish")
-    site.run("messages", "import", full, given=text, status=REFUSED, says="length limit")
+    site.run("messages", "import", full, "--allow-overflow", given=twins, status=REFUSED, says="rejects")
+    ring = site.declare("ring", "quorum", max_length=1)
+    site.run("messages", "import", ring, given=twins, status=REFUSED, says="--allow-overflow")
+    assert site.depth(ring) == 0
+    site.run("messages", "import", ring, "--allow-overflow", given=twins)
 
 
 def run(site: Site) -> None:
@@ -79,3 +89,4 @@ def run(site: Site) -> None:
     for kind in ("classic", "quorum"):
         one_moment(site, kind)
     written_by_hand(site)
+    nothing_is_dropped_silently(site)

@@ -44,6 +44,17 @@ def restore_parts(site: Site) -> None:
     assert saved and [line["payload"] for line in site.export("quorum")] == ["new", *saved, "bound"]
     site.http("GET", "queues/%2F/classic", 404)
 
+    site.channel.queue_purge("quorum")
+    site.run("backup", "restore", backup, "--queue", "quorum", status=1, says="--again")
+    site.run("backup", "restore", backup, "--queue", "quorum", "--again")
+    assert site.depth("quorum") == len(saved)
+
+    # A queue that cannot take its messages holds up no other.
+    site.channel.queue_delete("quorum")
+    site.declare("quorum", "quorum", max_length=1)
+    site.run("backup", "restore", backup, status=REFUSED, says="length limit")
+    assert (site.depth("quorum"), site.depth("classic")) == (0, len(saved))
+
 
 def without_the_flag(site: Site) -> None:
     site.run("backup", "create", site.files / "backup", status=REFUSED, says="warren_0.3.0")

@@ -60,10 +60,11 @@ impl QueueHosts {
     }
 
     /// An [id](Listed::id) above those of all confirmed messages, and not above that of any later publish.
-    pub async fn upcoming_id(&self, group: GroupId) -> Option<u64> {
+    /// Also whether it is one of a Raft log.
+    pub async fn upcoming_id(&self, group: GroupId) -> Option<(u64, bool)> {
         match self.classic.upcoming_position(group) {
-            Some(position) => Some(position),
-            None => Some(Reference::new(self.quorum.read_index(group).await.ok()? + 1, 0).0),
+            Some(position) => Some((position, false)),
+            None => Some((Reference::new(self.quorum.read_index(group).await.ok()? + 1, 0).0, true)),
         }
     }
 }
@@ -92,7 +93,11 @@ impl Scan {
                 messages.push((listed, container));
             }
         }
-        Ok(messages)
+        match &self.content {
+            // The member is gone. A successor may have other messages under the same references.
+            Content::Log { pinned: Some(pinned), .. } if Arc::weak_count(pinned) == 0 => Err(Unreadable),
+            Content::Log { .. } | Content::Store { .. } => Ok(messages),
+        }
     }
 
     /// The messages of one read from storage.

@@ -53,6 +53,7 @@ impl Archive {
     pub(crate) fn verify_queues(&self, queues: &[QueueEntry], progress: &Progress) -> Result<()> {
         progress.begin("verifying", queues.len(), None);
         self.definitions()?;
+        self.manifest.warnings.iter().for_each(|warning| progress.warn(warning.clone()));
         let verify = |name: &str, summary| {
             self.read(name, summary, &mut |_, page| {
                 progress.add(0, page.len())?;

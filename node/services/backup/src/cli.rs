@@ -200,7 +200,7 @@ impl<C: Command> Invocation<C> {
         if !quiet {
             tell(&format!("{verb} {} in {:.1} s", counts(&status), started.elapsed().as_secs_f64()));
             if let count @ 1.. = status.queues_restored_before {
-                tell(&format!("{count} queues had this backup already. To fill a queue again, delete it first."));
+                tell(&format!("{count} queues had this backup already"));
             }
         }
         Ok(warnings.len())
@@ -210,6 +210,10 @@ impl<C: Command> Invocation<C> {
 fn warnings(status: &Status) -> Vec<String> {
     let counted = [
         (status.more_warnings as u64, "more warnings are not shown"),
+        (
+            status.revived,
+            "dead letters had not reached their targets, and are ready again in the queues that they died in",
+        ),
         (status.expired, "messages were past their time to live and expire at once; --restart-ttl keeps such messages"),
     ];
     let counted = counted.into_iter().filter(|(count, _)| *count > 0).map(|(count, text)| format!("{count} {text}"));

@@ -1,5 +1,9 @@
 //! Copies a running cluster into a directory.
+//!
+//! Queues are read in turns, a page each. The first round fixes each queue's moment, so the moments lie close together
+//! however long the queues are, and few messages can move from one queue to another in between.
 
+use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io::Write;
 use std::num::NonZeroU32;
@@ -11,7 +15,7 @@ use warren_management::Code;
 use crate::error::at;
 use crate::format::manifest::{self, CHECKSUM, DEFINITIONS, FORMAT, MANIFEST, Manifest, QueueEntry, RECORDS};
 use crate::format::pages::Summary;
-use crate::protocol::{Operation, Purpose, retry};
+use crate::protocol::{Cursor, Operation, Purpose, retry};
 use crate::{Error, Link, Progress, QueueName, Result};
 
 /// A file is synced in steps of this size. One long sync at its end would stall a node that shares the disk.
@@ -77,26 +81,18 @@ impl Backup<'_> {
     fn write(&self, definitions: File, manifest: &mut Manifest) -> Result<()> {
         self.copy_metadata(definitions, manifest)?;
         self.progress.begin("copying", manifest.queues.len(), self.options.rate);
-        for (number, entry) in (1..).zip(&mut manifest.queues) {
-            entry.number = number;
-            let queue = QueueName::from(&*entry);
-            match retry(|| self.copy_queue(entry)) {
-                Ok(()) => {}
-                // It was deleted before its turn, so it had no messages at its moment.
-                Err(error) if error.code() == Code::NotFound => {}
-                Err(error) if !error.is_transient() => return Err(error.of(&queue)),
-                Err(error) if !self.options.skip_unavailable => {
-                    return Err(Error::Unavailable(error.of(&queue).into()));
-                }
-                Err(error) => {
-                    // If the node itself is gone, all queues would be skipped.
-                    self.link.ask(Operation::Survey)?;
-                    self.progress.warn(format!("the backup lacks the messages of {queue}: {error}"));
-                    entry.skipped = Some(error.to_string());
-                }
-            }
-            self.progress.update(|status| status.queues_done += 1);
+        (1..).zip(&mut manifest.queues).for_each(|(number, entry)| entry.number = number);
+        let mut copies: Vec<QueueCopy> =
+            manifest.queues.iter().map(|entry| QueueCopy::new(self.directory, entry)).collect();
+        let copied = self.copy_in_turns(&mut copies).and_then(|()| {
+            manifest.queues.iter_mut().zip(&mut copies).try_for_each(|(entry, copy)| self.finish(entry, copy))
+        });
+        for copy in copies {
+            copy.cursor.into_iter().for_each(|cursor| drop(self.link.ask(Operation::Close(cursor))));
+            manifest.warnings.extend(copy.warnings);
         }
+        copied?;
+        manifest.warnings.iter().for_each(|warning| self.progress.warn(warning.clone()));
         manifest.finished = now();
         let text = serde_json::to_vec_pretty(manifest).map_err(warren_management::Error::internal)?;
         self.write_durably(MANIFEST, &text)?;
@@ -106,6 +102,10 @@ impl Backup<'_> {
     fn copy_metadata(&self, mut definitions: File, manifest: &mut Manifest) -> Result<()> {
         let (path, mut records) = (self.directory.join(DEFINITIONS), PageFile::new(self.directory.join(RECORDS)));
         self.link.scan(Operation::Catalog, &mut |reply| {
+            if reply.stale && !self.options.skip_unavailable {
+                return Err(Error::Unavailable(Error::StaleMetadata.into()));
+            }
+            manifest.warnings.extend(reply.stale.then(|| Error::StaleMetadata.to_string()));
             definitions.write_all(reply.definitions.as_bytes()).map_err(at(&path))?;
             manifest.definitions_crc32c =
                 crc32c::crc32c_append(manifest.definitions_crc32c, reply.definitions.as_bytes());
@@ -116,25 +116,72 @@ impl Backup<'_> {
         definitions.sync_all().map_err(at(&path))
     }
 
-    /// A copy that is interrupted leaves nothing: the next attempt is as of another moment.
-    fn copy_queue(&self, entry: &mut QueueEntry) -> Result<()> {
-        let (mut file, mut messages) = (PageFile::new(self.directory.join(entry.file_name())), 0);
-        entry.copied = now();
-        let queue = QueueName::from(&*entry);
-        let scan = Operation::Scan { queue: queue.clone(), purpose: Purpose::Backup };
-        let copied = self.link.scan(scan, &mut |reply| {
-            file.append(&reply.page)?;
-            reply.notices.iter().for_each(|notice| self.progress.warn(format!("{queue}: {notice}")));
-            messages += reply.messages;
-            self.progress.add(reply.messages, reply.page.len())
-        });
-        if copied.is_err() {
-            let _ = fs::remove_file(&file.path);
-            self.progress.update(|status| status.messages -= messages);
-            return copied;
+    /// Leaves a copy incomplete if its queue cannot be read, so that the others do not wait for it.
+    fn copy_in_turns(&self, copies: &mut [QueueCopy]) -> Result<()> {
+        let mut turns: VecDeque<&mut QueueCopy> = copies.iter_mut().collect();
+        while let Some(copy) = turns.pop_front() {
+            match self.copy_page(copy) {
+                Ok(()) if !copy.is_complete => turns.push_back(copy),
+                Err(error) if !error.is_transient() && error.code() != Code::NotFound => {
+                    return Err(error.of(&copy.queue));
+                }
+                Ok(()) | Err(_) => {}
+            }
         }
-        (entry.file, entry.messages) = (file.finish()?, messages);
         Ok(())
+    }
+
+    fn copy_page(&self, copy: &mut QueueCopy) -> Result<()> {
+        let operation = copy.cursor.take().map(Operation::Read).unwrap_or_else(|| {
+            copy.moment = now();
+            Operation::Scan { queue: copy.queue.clone(), purpose: Purpose::Backup }
+        });
+        let reply = self.link.ask(operation)?;
+        (copy.cursor, copy.is_complete) = (reply.cursor, reply.cursor.is_none());
+        copy.file.append(&reply.page)?;
+        copy.messages += reply.messages;
+        copy.warnings.extend(reply.notices.iter().map(|notice| format!("{}: {notice}", copy.queue)));
+        self.progress.update(|status| status.queues_done += usize::from(copy.is_complete));
+        self.progress.add(reply.messages, reply.page.len())
+    }
+
+    /// Enters a copy in the manifest. One that is incomplete starts anew, as of a later moment.
+    fn finish(&self, entry: &mut QueueEntry, copy: &mut QueueCopy) -> Result<()> {
+        // A node that is down may have thousands of queues, and pauses for each would add up.
+        let is_patient = !self.options.skip_unavailable || copy.messages > 0;
+        let mut attempt = || {
+            self.discard_incomplete(entry, copy);
+            while !copy.is_complete {
+                self.copy_page(copy)?;
+            }
+            Ok(())
+        };
+        match if is_patient { retry(attempt) } else { attempt() } {
+            Ok(()) => {}
+            // It was deleted, so it has no messages at this moment.
+            Err(error) if error.code() == Code::NotFound => self.progress.update(|status| status.queues_done += 1),
+            Err(error) if !error.is_transient() => return Err(error.of(&copy.queue)),
+            Err(error) if !self.options.skip_unavailable => {
+                return Err(Error::Unavailable(error.of(&copy.queue).into()));
+            }
+            Err(error) => {
+                // If the node itself is gone, all queues would be skipped.
+                self.link.ask(Operation::Survey)?;
+                self.progress.warn(format!("the backup lacks the messages of {}: {error}", copy.queue));
+                entry.skipped = Some(error.to_string());
+            }
+        }
+        self.discard_incomplete(entry, copy);
+        (entry.file, entry.messages, entry.copied) = (copy.file.finish()?, copy.messages, copy.moment.clone());
+        Ok(())
+    }
+
+    fn discard_incomplete(&self, entry: &QueueEntry, copy: &mut QueueCopy) {
+        if !copy.is_complete {
+            let _ = fs::remove_file(&copy.file.path);
+            self.progress.update(|status| status.messages -= copy.messages);
+            *copy = QueueCopy::new(self.directory, entry);
+        }
     }
 
     fn write_durably(&self, name: &str, content: &[u8]) -> Result<()> {
@@ -145,36 +192,62 @@ impl Backup<'_> {
     }
 }
 
-/// A file that is created with its first page.
+/// One queue while it is copied.
+#[derive(Default)]
+struct QueueCopy {
+    queue: QueueName,
+    file: PageFile,
+    moment: String,
+    cursor: Option<Cursor>,
+    messages: u64,
+    warnings: Vec<String>,
+    is_complete: bool,
+}
+
+impl QueueCopy {
+    fn new(directory: &Path, entry: &QueueEntry) -> Self {
+        QueueCopy { queue: entry.into(), file: PageFile::new(directory.join(entry.file_name())), ..Self::default() }
+    }
+}
+
+/// A file that is created with its first page. It is closed between pages, since there may be more queues than descriptors.
+#[derive(Default)]
 struct PageFile {
     path: PathBuf,
-    file: Option<File>,
     summary: Summary,
 }
 
 impl PageFile {
     fn new(path: PathBuf) -> Self {
-        PageFile { path, file: None, summary: Summary::default() }
+        PageFile { path, summary: Summary::default() }
+    }
+
+    fn open(&self) -> Result<File> {
+        match self.summary.pages {
+            0 => create_private(&self.path),
+            _ => File::options().append(true).open(&self.path).map_err(at(&self.path)),
+        }
     }
 
     fn append(&mut self, page: &[u8]) -> Result<()> {
-        let file = match &mut self.file {
-            _ if page.is_empty() => return Ok(()),
-            Some(file) => file,
-            vacant => vacant.insert(create_private(&self.path)?),
-        };
+        if page.is_empty() {
+            return Ok(());
+        }
+        let mut file = self.open()?;
         // Some network file systems report no size at all.
         if warren_files::free_space(&self.path).is_ok_and(|free| (1..RESERVE_BYTES + page.len() as u64).contains(&free))
         {
             return Err(Error::DiskFull { path: self.path.clone() });
         }
         let steps = self.summary.bytes / SYNC_BYTES;
-        self.summary.write(file, page).map_err(at(&self.path))?;
+        self.summary.write(&mut file, page).map_err(at(&self.path))?;
         if self.summary.bytes / SYNC_BYTES > steps { file.sync_data().map_err(at(&self.path)) } else { Ok(()) }
     }
 
-    fn finish(self) -> Result<Summary> {
-        self.file.as_ref().map_or(Ok(()), File::sync_all).map_err(at(&self.path))?;
+    fn finish(&self) -> Result<Summary> {
+        if self.summary.pages > 0 {
+            self.open()?.sync_all().map_err(at(&self.path))?;
+        }
         Ok(self.summary)
     }
 }

@@ -36,7 +36,7 @@ pub enum Error {
     NotEmpty { path: PathBuf },
     #[error("the disk of {path} is nearly full")]
     DiskFull { path: PathBuf },
-    #[error("{0}; --skip-unavailable leaves such queues out")]
+    #[error("{0}; --skip-unavailable backs up what can be read")]
     Unavailable(Box<Error>),
     #[error("the backup has no {0}")]
     QueueNotInBackup(QueueName),
@@ -52,8 +52,14 @@ pub enum Error {
     WrongType { queue: QueueName, found: &'static str, expected: String },
     #[error("it was deleted, or another backup was restored into it, while this restore ran")]
     Superseded,
-    #[error("the queue is full and rejects messages: raise its length limit")]
+    #[error("the queue is at its length limit, and rejects messages")]
     Rejected,
+    #[error(
+        "the messages would exceed the queue's length limit: consume some, lift the limit with a policy of a higher priority, or let the queue drop or reject them with --allow-overflow"
+    )]
+    OverLimit,
+    #[error("the metadata has no majority, so recent queues and definitions may be missing")]
+    StaleMetadata,
     #[error("the queue did not confirm the messages in time")]
     Unconfirmed,
     #[error("the queue has no reachable leader")]

@@ -16,6 +16,8 @@ use crate::{Archive, CreateOptions, Error, Link, Node, Progress, Reply, Request,
 
 /// Exports and imports that run at a time. Each has a thread and a page.
 const MAX_TRANSFERS: usize = 8;
+/// Those of them that only administrators get.
+const RESERVED_TRANSFERS: usize = 2;
 /// Ended jobs that are remembered.
 const MAX_JOBS: usize = 100;
 const MAX_NAME: usize = 100;
@@ -92,8 +94,11 @@ impl Node {
         self,
         work: impl FnOnce(&dyn Link) -> Result<()> + Send + 'static,
     ) -> Result<impl Future<Output = Result<()>> + Send + 'static> {
-        let permit =
-            Arc::clone(&self.broker.service::<Jobs>().transfers).try_acquire_owned().map_err(|_| Error::Busy)?;
+        let transfers = Arc::clone(&self.broker.service::<Jobs>().transfers);
+        if transfers.available_permits() <= RESERVED_TRANSFERS && self.actor.require_administrator().is_err() {
+            return Err(Error::Busy);
+        }
+        let permit = transfers.try_acquire_owned().map_err(|_| Error::Busy)?;
         let (link, (done, outcome)) =
             (Local { node: self, runtime: Handle::current(), fills: None }, oneshot::channel());
         let run = move || {

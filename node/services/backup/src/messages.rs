@@ -6,7 +6,7 @@ use prost::Message as _;
 
 use crate::format::line::{self, Line};
 use crate::format::page::{ITEM_BYTES, PAGE_BYTES, Page};
-use crate::protocol::{Operation, Purpose};
+use crate::protocol::{Admission, Operation, Purpose};
 use crate::{Error, Link, Progress, QueueName, Result};
 
 /// How to import.
@@ -18,6 +18,9 @@ pub struct ImportOptions {
     /// Gives each message its whole time to live again
     #[arg(long)]
     pub restart_ttl: bool,
+    /// Lets a queue drop or reject what exceeds its length limit
+    #[arg(long)]
+    pub allow_overflow: bool,
 }
 
 /// Writes the lines of one queue.
@@ -76,7 +79,8 @@ pub fn import(
     progress: &Progress,
 ) -> Result<()> {
     progress.begin("importing", 0, None);
-    let operation = Operation::Import { queue: queue.clone(), restart_ttl: options.restart_ttl };
+    let admission = Admission { restart_ttl: options.restart_ttl, allow_overflow: options.allow_overflow };
+    let operation = Operation::Import { queue: queue.clone(), admission };
     let send = |page: Page| link.send(&operation, &page.encode_to_vec().into(), progress).map(drop);
     let imported = link.logged("import", queue, progress, &mut || {
         let (mut page, mut bytes, mut number, mut read) = (Page::default(), 0, 0, 0);

@@ -29,6 +29,8 @@ pub struct Status {
     pub bytes: u64,
     /// Messages that were published with no time left to live.
     pub expired: u64,
+    /// Messages that were on their way to a dead-letter exchange, and are ready again.
+    pub revived: u64,
     /// Whether it waits for a resource alarm to end.
     pub blocked: bool,
     /// What was left out, in all phases.

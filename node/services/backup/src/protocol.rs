@@ -53,13 +53,20 @@ pub enum Purpose {
     Export,
 }
 
+/// How restored and imported messages enter a queue.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub struct Admission {
+    pub restart_ttl: bool,
+    pub allow_overflow: bool,
+}
+
 /// One page of a queue's file.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Put {
     pub queue: QueueName,
     pub backup: u64,
     pub number: u64,
-    pub restart_ttl: bool,
+    pub admission: Admission,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -80,6 +87,7 @@ pub enum Operation {
         backup: u64,
         queues: Vec<QueueEntry>,
         append: bool,
+        again: bool,
     },
     /// Imports the definitions that stand in place of the page.
     Define,
@@ -88,6 +96,7 @@ pub enum Operation {
     /// Notes that the queues are being restored, and asks how many pages they have.
     Begin {
         backup: u64,
+        again: bool,
         queues: Vec<QueueEntry>,
     },
     /// Gives a queue a page unless it has it.
@@ -100,7 +109,7 @@ pub enum Operation {
     },
     Import {
         queue: QueueName,
-        restart_ttl: bool,
+        admission: Admission,
     },
     /// Has the node log a tool's start or end.
     Log {
@@ -109,6 +118,15 @@ pub enum Operation {
         outcome: String,
         messages: u64,
     },
+}
+
+/// Where the restore of a queue goes on.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub struct Start {
+    /// The pages that it was given before.
+    pub pages: u64,
+    /// The messages that it has now, if it was given any.
+    pub depth: Option<u64>,
 }
 
 /// A request to a node.
@@ -133,11 +151,15 @@ pub struct Reply {
     pub(crate) messages: u64,
     /// Those of them whose time to live was over.
     pub(crate) expired: u64,
+    /// Those that were on their way to a dead-letter exchange, and are ready again.
+    pub(crate) revived: u64,
     /// A resource alarm is in effect, and nothing was done.
     pub(crate) blocked: bool,
+    /// The catalog is from a node that may be behind.
+    pub(crate) stale: bool,
     pub(crate) definitions: String,
     pub(crate) queues: Vec<QueueEntry>,
-    pub(crate) pages: Vec<u64>,
+    pub(crate) starts: Vec<Start>,
     pub(crate) users: Vec<String>,
     pub(crate) vhosts: Vec<String>,
     pub(crate) notices: Vec<String>,
@@ -203,7 +225,10 @@ impl dyn Link + '_ {
             let reply = self.call(Request::new(operation.clone(), page.clone()))?;
             progress.update(|status| status.blocked = reply.blocked);
             if !reply.blocked {
-                progress.update(|status| status.expired += reply.expired);
+                progress.update(|status| {
+                    status.expired += reply.expired;
+                    status.revived += reply.revived;
+                });
                 return progress.add(reply.messages, page.len()).map(|()| reply);
             }
             progress.add(0, 0)?;

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::definitions::Definitions;
 use crate::format::manifest::{QueueEntry, RECORDS};
-use crate::protocol::{Operation, Put, retry};
+use crate::protocol::{Admission, Operation, Put, Start, retry};
 use crate::{Archive, Error, Link, Progress, QueueName, Result};
 
 /// Queues that are filled at a time.
@@ -29,9 +29,15 @@ pub struct RestoreOptions {
     /// Also fills queues that already have messages
     #[arg(long)]
     pub append: bool,
+    /// Starts from the beginning in queues that have had this backup before
+    #[arg(long)]
+    pub again: bool,
     /// Gives each message its whole time to live again
     #[arg(long)]
     pub restart_ttl: bool,
+    /// Lets a queue drop or reject what exceeds its length limit
+    #[arg(long)]
+    pub allow_overflow: bool,
     /// Megabytes per second, at most
     #[arg(long, value_name = "MB")]
     pub rate: Option<NonZeroU32>,
@@ -40,7 +46,7 @@ pub struct RestoreOptions {
 /// Restores a backup. The cluster is not changed until the files are verified and all queues can take them.
 pub fn restore(link: &dyn Link, directory: &Path, options: &RestoreOptions, progress: &Progress) -> Result<()> {
     let archive = Archive::open(directory)?;
-    let restore = Restore { link, backup: archive.manifest.id, archive, options, progress };
+    let restore = Restore { link, backup: archive.manifest.id, archive, options, progress, failure: Mutex::default() };
     link.logged("restore", &directory.display(), progress, &mut || restore.run())
 }
 
@@ -50,6 +56,8 @@ struct Restore<'a> {
     backup: u64,
     options: &'a RestoreOptions,
     progress: &'a Progress,
+    /// That of the first queue that could not be filled.
+    failure: Mutex<Option<Error>>,
 }
 
 impl Restore<'_> {
@@ -58,7 +66,7 @@ impl Restore<'_> {
         let (definitions, queues) = self.select()?;
         self.archive.verify_queues(&queues, progress)?;
         for some in queues.chunks(QUEUES_PER_REQUEST) {
-            link.ask(Operation::Check { backup, queues: some.to_vec(), append: options.append })?;
+            link.ask(Operation::Check { backup, queues: some.to_vec(), append: options.append, again: options.again })?;
         }
 
         progress.begin("restoring", queues.len(), options.rate);
@@ -70,7 +78,9 @@ impl Restore<'_> {
         // All queues are noted before any is filled: a repeat must not refuse one for the dead letters of another.
         let mut work = Vec::new();
         for some in queues.chunks(QUEUES_PER_REQUEST) {
-            work.extend(some.iter().zip(retry(|| link.ask(Operation::Begin { backup, queues: some.to_vec() }))?.pages));
+            work.extend(some.iter().zip(
+                retry(|| link.ask(Operation::Begin { backup, again: options.again, queues: some.to_vec() }))?.starts,
+            ));
         }
         // A stream must get nothing else before its own messages, so it is bound only afterwards.
         self.fill_all(work.extract_if(.., |(queue, _)| queue.is_stream()).collect())?;
@@ -84,7 +94,7 @@ impl Restore<'_> {
                 retry(|| link.send(&records, &page, progress)).map(drop)
             })?;
         }
-        self.define(&steps.links)
+        self.failure.lock().take().map_or_else(|| self.define(&steps.links), Err)
     }
 
     fn select(&self) -> Result<(Definitions, Vec<QueueEntry>)> {
@@ -114,25 +124,49 @@ impl Restore<'_> {
 
     /// Fills queues, each from the page that stands beside it. The last goes first, since a backup has the queues that
     /// dead-letter before their targets.
-    fn fill_all(&self, work: Vec<(&QueueEntry, u64)>) -> Result<()> {
+    fn fill_all(&self, work: Vec<(&QueueEntry, Start)>) -> Result<()> {
         let work = Mutex::new(work);
         let worker = |_| {
             std::iter::from_fn(|| work.lock().pop())
-                .try_for_each(|(entry, from)| self.fill(entry, from).map_err(|error| error.of(&entry.into())))
+                .try_for_each(|(entry, from)| {
+                    self.fill(entry, from).or_else(|error| self.go_on_after(error.of(&entry.into())))
+                })
                 .inspect_err(|_| work.lock().clear())
         };
         warren_env::blocking::map_in_parallel((0..CONCURRENT_QUEUES).collect(), worker).into_iter().collect()
     }
 
-    fn fill(&self, entry: &QueueEntry, from: u64) -> Result<()> {
-        if from < entry.file.pages {
-            self.archive.read(&entry.file_name(), entry.file, &mut |number, page| {
-                let (backup, restart_ttl) = (self.backup, self.options.restart_ttl);
-                let put = Operation::Put(Put { queue: entry.into(), backup, number, restart_ttl });
-                if number < from { Ok(()) } else { retry(|| self.link.send(&put, &page, self.progress)).map(drop) }
+    /// One queue's failure keeps no other from being filled, unless the restore is cancelled or its node is gone.
+    fn go_on_after(&self, error: Error) -> Result<()> {
+        if self.progress.add(0, 0).is_err() || self.link.ask(Operation::Survey).is_err() {
+            return Err(error);
+        }
+        match &mut *self.failure.lock() {
+            Some(_) => self.progress.warn(error.to_string()),
+            first => *first = Some(error),
+        }
+        Ok(())
+    }
+
+    fn fill(&self, entry: &QueueEntry, from: Start) -> Result<()> {
+        let (queue, file, mut given) = (QueueName::from(entry), entry.file_name(), 0);
+        let admission =
+            Admission { restart_ttl: self.options.restart_ttl, allow_overflow: self.options.allow_overflow };
+        if from.pages < entry.file.pages {
+            self.archive.read(&file, entry.file, &mut |number, page| {
+                if number < from.pages {
+                    given += self.archive.decode(&file, page)?.messages.len() as u64;
+                    return Ok(());
+                }
+                let put = Operation::Put(Put { queue: queue.clone(), backup: self.backup, number, admission });
+                retry(|| self.link.send(&put, &page, self.progress)).map(drop)
             })?;
-        } else if from > 0 {
+        } else if from.pages > 0 {
+            given = entry.messages;
             self.progress.update(|status| status.queues_restored_before += 1);
+        }
+        if let Some(depth) = from.depth.filter(|depth| *depth < given) {
+            self.progress.warn(format!("{queue} had {depth} of the {given} messages that were restored before: unless the others were consumed, purge it and use --again"));
         }
         self.progress.update(|status| status.queues_done += 1);
         Ok(())

@@ -38,13 +38,15 @@ pub fn routes() -> Vec<Route> {
             "vhost:string?",
             "queue:string?",
             "append:boolean?",
+            "again:boolean?",
+            "allow_overflow:boolean?",
             "restart_ttl:boolean?",
             "rate:integer?",
         ]),
         Route::new("DELETE /backups/{name}/job", Administrator, "Cancel a backup's job", cancel),
         Route::new("GET /queues/{vhost}/{queue}/export", Management, "Download all messages as JSON Lines", export),
         Route::new("POST /queues/{vhost}/{queue}/import", Administrator, "Put JSON Lines into a queue", import)
-            .query(&["restart_ttl:boolean?"]),
+            .query(&["restart_ttl:boolean?", "allow_overflow:boolean?"]),
         Route::new("GET /quarantine/export", Administrator, "Download this node's quarantined messages", salvage)
             .query(&["all:boolean?"]),
     ]
@@ -115,7 +117,8 @@ async fn import(call: Call) -> Result {
             "a resource alarm blocks publishers",
         ));
     }
-    let options = ImportOptions { skip: 0, restart_ttl: call.flag("restart_ttl")? };
+    let options =
+        ImportOptions { skip: 0, restart_ttl: call.flag("restart_ttl")?, allow_overflow: call.flag("allow_overflow")? };
     let watched = Arc::new(Progress::default());
     let progress = Arc::clone(&watched);
     let importing = node(&call).transfer(move |link| {

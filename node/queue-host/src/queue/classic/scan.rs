@@ -4,13 +4,24 @@ use warren_proto::ids::GroupId;
 use warren_queues::{Inventory, Listed, Standing};
 
 use super::ClassicHost;
+use super::queue::{Phase, State};
 use crate::queue::scan::Content;
+
+impl State {
+    /// A frozen queue may have handed over already, and its group then has the newer messages.
+    fn serves(&self) -> bool {
+        matches!(self.phase, Phase::Running | Phase::Retired)
+    }
+}
 
 impl ClassicHost {
     pub(in crate::queue) fn scan(&self, group: GroupId) -> Option<(Inventory, Content)> {
         let queue = self.get(group)?;
         // One lock covers the list and the hold, so that nothing is removed in between.
         let (state, mut all) = (queue.state.lock(), Inventory::default());
+        if !state.serves() {
+            return None;
+        }
         let dead = |(&id, &size)| Listed { id, size, standing: Standing::Dead, ..Listed::default() };
         all.extend(state.dead_lettering.iter().map(dead));
         state.machine.list_into(&mut all);
@@ -20,6 +31,8 @@ impl ClassicHost {
     }
 
     pub(in crate::queue) fn upcoming_position(&self, group: GroupId) -> Option<u64> {
-        Some(self.get(group)?.state.lock().machine.upcoming_position())
+        let queue = self.get(group)?;
+        let state = queue.state.lock();
+        state.serves().then(|| state.machine.upcoming_position())
     }
 }

@@ -23,6 +23,8 @@ pub struct Manifest {
     pub warren_version: String,
     pub started: String,
     pub finished: String,
+    /// What the backup is known to lack, besides skipped queues.
+    pub warnings: Vec<String>,
     pub definitions_crc32c: u32,
     pub records: Summary,
     /// In the order in which they were copied.

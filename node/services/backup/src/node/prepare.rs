@@ -17,6 +17,7 @@ use warren_proto::message::Message;
 use super::Node;
 use crate::format::manifest::QueueEntry;
 use crate::format::page::{Page, Retained};
+use crate::protocol::Start;
 use crate::{Error, QueueName, Reply};
 
 /// An MQTT session's encoded flows when it has none: a packet identifier and three empty lists.
@@ -37,7 +38,7 @@ impl Node {
         Ok(progress.filter(|progress| progress.backup == backup))
     }
 
-    pub(super) async fn check(&self, backup: u64, queues: &[QueueEntry], append: bool) -> Result<()> {
+    pub(super) async fn check(&self, backup: u64, queues: &[QueueEntry], append: bool, again: bool) -> Result<()> {
         self.fence().await?;
         for entry in queues.iter().filter(|entry| entry.file.pages > 0) {
             let queue = QueueName::from(entry);
@@ -45,7 +46,7 @@ impl Node {
             if entry.is_stream() != (target.kind == QueueKind::Stream) || target.kind == QueueKind::MqttQos0 {
                 return Err(Error::WrongType { queue, found: target.kind.name(), expected: entry.kind.clone() }.into());
             }
-            if self.progress(&queue, backup)?.is_some() {
+            if !again && self.progress(&queue, backup)?.is_some() {
                 continue;
             }
             match self.broker.queue_stats(&target, QUEUE_TIMEOUT).await?.messages() {
@@ -86,14 +87,19 @@ impl Node {
         Ok(())
     }
 
-    pub(super) async fn begin(&self, backup: u64, queues: &[QueueEntry]) -> Result<Reply> {
+    pub(super) async fn begin(&self, backup: u64, queues: &[QueueEntry], again: bool) -> Result<Reply> {
         self.fence().await?;
-        let (mut pages, mut writes) = (Vec::new(), Vec::new());
+        let (mut starts, mut writes) = (Vec::new(), Vec::new());
         for entry in queues {
             let queue = QueueName::from(entry);
             let begin = RestoreProgress::begin(&self.broker.metadata().tree(), &queue.vhost, &queue.name, backup);
-            let progress = self.progress(&queue, backup)?;
-            pages.push(progress.map_or(0, |progress| progress.pages));
+            let progress = self.progress(&queue, backup)?.filter(|_| !again);
+            let mut start = Start { pages: progress.map_or(0, |progress| progress.pages), depth: None };
+            if start.pages > 0 && !entry.is_stream() {
+                let stats = self.broker.queue_stats(&*self.target(&queue).await?, QUEUE_TIMEOUT).await;
+                start.depth = stats.ok().map(|stats| stats.messages());
+            }
+            starts.push(start);
             if progress.is_some() || entry.file.pages == 0 && !entry.paused {
                 continue;
             }
@@ -113,7 +119,7 @@ impl Node {
             writes.push((begin, 0));
         }
         self.write(writes).await?;
-        Ok(Reply { pages, ..Reply::default() })
+        Ok(Reply { starts, ..Reply::default() })
     }
 
     /// What the cluster has is newer than the backup, and stays.

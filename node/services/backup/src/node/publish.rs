@@ -3,36 +3,42 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use warren_broker::node::QUEUE_TIMEOUT;
 use warren_broker::queue::due;
 use warren_broker::session::confirms::Cause;
 use warren_broker::session::registry::Sessions;
-use warren_broker::{Attributes, QueuedMessage, Session, SessionEvent, clock};
+use warren_broker::{Attributes, QueuedMessage, Session, SessionEvent, clock, policy};
 use warren_management::Result;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::message::Message;
 use warren_proto::message::directives::Directives;
+use warren_proto::table::FieldTable;
+use warren_queues::classic::Config;
 use warren_queues::stream::frame_head;
 
 use super::Node;
 use crate::format::line;
 use crate::format::page::{Item, Page, State};
+use crate::protocol::Admission;
 use crate::{Error, QueueName, Reply};
 
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(60);
+/// Some 4,000 years from now. A line may have any time, and the queue must be able to add to it.
+const LATEST_DUE_MS: u64 = 1 << 47;
 const TICK: Duration = Duration::from_millis(100);
 /// Bytes of one request to the queue: about what one read of a client's socket yields. A quorum queue reads a whole log
 /// entry for each delivery from it.
 const REQUEST_BYTES: usize = 128 << 10;
 
 impl Node {
-    pub(super) async fn import(&self, queue: &QueueName, page: Page, restart_ttl: bool) -> Result<Reply> {
+    pub(super) async fn import(&self, queue: &QueueName, page: Page, admission: Admission) -> Result<Reply> {
         let (target, limit) = (self.target(queue).await?, self.max_message_size);
         let body_size = |item: &Item| line::message(item).map_or(item.content.len(), |message| message.body_size());
         let large = page.messages.iter().filter(|item| item.content.len() > limit).map(body_size).max();
         match large {
             Some(size) if size > limit => Err(Error::TooLarge { size, limit }.into()),
-            _ => self.publish_items(&target, &page.messages, restart_ttl).await,
+            _ => self.publish_items(&target, &page.messages, admission).await,
         }
     }
 
@@ -40,16 +46,42 @@ impl Node {
         &self,
         target: &Arc<QueueTarget>,
         items: &[Item],
-        restart_ttl: bool,
+        admission: Admission,
     ) -> Result<Reply> {
         let now_ms = warren_env::time::wall_ms();
-        let messages: Vec<_> =
-            items.iter().map(|item| queued(item, target.kind, now_ms, restart_ttl)).collect::<Result<_, _>>()?;
+        let messages: Vec<_> = items
+            .iter()
+            .map(|item| queued(item, target.kind, now_ms, admission.restart_ttl))
+            .collect::<Result<_, _>>()?;
         let expires =
             |message: &&QueuedMessage| message.attributes.ttl_ms == Some(0) && target.kind != QueueKind::Stream;
         let expired = messages.iter().filter(expires).count() as u64;
+        let is_holding = target.record().holds_for().is_some();
+        let revived = items.iter().filter(|item| item.state() == State::Dead && !is_holding).count() as u64;
+        if !admission.allow_overflow && target.kind != QueueKind::Stream {
+            self.check_length_limit(target, &messages).await?;
+        }
         self.publish(target, messages).await?;
-        Ok(Reply { messages: items.len() as u64, expired, ..Reply::default() })
+        Ok(Reply { messages: items.len() as u64, expired, revived, ..Reply::default() })
+    }
+
+    /// A queue at its limit confirms what it drops. Even a faithful copy can exceed the limit, since the messages that
+    /// consumers held did not count.
+    async fn check_length_limit(&self, target: &QueueTarget, messages: &[QueuedMessage]) -> Result<()> {
+        let arguments = FieldTable::decode_bare(&target.record().arguments).unwrap_or_default();
+        let policies = self.broker.metadata().queue_policies(&target.vhost, &target.name, target.kind);
+        // Both queue types read these two settings alike.
+        let Config { max_length, max_length_bytes, .. } =
+            policy::classic_config(&arguments, &policy::merged(&policies));
+        if messages.is_empty() || max_length.or(max_length_bytes).is_none() {
+            return Ok(());
+        }
+        let has = self.broker.queue_stats(target, QUEUE_TIMEOUT).await?;
+        let count = has.ready + has.delayed + has.dead + messages.len() as u64;
+        let added: usize = messages.iter().map(|message| message.body.len()).sum();
+        let bytes = has.ready_bytes + has.delayed_bytes + has.dead_bytes + added as u64;
+        let fits = max_length.is_none_or(|limit| count <= limit) && max_length_bytes.is_none_or(|limit| bytes <= limit);
+        if fits { Ok(()) } else { Err(Error::OverLimit.into()) }
     }
 
     pub(super) async fn publish(&self, target: &Arc<QueueTarget>, messages: Vec<QueuedMessage>) -> Result<(), Error> {
@@ -99,11 +131,14 @@ fn queued(item: &Item, kind: QueueKind, now_ms: u64, restart_ttl: bool) -> Resul
     // A delayed message's time to live starts when it is due, however late that is noticed.
     let left_ms = |at: u64| at.saturating_sub(item.due_at.unwrap_or(now_ms));
     let ttl_ms = item.expires_at.filter(|_| !restart_ttl).map(left_ms).or_else(|| message.expiration_ms());
-    let asks_for_delay =
-        |asked: Directives<'_>| asked.queue_delay_ms(|| now_ms).or(asked.exchange_delay_ms()).is_some();
-    let has_waited = || item.state() != State::Unknown && Directives::of(&head).is_some_and(asks_for_delay);
-    if kind == QueueKind::Quorum && (item.due_at.is_some() || has_waited()) {
-        head = due::prefix(item.due_at.map_or(0, |at| clock::from_wall(at.min(1 << 47))), &head);
+    if kind == QueueKind::Quorum {
+        let asked = Directives::of(message.head()).unwrap_or_default();
+        let delay_ms = asked.queue_delay_ms(|| now_ms);
+        let due_at = item.due_at.or(delay_ms.filter(|_| item.state() == State::Unknown).map(|ms| now_ms + ms));
+        let has_waited = item.state() != State::Unknown && delay_ms.or(asked.exchange_delay_ms()).is_some();
+        if due_at.is_some() || has_waited || asked.key().is_some() {
+            head = due::prefix(due_at.map_or(0, |at| clock::from_wall(at.min(LATEST_DUE_MS))), &head);
+        }
     }
     let attributes = Attributes { delivery_count: item.delivery_count, priority: message.priority(), ttl_ms };
     Ok(QueuedMessage { head, body: message.body().clone(), attributes })

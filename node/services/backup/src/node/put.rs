@@ -67,7 +67,7 @@ impl Node {
             if turn.take() != Some(stored) {
                 page.messages = self.take_over(&target, stored, page.messages).await?;
             }
-            self.publish_items(&target, &page.messages, put.restart_ttl).await?
+            self.publish_items(&target, &page.messages, put.admission).await?
         };
         if warren_raft::failpoint::is_set("restore.count") {
             return Err(Error::Unconfirmed.into());
@@ -80,9 +80,8 @@ impl Node {
 
     /// The progress for a page that this node begins at the queue's present end.
     async fn at_end(&self, target: &QueueTarget, progress: RestoreProgress) -> Result<RestoreProgress> {
-        let replicated = self.broker.queues().has_group(target.group);
         let id = tokio::time::timeout(QUEUE_TIMEOUT, self.broker.upcoming_message_id(target)).await;
-        let first_id = id.ok().flatten().ok_or(Error::NoLeader)?;
+        let (first_id, replicated) = id.ok().flatten().ok_or(Error::NoLeader)?;
         Ok(RestoreProgress { node: Some(self.broker.me().0), first_id, replicated, ..progress })
     }
 

@@ -62,11 +62,10 @@ impl Scans {
 impl Node {
     pub(super) async fn open_catalog(&self) -> Result<Reply> {
         // Without a majority, what this node knows is the best that can still be saved.
-        if self.broker.metadata().has_majority() {
-            self.fence().await?;
-        }
-        let charge = self.admit(Purpose::Backup)?;
-        self.advance(Open { source: Source::Catalog(catalog::read(Arc::clone(&self.broker))?), charge }).await
+        let is_current = self.broker.metadata().has_majority() && self.fence().await.is_ok();
+        let (charge, source) =
+            (self.admit(Purpose::Backup)?, Source::Catalog(catalog::read(Arc::clone(&self.broker))?));
+        Ok(Reply { stale: !is_current, ..self.advance(Open { source, charge }).await? })
     }
 
     pub(super) async fn open_scan(&self, queue: &QueueName, purpose: Purpose) -> Result<Reply> {
@@ -76,7 +75,7 @@ impl Node {
             QueueKind::Stream => self.scan_stream(&target).await?,
             QueueKind::Classic | QueueKind::Quorum => {
                 let scan = self.scan_queue(&target).await?;
-                charge.set(PAGE_BYTES + scan.inventory().memory());
+                charge.set(charge.bytes() + scan.inventory().memory());
                 Source::Queue(Box::new(scan))
             }
         };
@@ -111,10 +110,11 @@ impl Node {
         let (scans, budget) = (self.broker.service::<Scans>(), self.broker.sessions().budget());
         budget.check_room("a copy of a queue")?;
         let memory = scans.memory.get_or_init(|| Meter::new(budget.forwarding.limit()));
-        if purpose == Purpose::Export && memory.is_spent() {
-            Err(Error::Busy.into())
-        } else {
-            Ok(memory.charge(PAGE_BYTES))
+        match purpose {
+            // It has all queues open, and reads one page at a time.
+            Purpose::Backup => Ok(memory.charge(0)),
+            Purpose::Export if memory.is_spent() => Err(Error::Busy.into()),
+            Purpose::Export => Ok(memory.charge(PAGE_BYTES)),
         }
     }
 
