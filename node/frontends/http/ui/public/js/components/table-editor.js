@@ -2,7 +2,7 @@
 
 import { textOrJson } from "../format.js";
 import { html, keyed, render } from "../vendor.js";
-import { button } from "./display.js";
+import { note } from "./display.js";
 import { picker, valueOf } from "./fields.js";
 
 /** @typedef {{key: string, text: string, type: string}} Entry */
@@ -29,6 +29,7 @@ const parse = ({ key, text, type }) => {
 export class TableEditor {
   #element = Object.assign(document.createElement("fieldset"), { className: "field" });
   #label;
+  #help;
   /** @type {Entry[]} */
   #entries;
   /** @type {Shortcuts} */
@@ -37,14 +38,20 @@ export class TableEditor {
   /**
    * @param {string} label
    * @param {Api.Table} initial
+   * @param {(key: string) => string | undefined} [help] Explains a key.
    */
-  constructor(label, initial = {}) {
+  constructor(label, initial = {}, help) {
+    this.#help = help;
     this.#label = label;
     this.#entries = Object.entries(initial).map(([key, value]) => ({
       key,
       text: textOrJson(value),
       type: SCALAR_TYPES.includes(typeof value) ? typeof value : "JSON",
     }));
+  }
+
+  keys() {
+    return this.#entries.map(({ key }) => key).filter(Boolean);
   }
 
   /** Throws if a key is missing or repeated, or a value does not have its type. @returns {Api.Table} */
@@ -62,7 +69,12 @@ export class TableEditor {
   view(shortcuts = this.#shortcuts) {
     this.#shortcuts = shortcuts;
     const unused = Object.keys(shortcuts).filter((key) => !this.#entries.some((entry) => entry.key === key));
-    const buttons = ["", ...unused].map((key) => button(key || "+ Add", () => this.#add(key)));
+    const buttons = ["", ...unused].map(
+      (key) =>
+        html`<button type="button" title=${this.#help?.(key) ?? ""} @click=${() => this.#add(key)}>
+          ${key || "+ Add"}
+        </button>`,
+    );
     const rows = this.#entries.map((entry) => keyed(entry, this.#row(entry)));
     render(
       html`<legend>${this.#label}</legend>
@@ -82,7 +94,10 @@ export class TableEditor {
   /** @param {Entry} entry */
   #row(entry) {
     /** @type {(part: keyof Entry) => (event: Event) => void} */
-    const update = (part) => (event) => (entry[part] = valueOf(event));
+    const update = (part) => (event) => {
+      entry[part] = valueOf(event);
+      this.view();
+    };
     const remove = () => {
       this.#entries = this.#entries.filter((other) => other !== entry);
       this.view();
@@ -92,6 +107,7 @@ export class TableEditor {
       <input aria-label="Value" placeholder="value" value=${entry.text} @input=${update("text")} />
       ${picker("Value type", [...SCALAR_TYPES, "JSON"], entry.type, (type) => (entry.type = type))}
       <button type="button" aria-label="Remove" @click=${remove}>×</button>
+      ${note(this.#help?.(entry.key))}
     </div>`;
   }
 }

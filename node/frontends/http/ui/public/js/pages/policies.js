@@ -4,11 +4,13 @@ import { create, get, path, put, scoped } from "../api.js";
 import { actionsColumn, numberColumn, pairsColumn, textColumn, VHOST } from "../components/columns.js";
 import { deleteButton, openForm } from "../components/dialog.js";
 import { button, card, code, heading, when } from "../components/display.js";
-import { inline, input, nameField, select, vhostField } from "../components/fields.js";
+import { formValues, inline, input, nameField, select, vhostField } from "../components/fields.js";
 import { TableEditor } from "../components/table-editor.js";
 import { table } from "../components/table.js";
 import { hasRole } from "../session.js";
+import { PolicyPreview } from "./policy-preview.js";
 import { OPERATOR_POLICY_KEYS, POLICY_KEYS } from "./queue-settings.js";
+import { settingHelp } from "./setting-help.js";
 
 /** @typedef {{title: string, noun: string, collection: string, writer: Role, targets: string[], keys: Record<string, string>}} Kind */
 
@@ -36,9 +38,10 @@ const KINDS = [
 
 /** @type {(kind: Kind, policy?: Api.Policy) => void} */
 const edit = (kind, policy) => {
-  const editor = new TableEditor("Definition", policy?.definition);
+  const editor = new TableEditor("Definition", policy?.definition, settingHelp);
+  const preview = new PolicyPreview();
   const target = policy?.["apply-to"] ?? kind.targets[0];
-  openForm({
+  const form = openForm({
     title: `${policy ? "Edit" : "Add"} ${kind.noun}`,
     verb: "Save",
     fields: () => [
@@ -48,6 +51,7 @@ const edit = (kind, policy) => {
         required: !policy,
         hint: "A regular expression that names must match.",
       }),
+      preview.element,
       inline(
         select("applyTo", "Apply to", [...new Set([...kind.targets, target])], target),
         input("priority", "Priority", { type: "number", value: policy?.priority ?? 0 }),
@@ -62,6 +66,16 @@ const edit = (kind, policy) => {
         definition: editor.value(),
       }),
   });
+  const updatePreview = () => {
+    const { vhost, name, pattern, applyTo, priority } = formValues(form);
+    const definition = Object.fromEntries(editor.keys().map((key) => [key, true]));
+    const operator = kind.collection === "operator-policies";
+    const draft = { name, pattern, "apply-to": applyTo, priority: Number(priority), definition, operator };
+    preview.update(vhost, pattern || policy ? draft : null);
+  };
+  // Clicks add and remove keys.
+  for (const event of ["input", "click"]) form.addEventListener(event, updatePreview);
+  updatePreview();
 };
 
 /** @type {(kind: Kind) => Column<Api.Policy>[]} */

@@ -44,7 +44,13 @@ export const QUEUE_TYPES = Object.keys(BY_TYPE);
 export const queueArguments = (type) =>
   Object.fromEntries(Object.entries(BY_TYPE[type] ?? COMMON).map(([key, kind]) => [`x-${key}`, kind]));
 
-export const OPERATOR_POLICY_KEYS = { ...LIMITS, ...RETRIES, ...CACHE, "target-group-size": "number" };
+export const OPERATOR_POLICY_KEYS = {
+  ...LIMITS,
+  ...RETRIES,
+  ...CACHE,
+  "target-group-size": "number",
+  "protected-from-deletion": "boolean",
+};
 
 export const POLICY_KEYS = {
   ...OPERATOR_POLICY_KEYS,
