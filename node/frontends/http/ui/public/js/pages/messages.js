@@ -2,13 +2,13 @@
 
 import { get, path, post } from "../api.js";
 import { openForm } from "../components/dialog.js";
-import { badge, card, empty, facts, note, notice, pairs, when } from "../components/display.js";
+import { empty, note, notice, when } from "../components/display.js";
 import { checkbox, inline, input, select, textarea } from "../components/fields.js";
+import { MAX_SHOWN_BYTES, messageCard } from "../components/message.js";
 import { TableEditor } from "../components/table-editor.js";
-import { bytes } from "../format.js";
+import { count } from "../format.js";
 import { html } from "../vendor.js";
 
-const MAX_SHOWN_BYTES = 50_000;
 const PROPERTIES = {
   content_type: "string",
   content_encoding: "string",
@@ -30,7 +30,7 @@ const ACK_MODES = Object.entries({
 });
 
 const encodingField = () =>
-  select("encoding", "Show as", Object.entries({ auto: "Text if possible", base64: "Base64" }), "auto");
+  select("encoding", "Show as", Object.entries({ auto: "Formatted", raw: "Raw", base64: "Base64" }), "auto");
 
 /** @type {(vhost: string, exchange: string, queue?: string) => void} */
 export const publish = (vhost, exchange, queue) => {
@@ -62,35 +62,46 @@ export const publish = (vhost, exchange, queue) => {
   });
 };
 
-/** @type {(message: Api.Message, position: number) => View} */
-const messageCard = (message, position) => {
-  const { headers, ...properties } = message.properties;
-  return card(
-    `Message ${position}`,
-    [
-      facts({
-        Exchange: message.exchange || "(default)",
-        "Routing key": message.routing_key,
-        Properties: pairs(properties),
-        Headers: pairs(headers),
-      }),
-      html`<pre>${message.payload}</pre>`,
-    ],
-    when(message.redelivered, badge("redelivered", "warn")),
-    when(message.payload_encoding === "base64", badge("Base64")),
-    when(message.payload_bytes > MAX_SHOWN_BYTES, badge("truncated", "warn")),
-    badge(bytes(message.payload_bytes)),
-  );
-};
+/** A form's values as the API takes them. @param {Record<string, string>} values */
+const readOptions = (values) => ({
+  ...values,
+  encoding: values.encoding === "base64" ? "base64" : "auto",
+  truncate: MAX_SHOWN_BYTES,
+});
 
-/** @param {Api.Message[]} messages */
-const messageCards = (messages, offset = 0) =>
+/** @type {(vhost: string, messages: Api.Message[], values: Record<string, string>) => View} */
+const messageCards = (vhost, messages, { offset = "0", encoding }) =>
   messages.length
-    ? messages.map((message, index) => messageCard(message, offset + index + 1))
-    : empty("No ready messages.");
+    ? messages.map((message, index) => messageCard(vhost, message, Number(offset) + index + 1, encoding === "raw"))
+    : empty(Number(offset) ? "No further messages." : "No ready messages.");
+
+/**
+ * Turns the pages of a peek by changing its form.
+ * @param {HTMLFormElement} form
+ * @param {{offset: number, size: number, shown: number, total: number}} page Large messages make a page shorter than `size`.
+ */
+function pager(form, { offset, size, shown, total }) {
+  /** @type {(label: string, to: number, enabled: boolean) => View} */
+  const turn = (label, to, enabled) => {
+    const go = () => {
+      /** @type {HTMLInputElement} */ (form.elements.namedItem("offset")).value = String(Math.max(to, 0));
+      form.requestSubmit();
+    };
+    return html`<button type="button" ?disabled=${!enabled} @click=${go}>${label}</button>`;
+  };
+  const end = offset + shown;
+  return html`<div class="row spread pager">
+    <span class="muted">${when(shown, `${count(offset + 1)}–${count(end)} of ${count(total)}`)}</span>
+    <div class="row">
+      ${turn("First", 0, offset > 0)} ${turn("Previous", offset - size, offset > 0)} ${turn("Next", end, end < total)}
+      ${turn("Last", total - size > offset ? total - size : end, end < total)}
+    </div>
+  </div>`;
+}
 
 /** @param {Api.Named} queue */
 export function peek({ vhost, name }) {
+  const resource = path`queues/${vhost}/${name}`;
   openForm({
     title: `Peek at ${name}`,
     verb: "Peek",
@@ -102,11 +113,17 @@ export function peek({ vhost, name }) {
       ),
       note("Peeking changes nothing: order, delivery counts and redelivered flags stay as they are."),
     ],
-    submit: async (values) =>
-      messageCards(
-        await get(path`queues/${vhost}/${name}/peek`, { ...values, truncate: MAX_SHOWN_BYTES }),
-        Number(values.offset),
-      ),
+    submit: async (values, form) => {
+      /** @type {[Api.Message[], Api.Depth]} */
+      const [messages, depth] = await Promise.all([
+        get(`${resource}/peek`, readOptions(values)),
+        get(resource, { columns: "messages,messages_unacknowledged" }),
+      ]);
+      const [offset, size, shown] = [Number(values.offset), Number(values.count), messages.length];
+      const total = shown && Math.max(offset + shown, (depth.messages ?? 0) - (depth.messages_unacknowledged ?? 0));
+      const hasPages = offset > 0 || total > shown;
+      return [when(hasPages, pager(form, { offset, size, shown, total })), messageCards(vhost, messages, values)];
+    },
   }).requestSubmit();
 }
 
@@ -129,6 +146,6 @@ export function getMessages({ vhost, name }) {
       ),
     ],
     submit: async (values) =>
-      messageCards(await post(path`queues/${vhost}/${name}/get`, { ...values, truncate: MAX_SHOWN_BYTES })),
+      messageCards(vhost, await post(path`queues/${vhost}/${name}/get`, readOptions(values)), values),
   });
 }
