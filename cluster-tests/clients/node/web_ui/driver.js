@@ -3,6 +3,7 @@
 
 const assert = require('node:assert/strict');
 const { execFileSync } = require('node:child_process');
+const amqp = require('amqplib');
 const { chromium } = require('playwright-core');
 
 /** @typedef {import('playwright-core').Locator} Locator */
@@ -80,8 +81,16 @@ class Ui {
   /** @type {(text: string | RegExp, scope?: Locator) => Promise<void>} */
   sees = (text, scope = this.main) => scope.getByText(text).first().waitFor();
 
-  /** @type {(label: string, value: number) => Promise<void>} */
+  /** @type {(label: string, value: number | string) => Promise<void>} */
   seesStat = (label, value) => this.sees(new RegExp(`^\\s*${label}\\s*${value}\\s*$`), this.main.locator('.stats'));
+
+  openMenu = () => this.main.locator('summary', { hasText: 'More' }).click();
+
+  /** An application's channel, which lasts until the program ends. @type {(node: number, name?: string) => Promise<amqp.ConfirmChannel>} */
+  connect = async (node, name) => {
+    const clientProperties = name ? { connection_name: name } : {};
+    return (await amqp.connect(`amqp://127.0.0.1:${this.ports[node]}`, { clientProperties })).createConfirmChannel();
+  };
 
   /** Fills in fields by their labels. @param {Record<string, string>} values */
   async fill(values, scope = this.dialog) {

@@ -40,12 +40,14 @@ module.exports = {
       [9, 9, 1].map((priority) => `${MARKUP} ${priority}`),
     );
     await ui.click('Close', ui.dialog);
+    await ui.openMenu();
     await ui.click('Get');
     await ui.fill({ Then: 'ack_requeue_false' });
     await ui.submit(`${MARKUP} 9`);
     assert.doesNotMatch(await ui.dialog.innerText(), /redelivered/);
     await ui.click('Close', ui.dialog);
     await ui.seesStat('Total', 2);
+    await ui.openMenu();
     await ui.act('Purge');
     await ui.seesStat('Total', 0);
   },

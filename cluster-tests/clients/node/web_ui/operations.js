@@ -18,6 +18,7 @@ module.exports = {
       buffer: await buffer(await download.createReadStream()),
     };
     await ui.open('queues', VHOST, QUEUE);
+    await ui.openMenu();
     await ui.act('Delete');
     await ui.open('queues', VHOST, QUEUE);
     await ui.sees('Not found');
@@ -95,6 +96,9 @@ module.exports = {
   },
 
   async 'after a node dies, the others are not safe to stop'(ui) {
+    const third = await ui.connect(2);
+    await third.assertQueue('stranded');
+    await new Promise((resolve) => third.connection.close(resolve));
     await ui.open('nodes');
     const nodes = ui.card('Nodes');
     await nodes.getByText('safe to stop').nth(2).waitFor();
@@ -103,5 +107,7 @@ module.exports = {
     await ui.sees('degraded', ui.row(QUEUE, ui.main.getByRole('table', { name: 'groups' })));
     await ui.row('down', nodes).getByRole('link').click();
     await ui.sees('is down or unreachable');
+    await ui.open('');
+    await ui.sees(/stranded\s*unavailable\s*Its node is down/, ui.card('Needs attention'));
   },
 };

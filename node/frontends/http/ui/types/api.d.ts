@@ -199,6 +199,98 @@ declare namespace Api {
     messages_deduplicated?: number;
     messages_dlx?: number;
     delivery_limit?: number | string;
+    publishers?: number;
+    /** In seconds. */
+    oldest_message_age?: number | null;
+    oldest_message_age_is_lower_bound?: boolean;
+    messages_dropped?: number;
+    drops?: Drop[];
+    paused?: boolean;
+    paused_by?: string | null;
+    paused_at?: number | null;
+    protected_from_deletion?: boolean;
+  }
+
+  interface Drop {
+    reason: string;
+    last_at: number;
+  }
+
+  interface Finding extends Named {
+    problem: string;
+    reason: string;
+    client?: Client;
+  }
+
+  interface Job {
+    id: string;
+    action: "redrive" | "move" | "delete";
+    state: "running" | "completed" | "cancelled" | "failed";
+    user: string;
+    started_at: number;
+    to: string | null;
+    count: number | null;
+    rate: number | null;
+    reason: string | null;
+    origin: string | null;
+    headers: Record<string, string> | null;
+    dry_run: boolean;
+    blocked: boolean;
+    total: number;
+    scanned: number;
+    processed: number;
+    skip_reasons: Record<string, number>;
+    error: string | null;
+  }
+
+  interface Backup {
+    name: string;
+    node: string;
+    path: string;
+    complete: boolean;
+    created: string | null;
+    job: BackupJob | null;
+  }
+
+  interface BackupJob {
+    action: string;
+    state: "running" | "done" | "failed";
+    phase: string;
+    blocked: boolean;
+    queues: number;
+    queues_done: number;
+    queues_restored_before: number;
+    bytes: number;
+    expired: number;
+    warnings: string[];
+    more_warnings: number;
+    error: string | null;
+  }
+
+  /** A record of the header `x-death`. */
+  interface Death extends Table {
+    queue: string;
+    reason: string;
+  }
+
+  interface PolicyMatch {
+    name: string;
+    type: string;
+    outcome: "applies" | "outranked" | "unsupported";
+    other_policy: string | null;
+  }
+
+  interface ClientNames {
+    user_provided_name?: string;
+    client_id?: string;
+    container_id?: string;
+  }
+
+  interface Client extends ClientNames {
+    /** The connection's addresses. */
+    name: string;
+    user: string;
+    protocol: string;
   }
 
   interface Binding {
@@ -215,15 +307,14 @@ declare namespace Api {
     routing_key: string;
     redelivered: boolean;
     properties: Table & { headers?: Table };
+    deaths_from_publisher?: boolean;
     payload: string;
     payload_bytes: number;
     payload_encoding: "string" | "base64";
   }
 
-  interface Connection extends Named {
+  interface Connection extends Named, Client {
     node: string;
-    user: string;
-    protocol: string;
     state?: string;
     ssl?: boolean;
     ssl_protocol?: string;
@@ -234,8 +325,7 @@ declare namespace Api {
     recv_oct?: number;
     send_oct?: number;
     frame_max?: number;
-    container_id?: string;
-    client_properties?: Table & { connection_name?: unknown; client_id?: string };
+    client_properties?: Table;
   }
 
   interface Session {
@@ -244,7 +334,7 @@ declare namespace Api {
     outgoing_links: Table[];
   }
 
-  interface Channel extends Named {
+  interface Channel extends Named, ClientNames {
     node: string;
     user: string;
     state?: string;
@@ -262,6 +352,7 @@ declare namespace Api {
   }
 
   interface Consumer {
+    client?: Client;
     queue: Named;
     channel_details?: { name?: string };
   }

@@ -15,4 +15,8 @@ interface Column<Row> {
   cell?: (row: Row) => View;
   numeric?: boolean;
   hidden?: boolean;
+  /** Hidden on a phone. */
+  wide?: boolean;
+  /** Other fields that the filter of a loaded table matches. */
+  searched?: string[];
 }

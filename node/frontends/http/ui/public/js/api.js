@@ -158,6 +158,13 @@ export const put = writer("PUT");
 export const post = writer("POST");
 export const remove = writer("DELETE");
 
+/** Saves a reply as a file, once all of it has arrived. @type {(resource: string, fileName: string) => Promise<void>} */
+export const download = async (resource, fileName) => {
+  const href = URL.createObjectURL(await (await request(resource)).blob());
+  Object.assign(document.createElement("a"), { href, download: fileName }).click();
+  URL.revokeObjectURL(href);
+};
+
 /** A PUT that refuses to overwrite. @type {(resource: string, body: object) => Promise<void>} */
 export const create = async (resource, body) => {
   if (await find(resource)) throw new Error("This name is taken.");

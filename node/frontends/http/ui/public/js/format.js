@@ -26,10 +26,13 @@ export const dateTime = ifKnown((ms) => new Date(ms).toLocaleString());
 export const duration = ifKnown((ms) => {
   const [seconds, minutes, hours, days] = [1, 60, 3600, 86400].map((unit) => Math.floor(ms / 1000 / unit));
   if (days) return `${days}d ${hours % 24}h`;
-  if (hours) return `${hours}h ${minutes % 60}m`;
+  if (hours) return minutes % 60 ? `${hours}h ${minutes % 60}m` : `${hours}h`;
   if (minutes) return seconds % 60 ? `${minutes}m ${seconds % 60}s` : `${minutes}m`;
   return seconds ? `${seconds}s` : `${ms}ms`;
 });
+
+export const age = ifKnown((seconds) => (seconds ? duration(seconds * 1000) : "0s"));
+export const percent = ifKnown((share) => `${Math.round(share * 100)} %`);
 
 /** @param {unknown} value */
 export function plain(value) {

@@ -23,6 +23,7 @@ let latestLoad = 0;
 let visit = 0;
 let timer = 0;
 let loginExpired = false;
+let showsProgress = false;
 
 /** @param {unknown} error */
 function errorView(error) {
@@ -67,6 +68,7 @@ async function update() {
   const id = ++latestLoad;
   clearTimeout(timer);
   missingNodes.clear();
+  showsProgress = false;
   if (!isLoggedIn()) return showLogin();
   try {
     await loadSession();
@@ -85,8 +87,8 @@ async function update() {
     if (error instanceof ApiError && error.status < 500) loaded = null;
     draw(error);
   }
-  if (refreshSeconds() && !document.hidden)
-    timer = setTimeout(update, (currentSection()?.refreshSeconds ?? refreshSeconds()) * 1000);
+  const seconds = showsProgress ? 1 : refreshSeconds() && (currentSection()?.refreshSeconds ?? refreshSeconds());
+  if (seconds && !document.hidden) timer = setTimeout(update, seconds * 1000);
 }
 
 function enterPage() {
@@ -103,6 +105,7 @@ await finishSignIn().catch(reportSignInFailure);
 if (navigator.locks) setInterval(renewIfDue, RENEWAL_CHECK_MS);
 addEventListener("hashchange", enterPage);
 addEventListener("refresh", load);
+addEventListener("refresh-soon", () => (showsProgress = true));
 addEventListener("keydown", onKeyDown);
 matchMedia("(prefers-color-scheme: dark)").addEventListener("change", load);
 // Another tab logged in or out, renewed the token, or changed a preference.

@@ -1,6 +1,8 @@
 // The navigation's sections and their pages.
 
 import { ApiError } from "./api.js";
+import { attentionPage } from "./pages/attention.js";
+import { backupsPage } from "./pages/backups.js";
 import { channelPage, channelsPage } from "./pages/channels.js";
 import { clusterPage } from "./pages/cluster.js";
 import { connectionPage, connectionsPage, mqttPage } from "./pages/connections.js";
@@ -41,6 +43,7 @@ const OPERATORS = ["monitoring", "policymaker"];
 export const GROUPS = {
   Monitor: [
     { title: "Overview", path: "", index: overviewPage, key: "o" },
+    { title: "Needs attention", path: "attention", index: attentionPage, key: "a" },
     { title: "Cluster", path: "nodes", index: clusterPage, detail: nodePage, roles: ["monitoring"], key: "n" },
   ],
   Messaging: [
@@ -60,6 +63,7 @@ export const GROUPS = {
     { title: "Virtual hosts", path: "vhosts", index: vhostsPage, detail: vhostPage, roles: ADMIN, key: "v" },
     { title: "Policies", path: "policies", index: policiesPage, roles: ["policymaker"], key: "p" },
     { title: "Limits", path: "limits", index: limitsPage, roles: ADMIN },
+    { title: "Backups", path: "backups", index: backupsPage, roles: ADMIN },
     { title: "Feature flags", path: "feature-flags", index: featureFlagsPage, roles: ADMIN },
     { title: "Deprecated features", path: "deprecated-features", index: deprecatedFeaturesPage, roles: ADMIN },
     { title: "Migration", path: "migration", index: migrationPage, roles: ["monitoring"], refreshSeconds: 1 },

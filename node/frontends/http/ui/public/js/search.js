@@ -1,6 +1,7 @@
 // Finds pages and objects by name.
 
 import { get } from "./api.js";
+import { CLIENT_NAME_FIELDS, clientName } from "./components/clients.js";
 import { createDialog } from "./components/dialog.js";
 import { empty, note, notice, when } from "./components/display.js";
 import { valueOf } from "./components/fields.js";
@@ -31,18 +32,26 @@ const findPages = (text) =>
 
 /** @type {(collection: string, text: string) => Promise<Match[]>} */
 const findObjects = async (collection, text) => {
-  /** @type {Api.Page<Api.Named>} */
+  /** @type {Api.Page<Api.Named & Partial<Api.Client>>} */
   const { items } = await get(collection, {
     page: 1,
     page_size: MATCHES_PER_KIND,
     name: text,
-    columns: "name,vhost",
+    columns: ["name", "vhost", "user", ...CLIENT_NAME_FIELDS].join(),
+    match_client: true,
     disable_stats: true,
   });
+  if (collection === "connections") {
+    return items.map((client) => ({
+      name: clientName(client) || client.name,
+      kind: `Connection of ${client.user} in ${client.vhost}`,
+      target: href(collection, client.name),
+    }));
+  }
   return items.map(({ name, vhost }) => ({
     name,
     kind: vhost ? `${KINDS[collection]} in ${vhost}` : KINDS[collection],
-    target: vhost && collection !== "connections" ? href(collection, vhost, name) : href(collection, name),
+    target: vhost ? href(collection, vhost, name) : href(collection, name),
   }));
 };
 
@@ -106,7 +115,7 @@ class Search {
         aria-expanded="true"
         aria-controls="matches"
         aria-activedescendant="match-${this.#selected}"
-        placeholder="A queue, exchange, connection or page"
+        placeholder="A queue, exchange, client, user or page"
         @input=${this.#typed}
         @keydown=${this.#pressed}
       />

@@ -8,6 +8,11 @@ export function refresh() {
   dispatchEvent(new Event("refresh"));
 }
 
+/** Called while a page loads: it shows progress, so the next load follows within a second. */
+export function refreshSoon() {
+  dispatchEvent(new Event("refresh-soon"));
+}
+
 /** The fragment's path, still percent-encoded. */
 export const currentPath = () => location.hash.slice(2).split("?")[0];
 

@@ -36,5 +36,8 @@ export const actionsColumn = (cell) => ({ title: "Actions", numeric: true, cell 
 /** Hidden until it is chosen. @type {<T>(column: Column<T>) => Column<T>} */
 export const optional = (column) => ({ ...column, hidden: true });
 
+/** Hidden on a phone until it is chosen. @type {<T>(column: Column<T>) => Column<T>} */
+export const wide = (column) => ({ ...column, wide: true });
+
 export const VHOST = textColumn("Virtual host", "vhost");
 export const NODE = textColumn("Node", "node");

@@ -17,6 +17,7 @@ const TOAST_MS = 5000;
  * @property {(values: Record<string, string>, form: HTMLFormElement) => Promise<View | void>} submit
  *   A result is shown below the form. Without one, the dialog closes.
  * @property {boolean} [danger]
+ * @property {string} [outcome] What the toast says after the dialog has closed, if not "done".
  */
 
 /** @param {string} text */
@@ -38,7 +39,7 @@ export function closeDialogs() {
 }
 
 /** @param {Form} options */
-export function openForm({ title, verb, fields, submit, danger }) {
+export function openForm({ title, verb, fields, submit, danger, outcome = "done" }) {
   const dialog = createDialog(title);
   const form = dialog.appendChild(Object.assign(document.createElement("form"), { className: "stack" }));
   /** @type {View} */
@@ -74,7 +75,7 @@ export function openForm({ title, verb, fields, submit, danger }) {
     refresh();
     if (result) return form.querySelector("footer + *")?.scrollIntoView({ block: "nearest" });
     dialog.close();
-    toast(`${title}: done`);
+    toast(`${title}: ${outcome}`);
   });
   draw();
   dialog.showModal();

@@ -1,6 +1,7 @@
 // Building blocks of pages. lit-html inserts every interpolated value as text.
 
-import { count, textOrJson, UNKNOWN, words } from "../format.js";
+import { ApiError } from "../api.js";
+import { count, errorText, textOrJson, UNKNOWN, words } from "../format.js";
 import { href } from "../state.js";
 import { html } from "../vendor.js";
 
@@ -8,13 +9,13 @@ import { html } from "../vendor.js";
 
 /** @type {[Tone, string[]][]} */
 const STATE_TONES = [
-  ["good", ["running", "enabled", "leader", "up", "single_active", "finished", "healthy"]],
+  ["good", ["running", "enabled", "leader", "up", "single_active", "finished", "healthy", "completed", "done"]],
   [
     "warn",
     ["flow", "blocking", "starting", "disabled", "state_changing", "maintenance", "elected", "closing", "degraded"],
   ],
   ["bad", ["down", "nodedown", "noproc", "minority", "blocked", "blocked_on_version", "stopped", "crashed"]],
-  ["bad", ["terminated", "error", "shutdown", "aborted", "interrupted", "unavailable"]],
+  ["bad", ["terminated", "error", "shutdown", "aborted", "interrupted", "unavailable", "failed", "timeout"]],
 ];
 
 /** @type {(condition: unknown, view: View) => View} */
@@ -50,6 +51,18 @@ export const sideBySide = (...cards) => html`<div class="columns">${cards}</div>
 export const button = (label, action, style) =>
   html`<button type="button" class=${style ?? ""} @click=${() => action()}>${label}</button>`;
 
+/** Buttons that open from one. @type {(label: string, items: View) => View} */
+export const menu = (label, items) =>
+  html`<details class="chooser menu">
+    <summary>${label}</summary>
+    <div class="card">${items}</div>
+  </details>`;
+
+addEventListener("click", ({ target }) => {
+  for (const open of document.querySelectorAll(".menu[open]"))
+    if (target !== open.firstElementChild) open.removeAttribute("open");
+});
+
 /** @type {(label: string, tone?: Tone, title?: string) => View} */
 export const badge = (label, tone, title) => html`<span class="badge ${tone}" title=${title ?? ""}>${label}</span>`;
 
@@ -60,6 +73,10 @@ export const stateBadge = (state) =>
 /** @type {(tone: Tone, ...content: View[]) => View} */
 export const notice = (tone, ...content) =>
   html`<p class="notice ${tone}" role=${tone === "bad" ? "alert" : "status"}>${content}</p>`;
+
+/** A part of a page whose failure leaves the rest standing. Users without access do not see it. @type {(name: string, view: Promise<View>) => Promise<View>} */
+export const part = (name, view) =>
+  view.catch((error) => when(!ApiError.is(error, 401), notice("warn", `${name} failed to load: ${errorText(error)}`)));
 
 /** @param {View} text */
 export const empty = (text) => html`<p class="empty">${text}</p>`;
@@ -130,13 +147,13 @@ export function bars(values, format = count) {
 /** @param {Api.Queue | Api.Exchange} resource */
 export function features(resource) {
   const names = Object.keys(resource.arguments ?? {}).filter((name) => name !== "x-queue-type");
-  const badges = [
-    when(resource.durable, badge("D", "", "Durable")),
-    when(resource.auto_delete, badge("AD", "", "Auto-delete")),
-    when("exclusive" in resource && resource.exclusive, badge("Excl", "", "Exclusive")),
-    when(resource.internal, badge("I", "", "Internal")),
-    when(names.length, badge("Args", "", names.join(", "))),
-    when(resource.policy, badge("Pol", "", `Policy ${resource.policy}`)),
+  return [
+    badge(resource.durable ? "durable" : "transient"),
+    when(resource.auto_delete, badge("auto-delete")),
+    when("exclusive" in resource && resource.exclusive, badge("exclusive")),
+    when(resource.internal, badge("internal")),
+    when(names.length, badge("arguments", "", names.join(", "))),
+    when(resource.policy, badge(`policy: ${resource.policy}`)),
+    when("protected_from_deletion" in resource && resource.protected_from_deletion, badge("protected", "good")),
   ];
-  return html`<span class="nowrap">${badges}</span>`;
 }

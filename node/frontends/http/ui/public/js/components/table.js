@@ -2,7 +2,7 @@
 
 import { ApiError, get } from "../api.js";
 import { count, errorText, plain } from "../format.js";
-import { query, setPreference, setQuery, stored } from "../state.js";
+import { query, refresh, setPreference, setQuery, stored } from "../state.js";
 import { html } from "../vendor.js";
 import { valueAt } from "./columns.js";
 import { empty, notice, panel, when } from "./display.js";
@@ -13,9 +13,14 @@ const PAGE_SIZE = 50;
 const SHORT_TABLE = 10;
 const TYPING_DELAY_MS = 200;
 const collator = new Intl.Collator("en", { numeric: true });
+const phone = matchMedia("(width < 800px)");
 let typingTimer = 0;
 
 addEventListener("hashchange", () => clearTimeout(typingTimer));
+phone.addEventListener("change", refresh);
+
+/** @param {{hidden?: boolean, wide?: boolean}} column */
+const defaultChoice = ({ hidden, wide }) => (hidden || (wide && phone.matches) ? "hide" : "show");
 
 /** @template T */
 class Table {
@@ -34,9 +39,7 @@ class Table {
     this.sort = state.get(`${prefix}sort`) ?? "";
     this.reverse = state.has(`${prefix}reverse`);
     this.page = Math.max(1, parseInt(state.get(`${prefix}page`) ?? "") || 1);
-    this.visible = columns.filter(
-      (column) => (stored(this.#preference(column)) ?? (column.hidden ? "hide" : "show")) === "show",
-    );
+    this.visible = columns.filter((column) => (stored(this.#preference(column)) ?? defaultChoice(column)) === "show");
   }
 
   /** @param {Column<T>} column */
@@ -132,7 +135,8 @@ class Table {
     const pattern = this.regex ? new RegExp(this.filter, "i") : null;
     /** @param {string} text */
     const matches = (text) => pattern?.test(text) ?? text.toLowerCase().includes(this.filter.toLowerCase());
-    const found = rows.filter((row) => this.columns.some(({ key }) => key && matches(plain(valueAt(row, key)))));
+    const fields = this.columns.flatMap(({ key, searched = [] }) => (key ? [key, ...searched] : searched));
+    const found = rows.filter((row) => fields.some((field) => matches(plain(valueAt(row, field)))));
     if (this.sort) found.sort((a, b) => compare(valueAt(a, this.sort), valueAt(b, this.sort)));
     if (this.reverse) found.reverse();
     this.page = Math.min(this.page, Math.ceil(found.length / PAGE_SIZE));

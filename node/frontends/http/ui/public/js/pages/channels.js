@@ -2,6 +2,7 @@
 
 import { get, path, scoped } from "../api.js";
 import { Charts } from "../components/charts.js";
+import { CLIENT, CLIENT_NAME_FIELDS, clientName } from "../components/clients.js";
 import {
   NODE,
   numberColumn,
@@ -11,6 +12,7 @@ import {
   stateColumn,
   textColumn,
   VHOST,
+  wide,
 } from "../components/columns.js";
 import {
   badge,
@@ -18,6 +20,7 @@ import {
   facts,
   heading,
   link,
+  note,
   queueLink,
   sideBySide,
   stateBadge,
@@ -25,7 +28,7 @@ import {
   when,
 } from "../components/display.js";
 import { pagedTable, table } from "../components/table.js";
-import { count, duration, plain, UNKNOWN } from "../format.js";
+import { age, count, duration, plain, UNKNOWN } from "../format.js";
 import { flowCards } from "./flows.js";
 
 /** @param {string | undefined} name */
@@ -33,17 +36,19 @@ const channelLink = (name) => (name ? link(name, "channels", name) : UNKNOWN);
 
 /** @type {Column<Api.Channel>[]} */
 export const CHANNEL_COLUMNS = [
-  { title: "Name", key: "name", cell: ({ name }) => channelLink(name) },
+  {
+    title: "Name",
+    key: "name",
+    needs: CLIENT_NAME_FIELDS,
+    cell: (channel) => [channelLink(channel.name), note(clientName(channel))],
+  },
   VHOST,
   optional(NODE),
   textColumn("User", "user"),
   {
     title: "Mode",
     needs: ["confirm", "transactional"],
-    cell: (channel) => [
-      when(channel.confirm, badge("C", "", "Publisher confirms")),
-      when(channel.transactional, badge("T", "", "Transactional")),
-    ],
+    cell: (channel) => [when(channel.confirm, badge("confirms")), when(channel.transactional, badge("transactional"))],
   },
   stateColumn(),
   numberColumn("Consumers", "consumer_count"),
@@ -55,25 +60,38 @@ export const CHANNEL_COLUMNS = [
   optional(rateColumn("Ack", "ack")),
 ];
 
-/** @type {Column<Api.Consumer>[]} */
+/** Who consumes, for a queue's page. @type {Column<Api.Consumer>[]} */
+const CONSUMER_CLIENT = [
+  CLIENT,
+  wide({
+    title: "Channel",
+    key: "channel_details.name",
+    cell: ({ channel_details }) => channelLink(channel_details?.name),
+  }),
+];
+
+/** @type {Column<Api.Consumer>} */
+const CONSUMER_QUEUE = { title: "Queue", key: "queue.name", cell: ({ queue }) => queueLink(queue.vhost, queue.name) };
+
 const CONSUMER_COLUMNS = [
-  textColumn("Tag", "consumer_tag"),
-  { title: "Queue", key: "queue.name", cell: ({ queue }) => queueLink(queue.vhost, queue.name) },
-  { title: "Channel", key: "channel_details.name", cell: (consumer) => channelLink(consumer.channel_details?.name) },
-  stateColumn("activity_status"),
-  textColumn("Acks", "ack_required"),
-  pairsColumn("Arguments", "arguments"),
-  numberColumn("Prefetch", "prefetch_count"),
-  numberColumn("Timeout", "consumer_timeout", duration),
+  wide(textColumn("Tag", "consumer_tag")),
+  wide(stateColumn("activity_status")),
+  wide(textColumn("Acks", "ack_required")),
+  wide(pairsColumn("Arguments", "arguments")),
+  numberColumn("Unacked", "messages_unacknowledged"),
+  numberColumn("Held for", "oldest_unacknowledged_age", age),
+  wide(numberColumn("Prefetch", "prefetch_count")),
+  wide(numberColumn("Timeout", "consumer_timeout", duration)),
 ];
 
 /** @param {Api.Consumer[]} consumers */
-export const consumersCard = (consumers = []) => card("Consumers", table("consumers", consumers, CONSUMER_COLUMNS));
+export const consumersCard = (consumers = [], firstColumns = CONSUMER_CLIENT) =>
+  card("Consumers", table("consumers", consumers, [...firstColumns, ...CONSUMER_COLUMNS]));
 
 /** @type {Page} */
 export const channelsPage = async () => [
   heading("Channels"),
-  await pagedTable("channels", scoped("channels"), CHANNEL_COLUMNS),
+  await pagedTable("channels", scoped("channels"), CHANNEL_COLUMNS, { match_client: true }),
 ];
 
 /** @type {Page} */
@@ -83,6 +101,7 @@ export const channelPage = async (name) => {
   const channel = await get(path`channels/${name}`, charts.query);
   const connection = channel.connection_details.name;
   const details = facts({
+    Client: clientName(channel),
     Connection: link(connection, "connections", connection),
     Node: channel.node,
     User: channel.user,
@@ -99,6 +118,6 @@ export const channelPage = async (name) => {
     }),
     sideBySide(charts.card("rates", channel.message_stats), card("Details", details)),
     flowCards(["To exchanges", channel.publishes, "publish"], ["From queues", channel.deliveries, "deliver_get"]),
-    consumersCard(channel.consumer_details),
+    consumersCard(channel.consumer_details, [CONSUMER_QUEUE]),
   ];
 };

@@ -2,7 +2,8 @@
 
 import { get, path, request, scoped } from "../api.js";
 import { Charts } from "../components/charts.js";
-import { NODE, numberColumn, optional, stateColumn, textColumn, VHOST } from "../components/columns.js";
+import { CLIENT_NAME_FIELDS, clientLink, clientName } from "../components/clients.js";
+import { NODE, numberColumn, optional, stateColumn, textColumn, VHOST, wide } from "../components/columns.js";
 import { openForm } from "../components/dialog.js";
 import {
   badge,
@@ -11,7 +12,6 @@ import {
   empty,
   facts,
   heading,
-  link,
   note,
   pairs,
   sideBySide,
@@ -20,7 +20,7 @@ import {
 } from "../components/display.js";
 import { input } from "../components/fields.js";
 import { pagedTable, table } from "../components/table.js";
-import { byteRate, bytes, dateTime, textOrJson } from "../format.js";
+import { byteRate, bytes, dateTime } from "../format.js";
 import { hasRole, session } from "../session.js";
 import { navigate } from "../state.js";
 import { CHANNEL_COLUMNS } from "./channels.js";
@@ -28,20 +28,17 @@ import { CHANNEL_COLUMNS } from "./channels.js";
 /** @param {unknown} seconds */
 const heartbeat = (seconds) => (seconds ? `${seconds}s` : "off");
 
-/** The name that the client chose. @param {Api.Connection} connection */
-const clientName = ({ client_properties: properties, container_id }) =>
-  textOrJson(properties?.connection_name ?? properties?.client_id ?? container_id ?? "");
-
 /** @type {Column<Api.Connection>[]} */
 export const CONNECTION_COLUMNS = [
   {
     title: "Name",
     key: "name",
-    needs: ["client_properties.connection_name", "client_properties.client_id", "container_id"],
-    cell: (connection) => [link(connection.name, "connections", connection.name), note(clientName(connection))],
+    needs: CLIENT_NAME_FIELDS,
+    searched: CLIENT_NAME_FIELDS,
+    cell: (connection) => [clientLink(connection), note(when(clientName(connection), connection.name))],
   },
-  VHOST,
-  NODE,
+  wide(VHOST),
+  wide(NODE),
   textColumn("User", "user"),
   {
     title: "Protocol",
@@ -51,8 +48,8 @@ export const CONNECTION_COLUMNS = [
   },
   stateColumn(),
   optional(numberColumn("Connected", "connected_at", dateTime)),
-  numberColumn("From client", "recv_oct_details.rate", byteRate),
-  numberColumn("To client", "send_oct_details.rate", byteRate),
+  wide(numberColumn("From client", "recv_oct_details.rate", byteRate)),
+  wide(numberColumn("To client", "send_oct_details.rate", byteRate)),
 ];
 
 const SESSION_COLUMNS = [
@@ -72,17 +69,20 @@ const LINK_COLUMNS = [
 ];
 
 /** @type {Page} */
-export const connectionsPage = async () => [
-  heading("Connections"),
-  await pagedTable("connections", scoped("connections"), [...CONNECTION_COLUMNS, numberColumn("Channels", "channels")]),
-];
+export const connectionsPage = async () => {
+  const columns = [...CONNECTION_COLUMNS, wide(numberColumn("Channels", "channels"))];
+  return [
+    heading("Connections", "The filter matches names, users, client IDs and addresses"),
+    await pagedTable("connections", scoped("connections"), columns, { match_client: true }),
+  ];
+};
 
 /** @type {Page} */
 export const mqttPage = async () => {
   const columns = [...CONNECTION_COLUMNS, numberColumn("Keep alive", "timeout", heartbeat)];
   return [
     heading("MQTT", "Connections over TCP and WebSocket, with their client IDs"),
-    await pagedTable("MQTT connections", scoped("connections"), columns, { protocol: "mqtt" }),
+    await pagedTable("MQTT connections", scoped("connections"), columns, { protocol: "mqtt", match_client: true }),
   ];
 };
 
@@ -134,7 +134,7 @@ export const connectionPage = async (name) => {
   const connection = await get(path`connections/${name}`, charts.query);
   const mayClose = hasRole("administrator") || connection.user === session.user?.name;
   const details = facts({
-    Client: clientName(connection),
+    Address: name,
     Node: connection.node,
     User: connection.user,
     Authentication: connection.auth_mechanism,
@@ -147,7 +147,7 @@ export const connectionPage = async (name) => {
   });
   return [
     heading(
-      name,
+      clientName(connection) || name,
       [`${connection.protocol} connection to ${connection.vhost} `, stateBadge(connection.state)],
       when(
         mayClose,

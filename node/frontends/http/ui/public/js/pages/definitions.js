@@ -1,6 +1,6 @@
 // Export and import of definitions. Files pass through unparsed, so 64-bit integers stay exact.
 
-import { path, request } from "../api.js";
+import { download, path, request } from "../api.js";
 import { openForm } from "../components/dialog.js";
 import { note } from "../components/display.js";
 import { input, select } from "../components/fields.js";
@@ -19,12 +19,7 @@ export function exportDefinitions() {
       scopeField(),
       note("The file has no messages. It may contain password hashes and the credentials of shovels."),
     ],
-    submit: async ({ vhost }) => {
-      const response = await request(definitionsPath(vhost));
-      const href = URL.createObjectURL(await response.blob());
-      Object.assign(document.createElement("a"), { href, download: "definitions.json" }).click();
-      URL.revokeObjectURL(href);
-    },
+    submit: ({ vhost }) => download(definitionsPath(vhost), "definitions.json"),
   });
 }
 

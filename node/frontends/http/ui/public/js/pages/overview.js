@@ -4,11 +4,12 @@ import { get, put } from "../api.js";
 import { Charts } from "../components/charts.js";
 import { actionsColumn, textColumn } from "../components/columns.js";
 import { openForm } from "../components/dialog.js";
-import { button, card, heading, link, sideBySide, stats, when } from "../components/display.js";
+import { button, card, heading, link, part, sideBySide, stats, when } from "../components/display.js";
 import { input } from "../components/fields.js";
 import { table } from "../components/table.js";
 import { count, endpoint, UNKNOWN } from "../format.js";
 import { hasRole, invalidateSession } from "../session.js";
+import { attentionCard } from "./attention.js";
 import { exportDefinitions, importDefinitions } from "./definitions.js";
 import { NODE_COLUMNS, nodeWarnings, resetButton } from "./node.js";
 
@@ -44,10 +45,11 @@ function listenersCard({ listeners = [], contexts = [] }) {
 /** @type {Page} */
 export const overviewPage = async () => {
   const charts = new Charts("cluster");
-  /** @type {[Api.Overview, Api.Node[]]} */
-  const [overview, nodes] = await Promise.all([
+  /** @type {[Api.Overview, Api.Node[], View]} */
+  const [overview, nodes, attention] = await Promise.all([
     get("overview", charts.query),
     hasRole("monitoring") ? get("nodes") : [],
+    part("What needs attention", attentionCard()),
   ]);
   const nodeColumns = hasRole("administrator") ? [...NODE_COLUMNS, actionsColumn(resetButton)] : NODE_COLUMNS;
   const totals = overview.object_totals;
@@ -62,6 +64,7 @@ export const overviewPage = async () => {
       ]),
     ),
     nodes.map(nodeWarnings),
+    attention,
     stats({
       Messages: count(overview.queue_totals.messages),
       Queues: link(count(totals.queues), "queues"),

@@ -1,31 +1,35 @@
 // One queue or stream.
 
-import { get, getCached, path, remove } from "../api.js";
+import { get, getCached, path } from "../api.js";
 import { Charts } from "../components/charts.js";
-import { confirmButton, deleteButton } from "../components/dialog.js";
+import { CLIENT } from "../components/clients.js";
+import { numberColumn } from "../components/columns.js";
 import {
+  badge,
   bars,
-  button,
   card,
   facts,
   features,
   heading,
   link,
-  notice,
+  note,
   pairs,
+  part,
   sideBySide,
   stateBadge,
   stats,
   when,
 } from "../components/display.js";
-import { bytes, count } from "../format.js";
-import { hasRole } from "../session.js";
+import { DEATH_REASONS } from "../components/message.js";
+import { table } from "../components/table.js";
+import { age, bytes, count, dateTime, percent, words } from "../format.js";
+import { findingNotice } from "./attention.js";
 import { bindingsCard } from "./bindings.js";
 import { consumersCard } from "./channels.js";
 import { flowCards } from "./flows.js";
-import { getMessages, peek, publish } from "./messages.js";
+import { jobsCard } from "./jobs.js";
+import { isWorkQueue, queueActions } from "./queue-actions.js";
 import { replicasCard } from "./replicas.js";
-import { moveMessages } from "./shovels.js";
 
 /** Consuming removes nothing from a stream. @param {Api.Queue} queue */
 const depths = ({ type, messages, messages_ready: ready, messages_unacknowledged: unacked, segments }) =>
@@ -72,64 +76,86 @@ const detailsCard = (queue) =>
       "Deduplication keys": when(queue.deduplication_keys, count(queue.deduplication_keys)),
       "Duplicates dropped": when(queue.messages_deduplicated, count(queue.messages_deduplicated)),
       "Keys evicted early": when(queue.deduplication_evictions, count(queue.deduplication_evictions)),
-      "Consumer capacity": when(queue.consumer_capacity, `${Math.round((queue.consumer_capacity ?? 0) * 100)} %`),
+      Paused: when(queue.paused, `by ${queue.paused_by} on ${dateTime(queue.paused_at)}`),
+      Size: bytes(queue.message_bytes),
+      Memory: when(queue.memory, bytes(queue.memory)),
       "Idle since": queue.idle_since && new Date(queue.idle_since).toLocaleString(),
     }),
   );
 
+const DROP_REASONS = new Map([...DEATH_REASONS, ["slow_subscriber", "The subscriber was too slow"]]);
+
+/** @type {Column<Api.Drop>[]} */
+const DROP_COLUMNS = [
+  {
+    title: "Reason",
+    key: "reason",
+    cell: ({ reason }) => DROP_REASONS.get(reason) ?? `Dead-lettering failed: ${words(reason)}`,
+  },
+  numberColumn("Messages", "messages"),
+  { title: "Last", key: "last_at", cell: ({ last_at }) => dateTime(last_at) },
+];
+
 /** @param {Api.Queue} queue */
-function actions(queue) {
-  const delayed = queue.messages_delayed ? `, and ${count(queue.messages_delayed)} delayed ones` : "";
-  const { vhost, name } = queue;
-  const resource = path`queues/${vhost}/${name}`;
-  return [
-    button("Publish", () => publish(vhost, "amq.default", name)),
-    when(["classic", "quorum"].includes(queue.type), [
-      button("Peek", () => peek(queue)),
-      button("Get", () => getMessages(queue)),
-      when(
-        hasRole("policymaker"),
-        button("Move", () => moveMessages(queue)),
-      ),
-      confirmButton(
-        "Purge",
-        name,
-        `All ready messages are discarded (now ${count(queue.messages_ready)})${delayed}.`,
-        () => remove(`${resource}/contents`),
-        "danger",
-      ),
-    ]),
-    deleteButton(name, `Its bindings and messages are deleted too (now ${count(queue.messages)}).`, resource, "queues"),
-  ];
+function dropsCard({ drops = [] }) {
+  const scope = note("These reached no consumer and no other queue. A node forgets its share when it restarts.");
+  return when(drops.length, card("Dropped messages", [table("drops", drops, DROP_COLUMNS), scope]));
+}
+
+/** @param {Api.Queue} queue */
+async function publishersCard({ vhost, name, publishers: total = 0 }) {
+  /** @type {{client?: Api.Client}[]} */
+  const publishers = total ? await get(path`queues/${vhost}/${name}/publishers`) : [];
+  const clients = publishers.filter(({ client }) => client);
+  const others = total - clients.length;
+  return card("Publishers", [
+    when(clients.length || !total, table("publishers", clients, [CLIENT])),
+    note(when(others > 0, `${count(others)} not listed, such as dead-lettering, shovels or other users' clients.`)),
+  ]);
 }
 
 /** @type {Page} */
 export const queuePage = async (vhost, name) => {
   const charts = new Charts("queue");
   const resource = path`queues/${vhost}/${name}`;
-  /** @type {[Api.Queue, Api.Binding[]]} */
-  const [queue, bindings] = await Promise.all([get(resource, charts.query), getCached(`${resource}/bindings`)]);
+  /** @type {[Api.Queue, Api.Binding[], Api.Finding[] | null]} */
+  const [queue, bindings, findings] = await Promise.all([
+    get(resource, charts.query),
+    getCached(`${resource}/bindings`),
+    get(path`attention/${vhost}/${name}`).catch(() => null),
+  ]);
+  const [jobs, publishers, replicas] = await Promise.all([
+    isWorkQueue(queue) ? part("Jobs", jobsCard(queue)) : null,
+    part("Publishers", publishersCard(queue)),
+    queue.members ? replicasCard(queue) : null,
+  ]);
+  const hasDeadLetters = findings?.some(({ problem }) => problem === "dead_letters");
+  const state = queue.paused && queue.state === "running" ? badge("paused", "warn") : stateBadge(queue.state);
   return [
     heading(
       name,
-      [queue.type === "stream" ? "Stream" : `${queue.type} queue`, ` in ${vhost} `, stateBadge(queue.state)],
-      actions(queue),
+      [queue.type === "stream" ? "Stream" : `${queue.type} queue`, ` in ${vhost} `, state],
+      queueActions(queue, hasDeadLetters),
     ),
-    when(
-      queue.state === "minority",
-      notice("bad", "The queue is unavailable until a majority of its replicas is online."),
-    ),
+    findings?.map(findingNotice) ?? note("The queue could not be checked for problems."),
+    jobs,
     stats({
       ...depths(queue),
+      "Oldest message": [when(queue.oldest_message_age_is_lower_bound, "≥ "), age(queue.oldest_message_age)],
+      Dropped: when(queue.type !== "stream", count(queue.messages_dropped)),
+      Publishers: count(queue.publishers),
       Consumers: count(queue.consumers),
-      Size: bytes(queue.message_bytes),
-      Memory: when(queue.memory, bytes(queue.memory)),
+      "Consumer capacity": when(queue.type !== "stream", percent(queue.consumer_capacity)),
     }),
-    sideBySide(charts.card(queue.type === "stream" ? "stored" : "depth", queue), charts.card("rates", queue.message_stats)),
+    sideBySide(
+      charts.card(queue.type === "stream" ? "stored" : "depth", queue),
+      charts.card("rates", queue.message_stats),
+    ),
+    consumersCard(queue.consumer_details),
+    sideBySide(publishers, dropsCard(queue)),
     sideBySide(detailsCard(queue), lanesCard(queue)),
     flowCards(["From exchanges", queue.incoming, "publish"], ["To channels", queue.deliveries, "deliver_get"]),
-    consumersCard(queue.consumer_details),
     bindingsCard("Bindings", bindings, { vhost, destination: name, destination_type: "queue" }),
-    queue.members ? await replicasCard(queue) : null,
+    replicas,
   ];
 };

@@ -1,14 +1,16 @@
 // The list of queues and streams.
 
 import { path, put, scoped } from "../api.js";
-import { numberColumn, optional, rateColumn, stateColumn, textColumn, VHOST } from "../components/columns.js";
+import { numberColumn, optional, rateColumn, stateColumn, textColumn, VHOST, wide } from "../components/columns.js";
 import { openForm } from "../components/dialog.js";
-import { badge, button, features, heading, queueLink, when } from "../components/display.js";
+import { badge, button, features, heading, queueLink, stateBadge, when } from "../components/display.js";
 import { checkbox, inline, nameField, select, vhostField } from "../components/fields.js";
 import { TableEditor } from "../components/table-editor.js";
 import { pagedTable } from "../components/table.js";
 import { bytes } from "../format.js";
+import { html } from "../vendor.js";
 import { QUEUE_TYPES, queueArguments } from "./queue-settings.js";
+import { settingHelp } from "./setting-help.js";
 
 /** @param {Api.Queue} queue */
 function placement({ node, leader, members = [], online = members }) {
@@ -17,33 +19,41 @@ function placement({ node, leader, members = [], online = members }) {
   return [
     leader ?? node,
     " ",
-    when(followers.length, badge(`+${followers.length}`, "", followers.join(", "))),
+    when(followers.length, badge(`${followers.length + 1} replicas`, "", followers.join(", "))),
     when(offline.length, badge(`${offline.length} down`, "bad", offline.join(", "))),
   ];
 }
 
+const FEATURES = ["durable", "auto_delete", "exclusive", "arguments", "policy", "protected_from_deletion"];
+
+/** A phone has no room for the columns of the virtual host and the state. @param {Api.Queue} queue */
+const nameCell = ({ vhost, name, paused, state }) =>
+  html`${queueLink(vhost, name)} ${when(paused, badge("paused", "warn"))}
+    <small class="phone">${when(vhost !== "/", vhost)} ${when(state !== "running", stateBadge(state))}</small>`;
+
 /** @type {Column<Api.Queue>[]} */
 const COLUMNS = [
-  { title: "Name", key: "name", cell: ({ vhost, name }) => queueLink(vhost, name) },
-  VHOST,
-  textColumn("Type", "type"),
-  { title: "Features", needs: ["durable", "auto_delete", "exclusive", "arguments", "policy"], cell: features },
-  { title: "Node", key: "node", needs: ["leader", "members", "online"], cell: placement },
-  stateColumn(),
+  { title: "Name", key: "name", needs: ["paused", "state"], cell: nameCell },
+  wide(VHOST),
+  wide(textColumn("Type", "type")),
+  wide({ title: "Features", needs: FEATURES, cell: features }),
+  wide({ title: "Node", key: "node", needs: ["leader", "members", "online"], cell: placement }),
+  wide(stateColumn()),
   optional(textColumn("Policy", "policy")),
-  numberColumn("Consumers", "consumers"),
+  wide(numberColumn("Consumers", "consumers")),
   numberColumn("Ready", "messages_ready"),
   numberColumn("Unacked", "messages_unacknowledged"),
   optional(numberColumn("Total", "messages")),
   optional(numberColumn("Size", "message_bytes", bytes)),
-  rateColumn("In", "publish"),
-  rateColumn("Out", "deliver_get"),
+  optional(numberColumn("Dropped", "messages_dropped")),
+  wide(rateColumn("In", "publish")),
+  wide(rateColumn("Out", "deliver_get")),
   optional(rateColumn("Ack", "ack")),
 ];
 
 /** @param {string} initialType Empty for the virtual host's default. */
 export function addQueue(initialType = "") {
-  const editor = new TableEditor("Arguments");
+  const editor = new TableEditor("Arguments", {}, settingHelp);
   openForm({
     title: initialType === "stream" ? "Add stream" : "Add queue",
     verb: "Add",

@@ -1,6 +1,6 @@
 // Shovels: their status and definitions.
 
-import { create, find, get, path, remove, scoped } from "../api.js";
+import { create, find, path, remove, scoped } from "../api.js";
 import { actionsColumn, NODE, numberColumn, textColumn, VHOST } from "../components/columns.js";
 import { confirmButton, openForm } from "../components/dialog.js";
 import { button, card, heading, note, notice, stateBadge, when } from "../components/display.js";
@@ -95,36 +95,6 @@ function addShovel() {
           ...editor.value(),
         },
       }),
-  });
-}
-
-/** @param {Api.Named} queue */
-export function moveMessages({ vhost, name }) {
-  openForm({
-    title: `Move messages from ${name}`,
-    verb: "Move",
-    fields: () =>
-      input("destination", "To queue", {
-        required: true,
-        hint: "A temporary shovel moves the messages that are ready now.",
-      }),
-    submit: async ({ destination }) => {
-      // A shovel would declare a mistyped destination.
-      await get(path`queues/${vhost}/${destination}`, { columns: "name" }).catch((cause) => {
-        throw new Error(`Cannot find the queue "${destination}".`, { cause });
-      });
-      const uri = localUri(vhost);
-      const value = {
-        "src-uri": uri,
-        "src-queue": name,
-        "src-predeclared": true,
-        "src-delete-after": "queue-length",
-        "dest-uri": uri,
-        "dest-queue": destination,
-        "dest-predeclared": true,
-      };
-      await create(path`parameters/shovel/${vhost}/${`Move from ${name}`}`, { value });
-    },
   });
 }
 

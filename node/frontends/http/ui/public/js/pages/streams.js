@@ -1,7 +1,7 @@
 // Streams, and the clients of the stream protocol.
 
 import { get, path, put, scoped } from "../api.js";
-import { NODE, numberColumn, stateColumn, textColumn, VHOST } from "../components/columns.js";
+import { NODE, numberColumn, stateColumn, textColumn, VHOST, wide } from "../components/columns.js";
 import { openForm } from "../components/dialog.js";
 import { button, card, heading, link, queueLink } from "../components/display.js";
 import { inline, input, nameField, picker, vhostField } from "../components/fields.js";
@@ -19,9 +19,9 @@ const PROTOCOL = { protocol: "stream" };
 /** @type {Column<Api.Queue>[]} */
 const STREAM_COLUMNS = [
   { title: "Name", key: "name", cell: ({ vhost, name }) => queueLink(vhost, name) },
-  VHOST,
-  NODE,
-  stateColumn(),
+  wide(VHOST),
+  wide(NODE),
+  wide(stateColumn()),
   numberColumn("Messages", "messages"),
   numberColumn("Size", "message_bytes", bytes),
 ];

@@ -1,0 +1,83 @@
+// What needs attention, and why.
+
+import { get, missingNodes, scoped } from "../api.js";
+import { clientLink } from "../components/clients.js";
+import { VHOST, wide } from "../components/columns.js";
+import { badge, card, heading, link, note, notice, queueLink, when } from "../components/display.js";
+import { picker } from "../components/fields.js";
+import { pagedTable } from "../components/table.js";
+import { age, count, words } from "../format.js";
+import { query, setQuery } from "../state.js";
+import { html } from "../vendor.js";
+
+/** The overview shows this many findings, the most urgent. */
+const ON_OVERVIEW = 8;
+const URGENT = ["unavailable", "dropping", "not_acknowledging"];
+
+/** @param {Api.Finding} finding */
+const tone = ({ problem }) => (URGENT.includes(problem) ? "bad" : "warn");
+
+/** @param {Api.Finding} finding */
+const problemBadge = (finding) => badge(words(finding.problem), tone(finding));
+
+/** @param {Api.Finding} finding */
+const explanation = ({ reason, client }) => [reason, client && [" Its client is ", clientLink(client), "."]];
+
+/** @param {Api.Finding} finding */
+export const findingNotice = (finding) => notice(tone(finding), explanation(finding));
+
+/** @param {Api.Finding} finding */
+const item = (finding) =>
+  html`<li>
+    <div>${queueLink(finding.vhost, finding.name)}${note(when(finding.vhost !== "/", `in ${finding.vhost}`))}</div>
+    <div>${problemBadge(finding)}</div>
+    <p>${explanation(finding)}</p>
+  </li>`;
+
+export async function attentionCard() {
+  /** @type {Api.Page<Api.Finding>} */
+  const { items, filtered_count: total } = await get("attention", { page: 1, page_size: ON_OVERVIEW });
+  // Without a reply from every node, no findings are no good news.
+  if (!total) return when(!missingNodes.size, notice("good", "No queue or consumer needs attention."));
+  return card(
+    "Needs attention",
+    html`<ul class="findings">
+      ${items.map(item)}
+    </ul>`,
+    when(total > items.length, link(`Show all ${count(total)}`, "attention")),
+  );
+}
+
+/** @type {Column<Api.Finding>[]} */
+const COLUMNS = [
+  { title: "Queue", key: "name", cell: ({ vhost, name }) => queueLink(vhost, name) },
+  wide(VHOST),
+  wide({ title: "Problem", key: "problem", cell: problemBadge }),
+  { title: "Reason", needs: ["reason", "client"], cell: explanation },
+];
+
+/** The API's parameters, with the node's defaults in seconds. @type {[key: string, label: string, usual: number][]} */
+const THRESHOLDS = [
+  ["older_than", "Older than", 3600],
+  ["unacked_for", "Unacked for", 300],
+  ["growing_for", "Growing for", 120],
+  ["dropped_within", "Dropped within", 900],
+];
+const SECONDS = [30, 120, 300, 900, 3600];
+
+/** @type {Page} */
+export const attentionPage = async () => {
+  const chosen = Object.fromEntries(THRESHOLDS.map(([key, , usual]) => [key, Number(query().get(key) ?? usual)]));
+  const pickers = THRESHOLDS.map(([key, label]) =>
+    picker(
+      label,
+      [...new Set([...SECONDS, chosen[key]])].map((seconds) => [String(seconds), `${label} ${age(seconds)}`]),
+      String(chosen[key]),
+      (seconds) => setQuery({ [key]: seconds }),
+    ),
+  );
+  return [
+    heading("Needs attention", "Problems of queues and consumers, the most urgent first", pickers),
+    await pagedTable("findings", scoped("attention"), COLUMNS, chosen),
+  ];
+};
