@@ -1,6 +1,8 @@
 //! The web UI in headless Chromium.
 
-use warren_cluster_tests::{Program, Setup, can_isolate, isolated};
+use std::time::Duration;
+
+use warren_cluster_tests::{Claim, Program, Setup, can_isolate, isolated, wait_for};
 
 #[test]
 fn an_operator_runs_a_cluster_from_the_browser() {
@@ -17,4 +19,35 @@ fn operate() {
         .arg("--third-pid", cluster[2].pid().unwrap())
         .arg("--limit", 500)
         .pass();
+}
+
+#[test]
+fn the_operator_on_call_sees_what_is_wrong_and_gets_messages_back() {
+    if can_isolate() { isolated(be_on_call) } else { be_on_call() }
+}
+
+fn be_on_call() {
+    let (mut cluster, mqtt) = (Setup::new().http().lay_out(3), Claim::new());
+    cluster[1].configure(|text| format!("{text}mqtt.listeners.tcp.1 = 127.0.0.1:{}\n", mqtt.amqp(0)));
+    cluster.start_all();
+    Program::node("web_ui.js")
+        .arg("--suite", "on-call")
+        .arg("--ports", cluster.ports())
+        .arg("--url", format!("http://127.0.0.1:{}/", cluster.http_port(0)))
+        .arg("--mqtt-port", mqtt.amqp(0))
+        .arg("--limit", 500)
+        .pass();
+
+    // The command line has the same findings. Only a quorum queue knows its messages' ages after a crash.
+    cluster.kill_all();
+    cluster.start_all();
+    for (queue, is_lower_bound) in [("long-classic", true), ("long-quorum", false)] {
+        let finding = wait_for("an old message", Duration::from_secs(60), || {
+            let findings = cluster[0].ctl_rows(&["list_attention", "--global", "--older-than", "1"])?;
+            findings.into_iter().find(|finding| finding["name"] == queue && finding["problem"] == "old_messages")
+        });
+        assert_eq!(finding["reason"].as_str().unwrap().contains("at least"), is_lower_bound, "{finding}");
+    }
+    assert!(!cluster[0].ctl(&["list_attention", "--older-than", "soon"]).status.success());
+    assert!(!cluster[0].ctl(&["list_attention", "-p", "missing"]).status.success());
 }

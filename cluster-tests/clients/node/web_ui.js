@@ -1,27 +1,36 @@
 'use strict';
-// Drives the web UI in headless Chromium. Needs three new nodes on the legacy store, and kills the third.
+// Drives the web UI in headless Chromium. Each suite needs three new nodes.
 
 const { run } = require('./scenario');
 const { Ui } = require('./web_ui/driver');
 
 // Each case builds on those before it.
-const CASES = {
-  ...require('./web_ui/setup'),
-  ...require('./web_ui/messaging'),
-  ...require('./web_ui/clients'),
-  ...require('./web_ui/services'),
-  ...require('./web_ui/navigation'),
-  ...require('./web_ui/operations'),
+const SUITES = {
+  // Starts on the legacy store, and kills the third node.
+  administration: {
+    ...require('./web_ui/setup'),
+    ...require('./web_ui/messaging'),
+    ...require('./web_ui/clients'),
+    ...require('./web_ui/services'),
+    ...require('./web_ui/navigation'),
+    ...require('./web_ui/operations'),
+  },
+  'on-call': { ...require('./web_ui/recovery'), ...require('./web_ui/diagnosis') },
 };
 
-const OPTIONS = { url: { type: 'string' }, 'third-pid': { type: 'string' } };
+const OPTIONS = {
+  suite: { type: 'string', default: 'administration' },
+  url: { type: 'string' },
+  'third-pid': { type: 'string' },
+  'mqtt-port': { type: 'string' },
+};
 
 run(
   'web_ui',
   async (scenario) => {
     const ui = await Ui.launch(scenario);
     try {
-      for (const [name, body] of Object.entries(CASES)) {
+      for (const [name, body] of Object.entries(SUITES[scenario.options.suite])) {
         console.error(name);
         await body(ui);
         scenario.equal(`${name}: script errors, CSP violations and foreign requests`, ui.problems, []);

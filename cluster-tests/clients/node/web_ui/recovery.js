@@ -1,0 +1,159 @@
+'use strict';
+// Getting messages back: redrive, move, delete, pause, protection and files.
+
+const assert = require('node:assert/strict');
+const { buffer } = require('node:stream/consumers');
+const { MARKUP } = require('./driver');
+const { declare, fill, take } = require('./queues');
+
+const ORDER = `{"id":9007199254740993,"items":[],"note":${JSON.stringify(MARKUP)}}`;
+
+/** @type {import('./driver').Cases} */
+module.exports = {
+  async 'a healthy cluster needs no attention'(ui) {
+    await ui.page.goto(ui.options.url);
+    await ui.logIn('guest');
+    await ui.sees('No queue or consumer needs attention.');
+  },
+
+  async 'a dead letter goes from the overview back to its queue'(ui) {
+    const channel = await ui.connect(1);
+    await declare(channel, 'orders.dead', 'quorum');
+    await declare(channel, 'orders', 'quorum', { deadLetterExchange: '', deadLetterRoutingKey: 'orders.dead' });
+    await fill(channel, 'orders', [ORDER]);
+    channel.reject((await take(channel, 'orders', 1))[0], false);
+
+    await ui.open('');
+    const finding = ui.card('Needs attention').getByRole('listitem').filter({ hasText: '1 dead letter' });
+    await finding.getByRole('link', { name: 'orders.dead' }).click();
+    await ui.click('Peek');
+    const history = await ui.dialog.getByRole('list', { name: 'History' }).innerText();
+    const [{ properties }] = await ui.api('GET', ['queues', '/', 'orders.dead', 'peek']);
+    const died = await ui.page.evaluate(
+      (s) => new Date(s * 1000).toLocaleString(),
+      properties.headers['x-death'][0].time,
+    );
+    assert(history.startsWith(`Rejected in orders on ${died}`), history);
+    const indented = `{\n  "id": 9007199254740993,\n  "items": [],\n  "note": ${JSON.stringify(MARKUP)}\n}`;
+    assert.equal(await ui.dialog.locator('pre').textContent(), indented);
+    await ui.click('Close', ui.dialog);
+
+    await ui.act('Redrive');
+    await ui.sees(/completed\s+1\s+redriven/, ui.card('Jobs'));
+    await ui.seesStat('Total', 0);
+    const [returned] = await take(channel, 'orders', 1);
+    assert.equal(returned.content.toString(), ORDER);
+    channel.ack(returned);
+    await ui.open('');
+    await ui.sees('No queue or consumer needs attention.');
+  },
+
+  async 'a selection is counted, and then deleted'(ui) {
+    const channel = await ui.connect(2);
+    await declare(channel, 'mail', 'classic');
+    await fill(channel, 'mail', Array(500).fill('kept'));
+    await fill(channel, 'mail', ['a', 'b', 'c'], { headers: { tenant: 'spam' } });
+    await ui.open('queues', '/', 'mail');
+    await ui.openMenu();
+    await ui.click('Delete messages');
+    await ui.fill({ 'Header value': 'spam' });
+    await ui.submit('needs the name of its header');
+    await ui.fill({ 'With header': 'tenant' });
+    await ui.dialog.getByLabel('dry run').check();
+    await ui.submit();
+    await ui.sees(/completed\s+3\s+would be\s+deleted/);
+    await ui.seesStat('Total', 503);
+    await ui.openMenu();
+    await ui.act('Delete messages', { 'With header': 'tenant', 'Header value': 'spam' });
+    await ui.sees(/completed\s+3\s+deleted/);
+    await ui.seesStat('Total', 500);
+  },
+
+  async 'a move shows its progress without the shovel plugin, and is cancelled'(ui) {
+    await declare(await ui.connect(0), 'parked', 'classic');
+    await ui.act('Move', { 'To queue': 'parked', 'Per second': '2' });
+    await ui.sees(/running\s+[1-9]\d*\s+moved/);
+    assert(Number(await ui.card('Jobs').getByRole('progressbar').getAttribute('value')) > 0);
+    await ui.click('Cancel');
+    await ui.sees('cancelled', ui.card('Jobs'));
+    const [{ processed }] = await ui.api('GET', ['queues', '/', 'mail', 'jobs']);
+    await ui.seesStat('Total', 500 - processed);
+    await ui.open('queues', '/', 'parked');
+    await ui.seesStat('Total', processed);
+  },
+
+  async 'a paused queue needs attention until it is resumed'(ui) {
+    await ui.open('queues', '/', 'orders');
+    await ui.act('Pause');
+    const channel = await ui.connect(0);
+    await fill(channel, 'orders', ['waits']);
+    const delivered = take(channel, 'orders', 1);
+    await ui.open('');
+    await ui.main.getByRole('listitem').filter({ hasText: 'paused by guest' }).getByRole('link').click();
+    await ui.seesStat('Consumers', 1);
+    await ui.seesStat('Ready', 1);
+    await ui.act('Resume');
+    channel.ack((await delivered)[0]);
+  },
+
+  async 'a policy explains its keys, previews its matches and protects a queue'(ui) {
+    await ui.api('PUT', ['policies', '/', 'first'], { pattern: 'dead$', priority: 5, definition: { 'max-length': 9 } });
+    await ui.open('policies');
+    await ui.click('Add policy');
+    const matches = ui.dialog.getByRole('region', { name: 'Matches' });
+    await ui.fill({ Name: 'keep', Pattern: '(' });
+    await ui.sees('not a valid regular expression', matches);
+    await ui.fill({ Pattern: '^(orders|mail)' });
+    await ui.click('delivery-limit', ui.dialog);
+    await ui.sees(/mail classic\s*no effect: unsupported key/, matches);
+    await ui.sees(/orders quorum\s*applies\s*orders.dead quorum\s*no effect: first comes first/, matches);
+    await ui.click('Remove', ui.dialog);
+    await ui.click('protected-from-deletion', ui.dialog);
+    await ui.sees('refuses to delete or purge', ui.dialog);
+    await ui.fill({ Value: 'true', Priority: '6' });
+    await ui.sees(/mail classic\s*applies[^]*replaces first/, matches);
+    await ui.submit();
+    await ui.open('queues', '/', 'mail');
+    await ui.sees(/durable\s*policy: keep\s*protected/, ui.card('Details'));
+    await ui.openMenu();
+    await ui.sees('A policy protects it');
+    assert.equal(await ui.main.getByRole('button', { name: /Purge|Delete/ }).count(), 0);
+  },
+
+  async 'exported messages are imported into another queue'(ui) {
+    const channel = await ui.connect(1);
+    await fill(channel, 'orders', [ORDER]);
+    await ui.open('queues', '/', 'orders');
+    await ui.openMenu();
+    const [download] = await Promise.all([ui.page.waitForEvent('download'), ui.act('Export')]);
+    const file = {
+      name: 'orders.jsonl',
+      mimeType: 'text/plain',
+      buffer: await buffer(await download.createReadStream()),
+    };
+    await ui.open('queues', '/', 'orders.dead');
+    await ui.openMenu();
+    await ui.click('Import');
+    await ui.dialog.getByLabel('File').setInputFiles(file);
+    await ui.submit('Messages imported: 1.');
+    for (const queue of ['orders', 'orders.dead']) {
+      const [message] = await take(channel, queue, 1);
+      assert.equal(message.content.toString(), ORDER);
+      channel.ack(message);
+    }
+  },
+
+  async 'a deleted queue comes back from a backup'(ui) {
+    const { messages } = await ui.api('GET', ['queues', '/', 'parked']);
+    await ui.open('backups');
+    await ui.act('Create backup', { Name: 'nightly' });
+    await ui.sees('create done');
+    await ui.act('Verify');
+    await ui.sees('verify done');
+    await ui.api('DELETE', ['queues', '/', 'parked']);
+    await ui.act('Restore', { 'Only the queue': 'parked' });
+    await ui.sees('restore done');
+    await ui.open('queues', '/', 'parked');
+    await ui.seesStat('Ready', messages);
+  },
+};
