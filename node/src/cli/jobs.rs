@@ -86,6 +86,9 @@ fn report(call: &Call, job: &Job) -> Exit {
     for (reason, count) in &job.skip_reasons {
         complain!("Skipped {count}: {reason}");
     }
+    if job.possible_duplicates > 0 {
+        complain!("Warning: {} of them may also have been consumed from the queue", job.possible_duplicates);
+    }
     match &job.error {
         Some(error) => complain!("Error:\n{error}"),
         None if job.state == State::Cancelled => complain!("The job was cancelled"),

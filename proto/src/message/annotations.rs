@@ -24,8 +24,8 @@ pub const RECEIVED_STAMP: &str = "received-stamp";
 pub const DEATH_TIMES: &str = "death-times";
 /// How many of the last records of `x-death` are from before an operator moved the message. They are no part of a cycle.
 pub const HANDLED_DEATHS: &str = "handled-deaths";
-/// How often operators have moved the message to another queue.
-pub const MOVES: &str = "moves";
+/// A random number that is drawn whenever an operator moves the message to another queue.
+pub const MOVE_ID: &str = "move-id";
 /// For how long its exchange's queue holds the message, in ms, where no header says so.
 pub const DELAY: &str = "delay";
 /// How many exchanges have held the message, while it is on its way to another one.

@@ -89,7 +89,7 @@ pub struct Directives<'a> {
     private_delay: Option<ValueRef<'a>>,
     cache_ttl: Option<ValueRef<'a>>,
     deaths: Option<ValueRef<'a>>,
-    moves: u64,
+    move_id: u64,
     key: Option<Id<'a>>,
     group: Option<Id<'a>>,
 }
@@ -108,7 +108,7 @@ impl<'a> Directives<'a> {
 
     fn read(head: &[u8], content: &'a [u8], annotations: TableRef<'a>) -> Self {
         let mut found = Directives { private_delay: annotations.get(annotations::DELAY), ..Directives::default() };
-        found.moves = annotations.get(annotations::MOVES).and_then(ValueRef::as_int).unwrap_or(0) as u64;
+        found.move_id = annotations.get(annotations::MOVE_ID).and_then(ValueRef::as_int).unwrap_or(0) as u64;
         found.read_table(annotations);
         if head[1] == PROTOCOL_AMQP10 {
             found.read_sections(&Sections::locate(content).unwrap_or_default());
@@ -176,8 +176,8 @@ impl<'a> Directives<'a> {
             }
             _ => 0,
         };
-        // So does a move: the source lets go of the message, even if it returns to a queue that still knows its key.
-        key.digest(salt.wrapping_add(self.moves))
+        // So does a move: the source lets go of the message, so the target must keep it whatever keys it knows.
+        key.digest(salt.wrapping_add(self.move_id))
     }
 
     /// For how long its key is to be known, in ms.

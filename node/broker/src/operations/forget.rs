@@ -166,7 +166,7 @@ impl NodeRemoval {
     }
 
     /// Fails if a node has the only copy of a durable queue that is protected from deletion.
-    pub fn check_no_protected_queue(&self, node: NodeId) -> Result<(), ForgetError> {
+    fn check_no_protected_queue(&self, node: NodeId) -> Result<(), ForgetError> {
         let replicated = self.queues_with_member(node).into_iter().map(|target| target.record());
         let lost = replicated.filter(|queue| queue.members.len() == 1).chain(self.queues_alone_on(node));
         for queue in lost.filter(|queue| queue.durable) {

@@ -24,7 +24,7 @@ use warren_queue_host::error::{
 use warren_queue_host::queue::protocol::QueueStats;
 use warren_queues::quorum::{Config, MV4, SUPPORTED};
 
-use super::admin::check_unprotected;
+use super::admin::{check_unprotected, recheck_unprotected};
 use super::arguments::{self, Named};
 use super::exchange::bare;
 use super::zones::Zones;
@@ -501,6 +501,7 @@ impl Topology {
         if if_empty && stats.ready > 0 {
             return Err(Precondition::NotEmpty { queue: name.to_string(), vhost: cx.vhost.to_string() }.into());
         }
+        recheck_unprotected(&self.metadata, &queue, stats.messages()).await?;
         self.delete_queue(&queue).by(&cx.user.name).await?;
         Ok(stats.ready)
     }

@@ -1,13 +1,14 @@
 //! Walks through the messages that wait in a queue of this node, in the order of publishing, and deletes some of them.
 //!
 //! A cursor is only a range of ids, and each page shows the queue as it is then. So however slow its owner is, it holds no
-//! memory or disk, and never returns a message that was consumed, purged or published since it was opened.
+//! memory or disk, and leaves out what was published since it was opened, and what this node knows to be gone.
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use warren_metastore::projections::QueueTarget;
+use warren_proto::ids::MemberUid;
 use warren_queues::Selection;
 use warren_queues::quorum::Queue;
 
@@ -25,7 +26,7 @@ const READ_MESSAGES: usize = 32;
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages document the variants")]
 pub enum CursorError {
-    #[error("the queue was deleted, or is no longer available on this node")]
+    #[error("the queue was deleted or converted, or is no longer available on this node")]
     Stopped,
     #[error("messages could not be read from disk; see the node's log")]
     Unreadable,
@@ -40,8 +41,20 @@ pub struct Cursor {
     queue: Arc<QueueTarget>,
     /// `None` if the queue is a Raft group. Its member here need not stay the leader.
     classic: Option<ClassicSource>,
+    /// A queue that is mirrored anew has other members, and uses the same references for other messages.
+    member: Option<MemberUid>,
     ahead: Range<u64>,
     total: u64,
+}
+
+fn local_member(hosts: &QueueHosts, queue: &QueueTarget) -> Option<MemberUid> {
+    hosts
+        .metadata
+        .queue_of_group(queue.group)?
+        .members
+        .iter()
+        .find(|member| member.node == hosts.me)
+        .map(|member| member.uid)
 }
 
 impl Cursor {
@@ -52,7 +65,8 @@ impl Cursor {
         queue: Arc<QueueTarget>,
     ) -> Result<Self, CursorError> {
         let (classic, extent) = ClassicSource::open(&hosts.classic, queue.group).unzip();
-        let mut cursor = Cursor { hosts, router, queue, classic, ahead: 0..0, total: 0 };
+        let member = local_member(&hosts, &queue);
+        let mut cursor = Cursor { hosts, router, queue, classic, member, ahead: 0..0, total: 0 };
         (cursor.total, cursor.ahead.end) = match extent {
             Some(extent) => extent,
             None => {
@@ -94,6 +108,9 @@ impl Cursor {
     pub async fn delete(&self, selection: Selection) -> Result<u64, CursorError> {
         if let Some(classic) = &self.classic {
             return classic.delete(&selection).await.ok_or(CursorError::Stopped);
+        }
+        if local_member(&self.hosts, &self.queue) != self.member {
+            return Err(CursorError::Stopped);
         }
         match self.router.call_queue(self.router.nobody(), &self.queue, QueueRequest::Delete(selection)).await? {
             QueueReply::Purged { count } => Ok(count),

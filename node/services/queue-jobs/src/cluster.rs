@@ -16,6 +16,7 @@ use warren_proto::ids::NodeId;
 
 use crate::error::JobError;
 use crate::job::Job;
+use crate::owner::Owner;
 use crate::registry::{Registry, check_idle};
 use crate::spec::{Action, Spec};
 use crate::{sender, worker};
@@ -30,7 +31,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(50);
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Call {
-    Start { queue: String, user: String, spec: Spec },
+    Start { queue: String, owner: Owner, spec: Spec },
     List,
     Cancel { id: String },
 }
@@ -54,9 +55,9 @@ pub async fn serve(broker: &Arc<Broker>, request: &Request) -> Result<Value> {
     let call =
         serde_json::from_value(request.args.get("call").cloned().unwrap_or_default()).map_err(Error::internal)?;
     let job = match call {
-        Call::Start { queue, user, spec } => {
+        Call::Start { queue, owner, spec } => {
             let queue = broker.topology().existing_queue(&request.vhost, &queue)?;
-            worker::spawn(broker, queue, user, spec).await?
+            worker::spawn(broker, queue, owner, spec).await?
         }
         Call::List => return Ok(json!(broker.service::<Registry>().list(&request.vhost))),
         Call::Cancel { id } => broker.service::<Registry>().cancel(&id).await?,
@@ -84,7 +85,7 @@ pub async fn start(broker: &Arc<Broker>, actor: &Actor, vhost: &str, queue: &str
     // A job stays on its node when the queue's leader moves.
     check_idle(&gather(broker, vhost).await.items, vhost, queue)?;
     let leader = broker.router().responsive_leader(&source, LOOKUP_TIMEOUT).await.ok_or(JobError::NoLeader)?;
-    Call::Start { queue: queue.to_owned(), user: actor.name().to_owned(), spec }.at(broker, leader, vhost).await
+    Call::Start { queue: queue.to_owned(), owner: Owner::of(actor), spec }.at(broker, leader, vhost).await
 }
 
 async fn gather(broker: &Broker, vhost: &str) -> Listing<Job> {

@@ -28,6 +28,8 @@ pub enum JobError {
     Unresponsive { nodes: Vec<String> },
     #[error("the job was interrupted")]
     Interrupted,
+    #[error("user '{user}' no longer has the permissions for this job")]
+    Revoked { user: String },
     #[error(transparent)]
     Target(#[from] Skip),
     #[error(transparent)]
@@ -55,6 +57,8 @@ pub enum Skip {
     Full { queue: String },
     #[error("queue '{queue}' is unavailable")]
     Unavailable { queue: String },
+    #[error("not confirmed by queue '{queue}', which may still get a copy")]
+    Unconfirmed { queue: String },
 }
 
 impl From<JobError> for Error {
@@ -68,6 +72,7 @@ impl From<JobError> for Error {
             | JobError::QueueType { .. }
             | JobError::Target(_) => Code::Invalid,
             JobError::Busy { .. } | JobError::TooMany { .. } | JobError::Interrupted => Code::Unavailable,
+            JobError::Revoked { .. } => Code::AccessRefused,
             JobError::Unknown => Code::NotFound,
             JobError::NoLeader | JobError::Unresponsive { .. } | JobError::Cursor(_) => Code::Timeout,
         };

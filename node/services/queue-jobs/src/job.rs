@@ -56,6 +56,8 @@ pub struct Job {
     pub scanned: u64,
     /// Messages that it has moved or deleted, or would have in a dry run.
     pub processed: u64,
+    /// Those that had left the queue when their copies were confirmed, so that a consumer may have got them too.
+    pub possible_duplicates: u64,
     /// Messages that it selected and could not take.
     pub skipped: u64,
     /// The same by reason.

@@ -57,8 +57,7 @@ impl Candidate {
             message = adopt_deaths(message.with_annotations(&FieldTable::new())).ok()?;
         }
         let mut noted = message.annotations().to_table().ok()?;
-        let moves = noted.get(annotations::MOVES).and_then(FieldValue::as_int).unwrap_or(0);
-        noted.set(annotations::MOVES, moves.saturating_add(1));
+        noted.set(annotations::MOVE_ID, warren_env::random::id() as i64);
         noted.set(annotations::HANDLED_DEATHS, self.deaths().len() as i64);
         let message = message.with_annotations(&noted);
         let attributes =

@@ -8,9 +8,12 @@ use tokio::sync::watch;
 
 use crate::error::JobError;
 use crate::job::{Job, State};
+use crate::spec::{Reason, Spec};
 
 /// Each holds one page of messages.
 const MAX_RUNNING: usize = 8;
+/// Further places for administrators, so that the slow jobs of other users cannot keep them out.
+const RESERVED: usize = 8;
 /// With those that have ended.
 const MAX_KEPT: usize = 100;
 
@@ -31,12 +34,13 @@ pub fn check_idle(jobs: &[Job], vhost: &str, queue: &str) -> Result<(), JobError
 }
 
 impl Registry {
-    pub fn add(&self, job: Job) -> Result<Running, JobError> {
+    pub fn add(&self, job: Job, is_administrator: bool) -> Result<Running, JobError> {
+        let limit = MAX_RUNNING + if is_administrator { RESERVED } else { 0 };
         let mut all = self.0.lock();
         let jobs: Vec<Job> = all.iter().map(|shared| shared.job.borrow().clone()).collect();
         check_idle(&jobs, &job.vhost, &job.queue)?;
-        if jobs.iter().filter(|job| job.state == State::Running).count() >= MAX_RUNNING {
-            return Err(JobError::TooMany { limit: MAX_RUNNING });
+        if jobs.iter().filter(|job| job.state == State::Running).count() >= limit {
+            return Err(JobError::TooMany { limit });
         }
         if jobs.len() >= MAX_KEPT
             && let Some(oldest) = jobs.iter().position(|job| job.state != State::Running)
@@ -44,8 +48,24 @@ impl Registry {
             all.remove(oldest);
         }
         let Job { id, vhost, queue, user, spec, total, .. } = &job;
-        let spec = serde_json::json!(spec);
-        tracing::info!(id, queue, vhost, user, total, %spec, "queue job started");
+        let Spec { action, to, count, rate, reason, origin, headers, dry_run } = spec;
+        let (reason, headers) = (reason.map(Reason::name), headers.as_ref().map(tracing::field::debug));
+        tracing::info!(
+            id,
+            queue,
+            vhost,
+            user,
+            total,
+            ?action,
+            to,
+            count,
+            rate,
+            reason,
+            origin,
+            headers,
+            dry_run,
+            "queue job started"
+        );
         let shared = Arc::new(Shared { job: watch::Sender::new(job), is_cancelled: AtomicBool::new(false) });
         all.push(Arc::clone(&shared));
         Ok(Running(shared))

@@ -92,9 +92,15 @@ impl Sender {
         let queue = target.name.to_string();
         let skip = match cause {
             Cause::Full => Skip::Full { queue },
-            Cause::Unavailable => Skip::Unavailable { queue },
+            // The session may have sent it, and may do so again.
+            Cause::Unavailable => Skip::Unconfirmed { queue },
             Cause::Deleted => Skip::Missing { queue },
         };
+        self.give_up(target, skip)
+    }
+
+    /// Sends a target nothing after the current batch. Returns the reason.
+    pub fn give_up(&mut self, target: &QueueTarget, skip: Skip) -> Skip {
         self.refusals.insert(Arc::clone(&target.name), skip.clone());
         skip
     }

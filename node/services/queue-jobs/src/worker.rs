@@ -1,5 +1,7 @@
 //! The task of one job: page by page it selects, copies, and deletes.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +16,9 @@ use warren_proto::message::Message;
 use crate::error::{JobError, Skip};
 use crate::job::{Job, State};
 use crate::message::Candidate;
+use crate::owner::Owner;
 use crate::registry::{Registry, Running};
+use crate::room::Room;
 use crate::sender::{self, Outgoing, Sender};
 use crate::spec::{Action, Spec};
 
@@ -23,17 +27,22 @@ const PAGE_MESSAGES: usize = 1000;
 const PAGE_BYTES: usize = 1 << 20;
 /// A rate is spread over so many batches a second.
 const BATCHES_PER_SECOND: u32 = 10;
-const ALARM_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A longer queue gets one batch a second, since each may take a pass over all of its delayed messages.
+const LONG_QUEUE: u64 = 100_000;
+/// While it waits for an alarm to end, or for room in a target.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long it waits for the consumers of a full target.
+const ROOM_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts a job on a queue of this node. The caller has authorised it.
-pub async fn spawn(broker: &Arc<Broker>, queue: Arc<QueueTarget>, user: String, spec: Spec) -> Result<Job, JobError> {
+pub async fn spawn(broker: &Arc<Broker>, queue: Arc<QueueTarget>, owner: Owner, spec: Spec) -> Result<Job, JobError> {
     let cursor = broker.cursor(Arc::clone(&queue)).await?;
     let job = Job {
         id: format!("{:016x}", warren_env::random::id()),
         vhost: queue.vhost.to_string(),
         queue: queue.name.to_string(),
         node: broker.name().to_owned(),
-        user,
+        user: owner.name.clone(),
         spec: spec.clone(),
         state: State::Running,
         blocked: false,
@@ -43,11 +52,21 @@ pub async fn spawn(broker: &Arc<Broker>, queue: Arc<QueueTarget>, user: String, 
         total: cursor.total(),
         scanned: 0,
         processed: 0,
+        possible_duplicates: 0,
         skipped: 0,
         skip_reasons: Default::default(),
     };
-    let running = broker.service::<Registry>().add(job.clone())?;
-    let mut worker = Worker { broker: Arc::clone(broker), queue, spec, cursor, sender: Sender::open(broker), running };
+    let running = broker.service::<Registry>().add(job.clone(), owner.is_administrator)?;
+    let mut worker = Worker {
+        broker: Arc::clone(broker),
+        queue,
+        spec,
+        cursor,
+        sender: Sender::open(broker),
+        owner,
+        stalled_since: None,
+        running,
+    };
     tokio::spawn(async move {
         let outcome = worker.run().await;
         worker.sender.close();
@@ -63,6 +82,14 @@ struct Batch {
     ids: Vec<u64>,
     /// One for each id, unless they are to be deleted.
     copies: Vec<Outgoing>,
+    /// What the copies leave in their targets.
+    rooms: BTreeMap<Arc<str>, Room>,
+}
+
+/// What the cursor does at a message.
+enum Step {
+    Pass,
+    Wait,
 }
 
 struct Worker {
@@ -72,34 +99,39 @@ struct Worker {
     cursor: Cursor,
     sender: Sender,
     running: Running,
+    owner: Owner,
+    /// Set while the next message waits for room in its target.
+    stalled_since: Option<Instant>,
 }
 
 impl Worker {
     async fn run(&mut self) -> Result<State, JobError> {
         let rate = self.spec.rate.filter(|_| !self.spec.dry_run);
-        let per_batch = rate.map_or(PAGE_MESSAGES as u64, |rate| rate.div_ceil(BATCHES_PER_SECOND).into());
+        let batches = if self.cursor.total() > LONG_QUEUE { 1 } else { BATCHES_PER_SECOND };
+        let per_batch = rate.map_or(PAGE_MESSAGES as u64, |rate| rate.div_ceil(batches).into());
         let (mut left, mut scanned) = (self.spec.count.unwrap_or(u64::MAX), 0);
         while left > 0 {
             if self.running.is_cancelled() {
                 return Ok(State::Cancelled);
             }
+            self.owner.check(&self.broker, &self.queue, self.spec.action)?;
             let is_blocked =
                 self.spec.action != Action::Delete && !self.spec.dry_run && !self.broker.alarms().now().is_empty();
             self.running.update(|job| job.blocked = is_blocked);
             if is_blocked {
-                tokio::time::sleep(ALARM_POLL_INTERVAL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
             let (began, quota) = (Instant::now(), per_batch.min(left) as usize);
             // What a batch leaves of its page is read again, so a page is about as long as the last one had to be.
-            let limit = quota.max(2 * scanned).min(PAGE_MESSAGES);
+            let limit = if self.stalled_since.is_some() { 1 } else { quota }.max(2 * scanned).min(PAGE_MESSAGES);
             let mut charge = self.broker.sessions().budget().forwarding.charge(0);
             let page = self.cursor.page(limit, if charge.is_spent() { 0 } else { PAGE_BYTES }).await?;
             if page.is_empty() {
                 break;
             }
             charge.set(page.iter().map(|(_, container)| container.len()).sum());
-            let batch = self.select(page, quota);
+            let batch = self.select(page, quota).await;
             let selected = batch.ids.len() as u64;
             (left, scanned) = (left - selected, batch.scanned);
             self.carry_out(batch).await?;
@@ -107,25 +139,30 @@ impl Worker {
             if let Some(to) = &self.spec.to {
                 self.target(to)?;
             }
-            if let Some(rate) = rate {
+            if scanned == 0 {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            } else if let Some(rate) = rate {
                 tokio::time::sleep_until(began + Duration::from_secs(selected) / rate).await;
             }
         }
         Ok(State::Completed)
     }
 
-    /// Moves the cursor over a page, until `quota` messages are selected.
-    fn select(&mut self, page: Vec<(u64, Bytes)>, quota: usize) -> Batch {
+    /// Moves the cursor over a page, until `quota` messages are selected or one has to wait.
+    async fn select(&mut self, page: Vec<(u64, Bytes)>, quota: usize) -> Batch {
         let mut batch = Batch::default();
         for (id, container) in page {
             if batch.ids.len() == quota {
                 break;
             }
-            self.cursor.pass(id);
-            batch.scanned += 1;
-            if let Err(skip) = self.consider(id, container, &mut batch) {
-                self.running.update(|job| job.skip(&skip));
+            match self.consider(id, container, &mut batch).await {
+                Ok(Step::Pass) => {}
+                Ok(Step::Wait) => break,
+                Err(skip) => self.running.update(|job| job.skip(&skip)),
             }
+            self.cursor.pass(id);
+            self.stalled_since = None;
+            batch.scanned += 1;
         }
         self.running.update(|job| {
             job.scanned += batch.scanned as u64;
@@ -135,18 +172,38 @@ impl Worker {
         batch
     }
 
-    fn consider(&self, id: u64, container: Bytes, batch: &mut Batch) -> Result<(), Skip> {
+    async fn consider(&mut self, id: u64, container: Bytes, batch: &mut Batch) -> Result<Step, Skip> {
         let candidate = Candidate::new(Message::parse(container).map_err(|_| Skip::Malformed)?);
         if !candidate.matches(&self.spec) {
-            return Ok(());
+            return Ok(Step::Pass);
         }
         if self.spec.action != Action::Delete {
             let target = self.target(self.spec.to.as_deref().or(candidate.origin()).ok_or(Skip::NeverDied)?)?;
             let message = candidate.copy(self.spec.action).ok_or(Skip::Malformed)?;
+            if !self.spec.dry_run && !self.reserve(&target, message.body.len(), batch).await? {
+                return Ok(Step::Wait);
+            }
             batch.copies.push(Outgoing { id, target, message });
         }
         batch.ids.push(id);
-        Ok(())
+        Ok(Step::Pass)
+    }
+
+    /// Whether a target has room for a message now. Fails if waiting for that is of no use.
+    async fn reserve(&mut self, target: &QueueTarget, bytes: usize, batch: &mut Batch) -> Result<bool, Skip> {
+        let queue = || target.name.to_string();
+        let room = match batch.rooms.entry(Arc::clone(&target.name)) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(place) => match Room::of(&self.broker, target).await {
+                Ok(room) => place.insert(room),
+                Err(_) => return Err(self.sender.give_up(target, Skip::Unavailable { queue: queue() })),
+            },
+        };
+        if room.take(bytes) {
+            return Ok(true);
+        }
+        let waits = room.may_grow && self.stalled_since.get_or_insert_with(Instant::now).elapsed() < ROOM_TIMEOUT;
+        if waits { Ok(false) } else { Err(self.sender.give_up(target, Skip::Full { queue: queue() })) }
     }
 
     fn target(&self, name: &str) -> Result<Arc<QueueTarget>, Skip> {
@@ -167,8 +224,10 @@ impl Worker {
                 self.cursor.delete(ids.into_iter().collect()).await?;
             }
             let (confirmed, skips) = self.sender.send(copies).await;
-            self.count(confirmed.len() as u64, &skips);
-            self.cursor.delete(confirmed.into_iter().collect()).await?;
+            let copied = confirmed.len() as u64;
+            self.count(copied, &skips);
+            let deleted = self.cursor.delete(confirmed.into_iter().collect()).await?;
+            self.running.update(|job| job.possible_duplicates += copied - deleted);
         }
         Ok(())
     }

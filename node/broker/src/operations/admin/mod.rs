@@ -20,6 +20,7 @@ use super::rules::Invalid;
 use crate::config::NodeConfig;
 
 pub use protection::check_unprotected;
+pub(crate) use protection::recheck_unprotected;
 pub use queue::DeleteConditions;
 pub use user::Password;
 pub use vhost::VhostChange;

@@ -70,6 +70,7 @@ impl Topology {
         if conditions.if_unused && !stats.consumers.is_empty() {
             return Err(AdminError::QueueInUse { vhost: vhost.to_owned(), name: name.to_owned() });
         }
+        super::recheck_unprotected(&self.metadata, &queue.record(), stats.messages()).await?;
         self.delete_queue(&queue.record()).by(actor.name()).await?;
         tracing::info!(%actor, queue = name, vhost, messages = stats.ready, "queue deleted");
         Ok(stats.ready)

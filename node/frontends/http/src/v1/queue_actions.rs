@@ -2,6 +2,7 @@
 
 use axum::http::StatusCode;
 use serde_json::{Value, json};
+use warren_management::Listing;
 use warren_queue_jobs::{self as jobs, Spec};
 
 use super::queues::existing;
@@ -43,7 +44,8 @@ async fn start(call: Call) -> Result {
 
 async fn list(call: Call) -> Result {
     let queue = existing(&call).await?;
-    let mut jobs = jobs::list(&call.broker, &call.actor(), &queue.vhost).await?.items;
+    let Listing { items: mut jobs, unresponsive } = jobs::list(&call.broker, &call.actor(), &queue.vhost).await?;
+    call.mark_missing(unresponsive);
     jobs.retain(|job| *job.queue == *queue.name);
     ok(json!(jobs))
 }

@@ -1,0 +1,41 @@
+//! How much a target can take before it reaches a length limit. Beyond that it may confirm messages and drop them.
+
+use warren_broker::node::QUEUE_TIMEOUT;
+use warren_broker::{Broker, BrokerError, policy};
+use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::QueueKind;
+use warren_proto::table::FieldTable;
+
+pub struct Room {
+    messages: u64,
+    bytes: u64,
+    /// Consumers may make more.
+    pub may_grow: bool,
+}
+
+impl Room {
+    /// Asks the queue if it has a limit. That of a stream is its retention, which it is meant to reach.
+    pub async fn of(broker: &Broker, queue: &QueueTarget) -> Result<Room, BrokerError> {
+        let arguments = FieldTable::decode_bare(&queue.record().arguments).unwrap_or_default();
+        let policies = policy::merged(&broker.metadata().queue_policies(&queue.vhost, &queue.name, queue.kind));
+        // Both types have the same limits.
+        let config = policy::classic_config(&arguments, &policies);
+        if queue.kind == QueueKind::Stream || config.max_length.or(config.max_length_bytes).is_none() {
+            return Ok(Room { messages: u64::MAX, bytes: u64::MAX, may_grow: false });
+        }
+        let stats = broker.queue_stats(queue, QUEUE_TIMEOUT).await?;
+        let left = |limit: Option<u64>, used| limit.unwrap_or(u64::MAX).saturating_sub(used);
+        Ok(Room {
+            messages: left(config.max_length, stats.ready + stats.delayed + stats.dead),
+            bytes: left(config.max_length_bytes, stats.ready_bytes + stats.delayed_bytes + stats.dead_bytes),
+            may_grow: stats.consumer_count() > 0,
+        })
+    }
+
+    /// Whether a message with such a body fits; if so, it is in.
+    pub fn take(&mut self, bytes: usize) -> bool {
+        let Some(left) = self.messages.checked_sub(1).zip(self.bytes.checked_sub(bytes as u64)) else { return false };
+        (self.messages, self.bytes) = left;
+        true
+    }
+}
