@@ -13,12 +13,9 @@ use imbl::ordmap::DiffItem;
 /// Entries that are kept in a plain array.
 const SMALL: usize = 32;
 
-/// See the module.
+/// See the module. No struct hides the variants: these maps nest, and each level counts towards the compiler's recursion limit.
 #[derive(Clone)]
-pub struct OrderedMap<K, V>(Inner<K, V>);
-
-#[derive(Clone)]
-enum Inner<K, V> {
+pub enum OrderedMap<K, V> {
     Small(Vec<(K, V)>),
     Large(OrdMap<K, Slot<V>>),
 }
@@ -35,16 +32,16 @@ impl<V> PartialEq for Slot<V> {
 
 impl<K, V> Default for OrderedMap<K, V> {
     fn default() -> Self {
-        OrderedMap(Inner::Small(Vec::new()))
+        Self::Small(Vec::new())
     }
 }
 
 impl<K: Ord + Clone, V: Clone> OrderedMap<K, V> {
     /// Number of entries.
     pub fn len(&self) -> usize {
-        match &self.0 {
-            Inner::Small(list) => list.len(),
-            Inner::Large(map) => map.len(),
+        match self {
+            Self::Small(list) => list.len(),
+            Self::Large(map) => map.len(),
         }
     }
 
@@ -58,9 +55,9 @@ impl<K: Ord + Clone, V: Clone> OrderedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        match &self.0 {
-            Inner::Small(list) => find(list, key).ok().map(|at| &list[at].1),
-            Inner::Large(map) => map.get(key).map(|slot| &slot.0),
+        match self {
+            Self::Small(list) => find(list, key).ok().map(|at| &list[at].1),
+            Self::Large(map) => map.get(key).map(|slot| &slot.0),
         }
     }
 
@@ -69,9 +66,9 @@ impl<K: Ord + Clone, V: Clone> OrderedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        match &self.0 {
-            Inner::Small(list) => find(list, key).ok().map(|at| &list[at].0),
-            Inner::Large(map) => map.get_key_value(key).map(|(key, _)| key),
+        match self {
+            Self::Small(list) => find(list, key).ok().map(|at| &list[at].0),
+            Self::Large(map) => map.get_key_value(key).map(|(key, _)| key),
         }
     }
 
@@ -80,16 +77,16 @@ impl<K: Ord + Clone, V: Clone> OrderedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        match &mut self.0 {
-            Inner::Small(list) => find(list, key).ok().map(|at| &mut list[at].1),
-            Inner::Large(map) => map.get_mut(key).map(|slot| &mut slot.0),
+        match self {
+            Self::Small(list) => find(list, key).ok().map(|at| &mut list[at].1),
+            Self::Large(map) => map.get_mut(key).map(|slot| &mut slot.0),
         }
     }
 
     /// Sets a value; returns the old one.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
-        match &mut self.0 {
-            Inner::Small(list) => match find(list, &key) {
+        match self {
+            Self::Small(list) => match find(list, &key) {
                 Ok(at) => Some(std::mem::replace(&mut list[at].1, value)),
                 Err(at) if list.len() < SMALL => {
                     list.reserve_exact(1);
@@ -99,11 +96,11 @@ impl<K: Ord + Clone, V: Clone> OrderedMap<K, V> {
                 Err(_) => {
                     let mut map: OrdMap<K, Slot<V>> = list.drain(..).map(|(key, value)| (key, Slot(value))).collect();
                     map.insert(key, Slot(value));
-                    self.0 = Inner::Large(map);
+                    *self = Self::Large(map);
                     None
                 }
             },
-            Inner::Large(map) => map.insert(key, Slot(value)).map(|slot| slot.0),
+            Self::Large(map) => map.insert(key, Slot(value)).map(|slot| slot.0),
         }
     }
 
@@ -112,12 +109,12 @@ impl<K: Ord + Clone, V: Clone> OrderedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        match &mut self.0 {
-            Inner::Small(list) => find(list, key).ok().map(|at| list.remove(at).1),
-            Inner::Large(map) => {
+        match self {
+            Self::Small(list) => find(list, key).ok().map(|at| list.remove(at).1),
+            Self::Large(map) => {
                 let Slot(old) = map.remove(key)?;
                 if map.len() <= SMALL / 2 {
-                    self.0 = Inner::Small(std::mem::take(map).into_iter().map(|(key, slot)| (key, slot.0)).collect());
+                    *self = Self::Small(std::mem::take(map).into_iter().map(|(key, slot)| (key, slot.0)).collect());
                 }
                 Some(old)
             }
@@ -126,17 +123,17 @@ impl<K: Ord + Clone, V: Clone> OrderedMap<K, V> {
 
     /// Entries in key order.
     pub fn iter(&self) -> Iter<'_, K, V> {
-        match &self.0 {
-            Inner::Small(list) => Iter::Small(list.iter()),
-            Inner::Large(map) => Iter::Large(map.iter()),
+        match self {
+            Self::Small(list) => Iter::Small(list.iter()),
+            Self::Large(map) => Iter::Large(map.iter()),
         }
     }
 
     /// Entries in key order, from `first` on.
     pub(crate) fn iter_from(&self, first: K) -> impl Iterator<Item = (&K, &V)> {
-        let (small, large) = match &self.0 {
-            Inner::Small(list) => (&list[list.partition_point(|(key, _)| *key < first)..], None),
-            Inner::Large(map) => (&[][..], Some(map.range(first..))),
+        let (small, large) = match self {
+            Self::Small(list) => (&list[list.partition_point(|(key, _)| *key < first)..], None),
+            Self::Large(map) => (&[][..], Some(map.range(first..))),
         };
         small
             .iter()
@@ -146,7 +143,7 @@ impl<K: Ord + Clone, V: Clone> OrderedMap<K, V> {
 
     /// The keys whose entries may differ in another version of the map, in order. What both share is skipped unread.
     pub(crate) fn unshared_keys<'m>(&'m self, other: &'m Self) -> Vec<&'m K> {
-        if let (Inner::Large(ours), Inner::Large(theirs)) = (&self.0, &other.0) {
+        if let (Self::Large(ours), Self::Large(theirs)) = (self, other) {
             let keys = ours.diff(theirs).map(|item| match item {
                 DiffItem::Add(key, _) | DiffItem::Remove(key, _) | DiffItem::Update { old: (key, _), .. } => key,
             });
