@@ -12,9 +12,10 @@ use warren_proto::ids::Reference;
 use super::exchange::present;
 use super::layout::{self, Place};
 use super::stored::Invalid;
-use crate::machine::Write;
+use crate::machine::{Reply, Write};
 use crate::tree::{
-    AbortCode, Comparison, Component, Condition, Guard, Node, Op, Path, Payload, Tree, Watch, set, set_elements,
+    AbortCode, Comparison, Component, Condition, Guard, Node, Op, OpResult, Path, Payload, Tree, Watch, set,
+    set_elements,
 };
 
 /// The payload kind of the set of bindings that differ in their arguments only.
@@ -246,7 +247,7 @@ impl Binding {
     }
 
     /// [`put`](Self::put) that gives a binding with arguments a leaf, so that its cost does not depend on how many share its key.
-    /// Warren 0.2 cannot read leaves. A binding that `put` has made is moved, and the reply counts that as a change.
+    /// Warren 0.2 cannot read leaves. A binding that `put` has made is moved, so read the reply with [`is_new`](Self::is_new).
     pub fn put_in_leaf(&self) -> Write {
         let Some(name) = self.leaf_name() else { return self.put() };
         let (shared, element) = (self.path(), self.arguments.clone());
@@ -255,6 +256,12 @@ impl Binding {
             self.add_to_shared(shared.clone(), HAS_LEAVES.into()),
             Op::SetAdd { path: shared.child(name), kind: KIND, schema: 1, element, keep_while: None },
         ])
+    }
+
+    /// Whether the reply to either put says that there was no such binding.
+    pub fn is_new(reply: &Reply) -> bool {
+        let was_moved = matches!(reply.results[..], [OpResult::Set { changed: true }, _, _]);
+        reply.changed() && !was_moved
     }
 
     fn add_to_shared(&self, path: Path, element: Arc<[u8]>) -> Op {

@@ -257,6 +257,7 @@ proptest! {
                 _ => (one.delete(), model.remove(&one), table, vec![]),
             };
             let (outcome, tree, is_bound) = (done(log.write(&write)), log.machine.tree(), !model.is_empty());
+            assert!(step > 1 || Binding::is_new(outcome.reply.as_ref().unwrap()) == has_changed);
             let expected = has_changed.then(|| BindingChange { of: one.node(), removed, added, was_bound, is_bound });
             assert_eq!(Vec::from_iter(binding_changes(&outcome.changes)), Vec::from_iter(expected));
             assert_eq!(record_changes(&outcome.changes).count(), usize::from(has_changed));

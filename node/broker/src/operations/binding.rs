@@ -49,7 +49,7 @@ impl Topology {
         let binding = binding(&cx.vhost, &spec);
         self.check_room_for(&binding)?;
         match self.metadata.write(self.put_binding(&binding)).by(&cx.user.name).await {
-            Ok(reply) if reply.changed() && source.kind.is_recent_history() => {
+            Ok(reply) if Binding::is_new(&reply) && source.kind.is_recent_history() => {
                 // Boxed, or every connection's task would have room for a session.
                 Box::pin(self.replay_history(&source, &binding)).await;
                 Ok(())
@@ -65,7 +65,7 @@ impl Topology {
 
     /// The write that adds a binding, in the newest format that every node reads.
     pub(crate) fn put_binding(&self, binding: &Binding) -> Write {
-        // One that exists stays where it is: the reply to a move would call it new.
+        // One that exists stays where it is: a move would copy the set that it leaves.
         if self.flags.has_warren_0_3() && binding.exists(&self.metadata.tree()) == Ok(false) {
             binding.put_in_leaf()
         } else {
