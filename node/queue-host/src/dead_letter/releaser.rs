@@ -48,7 +48,7 @@ struct Outgoing {
     has_arrived: bool,
 }
 
-/// A queue that is owed messages. It goes by its name, so one that is declared again gets them.
+/// A queue that is owed messages. It goes by its name, so one that is declared again before its deletion is noticed gets them.
 struct Target {
     /// Not sent yet, or refused.
     backlog: BTreeSet<u64>,
@@ -259,8 +259,13 @@ impl Releaser {
             return;
         }
         let (router, ids) = (Arc::clone(&self.source.router), std::mem::take(&mut self.unfenced));
+        let (vhost, queue) = (Arc::clone(&self.source.vhost), Arc::clone(&self.source.name));
         self.fence = Some(Box::pin(async move {
+            let mut has_warned = false;
             while router.metadata().fence(FENCE_TIMEOUT).await.is_err() {
+                if !std::mem::replace(&mut has_warned, true) {
+                    tracing::warn!(%vhost, %queue, "due messages wait for a metadata leader");
+                }
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
             ids
