@@ -137,7 +137,7 @@ impl Groups {
     /// Removes those of the selected messages that are blocked.
     pub fn delete(&mut self, selection: &Selection) -> Vec<Pending> {
         let mut deleted = Vec::new();
-        for id in self.heads.values() {
+        for id in BTreeSet::from_iter(self.heads.values()) {
             let Some(group) = self.by_id.get_mut(id) else { continue };
             deleted.extend(extract(&mut group.backlog, |pending| selection.contains(pending.reference.0)));
         }
