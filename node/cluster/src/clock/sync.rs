@@ -187,13 +187,15 @@ impl ClusterClock {
                 Ok(Some((time, offsets))) if time.provisional => {
                     self.bound_if_provisional(time.floor_ms, offsets.nearest_ms(cluster_offset_ms()))
                 }
-                Ok(Some((_, offsets))) => {
+                Ok(Some((time, offsets))) => {
                     let mut provisional = self.provisional.lock();
                     if std::mem::take(&mut *provisional) || self.is_coarse.load(Ordering::Relaxed) {
                         self.is_coarse.store(local_ms() > began_ms + TOLERANCE_MS, Ordering::Relaxed);
                         if let Some((offset_ms, lag_ms)) = offsets.correction_ms(cluster_offset_ms()) {
                             set_max_lag_ms(lag_ms);
                             adjust(offset_ms);
+                        } else {
+                            set_max_lag_ms(max_lag_ms().max(time.max_lag_ms));
                         }
                         return true;
                     }
@@ -277,7 +279,7 @@ impl ClusterClock {
     /// Compares the time with the running nodes for as long as this one runs.
     pub async fn keep_in_step(self: Arc<Self>) {
         loop {
-            let pause = if self.is_unsure() { TICK } else { COMPARE_INTERVAL };
+            let pause = if self.is_unsure() || max_lag_ms() > TOLERANCE_MS { TICK } else { COMPARE_INTERVAL };
             tokio::time::sleep(pause).await;
             self.compare(self.running_peers()).await;
         }

@@ -17,11 +17,17 @@ struct Clock {
     start: OnceLock<(Instant, u64)>,
     cluster_offset_ms: AtomicI64,
     max_lag_ms: AtomicU64,
+    /// The local time at which an earlier, larger lag has run out.
+    lag_ends_ms: AtomicU64,
 }
 
 fn with_clock<T>(read: impl FnOnce(&Clock) -> T) -> T {
-    static PROCESS: Clock =
-        Clock { start: OnceLock::new(), cluster_offset_ms: AtomicI64::new(0), max_lag_ms: AtomicU64::new(0) };
+    static PROCESS: Clock = Clock {
+        start: OnceLock::new(),
+        cluster_offset_ms: AtomicI64::new(0),
+        max_lag_ms: AtomicU64::new(0),
+        lag_ends_ms: AtomicU64::new(0),
+    };
     #[cfg(feature = "simulation")]
     if let Some(host) = warren_env::simulation::Host::current() {
         return read(&host.device::<Clock>());
@@ -47,12 +53,18 @@ pub fn set_cluster_offset_ms(offset_ms: i64) {
 
 /// How far cluster time may be behind that of the other nodes, since it was set from a slow reply.
 pub fn max_lag_ms() -> u64 {
-    with_clock(|clock| clock.max_lag_ms.load(Ordering::Relaxed))
+    let (lag_ms, ends_ms) =
+        with_clock(|clock| (clock.max_lag_ms.load(Ordering::Acquire), clock.lag_ends_ms.load(Ordering::Relaxed)));
+    lag_ms.max(ends_ms.saturating_sub(local_ms()))
 }
 
-/// Sets [`max_lag_ms`].
+/// Sets [`max_lag_ms`]. It shrinks no faster than time passes, so that deadlines that include it keep their order.
 pub fn set_max_lag_ms(lag_ms: u64) {
-    with_clock(|clock| clock.max_lag_ms.store(lag_ms, Ordering::Relaxed));
+    let ends_ms = local_ms() + max_lag_ms();
+    with_clock(|clock| {
+        clock.lag_ends_ms.store(ends_ms, Ordering::Relaxed);
+        clock.max_lag_ms.store(lag_ms, Ordering::Release);
+    });
 }
 
 /// The wall clock minus local time: by how much it was set since the process started.
