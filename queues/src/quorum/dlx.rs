@@ -140,10 +140,28 @@ impl Dlx {
 }
 
 impl Queue {
+    /// Whether dead messages stay until a worker has settled them.
+    pub(super) fn keeps_dead_letters(&self) -> bool {
+        self.config.at_least_once() || (self.config.dead_letter.is_some() && self.classic_rules().is_some())
+    }
+
+    /// Whether dead messages are kept that no worker has been given.
+    pub fn has_waiting_dead_letters(&self) -> bool {
+        !self.dlx.discards.is_empty()
+    }
+
+    /// The classic rules have changed. Without them, dead messages that no worker has are published at most once.
+    pub(super) fn dlx_rules_changed(&mut self, kept: bool, fx: &mut Effects) {
+        if !self.keeps_dead_letters() {
+            self.dlx.discards.iter().for_each(|(reason, message)| push_dead(fx, *reason, shown(message)));
+        }
+        self.dlx_switched(kept, fx);
+    }
+
     /// A message that is in no container any more has died.
     pub(super) fn dead_letter(&mut self, reason: DeadReason, message: Message, fx: &mut Effects) {
         self.messages.depart(message.reference);
-        if self.config.at_least_once() {
+        if self.keeps_dead_letters() {
             push_kept(fx, reason);
             self.dlx.push(reason, message);
             return;
@@ -177,7 +195,7 @@ impl Queue {
     }
 
     pub(super) fn dlx_attach(&mut self, session: SessionRef, prefetch: u32) -> Reply {
-        if !self.config.at_least_once() {
+        if !self.keeps_dead_letters() {
             return Reply::NotFound;
         }
         self.dlx.attach(session, prefetch);
@@ -206,14 +224,14 @@ impl Queue {
         }
     }
 
-    /// Forgets the dead messages. Returns how many.
+    /// Forgets the dead messages, unless the queue is mirrored. Returns how many.
     pub(super) fn dlx_purge(&mut self) -> u64 {
-        self.dlx.clear(&mut self.messages)
+        if self.classic_rules().is_some() { 0 } else { self.dlx.clear(&mut self.messages) }
     }
 
     /// Dead messages are kept no longer, or from now on.
     pub(super) fn dlx_switched(&mut self, was: bool, fx: &mut Effects) {
-        let is = self.config.at_least_once();
+        let is = self.keeps_dead_letters();
         if was && !is {
             self.dlx.stop(&mut self.messages);
         }

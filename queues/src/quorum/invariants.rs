@@ -132,7 +132,7 @@ impl Queue {
         same("dead bytes", self.dlx.bytes(), dead.1)?;
         let returned_expiring = self.messages.returns().iter().filter(|m| m.expiry != When::NEVER).count() as u64;
         same("messages that expire", self.messages.expiring(), ready.expiring + returned_expiring)?;
-        if dead.0 > 0 && !self.config.at_least_once() {
+        if dead.0 > 0 && !self.keeps_dead_letters() {
             return Err(Violation::DeadMessagesKept { count: dead.0 });
         }
         Ok(())

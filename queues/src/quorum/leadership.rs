@@ -23,7 +23,7 @@ impl Queue {
                 fx.push(Effect::Timer { key, at_ms: Some(at) });
             }
         }
-        if self.config.at_least_once() {
+        if self.keeps_dead_letters() {
             fx.push(Effect::DlxWorker(true));
         }
     }

@@ -13,6 +13,9 @@ fn released(limit: u64) -> u64 {
 impl Queue {
     /// Messages that count for the limits, and bytes of their bodies: all that no consumer holds.
     fn counted(&self) -> (u64, u64) {
+        if self.classic_rules().is_some() {
+            return (self.messages.waiting(), self.messages.waiting_bytes());
+        }
         (self.messages.waiting() + self.dlx.len(), self.messages.waiting_bytes() + self.dlx.bytes())
     }
 

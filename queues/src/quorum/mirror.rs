@@ -21,6 +21,7 @@ use crate::wire::{DecodeError, Reader, option, put_bytes, put_option, put_sessio
 ///
 /// - A requeued message returns to its original position within its priority, however often.
 /// - A full queue rejects each publish by itself, with [`Reply::NotFound`], and blocks no publisher.
+/// - Dead letters are kept for a worker whatever the strategy, and count neither for limits nor for a purge.
 /// - A consumer can be exclusive, and one without a prefetch limit can hold any number of messages.
 /// - A single active consumer does not make way for a higher priority, and does not prevent a dequeue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -146,7 +147,7 @@ impl Queue {
 
     pub(super) fn mirroring(&mut self, meta: &Meta, operation: Mirroring, fx: &mut Effects) -> Reply {
         match operation {
-            Mirroring::SetRules(rules) => self.set_rules(rules),
+            Mirroring::SetRules(rules) => self.set_rules(rules, fx),
             Mirroring::AttachExclusive(_) if self.expired => Reply::NotFound,
             Mirroring::AttachExclusive(attach) => self.attach_by_rules(meta, &attach, true, fx),
             Mirroring::Sent { key, count } => {
@@ -161,14 +162,15 @@ impl Queue {
         }
     }
 
-    fn set_rules(&mut self, rules: Option<ClassicRules>) -> Reply {
+    fn set_rules(&mut self, rules: Option<ClassicRules>, fx: &mut Effects) -> Reply {
         let max_priority = rules.map_or(0, |rules| rules.max_priority);
         // A leader with old metadata must not make a quorum queue classic again.
         if self.mirror.is_some() && self.classic_rules().is_none_or(|old| old.max_priority != max_priority) {
             return Reply::Unsupported;
         }
-        let old = *self.mirror.take().unwrap_or_default();
+        let (kept_dead, old) = (self.keeps_dead_letters(), *self.mirror.take().unwrap_or_default());
         self.set_mirror(Mirror { rules, exclusive: rules.and(old.exclusive), ..old });
+        self.dlx_rules_changed(kept_dead, fx);
         Reply::Ok
     }
 

@@ -327,6 +327,10 @@ impl Queue {
         }
         self.dlx_checkout(fx);
         self.enforce_limits(meta, &mut budget, fx);
+        if self.mirror.is_some() {
+            // Only such a queue keeps what it drops for its limit.
+            self.dlx_checkout(fx);
+        }
         self.arm_expiry(fx);
     }
 
@@ -419,7 +423,7 @@ impl Queue {
     }
 
     fn update_config(&mut self, meta: &Meta, config: Config, fx: &mut Effects) -> Reply {
-        let kept_dead = self.config.at_least_once();
+        let kept_dead = self.keeps_dead_letters();
         let rearm = config.consumer_disconnected_timeout_ms != self.config.consumer_disconnected_timeout_ms;
         if meta.version >= MV2 && config.expires_ms != self.config.expires_ms {
             // A queue that was idle for long has the whole time from now on.

@@ -51,6 +51,9 @@ pub async fn start_conversion(world: &Rc<World>, name: &str) {
 async fn start_clients(world: &Rc<World>, name: &str, losses: Vec<Loss>, needs: Needs) -> Queue {
     let mut queue = Queue::new(name, QueueKind::Classic, 1);
     if world.one_in(4) {
+        return start_dead_letters(world, queue, losses).await;
+    }
+    if world.one_in(4) {
         queue = queue.with("x-single-active-consumer", true);
     } else if world.one_in(4) {
         queue = queue.with("x-max-length", 30_i64).with("x-overflow", "reject-publish");
@@ -67,6 +70,22 @@ async fn start_clients(world: &Rc<World>, name: &str, losses: Vec<Loss>, needs: 
     let ledger = Ledger::open(world, name, promises);
     publisher::spawn(world, &queue, &ledger);
     consumer::spawn(world, &queue, &ledger, Settlement::Ack);
+    queue
+}
+
+/// All messages expire or overflow into a quorum queue. No change of leader excuses a loss on the way.
+async fn start_dead_letters(world: &Rc<World>, queue: Queue, losses: Vec<Loss>) -> Queue {
+    let target = Queue::new(&format!("{}-dead", queue.name), QueueKind::Quorum, 3);
+    let queue = queue
+        .with("x-dead-letter-exchange", "")
+        .with("x-dead-letter-routing-key", target.name.as_str())
+        .with("x-message-ttl", world.pick(&[0_i64, 100, 2_000]))
+        .with("x-max-length", 20_i64);
+    target.set_up(world).await;
+    queue.set_up(world).await;
+    let ledger = super::pipelines::open_ledger(world, &queue.name, &queue, losses);
+    publisher::spawn(world, &queue, &ledger);
+    consumer::spawn(world, &target, &ledger, Settlement::Ack);
     queue
 }
 
@@ -87,7 +106,8 @@ async fn convert(world: Rc<World>, queue: Queue) {
             1 => json!({"ha-mode": "exactly", "ha-params": world.number(1..4)}),
             _ => json!({"ha-mode": "nodes", "ha-params": [node::name(world.any_node())]}),
         };
-        let may_be_quorum = !queue.has("x-max-priority") && !queue.has("x-single-active-consumer");
+        // With these a quorum queue would promise its clients something else.
+        let may_be_quorum = !queue.has("x-dead-letter-exchange") && !queue.has("x-single-active-consumer");
         let outcome = match may_be_quorum && world.one_in(40) {
             true => ask_for_quorum(&world, name).await,
             false => set_policy(&world, name, definition).await,
@@ -123,9 +143,9 @@ async fn check_settles(world: &World, name: &str) {
     }
 }
 
-/// No run reaches its limit.
+/// A policy without effect.
 fn unmirrored() -> Value {
-    json!({"consumer-timeout": 3_600_000})
+    json!({"queue-version": 2})
 }
 
 async fn set_policy(world: &World, name: &str, definition: Value) -> Attempt {

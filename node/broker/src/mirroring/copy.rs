@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
-use warren_classic_store::{NewMessage, Store};
+use warren_classic_store::{NewMessage, StoreError, Synced};
 use warren_cluster::clock::now_ms;
 use warren_metastore::records::{Handover, Queue};
 use warren_proto::ids::{GroupId, Reference};
@@ -40,6 +40,7 @@ pub(super) struct Copier<'a> {
     copies: Copies,
     next_position: u64,
     unsynced_bytes: usize,
+    synced: Synced,
 }
 
 impl<'a> Copier<'a> {
@@ -47,7 +48,17 @@ impl<'a> Copier<'a> {
         // The store's files and waiting deliveries may still name positions of the queue's earlier times there.
         let next_position = now_ms().saturating_mul(POSITIONS_PER_MS);
         let (backlog, copies) = Default::default();
-        Copier { queue, direction, classic, member, backlog, copies, next_position, unsynced_bytes: 0 }
+        Copier {
+            queue,
+            direction,
+            classic,
+            member,
+            backlog,
+            copies,
+            next_position,
+            unsynced_bytes: 0,
+            synced: Synced::default(),
+        }
     }
 
     /// Lists what the source has beyond the copies.
@@ -78,7 +89,7 @@ impl<'a> Copier<'a> {
     pub async fn has_dead_letters(&self) -> Result<bool, StepError> {
         match self.direction {
             Handover::ToLog => self.classic.freeze(self.queue.group).ok_or(StepError::Stopped),
-            Handover::ToStore => self.member.inspect(QuorumMachine::has_unread_dead_letters).await,
+            Handover::ToStore => self.member.inspect(QuorumMachine::has_unanswered_dead_letters).await,
         }
     }
 
@@ -95,7 +106,7 @@ impl<'a> Copier<'a> {
         let (group, direction, entries) = (self.queue.group, self.direction, self.member.host.entry_reader());
         let mut backlog = std::mem::take(&mut self.backlog);
         let read = move |host: &ClassicHost| match direction {
-            Handover::ToLog => (read_store(host.store(), group, &mut backlog), backlog),
+            Handover::ToLog => (read_store(host, group, &mut backlog), backlog),
             Handover::ToStore => (read_log(&*entries, group, &mut backlog), backlog),
         };
         let chunk;
@@ -138,7 +149,10 @@ impl<'a> Copier<'a> {
     /// Makes the copies so far durable. Those in the log always are.
     pub async fn sync(&mut self) -> Result<(), StepError> {
         self.unsynced_bytes = 0;
-        if self.direction == Handover::ToStore { sync_store(self.classic).await } else { Ok(()) }
+        if self.direction == Handover::ToStore {
+            self.synced = sync_store(self.classic, std::mem::take(&mut self.synced)).await?;
+        }
+        Ok(())
     }
 
     /// Builds the successor of the frozen source, all of whose messages are copied. Returns the step that commits to it.
@@ -152,7 +166,7 @@ impl<'a> Copier<'a> {
         let export = |done| HandoverRequest::Export(classic.config_of(queue), next_position, copies, done);
         let (machine, purges, copies) = self.member.call(export).await??;
         blocking(classic, move |host| host.store().remove(group, &copies.unclaimed())).await?;
-        sync_store(classic).await?;
+        sync_store(classic, self.synced).await?;
         classic.stage(group, machine, purges);
         Ok(HandoverStep::Release)
     }
@@ -182,9 +196,15 @@ fn detached(head_size: u32, container: bytes::Bytes) -> Option<StoredMessage> {
     StoredMessage::new(head_size, if is_small { bytes::Bytes::copy_from_slice(&container) } else { container })
 }
 
-fn read_store(store: &Store, group: GroupId, backlog: &mut Backlog) -> Result<Chunk, StepError> {
-    let mut reader = store.reader(group);
-    read_chunk(backlog, |entry| Ok(reader.read(entry.position)?.and_then(|content| detached(entry.head_size, content))))
+fn read_store(host: &ClassicHost, group: GroupId, backlog: &mut Backlog) -> Result<Chunk, StepError> {
+    let mut reader = host.store().reader(group);
+    read_chunk(backlog, |entry| match reader.read(entry.position) {
+        Err(error @ StoreError::Corrupt { .. }) => {
+            host.drop_corrupt(group, entry.position, &error);
+            Ok(None)
+        }
+        content => Ok(content?.and_then(|content| detached(entry.head_size, content))),
+    })
 }
 
 fn read_log(entries: &dyn EntryReader, group: GroupId, backlog: &mut Backlog) -> Result<Chunk, StepError> {
@@ -200,11 +220,11 @@ fn read_log(entries: &dyn EntryReader, group: GroupId, backlog: &mut Backlog) ->
 }
 
 /// Makes the appends and removals so far survive a loss of power.
-pub(super) async fn sync_store(classic: &Arc<ClassicHost>) -> Result<(), StepError> {
+pub(super) async fn sync_store(classic: &Arc<ClassicHost>, before: Synced) -> Result<Synced, StepError> {
     let (done, written) = oneshot::channel();
     classic.store().after_removals(move || _ = done.send(()));
     written.await.map_err(|_| StepError::Stopped)?;
-    Ok(blocking(classic, |host| host.store().sync()).await??)
+    Ok(blocking(classic, move |host| host.store().sync(&before)).await??)
 }
 
 pub(super) async fn blocking<T: Send + 'static>(

@@ -26,10 +26,10 @@ use crate::operations::members::Replicas;
 /// So much is copied in the last freeze.
 const FINAL_CHUNKS: u64 = 2;
 /// How long publishers are held back at a time once they outrun the copy. It doubles with each round that gains too
-/// little, and at the upper bound the queue stays frozen until it is done.
+/// little.
 const THROTTLE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(1280));
-/// Time for the sessions to resend between two freezes.
-const BREATHER: Duration = Duration::from_millis(20);
+/// The longest time between two such freezes. A session that the queue does not know yet retries within it.
+const BREATHER: Duration = Duration::from_millis(200);
 /// How long a frozen queue waits for its dead letters. Their way may lead back to it.
 const DEAD_LETTER_TIMEOUT: Duration = Duration::from_millis(250);
 /// Freezes that may end like that before the copy is given up, and the pause between them.
@@ -53,11 +53,14 @@ impl Replicas {
         }
         self.metadata.write(queue.update(stored.mod_revision)).await?;
         let percent = AtomicU8::new(0);
-        let outcome = tokio::select! {
-            outcome = self.copy_and_commit(&queue, direction, &percent) => outcome,
+        let started = Instant::now();
+        let prepared = tokio::select! { prepared = self.prepare(&queue, direction, &percent) => prepared,
             never = self.report_progress(queue.group, &percent) => match never {},
         };
-        self.conclude_handover(queue.group, outcome.as_ref().ok().copied()).await?;
+        // Without an import the store has the queue, whatever has become of the member.
+        let unchanged = (prepared.is_err() && direction == Handover::ToLog).then_some(false);
+        let outcome = async { self.commit(&queue, prepared?, started).await }.await;
+        self.conclude_handover(queue.group, outcome.as_ref().ok().copied().or(unchanged)).await?;
         if outcome? == (direction == Handover::ToLog) { Ok(()) } else { Err(StepError::Stopped) }
     }
 
@@ -75,8 +78,13 @@ impl Replicas {
         Some(SoleMember { host: &self.queues, group: queue.group, uid: member.uid })
     }
 
-    /// Returns whether the group has the queue.
-    async fn copy_and_commit(&self, queue: &Queue, direction: Handover, percent: &AtomicU8) -> Result<bool, StepError> {
+    /// Steps 2 and 3. Returns the commit point, and since when the queue is frozen.
+    async fn prepare(
+        &self,
+        queue: &Queue,
+        direction: Handover,
+        percent: &AtomicU8,
+    ) -> Result<(HandoverStep, Instant), StepError> {
         let (started, member, group) =
             (Instant::now(), self.sole_member(queue).ok_or(StepError::Stopped)?, queue.group);
         while !member.leads() && started.elapsed() < ELECTION_TIMEOUT && self.metadata.has_queue(group) {
@@ -94,20 +102,30 @@ impl Replicas {
                 while copier.chunks_left() > 0 {
                     copier.copy_chunk().await?;
                 }
-                let commit = copier.prepare().await?;
-                tracing::debug!(queue = %queue.name, vhost = %queue.vhost, frozen_for = ?frozen_at.elapsed(), "conversion prepared");
-                warren_raft::failpoint!("handover.prepared", Err(StepError::Stopped));
-                let in_log = member.custody_after(commit).await?;
-
-                let (took, paused) = (started.elapsed(), frozen_at.elapsed());
-                tracing::info!(queue = %queue.name, vhost = %queue.vhost, mirrored = in_log, ?took, ?paused, "queue converted");
-                warren_raft::failpoint!("handover.committed", Err(StepError::Stopped));
-                return Ok(in_log);
+                return Ok((copier.prepare().await?, frozen_at));
             }
             copier.resume().await?;
             sleep(DEAD_LETTER_RETRIES.1).await;
         }
         Err(StepError::DeadLetters)
+    }
+
+    /// Step 4. Returns whether the group has the queue.
+    async fn commit(
+        &self,
+        queue: &Queue,
+        (commit, frozen_at): (HandoverStep, Instant),
+        started: Instant,
+    ) -> Result<bool, StepError> {
+        let member = self.sole_member(queue).ok_or(StepError::Stopped)?;
+        tracing::debug!(queue = %queue.name, vhost = %queue.vhost, frozen_for = ?frozen_at.elapsed(), "conversion prepared");
+        warren_raft::failpoint!("handover.prepared", Err(StepError::Stopped));
+        let in_log = member.custody_after(commit).await?;
+
+        let (took, paused) = (started.elapsed(), frozen_at.elapsed());
+        tracing::info!(queue = %queue.name, vhost = %queue.vhost, mirrored = in_log, ?took, ?paused, "queue converted");
+        warren_raft::failpoint!("handover.committed", Err(StepError::Stopped));
+        Ok(in_log)
     }
 
     async fn report_progress(&self, group: GroupId, percent: &AtomicU8) -> std::convert::Infallible {
@@ -128,9 +146,12 @@ impl Replicas {
         let in_log = if in_log.is_some() { in_log } else { self.ask_for_custody(group).await };
         if in_log == Some(true) || !self.metadata.has_queue(group) {
             blocking(&self.classic, move |host| host.discard(group)).await?;
-            sync_store(&self.classic).await?;
+            sync_store(&self.classic, Default::default()).await?;
         } else if in_log == Some(false) {
             self.classic.resume(group);
+            if self.quarantine.is_corrupted(group) {
+                self.quarantine.note_foreign(group);
+            }
         }
         let (Some(stored), Some(in_log)) = (self.unconcluded(group), in_log) else { return Ok(()) };
         let mut queue = stored.with_conversion(Conversion { handover: None, percent: 0, ..stored.conversion() });
@@ -158,6 +179,14 @@ impl Replicas {
             if let Ok(in_log) = member.custody_after(HandoverStep::Resume).await {
                 return Some(in_log);
             }
+            // The store lacks at most the moment since an import, and the log cannot be read at all.
+            if self.quarantine.is_corrupted(group)
+                && queue.conversion().handover == Some(Handover::ToLog)
+                && self.classic.has(group)
+            {
+                tracing::error!(queue = %queue.name, vhost = %queue.vhost, "new replica is corrupt: the queue goes on from the classic store");
+                return Some(false);
+            }
             if Instant::now() >= warn_at {
                 warn_at = Instant::now() + ELECTION_TIMEOUT;
                 tracing::error!(queue = %queue.name, vhost = %queue.vhost, "conversion waits for the queue's local replica");
@@ -179,9 +208,9 @@ async fn catch_up(
         copier.scan().await?;
         let (chunks, total) = (copier.chunks_left(), copied + copier.backlog.messages());
         if chunks > before - before / 4 {
-            throttle = (throttle * 2).max(THROTTLE.0);
+            throttle = (throttle * 2).clamp(THROTTLE.0, THROTTLE.1);
         }
-        if chunks <= FINAL_CHUNKS || throttle >= THROTTLE.1 {
+        if chunks <= FINAL_CHUNKS {
             return Ok(());
         }
         while copier.chunks_left() > 0 {
@@ -216,7 +245,7 @@ async fn copy_frozen(copier: &mut Copier<'_>, time: Duration) -> Result<bool, St
         copier.backlog = Default::default();
     }
     copier.resume().await?;
-    sleep(BREATHER).await;
+    sleep((time / 4).min(BREATHER)).await;
     Ok(false)
 }
 

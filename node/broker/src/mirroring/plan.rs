@@ -76,13 +76,15 @@ impl Replicas {
         let allowed = members.iter().filter(|member| mirrors.allows(member.node)).count();
         let (kept, surplus) = members.split_at(allowed.min(mirrors.size()));
 
-        if group.is_joint() || kept.iter().any(|member| matches!(role(member), Some(MemberRole::Promotable { .. }))) {
-            return Some(Step::Wait);
-        }
+        // New members catch up together, since a queue with two voters needs both.
+        let lost = if queue.conversion().to_quorum { &[] } else { lost };
         if kept.iter().filter(|member| !lost.contains(&member.node)).count() < mirrors.size()
             && let Some(node) = self.node_to_mirror_on(queue, &mirrors)
         {
             return Some(Step::Add(node));
+        }
+        if group.is_joint() || kept.iter().any(|member| matches!(role(member), Some(MemberRole::Promotable { .. }))) {
+            return Some(Step::Wait);
         }
         let voters = kept.iter().filter(|member| role(member) == Some(MemberRole::Voter)).count();
         if voters <= kept.len() / 2 {

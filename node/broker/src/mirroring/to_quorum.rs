@@ -17,6 +17,9 @@ use crate::operations::members::Replicas;
 
 /// Arguments that quorum queues refuse and that do not change what clients see. A highest priority above 0 is an obstacle.
 const DROPPED: [&str; 4] = ["x-queue-mode", "x-queue-version", "x-queue-master-locator", "x-max-priority"];
+/// Keys for both types that the machines' configurations do not show.
+const POLICY_KEYS: [&str; 4] =
+    ["federation-upstream", "federation-upstream-pattern", "federation-upstream-set", "protected-from-deletion"];
 const POLL: Duration = Duration::from_millis(50);
 
 /// Something that keeps a queue from becoming a quorum queue.
@@ -35,6 +38,8 @@ pub enum Obstacle {
     OldNode,
     #[error("quorum queues are disabled by the configuration")]
     TypeDisabled,
+    #[error("too few nodes are in service for its replicas")]
+    TooFewNodes,
 }
 
 /// Why a queue is not a quorum queue yet.
@@ -87,7 +92,11 @@ impl Replicas {
         let arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
         let policies = |kind| policy::merged(&self.metadata.queue_policies(&queue.vhost, &queue.name, kind));
         let classic = policy::classic_config(&arguments, &policies(QueueKind::Classic));
-        let (old, policies) = (Config::mirrored(&classic), policies(QueueKind::Quorum));
+        let (old, before, policies) =
+            (Config::mirrored(&classic), policies(QueueKind::Classic), policies(QueueKind::Quorum));
+        let (nodes, away) = (self.metadata.nodes(), self.maintenance.nodes_in_maintenance());
+        let serving =
+            nodes.iter().filter(|node| self.queue_transport.is_up(node.id) && !away.contains(&node.id)).count();
         let new = policy::quorum_config(&arguments, &policies, &Config::default());
         let route = |config: &Config| config.dead_letter.clone().map(|to| (to.exchange, to.routing_key));
         let rejects_to_dlx = classic.overflow == Overflow::RejectPublishDlx;
@@ -102,17 +111,23 @@ impl Replicas {
             (old.max_length != new.max_length, Setting("max-length")),
             (old.max_length_bytes != new.max_length_bytes, Setting("max-length-bytes")),
             (old.message_ttl_ms != new.message_ttl_ms, Setting("message-ttl")),
+            (old.consumer_timeout_ms != new.consumer_timeout_ms, Setting("consumer-timeout")),
             (old.expires_ms != new.expires_ms, Setting("expires")),
             (route(&old) != route(&new), Setting("dead-letter exchange or key")),
             (policy::quorum_features(&arguments, &policies).deduplication.is_some(), Obstacle::Deduplication),
-            (self.metadata.nodes().iter().any(|node| !self.knows_version(node.id, MV4)), Obstacle::OldNode),
+            (
+                serving.max(queue.members.len()) < nodes.len().min(self.config.quorum_size as usize),
+                Obstacle::TooFewNodes,
+            ),
+            (nodes.iter().any(|node| !self.knows_version(node.id, MV4)), Obstacle::OldNode),
             (
                 self.config.disabled_queue_types.iter().any(|name| *name == QueueKind::Quorum.name()),
                 Obstacle::TypeDisabled,
             ),
         ];
+        let keys = POLICY_KEYS.map(|key| (before.get(key) != policies.get(key), Setting(key)));
         let found: Vec<Obstacle> =
-            checks.into_iter().filter_map(|(is_found, obstacle)| is_found.then_some(obstacle)).collect();
+            checks.into_iter().chain(keys).filter_map(|(is_found, obstacle)| is_found.then_some(obstacle)).collect();
         if found.is_empty() { Ok(()) } else { Err(ConvertError::Obstacles(found)) }
     }
 

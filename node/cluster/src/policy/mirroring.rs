@@ -60,10 +60,7 @@ pub(super) fn problem(definition: &Definition) -> Option<String> {
         return None;
     }
     let Some(mode) = definition.get("ha-mode") else {
-        // RabbitMQ 3 stores the other keys without a mode.
-        let needs_mode =
-            |key: &&String| ["ha-params", "ha-sync-mode", "ha-promote-on-shutdown"].contains(&key.as_str());
-        return definition.keys().find(needs_mode).map(|key| format!("{key} needs ha-mode"));
+        return Some("every other ha-* key needs ha-mode".to_owned());
     };
     let expected = match mode.as_str()? {
         "all" => "no ha-params",
@@ -79,7 +76,7 @@ pub(super) fn problem(definition: &Definition) -> Option<String> {
 pub fn mirroring_notes(definition: &Definition, nodes: &[NodeId]) -> Vec<&'static str> {
     let has = |prefix| definition.keys().any(|key| key.starts_with(prefix));
     let Some(mirrors) = Mirrors::of(definition) else {
-        return Vec::from_iter(has("ha-").then_some("nothing is mirrored without ha-mode"));
+        return Vec::new();
     };
     let allowed = nodes.iter().filter(|node| mirrors.allows(**node)).count();
     let notes = [

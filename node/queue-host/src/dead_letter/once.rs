@@ -95,6 +95,11 @@ impl Outlet {
         Outlet { record: Some(record), holder: Some(holder), ..Outlet::default() }
     }
 
+    /// For a queue that holds its dead letters in its log.
+    pub fn reporting_to(holder: Weak<dyn Holder>) -> Self {
+        Outlet { holder: Some(holder), ..Outlet::default() }
+    }
+
     /// Publishes messages of the queue that `group` runs. `indexes`: where they lie in its log, ascending or not.
     pub fn publish(
         &mut self,

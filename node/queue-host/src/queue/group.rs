@@ -5,6 +5,7 @@ mod delivery;
 mod effects;
 mod handling;
 mod mirror;
+mod relay;
 mod requests;
 mod sessions;
 mod stats;
@@ -163,6 +164,8 @@ pub struct QuorumMachine {
     pins: Pins,
     /// Leader: who takes dead messages that are kept to their new queues.
     worker: Option<Worker>,
+    /// Leader: the same for a mirrored queue.
+    relay: Option<Box<relay::Relay>>,
     /// Leader: when it last said that the queue is unused.
     unused_said_at: u64,
     /// Leader: when it last tried to expire the queue.
@@ -198,6 +201,7 @@ impl QuorumMachine {
             outlet: Outlet::default(),
             pins: Pins::default(),
             worker: None,
+            relay: None,
             unused_said_at: 0,
             expiry_proposed_at: 0,
         }
@@ -311,7 +315,7 @@ impl StateMachine for QuorumMachine {
             self.monitored.clear();
             self.timers.clear();
             self.owed.clear();
-            self.worker = None;
+            (self.worker, self.relay) = (None, None);
         }
     }
 

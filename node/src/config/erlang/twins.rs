@@ -92,6 +92,10 @@ const RENAMED: &[(&str, &[(&str, &str)])] = &[
                 "quorum_queue.continuous_membership_reconciliation.trigger_interval",
             ),
             ("quorum_queues_enabled", "queue_types.quorum.enabled"),
+            (
+                "quorum_relaxed_checks_on_redeclaration",
+                "quorum_queue.property_equivalence.relaxed_checks_on_redeclaration",
+            ),
             ("ssl_listeners", "listeners.ssl"),
             ("stream_queues_enabled", "queue_types.stream.enabled"),
             ("tcp_listeners", "listeners.tcp"),

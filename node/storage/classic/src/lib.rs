@@ -43,6 +43,7 @@ pub use record::NewMessage;
 pub use recovery::Recovered;
 pub use salvage::Salvage;
 pub use store::{Store, StoreConfig, StoreStats};
+pub use sync::Synced;
 pub use traffic::DiskTraffic;
 
 #[cfg(test)]

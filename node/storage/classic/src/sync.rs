@@ -1,19 +1,33 @@
 //! Makes the store durable on request, for messages whose other copy is about to be deleted.
 
-use crate::directory::{self, Part};
+use std::collections::BTreeMap;
+
+use crate::directory::{self, Part, SegmentId};
 use crate::error::Result;
 use crate::store::Store;
 
+/// The total and live bytes of each segment at a caller's last sync. The default is before the first.
+#[derive(Debug, Default)]
+pub struct Synced(BTreeMap<SegmentId, (u64, u64)>);
+
 impl Store {
-    /// Syncs what was written, whatever [`fsync`](crate::StoreConfig::fsync) says. It belongs behind
-    /// [`after_removals`](Self::after_removals). Blocks.
-    pub fn sync(&self) -> Result<()> {
-        let segments: Vec<_> = self.shared.state.lock().index.segments.keys().copied().collect();
+    /// Syncs the segments that have changed since `before`, whatever [`fsync`](crate::StoreConfig::fsync) says. It belongs
+    /// behind [`after_removals`](Self::after_removals). Blocks.
+    pub fn sync(&self, before: &Synced) -> Result<Synced> {
+        let now: BTreeMap<_, _> = self
+            .shared
+            .state
+            .lock()
+            .index
+            .segments
+            .iter()
+            .map(|(id, usage)| (*id, (usage.total, usage.live)))
+            .collect();
         // One that is gone by now was dead, or compaction has synced its copy.
-        for segment in segments {
-            directory::sync(&self.shared.directory.path(segment, Part::Records))?;
-            directory::sync(&self.shared.directory.path(segment, Part::Removals))?;
+        for (segment, _) in now.iter().filter(|(segment, usage)| before.0.get(segment) != Some(usage)) {
+            directory::sync(&self.shared.directory.path(*segment, Part::Records))?;
+            directory::sync(&self.shared.directory.path(*segment, Part::Removals))?;
         }
-        self.shared.directory.sync()
+        self.shared.directory.sync().map(|()| Synced(now))
     }
 }

@@ -42,7 +42,7 @@ pub fn routes() -> Vec<Route> {
         ]),
         Route::new("DELETE /queues/{vhost}/{queue}", Management, "Delete a queue", delete)
             .query(&["if-empty:boolean?", "if-unused:boolean?"]),
-        Route::new("POST /queues/{vhost}/{queue}/actions", Administrator, "Refused: no queue is mirrored", act)
+        Route::new("POST /queues/{vhost}/{queue}/actions", Administrator, "Refused: replicas sync by themselves", act)
             .body(&["action:string"]),
         Route::new("DELETE /queues/{vhost}/{queue}/contents", Management, "Purge a queue", purge),
     ]

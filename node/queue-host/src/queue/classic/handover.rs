@@ -1,6 +1,6 @@
 //! The classic host's side of a [handover](warren_queues::handover).
 
-use warren_classic_store::Store;
+use warren_classic_store::{Store, StoreError};
 use warren_proto::ids::GroupId;
 use warren_queues::classic::Machine;
 use warren_queues::handover::{Backlog, Copies, NotCopied};
@@ -28,6 +28,23 @@ impl ClassicHost {
         let mut state = queue.state.lock();
         state.phase = state.phase.max(Phase::Frozen);
         (state.phase == Phase::Frozen).then(|| state.dead_letters().0 > 0)
+    }
+
+    /// Whether a queue runs here, or has messages in the store.
+    pub fn has(&self, group: GroupId) -> bool {
+        let queues = self.queues.read();
+        queues.running.contains_key(&group)
+            || queues.recovered.get(&group).is_some_and(|machine| machine.overview().messages > 0)
+    }
+
+    /// Drops a message that cannot be read, as its delivery would.
+    pub fn drop_corrupt(&self, group: GroupId, position: u64, error: &StoreError) {
+        let Some(queue) = self.get(group) else { return };
+        tracing::error!(queue = %queue.record.name, vhost = %queue.record.vhost, %error, "dropped corrupt message");
+        queue.update(|state, _| {
+            state.machine.forget(&[position], &mut state.events);
+            state.machine.delete(&[position].into_iter().collect());
+        });
     }
 
     /// A frozen queue as a mirrored one.

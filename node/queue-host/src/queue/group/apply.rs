@@ -47,7 +47,11 @@ impl QuorumMachine {
                         Command::UpdateConfig(config) => config.dead_letter != self.queue.config().dead_letter,
                         _ => false,
                     };
-                    if speaks && matches!(&command, Command::UpdateConfig(config) if !config.at_least_once()) {
+                    if speaks
+                        && let Command::UpdateConfig(config) = &command
+                        && !config.at_least_once()
+                        && (config.dead_letter.is_none() || self.queue.classic_rules().is_none())
+                    {
                         let kept = self.queue.overview().dead as usize;
                         self.context.dead_letters.dropped(cx.group, DropCause::StrategyChanged, kept);
                     }

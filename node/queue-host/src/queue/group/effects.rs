@@ -49,7 +49,12 @@ impl QuorumMachine {
                 // An effect can be lost, so the state of the credit goes in the reply to the command.
                 Effect::CreditReply(_) | Effect::ConsumerActive { .. } => {}
                 Effect::DeadLetter { reason, messages } => self.publish_dead(reason, &messages, &mut bodies, cx),
+                Effect::DlxDeliver { session, messages } if self.worker.is_none() => {
+                    self.hand_to_relay(session, &messages, cx)
+                }
                 Effect::DlxDeliver { session, messages } => self.hand_to_worker(session, &messages),
+                // A relay comes with the configuration, and counts what it publishes.
+                Effect::DlxWorker(true) | Effect::Kept { .. } if !self.queue.config().at_least_once() => {}
                 Effect::DlxWorker(needed) => self.set_worker(needed, cx),
                 Effect::Kept { reason, count } => self.count_dead(reason, Treatment::AtLeastOnce, count),
                 Effect::Timer { key, at_ms: Some(at) } => {
@@ -110,6 +115,7 @@ impl QuorumMachine {
     }
 
     pub(super) fn set_worker(&mut self, needed: bool, cx: &GroupCx<'_>) {
+        self.relay = None;
         self.worker = needed.then(|| Worker::start(&self.context, cx.group, self.declared.hold));
     }
 

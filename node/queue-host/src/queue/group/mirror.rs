@@ -101,11 +101,6 @@ impl QuorumMachine {
         }
     }
 
-    /// Whether dead letters are still to be read from this member's log.
-    pub fn has_unread_dead_letters(&self) -> bool {
-        !self.outlet.is_idle()
-    }
-
     pub(super) fn serves(&self) -> bool {
         self.mirror.as_ref().is_none_or(|mirror| !mirror.frozen && self.has_custody())
     }
@@ -137,10 +132,11 @@ impl QuorumMachine {
     /// The operation for a request that means something else to a classic queue.
     pub(super) fn classic_operation(&self, from: SessionRef, request: &QueueRequest) -> Option<Operation> {
         match request {
-            _ if self.kind() != QueueKind::Classic => None,
-            QueueRequest::Sent { key, count } => {
+            // Also once it is a quorum queue, for the consumers that it had before.
+            QueueRequest::Sent { key, count } if self.queue.custody().is_some() => {
                 Some(Operation::Mirroring(Mirroring::Sent { key: ConsumerKey(key.0), count: *count }))
             }
+            _ if self.kind() != QueueKind::Classic => None,
             QueueRequest::Attach { exclusive: true, .. } | QueueRequest::Modify { .. } => {
                 match command(from, request.clone()) {
                     Command::Attach(attach) => Some(Operation::Mirroring(Mirroring::AttachExclusive(attach))),
@@ -163,6 +159,8 @@ impl QuorumMachine {
                     mirror.pending = Some(PendingStep { position, entry: None, resumes, done });
                 }
             }
+            // It is about to be deleted, which its successor would not know.
+            HandoverRequest::Export(..) if self.queue.is_expired() => {}
             HandoverRequest::Export(config, next_position, mut copies, done) => {
                 let exported = self.queue.to_classic(cx.now_ms, config, next_position, &mut copies);
                 let _ = done.send(exported.map(|(machine, purges)| (machine, purges, copies)));

@@ -159,6 +159,8 @@ impl QuorumMachine {
             }
             Err(why) => {
                 (self.configure_at, self.appended_config, self.appended_features) = (0, None, None);
+                // The batch may have held its attach.
+                self.relay = None;
                 if self.queue.gate_counts().scheduled > 0 {
                     // The batch may have held their timeout, and the queue sets no timer until it has seen that.
                     self.timers.entry(TimerKey::ExpireMessages).or_insert(cx.now_ms);

@@ -112,7 +112,7 @@ impl QuorumMachine {
         }
         // Messages that expired first still need the queue's log on their way out.
         let expiring = self.timers.get(&TimerKey::ExpireMessages).is_some_and(|at| *at <= cx.now_ms);
-        if expiring || self.queue.work_owed() || !self.outlet.is_idle() {
+        if expiring || self.queue.work_owed() || !self.outlet.is_idle() || self.has_unanswered_dead_letters() {
             self.expiry_proposed_at = cx.now_ms;
             return;
         }
@@ -138,13 +138,14 @@ impl QuorumMachine {
         self.unconfigured = wanted.is_none();
         self.configure_at = cx.now_ms + if self.unconfigured { RECHECK_MS } else { CONFIGURE_MS };
         self.configure_features(out, cx);
-        let Some(wanted) = wanted else { return };
-        if wanted == *self.appended_config.as_ref().unwrap_or(self.queue.config()) {
-            return;
+        if let Some(wanted) =
+            wanted.filter(|wanted| wanted != self.appended_config.as_ref().unwrap_or(self.queue.config()))
+        {
+            tracing::debug!(group = %cx.group, ?wanted, "the queue gets another configuration");
+            if self.append(&Command::UpdateConfig(wanted.clone()), out).is_some() {
+                self.appended_config = Some(wanted);
+            }
         }
-        tracing::debug!(group = %cx.group, ?wanted, "the queue gets another configuration");
-        if self.append(&Command::UpdateConfig(wanted.clone()), out).is_some() {
-            self.appended_config = Some(wanted);
-        }
+        self.attach_relay(out, cx);
     }
 }
