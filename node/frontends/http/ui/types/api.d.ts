@@ -180,6 +180,9 @@ declare namespace Api {
     leader?: string | null;
     members?: string[];
     online?: string[];
+    mirrored?: boolean;
+    conversion?: "mirrored" | "unmirrored" | "quorum" | null;
+    conversion_progress?: number | null;
     operator_policy?: string | null;
     effective_policy_definition?: Table;
     consumers?: number;

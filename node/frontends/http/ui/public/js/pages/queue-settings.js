@@ -49,6 +49,8 @@ export const OPERATOR_POLICY_KEYS = {
   ...RETRIES,
   ...CACHE,
   "target-group-size": "number",
+  "ha-mode": "string",
+  "ha-params": "number",
   "protected-from-deletion": "boolean",
 };
 

@@ -29,7 +29,7 @@ import { consumersCard } from "./channels.js";
 import { flowCards } from "./flows.js";
 import { jobsCard } from "./jobs.js";
 import { isWorkQueue, queueActions } from "./queue-actions.js";
-import { replicasCard } from "./replicas.js";
+import { mirrorBadge, replicasCard } from "./replicas.js";
 
 /** Consuming removes nothing from a stream. @param {Api.Queue} queue */
 const depths = ({ type, messages, messages_ready: ready, messages_unacknowledged: unacked, segments }) =>
@@ -134,7 +134,7 @@ export const queuePage = async (vhost, name) => {
   return [
     heading(
       name,
-      [queue.type === "stream" ? "Stream" : `${queue.type} queue`, ` in ${vhost} `, state],
+      [queue.type === "stream" ? "Stream" : `${queue.type} queue`, ` in ${vhost} `, state, mirrorBadge(queue)],
       queueActions(queue, hasDeadLetters),
     ),
     findings?.map(findingNotice) ?? note("The queue could not be checked for problems."),

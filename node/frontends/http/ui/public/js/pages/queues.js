@@ -10,6 +10,7 @@ import { pagedTable } from "../components/table.js";
 import { bytes } from "../format.js";
 import { html } from "../vendor.js";
 import { QUEUE_TYPES, queueArguments } from "./queue-settings.js";
+import { mirrorBadge } from "./replicas.js";
 import { settingHelp } from "./setting-help.js";
 
 /** @param {Api.Queue} queue */
@@ -24,6 +25,7 @@ function placement({ node, leader, members = [], online = members }) {
   ];
 }
 
+const MIRRORING = ["mirrored", "conversion", "conversion_progress"];
 const FEATURES = ["durable", "auto_delete", "exclusive", "arguments", "policy", "protected_from_deletion"];
 
 /** A phone has no room for the columns of the virtual host and the state. @param {Api.Queue} queue */
@@ -35,7 +37,7 @@ const nameCell = ({ vhost, name, paused, state }) =>
 const COLUMNS = [
   { title: "Name", key: "name", needs: ["paused", "state"], cell: nameCell },
   wide(VHOST),
-  wide(textColumn("Type", "type")),
+  wide({ title: "Type", key: "type", needs: MIRRORING, cell: (queue) => [queue.type, " ", mirrorBadge(queue)] }),
   wide({ title: "Features", needs: FEATURES, cell: features }),
   wide({ title: "Node", key: "node", needs: ["leader", "members", "online"], cell: placement }),
   wide(stateColumn()),

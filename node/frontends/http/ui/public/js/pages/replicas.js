@@ -1,12 +1,18 @@
-// The members of a quorum queue or stream.
+// The members of a quorum queue, mirrored queue or stream.
 
 import { get, path, post, remove } from "../api.js";
 import { actionsColumn, numberColumn, stateColumn, textColumn } from "../components/columns.js";
 import { confirmButton, openForm } from "../components/dialog.js";
-import { button, card, when } from "../components/display.js";
+import { badge, button, card, when } from "../components/display.js";
 import { input } from "../components/fields.js";
 import { table } from "../components/table.js";
 import { hasRole } from "../session.js";
+
+/** Whether a classic queue is mirrored, or how far its conversion is. @param {Api.Queue} queue */
+export function mirrorBadge({ mirrored, conversion, conversion_progress: progress }) {
+  if (!conversion) return when(mirrored, badge("mirrored", "good"));
+  return badge(`converting to ${conversion}${typeof progress === "number" ? `: ${progress}%` : ""}`, "warn");
+}
 
 /** @param {string} resource */
 function addReplica(resource) {

@@ -20,6 +20,8 @@ const HELP = new Map(
     "federation-upstream": "The name of the upstream to federate from.",
     "federation-upstream-pattern": "A regular expression that selects the upstreams to federate from.",
     "federation-upstream-set": "The name of a set of upstreams to federate from, or all.",
+    "ha-mode": "Mirrors classic queues: all, exactly or nodes. Existing queues are converted under their clients.",
+    "ha-params": "The number of replicas for exactly, or a list of node names for nodes. A majority must be running.",
     "initial-cluster-size": "The number of replicas of a new stream.",
     "max-age": "The age at which a stream's segments are deleted, such as 7D. Units are Y, M, D, h, m and s.",
     "max-length": "The most ready messages. Beyond it, overflow decides: by default the oldest are dropped.",
