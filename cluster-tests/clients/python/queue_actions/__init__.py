@@ -1,0 +1,1 @@
+"""Redrives, pauses, protection and the log of deletions."""
