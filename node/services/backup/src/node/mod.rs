@@ -6,6 +6,7 @@ mod publish;
 mod put;
 mod scans;
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,8 +40,9 @@ pub struct Node {
 
 impl Node {
     /// Carries out a request to its end, even if the caller leaves: a page is never left half done for that reason.
-    pub async fn serve(self, request: Request) -> Result<Reply> {
-        tokio::spawn(async move { self.route(request).await }).await.map_err(NodeError::internal)?
+    pub fn serve(self, request: Request) -> Pin<Box<dyn Future<Output = Result<Reply>> + Send>> {
+        // Boxed, so that the callers' crates do not compile all of this again.
+        Box::pin(async { tokio::spawn(async move { self.route(request).await }).await.map_err(NodeError::internal)? })
     }
 
     async fn route(&self, request: Request) -> Result<Reply> {
