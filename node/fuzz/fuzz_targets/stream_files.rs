@@ -8,7 +8,7 @@ use std::{fs, io};
 use bytes::Bytes;
 use warren_proto::peer::{StreamChunks, StreamCursor, StreamSegment};
 use warren_proto::stream::{Chunk, ChunkBuilder, Entry};
-use warren_stream_store::{Chunks, READ_BYTES, Repair, Store};
+use warren_stream_store::{Chunks, READ_BYTES, Repair, Salvage, Store};
 
 const CHUNKS: u64 = 4;
 /// The only entry of each chunk.
@@ -50,6 +50,11 @@ fn run(directory: &Path, sealed: bool, in_segment: &[u8], in_index: &[u8]) -> io
             checksum.copy_from_slice(&crc32fast::hash(fields).to_be_bytes());
         }
     })?;
+
+    let mut salvage = Salvage::open(&directory.join(format!("{:020}.segment", 0)))?;
+    while let Some(found) = salvage.read()? {
+        assert!(sealed || found == chunk(found.first_offset()));
+    }
 
     let store = Store::new(directory.to_owned());
     store.restore(vec![segment])?;

@@ -1,12 +1,10 @@
 //! Reads messages out of files, without a node. It changes none of them, and goes on past what is corrupt.
 
-mod chunks;
 mod replay;
 mod sources;
 
 use std::collections::HashMap;
 use std::convert::identity;
-use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
@@ -171,7 +169,7 @@ impl Salvage<'_> {
     }
 
     fn stream(&mut self, path: &Path) -> Result<()> {
-        let mut chunks = chunks::Reader::new(File::open(path).map_err(at(path))?);
+        let mut chunks = warren_stream_store::Salvage::open(path).map_err(at(path))?;
         while let Some(chunk) = chunks.read().map_err(at(path))? {
             Line::of_chunk(&chunk).try_for_each(|line| self.lines.write(line))?;
         }
