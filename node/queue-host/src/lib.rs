@@ -23,5 +23,6 @@ pub mod queue_rpc;
 pub mod recent_history;
 pub mod route;
 pub mod session;
-pub mod stats;
 pub mod stream;
+
+pub use warren_stats as stats;

@@ -29,7 +29,7 @@ pub use history::{INTERVAL_S, Retention};
 use login_sources::LoginSources;
 pub use login_sources::{LoginCounts, LoginSource};
 pub use meter::{Meter, Metric};
-pub(crate) use pending::ExchangeSlot;
+pub use pending::ExchangeSlot;
 pub use protocol::{MetricFamily, Protocol, ProtocolStats, SIZE_BUCKETS};
 pub use recorder::Recorder;
 pub use settings::{RatesMode, StatsSettings};

@@ -77,7 +77,7 @@ impl Recorder {
 
     /// Counts the copy of a published message that one queue got.
     #[inline]
-    pub(crate) fn routed(&mut self, exchange: Option<ExchangeSlot>, queue: &QueueTarget) {
+    pub fn routed(&mut self, exchange: Option<ExchangeSlot>, queue: &QueueTarget) {
         self.add_from(exchange, queue, Metric::Publish, 1);
     }
 
@@ -104,7 +104,7 @@ impl Recorder {
 
     /// Counts a message of `size` body bytes, and `count` times its `outcome`: routed, returned or dropped.
     #[inline]
-    pub(crate) fn published(&mut self, exchange: Option<ExchangeSlot>, size: u64, outcome: Metric, count: u32) {
+    pub fn published(&mut self, exchange: Option<ExchangeSlot>, size: u64, outcome: Metric, count: u32) {
         self.sizes[SIZE_BUCKETS.iter().take_while(|bound| size > **bound).count()] += 1;
         self.size_sum += size;
         let add = |counts: &mut Counts| {
@@ -118,7 +118,7 @@ impl Recorder {
     }
 
     /// Attributes confirms to their exchange. They are [added](Self::add) to the client's total separately.
-    pub(crate) fn confirmed_at(&mut self, exchange: ExchangeSlot, count: u32) {
+    pub fn confirmed_at(&mut self, exchange: ExchangeSlot, count: u32) {
         self.exchanges.counts(exchange)[Metric::Confirm as usize] += count;
     }
 
