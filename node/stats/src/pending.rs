@@ -35,10 +35,12 @@ impl Pending {
 pub struct ExchangeSlot(NonZeroU16);
 
 impl ExchangeSlot {
+    /// The slot of the exchange at this index, if the index fits.
     pub fn new(index: usize) -> Option<Self> {
         NonZeroU16::new(u16::try_from(index + 1).ok()?).map(ExchangeSlot)
     }
 
+    /// The index that it was made from.
     pub fn index(self) -> usize {
         usize::from(self.0.get()) - 1
     }
