@@ -3,8 +3,10 @@
 import argparse
 import json
 import resource
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from typing import NamedTuple
 
 import scenario
 from growth.amqp import Amqp
@@ -15,10 +17,16 @@ from scenario import Scenario
 
 # Ten times the objects may cost so many times the work.
 MAX_RATIO = 15
-# Allocations that a step makes whatever its size, such as those of measuring it.
-BASE_ALLOCATIONS = 20_000
+# Allocations a second of an idle node's timers. A step that a loaded machine draws out is not charged for them.
+IDLE_RATE = 1000
 # What may stay allocated after a row, outside the caches of the budget.
 RESIDUE = 24 * MIB
+
+
+class Work(NamedTuple):
+    allocations: int
+    processor_seconds: float
+    elapsed_seconds: float
 
 
 def outside_caches(node: Node) -> int:
@@ -53,16 +61,16 @@ def clean_up(run: Scenario, node: Node, name: str, before: int) -> None:
     run.check(f"objects are accepted after {name}", scenario.eventually(lambda: accepts_objects(node), 30, every=0.2))
 
 
-def measure(run: Scenario, node: Node, name: str, row: Row, count: int) -> dict[str, tuple[int, float]]:
-    """The allocations and the processor seconds of each step."""
+def measure(run: Scenario, node: Node, name: str, row: Row, count: int) -> dict[str, Work]:
+    """The work of each step."""
     before, work = outside_caches(node), {}
-    allocations, seconds = node.memory()["total"]["allocations"], node.processor_seconds()
+    began, allocations, seconds = time.monotonic(), node.memory()["total"]["allocations"], node.processor_seconds()
     for step in row.grow(node, count, ""):
         ended, memory = node.processor_seconds(), node.memory()
-        work[step] = (memory["total"]["allocations"] - allocations, ended - seconds)
+        work[step] = Work(memory["total"]["allocations"] - allocations, ended - seconds, time.monotonic() - began)
         share = 100 * memory["objects"]["unaccounted"] / memory["total"]["allocated"]
         report(f"{name} x{count} {step}: {(outside_caches(node) - before) // count} bytes each, {share:.0f} % unaccounted")
-        allocations, seconds = node.memory()["total"]["allocations"], node.processor_seconds()
+        began, allocations, seconds = time.monotonic(), node.memory()["total"]["allocations"], node.processor_seconds()
     clean_up(run, node, f"{name} x{count}", before)
     return work
 
@@ -106,10 +114,11 @@ def main(run: Scenario) -> None:
     for name, row in ((name, ROWS[name]) for name in names):
         count = row.count * run.options.scale
         small, large = (measure(run, node, name, row, size) for size in (count // 10, count))
-        for step, (allocations, seconds) in large.items():
+        for step, (allocations, seconds, elapsed) in large.items():
+            tenth = small[step]
             # Processor time also shows searches that allocate nothing, but it is too noisy to assert.
-            report(f"{name} {step}: allocations {small[step][0]} -> {allocations}, seconds {small[step][1]:.2f} -> {seconds:.2f}")
-            run.check(f"{name}: {step} takes linear work", allocations <= MAX_RATIO * (small[step][0] + BASE_ALLOCATIONS))
+            report(f"{name} {step}: allocations {tenth.allocations} -> {allocations}, seconds {tenth.processor_seconds:.2f} -> {seconds:.2f}")
+            run.check(f"{name}: {step} takes linear work", allocations - IDLE_RATE * elapsed <= MAX_RATIO * tenth.allocations)
         if row.floods:
             flood(run, node, name, row)
     if "limits" in run.options.rows:

@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
+from itertools import islice
 from typing import NamedTuple
 from urllib.error import HTTPError
 
@@ -24,6 +25,7 @@ from .node import Node, Refused, report
 
 Steps = Iterator[str]
 QUOTA_EXCEEDED = 0x97
+AMQP10_HEARTBEAT = struct.pack(">IBBH", 8, 2, 0, 0)
 LARGE = 64 << 10
 # Updates of retained messages may write so many times their payloads.
 MAX_WRITE_RATIO = 5
@@ -80,22 +82,29 @@ def connections(node: Node, count: int, padding: str) -> Steps:
 
 
 def bindings(exchange: str, node: Node, count: int, padding: str) -> Steps:
-    """All lead to one queue. Those of a headers exchange differ in their arguments alone, unless they are padded."""
-    client = Amqp(node)
+    """All lead to one queue. Those of a headers exchange differ in their arguments alone."""
+    # A copy of all bindings would be one allocation. These are too long for one record, so that shows as a refusal.
+    client, padding = Amqp(node), padding or "p" * 250
     client.queues(1)
 
     def each(request: type) -> Iterator[object]:
         for n in range(count):
-            key = "" if exchange == "amq.headers" and not padding else f"{n}.*"
+            key = "" if exchange == "amq.headers" else f"{n}.*"
             yield request(queue="q0", exchange=exchange, routing_key=key, arguments={"id": n, **padded(padding)})
 
     client.all(each(spec.Queue.Bind))
     yield "bind"
-    client.publish(message(exchange, "7.x", b"x", headers={"id": 7}) * 200, 200)
+    client.publish(message(exchange, "7.x", b"x", headers={"id": 7, **padded(padding)}) * 200, 200)
     assert client.ready("q0") == 200
     yield "route"
-    client.all(each(spec.Queue.Unbind))
+    path = f"bindings/%2F/e/{exchange}/q/q0"
+    for binding in node.api("GET", path)[::50]:
+        node.api("DELETE", f"{path}/{binding['properties_key']}")
+    yield "unbind by name"
+    client.all(islice(each(spec.Queue.Unbind), count // 2))
     yield "unbind"
+    client.delete(["q0"])
+    yield "delete"
 
 
 def consumers(shared: bool, node: Node, count: int, padding: str) -> Steps:
@@ -231,7 +240,11 @@ def links(node: Node, count: int, padding: str) -> Steps:
     Amqp(node).queues(1)
     attached = []
     for n in range(count):
-        client = open_amqp10(node) if n % 200 == 0 else attached[-1][0]
+        if n % 200 == 0:
+            # A flood can outlast the idle timeout, which would free memory as fast as it fills.
+            for earlier, _ in attached[::200]:
+                earlier.socket.sendall(AMQP10_HEARTBEAT)
+            client = open_amqp10(node)
         handle = client.attach(True, "/queues/q0", name=f"{n}{padding}", properties={symbol("p"): padding})
         if client.expect("attach", handle=handle).source is None:
             raise Refused(client.expect("detach", handle=handle).error.description)
@@ -358,7 +371,7 @@ def shovels(node: Node, count: int, _: str) -> Steps:
         value = {"src-uri": "amqp://", "src-queue": name, "dest-uri": "amqp://", "dest-queue": "to"}
         node.api("PUT", f"parameters/shovel/%2F/{name}", {"value": value})
     until(lambda: sum(shovel.get("pending", 0) > 0 for shovel in node.api("GET", "shovels")) == count)
-    yield "wait"
+    # No step ends here: a few shovels have read all their messages by now, and many only as much as `forwarding` holds.
     node.api("DELETE", "policies/%2F/full")
     until(lambda: client.ready("to") == count * each)
     yield "move"

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Iterator
 
+from scenario import eventually
 from stomp_cases.raw import Raw, frame
 
 from .amqp import Amqp
@@ -31,6 +32,8 @@ def subscriptions(node: Node, count: int, _: str) -> Iterator[str]:
     call_all(client, "ACK", [{"id": client.expect("MESSAGE").headers["ack"]} for _ in range(count)])
     yield "acknowledge"
     call_all(client, "UNSUBSCRIBE", ({"id": n} for n in range(count)))
+    # The queues are deleted after the receipts, and that is most of the work.
+    assert eventually(lambda: node.memory()["objects"]["bindings"] == 0, 120, every=0.5)
     yield "unsubscribe"
 
 
