@@ -85,6 +85,7 @@ pub(crate) struct Dialed {
 fn endpoint(uri: String, keepalive: Duration) -> Result<Endpoint, DialError> {
     Ok(Endpoint::from_shared(uri)
         .map_err(|e| DialError::Unreachable(format!("not an address: {e}")))?
+        .executor(super::inline::Executor)
         .connect_timeout(CONNECT_TIME)
         .tcp_nodelay(true)
         .initial_stream_window_size(WINDOW)

@@ -15,6 +15,7 @@ mod connection;
 mod dial;
 mod dialer;
 mod fragment;
+mod inline;
 mod lane;
 mod listener;
 mod liveness;
@@ -46,6 +47,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
+use prost::Message as _;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, broadcast, watch};
 use tokio_util::sync::CancellationToken;
@@ -54,7 +56,7 @@ use tracing::info;
 use warren_env::time::Instant;
 use warren_net::PeerTls;
 use warren_proto::ids::NodeId;
-use warren_proto::peer::Frame;
+use warren_proto::peer::{Frame, frame};
 
 pub use call::{CallError, CallHandler, CallReplies, CallTarget, Caller, IncomingCall, Replies, client_call};
 pub use lane::Lane;
@@ -87,6 +89,8 @@ const WINDOW: u32 = 4 << 20;
 /// Largest message taken from a peer. Callers keep frames below 8 MiB where they can; a client's message, of 512 MiB at most, goes in
 /// one.
 const MAX_MESSAGE: usize = 640 << 20;
+/// The largest frame that its sender writes to the socket itself.
+const INLINE_BYTES: usize = 32 << 10;
 /// Calls served at once.
 const MAX_CALLS: usize = 1024;
 /// Connections accepted at once, those that proved nothing included.
@@ -363,6 +367,11 @@ impl Transport {
             && remotes.values().map(waiting).sum::<usize>() >= limit
         {
             return Err(frame);
+        }
+        // A shard sends one frame for all its groups. Those of sessions come one by one, and share a write while they wait.
+        let batched = matches!(frame.kind, Some(frame::Kind::Raft(_)));
+        if batched && frame.encoded_len() <= INLINE_BYTES {
+            return inline::run_woken(|| outbox.push(frame));
         }
         outbox.push(frame)
     }
