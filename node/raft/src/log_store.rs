@@ -1,6 +1,7 @@
 //! What the driver asks of the place where logs live. The RocksDB layout and the simulation's disk both implement it.
 
 use std::ops::RangeInclusive;
+use std::path::PathBuf;
 
 use bytes::Bytes;
 use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
@@ -177,6 +178,18 @@ pub struct LogStoreStats {
     pub mem_tables: u64,
 }
 
+/// Smaller entries never go to a [blob file](LogStore::want_blobs).
+pub const MIN_BLOB_BYTES: usize = 64 << 10;
+
+/// Where an entry's data is durable in a plain file. The bytes never change, and a hard link keeps them after the log lets go.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BlobLocation {
+    /// The file.
+    pub path: PathBuf,
+    /// The position of the data's first byte.
+    pub offset: u64,
+}
+
 /// Where the logs of many groups live.
 pub trait LogStore: Send + Sync + 'static {
     /// Every local member, for recovery. Called once, before anything else.
@@ -204,6 +217,14 @@ pub trait LogStore: Send + Sync + 'static {
     /// where the group was deleted meanwhile.
     /// Called from another thread than [`write`](Self::write), at any time.
     fn stage(&self, group: GroupId, snapshot_index: u64, entries: &[Entry]) -> Result<(), StoreError>;
+
+    /// Says whether a group's large entries should go to plain files from now on. Warren 0.2 cannot read those.
+    fn want_blobs(&self, _group: GroupId, _wanted: bool) {}
+
+    /// Where an entry is, if this process wrote it to such a file. Asked once for each entry, in order. Does not block.
+    fn take_blob(&self, _group: GroupId, _index: u64, _term: u64) -> Option<BlobLocation> {
+        None
+    }
 
     /// What the store takes, for whoever watches the node.
     fn stats(&self) -> LogStoreStats {

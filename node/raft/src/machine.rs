@@ -8,7 +8,7 @@ use bytes::Bytes;
 use warren_proto::batch::{Batch, BatchBuilder};
 use warren_proto::ids::{GroupId, MachineVersion, NodeId};
 
-use crate::log_store::StoreError;
+use crate::log_store::{BlobLocation, StoreError};
 
 /// A member's part in its group, as the machine sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,6 +58,14 @@ pub trait EntryReader: Send + Sync {
     /// Batches by log index, read from disk where they are not in memory; `None` where the entry is gone. Blocks:
     /// never call it from `apply`.
     fn read(&self, group: GroupId, indexes: &[u64]) -> Result<Vec<Option<Batch>>, ReadError>;
+
+    /// See [`LogStore::want_blobs`](crate::log_store::LogStore::want_blobs).
+    fn want_blobs(&self, _group: GroupId, _wanted: bool) {}
+
+    /// See [`LogStore::take_blob`](crate::log_store::LogStore::take_blob).
+    fn take_blob(&self, _group: GroupId, _index: u64, _term: u64) -> Option<BlobLocation> {
+        None
+    }
 }
 
 /// The log could not be read.

@@ -8,7 +8,7 @@ use rustc_hash::FxHashMap;
 use warren_proto::batch::Batch;
 use warren_proto::ids::GroupId;
 
-use crate::log_store::{Entry, EntryKind, LogStore};
+use crate::log_store::{BlobLocation, Entry, EntryKind, LogStore};
 use crate::machine::{EntryReader, ReadError};
 
 /// Bytes that a cached entry costs beside its data.
@@ -169,6 +169,14 @@ impl EntryReader for EntryCache {
         let entries = &part.groups.get(&group)?.entries;
         let at = entries.partition_point(|(i, ..)| *i < index);
         entries.get(at).filter(|(i, ..)| *i == index).map(|(_, batch, _)| batch.clone())
+    }
+
+    fn want_blobs(&self, group: GroupId, wanted: bool) {
+        self.store.want_blobs(group, wanted);
+    }
+
+    fn take_blob(&self, group: GroupId, index: u64, term: u64) -> Option<BlobLocation> {
+        self.store.take_blob(group, index, term)
     }
 
     fn read(&self, group: GroupId, indexes: &[u64]) -> Result<Vec<Option<Batch>>, ReadError> {

@@ -10,6 +10,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use warren_proto::ids::GroupId;
 use warren_proto::peer::{StoredGroup, StoredRun, StoredRuns, StoredSegment, StoredSnapshot, StoredTombstone};
 
+use super::blobs::Pointers;
 use super::index::{self, Index, Run, Staging};
 use super::keys::{self, Chunk, ENTRY_KEY, EntryKey, GroupKey};
 use super::{RocksStore, Segment, Writer, ranges, split, values};
@@ -32,15 +33,20 @@ pub(super) struct Batch<'a> {
     value: Vec<u8>,
     /// The data of split entries, to be written before the batch.
     parts: Vec<(EntryKey, Bytes)>,
+    in_blobs: Pointers,
 }
 
 impl RocksStore {
     pub(super) fn write_all(&self, writes: &[Write]) -> Result<(), StoreError> {
         self.in_batch(|store, batch| {
-            batch.reserve(
-                store,
-                writes.iter().flat_map(|write| if let Write::Append(_, entries) = write { &entries[..] } else { &[] }),
-            );
+            let in_blobs = store.blobs.write(batch.writer.open, writes, store.config.sync)?;
+            let is_inline = |group, entry: &Entry| !in_blobs.contains_key(&(group, entry.index, entry.term));
+            let inline = writes.iter().filter_map(|write| match write {
+                Write::Append(group, entries) => Some(entries.iter().filter(move |entry| is_inline(*group, entry))),
+                _ => None,
+            });
+            batch.reserve(store, inline.flatten());
+            batch.in_blobs = in_blobs;
             writes.iter().try_for_each(|write| match write {
                 Write::Create(record) => batch.create(store, record),
                 Write::Append(group, entries) => batch.append(store, *group, entries),
@@ -111,6 +117,7 @@ impl RocksStore {
             rows: FxHashSet::default(),
             value: Vec::new(),
             parts: Vec::new(),
+            in_blobs: Pointers::default(),
         })
     }
 
@@ -166,7 +173,11 @@ impl Batch<'_> {
         let segment = self.writer.open;
         let key = EntryKey { segment, group, index: entry.index, term: entry.term, staged };
         self.value.clear();
-        if store.splits(entry) {
+        if let Some(pointer) = self.in_blobs.get(&(group, entry.index, entry.term)) {
+            pointer.encode(entry, &mut self.value);
+            // A blob file ends with its segment, so this bounds its size.
+            self.writer.unflushed += entry.data.len();
+        } else if store.splits(entry) {
             self.value = split::head(entry);
             self.parts.push((key, entry.data.clone()));
         } else {

@@ -8,11 +8,13 @@
 //! - [`index`]: where each entry of a group is, in memory.
 //! - [`batch`]: one write of the driver as one RocksDB batch.
 //! - [`split`]: a huge entry as many values.
+//! - [`blobs`]: large entries in plain files, which streams share.
 //! - [`recovery`]: from the disk to the index.
 //! - [`upkeep`]: closing segments, dropping dead ones, copying what a sparse one still holds.
 //! - [`quarantine`]: setting a group's data aside.
 
 mod batch;
+mod blobs;
 mod database;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
@@ -51,7 +53,8 @@ use warren_env::time::Instant;
 use warren_files::stats::{READS, SYNCS, WRITES};
 use warren_proto::ids::GroupId;
 
-use crate::log_store::{Entry, GroupRecord, LogStore, LogStoreStats, SnapshotMeta, StoreError, Write};
+use crate::log_store::{BlobLocation, Entry, GroupRecord, LogStore, LogStoreStats, SnapshotMeta, StoreError, Write};
+use blobs::Blobs;
 pub use database::{Database, open};
 use index::Index;
 pub use quarantine::Quarantined;
@@ -163,6 +166,7 @@ pub struct RocksStore {
     on_corruption: OnceLock<OnCorruption>,
     may_split: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     lost_writes: bool,
+    blobs: Blobs,
     db: DB,
     /// Given back once the database is closed.
     _lock: File,
@@ -222,6 +226,7 @@ impl RocksStore {
             on_corruption: OnceLock::new(),
             may_split: OnceLock::new(),
             lost_writes,
+            blobs: Blobs::open(path)?,
             db,
             _lock: lock,
         };
@@ -460,6 +465,14 @@ impl LogStore for RocksStore {
 
     fn stage(&self, group: GroupId, snapshot_index: u64, entries: &[Entry]) -> Result<(), StoreError> {
         self.stage_entries(group, snapshot_index, entries)
+    }
+
+    fn want_blobs(&self, group: GroupId, wanted: bool) {
+        self.blobs.want(group, wanted);
+    }
+
+    fn take_blob(&self, group: GroupId, index: u64, term: u64) -> Option<BlobLocation> {
+        self.blobs.take_location(group, index, term)
     }
 
     fn stats(&self) -> LogStoreStats {

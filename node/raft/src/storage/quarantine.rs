@@ -9,6 +9,7 @@ use rocksdb::ReadOptions;
 use warren_files::{self as fs, File};
 use warren_proto::ids::{GroupId, MemberUid};
 
+use super::blobs::{IN_BLOB, Pointer};
 use super::keys::{self, EntryKey, GroupKey};
 use super::{RocksStore, read_error, values};
 use crate::log_store::StoreError;
@@ -132,7 +133,15 @@ impl RocksStore {
         iterator.seek(range.0);
         let mut last = None;
         while let Some((key, value)) = iterator.item() {
-            out.add(family, key, value)?;
+            match EntryKey::parse(key).filter(|_| family == keys::LOG).zip(Pointer::parse(value)) {
+                // The blob file goes with the group, so the row gets the data.
+                Some((entry, pointer)) => match self.blobs.read(&entry, pointer) {
+                    Ok(Some(data)) => out.add(family, key, &[&[value[0], value[1] & !IN_BLOB], &data[..]].concat())?,
+                    Err(error @ StoreError::Read(_)) => return Err(io::Error::other(error)),
+                    Ok(None) | Err(_) => out.unreadable += 1,
+                },
+                None => out.add(family, key, value)?,
+            }
             last = Some(key.to_vec());
             iterator.next();
         }

@@ -6,6 +6,7 @@
 use bytes::{BufMut, Bytes};
 use rocksdb::{ReadOptions, WriteBatch};
 
+use super::blobs::{IN_BLOB, Pointer};
 use super::keys::{self, ENTRY_KEY, EntryKey};
 use super::values::{self, corrupt};
 use super::{RocksStore, Writer, read_error};
@@ -59,10 +60,14 @@ impl RocksStore {
         Ok(())
     }
 
-    /// The entry that has this key and value, split or not. `None` if a part is missing.
+    /// The entry that has this key and value, wherever its data is. `None` if a part or a blob file is missing.
     pub(super) fn load_entry(&self, key: &EntryKey, value: &[u8]) -> Result<Option<Entry>, StoreError> {
-        let (kind, data) = match *value {
-            [version, kind, a, b, c, d] if kind & SPLIT != 0 => {
+        let (kind, data) = match (value, Pointer::parse(value)) {
+            (&[version, kind, ..], Some(pointer)) => {
+                let (kind, _) = values::entry(vec![version, kind & !IN_BLOB].into())?;
+                (kind, self.blobs.read(key, pointer)?)
+            }
+            (&[version, kind, a, b, c, d], _) if kind & SPLIT != 0 => {
                 let (kind, _) = values::entry(vec![version, kind & !SPLIT].into())?;
                 (kind, self.read_parts(key, u32::from_le_bytes([a, b, c, d]) as usize)?)
             }

@@ -1,5 +1,6 @@
 //! The store on real directories: what is written comes back, now and after a restart.
 
+mod blob_files;
 mod corruption;
 mod huge;
 mod segment_size;

@@ -83,6 +83,7 @@ impl RocksStore {
             self.forget_tombstones()?;
         }
         self.sweep()?;
+        self.sweep_blobs()?;
         if idle {
             self.compact_small()?;
         }
@@ -216,6 +217,18 @@ impl RocksStore {
             }
         }
         Ok(())
+    }
+
+    /// Deletes a closed segment's blob file once its group has no entry there, whatever other groups have.
+    fn sweep_blobs(&self) -> Result<(), StoreError> {
+        // Indexes are published under this lock, so they list all that was written below `open`.
+        let mut writer = self.writer.lock();
+        self.check_failed(&mut writer)?;
+        let open = writer.open;
+        drop(writer);
+        self.blobs.sweep(|segment, group| {
+            segment < open && self.index(group).is_none_or(|index| index.runs.iter().all(|run| run.segment != segment))
+        })
     }
 
     pub(super) fn log_files(&self) -> Result<Vec<LiveFile>, StoreError> {
