@@ -139,6 +139,55 @@ fn replicas_end_identical_after_crashes_corruption_and_replacement() {
     log(&cluster[2], 3020, 3020).pass();
 }
 
+/// Like [`log`], with messages and segments so large that the segments share the Raft log's blob files.
+fn large_log(node: &Node, from: u64, to: u64) -> Program {
+    log(node, from, to).arg("--size", 300_000).arg("--segment-bytes", 500_000_000)
+}
+
+/// The links of the node's segments to blob files.
+fn blob_links(node: &Node) -> Vec<PathBuf> {
+    let list = |path: PathBuf| fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
+    list(node.database("streams")).flat_map(list).filter(|path| path.to_string_lossy().contains(".blob-")).collect()
+}
+
+#[test]
+fn messages_that_are_written_once_survive_crashes_and_corruption() {
+    let mut cluster = Cluster::start(3);
+    large_log(&cluster[0], 0, 1).pass();
+    let leader = cluster.wait_leader("log");
+    let other = (leader + 1) % 3;
+    large_log(&cluster[other], 1, 2).pass();
+    let client = large_log(&cluster[other], 2, 120).start();
+    wait_for("a shared blob file", LIMIT, || blob_links(&cluster[other]).pop());
+    cluster[leader].stop(Stop::Kill);
+    client.pass();
+    cluster.restart(leader);
+    cluster.kill_all();
+    cluster.start_all();
+    for index in 0..3 {
+        large_log(&cluster[index], 120, 120).pass();
+    }
+
+    // Replaced and not overwritten, since the log may still use the file.
+    for link in blob_links(&cluster[other]) {
+        fs::remove_file(&link).and_then(|()| fs::write(&link, vec![7; 1 << 20])).unwrap();
+    }
+    large_log(&cluster[other], 120, 125).pass();
+    assert!(cluster[other].log().contains("stream segment is corrupt"));
+}
+
+#[test]
+fn blob_files_wait_for_the_feature_flag() {
+    let mut cluster = Setup::new().lay_out(1);
+    cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.3.0");
+    cluster.start_all();
+    large_log(&cluster[0], 0, 22).pass();
+    assert!(blob_links(&cluster[0]).is_empty());
+    cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.3.0"]);
+    large_log(&cluster[0], 22, 44).pass();
+    assert!(!blob_links(&cluster[0]).is_empty());
+}
+
 #[test]
 fn streams_wait_for_the_feature_flag() {
     let mut cluster = Setup::new().lay_out(1);

@@ -5,12 +5,12 @@ import argparse
 from pika.exceptions import AMQPError
 from scenario import Scenario, collect, run
 
-DECLARED = {"x-queue-type": "stream", "x-stream-max-segment-size-bytes": 200_000}
-
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--first", type=int, required=True)
     parser.add_argument("--end", type=int, required=True)
+    parser.add_argument("--size", type=int, default=1000)
+    parser.add_argument("--segment-bytes", type=int, default=200_000)
     parser.add_argument("--refusal", help="part of the error that the declare must fail with")
 
 
@@ -19,7 +19,8 @@ def body(scenario: Scenario) -> None:
     channel = scenario.connect().channel()
     try:
         if options.first == 0:
-            channel.queue_declare("log", durable=True, arguments=DECLARED)
+            declared = {"x-queue-type": "stream", "x-stream-max-segment-size-bytes": options.segment_bytes}
+            channel.queue_declare("log", durable=True, arguments=declared)
     except AMQPError as error:
         scenario.check("the declare is refused", options.refusal and options.refusal in str(error), error)
         return
@@ -34,7 +35,7 @@ def body(scenario: Scenario) -> None:
     channel.tx_select()
     for batch in range(options.first, options.end, 20):
         for number in range(batch, min(batch + 20, options.end)):
-            channel.basic_publish("", "log", f"{number:<1000}")
+            channel.basic_publish("", "log", f"{number:<{options.size}}")
         channel.tx_commit()
     collect(channel.connection, got, options.end, 60)
     scenario.equal("all are read", len(got), options.end)

@@ -1,7 +1,7 @@
 //! A replica's directory. Files are named after their segment's first offset.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use bytes::{Buf, BufMut};
 use warren_files::stats::{READS, SYNCS, WRITES};
@@ -54,6 +54,36 @@ impl Files {
             position += chunk.stored().len() as u64;
         }
         Ok(())
+    }
+
+    /// A segment's link to a blob file. Its number is the offset of the first chunk that uses it.
+    pub fn link_path(&self, segment: u64, link: u64) -> PathBuf {
+        self.path(segment, &format!("blob-{link}"))
+    }
+
+    pub fn link(&self, blob: &Path, link: &Path) -> io::Result<()> {
+        fs::create_dir_all(&self.0)?;
+        // What has this name is left from chunks that a recovery has cut off.
+        if_exists(fs::remove_file(link))?;
+        fs::hard_link(blob, link)
+    }
+
+    /// Deletes the links that only chunks from `offset` on have used.
+    pub fn unlink_from(&self, offset: u64) -> io::Result<()> {
+        for file in if_exists(fs::read_dir(&self.0))?.into_iter().flatten() {
+            let path = file?.path();
+            let link = path.extension().and_then(|kind| kind.to_str()?.strip_prefix("blob-")?.parse::<u64>().ok());
+            if link.is_some_and(|link| link >= offset) {
+                if_exists(fs::remove_file(path))?;
+            }
+        }
+        Ok(())
+    }
+
+    pub fn write_stub(&self, after: &StreamSegment, stub: &[u8], chunk: &Chunk) -> io::Result<()> {
+        let file = self.open_to_write(after.first_offset, SEGMENT)?;
+        WRITES.transfer(stub.len(), || file.write_all_at(stub, after.bytes))?;
+        file.set_len(after.bytes + chunk.stored().len() as u64)
     }
 
     /// Returns the segment with the chunks.

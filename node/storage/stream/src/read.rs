@@ -10,6 +10,7 @@ use warren_proto::stream::{Chunk, ChunkError};
 
 use crate::Store;
 use crate::files::{Files, INDEX, Indexed, SEGMENT, is_transient};
+use crate::stub::{self, Stub};
 
 /// The most bytes of one read, unless its only chunk is larger.
 pub const READ_BYTES: u64 = 1 << 20;
@@ -108,12 +109,50 @@ impl Files {
         Ok(Chunks { chunks, next: StreamCursor { offset, timestamp_ms: 0, position: Some(position) }, buffer_bytes })
     }
 
+    /// Reads `len` bytes from a chunk's position, with chunks in place of stubs. Such a chunk is whole: the result is longer if
+    /// the first one needs that, and ends before a later one that does not fit or cannot be read.
     fn read_bytes(&self, segment: &StreamSegment, position: u64, len: u64) -> io::Result<Bytes> {
-        let len = len.min(segment.bytes.saturating_sub(position));
+        let rest = segment.bytes.saturating_sub(position) as usize;
+        let len = rest.min(len as usize);
         let mut file = REOPENS.time(|| File::open(self.path(segment.first_offset, SEGMENT)))?;
-        SEEKS.time(|| file.seek(SeekFrom::Start(position)))?;
-        let mut bytes = Vec::with_capacity(len as usize);
-        READS.add_bytes(READS.time(|| file.read_up_to(len, &mut bytes))?);
+        let mut fill = |bytes: &mut Vec<u8>, end: usize| {
+            if bytes.len() < end {
+                SEEKS.time(|| file.seek(SeekFrom::Start(position + bytes.len() as u64)))?;
+                READS.add_bytes(READS.time(|| file.read_up_to((end - bytes.len()) as u64, bytes))?);
+            }
+            io::Result::Ok(())
+        };
+        let mut bytes = Vec::with_capacity(len);
+        // Where the next chunk begins, and where the last stub's chunk ended.
+        let (mut at, mut plain_from) = (0, 0);
+        while at < len {
+            let header_end = at + MIN_READ_BYTES as usize;
+            if bytes.len() < header_end {
+                // Reads grow while there are no stubs, so that little of the hole behind one is read.
+                fill(&mut bytes, len.min(header_end + 4 * (at - plain_from)))?;
+            }
+            let next = bytes.get(at..).unwrap_or_default();
+            if let Some(chunk_len) = Chunk::claimed_len(next) {
+                at += chunk_len;
+                continue;
+            }
+            let Some(stub_len) = stub::stored_len(next) else { break };
+            fill(&mut bytes, rest.min(at + stub_len))?;
+            let stub =
+                Stub::parse(&bytes[at..]).filter(|stub| at + stub.chunk_len() <= if at == 0 { rest } else { len });
+            let Some(stub) = stub else { break };
+            bytes.truncate(at);
+            let blob = REOPENS.time(|| File::open(self.link_path(segment.first_offset, stub.link)));
+            match blob.and_then(|mut blob| READS.transfer(stub.chunk_len(), || stub.expand(&mut blob, &mut bytes))) {
+                Ok(()) => (at, plain_from) = (bytes.len(), bytes.len()),
+                Err(error) if at == 0 => return Err(error),
+                Err(_) => break,
+            }
+        }
+        fill(&mut bytes, at.min(len))?;
+        bytes.truncate(at);
+        // Readers are charged the buffer's length.
+        bytes.shrink_to_fit();
         Ok(bytes.into())
     }
 

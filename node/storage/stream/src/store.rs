@@ -5,11 +5,14 @@ use std::io;
 use std::path::PathBuf;
 
 use parking_lot::{Mutex, RwLock};
+use warren_files::File;
+use warren_files::stats::SYNCS;
 use warren_proto::peer::{StreamCursor, StreamReplicaStatus, StreamSegment};
 use warren_proto::stream::Chunk;
 
-use crate::files::{Files, MARK};
+use crate::files::{Files, MARK, if_exists, is_transient};
 use crate::read::READ_BYTES;
+use crate::stub::{self, Blob};
 
 /// One replica's files. One thread appends, trims and restores, one repairs, and any may read.
 pub struct Store {
@@ -21,6 +24,17 @@ pub struct Store {
     unsynced: Mutex<(BTreeSet<u64>, bool)>,
     /// A sync must not return while an earlier one still works on its files.
     syncing: Mutex<()>,
+    links: Mutex<Links>,
+}
+
+/// Hard links to the log's blob files.
+#[derive(Default)]
+struct Links {
+    /// The blob file that was linked last, and the link's number.
+    newest: Option<(PathBuf, u64)>,
+    unsynced: Vec<PathBuf>,
+    /// The log is on another file system, or this one has no hard links.
+    unsupported: bool,
 }
 
 #[derive(Default)]
@@ -54,6 +68,7 @@ impl Store {
             open: RwLock::new(true),
             unsynced: Mutex::default(),
             syncing: Mutex::default(),
+            links: Mutex::default(),
         }
     }
 
@@ -70,12 +85,20 @@ impl Store {
 
     /// Writes a chunk at the end of the segment `after`, and makes it readable.
     pub fn append(&self, after: &StreamSegment, chunk: Chunk) -> io::Result<()> {
+        self.append_shared(after, chunk, None)
+    }
+
+    /// Like [`append`](Self::append), but refers to the chunk's entries in `blob` where it can, instead of writing them.
+    pub fn append_shared(&self, after: &StreamSegment, chunk: Chunk, blob: Option<&mut Blob<'_>>) -> io::Result<()> {
         self.if_open(|| {
             let (chunks, is_new) = ([chunk], after.chunks == 0);
             if is_new {
                 self.files.cut(after)?;
             }
-            self.files.write_chunks(after, &chunks)?;
+            match blob.and_then(|blob| self.share(after, &chunks[0], blob)) {
+                Some(stub) => self.files.write_stub(after, &stub, &chunks[0])?,
+                None => self.files.write_chunks(after, &chunks)?,
+            }
             let segment = self.files.write_index(after, &chunks)?;
             let mut unsynced = self.unsynced.lock();
             unsynced.0.insert(segment.first_offset);
@@ -87,12 +110,48 @@ impl Store {
         })
     }
 
+    /// Links the blob file to the segment, unless it is, and returns the chunk's stub.
+    fn share(&self, after: &StreamSegment, chunk: &Chunk, blob: &mut Blob<'_>) -> Option<Vec<u8>> {
+        let mut links = self.links.lock();
+        let path = |link| self.files.link_path(after.first_offset, link);
+        // Each segment has links of its own, which are deleted with it.
+        if let Some((linked, link)) = &links.newest
+            && linked == blob.path
+            && warren_files::exists(path(*link))
+        {
+            return stub::encode(chunk, blob, *link);
+        }
+        let link = chunk.first_offset();
+        let stub = stub::encode(chunk, blob, link).filter(|_| !links.unsupported)?;
+        if let Err(error) = self.files.link(blob.path, &path(link)) {
+            // The log deletes a blob file once it has copied its entries forward.
+            if error.kind() != io::ErrorKind::NotFound && !is_transient(&error) {
+                tracing::info!(file = %path(link).display(), %error, "cannot link to the log; copying stream data");
+                links.unsupported = true;
+            }
+            return None;
+        }
+        links.newest = Some((blob.path.to_owned(), link));
+        links.unsynced.push(path(link));
+        Some(stub)
+    }
+
+    /// False once the file system has refused a link to a blob file.
+    pub fn can_link(&self) -> bool {
+        !self.links.lock().unsupported
+    }
+
     /// Makes all appends so far durable.
     pub fn sync(&self) -> io::Result<()> {
         let _turn = self.syncing.lock();
         let (segments, has_new) = std::mem::take(&mut *self.unsynced.lock());
         segments.into_iter().try_for_each(|segment| self.files.sync(segment))?;
-        if has_new { self.files.sync_directory() } else { Ok(()) }
+        let links = std::mem::take(&mut self.links.lock().unsynced);
+        // The log has synced their data, but not their link counts.
+        for link in &links {
+            if_exists(File::open(link).and_then(|file| SYNCS.time(|| file.sync_all())))?;
+        }
+        if has_new || !links.is_empty() { self.files.sync_directory() } else { Ok(()) }
     }
 
     /// Forgets the segments below an offset. [`delete_below`](Self::delete_below) frees their space.
@@ -127,6 +186,7 @@ impl Store {
         self.if_open(|| {
             let discarded: BTreeSet<u64> = segments.iter().filter(|s| s.chunks == 0).map(|s| s.first_offset).collect();
             self.files.remove(|first| first > last.first_offset || discarded.contains(&first))?;
+            self.files.unlink_from(last.next_offset)?;
             let last_chunk = StreamCursor { offset: last.last_chunk, ..StreamCursor::default() };
             let mut state = self.state.lock();
             let mut marked = BTreeMap::new();

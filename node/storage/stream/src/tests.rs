@@ -2,10 +2,10 @@ use warren_env::simulation::Host;
 use warren_files as fs;
 use warren_files::simulation::Disk;
 use warren_proto::peer::{StreamCursor, StreamSegment};
-use warren_proto::stream::{ChunkBuilder, Entry};
+use warren_proto::stream::{Chunk, ChunkBuilder, Entry};
 
 use crate::files::{INDEX, SEGMENT};
-use crate::{READ_BYTES, Repair, Store};
+use crate::{Blob, READ_BYTES, Repair, Store};
 
 /// Appends chunks of two messages, whose time is ten times their offset.
 fn append(store: &Store, mut segment: StreamSegment, chunks: usize) -> StreamSegment {
@@ -128,4 +128,78 @@ fn a_power_loss_keeps_the_synced_chunks_and_the_rest_is_marked_for_repair() {
     append(&peer, StreamSegment::starting_at(0), 5);
     repair(&store, &peer);
     assert_eq!(first_read(&store, 9, 0), Some(8));
+}
+
+/// Appends a chunk of ten messages. Its log entry is in the blob file `/log/blob`, if `shared`, and also holds duplicates.
+fn append_large(store: &Store, segment: &mut StreamSegment, shared: bool) -> Chunk {
+    let (mut data, mut entries, mut builder) = (Vec::new(), Vec::new(), ChunkBuilder::default());
+    for number in segment.next_offset..segment.next_offset + 20 {
+        data.extend(number.to_be_bytes());
+        entries.push(data.len()..data.len() + 1004);
+        data.extend(1000_u32.to_be_bytes().into_iter().chain([number as u8; 1000]));
+    }
+    entries.iter().step_by(2).for_each(|at| builder.push(Entry::read(&mut &data[at.clone()]).unwrap(), b"f", 16));
+    let chunk = builder.finish(segment.next_offset, 1, 1).unwrap();
+    let (path, offset) = (std::path::Path::new("/log/blob"), segment.next_offset * 3000);
+    fs::create_dir_all("/log").unwrap();
+    let file = fs::File::options().write(true).create(true).open(path).unwrap();
+    file.write_all_at(&data, offset).and_then(|()| file.sync_data()).unwrap();
+    let mut blob = Blob { path, offset, data: &data, entries: entries.into_iter() };
+    store.append_shared(segment, chunk.clone(), shared.then_some(&mut blob)).unwrap();
+    segment.push(&chunk);
+    chunk
+}
+
+fn read_all(store: &Store, max_bytes: u64) -> Vec<Chunk> {
+    let (mut all, mut cursor) = (Vec::new(), StreamCursor::default());
+    loop {
+        let read = store.read(&cursor, max_bytes).unwrap();
+        if read.chunks.is_empty() {
+            return all;
+        }
+        assert!(read.chunks.len() == 1 || read.buffer_bytes as u64 <= max_bytes);
+        cursor = read.next;
+        all.extend(read.chunks);
+    }
+}
+
+#[test]
+fn shared_chunks_outlive_the_log_a_power_loss_and_the_segment_before() {
+    let host = Host::new(1);
+    let _entered = host.enter();
+    let store = Store::new("/streams/1".into());
+    let (mut segments, mut chunks) = ([0, 50].map(StreamSegment::starting_at), Vec::new());
+    for segment in &mut segments {
+        chunks.extend([true, false, false, true, true].map(|shared| append_large(&store, segment, shared)));
+    }
+    store.sync().unwrap();
+    fs::remove_file("/log/blob").unwrap();
+    host.device::<Disk>().crash();
+
+    let store = Store::new("/streams/1".into());
+    store.restore(segments.into()).unwrap();
+    assert!(store.marked().is_empty() && fs::exists(store.files.link_path(0, 0)));
+    for max_bytes in (10_100..10_200).chain([1, 25_000, READ_BYTES]) {
+        assert!(read_all(&store, max_bytes) == chunks);
+    }
+    store.trim(50);
+    store.delete_below(50).unwrap();
+    assert!(read_all(&store, READ_BYTES) == chunks[5..] && !fs::exists(store.files.link_path(0, 0)));
+}
+
+#[test]
+fn a_corrupt_short_or_missing_blob_file_is_repaired_from_another_replica() {
+    for length in [Some(100_000), Some(100), None] {
+        let host = Host::new(1);
+        let _entered = host.enter();
+        let [store, peer] = [true, false].map(|shared| {
+            let (store, mut segment) = (Store::new(format!("/streams/{shared}").into()), StreamSegment::starting_at(0));
+            (0..3).for_each(|_| drop(append_large(&store, &mut segment, shared)));
+            store
+        });
+        let link = store.files.link_path(0, 0);
+        length.map_or_else(|| fs::remove_file(&link), |length| fs::write(&link, vec![7; length])).unwrap();
+        assert_eq!(first_read(&store, 0, 0), None);
+        repair(&store, &peer);
+    }
 }

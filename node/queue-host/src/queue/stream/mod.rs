@@ -1,5 +1,6 @@
 //! A stream's member on this node: applies the log to the segment files, and as leader replies to sessions.
 
+mod blobs;
 mod peek;
 mod requests;
 mod upkeep;
@@ -16,10 +17,11 @@ use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{MachineVersion, NodeId, SessionRef};
 use warren_proto::peer::StreamConfig;
 use warren_proto::table::FieldTable;
-use warren_queues::stream::{Effect, Stream};
+use warren_queues::stream::{Effect, Stream, entry_ranges};
 use warren_raft::machine::{
     Applied, Frozen, GroupCx, MachineSnapshot, Refusal, RestoreError, Role, State, StateMachine,
 };
+use warren_stream_store::Blob;
 
 use super::group::{GroupContext, GroupRequest, refusal, refuse};
 use super::protocol::{EnqueueOutcome, QueueEvent, QueueReply, ToQueue, ToSession};
@@ -128,11 +130,21 @@ impl StateMachine for StreamMachine {
 
     fn apply(&mut self, entry: Applied, cx: &GroupCx<'_>) {
         let replica = self.replica(cx);
+        let (data, location) = (entry.batch.as_bytes(), cx.entries.take_blob(cx.group, entry.index, entry.term));
+        let mut blob = location.as_ref().map(|location| Blob {
+            path: &location.path,
+            offset: location.offset,
+            data,
+            entries: entry_ranges(&entry.batch).into_iter(),
+        });
         self.reclaimable += entry.batch.iter().map(|command| command.len() as u64).sum::<u64>();
-        for effect in self.stream.apply(&entry.batch, entry.term) {
+        let effects = self.stream.apply(&entry.batch, entry.term);
+        self.choose_blobs(data.len(), &effects, &replica, cx);
+        for effect in effects {
             match effect {
                 Effect::Write { after, chunk } => {
-                    replica.store.append(&after, chunk).unwrap_or_else(|error| (self.streams.write_failed)(error));
+                    let appended = replica.store.append_shared(&after, chunk, blob.as_mut());
+                    appended.unwrap_or_else(|error| (self.streams.write_failed)(error));
                 }
                 Effect::Trim(offset) => self.streams.trim(&replica, offset),
                 Effect::Discard(first) => {
