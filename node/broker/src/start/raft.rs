@@ -26,8 +26,6 @@ const METADATA_CACHE: usize = 1 << 20;
 const ENTRY_BYTES: usize = 512 << 10;
 /// Long enough for a client on the local network to follow its acknowledgement with a get, or a confirm with a publish.
 const LINGER_MS: u64 = 2;
-/// One client's request, and an acknowledgement that has waited for it.
-const PIPELINE_BELOW: usize = 3;
 /// A stalled disk costs the node its leaderships after `disk_stall`; after this multiple of it the process exits.
 const STALLS_TO_EXIT: u32 = 6;
 
@@ -58,7 +56,6 @@ pub(super) fn start_quorum_host(
         HostConfig { shards: shards(config.shards), name: "queue".into(), ..host_config(config, sessions) };
     fit(&mut settings, sessions.budget());
     settings.driver.linger_ms = LINGER_MS;
-    settings.driver.pipeline_below = PIPELINE_BELOW;
     let hooks = hooks("queues", false);
     Ok(Host::start(settings, store, sink(transport), hooks, move |_, init| GroupMachine::new(&groups, streams, init))?)
 }

@@ -29,9 +29,6 @@ pub struct DriverConfig {
     pub max_entry_bytes: usize,
     /// Milliseconds for which deferrable requests wait for one that is not; 0 = never.
     pub linger_ms: u64,
-    /// Small requests do not wait for the commit of a single entry with fewer requests than this. With so few clients,
-    /// nobody would come to share the next entry.
-    pub pipeline_below: usize,
     /// Bytes of entries in one append message.
     pub max_append_bytes: u64,
     /// Append messages on their way to one follower. Times the bytes of one: what a follower that catches up is sent,
@@ -109,7 +106,6 @@ impl DriverConfig {
             read_deadline_ticks: 100,
             max_entry_bytes: warren_proto::batch::MAX_BYTES,
             linger_ms: 0,
-            pipeline_below: 0,
             max_append_bytes: 512 << 10,
             max_inflight_messages: 32,
             max_read_bytes: 256 << 20,

@@ -58,12 +58,8 @@ pub(crate) struct Group<M: StateMachine> {
     /// Index and bytes of entries appended and not yet committed, while leading.
     pub uncommitted: VecDeque<(u64, usize)>,
     pub uncommitted_bytes: usize,
-    /// Until this time no request waits to share an entry.
-    pub bulk_until_ms: u64,
     /// Since when only deferrable requests have been queued.
     pub deferred_since_ms: Option<u64>,
-    /// The requests that were proposed last, together.
-    pub last_proposed: usize,
     pub commit_latency: CommitLatency,
     /// The commit index that followers were told.
     announced: u64,
@@ -152,9 +148,7 @@ impl<M: StateMachine> Group<M> {
             appended_version: version,
             uncommitted: VecDeque::new(),
             uncommitted_bytes: 0,
-            bulk_until_ms: 0,
             deferred_since_ms: None,
-            last_proposed: 0,
             commit_latency: CommitLatency::default(),
             announced: 0,
             lengthy: 0,

@@ -13,10 +13,6 @@ use crate::machine::{Refusal, Role, StateMachine};
 const MAX_COMMANDS_PER_REQUEST: usize = 64;
 /// This many requests are worth an entry, however small they are.
 const FEW_REQUESTS: usize = 32;
-/// Small requests wait for an entry's commit only while it is this young: slower replication needs pipelining.
-const HOLD_MS: u64 = 2;
-/// They do not wait for this long after larger requests: consumers, whose acks are small, would fall behind publishers.
-const BULK_MS: u64 = 20;
 
 impl<M: StateMachine> Group<M> {
     /// Takes requests in, or refuses them.
@@ -67,7 +63,6 @@ impl<M: StateMachine> Group<M> {
         if self.waits_for_more(shared) {
             return;
         }
-        let queued = self.queue.len();
         let cx = self.cx(shared);
         while !self.queue.is_empty() && self.has_room(shared) {
             while !self.batch_is_full() && self.builder.bytes_len() < shared.config.max_entry_bytes {
@@ -76,7 +71,7 @@ impl<M: StateMachine> Group<M> {
             }
             self.propose_batch(shared);
         }
-        (self.last_proposed, self.deferred_since_ms) = (queued - self.queue.len(), None);
+        self.deferred_since_ms = None;
         if self.queue.is_empty() && self.queue.capacity() > 4096 {
             self.queue.shrink_to(64);
         }
@@ -84,21 +79,9 @@ impl<M: StateMachine> Group<M> {
 
     /// Whether the queued requests should wait, to share an entry with those that follow.
     fn waits_for_more(&mut self, shared: &mut Shared) -> bool {
-        let now = self.now_ms(shared);
-        if !self.has_little_queued() {
-            self.bulk_until_ms = now + BULK_MS;
-        }
-        if now < self.bulk_until_ms {
-            return false;
-        }
-        let awaited = !self.queue.iter().all(|request| self.state.machine.is_deferrable(request));
-        if self.commit() < self.last_index() {
-            let few_clients = self.last_proposed < shared.config.pipeline_below;
-            let pipelines = awaited && few_clients && self.commit() + 1 == self.last_index();
-            return !pipelines && now <= self.state.last_ts + HOLD_MS;
-        }
-        let lingers =
-            !awaited && shared.now_ms < *self.deferred_since_ms.get_or_insert(shared.now_ms) + shared.config.linger_ms;
+        let lingers = self.has_little_queued()
+            && self.queue.iter().all(|request| self.state.machine.is_deferrable(request))
+            && shared.now_ms < *self.deferred_since_ms.get_or_insert(shared.now_ms) + shared.config.linger_ms;
         if lingers {
             shared.lingering.insert(self.id);
         }

@@ -11,13 +11,13 @@ fn settled() -> (Cluster, usize) {
 }
 
 #[test]
-fn small_requests_that_arrive_before_a_commit_share_an_entry() {
+fn small_requests_do_not_wait_for_the_commit_of_earlier_ones() {
     for leader_disk_stalls in [false, true] {
         let (mut c, leader) = settled();
         c.stuck.extend(leader_disk_stalls.then_some(leader));
         (0..5).for_each(|n| c.ask(leader, &[Ask::PushSmall(n)]));
         c.run(500);
-        assert_eq!(c.machine(leader).proposed.len(), 2);
+        assert_eq!(c.machine(leader).proposed.len(), 5);
         let applied = c.machine((leader + 1) % 3).waiting.iter().map(|(value, _)| *value);
         assert_eq!(applied.collect::<Vec<_>>(), [0, 1, 2, 3, 4]);
     }
@@ -41,15 +41,6 @@ fn only_urgent_followers_are_sent_each_commit() {
 }
 
 #[test]
-fn small_requests_do_not_wait_beside_large_ones() {
-    let (mut c, leader) = settled();
-    for ask in [Ask::Push(0), Ask::PushSmall(1), Ask::PushSmall(2)] {
-        c.ask(leader, &[ask]);
-    }
-    assert_eq!(c.machine(leader).proposed.len(), 3);
-}
-
-#[test]
 fn deferrable_requests_wait_for_another_or_for_the_deadline() {
     let mut c = Cluster::new(3, 3, 1, |config| {
         plain(config);
@@ -67,19 +58,4 @@ fn deferrable_requests_wait_for_another_or_for_the_deadline() {
     assert_eq!(entries_after(&[Ask::PushSmall(2)], 200), 1);
     assert_eq!(entries_after(&[Ask::PushDeferrable(3)], 700), 1);
     assert_eq!(entries_after(&[], 500), 2);
-}
-
-#[test]
-fn a_second_entry_follows_at_once_only_behind_few_requests() {
-    for (first, entries) in [(2, 2), (3, 1)] {
-        let mut c = Cluster::new(3, 3, 1, |config| {
-            plain(config);
-            config.pipeline_below = 3;
-        });
-        let leader = c.wait_leader();
-        c.wait_equal();
-        c.ask(leader, &vec![Ask::PushSmall(0); first]);
-        (1..4).for_each(|n| c.ask(leader, &[Ask::PushSmall(n)]));
-        assert_eq!(c.machine(leader).proposed.len(), entries);
-    }
 }
