@@ -127,6 +127,11 @@ fn a_consumer_that_is_served_while_it_should_make_way_is_found() {
 }
 
 #[test]
+fn a_job_that_deletes_before_the_confirm_is_found() {
+    is_found("delete-unconfirmed", "are lost", 2335, "[Redrive],instances=4,step_ms=10");
+}
+
+#[test]
 fn a_dropped_last_copy_of_a_qos_2_message_is_found() {
     is_found("drop-last-copy", "are lost", 45315, "[MqttSessions],[Stop],instances=4,Classic,step_ms=10");
 }
