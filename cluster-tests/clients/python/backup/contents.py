@@ -82,6 +82,8 @@ async def fill_streams(site: Site) -> None:
     async with rstream.Producer(**stream_address(site)) as producer:
         for number in range(1, EVENTS + 1):
             await producer.send_batch("events", [rstream.RawMessage(b"%d" % number, publishing_id=number)], publisher_name="till")
+        await asyncio.to_thread(site.await_depth, "events", EVENTS)
+    async with rstream.Producer(**stream_address(site)) as producer:
         await producer.send_sub_entry("events", [rstream.AMQPMessage(body=b"packed")] * 3, rstream.CompressionType.Gzip)
         await asyncio.to_thread(site.await_depth, "events", EVENTS + 3)
         client = await producer.default_client
