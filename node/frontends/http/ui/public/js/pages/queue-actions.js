@@ -34,9 +34,10 @@ function importMessages(queue) {
     fields: () => [
       input("file", "File", { type: "file", required: true, hint }),
       checkbox("restartTtl", "Give each message its whole time to live again"),
+      checkbox("overflow", "Let the queue drop or reject what exceeds its length limit"),
     ],
-    submit: async ({ restartTtl }, form) => {
-      const resource = `${resourceOf(queue)}/import?restart_ttl=${Boolean(restartTtl)}`;
+    submit: async ({ restartTtl, overflow }, form) => {
+      const resource = `${resourceOf(queue)}/import?restart_ttl=${Boolean(restartTtl)}&allow_overflow=${Boolean(overflow)}`;
       const body = new FormData(form).get("file");
       /** @type {{messages: number, expired: number}} */
       const { messages, expired } = await (await request(resource, { method: "POST", body })).json();
