@@ -97,6 +97,10 @@ pub fn import(
                 send(std::mem::take(&mut page))?;
             }
         }
+        if read == 0 {
+            // An export that failed leaves such an input.
+            progress.warn("the input has no messages".to_owned());
+        }
         send(page)
     });
     imported.map_err(|cause| match progress.status().messages {
