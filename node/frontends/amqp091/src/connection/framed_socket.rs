@@ -37,6 +37,10 @@ const OPTIONS: TransportOptions = TransportOptions {
     close_timeout: Duration::from_secs(1),
 };
 
+/// A frame that a read cuts in two is copied to the next buffer, and each read is a request to its queues. With large bodies,
+/// larger reads save most of both.
+const LARGE_READS: TransportOptions = TransportOptions { max_read: 512 << 10, large_frame: 1 << 20, ..OPTIONS };
+
 /// A transport that reads and writes frames.
 pub struct FramedSocket {
     /// Frames are written to its output; [`FramedSocket::try_flush`] sends them. It is muted once the peer is gone.
@@ -115,6 +119,11 @@ impl FramedSocket {
     /// Reads nothing from now on, or goes on reading. Meanwhile the peer's silence means nothing, and heartbeats are sent.
     pub fn pause(&mut self, paused: bool) {
         self.paused = paused;
+    }
+
+    /// Lets reads grow beyond their usual size, or no longer.
+    pub fn allow_large_reads(&mut self, allowed: bool) {
+        self.transport.set_options(if allowed { &LARGE_READS } else { &OPTIONS });
     }
 
     /// The peer is gone. What it sent before can still be taken, and output goes nowhere.

@@ -218,6 +218,7 @@ impl Running {
                         self.waiting = true;
                         self.check_access()?;
                         self.received()?;
+                        self.framed.transport.cooperate().await;
                     }
                     Ok(Wake::Wrote) => self.resume()?,
                     Ok(Wake::Budget) => {}

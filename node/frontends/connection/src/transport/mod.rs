@@ -8,6 +8,7 @@ pub(crate) mod tests;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -27,6 +28,9 @@ use crate::websocket::{CloseStatus, MessageKind, WebSocket};
 
 /// How long a connection keeps its read size without reading.
 const READ_SIZE_TIMEOUT: Duration = Duration::from_millis(100);
+/// Input after which a connection yields. A consumer that a publish wakes waits on the publisher's thread, where no other
+/// thread can take it, and would fall behind a publisher whose socket is never empty.
+const TURN_BYTES: usize = 256 << 10;
 /// Bytes of unsent replies at which a handshake waits for the client to read. Anyone can send requests before login, and
 /// a reply can be many times the size of its request.
 const MAX_UNSENT_BEFORE_LOGIN: usize = 16 << 10;
@@ -69,6 +73,8 @@ pub struct Transport {
     traffic: Arc<Traffic>,
     inflow: Inflow,
     read_size: usize,
+    /// Bytes read since [`cooperate`](Self::cooperate) last yielded.
+    read_in_turn: AtomicUsize,
     /// Output is discarded. Input is still read: a client may publish and leave without reading.
     muted: bool,
 }
@@ -98,6 +104,7 @@ impl Transport {
             traffic: Arc::default(),
             inflow: Inflow::default(),
             read_size: options.min_read,
+            read_in_turn: AtomicUsize::new(0),
             muted: false,
         }
     }
@@ -107,6 +114,12 @@ impl Transport {
         let websocket = self.websocket.insert(websocket);
         websocket.input = std::mem::take(&mut self.input);
         websocket.decode(&mut self.input)
+    }
+
+    /// Changes the sizes of the reads to come.
+    #[inline]
+    pub fn set_options(&mut self, options: &'static TransportOptions) {
+        (self.options, self.read_size) = (options, self.read_size.min(options.max_read));
     }
 
     /// How the bytes are wrapped now.
@@ -200,10 +213,11 @@ impl Transport {
         self.carrier.writable()
     }
 
-    /// Lets the thread's other tasks run: now and then, and after each step of a large compressed message. Readiness does
-    /// not yield by itself.
+    /// Lets the thread's other tasks run: now and then, after much input, and after each step of a large compressed message.
+    /// Readiness does not yield by itself.
     pub async fn cooperate(&self) {
-        if self.has_backlog() || self.is_between_fragments() {
+        if self.has_backlog() || self.is_between_fragments() || self.read_in_turn.load(Relaxed) >= TURN_BYTES {
+            self.read_in_turn.store(0, Relaxed);
             tokio::task::yield_now().await;
         } else {
             tokio::task::consume_budget().await;
@@ -239,6 +253,7 @@ impl Transport {
         };
         self.read_size = self.options.next_read_size(self.read_size, len, room);
         self.traffic.read(len);
+        *self.read_in_turn.get_mut() += len;
         self.last_read = Instant::now();
         self.websocket.as_mut().map_or(Ok(()), |websocket| websocket.decode(&mut self.input)).map(|()| true)
     }

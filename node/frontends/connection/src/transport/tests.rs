@@ -28,6 +28,17 @@ pub(crate) async fn receive(transport: &mut Transport, len: usize) -> io::Result
     transport.receive(|input| (input.len() >= len).then(|| input.split_to(len))).await
 }
 
+#[tokio::test]
+async fn a_connection_yields_once_after_a_turn_of_input() {
+    let (mut transport, mut client) = pair().await;
+    tokio::spawn(async move { client.write_all(&vec![0; TURN_BYTES]).await });
+    while transport.input.len() < TURN_BYTES {
+        transport.exchange(true).await.unwrap();
+    }
+    let yields = || tokio::task::unconstrained(transport.cooperate()).now_or_never().is_none();
+    assert_eq!([yields(), yields()], [true, false]);
+}
+
 #[test]
 fn the_read_size_follows_the_traffic_within_its_bounds() {
     let mut size = OPTIONS.min_read;

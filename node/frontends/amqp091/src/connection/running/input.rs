@@ -60,7 +60,10 @@ impl Running {
         });
         // Behind held frames, unread bytes are read-ahead and not one large frame.
         let parsing = self.held.is_none() && self.late.is_empty();
-        let intake = &self.context.broker.sessions().budget().intake;
+        let budget = self.context.broker.sessions().budget();
+        // Input that has to wait counts in no budget, so it stays small.
+        self.framed.allow_large_reads(parsing && self.short.is_empty() && !budget.publishes.is_spent());
+        let intake = &budget.intake;
         let throttled = !self.framed.transport.admit_input(intake, bodies, parsing);
         let reading = parsing && self.framed.can_read();
         let progress = self.framed.transport.check_progress(reading);
