@@ -22,9 +22,10 @@ use super::protocol::{EnqueueOutcome, QueueEvent, QueueReply, ToSession};
 const DELIVERIES_PER_CONFIRM: i64 = 2;
 /// Deliveries that can be saved up for a burst of publishes.
 const MAX_BALANCE: i64 = 4096;
-/// The longest that a confirm is held, well below the silence after which sessions resend. Consumers that get nothing for
-/// this long are stuck on something that publishers cannot help with.
-const MAX_HOLD: Duration = Duration::from_millis(100);
+/// The longest that a confirm is held, well below the silence after which sessions resend.
+const MAX_HOLD: Duration = Duration::from_millis(500);
+/// Consumers that get nothing for this long are stuck on something that publishers cannot help with.
+const STALL: Duration = Duration::from_millis(100);
 
 type Sink = Box<dyn Fn(ToSession) + Send + Sync>;
 
@@ -65,14 +66,14 @@ impl Pacing {
 
     /// Returns an event that is to be sent now, or keeps it for later.
     pub fn admit(self: &Arc<Self>, to: ToSession) -> Option<ToSession> {
-        if !self.is_active.load(Ordering::Acquire) || is_for_consumer(&to.event) {
+        if !self.is_active.load(Ordering::Acquire) || may_overtake(&to.event) {
             return Some(to);
         }
         let (mut queues, group) = (self.queues.lock(), to.group);
         let (Some(queue), Some((runtime, _))) = (queues.get_mut(&group), self.outlet.get()) else { return Some(to) };
         match to.event {
             QueueEvent::Enqueued { first_seq, last_seq, outcome: EnqueueOutcome::Enqueued }
-                if queue.progress_at.elapsed() < MAX_HOLD =>
+                if queue.progress_at.elapsed() < STALL =>
             {
                 queue.held.push_back((to, (last_seq - first_seq + 1) as i64 * DELIVERIES_PER_CONFIRM));
                 self.release_paid(queue);
@@ -90,9 +91,14 @@ impl Pacing {
     }
 
     async fn release_later(self: Arc<Self>, group: GroupId) {
-        tokio::time::sleep(MAX_HOLD).await;
-        if let Some(queue) = self.queues.lock().get_mut(&group) {
-            self.release_all(queue);
+        let start = Instant::now();
+        loop {
+            tokio::time::sleep(STALL).await;
+            let mut queues = self.queues.lock();
+            let Some(queue) = queues.get_mut(&group) else { return };
+            if queue.progress_at.elapsed() >= STALL || start.elapsed() >= MAX_HOLD {
+                return self.release_all(queue);
+            }
         }
     }
 
@@ -120,11 +126,13 @@ impl Pacing {
 }
 
 /// Whether an event says nothing about publishes, and may overtake confirms.
-fn is_for_consumer(event: &QueueEvent) -> bool {
-    matches!(
-        event,
-        QueueEvent::Deliver { .. } | QueueEvent::Replied { reply: QueueReply::Done | QueueReply::Credited(_), .. }
-    )
+fn may_overtake(event: &QueueEvent) -> bool {
+    match event {
+        QueueEvent::Replied { reply, .. } => {
+            matches!(reply, QueueReply::Done | QueueReply::Credited(_) | QueueReply::Got { .. } | QueueReply::Empty)
+        }
+        other => matches!(other, QueueEvent::Deliver { .. } | QueueEvent::Stats { .. }),
+    }
 }
 
 impl std::fmt::Debug for Pacing {

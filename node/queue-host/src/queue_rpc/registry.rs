@@ -244,7 +244,7 @@ impl EventReceiver {
     /// The next event that has left the channel already.
     fn next_waiting(&mut self) -> Option<SessionEvent> {
         let event = self.next_deferred().or_else(|| self.ahead.pop_front());
-        if event.is_none() {
+        if event.is_none() && (self.lag.is_some() || self.ahead.capacity() > 0) && self.events.is_empty() {
             (self.lag, self.ahead) = (None, VecDeque::new());
         }
         event

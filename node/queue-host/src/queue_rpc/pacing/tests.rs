@@ -105,7 +105,7 @@ async fn a_consumer_without_credit_or_that_does_not_read_holds_no_confirm() {
 async fn a_consumer_that_is_stuck_holds_confirms_only_once() {
     let mut f = Fixture::new(&[1; 5]).await;
     assert_eq!(f.confirm_four(QUEUE), 0);
-    tokio::time::sleep(2 * MAX_HOLD).await;
+    tokio::time::sleep(2 * STALL).await;
     assert_eq!((f.released(), f.confirm_four(QUEUE)), (vec![1, 2, 3, 4], 4));
 }
 
