@@ -181,22 +181,23 @@ pub(crate) fn scan(directory: &Directory, segment: SegmentId) -> Result<Checkpoi
             offset += 1;
             continue;
         };
+        if record.is_empty() {
+            // The end marker in a reused file. A gap before it is a torn tail.
+            break;
+        }
         if location.offset > checkpoint.bytes {
             let (offset, bytes) = (checkpoint.bytes, location.offset - checkpoint.bytes);
             tracing::error!(path = %path.display(), offset, bytes, "skipped corrupt classic queue records");
             directory.quarantine(segment);
         }
-        if record.is_empty() {
-            // The end marker in a reused file.
-            directory::truncate(&path, checkpoint.bytes as usize)?;
-            return Ok(checkpoint);
-        }
         checkpoint.add(location, record);
         offset += location.len as usize;
     }
-    let bytes = data.len() - checkpoint.bytes as usize;
+    let bytes = offset - checkpoint.bytes as usize;
     if bytes > 0 {
         tracing::warn!(path = %path.display(), bytes, "truncated the torn tail of a classic queue segment");
+    }
+    if data.len() > checkpoint.bytes as usize {
         directory::truncate(&path, checkpoint.bytes as usize)?;
     }
     Ok(checkpoint)
