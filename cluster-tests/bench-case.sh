@@ -22,6 +22,11 @@ options_of() {
     small) echo "--size 12 --producers 1 --consumers 1 --queues 1" ;;
     large | tls) echo "--size 1024 --producers 1 --consumers 1 --queues 1" ;;
     classic-small | classic-large) echo "$(options_of "${1#classic-}") --queue-type classic" ;;
+    classic-4k) echo "--size 4096 --queue-type classic" ;;
+    classic-huge) echo "--size 102400 --window 200 --queue-type classic" ;;
+    # No two messages have the same properties, so a broker cannot reuse what it made of the last one.
+    headers) echo "--size 100 --headers" ;;
+    queues200) echo "--size 1024 --producers 20 --consumers 20 --queues $(scaled 200) --warmup 3" ;;
     stream-small | stream-large | native-small | native-large) echo "$(options_of "${1#*-}") --queue-type stream --no-consume" ;;
     native-replay) echo "--no-publish --keep --messages 1000000000" ;;
     # As small, with ten priorities in turn.
@@ -34,6 +39,7 @@ options_of() {
     spread10) echo "--size 100 --producers 1 --consumers 1 --queues 10 --rate 5000" ;;
     spread1000) echo "--size 100 --producers 1 --consumers 1 --queues 1000 --rate 5000 --warmup 10" ;;
     confirm) echo "--size 1024 --window 1" ;;
+    confirm-only) echo "--size 1024 --window 1 --no-consume" ;;
     confirm-ack) echo "--size 1024 --window 1 --ack-every 1" ;;
     confirm-8k) echo "--size 8192 --window 1" ;;
     workers) echo "--size 1024 --window 1 --prefetch 1 --producers 10 --consumers 10" ;;
@@ -94,6 +100,7 @@ failover() {
 
 case $case in
   idle) memory ;;
+  limit) "$warren" perf limit --json --duration "$seconds" --directory "${TMPDIR:-/tmp}" ;;
   amqp091-idle)
     "${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}/python/bin/python" -B "$here/clients/python/idle_connections.py" \
       --ports "$(port 0)" --pid "$pids" --connections "$(scaled 5000)" ;;

@@ -114,6 +114,7 @@ start() {
 # applies BROKER CASE
 applies() {
   case $1:$2 in
+    *:limit) [[ $1 = warren3 ]] ;;
     external:mqtt-*) [ -n "${BENCH_MQTT:-}" ] ;;
     external:native-*) [ -n "${BENCH_STREAM_URL:-}" ] ;;
     external:*idle | external:fill-* | external:http-* | external:shovel | external:stomp-* | external:failover | external:tls) false ;;
@@ -147,7 +148,7 @@ run_rounds() {
   local count=$rounds round
   ((EPOCHSECONDS < ${BENCH_DEADLINE:-EPOCHSECONDS + 1})) || { echo "no time left" >&2; return 1; }
   if has_own_broker "$2" || [[ $2 = idle || $2 = stomp-* ]]; then stop; fi
-  if has_own_broker "$2" || [[ $2 = failover || $2 = mqtt-connect || $2 = declare-* ]]; then count=1; fi
+  if has_own_broker "$2" || [[ $2 = failover || $2 = mqtt-connect ]]; then count=1; fi
   $up || start "$1" "$2" || return
   for round in $(seq "$count"); do run_case "$1" "$2" >"$3/$round.jsonl" || return; done
   if has_own_broker "$2" || [[ $2 = failover || $2 = stomp-* ]]; then stop; fi

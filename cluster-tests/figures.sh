@@ -1,7 +1,7 @@
 #!/bin/bash
 # Measures every figure of docs/performance.md beside RabbitMQ, then rewrites that page, its chart and the README's table.
 #   figures.sh PATH/TO/warren [RESULTS]
-# RESULTS is a new directory for the raw results, by default under bench-results/. FIGURES_SECONDS (1150) bounds the measuring.
+# RESULTS is a new directory for the raw results, by default under bench-results/. FIGURES_SECONDS (2650) bounds the measuring.
 # Exits with status 1 if a figure is missing; the others are written all the same.
 set -euo pipefail
 [[ $# = [12] && -x $1 ]] || { sed -n 2,5p "$0" >&2; exit 64; }
@@ -14,8 +14,8 @@ trap 'exit 130' INT TERM
 
 "$here/setup.sh" clients figures
 rabbitmq=$(BENCH_RABBITMQ_DATA=$BENCH_RESULTS "$here/rabbitmq.sh" version rabbit1)
-export BENCH_SECONDS=${BENCH_SECONDS:-3} BENCH_ROUNDS=${BENCH_ROUNDS:-1} BENCH_WARMUP=1 BENCH_SCALE=${BENCH_SCALE:-100}
-export BENCH_TIMEOUT=${BENCH_TIMEOUT:-120} BENCH_DEADLINE=$((EPOCHSECONDS + ${FIGURES_SECONDS:-1150}))
+export BENCH_SECONDS=${BENCH_SECONDS:-3} BENCH_ROUNDS=${BENCH_ROUNDS:-3} BENCH_WARMUP=1 BENCH_SCALE=${BENCH_SCALE:-100}
+export BENCH_TIMEOUT=${BENCH_TIMEOUT:-120} BENCH_DEADLINE=$((EPOCHSECONDS + ${FIGURES_SECONDS:-2650}))
 
 mkdir -p "$BENCH_RESULTS"
 cat >"$BENCH_RESULTS/run.txt" <<END
@@ -26,6 +26,7 @@ cpu=$(LC_ALL=C lscpu | sed -n 's/^Model name: *//p' | head -n 1)
 gib=$(awk '/^MemTotal/ { printf "%.0f", $2 / 1048576 }' /proc/meminfo)
 system=$(sed -n 's/^PRETTY_NAME="\(.*\)"/\1/p' /etc/os-release)
 seconds=$BENCH_SECONDS
+rounds=$BENCH_ROUNDS
 scale=$BENCH_SCALE
 END
 
@@ -36,8 +37,10 @@ bench() {
 }
 
 # The most important first, in case time runs out. Light loads precede heavy ones, which leave caches full.
-bench 3 rabbit3 confirm confirm-ack confirm-8k get workers paced declare-classic declare-quorum small amqp10-small large tls many huge stream-large failover
-bench 1 rabbit1 idle mqtt-qos0 mqtt-qos1 classic-small classic-large small large native-small native-replay native-large
+bench 3 rabbit3 limit confirm-only confirm confirm-ack confirm-8k get workers paced declare-classic declare-quorum \
+  small headers amqp10-small large tls many huge queues200 stream-large failover
+bench 1 rabbit1 idle mqtt-qos0 mqtt-qos1 classic-small classic-large classic-4k classic-huge small large \
+  native-small native-replay native-large stomp-small stomp-classic-small
 # RabbitMQ needs minutes to declare that many quorum queues.
 bench 3 "" http-quorum
 bench 1 rabbit1 amqp091-idle amqp10-idle mqtt-idle fill-quorum fill-classic shovel http-classic

@@ -46,25 +46,32 @@ THROUGHPUT = {
         Figure("quorum queue, 12 B", 3, "small"),
         Figure("quorum queue, 12 B, AMQP 1.0", 3, "amqp10-small"),
         Figure("ten quorum queues, 12 B", 3, "many"),
+        Figure("quorum queue, 100 B, headers and ids", 3, "headers"),
         Figure("quorum queue, 1 KiB", 3, "large"),
         Figure("quorum queue, 1 KiB, TLS", 3, "tls", compared=False),
+        Figure("200 quorum queues, 1 KiB", 3, "queues200"),
         Figure("stream, 1 KiB", 3, "stream-large"),
     ],
     "Three nodes, quorum queue, single or large messages": [
         Figure("waiting for each confirm, 1 KiB", 3, "confirm"),
+        Figure("each confirm, no consumer, 1 KiB", 3, "confirm-only"),
         Figure("each confirm and each ack, 1 KiB", 3, "confirm-ack"),
         Figure("waiting for each confirm, 8 KiB", 3, "confirm-8k"),
         Figure("ten publishers, prefetch 1, 1 KiB", 3, "workers"),
         Figure("basic.get, 1 KiB", 3, "get"),
-        Figure("100 KiB", 3, "huge"),
+        Figure("large messages, 100 KiB", 3, "huge"),
     ],
     "One node": [
         Figure("quorum queue, 12 B", 1, "small"),
         Figure("quorum queue, 1 KiB", 1, "large"),
         Figure("classic queue, 12 B", 1, "classic-small"),
         Figure("classic queue, 1 KiB", 1, "classic-large"),
+        Figure("classic queue, 4 KiB", 1, "classic-4k"),
+        Figure("classic queue, 100 KiB", 1, "classic-huge"),
         Figure("stream protocol, 12 B", 1, "native-small"),
         Figure("stream protocol, 1 KiB", 1, "native-large"),
+        Figure("STOMP, quorum queue, 12 B", 1, "stomp-small"),
+        Figure("STOMP, classic queue, 12 B", 1, "stomp-classic-small"),
         Figure("MQTT, QoS 0", 1, "mqtt-qos0"),
         Figure("MQTT, QoS 1", 1, "mqtt-qos1"),
     ],
@@ -73,6 +80,11 @@ THROUGHPUT = {
 IDLE = Figure("memory of an idle node", 1, "idle", "resident_bytes", " MB", 1e-6)
 
 OTHER = {
+    "Consumers beside a publisher at full speed": [
+        Figure("consumed of what is published: classic queue, 4 KiB", 1, "classic-4k", "consumed_share", " %", 100),
+        Figure("classic queue, 100 KiB", 1, "classic-huge", "consumed_share", " %", 100),
+        Figure("quorum queue, 100 KiB", 3, "huge", "consumed_share", " %", 100),
+    ],
     "Memory and CPU": [
         IDLE,
         Figure("idle AMQP 0-9-1 connection with two channels", 1, "amqp091-idle", "bytes_each", " kB", 1e-3),
@@ -98,6 +110,12 @@ OTHER = {
     ],
     "HTTP API with 10,000 queues": many_queues(1, "classic", compared=True) + many_queues(3, "quorum", compared=False),
 }
+
+# What the brokers reach, and the key of the same measurement in the case `limit`.
+LIMITS = [
+    (Figure("confirms", 3, "confirm-only", unit="/s"), "confirms_per_second"),
+    (Figure("CPU for each", 3, "confirm-only", "cpu_us_each", " µs"), "cpu_us_each"),
+]
 
 HEADLINES = [
     Figure("quorum queue, 3 nodes, 12 B", 3, "small"),

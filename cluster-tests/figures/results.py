@@ -2,6 +2,7 @@
 
 import json
 from pathlib import Path
+from statistics import median
 from typing import Any
 
 # The numbers of one round. Keys of nested objects are joined with dots.
@@ -12,14 +13,15 @@ class CaseFailed(Exception):
     """A case has no valid result."""
 
 
-def median_round(directory: Path) -> Round:
+def medians(directory: Path) -> Round:
+    """Each number's own median: the round with the middle rate need not have the middle latency or cost."""
     if not directory.is_dir():
         raise CaseFailed("not run")
     rounds = [read_round(path) for path in directory.glob("*.jsonl")]
     if not (directory / "finished").exists() or not all(rounds):
         lines = (directory / "stderr").read_text(errors="replace").strip().splitlines()
         raise CaseFailed(lines[-1] if lines else "no result")
-    return sorted(rounds, key=lambda numbers: numbers.get("throughput", 0))[len(rounds) // 2]
+    return {key: median(numbers[key] for numbers in rounds if key in numbers) for key in rounds[0]}
 
 
 def read_round(path: Path) -> Round:
@@ -53,11 +55,14 @@ def derive(raw: dict[str, Any]) -> Round:
     if "consumed_per_second" not in raw:
         return {}
     numbers = {"throughput": raw["consumed_per_second" if raw["consumers"] else "confirmed_per_second"]}
+    if raw["confirmed_per_second"]:
+        numbers["consumed_share"] = raw["consumed_per_second"] / raw["confirmed_per_second"]
     if confirm := raw["confirm_us"]:
         numbers |= {f"{name}_ms": confirm[name] / 1000 for name in ("p50", "p99", "max")}
     if nodes := raw["watched"]:
         numbers["cpu_seconds"] = sum(node["cpu_seconds"] for node in nodes)
         numbers["cores"] = numbers["cpu_seconds"] / max(raw["seconds"], 0.001)
+        numbers["cpu_us_each"] = numbers["cores"] * 1e6 / max(numbers["throughput"], 1)
         numbers["resident_mb"] = max(node["resident_bytes"] for node in nodes) / 1e6
         if published := raw["confirmed_per_second"] * raw["seconds"] * raw["size"]:
             numbers["written"] = sum(node["written_bytes"] for node in nodes) / len(nodes) / published
@@ -75,7 +80,7 @@ class Run:
     def get(self, broker: str, nodes: int, case: str, key: str, *, required: bool = True) -> float | None:
         name = f"{broker}{nodes}/{case}"
         try:
-            value = median_round(self.directory / name).get(key)
+            value = medians(self.directory / name).get(key)
         except CaseFailed as error:
             self.failures[name] = str(error)
             return None

@@ -3,7 +3,7 @@
 import sys
 from pathlib import Path
 
-from results import CaseFailed, Round, median_round
+from results import CaseFailed, Round, medians
 
 # Key, width and decimals.
 COLUMNS = [
@@ -35,7 +35,7 @@ def describe(case: str, numbers: Round) -> str:
 def main(directory: Path) -> int:
     print(f"{directory.parent.name:<10} {directory.name:<20}", end=" ")
     try:
-        print(describe(directory.name, median_round(directory)))
+        print(describe(directory.name, medians(directory)))
     except CaseFailed as error:
         print(f"FAILED: {error}")
         return 1
