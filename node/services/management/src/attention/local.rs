@@ -8,7 +8,7 @@ use warren_broker::field_json::encoded;
 use warren_broker::policy::merged;
 use warren_broker::queue::Head;
 use warren_broker::queue::protocol::QueueStats;
-use warren_broker::stats::{Metric, Subject};
+use warren_broker::stats::{Metric, Protocol, Subject};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Hold, QueueKind};
 use warren_proto::ids::GroupId;
@@ -17,9 +17,6 @@ use super::rules::{Evidence, GROWTH_STEPS};
 use super::{CONSUMED, FINDINGS, Finding, LED, MAY_BE_RETRY, Problem};
 use crate::queues::session_pid;
 use crate::stats::{Query, Row, ages, drops};
-
-/// How the queues of MQTT sessions are named.
-const SESSION_QUEUE_PREFIX: &str = "mqtt-subscription-";
 
 /// A row for each queue with findings or drops, and one for the node.
 pub async fn rows(broker: &Broker, query: &Query, led: &[(GroupId, QueueStats)]) -> Vec<Row> {
@@ -79,7 +76,7 @@ fn node_row(broker: &Broker, query: &Query, led: &[(GroupId, QueueStats)]) -> Ro
 fn is_meant_to_hold(queue: &QueueTarget, stats: &QueueStats) -> bool {
     matches!(queue.kind, QueueKind::Stream | QueueKind::MqttQos0)
         || Hold::of_queue(&queue.name, queue.kind).is_some()
-        || (stats.consumers.is_empty() && queue.name.starts_with(SESSION_QUEUE_PREFIX))
+        || (stats.consumers.is_empty() && Protocol::is_session_queue(&queue.name))
 }
 
 fn expires_into_exchange(broker: &Broker, queue: &QueueTarget, head: Head) -> bool {

@@ -112,7 +112,7 @@ fn why(reason: &str) -> &'static str {
         "delivery_limit" => "at its delivery limit",
         "no_exchange" => "because its dead-letter exchange does not exist",
         "unroutable" => "that its dead-letter exchange routes nowhere",
-        "slow_subscriber" => "that its MQTT subscriber was too slow for",
+        "slow_subscriber" => "that its subscriber was too slow for",
         "cycle" => "in a dead-letter cycle",
         "refused" => "that its dead-letter queue refused",
         _ => "that could not be dead-lettered",
