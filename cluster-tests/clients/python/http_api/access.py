@@ -19,6 +19,8 @@ RULES = [
     (r"GET /(policies|operator-policies|users/.*/queues)", "management"),
     (r"\w+ /(policies|parameters|shovels|federation-links)|GET /global-parameters", "policymaker"),
     (r"\w+ /(user|definitions|all-conf|auth/|.*permissions)|(POST|DELETE) /queues/quorum/", "administrator"),
+    (r"POST /policy-preview/", "policymaker"),
+    (r"\w+ /(backups|quarantine)|POST /queues/.*/import$", "administrator"),
     (r"GET /config/|POST .*/actions$", "administrator"),
     (r"DELETE /connections/username/", "administrator"),  # Of another user.
     (r"GET |\w+ /(queues|exchanges|bindings|connections|v2|stream)/", "management"),
