@@ -116,7 +116,8 @@ def test_a_paused_queue_stays_paused(case: Case) -> None:
 def test_a_link_keeps_its_credit_and_its_unsettled_delivery(case: Case) -> None:
     receiver = case.proton().create_receiver(case.queue(messages=6), credit=1)
     for number, convert in enumerate([mirror, unmirror, mirror]):
-        equal(bytes(receiver.receive().body), str(number).encode())
+        message = receiver.receive()  # Its body is a view that must not outlive it.
+        equal(bytes(message.body), str(number).encode())
         convert(case)
         receiver.accept()
     receiver.close()

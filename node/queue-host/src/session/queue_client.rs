@@ -601,7 +601,10 @@ impl QueueClient {
                 self.leader = Some(leader);
                 resend || (moved && !self.pending.is_empty())
             }
-            EnqueueOutcome::OutOfSequence => {
+            // While the start of the sequence is pending, a resend may just be making it known. Under a new identity
+            // the same messages would then be enqueued again.
+            EnqueueOutcome::UnknownEnqueuer if self.first_seq > 1 => last >= self.first_seq,
+            EnqueueOutcome::OutOfSequence | EnqueueOutcome::UnknownEnqueuer => {
                 // Sent in order, so an earlier request was refused or lost on the way. One resend repairs it; the
                 // replies to the others that were on their way say the same again and must not start one each.
                 if last >= self.first_seq && self.retry_at.is_none() {
@@ -609,7 +612,6 @@ impl QueueClient {
                 }
                 false
             }
-            EnqueueOutcome::UnknownEnqueuer => last >= self.first_seq,
             EnqueueOutcome::Unsupported => {
                 self.retry_at.get_or_insert(now + RETRY_AFTER * 10);
                 false

@@ -63,6 +63,12 @@ impl Topology {
             let deadline = Instant::now() + grace;
             while !self.lost_its_owner(&existing) && !self.router.is_being_deleted(target).await {
                 if Instant::now() >= deadline {
+                    // A client that fails over asks for its queue again, and the node that would delete that may never return.
+                    let is_stranded =
+                        existing.exclusive_owner.is_some_and(|owner| !self.queue_transport.is_up(owner.node));
+                    if spec.exclusive && is_stranded {
+                        break;
+                    }
                     return Err(conflict);
                 }
                 tokio::time::sleep(OWNER_POLL).await;

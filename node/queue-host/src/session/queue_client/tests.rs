@@ -310,3 +310,14 @@ fn requests_are_bounded_in_bytes() {
     f.client.resend(B, f.now, &mut f.sent);
     assert_eq!(f.publishes(), [(A, 1, 2), (A, 3, 1), (B, 1, 2), (B, 3, 1)]);
 }
+
+#[test]
+fn a_lost_first_request_is_resent_under_the_same_identity() {
+    let mut f = Fixture::new();
+    f.publish(1..=3);
+    f.flush(Some(A));
+    assert!(!f.enqueued(2, 3, EnqueueOutcome::UnknownEnqueuer));
+    assert!(f.tick(RETRY_AFTER));
+    f.enqueued(1, 1, EnqueueOutcome::Enqueued);
+    assert!(f.enqueued(2, 3, EnqueueOutcome::UnknownEnqueuer));
+}
