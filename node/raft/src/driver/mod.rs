@@ -113,6 +113,7 @@ impl<M: StateMachine> Driver<M> {
                 messages: Vec::new(),
                 work: Vec::new(),
                 events: Vec::new(),
+                busy_groups: 0,
                 tail_keep,
                 tails: 0,
                 transfers,
@@ -286,6 +287,7 @@ impl<M: StateMachine> Driver<M> {
     fn share_tails(&mut self) {
         let tick = self.shared.tick;
         let busy = self.groups.iter().flatten().filter(|g| g.is_busy(tick)).count();
+        self.shared.busy_groups = busy;
         let config = &self.shared.config;
         self.shared.tail_keep = (config.tails_bytes / busy.max(1)).min(config.tail_bytes);
         self.shared.tails = 0;

@@ -19,6 +19,10 @@ const STATE_PER_MS: u64 = 1024;
 const MIN_GAIN: u64 = 4;
 /// A snapshot skips the pause only if it frees this many times its own size.
 const EAGER_GAIN: u64 = 32;
+/// Busy groups beyond this many divide their [eager bytes](DriverConfig::snapshot_eager_bytes) among them ...
+const EAGER_GROUPS: usize = 4;
+/// ... down to this fraction each.
+const MAX_EAGER_DIVISOR: usize = 32;
 
 pub(crate) struct Snapshots {
     taken: u64,
@@ -30,6 +34,8 @@ pub(crate) struct Snapshots {
     replayed: u64,
     /// Bytes of the newest snapshot's state.
     state_len: u64,
+    /// Whether the newest one was left to another thread, which may sync files for it.
+    costly: bool,
     /// The one that another thread encodes, with its number; what depends on its bytes is yet to come.
     encoding: Option<(u64, SnapshotMeta)>,
     /// Number of the write that holds it, while that is not durable.
@@ -46,6 +52,7 @@ impl Snapshots {
             at: applied,
             replayed: 0,
             state_len,
+            costly: false,
             encoding: None,
             writing: None,
         };
@@ -68,6 +75,13 @@ impl Snapshots {
     fn pause(&self, config: &DriverConfig) -> u64 {
         let longest = config.snapshot_interval_ms;
         (longest / 5 + self.state_len / STATE_PER_MS).min(longest)
+    }
+
+    /// Reclaimable bytes from which there is no pause. All groups fill the same segment, so the more are busy, the less each may
+    /// gather if its entries are to die before that is flushed.
+    fn eager_bytes(&self, shared: &Shared) -> u64 {
+        let divisor = if self.costly { 1 } else { (shared.busy_groups / EAGER_GROUPS).clamp(1, MAX_EAGER_DIVISOR) };
+        (shared.config.snapshot_eager_bytes / divisor as u64).max(EAGER_GAIN * self.state_len)
     }
 
     fn draw_threshold(&mut self, config: &DriverConfig, group: GroupId) {
@@ -93,8 +107,7 @@ impl<M: StateMachine> Group<M> {
             let long = self.snapshots.replayed >= config.snapshot_replay_bytes.max(4 * self.snapshots.state_len);
             let frees_enough = reclaimable >= self.snapshots.threshold || (many && reclaimable > 0);
             let worth = (frees_enough && reclaimable >= MIN_GAIN * self.snapshots.state_len) || long;
-            let eager = reclaimable.min(self.snapshots.replayed)
-                >= config.snapshot_eager_bytes.max(EAGER_GAIN * self.snapshots.state_len)
+            let eager = reclaimable.min(self.snapshots.replayed) >= self.snapshots.eager_bytes(shared)
                 && !self.has_follower_below(self.snapshots.at, shared);
             if !eager && (!worth || shared.now_ms < self.snapshots.last_ms + self.snapshots.pause(config)) {
                 return;
@@ -128,6 +141,7 @@ impl<M: StateMachine> Group<M> {
             time_ms: self.state.last_ts,
         };
         self.snapshots.taken += 1;
+        self.snapshots.costly = matches!(snapshot.state, State::Frozen(_));
         self.snapshots.encoding = Some((self.snapshots.taken, meta));
         self.snapshots.replayed = 0;
         self.snapshots.last_ms = shared.now_ms;
