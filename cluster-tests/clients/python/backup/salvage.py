@@ -39,7 +39,9 @@ def stopped_node(site: Site) -> None:
     before = checksums()
     for kind in KINDS:
         same(salvage(kind), json.loads((site.files / f"saved-{kind}").read_text()), "state", "delivery_count")
-        assert salvage(kind, "--all")[0]["payload"] == "consumed"
+        found, kept = payloads(salvage(kind, "--all")), ["first", "large", "doome", "last"]
+        # The classic store may have compacted its segment since the acknowledgement.
+        assert found == ["consu", *kept] or (kind == "classic" and found == kept), (kind, found)
     assert checksums() == before
     site.run("messages", "salvage", site.files, status=REFUSED, says="no message files")
 
