@@ -361,20 +361,23 @@ def stalled(stall: Callable[[Node, str], None], kind: str | None, node: Node, co
 
 
 def shovels(node: Node, count: int, _: str) -> Steps:
-    """Their destination refuses everything at first."""
+    """They move a backlog, and then one that their destination refuses at first."""
     client, each = Amqp(node), 200
     names = client.queues(count, fanout=True)
     client.call(spec.Queue.Declare(queue="to", durable=True))
     client.publish(message("amq.fanout", "", os.urandom(LARGE)) * each, each)
-    node.api("PUT", "policies/%2F/full", {"pattern": "^to$", "definition": {"max-length": 0, "overflow": "reject-publish"}})
     for name in names:
         value = {"src-uri": "amqp://", "src-queue": name, "dest-uri": "amqp://", "dest-queue": "to"}
         node.api("PUT", f"parameters/shovel/%2F/{name}", {"value": value})
-    until(lambda: sum(shovel.get("pending", 0) > 0 for shovel in node.api("GET", "shovels")) == count)
-    # No step ends here: a few shovels have read all their messages by now, and many only as much as `forwarding` holds.
-    node.api("DELETE", "policies/%2F/full")
     until(lambda: client.ready("to") == count * each)
     yield "move"
+    # This part bounds memory alone: the number of retries depends on how long the refusal lasts.
+    client.call(spec.Queue.Purge(queue="to"))
+    node.api("PUT", "policies/%2F/full", {"pattern": "^to$", "definition": {"max-length": 0, "overflow": "reject-publish"}})
+    client.publish(message("amq.fanout", "", os.urandom(LARGE)) * each, each)
+    until(lambda: sum(shovel.get("pending", 0) > 0 for shovel in node.api("GET", "shovels")) == count)
+    node.api("DELETE", "policies/%2F/full")
+    until(lambda: client.ready("to") == count * each)
     for name in names:
         node.api("DELETE", f"parameters/shovel/%2F/{name}")
 
