@@ -40,7 +40,7 @@ pub const COMMANDS: &[Command] = &[
         .example("orders.dead --reason rejected --rate 100"),
     job("move_messages", "Moving messages of queue '{queue}' in vhost '{vhost}' ...", Action::Move)
         .about("Moves selected messages to the queue that `--to` names")
-        .example("orders --to parked --header tenant=acme"),
+        .example("orders --to parked --header 'tenant=acme'"),
     job("delete_messages", "Deleting messages of queue '{queue}' in vhost '{vhost}' ...", Action::Delete)
         .about("Deletes selected messages")
         .example("orders.dead --reason expired"),
