@@ -245,6 +245,7 @@ mod tests {
             ("message-deduplication", json!(true), json!("true")),
             ("message-ttl", json!(0), json!("1s")),
             ("overflow", json!("reject-publish-dlx"), json!("drop-tail")),
+            ("protected-from-deletion", json!(true), json!("yes")),
             ("queue-leader-locator", json!("min-masters"), json!("here")),
             ("queue-master-locator", json!("random"), json!("there")),
             ("queue-mode", json!("lazy"), json!("busy")),
@@ -257,7 +258,22 @@ mod tests {
             assert_eq!(problems(Kind::Policy, &json!({key: right})), Vec::<String>::new(), "{key}");
             assert_eq!(problems(Kind::Policy, &json!({key: wrong})).len(), 1, "{key}");
         }
-        assert_eq!(KEYS.len(), 34, "every key is in the list above");
+        // These are valid only together.
+        for (key, right, wrong) in [
+            ("ha-mode", json!("exactly"), json!("some")),
+            ("ha-params", json!(3), json!("three")),
+            ("ha-promote-on-failure", json!("always"), json!("never")),
+            ("ha-promote-on-shutdown", json!("when-synced"), json!("never")),
+            ("ha-sync-batch-size", json!(1), json!(0)),
+            ("ha-sync-mode", json!("manual"), json!("eager")),
+        ] {
+            let mut definition = json!({"ha-mode": "exactly", "ha-params": 2});
+            definition[key] = right;
+            assert_eq!(problems(Kind::Policy, &definition), Vec::<String>::new(), "{key}");
+            definition[key] = wrong;
+            assert!(!problems(Kind::Policy, &definition).is_empty(), "{key}");
+        }
+        assert_eq!(KEYS.len(), 41, "every key is in the lists above");
     }
 
     #[test]
