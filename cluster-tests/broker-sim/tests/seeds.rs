@@ -98,22 +98,22 @@ fn is_found(defect: &str, sign: &str, known: u64, plan: &str) {
 
 #[test]
 fn a_node_that_is_stale_behind_one_cut_link_is_found() {
-    is_found("no-relay", "stable", 178320, "[Bindings],[CutLink],step_ms=10");
+    is_found("no-relay", "stable", 172271, "[Bindings],[CutLink],step_ms=10");
 }
 
 #[test]
 fn a_confirm_into_a_deleted_queue_is_found() {
-    is_found("confirm-deleted", "are lost", 4421, "[Redeclare],instances=4,step_ms=10");
+    is_found("confirm-deleted", "are lost", 10260, "[Redeclare],instances=4,step_ms=10");
 }
 
 #[test]
 fn a_consumer_that_stalls_after_a_pause_is_found() {
-    is_found("former-leader", "has got none", 2990292, "[Quorum],[Pause],instances=4,step_ms=10,interval_ms=14000");
+    is_found("former-leader", "has got none", 355992, "[Quorum],[Pause],instances=4,step_ms=10,interval_ms=14000");
 }
 
 #[test]
 fn classic_dead_letters_that_are_released_early_are_found() {
-    is_found("release-dead-letters", "are lost", 30521, "[DeadLetters],[Cascade],instances=4");
+    is_found("release-dead-letters", "are lost", 39885, "[DeadLetters],[Cascade],instances=4");
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn a_consumer_that_is_served_while_it_should_make_way_is_found() {
     is_found(
         "quiescing-served",
         "has a higher priority",
-        207446,
+        305553,
         "[Quorum],[ClockStep],instances=4,step_ms=10,nodes=3",
     );
 }
@@ -133,7 +133,7 @@ fn a_job_that_deletes_before_the_confirm_is_found() {
 
 #[test]
 fn a_dropped_last_copy_of_a_qos_2_message_is_found() {
-    is_found("drop-last-copy", "are lost", 45315, "[MqttSessions],[Stop],instances=4,Classic,step_ms=10");
+    is_found("drop-last-copy", "are lost", 44555, "[MqttSessions],[Stop],instances=4,Classic,step_ms=10");
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn requeued_messages_among_new_ones_are_found() {
 
 #[test]
 fn a_second_active_consumer_is_found() {
-    is_found("two-active", "is the active consumer", 272, "[Quorum],step_ms=10");
+    is_found("two-active", "is the active consumer", 1919, "[Quorum],step_ms=10");
 }
 
 #[test]
@@ -163,12 +163,12 @@ fn an_unmarked_redelivery_is_found() {
 
 #[test]
 fn a_publish_that_is_refused_and_sent_is_found() {
-    is_found("send-refused", "was refused, and delivered", 999, "[Quorum],step_ms=10");
+    is_found("send-refused", "was refused, and delivered", 1142, "[Quorum],step_ms=10");
 }
 
 #[test]
 fn dead_letters_that_are_settled_before_they_arrive_are_found() {
-    is_found("settle-dead-letters", "are lost", 3686, "[DeadLetters],Kill,step_ms=10");
+    is_found("settle-dead-letters", "are lost", 7718, "[DeadLetters],Kill,step_ms=10");
 }
 
 #[test]
