@@ -35,8 +35,9 @@ use scripts::Script;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Real time after which a run whose virtual time stands still is taken to be in a deadlock or an endless loop.
-const HANG_TIMEOUT: Duration = Duration::from_secs(60);
+/// A run whose virtual time stands still for so many checks is taken to be in a deadlock or an endless loop.
+const HANG_CHECKS: u32 = 600;
+const HANG_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Unoptimised futures are large.
 const STACK_BYTES: usize = 64 << 20;
 
@@ -94,12 +95,16 @@ impl Run {
     }
 }
 
-/// Ends the process if virtual time stands still. A sleep is relative, so it takes real time.
+/// Ends the process if virtual time stands still. A sleep is relative, so it takes real time. Counting checks, and not
+/// that time, spares a run that was suspended or got no processor.
 fn watch(seed: u64) {
     loop {
         let before = system::now();
-        std::thread::sleep(HANG_TIMEOUT);
-        if system::now() == before {
+        let stands_still = |_| {
+            std::thread::sleep(HANG_CHECK_INTERVAL);
+            system::now() == before
+        };
+        if (0..HANG_CHECKS).all(stands_still) {
             println!("seed={seed} FAILED: the run hangs at {before} ms");
             std::process::exit(1);
         }
