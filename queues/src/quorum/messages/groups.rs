@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use bytes::BufMut;
 use warren_proto::ids::Reference;
 
+use super::ascending::AscendingMap;
 use super::message::{Message, When};
 use super::pending::Pending;
 use super::selected::extract;
@@ -29,7 +30,7 @@ struct Group {
 
 #[derive(Debug, Default)]
 pub(in crate::quorum) struct Groups {
-    heads: BTreeMap<Reference, u64>,
+    heads: AscendingMap<Reference, u64>,
     by_id: HashMap<u64, Group, foldhash::fast::RandomState>,
     /// The counts and annotations of those blocked messages that were delivered before.
     pub requeued: BTreeMap<Reference, Message>,
@@ -152,7 +153,7 @@ impl Groups {
     /// Drops all blocked messages, and the groups whose heads do not stay.
     pub fn purge(&mut self, stays: impl Fn(&Reference) -> bool) {
         let heads = std::mem::take(self).heads;
-        heads.into_iter().filter(|(head, _)| stays(head)).for_each(|(head, id)| self.add_head(head, id));
+        heads.iter().filter(|(head, _)| stays(head)).for_each(|(head, id)| self.add_head(*head, *id));
     }
 
     fn add_head(&mut self, head: Reference, id: u64) {

@@ -2,10 +2,11 @@
 
 #![allow(clippy::disallowed_types, reason = "the set is never listed, and clients choose its keys, so it needs a seed")]
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 
 use warren_proto::ids::Reference;
 
+use super::ascending::AscendingMap;
 use crate::quorum::handling::Key;
 use crate::wire::{DecodeError, Reader, put_varint, put_zigzag};
 
@@ -17,9 +18,9 @@ pub(in crate::quorum) struct Keys {
     /// Those of both maps.
     known: HashSet<Key, foldhash::fast::RandomState>,
     /// Of messages in the queue, each with the end of its window.
-    queued: BTreeMap<Reference, (u64, Key)>,
+    queued: AscendingMap<Reference, (u64, Key)>,
     /// Of messages that have left, by the end of their window.
-    lingering: BTreeMap<(u64, Reference), Key>,
+    lingering: AscendingMap<(u64, Reference), Key>,
     pub duplicates: u64,
     pub evictions: u64,
 }
@@ -43,8 +44,8 @@ impl Keys {
     /// Evicts the keys that would expire first, and then those of the oldest messages.
     pub fn evict_beyond(&mut self, max_keys: u64) {
         while self.len() > max_keys {
-            let lingering = self.lingering.pop_first().map(|(_, key)| key);
-            let Some(key) = lingering.or_else(|| self.queued.pop_first().map(|(_, (_, key))| key)) else { return };
+            let lingering = self.lingering.pop_first();
+            let Some(key) = lingering.or_else(|| self.queued.pop_first().map(|(_, key)| key)) else { return };
             self.forget(&key);
             self.evictions = self.evictions.saturating_add(1);
         }
@@ -53,15 +54,16 @@ impl Keys {
     /// A message has left the queue.
     pub fn depart(&mut self, reference: Reference, now_ms: u64) {
         match self.queued.remove(&reference) {
-            Some((until_ms, key)) if until_ms > now_ms => drop(self.lingering.insert((until_ms, reference), key)),
+            Some((until_ms, key)) if until_ms > now_ms => self.lingering.insert((until_ms, reference), key),
             Some((_, key)) => self.forget(&key),
             None => {}
         }
     }
 
     pub fn expire(&mut self, now_ms: u64) {
-        while let Some(first) = self.lingering.first_entry().filter(|first| first.key().0 <= now_ms) {
-            let key = first.remove();
+        while self.lingering.first_key().is_some_and(|(until_ms, _)| until_ms <= now_ms)
+            && let Some(key) = self.lingering.pop_first()
+        {
             self.forget(&key);
         }
     }
@@ -78,12 +80,12 @@ impl Keys {
     }
 
     pub fn next_sweep(&self) -> Option<u64> {
-        self.lingering.first_key_value()?.0.0.checked_next_multiple_of(SWEEP_MS)
+        self.lingering.first_key()?.0.checked_next_multiple_of(SWEEP_MS)
     }
 
     /// The messages in the queue whose keys are known.
     pub fn references(&self) -> impl Iterator<Item = Reference> + '_ {
-        self.queued.keys().copied()
+        self.queued.iter().map(|(reference, _)| *reference)
     }
 
     pub fn is_consistent(&self) -> bool {
@@ -94,8 +96,10 @@ impl Keys {
     pub fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.duplicates);
         put_varint(out, self.evictions);
-        put_list(out, self.queued.iter().map(|(reference, (until_ms, key))| (*reference, *until_ms, key)));
-        put_list(out, self.lingering.iter().map(|((until_ms, reference), key)| (*reference, *until_ms, key)));
+        put_varint(out, self.queued.len() as u64);
+        put_keys(out, self.queued.iter().map(|(reference, (until_ms, key))| (*reference, *until_ms, key)));
+        put_varint(out, self.lingering.len() as u64);
+        put_keys(out, self.lingering.iter().map(|((until_ms, reference), key)| (*reference, *until_ms, key)));
     }
 
     pub fn decode(r: &mut Reader<'_>, applied: Reference) -> Result<Self, DecodeError> {
@@ -106,7 +110,7 @@ impl Keys {
                 reference.0 = reference.0.wrapping_add_signed(r.zigzag()?);
                 until_ms = until_ms.wrapping_add_signed(r.zigzag()?);
                 let key = r.array()?;
-                if reference > applied || keys.queued.contains_key(&reference) || !keys.known.insert(key) {
+                if reference > applied || keys.queued.get(&reference).is_some() || !keys.known.insert(key) {
                     return Err(DecodeError::Value("deduplication key"));
                 }
                 if is_queued {
@@ -120,8 +124,7 @@ impl Keys {
     }
 }
 
-fn put_list<'a>(out: &mut Vec<u8>, list: impl ExactSizeIterator<Item = (Reference, u64, &'a Key)>) {
-    put_varint(out, list.len() as u64);
+fn put_keys<'a>(out: &mut Vec<u8>, list: impl Iterator<Item = (Reference, u64, &'a Key)>) {
     let (mut last, mut last_ms) = (0, 0);
     for (reference, until_ms, key) in list {
         put_zigzag(out, reference.0.wrapping_sub(last) as i64);

@@ -3,6 +3,7 @@
 //! Consumers hold what is checked out, the [`Dlx`](super::dlx::Dlx) what is dead and kept; every message passes through here
 //! on its way to them and back, so that the counters are kept in one place.
 
+mod ascending;
 mod classic_order;
 mod gates;
 mod groups;
