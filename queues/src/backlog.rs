@@ -1,8 +1,19 @@
-//! What tells how long a queue's messages have waited.
+//! What tells how many of a queue's messages wait, and for how long.
 
 /// Messages of an unordered list that a search for the oldest looks at. The lists are nearly in order of arrival, and the
 /// queue does nothing else meanwhile.
 pub(crate) const SEARCH_DEPTH: usize = 256;
+
+/// How far a queue's consumers are behind.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Depth {
+    /// Messages that a consumer with credit would be given.
+    pub ready: u64,
+    /// Messages that consumers hold.
+    pub held: u64,
+    /// Bytes of their bodies.
+    pub held_bytes: u64,
+}
 
 /// The delivery that a consumer has held the longest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -38,7 +38,7 @@ mod wire;
 #[cfg(feature = "defects")]
 pub use defect::{Defect, break_rule};
 
-pub use backlog::{Arrival, OldestDelivery};
+pub use backlog::{Arrival, Depth, OldestDelivery};
 pub use consumer::{ConsumerId, ConsumerKey, ConsumerMeta, ConsumerRef};
 pub use credit::CreditState;
 pub use effects::{Carries, Deliver, Effects};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::ValueEnum;
 use serde_json::json;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use warren_broker::operations::Actor;
 use warren_broker::operations::members::MemberError;
 use warren_client::Uri;
@@ -45,6 +45,8 @@ pub enum Script {
     HomeRestarts,
     /// A node that has corrected its clock over slow links delivers no delayed message early, nor does the next leader
     WrongClockBehindSlowLink,
+    /// A fast publisher is paced for a consumer that acknowledges at once, and not for one that takes its time
+    ConsumerComesFirst,
 }
 
 impl Script {
@@ -57,6 +59,7 @@ impl Script {
             Script::ShovelSourceRestarts => shovel_source_restarts(&world).await,
             Script::WrongClockBehindSlowLink => wrong_clock_behind_slow_link(&world).await,
             Script::HomeRestarts => home_restarts(&world).await,
+            Script::ConsumerComesFirst => consumer_comes_first(&world).await,
         };
         if let Err(error) = result {
             violation!("{self:?}: {error}");
@@ -252,6 +255,30 @@ async fn wrong_clock_behind_slow_link(world: &World) -> Attempt {
         moved.await?;
         delivery(&mut near).await?;
         assert!(now() >= sent_at + DELAY_MS, "delivered after {} ms", now() - sent_at);
+    }
+    Ok(())
+}
+
+async fn consumer_comes_first(world: &World) -> Attempt {
+    let (mut near, _far) = set_up().await?;
+    let mut consumer = connect(0).await?;
+    consumer.call(BasicQos { prefetch_count: 100, ..Default::default() }).await?;
+    consumer.call(BasicConsume { queue: short(QUEUE), ..Default::default() }).await?;
+    for (rounds_per_ack, is_paced) in [(40, false), (1, true)] {
+        for round in 0..100 {
+            (0..200).for_each(|_| publisher::publish(&mut near, "", QUEUE, &Bytes::from("more")));
+            near.flush()?;
+            sleep(Duration::from_millis(world.plan.step_ms)).await;
+            while timeout(Duration::ZERO, consumer.exchange()).await.is_ok_and(|result| result.is_ok()) {}
+            if round % rounds_per_ack == 0
+                && let Some(Event::Delivery(last)) = std::mem::take(consumer.events()).pop_back()
+            {
+                consumer.send(BasicAck { delivery_tag: last.method.delivery_tag, multiple: true });
+                consumer.flush()?;
+            }
+        }
+        let (leader, _) = world.nodes[0].borrow().broker().ok_or("the leader is down")?;
+        assert_eq!(leader.sessions().paced_publishes() > 0, is_paced, "acknowledging every {rounds_per_ack} rounds");
     }
     Ok(())
 }

@@ -72,6 +72,11 @@ fn no_delayed_message_is_early_after_a_boot_with_a_wrong_clock_behind_a_slow_lin
     passes("run 1 --script wrong-clock-behind-slow-link");
 }
 
+#[test]
+fn a_publisher_makes_way_for_a_fast_consumer_and_not_for_a_slow_one() {
+    passes("run 1 --script consumer-comes-first");
+}
+
 /// The first of `seeds` that fails with a defect, and the line that says why.
 fn first_failure(defect: &str, seeds: &str) -> Option<(u64, String)> {
     let output = simulate(&format!("sweep {seeds} --jobs 1 --max-failures 1 --defect {defect}")).err()?;

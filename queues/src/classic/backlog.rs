@@ -4,7 +4,7 @@ use warren_proto::ids::SessionRef;
 
 use super::state::Machine;
 use crate::ConsumerKey;
-use crate::backlog::{Arrival, OldestDelivery, SEARCH_DEPTH};
+use crate::backlog::{Arrival, Depth, OldestDelivery, SEARCH_DEPTH};
 
 /// Messages that arrive within this time share a mark.
 const MARK_INTERVAL_MS: u64 = 1000;
@@ -48,6 +48,12 @@ impl Arrivals {
 }
 
 impl Machine {
+    /// How far consumers are behind, in constant time.
+    pub fn depth(&self) -> Depth {
+        let held = &self.messages.totals().held;
+        Depth { ready: self.deliverable(), held: held.messages, held_bytes: held.bytes }
+    }
+
     /// Notes the time of the message that gets the next position.
     pub(super) fn note_arrival(&mut self, now_ms: u64) {
         if self.arrivals.is_due(now_ms) {

@@ -4,9 +4,15 @@ use warren_proto::ids::SessionRef;
 
 use super::state::Queue;
 use crate::ConsumerKey;
-use crate::backlog::{Arrival, OldestDelivery, SEARCH_DEPTH};
+use crate::backlog::{Arrival, Depth, OldestDelivery, SEARCH_DEPTH};
 
 impl Queue {
+    /// How far consumers are behind, in constant time.
+    pub fn depth(&self) -> Depth {
+        let totals = self.messages.totals();
+        Depth { ready: self.deliverable(), held: totals.held, held_bytes: totals.held_bytes }
+    }
+
     /// The arrival of the oldest message that is ready or unacknowledged.
     pub fn oldest_arrival(&self) -> Option<Arrival> {
         let lanes = self.messages.lanes();

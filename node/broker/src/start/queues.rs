@@ -120,7 +120,7 @@ pub(super) fn start_hosts(
 /// Makes the hosts reachable for sessions.
 pub(super) fn connect(boot: &Boot, hosts: &Arc<QueueHosts>) -> Arc<QueueRouter> {
     let entries = hosts.quorum.entry_reader();
-    hosts.queue_transport.connect(hosts.clone(), Arc::clone(&entries));
+    hosts.queue_transport.connect(hosts.clone(), Arc::clone(&entries), Arc::clone(&boot.flags));
     // A 32nd of the memory watermark. Consuming frees none of it, so it must stay far from raising the alarm.
     let history_bytes = boot.sessions.budget().intake.limit() / 4;
     let router = Arc::new(QueueRouter {

@@ -28,6 +28,7 @@ use self::requests::not_leader;
 use crate::dead_letter::{DeadLetters, Outlet, Pins, Worker};
 use crate::queue::protocol::{QueueEvent, ToQueue, ToSession};
 use crate::queue::queue_transport::QueueTransport;
+use crate::queue_rpc::pacing::{AckWaits, Acks};
 use crate::queue_rpc::small::{SMALL_BYTES, SMALL_ITEMS};
 use crate::session::registry::Sessions;
 
@@ -121,6 +122,7 @@ struct AwaitedEntry {
     index: u64,
     term: u64,
     replies: Vec<Awaited>,
+    acks: Option<Acks>,
 }
 
 /// A quorum queue's member, as the Raft host drives it.
@@ -133,6 +135,9 @@ pub struct QuorumMachine {
     /// Added to the batch that is being collected.
     staged: Vec<Awaited>,
     staged_publishes: Vec<Staged>,
+    /// The messages that it settles.
+    staged_acks: u64,
+    ack_waits: AckWaits,
     awaited: VecDeque<AwaitedEntry>,
     /// Leader: sessions with business here.
     monitored: BTreeSet<SessionRef>,
@@ -182,6 +187,8 @@ impl QuorumMachine {
             fx: Effects::new(),
             staged: Vec::new(),
             staged_publishes: Vec::new(),
+            staged_acks: 0,
+            ack_waits: AckWaits::default(),
             awaited: VecDeque::new(),
             monitored: BTreeSet::new(),
             timers: BTreeMap::new(),

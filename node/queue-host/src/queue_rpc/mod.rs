@@ -4,7 +4,7 @@ pub mod client_ids;
 mod home;
 mod lifecycle;
 pub mod mailbox;
-mod pacing;
+pub(crate) mod pacing;
 pub mod protocol;
 pub mod queue_transport;
 mod read_ahead;

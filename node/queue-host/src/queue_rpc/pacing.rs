@@ -1,22 +1,28 @@
-//! Back-pressure on the publishers of a queue whose consumers wait for this node.
+//! Back-pressure on the publishers of a queue whose consumers wait for the broker.
 //!
-//! Reading a backlog costs more than adding to it, so without this a backlog that has formed once grows for ever. While a
-//! consumer holds a [`Lag`], its queue's confirms are paced by its deliveries. A session takes only so many publishes without a
-//! confirm, so this also slows clients that ask for none. A consumer that lacks credit or does not read holds no `Lag`.
+//! Taking from a backlog costs more than adding to it, and each publisher brings a window of its own, so without this a
+//! backlog that has formed once grows for ever. Whoever sees consumers wait ([`waits`]) reports it to the queue's node, which
+//! then paces the queue's confirms by its deliveries for a while. A session takes only so many publishes without a confirm,
+//! so this also slows clients that ask for none.
+
+mod waits;
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use tokio::runtime::Handle;
-use tokio::task::AbortHandle;
 use warren_env::time::Instant;
-use warren_proto::ids::GroupId;
+use warren_proto::ids::{GroupId, NodeId};
+use warren_queues::Depth;
 
 use super::protocol::{EnqueueOutcome, QueueEvent, QueueReply, ToSession};
+
+pub(super) use waits::ReadWaits;
+pub(crate) use waits::{AckWaits, Acks};
 
 /// Deliveries that pay for one confirm. More than one, so that the backlog shrinks.
 const DELIVERIES_PER_CONFIRM: i64 = 2;
@@ -24,61 +30,115 @@ const DELIVERIES_PER_CONFIRM: i64 = 2;
 const MAX_BALANCE: i64 = 4096;
 /// The longest that a confirm is held, well below the silence after which sessions resend.
 const MAX_HOLD: Duration = Duration::from_millis(500);
-/// Consumers that get nothing for this long are stuck on something that publishers cannot help with.
-const STALL: Duration = Duration::from_millis(100);
+/// How long one report paces a queue. Consumers that are stuck report nothing, and publishers cannot help them.
+const LEASE: Duration = waits::WINDOW.saturating_mul(3);
+/// Consumers that together hold fewer messages and bytes than these are slow by their round trips, whatever publishers do.
+const MIN_HELD: u64 = 32;
+const MIN_HELD_BYTES: u64 = 1 << 20;
 
-type Sink = Box<dyn Fn(ToSession) + Send + Sync>;
+/// Where pacing sends things.
+pub(super) trait Outlet: Send + Sync + 'static {
+    /// Sends a confirm that was held.
+    fn release(&self, confirm: ToSession);
+    /// Tells another node that consumers of its queue wait.
+    fn report(&self, node: NodeId, group: GroupId);
+}
 
 /// The paced queues of a node.
-#[derive(Default)]
-pub(super) struct Pacing {
+pub(crate) struct Pacing {
+    me: NodeId,
     /// Held confirms are sent under this lock, so that no later one overtakes them.
     queues: Mutex<FxHashMap<GroupId, Paced>>,
     /// Whether there are any. While all consumers keep up, no event takes the lock.
     is_active: AtomicBool,
-    outlet: OnceLock<(Handle, Sink)>,
+    /// Publishes whose confirms were held.
+    paced: AtomicU64,
+    outlet: OnceLock<(Handle, Box<dyn Outlet>)>,
 }
 
 struct Paced {
-    lags: usize,
+    until: Instant,
+    /// As of its last delivery. Without a backlog, deliveries would wait for the publishers that wait for them.
+    has_backlog: bool,
     /// Deliveries that no confirm has used up. A confirm of many publishes may overdraw it.
     balance: i64,
-    progress_at: Instant,
-    /// With the cost of each. The sessions' limits on pending publishes bound them.
-    held: VecDeque<(ToSession, i64)>,
-    timer: Option<AbortHandle>,
+    /// The sessions' limits on pending publishes bound them.
+    held: VecDeque<Held>,
+}
+
+struct Held {
+    confirm: ToSession,
+    cost: i64,
+    since: Instant,
+}
+
+/// Whether consumers are more than their window behind, and would catch up if publishers made way.
+fn has_backlog(Depth { ready, held, held_bytes }: Depth) -> bool {
+    ready > held.min(MAX_BALANCE as u64) && (held >= MIN_HELD || held > 1 && held_bytes >= MIN_HELD_BYTES)
 }
 
 impl Pacing {
-    /// Says where timers run and where released confirms go. The first call counts.
-    pub fn connect(&self, runtime: Handle, send: impl Fn(ToSession) + Send + Sync + 'static) {
-        let _ = self.outlet.set((runtime, Box::new(send)));
+    pub(super) fn new(me: NodeId) -> Self {
+        let (is_active, paced) = Default::default();
+        Pacing { me, queues: Mutex::default(), is_active, paced, outlet: OnceLock::new() }
     }
 
-    /// Paces a queue until the result is dropped.
-    pub fn lag(self: &Arc<Self>, group: GroupId) -> Lag {
-        let mut queues = self.queues.lock();
-        let new = || Paced { lags: 0, balance: 0, progress_at: Instant::now(), held: VecDeque::new(), timer: None };
-        queues.entry(group).or_insert_with(new).lags += 1;
+    pub(super) fn paced(&self) -> u64 {
+        self.paced.load(Ordering::Relaxed)
+    }
+
+    /// Says where timers run and where its messages go. The first call counts.
+    pub(super) fn connect(&self, runtime: Handle, outlet: impl Outlet) {
+        let _ = self.outlet.set((runtime, Box::new(outlet)));
+    }
+
+    /// Consumers of the queue that `leader` serves have waited for the broker lately.
+    pub fn report(self: &Arc<Self>, leader: NodeId, group: GroupId) {
+        let Some((runtime, outlet)) = self.outlet.get() else { return };
+        if leader != self.me {
+            return outlet.report(leader, group);
+        }
+        let (mut queues, until) = (self.queues.lock(), Instant::now() + LEASE);
+        let new = || {
+            runtime.spawn(Arc::clone(self).watch(group));
+            Paced { until, has_backlog: false, balance: 0, held: VecDeque::new() }
+        };
+        queues.entry(group).or_insert_with(new).until = until;
         self.is_active.store(true, Ordering::Release);
-        Lag { pacing: Arc::clone(self), group }
+    }
+
+    /// A queue of this node has assigned `count` messages to a consumer, on any node.
+    pub fn delivered(&self, group: GroupId, count: usize, depth: impl FnOnce() -> Depth) {
+        if !self.is_active.load(Ordering::Acquire) {
+            return;
+        }
+        let mut queues = self.queues.lock();
+        let Some(queue) = queues.get_mut(&group) else { return };
+        queue.has_backlog = has_backlog(depth());
+        if queue.has_backlog {
+            queue.balance = MAX_BALANCE.min(queue.balance + count as i64);
+            self.release_paid(queue);
+        } else {
+            queue.balance = 0;
+            self.release_all(queue);
+        }
     }
 
     /// Returns an event that is to be sent now, or keeps it for later.
-    pub fn admit(self: &Arc<Self>, to: ToSession) -> Option<ToSession> {
+    pub(super) fn admit(&self, to: ToSession) -> Option<ToSession> {
         if !self.is_active.load(Ordering::Acquire) || may_overtake(&to.event) {
             return Some(to);
         }
-        let (mut queues, group) = (self.queues.lock(), to.group);
-        let (Some(queue), Some((runtime, _))) = (queues.get_mut(&group), self.outlet.get()) else { return Some(to) };
+        let mut queues = self.queues.lock();
+        let Some(queue) = queues.get_mut(&to.group) else { return Some(to) };
         match to.event {
-            QueueEvent::Enqueued { first_seq, last_seq, outcome: EnqueueOutcome::Enqueued }
-                if queue.progress_at.elapsed() < STALL =>
-            {
-                queue.held.push_back((to, (last_seq - first_seq + 1) as i64 * DELIVERIES_PER_CONFIRM));
+            QueueEvent::Enqueued { first_seq, last_seq, outcome: EnqueueOutcome::Enqueued } if queue.has_backlog => {
+                let count = last_seq - first_seq + 1;
+                let cost = count as i64 * DELIVERIES_PER_CONFIRM;
+                queue.held.push_back(Held { confirm: to, cost, since: Instant::now() });
                 self.release_paid(queue);
-                if !queue.held.is_empty() && queue.timer.is_none() {
-                    queue.timer = Some(runtime.spawn(Arc::clone(self).release_later(group)).abort_handle());
+                if !queue.held.is_empty() {
+                    self.paced.fetch_add(count, Ordering::Relaxed);
                 }
                 None
             }
@@ -90,37 +150,39 @@ impl Pacing {
         }
     }
 
-    async fn release_later(self: Arc<Self>, group: GroupId) {
-        let start = Instant::now();
+    /// Releases the confirms that are overdue, until the queue's lease ends.
+    async fn watch(self: Arc<Self>, group: GroupId) {
         loop {
-            tokio::time::sleep(STALL).await;
-            let mut queues = self.queues.lock();
+            tokio::time::sleep(waits::WINDOW).await;
+            let (mut queues, now) = (self.queues.lock(), Instant::now());
             let Some(queue) = queues.get_mut(&group) else { return };
-            if queue.progress_at.elapsed() >= STALL || start.elapsed() >= MAX_HOLD {
-                return self.release_all(queue);
+            if now >= queue.until {
+                self.release_all(queue);
+                queues.remove(&group);
+                return self.is_active.store(!queues.is_empty(), Ordering::Release);
+            }
+            while let Some(held) = queue.held.pop_front_if(|held| now + waits::WINDOW >= held.since + MAX_HOLD) {
+                self.release(held);
             }
         }
     }
 
     fn release_paid(&self, queue: &mut Paced) {
         while queue.balance >= 0
-            && let Some((confirm, cost)) = queue.held.pop_front()
+            && let Some(held) = queue.held.pop_front()
         {
-            queue.balance -= cost;
-            self.send(confirm);
+            queue.balance -= held.cost;
+            self.release(held);
         }
     }
 
     fn release_all(&self, queue: &mut Paced) {
-        queue.held.drain(..).for_each(|(confirm, _)| self.send(confirm));
-        if let Some(timer) = queue.timer.take() {
-            timer.abort();
-        }
+        queue.held.drain(..).for_each(|held| self.release(held));
     }
 
-    fn send(&self, confirm: ToSession) {
-        if let Some((_, send)) = self.outlet.get() {
-            send(confirm);
+    fn release(&self, held: Held) {
+        if let Some((_, outlet)) = self.outlet.get() {
+            outlet.release(held.confirm);
         }
     }
 }
@@ -138,41 +200,6 @@ fn may_overtake(event: &QueueEvent) -> bool {
 impl std::fmt::Debug for Pacing {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Pacing").field("is_active", &self.is_active).finish_non_exhaustive()
-    }
-}
-
-/// A consumer could take more than this node has read for it. Its methods and its drop send events, so no lock of a
-/// session or a forwarder may be held then.
-#[derive(Debug)]
-pub(super) struct Lag {
-    pacing: Arc<Pacing>,
-    group: GroupId,
-}
-
-impl Lag {
-    /// Counts the queue's deliveries in an event that is handed on.
-    pub fn count(&self, to: &ToSession) {
-        if let QueueEvent::Deliver { messages, .. } = &to.event
-            && to.group == self.group
-            && let Some(queue) = self.pacing.queues.lock().get_mut(&self.group)
-        {
-            queue.balance = MAX_BALANCE.min(queue.balance + messages.len() as i64);
-            queue.progress_at = Instant::now();
-            self.pacing.release_paid(queue);
-        }
-    }
-}
-
-impl Drop for Lag {
-    fn drop(&mut self) {
-        let mut queues = self.pacing.queues.lock();
-        let Some(queue) = queues.get_mut(&self.group) else { return };
-        queue.lags -= 1;
-        if queue.lags == 0 {
-            self.pacing.release_all(queue);
-            queues.remove(&self.group);
-            self.pacing.is_active.store(!queues.is_empty(), Ordering::Release);
-        }
     }
 }
 

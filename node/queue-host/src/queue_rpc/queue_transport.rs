@@ -7,13 +7,14 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::mpsc;
+use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::metadata::Metadata;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::peer;
@@ -22,7 +23,7 @@ use warren_raft::transport::{Lane, Transport};
 
 use super::client_ids::ClientIds;
 use super::mailbox::{MailBatch, Mailboxes};
-use super::pacing::{Lag, Pacing};
+use super::pacing::{self, ReadWaits};
 use super::protocol::{QueueItem, ToQueue, ToSession};
 use super::read_ahead::{self, Loaded, READ_AHEAD_BYTES, ReadAhead};
 use super::wire;
@@ -85,15 +86,15 @@ impl QueueTransport {
     }
 
     /// Names the queues of this node and the reader of its log. The first call counts.
-    pub fn connect(self: &Arc<Self>, local: Arc<dyn LocalQueues>, entries: Arc<dyn EntryReader>) {
+    pub fn connect(
+        self: &Arc<Self>,
+        local: Arc<dyn LocalQueues>,
+        entries: Arc<dyn EntryReader>,
+        flags: Arc<FeatureFlags>,
+    ) {
         let _ = self.entries.set(entries);
         let _ = self.local.set(local);
-        let this = Arc::downgrade(self);
-        self.sessions.pacing.connect(self.runtime.clone(), move |to| {
-            if let Some(this) = this.upgrade() {
-                this.send_event(to);
-            }
-        });
+        self.sessions.pacing.connect(self.runtime.clone(), PacingOutlet { transport: Arc::downgrade(self), flags });
     }
 
     /// Whether a peer can be reached now. This node always can.
@@ -196,6 +197,10 @@ impl QueueTransport {
                     self.granted(from, epoch);
                     Ok(())
                 }
+                Some(Kind::ConsumersWait(group)) => {
+                    self.sessions.pacing.report(self.me, GroupId(group));
+                    Ok(())
+                }
                 // Something that a newer peer knows.
                 None => Ok(()),
             };
@@ -224,9 +229,8 @@ impl QueueTransport {
             let (sender, receiver) = mpsc::unbounded_channel();
             let (waiting, queued) = (Arc::default(), Arc::default());
             let out = Outlet { node, transport: self.transport.clone(), frame: peer::BrokerFrame::default(), bytes: 0 };
-            let (entries, pacing) = (Arc::clone(entries), Arc::clone(&self.sessions.pacing));
-            let backlog =
-                Backlog { messages: VecDeque::new(), bytes: Arc::clone(&waiting), entries, pacing, lag: None };
+            let (entries, waits) = (Arc::clone(entries), ReadWaits::new(Arc::clone(&self.sessions.pacing)));
+            let backlog = Backlog { messages: VecDeque::new(), bytes: Arc::clone(&waiting), entries, waits };
             self.runtime.spawn(forward(receiver, backlog, Arc::clone(&queued), out));
             Forwarder { sender, waiting, queued }
         });
@@ -244,6 +248,25 @@ impl QueueTransport {
         let mut frame = peer::BrokerFrame { messages: vec![encode(outgoing)] };
         self.transport.send(node, Lane::Queue, lane_frame(&frame)).err()?;
         frame.messages.pop()?.kind.map(Outgoing::Node)
+    }
+}
+
+struct PacingOutlet {
+    transport: Weak<QueueTransport>,
+    flags: Arc<FeatureFlags>,
+}
+
+impl pacing::Outlet for PacingOutlet {
+    fn release(&self, confirm: ToSession) {
+        if let Some(transport) = self.transport.upgrade() {
+            transport.send_event(confirm);
+        }
+    }
+
+    fn report(&self, node: NodeId, group: GroupId) {
+        if let Some(transport) = self.transport.upgrade().filter(|_| self.flags.has_warren_0_3()) {
+            transport.to_node(node, peer::broker_message::Kind::ConsumersWait(group.0));
+        }
     }
 }
 
@@ -293,7 +316,7 @@ async fn forward(
             backlog.bytes.fetch_sub(bytes, Ordering::Relaxed);
         }
         out.flush().await;
-        backlog.lag = None;
+        backlog.waits.end();
         queued.fetch_sub(count, Ordering::Release);
     }
 }
@@ -304,8 +327,7 @@ struct Backlog {
     /// [`Forwarder::waiting`].
     bytes: Arc<AtomicUsize>,
     entries: Arc<dyn EntryReader>,
-    pacing: Arc<Pacing>,
-    lag: Option<Lag>,
+    waits: ReadWaits,
 }
 
 impl Backlog {
@@ -315,15 +337,12 @@ impl Backlog {
         if to.event.needs_bodies() {
             to = self.read(to).await.filter(|to| !to.event.is_unreadable())?;
         }
-        self.lag.iter().for_each(|lag| lag.count(&to));
         Some(Outgoing::Session(to))
     }
 
     async fn read(&mut self, first: ToSession) -> Option<ToSession> {
-        let (group, read) = (first.group, ReadAhead::new(first, self.messages.iter().map(Outgoing::event)));
-        if read.is_lagging() {
-            self.lag = Some(self.pacing.lag(group));
-        }
+        self.waits.begin(&first);
+        let read = ReadAhead::new(first, self.messages.iter().map(Outgoing::event));
         let Loaded { first, later } = read.start(Arc::clone(&self.entries), READ_AHEAD_BYTES).await.ok()?;
         for (place, messages) in later {
             if let Some(Outgoing::Session(to)) = self.messages.get_mut(place) {

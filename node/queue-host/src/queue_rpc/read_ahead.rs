@@ -39,8 +39,8 @@ impl ReadAhead {
         ReadAhead(Loaded { first, later })
     }
 
-    /// Whether the consumer's credit is ahead of the reads. A slow consumer frees its credit for one event at a time.
-    pub fn is_lagging(&self) -> bool {
+    /// Whether there are later events to read.
+    pub fn has_later(&self) -> bool {
         !self.0.later.is_empty()
     }
 

@@ -11,7 +11,7 @@ use warren_proto::ids::{GroupId, NodeId, SessionRef};
 use warren_raft::machine::EntryReader;
 use warren_raft::meter::Charge;
 
-use super::pacing::{Lag, Pacing};
+use super::pacing::{Pacing, ReadWaits};
 use super::read_ahead::{self, Loaded, READ_AHEAD_BYTES, READ_AHEAD_EVENTS, ReadAhead};
 use crate::budget::{self, Budget};
 use crate::queue_rpc::protocol::{QueueEvent, QueueReply, ToSession};
@@ -163,8 +163,8 @@ pub struct EventReceiver {
     loading: Option<(tokio::task::JoinHandle<Loaded>, usize)>,
     /// Events that were taken from the channel to be read ahead. They come after the deferred ones.
     ahead: VecDeque<SessionEvent>,
-    /// There from a read that a consumer's credit is ahead of, until deliveries pause or none waits.
-    lag: Option<Lag>,
+    /// There from the first read on.
+    waits: Option<Box<ReadWaits>>,
     deliveries_paused: bool,
     /// Events that were skipped during a pause. They still count against the inbox.
     deferred: VecDeque<SessionEvent>,
@@ -187,7 +187,7 @@ impl EventReceiver {
     pub fn pause_deliveries(&mut self, paused: bool) {
         self.deliveries_paused = paused;
         if paused {
-            self.lag = None;
+            self.waits.iter_mut().for_each(|waits| waits.end());
         }
     }
 
@@ -244,8 +244,10 @@ impl EventReceiver {
     /// The next event that has left the channel already.
     fn next_waiting(&mut self) -> Option<SessionEvent> {
         let event = self.next_deferred().or_else(|| self.ahead.pop_front());
-        if event.is_none() && (self.lag.is_some() || self.ahead.capacity() > 0) && self.events.is_empty() {
-            (self.lag, self.ahead) = (None, VecDeque::new());
+        let was_reading = self.ahead.capacity() > 0 || self.waits.as_ref().is_some_and(|waits| waits.is_waiting());
+        if event.is_none() && was_reading && self.events.is_empty() {
+            self.ahead = VecDeque::new();
+            self.waits.iter_mut().for_each(|waits| waits.end());
         }
         event
     }
@@ -291,14 +293,8 @@ impl EventReceiver {
                 self.start_read(to);
                 None
             }
-            SessionEvent::Queue(to) => Some(self.hand_over(to)),
             event => Some(event),
         }
-    }
-
-    fn hand_over(&self, to: ToSession) -> SessionEvent {
-        self.lag.iter().for_each(|lag| lag.count(&to));
-        SessionEvent::Queue(to)
     }
 
     fn start_read(&mut self, first: ToSession) {
@@ -307,17 +303,20 @@ impl EventReceiver {
         {
             self.ahead.push_back(*event);
         }
-        let group = first.group;
+        if self.waits.is_none() {
+            self.waits = self.inbox.lock().pacing.clone().map(|pacing| Box::new(ReadWaits::new(pacing)));
+        }
+        if !self.deliveries_paused {
+            self.waits.iter_mut().for_each(|waits| waits.begin(&first));
+        }
         let read = ReadAhead::new(first, self.deferred.iter().chain(&self.ahead).map(SessionEvent::of_queue));
         let mut reserved = 0;
-        if read.is_lagging() {
+        if read.has_later() {
             let mut inbox = self.inbox.lock();
             // Charged before the read, or many connections that start together would each find room.
             reserved = if inbox.is_budget_spent() || inbox.bytes >= READ_AHEAD_BELOW { 0 } else { READ_AHEAD_BYTES };
-            let (bytes, pacing) = (inbox.bytes + reserved, inbox.pacing.clone());
+            let bytes = inbox.bytes + reserved;
             inbox.set_bytes(bytes);
-            drop(inbox);
-            self.lag = pacing.map(|pacing| pacing.lag(group));
         }
         self.loading = Some((read.start(Arc::clone(&self.entries.0), reserved), reserved));
     }
@@ -334,7 +333,7 @@ impl EventReceiver {
             let inbox = &mut *self.inbox.lock();
             inbox.set_bytes(inbox.bytes + grown);
         }
-        self.hand_over(first)
+        SessionEvent::Queue(first)
     }
 
     /// Behind what waits already, those who missed deliveries are told.
@@ -359,7 +358,7 @@ pub struct Sessions {
     me: NodeId,
     incarnation: u64,
     budget: Budget,
-    pub(super) pacing: Arc<Pacing>,
+    pub(crate) pacing: Arc<Pacing>,
     next_session: AtomicU64,
     next_call: AtomicU64,
     shards: [Mutex<FxHashMap<u64, EventSender>>; SHARDS],
@@ -374,7 +373,7 @@ impl Sessions {
             me,
             incarnation,
             budget: Budget::new(budget::MIN_BYTES),
-            pacing: Arc::default(),
+            pacing: Arc::new(Pacing::new(me)),
             next_session: AtomicU64::new(1),
             next_call: AtomicU64::new(CALL),
             shards: std::array::from_fn(|_| Mutex::default()),
@@ -391,6 +390,11 @@ impl Sessions {
     /// The node's memory budget.
     pub fn budget(&self) -> &Budget {
         &self.budget
+    }
+
+    /// Publishes so far whose confirms this node's queues have held back for their consumers.
+    pub fn paced_publishes(&self) -> u64 {
+        self.pacing.paced()
     }
 
     /// Whether deliveries to a session of this node should leave their bodies in the log: much waits for its connection,
@@ -421,7 +425,7 @@ impl Sessions {
             entries: EntriesHandle(entries),
             loading: None,
             ahead: VecDeque::new(),
-            lag: None,
+            waits: None,
             deliveries_paused: false,
             deferred: VecDeque::new(),
             deferred_bytes: 0,

@@ -211,6 +211,8 @@ fn gates(page: &mut Page, broker: &Broker) {
     ] {
         page.family(name, help, one(counter.load(std::sync::atomic::Ordering::Relaxed)));
     }
+    let paced = broker.sessions().paced_publishes();
+    page.family("warren_paced_publishes_total", "Publishes whose confirm waited for consumers.", one(paced));
 }
 
 fn classic_store(page: &mut Page, broker: &Broker) {

@@ -127,7 +127,11 @@ impl ClassicQueue {
         let mut bodies = self.bodies();
         for event in state.events.drain() {
             match event {
-                Event::Deliver(deliver) => self.deliver(deliver, &mut bodies),
+                Event::Deliver(deliver) => {
+                    let count = deliver.messages.len();
+                    self.deliver(deliver, &mut bodies);
+                    self.cx.sessions.pacing.delivered(self.record.group, count, || state.machine.depth());
+                }
                 Event::Monitor(session) => _ = state.sessions.insert(session),
                 Event::Demonitor(session) => _ = state.sessions.remove(&session),
                 Event::Dropped { reason, count } => {

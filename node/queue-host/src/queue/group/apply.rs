@@ -16,11 +16,9 @@ impl QuorumMachine {
         while self.awaited.front().is_some_and(|a| a.index < entry.index) {
             self.awaited.pop_front();
         }
-        let awaited = self
-            .awaited
-            .pop_front_if(|a| a.index == entry.index && a.term == entry.term)
-            .map_or_else(Vec::new, |a| a.replies);
-        let mut awaited = awaited.into_iter().peekable();
+        let awaited = self.awaited.pop_front_if(|a| a.index == entry.index && a.term == entry.term);
+        let (acks, depth) = (awaited.as_ref().and_then(|a| a.acks), self.queue.depth());
+        let mut awaited = awaited.map_or_else(Vec::new, |a| a.replies).into_iter().peekable();
         let mut bodies = Bodies::new(cx, Some((entry.index, &entry.batch)));
         let mut confirms = Confirms::default();
         let before = self.queue.gate_counts();
@@ -82,6 +80,9 @@ impl QuorumMachine {
         }
         if speaks {
             self.context.totals.add(&before, &self.queue.gate_counts());
+            if self.ack_waits.applied(confirms.count(), entry.batch.as_bytes().len(), acks, depth) {
+                self.context.sessions.pacing.report(self.context.me, cx.group);
+            }
             for effect in self.fx.iter() {
                 match effect {
                     Effect::LeaderChange(session) => self.say(*session, cx, QueueEvent::LeaderChanged),
@@ -148,6 +149,10 @@ struct Confirms {
 }
 
 impl Confirms {
+    fn count(&self) -> u64 {
+        self.runs.iter().map(|(_, first, last, _)| last - first + 1).sum()
+    }
+
     fn add(&mut self, origin: Origin, reply: &Reply) {
         let outcome = EnqueueOutcome::from(reply);
         if let Some((session, _, last, same)) = self.runs.last_mut()

@@ -28,6 +28,7 @@ impl QuorumMachine {
                     if leads && node != self.context.me && !self.urgent.contains(&node) {
                         self.urgent.push(node);
                     }
+                    self.context.sessions.pacing.delivered(cx.group, deliver.messages.len(), || self.queue.depth());
                     spent.push(deliver.messages);
                 }
                 Effect::ForceSnapshot => self.force_snapshot = true,

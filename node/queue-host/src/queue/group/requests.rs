@@ -118,6 +118,10 @@ impl QuorumMachine {
                 self.append_operation(&Operation::Pause(epoch), (from, correlation), out, cx);
             }
             QueueItem::Command { correlation, request } => {
+                if let QueueRequest::Settle { ids, .. } = &request {
+                    let counts = ids.runs().iter().map(|run| run.count);
+                    self.staged_acks = counts.fold(self.staged_acks, u64::saturating_add);
+                }
                 let awaits = match request {
                     QueueRequest::Credit { key, .. } => Awaits::Credit(ConsumerKey(key.0)),
                     _ if idempotent => Awaits::Reply,
@@ -146,11 +150,12 @@ impl QuorumMachine {
     }
 
     pub(super) fn on_proposed(&mut self, outcome: Result<(u64, u64), Refusal>, cx: &GroupCx<'_>) {
+        let acks = self.ack_waits.proposed(std::mem::take(&mut self.staged_acks));
         match outcome {
             Ok((index, term)) => {
                 if !self.staged.is_empty() {
                     let replies = std::mem::take(&mut self.staged);
-                    self.awaited.push_back(AwaitedEntry { index, term, replies });
+                    self.awaited.push_back(AwaitedEntry { index, term, replies, acks });
                 }
                 let staged = std::mem::take(&mut self.staged_publishes);
                 if cfg!(feature = "fault-injection") && self.context.confirm_on_append {

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
-use warren_proto::ids::{NodeId, Reference, SessionRef};
+use tokio::time::sleep;
+use warren_proto::ids::{Reference, SessionRef};
 
 use super::*;
 use crate::queue_rpc::protocol::{Body, BodySource, Delivery};
@@ -10,6 +11,9 @@ use crate::queue_rpc::read_ahead::READ_AHEAD_BYTES;
 use crate::queue_rpc::registry::{EventReceiver, NoLog, SessionEvent, Sessions};
 
 const QUEUE: GroupId = GroupId(7);
+const ME: NodeId = NodeId(1);
+const LEADER: NodeId = NodeId(2);
+const BACKLOG: Depth = Depth { ready: 100_000, held: 1000, held_bytes: 100_000 };
 const QUARTER: usize = READ_AHEAD_BYTES / 4;
 
 /// A store in which a message's position is its size.
@@ -26,33 +30,62 @@ impl BodySource for Zeros {
     }
 }
 
+#[derive(Debug, PartialEq, Eq)]
+enum Sent {
+    Confirm(u64),
+    Report(NodeId, GroupId),
+}
+
+impl Outlet for mpsc::UnboundedSender<Sent> {
+    fn release(&self, confirm: ToSession) {
+        let QueueEvent::Enqueued { last_seq, .. } = confirm.event else { panic!("no confirm") };
+        let _ = self.send(Sent::Confirm(last_seq));
+    }
+
+    fn report(&self, node: NodeId, group: GroupId) {
+        let _ = self.send(Sent::Report(node, group));
+    }
+}
+
 struct Fixture {
     sessions: Sessions,
     session: SessionRef,
     consumer: EventReceiver,
     next_msg_id: u64,
-    released: mpsc::UnboundedReceiver<ToSession>,
+    sent: mpsc::UnboundedReceiver<Sent>,
 }
 
 impl Fixture {
-    /// A consumer that was assigned stored messages of these sizes, and has taken the first.
+    /// A consumer that was assigned stored messages of these sizes by another node, and has taken the first.
     async fn new(sizes: &[usize]) -> Self {
-        let (sessions, (sender, consumer)) = (Sessions::new(NodeId(1), 1), Sessions::channel(Arc::new(NoLog)));
-        let (session, (release, released)) = (sessions.register(sender), mpsc::unbounded_channel());
-        sessions.pacing.connect(Handle::current(), move |to| drop(release.send(to)));
-        let mut f = Fixture { sessions, session, consumer, next_msg_id: 0, released };
+        let (sessions, (sender, consumer)) = (Sessions::new(ME, 1), Sessions::channel(Arc::new(NoLog)));
+        let (session, (outlet, sent)) = (sessions.register(sender), mpsc::unbounded_channel());
+        sessions.pacing.connect(Handle::current(), outlet);
+        let mut f = Fixture { sessions, session, consumer, next_msg_id: 0, sent };
         for (msg_id, size) in (0..).zip(sizes) {
-            let body = Body::InStore(Arc::new(Zeros), *size as u64);
-            let messages = vec![Delivery { msg_id, acquired_count: 0, delivery_count: 0, body }];
-            let event = QueueEvent::Deliver { tag: Bytes::new(), key: Reference(1), messages, again: false };
-            f.sessions.dispatch(f.event(QUEUE, event));
+            f.assign(msg_id, *size);
         }
-        f.consume(1).await;
+        f.consume(sizes.len().min(1)).await;
+        f
+    }
+
+    /// A queue of this node with a backlog, whose consumers have just been reported.
+    async fn paced() -> Self {
+        let f = Fixture::new(&[]).await;
+        f.sessions.pacing.report(ME, QUEUE);
+        f.deliver(0, BACKLOG);
         f
     }
 
     fn event(&self, group: GroupId, event: QueueEvent) -> ToSession {
-        ToSession { session: self.session, group, leader: NodeId(1), term: 1, event }
+        ToSession { session: self.session, group, leader: LEADER, term: 1, event }
+    }
+
+    fn assign(&self, msg_id: u64, size: usize) {
+        let body = Body::InStore(Arc::new(Zeros), size as u64);
+        let messages = vec![Delivery { msg_id, acquired_count: 0, delivery_count: 0, body }];
+        let event = QueueEvent::Deliver { tag: Bytes::new(), key: Reference(1), messages, again: false };
+        self.sessions.dispatch(self.event(QUEUE, event));
     }
 
     async fn consume(&mut self, count: usize) {
@@ -64,15 +97,18 @@ impl Fixture {
         }
     }
 
+    fn deliver(&self, count: usize, depth: Depth) {
+        self.sessions.pacing.delivered(QUEUE, count, || depth);
+    }
+
     /// Confirms four publishes one by one, and returns how many were not paced.
     fn confirm_four(&self, group: GroupId) -> usize {
         let confirm = |seq| QueueEvent::Enqueued { first_seq: seq, last_seq: seq, outcome: EnqueueOutcome::Enqueued };
         (1..=4).filter_map(|seq| self.sessions.pacing.admit(self.event(group, confirm(seq)))).count()
     }
 
-    fn released(&mut self) -> Vec<u64> {
-        let seq = |to: ToSession| if let QueueEvent::Enqueued { last_seq, .. } = to.event { last_seq } else { 0 };
-        std::iter::from_fn(|| self.released.try_recv().ok()).map(seq).collect()
+    fn sent(&mut self) -> Vec<Sent> {
+        std::iter::from_fn(|| self.sent.try_recv().ok()).collect()
     }
 
     fn charged(&self) -> usize {
@@ -81,40 +117,96 @@ impl Fixture {
 }
 
 #[tokio::test(start_paused = true)]
-async fn confirms_follow_deliveries_until_the_consumer_has_all_it_can_take() {
-    let mut f = Fixture::new(&[1; 5]).await;
+async fn confirms_follow_deliveries_until_the_backlog_is_gone() {
+    let mut f = Fixture::paced().await;
     assert_eq!((f.confirm_four(QUEUE), f.confirm_four(GroupId(8))), (0, 4));
     for seq in 1..=2 {
-        assert_eq!(f.released(), [seq]);
-        f.consume(2).await;
+        assert_eq!(f.sent(), [Sent::Confirm(seq)]);
+        f.deliver(2, BACKLOG);
     }
-    assert!(f.consumer.try_recv().is_none());
-    assert_eq!((f.released(), f.confirm_four(QUEUE)), (vec![3, 4], 4));
+    assert_eq!(f.sessions.paced_publishes(), 3);
+    f.deliver(1, Depth { ready: BACKLOG.held, ..BACKLOG });
+    assert_eq!((f.sent(), f.confirm_four(QUEUE)), ([3, 4].map(Sent::Confirm).into(), 4));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_consumer_without_credit_or_that_does_not_read_holds_no_confirm() {
-    assert_eq!(Fixture::new(&[1]).await.confirm_four(QUEUE), 4);
-    let mut f = Fixture::new(&[1; 5]).await;
-    f.confirm_four(QUEUE);
-    f.consumer.pause_for_output(1 << 20, 1 << 20);
-    assert_eq!((f.released(), f.confirm_four(QUEUE)), (vec![1, 2, 3, 4], 4));
+async fn consumers_with_little_credit_hold_no_confirm_unless_their_messages_are_large() {
+    for (held, held_bytes, unpaced) in [(1, 8 << 20, 4), (10, 10_000, 4), (10, 8 << 20, 0)] {
+        let f = Fixture::paced().await;
+        f.deliver(0, Depth { held, held_bytes, ..BACKLOG });
+        assert_eq!(f.confirm_four(QUEUE), unpaced, "{held} messages of {held_bytes} bytes");
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_consumer_that_is_stuck_holds_confirms_only_once() {
-    let mut f = Fixture::new(&[1; 5]).await;
+    let mut f = Fixture::paced().await;
     assert_eq!(f.confirm_four(QUEUE), 0);
-    tokio::time::sleep(2 * STALL).await;
-    assert_eq!((f.released(), f.confirm_four(QUEUE)), (vec![1, 2, 3, 4], 4));
+    sleep(LEASE + waits::WINDOW).await;
+    assert_eq!((f.sent(), f.confirm_four(QUEUE)), ([1, 2, 3, 4].map(Sent::Confirm).into(), 4));
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_confirm_is_held_for_long_however_often_consumers_are_reported() {
+    let (mut f, start) = (Fixture::paced().await, Instant::now());
+    f.confirm_four(QUEUE);
+    while start.elapsed() < MAX_HOLD {
+        f.sessions.pacing.report(ME, QUEUE);
+        sleep(waits::WINDOW).await;
+    }
+    assert_eq!((f.sent(), f.confirm_four(QUEUE)), ([1, 2, 3, 4].map(Sent::Confirm).into(), 0));
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_end_of_a_queue_does_not_overtake_its_confirms() {
-    let mut f = Fixture::new(&[1; 5]).await;
+    let mut f = Fixture::paced().await;
     f.confirm_four(QUEUE);
     assert!(f.sessions.pacing.admit(f.event(QUEUE, QueueEvent::Eol)).is_some());
-    assert_eq!(f.released(), [1, 2, 3, 4]);
+    assert_eq!(f.sent(), [1, 2, 3, 4].map(Sent::Confirm));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_reports_a_consumer_that_mostly_waits_for_reads_and_not_a_slow_one() {
+    for (busy_ms, own_ms, is_reported) in [(8, 2, true), (1, 9, false)] {
+        let mut f = Fixture::new(&[]).await;
+        for msg_id in 0..8 {
+            f.assign(msg_id, 1);
+            f.consume(1).await;
+            sleep(Duration::from_millis(busy_ms)).await;
+            assert!(f.consumer.try_recv().is_none());
+            sleep(Duration::from_millis(own_ms)).await;
+        }
+        assert_eq!(f.sent(), Vec::from_iter(is_reported.then_some(Sent::Report(LEADER, QUEUE))));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_consumer_that_does_not_read_its_socket_is_not_reported() {
+    let mut f = Fixture::new(&[QUARTER; 10]).await;
+    f.consumer.pause_for_output(1 << 20, 1 << 20);
+    sleep(4 * waits::WINDOW).await;
+    f.consumer.pause_for_output(0, 1 << 20);
+    f.consume(9).await;
+    assert!(f.consumer.try_recv().is_none());
+    assert_eq!(f.sent(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn acknowledgements_are_reported_only_if_much_credit_waits_behind_publishes() {
+    let is_reported = async |publishes, bytes, count| {
+        let (mut waits, mut reported) = (AckWaits::default(), false);
+        for _ in 0..20 {
+            let acks = waits.proposed(count);
+            sleep(Duration::from_millis(10)).await;
+            waits.applied(publishes, bytes, None, BACKLOG);
+            reported |= waits.applied(0, 0, acks, BACKLOG);
+        }
+        reported
+    };
+    assert!(is_reported(1000, 12_000, BACKLOG.held).await);
+    assert!(is_reported(2, 2 << 20, BACKLOG.held).await);
+    assert!(!is_reported(10, 120, BACKLOG.held).await, "they wait for the disk");
+    assert!(!is_reported(1000, 12_000, BACKLOG.held / 10).await, "the consumers have work");
 }
 
 #[tokio::test]
