@@ -85,8 +85,8 @@ fn drained_queues_leave_no_alarm() {
     let memory: Value = serde_json::from_str(&cluster[0].ctl_ok(&["memory_breakdown", "--formatter", "json"])).unwrap();
     let parts = memory["budget"].as_object().unwrap();
     let limit_of = |name: &str| parts[name]["limit"].as_u64().unwrap();
-    let bursts = ["intake", "dead_letters", "peer_lanes", "forwarding", "unacknowledged"].map(limit_of);
-    assert_eq!(bursts.map(|limit| limit / MIB), [19, 19, 38, 19, 38]);
+    let bursts = ["intake", "dead_letters", "peer_lanes", "forwarding", "unacknowledged", "conversions"].map(limit_of);
+    assert_eq!(bursts.map(|limit| limit / MIB), [19, 19, 38, 19, 38, 19]);
     let shares = parts.keys().map(|name| limit_of(name)).sum::<u64>() - bursts.iter().sum::<u64>();
     assert_eq!(shares / MIB, 76, "half the watermark: {memory}");
     let [used, limit] = ["used", "limit"].map(|key| memory["budget"]["entry_cache"][key].as_u64().unwrap());

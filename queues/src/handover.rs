@@ -23,6 +23,7 @@ pub struct Backlog {
     runs: BTreeMap<u64, Box<Packed>>,
     messages: u64,
     bytes: u64,
+    largest: u32,
 }
 
 impl Backlog {
@@ -35,6 +36,7 @@ impl Backlog {
             }
             backlog.messages += 1;
             backlog.bytes += u64::from(entry.size());
+            backlog.largest = backlog.largest.max(entry.size());
             run.push(entry);
         });
         backlog.keep(run);
@@ -55,6 +57,11 @@ impl Backlog {
     /// Their bytes, as far as their machine knew them.
     pub fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// The bytes of the largest message that it began with.
+    pub fn largest(&self) -> u32 {
+        self.largest
     }
 }
 

@@ -158,6 +158,7 @@ fn held_memory(world: &World) -> Option<String> {
             ("bytes of unacknowledged deliveries", budget.unacknowledged.used()),
             ("bytes of intake", budget.intake.used()),
             ("bytes of dead letters", budget.dead_letters.used()),
+            ("bytes of conversions", budget.conversions.used()),
         ];
         let (account, used) = accounts.into_iter().find(|(_, used)| *used > 0)?;
         Some(format!("{host} holds {used} {account} without any client"))

@@ -12,6 +12,7 @@ use warren_raft::meter::Meter;
 
 use crate::error::{BrokerError, Precondition, Restriction};
 use crate::intake::Intake;
+use crate::reservations::Reservations;
 
 /// The smallest budget. Below it batches are too small to be of use.
 pub const MIN_BYTES: u64 = 48 << 20;
@@ -150,6 +151,8 @@ pub struct Budget {
     pub forwarding: Meter,
     /// The records of deliveries that clients have not settled.
     pub unacknowledged: Meter,
+    /// The second indexes and the buffers of queues that are being converted.
+    pub conversions: Reservations,
     /// Set while the process as a whole nears the end of its memory.
     pub exhaustion: Exhaustion,
 }
@@ -167,6 +170,7 @@ impl Budget {
             dead_letters: Pools::new(total),
             forwarding: Meter::new(total),
             unacknowledged: Meter::new(total),
+            conversions: Reservations::new(total),
             exhaustion: Exhaustion::default(),
         }
     }
@@ -179,6 +183,7 @@ impl Budget {
             dead_letters: Pools::new(eighth),
             forwarding: Meter::new(eighth),
             unacknowledged: Meter::new(eighth.saturating_mul(2)),
+            conversions: Reservations::new(eighth),
             ..self
         }
     }

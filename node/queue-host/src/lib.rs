@@ -6,7 +6,7 @@
 //!
 //! [`queue`] *hosts* the queues that run here: it drives the state machines of `warren-queues` from a Raft log or from the
 //! classic store, and carries out their effects. [`stream`] holds the data of streams, which readers take past the log.
-//! [`budget`] and [`intake`] bound the bytes that all of this holds.
+//! [`budget`], [`intake`] and [`reservations`] bound the bytes that all of this holds.
 //!
 //! Nothing here knows of users, permissions or protocols.
 
@@ -21,6 +21,7 @@ pub mod intake;
 pub mod queue;
 pub mod queue_rpc;
 pub mod recent_history;
+pub mod reservations;
 pub mod route;
 pub mod session;
 pub mod stream;

@@ -10,6 +10,7 @@ use warren_proto::ids::{GroupId, Reference};
 use warren_proto::message::head_is_durable;
 use warren_queue_host::queue::classic::ClassicHost;
 use warren_queue_host::queue::group::{HandoverRequest, HandoverStep, QuorumMachine};
+use warren_queue_host::reservations::Reservation;
 use warren_queues::StoredMessage;
 use warren_queues::classic::Entry;
 use warren_queues::handover::{Backlog, Copies};
@@ -18,6 +19,7 @@ use warren_raft::machine::EntryReader;
 
 use super::StepError;
 use super::member::SoleMember;
+use super::memory::Extent;
 
 /// A chunk becomes one log entry, and reading one message later reads all of that.
 const CHUNK_BYTES: usize = 512 << 10;
@@ -38,6 +40,8 @@ pub(super) struct Copier<'a> {
     /// What the last scan found, less what was copied since.
     pub backlog: Backlog,
     copies: Copies,
+    /// How many those are.
+    copied: u64,
     next_position: u64,
     unsynced_bytes: usize,
     synced: Synced,
@@ -55,14 +59,15 @@ impl<'a> Copier<'a> {
             member,
             backlog,
             copies,
+            copied: 0,
             next_position,
             unsynced_bytes: 0,
             synced: Synced::default(),
         }
     }
 
-    /// Lists what the source has beyond the copies.
-    pub async fn scan(&mut self) -> Result<(), StepError> {
+    /// Lists what the source has beyond the copies, and reserves the memory for copying that.
+    pub async fn scan(&mut self, memory: &mut Reservation<'_>) -> Result<(), StepError> {
         let (group, from) = (self.queue.group, self.copies.next_id());
         self.backlog = match self.direction {
             Handover::ToLog => {
@@ -70,7 +75,12 @@ impl<'a> Copier<'a> {
             }
             Handover::ToStore => self.member.inspect(move |machine| machine.state().backlog(from)).await?,
         };
-        Ok(())
+        let extent = Extent {
+            messages: self.copied + self.backlog.messages(),
+            largest: self.backlog.largest().into(),
+            ..Extent::of_source(self.direction, group, self.classic, Some(self.member)).await?
+        };
+        if memory.grow_to(extent.memory(self.direction)) { Ok(()) } else { Err(StepError::Memory) }
     }
 
     /// What is left, in chunks.
@@ -111,9 +121,11 @@ impl<'a> Copier<'a> {
         };
         let chunk;
         (chunk, self.backlog) = blocking(self.classic, read).await?;
+        let chunk = chunk?;
+        self.copied += chunk.len() as u64;
         match direction {
-            Handover::ToLog => self.write_log(chunk?).await,
-            Handover::ToStore => self.write_store(chunk?).await,
+            Handover::ToLog => self.write_log(chunk).await,
+            Handover::ToStore => self.write_store(chunk).await,
         }
     }
 
@@ -160,7 +172,12 @@ impl<'a> Copier<'a> {
         let Copier { queue, classic, mut copies, next_position, .. } = self;
         let group = queue.group;
         if self.direction == Handover::ToLog {
-            let export = move |host: &ClassicHost| Some(host.export(group, &mut copies)?.map(|new| new.encode_state()));
+            let export = move |host: &ClassicHost| {
+                let successor = host.export(group, &mut copies)?;
+                // They can be larger than the encoded state, which need not come on top of them.
+                drop(copies);
+                Some(successor.map(|successor| successor.encode_state()))
+            };
             return Ok(HandoverStep::Import(blocking(classic, export).await?.ok_or(StepError::Stopped)??.into()));
         }
         let export = |done| HandoverRequest::Export(classic.config_of(queue), next_position, copies, done);

@@ -6,6 +6,8 @@
 //! 4. **The commit point** is one entry in the group's log: an import, or a release.
 //! 5. The side that has the queue serves, the other is deleted, and the record says so.
 //!
+//! Its [memory](super::memory) is reserved before step 1, and the reservation follows the queue's growth.
+//!
 //! A failure or a crash anywhere leads to step 5. Steps 2 to 4 need no other node, so no partition prolongs the freeze.
 
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -16,6 +18,7 @@ use warren_env::time::Instant;
 use warren_metastore::records::{Conversion, Handover, Member, Queue, Stored};
 use warren_proto::ids::{GroupId, Incarnation, MemberUid};
 use warren_queue_host::queue::group::HandoverStep;
+use warren_queue_host::reservations::Reservation;
 use warren_queues::quorum::MV4;
 
 use super::StepError;
@@ -41,7 +44,12 @@ const RETRY: Duration = Duration::from_millis(100);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Replicas {
-    pub(super) async fn hand_over(&self, stored: &Stored<Queue>, direction: Handover) -> Result<(), StepError> {
+    pub(super) async fn hand_over(
+        &self,
+        stored: &Stored<Queue>,
+        direction: Handover,
+        mut memory: Reservation<'_>,
+    ) -> Result<(), StepError> {
         self.check_wanted(stored.group, direction)?;
         let mut queue =
             stored.with_conversion(Conversion { handover: Some(direction), percent: 0, ..stored.conversion() });
@@ -54,17 +62,20 @@ impl Replicas {
         self.metadata.write(queue.update(stored.mod_revision)).await?;
         let percent = AtomicU8::new(0);
         let started = Instant::now();
-        let prepared = tokio::select! { prepared = self.prepare(&queue, direction, &percent) => prepared,
+        let prepared = tokio::select! { prepared = self.prepare(&queue, direction, &percent, &mut memory) => prepared,
             never = self.report_progress(queue.group, &percent) => match never {},
         };
         // Without an import the store has the queue, whatever has become of the member.
         let unchanged = (prepared.is_err() && direction == Handover::ToLog).then_some(false);
-        let outcome = async { self.commit(&queue, prepared?, started).await }.await;
-        self.conclude_handover(queue.group, outcome.as_ref().ok().copied().or(unchanged)).await?;
+        let outcome = async { self.commit(&queue, prepared?, started, memory.bytes()).await }.await;
+        let in_log = outcome.as_ref().ok().copied().or(unchanged);
+        // Asking a member for the outcome has no time limit, and must not keep other conversions waiting.
+        let _memory = in_log.map(|_| memory);
+        self.conclude_handover(queue.group, in_log).await?;
         if outcome? == (direction == Handover::ToLog) { Ok(()) } else { Err(StepError::Stopped) }
     }
 
-    fn check_wanted(&self, group: GroupId, direction: Handover) -> Result<(), StepError> {
+    pub(super) fn check_wanted(&self, group: GroupId, direction: Handover) -> Result<(), StepError> {
         let queue = self.metadata.queue_of_group(group).ok_or(StepError::Stopped)?;
         if self.wanted_mirrors(&queue).is_some() != (direction == Handover::ToLog) {
             return Err(StepError::Superseded);
@@ -73,7 +84,7 @@ impl Replicas {
     }
 
     /// `None` if it was lost with this node's data directory.
-    fn sole_member(&self, queue: &Queue) -> Option<SoleMember<'_>> {
+    pub(super) fn sole_member(&self, queue: &Queue) -> Option<SoleMember<'_>> {
         let member = queue.members.first().filter(|member| member.node_incarnation.0 == self.incarnation)?;
         Some(SoleMember { host: &self.queues, group: queue.group, uid: member.uid })
     }
@@ -84,6 +95,7 @@ impl Replicas {
         queue: &Queue,
         direction: Handover,
         percent: &AtomicU8,
+        memory: &mut Reservation<'_>,
     ) -> Result<(HandoverStep, Instant), StepError> {
         let (started, member, group) =
             (Instant::now(), self.sole_member(queue).ok_or(StepError::Stopped)?, queue.group);
@@ -95,10 +107,10 @@ impl Replicas {
         }
         let mut copier = Copier::new(queue, direction, &self.classic, member);
         for _ in 0..DEAD_LETTER_RETRIES.0 {
-            catch_up(&mut copier, percent, || self.check_wanted(group, direction)).await?;
+            catch_up(&mut copier, memory, percent, || self.check_wanted(group, direction)).await?;
             let frozen_at = Instant::now();
             if freeze_and_drain(&copier).await? {
-                copier.scan().await?;
+                copier.scan(memory).await?;
                 while copier.chunks_left() > 0 {
                     copier.copy_chunk().await?;
                 }
@@ -116,6 +128,7 @@ impl Replicas {
         queue: &Queue,
         (commit, frozen_at): (HandoverStep, Instant),
         started: Instant,
+        memory: usize,
     ) -> Result<bool, StepError> {
         let member = self.sole_member(queue).ok_or(StepError::Stopped)?;
         tracing::debug!(queue = %queue.name, vhost = %queue.vhost, frozen_for = ?frozen_at.elapsed(), "conversion prepared");
@@ -123,7 +136,7 @@ impl Replicas {
         let in_log = member.custody_after(commit).await?;
 
         let (took, paused) = (started.elapsed(), frozen_at.elapsed());
-        tracing::info!(queue = %queue.name, vhost = %queue.vhost, mirrored = in_log, ?took, ?paused, "queue converted");
+        tracing::info!(queue = %queue.name, vhost = %queue.vhost, mirrored = in_log, ?took, ?paused, memory, "queue converted");
         warren_raft::failpoint!("handover.committed", Err(StepError::Stopped));
         Ok(in_log)
     }
@@ -199,13 +212,14 @@ impl Replicas {
 /// Step 2. `check` fails if the copy is to be given up.
 async fn catch_up(
     copier: &mut Copier<'_>,
+    memory: &mut Reservation<'_>,
     percent: &AtomicU8,
     check: impl Fn() -> Result<(), StepError>,
 ) -> Result<(), StepError> {
     let (mut before, mut throttle, mut copied) = (u64::MAX, Duration::ZERO, 0);
     loop {
         copier.sync().await?;
-        copier.scan().await?;
+        copier.scan(memory).await?;
         let (chunks, total) = (copier.chunks_left(), copied + copier.backlog.messages());
         if chunks > before - before / 4 {
             throttle = (throttle * 2).clamp(THROTTLE.0, THROTTLE.1);
@@ -217,7 +231,7 @@ async fn catch_up(
             check()?;
             if throttle.is_zero() {
                 copier.copy_chunk().await?;
-            } else if copy_frozen(copier, throttle).await? {
+            } else if copy_frozen(copier, memory, throttle).await? {
                 return Ok(());
             }
             percent.fetch_max(((total - copier.backlog.messages()) * 99 / total) as u8, Ordering::Relaxed);
@@ -227,7 +241,7 @@ async fn catch_up(
 }
 
 /// Copies for a time while the queue is frozen. Returns true, and leaves it so, if that has caught up.
-async fn copy_frozen(copier: &mut Copier<'_>, time: Duration) -> Result<bool, StepError> {
+async fn copy_frozen(copier: &mut Copier<'_>, memory: &mut Reservation<'_>, time: Duration) -> Result<bool, StepError> {
     let until = Instant::now() + time;
     copier.freeze().await?;
     while copier.chunks_left() > 0 && Instant::now() < until {
@@ -235,7 +249,7 @@ async fn copy_frozen(copier: &mut Copier<'_>, time: Duration) -> Result<bool, St
     }
     // What is left of the time goes to what has come since the scan. Whatever remains of that is the next round's.
     if copier.chunks_left() == 0 {
-        copier.scan().await?;
+        copier.scan(memory).await?;
         while copier.chunks_left() > 0 && Instant::now() < until {
             copier.copy_chunk().await?;
         }

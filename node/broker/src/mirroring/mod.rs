@@ -7,6 +7,7 @@
 mod copy;
 mod handover;
 mod member;
+mod memory;
 mod plan;
 mod to_quorum;
 
@@ -83,6 +84,8 @@ enum StepError {
     Superseded,
     #[error("the node has a memory or disk alarm")]
     Alarm,
+    #[error("the queue has outgrown the memory that other conversions leave")]
+    Memory,
     #[error("the queue's dead letters are not being confirmed by their targets")]
     DeadLetters,
 }
@@ -174,6 +177,11 @@ impl Replicas {
     }
 
     async fn take_step(&self, group: GroupId, step: Step, lost: &[NodeId]) -> Result<(), StepError> {
+        // This can take long, so it comes before the check that the step is still due.
+        let memory = match (&step, self.metadata.queue_of_group(group)) {
+            (Step::HandOver(direction), Some(queue)) => Some(self.reserve_memory(&queue, *direction).await?),
+            _ => None,
+        };
         // A node that has missed a policy must not take a queue's replicas away.
         if !matches!(step, Step::Wait | Step::Recover) {
             self.metadata.fence(FENCE_TIMEOUT).await?;
@@ -186,7 +194,7 @@ impl Replicas {
         match step {
             Step::Wait => tokio::time::sleep(CATCH_UP_POLL).await,
             Step::Recover => self.conclude_handover(group, None).await?,
-            Step::HandOver(direction) => self.hand_over(&queue, direction).await?,
+            Step::HandOver(direction) => self.hand_over(&queue, direction, memory.ok_or(StepError::Stopped)?).await?,
             Step::Add(node) => self.add_member(&target, &node, Part::Promotable).await?,
             Step::Remove(member) => self.remove_member(&target, member).await?,
             Step::BecomeQuorum => self.become_quorum(&queue).await?,

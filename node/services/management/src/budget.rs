@@ -49,6 +49,7 @@ pub async fn usage(broker: &Broker) -> BTreeMap<&'static str, Usage> {
         ("dead_letters", budget.dead_letters.used(), budget.dead_letters.limit()),
         ("forwarding", budget.forwarding.used(), budget.forwarding.limit()),
         ("unacknowledged", budget.unacknowledged.used(), budget.unacknowledged.limit()),
+        ("conversions", budget.conversions.used(), budget.conversions.limit()),
         ("peer_lanes", waiting, budget.peer_lanes()),
     ];
     let bursts = bursts.map(|(name, used, limit)| (name, Usage { used: used as u64, limit: limit as u64 }));

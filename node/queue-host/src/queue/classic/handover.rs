@@ -2,7 +2,7 @@
 
 use warren_classic_store::{Store, StoreError};
 use warren_proto::ids::GroupId;
-use warren_queues::classic::Machine;
+use warren_queues::classic::{Machine, Overview};
 use warren_queues::handover::{Backlog, Copies, NotCopied};
 use warren_queues::{RecentPurges, quorum};
 
@@ -14,6 +14,11 @@ impl ClassicHost {
     /// Holds the content of the messages.
     pub fn store(&self) -> &Store {
         &self.cx.store
+    }
+
+    /// A running queue's counts.
+    pub fn overview(&self, group: GroupId) -> Option<Overview> {
+        Some(self.get(group)?.state.lock().machine.overview())
     }
 
     /// A running queue's messages from a position on. Takes time for each message of the queue.

@@ -1,0 +1,98 @@
+//! Estimates what a handover takes of the node's memory, and reserves that in the account `conversions`.
+//!
+//! The copies themselves pass through the caches of the log and of the classic store, which have their own accounts.
+
+use std::time::Duration;
+
+use warren_metastore::records::{Handover, Queue};
+use warren_proto::ids::GroupId;
+use warren_queue_host::queue::classic::ClassicHost;
+use warren_queue_host::queue::group::QuorumMachine;
+use warren_queue_host::reservations::Reservation;
+
+use super::StepError;
+use super::member::SoleMember;
+use crate::operations::members::Replicas;
+
+/// A chunk as it is read, encoded and written, with the records of its messages.
+const BUFFER_BYTES: u64 = 3 << 20;
+/// A message above the size of a chunk is in memory in each of those forms.
+const COPIES_OF_LARGEST: u64 = 3;
+/// For each message that is copied. The most is taken while the successor is built: up to 24 for the place of the copy,
+/// 8 in the member that holds the copies, and up to 14 in the successor. The encoded state takes the place of the first.
+const BYTES_PER_COPY: u64 = 48;
+/// More for a message that is unacknowledged or was requeued, since neither machine packs all of those.
+const BYTES_PER_DELIVERED: u64 = 200;
+/// The classic store's index has a record of about 100 bytes for each 4 KiB at most, and for each message at most.
+const STORE_RECORD: (u64, u64) = (100, 4096);
+/// How often a conversion that waits for memory checks that it is still wanted.
+const WAIT_POLL: Duration = Duration::from_millis(250);
+
+/// What the memory of a handover depends on.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Extent {
+    /// Messages to copy. A copy counts to the end, even if its message leaves the queue.
+    pub messages: u64,
+    /// Messages that are unacknowledged or were requeued.
+    pub delivered: u64,
+    /// Bytes of all messages.
+    pub bytes: u64,
+    /// Bytes of the largest.
+    pub largest: u64,
+}
+
+impl Extent {
+    /// From the counts of the side that serves. Only a scan finds the largest message, so the average stands for it.
+    pub async fn of_source(
+        direction: Handover,
+        group: GroupId,
+        classic: &ClassicHost,
+        member: Option<SoleMember<'_>>,
+    ) -> Result<Self, StepError> {
+        let (messages, delivered, bytes) = match direction {
+            Handover::ToLog => {
+                let counts = classic.overview(group).ok_or(StepError::Stopped)?;
+                (counts.messages, counts.unacked + counts.ready_returned, counts.bytes)
+            }
+            Handover::ToStore => {
+                let member = member.ok_or(StepError::Stopped)?;
+                let counts = member.inspect(|machine: &QuorumMachine| machine.state().overview()).await?;
+                (counts.messages, counts.unacked + counts.ready_returned, counts.bytes)
+            }
+        };
+        Ok(Extent { messages, delivered, bytes, largest: bytes / messages.max(1) })
+    }
+
+    /// The bytes to reserve.
+    pub fn memory(self, direction: Handover) -> usize {
+        let store_index = match direction {
+            Handover::ToLog => 0,
+            Handover::ToStore => self.messages.min(self.bytes / STORE_RECORD.1) * STORE_RECORD.0,
+        };
+        let indexes = self.messages * BYTES_PER_COPY + self.delivered * BYTES_PER_DELIVERED + store_index;
+        usize::try_from(BUFFER_BYTES + self.largest * COPIES_OF_LARGEST + indexes).unwrap_or(usize::MAX)
+    }
+}
+
+impl Replicas {
+    /// Waits for the memory of a handover, for as long as that is wanted.
+    pub(super) async fn reserve_memory(
+        &self,
+        queue: &Queue,
+        direction: Handover,
+    ) -> Result<Reservation<'_>, StepError> {
+        let extent = Extent::of_source(direction, queue.group, &self.classic, self.sole_member(queue)).await?;
+        let (account, bytes) = (&self.router.sessions().budget().conversions, extent.memory(direction));
+        if let Some(reservation) = account.try_reserve(bytes) {
+            return Ok(reservation);
+        }
+        tracing::info!(queue = %queue.name, vhost = %queue.vhost, bytes, "conversion waits for memory");
+        let mut reserved = std::pin::pin!(account.reserve(bytes));
+        loop {
+            if let Ok(reservation) = tokio::time::timeout(WAIT_POLL, reserved.as_mut()).await {
+                return Ok(reservation);
+            }
+            self.check_wanted(queue.group, direction)?;
+        }
+    }
+}
