@@ -316,6 +316,16 @@ fn finish(mut draft: Draft, problems: &mut Vec<Problem>, warnings: &mut Vec<Prob
     settings.defaults.new_vhosts = draft.new_vhosts.finish(&mut |text| {
         problems.push(Problem::new(Origin::File("configuration".into()), text));
     });
+    if settings.flags.permits.get("classic_queue_mirroring") == Some(&false) {
+        for default in settings.defaults.new_vhosts.operator_policies.iter().filter(|default| default.mirrors()) {
+            let text = format!(
+                "default_policies.operator.{}.classic_queues.ha_* has no effect, since \
+                 deprecated_features.permit.classic_queue_mirroring is false",
+                default.policy().name
+            );
+            warnings.push(Problem::new(Origin::File("configuration".into()), text));
+        }
+    }
     draft.validator.finish(&mut settings, problems);
     settings.shovel.max_message_size = settings.limits.max_message_size as usize;
     problems.extend(draft.outgoing_tls.iter().filter_map(|(client, options)| outgoing_tls::check(client, options)));

@@ -63,6 +63,20 @@ fn limit(text: &str) -> Result<i64, ValueError> {
     number.ok_or_else(|| ValueError::Neither { text: text.to_owned(), first: "a count", second: "-1 for no limit" })
 }
 
+/// A number of replicas, or the names of their nodes with commas between them.
+fn count_or_nodes(text: &str) -> Result<Value, ValueError> {
+    if let Ok(count) = text.parse::<i64>() {
+        return Ok(count.into());
+    }
+    let names: Vec<&str> = text.split(',').map(str::trim).collect();
+    // With brackets or quotes a name would match no node, and the queues would get no replicas.
+    let is_name = |name: &&str| name.contains('@') && !name.contains(['[', ']', '"', '\'', ' ']);
+    if names.iter().all(is_name) {
+        return Ok(names.into());
+    }
+    Err(ValueError::Neither { text: text.to_owned(), first: "a count", second: "node names with commas between them" })
+}
+
 impl NewVhosts {
     /// `default_limits.vhosts.ID.KEY`.
     pub fn limits(&mut self, id: &str, key: &str, text: &str) -> Result<(), ValueError> {
@@ -76,11 +90,12 @@ impl NewVhosts {
         Ok(())
     }
 
-    /// `default_policies.operator.ID.KEY`.
+    /// `default_policies.operator.ID.KEY`, where the keys of mirroring have `classic_queues` in between.
     pub fn policy(&mut self, id: &str, key: &str, text: &str) -> Result<(), ValueError> {
         let setting = match key {
             "vhost_pattern" | "queue_pattern" => Value::from(pattern(text)?),
-            "apply_to" | "overflow" | "delayed_retry_type" => Value::from(text),
+            "apply_to" | "overflow" | "delayed_retry_type" | "ha_mode" | "ha_sync_mode" => Value::from(text),
+            "ha_params" => count_or_nodes(text)?,
             "expires" | "message_ttl" | "delayed_retry_min" | "delayed_retry_max" => {
                 let time = value::milliseconds(text)?.as_millis();
                 Value::from(u64::try_from(time).map_err(ValueError::rejected)?)

@@ -235,7 +235,7 @@ fn what_new_virtual_hosts_get_is_put_together_from_its_lines() {
         default_users.app.password = s3cret
         default_users.app.read = ^orders
         default_users.app.tags = monitoring, management
-        default_policies.operator.old.classic_queues.ha_mode = all
+        default_policies.operator.old.classic_queues.queue_version = 2
     ";
     let found = load_text(text, &[]).unwrap();
     assert_eq!(found.warnings.len(), 1, "{:?}", found.warnings);
@@ -271,6 +271,9 @@ fn what_new_virtual_hosts_get_is_put_together_from_its_lines() {
         ("default_policies.operator.1.expires = soon", "not a duration"),
         ("default_policies.operator.1.expires = 0", "not a valid queue expiry"),
         ("default_policies.operator.1.apply_to = queues", "no policy provided"),
+        ("default_policies.operator.1.classic_queues.ha_mode = exactly", "a positive integer as ha-params"),
+        ("default_policies.operator.1.classic_queues.ha_params = [a@b]", "node names"),
+        ("default_policies.operator.1.classic_queues.ha_sync_mode = manual", "needs ha-mode"),
         ("default_users.app.write = (", "regular expression"),
     ] {
         let problems = load_text(wrong, &[]).unwrap_err();

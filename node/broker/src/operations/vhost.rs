@@ -9,7 +9,7 @@ use super::policy::{LIMITS, MAX_CONNECTIONS, MAX_QUEUES, PolicySpec, SetError, V
 use crate::access;
 pub use crate::config::vhost_defaults::{DefaultLimits, DefaultPolicy, DefaultUser, VhostDefaults};
 use crate::operations::admin::Accounts;
-use warren_cluster::policy::Kind;
+use warren_cluster::policy::{Kind, has_mirroring_keys, mirroring_notes};
 
 impl DefaultPolicy {
     /// An operator policy for the virtual hosts whose names match; the one that `spec` names does not count.
@@ -25,6 +25,11 @@ impl DefaultPolicy {
     /// The policy, without a virtual host.
     pub fn policy(&self) -> &Policy {
         &self.policy
+    }
+
+    /// Whether it has `ha-*` keys.
+    pub fn mirrors(&self) -> bool {
+        has_mirroring_keys(&self.policy.definition)
     }
 }
 
@@ -88,9 +93,26 @@ impl DefaultUser {
 }
 
 impl Accounts {
-    /// Creates a virtual host; see [`VhostDefaults::create`].
+    /// Creates a virtual host; see [`VhostDefaults::create`]. As in an import, `ha-*` keys that would not be honoured are
+    /// left out with a warning.
     pub fn new_vhost(&self, vhost: Vhost) -> Write {
-        self.config.vhost_defaults.create(vhost)
+        let mut defaults = self.config.vhost_defaults.clone();
+        let nodes: Vec<_> = self.metadata.nodes().iter().map(|node| node.id).collect();
+        for default in &mut defaults.operator_policies {
+            if !default.mirrors() || !matches(&default.vhosts, &vhost) {
+                continue;
+            }
+            let Policy { name, definition, .. } = &mut default.policy;
+            if let Err(reason) = crate::mirroring::check_enabled(&self.flags, &self.metadata) {
+                tracing::warn!(policy = %name, vhost = %vhost.name, %reason, "left the ha-* keys out of a default policy");
+                definition.retain(|key, _| !key.starts_with("ha-"));
+            }
+            for note in mirroring_notes(definition, &nodes) {
+                tracing::warn!(policy = %name, vhost = %vhost.name, "{note}");
+            }
+        }
+        defaults.operator_policies.retain(|default| !default.policy.definition.is_empty());
+        defaults.create(vhost)
     }
 }
 

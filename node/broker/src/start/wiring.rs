@@ -50,7 +50,8 @@ impl Boot {
             stats: Arc::clone(&router.stats),
             decoy_user: access::decoy_user(),
         });
-        let accounts = Arc::new(Accounts { config: Arc::clone(&config), metadata: metadata.clone() });
+        let accounts =
+            Arc::new(Accounts { config: Arc::clone(&config), metadata: metadata.clone(), flags: Arc::clone(&flags) });
         let parameters = Arc::new(Parameters {
             config: Arc::clone(&config),
             metadata: metadata.clone(),

@@ -42,6 +42,10 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
             d.new_vhosts.policy(id, key, v)
         },
     ),
+    ("default_policies.operator.*.classic_queues.ha_mode|ha_params|ha_sync_mode", |d, key, v| {
+        let (id, key) = two(key);
+        d.new_vhosts.policy(id, key, v)
+    }),
     ("default_users.*.password|vhost_pattern|configure|write|read|tags", |d, key, v| {
         let (name, key) = two(key);
         d.new_vhosts.user(name, key, v)

@@ -11,6 +11,7 @@ mod vhost;
 
 use std::sync::Arc;
 
+use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::metadata::{Metadata, WriteError};
 use warren_metastore::records;
 use warren_queue_host::error::BrokerError;
@@ -69,4 +70,5 @@ pub enum AdminError {
 pub struct Accounts {
     pub(crate) config: Arc<NodeConfig>,
     pub(crate) metadata: Metadata,
+    pub(crate) flags: Arc<FeatureFlags>,
 }
