@@ -704,7 +704,7 @@ fn transient_queues_are_permitted_with_one_warning_until_they_are_denied() {
         [
             ("amqp_address_v1", permitted, "permitted"),
             ("amqp_filter_set_bug", permitted, "permitted"),
-            ("classic_queue_mirroring", "removed", "denied"),
+            ("classic_queue_mirroring", permitted, "permitted"),
             ("global_qos", permitted, "permitted"),
             ("management_metrics_collection", permitted, "permitted"),
             ("queue_master_locator", permitted, "permitted"),

@@ -109,7 +109,7 @@ async fn run_on_broker(state: &NodeState, command: &str, request: &Request, prog
             value(json!({"alarms": management::cluster::alarms(broker)}))
         }
         "check_if_any_deprecated_features_are_used" => {
-            value(json!({"deprecated_features": broker.feature_flags().used_features()}))
+            value(json!({"deprecated_features": feature_flags::used_features(broker)}))
         }
         "check_virtual_hosts" => checks::virtual_hosts(state),
         "check_if_node_is_quorum_critical" => checks::quorum_critical(broker).await,

@@ -81,9 +81,10 @@ const DEPRECATED: &[(&str, Phase, &str)] = &[
     (features::AMQP_ADDRESS_V1, Phase::PermittedByDefault, "AMQP 1.0 addresses of version 1"),
     ("amqp_filter_set_bug", Phase::PermittedByDefault, "AMQP 1.0 filter sets of streams without descriptors"),
     (
-        "classic_queue_mirroring",
+        features::CLASSIC_QUEUE_MIRRORING,
+        // This keeps the flag enabled, as `khepri_db` and older nodes need it. Listings show what the configuration permits.
         Phase::Removed,
-        "The mirroring protocol of RabbitMQ 3; ha-mode policies use Raft instead",
+        "Policies with ha-mode, which replicate classic queues with Raft",
     ),
     (
         features::GLOBAL_QOS,

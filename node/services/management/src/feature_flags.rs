@@ -2,7 +2,10 @@
 
 use serde::Serialize;
 use warren_broker::Broker;
+use warren_broker::feature_flags::catalogue::features::CLASSIC_QUEUE_MIRRORING;
+use warren_broker::feature_flags::registry::Phase;
 use warren_broker::feature_flags::{EnableError, Skipped, controller};
+use warren_metastore::records::QueueKind;
 
 use crate::{Actor, Code, Error, Result};
 
@@ -85,11 +88,17 @@ pub async fn list(broker: &Broker) -> Vec<FlagInfo> {
 /// All deprecated features.
 pub async fn deprecated(broker: &Broker) -> Vec<DeprecatedInfo> {
     let features = broker.feature_flags().states().await.into_iter().filter_map(|(feature, state)| {
+        let (phase, is_denied) = if feature.name == CLASSIC_QUEUE_MIRRORING {
+            // Its flag is enabled in every cluster, because `khepri_db` depends on it.
+            (Phase::PermittedByDefault, !broker.feature_flags().permits_mirroring())
+        } else {
+            // Enabling a deprecated feature's flag denies the feature.
+            (feature.phase?, state == "enabled")
+        };
         Some(DeprecatedInfo {
             name: feature.name,
-            deprecation_phase: feature.phase?.word(),
-            // Enabling a deprecated feature's flag denies the feature.
-            state: if state == "enabled" { "denied" } else { "permitted" },
+            deprecation_phase: phase.word(),
+            state: if is_denied { "denied" } else { "permitted" },
             provided_by: feature.provided_by,
             desc: feature.desc,
             doc_url: feature.doc_url,
@@ -98,9 +107,23 @@ pub async fn deprecated(broker: &Broker) -> Vec<DeprecatedInfo> {
     features.collect()
 }
 
+/// The names of the deprecated features that are in use.
+pub fn used_features(broker: &Broker) -> Vec<String> {
+    let mut used = broker.feature_flags().used_features();
+    // The flags must not learn of this use: a node does not start while a feature with an enabled flag is used.
+    let view = broker.metadata().projections().load();
+    if view.vhosts().filter_map(|vhost| view.vhost(&vhost.name)).any(|vhost| vhost.policies().mirror())
+        || view.queues().any(|queue| queue.kind == QueueKind::Classic && queue.is_replicated())
+    {
+        used.push(CLASSIC_QUEUE_MIRRORING.to_owned());
+        used.sort();
+    }
+    used
+}
+
 /// The deprecated features that are in use.
 pub async fn deprecated_in_use(broker: &Broker) -> Vec<DeprecatedInfo> {
-    let used = broker.feature_flags().used_features();
+    let used = used_features(broker);
     deprecated(broker).await.into_iter().filter(|feature| used.contains(&feature.name)).collect()
 }
 
