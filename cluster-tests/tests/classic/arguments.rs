@@ -75,3 +75,22 @@ fn a_consumer_that_races_a_full_queue_gets_exactly_what_was_confirmed() {
     wait_for("room for the last message", amqp::REPLY_TIMEOUT, last);
     assert!(consuming.join().unwrap() == confirmed);
 }
+
+#[test]
+fn a_dead_letter_is_in_its_target_once_a_get_has_found_it_gone() {
+    let cluster = Cluster::start(1);
+    let client = Client::of(&cluster[0]);
+    let to_dead = [("x-dead-letter-exchange", text("")), ("x-dead-letter-routing-key", text("dead"))];
+    client.declare("dead", &[]);
+    client.declare("q", &to_dead);
+    client.publish(("", "q"), 0..201, 4, TRANSIENT);
+    let (mut delivery, mut late) = (client.get("q"), 0);
+    for rejected in 1..=200 {
+        let reject = lapin::options::BasicRejectOptions { requeue: false };
+        client.runtime.block_on(delivery.acker.reject(reject)).unwrap();
+        delivery = client.get("q");
+        late += u32::from(client.ready("dead") < rejected);
+    }
+    // The wait has a time limit, which a busy machine can exceed.
+    assert!(late <= 2, "{late} dead letters were late");
+}

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::oneshot;
 use warren_classic_store::{Reader, StoreError};
 use warren_env::time::Instant;
-use warren_proto::ids::Reference;
+use warren_proto::ids::{Reference, SessionRef};
 use warren_queues::classic::{Assigned, Machine};
 use warren_queues::{ConsumerId, ConsumerRef, Deliver};
 
@@ -21,6 +22,21 @@ const DEAD_LETTER_BYTES: usize = 1 << 20;
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 /// Pause after a failed read: the session asks again at once.
 const READ_BACKOFF: Duration = Duration::from_millis(500);
+/// How long after the start of a [`Handoff`] replies wait for it. A slow target must not slow down the source's clients.
+const HANDOFF_WAIT: Duration = Duration::from_millis(100);
+
+/// A time during which dead letters have left the queue, and are not yet sent to their targets.
+pub(super) struct Handoff {
+    deadline: Instant,
+    /// Dropping them releases the replies that wait.
+    replies: Vec<oneshot::Sender<()>>,
+}
+
+impl Handoff {
+    pub fn new() -> Self {
+        Handoff { deadline: Instant::now() + HANDOFF_WAIT, replies: Vec::new() }
+    }
+}
 
 /// Attaches content to messages where that is cheap, and otherwise says where it is.
 pub(super) struct Bodies<'a> {
@@ -68,6 +84,25 @@ impl ClassicQueue {
         let held = machine.held(&consumer, from_msg_id).take_while(|message| room.take(message.entry.size()));
         let messages = held.map(|message| bodies.delivery(message)).collect();
         self.send(id.session, QueueEvent::Deliver { tag: id.tag, key, messages, again: true });
+    }
+
+    /// Sends a reply once earlier dead letters are sent. RabbitMQ's queues publish those themselves, so a client that has
+    /// seen a message gone from its queue expects to find it in the target.
+    pub(super) fn send_behind_dead_letters(
+        self: &Arc<Self>,
+        state: &mut State,
+        session: SessionRef,
+        event: QueueEvent,
+    ) {
+        let Some(handoff) = state.handoff.as_mut().filter(|handoff| Instant::now() < handoff.deadline) else {
+            return self.send(session, event);
+        };
+        let (queue, deadline, (release, released)) = (Arc::clone(self), handoff.deadline, oneshot::channel());
+        handoff.replies.push(release);
+        self.cx.runtime.spawn(async move {
+            let _ = tokio::time::timeout_at(deadline, released).await;
+            queue.send(session, event);
+        });
     }
 
     /// Hands the next dead letters to the outlet, unless it is busy. They stay in the store until their targets reply.

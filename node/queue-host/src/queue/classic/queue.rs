@@ -15,6 +15,7 @@ use warren_queues::classic::{Event, Events, Machine};
 use warren_queues::{MsgIds, RecentPurges};
 
 use super::context::Context;
+use super::deliveries::Handoff;
 use crate::dead_letter::Outlet;
 use crate::queue::protocol::{NO_TERM, QueueEvent, ToSession};
 
@@ -48,6 +49,8 @@ pub(super) struct State {
     pub dead_lettering: BTreeMap<u64, u32>,
     /// The outlet has not read all of them yet.
     pub outlet_busy: bool,
+    /// Set for as long as the outlet stays busy.
+    pub handoff: Option<Handoff>,
     /// When dead letters first met the node's shutdown.
     pub stopping_since: Option<Instant>,
     /// Messages that were dropped ahead of the deletion of its record.
@@ -153,6 +156,7 @@ impl ClassicQueue {
         }
         self.remove_content(state);
         self.dead_letter(state);
+        state.handoff = state.outlet_busy.then(|| state.handoff.take().unwrap_or_else(Handoff::new));
         self.arm_timer(state, now_ms);
     }
 

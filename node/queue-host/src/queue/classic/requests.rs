@@ -88,6 +88,9 @@ impl ClassicQueue {
             | Response::OutOfSequence { .. }
             | Response::UnknownEnqueuer => QueueReply::Unsupported,
         };
+        if matches!(reply, QueueReply::Got { .. } | QueueReply::Empty) {
+            return self.send_behind_dead_letters(state, session, QueueEvent::Replied { correlation, reply });
+        }
         self.send(session, QueueEvent::Replied { correlation, reply });
     }
 }
