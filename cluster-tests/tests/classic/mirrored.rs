@@ -28,8 +28,98 @@ fn a_default_celery_worker_loses_no_task_with_the_leader_of_its_queue() {
 
 #[test]
 fn denied_mirroring_is_refused_in_policies_and_dropped_from_imports() {
-    let (cluster, claim) = start(1, "deprecated_features.permit.classic_queue_mirroring = false");
+    let lines = "deprecated_features.permit.classic_queue_mirroring = false
+        default_policies.operator.ha.vhost_pattern = ^/$
+        default_policies.operator.ha.max_length = 9
+        default_policies.operator.ha.classic_queues.ha_mode = all";
+    let (cluster, claim) = start(1, lines);
     pass_package(&cluster, &claim, &[0], "mirrored", "denied");
+    assert_eq!(feature(&cluster[0]), ("denied".to_owned(), false));
+    let policies = cluster[0].ctl_ok(&["list_operator_policies"]);
+    assert!(policies.contains("max-length") && !policies.contains("ha-mode"), "{policies}");
+    assert!(cluster[0].log().contains("default_policies.operator.ha.classic_queues.ha_* has no effect"));
+}
+
+/// The state of the deprecated feature, and whether it is in use.
+fn feature(node: &Node) -> (String, bool) {
+    let find = |command: &[&str]| {
+        node.ctl_rows(command).unwrap().into_iter().find(|row| row["name"] == "classic_queue_mirroring")
+    };
+    let (row, is_used) =
+        (find(&["list_deprecated_features"]).unwrap(), find(&["list_deprecated_features", "--used"]).is_some());
+    assert_eq!(row["deprecation_phase"], "permitted_by_default");
+    assert_eq!(node.ctl(&["check_if_any_deprecated_features_are_used"]).status.success(), !is_used);
+    (row["state"].as_str().unwrap().to_owned(), is_used)
+}
+
+#[test]
+fn the_deprecated_feature_is_in_use_while_queues_are_mirrored() {
+    let mut cluster = Setup::new().start(1);
+    Client::of(&cluster[0]).declare("q", &[]);
+    assert_eq!(feature(&cluster[0]), ("permitted".to_owned(), false));
+    cluster[0].ctl_ok(&MIRROR_ALL);
+    await_converted(&cluster[0], true);
+    cluster[0].stop(Stop::Kill);
+    cluster.restart(0);
+    assert_eq!(feature(&cluster[0]), ("permitted".to_owned(), true));
+    cluster[0].ctl_ok(&["clear_policy", "ha"]);
+    await_converted(&cluster[0], false);
+    assert_eq!(feature(&cluster[0]), ("permitted".to_owned(), false));
+}
+
+#[test]
+fn default_operator_policies_mirror_the_queues_of_new_vhosts() {
+    let lines = "default_policies.operator.count.vhost_pattern = ^/$
+        default_policies.operator.count.classic_queues.ha_mode = exactly
+        default_policies.operator.count.classic_queues.ha_params = 3
+        default_policies.operator.count.classic_queues.ha_sync_mode = automatic
+        default_policies.operator.named.vhost_pattern = ^shop$
+        default_policies.operator.named.classic_queues.ha_mode = nodes
+        default_policies.operator.named.classic_queues.ha_params = w1@localhost, w3@localhost";
+    let cluster = Setup::new().line(lines).start(3);
+    Client::of(&cluster[0]).declare("q", &[]);
+    wait_for("three replicas", SOON, || (cluster[0].ctl_rows(&["quorum_status", "q"])?.len() == 3).then_some(()));
+    assert!(cluster[0].ctl_ok(&["list_operator_policies"]).contains(r#""ha-sync-mode":"automatic""#));
+    cluster[0].ctl_ok(&["add_vhost", "shop"]);
+    let policies = cluster[0].ctl_ok(&["list_operator_policies", "-p", "shop"]);
+    assert!(policies.contains(r#""ha-params":["w1@localhost","w3@localhost"]"#), "{policies}");
+}
+
+#[test]
+fn conversions_take_turns_within_their_memory_and_give_it_back() {
+    // The account has 16 MiB, and a conversion needs three times its largest message. So no two fit, and "huge" never does.
+    let cluster = Setup::new().tested().line("vm_memory_high_watermark.absolute = 128MiB").start(1);
+    let (node, client) = (&cluster[0], Client::of(&cluster[0]));
+    // The account keeps its size, and no alarm interferes.
+    node.ctl_ok(&["set_vm_memory_high_watermark", "0.9"]);
+    let queues = [("a", 2 << 20), ("b", 2 << 20), ("huge", 5 << 20)];
+    for (queue, size) in queues {
+        client.declare(queue, &[]);
+        client.publish(("", queue), 0..4, size, PERSISTENT);
+    }
+    let logged = |line: &str| node.log().matches(line).count();
+    let await_release = |conversions: usize| {
+        wait_for("the conversions", SOON, || (logged("queue converted") == conversions).then_some(()));
+        wait_for("an empty account", SOON, || {
+            let memory: Value =
+                serde_json::from_str(&node.ctl_ok(&["memory_breakdown", "--formatter", "json"])).ok()?;
+            (memory["budget"]["conversions"] == json!({"used": 0, "limit": 16 << 20})).then_some(())
+        });
+    };
+
+    runtime().block_on(set_failpoint(node, "handover.prepared", "1*return"));
+    node.ctl_ok(&MIRROR_ALL);
+    await_release(3);
+    let waits = logged("conversion waits for memory");
+    assert!(waits >= 2 && logged("failed to convert queue") >= 1, "{}", node.log());
+
+    node.ctl_ok(&["clear_policy", "ha"]);
+    await_release(6);
+    assert!(logged("conversion waits for memory") >= waits + 2, "{}", node.log());
+
+    node.ctl_ok(&["convert", "huge", "--to", "quorum"]);
+    await_release(7);
+    queues.into_iter().for_each(|(queue, _)| client.expect(queue, 0..4));
 }
 
 fn await_converted(node: &Node, mirrored: bool) {
