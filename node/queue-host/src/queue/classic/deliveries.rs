@@ -33,7 +33,7 @@ pub(super) struct Handoff {
 }
 
 impl Handoff {
-    pub fn new() -> Self {
+    fn new() -> Self {
         Handoff { deadline: Instant::now() + HANDOFF_WAIT, replies: Vec::new() }
     }
 }
@@ -94,6 +94,8 @@ impl ClassicQueue {
         session: SessionRef,
         event: QueueEvent,
     ) {
+        // The request itself may have expired some.
+        self.dead_letter(state);
         let Some(handoff) = state.handoff.as_mut().filter(|handoff| Instant::now() < handoff.deadline) else {
             return self.send(session, event);
         };
@@ -107,6 +109,11 @@ impl ClassicQueue {
 
     /// Hands the next dead letters to the outlet, unless it is busy. They stay in the store until their targets reply.
     pub(super) fn dead_letter(self: &Arc<Self>, state: &mut State) {
+        self.feed_outlet(state);
+        state.handoff = state.outlet_busy.then(|| state.handoff.take().unwrap_or_else(Handoff::new));
+    }
+
+    fn feed_outlet(self: &Arc<Self>, state: &mut State) {
         while state.machine.dead_letters().0 > 0 && !state.outlet_busy {
             if self.cx.dead_letters.is_stopping()
                 && state.stopping_since.get_or_insert_with(Instant::now).elapsed() > SHUTDOWN_GRACE

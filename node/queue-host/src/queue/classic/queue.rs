@@ -156,7 +156,6 @@ impl ClassicQueue {
         }
         self.remove_content(state);
         self.dead_letter(state);
-        state.handoff = state.outlet_busy.then(|| state.handoff.take().unwrap_or_else(Handoff::new));
         self.arm_timer(state, now_ms);
     }
 
