@@ -341,8 +341,8 @@ impl Backlog {
     }
 
     async fn read(&mut self, first: ToSession) -> Option<ToSession> {
-        self.waits.begin(&first);
         let read = ReadAhead::new(first, self.messages.iter().map(Outgoing::event));
+        self.waits.begin(&read);
         let Loaded { first, later } = read.start(Arc::clone(&self.entries), READ_AHEAD_BYTES).await.ok()?;
         for (place, messages) in later {
             if let Some(Outgoing::Session(to)) = self.messages.get_mut(place) {

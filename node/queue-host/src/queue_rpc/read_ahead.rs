@@ -39,6 +39,10 @@ impl ReadAhead {
         ReadAhead(Loaded { first, later })
     }
 
+    pub fn first(&self) -> &ToSession {
+        &self.0.first
+    }
+
     /// Whether there are later events to read.
     pub fn has_later(&self) -> bool {
         !self.0.later.is_empty()

@@ -306,10 +306,10 @@ impl EventReceiver {
         if self.waits.is_none() {
             self.waits = self.inbox.lock().pacing.clone().map(|pacing| Box::new(ReadWaits::new(pacing)));
         }
-        if !self.deliveries_paused {
-            self.waits.iter_mut().for_each(|waits| waits.begin(&first));
-        }
         let read = ReadAhead::new(first, self.deferred.iter().chain(&self.ahead).map(SessionEvent::of_queue));
+        if !self.deliveries_paused {
+            self.waits.iter_mut().for_each(|waits| waits.begin(&read));
+        }
         let mut reserved = 0;
         if read.has_later() {
             let mut inbox = self.inbox.lock();

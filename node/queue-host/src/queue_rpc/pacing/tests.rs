@@ -7,7 +7,7 @@ use warren_proto::ids::{Reference, SessionRef};
 
 use super::*;
 use crate::queue_rpc::protocol::{Body, BodySource, Delivery};
-use crate::queue_rpc::read_ahead::READ_AHEAD_BYTES;
+use crate::queue_rpc::read_ahead::{READ_AHEAD_BYTES, ReadAhead};
 use crate::queue_rpc::registry::{EventReceiver, NoLog, SessionEvent, Sessions};
 
 const QUEUE: GroupId = GroupId(7);
@@ -28,6 +28,12 @@ impl BodySource for Zeros {
             }
         }
     }
+}
+
+fn stored(msg_id: u64, size: usize) -> QueueEvent {
+    let body = Body::InStore(Arc::new(Zeros), size as u64);
+    let messages = vec![Delivery { msg_id, acquired_count: 0, delivery_count: 0, body }];
+    QueueEvent::Deliver { tag: Bytes::new(), key: Reference(1), messages, again: false }
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -82,10 +88,7 @@ impl Fixture {
     }
 
     fn assign(&self, msg_id: u64, size: usize) {
-        let body = Body::InStore(Arc::new(Zeros), size as u64);
-        let messages = vec![Delivery { msg_id, acquired_count: 0, delivery_count: 0, body }];
-        let event = QueueEvent::Deliver { tag: Bytes::new(), key: Reference(1), messages, again: false };
-        self.sessions.dispatch(self.event(QUEUE, event));
+        self.sessions.dispatch(self.event(QUEUE, stored(msg_id, size)));
     }
 
     async fn consume(&mut self, count: usize) {
@@ -178,6 +181,20 @@ async fn a_follower_reports_a_consumer_that_mostly_waits_for_reads_and_not_a_slo
         }
         assert_eq!(f.sent(), Vec::from_iter(is_reported.then_some(Sent::Report(LEADER, QUEUE))));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_consumer_is_not_reported_for_the_reads_of_others_on_its_link() {
+    let mut f = Fixture::new(&[]).await;
+    let mut waits = ReadWaits::new(Arc::clone(&f.sessions.pacing));
+    let [slow, behind, fast] = [1, 2, 3].map(GroupId);
+    for (group, later_events, read_ms) in [(slow, 0, 1), (behind, 1, 1), (fast, 0, 60)] {
+        let later = f.event(group, stored(1, 1));
+        waits.begin(&ReadAhead::new(f.event(group, stored(0, 1)), std::iter::repeat_n(Some(&later), later_events)));
+        sleep(Duration::from_millis(read_ms)).await;
+    }
+    waits.end();
+    assert_eq!(f.sent(), [behind, fast].map(|group| Sent::Report(LEADER, group)));
 }
 
 #[tokio::test(start_paused = true)]

@@ -12,6 +12,7 @@ use warren_queues::Depth;
 
 use super::{Pacing, has_backlog};
 use crate::queue_rpc::protocol::ToSession;
+use crate::queue_rpc::read_ahead::ReadAhead;
 
 /// Waits are added up for at least this long.
 pub(super) const WINDOW: Duration = Duration::from_millis(50);
@@ -33,11 +34,22 @@ impl Window {
         Window { since: now, waited: Duration::ZERO }
     }
 
-    /// Adds a wait that has just ended. If that closes the window, returns whether much of it was spent waiting.
-    fn add(&mut self, wait: Duration, now: Instant) -> Option<bool> {
+    /// Adds a wait that has just ended, which may close the window and open the next.
+    fn add(&mut self, wait: Duration, now: Instant) -> Option<Closed> {
         self.waited += wait;
-        let elapsed = now.duration_since(self.since);
-        (elapsed >= WINDOW).then(|| std::mem::replace(self, Window::new(now)).waited * PARTS >= elapsed)
+        let length = now.duration_since(self.since);
+        (length >= WINDOW).then(|| Closed { length, waited: std::mem::replace(self, Window::new(now)).waited })
+    }
+}
+
+struct Closed {
+    length: Duration,
+    waited: Duration,
+}
+
+impl Closed {
+    fn is_much(&self, wait: Duration) -> bool {
+        wait * PARTS >= self.length
     }
 }
 
@@ -46,43 +58,55 @@ impl Window {
 pub(in crate::queue_rpc) struct ReadWaits {
     pacing: Arc<Pacing>,
     window: Window,
-    waiting_since: Option<Instant>,
-    /// Those that were read in this window, with their leaders.
-    queues: Vec<(NodeId, GroupId)>,
+    /// The queue that is being read, and since when.
+    current: Option<(Read, Instant)>,
+    /// Those that were read in this window.
+    queues: Vec<Read>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Read {
+    leader: NodeId,
+    group: GroupId,
+    waited: Duration,
+    /// Its consumer's credit was ahead of the reads. A slow consumer frees its credit for one event at a time.
+    is_behind: bool,
 }
 
 impl ReadWaits {
     pub fn new(pacing: Arc<Pacing>) -> Self {
-        ReadWaits { pacing, window: Window::new(Instant::now()), waiting_since: None, queues: Vec::new() }
+        ReadWaits { pacing, window: Window::new(Instant::now()), current: None, queues: Vec::new() }
     }
 
     /// A read begins. The wait goes on while what was read is handed over, until [`end`](Self::end).
-    pub fn begin(&mut self, to: &ToSession) {
-        let now = Instant::now();
-        if let Some(since) = self.waiting_since.replace(now) {
-            self.add(since, now);
-        }
-        if !self.queues.contains(&(to.leader, to.group)) {
-            self.queues.push((to.leader, to.group));
-        }
+    pub fn begin(&mut self, read: &ReadAhead) {
+        self.end();
+        let ToSession { leader, group, .. } = *read.first();
+        self.current =
+            Some((Read { leader, group, waited: Duration::ZERO, is_behind: read.has_later() }, Instant::now()));
     }
 
     pub fn is_waiting(&self) -> bool {
-        self.waiting_since.is_some()
+        self.current.is_some()
     }
 
     /// No delivery is left, or the receiver takes no more.
     pub fn end(&mut self) {
-        if let Some(since) = self.waiting_since.take() {
-            self.add(since, Instant::now());
+        let Some((read, since)) = self.current.take() else { return };
+        let now = Instant::now();
+        let waited = now.duration_since(since);
+        match self.queues.iter_mut().find(|known| known.group == read.group) {
+            Some(known) => {
+                *known = Read { waited: known.waited + waited, is_behind: known.is_behind || read.is_behind, ..read }
+            }
+            None => self.queues.push(Read { waited, ..read }),
         }
-    }
-
-    fn add(&mut self, since: Instant, now: Instant) {
-        match self.window.add(now.duration_since(since), now) {
-            Some(true) => self.queues.drain(..).for_each(|(leader, group)| self.pacing.report(leader, group)),
-            Some(false) => self.queues.clear(),
-            None => {}
+        let Some(closed) = self.window.add(waited, now) else { return };
+        // Other queues' reads count only for a consumer that is behind, or a slow one would be reported beside a fast one.
+        for read in self.queues.drain(..) {
+            if closed.is_much(if read.is_behind { closed.waited } else { read.waited }) {
+                self.pacing.report(read.leader, read.group);
+            }
         }
     }
 }
@@ -118,6 +142,7 @@ impl AckWaits {
         // Consumers work on meanwhile with the rest of their credit.
         let (now, share) = (Instant::now(), acks.count.min(depth.held) as f64 / depth.held as f64);
         let wait = now.duration_since(acks.since).mul_f64(share);
-        self.window.get_or_insert_with(|| Window::new(acks.since)).add(wait, now) == Some(true)
+        let closed = self.window.get_or_insert_with(|| Window::new(acks.since)).add(wait, now);
+        closed.is_some_and(|closed| closed.is_much(closed.waited))
     }
 }
