@@ -288,7 +288,8 @@ impl NodeRemoval {
         for (node, groups) in
             questions.into_iter().filter(|(node, _)| has_left(&self.metadata, &self.queue_transport, *node))
         {
-            tracing::info!(%node, queues = groups.len(), "closing sessions of a removed node");
+            let name = self.queue_transport.name_of(node);
+            tracing::info!(node = %name, queues = groups.len(), "closing sessions of a removed node");
             for group in groups {
                 // A member that is busy asks again.
                 let _ = self.queues.send(group, GroupRequest::NodesLeft(vec![node]).into());

@@ -129,7 +129,7 @@ impl Maintenance {
             match host.transfer_leadership(GroupId::METADATA, Some(node), TRANSFER_TIME).await {
                 Ok(()) => return,
                 Err(error) => {
-                    tracing::warn!(%node, %error, "metadata leadership transfer failed")
+                    tracing::warn!(node = %self.queue_transport.name_of(node), %error, "metadata leadership transfer failed")
                 }
             }
         }
@@ -147,7 +147,8 @@ impl Maintenance {
             match self.queues.transfer_leadership(target.group, to, TRANSFER_TIME).await {
                 Ok(()) => return true,
                 Err(error) => {
-                    tracing::warn!(queue = %target.name, vhost = %target.vhost, node = %member.node, %error, "queue leadership transfer failed");
+                    let node = self.queue_transport.name_of(member.node);
+                    tracing::warn!(queue = %target.name, vhost = %target.vhost, %node, %error, "queue leadership transfer failed");
                 }
             }
         }

@@ -102,6 +102,11 @@ impl QueueTransport {
         node == self.me || self.transport.is_up(node)
     }
 
+    /// A peer's name for a log line.
+    pub fn name_of(&self, node: NodeId) -> String {
+        self.transport.name_of(node)
+    }
+
     /// Whether so much waits for a peer that deliveries to it should leave their bodies in the log.
     pub fn is_crowded(&self, node: NodeId) -> bool {
         node != self.me
@@ -165,7 +170,7 @@ impl QueueTransport {
         let frame = match peer::BrokerFrame::decode(frame) {
             Ok(frame) => frame,
             Err(error) => {
-                tracing::warn!(%from, %error, "dropped undecodable frame");
+                tracing::warn!(from = %self.name_of(from), %error, "dropped undecodable frame");
                 return;
             }
         };
@@ -205,7 +210,7 @@ impl QueueTransport {
                 None => Ok(()),
             };
             if let Err(error) = result {
-                tracing::warn!(%from, %error, "dropped undecodable message");
+                tracing::warn!(from = %self.name_of(from), %error, "dropped undecodable message");
             }
         }
     }

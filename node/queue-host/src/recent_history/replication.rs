@@ -138,7 +138,7 @@ impl RecentHistory {
         let push = |peer: NodeId| async move {
             let since = self.replication.pushed.lock().get(&peer).copied();
             if !matches!(tokio::time::timeout(CALL_TIMEOUT, self.push_to(peer, since)).await, Ok(Ok(_))) {
-                tracing::warn!(%peer, "failed to hand over recent history");
+                tracing::warn!(peer = %self.transport.name_of(peer), "failed to hand over recent history");
             }
         };
         join_all(self.running_peers().into_iter().map(push)).await;
@@ -184,6 +184,7 @@ impl RecentHistory {
         let request = &Bytes::from(Fetch { key: key.clone(), known }.encode_to_vec());
         let ask = |peer| async move {
             if let Err(error) = self.fetch_from(peer, request.clone()).await {
+                let peer = self.transport.name_of(peer);
                 tracing::warn!(%peer, vhost = key.vhost, exchange = key.name, %error, "failed to fetch recent history");
             }
         };

@@ -347,6 +347,7 @@ impl Peer for PeerService {
         };
         if lane == Lane::Control {
             info!(peer = %peer.name, remote = %connection.remote(), "peer connected");
+            self.inner.names.lock().insert(peer.node, peer.name.clone());
             self.inner.control_opened(peer.node, Life { incarnation: peer.incarnation, start: peer.start });
         }
         *inlet.addresses.lock() = connection.local.zip(connection.remote);

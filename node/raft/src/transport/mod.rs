@@ -199,6 +199,8 @@ pub(crate) struct Inner {
     /// Nodes that were forgotten: their lanes are refused until they are peers again.
     removed: RwLock<HashSet<NodeId>>,
     inlets: Mutex<HashMap<(NodeId, Lane), Arc<Inlet>>>,
+    /// What peers called themselves when they last connected. A booting node hears from them before it has read its members.
+    names: Mutex<HashMap<NodeId, String>>,
     detectors: Mutex<BTreeMap<NodeId, Arc<Mutex<Detector>>>>,
     handlers: RwLock<[Option<FrameHandler>; 4]>,
     /// Bytes that may wait in the lanes of all peers together.
@@ -264,6 +266,7 @@ impl Transport {
             remotes: RwLock::default(),
             removed: RwLock::default(),
             inlets: Mutex::default(),
+            names: Mutex::default(),
             detectors: Mutex::default(),
             handlers: RwLock::new([const { None }; 4]),
             waiting_limit: AtomicUsize::new(usize::MAX),
@@ -340,6 +343,11 @@ impl Transport {
     /// The peers that are set: id, name, address.
     pub fn peers(&self) -> Vec<(NodeId, String, String)> {
         self.inner.remotes.read().values().map(|l| (l.node, l.name.clone(), l.address.clone())).collect()
+    }
+
+    /// A peer's name for a log line, or its id if it has never connected.
+    pub fn name_of(&self, node: NodeId) -> String {
+        self.inner.name_of(node)
     }
 
     /// Bytes that wait for each peer on each lane, in the order of [`Lane::ALL`].
@@ -537,8 +545,12 @@ impl Inner {
         let _ = self.events.send(event);
     }
 
+    fn name_of(&self, node: NodeId) -> String {
+        self.names.lock().get(&node).cloned().unwrap_or_else(|| node.to_string())
+    }
+
     fn changed(&self, node: NodeId, change: Change) {
-        let name = self.remotes.read().get(&node).map(|l| l.name.clone()).unwrap_or_default();
+        let name = self.name_of(node);
         match change {
             Change::Up(incarnation) => {
                 info!(peer = %name, node = node.0, incarnation, "peer is up");

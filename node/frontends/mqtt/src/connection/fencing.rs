@@ -33,6 +33,7 @@ impl Connection {
         let record = |node: &_| {
             let write = MqttTakeover::new(*node, &self.caller.vhost, &self.client_id).put(&tree, self.claim.epoch());
             if write.is_none() && self.mqtt.warnings.takeover_limit.is_due() {
+                let node = self.mqtt.broker.transport().name_of(*node);
                 tracing::warn!(%node, "too many MQTT takeovers for an unreachable node; not recording more");
             }
             write
