@@ -139,6 +139,8 @@ pub struct QueueClient {
     /// When a silence last led to an early resend.
     resent_early: Option<Instant>,
     retry_at: Option<Instant>,
+    /// Retries that a node without a leader has caused since the queue last took a publish.
+    vain_retries: u8,
     /// Rotates over members while nobody knows the leader.
     next_member: usize,
     /// The only node that has the queue has been away for a while.
@@ -186,6 +188,7 @@ impl QueueClient {
             heard: now,
             resent_early: None,
             retry_at: None,
+            vain_retries: 0,
             next_member: 0,
             away: false,
             waits_for_leader: false,
@@ -569,6 +572,7 @@ impl QueueClient {
                     // Known already: a late word of whoever led then says nothing about now.
                     return false;
                 }
+                self.vain_retries = 0;
                 let before = self.pending_cost();
                 let mut resend = false;
                 if first > self.first_seq {
@@ -672,12 +676,22 @@ impl QueueClient {
                     self.leader = None;
                 }
                 // A pause that nothing waits for would hold up the next request.
-                if !self.is_idle() {
-                    self.retry_at.get_or_insert(now + RETRY_AFTER);
+                if !self.is_idle() && self.retry_at.is_none() {
+                    self.retry_at = Some(now + if busy { RETRY_AFTER } else { self.back_off() });
                 }
                 false
             }
         }
+    }
+
+    /// The pause before a queue without a leader is asked again. Each retry carries all that is pending, over a lane that
+    /// other queues share, so the pause doubles until those copies flow at [`BYTES_PER_SECOND`]. A new leader tells the
+    /// sessions that it knows, and they do not wait.
+    fn back_off(&mut self) -> Duration {
+        let longest = Duration::from_millis((self.pending_bytes * 1000 / BYTES_PER_SECOND) as u64).max(RETRY_AFTER);
+        let pause = (RETRY_AFTER * (1 << self.vain_retries)).min(longest);
+        self.vain_retries += u8::from(pause < longest);
+        pause
     }
 
     /// Time passed: returns whether to send everything again, and refuses publishes that never found a leader.

@@ -180,6 +180,27 @@ fn of_several_refusals_that_name_the_leader_the_first_moves_everything() {
 }
 
 #[test]
+fn retries_without_a_leader_slow_down_by_the_bytes_that_they_carry() {
+    let pauses = |f: &mut Fixture, busy| -> [u128; 5] {
+        std::array::from_fn(|_| {
+            f.client.resend(A, f.now, &mut f.sent);
+            // Each request of the attempt is refused.
+            (0..3).for_each(|_| assert!(!f.client.refused(None, A, busy, Some(2), f.now)));
+            (f.client.retry_at.unwrap() - f.now).as_millis()
+        })
+    };
+    let mut f = Fixture::new();
+    f.publish(1..=1);
+    assert_eq!(pauses(&mut f, false), [100; 5]);
+    let large = QueuedMessage { body: vec![0; BYTES_SOFT_LIMIT].into(), ..QueuedMessage::default() };
+    f.client.publish(pending(large, None));
+    assert_eq!(pauses(&mut f, true), [100; 5], "a leader that is busy is soon ready");
+    assert_eq!(pauses(&mut f, false), [100, 200, 400, 500, 500]);
+    f.enqueued(1, 1, EnqueueOutcome::Enqueued);
+    assert_eq!(pauses(&mut f, false)[0], 100);
+}
+
+#[test]
 fn a_first_publish_that_finds_no_leader_is_refused_after_five_seconds() {
     let mut f = Fixture::new();
     f.publish(1..=2);
