@@ -79,7 +79,12 @@ impl Messages {
     /// Takes over a ready message of another machine.
     pub fn restore_ready(&mut self, entry: Entry) {
         let lane = self.admit(&entry);
-        if entry.redelivered { lane.returned.insert(entry) } else { lane.fresh.push(entry) }
+        // One that was marked when it was published keeps its place among the fresh ones.
+        if entry.redelivered && lane.fresh.front().is_none() {
+            lane.returned.insert(entry)
+        } else {
+            lane.fresh.push(entry)
+        }
     }
 
     /// Counts a message that a consumer got from another machine.

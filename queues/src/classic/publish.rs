@@ -97,6 +97,30 @@ impl Machine {
         attributes: &Attributes,
         fx: &mut Events,
     ) -> Published {
+        self.enqueue(now_ms, origin, content, attributes, false, fx)
+    }
+
+    /// Publishes a message of which a consumer may have seen a copy. It waits for its turn, and counts as redelivered.
+    pub fn publish_again(
+        &mut self,
+        now_ms: u64,
+        origin: Option<Origin>,
+        content: Content,
+        attributes: &Attributes,
+        fx: &mut Events,
+    ) -> Published {
+        self.enqueue(now_ms, origin, content, attributes, true, fx)
+    }
+
+    fn enqueue(
+        &mut self,
+        now_ms: u64,
+        origin: Option<Origin>,
+        content: Content,
+        attributes: &Attributes,
+        redelivered: bool,
+        fx: &mut Events,
+    ) -> Published {
         if let Some(origin) = origin {
             match self.sessions.admit(origin, fx) {
                 Some(Admission::Next) => {}
@@ -109,7 +133,9 @@ impl Machine {
             }
         }
         if self.config.overflow == Overflow::DropHead || !self.exceeds_limits_with(1, content.body_size) {
-            let entry = self.new_entry(now_ms, content, attributes);
+            let mut entry = Entry { redelivered, ..self.new_entry(now_ms, content, attributes) };
+            // A time to live of 0 allows one delivery, which a marked message would seem to have had.
+            entry.expires_at_ms = entry.expires_at_ms.max(now_ms.saturating_add(redelivered.into()));
             self.messages.enqueue(entry);
             return Published::Enqueued(entry);
         }

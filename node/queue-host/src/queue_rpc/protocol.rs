@@ -32,6 +32,8 @@ pub enum QueueItem {
         first_seq: u64,
         /// The messages.
         messages: Vec<QueuedMessage>,
+        /// The queue may have taken them before it forgot the session. A classic queue marks them as redelivered.
+        may_repeat: bool,
     },
     /// A command of the queue machine, whose reply is [`QueueEvent::Replied`] with the same correlation.
     Command {

@@ -36,8 +36,9 @@ pub fn encode_to_queue(to: ToQueue) -> peer::ToQueue {
         .into_iter()
         .map(|item| {
             let kind = match item {
-                QueueItem::Publishes { first_seq, messages } => Kind::Publishes(peer::Publishes {
+                QueueItem::Publishes { first_seq, messages, may_repeat } => Kind::Publishes(peer::Publishes {
                     first_seq,
+                    may_repeat,
                     messages: messages.into_iter().map(encode_publish).collect(),
                 }),
                 QueueItem::Command { correlation, request } => {
@@ -85,6 +86,7 @@ pub fn decode_to_queue(to: peer::ToQueue) -> Result<ToQueue, WireError> {
         items.push(match item.kind.ok_or(WireError("queue item"))? {
             Kind::Publishes(p) => QueueItem::Publishes {
                 first_seq: p.first_seq,
+                may_repeat: p.may_repeat,
                 messages: p.messages.into_iter().map(decode_publish).collect(),
             },
             Kind::Command(c) => QueueItem::Command {

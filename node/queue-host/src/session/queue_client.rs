@@ -110,6 +110,10 @@ pub struct QueueClient {
     pending: VecDeque<PendingPublish>,
     /// How many of `pending`, from the back, were not sent yet.
     unsent: usize,
+    /// How many of `pending`, from the front, were sent more than once.
+    resent: usize,
+    /// How many of `pending`, from the front, the queue may have taken before it forgot the enqueuer.
+    in_doubt: usize,
     pending_bytes: usize,
     /// Counts the publishes that are on their way against the node's budget.
     in_flight: Option<Charge>,
@@ -169,6 +173,8 @@ impl QueueClient {
             first_seq: 1,
             pending: VecDeque::new(),
             unsent: 0,
+            resent: 0,
+            in_doubt: 0,
             pending_bytes: 0,
             in_flight: None,
             deferred: None,
@@ -305,7 +311,7 @@ impl QueueClient {
     /// Gives up the publishes without a reply, and returns them with their sequence numbers.
     pub(super) fn take_pending(&mut self) -> impl Iterator<Item = (u64, PendingPublish)> + use<> {
         let pending = std::mem::take(&mut self.pending);
-        self.unsent = 0;
+        (self.unsent, self.resent, self.in_doubt) = (0, 0, 0);
         self.pending_bytes = 0;
         self.in_flight = None;
         self.requests.clear();
@@ -444,11 +450,13 @@ impl QueueClient {
             bytes += p.message.len();
             room
         };
+        let may_repeat = start < self.in_doubt;
+        let most = if may_repeat { most.min(self.in_doubt - start) } else { most };
         let end = start + self.pending.range(start..).take(most).take_while(fits).count();
         let messages = self.pending.range(start..end).map(|p| p.message.clone()).collect();
         self.requests.push_back(self.first_seq + end as u64 - 1);
         self.attempts += u32::from(start == 0);
-        (QueueItem::Publishes { first_seq: self.first_seq + start as u64, messages }, end)
+        (QueueItem::Publishes { first_seq: self.first_seq + start as u64, messages, may_repeat }, end)
     }
 
     /// Turns the settlements so far into commands.
@@ -535,6 +543,7 @@ impl QueueClient {
         self.retry_at = None;
         self.heard = now;
         let publishes = if self.may_publish() { self.pending.len() } else { 0 };
+        self.resent = self.resent.max(self.pending.len() - self.unsent);
         self.unsent = self.pending.len() - publishes;
         self.commands_unsent = 0;
         self.requests.clear();
@@ -585,6 +594,8 @@ impl QueueClient {
                         self.first_seq += 1;
                         self.pending_bytes -= publish.message.len();
                         self.unsent = self.unsent.min(self.pending.len());
+                        self.resent = self.resent.saturating_sub(1);
+                        self.in_doubt = self.in_doubt.saturating_sub(1);
                         if let Some(tag) = publish.confirm {
                             resolved(tag, outcome == EnqueueOutcome::Enqueued);
                         }
@@ -607,7 +618,15 @@ impl QueueClient {
             }
             // While the start of the sequence is pending, a resend may just be making it known. Under a new identity
             // the same messages would then be enqueued again.
-            EnqueueOutcome::UnknownEnqueuer if self.first_seq > 1 => last >= self.first_seq,
+            EnqueueOutcome::UnknownEnqueuer if self.first_seq > 1 => {
+                if last < self.first_seq {
+                    return false;
+                }
+                // The refusal clears only those that it names, and only if there was no earlier attempt.
+                let unanswered = first.saturating_sub(self.first_seq).min(self.pending.len() as u64) as usize;
+                self.in_doubt = self.in_doubt.max(self.resent).max(unanswered);
+                true
+            }
             EnqueueOutcome::OutOfSequence | EnqueueOutcome::UnknownEnqueuer => {
                 // Sent in order, so an earlier request was refused or lost on the way. One resend repairs it; the
                 // replies to the others that were on their way say the same again and must not start one each.
@@ -620,6 +639,13 @@ impl QueueClient {
                 self.retry_at.get_or_insert(now + RETRY_AFTER * 10);
                 false
             }
+        }
+    }
+
+    /// The queue's node is back, and may have restarted. It would then take the start of the sequence without a refusal.
+    pub(super) fn doubt_first_publishes(&mut self) {
+        if self.first_seq == 1 {
+            self.in_doubt = self.in_doubt.max(self.pending.len() - self.unsent);
         }
     }
 

@@ -60,6 +60,7 @@ impl Session {
         for group in groups {
             if let Some(client) = self.clients.get_mut(&group) {
                 client.set_away(false);
+                client.doubt_first_publishes();
             }
             self.recheck(group, now);
             if self.clients.get(&group).is_some_and(|c| !c.is_idle()) {

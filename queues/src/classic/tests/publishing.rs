@@ -35,3 +35,13 @@ fn a_purge_drops_what_is_ready_and_not_what_is_held() {
     let o = h.queue.overview();
     assert_eq!((o.messages, o.ready, o.unacked, o.bytes), (2, 1, 1, 2));
 }
+
+#[test]
+fn a_marked_publish_with_a_time_to_live_of_0_gets_its_one_delivery() {
+    let (mut machine, fx) = (Machine::new(1, 0), &mut Events::new());
+    machine.attach(1, &plain(&consumer(1, "c"), 1), ConsumerTimeout::default(), fx);
+    let attributes = crate::quorum::Attributes { ttl_ms: Some(0), ..Default::default() };
+    machine.publish_again(1, None, Content::default(), &attributes, fx);
+    machine.advance(1, fx);
+    assert_eq!(machine.overview().unacked, 1);
+}

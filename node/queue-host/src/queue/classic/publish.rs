@@ -8,7 +8,7 @@ use warren_classic_store::NewMessage;
 use warren_proto::ids::SessionRef;
 use warren_proto::message::head_is_durable;
 use warren_queues::Origin;
-use warren_queues::classic::{Content, Published};
+use warren_queues::classic::{Content, Machine, Published};
 
 use super::queue::{ClassicQueue, State};
 use crate::queue::protocol::{EnqueueOutcome, QueueEvent, QueuedMessage};
@@ -18,14 +18,22 @@ type Outcomes = SmallVec<[(u64, u64, EnqueueOutcome); 1]>;
 
 impl ClassicQueue {
     /// Takes messages with consecutive sequence numbers from `first` on.
-    pub(super) fn publish(self: &Arc<Self>, state: &mut State, now_ms: u64, first: Origin, messages: &[QueuedMessage]) {
+    pub(super) fn publish(
+        self: &Arc<Self>,
+        state: &mut State,
+        now_ms: u64,
+        first: Origin,
+        messages: &[QueuedMessage],
+        may_repeat: bool,
+    ) {
         // Until the flag is enabled the node may be rolled back to a release that does not read the store.
         let durable_queue = self.record.durable && self.cx.flags.has_warren_0_2();
+        let publish = if may_repeat { Machine::publish_again } else { Machine::publish };
         let (mut outcomes, mut content) = (Outcomes::new(), Vec::with_capacity(messages.len()));
         for (seq, QueuedMessage { head, body, attributes }) in (first.seq..).zip(messages) {
             let (origin, durable) = (Some(Origin { seq, ..first }), durable_queue && head_is_durable(head));
             let message = Content { head_size: head.len() as u32, body_size: body.len() as u32, durable };
-            let outcome = match state.machine.publish(now_ms, origin, message, attributes, &mut state.events) {
+            let outcome = match publish(&mut state.machine, now_ms, origin, message, attributes, &mut state.events) {
                 Published::Enqueued(entry) => {
                     content.push(NewMessage { entry, head, body });
                     EnqueueOutcome::Enqueued

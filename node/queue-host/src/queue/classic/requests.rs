@@ -24,8 +24,8 @@ impl ClassicQueue {
         state.advance(now_ms);
         for item in to.items {
             match item {
-                QueueItem::Publishes { first_seq, messages } => {
-                    self.publish(state, now_ms, Origin { session, seq: first_seq }, &messages);
+                QueueItem::Publishes { first_seq, messages, may_repeat } => {
+                    self.publish(state, now_ms, Origin { session, seq: first_seq }, &messages, may_repeat);
                 }
                 QueueItem::Command { correlation, request: request @ QueueRequest::Credit { key, drain, .. } } => {
                     execute(state, now_ms, session, request);

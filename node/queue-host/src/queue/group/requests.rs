@@ -84,7 +84,7 @@ impl QuorumMachine {
         }
         let idempotent = item.is_idempotent();
         match item {
-            QueueItem::Publishes { first_seq, messages } => {
+            QueueItem::Publishes { first_seq, messages, .. } => {
                 let mut staged = Staged { session: from, first_seq, count: 0 };
                 for (seq, message) in (first_seq..).zip(&messages) {
                     let origin = Origin { session: from, seq };

@@ -33,7 +33,7 @@ impl StreamMachine {
         }
         for item in &to.items {
             match *item {
-                QueueItem::Publishes { first_seq, ref messages } => push(out, |out| {
+                QueueItem::Publishes { first_seq, ref messages, .. } => push(out, |out| {
                     let mut prefix = RecordPrefix::default();
                     begin_append(to.from, first_seq, out);
                     messages.iter().for_each(|message| encode_publish(&message.head, &message.body, &mut prefix, out));

@@ -71,7 +71,7 @@ impl Fixture {
         let mut all = Vec::new();
         for (node, to) in self.sent.drain(..) {
             for item in to.items {
-                if let QueueItem::Publishes { first_seq, messages } = item {
+                if let QueueItem::Publishes { first_seq, messages, .. } = item {
                     all.push((node, first_seq, messages.len()));
                 }
             }
@@ -341,4 +341,28 @@ fn a_lost_first_request_is_resent_under_the_same_identity() {
     assert!(f.tick(RETRY_AFTER));
     f.enqueued(1, 1, EnqueueOutcome::Enqueued);
     assert!(f.enqueued(2, 3, EnqueueOutcome::UnknownEnqueuer));
+}
+
+#[test]
+fn only_what_a_queue_may_have_taken_before_it_forgot_the_enqueuer_may_repeat() {
+    for (is_resent, expected) in [(false, vec![(2, true), (1, false)]), (true, vec![(3, true)])] {
+        let mut f = Fixture::new();
+        for confirms in [1..=1, 2..=3, 4..=4] {
+            f.publish(confirms);
+            f.flush(Some(A));
+        }
+        f.enqueued(1, 1, EnqueueOutcome::Enqueued);
+        if is_resent {
+            f.client.resend(A, f.now, &mut f.sent);
+        }
+        assert!(f.enqueued(4, 4, EnqueueOutcome::UnknownEnqueuer));
+        f.sent.clear();
+        f.client.renew(SessionRef::default());
+        f.client.resend(A, f.now, &mut f.sent);
+        let requests = f.sent.iter().flat_map(|(_, to)| &to.items).map(|item| match item {
+            QueueItem::Publishes { messages, may_repeat, .. } => (messages.len(), *may_repeat),
+            other => panic!("{other:?}"),
+        });
+        assert_eq!(requests.collect::<Vec<_>>(), expected);
+    }
 }
