@@ -22,9 +22,12 @@ impl Queue {
             let Some(consumer) = self.consumers.next() else {
                 return;
             };
-            let Some(message) = self.messages.take(meta.version) else {
+            let Some(mut message) = self.messages.take(meta.version) else {
                 return;
             };
+            if let Some(mirror) = &self.mirror {
+                mirror.mark(meta, &mut message);
+            }
             *budget -= 1;
             let timeout = consumer.timeout_ms.filter(|_| meta.version >= MV2);
             let deadline = When::from(timeout.map(|timeout| meta.ts_ms.saturating_add(timeout)));

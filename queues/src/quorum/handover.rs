@@ -9,7 +9,7 @@ use super::consumer::{Base, Consumer, Kind};
 use super::effects::Effects;
 use super::handling::Features;
 use super::messages::{Message, When};
-use super::mirror::{ClassicRules, Custody, Mirror};
+use super::mirror::{ClassicRules, Custody, Mirror, Promotion};
 use super::state::{Meta, Queue};
 use super::subscription::new_consumer;
 use super::version::MV4;
@@ -31,7 +31,15 @@ impl Queue {
         let (rules, applied) = (ClassicRules::new(machine.config(), auto_delete), Reference(copies.last_new_id()));
         let mut queue = Queue { applied, last_active_ms, purges, ..Queue::new(Config::mirrored(machine.config())) };
         queue.set_mirror(Mirror { custody: Custody::Imported, key_base: last_key, rejections, ..Mirror::new(rules) });
-        machine.peek().try_for_each(|entry| copies.claim(entry).map(|entry| queue.adopt_ready(entry, rules)))?;
+        // Only a returned message can be marked as redelivered. All that is ahead of one returns too, to stay ahead.
+        let mut returned_below = [0; 256];
+        for entry in machine.peek().filter(|entry| entry.redelivered) {
+            returned_below[usize::from(entry.priority)] = entry.position + 1;
+        }
+        for entry in machine.peek() {
+            let is_returned = entry.redelivered || entry.position < returned_below[usize::from(entry.priority)];
+            queue.adopt_ready(copies.claim(entry)?, is_returned, rules);
+        }
         queue.messages.sort_returns();
         for (session, next_seq) in publishers {
             queue.sessions.enqueuer_or_insert(session, &mut Effects::new()).next_seq = next_seq;
@@ -40,8 +48,8 @@ impl Queue {
         Ok(queue)
     }
 
-    fn adopt_ready(&mut self, entry: Entry, rules: ClassicRules) {
-        if entry.redelivered {
+    fn adopt_ready(&mut self, entry: Entry, is_returned: bool, rules: ClassicRules) {
+        if is_returned {
             return self.messages.back(message_of(entry));
         }
         let (lane, reference) = (rules.lane(Some(entry.priority)), Reference(entry.position));
@@ -88,6 +96,10 @@ impl Queue {
         let fits = |new: &Queue| self.mirror.is_none() && new.applied < meta.reference;
         let Some(new) = Queue::decode_state(state).ok().filter(fits) else { return Reply::Unsupported };
         let old = std::mem::replace(self, Queue { applied: meta.reference, ..new });
+        if let Some(mirror) = &mut self.mirror {
+            // An election before the import is no failover of the queue.
+            mirror.promotion = mirror.promotion_at(meta).map(|last| Promotion { at: Reference::default(), ..last });
+        }
         // A paused queue must not deliver in between.
         if old.features() != Features::default() {
             self.messages.set_features(meta, old.features());

@@ -24,6 +24,7 @@ use crate::wire::{DecodeError, Reader, option, put_bytes, put_option, put_sessio
 /// - Dead letters are kept for a worker whatever the strategy, and count neither for limits nor for a purge.
 /// - A consumer can be exclusive, and one without a prefetch limit can hold any number of messages.
 /// - A single active consumer does not make way for a higher priority, and does not prevent a dequeue.
+/// - A new leader delivers the messages that it found as redelivered, as a promoted mirror of RabbitMQ does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ClassicRules {
     /// The highest priority; 0 for a plain queue. A message without one has 0.
@@ -78,6 +79,15 @@ pub(super) struct Mirror {
     pub exclusive: Option<ConsumerKey>,
     pub had_consumer: bool,
     pub rejections: BTreeMap<SessionRef, Rejections>,
+    /// The last change of leader; `None` in a group's first term.
+    pub promotion: Option<Promotion>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Promotion {
+    pub term: u64,
+    /// The leader of that term found the messages before this place in the log.
+    pub at: Reference,
 }
 
 impl ClassicRules {
@@ -231,8 +241,9 @@ impl Queue {
 
     /// Follows every command, before anything is delivered.
     #[inline]
-    pub(super) fn keep_classic_rules(&mut self) {
+    pub(super) fn keep_classic_rules(&mut self, meta: &Meta) {
         let Some(mirror) = &mut self.mirror else { return };
+        mirror.promotion = mirror.promotion_at(meta);
         self.messages.sort_returns();
         if mirror.rules.is_some_and(|rules| rules.auto_delete) {
             let has_consumer = self.consumers.iter().any(|consumer| consumer.attached());
@@ -247,6 +258,9 @@ const ATTACH_EXCLUSIVE: u8 = 1;
 const SENT: u8 = 2;
 const IMPORT: u8 = 3;
 const RELEASE: u8 = 4;
+
+const HAD_CONSUMER: u8 = 1;
+const WITH_PROMOTION: u8 = 2;
 
 impl Mirroring {
     pub(super) fn encode(&self, out: &mut BytesMut) {
@@ -291,12 +305,29 @@ impl Mirror {
         Mirror { rules: Some(rules), ..Mirror::default() }
     }
 
+    /// The last change of leader, counting one that this command is the first to show.
+    pub fn promotion_at(&self, meta: &Meta) -> Option<Promotion> {
+        let known_term = self.promotion.map_or(1, |promotion| promotion.term);
+        if meta.term > known_term { Some(Promotion { term: meta.term, at: meta.reference }) } else { self.promotion }
+    }
+
+    /// Marks a message that is about to be delivered, if it was published under an earlier leader.
+    pub fn mark(&self, meta: &Meta, message: &mut Message) {
+        if self.rules.is_some() && self.promotion_at(meta).is_some_and(|promotion| message.reference < promotion.at) {
+            message.acquired_count = message.acquired_count.max(1);
+        }
+    }
+
     pub fn encode(&self, out: &mut Vec<u8>) {
         put_rules(out, self.rules);
         out.put_u8(self.custody as u8);
         put_varint(out, self.key_base);
         put_option(out, self.exclusive.map(|key| key.0));
-        out.put_u8(self.had_consumer.into());
+        out.put_u8((u8::from(self.had_consumer) * HAD_CONSUMER) | self.promotion.map_or(0, |_| WITH_PROMOTION));
+        if let Some(Promotion { term, at }) = self.promotion {
+            put_varint(out, term);
+            put_varint(out, at.0);
+        }
         put_varint(out, self.rejections.len() as u64);
         for (session, rejections) in &self.rejections {
             put_session(out, session);
@@ -306,12 +337,22 @@ impl Mirror {
 
     pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let custodies = [Custody::Declared, Custody::Imported, Custody::Released];
+        let rules = rules(r)?;
+        let custody = *custodies.get(usize::from(r.u8()?)).ok_or(DecodeError::Value("custody"))?;
+        let (key_base, exclusive, flags) = (r.varint()?, option(r)?.map(ConsumerKey), r.u8()?);
+        if flags & !(HAD_CONSUMER | WITH_PROMOTION) != 0 {
+            return Err(DecodeError::Value("flags of a mirrored queue"));
+        }
         Ok(Mirror {
-            rules: rules(r)?,
-            custody: *custodies.get(usize::from(r.u8()?)).ok_or(DecodeError::Value("custody"))?,
-            key_base: r.varint()?,
-            exclusive: option(r)?.map(ConsumerKey),
-            had_consumer: r.flag("had a consumer")?,
+            rules,
+            custody,
+            key_base,
+            exclusive,
+            had_consumer: flags & HAD_CONSUMER != 0,
+            promotion: match flags & WITH_PROMOTION {
+                0 => None,
+                _ => Some(Promotion { term: r.varint()?, at: Reference(r.varint()?) }),
+            },
             rejections: (0..r.count(18)?)
                 .map(|_| Ok((r.session()?, Rejections::decode(r)?)))
                 .collect::<Result<_, _>>()?,

@@ -313,7 +313,7 @@ impl Queue {
     #[inline]
     fn finish(&mut self, meta: &Meta, sequel: Sequel, fx: &mut Effects) {
         let Sequel { mut budget, turns_may_change, granted, owed } = sequel;
-        self.keep_classic_rules();
+        self.keep_classic_rules(meta);
         self.pass_time(meta, &mut budget, fx);
         if turns_may_change {
             self.activate(fx);

@@ -103,9 +103,12 @@ impl Queue {
         }
         // Without budget, what is next may have expired.
         let next = if *budget > 0 && self.deliverable() > 0 { self.messages.take(meta.version) } else { None };
-        let Some(message) = next else {
+        let Some(mut message) = next else {
             return Reply::Empty;
         };
+        if let Some(mirror) = &self.mirror {
+            mirror.mark(meta, &mut message);
+        }
         let key = self.key_at(meta.reference);
         let message = if settled {
             self.messages.release(&message);

@@ -2,7 +2,7 @@
 
 import json
 
-from gates.clients import bodies
+from gates.clients import bodies, take
 from mqtt.case import Case, becomes, equal
 
 from mirrored.admin import NODES, await_members, failure, set_policy, view
@@ -22,6 +22,19 @@ def test_members_follow_the_policy(case: Case) -> None:
     case.ctl("set_operator_policy", "-p", case.vhost, "more", ".*", '{"ha-mode": "all"}')
     await_members(case, NODES)
     equal(bodies(case, 3), ["0", "1", "2"])
+
+
+def test_a_new_leader_marks_the_waiting_messages_and_keeps_their_order(case: Case) -> None:
+    set_policy(case)
+    case.queue(messages=3)
+    await_members(case, NODES)
+    assert not take(case)[0].redelivered
+    successor = next(node for node in NODES if node != view(case)["leader"])
+    case.ctl("transfer_leadership", "-p", case.vhost, "q", successor)
+    becomes(lambda: view(case)["leader"], successor)
+    case.channel.basic_publish("", "q", "3")
+    got = [take(case) for _ in range(3)]
+    equal([(int(body), method.redelivered) for method, _, body in got], [(1, True), (2, True), (3, False)])
 
 
 def test_leaders_are_rebalanced(case: Case) -> None:

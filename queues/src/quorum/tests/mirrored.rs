@@ -42,16 +42,17 @@ struct Subject {
     config: classic::Config,
     published: u64,
     gets: u64,
+    term: u64,
     held: BTreeMap<u32, ConsumerKey>,
 }
 
 /// Applies it as a follower would that has just installed a snapshot.
-fn apply(queue: &mut Queue, operation: &Operation) -> Reply {
+fn apply(queue: &mut Queue, term: u64, operation: &Operation) -> Reply {
     let mut batch = BatchBuilder::new(MV4);
     Encoder::for_group(MV4).encode_operation(operation, &mut batch).unwrap();
     let command = Batch::parse(batch.finish(1)).unwrap().get(0).unwrap();
     *queue = Queue::decode_state(&queue.encode_state()).unwrap();
-    let meta = Meta { reference: Reference::new(queue.applied().index() + 1, 0), term: 1, ts_ms: 1, version: MV4 };
+    let meta = Meta { reference: Reference::new(queue.applied().index() + 1, 0), term, ts_ms: 1, version: MV4 };
     queue.apply_encoded(&meta, &mut Decoder::new(MV4), command, &mut Effects::new())
 }
 
@@ -65,7 +66,8 @@ impl Subject {
     fn new(config: classic::Config) -> Self {
         let mut machine = Machine::new(1, 7);
         machine.configure(1, config.clone());
-        Subject { side: Side::Classic(Box::new(machine)), config, published: 0, gets: 0, held: BTreeMap::new() }
+        let side = Side::Classic(Box::new(machine));
+        Subject { side, config, published: 0, gets: 0, term: 1, held: BTreeMap::new() }
     }
 
     /// Returns whether it is confirmed.
@@ -80,7 +82,7 @@ impl Subject {
             Side::Mirrored(queue) => {
                 let message = StoredMessage::new(0, vec![0; seq as usize].into()).unwrap();
                 let enqueue = Enqueue { origin, delivery_count: 0, priority, ttl_ms: None, message };
-                apply(queue, &Operation::Command(Command::Enqueue(enqueue))) == Reply::Ok
+                apply(queue, self.term, &Operation::Command(Command::Enqueue(enqueue))) == Reply::Ok
             }
         }
     }
@@ -95,7 +97,7 @@ impl Subject {
                 .map(|got| (got.entry.body_size, got.entry.redelivered)),
             Side::Mirrored(queue) => {
                 let dequeue = Command::Dequeue { consumer, settled: false, default_timeout_ms: None };
-                apply(queue, &Operation::Command(dequeue)).map(|got| (got.size, got.redelivered()))
+                apply(queue, self.term, &Operation::Command(dequeue)).map(|got| (got.size, got.redelivered()))
             }
         };
         let crate::Reply::Got { key, message, .. } = reply else { return None };
@@ -110,9 +112,11 @@ impl Subject {
             (Side::Classic(machine), true) => machine.requeue(&consumer, &ids, true, &mut Events::new()),
             (Side::Classic(machine), false) => machine.acknowledge(&consumer, &ids, &mut Events::new()),
             (Side::Mirrored(queue), true) => {
-                _ = apply(queue, &Operation::Command(Command::Return { consumer, ids, failed: true }))
+                _ = apply(queue, self.term, &Operation::Command(Command::Return { consumer, ids, failed: true }))
             }
-            (Side::Mirrored(queue), false) => _ = apply(queue, &Operation::Command(Command::Settle { consumer, ids })),
+            (Side::Mirrored(queue), false) => {
+                _ = apply(queue, self.term, &Operation::Command(Command::Settle { consumer, ids }))
+            }
         }
     }
 
@@ -122,7 +126,7 @@ impl Subject {
                 let new = Queue::from_classic(machine, false, Default::default(), &mut copied(machine.backlog(0)));
                 let (mut queue, import) =
                     (Queue::new(Config::default()), Mirroring::Import(new.unwrap().encode_state().into()));
-                assert_eq!(apply(&mut queue, &Operation::Mirroring(import)), Reply::Ok);
+                assert_eq!(apply(&mut queue, self.term, &Operation::Mirroring(import)), Reply::Ok);
                 Side::Mirrored(Box::new(queue))
             }
             Side::Mirrored(queue) => {
@@ -192,4 +196,50 @@ fn a_message_without_a_copy_stops_the_handover_and_a_spare_copy_is_reported() {
     copies.push(1, 2, 0, true);
     assert_eq!(Queue::from_classic(&machine, false, Default::default(), &mut copies).unwrap().message_count(), 1);
     assert_eq!(copies.unclaimed(), 1u64.into());
+}
+
+#[test]
+fn a_publish_that_is_marked_as_redelivered_keeps_its_place_and_its_mark() {
+    for (max_priority, handovers) in [(0, 0), (0, 1), (0, 2), (5, 1), (5, 2)] {
+        let mut subject = Subject::new(classic::Config { max_priority, ..classic::Config::default() });
+        let Side::Classic(machine) = &mut subject.side else { unreachable!() };
+        for body_size in 1..=4 {
+            let publish = if body_size == 3 { Machine::publish_again } else { Machine::publish };
+            let content = Content { body_size, ..Content::default() };
+            publish(machine, 1, None, content, &Attributes::default(), &mut Events::new());
+        }
+        (0..handovers).for_each(|_| subject.hand_over());
+        let got: Vec<_> = std::iter::from_fn(|| subject.get()).collect();
+        assert_eq!(got, [(1, false), (2, false), (3, true), (4, false)], "after {handovers} handovers");
+    }
+}
+
+#[test]
+fn a_new_leader_marks_the_messages_that_it_found_and_no_others() {
+    for (first_term, publishes_first) in [(1, false), (1, true), (3, false), (3, true)] {
+        let mut subject = Subject { term: first_term, ..Subject::new(classic::Config::default()) };
+        (1..=2).for_each(|seq| assert!(subject.publish(seq, None)));
+        subject.hand_over();
+        assert!(subject.publish(3, None));
+        assert_eq!(subject.get(), Some((1, false)), "a conversion is no failover");
+
+        subject.term += 1;
+        if publishes_first {
+            assert!(subject.publish(4, None));
+        }
+        assert_eq!(subject.get(), Some((2, true)));
+        assert!(subject.publish(4, None));
+        assert_eq!([subject.get(), subject.get()], [Some((3, true)), Some((4, false))]);
+    }
+}
+
+#[test]
+fn a_queue_that_has_become_a_quorum_queue_marks_nothing_at_a_failover() {
+    let mut subject = Subject::new(classic::Config::default());
+    assert!(subject.publish(1, None));
+    subject.hand_over();
+    let Side::Mirrored(queue) = &mut subject.side else { unreachable!() };
+    assert_eq!(apply(queue, 1, &Operation::Mirroring(Mirroring::SetRules(None))), Reply::Ok);
+    subject.term += 1;
+    assert_eq!(subject.get(), Some((1, false)));
 }
