@@ -110,12 +110,13 @@ fn conversions_take_turns_within_their_memory_and_give_it_back() {
     runtime().block_on(set_failpoint(node, "handover.prepared", "1*return"));
     node.ctl_ok(&MIRROR_ALL);
     await_release(3);
+    // Only the first in line logs that it waits.
     let waits = logged("conversion waits for memory");
-    assert!(waits >= 2 && logged("failed to convert queue") >= 1, "{}", node.log());
+    assert!(waits >= 1 && logged("failed to convert queue") >= 1, "{}", node.log());
 
     node.ctl_ok(&["clear_policy", "ha"]);
     await_release(6);
-    assert!(logged("conversion waits for memory") >= waits + 2, "{}", node.log());
+    assert!(logged("conversion waits for memory") > waits, "{}", node.log());
 
     node.ctl_ok(&["convert", "huge", "--to", "quorum"]);
     await_release(7);

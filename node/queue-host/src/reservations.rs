@@ -55,6 +55,11 @@ impl Reservations {
         self.admit(bytes)
     }
 
+    /// Whether a task waits in [`reserve`](Self::reserve).
+    pub fn is_awaited(&self) -> bool {
+        self.turn.try_lock().is_err()
+    }
+
     /// Waits for its turn, and until `bytes` fit or nothing else is reserved. Dropping the future gives up the turn.
     pub async fn reserve(&self, bytes: usize) -> Reservation<'_> {
         let _turn = self.turn.lock().await;
@@ -122,7 +127,7 @@ mod tests {
         let small = account.try_reserve(4).unwrap();
         let mut waiting = pin!(account.reserve(25));
         assert!(waiting.as_mut().now_or_never().is_none());
-        assert!(account.try_reserve(1).is_none());
+        assert!(account.is_awaited() && account.try_reserve(1).is_none());
         drop(small);
         let large = waiting.now_or_never().unwrap();
         assert!(account.used() == 25 && account.try_reserve(1).is_none());
@@ -135,7 +140,7 @@ mod tests {
         let account = Reservations::new(10);
         let _first = account.try_reserve(4).unwrap();
         assert!(account.reserve(7).now_or_never().is_none());
-        assert!(account.try_reserve(6).is_some());
+        assert!(!account.is_awaited() && account.try_reserve(6).is_some());
     }
 
     #[test]

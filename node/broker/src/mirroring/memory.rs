@@ -86,6 +86,10 @@ impl Replicas {
         if let Some(reservation) = account.try_reserve(bytes) {
             return Ok(reservation);
         }
+        // More waiters would fill the turns in which this node also repairs replicas.
+        if account.is_awaited() {
+            return Err(StepError::Queued);
+        }
         tracing::info!(queue = %queue.name, vhost = %queue.vhost, bytes, "conversion waits for memory");
         let mut reserved = std::pin::pin!(account.reserve(bytes));
         loop {

@@ -86,6 +86,8 @@ enum StepError {
     Alarm,
     #[error("the queue has outgrown the memory that other conversions leave")]
     Memory,
+    #[error("another conversion waits for memory")]
+    Queued,
     #[error("the queue's dead letters are not being confirmed by their targets")]
     DeadLetters,
 }
@@ -166,6 +168,9 @@ impl Replicas {
                 Step::Wait if started.elapsed() >= TURN => return None,
                 step => self.take_step(group, step, lost).await,
             };
+            if matches!(outcome, Err(StepError::Queued)) {
+                return Some(Instant::now() + BACKOFF.0);
+            }
             if let Err(error) = outcome
                 && !matches!(error, StepError::Superseded)
                 && self.metadata.has_queue(group)
