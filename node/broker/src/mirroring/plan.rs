@@ -95,7 +95,10 @@ impl Replicas {
             return Some(Step::Remove(member.uid));
         }
         if queue.conversion().to_quorum {
-            return (kept.len() >= mirrors.size().min(self.metadata.nodes().len())).then_some(Step::BecomeQuorum);
+            // One that is only in the record is dropped from there later, and nothing would replace it then.
+            let joined = kept.iter().filter(|member| group.member(member.uid).is_some()).count();
+            let needed = self.metadata.nodes().len().min(self.config.quorum_size as usize);
+            return (joined >= needed).then_some(Step::BecomeQuorum);
         }
         (wanted.is_none() && group.members.len() == 1).then_some(Step::HandOver(Handover::ToStore))
     }

@@ -16,7 +16,7 @@ use warren_cluster::alarms::Alarms;
 use warren_cluster::metadata::{Metadata, WriteError};
 use warren_cluster::peer_calls::{Callers, PeerCalls};
 use warren_metastore::projections::QueueTarget;
-use warren_metastore::records::{self, Queue, Stored};
+use warren_metastore::records::{self, Queue, QueueKind, Stored};
 use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
 use warren_queue_host::queue::classic::ClassicHost;
 use warren_queue_host::queue::hosts::QueueHosts;
@@ -92,6 +92,9 @@ pub enum MemberError {
     /// It would stop at the queue's machine version.
     #[error("node {0} does not support the queue's machine version: upgrade it first")]
     TooOld(String),
+    /// The change was meant for a mirrored queue.
+    #[error("the queue is being converted to a quorum queue: remove the member afterwards")]
+    Converted,
     /// No leader, or it did not come about.
     #[error("timed out: the queue's leader did not make the change in time")]
     Timeout,
@@ -117,6 +120,9 @@ pub(crate) enum Order {
     Remove {
         /// Its id.
         uid: u64,
+        /// It was decided for a mirrored classic queue. That gets its members back by its policy, and a quorum queue does not.
+        #[serde(default)]
+        of_mirror: bool,
     },
     /// Hand leadership to the member on a node.
     Transfer {
@@ -128,6 +134,10 @@ pub(crate) enum Order {
 }
 
 impl Order {
+    pub(super) fn remove(target: &QueueTarget, uid: MemberUid) -> Self {
+        Order::Remove { uid: uid.0, of_mirror: target.kind == QueueKind::Classic }
+    }
+
     /// The name of the node that it is about.
     fn node_name(self, replicas: &Replicas) -> String {
         let node = match self {
@@ -191,15 +201,17 @@ pub(crate) enum Refused {
     NoSuchMember,
     NonVoters,
     TooOld,
+    Converted,
 }
 
-const WORDS: [(Refused, &str); 6] = [
+const WORDS: [(Refused, &str); 7] = [
     (Refused::Moved, "moved"),
     (Refused::Again, "again"),
     (Refused::LastVoter, "last_voter"),
     (Refused::NoSuchMember, "no_such_member"),
     (Refused::NonVoters, "non_voters"),
     (Refused::TooOld, "too_old"),
+    (Refused::Converted, "converted"),
 ];
 
 impl Refused {
@@ -282,8 +294,9 @@ impl Replicas {
                 let new = MemberChange::Add(Member { uid: MemberUid(uid), node: NodeId(node), role });
                 Ok(self.queues.change_members(group, old.into_iter().chain([new]).collect()).await?)
             }
-            Order::Remove { uid } if !has(uid) => Ok(()),
-            Order::Remove { uid } => {
+            Order::Remove { uid, .. } if !has(uid) => Ok(()),
+            Order::Remove { of_mirror: true, .. } if self.leaves_mirroring(group) => Err(Refused::Converted),
+            Order::Remove { uid, .. } => {
                 if status.me == MemberUid(uid) && status.membership.voters().count() > 1 {
                     // The next leader is asked again, so that it is sure to have the change. There may be nobody yet who
                     // is ready to lead.
@@ -301,6 +314,12 @@ impl Replicas {
                 if all && !status.membership.is_joint() { Ok(()) } else { Err(Refused::NonVoters) }
             }
         }
+    }
+
+    /// Whether a queue is a quorum queue, or is to become one. Its type can change while a removal is being committed.
+    fn leaves_mirroring(&self, group: GroupId) -> bool {
+        let queue = self.metadata.queue_of_group(group);
+        queue.is_some_and(|queue| queue.kind != QueueKind::Classic || queue.conversion().to_quorum)
     }
 
     /// Whether a node's binary can follow a group of that version. One that did not say is tried.
@@ -327,6 +346,7 @@ impl Replicas {
                 Err(Refused::NoSuchMember) => return Err(MemberError::NotVoter),
                 Err(Refused::NonVoters) => return Err(MemberError::NonVoters),
                 Err(Refused::TooOld) => return Err(MemberError::TooOld(order.node_name(self))),
+                Err(Refused::Converted) => return Err(MemberError::Converted),
                 Err(Refused::Again | Refused::Moved) if Instant::now() >= deadline => return Err(MemberError::Timeout),
                 Err(Refused::Moved) => known = self.queue_leader(target).await,
                 Err(Refused::Again) => {
@@ -456,7 +476,7 @@ impl Replicas {
     /// Takes a member back that could not be added in time. Where it is not known whether the group has it, it stays:
     /// a member that the group counts must not lose its data.
     async fn undo_add(&self, target: &QueueTarget, member: records::Member) {
-        let removed = self.order(target, Order::Remove { uid: member.uid.0 }, REPLY_TIMEOUT).await;
+        let removed = self.order(target, Order::remove(target, member.uid), REPLY_TIMEOUT).await;
         let undone = match removed {
             Ok(()) => self.write_members(target, |members| members.retain(|m| m.uid != member.uid)).await,
             Err(error) => Err(error),
@@ -480,7 +500,7 @@ impl Replicas {
 
     /// Removes a member from the group, and then from the record.
     pub(crate) async fn remove_member(&self, target: &QueueTarget, uid: MemberUid) -> Result<(), MemberError> {
-        self.order(target, Order::Remove { uid: uid.0 }, REMOVE_TIME).await?;
+        self.order(target, Order::remove(target, uid), REMOVE_TIME).await?;
         self.write_members(target, |members| members.retain(|m| m.uid != uid)).await
     }
 

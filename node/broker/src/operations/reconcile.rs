@@ -149,7 +149,7 @@ impl Replicas {
         let listed = target.members();
         for uid in unlisted.iter().filter(|uid| !listed.iter().any(|m| m.uid == **uid)) {
             tracing::warn!(queue = %queue.name, vhost = %queue.vhost, %uid, "removing Raft member that is missing from the queue record");
-            self.order(&target, Order::Remove { uid: uid.0 }, REMOVE_TIME).await?;
+            self.order(&target, Order::remove(&target, *uid), REMOVE_TIME).await?;
         }
         if !ghosts.is_empty() {
             tracing::warn!(queue = %queue.name, vhost = %queue.vhost, ?ghosts, "removing members from the queue record that are missing from the Raft group");

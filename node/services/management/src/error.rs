@@ -190,6 +190,7 @@ impl From<MemberError> for Error {
             | MemberError::TooOld(_)
             | MemberError::HasLeader
             | MemberError::Stopped
+            | MemberError::Converted
             | MemberError::NotVoter => Code::Unavailable,
         };
         Error::new(code, error.to_string())
