@@ -1,6 +1,10 @@
 //! The windows and links of an AMQP 1.0 session, as listings show them.
+//!
+//! A session renews this at each of its ticks, so the links' texts are shared and not copied.
 
 #![allow(missing_docs, reason = "fields have the standard's names and meanings")]
+
+use std::sync::Arc;
 
 use serde::Serialize;
 use serde_json::Value;
@@ -22,8 +26,8 @@ pub struct SessionState {
 #[derive(Debug, Clone, Serialize)]
 pub struct IncomingLink {
     pub handle: u32,
-    pub link_name: String,
-    pub target_address: Option<String>,
+    pub link_name: Arc<str>,
+    pub target_address: Option<Arc<str>>,
     pub snd_settle_mode: &'static str,
     pub max_message_size: u64,
     pub delivery_count: u32,
@@ -34,9 +38,9 @@ pub struct IncomingLink {
 #[derive(Debug, Clone, Serialize)]
 pub struct OutgoingLink {
     pub handle: u32,
-    pub link_name: String,
-    pub source_address: Option<String>,
-    pub queue_name: Option<String>,
+    pub link_name: Arc<str>,
+    pub source_address: Option<Arc<str>>,
+    pub queue_name: Option<Arc<str>>,
     pub send_settled: bool,
     pub max_message_size: Option<u64>,
     pub filter: Vec<LinkFilter>,

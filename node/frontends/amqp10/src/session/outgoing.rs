@@ -72,7 +72,7 @@ impl Outgoing {
             handle: self.handle,
             link_name: self.label.name.clone(),
             source_address: self.label.address.clone(),
-            queue_name: if let Origin::Queue(queue) = &self.origin { Some(queue.name.to_string()) } else { None },
+            queue_name: if let Origin::Queue(queue) = &self.origin { Some(queue.name.clone()) } else { None },
             send_settled: self.settled,
             max_message_size: Some(self.max_message_size).filter(|size| *size < u64::MAX),
             filter: self.filters.clone(),
