@@ -123,9 +123,14 @@ pub(crate) fn lane(kind: RaftMessageKind) -> Lane {
     }
 }
 
-/// A message as it leaves; `None` for one that is for this member alone.
+/// A message as it leaves; `None` for one that is for this member alone, or that no member would take.
 pub(crate) fn message_to_wire(group: GroupId, mut m: eraftpb::Message) -> Option<RaftMessage> {
     let kind = kind_to_wire(m.get_msg_type())?;
+    // raft-rs merges entries into an empty append of the same round without comparing their indexes. Raft makes up for the
+    // loss as for any other, and the receiver is spared a warning that suggests corruption.
+    if kind == RaftMessageKind::RaftAppend && m.entries.first().is_some_and(|first| first.index != m.index + 1) {
+        return None;
+    }
     let entries = m.take_entries().iter().map(|e| entry_to_wire(entry_from_raft(e))).collect();
     Some(RaftMessage {
         group: group.0,
@@ -205,6 +210,19 @@ pub(crate) fn message_from_wire(m: RaftMessage) -> Option<eraftpb::Message> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_append_whose_entries_do_not_follow_its_index_is_not_sent() {
+        let append = |index| {
+            let mut message = eraftpb::Message { index, ..eraftpb::Message::default() };
+            message.set_msg_type(MessageType::MsgAppend);
+            let entry = Entry { index: 5, term: 1, kind: EntryKind::Commands, data: Default::default() };
+            message.set_entries(vec![entry_to_raft(entry)].into());
+            message_to_wire(GroupId(1), message)
+        };
+        assert!(append(4).is_some());
+        assert!(append(3).is_none() && append(5).is_none());
+    }
 
     #[test]
     fn an_append_whose_indexes_overflow_is_dropped() {
