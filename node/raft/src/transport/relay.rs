@@ -46,7 +46,8 @@ const BUFFER: usize = 32 << 10;
 const MAX_RELAYS: usize = 8;
 /// How long a ticket is valid, and how long its holder waits for the route behind the relay.
 const TICKET_TIMEOUT: Duration = Duration::from_secs(2);
-/// A younger route is not offered. When a node starts or a partition heals, the others connect within this time themselves.
+/// A younger direct route is not offered. When a node starts or a partition heals, the others connect within this time
+/// themselves. A relayed route rests on one that is old enough, so a chain of relays waits only once.
 const MIN_ROUTE_AGE: Duration = Duration::from_secs(1);
 /// HTTP/2 pings cross a live connection in both directions three times as often.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -153,7 +154,8 @@ impl Inner {
         crate::failpoint!("peer.relay", Err(Status::unavailable("relaying is turned off")));
         let target = NodeId(request.target);
         let route = self.remote(target).and_then(|remote| remote.route());
-        let Some(route) = route.filter(|route| route.opened_at.elapsed() >= MIN_ROUTE_AGE) else {
+        let Some(route) = route.filter(|route| !route.relays.is_empty() || route.opened_at.elapsed() >= MIN_ROUTE_AGE)
+        else {
             return Err(Status::unavailable("no route to the target"));
         };
         if request.visited.len() + route.relays.len() >= MAX_RELAYS {
