@@ -62,7 +62,7 @@ struct Run {
     /// Breaks the broker on purpose
     #[arg(long)]
     defect: Option<Defect>,
-    /// Runs a fixed story on three nodes, in place of random workloads and faults
+    /// Runs a fixed story in place of random workloads and faults
     #[arg(long)]
     script: Option<Script>,
 }

@@ -59,11 +59,11 @@ fn some_of<T: Copy>(rng: &mut Rng, all: &[T], count: usize) -> Vec<T> {
 }
 
 impl Plan {
-    /// Three nodes with the default timers, on which nothing happens by itself.
-    pub fn quiet(rng: &mut Rng) -> Self {
+    /// Nodes with the default timers, on which nothing happens by itself.
+    pub fn quiet(nodes: usize, rng: &mut Rng) -> Self {
         let (faults, workloads) = Default::default();
         Plan {
-            nodes: 3,
+            nodes,
             step_ms: 10,
             faults,
             workloads,

@@ -16,6 +16,9 @@ pub struct Process {
     runtime: Runtime,
     /// The runtime's clock when the process started, and virtual time then.
     started: (Instant, u64),
+    /// Whether tasks may run after a pause before the clock has jumped. That keeps timers from firing first, but the tasks
+    /// then read the time at which the pause began, which those of a stopped process never do.
+    pub wakes_before_clock: bool,
 }
 
 impl Process {
@@ -24,7 +27,7 @@ impl Process {
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().expect("needs nothing");
         let (host, started) = runtime.block_on(async { (Host::new(seed), Instant::now()) });
         host.step_wall_clock(now() as i64 + clock_offset_ms);
-        Process { name, host, runtime, started: (started, now()) }
+        Process { name, host, runtime, started: (started, now()), wakes_before_clock: true }
     }
 
     pub fn handle(&self) -> &Handle {
@@ -45,7 +48,8 @@ impl Process {
         let missed = begins.saturating_duration_since(Instant::now());
         if !missed.is_zero() {
             // The threads of a real process resume in any order, so input may be handled before any timer is.
-            for _ in 0..warren_env::random::rng().choice([0, 5, 100]).unwrap_or(0) {
+            let turns = warren_env::random::rng().choice([0, 5, 100]).filter(|_| self.wakes_before_clock);
+            for _ in 0..turns.unwrap_or(0) {
                 tokio::task::yield_now().await;
             }
             tokio::time::advance(missed).await;

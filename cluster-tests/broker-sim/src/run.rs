@@ -43,7 +43,10 @@ struct Run {
 
 pub fn run(seed: u64, script: Option<Script>) -> Stats {
     let mut rng = Rng::with_seed(seed);
-    let plan = if script.is_some() { Plan::quiet(&mut rng) } else { Plan::draw(&mut rng) };
+    let plan = match script {
+        Some(script) => Plan::quiet(script.nodes(), &mut rng),
+        None => Plan::draw(&mut rng),
+    };
     note!("{plan:?}");
     let world = Rc::new(World::new(plan, rng.fork()));
     let clients = Process::new("client", rng.u64(..), 0);

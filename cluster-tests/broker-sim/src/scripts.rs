@@ -23,7 +23,7 @@ use crate::faults::{Fault, Order};
 use crate::node::{AMQP_PORT, ip, name};
 use crate::system::now;
 use crate::trace::violation;
-use crate::world::{Attempt, World};
+use crate::world::{Attempt, PROGRESS_BOUND_MS, World};
 
 const QUEUE: &str = "held";
 /// The node whose consumer is cut off.
@@ -47,9 +47,19 @@ pub enum Script {
     WrongClockBehindSlowLink,
     /// A fast publisher is paced for a consumer that acknowledges at once, and not for one that takes its time
     ConsumerComesFirst,
+    /// A publish whose confirm is lost in a crash of its classic queue's home is enqueued again, marked as redelivered
+    ConfirmLostWithHome,
+    /// The ends of a chain of five nodes reach each other as soon as a stable cluster has to serve
+    ChainOfRelays,
+    /// A removal that was meant for a mirrored queue takes no member from the quorum queue that it has become
+    LateRemovalOfMirror,
 }
 
 impl Script {
+    pub fn nodes(self) -> usize {
+        if self == Script::ChainOfRelays { 5 } else { 3 }
+    }
+
     pub async fn run(self, world: Rc<World>) {
         let result = match self {
             Script::ConsumerAwayBriefly => consumer_away_briefly(&world).await,
@@ -60,6 +70,9 @@ impl Script {
             Script::WrongClockBehindSlowLink => wrong_clock_behind_slow_link(&world).await,
             Script::HomeRestarts => home_restarts(&world).await,
             Script::ConsumerComesFirst => consumer_comes_first(&world).await,
+            Script::ConfirmLostWithHome => confirm_lost_with_home(&world).await,
+            Script::ChainOfRelays => chain_of_relays(&world).await,
+            Script::LateRemovalOfMirror => late_removal_of_mirror(&world).await,
         };
         if let Err(error) = result {
             violation!("{self:?}: {error}");
@@ -151,6 +164,10 @@ async fn consumer_away_for_long(world: &World) -> Attempt {
 
 async fn publish_confirmed(client: &mut Client, body: &[u8]) -> Attempt {
     publisher::publish(client, "", QUEUE, &Bytes::copy_from_slice(body));
+    confirmed(client).await
+}
+
+async fn confirmed(client: &mut Client) -> Attempt {
     while client.events().is_empty() {
         client.exchange().await?;
     }
@@ -220,6 +237,62 @@ async fn home_restarts(world: &World) -> Attempt {
     let killed_at = now();
     assert!(delivery(&mut far).await?.method.redelivered);
     assert!(now() - killed_at < 3_000, "served again after {} ms", now() - killed_at);
+    Ok(())
+}
+
+async fn confirm_lost_with_home(world: &World) -> Attempt {
+    let mut far = connect(FAR).await?;
+    Queue::new(QUEUE, QueueKind::Classic, 1).declare_at(0).await?;
+    far.call(ConfirmSelect::default()).await?;
+    // A queue that has restarted takes a channel's first publish as it is, and refuses a later one at first.
+    for body in ["first", "later"] {
+        world.network.cut(ip(0), ip(FAR));
+        publisher::publish(&mut far, "", QUEUE, &Bytes::from(body));
+        far.flush()?;
+        sleep(Duration::from_millis(200)).await;
+        world.network.reset(ip(0), ip(FAR));
+        world.order.set(Some(Order { fault: Fault::Kill, node: 0, lasts_ms: 100 }));
+        confirmed(&mut far).await?;
+        publish_confirmed(&mut far, b"new").await?;
+        for (body, redelivered) in [(body, true), (body, true), ("new", false)] {
+            let got = get(&mut far).await?;
+            assert_eq!((&got.body[..], got.method.redelivered), (body.as_bytes(), redelivered));
+            far.send(BasicAck { delivery_tag: got.method.delivery_tag, multiple: false });
+        }
+        assert_eq!(ready(&mut far).await?, 0);
+    }
+    Ok(())
+}
+
+async fn chain_of_relays(world: &World) -> Attempt {
+    let nodes = world.plan.nodes;
+    let (first, _) = world.nodes[0].borrow().broker().ok_or("the node is down")?;
+    let last = warren_proto::ids::NodeId::of_name(&name(nodes - 1));
+    let links = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
+    let cuts: Vec<_> = links.filter(|(from, to)| from.abs_diff(*to) > 1).collect();
+    // Each round meets the nodes' redials in another phase.
+    for _ in 0..8 {
+        cuts.iter().for_each(|(from, to)| world.network.cut(ip(*from), ip(*to)));
+        sleep(Duration::from_millis(PROGRESS_BOUND_MS)).await;
+        assert_eq!(first.transport().relays_to(last).len(), nodes - 2);
+        cuts.iter().for_each(|(from, to)| world.network.heal(ip(*from), ip(*to)));
+        sleep(Duration::from_secs(8)).await;
+        assert!(first.transport().relays_to(last).is_empty());
+    }
+    Ok(())
+}
+
+async fn late_removal_of_mirror(world: &World) -> Attempt {
+    Queue::new(QUEUE, QueueKind::Classic, 1).declare_at(0).await?;
+    let (broker, _) = world.nodes[0].borrow().broker().ok_or("the home is down")?;
+    let classic = broker.metadata().queue_target("/", QUEUE).ok_or("the queue is missing")?;
+    let group = classic.group;
+    let convert = world
+        .operate(0, |broker| async move { broker.replicas().convert_to_quorum(group, Duration::from_secs(30)).await });
+    convert.await?;
+    let remove = world.operate(0, |broker| async move { broker.replicas().delete_member(&classic, &name(FAR)).await });
+    assert!(remove.await.is_err());
+    assert_eq!(broker.metadata().queue("/", QUEUE).map(|queue| queue.members.len()), Some(3));
     Ok(())
 }
 

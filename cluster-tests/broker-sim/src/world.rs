@@ -1,6 +1,7 @@
 //! What the workloads of a run share.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::Range;
@@ -57,6 +58,8 @@ pub struct World {
     pub order: Cell<Option<Order>>,
     /// All feature flags are enabled.
     pub is_upgraded: Cell<bool>,
+    /// The queues of which the operator has asked to remove a member.
+    pub shrunk: RefCell<BTreeSet<String>>,
     /// Tasks that must end before the run may.
     pub duties: Cell<usize>,
     rng: RefCell<Rng>,
@@ -76,6 +79,7 @@ impl World {
             rush_ends_at: Cell::new(0),
             fault_ends_at: Cell::new(0),
             order: Cell::new(None),
+            shrunk: RefCell::default(),
             duties: Cell::new(0),
             rng: RefCell::new(rng),
             last_id: Cell::new(0),

@@ -77,6 +77,21 @@ fn a_publisher_makes_way_for_a_fast_consumer_and_not_for_a_slow_one() {
     passes("run 1 --script consumer-comes-first");
 }
 
+#[test]
+fn a_publish_that_a_restarted_classic_queue_may_have_had_is_marked() {
+    passes("run 1 --script confirm-lost-with-home");
+}
+
+#[test]
+fn the_ends_of_a_chain_of_nodes_soon_reach_each_other() {
+    passes("run 1 --script chain-of-relays");
+}
+
+#[test]
+fn a_late_removal_of_a_mirror_spares_the_quorum_queue() {
+    passes("run 1 --script late-removal-of-mirror");
+}
+
 /// The first of `seeds` that fails with a defect, and the line that says why.
 fn first_failure(defect: &str, seeds: &str) -> Option<(u64, String)> {
     let output = simulate(&format!("sweep {seeds} --jobs 1 --max-failures 1 --defect {defect}")).err()?;

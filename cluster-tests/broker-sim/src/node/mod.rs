@@ -18,6 +18,7 @@ use crate::faults::Fault;
 use crate::plan::Plan;
 use crate::process::Process;
 use crate::trace::{EXIT, violation};
+use crate::workloads::Workload;
 use config::{DISK_FREE_LIMIT, MemoryPressure};
 use server::Control;
 
@@ -99,7 +100,9 @@ impl Node {
     }
 
     pub fn start(&mut self, seed: u64, plan: &Plan, network: &Network) {
-        let process = Process::new(HOSTS[self.number], seed, self.clock_offset_ms);
+        let mut process = Process::new(HOSTS[self.number], seed, self.clock_offset_ms);
+        // A delay must count from the time at which its message is read.
+        process.wakes_before_clock = !plan.workloads.contains(&Workload::Delays);
         network.attach(&process.host, HOSTS[self.number], ip(self.number));
         process.host.attach(Arc::clone(&self.disk));
         process.host.attach(Arc::clone(&self.databases));

@@ -132,7 +132,9 @@ async fn check_settles(world: &World, name: &str) {
         let queue =
             world.nodes[world.any_node()].borrow().broker().and_then(|(broker, _)| broker.metadata().queue("/", name));
         let state = queue.map(|queue| (queue.kind, queue.members.len(), queue.conversion()));
-        if matches!(state, Some((QueueKind::Quorum, 3.., _)))
+        // No policy gives a quorum queue back a member that the operator has removed.
+        let fewest = if world.shrunk.borrow().contains(name) { 1 } else { 3 };
+        if matches!(state, Some((QueueKind::Quorum, members, _)) if members >= fewest)
             || state == Some((QueueKind::Classic, members, Default::default()))
         {
             return;

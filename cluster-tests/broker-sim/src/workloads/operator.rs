@@ -103,7 +103,10 @@ async fn move_member(world: &World) -> Attempt {
     let fewest = if world.plan.faults.contains(&Fault::DiskLoss) { world.plan.nodes } else { 2 };
     match members.contains(&node) {
         false => change(world, queue, Change::Add, node).await,
-        true if members.len() > fewest => change(world, queue, Change::Remove, node).await,
+        true if members.len() > fewest => {
+            world.shrunk.borrow_mut().insert(queue.clone());
+            change(world, queue, Change::Remove, node).await
+        }
         true => Ok(()),
     }
 }
