@@ -27,6 +27,7 @@ mod config;
 mod data_dir;
 mod detach;
 mod encoding;
+mod examples;
 mod exit;
 mod first_boot;
 mod frontends;
@@ -47,7 +48,7 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use warren_backup::cli::{Backup, Invocation, Messages};
 
 use cli::Tool;
@@ -107,6 +108,10 @@ struct Words {
     words: Vec<String>,
 }
 
+fn parser() -> clap::Command {
+    examples::add(Warren::command(), "warren")
+}
+
 fn main() -> ExitCode {
     allocator::release_large_at_once();
     if let Some(feature) = processor::missing() {
@@ -138,7 +143,7 @@ fn run() -> Exit {
     if let Some(tool) = tool {
         return tool_with(tool, arguments.drain(2..));
     }
-    match Warren::try_parse_from(arguments) {
+    match parser().try_get_matches_from(arguments).and_then(|matches| Warren::from_arg_matches(&matches)) {
         Ok(warren) => match warren.command {
             Command::LocalCluster(options) => local_cluster::run(options),
             Command::Server(options) => server::run(options),

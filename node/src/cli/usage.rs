@@ -5,6 +5,14 @@ use super::commands::{self, Command, Kind};
 use super::{Tool, meanings};
 use crate::exit::Exit;
 
+/// What every usage line has.
+const GLOBAL_OPTIONS: &str = "Global options:
+  -n, --node <node>        The node to ask (default: $WARREN_NODENAME, else rabbit@ this host)
+  -t, --timeout <seconds>  How long to wait for it, or `infinity`
+  -q, --quiet              Prints no banner
+  --no-table-headers       Prints no header row
+  -s, --silent             Prints neither";
+
 /// A command's name, arguments and options.
 pub fn synopsis(command: &Command) -> String {
     let mut line = command.name.to_owned();
@@ -39,6 +47,8 @@ pub fn command(tool: Tool, command: &Command) -> String {
             text.push_str(&format!("\n  {:<width$}  {meaning}", spelling(option)));
         }
     }
+    text.push_str("\n\n");
+    text.push_str(GLOBAL_OPTIONS);
     if command.is_listed(tool) {
         text.push_str("\n\nExample:\n  ");
         text.push_str(&example(tool, command));
@@ -207,13 +217,14 @@ mod tests {
         assert_eq!(brief(commands::find(Tool::Ctl, "log_tail").unwrap()), usage);
         assert_eq!(
             help_of(Tool::Ctl, "log_tail"),
-            format!("{usage}\n\n{options}\n\nExample:\n  warren ctl log_tail --number 50")
+            format!("{usage}\n\n{options}\n\n{GLOBAL_OPTIONS}\n\nExample:\n  warren ctl log_tail --number 50")
         );
     }
 
     #[test]
     fn a_command_without_arguments_is_its_own_example() {
-        assert!(help_of(Tool::Diagnostics, "ping").ends_with("responds.\n\nExample:\n  warren diagnostics ping"));
+        let end = format!("responds.\n\n{GLOBAL_OPTIONS}\n\nExample:\n  warren diagnostics ping");
+        assert!(help_of(Tool::Diagnostics, "ping").ends_with(&end));
     }
 
     #[test]
