@@ -138,13 +138,24 @@ fn judge_flags(history: &[Record]) {
     let enabled: BTreeSet<String> = of(history, "enable", Kind::Ok).map(|record| text(record, "flag").into()).collect();
     assert!(enabled.len() > 5, "{enabled:?}");
     let mut seen: BTreeMap<u64, BTreeSet<String>> = BTreeMap::new();
+    // Lists that overlap can end in either order, so each must have what its node had shown when it was asked for.
+    let mut owed: BTreeMap<Actor, BTreeSet<String>> = BTreeMap::new();
     let mut last = Vec::new();
-    for list in of(history, "flags", Kind::Ok) {
-        let now = texts(&list.value["enabled"]);
-        let before = seen.insert(list.value["node"].as_u64().unwrap(), now.clone()).unwrap_or_default();
-        assert!(before.is_subset(&now), "enabled no more: {:?}", &before - &now);
-        if list.value["final"] == true {
-            last.push(now);
+    for list in history.iter().filter(|record| record.f == "flags") {
+        let shown = seen.entry(list.value["node"].as_u64().unwrap()).or_default();
+        if list.kind == Kind::Invoke {
+            owed.insert(list.process, shown.clone());
+        } else if list.kind == Kind::Ok {
+            let now = texts(&list.value["enabled"]);
+            // The final lists have no record of their request.
+            let before = owed.remove(&list.process).unwrap_or_else(|| shown.clone());
+            assert!(before.is_subset(&now), "enabled no more: {:?}", &before - &now);
+            shown.extend(now.iter().cloned());
+            if list.value["final"] == true {
+                last.push(now);
+            }
+        } else {
+            owed.remove(&list.process);
         }
     }
     assert!(last.len() == 3 && last.iter().all(|flags| *flags == last[0] && enabled.is_subset(flags)), "{last:?}");
