@@ -3,7 +3,7 @@
 # DIRECTORY has warren-jepsen and warren-tested. Without OLD_BINARY, the previous release is built from git history.
 set -euo pipefail
 (($# == 1 || $# == 2)) || { sed -n 2,3p "$0" >&2; exit 64; }
-release=820713d
+release=005941a
 programs=$(realpath "$1")
 tree=$programs/../warren-$release
 old=${2:-$tree/target/release/warren}
@@ -17,6 +17,6 @@ fi
 
 for nodes in 3 5; do
   "$programs/warren-jepsen" run --bin "$programs/warren-tested" --old-bin "$old" --store "${JEPSEN_STORE:-store}" \
-    --workload rolling,dead-letter,meta-set --nemesis rolling-upgrade --nodes "$nodes" \
-    --concurrency 6 --rate 15 --nemesis-interval 2 --time-limit 45
+    --workload rolling,classic,dead-letter,meta-set --nemesis rolling-upgrade --nodes "$nodes" \
+    --concurrency 6 --rate 15 --nemesis-interval 2 --time-limit 60
 done

@@ -1,9 +1,11 @@
-//! A rolling upgrade: half of the nodes go to the new program and back, then all go, and feature flags are enabled.
+//! A rolling upgrade: a minority of the nodes goes to the new program and back, then all go and the majority goes back. In the
+//! end all go for good, and feature flags are enabled.
 //!
 //! It uses only commands and AMQP, so the old program may be a release build. [`check`] judges the steps.
 
 use std::path::Path;
 use std::time::Duration;
+use std::{fs, io};
 
 use lapin::types::{AMQPValue, FieldTable};
 use serde_json::json;
@@ -20,17 +22,33 @@ use crate::host::NodeIndex;
 /// How long clients work with each mix of versions.
 const MIXED_VERSIONS_DURATION: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-const SHOVEL: &str = r#"{"src-uri": "amqp://", "src-queue": "none", "dest-uri": "amqp://", "src-delete-after": 0}"#;
+/// Keeps quorum queues at the newest machine version of the old program.
+const VERSION_LIMIT: &str = "quorum_queue.machine_version_limit = 3\n";
+
+/// Whether a node's configuration lets the old program take over again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Rollback {
+    Possible,
+    RuledOut,
+}
 
 #[derive(Debug, Clone, Copy)]
 enum Request {
     Enable(&'static str),
-    Stream,
-    Shovel,
+    /// Declares an exchange of this type.
+    Exchange(&'static str),
+    /// Sets a policy with this definition, for no queue.
+    Policy(&'static str),
 }
 
-/// What the old program lacks.
-const NEW_FEATURES: [Request; 3] = [Request::Stream, Request::Shovel, Request::Enable(FLAG)];
+/// What the old program lacks. A delayed exchange also needs the new machine version.
+const NEW_FEATURES: [Request; 5] = [
+    Request::Exchange("x-recent-history"),
+    Request::Exchange("x-delayed-message"),
+    Request::Policy(r#"{"protected-from-deletion": true}"#),
+    Request::Policy(r#"{"ha-mode": "all"}"#),
+    Request::Enable(FLAG),
+];
 
 /// Runs to its end even if that is after the time limit: only new nodes can show their state to the recovery gate.
 pub(super) async fn upgrade(action: &mut Action, order: &[NodeIndex]) -> Result<(), Stop> {
@@ -38,14 +56,22 @@ pub(super) async fn upgrade(action: &mut Action, order: &[NodeIndex]) -> Result<
     let (options, nodes) = (&field.context.options, field.members(order));
     let new = options.bin.canonicalize()?;
     let old = options.old_bin.as_ref().ok_or_else(|| Stop::Broken("no older program".to_owned()))?.canonicalize()?;
-    let (half, (most, last)) = (&nodes[..nodes.len() / 2], nodes.split_at(nodes.len() - 1));
+    let (minority, majority) = nodes.split_at(nodes.len() / 2);
+    let (most, last) = nodes.split_at(nodes.len() - 1);
     action.started(&nodes, Seen::well())?;
-    for (upgraded, next, binary) in [(half, half, &old), (most, last, &new)] {
-        replace(&field, upgraded, &new).await?;
-        request(&field, Stage::Mixed, upgraded, &NEW_FEATURES).await;
-        sleep(MIXED_VERSIONS_DURATION).await;
-        replace(&field, next, binary).await?;
-    }
+
+    replace(&field, minority, &new, Rollback::Possible).await?;
+    serve_mixed(&field, minority).await;
+    replace(&field, minority, &old, Rollback::Possible).await?;
+
+    // Only with no old node left is it the limit that holds the queues back. Without it, they would now lose their quorum.
+    replace(&field, &nodes, &new, Rollback::Possible).await?;
+    sleep(MIXED_VERSIONS_DURATION).await;
+    replace(&field, majority, &old, Rollback::Possible).await?;
+
+    replace(&field, most, &new, Rollback::RuledOut).await?;
+    serve_mixed(&field, most).await;
+    replace(&field, last, &new, Rollback::RuledOut).await?;
     request(&field, Stage::Upgraded, last, &[Request::Enable("all")]).await;
     request(&field, Stage::Upgraded, &nodes, &NEW_FEATURES).await;
     action.stopped(Seen::well())?;
@@ -53,7 +79,23 @@ pub(super) async fn upgrade(action: &mut Action, order: &[NodeIndex]) -> Result<
     Ok(())
 }
 
-async fn replace(field: &Field, nodes: &[NodeIndex], binary: &Path) -> Result<(), Stop> {
+/// Asks the `upgraded` nodes for what they have to refuse, and lets the clients work.
+async fn serve_mixed(field: &Field, upgraded: &[NodeIndex]) {
+    request(field, Stage::Mixed, upgraded, &NEW_FEATURES).await;
+    sleep(MIXED_VERSIONS_DURATION).await;
+}
+
+/// Adds the limit to a node's configuration, or takes it out. That counts from the next start on.
+fn configure(node: &Node, rollback: Rollback) -> io::Result<()> {
+    let path = node.directory().join("warren.conf");
+    let mut text = fs::read_to_string(&path)?.replace(VERSION_LIMIT, "");
+    if rollback == Rollback::Possible {
+        text.insert_str(0, VERSION_LIMIT);
+    }
+    fs::write(path, text)
+}
+
+async fn replace(field: &Field, nodes: &[NodeIndex], binary: &Path, rollback: Rollback) -> Result<(), Stop> {
     for &node in nodes {
         let _held = loop {
             match field.take_one(node) {
@@ -63,6 +105,7 @@ async fn replace(field: &Field, nodes: &[NodeIndex], binary: &Path) -> Result<()
         };
         // Times out with two nodes, or beside another fault.
         let _ = ask(field.node(node), "upgrade", &["await_online_quorum_plus_one"]).await;
+        configure(field.node(node), rollback)?;
         let error = restart(field, node, Some(binary)).await?;
         let step = Step { stage: Stage::Restart, node, what: binary.display().to_string(), error };
         field.context.note(check::WORD, json!(step));
@@ -101,8 +144,8 @@ enum RequestError {
 async fn send(node: &Node, request: Request) -> Result<(), RequestError> {
     let (code, reply) = match request {
         Request::Enable(flag) => ask(node, "ctl", &["enable_feature_flag", flag]).await,
-        Request::Shovel => ask(node, "ctl", &["set_parameter", "shovel", "upgrade", SHOVEL]).await,
-        Request::Stream => return Ok(declare_stream(node).await?),
+        Request::Policy(definition) => ask(node, "ctl", &["set_policy", "upgrade", "^none$", definition]).await,
+        Request::Exchange(kind) => return Ok(declare_exchange(node, kind).await?),
     };
     if code == Some(0) {
         Ok(())
@@ -111,11 +154,12 @@ async fn send(node: &Node, request: Request) -> Result<(), RequestError> {
     }
 }
 
-async fn declare_stream(node: &Node) -> Result<(), SessionError> {
+async fn declare_exchange(node: &Node, kind: &str) -> Result<(), SessionError> {
     let mut arguments = FieldTable::default();
-    arguments.insert("x-queue-type".into(), AMQPValue::LongString("stream".into()));
+    // Other types ignore it.
+    arguments.insert("x-delayed-type".into(), AMQPValue::LongString("direct".into()));
     let session = Session::open(node.amqp()).await?;
-    let declared = session.declare("jepsen.upgrade", arguments).await;
+    let declared = session.declare_exchange(&format!("jepsen.upgrade.{kind}"), kind, arguments).await;
     session.close().await;
     declared
 }
