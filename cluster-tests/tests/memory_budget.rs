@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use warren_cluster_tests::process::peak_mebibytes;
+use warren_cluster_tests::process::{peak_mebibytes, resident_megabytes};
 use warren_cluster_tests::{Claim, Cluster, Node, Program, Setup, Stop, wait_for};
 
 const MIB: u64 = 1 << 20;
@@ -105,6 +105,9 @@ fn a_huge_message_costs_less_than_four_times_its_size_and_no_election() {
     let most = scaled(idle, 0) + 4 * size - 1;
     load(&cluster, "publish", 1, size * MIB).pass();
     assert_peaks(&cluster, most);
+    // The copies of the write outlast its confirm, for as long as the disk takes. A delivery would add its own to them.
+    let is_written = |node: &Node| resident_megabytes(node.pid().expect("the node runs")) < (idle + 2 * size) as f64;
+    wait_for("the copies of the write to be freed", SOON, || cluster.iter().all(is_written).then_some(()));
     load(&cluster, "consume", 2, 0).arg("--node", 1).pass();
     assert_peaks(&cluster, most);
     assert_eq!(terms(&cluster), Some(term));

@@ -55,6 +55,11 @@ fn orderly_restarts_under_load_lose_nothing_either() {
         cluster.restart(victim);
     }
     load.finish();
+    for node in cluster.iter() {
+        let log = node.log();
+        let events: Vec<_> = log.lines().filter(|line| line.contains("] peer is ")).collect();
+        assert!(events.len() > 2 && events.iter().all(|line| line.contains(" peer=w")), "{events:#?}");
+    }
 }
 
 #[test]
@@ -193,19 +198,21 @@ fn a_node_that_dies_while_a_queue_is_made_leaves_one_that_works_or_none_and_it_c
         let asked = (dies + 1) % 3;
         // Sometimes its own client's declare, sometimes another's.
         let through = if round % 2 == 0 { dies } else { asked };
-        let uri = format!("amqp://guest:guest@127.0.0.1:{}/%2f", cluster[through].amqp_port());
-        let name = queue.clone();
+        let (name, client) = (queue.clone(), runtime());
+        let (connection, channel) = client.block_on(amqp::confirm_channel(&cluster[through])).unwrap();
+        // lapin can wait for ever if the node of its connection dies during a call.
+        let limit = Duration::from_secs(if through == dies { 5 } else { 90 });
         let declaring = std::thread::spawn(move || {
-            runtime().block_on(async {
-                let connection = lapin::Connection::connect(&uri, lapin::ConnectionProperties::default()).await?;
-                let channel = connection.create_channel().await?;
-                amqp::declare_quorum(&channel, &name).await
+            client.block_on(async move {
+                let _open = connection;
+                tokio::time::timeout(limit, amqp::declare_quorum(&channel, &name)).await
             })
         });
         std::thread::sleep(Duration::from_millis(2 + 5 * round as u64));
         cluster[dies].stop(Stop::Kill);
         // With the node's death it may fail; what counts is what is left.
-        let _ = declaring.join().expect("it does not panic");
+        let is_answered = declaring.join().expect("it does not panic").is_ok();
+        assert!(is_answered || through == dies, "a running node left a declare unanswered");
         cluster.restart(dies);
         runtime().block_on(async {
             let (_connection, channel) = amqp::confirm_channel(&cluster[asked]).await.unwrap();

@@ -153,7 +153,11 @@ fn file_systems_that_fill_up_and_are_freed_every_two_seconds_lose_nothing_confir
     let mut cluster = Setup::new().line("disk_free_limit.absolute = 0").own_disks(64).start(3);
     let load = Load::start(&cluster, "filling");
     let mut ended = 0;
-    for round in 0..8 {
+    // A node can get through a round on space that it had allocated before, so the rounds go on until enough have ended.
+    for round in 0..24 {
+        if round >= 8 && ended >= 8 {
+            break;
+        }
         // Of one node, of two, of all.
         let full = 1 + round % 3;
         (0..full).for_each(|index| cluster.fill_disk(index));
