@@ -1,7 +1,7 @@
 //! What a newcomer does first: `warren local-cluster`, and the example that it prints.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader, Read as _};
+use std::io::{BufRead as _, BufReader, ErrorKind, Read as _};
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
@@ -138,6 +138,12 @@ fn commands_beside_it_find_its_nodes_and_start_a_killed_one_again() {
     }
     expect("ctl ping -n w1", 69, "the node is not running");
     expect("ctl ping", 0, "w2@localhost");
+
+    // The kernel chose this port, and would give it to the next program that asks.
+    let configuration = fs::read_to_string(run.join("w1.conf")).unwrap();
+    let metrics = configuration.lines().find_map(|line| line.strip_prefix("prometheus.tcp.port = ")).unwrap();
+    let bound = tokio::net::TcpSocket::new_v4().unwrap().bind(format!("127.0.0.1:{metrics}").parse().unwrap());
+    assert_eq!(bound.map_err(|error| error.kind()), Err(ErrorKind::AddrInUse));
 
     let taken = TcpListener::bind(("127.0.0.1", ports[0])).unwrap();
     expect("local-cluster --start w1", 69, "cannot listen");

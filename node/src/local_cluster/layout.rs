@@ -1,6 +1,9 @@
 //! The names, ports and configuration of a local cluster's nodes.
 
+use std::io;
 use std::net::{Ipv4Addr, TcpListener};
+
+use tokio::net::TcpSocket;
 
 use super::Error;
 use crate::config::environment;
@@ -25,18 +28,34 @@ pub fn local_listeners() -> impl Iterator<Item = &'static LocalListener> {
     frontends::listeners().filter_map(|kind| kind.local.as_ref())
 }
 
+/// Keeps the kernel from giving a port to an outgoing connection, or to a program that asks for any port, while its node is
+/// down. The socket is bound and does not listen, so the node can.
+pub struct Reservation(TcpSocket);
+
+impl Reservation {
+    /// Port 0 stands for any that is free.
+    fn new(port: u16) -> io::Result<Self> {
+        let socket = TcpSocket::new_v4()?;
+        socket.set_reuseaddr(true)?;
+        socket.bind((Ipv4Addr::LOCALHOST, port).into())?;
+        Ok(Reservation(socket))
+    }
+}
+
 impl Layout {
     /// Lays out `count` nodes. AMQP and peer ports must be free; for the other protocols, any free port will do.
-    pub fn choose(count: u16) -> Result<Vec<Layout>, Error> {
+    pub fn choose(count: u16) -> Result<(Vec<Layout>, Vec<Reservation>), Error> {
         let amqp = ports("WARREN_RUN_AMQP_PORTS", count, AMQP_PORT, 1)?;
         let peer = ports("WARREN_RUN_PEER_PORTS", count, PEER_PORT, 10)?;
+        let mut reservations = Vec::new();
         // Held until all are chosen, so that none is chosen twice.
         let mut held = Vec::new();
         let mut reserve = |port: u16| {
-            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| Error::Port(port, error))?;
-            let port = listener.local_addr()?.port();
-            held.push(listener);
-            Ok::<_, Error>(port)
+            let reservation = Reservation::new(port).map_err(|error| Error::Port(port, error))?;
+            let address = reservation.0.local_addr()?;
+            held.push(TcpListener::bind(address).map_err(|error| Error::Port(port, error))?);
+            reservations.push(reservation);
+            Ok::<_, Error>(address.port())
         };
         amqp.iter().chain(&peer).try_for_each(|port| reserve(*port).map(drop))?;
         // A cluster that avoids another broker's AMQP port leaves it its other ports too.
@@ -55,7 +74,7 @@ impl Layout {
                     .collect::<Result<_, _>>()?,
             });
         }
-        Ok(nodes)
+        Ok((nodes, reservations))
     }
 
     /// Each of the [`local_listeners`] with its port.

@@ -93,7 +93,7 @@ async fn run_until_signal(count: u16, directory: Directory) -> Result<(), Error>
     if directory.data().join(format!("w{}@localhost", count + 1)).exists() {
         return Err(Error::LargerCluster(directory.path().to_owned()));
     }
-    let layouts = Layout::choose(count)?;
+    let (layouts, _reservations) = Layout::choose(count)?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hangup = signal(SignalKind::hangup())?;
