@@ -162,8 +162,12 @@ fn a_transient_backlog_waits_on_disk() {
     let before = resident();
     client.publish(("", "q"), 0..COUNT, 50_000, TRANSIENT);
     assert!(resident() - before < 150.0, "400 MB of messages: from {before} MB to {} MB", resident());
-    let row = &cluster[0].ctl_rows(&["list_queues", "messages_persistent", "messages_ram"]).unwrap()[0];
-    assert!(row["messages_persistent"] == 0 && (1..1000).contains(&row["messages_ram"].as_u64().unwrap()), "{row}");
+    // A transient message is confirmed while up to a quarter of the cache is still on its way to the disk.
+    wait_for("only the cache to stay in memory", LIMIT, || {
+        let row = &cluster[0].ctl_rows(&["list_queues", "messages_persistent", "messages_ram"]).unwrap()[0];
+        assert_eq!(row["messages_persistent"], 0);
+        (1..1000).contains(&row["messages_ram"].as_u64().unwrap()).then_some(())
+    });
     client.expect("q", 0..COUNT);
 }
 
