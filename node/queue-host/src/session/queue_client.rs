@@ -1,5 +1,7 @@
 //! The session's side of one queue: sequences publishes, keeps what is not applied yet, and resends it.
 
+mod settlements;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,15 +12,14 @@ use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::batch::FULL_COMMANDS;
 use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};
-use warren_queues::{MsgIds, Run};
 use warren_raft::meter::{Charge, Meter};
 
 use super::admission::Deferred;
 use super::reroute::Addressing;
 use crate::budget::shrink;
-use crate::queue_rpc::protocol::{
-    EnqueueOutcome, NO_TERM, QueueItem, QueueRequest, QueuedMessage, Settlement, ToQueue,
-};
+use crate::queue_rpc::protocol::{EnqueueOutcome, NO_TERM, QueueItem, QueueRequest, QueuedMessage, ToQueue};
+pub use settlements::ConsumerHandle;
+use settlements::PendingSettlement;
 
 /// Requests without a reply after which the session reports itself blocked (`quorum_queue.commands_soft_limit`).
 /// Everything that one read of the socket gives a queue is one request.
@@ -48,15 +49,6 @@ const EARLY_RESEND_INTERVAL: Duration = Duration::from_secs(10);
 /// Pause before asking for a leader again.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// Who settles: the consumer that the queue knows.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ConsumerHandle {
-    /// Tag at the queue.
-    pub tag: Bytes,
-    /// Key at the queue.
-    pub key: Reference,
-}
-
 /// A message to which its queue has not replied.
 #[derive(Debug, Clone)]
 pub(super) struct PendingPublish {
@@ -85,13 +77,6 @@ enum Registration {
 struct PendingCommand {
     correlation: u64,
     request: QueueRequest,
-}
-
-#[derive(Debug)]
-struct PendingSettlement {
-    consumer: ConsumerHandle,
-    settlement: Settlement,
-    ids: MsgIds,
 }
 
 /// A session's client of one queue: it numbers publishes and resends them until they are applied.
@@ -332,38 +317,6 @@ impl QueueClient {
         self.unsent += 1;
     }
 
-    /// Adds the settlement of a delivery to the next request; settlements of one kind to one consumer become one
-    /// command.
-    pub fn settle(&mut self, consumer: &ConsumerHandle, settlement: Settlement, msg_id: u64) {
-        // Acknowledgements commute, so they may join an earlier run; the order of requeues is the client's.
-        let joins = |p: &&mut PendingSettlement| p.settlement == settlement && p.consumer == *consumer;
-        let run = match settlement {
-            Settlement::Ack => {
-                self.settlements.get_mut(self.ack_runs.get(&consumer.key).map_or(0, |at| *at)).filter(joins)
-            }
-            Settlement::Requeue { .. } | Settlement::Discard { .. } => self.settlements.last_mut().filter(joins),
-        };
-        match run {
-            Some(run) => run.ids.push(msg_id),
-            None => {
-                let mut ids = MsgIds::default();
-                ids.push(msg_id);
-                if settlement == Settlement::Ack && !self.settlements.is_empty() {
-                    self.ack_runs.insert(consumer.key, self.settlements.len());
-                }
-                self.settlements.push(PendingSettlement { consumer: consumer.clone(), settlement, ids });
-            }
-        }
-    }
-
-    /// Requeues whatever a consumer holds from a message on.
-    pub fn requeue_from(&mut self, consumer: &ConsumerHandle, msg_id: u64) {
-        let mut ids = MsgIds::default();
-        ids.push_run(Run { start: msg_id, count: u64::MAX - msg_id });
-        let settlement = Settlement::Requeue { failed: false };
-        self.settlements.push(PendingSettlement { consumer: consumer.clone(), settlement, ids });
-    }
-
     /// Adds a command to the next request and keeps it until it is applied. It must be safe to apply twice.
     pub fn command(&mut self, correlation: u64, request: QueueRequest) {
         self.commands.push_back(PendingCommand { correlation, request });
@@ -457,15 +410,6 @@ impl QueueClient {
         self.requests.push_back(self.first_seq + end as u64 - 1);
         self.attempts += u32::from(start == 0);
         (QueueItem::Publishes { first_seq: self.first_seq + start as u64, messages, may_repeat }, end)
-    }
-
-    /// Turns the settlements so far into commands.
-    pub fn seal_settlements(&mut self, next_correlation: &mut dyn FnMut() -> u64) {
-        self.ack_runs = FxHashMap::default();
-        for run in std::mem::take(&mut self.settlements) {
-            let request = QueueRequest::Settle { key: run.consumer.key, settlement: run.settlement, ids: run.ids };
-            self.command(next_correlation(), request);
-        }
     }
 
     /// What was added since the last call, as one request; `None` if nothing was or no leader is known to send it to.

@@ -1,4 +1,5 @@
 use super::*;
+use crate::queue_rpc::protocol::Settlement;
 use warren_metastore::machine::{Machine, Meta};
 use warren_metastore::projections::Projections;
 use warren_metastore::records::{Queue, QueueKind, Vhost};
