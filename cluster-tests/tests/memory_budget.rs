@@ -61,6 +61,9 @@ fn a_follower_gets_large_messages_behind_small_ones_in_one_transfer() {
     let before = failures(&cluster);
     cluster.restart(behind);
     wait_for("the snapshot", SOON, || cluster[behind].log().contains("snapshot installed").then_some(()));
+    let peer = format!("peer=w{}@localhost", behind + 1);
+    let has_sent = |node: &Node| node.log().lines().any(|line| line.contains("snapshot sent") && line.contains(&peer));
+    wait_for("the leader to name the follower", SOON, || cluster.iter().any(has_sent).then_some(()));
     assert_eq!(failures(&cluster), before);
     load(&cluster, "consume", 101 + count, 0).arg("--node", behind).pass();
     assert_peaks(&cluster, total);

@@ -829,6 +829,7 @@ impl World {
         match event {
             Event::Read { ctx, index, .. } => self.read_done(node, ctx, index),
             Event::LostWrites { group, commit, last_index } => self.found_loss(node, group, commit, last_index),
+            Event::Malformed { .. } | Event::SnapshotSent { .. } | Event::SnapshotFailed { .. } => {}
             Event::Undecodable { group, index } => {
                 self.wrong(|| format!("node {node} cannot read entry {index} of group {group}"));
             }

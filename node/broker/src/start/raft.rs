@@ -35,7 +35,8 @@ pub(super) fn start_metadata_host(boot: &Boot, store: Arc<dyn LogStore>) -> Resu
     let mut settings =
         HostConfig { shards: 1, name: "meta".into(), cache_bytes: METADATA_CACHE, ..host_config(config, sessions) };
     settings.driver.snapshot_max_entries = config.metadata_snapshot_interval;
-    let host = Host::start(settings, store, sink(transport), hooks("metadata", true), move |_, _| metadata.machine())?;
+    let hooks = hooks("metadata", true, transport.clone());
+    let host = Host::start(settings, store, sink(transport), hooks, move |_, _| metadata.machine())?;
     if let Some(unopened) = host.unopened().first() {
         return Err(match &unopened.error {
             OpenError::Store(error) => StartError::Store(error.clone()),
@@ -56,7 +57,7 @@ pub(super) fn start_quorum_host(
         HostConfig { shards: shards(config.shards), name: "queue".into(), ..host_config(config, sessions) };
     fit(&mut settings, sessions.budget());
     settings.driver.linger_ms = LINGER_MS;
-    let hooks = hooks("queues", false);
+    let hooks = hooks("queues", false, transport.clone());
     Ok(Host::start(settings, store, sink(transport), hooks, move |_, init| GroupMachine::new(&groups, streams, init))?)
 }
 
@@ -95,7 +96,7 @@ fn host_config(config: &NodeConfig, sessions: &Sessions) -> HostConfig {
 }
 
 /// Logs a host's events. A failed log write always exits the process; a faulted group only with `exit_on_fault`.
-fn hooks(database: &'static str, exit_on_fault: bool) -> HostHooks {
+fn hooks(database: &'static str, exit_on_fault: bool, transport: Transport) -> HostHooks {
     HostHooks {
         on_event: Box::new(move |event| match event {
             Event::Stopped { group, reason } => {
@@ -105,10 +106,17 @@ fn hooks(database: &'static str, exit_on_fault: bool) -> HostHooks {
                 }
             }
             Event::LostWrites { group, commit, last_index } => {
-                tracing::error!(%group, commit, last_index, "the disk lost synced writes: the member does not vote until it has caught up");
+                tracing::error!(%group, commit, last_index, "the disk lost acknowledged entries: the member does not vote until it has caught up");
             }
             Event::Undecodable { group, index } => {
                 tracing::error!(%group, index, "skipped undecodable log entry");
+            }
+            Event::Malformed { group, from } => {
+                tracing::warn!(%group, peer = %transport.name_of(from), "malformed raft message dropped");
+            }
+            Event::SnapshotSent { group, to } => tracing::info!(%group, peer = %transport.name_of(to), "snapshot sent"),
+            Event::SnapshotFailed { group, to } => {
+                tracing::warn!(%group, peer = %transport.name_of(to), "snapshot transfer failed");
             }
             Event::Role { .. } | Event::Membership { .. } | Event::Changed { .. } | Event::Read { .. } => {}
         }),

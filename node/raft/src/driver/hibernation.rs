@@ -278,7 +278,7 @@ impl<M: StateMachine> Group<M> {
                 self.peer_reachable(node);
             } else {
                 self.peer_unreachable(node);
-                self.stop_sending(node);
+                self.stop_sending(node, shared);
             }
             return true;
         }

@@ -220,6 +220,27 @@ pub enum Event {
         /// Its index.
         index: u64,
     },
+    /// A Raft message was dropped because it contradicts itself.
+    Malformed {
+        /// The group.
+        group: GroupId,
+        /// Its sender.
+        from: NodeId,
+    },
+    /// A member has installed the snapshot that this one sent.
+    SnapshotSent {
+        /// The group.
+        group: GroupId,
+        /// That member's node.
+        to: NodeId,
+    },
+    /// The transfer of a snapshot to a member was given up. Another begins after a pause.
+    SnapshotFailed {
+        /// The group.
+        group: GroupId,
+        /// That member's node.
+        to: NodeId,
+    },
 }
 
 /// Why a group stopped on this node.

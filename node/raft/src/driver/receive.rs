@@ -6,7 +6,7 @@ use warren_proto::ids::{GroupId, MemberUid, NodeId};
 use warren_proto::peer::{RaftMessage, RaftMessageKind};
 
 use super::group::Group;
-use super::output::StopReason;
+use super::output::{Event, StopReason};
 use super::shared::Shared;
 use super::verified_prefix::VerifiedPrefix;
 use super::{Driver, wire};
@@ -62,7 +62,7 @@ impl<M: StateMachine> Group<M> {
             self.state.machine.applied_by(from, message.applied);
         }
         let Some(mut message) = wire::message_from_wire(message) else {
-            tracing::warn!(group = self.id.0, from = from.0, "malformed raft message dropped");
+            shared.events.push(Event::Malformed { group: self.id, from });
             return;
         };
         match message.get_msg_type() {

@@ -19,7 +19,7 @@ use warren_proto::peer::{
 use super::fault::Fault;
 use super::group::Group;
 use super::membership;
-use super::output::{Work, WorkDone, live_len};
+use super::output::{Event, Work, WorkDone, live_len};
 use super::read_quota::ReadQuota;
 use super::shared::Shared;
 use super::wire;
@@ -147,9 +147,9 @@ impl<M: StateMachine> Group<M> {
                 self.sending.remove(at);
                 self.raw.mut_store().forgive(from);
                 self.raw.report_snapshot(from, SnapshotStatus::Finish);
-                tracing::info!(group = self.id.0, member = from, "snapshot sent");
+                shared.events.extend(self.node_of(from).map(|to| Event::SnapshotSent { group: self.id, to }));
             }
-            SnapshotAckStatus::SnapshotFailed => self.fail_sending(at),
+            SnapshotAckStatus::SnapshotFailed => self.fail_sending(at, shared),
             SnapshotAckStatus::SnapshotContinue => {
                 let send = &mut self.sending[at];
                 send.progress_tick = shared.tick;
@@ -201,7 +201,7 @@ impl<M: StateMachine> Group<M> {
         if usable {
             self.pump(at, shared);
         } else {
-            self.fail_sending(at);
+            self.fail_sending(at, shared);
         }
         true
     }
@@ -255,18 +255,18 @@ impl<M: StateMachine> Group<M> {
         self.send_step(uid, transfer, step, shared);
     }
 
-    fn fail_sending(&mut self, at: usize) {
+    fn fail_sending(&mut self, at: usize, shared: &mut Shared) {
         let send = self.sending.remove(at);
-        tracing::warn!(group = self.id.0, member = send.uid, "snapshot transfer failed");
+        shared.events.extend(self.node_of(send.uid).map(|to| Event::SnapshotFailed { group: self.id, to }));
         self.raw.mut_store().back_off(send.uid, FIRST_PAUSE, MOST_PAUSE);
         self.raw.report_snapshot(send.uid, SnapshotStatus::Failure);
     }
 
     /// Ends transfers to a node that is down: another begins when it is back.
-    pub fn stop_sending(&mut self, node: NodeId) {
+    pub fn stop_sending(&mut self, node: NodeId, shared: &mut Shared) {
         let there = |s: &Sending, group: &Self| group.node_of(s.uid) == Some(node);
         while let Some(at) = self.sending.iter().position(|s| there(s, self)) {
-            self.fail_sending(at);
+            self.fail_sending(at, shared);
         }
     }
 
@@ -278,7 +278,7 @@ impl<M: StateMachine> Group<M> {
         let stall = shared.config.snapshot_stall_ticks;
         while let Some(at) = self.sending.iter().position(|s| s.progress_tick + stall + s.transit_ticks() < shared.tick)
         {
-            self.fail_sending(at);
+            self.fail_sending(at, shared);
         }
         for at in 0..self.sending.len() {
             self.pump(at, shared);

@@ -114,7 +114,6 @@ impl<M: StateMachine> Group<M> {
             return;
         }
         let last_index = self.last_index();
-        tracing::error!(group = self.id.0, commit, last_index, "the disk lost acknowledged entries");
         shared.events.push(Event::LostWrites { group: self.id, commit, last_index });
         if !shared.config.injects(Fault::VoteAfterLostWrites) {
             self.lost_writes = Some(commit);
