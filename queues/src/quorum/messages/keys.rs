@@ -1,12 +1,9 @@
 //! The deduplication keys that a queue knows.
 
-#![allow(clippy::disallowed_types, reason = "the set is never listed, and clients choose its keys, so it needs a seed")]
-
-use std::collections::HashSet;
-
 use warren_proto::ids::Reference;
 
 use super::ascending::AscendingMap;
+use super::key_set::KeySet;
 use crate::quorum::handling::Key;
 use crate::wire::{DecodeError, Reader, put_varint, put_zigzag};
 
@@ -16,7 +13,7 @@ const SWEEP_MS: u64 = 5_000;
 #[derive(Debug, Default)]
 pub(in crate::quorum) struct Keys {
     /// Those of both maps.
-    known: HashSet<Key, foldhash::fast::RandomState>,
+    known: KeySet,
     /// Of messages in the queue, each with the end of its window.
     queued: AscendingMap<Reference, (u64, Key)>,
     /// Of messages that have left, by the end of their window.
@@ -46,7 +43,7 @@ impl Keys {
         while self.len() > max_keys {
             let lingering = self.lingering.pop_first();
             let Some(key) = lingering.or_else(|| self.queued.pop_first().map(|(_, key)| key)) else { return };
-            self.forget(&key);
+            self.known.remove(&[key]);
             self.evictions = self.evictions.saturating_add(1);
         }
     }
@@ -55,24 +52,16 @@ impl Keys {
     pub fn depart(&mut self, reference: Reference, now_ms: u64) {
         match self.queued.remove(&reference) {
             Some((until_ms, key)) if until_ms > now_ms => self.lingering.insert((until_ms, reference), key),
-            Some((_, key)) => self.forget(&key),
+            Some((_, key)) => self.known.remove(&[key]),
             None => {}
         }
     }
 
     pub fn expire(&mut self, now_ms: u64) {
-        while self.lingering.first_key().is_some_and(|(until_ms, _)| until_ms <= now_ms)
-            && let Some(key) = self.lingering.pop_first()
-        {
-            self.forget(&key);
-        }
-    }
-
-    fn forget(&mut self, key: &Key) {
-        self.known.remove(key);
-        if super::is_sparse(self.known.len(), self.known.capacity()) {
-            self.known.shrink_to(2 * self.known.len());
-        }
+        self.known.remove_all(std::iter::from_fn(|| {
+            self.lingering.first_key().filter(|(until_ms, _)| *until_ms <= now_ms)?;
+            self.lingering.pop_first()
+        }));
     }
 
     pub fn clear(&mut self) {

@@ -7,6 +7,7 @@ mod ascending;
 mod classic_order;
 mod gates;
 mod groups;
+mod key_set;
 mod keys;
 mod lanes;
 mod message;
