@@ -40,9 +40,18 @@ struct Lane {
     /// Requeued, by position: all of them before the fresh ones.
     returned: Returned,
     fresh: Packed,
+    /// The position behind the last message that was marked as redelivered while it was fresh.
+    marked_end: u64,
 }
 
 impl Lane {
+    fn push(&mut self, entry: Entry) {
+        if entry.redelivered {
+            self.marked_end = entry.position + 1;
+        }
+        self.fresh.push(entry);
+    }
+
     fn front(&self) -> Option<&Entry> {
         self.returned.front().or(self.fresh.front())
     }
@@ -68,23 +77,25 @@ impl Messages {
         self.lanes.iter().map(|lane| lane.returned.len() as u64).sum()
     }
 
+    /// Counts positions, of which other priorities and deleted messages may have had some.
+    pub fn up_to_last_marked(&self) -> u64 {
+        let fresh = |lane: &Lane| lane.fresh.front().map_or(0, |first| lane.marked_end.saturating_sub(first.position));
+        self.ready().min(self.returned() + self.lanes.iter().map(fresh).sum::<u64>())
+    }
+
     pub fn totals(&self) -> &Totals {
         &self.totals
     }
 
     pub fn enqueue(&mut self, entry: Entry) {
-        self.admit(&entry).fresh.push(entry);
+        self.admit(&entry).push(entry);
     }
 
     /// Takes over a ready message of another machine.
     pub fn restore_ready(&mut self, entry: Entry) {
         let lane = self.admit(&entry);
         // One that was marked when it was published keeps its place among the fresh ones.
-        if entry.redelivered && lane.fresh.front().is_none() {
-            lane.returned.insert(entry)
-        } else {
-            lane.fresh.push(entry)
-        }
+        if entry.redelivered && lane.fresh.front().is_none() { lane.returned.insert(entry) } else { lane.push(entry) }
     }
 
     /// Counts a message that a consumer got from another machine.

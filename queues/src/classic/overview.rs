@@ -62,6 +62,12 @@ impl Machine {
         (self.messages.ready(), self.attached)
     }
 
+    /// An upper bound on the ready messages that are marked as redelivered, or wait ahead of such a message of their
+    /// priority. A mirrored queue takes all of them over as requeued ones, which need more memory.
+    pub fn ready_up_to_last_marked(&self) -> u64 {
+        self.messages.up_to_last_marked()
+    }
+
     /// The counts now.
     pub fn overview(&self) -> Overview {
         let totals = self.messages.totals();

@@ -52,7 +52,8 @@ impl Extent {
         let (messages, delivered, bytes) = match direction {
             Handover::ToLog => {
                 let counts = classic.overview(group).ok_or(StepError::Stopped)?;
-                (counts.messages, counts.unacked + counts.ready_returned, counts.bytes)
+                let requeued = classic.ready_up_to_last_marked(group).ok_or(StepError::Stopped)?;
+                (counts.messages, counts.unacked + requeued, counts.bytes)
             }
             Handover::ToStore => {
                 let member = member.ok_or(StepError::Stopped)?;

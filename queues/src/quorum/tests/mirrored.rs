@@ -70,6 +70,17 @@ impl Subject {
         Subject { side, config, published: 0, gets: 0, term: 1, held: BTreeMap::new() }
     }
 
+    fn with_third_of_four_marked(max_priority: u8) -> Self {
+        let mut subject = Subject::new(classic::Config { max_priority, ..classic::Config::default() });
+        let Side::Classic(machine) = &mut subject.side else { unreachable!() };
+        for body_size in 1..=4 {
+            let publish = if body_size == 3 { Machine::publish_again } else { Machine::publish };
+            let content = Content { body_size, ..Content::default() };
+            publish(machine, 1, None, content, &Attributes::default(), &mut Events::new());
+        }
+        subject
+    }
+
     /// Returns whether it is confirmed.
     fn publish(&mut self, seq: u64, priority: Option<u8>) -> bool {
         let (origin, fx) = (Some(Origin { session: SESSION, seq }), &mut Events::new());
@@ -201,16 +212,23 @@ fn a_message_without_a_copy_stops_the_handover_and_a_spare_copy_is_reported() {
 #[test]
 fn a_publish_that_is_marked_as_redelivered_keeps_its_place_and_its_mark() {
     for (max_priority, handovers) in [(0, 0), (0, 1), (0, 2), (5, 1), (5, 2)] {
-        let mut subject = Subject::new(classic::Config { max_priority, ..classic::Config::default() });
-        let Side::Classic(machine) = &mut subject.side else { unreachable!() };
-        for body_size in 1..=4 {
-            let publish = if body_size == 3 { Machine::publish_again } else { Machine::publish };
-            let content = Content { body_size, ..Content::default() };
-            publish(machine, 1, None, content, &Attributes::default(), &mut Events::new());
-        }
+        let mut subject = Subject::with_third_of_four_marked(max_priority);
         (0..handovers).for_each(|_| subject.hand_over());
         let got: Vec<_> = std::iter::from_fn(|| subject.get()).collect();
         assert_eq!(got, [(1, false), (2, false), (3, true), (4, false)], "after {handovers} handovers");
+    }
+}
+
+#[test]
+fn a_classic_queue_knows_how_many_messages_a_handover_will_unpack() {
+    for (gets, expected) in [(0, 3), (2, 1), (3, 0)] {
+        let mut subject = Subject::with_third_of_four_marked(0);
+        (0..gets).for_each(|_| assert!(subject.get().is_some()));
+        let Side::Classic(machine) = &subject.side else { unreachable!() };
+        assert_eq!(machine.ready_up_to_last_marked(), expected);
+        subject.hand_over();
+        let Side::Mirrored(queue) = &subject.side else { unreachable!() };
+        assert_eq!(queue.overview().ready_returned, expected);
     }
 }
 

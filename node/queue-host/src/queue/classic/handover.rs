@@ -21,6 +21,11 @@ impl ClassicHost {
         Some(self.get(group)?.state.lock().machine.overview())
     }
 
+    /// See [`Machine::ready_up_to_last_marked`].
+    pub fn ready_up_to_last_marked(&self, group: GroupId) -> Option<u64> {
+        Some(self.get(group)?.state.lock().machine.ready_up_to_last_marked())
+    }
+
     /// A running queue's messages from a position on. Takes time for each message of the queue.
     pub fn backlog(&self, group: GroupId, from: u64) -> Option<Backlog> {
         Some(self.get(group)?.state.lock().machine.backlog(from))
