@@ -25,7 +25,7 @@ use warren_queue_host::queue::quarantine::Quarantine;
 use warren_queue_host::queue::queue_transport::QueueTransport;
 use warren_queue_host::queue_rpc::router::QueueRouter;
 use warren_raft::driver::{ChangeError, MemberChange};
-use warren_raft::log_store::{Member, MemberRole};
+use warren_raft::log_store::{Member, MemberRole, Membership};
 use warren_raft::machine::Role;
 use warren_raft::runtime::Host;
 use warren_raft::transport::{CallError, CallTarget, Transport};
@@ -295,7 +295,11 @@ impl Replicas {
                 Ok(self.queues.change_members(group, old.into_iter().chain([new]).collect()).await?)
             }
             Order::Remove { uid, .. } if !has(uid) => Ok(()),
-            Order::Remove { of_mirror: true, .. } if self.leaves_mirroring(group) => Err(Refused::Converted),
+            Order::Remove { uid, of_mirror: true }
+                if self.conversion_keeps(group, &status.membership, MemberUid(uid)) =>
+            {
+                Err(Refused::Converted)
+            }
             Order::Remove { uid, .. } => {
                 if status.me == MemberUid(uid) && status.membership.voters().count() > 1 {
                     // The next leader is asked again, so that it is sure to have the change. There may be nobody yet who
@@ -316,10 +320,12 @@ impl Replicas {
         }
     }
 
-    /// Whether a queue is a quorum queue, or is to become one. Its type can change while a removal is being committed.
-    fn leaves_mirroring(&self, group: GroupId) -> bool {
+    /// Whether a member has to stay because its queue is a quorum queue, or is to become one. The type can change while a
+    /// removal is being committed.
+    fn conversion_keeps(&self, group: GroupId, membership: &Membership, uid: MemberUid) -> bool {
+        let is_in_the_way = blocks_conversion(membership, uid, |node| self.queue_transport.is_up(node));
         let queue = self.metadata.queue_of_group(group);
-        queue.is_some_and(|queue| queue.kind != QueueKind::Classic || queue.conversion().to_quorum)
+        queue.is_some_and(|queue| queue.kind != QueueKind::Classic || (queue.conversion().to_quorum && !is_in_the_way))
     }
 
     /// Whether a node's binary can follow a group of that version. One that did not say is tried.
@@ -588,5 +594,29 @@ impl Replicas {
         let status = self.queues.status(group).filter(|s| s.me == own && s.leader.is_none());
         let begun = MemberRole::Promotable { target: u64::MAX };
         status.is_some_and(|s| s.membership.member(own).is_some_and(|m| m.role == begun))
+    }
+}
+
+/// Whether a member is down, with so many others that a conversion cannot end before one of them is back or removed.
+fn blocks_conversion(membership: &Membership, uid: MemberUid, is_up: impl Fn(NodeId) -> bool) -> bool {
+    let running = membership.members.iter().filter(|member| is_up(member.node)).count();
+    running <= membership.members.len() / 2 && membership.member(uid).is_some_and(|member| !is_up(member.node))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_members_that_are_down_and_leave_no_majority_block_a_conversion() {
+        let blocking = |members: u64, running: u64| -> Vec<u64> {
+            let role = |n| if n <= running { MemberRole::Voter } else { MemberRole::Promotable { target: 1 } };
+            let member = |n| Member { uid: MemberUid(n), node: NodeId(n), role: role(n) };
+            let group = Membership { members: (1..=members).map(member).collect(), ..Membership::default() };
+            (1..=members).filter(|n| blocks_conversion(&group, MemberUid(*n), |node| node.0 <= running)).collect()
+        };
+        assert_eq!(blocking(3, 1), [2, 3]);
+        assert_eq!(blocking(2, 1), [2]);
+        assert!(blocking(3, 2).is_empty() && blocking(3, 3).is_empty());
     }
 }
