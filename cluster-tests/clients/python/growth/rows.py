@@ -238,13 +238,20 @@ def publishers(node: Node, count: int, _: str) -> Steps:
 def links(node: Node, count: int, padding: str) -> Steps:
     """Receivers, two hundred to a session."""
     Amqp(node).queues(1)
-    attached = []
+    attached, clients = [], [open_amqp10(node)]
     for n in range(count):
-        if n % 200 == 0:
+        if clients[-1].handles >= 200:
             # A flood can outlast the idle timeout, which would free memory as fast as it fills.
-            for earlier, _ in attached[::200]:
+            for earlier in clients:
                 earlier.socket.sendall(AMQP10_HEARTBEAT)
-            client = open_amqp10(node)
+            try:
+                clients.append(open_amqp10(node))
+            except struct.error:
+                # A flood can exhaust the memory just before this connection, which is then closed without a reason. The
+                # next link of the last connection is told why.
+                if not padding:
+                    raise
+        client = clients[-1]
         handle = client.attach(True, "/queues/q0", name=f"{n}{padding}", properties={symbol("p"): padding})
         if client.expect("attach", handle=handle).source is None:
             raise Refused(client.expect("detach", handle=handle).error.description)
