@@ -32,27 +32,37 @@ impl Progress {
 /// for the disk's fault.
 pub(super) fn stalls(progress: &Progress, limit: Duration, writer: &Receiver<Infallible>) -> bool {
     let period = (limit / 10).clamp(Duration::from_millis(1), LONGEST_PERIOD);
-    let mut seen = None;
-    let mut held = Duration::ZERO;
+    let mut watch = Watch::default();
     loop {
         match writer.recv_timeout(period) {
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return false,
             Ok(never) => match never {},
         }
-        let running = progress.running();
-        held = if running.is_some() && running == seen { held + period } else { Duration::ZERO };
-        seen = running;
-        if held >= limit {
+        if watch.look(progress, period) >= limit {
             return true;
         }
     }
 }
 
+#[derive(Default)]
+struct Watch {
+    seen: Option<u64>,
+    held: Duration,
+}
+
+impl Watch {
+    /// For how long the current write is known to have run, one `period` after the last look.
+    fn look(&mut self, progress: &Progress, period: Duration) -> Duration {
+        let running = progress.running();
+        self.held = if running.is_some() && running == self.seen { self.held + period } else { Duration::ZERO };
+        self.seen = running;
+        self.held
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-    use std::thread;
     use warren_env::time::Instant;
 
     use super::*;
@@ -60,27 +70,26 @@ mod tests {
     const LIMIT: Duration = Duration::from_millis(100);
 
     #[test]
-    fn a_write_that_does_not_end_is_noticed_and_others_are_not() {
-        let (writer, watched) = crossbeam_channel::bounded(0);
-        let progress = Arc::new(Progress::default());
-        let watching = {
-            let progress = progress.clone();
-            thread::spawn(move || (stalls(&progress, LIMIT, &watched), Instant::now()))
-        };
-        // Neither an idle writer nor one that is always busy, but gets on, has stalled.
-        warren_env::blocking::sleep(LIMIT * 3);
-        for _ in 0..40 {
+    fn only_the_time_of_one_write_adds_up() {
+        let (progress, mut watch) = (Progress::default(), Watch::default());
+        let mut three_looks = || [(); 3].map(|()| watch.look(&progress, Duration::from_secs(1)).as_secs());
+        assert_eq!(three_looks(), [0, 0, 0]);
+        // No look finds this writer idle, but it gets on.
+        for _ in 0..3 {
             progress.step();
-            warren_env::blocking::sleep(LIMIT / 10);
+            assert_eq!(three_looks(), [0, 1, 2]);
             progress.step();
         }
-        assert!(!watching.is_finished());
+        assert_eq!(three_looks(), [0, 0, 0]);
+    }
+
+    #[test]
+    fn a_write_that_does_not_end_is_noticed() {
+        let (_writer, watched) = crossbeam_channel::bounded(0);
+        let (progress, began) = (Progress::default(), Instant::now());
         progress.step();
-        let began = Instant::now();
-        let (stalled, noticed) = watching.join().expect("does not panic");
-        assert!(stalled);
-        assert!(noticed - began >= LIMIT);
-        drop(writer);
+        assert!(stalls(&progress, LIMIT, &watched));
+        assert!(began.elapsed() >= LIMIT);
     }
 
     #[test]
