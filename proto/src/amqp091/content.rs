@@ -16,6 +16,15 @@ const HEADER_FIXED: usize = 2 + 2 + 8;
 /// Memory set aside for a body of several frames before its bytes arrive, at most.
 const BODY_RESERVE: u64 = 1 << 20;
 
+/// The class, a weight of 0 and the body's size.
+#[inline]
+pub(super) fn fixed_header(body_size: u64) -> [u8; HEADER_FIXED] {
+    let mut fixed = [0; HEADER_FIXED];
+    fixed[..2].copy_from_slice(&BASIC_CLASS.to_be_bytes());
+    fixed[4..].copy_from_slice(&body_size.to_be_bytes());
+    fixed
+}
+
 /// A content header's fixed part, and the property block.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContentHeader {

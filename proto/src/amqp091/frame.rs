@@ -3,7 +3,7 @@
 //! A reader collects bytes in one growing buffer. [`FrameLimits::whole_frames`] says how much of it is whole frames;
 //! that part is split off, frozen and walked with [`Frames`], whose payloads are slices of it.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 
 use super::reply::{ProtocolError, ReplyCode};
 
@@ -204,10 +204,12 @@ pub fn write_heartbeat(out: &mut BytesMut) {
 }
 
 /// Appends a frame's head, for a payload of `size` bytes that follows.
+#[inline]
 pub(crate) fn put_frame_head(out: &mut BytesMut, kind: FrameKind, channel: u16, size: usize) {
-    out.put_u8(kind.octet());
-    out.put_u16(channel);
-    out.put_u32(size as u32);
+    let mut head = [kind.octet(); HEAD];
+    head[1..3].copy_from_slice(&channel.to_be_bytes());
+    head[3..].copy_from_slice(&(size as u32).to_be_bytes());
+    out.extend_from_slice(&head);
 }
 
 #[cfg(test)]

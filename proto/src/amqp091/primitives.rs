@@ -253,9 +253,10 @@ impl<T: Argument + Default> Argument for Reserved<T> {
 }
 
 /// Writes a short string; what does not fit is cut off.
+#[inline]
 pub(crate) fn put_short(out: &mut BytesMut, bytes: &[u8]) {
     let bytes = &bytes[..bytes.len().min(ShortStr::MAX)];
-    out.put_u8(bytes.len() as u8);
+    out.extend_from_slice(&[bytes.len() as u8]);
     out.extend_from_slice(bytes);
 }
 

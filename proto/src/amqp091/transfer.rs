@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::content::BASIC_CLASS;
+use super::content::fixed_header;
 use super::frame::{FRAME_END, FRAME_OVERHEAD, FrameKind, put_frame_head};
 use super::method::{BasicAck, BasicDeliver, BasicGetOk, BasicPublish, BasicReturn};
 use super::primitives::{ByteReader, MalformedArguments, put_short};
@@ -163,8 +163,7 @@ pub fn write_deliver<'a, P: FnOnce(&mut BytesMut)>(
     out.reserve(consumer_tag.len() + exchange.len() + routing_key.len() + 128);
     write_method(out, content.channel, BasicDeliver::IDS, |out| {
         put_short(out, consumer_tag);
-        out.put_u64(delivery_tag);
-        out.put_u8(redelivered.into());
+        put_tag(out, delivery_tag, redelivered);
         put_short(out, exchange.as_bytes());
         // An MQTT topic can be longer.
         put_short(out, fitting(routing_key));
@@ -226,16 +225,20 @@ pub fn write_publish<'a, P: FnOnce(&mut BytesMut)>(
 
 /// Appends `basic.ack`.
 pub fn write_ack(out: &mut BytesMut, channel: u16, delivery_tag: u64, multiple: bool) {
-    write_method(out, channel, BasicAck::IDS, |out| {
-        out.put_u64(delivery_tag);
-        out.put_u8(multiple.into());
-    });
+    write_method(out, channel, BasicAck::IDS, |out| put_tag(out, delivery_tag, multiple));
+}
+
+/// Fields of a fixed size are appended together, since each append checks the buffer's room and stores its length.
+#[inline]
+fn put_tag(out: &mut BytesMut, delivery_tag: u64, flag: bool) {
+    let mut fields = [flag.into(); 9];
+    fields[..8].copy_from_slice(&delivery_tag.to_be_bytes());
+    out.extend_from_slice(&fields);
 }
 
 fn write_method(out: &mut BytesMut, channel: u16, ids: (u16, u16), write: impl FnOnce(&mut BytesMut)) {
     sized_frame(out, FrameKind::Method, channel, |out| {
-        out.put_u16(ids.0);
-        out.put_u16(ids.1);
+        out.extend_from_slice([ids.0.to_be_bytes(), ids.1.to_be_bytes()].as_flattened());
         write(out);
     });
 }
@@ -246,16 +249,14 @@ fn sized_frame(out: &mut BytesMut, kind: FrameKind, channel: u16, write: impl Fn
     write(out);
     let size = (out.len() - start) as u32;
     out[start - 4..start].copy_from_slice(&size.to_be_bytes());
-    out.put_u8(FRAME_END);
+    out.extend_from_slice(&[FRAME_END]);
 }
 
 /// Appends a content's header frame and its body frames.
 pub fn write_content<P: FnOnce(&mut BytesMut)>(sink: &mut impl FrameSink, content: OutgoingContent<'_, P>) {
     let OutgoingContent { channel, frame_max, properties, body } = content;
     sized_frame(sink.buffer(), FrameKind::Header, channel, |out| {
-        out.put_u16(BASIC_CLASS);
-        out.put_u16(0);
-        out.put_u64(body.len() as u64);
+        out.extend_from_slice(&fixed_header(body.len() as u64));
         properties(out);
     });
     let largest = match frame_max {
@@ -271,7 +272,7 @@ pub fn write_content<P: FnOnce(&mut BytesMut)>(sink: &mut impl FrameSink, conten
         } else {
             sink.put_body(&body.slice(at..end));
         }
-        sink.buffer().put_u8(FRAME_END);
+        sink.buffer().extend_from_slice(&[FRAME_END]);
         at = end;
     }
 }

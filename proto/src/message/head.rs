@@ -140,18 +140,22 @@ impl Layout {
         self.content_at() + self.content_len as usize
     }
 
+    #[inline]
     pub fn exchange(self, head: &[u8]) -> &[u8] {
         &head[self.exchange_at()..self.key_at() - 2]
     }
 
+    #[inline]
     pub fn routing_key(self, head: &[u8]) -> &[u8] {
         &head[self.key_at()..self.content_at() - 4]
     }
 
+    #[inline]
     pub fn content(self, head: &[u8]) -> &[u8] {
         &head[self.content_at()..self.content_end()]
     }
 
+    #[inline]
     pub fn annotations(self, head: &[u8]) -> &[u8] {
         head.get(self.content_end() + 4..).unwrap_or_default()
     }

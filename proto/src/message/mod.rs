@@ -128,6 +128,7 @@ impl Message {
     }
 
     /// Reads a stored message; head and body share its buffer.
+    #[inline]
     pub fn parse(mut data: Bytes) -> Result<Self, MessageError> {
         let (layout, head_len) = Layout::parse(&data)?;
         let message = Message { head: data.split_to(head_len), layout, body: data };
@@ -147,6 +148,7 @@ impl Message {
     }
 
     /// The protocol's own section.
+    #[inline]
     pub fn content(&self) -> Content<'_> {
         let content = self.layout.content(&self.head);
         if self.head[1] == PROTOCOL_AMQP10 { Content::Amqp10(content) } else { Content::Amqp091(content) }
@@ -197,6 +199,12 @@ impl Message {
         &self.body
     }
 
+    /// The encoded head and the body.
+    #[inline]
+    pub fn into_parts(self) -> (Bytes, Bytes) {
+        (self.head, self.body)
+    }
+
     /// The same message in memory of its own, for those who keep it longer than the buffers it was read from.
     pub fn detached(&self) -> Self {
         let mut all = BytesMut::with_capacity(self.encoded_len());
@@ -212,11 +220,13 @@ impl Message {
     }
 
     /// The exchange it was published to, or the one it was dead-lettered to.
+    #[inline]
     pub fn exchange(&self) -> &str {
         std::str::from_utf8(self.layout.exchange(&self.head)).unwrap_or_default()
     }
 
     /// The routing key.
+    #[inline]
     pub fn routing_key(&self) -> &[u8] {
         self.layout.routing_key(&self.head)
     }
@@ -232,6 +242,7 @@ impl Message {
     }
 
     /// The property block, flags and properties as on the wire. Empty unless the content is AMQP 0-9-1.
+    #[inline]
     pub fn property_block(&self) -> &[u8] {
         if let Content::Amqp091(block) = self.content() { block } else { PropertiesRef::EMPTY.block() }
     }

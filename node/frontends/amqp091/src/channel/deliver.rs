@@ -1,6 +1,6 @@
 //! From the session to the client: deliveries, and consumers that the server ends.
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use tracing::error;
 use warren_broker::direct_reply::NO_QUEUE;
 use warren_broker::queue::protocol::{Body, QueueEvent, ToSession};
@@ -57,7 +57,7 @@ impl Channel {
         let mut outcome = Ok(());
         for output in outputs.drain(..) {
             match output {
-                Output::Deliver(delivered) => self.deliver(&delivered, context, egress),
+                Output::Deliver(delivered) => self.deliver(delivered, context, egress),
                 // No consumer of this protocol grants credit.
                 Output::Credit { .. } => {}
                 Output::Cancelled { tag } => {
@@ -97,12 +97,13 @@ impl Channel {
             let tag = tag.clone();
             let delivered =
                 Delivered { tag, delivery_tag, redelivered: false, acquired_count: 0, delivery_count: 0, container };
-            self.deliver(&delivered, context, egress);
+            self.deliver(delivered, context, egress);
         }
     }
 
-    fn deliver(&self, delivered: &Delivered, context: &Context, egress: &mut Egress) {
-        let Some(message) = readable(delivered, context) else {
+    fn deliver(&self, delivered: Delivered, context: &Context, egress: &mut Egress) {
+        let counts = counts(&delivered);
+        let Some(message) = readable(delivered.container, delivered.delivery_tag, context) else {
             return;
         };
         let deliver = RawDeliver {
@@ -115,7 +116,7 @@ impl Channel {
         let content = OutgoingContent {
             channel: self.number,
             frame_max: context.frame_max,
-            properties: |out: &mut BytesMut| message.write_delivered_properties(counts(delivered), out),
+            properties: |out: &mut BytesMut| message.write_delivered_properties(counts, out),
             body: message.body(),
         };
         write_deliver(egress, deliver, content);
@@ -123,7 +124,8 @@ impl Channel {
 
     /// Writes `basic.get-ok` with its message; `ready` are waiting behind it.
     pub fn write_got(&self, delivered: &Delivered, ready: u64, context: &Context, egress: &mut Egress) {
-        let Some(message) = readable(delivered, context) else {
+        let counts = counts(delivered);
+        let Some(message) = readable(delivered.container.clone(), delivered.delivery_tag, context) else {
             return;
         };
         let method = BasicGetOk {
@@ -136,7 +138,7 @@ impl Channel {
         let content = OutgoingContent {
             channel: self.number,
             frame_max: context.frame_max,
-            properties: |out: &mut BytesMut| message.write_delivered_properties(counts(delivered), out),
+            properties: |out: &mut BytesMut| message.write_delivered_properties(counts, out),
             body: message.body(),
         };
         write_get_ok(egress, &method, content);
@@ -154,11 +156,12 @@ fn timed_out(channel: u16, queue: &QueueTarget, count: u64) -> ProtocolError {
 }
 
 /// The stored message. One that cannot be read stays unacknowledged, so it is not lost, and the log says so.
-fn readable(delivered: &Delivered, context: &Context) -> Option<Message> {
-    match Message::parse(delivered.container.clone()) {
+#[inline]
+fn readable(container: Bytes, delivery_tag: u64, context: &Context) -> Option<Message> {
+    match Message::parse(container) {
         Ok(message) => Some(context.broker.config().interceptors.outgoing(message.into_amqp091())),
         Err(error) => {
-            error!(%error, delivery_tag = delivered.delivery_tag, "a stored message cannot be read and is not delivered");
+            error!(%error, delivery_tag, "a stored message cannot be read and is not delivered");
             None
         }
     }

@@ -90,7 +90,8 @@ impl Channel {
                 by_key,
             });
         }
-        let message = QueuedMessage { head: message.head().clone(), body: message.body().clone(), attributes };
+        let (head, body) = message.into_parts();
+        let message = QueuedMessage { head, body, attributes };
         let options = PublishOptions { token: self.session.next_token(), mandatory: publish.mandatory };
         self.session.submit(&route, message, options).map_err(from_broker)
     }
