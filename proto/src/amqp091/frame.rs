@@ -5,7 +5,10 @@
 
 use bytes::{Bytes, BytesMut};
 
+use super::content::{MAX_BODY_SIZE, fixed_header};
+use super::method::BasicPublish;
 use super::reply::{ProtocolError, ReplyCode};
+use super::transfer::method_ids;
 
 /// The octet that ends every frame.
 pub const FRAME_END: u8 = 0xCE;
@@ -14,7 +17,7 @@ pub const FRAME_OVERHEAD: usize = 8;
 /// The frame size limit until negotiation is over.
 pub const FRAME_MIN_SIZE: u32 = 8192;
 /// Where no limit was negotiated (frame_max 0), a payload still cannot exceed the largest body.
-const UNLIMITED_PAYLOAD: usize = super::content::MAX_BODY_SIZE as usize;
+const UNLIMITED_PAYLOAD: usize = MAX_BODY_SIZE as usize;
 /// Bytes by which RabbitMQ lets a frame exceed frame_max.
 const TOLERANCE: usize = 8;
 const HEAD: usize = 7;
@@ -121,6 +124,7 @@ impl FrameLimits {
         Frames { limits: *self, bytes, at: 0 }
     }
 
+    #[inline]
     fn extent(&self, bytes: &[u8]) -> Result<Extent, ProtocolError> {
         let Some(head) = bytes.first_chunk::<HEAD>() else {
             // An unknown type is refused without waiting for the rest of a head.
@@ -132,24 +136,25 @@ impl FrameLimits {
         kind(head[0])?;
         let size = u32::from_be_bytes([head[3], head[4], head[5], head[6]]) as usize;
         if size > self.max_payload {
-            let text = format!("frame of {size} bytes is larger than the negotiated maximum");
-            return Err(ProtocolError::new(ReplyCode::FrameError, text));
+            return Err(frame_error(format_args!("frame of {size} bytes is larger than the negotiated maximum")));
         }
         let len = HEAD + size + 1;
         match bytes.get(len - 1) {
             None => Ok(Extent::Partial),
             Some(&FRAME_END) => Ok(Extent::Whole(len)),
-            Some(other) => {
-                let text = format!("frame ends with {other:#04x} instead of 0xce");
-                Err(ProtocolError::new(ReplyCode::FrameError, text))
-            }
+            Some(other) => Err(frame_error(format_args!("frame ends with {other:#04x} instead of 0xce"))),
         }
     }
 }
 
+#[cold]
+fn frame_error(text: std::fmt::Arguments<'_>) -> ProtocolError {
+    ProtocolError::new(ReplyCode::FrameError, text.to_string())
+}
+
+#[inline]
 fn kind(octet: u8) -> Result<FrameKind, ProtocolError> {
-    FrameKind::from_octet(octet)
-        .ok_or_else(|| ProtocolError::new(ReplyCode::FrameError, format!("unknown frame type {octet}")))
+    FrameKind::from_octet(octet).ok_or_else(|| frame_error(format_args!("unknown frame type {octet}")))
 }
 
 fn parse(bytes: &Bytes, at: usize, len: usize) -> Result<Frame, ProtocolError> {
@@ -176,6 +181,46 @@ pub struct Frames {
     limits: FrameLimits,
     bytes: Bytes,
     at: usize,
+}
+
+/// A `basic.publish` with its content. Neither the method's arguments nor the properties are checked yet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WholePublish<'a> {
+    /// The method frame's payload.
+    pub method: &'a [u8],
+    /// Flags and properties as on the wire.
+    pub properties: &'a [u8],
+    /// The body.
+    pub body: Bytes,
+}
+
+impl Frames {
+    /// The channel of the next frame.
+    #[inline]
+    pub fn next_channel(&self) -> Option<u16> {
+        self.bytes.get(self.at + 1..)?.first_chunk().copied().map(u16::from_be_bytes)
+    }
+
+    /// Takes the next three frames if they are one publish, which then needs no [`Assembly`](super::Assembly). Anything
+    /// else, errors included, is left to [`next`](Iterator::next).
+    #[inline]
+    pub fn next_publish(&mut self) -> Option<WholePublish<'_>> {
+        let channel = self.next_channel().filter(|channel| *channel != 0)?.to_be_bytes();
+        let mut rest = &self.bytes[self.at..];
+        let mut payload = |kind: FrameKind| {
+            let (size, after) = rest.strip_prefix(&[kind.octet(), channel[0], channel[1]])?.split_first_chunk()?;
+            let (payload, after) = after.split_at_checked(u32::from_be_bytes(*size) as usize)?;
+            rest = after.strip_prefix(&[FRAME_END])?;
+            (payload.len() <= self.limits.max_payload).then_some(payload)
+        };
+        let method = payload(FrameKind::Method).filter(|method| method_ids(method) == Some(BasicPublish::IDS))?;
+        let header = payload(FrameKind::Header)?;
+        // An empty body has no frame.
+        let body = payload(FrameKind::Body).filter(|body| (1..=MAX_BODY_SIZE).contains(&(body.len() as u64)))?;
+        let properties = header.strip_prefix(&fixed_header(body.len() as u64))?;
+        self.at = self.bytes.len() - rest.len();
+        Some(WholePublish { method, properties, body: self.bytes.slice_ref(body) })
+    }
 }
 
 impl Iterator for Frames {
@@ -215,6 +260,7 @@ pub(crate) fn put_frame_head(out: &mut BytesMut, kind: FrameKind, channel: u16, 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::amqp091::{Assembly, Content, ContentHeader};
 
     fn frame(kind: u8, channel: u16, payload: &[u8], end: u8) -> Vec<u8> {
         let mut out = vec![kind];
@@ -245,6 +291,46 @@ mod tests {
         assert_eq!(frames.len(), 2);
         assert_eq!((frames[1].kind, frames[1].channel), (FrameKind::Body, 3));
         assert_eq!(frames[1].payload, "body");
+    }
+
+    fn publish(body: &[u8]) -> Vec<u8> {
+        let header = [&fixed_header(body.len() as u64)[..], &[0x10, 0, 2]].concat();
+        let frames = [(1, &b"\0\x3c\0\x28\0\0\0\x01q\0"[..]), (2, &header), (3, body)];
+        frames.map(|(kind, payload)| frame(kind, 1, payload, FRAME_END)).concat()
+    }
+
+    /// Whether the bytes begin with a whole publish. If so it is what they are frame by frame; if not, nothing is taken.
+    fn is_whole_publish(bytes: &[u8]) -> bool {
+        let [mut at_once, mut singly] =
+            [(); 2].map(|()| FrameLimits::new(FRAME_MIN_SIZE).frames(bytes.to_vec().into()));
+        let taken = at_once.next_publish().map(|whole| {
+            let [method, header, body] = [(); 3].map(|()| singly.next().unwrap().unwrap());
+            assert_eq!((method.kind, method_ids(&method.payload)), (FrameKind::Method, Some(BasicPublish::IDS)));
+            assert_eq!(
+                (header.kind, header.channel, body.channel),
+                (FrameKind::Header, method.channel, method.channel)
+            );
+            let mut assembly = Assembly::default();
+            assembly.begin(method.payload, BasicPublish::IDS);
+            assembly.header(ContentHeader::decode_after(header.payload, |_| true).unwrap()).unwrap();
+            let Content { method, properties, body } = assembly.frame(body).unwrap().unwrap();
+            assert_eq!(whole, WholePublish { method: &method, properties: &properties, body });
+        });
+        assert_eq!(at_once.at, singly.at);
+        taken.is_some()
+    }
+
+    #[test]
+    fn a_whole_publish_is_what_its_frames_assemble_to() {
+        let one = publish(b"body");
+        assert!(is_whole_publish(&one) && is_whole_publish(&one.repeat(2)));
+        assert!(!is_whole_publish(&publish(b"")) && !is_whole_publish(&publish(&[0; FRAME_MIN_SIZE as usize + 1])));
+        assert!((0..one.len()).all(|len| !is_whole_publish(&one[..len])));
+        let with = |at: usize, byte: u8| [&one[..at], &[byte], &one[at + 1..], &one].concat();
+        let changes = (0..one.len()).flat_map(|at| (1..=u8::MAX).map(move |bits| (at, bits)));
+        let still_whole = changes.filter(|(at, bits)| is_whole_publish(&with(*at, one[*at] ^ bits))).count();
+        // The bytes of the method's arguments, the properties and the body.
+        assert_eq!(still_whole, (6 + 3 + 4) * 255);
     }
 
     #[test]

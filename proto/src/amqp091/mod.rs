@@ -24,7 +24,9 @@ mod tests;
 pub use crate::egress::{Egress, FrameSink, SHARE_BODY_ABOVE};
 pub use crate::table::{ArrayRef, FieldTable, FieldValue, MAX_DEPTH, TableError, TableRef, ValueRef};
 pub use content::{Assembly, BASIC_CLASS, Content, ContentHeader, MAX_BODY_SIZE};
-pub use frame::{FRAME_END, FRAME_MIN_SIZE, FRAME_OVERHEAD, Frame, FrameKind, FrameLimits, Frames, write_heartbeat};
+pub use frame::{
+    FRAME_END, FRAME_MIN_SIZE, FRAME_OVERHEAD, Frame, FrameKind, FrameLimits, Frames, WholePublish, write_heartbeat,
+};
 pub use method::*;
 pub use negotiation::{Credentials, HEADER_0_9_1, HEADER_1_0_SASL, Mistake, Opening, Tuning};
 pub use primitives::{MalformedArguments, Reserved};

@@ -73,6 +73,7 @@ impl<'a> From<DeliverRef<'a>> for RawDeliver<'a> {
 }
 
 /// Class and method id of a method frame's payload.
+#[inline]
 pub fn method_ids(payload: &[u8]) -> Option<(u16, u16)> {
     let mut bytes = ByteReader::new(payload);
     Some((bytes.u16()?, bytes.u16()?))

@@ -186,11 +186,8 @@ impl Channel {
         header: ContentHeader,
         context: &Context,
     ) -> Result<Option<warren_proto::amqp091::Content<Pending>>, ProtocolError> {
-        let (size, largest) = (header.body_size, context.settings.max_message_size);
-        if size > largest && self.assembly.is_pending() {
-            let text = format!("message size {size} is larger than configured max size {largest}");
-            let error = ProtocolError::new(ReplyCode::PreconditionFailed, text);
-            return Err(error.in_method(BasicPublish::IDS));
+        if self.assembly.is_pending() {
+            publish::check_size(header.body_size, context)?;
         }
         self.assembly.header(header)
     }
@@ -201,7 +198,7 @@ impl Channel {
         arena: &mut BytesMut,
     ) -> Result<Step, ProtocolError> {
         if let Some(content) = content {
-            self.publish(content, arena).map_err(|e| e.in_method(BasicPublish::IDS))?;
+            self.publish_assembled(content, arena).map_err(|e| e.in_method(BasicPublish::IDS))?;
         }
         Ok(Step::Done)
     }

@@ -1,12 +1,14 @@
 //! Publishing: the checks of `basic.publish` in their order, routing, and what cannot be routed.
 
+use std::borrow::Cow;
+
 use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
 use warren_broker::direct_reply::REPLY_TO;
 use warren_broker::{Attributes, PublishOptions, QueuedMessage};
 use warren_proto::amqp091::{
     BasicPublish, Content, Egress, FrameSink, OutgoingContent, PUT_EXCHANGE, PropertiesRef, Property, ProtocolError,
-    RawPublish, ReplyCode, TableRef, write_raw_return,
+    RawPublish, ReplyCode, TableRef, WholePublish, write_raw_return,
 };
 use warren_proto::message::{DeliveryCounts, KeysHeader, Message, keys_in, parse_expiration};
 
@@ -26,31 +28,69 @@ pub struct Pending {
 impl Channel {
     /// Takes the method of a publish.
     pub(super) fn begin_publish(&mut self, payload: Bytes) -> Result<(), ProtocolError> {
-        let repeats = self.cache.select(&payload);
-        if !repeats && RawPublish::decode(&payload)?.immediate {
-            let error = ProtocolError::new(ReplyCode::NotImplemented, "immediate=true");
-            return Err(error.in_method(BasicPublish::IDS));
-        }
+        let repeats = self.check_method(&payload)?;
         self.assembly.begin(Pending { payload, repeats }, BasicPublish::IDS);
         Ok(())
     }
 
+    /// Returns whether the method is that of a cached publish.
+    #[inline]
+    fn check_method(&mut self, payload: &[u8]) -> Result<bool, ProtocolError> {
+        let repeats = self.cache.select(payload);
+        if !repeats && RawPublish::decode(payload)?.immediate {
+            let error = ProtocolError::new(ReplyCode::NotImplemented, "immediate=true");
+            return Err(error.in_method(BasicPublish::IDS));
+        }
+        Ok(repeats)
+    }
+
+    /// Takes a publish whose frames came together, with the checks that they would pass one by one.
+    #[inline]
+    pub fn publish_whole(
+        &mut self,
+        content: WholePublish<'_>,
+        context: &Context,
+        arena: &mut BytesMut,
+    ) -> Result<(), ProtocolError> {
+        self.assembly.expect_method()?;
+        let repeats = self.check_method(content.method)?;
+        if !self.cache.knows(content.properties) {
+            PropertiesRef::parse(content.properties)?;
+        }
+        check_size(content.body.len() as u64, context)?;
+        self.publish(content, repeats, arena)
+    }
+
+    /// Takes a publish whose last frame has arrived.
+    pub(super) fn publish_assembled(
+        &mut self,
+        content: Content<Pending>,
+        arena: &mut BytesMut,
+    ) -> Result<(), ProtocolError> {
+        let Content { method, properties, body } = content;
+        self.publish(WholePublish { method: &method.payload, properties: &properties, body }, method.repeats, arena)
+    }
+
     /// Checks, routes and hands over a message. Confirms and requests to queues follow at the batch's end.
-    pub(super) fn publish(&mut self, content: Content<Pending>, arena: &mut BytesMut) -> Result<(), ProtocolError> {
-        if content.method.repeats
-            && let Some((last, variant)) = self.cache.hit(&content.properties, &self.publisher)
-        {
+    #[inline]
+    fn publish(&mut self, content: WholePublish<'_>, repeats: bool, arena: &mut BytesMut) -> Result<(), ProtocolError> {
+        if repeats && let Some((last, variant)) = self.cache.hit(content.properties, &self.publisher) {
             let message =
                 QueuedMessage { head: variant.head.clone(), body: content.body, attributes: variant.attributes };
             let options = PublishOptions { token: self.session.next_token(), mandatory: last.mandatory };
             return self.session.submit(&last.route, message, options).map_err(from_broker);
         }
-        self.publish_uncached(content, arena)
+        self.publish_uncached(content, repeats, arena)
     }
 
-    fn publish_uncached(&mut self, content: Content<Pending>, arena: &mut BytesMut) -> Result<(), ProtocolError> {
-        let publish = RawPublish::decode(&content.method.payload)?;
-        let properties = PropertiesRef::locate(&content.properties)?;
+    fn publish_uncached(
+        &mut self,
+        content: WholePublish<'_>,
+        repeats: bool,
+        arena: &mut BytesMut,
+    ) -> Result<(), ProtocolError> {
+        let publish = RawPublish::decode(content.method)?;
+        let properties = PropertiesRef::locate(content.properties)?;
         self.publisher.check_readable(publish.routing_key, &properties).map_err(from_broker)?;
         if publish.exchange == PUT_EXCHANGE {
             return self.put(&String::from_utf8_lossy(publish.routing_key), &properties, content.body, arena);
@@ -60,7 +100,7 @@ impl Channel {
         let has_bcc = more_keys(properties, headers, &mut keys)?;
         let by_key = headers.is_none();
         let route = match self.cache.last() {
-            Some(last) if content.method.repeats && by_key && last.by_key && self.publisher.may_reuse(&last.route) => {
+            Some(last) if repeats && by_key && last.by_key && self.publisher.may_reuse(&last.route) => {
                 last.route.clone()
             }
             _ => self.publisher.route(publish.exchange, &keys, Some(&properties)).map_err(from_broker)?,
@@ -71,18 +111,18 @@ impl Channel {
             self.publisher.check_user_id(claimed).map_err(from_broker)?;
         }
 
-        let block = self.stored_properties(&properties, &content.properties)?;
+        let block = self.stored_properties(&properties)?;
         let (format, key) = (self.publisher.format(), publish.routing_key);
         let message = Message::published(format, arena, publish.exchange, key, &block, has_bcc, content.body);
         // The reply address changes with the reply consumer, so a head that holds it is not cached.
         if properties.reply_to() != Some(REPLY_TO) && route.repeatable && self.cache.missed() {
             let variant = Variant {
-                block: Bytes::copy_from_slice(&content.properties),
+                block: Bytes::copy_from_slice(content.properties),
                 head: Bytes::copy_from_slice(message.head()),
                 attributes,
             };
             self.cache.insert(CachedPublish {
-                payload: Bytes::copy_from_slice(&content.method.payload),
+                payload: Bytes::copy_from_slice(content.method),
                 variants: SmallVec::from_buf([variant]),
                 at: 0,
                 route: route.clone(),
@@ -126,19 +166,29 @@ impl Channel {
     }
 
     /// The property block to store: as it was sent, but with the real address of direct replies.
-    fn stored_properties(&self, properties: &PropertiesRef<'_>, sent: &Bytes) -> Result<Bytes, ProtocolError> {
-        let block = sent.clone();
+    fn stored_properties<'a>(&self, properties: &PropertiesRef<'a>) -> Result<Cow<'a, [u8]>, ProtocolError> {
+        let block = properties.block();
         if properties.reply_to() != Some(REPLY_TO) {
-            return Ok(block);
+            return Ok(Cow::Borrowed(block));
         }
         let address = self.reply_address().ok_or_else(|| refused("fast reply consumer does not exist"))?;
         let mut rewritten = BytesMut::with_capacity(block.len() + address.len());
-        PropertiesRef::locate(&block)?.write_with_text(Property::ReplyTo, address, &mut rewritten);
-        Ok(rewritten.freeze())
+        properties.write_with_text(Property::ReplyTo, address, &mut rewritten);
+        Ok(Cow::Owned(rewritten.into()))
     }
 }
 
-fn refused(text: impl Into<std::borrow::Cow<'static, str>>) -> ProtocolError {
+#[inline]
+pub(super) fn check_size(size: u64, context: &Context) -> Result<(), ProtocolError> {
+    let largest = context.settings.max_message_size;
+    if size > largest {
+        let error = refused(format!("message size {size} is larger than configured max size {largest}"));
+        return Err(error.in_method(BasicPublish::IDS));
+    }
+    Ok(())
+}
+
+fn refused(text: impl Into<Cow<'static, str>>) -> ProtocolError {
     ProtocolError::new(ReplyCode::PreconditionFailed, text)
 }
 

@@ -23,8 +23,8 @@ use warren_broker::{Broker, ConnectionInfo, EventReceiver, EventSender, Hold, Ou
 use warren_connection::{OpenConnection, Registration};
 use warren_env::time::Instant;
 use warren_proto::amqp091::{
-    ChannelClose, ChannelCloseOk, ChannelOpen, ChannelOpenOk, Frame, FrameKind, FrameSink, Frames, Method,
-    ProtocolError, ReplyCode, Scope, method_ids,
+    BasicPublish, ChannelClose, ChannelCloseOk, ChannelOpen, ChannelOpenOk, Frame, FrameKind, FrameSink, Frames,
+    Method, ProtocolError, ReplyCode, Scope, method_ids,
 };
 use warren_proto::ids::SessionRef;
 
@@ -299,15 +299,33 @@ impl Running {
             Some(Slot::Closing) => return self.closing(frame),
             None => return self.unopened(frame),
         };
+        prepare(number, &mut self.touched, &mut self.arena);
+        let step = channel.frame(frame, &self.context, &mut self.arena, &mut self.framed.transport.output);
+        let is_saturated = channel.is_saturated();
+        self.handled(number, step, is_saturated)
+    }
+
+    /// Handles the next frames at once if they are a whole publish that need not wait, and returns whether it did.
+    #[inline]
+    fn whole_publish(&mut self, frames: &mut Frames) -> Result<bool, End> {
+        if self.may_hold() {
+            return Ok(false);
+        }
+        let Some(number) = frames.next_channel() else { return Ok(false) };
+        let Some(Slot::Open(channel)) = self.channels.get_mut(&number) else { return Ok(false) };
+        let Some(publish) = frames.next_publish() else { return Ok(false) };
+        prepare(number, &mut self.touched, &mut self.arena);
+        let published = channel.publish_whole(publish, &self.context, &mut self.arena);
+        let step = published.map(|()| Step::Done).map_err(|error| error.in_method(BasicPublish::IDS));
+        let is_saturated = channel.is_saturated();
+        self.handled(number, step, is_saturated).map(|()| true)
+    }
+
+    #[inline]
+    fn handled(&mut self, number: u16, step: Result<Step, ProtocolError>, is_saturated: bool) -> Result<(), End> {
         self.active = true;
-        if self.touched.last() != Some(&number) && !self.touched.contains(&number) {
-            self.touched.push(number);
-        }
-        if self.arena.capacity() == 0 {
-            self.arena.reserve(ARENA);
-        }
-        match channel.frame(frame, &self.context, &mut self.arena, &mut self.framed.transport.output) {
-            Ok(Step::Done) if channel.is_saturated() && !self.holding && self.left.is_none() => self.end_batch(),
+        match step {
+            Ok(Step::Done) if is_saturated && !self.holding && self.left.is_none() => self.end_batch(),
             Ok(Step::Done) => Ok(()),
             step => self.step(number, step),
         }
@@ -494,6 +512,17 @@ impl Running {
             }
         }
         Ok(())
+    }
+}
+
+/// Adds a channel to the batch, and makes room for the heads of its messages.
+#[inline]
+fn prepare(number: u16, touched: &mut Vec<u16>, arena: &mut BytesMut) {
+    if touched.last() != Some(&number) && !touched.contains(&number) {
+        touched.push(number);
+    }
+    if arena.capacity() == 0 {
+        arena.reserve(ARENA);
     }
 }
 

@@ -82,6 +82,11 @@ impl Running {
         Ok(())
     }
 
+    /// Whether any frame might have to be held, or to wait behind a method of its channel.
+    pub(super) fn may_hold(&self) -> bool {
+        self.framed.is_full() || self.holding || self.has_unfinished_methods()
+    }
+
     pub(super) fn must_hold(&self, frame: &Frame) -> bool {
         self.framed.is_full()
             || (self.holding && is_publish(frame))
@@ -124,7 +129,10 @@ impl Running {
     }
 
     fn frames(&mut self, mut frames: Frames) -> Result<(), End> {
-        while let Some(frame) = frames.next() {
+        loop {
+            // Publishes write nothing before their batch ends.
+            while self.whole_publish(&mut frames)? {}
+            let Some(frame) = frames.next() else { break };
             let frame = match frame {
                 Ok(frame) => frame,
                 Err(error) => {
