@@ -1,4 +1,4 @@
-//! The exchange types `x-recent-history` and `x-jms-topic`, and message interceptors.
+//! Routing by headers, the exchange types `x-recent-history` and `x-jms-topic`, and message interceptors.
 
 use std::time::Duration;
 
@@ -46,6 +46,12 @@ fn selectors_route_once_every_node_knows_their_exchange_type() {
     history(cluster.ports(), "gated");
     cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.3.0"]);
     Program::python("jms_topic.py").arg("--ports", cluster.ports()).pass();
+}
+
+#[test]
+fn each_publish_is_routed_by_its_own_headers() {
+    let cluster = Setup::new().start(1);
+    Program::python("varying_headers.py").arg("--ports", cluster.ports()).pass();
 }
 
 #[test]

@@ -104,6 +104,11 @@ impl Publisher {
         route.repeatable && route.generation == self.broker.metadata().projections().generation() + self.user.revision()
     }
 
+    /// Whether [`may_reuse`](Self::may_reuse) notices every change of the user's rights.
+    pub fn notices_revocations(&self) -> bool {
+        !self.user.has_remote_authority()
+    }
+
     /// The newest message format that every node reads.
     #[inline]
     pub fn format(&self) -> Format {

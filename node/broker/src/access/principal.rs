@@ -81,6 +81,11 @@ impl Principal {
         self.token.load().as_ref()?.time_left()
     }
 
+    /// Whether a server decides on its rights, which can then change without this node hearing of it.
+    pub(crate) fn has_remote_authority(&self) -> bool {
+        matches!(self.authority, Authority::Http(_) | Authority::Ldap(_))
+    }
+
     /// Grows whenever the token is replaced.
     #[inline]
     pub fn revision(&self) -> u64 {

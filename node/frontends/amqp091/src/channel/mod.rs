@@ -11,6 +11,7 @@ mod put;
 mod reply_to;
 mod topology;
 mod wait;
+mod watched_headers;
 
 use std::sync::Arc;
 

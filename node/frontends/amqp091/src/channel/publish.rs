@@ -14,6 +14,7 @@ use warren_proto::message::{DeliveryCounts, KeysHeader, Message, keys_in, parse_
 
 use super::confirms::write_confirms;
 use super::publish_cache::{CachedPublish, Variant};
+use super::watched_headers::WatchedHeaders;
 use super::{Channel, Context};
 use crate::errors::from_broker;
 
@@ -98,13 +99,16 @@ impl Channel {
         let headers = properties.headers();
         let mut keys: SmallVec<[&[u8]; 4]> = SmallVec::from_slice(&[publish.routing_key]);
         let has_bcc = more_keys(properties, headers, &mut keys)?;
-        let by_key = headers.is_none();
+        let watched = WatchedHeaders::new(&properties);
+        // An HTTP or LDAP backend withdraws a topic only when it is asked again.
+        let may_share = headers.is_none() || keys.len() == 1 && self.publisher.notices_revocations();
         let route = match self.cache.last() {
-            Some(last) if repeats && by_key && last.by_key && self.publisher.may_reuse(&last.route) => {
+            Some(last) if repeats && may_share && last.by_key && self.publisher.may_reuse(&last.route) => {
                 last.route.clone()
             }
-            _ => self.publisher.route(publish.exchange, &keys, Some(&properties)).map_err(from_broker)?,
+            _ => self.publisher.route(publish.exchange, &keys, Some(&watched)).map_err(from_broker)?,
         };
+        let by_key = may_share && !watched.were_read();
         let ttl_ms = properties.lossy(Property::Expiration).as_deref().map(expiry).transpose()?;
         let attributes = Attributes { delivery_count: 0, priority: properties.priority(), ttl_ms };
         if let Some(claimed) = properties.bytes(Property::UserId) {
@@ -203,7 +207,10 @@ fn more_keys<'a>(
     headers: Option<TableRef<'a>>,
     keys: &mut SmallVec<[&'a [u8]; 4]>,
 ) -> Result<bool, ProtocolError> {
-    let Some(headers) = headers else {
+    let names_keys =
+        |name: &[u8]| name == KeysHeader::Cc.name().as_bytes() || name == KeysHeader::Bcc.name().as_bytes();
+    let has_keys = |headers: &TableRef<'_>| headers.fields().map_while(Result::ok).any(|(name, _)| names_keys(name));
+    let Some(headers) = headers.filter(has_keys) else {
         return Ok(false);
     };
     for header in [KeysHeader::Cc, KeysHeader::Bcc] {

@@ -54,8 +54,11 @@ impl CachedPublish {
     }
 
     fn bytes(&self) -> usize {
-        let variants = self.variants.iter().map(|variant| variant.block.len() + variant.head.len());
-        variants.sum::<usize>() + self.route.queues.len() * size_of::<usize>()
+        self.variant_bytes() + self.route.queues.len() * size_of::<usize>()
+    }
+
+    fn variant_bytes(&self) -> usize {
+        self.variants.iter().map(|variant| variant.block.len() + variant.head.len()).sum()
     }
 
     /// Adds a variant. A full cache evicts the one after the last match.
@@ -114,7 +117,7 @@ impl PublishCache {
             self.methods.clear();
         } else if self.select(&publish.payload) {
             let mut known = self.methods.remove(self.selected);
-            if known.has_route_of(&publish) {
+            if known.has_route_of(&publish) && known.variant_bytes() <= METHOD_BYTES {
                 publish.variants.into_iter().for_each(|variant| known.add(variant));
                 publish = known;
             }
@@ -187,6 +190,17 @@ mod tests {
             assert_eq!(known_priority(&mut cache, priority), Some(priority));
         }
         assert_eq!(cache.last().map(|last| last.variants.len()), Some(VARIANTS));
+    }
+
+    #[test]
+    fn large_property_blocks_do_not_add_up() {
+        let mut cache = PublishCache::default();
+        for priority in 0..10 {
+            let mut large = cached(b"a", priority, 1);
+            large.variants[0].head = vec![0; METHOD_BYTES].into();
+            cache.insert(large);
+        }
+        assert_eq!((known_priority(&mut cache, 8), known_priority(&mut cache, 9)), (None, Some(9)));
     }
 
     #[test]
