@@ -68,10 +68,13 @@ impl Session {
 /// Counts one delivery, fetch or acknowledgement.
 #[inline]
 pub(super) fn count(recorder: &mut Option<Box<Recorder>>, queue: &QueueTarget, metric: Metric, redelivered: bool) {
-    if let Some(recorder) = recorder {
-        recorder.add_at(queue, metric, 1);
-        if redelivered {
-            recorder.add_at(queue, Metric::Redeliver, 1);
-        }
+    count_many(recorder, queue, metric, 1);
+    count_many(recorder, queue, Metric::Redeliver, redelivered.into());
+}
+
+#[inline]
+pub(super) fn count_many(recorder: &mut Option<Box<Recorder>>, queue: &QueueTarget, metric: Metric, count: u64) {
+    if let Some(recorder) = recorder.as_mut().filter(|_| count > 0) {
+        recorder.add_at(queue, metric, count);
     }
 }

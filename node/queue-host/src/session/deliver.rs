@@ -10,7 +10,7 @@ use warren_proto::ids::{GroupId, NodeId, Reference};
 
 use super::Session;
 use super::consumer::{Resync, redeliver};
-use super::counting::count;
+use super::counting::count_many;
 use super::credit::CreditEvent;
 use super::queue_client::ConsumerHandle;
 use super::reporting::is_traced;
@@ -130,8 +130,9 @@ impl Session {
         }
         let traced = is_traced(self.broker.metadata(), &client.target);
         let mut settled = false;
-        let mut sent = 0;
+        let (mut sent, mut delivered, mut redelivered) = (0, 0, 0);
         let (mut unreadable, mut waits) = (false, false);
+        out.reserve(messages.len());
         for message in messages {
             if message.msg_id < consumer.next_msg_id {
                 continue;
@@ -160,8 +161,8 @@ impl Session {
                 // Settled elsewhere meanwhile; there is nothing to show.
                 continue;
             };
-            let metric = if consumer.presettled { Metric::DeliverNoAck } else { Metric::Deliver };
-            count(&mut self.recorder, &client.target, metric, message.acquired_count > 0);
+            delivered += 1;
+            redelivered += u64::from(message.acquired_count > 0);
             if traced {
                 self.reporting.trace_delivery(
                     self.broker.metadata(),
@@ -196,6 +197,9 @@ impl Session {
                 container,
             }));
         }
+        let metric = if consumer.presettled { Metric::DeliverNoAck } else { Metric::Deliver };
+        count_many(&mut self.recorder, &client.target, metric, delivered);
+        count_many(&mut self.recorder, &client.target, Metric::Redeliver, redelivered);
         if let Some(feed) = &consumer.feed {
             feed.taken(consumer.next_msg_id);
         }
