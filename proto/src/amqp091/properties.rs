@@ -101,8 +101,10 @@ impl<'a> PropertiesRef<'a> {
         if flags & CONTINUATION != 0 && bytes.u16().ok_or(MalformedArguments::Truncated)? != 0 {
             return Err(MalformedArguments::UnknownProperties);
         }
-        let mut at = [0; Property::COUNT + 1];
-        for property in Property::ALL {
+        // Those after the last one that is present start at the end.
+        let mut at = [block.len() as u32; Property::COUNT + 1];
+        let up_to_last = u16::BITS - (flags & !CONTINUATION).trailing_zeros();
+        for &property in &Property::ALL[..up_to_last as usize] {
             at[property as usize] = (block.len() - bytes.rest().len()) as u32;
             if flags & property.flag() != 0 {
                 skip(property, &mut bytes)?;
@@ -111,7 +113,6 @@ impl<'a> PropertiesRef<'a> {
         if !bytes.is_empty() {
             return Err(MalformedArguments::Trailing);
         }
-        at[Property::COUNT] = block.len() as u32;
         Ok(PropertiesRef { block, flags, at })
     }
 
