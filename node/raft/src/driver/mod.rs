@@ -183,8 +183,7 @@ impl<M: StateMachine> Driver<M> {
         match catch_unwind(AssertUnwindSafe(|| f(group, shared))) {
             Ok(result) => Some(result),
             Err(panic) => {
-                let reason = panic_text(&*panic);
-                tracing::error!(group = group.id.0, applied = group.state.applied, reason, "group stopped");
+                let reason = format!("{} (applied index {})", panic_text(&*panic), group.state.applied);
                 group.fault(reason, shared);
                 // Whoever waits is told, as far as the machine still can.
                 if catch_unwind(AssertUnwindSafe(|| group.stop_machine(shared))).is_err() {

@@ -828,7 +828,7 @@ fn a_panic_in_apply_stops_the_group_and_nothing_else() {
     c.ask(leader, &[Ask::Boom]);
     c.run(200);
     let status = c.status(leader).unwrap();
-    assert_eq!(status.stopped, Some(StopReason::Faulted("boom".into())));
+    assert_eq!(status.stopped, Some(StopReason::Faulted(format!("boom (applied index {})", status.applied))));
     c.ask(leader, &[Ask::Pop]);
     assert_eq!(c.machine(leader).refused, [(Ask::Pop, Refusal::Stopped)]);
     assert!(c.nodes[leader].store.durable_record(GROUP).is_some(), "its log stays");
