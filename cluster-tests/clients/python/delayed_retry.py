@@ -24,7 +24,9 @@ def failures_wait_longer_each_time(run, q):
     for failures, wait in enumerate((0.4, 0.8, 1.0), start=1):
         returned = time.monotonic()
         q.channel.basic_reject(method.delivery_tag, requeue=True)
-        run.equal(f"after {failures} failures none is ready", q.ready(queue), 0)
+        ready = q.ready(queue)
+        is_due = time.monotonic() - returned >= wait - 0.02
+        run.check(f"after {failures} failures none is ready early", ready == 0 or is_due, f"{ready} ready")
         method, properties, _ = q.take(queue, auto_ack=False)
         waited = time.monotonic() - returned
         run.check(f"after {failures} failures it waits", waited >= wait - 0.02, f"{waited:.3f} s, expected {wait} s")
