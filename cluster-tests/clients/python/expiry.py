@@ -5,8 +5,9 @@ import time
 import scenario
 from quorum_queue import Queues, deaths, refused
 
+EXPIRY = 3  # seconds
 # A passive declare renews the expiry, so polling has to be slower than that.
-PAST_EXPIRY = 2
+PAST_EXPIRY = EXPIRY + 1
 
 
 def body(run):
@@ -15,8 +16,7 @@ def body(run):
     no_time_at_all(run, q)
     expired_messages_do_not_wait_for_another_priority(run, q)
     an_expiration_must_be_a_number(run)
-    an_unused_queue_goes(run, q)
-    a_used_queue_stays(run, q)
+    a_queue_stays_only_while_it_is_used(run, q)
     a_delay_queue_that_is_redeclared_loses_nothing(q)
 
 
@@ -29,19 +29,17 @@ def dead_letter_queue(q, stem):
 
 def a_message_expires_by_the_shorter_of_both(run, q):
     dlx, dead = dead_letter_queue(q, "ttl")
-    queue = q.new("ttl", {"x-message-ttl": 2000, "x-dead-letter-exchange": dlx})
-    started = time.monotonic()
+    queue = q.new("ttl", {"x-message-ttl": 3_600_000, "x-dead-letter-exchange": dlx})
     q.publish(queue, "own", expiration="50")
     _, properties, text = q.take(dead)
-    run.check("it died by its own time", time.monotonic() - started < 2, "it took 2 s or more")
-    run.equal("it is the message", text, "own")
+    run.equal("it died by its own time", text, "own")
     [death] = deaths(properties)
     run.equal("reason", death["reason"], "expired")
     run.equal("original-expiration", death["original-expiration"], "50")
     run.equal("queue", death["queue"], queue)
     run.equal("no expiration is left", properties.expiration, None)
     run.equal("x-first-death-queue", properties.headers["x-first-death-queue"], queue)
-    q.publish(queue, "queue's")
+    q.publish(q.new("short-ttl", {"x-message-ttl": 50, "x-dead-letter-exchange": dlx}), "queue's")
     _, properties, text = q.take(dead)
     run.equal("the queue's time holds for others", (text, deaths(properties)[0].get("original-expiration")), ("queue's", None))
 
@@ -76,25 +74,20 @@ def an_expiration_must_be_a_number(run):
     refused(run, "expiration abc", 406, publish)
 
 
-def an_unused_queue_goes(run, q):
-    queue = q.new("expires", {"x-expires": 1000})
-    for _ in range(8):
-        time.sleep(0.25)
-        q.channel.basic_get(queue)
-    run.check("basic.get keeps it", q.exists(queue))
-    run.check("then it goes", scenario.eventually(lambda: not q.exists(queue), 30, PAST_EXPIRY))
-
-
-def a_used_queue_stays(run, q):
-    queue = q.new("consumed", {"x-expires": 1000})
+def a_queue_stays_only_while_it_is_used(run, q):
     channel = run.connect(1).channel()
-    tag = channel.basic_consume(queue, lambda *_: None)
-    end = time.monotonic() + 7
+    consumed = q.new("consumed", {"x-expires": EXPIRY * 1000})
+    tag = channel.basic_consume(consumed, lambda *_: None)
+    polled = q.new("polled", {"x-expires": EXPIRY * 1000})
+    end = time.monotonic() + 3 * EXPIRY
     while time.monotonic() < end:
-        channel.connection.process_data_events(time_limit=0.2)
-    run.check("a consumer keeps it", q.exists(queue))
+        channel.connection.sleep(0.2)
+        q.channel.basic_get(polled)
+    run.check("basic.get keeps it", q.exists(polled))
+    run.check("a consumer keeps it", q.exists(consumed))
     channel.basic_cancel(tag)
-    run.check("without one it goes", scenario.eventually(lambda: not q.exists(queue), 30, PAST_EXPIRY))
+    run.check("without gets it goes", scenario.eventually(lambda: not q.exists(polled), 30, PAST_EXPIRY))
+    run.check("without a consumer it goes", scenario.eventually(lambda: not q.exists(consumed), 30, PAST_EXPIRY))
 
 
 def a_delay_queue_that_is_redeclared_loses_nothing(q):
