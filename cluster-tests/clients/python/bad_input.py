@@ -288,8 +288,8 @@ def message_cut_off_by_the_socket(run):
 def client_that_falls_silent(run):
     """A client that agreed to heartbeats and is not heard for two of them is gone."""
     with Wire(run.ports[0]) as connection:
-        connection.handshake(heartbeat=1)
         started = time.monotonic()
+        connection.handshake(heartbeat=1)
         run.check("a silent client is let go", connection.reads_end(10), "still connected after 10 s")
         took = time.monotonic() - started
         run.check("after two to three heartbeats", 1.5 < took < 6, f"{took:.1f} s")

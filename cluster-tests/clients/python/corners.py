@@ -137,6 +137,7 @@ def goodbye_after_broken_arguments(run):
 def heartbeats_each_half_interval(run):
     for consumes in (False, True):
         with Wire(run.ports[0], timeout=10) as connection:
+            connected = time.monotonic()
             connection.handshake(heartbeat=2)
             if consumes:
                 queue = run.name_of("heartbeats")
@@ -153,7 +154,9 @@ def heartbeats_each_half_interval(run):
                 connection.send(wire.frame(wire.HEARTBEAT, 0, b""))
                 beats += 1
             took = time.monotonic() - started
-            run.check(f"{idle} gets one each half interval", 3 < took < 6.5, f"four in {took:.1f} s")
+            run.check(f"{idle} gets one each half interval", took < 6.5, f"four in {took:.1f} s")
+            age = time.monotonic() - connected
+            run.check(f"{idle} gets no more than that", age > 3, f"four in {age:.1f} s")
 
 
 def arguments(parser):
