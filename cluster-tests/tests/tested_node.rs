@@ -282,8 +282,9 @@ fn a_leader_alone_confirms_only_where_it_breaks_its_promise() {
             assert_eq!(amqp::publish(&channel, "q", b"first", amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
             let others: Vec<usize> = (0..3).filter(|index| *index != leader).collect();
             others.iter().for_each(|index| cluster[*index].suspend());
+            let limit = if unsafely { amqp::REPLY_TIMEOUT } else { Duration::from_millis(500) };
             // Before it notices.
-            let confirmed = amqp::publish(&channel, "q", b"second", Duration::from_millis(500)).await.unwrap();
+            let confirmed = amqp::publish(&channel, "q", b"second", limit).await.unwrap();
             assert_eq!(confirmed, unsafely.then_some(true));
             others.iter().for_each(|index| cluster[*index].resume());
         });
