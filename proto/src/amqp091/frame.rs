@@ -326,7 +326,7 @@ mod tests {
         assert!(is_whole_publish(&one) && is_whole_publish(&one.repeat(2)));
         assert!(!is_whole_publish(&publish(b"")) && !is_whole_publish(&publish(&[0; FRAME_MIN_SIZE as usize + 1])));
         assert!((0..one.len()).all(|len| !is_whole_publish(&one[..len])));
-        let with = |at: usize, byte: u8| [&one[..at], &[byte], &one[at + 1..], &one].concat();
+        let with = |at: usize, byte: u8| [&one[..at], &[byte], &one[at + 1..]].concat();
         let changes = (0..one.len()).flat_map(|at| (1..=u8::MAX).map(move |bits| (at, bits)));
         let still_whole = changes.filter(|(at, bits)| is_whole_publish(&with(*at, one[*at] ^ bits))).count();
         // The bytes of the method's arguments, the properties and the body.
