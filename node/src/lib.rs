@@ -1,12 +1,12 @@
-//! The `warren` binary: one program with many names.
+//! One program with many names. Its binaries only call [`main`], so that it is compiled once.
 //!
 //! | invocation | module |
 //! |---|---|
-//! | `warren server`, `rabbitmq-server` | [`server`] |
-//! | `warren ctl`, `diagnostics`, `queues`, `upgrade`, `rabbitmqctl` and its family | [`cli`]; served by [`admin`] |
-//! | `warren local-cluster` | [`local_cluster`] |
-//! | `warren migrate`, `transfer` | [`warren_migrate`], through [`cli::migrate`] |
-//! | `warren backup`, `messages` | [`warren_backup`], through [`cli::backup`] |
+//! | `warren server`, `rabbitmq-server` | `server` |
+//! | `warren ctl`, `diagnostics`, `queues`, `upgrade`, `rabbitmqctl` and its family | `cli`; served by `admin` |
+//! | `warren local-cluster` | `local_cluster` |
+//! | `warren migrate`, `transfer` | [`warren_migrate`], through `cli::migrate` |
+//! | `warren backup`, `messages` | [`warren_backup`], through `cli::backup` |
 //! | `warren perf` | [`warren_perf`] |
 
 #![allow(
@@ -112,7 +112,8 @@ fn parser() -> clap::Command {
     examples::add(Warren::command(), "warren")
 }
 
-fn main() -> ExitCode {
+/// Runs the command that the name and the arguments of the process select.
+pub fn main() -> ExitCode {
     allocator::release_large_at_once();
     if let Some(feature) = processor::missing() {
         complain!(

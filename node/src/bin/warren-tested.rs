@@ -1,0 +1,5 @@
+//! The `warren` program with the hooks that tests need.
+
+fn main() -> std::process::ExitCode {
+    warren::main()
+}
