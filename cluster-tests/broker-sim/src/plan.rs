@@ -20,7 +20,7 @@ impl Upgrade {
     pub fn flag(self) -> &'static str {
         match self {
             Upgrade::Khepri => "khepri_db",
-            Upgrade::Latest => "warren_0.3.0",
+            Upgrade::Latest => "warren_0.4.0",
         }
     }
 }

@@ -106,6 +106,9 @@ pub const WARREN_0_2: &str = "warren_0.2.0";
 /// Stored formats and peer messages that Warren 0.2 cannot read.
 pub const WARREN_0_3: &str = "warren_0.3.0";
 
+/// Stored formats and peer messages that Warren 0.3 cannot read.
+pub const WARREN_0_4: &str = "warren_0.4.0";
+
 /// All flags and deprecated features of the core.
 pub fn core() -> Vec<Entry> {
     let required = |level: RequireLevel| {
@@ -146,6 +149,11 @@ pub fn core() -> Vec<Entry> {
         depends_on: needs(&[WARREN_0_2]),
         doc_url: DOCS.to_owned(),
         ..Properties::flag(WARREN_0_3, Stability::Stable, "Formats and messages of Warren 0.3")
+    });
+    all.push(Properties {
+        depends_on: needs(&[WARREN_0_3]),
+        doc_url: DOCS.to_owned(),
+        ..Properties::flag(WARREN_0_4, Stability::Stable, "Formats and messages of Warren 0.4")
     });
     all.extend(DEPRECATED.iter().map(|(name, phase, desc)| Properties {
         doc_url: DEPRECATED_DOCS.to_owned(),

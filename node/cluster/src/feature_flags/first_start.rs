@@ -242,6 +242,8 @@ mod tests {
         for list in ["-warren_0.2.0", "khepri_db,warren_0.1.0"] {
             assert_eq!(own(Forced::parse(list).unwrap()), ["warren_0.1.0"], "{list}");
         }
+        assert!(all.iter().any(|name| name == "warren_0.4.0"));
+        assert_eq!(own(Forced::parse("-warren_0.3.0").unwrap()), ["warren_0.1.0", "warren_0.2.0"]);
     }
 
     #[test]

@@ -121,6 +121,7 @@ fn require(enabled: bool, flag: &'static str, feature: &str) -> Result<(), FlagR
 struct Known {
     warren_0_2: Option<FlagId>,
     warren_0_3: Option<FlagId>,
+    warren_0_4: Option<FlagId>,
     transient: Option<FlagId>,
     global_qos: Option<FlagId>,
     master_locator: Option<FlagId>,
@@ -206,6 +207,7 @@ impl FeatureFlags {
             known: Known {
                 warren_0_2: registry.id(catalogue::WARREN_0_2),
                 warren_0_3: registry.id(catalogue::WARREN_0_3),
+                warren_0_4: registry.id(catalogue::WARREN_0_4),
                 transient: registry.id(Feature::TransientNonexclQueues.name()),
                 global_qos: registry.id(Feature::GlobalQos.name()),
                 master_locator: registry.id(Feature::QueueMasterLocator.name()),
@@ -445,6 +447,16 @@ impl FeatureFlags {
     /// Refuses `feature` while a node of Warren 0.2 may be in the cluster.
     pub fn require_warren_0_3(&self, feature: &str) -> Result<(), FlagRequired> {
         require(self.has_warren_0_3(), catalogue::WARREN_0_3, feature)
+    }
+
+    /// Whether every node reads the formats and peer messages of Warren 0.4. One atomic load.
+    pub fn has_warren_0_4(&self) -> bool {
+        self.known.warren_0_4.is_some_and(|id| self.member.states().is_on(id))
+    }
+
+    /// Refuses `feature` while a node of Warren 0.3 may be in the cluster.
+    pub fn require_warren_0_4(&self, feature: &str) -> Result<(), FlagRequired> {
+        require(self.has_warren_0_4(), catalogue::WARREN_0_4, feature)
     }
 
     fn message(&self, name: &str) -> String {
