@@ -3,7 +3,8 @@
 use super::commands::{Command, Kind, groups};
 use super::{Tool, usage};
 
-const MARKER: &str = "<!-- Generated from node/src/cli/commands. To update: WARREN_UPDATE_DOCS=1 cargo test --lib reference -->\n";
+const MARKER: &str =
+    "<!-- Generated from node/src/cli/commands. To update: WARREN_UPDATE_DOCS=1 cargo test --lib reference -->\n";
 
 fn row(command: &Command) -> String {
     assert!(!command.summary().is_empty(), "{} has no description", command.name);
