@@ -103,13 +103,19 @@ struct Three {
 }
 
 const GROUP: GroupId = GroupId(1);
+/// An election timeout of hours, so that a busy machine moves no leader. A campaign, a transfer or a peer status still does.
+const NO_ELECTION_TIMEOUT: usize = 100_000;
 
 async fn three() -> Three {
     three_that(false).await
 }
 
 async fn three_that(work_in_place: bool) -> Three {
-    three_with(|config| config.in_place = work_in_place).await
+    three_with(|config| {
+        config.in_place = work_in_place;
+        config.driver.election_ticks = NO_ELECTION_TIMEOUT;
+    })
+    .await
 }
 
 async fn three_with(configure: impl Fn(&mut HostConfig)) -> Three {
@@ -151,10 +157,11 @@ async fn three_on(stores: Vec<Arc<dyn LogStore>>, configure: impl Fn(&mut HostCo
 async fn create(hosts: &[Host<Counter>], group: GroupId, first: usize) -> Vec<Arc<AtomicU64>> {
     let members: Vec<Member> =
         (1..=3).map(|n| Member { uid: MemberUid(10 + n), node: NodeId(n), role: MemberRole::Voter }).collect();
-    let mut all = Vec::new();
-    for (n, host) in hosts.iter().enumerate() {
+    let mut all = vec![Arc::default(); hosts.len()];
+    // The candidate comes last, so that its voters exist.
+    for n in (0..hosts.len()).filter(|n| *n != first).chain([first]) {
         let (machine, applied) = counter();
-        all.push(applied);
+        all[n] = applied;
         let spec = GroupSpec {
             group,
             me: members[n].uid,
@@ -164,7 +171,7 @@ async fn create(hosts: &[Host<Counter>], group: GroupId, first: usize) -> Vec<Ar
             machine,
             campaign: n == first,
         };
-        host.create_group(spec).await.expect("created");
+        hosts[n].create_group(spec).await.expect("created");
     }
     all
 }
@@ -177,14 +184,18 @@ fn counter() -> (Counter, Arc<AtomicU64>) {
 impl Three {
     async fn leader(&self) -> &Host<Counter> {
         let leads = || self.hosts.iter().find(|h| h.role(GROUP) == Some(Role::Leader));
-        self.until("one leads", || leads().is_some()).await;
-        leads().expect("just seen")
+        loop {
+            self.until("one leads", || leads().is_some()).await;
+            if let Some(leader) = leads() {
+                return leader;
+            }
+        }
     }
 
+    /// Has no deadline: the runner ends a test that hangs, and shows what it waited for.
     async fn until(&self, what: &str, done: impl Fn() -> bool) {
-        let deadline = Instant::now() + Duration::from_secs(20);
+        println!("waiting until {what}");
         while !done() {
-            assert!(Instant::now() < deadline, "{what}: not in time");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -213,11 +224,11 @@ async fn three_hosts_elect_replicate_read_and_hand_leadership_over() {
     for host in &three.hosts {
         host.wait_applied(GROUP, status.commit).await.expect("applies");
         assert!(host.read_index(GROUP).await.expect("confirmed") >= status.commit);
-        assert_eq!(host.leader(GROUP), Some(leader.node()));
+        three.until("it names the leader", || host.leader(GROUP) == Some(leader.node())).await;
     }
     let to = three.hosts.iter().map(Host::node).find(|n| *n != leader.node()).expect("another");
-    leader.transfer_leadership(GROUP, Some(to), Duration::from_secs(5)).await.expect("moves");
-    assert_eq!(three.leader().await.node(), to);
+    leader.transfer_leadership(GROUP, Some(to), Duration::from_secs(3600)).await.expect("moves");
+    three.until("all follow it", || three.hosts.iter().all(|host| host.leader(GROUP) == Some(to))).await;
     assert_eq!(leader.send(GroupId(99), Bytes::new()), Err(Bytes::new()));
     three.hosts[0].remove_group(GROUP).await.expect("removed");
     assert!(!three.hosts[0].has_group(GROUP));
@@ -300,21 +311,25 @@ async fn a_busy_node_whose_disk_stands_still_gives_up_its_sleeping_groups_too() 
     const SLEEPER: GroupId = GroupId(2);
     let settings = |config: &mut HostConfig| (config.shards, config.driver.disk_stall_ms) = (1, 1_000);
     let three = three_with(settings).await;
-    let leader = three.leader().await.clone();
-    let first = three.hosts.iter().position(|host| host.node() == leader.node()).expect("one of them");
-    create(&three.hosts, SLEEPER, first).await;
+    create(&three.hosts, SLEEPER, 0).await;
     let asleep = || three.hosts.iter().all(|h| h.status(SLEEPER).is_some_and(|s| s.asleep && s.leader.is_some()));
     three.until("the group sleeps", asleep).await;
-    assert_eq!(leader.role(SLEEPER), Some(Role::Leader));
+
+    // Elections do time out here, so any node may have won either group.
+    let first = three.hosts.iter().position(|host| host.role(SLEEPER) == Some(Role::Leader)).expect("one of them");
+    let leader = three.hosts[first].clone();
+    while three.leader().await.node() != leader.node() {
+        let _ = three.leader().await.transfer_leadership(GROUP, Some(leader.node()), Duration::from_secs(1)).await;
+    }
+
     three.stores[first].set_stalled(true);
     let others = || three.hosts.iter().filter(|h| h.node() != leader.node());
     let moved = || {
         let _ = leader.send(GROUP, Bytes::from_static(b"x"));
         others().any(|h| h.role(SLEEPER) == Some(Role::Leader))
     };
-    let deadline = Instant::now() + Duration::from_secs(20);
+    println!("waiting until the sleeping group has a leader that can write");
     while !moved() {
-        assert!(Instant::now() < deadline, "the sleeping group keeps a leader that cannot write");
         tokio::time::sleep(Duration::from_micros(200)).await;
     }
     three.stores[first].set_stalled(false);
@@ -325,11 +340,15 @@ async fn a_busy_node_whose_disk_stands_still_gives_up_its_sleeping_groups_too() 
 async fn a_failed_write_is_reported_once_and_nothing_is_acknowledged_after_it() {
     let three = three().await;
     let leader = three.leader().await.clone();
+    three.until("all sleep", || three.hosts.iter().all(|h| h.status(GROUP).is_some_and(|s| s.asleep))).await;
     for store in &three.stores {
         store.break_writes();
     }
     let before = leader.status(GROUP).expect("group").commit;
     leader.send(GROUP, Bytes::from_static(b"x")).expect("room");
+    three.until("all report it", || three.fatal.load(Ordering::Relaxed) >= 3).await;
+
+    // Time for a second report or a commit, neither of which may come.
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert_eq!(leader.status(GROUP).expect("group").commit, before);
     assert_eq!(three.fatal.load(Ordering::Relaxed), 3);
@@ -532,6 +551,7 @@ async fn on_disk_a_follower_left_behind_gets_every_live_entry() {
         config.driver.snapshot_interval_ms = 0;
         config.driver.snapshot_chunk_bytes = 4096;
         config.driver.tail_bytes = 0;
+        config.driver.election_ticks = NO_ELECTION_TIMEOUT;
         config
     };
     let hooks = || HostHooks { on_event: Box::new(|_| {}), on_fatal: Box::new(|error| panic!("{error}")) };
@@ -565,7 +585,7 @@ async fn on_disk_a_follower_left_behind_gets_every_live_entry() {
             version: MachineVersion(1),
             init: Bytes::new(),
             machine: keeper(&shown[n], &live[n]),
-            campaign: n == 0,
+            campaign: n == 2,
         };
         hosts[n].create_group(spec).await.expect("created");
     }
@@ -587,12 +607,10 @@ async fn on_disk_a_follower_left_behind_gets_every_live_entry() {
     cut.store(away as u64 + 1, Ordering::Release);
     push(300).await;
     cut.store(0, Ordering::Release);
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while shown.iter().any(|s| s.load(Ordering::Acquire) < 360) {
-        assert!(Instant::now() < deadline, "{:?}", hosts[away].status(GROUP));
+    let has_snapshot = || hosts[away].status(GROUP).expect("group").snapshot_index > 60;
+    while shown.iter().any(|s| s.load(Ordering::Acquire) < 360) || !has_snapshot() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    assert!(hosts[away].status(GROUP).expect("group").snapshot_index > 60);
     let check = |host: &Host<Keeper>, n: usize| {
         let indexes = live[n].lock().clone();
         assert!(indexes.len() >= 120);

@@ -94,3 +94,20 @@ fn a_peer_is_down_behind_a_cut_and_after_a_crash() {
     drop(b);
     run_until(&network, &[&a], || a.run(async { a.transport.has_exited(crashed) }));
 }
+
+#[test]
+fn what_waits_for_a_peer_that_is_away_is_bounded_and_given_up() {
+    let network = Network::default();
+    let a = Node::start(&network, "a", 1, "b");
+    let b = NodeId::of_name("node@b");
+    let takes = |to, lane, bytes| a.run(async { a.transport.send(to, lane, frame(vec![0; bytes])).is_ok() });
+    assert!(!takes(NodeId::of_name("node@c"), Lane::Append, 8), "an unknown peer has no lane");
+
+    let taken = (0..100).take_while(|_| takes(b, Lane::Append, 1 << 20)).count();
+    assert!((63..100).contains(&taken), "{taken}");
+    assert!(takes(b, Lane::Control, 8));
+
+    a.run(async { tokio::time::sleep(Duration::from_millis(3500)).await });
+    assert!(!takes(b, Lane::Control, 8));
+    assert_eq!(a.transport.inner.remote(b).unwrap().lanes[Lane::Control.number()].waiting(), 0);
+}
