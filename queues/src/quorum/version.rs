@@ -12,7 +12,9 @@ pub const MV2: MachineVersion = MachineVersion(2);
 pub const MV3: MachineVersion = MachineVersion(3);
 /// The fourth version.
 pub const MV4: MachineVersion = MachineVersion(4);
+/// The fifth version.
+pub const MV5: MachineVersion = MachineVersion(5);
 /// The version that a new group starts at if all its members support it.
-pub const LATEST: MachineVersion = MV4;
+pub const LATEST: MachineVersion = MV5;
 /// What this binary can apply.
-pub const SUPPORTED: RangeInclusive<MachineVersion> = MV1..=MV4;
+pub const SUPPORTED: RangeInclusive<MachineVersion> = MV1..=MV5;
