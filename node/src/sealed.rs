@@ -39,9 +39,10 @@ pub fn is_sealed(value: &str) -> bool {
 
 /// Encrypts a value. `random` gives the salt and the nonce, and must be fresh.
 pub fn seal(value: &str, passphrase: &str, random: [u8; SALT + NONCE]) -> String {
-    let (salt, nonce) = random.split_at(SALT);
+    let salt = &random[..SALT];
+    let nonce = Nonce::from_fn(|at| random[SALT + at]);
     // It fails for values of many gigabytes only.
-    let sealed = cipher(passphrase, salt).encrypt(Nonce::from_slice(nonce), value.as_bytes()).unwrap_or_default();
+    let sealed = cipher(passphrase, salt).encrypt(&nonce, value.as_bytes()).unwrap_or_default();
     format!("{TAG}{}", STANDARD.encode([&random[..], &sealed].concat()))
 }
 
@@ -50,8 +51,8 @@ pub fn open(sealed: &str, passphrase: &str) -> Result<String, DecryptError> {
     let text = sealed.trim().strip_prefix(TAG).ok_or(DecryptError::MissingPrefix)?;
     let bytes = STANDARD.decode(text).map_err(DecryptError::InvalidBase64)?;
     let (salt, rest) = bytes.split_at_checked(SALT).ok_or(DecryptError::Truncated)?;
-    let (nonce, sealed) = rest.split_at_checked(NONCE).ok_or(DecryptError::Truncated)?;
-    let value = cipher(passphrase, salt).decrypt(Nonce::from_slice(nonce), sealed);
+    let (nonce, sealed) = rest.split_first_chunk::<NONCE>().ok_or(DecryptError::Truncated)?;
+    let value = cipher(passphrase, salt).decrypt(&(*nonce).into(), sealed);
     let value = value.ok().and_then(|value| String::from_utf8(value).ok());
     value.ok_or(DecryptError::AuthenticationFailed)
 }

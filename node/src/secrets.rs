@@ -3,7 +3,7 @@
 //! term, of which values are binaries, strings or atoms.
 
 use aes::cipher::block_padding::Pkcs7;
-use aes::cipher::{BlockDecryptMut, BlockEncryptMut, KeyIvInit};
+use aes::cipher::{BlockModeDecrypt, BlockModeEncrypt, KeyIvInit};
 use aes::{Aes128, Aes192, Aes256};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -112,11 +112,9 @@ impl Scheme {
     pub fn encrypt(&self, value: &Term, passphrase: &str, random: [u8; 2 * SALT]) -> String {
         let (salt, iv) = random.split_at(SALT);
         let (key, payload) = (self.key(passphrase, salt), value.encode());
-        fn run<C: KeyIvInit + BlockEncryptMut>(key: &[u8], iv: &[u8], payload: &[u8]) -> Vec<u8> {
+        fn run<C: KeyIvInit + BlockModeEncrypt>(key: &[u8], iv: &[u8], payload: &[u8]) -> Vec<u8> {
             // Key and vector have the cipher's lengths.
-            C::new_from_slices(key, iv)
-                .map(|cipher| cipher.encrypt_padded_vec_mut::<Pkcs7>(payload))
-                .unwrap_or_default()
+            C::new_from_slices(key, iv).map(|cipher| cipher.encrypt_padded_vec::<Pkcs7>(payload)).unwrap_or_default()
         }
         let encrypted = match self.cipher {
             Cipher::Aes128 => run::<Encryptor<Aes128>>(&key, iv, &payload),
@@ -140,8 +138,8 @@ impl Scheme {
         let (salt, rest) = bytes.split_at_checked(SALT).ok_or(DecryptError::Truncated)?;
         let (iv, payload) = rest.split_at_checked(SALT).ok_or(DecryptError::Truncated)?;
         let key = self.key(passphrase, salt);
-        fn run<C: KeyIvInit + BlockDecryptMut>(key: &[u8], iv: &[u8], payload: &[u8]) -> Option<Vec<u8>> {
-            C::new_from_slices(key, iv).ok()?.decrypt_padded_vec_mut::<Pkcs7>(payload).ok()
+        fn run<C: KeyIvInit + BlockModeDecrypt>(key: &[u8], iv: &[u8], payload: &[u8]) -> Option<Vec<u8>> {
+            C::new_from_slices(key, iv).ok()?.decrypt_padded_vec::<Pkcs7>(payload).ok()
         }
         let decrypted = match self.cipher {
             Cipher::Aes128 => run::<Decryptor<Aes128>>(&key, iv, payload),

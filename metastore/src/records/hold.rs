@@ -61,7 +61,7 @@ impl Hold {
             return name;
         }
         // Padded to a length that no other name has.
-        let digest = format!("{:x}", Sha256::digest(exchange));
+        let digest = crate::export::hex(&Sha256::digest(exchange));
         let start = &name[..name.floor_char_boundary(MAX_NAME - digest.len() - 1)];
         format!("{start}{digest:.>width$}", width = MAX_NAME - start.len())
     }

@@ -18,7 +18,7 @@ mod sealed;
 mod secrets;
 
 use aes::cipher::block_padding::Pkcs7;
-use aes::cipher::{BlockEncryptMut, KeyIvInit};
+use aes::cipher::{BlockModeEncrypt, KeyIvInit};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use certificate::{Certificate, LoginFrom, SanType};
 
@@ -29,7 +29,7 @@ fn term(payload: &[u8]) {
     let (salt, iv) = ([0; 16], [0; 16]);
     let key = pbkdf2::pbkdf2_hmac_array::<sha2::Sha256, 16>(PASSPHRASE.as_bytes(), &salt, 1);
     let cipher = cbc::Encryptor::<aes::Aes128>::new(&key.into(), &iv.into());
-    let encrypted = [&salt[..], &iv, &cipher.encrypt_padded_vec_mut::<Pkcs7>(payload)].concat();
+    let encrypted = [&salt[..], &iv, &cipher.encrypt_padded_vec::<Pkcs7>(payload)].concat();
     let scheme = secrets::Scheme::default();
     if let Ok(term) = scheme.decrypt(&BASE64_STANDARD.encode(encrypted), PASSPHRASE) {
         assert_eq!(scheme.decrypt(&scheme.encrypt(&term, PASSPHRASE, [0; 32]), PASSPHRASE), Ok(term));

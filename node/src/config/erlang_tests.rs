@@ -241,7 +241,7 @@ fn an_encrypted_term_is_decrypted_and_no_password_is_printed() {
 #[tokio::test]
 async fn a_signing_key_in_the_terms_verifies_tokens() {
     use base64::Engine as _;
-    use pbkdf2::hmac::{Hmac, Mac};
+    use pbkdf2::hmac::{Hmac, KeyInit, Mac};
     let terms = r#"[{rabbit, [{auth_backends, [rabbit_auth_backend_oauth2]}]},
         {rabbitmq_auth_backend_oauth2, [{resource_server_id, <<"mq">>}, {key_config, [{default_key, <<"k">>},
           {signing_keys, #{<<"k">> => {map, #{<<"kty">> => <<"MAC">>, <<"alg">> => <<"HMACSHA256">>, <<"value">> => <<"right">>}}}}]}]}]."#;

@@ -1,7 +1,5 @@
 //! The headers by which a publisher asks for a delay, for deduplication or for a message group, in any protocol.
 
-use std::io::Write as _;
-
 use bytes::BytesMut;
 use sha2::{Digest, Sha256};
 
@@ -58,9 +56,9 @@ impl Id<'_> {
         match self {
             Id::Field(ValueRef::Void | ValueRef::LongStr([]) | ValueRef::ByteArray([])) => return None,
             Id::Field(ValueRef::LongStr(bytes) | ValueRef::ByteArray(bytes)) => hash.update(bytes),
-            Id::Uuid(id) => write!(hash, "{}", uuid::Uuid::from_bytes(id)).ok()?,
+            Id::Uuid(id) => hash.update(uuid::Uuid::from_bytes(id).to_string()),
             Id::Field(other) => match other.as_int() {
-                Some(integer) => write!(hash, "{integer}").ok()?,
+                Some(integer) => hash.update(integer.to_string()),
                 None => {
                     let mut encoded = BytesMut::new();
                     other.to_value().ok()?.encode(&mut encoded);

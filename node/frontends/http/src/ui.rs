@@ -18,7 +18,7 @@ pub fn file(path: &str, request: &Request) -> Response {
     if !request.method().is_safe() {
         return with_header(StatusCode::METHOD_NOT_ALLOWED.into_response(), "allow", "GET, HEAD");
     }
-    let etag = format!("W/\"{:x}\"", Sha256::digest(file.contents()));
+    let etag = format!("W/\"{:x}\"", bytes::Bytes::from_owner(Sha256::digest(file.contents())));
     let response = if request.headers().get("if-none-match").is_some_and(|known| *known == *etag) {
         StatusCode::NOT_MODIFIED.into_response()
     } else {

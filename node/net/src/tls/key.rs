@@ -3,9 +3,9 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use cbc::cipher::block_padding::Pkcs7;
-use cbc::cipher::{BlockDecryptMut, KeyIvInit};
+use cbc::cipher::{BlockModeDecrypt, KeyIvInit};
 use md5::{Digest, Md5};
-use pkcs8::EncryptedPrivateKeyInfo;
+use pkcs8::EncryptedPrivateKeyInfoRef;
 use rustls::pki_types::PrivateKeyDer;
 
 #[derive(Debug, thiserror::Error)]
@@ -31,7 +31,7 @@ pub(super) fn parse(pem: &str, password: Option<&str>) -> Result<PrivateKeyDer<'
     let der = STANDARD.decode(body.concat()).map_err(|_| KeyError::Malformed)?;
     let password = password.ok_or(KeyError::NoPassword);
     let decrypted = if begin.contains("ENCRYPTED") {
-        let info = EncryptedPrivateKeyInfo::try_from(&der[..]).map_err(|_| KeyError::UnsupportedEncryption)?;
+        let info = EncryptedPrivateKeyInfoRef::try_from(&der[..]).map_err(|_| KeyError::UnsupportedEncryption)?;
         info.encryption_algorithm.pbes2().ok_or(KeyError::UnsupportedEncryption)?;
         info.decrypt(password?).map_err(|_| KeyError::WrongPassword)?.as_bytes().to_vec()
     } else if let Some(dek_info) = headers.iter().find_map(|line| line.strip_prefix("DEK-Info:")) {
@@ -59,7 +59,7 @@ fn decrypt_traditional(dek_info: &str, password: &str, data: &[u8]) -> Result<Ve
     }
 }
 
-fn decrypt<D: KeyIvInit + BlockDecryptMut>(key: &[u8], iv: &[u8], data: &[u8]) -> Result<Vec<u8>, KeyError> {
+fn decrypt<D: KeyIvInit + BlockModeDecrypt>(key: &[u8], iv: &[u8], data: &[u8]) -> Result<Vec<u8>, KeyError> {
     let decryptor = D::new_from_slices(&key[..D::key_size()], iv).map_err(|_| KeyError::Malformed)?;
-    decryptor.decrypt_padded_vec_mut::<Pkcs7>(data).map_err(|_| KeyError::WrongPassword)
+    decryptor.decrypt_padded_vec::<Pkcs7>(data).map_err(|_| KeyError::WrongPassword)
 }

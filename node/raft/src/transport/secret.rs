@@ -5,7 +5,7 @@
 //! nothing that an unknown peer could test guesses against.
 
 use bytes::Bytes;
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 use warren_proto::peer::{Hello, Nonce};
 

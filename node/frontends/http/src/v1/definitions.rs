@@ -80,7 +80,8 @@ fn etag(call: &Call) -> Result<String> {
     // Copies of the legacy store may diverge, so there a tag holds only for this process.
     let epoch = raft.map_or_else(|| json!([call.broker.sessions().incarnation()]), |status| json!(status.term));
     let state = json!([Cluster::internal_id(view.tree())?, epoch, view.applied().0, call.optional_param("vhost")]);
-    Ok(format!("\"{}-{:.32x}\"", identity::VERSION, Sha256::digest(state.to_string())))
+    let digest = bytes::Bytes::from_owner(Sha256::digest(state.to_string()));
+    Ok(format!("\"{}-{:x}\"", identity::VERSION, digest.slice(..16)))
 }
 
 fn document(call: &Call) -> Result<Body> {

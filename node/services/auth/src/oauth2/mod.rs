@@ -7,6 +7,7 @@ mod provider;
 mod scope;
 mod settings;
 pub mod sign_in;
+mod signature;
 
 use std::fmt;
 use std::sync::Arc;

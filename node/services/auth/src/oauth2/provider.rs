@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use jsonwebtoken::{Algorithm, Validation};
+use jsonwebtoken::Algorithm;
 use serde_json::Value;
 use warren_net::{Applied, TlsOptions};
 
@@ -151,11 +151,8 @@ impl Provider {
         if key.key.family() != header.alg.family() || key.algorithm.is_some_and(|only| only != header.alg) {
             return Err(AuthError::Token("its algorithm is not that of its key"));
         }
-        let mut validation = Validation::new(header.alg);
-        validation.required_spec_claims.clear();
-        (validation.validate_exp, validation.validate_aud) = (false, false);
-        let decoded = jsonwebtoken::decode::<Value>(token, &key.key, &validation);
-        let claims = decoded.map_err(|_| AuthError::Token("its signature does not verify"))?.claims;
+        let claims = super::signature::verified_claims(token, &key.key, header.alg)
+            .ok_or(AuthError::Token("its signature does not verify"))?;
         if *verify_issuer && claims["iss"].as_str() != issuer.as_deref() {
             return Err(AuthError::Token("it is from another issuer"));
         }

@@ -1,6 +1,6 @@
 //! Definitions for a support bundle: the topology's shape without its names or credentials.
 
-use hmac::{Hmac, Mac as _};
+use hmac::{Hmac, KeyInit, Mac as _};
 use serde_json::Value;
 use sha2::Sha256;
 
@@ -82,6 +82,7 @@ impl Pseudonyms {
         if name.is_empty() || listed(PUBLIC_VALUES, name) {
             return name.to_owned();
         }
-        format!("{:.16x}", self.0.clone().chain_update(name).finalize().into_bytes())
+        let digest = self.0.clone().chain_update(name).finalize().into_bytes();
+        format!("{:x}", bytes::Bytes::from_owner(digest).slice(..8))
     }
 }

@@ -95,7 +95,7 @@ impl Destination {
             return Ok(route);
         }
         // The name follows from the queue's, so a repeated command cleans up after a killed one.
-        let name = format!("warren-transfer.{:.16x}", Sha256::digest(queue));
+        let name = format!("warren-transfer.{:x}", bytes::Bytes::from_owner(Sha256::digest(queue)).slice(..8));
         let exchange = ShortStr::truncated(&name);
         let bind = QueueBind { queue: ShortStr::truncated(queue), exchange: exchange.clone(), ..Default::default() };
         let declared = self.channel.call(ExchangeDeclare { exchange, auto_delete: true, ..fanout() });

@@ -18,7 +18,11 @@ const MARKER: &str = "?hostname=warren-transfer";
 const MAX_NAME: usize = 180;
 
 pub fn shovel_name((vhost, queue): &Name) -> Name {
-    let digest = if queue.len() > MAX_NAME { format!("{:x}", Sha256::digest(queue)) } else { String::new() };
+    let digest = if queue.len() > MAX_NAME {
+        format!("{:x}", bytes::Bytes::from_owner(Sha256::digest(queue)))
+    } else {
+        String::new()
+    };
     (vhost.clone(), format!("transfer-{}{digest}", &queue[..queue.floor_char_boundary(MAX_NAME)]))
 }
 

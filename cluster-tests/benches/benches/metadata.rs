@@ -1,6 +1,6 @@
 //! Costs that publishers and declarers feel: finding a route, taking in a binding, losing a queue with many bindings.
 //!
-//! `cargo bench -p warren-metastore`
+//! `cargo bench -p warren-benches`
 
 use std::hint::black_box;
 use std::sync::Arc;
