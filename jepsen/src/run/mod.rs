@@ -305,9 +305,7 @@ pub fn options_of(directory: &std::path::Path) -> io::Result<Options> {
 fn programs(options: &Options) -> io::Result<serde_json::Value> {
     let describe = |path: &PathBuf| {
         let version = std::process::Command::new(path).arg("--version").output()?;
-        let mut digest = Sha256::new();
-        io::copy(&mut std::fs::File::open(path)?, &mut digest)?;
-        let sha256: String = digest.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
+        let sha256: String = Sha256::digest(std::fs::read(path)?).iter().map(|byte| format!("{byte:02x}")).collect();
         Ok(json!({"path": path, "version": String::from_utf8_lossy(&version.stdout).trim(), "sha256": sha256}))
     };
     std::iter::once(&options.bin).chain(&options.old_bin).map(describe).collect()

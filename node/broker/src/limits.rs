@@ -85,6 +85,7 @@ impl ConnectionLimits {
     }
 
     /// Whether the user may open one more connection to the virtual host.
+    #[warren_env::boxed]
     pub async fn admit_connection(&self, user: &str, vhost: &str) -> Result<Admission, BrokerError> {
         let of_vhost = limit(self.metadata.vhost(vhost).and_then(|record| record.max_connections));
         let of_user = limit(self.metadata.user(user).and_then(|record| record.max_connections));
@@ -111,6 +112,7 @@ impl ConnectionLimits {
     }
 
     /// Whether the virtual host has all the connections that it may have.
+    #[warren_env::boxed]
     pub async fn is_vhost_full(&self, vhost: &str) -> bool {
         match limit(self.metadata.vhost(vhost).and_then(|record| record.max_connections)) {
             None => false,
@@ -124,6 +126,7 @@ impl ConnectionLimits {
     }
 
     /// Whether the user may have the channels that it has, of which one was just opened.
+    #[warren_env::boxed]
     pub async fn admit_channel(&self, user: &str) -> Result<(), BrokerError> {
         let Some(limit) = limit(self.metadata.user(user).and_then(|record| record.max_channels)) else {
             return Ok(());

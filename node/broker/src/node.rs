@@ -241,6 +241,7 @@ impl Broker {
     }
 
     /// What the databases of the metadata and of the queues take.
+    #[warren_env::boxed]
     pub async fn store_stats(&self) -> [LogStoreStats; 2] {
         let stores = self.stores.clone();
         let asked = warren_env::blocking::spawn(move || stores.map(|store| store.stats()));
@@ -269,6 +270,7 @@ impl Broker {
     }
 
     /// Has a queue apply a request, asking again until its leader has replied or [`QUEUE_TIMEOUT`] has passed.
+    #[warren_env::boxed]
     pub async fn call_queue(
         &self,
         from: SessionRef,
@@ -279,6 +281,7 @@ impl Broker {
     }
 
     /// The same, with the node that replied.
+    #[warren_env::boxed]
     pub async fn call_queue_at(
         &self,
         from: SessionRef,
@@ -289,51 +292,61 @@ impl Broker {
     }
 
     /// A queue's stats from its leader.
+    #[warren_env::boxed]
     pub async fn queue_stats(&self, target: &QueueTarget, timeout: Duration) -> Result<QueueStats, BrokerError> {
         self.router.queue_stats(target, timeout).await
     }
 
     /// The current stats of the queues that this node leads: all, or those among `only`. Wakes no hibernating group.
+    #[warren_env::boxed]
     pub async fn local_queue_stats(&self, only: Option<&[GroupId]>) -> Vec<(GroupId, QueueStats)> {
         self.hosts.local_stats(only).await
     }
 
     /// Reads up to `count` ready messages from `offset` on, and leaves the queue as it is. `None` unless it runs here.
+    #[warren_env::boxed]
     pub async fn peek_local(&self, queue: &QueueTarget, offset: usize, count: usize) -> Option<Vec<Delivery>> {
         self.hosts.peek(queue, offset, count).await
     }
 
     /// All messages that a queue has now, without consuming them. `None` unless it runs here.
+    #[warren_env::boxed]
     pub async fn scan_local(&self, queue: &QueueTarget) -> Option<Scan> {
         self.hosts.scan(queue.group).await
     }
 
     /// Tells the messages that a local queue has from those that it will get: see [`QueueHosts::upcoming_id`].
+    #[warren_env::boxed]
     pub async fn upcoming_message_id(&self, queue: &QueueTarget) -> Option<(u64, bool)> {
         self.hosts.upcoming_id(queue.group).await
     }
 
     /// The `timestamp` property of the first ready message, for those of these local queues that have one.
+    #[warren_env::boxed]
     pub async fn head_timestamps(&self, groups: Vec<GroupId>) -> Vec<(GroupId, u64)> {
         self.heads(groups).await.into_iter().filter_map(|(group, head)| Some((group, head.timestamp?))).collect()
     }
 
     /// What the first ready message tells, for those of these local queues that have one.
+    #[warren_env::boxed]
     pub async fn heads(&self, groups: Vec<GroupId>) -> Vec<(GroupId, warren_queue_host::queue::Head)> {
         Arc::clone(&self.hosts).read_heads(groups).await
     }
 
     /// The cluster time of one log entry, given by its index, of each of these local queues.
+    #[warren_env::boxed]
     pub async fn entry_times(&self, indexes: Vec<(GroupId, u64)>) -> Vec<(GroupId, u64)> {
         Arc::clone(&self.hosts).entry_times(indexes).await
     }
 
     /// The cluster time of one message, given by its offset, of each of these streams.
+    #[warren_env::boxed]
     pub async fn chunk_times(&self, offsets: Vec<(GroupId, u64)>) -> Vec<(GroupId, u64)> {
         self.hosts.chunk_times(offsets).await
     }
 
     /// A cursor over the messages that wait in a queue of this node.
+    #[warren_env::boxed]
     pub async fn cursor(&self, queue: Arc<QueueTarget>) -> Result<Cursor, CursorError> {
         Cursor::open(Arc::clone(&self.hosts), Arc::clone(&self.router), queue).await
     }
@@ -360,6 +373,7 @@ impl Broker {
     }
 
     /// Whether the user may open one more connection to the virtual host.
+    #[warren_env::boxed]
     pub async fn admit_connection(&self, user: &str, vhost: &str) -> Result<Admission, BrokerError> {
         self.legacy.check_not_paused()?;
         self.sessions.budget().check_room_for_connection(self.connections.len())?;
@@ -367,6 +381,7 @@ impl Broker {
     }
 
     /// Whether the virtual host is at its connection limit. It reserves nothing, so it can precede a login.
+    #[warren_env::boxed]
     pub async fn is_vhost_full(&self, vhost: &str) -> bool {
         self.limits.is_vhost_full(vhost).await
     }
@@ -377,6 +392,7 @@ impl Broker {
     }
 
     /// Whether the user may have the channels that it has, of which one was just opened.
+    #[warren_env::boxed]
     pub async fn admit_channel(&self, user: &str) -> Result<(), BrokerError> {
         self.limits.admit_channel(user).await
     }

@@ -45,6 +45,7 @@ impl Tasks {
     }
 
     /// Cancels all tasks and waits until they have stopped.
+    #[warren_env::boxed]
     pub async fn shutdown(&self) {
         let mut tasks = std::mem::take(&mut *self.0.lock());
         tasks.shutdown().await;

@@ -19,6 +19,7 @@ fn clipped(text: &str) -> &str {
 
 impl Access {
     /// Checks a password or a token. The error is for the log, not for the client.
+    #[warren_env::boxed]
     pub async fn authenticate(
         &self,
         name: &str,
@@ -29,6 +30,7 @@ impl Access {
     }
 
     /// As [`authenticate`](Self::authenticate), for the HTTP API and metrics. Counts the attempt.
+    #[warren_env::boxed]
     pub async fn authenticate_http(
         &self,
         name: &str,
@@ -43,6 +45,7 @@ impl Access {
     }
 
     /// Finds the user that a verified client certificate names.
+    #[warren_env::boxed]
     pub async fn authenticate_certificate(
         &self,
         certificate: &Certificate,

@@ -60,6 +60,7 @@ pub async fn apply_plugin(broker: &Broker) -> bool {
 }
 
 /// Follows the plugin and this node's alarms.
+#[warren_env::boxed]
 pub async fn maintain(broker: Weak<Broker>) {
     let Some((mut plugins, mut alarms)) = broker.upgrade().map(|b| (b.plugin_changes(), b.alarms.changes())) else {
         return;

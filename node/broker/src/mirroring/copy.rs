@@ -88,6 +88,7 @@ impl<'a> Copier<'a> {
         self.backlog.messages().div_ceil(CHUNK_MESSAGES as u64).max(self.backlog.bytes().div_ceil(CHUNK_BYTES as u64))
     }
 
+    #[warren_env::boxed]
     pub async fn freeze(&self) -> Result<(), StepError> {
         match self.direction {
             Handover::ToLog => self.has_dead_letters().await.map(drop),
@@ -103,6 +104,7 @@ impl<'a> Copier<'a> {
         }
     }
 
+    #[warren_env::boxed]
     pub async fn resume(&self) -> Result<(), StepError> {
         match self.direction {
             Handover::ToLog => self.classic.resume(self.queue.group),
@@ -159,6 +161,7 @@ impl<'a> Copier<'a> {
     }
 
     /// Makes the copies so far durable. Those in the log always are.
+    #[warren_env::boxed]
     pub async fn sync(&mut self) -> Result<(), StepError> {
         self.unsynced_bytes = 0;
         if self.direction == Handover::ToStore {

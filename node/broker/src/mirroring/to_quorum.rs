@@ -62,6 +62,7 @@ pub enum ConvertError {
 
 impl Replicas {
     /// Makes a classic queue a quorum queue, and waits for that. One that is a quorum queue already is fine.
+    #[warren_env::boxed]
     pub async fn convert_to_quorum(&self, group: GroupId, timeout: Duration) -> Result<(), ConvertError> {
         let started = Instant::now();
         loop {

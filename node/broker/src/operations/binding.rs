@@ -35,6 +35,7 @@ pub struct BindingSpec {
 
 impl Topology {
     /// Makes a binding. Making one that is there is fine.
+    #[warren_env::boxed]
     pub async fn bind(&self, cx: &Context, spec: BindingSpec) -> Result<(), BrokerError> {
         let spec = cleaned(spec);
         // First, so that permissions and exclusive owners are checked of what is there.
@@ -80,6 +81,7 @@ impl Topology {
     }
 
     /// Removes a binding. Removing one that is not there is fine.
+    #[warren_env::boxed]
     pub async fn unbind(&self, cx: &Context, spec: BindingSpec) -> Result<(), BrokerError> {
         let spec = cleaned(spec);
         self.check_binding(cx, &spec)?;

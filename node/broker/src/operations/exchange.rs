@@ -56,6 +56,7 @@ impl Topology {
     }
 
     /// Declares an exchange, or checks that it exists.
+    #[warren_env::boxed]
     pub async fn exchange_declare(&self, cx: &Context, spec: ExchangeSpec) -> Result<(), BrokerError> {
         let name = clean_name(&spec.name);
         if name.is_empty() {
@@ -131,6 +132,7 @@ impl Topology {
     }
 
     /// Deletes an exchange. Deleting one that is not there is fine.
+    #[warren_env::boxed]
     pub async fn exchange_delete(&self, cx: &Context, name: &str, if_unused: bool) -> Result<(), BrokerError> {
         let name = clean_name(name);
         if name.is_empty() {

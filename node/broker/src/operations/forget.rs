@@ -133,6 +133,7 @@ impl NodeRemoval {
 
     /// Whether another node still sends heartbeats to this one. The last ones of a process that has just ended count
     /// for a moment: that is waited for.
+    #[warren_env::boxed]
     pub async fn sends_heartbeats(&self, node: NodeId) -> bool {
         let deadline = Instant::now() + HEARTBEAT_EXPIRY_TIMEOUT;
         while self.queue_transport.is_up(node) {
@@ -146,6 +147,7 @@ impl NodeRemoval {
 
     /// Whether a node may be taken out: something of it is left, and it does not run. What this node knows is as new as
     /// the metadata's leader's then. Changes nothing.
+    #[warren_env::boxed]
     pub async fn check_forgettable(&self, name: &str) -> Result<(), ForgetError> {
         self.metadata
             .fence_membership(self.config.metadata_limits.timeout)
@@ -183,6 +185,7 @@ impl NodeRemoval {
 
     /// Deletes what lived on the node alone, takes it out of the metadata group, and removes its record. To be called on the
     /// metadata's leader, once no quorum queue has a member on the node; returns how many queues were deleted.
+    #[warren_env::boxed]
     pub async fn forget_node(&self, name: &str) -> Result<usize, ForgetError> {
         let node = NodeId::of_name(name);
         let record = self.record_of(node);

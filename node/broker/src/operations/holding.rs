@@ -89,6 +89,7 @@ impl Topology {
     }
 
     /// Gives an exchange its holding queue, unless it has it. The caller checks permissions.
+    #[warren_env::boxed]
     pub async fn ensure_holding_queue(&self, exchange: &Exchange, hold: Hold) -> Result<(), BrokerError> {
         if self.metadata.queue_target(&exchange.vhost, &hold.queue_name(&exchange.name)).is_some() {
             return Ok(());

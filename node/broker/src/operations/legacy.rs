@@ -90,6 +90,7 @@ impl Legacy {
     }
 
     /// The state of the migration from the legacy store.
+    #[warren_env::boxed]
     pub async fn migration_status(&self) -> MigrationStatus {
         if let Some(service) = self.service.get() {
             return service.status().await;
@@ -99,6 +100,7 @@ impl Legacy {
     }
 
     /// Deletes this node's migrated legacy tables, and returns whether it had any. Fails before the migration.
+    #[warren_env::boxed]
     pub async fn purge_legacy_store(&self) -> Result<bool, BrokerError> {
         if self.metadata.is_legacy() {
             return Err(Precondition::LegacyStoreInUse { flag: KHEPRI_DB }.into());

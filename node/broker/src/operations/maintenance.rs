@@ -66,6 +66,7 @@ impl Maintenance {
     }
 
     /// Marks this node as being in maintenance, in the metadata. From then on it gets no new leaders.
+    #[warren_env::boxed]
     pub async fn begin_maintenance(&self) -> Result<(), WriteError> {
         self.metadata.write(NodeMaintenance::new(&self.config.name, MaintenanceStatus::Draining).put()).await?;
         self.leave_leading_to_others(true);
@@ -73,6 +74,7 @@ impl Maintenance {
     }
 
     /// Takes this node back into service.
+    #[warren_env::boxed]
     pub async fn end_maintenance(&self) -> Result<(), WriteError> {
         self.metadata.write(NodeMaintenance::delete(&self.config.name)).await?;
         self.leave_leading_to_others(false);

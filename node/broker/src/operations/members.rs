@@ -381,6 +381,7 @@ impl Replicas {
     }
 
     /// The leader of a quorum queue, wherever it is: `None` if it does not say so within a second.
+    #[warren_env::boxed]
     pub async fn queue_leader(&self, target: &QueueTarget) -> Option<NodeId> {
         self.router.locate_leader(target, Duration::from_secs(1)).await
     }
@@ -448,6 +449,7 @@ impl Replicas {
     /// Adds a member on a running node. One that is there already is fine; one whose node has lost its data is replaced.
     /// Resolves once the group has applied the change; it may still be catching up then. What cannot be completed is
     /// undone.
+    #[warren_env::boxed]
     pub async fn add_member(&self, target: &QueueTarget, node: &str, part: Part) -> Result<(), MemberError> {
         let node = self.running_node(node)?;
         let id = node.id;
@@ -493,6 +495,7 @@ impl Replicas {
     }
 
     /// Removes the member on a node, which may be down. One that is not there is fine.
+    #[warren_env::boxed]
     pub async fn delete_member(&self, target: &QueueTarget, node: &str) -> Result<(), MemberError> {
         let id = NodeId::of_name(node);
         let stored = self.stored(target)?;
@@ -511,12 +514,14 @@ impl Replicas {
     }
 
     /// Whether every member of a queue votes: only then is another added to many queues at once.
+    #[warren_env::boxed]
     pub async fn check_settled(&self, target: &QueueTarget) -> Result<(), MemberError> {
         self.order(target, Order::Settled, TRANSFER_TIME).await
     }
 
     /// Makes this node's member the only one of a queue that has lost its majority for good. What this member does not
     /// have is lost; the other members' data is deleted as soon as their nodes see the queue's new record.
+    #[warren_env::boxed]
     pub async fn force_shrink(&self, target: &QueueTarget) -> Result<(), MemberError> {
         let stored = self.stored(target)?;
         let own = stored.members.iter().find(|m| m.node == self.me).ok_or(MemberError::NoMemberHere)?;
@@ -543,6 +548,7 @@ impl Replicas {
     }
 
     /// Hands a queue's leadership to its member on a node.
+    #[warren_env::boxed]
     pub async fn transfer_leadership(&self, target: &QueueTarget, node: &str) -> Result<(), MemberError> {
         self.stored(target)?;
         let to = self.known_node(node)?.id.0;

@@ -104,6 +104,7 @@ pub struct Parameters {
 
 impl Parameters {
     /// Sets a policy or an operator policy, whatever was there under its name.
+    #[warren_env::boxed]
     pub async fn set_policy(&self, actor: &Actor, kind: Kind, spec: PolicySpec) -> Result<(), SetError> {
         self.authorise_policy(actor, kind, &spec.vhost)?;
         let policy = checked(kind, spec)?;
@@ -159,6 +160,7 @@ impl Parameters {
     }
 
     /// Removes a policy or an operator policy.
+    #[warren_env::boxed]
     pub async fn clear_policy(&self, actor: &Actor, kind: Kind, vhost: &str, name: &str) -> Result<(), SetError> {
         self.authorise_policy(actor, kind, vhost)?;
         self.must_exist(vhost)?;
@@ -179,6 +181,7 @@ impl Parameters {
     }
 
     /// Sets a runtime parameter. The components are those of parts that Warren has.
+    #[warren_env::boxed]
     pub async fn set_parameter(
         &self,
         actor: &Actor,
@@ -206,6 +209,7 @@ impl Parameters {
     }
 
     /// Removes a runtime parameter.
+    #[warren_env::boxed]
     pub async fn clear_parameter(
         &self,
         actor: &Actor,
@@ -232,6 +236,7 @@ impl Parameters {
     }
 
     /// Sets the limits that the object names, and leaves a user's others as they are.
+    #[warren_env::boxed]
     pub async fn set_user_limits(&self, actor: &Actor, name: &str, value: &Value) -> Result<(), SetError> {
         actor.require_administrator()?;
         let limits = limits(name, value, &[MAX_CONNECTIONS, MAX_CHANNELS])?;
@@ -245,6 +250,7 @@ impl Parameters {
     }
 
     /// Takes a user's limit away: `max-connections`, `max-channels` or `all`.
+    #[warren_env::boxed]
     pub async fn clear_user_limits(&self, actor: &Actor, name: &str, limit: &str) -> Result<(), SetError> {
         actor.require_administrator()?;
         if ![MAX_CONNECTIONS, MAX_CHANNELS, ALL].contains(&limit) {
@@ -281,6 +287,7 @@ impl Parameters {
     }
 
     /// Sets a parameter of the cluster.
+    #[warren_env::boxed]
     pub async fn set_global_parameter(&self, actor: &Actor, name: &str, value: Value) -> Result<(), SetError> {
         actor.require_administrator()?;
         let mut faults = Vec::new();
@@ -298,6 +305,7 @@ impl Parameters {
     }
 
     /// Removes a parameter of the cluster.
+    #[warren_env::boxed]
     pub async fn clear_global_parameter(&self, actor: &Actor, name: &str) -> Result<(), SetError> {
         actor.require_administrator()?;
         if !GlobalParameter::get(&self.metadata.tree(), name).map(|p| p.is_some()).unwrap_or(true) {

@@ -87,11 +87,13 @@ pub struct QueueDeclared {
 
 impl Topology {
     /// Declares a queue, or checks that it exists.
+    #[warren_env::boxed]
     pub async fn queue_declare(&self, cx: &Context, spec: QueueSpec) -> Result<QueueDeclared, BrokerError> {
         self.queue_declare_on(cx, spec, None).await
     }
 
     /// The same, with the node that a new queue is to live on or be led by. That overrides the leader locator.
+    #[warren_env::boxed]
     pub async fn queue_declare_on(
         &self,
         cx: &Context,
@@ -104,6 +106,7 @@ impl Topology {
     }
 
     /// The same for a valid or empty name, with the prefix of a generated one: at most 232 bytes, no control characters.
+    #[warren_env::boxed]
     pub async fn queue_declare_prefixed(
         &self,
         cx: &Context,
@@ -434,6 +437,7 @@ impl Topology {
     }
 
     /// Finds a queue for `basic.consume`, `basic.get` and the like; checks existence, permission and exclusivity.
+    #[warren_env::boxed]
     pub async fn queue_to_read(&self, cx: &Context, name: &str) -> Result<Arc<QueueTarget>, BrokerError> {
         self.access.check(&cx.user, &cx.vhost, Permission::Read, Resource::Queue(name))?;
         let queue = self.metadata.find(|| self.metadata.queue(&cx.vhost, name)).await;
@@ -444,6 +448,7 @@ impl Topology {
     }
 
     /// Drops the ready messages of a queue. Returns how many there were.
+    #[warren_env::boxed]
     pub async fn queue_purge(&self, cx: &Context, name: &str) -> Result<u64, BrokerError> {
         let target = self.queue_to_read(cx, name).await?;
         let messages = self.purge(&target).await?;
@@ -454,12 +459,14 @@ impl Topology {
     }
 
     /// [`queue_purge`](Self::queue_purge) for operators.
+    #[warren_env::boxed]
     pub async fn purge(&self, target: &QueueTarget) -> Result<u64, BrokerError> {
         check_unprotected(&self.metadata, &target.record())?;
         self.router.purge(target).await
     }
 
     /// Deletes a queue with its bindings. Returns how many messages were ready. Deleting one that is not there is fine.
+    #[warren_env::boxed]
     pub async fn queue_delete(
         &self,
         cx: &Context,
@@ -507,6 +514,7 @@ impl Topology {
     }
 
     /// Deletes this incarnation of a queue, whoever asks.
+    #[warren_env::boxed]
     pub async fn delete_queue(&self, queue: &Queue) -> Result<(), BrokerError> {
         let tree = self.metadata.tree();
         let stored = Queue::get(&tree, &queue.vhost, &queue.name)
@@ -532,6 +540,7 @@ impl Topology {
     }
 
     /// Deletes the exclusive queues of a connection that ended. Those that cannot be deleted now are looked for later.
+    #[warren_env::boxed]
     pub async fn delete_exclusive_queues(&self, connection: u64) {
         let owned = self.exclusive.lock().remove(&connection).unwrap_or_default().left(&self.metadata);
         if owned.is_empty() {

@@ -31,6 +31,7 @@ impl ReplyAddresses {
     }
 
     /// Whether the session of an address exists. It is taken to if its node is up and cannot tell.
+    #[warren_env::boxed]
     pub async fn has_requester(&self, address: &ReplyAddress) -> bool {
         address.may_be_alive(&self.router) && Box::pin(self.ask_for_requester(address)).await.unwrap_or(true)
     }

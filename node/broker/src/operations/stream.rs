@@ -48,6 +48,7 @@ fn check_name(name: &str) -> Result<(), BrokerError> {
 
 impl Topology {
     /// Finds a stream. Fails with `NotFound` also for a queue of another type.
+    #[warren_env::boxed]
     pub async fn stream(&self, vhost: &str, name: &str) -> Result<Arc<QueueTarget>, BrokerError> {
         let found = self.metadata.find(|| self.metadata.queue_target(vhost, name)).await;
         found
@@ -56,6 +57,7 @@ impl Topology {
     }
 
     /// Creates a stream. Returns false if an equivalent one exists.
+    #[warren_env::boxed]
     pub async fn stream_create(
         &self,
         cx: &Context,
@@ -77,6 +79,7 @@ impl Topology {
     }
 
     /// Creates a super stream, or on failure removes what it created. Returns false if one of its names is taken.
+    #[warren_env::boxed]
     pub async fn super_stream_create(
         &self,
         cx: &Context,
@@ -154,6 +157,7 @@ impl Topology {
     }
 
     /// Deletes a super stream with its partitions.
+    #[warren_env::boxed]
     pub async fn super_stream_delete(&self, cx: &Context, name: &str) -> Result<(), BrokerError> {
         let partitions = self.stream_partitions(&cx.vhost, name)?;
         self.check_configure(cx, name, &partitions)?;

@@ -91,6 +91,7 @@ impl Replicas {
 
     /// Moves replicas from crowded zones to those of `candidates` until no move makes the spread more even. Leaves a queue
     /// alone while one of its nodes is not among the candidates: its majority is thin enough.
+    #[warren_env::boxed]
     pub async fn spread(&self, queue: &QueueTarget, candidates: &[NodeId]) -> Result<(), MemberError> {
         let zones = self.zones(queue);
         if zones.0.is_empty() {

@@ -60,6 +60,7 @@ impl Observer for Changes {
 }
 
 /// Runs until the broker is gone.
+#[warren_env::boxed]
 pub async fn run(replicas: std::sync::Weak<Replicas>, changes: &mut mpsc::UnboundedReceiver<QueueChange>) {
     let mut compare = tokio::time::interval(COMPARE_EVERY);
     let mut tending: Option<tokio::task::JoinHandle<Doubts>> = None;
@@ -119,6 +120,7 @@ pub async fn run(replicas: std::sync::Weak<Replicas>, changes: &mut mpsc::Unboun
 
 impl Replicas {
     /// Starts this node's part of a queue, unless it is running.
+    #[warren_env::boxed]
     pub async fn start_here(&self, queue: &Queue) {
         self.hosts.start(queue).await;
     }

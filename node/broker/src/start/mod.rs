@@ -55,6 +55,7 @@ pub type Progress = Arc<dyn Fn(&str) + Send + Sync>;
 impl Broker {
     /// Opens the databases, joins or forms the cluster, and waits until the metadata can be read. Client listeners may be
     /// opened once this returns. `admin` handles management calls from the start.
+    #[warren_env::boxed]
     pub async fn start(
         config: NodeConfig,
         admin: Arc<dyn CallHandler>,
@@ -134,6 +135,7 @@ impl Broker {
     }
 
     /// Stops gracefully: closes client connections, transfers leadership and closes the databases.
+    #[warren_env::boxed]
     pub async fn shutdown(&self) {
         if tokio::time::timeout(FLAG_CHANGE_TIMEOUT, self.flags.controller().idle()).await.is_err() {
             tracing::warn!("stopping during a feature flag change; the other nodes will resolve it");

@@ -123,6 +123,7 @@ impl Alarms {
     }
 
     /// Sets the disk space that must be free until this node starts the next time, and looks at once.
+    #[warren_env::boxed]
     pub async fn set_disk_limit(&self, limit: DiskLimit) {
         self.own.lock().0.disk_setting = limit;
         self.look_at_disk().await;

@@ -98,6 +98,7 @@ impl Deletions {
     }
 
     /// Finds the users of the deletions that other nodes proposed. Runs for as long as the node.
+    #[warren_env::boxed]
     pub async fn run(me: NodeId, metadata: Metadata, transport: Transport) {
         let deletions = &metadata.events().deletions;
         loop {

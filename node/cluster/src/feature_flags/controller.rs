@@ -232,6 +232,7 @@ impl Controller {
     }
 
     /// Enables flags one after the other on all nodes; the first failure ends it, and what was enabled before stays so.
+    #[warren_env::boxed]
     pub async fn enable(&self, names: &[String]) -> Result<(), EnableError> {
         // Said at once rather than after a wait for the turn.
         self.all_running(names).await?;
@@ -247,6 +248,7 @@ impl Controller {
     }
 
     /// Enables all flags that are stable or required, on all nodes. Returns those that it [`skipped`].
+    #[warren_env::boxed]
     pub async fn enable_all(&self) -> Result<Vec<Skipped>, EnableError> {
         self.all_running(&[]).await?;
         let turn = self.turn(Need::All).await?;
@@ -264,6 +266,7 @@ impl Controller {
     }
 
     /// Makes the running nodes agree: what is on at one of them, and what is required, is enabled at all.
+    #[warren_env::boxed]
     pub async fn sync(&self) -> Result<(), EnableError> {
         self.agree(false, &[]).await
     }
@@ -325,6 +328,7 @@ impl Controller {
     }
 
     /// Decides what a controller that is gone has left undecided: enabled where a node has it enabled, else off.
+    #[warren_env::boxed]
     pub async fn resolve(&self) -> Result<(), EnableError> {
         if broken(Defect::NoResolver) {
             return Ok(());

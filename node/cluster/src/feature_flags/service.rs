@@ -326,6 +326,7 @@ impl FeatureFlags {
     }
 
     /// Brings this node's flags in line with those of the others when it starts.
+    #[warren_env::boxed]
     pub async fn agree(&self) -> Result<(), FlagsError> {
         let mut attempt = 0;
         loop {

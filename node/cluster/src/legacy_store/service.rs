@@ -54,6 +54,7 @@ pub struct LegacyService {
 
 impl LegacyService {
     /// Reads the stored tables, and routes metadata writes to the legacy store until the switch.
+    #[warren_env::boxed]
     pub async fn start(
         context: LegacyContext,
         flags: &Arc<Member>,
@@ -141,11 +142,13 @@ impl LegacyService {
     }
 
     /// How far the migration is.
+    #[warren_env::boxed]
     pub async fn status(&self) -> MigrationStatus {
         self.store.status().await
     }
 
     /// Frees the tables' memory and moves their files aside.
+    #[warren_env::boxed]
     pub async fn retire(&self) -> std::io::Result<()> {
         let env = Arc::clone(&self.env);
         let tables: State = self.store.with_state(|_, state| std::mem::take(state)).await;

@@ -110,6 +110,7 @@ impl Introduction for Callers {
 
 /// Reports a cluster that calls only after this node has formed its own. Joining deletes what clients may have stored here
 /// since, so that is left to the operator.
+#[warren_env::boxed]
 pub async fn watch(member: Arc<LocalMember>) {
     let LocalMember { callers, metadata, transport, .. } = &*member;
     loop {

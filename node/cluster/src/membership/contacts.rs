@@ -28,6 +28,7 @@ pub(super) fn store_contacts(data: &Path, contacts: &[Peer]) -> Result<(), Ident
 
 /// Keeps the notes true while the node runs. To be started once the metadata is current: a log that is replayed names nodes as they
 /// were.
+#[warren_env::boxed]
 pub async fn keep(member: Arc<LocalMember>, data: PathBuf) {
     let mut changes = member.metadata.nodes_changed();
     while save(data.clone(), member.peers()).await.is_ok() && changes.changed().await.is_ok() {}

@@ -120,14 +120,15 @@ const ROUNDS_A_WORD: u32 = 10;
 
 /// Finds or founds the cluster; logs what it waits for. It waits for as long as it takes, for the nodes that have to found the
 /// cluster and for a majority of one that is there, which it needs to be taken in.
-pub async fn find_cluster(
-    identity: &NodeIdentity,
-    me: &Peer,
-    mut candidates: Candidates<'_>,
+#[warren_env::boxed]
+pub async fn find_cluster<'a>(
+    identity: &'a NodeIdentity,
+    me: &'a Peer,
+    mut candidates: Candidates<'a>,
     pause: Duration,
-    forced: &Forced,
-    transport: &Transport,
-    flags: &FeatureFlags,
+    forced: &'a Forced,
+    transport: &'a Transport,
+    flags: &'a FeatureFlags,
 ) -> Result<Membership, FlagsError> {
     let (mut round, mut refused) = (0_u32, 0_u32);
     loop {
@@ -212,6 +213,7 @@ async fn hold_turn(
 
 /// Has the cluster that the node belongs to take its new member of the metadata group in, in place of the old one, however long
 /// that takes. False if the cluster has removed the node.
+#[warren_env::boxed]
 pub async fn join_again(
     identity: &NodeIdentity,
     me: &Peer,
@@ -260,6 +262,7 @@ pub enum NoHello {
 }
 
 /// What the node at a peer's address says about itself, if it is that peer.
+#[warren_env::boxed]
 pub async fn ask(peer: &Peer, transport: &Transport) -> Result<Hello, NoHello> {
     let target = CallTarget::Address(peer.address.clone());
     let reply = async {

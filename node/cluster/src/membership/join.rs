@@ -67,6 +67,7 @@ pub enum Joined {
 
 /// Has the cluster of `member` take this node in. `alone`: the node has no cluster, or is its only node. `flags`: the
 /// feature flags that the node would have once its data is deleted.
+#[warren_env::boxed]
 pub async fn join(
     identity: &NodeIdentity,
     alone: bool,

@@ -75,6 +75,7 @@ pub(crate) enum Unsure {
 
 impl LocalMember {
     /// Whether peers say that this node's member was removed from the metadata group, and none says that it was not.
+    #[warren_env::boxed]
     pub async fn was_removed(&self) -> bool {
         let status = self.metadata.host().and_then(|host| host.status(GroupId::METADATA));
         let Some(status) = status else { return false };
@@ -143,6 +144,7 @@ impl LocalMember {
 }
 
 /// Ends the process of a node that was removed while it ran, cut off from the others.
+#[warren_env::boxed]
 pub async fn watch(member: Arc<LocalMember>) {
     let mut leaderless = false;
     loop {

@@ -75,6 +75,7 @@ fn next_change(membership: &Membership, me: MemberUid, health: impl Fn(NodeId) -
 }
 
 /// Maintains the voters while this node leads. One that is down for `replace_after` loses its vote to a non-voter.
+#[warren_env::boxed]
 pub async fn watch(metadata: Metadata, replace_after: Duration) {
     let mut away: HashMap<NodeId, Instant> = HashMap::new();
     loop {

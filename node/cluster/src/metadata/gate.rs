@@ -36,6 +36,7 @@ pub(crate) struct LegacyWrite {
 
 impl LegacyWrite {
     /// Queues a write and waits for its reply. `None` if the store dropped it.
+    #[warren_env::boxed]
     pub async fn submit(queue: &mpsc::Sender<LegacyWrite>, command: Option<Bytes>) -> Option<MetaResult> {
         let (reply, replied) = oneshot::channel();
         queue.send(LegacyWrite { command, reply }).await.ok()?;

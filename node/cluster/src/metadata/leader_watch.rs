@@ -19,6 +19,7 @@ impl Metadata {
 }
 
 /// Watches for as long as the node runs.
+#[warren_env::boxed]
 pub async fn run(metadata: Metadata) {
     loop {
         while metadata.reaches_leader() {

@@ -278,11 +278,13 @@ impl Metadata {
     }
 
     /// Applies a write and replies once this node has applied it and its projections show it.
+    #[warren_env::boxed]
     pub async fn write(&self, write: Write) -> Result<Reply, WriteError> {
         self.write_within(write, self.limits.timeout).await
     }
 
     /// [`write`](Self::write) with a time limit of its own.
+    #[warren_env::boxed]
     pub async fn write_within(&self, write: Write, timeout: Duration) -> Result<Reply, WriteError> {
         let deadline = Instant::now() + timeout;
         if let Some(result) = self.try_legacy(Some(&write), deadline).await {
@@ -410,6 +412,7 @@ impl Metadata {
 
     /// Waits until this node's tree contains everything that was committed when the call began. Calls that come while the
     /// leader is being asked share the next question.
+    #[warren_env::boxed]
     pub async fn fence(&self, timeout: Duration) -> Result<(), WriteError> {
         let deadline = Instant::now() + timeout;
         match self.try_legacy(None, deadline).await {
@@ -419,6 +422,7 @@ impl Metadata {
     }
 
     /// A [`fence`](Self::fence) that also covers the cluster's membership, which is in the Raft group with either store.
+    #[warren_env::boxed]
     pub async fn fence_membership(&self, timeout: Duration) -> Result<(), WriteError> {
         let deadline = Instant::now() + timeout;
         self.try_legacy(None, deadline).await.transpose()?;

@@ -61,6 +61,7 @@ pub struct Admitted {
 }
 
 /// Checks, in this order: the limit on the node's connections, access to the virtual host, and what [`reserve`] does.
+#[warren_env::boxed]
 pub async fn admit(
     broker: &Broker,
     user: &Principal,

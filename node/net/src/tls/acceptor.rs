@@ -64,6 +64,7 @@ impl TlsAcceptor {
     }
 
     /// Runs the handshake. The caller bounds its time.
+    #[warren_env::boxed]
     pub async fn accept(&self, socket: Socket) -> Result<Socket, HandshakeError> {
         let mut config = self.loaded.load().config.clone();
         if !self.alpn.is_empty() {

@@ -46,6 +46,7 @@ impl TlsConnector {
     /// Runs the handshake with a server whose certificate must name `host`. The caller bounds its time.
     ///
     /// In TLS 1.3 a server's rejection of the client's certificate shows only at the first read.
+    #[warren_env::boxed]
     pub async fn connect(&self, socket: Socket, host: &str) -> Result<Socket, HandshakeError> {
         socket.start_tls(self.session(host)?.into()).await
     }

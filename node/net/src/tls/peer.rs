@@ -46,6 +46,7 @@ impl PeerTls {
     }
 
     /// Runs the handshake if the other end starts one, and otherwise returns the socket as it is.
+    #[warren_env::boxed]
     pub async fn accept_if_offered(&self, socket: Socket) -> Result<Socket, HandshakeError> {
         match expect_tls(socket.tcp()).await {
             Ok(()) => self.acceptor.accept(socket).await,
@@ -55,6 +56,7 @@ impl PeerTls {
     }
 
     /// Runs the handshake with the node at `host`.
+    #[warren_env::boxed]
     pub async fn connect(&self, socket: Socket, host: &str) -> Result<Socket, HandshakeError> {
         let connector = self.acceptor.loaded.load().connector.clone();
         connector.expect("every load of peer files builds a connector").connect(socket, host).await

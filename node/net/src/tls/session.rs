@@ -59,6 +59,7 @@ impl Session {
         Session { connection, overflow: BytesMut::new(), eof: false, byte_withheld: false }
     }
 
+    #[warren_env::boxed]
     pub async fn handshake(&mut self, tcp: &TcpStream) -> Result<(), HandshakeError> {
         self.flush_all(tcp).await?;
         expect_tls(tcp).await?;

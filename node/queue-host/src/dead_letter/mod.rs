@@ -158,6 +158,7 @@ impl DeadLetters {
     }
 
     /// Stops those timers, and waits a bounded time for what has already left its queue.
+    #[warren_env::boxed]
     pub async fn drain(&self) {
         self.phase.send_replace(Phase::Stopping);
         let deadline = tokio::time::Instant::now() + DRAIN_TIMEOUT;

@@ -99,6 +99,7 @@ impl Source {
     }
 
     /// Reads the first of `messages`, at least one and at most what the lease covers. `None` if that went wrong.
+    #[warren_env::boxed]
     pub async fn load(
         &self,
         shared: &DeadLetters,

@@ -28,6 +28,7 @@ pub(super) struct AgeCache {
 
 impl QueueHosts {
     /// The cluster time of one log entry of each queue, as far as they can be read soon.
+    #[warren_env::boxed]
     pub async fn entry_times(self: Arc<Self>, indexes: Vec<(GroupId, u64)>) -> Vec<(GroupId, u64)> {
         let read = move || {
             let (view, cache) = (self.metadata.projections().load(), &self.heads.ages.entries);
@@ -50,6 +51,7 @@ impl QueueHosts {
     }
 
     /// The same for the chunk at one offset of each stream.
+    #[warren_env::boxed]
     pub async fn chunk_times(&self, offsets: Vec<(GroupId, u64)>) -> Vec<(GroupId, u64)> {
         let (mut times, cache, deadline) = (Vec::new(), &self.heads.ages.entries, Instant::now() + READ_BUDGET);
         for (group, offset) in offsets {

@@ -59,6 +59,7 @@ fn local_member(hosts: &QueueHosts, queue: &QueueTarget) -> Option<MemberUid> {
 
 impl Cursor {
     /// A cursor before the oldest message.
+    #[warren_env::boxed]
     pub async fn open(
         hosts: Arc<QueueHosts>,
         router: Arc<QueueRouter>,
@@ -89,6 +90,7 @@ impl Cursor {
     }
 
     /// The ids and containers of up to `limit` next messages, with about `bytes` or else only one. Empty at the end.
+    #[warren_env::boxed]
     pub async fn page(&mut self, limit: usize, bytes: usize) -> Result<Vec<(u64, Bytes)>, CursorError> {
         loop {
             let mut room = Room::new(bytes);
@@ -105,6 +107,7 @@ impl Cursor {
     }
 
     /// Deletes messages, and returns how many of them were still waiting.
+    #[warren_env::boxed]
     pub async fn delete(&self, selection: Selection) -> Result<u64, CursorError> {
         if let Some(classic) = &self.classic {
             return classic.delete(&selection).await.ok_or(CursorError::Stopped);

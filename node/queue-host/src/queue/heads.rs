@@ -36,6 +36,7 @@ pub struct HeadCache {
 
 impl QueueHosts {
     /// The heads of those of `groups` that have one. Wakes no group.
+    #[warren_env::boxed]
     pub async fn read_heads(self: Arc<Self>, groups: Vec<GroupId>) -> Vec<(GroupId, Head)> {
         let quorum = self.quorum.inspect(&groups, |machine| machine.peek(0, 1)).await;
         let read = move || {

@@ -47,6 +47,7 @@ pub struct QueueHosts {
 
 impl QueueHosts {
     /// Starts this node's part of a queue, unless it is running.
+    #[warren_env::boxed]
     pub async fn start(&self, queue: &Queue) {
         match queue.kind {
             QueueKind::Classic if !queue.members.is_empty() => self.start_member(queue).await,
@@ -95,6 +96,7 @@ impl QueueHosts {
     }
 
     /// Logs the messages in this node's member of a deleted queue. Every member does, since there may be no leader.
+    #[warren_env::boxed]
     pub async fn report_deleted_member(&self, queue: &Queue) {
         for (_, messages) in self.quorum.inspect(&[queue.group], |machine| machine.stats().messages()).await {
             self.metadata.events().deletions.report(queue, messages);
@@ -102,6 +104,7 @@ impl QueueHosts {
     }
 
     /// Stops this node's member of a replicated queue and deletes its data.
+    #[warren_env::boxed]
     pub async fn remove_member(&self, group: GroupId) {
         // Segment files go first: after a crash in between, the group that is left leads to them.
         if let Err(error) = self.streams.delete(group).await {

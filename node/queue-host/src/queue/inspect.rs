@@ -13,6 +13,7 @@ pub(super) const PEEK_BYTES: usize = 16 << 20;
 
 impl QueueHosts {
     /// The stats of the queues that this node leads: all, or those among `only`.
+    #[warren_env::boxed]
     pub async fn local_stats(&self, only: Option<&[GroupId]>) -> Vec<(GroupId, QueueStats)> {
         let mut groups = only.map_or_else(|| self.quorum.groups(), <[_]>::to_vec);
         groups.retain(|group| self.quorum.role(*group) == Some(Role::Leader));

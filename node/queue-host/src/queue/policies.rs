@@ -29,6 +29,7 @@ type Known = HashMap<Arc<str>, Arc<Policies>>;
 type Doubtful = (Arc<QueueTarget>, Arc<Policies>, Arc<Policies>);
 
 /// Follows policy changes. Notifies `may_grow` of each, because a policy can raise a queue's target group size.
+#[warren_env::boxed]
 pub async fn run(hosts: Arc<QueueHosts>, may_grow: Arc<Notify>) {
     let mut changes = hosts.metadata.policies_changed();
     let (mut known, mut booting) = (Known::new(), true);

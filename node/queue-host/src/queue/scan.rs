@@ -42,6 +42,7 @@ pub struct Scan {
 impl QueueHosts {
     /// A scan that has every message that was confirmed before the call. `None` for a stream, and for a queue that does not
     /// run here or has no leader.
+    #[warren_env::boxed]
     pub async fn scan(&self, group: GroupId) -> Option<Scan> {
         let classic = Arc::clone(&self.classic);
         let (inventory, content) = match warren_env::blocking::spawn(move || classic.scan(group)).await.ok()? {
@@ -61,6 +62,7 @@ impl QueueHosts {
 
     /// An [id](Listed::id) above those of all confirmed messages, and not above that of any later publish.
     /// Also whether it is one of a Raft log.
+    #[warren_env::boxed]
     pub async fn upcoming_id(&self, group: GroupId) -> Option<(u64, bool)> {
         match self.classic.upcoming_position(group) {
             Some(position) => Some((position, false)),

@@ -100,6 +100,7 @@ impl Drop for Claim {
 
 impl QueueRouter {
     /// Takes an MQTT client identifier, and waits until other connections that had it have ended.
+    #[warren_env::boxed]
     pub async fn claim_client_id(&self, vhost: Arc<str>, client_id: Arc<str>, order: Takeover) -> Claim {
         let nodes = self.metadata.nodes().iter().map(|node| node.id).collect();
         self.queue_transport.claim(nodes, (vhost, client_id), order).await

@@ -49,6 +49,7 @@ impl QueueRouter {
     }
 
     /// Tells the running peers that this node stops in order.
+    #[warren_env::boxed]
     pub async fn announce_stop(&self, transport: &Transport) {
         let nodes = self.metadata.nodes().into_iter().map(|node| node.id);
         let tell = |node| async move {
@@ -73,6 +74,7 @@ impl QueueRouter {
     }
 
     /// Waits after a request has failed for want of its queue's node. Returns whether to try again.
+    #[warren_env::boxed]
     pub async fn await_home(&self, target: &QueueTarget, error: &BrokerError, since: Instant) -> bool {
         // A node that is back replies to its peers before it has recovered its queues.
         if *error != home_is_down(target) && !matches!(error, BrokerError::Timeout(_)) {

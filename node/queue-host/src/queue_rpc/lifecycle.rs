@@ -16,6 +16,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl QueueRouter {
     /// Tells a queue that it was declared, and returns its [counts](QueueStats::of_declare); `None` if it is deleted or about to be.
+    #[warren_env::boxed]
     pub async fn renew(&self, target: &QueueTarget, timeout: Duration) -> Result<Option<QueueStats>, BrokerError> {
         let renew = self.speaks_0_2(target);
         let reply = self
@@ -31,6 +32,7 @@ impl QueueRouter {
     }
 
     /// Whether a queue is deleted or has irrevocably decided to be.
+    #[warren_env::boxed]
     pub async fn is_being_deleted(&self, target: &QueueTarget) -> bool {
         let decided = self.speaks_0_2(target)
             && matches!(self.command(target, QueueRequest::Probe, PROBE_TIMEOUT).await, Ok(QueueReply::NotFound));
@@ -38,6 +40,7 @@ impl QueueRouter {
     }
 
     /// Drops a queue's ready messages, at most once. Returns how many.
+    #[warren_env::boxed]
     pub async fn purge(&self, target: &QueueTarget) -> Result<u64, BrokerError> {
         if target.kind == QueueKind::Stream {
             return Err(not_for_streams("queue.purge", &target.vhost, &target.name));

@@ -121,6 +121,7 @@ impl QueueRouter {
     }
 
     /// Sends a request to a queue, retrying until its leader replies or [`QUEUE_TIMEOUT`] has passed.
+    #[warren_env::boxed]
     pub async fn call_queue(
         &self,
         from: SessionRef,
@@ -131,6 +132,7 @@ impl QueueRouter {
     }
 
     /// The same, with the node that replied.
+    #[warren_env::boxed]
     pub async fn call_queue_at(
         &self,
         from: SessionRef,
@@ -179,6 +181,7 @@ impl QueueRouter {
     }
 
     /// A queue's stats from its leader.
+    #[warren_env::boxed]
     pub async fn queue_stats(&self, target: &QueueTarget, timeout: Duration) -> Result<QueueStats, BrokerError> {
         let from = self.anonymous();
         let reply =
@@ -190,6 +193,7 @@ impl QueueRouter {
     }
 
     /// The leader that replies for a queue.
+    #[warren_env::boxed]
     pub async fn responsive_leader(&self, target: &QueueTarget, timeout: Duration) -> Option<NodeId> {
         let reply = self
             .ask_queue(self.anonymous(), target, timeout, |correlation| QueueItem::Stat { correlation, renew: false })
@@ -251,6 +255,7 @@ impl QueueRouter {
     }
 
     /// The leader of a queue that this node knows, or else the one that replies in time.
+    #[warren_env::boxed]
     pub async fn locate_leader(&self, target: &QueueTarget, timeout: Duration) -> Option<NodeId> {
         match self.locator.known_leader(target) {
             None => self.responsive_leader(target, timeout).await,

@@ -24,6 +24,7 @@ impl QueueRouter {
     }
 
     /// Has a stream's leader carry out an operation, retrying across elections.
+    #[warren_env::boxed]
     pub async fn call_stream(
         &self,
         from: SessionRef,
@@ -37,6 +38,7 @@ impl QueueRouter {
     }
 
     /// What a stream holds. The leader is asked, because a follower may lack a message that was just confirmed.
+    #[warren_env::boxed]
     pub async fn stream_extent(&self, target: &QueueTarget) -> Result<StreamSegment, BrokerError> {
         let asked = self.call_stream(self.anonymous(), target, Operation::QueryStatus(false));
         if let Ok(reply) = tokio::time::timeout(LEADER_TIMEOUT, asked).await {
@@ -55,6 +57,7 @@ impl QueueRouter {
     }
 
     /// Where a reader starts that asks for `offset`.
+    #[warren_env::boxed]
     pub async fn stream_cursor(&self, target: &QueueTarget, offset: OffsetSpec) -> Result<StreamCursor, BrokerError> {
         let mut extent = self.stream_extent(target).await?;
         if matches!(offset, OffsetSpec::Offset(offset) if offset > extent.next_offset) {
@@ -67,6 +70,7 @@ impl QueueRouter {
     }
 
     /// A reader of the stream.
+    #[warren_env::boxed]
     pub async fn read_stream(&self, target: &QueueTarget, offset: OffsetSpec) -> Result<Reader, BrokerError> {
         Ok(Reader::new(&self.streams, target.group, self.stream_cursor(target, offset).await?))
     }

@@ -114,6 +114,7 @@ impl RecentHistory {
     }
 
     /// Replicates histories and frees those of deleted exchanges, for good. It sets no timer while there is none.
+    #[warren_env::boxed]
     pub async fn maintain(self: Arc<Self>) {
         tokio::join!(self.replicate(), self.keep_swept());
     }

@@ -134,6 +134,7 @@ impl RecentHistory {
     }
 
     /// The last push of a node that stops. It takes a bounded time.
+    #[warren_env::boxed]
     pub async fn hand_over(&self) {
         let push = |peer: NodeId| async move {
             let since = self.replication.pushed.lock().get(&peer).copied();

@@ -20,6 +20,7 @@ use crate::stats::Metric;
 
 impl Session {
     /// Takes one message (`basic.get`). With it, how many are ready behind it.
+    #[warren_env::boxed]
     pub async fn get(
         &mut self,
         target: &Arc<QueueTarget>,

@@ -38,6 +38,7 @@ impl Session {
     }
 
     /// Subscribes to a queue. Deliveries follow through [`handle`](Self::handle).
+    #[warren_env::boxed]
     pub async fn consume(&mut self, target: &Arc<QueueTarget>, spec: ConsumerSpec) -> Result<(), BrokerError> {
         let shares_window = Capabilities::of(target.kind).global_qos;
         if self.window.limit() > 0 && !shares_window {

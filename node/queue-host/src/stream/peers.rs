@@ -103,6 +103,7 @@ impl Streams {
     }
 
     /// The status of a node's replica; `None` if it has none or does not reply.
+    #[warren_env::boxed]
     pub async fn status(&self, node: NodeId, group: GroupId) -> Option<StreamReplicaStatus> {
         if node == self.transport.me() {
             return self.local_status(group);
@@ -111,6 +112,7 @@ impl Streams {
     }
 
     /// Where a node takes clients of the stream protocol.
+    #[warren_env::boxed]
     pub async fn endpoint(&self, node: NodeId, tls: bool) -> Option<Endpoint> {
         let endpoints = match node == self.transport.me() {
             true => self.clients.endpoints(),
@@ -120,6 +122,7 @@ impl Streams {
     }
 
     /// A node's publishers and subscriptions; `None` if it does not reply.
+    #[warren_env::boxed]
     pub async fn clients_of(&self, node: NodeId) -> Option<Vec<ClientInfo>> {
         if node == self.transport.me() {
             return Some(self.clients.list());

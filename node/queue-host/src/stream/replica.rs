@@ -159,6 +159,7 @@ impl Streams {
     }
 
     /// Deletes a group's files, if it has any.
+    #[warren_env::boxed]
     pub async fn delete(&self, group: GroupId) -> io::Result<()> {
         if let Some(replica) = self.replica(group) {
             self.close(&replica);

@@ -8,7 +8,7 @@ use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
 
 use super::Fatal;
-use super::mailbox::Mailbox;
+use super::mailbox::{MailSender, Mailbox};
 use super::shard::{Bulk, Mail};
 use crate::driver::{Work, WorkDone};
 use crate::log_store::{Entry, LogStore, StoreError};

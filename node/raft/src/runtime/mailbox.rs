@@ -112,30 +112,46 @@ impl<M: StateMachine> Clone for Mailbox<M> {
     }
 }
 
-impl<M: StateMachine> Mailbox<M> {
+/// Sends mail to a shard.
+///
+/// A sender may do the shard's work itself, so the whole driver lies behind these methods. The host's handle calls them
+/// through `dyn`, and only the crate that starts a host compiles its driver.
+pub(super) trait MailSender<M: StateMachine>: Send + Sync {
     /// Hands a mail over, or gives it back. Never blocks.
-    pub fn try_send(&self, mail: Mail<M>) -> Result<(), TrySendError<Mail<M>>> {
+    fn try_send(&self, mail: Mail<M>) -> Result<(), TrySendError<Mail<M>>>;
+
+    /// Hands a mail over, and waits while the mailbox is full. Without effect where the shard has stopped.
+    fn send(&self, mail: Mail<M>);
+
+    /// The same, but does not wait longer than this.
+    fn send_timeout(&self, mail: Mail<M>, timeout: Duration) -> Result<(), SendTimeoutError<Mail<M>>>;
+
+    /// Mails that wait for the thread.
+    fn len(&self) -> usize;
+}
+
+impl<M: StateMachine> MailSender<M> for Mailbox<M> {
+    fn try_send(&self, mail: Mail<M>) -> Result<(), TrySendError<Mail<M>>> {
         match self.in_place(mail) {
             Some(mail) => self.post(|| self.mails.try_send(mail)),
             None => Ok(()),
         }
     }
 
-    /// Hands a mail over, and waits while the mailbox is full. Without effect where the shard has stopped.
-    pub fn send(&self, mail: Mail<M>) {
+    fn send(&self, mail: Mail<M>) {
         let _ = self.post(|| self.mails.send(mail));
     }
 
-    /// The same, but does not wait longer than this.
-    pub fn send_timeout(&self, mail: Mail<M>, timeout: Duration) -> Result<(), SendTimeoutError<Mail<M>>> {
+    fn send_timeout(&self, mail: Mail<M>, timeout: Duration) -> Result<(), SendTimeoutError<Mail<M>>> {
         self.post(|| self.mails.send_timeout(mail, timeout))
     }
 
-    /// Mails that wait for the thread.
-    pub fn len(&self) -> usize {
+    fn len(&self) -> usize {
         self.mails.len()
     }
+}
 
+impl<M: StateMachine> Mailbox<M> {
     /// Whether [`send`](Self::send) would wait.
     #[cfg(feature = "simulation")]
     pub fn is_full(&self) -> bool {

@@ -42,7 +42,7 @@ use crate::machine::{EntryReader, Role, StateMachine};
 use backlog::Backlog;
 use bulk::BulkWorker;
 pub use bulk::perform;
-use mailbox::{Inbox, Mailbox, SharedCore, Waker};
+use mailbox::{Inbox, MailSender, Mailbox, SharedCore, Waker};
 use registry::Registry;
 use shard::{Core, Mail, Outbox, Pace, PeerStatuses, Waiting};
 use workers::{Running, Workers};
@@ -157,7 +157,7 @@ impl<M: StateMachine> Clone for Host<M> {
 
 struct Inner<M: StateMachine> {
     node: NodeId,
-    mailboxes: Vec<Mailbox<M>>,
+    mailboxes: Vec<Box<dyn MailSender<M>>>,
     peer_statuses: Vec<(Arc<PeerStatuses>, Arc<dyn Waker>)>,
     registry: Arc<Registry>,
     cache: Arc<EntryCache>,
@@ -276,7 +276,8 @@ impl<M: StateMachine> Host<M> {
             start.shards.push((inbox, core));
         }
         drop((write_to, bulk_to));
-        let (mailboxes, peer_statuses) = (start.mailboxes.clone(), std::mem::take(&mut start.peer_statuses));
+        let mailboxes = start.mailboxes.iter().map(|mailbox| Box::new(mailbox.clone()) as _).collect();
+        let peer_statuses = std::mem::take(&mut start.peer_statuses);
         let fatal: Fatal = Arc::new(move |error| (hooks.on_fatal)(error));
         let workers = Workers {
             shards: start.shards,
@@ -310,8 +311,8 @@ impl<M: StateMachine> Host<M> {
         self.inner.registry.contains(group)
     }
 
-    fn mailbox(&self, group: GroupId) -> &Mailbox<M> {
-        &self.inner.mailboxes[shard_of(group, self.inner.mailboxes.len())]
+    fn mailbox(&self, group: GroupId) -> &dyn MailSender<M> {
+        &*self.inner.mailboxes[shard_of(group, self.inner.mailboxes.len())]
     }
 
     /// Posts without blocking.

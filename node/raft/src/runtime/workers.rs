@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use warren_env::blocking::thread;
 
 use super::bulk::BulkWorker;
-use super::mailbox::{Inbox, Mailbox, SharedCore};
+use super::mailbox::{Inbox, MailSender, SharedCore};
 use super::shard::{self, Mail};
 use super::writer::{Handed, Writer};
 use super::{HostConfig, watch};
@@ -60,7 +60,7 @@ impl<M: StateMachine> Workers<M> {
 
 impl Running {
     /// Stops the shards behind `mailboxes`. Returns when what they handed over is written and all workers are gone.
-    pub fn stop<M: StateMachine>(&self, mailboxes: &[Mailbox<M>]) {
+    pub fn stop<M: StateMachine>(&self, mailboxes: &[Box<dyn MailSender<M>>]) {
         match self {
             Running::Threads(threads) => {
                 for mailbox in mailboxes {

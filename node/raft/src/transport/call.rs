@@ -140,6 +140,7 @@ pub struct CallReplies {
 
 impl CallReplies {
     /// The next reply; `None` after the last. The call's time limit covers all replies together.
+    #[warren_env::boxed]
     pub async fn next(&mut self) -> Option<Result<Bytes, CallError>> {
         if self.done {
             return None;
@@ -198,6 +199,18 @@ pub async fn client_call(
     payload: impl Into<Bytes>,
     timeout: Duration,
 ) -> Result<CallReplies, CallError> {
+    dial_and_start(target, secret, tls, method, payload.into(), timeout).await
+}
+
+#[warren_env::boxed]
+async fn dial_and_start(
+    target: CallTarget,
+    secret: &[u8],
+    tls: Option<TlsConnector>,
+    method: &str,
+    payload: Bytes,
+    timeout: Duration,
+) -> Result<CallReplies, CallError> {
     let deadline = Instant::now() + timeout;
     let dialed = match &target {
         CallTarget::Node(node) => {
@@ -208,7 +221,7 @@ pub async fn client_call(
         }
         CallTarget::Unix(path) => within(deadline, timeout, dial::unix(path)).await?,
     };
-    start(dialed, method, payload.into(), deadline, timeout).await
+    start(dialed, method, payload, deadline, timeout).await
 }
 
 pub(crate) async fn within<T>(

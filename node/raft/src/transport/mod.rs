@@ -453,8 +453,18 @@ impl Transport {
         payload: impl Into<Bytes>,
         timeout: Duration,
     ) -> Result<CallReplies, CallError> {
+        self.start_call(target, method, payload.into(), timeout).await
+    }
+
+    #[warren_env::boxed]
+    async fn start_call(
+        &self,
+        target: CallTarget,
+        method: &str,
+        payload: Bytes,
+        timeout: Duration,
+    ) -> Result<CallReplies, CallError> {
         let deadline = tokio::time::Instant::now() + timeout;
-        let payload = payload.into();
         let inner = &self.inner;
         let node = match target {
             CallTarget::Node(node) => node,
@@ -488,6 +498,7 @@ impl Transport {
 
     /// Ends all connections and tasks, waiting a bounded time.
     #[allow(clippy::disallowed_methods, reason = "a Unix socket is a real file")]
+    #[warren_env::boxed]
     pub async fn shutdown(&self) {
         self.inner.stop.cancel();
         for remote in std::mem::take(&mut *self.inner.remotes.write()).into_values() {

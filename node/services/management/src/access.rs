@@ -80,6 +80,7 @@ fn user_info(user: &User) -> UserInfo {
 }
 
 /// Deletes a user and closes its connections on all nodes.
+#[warren_env::boxed]
 pub async fn delete_user(broker: &Broker, actor: &Actor, name: &str) -> Result<()> {
     broker.accounts().delete_user(actor, name).await?;
     let reason = CloseReason::Operator(format!("user '{name}' is deleted"));
@@ -127,6 +128,7 @@ pub fn topic_permissions(broker: &Broker, scope: Scope<'_>) -> Result<Vec<TopicP
 }
 
 /// Gives a user the permissions of `grant` in every virtual host, one after the other.
+#[warren_env::boxed]
 pub async fn set_permissions_globally(broker: &Broker, actor: &Actor, grant: Permission) -> Result<()> {
     actor.require_administrator()?;
     broker.accounts().existing_user(&grant.user)?;

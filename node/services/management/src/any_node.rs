@@ -28,6 +28,7 @@ pub enum Operation {
 }
 
 /// Runs an operation on a running node, and returns its result as JSON.
+#[warren_env::boxed]
 pub async fn run(process: &dyn Process, actor: &Actor, node: &str, operation: Operation) -> Result<Value> {
     let broker = process.broker()?;
     if !matches!(operation, Operation::MemoryBreakdown | Operation::LoginSources) {

@@ -28,6 +28,7 @@ pub struct Usage {
 }
 
 /// The parts by name. A buffer that several parts hold counts in each.
+#[warren_env::boxed]
 pub async fn usage(broker: &Broker) -> BTreeMap<&'static str, Usage> {
     let [_, store] = broker.store_stats().await;
     let host = broker.queues().runtime_stats().await;

@@ -97,6 +97,7 @@ pub fn local_facts(process: &dyn Process) -> NodeFacts {
 }
 
 /// Gathers the status of the cluster from all reachable nodes.
+#[warren_env::boxed]
 pub async fn status(process: &dyn Process) -> Result<ClusterStatus> {
     let broker = process.broker()?;
     let (nodes, drained) = (broker.metadata().nodes(), broker.maintenance().nodes_in_maintenance());
@@ -157,6 +158,7 @@ pub fn alarms(broker: &Broker) -> Vec<AlarmInfo> {
 }
 
 /// Renames the cluster.
+#[warren_env::boxed]
 pub async fn set_name(broker: &Broker, actor: &Actor, name: &str) -> Result<()> {
     actor.require_administrator()?;
     broker.metadata().write(Cluster::set_name(name)).await?;

@@ -111,6 +111,7 @@ pub struct Closed {
 }
 
 /// The connections of all running nodes.
+#[warren_env::boxed]
 pub async fn list(broker: &Broker, timeout: Duration) -> Listing<ConnectionInfo> {
     peers::list(broker, local(broker), LOCAL_CONNECTIONS, timeout).await
 }
@@ -121,6 +122,7 @@ pub fn local(broker: &Broker) -> Vec<ConnectionInfo> {
 }
 
 /// The channels of all running nodes.
+#[warren_env::boxed]
 pub async fn channels(broker: &Broker, timeout: Duration) -> Listing<ChannelInfo> {
     peers::list(broker, local_channels(broker), LOCAL_CHANNELS, timeout).await
 }
@@ -201,6 +203,7 @@ pub(crate) fn channel_info(broker: &Broker, connection: &Connection, channel: &C
 }
 
 /// Closes one connection, on whichever node it is.
+#[warren_env::boxed]
 pub async fn close(broker: &Broker, actor: &Actor, pid: &Pid, reason: &str) -> Result<()> {
     actor.require_administrator()?;
     let closed = if pid.node == broker.name() {

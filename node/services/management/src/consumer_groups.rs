@@ -60,6 +60,7 @@ async fn gather(broker: &Broker, vhost: &str) -> (BTreeMap<(String, String), Mem
 }
 
 /// The groups of a virtual host.
+#[warren_env::boxed]
 pub async fn list(broker: &Broker, vhost: &str) -> Result<Listing<Group>> {
     broker.accounts().existing_vhost(vhost)?;
     let (groups, unresponsive) = gather(broker, vhost).await;
@@ -73,6 +74,7 @@ pub async fn list(broker: &Broker, vhost: &str) -> Result<Listing<Group>> {
 }
 
 /// A group's consumers on running nodes.
+#[warren_env::boxed]
 pub async fn members(broker: &Broker, vhost: &str, stream: &str, reference: &str) -> Result<Listing<Member>> {
     let (mut groups, unresponsive) = gather(broker, vhost).await;
     let items = groups.remove(&(stream.to_owned(), reference.to_owned())).unwrap_or_default().list;
@@ -84,6 +86,7 @@ pub async fn members(broker: &Broker, vhost: &str, stream: &str, reference: &str
 
 /// Unless a group has an active consumer on a running node, does at once what the stream's leader does after the
 /// timeout for disconnected consumers: it passes over those on unreachable nodes, in all groups of the stream.
+#[warren_env::boxed]
 pub async fn activate(
     broker: &Broker,
     actor: &Actor,

@@ -61,6 +61,7 @@ pub fn export(broker: &Broker, actor: &Actor, vhost: Option<&str>) -> Result<mps
 }
 
 /// Imports a document. Given its `hash`, skips it if the last import had the same one.
+#[warren_env::boxed]
 pub async fn import(
     broker: &Arc<Broker>,
     actor: &Actor,

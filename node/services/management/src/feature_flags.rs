@@ -69,6 +69,7 @@ pub enum Selection<'a> {
 }
 
 /// All feature flags.
+#[warren_env::boxed]
 pub async fn list(broker: &Broker) -> Vec<FlagInfo> {
     let states = broker.feature_flags().states().await;
     let flags = states.into_iter().filter(|(flag, _)| !flag.is_deprecated()).map(|(flag, state)| FlagInfo {
@@ -86,6 +87,7 @@ pub async fn list(broker: &Broker) -> Vec<FlagInfo> {
 }
 
 /// All deprecated features.
+#[warren_env::boxed]
 pub async fn deprecated(broker: &Broker) -> Vec<DeprecatedInfo> {
     let features = broker.feature_flags().states().await.into_iter().filter_map(|(feature, state)| {
         let (phase, is_denied) = if feature.name == CLASSIC_QUEUE_MIRRORING {
@@ -122,6 +124,7 @@ pub fn used_features(broker: &Broker) -> Vec<String> {
 }
 
 /// The deprecated features that are in use.
+#[warren_env::boxed]
 pub async fn deprecated_in_use(broker: &Broker) -> Vec<DeprecatedInfo> {
     let used = used_features(broker);
     deprecated(broker).await.into_iter().filter(|feature| used.contains(&feature.name)).collect()

@@ -37,6 +37,7 @@ pub(crate) fn request(name: &str, last: LastReplica) -> Request {
 }
 
 /// Removes a node and its replicas. Repeating the call finishes an interrupted removal.
+#[warren_env::boxed]
 pub async fn forget(
     broker: &Arc<Broker>,
     actor: &Actor,
@@ -58,6 +59,7 @@ pub async fn forget(
 }
 
 /// Serves a removal that a peer forwarded to this node as the metadata leader.
+#[warren_env::boxed]
 pub async fn forwarded(broker: &Arc<Broker>, name: &str, last: LastReplica, progress: &Progress) -> Result<()> {
     if checked_leader(broker, name).await? != broker.me() {
         return Err(Error::new(Code::Timeout, "the metadata store's leader has just changed: run the command again"));
@@ -66,6 +68,7 @@ pub async fn forwarded(broker: &Arc<Broker>, name: &str, last: LastReplica, prog
 }
 
 /// Whether this node receives heartbeats from the named one.
+#[warren_env::boxed]
 pub async fn sees(broker: &Broker, name: &str) -> bool {
     broker.node_removal().sends_heartbeats(NodeId::of_name(name)).await
 }

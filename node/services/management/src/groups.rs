@@ -164,6 +164,7 @@ pub(crate) struct Replicas {
 }
 
 impl Replicas {
+    #[warren_env::boxed]
     pub async fn gather(broker: &Broker) -> Self {
         let mut replies =
             peers::ask::<Vec<Replica>>(broker, &peers::all(broker), LOCAL_GROUPS, Request::default()).await;
@@ -188,6 +189,7 @@ impl Replicas {
 }
 
 /// The machine versions of the selected queues' replicas.
+#[warren_env::boxed]
 pub async fn versions(broker: &Broker, selector: &Selector) -> Vec<VersionInfo> {
     let (targets, replicas) = (selector.select(broker), Replicas::gather(broker).await);
     let mut versions = Vec::new();
@@ -208,6 +210,7 @@ pub async fn versions(broker: &Broker, selector: &Selector) -> Vec<VersionInfo> 
 }
 
 /// The members of a quorum queue, by node name. `timeout` bounds the wait for the leader's counts.
+#[warren_env::boxed]
 pub async fn quorum_status(broker: &Broker, queue: &QueueTarget, timeout: Duration) -> Result<Vec<MemberInfo>> {
     if !queues::is_replicated(queue) {
         return Err(Error::new(Code::Invalid, format!("queue '{}' is not a quorum queue", queue.name)));
@@ -222,6 +225,7 @@ pub async fn quorum_status(broker: &Broker, queue: &QueueTarget, timeout: Durati
 }
 
 /// The members of the metadata store, by node name.
+#[warren_env::boxed]
 pub async fn metadata_status(broker: &Broker) -> Vec<MemberInfo> {
     members(broker, GroupId::METADATA, &peers::all(broker)).await
 }

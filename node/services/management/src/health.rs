@@ -55,6 +55,7 @@ pub enum QuorumCheck {
 }
 
 /// Checks whether this node is quorum critical.
+#[warren_env::boxed]
 pub async fn quorum_critical(broker: &Broker) -> QuorumCheck {
     if broker.metadata().nodes().len() == 1 {
         return QuorumCheck::SingleNode;
@@ -67,6 +68,7 @@ pub async fn quorum_critical(broker: &Broker) -> QuorumCheck {
 }
 
 /// The groups with a voter on this node and no online voter to spare. Empty in a cluster of one node.
+#[warren_env::boxed]
 pub async fn at_minimum_quorum(broker: &Broker) -> Vec<Affected> {
     let mut found = Vec::new();
     if broker.metadata().nodes().len() == 1 {
@@ -95,6 +97,7 @@ pub async fn at_minimum_quorum(broker: &Broker) -> Vec<Affected> {
 }
 
 /// The mirrored queues that other nodes could go on serving without this one, but not yet.
+#[warren_env::boxed]
 pub async fn mirror_sync_critical(broker: &Broker) -> Vec<Affected> {
     // A queue that is to have one or two members never has one to spare, so waiting for it would not end.
     let nodes = broker.metadata().nodes();
@@ -123,6 +126,7 @@ fn needs(members: &[Member], me: NodeId, is_online: impl Fn(NodeId) -> bool) -> 
 }
 
 /// The selected queues without an elected leader, in one virtual host or in all.
+#[warren_env::boxed]
 pub async fn leaderless_queues(broker: &Broker, selector: &Selector, vhost: Option<&str>) -> Vec<Affected> {
     let (mut queues, replicas) = (selector.select(broker), Replicas::gather(broker).await);
     queues.retain(|queue| vhost.is_none_or(|vhost| &*queue.vhost == vhost));

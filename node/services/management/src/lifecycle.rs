@@ -52,6 +52,7 @@ pub fn set_app(process: &dyn Process, actor: &Actor, app: App) -> Result<Expecte
 }
 
 /// Leaves the cluster and deletes all of the node's data. The app must be stopped.
+#[warren_env::boxed]
 pub async fn reset(process: &dyn Process, actor: &Actor, timeout: Duration) -> Result<Expected> {
     actor.require_administrator()?;
     let name = process.own().name;
@@ -70,6 +71,7 @@ pub async fn reset(process: &dyn Process, actor: &Actor, timeout: Duration) -> R
 }
 
 /// Joins the cluster of `member`, discarding this node's data. Returns `None` if the node is in that cluster already.
+#[warren_env::boxed]
 pub async fn join_cluster(
     process: &dyn Process,
     actor: &Actor,

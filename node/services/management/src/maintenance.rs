@@ -34,6 +34,7 @@ pub struct Drained {
 }
 
 /// Marks the node as under maintenance, then closes its clients and transfers its leaders as far as possible.
+#[warren_env::boxed]
 pub async fn drain(process: &dyn Process, actor: &Actor) -> Result<Drained> {
     actor.require_administrator()?;
     process.require_client_listeners()?;
@@ -80,6 +81,7 @@ async fn await_closed(is_closed: impl Fn() -> bool) {
 }
 
 /// Ends maintenance mode.
+#[warren_env::boxed]
 pub async fn revive(process: &dyn Process, actor: &Actor) -> Result<()> {
     actor.require_administrator()?;
     process.require_client_listeners()?;
@@ -92,6 +94,7 @@ pub async fn revive(process: &dyn Process, actor: &Actor) -> Result<()> {
 }
 
 /// Keeps the node in its stored state: the write of a `drain` or `revive` that timed out may still commit.
+#[warren_env::boxed]
 pub async fn follow(process: &dyn Process) -> Infallible {
     loop {
         tokio::time::sleep(FOLLOW_INTERVAL).await;
@@ -131,6 +134,7 @@ async fn shut_out_clients(process: &dyn Process, broker: &Broker) -> Result<usiz
 }
 
 /// Stops accepting client connections. Existing ones stay open.
+#[warren_env::boxed]
 pub async fn suspend_listeners(process: &dyn Process, actor: &Actor) -> Result<()> {
     actor.require_administrator()?;
     process.suspend_listeners().await?;
@@ -139,6 +143,7 @@ pub async fn suspend_listeners(process: &dyn Process, actor: &Actor) -> Result<(
 }
 
 /// Accepts client connections again.
+#[warren_env::boxed]
 pub async fn resume_listeners(process: &dyn Process, actor: &Actor) -> Result<()> {
     actor.require_administrator()?;
     process.resume_listeners().await?;

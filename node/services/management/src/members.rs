@@ -50,18 +50,21 @@ fn ok_or_message<S: Serializer>(result: &Result<()>, serializer: S) -> Result<S:
 }
 
 /// Adds a replica on a node.
+#[warren_env::boxed]
 pub async fn add(broker: &Broker, actor: &Actor, queue: &QueueTarget, node: &str, role: Part) -> Result<()> {
     actor.require_administrator()?;
     Ok(broker.replicas().add_member(queue, node, role).await?)
 }
 
 /// Removes the replica on a node.
+#[warren_env::boxed]
 pub async fn delete(broker: &Broker, actor: &Actor, queue: &QueueTarget, node: &str) -> Result<()> {
     actor.require_administrator()?;
     Ok(broker.replicas().delete_member(queue, node).await?)
 }
 
 /// Makes the replica on a node the leader.
+#[warren_env::boxed]
 pub async fn transfer_leadership(broker: &Broker, actor: &Actor, queue: &QueueTarget, node: &str) -> Result<()> {
     actor.require_administrator()?;
     Ok(broker.replicas().transfer_leadership(queue, node).await?)
@@ -162,6 +165,7 @@ fn has_member(queue: &QueueTarget, node: NodeId) -> bool {
 }
 
 /// Makes a queue's running replicas take a snapshot, which frees the log entries that it covers.
+#[warren_env::boxed]
 pub async fn reclaim_memory(broker: &Broker, actor: &Actor, queue: &QueueTarget) -> Result<()> {
     actor.require_administrator()?;
     if !queues::is_replicated(queue) {

@@ -32,6 +32,7 @@ pub fn local(broker: &Broker) -> Histogram {
 }
 
 /// The counts of all running nodes.
+#[warren_env::boxed]
 pub async fn list(broker: &Broker, timeout: Duration) -> Listing<Bucket> {
     let nodes = peers::all(broker);
     let others = peers::gather::<Histogram>(broker, &nodes, LOCAL_MESSAGE_SIZES, Request::default(), timeout).await;

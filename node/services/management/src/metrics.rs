@@ -81,6 +81,7 @@ const FAMILIES: &[Family] = &[
 ];
 
 /// The databases of the metadata and of the queues. Looks at every group.
+#[warren_env::boxed]
 pub async fn databases(broker: &Broker) -> [Database; 2] {
     let [metadata_store, queues_store] = broker.store_stats().await;
     let metadata = match broker.metadata().host() {
@@ -94,6 +95,7 @@ pub async fn databases(broker: &Broker) -> [Database; 2] {
 }
 
 /// Renders all metrics.
+#[warren_env::boxed]
 pub async fn render(process: &dyn Process) -> Result<String> {
     render_with(process, &databases(process.broker()?).await)
 }

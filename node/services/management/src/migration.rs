@@ -18,6 +18,7 @@ pub struct Purged {
 }
 
 /// Deletes the migrated legacy tables on all nodes. Fails before the migration.
+#[warren_env::boxed]
 pub async fn purge(broker: &Broker, actor: &Actor) -> Result<Listing<Purged>> {
     actor.require_administrator()?;
     let mut replies = vec![(broker.me(), broker.legacy().purge_legacy_store().await?)];

@@ -103,6 +103,7 @@ pub struct MemoryTotal {
 }
 
 /// The status of this node.
+#[warren_env::boxed]
 pub async fn status(process: &dyn Process) -> NodeStatus {
     let broker = process.broker().ok();
     let feature_flags = match broker {
@@ -157,6 +158,7 @@ pub fn set_memory_limit(broker: &Broker, actor: &Actor, limit: MemoryLimit) -> R
 }
 
 /// Sets the free disk space limit until the next restart.
+#[warren_env::boxed]
 pub async fn set_disk_limit(broker: &Broker, actor: &Actor, limit: DiskLimit) -> Result<()> {
     actor.require_administrator()?;
     broker.alarms().set_disk_limit(limit).await;
@@ -200,6 +202,7 @@ const CATEGORIES: &[&str] = &[
 ];
 
 /// Attributes resident memory to the databases, other allocations, the allocator and the system.
+#[warren_env::boxed]
 pub async fn memory_categories(process: &dyn Process) -> Result<MemoryBreakdown> {
     let [metadata, queues] = process.broker()?.store_stats().await;
     let stats = process.allocator_stats();
@@ -230,6 +233,7 @@ pub async fn memory_categories(process: &dyn Process) -> Result<MemoryBreakdown>
 }
 
 /// [`memory_categories`] with the estimates for objects, for which every queue of the node is asked.
+#[warren_env::boxed]
 pub async fn memory_breakdown(process: &dyn Process) -> Result<MemoryBreakdown> {
     let memory = memory_categories(process).await?;
     let objects = budget::objects(process.broker()?, &memory.budget, memory.total.allocated).await;

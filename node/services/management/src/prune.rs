@@ -22,6 +22,7 @@ struct ExportedBinding {
 }
 
 /// Deletes a queue that has no consumers, and no messages in any state.
+#[warren_env::boxed]
 pub async fn queue(broker: &Broker, actor: &Actor, vhost: &str, name: &str, timeout: Duration) -> Result<()> {
     actor.require_administrator()?;
     let queue = broker.topology().existing_queue(vhost, name)?;
@@ -60,6 +61,7 @@ pub async fn exchange(broker: &Broker, actor: &Actor, vhost: &str, name: &str) -
 }
 
 /// Deletes the binding that an export shows with these fields.
+#[warren_env::boxed]
 pub async fn binding(broker: &Broker, actor: &Actor, vhost: &str, fields: Value) -> Result<()> {
     actor.require_administrator()?;
     let ExportedBinding { source, destination_type, destination, routing_key, arguments } =
@@ -83,6 +85,7 @@ pub async fn binding(broker: &Broker, actor: &Actor, vhost: &str, fields: Value)
 }
 
 /// Deletes a virtual host that has no queues.
+#[warren_env::boxed]
 pub async fn vhost(broker: &Broker, actor: &Actor, name: &str) -> Result<()> {
     actor.require_administrator()?;
     if broker.metadata().projections().load().vhost(name).is_some_and(|vhost| vhost.queue_count() > 0) {

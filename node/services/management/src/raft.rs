@@ -11,6 +11,7 @@ use crate::peers;
 use crate::queues::Selector;
 
 /// The members of the metadata store and of replicated queues. A digest of the state costs as much as a snapshot.
+#[warren_env::boxed]
 pub async fn local_members(broker: &Broker, with_digests: bool) -> Vec<Value> {
     let mut views = Vec::new();
     if let Some(host) = broker.metadata().host()

@@ -37,6 +37,7 @@ pub struct LeaderCount {
 }
 
 /// Rebalances the selected queues over the running nodes that are not under maintenance.
+#[warren_env::boxed]
 pub async fn rebalance(
     broker: &Arc<Broker>,
     actor: &Actor,

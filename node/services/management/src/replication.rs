@@ -124,6 +124,7 @@ pub struct NodeSummary {
 }
 
 /// The metadata store and all replicated queues, worst first.
+#[warren_env::boxed]
 pub async fn groups(broker: &Broker) -> Vec<Group> {
     let (replicas, metadata) = tokio::join!(Replicas::gather(broker), groups::metadata_status(broker));
     let member = |MemberInfo { node, state, log, .. }| Member {

@@ -58,6 +58,7 @@ pub enum Side {
 }
 
 /// Asks each replica.
+#[warren_env::boxed]
 pub async fn status(broker: &Broker, stream: &QueueTarget) -> Vec<ReplicaInfo> {
     let leader = broker.replicas().queue_leader(stream).await;
     let describe = |node| async move {
@@ -78,6 +79,7 @@ pub async fn status(broker: &Broker, stream: &QueueTarget) -> Vec<ReplicaInfo> {
 }
 
 /// Asks the leader.
+#[warren_env::boxed]
 pub async fn tracking(broker: &Broker, stream: &QueueTarget) -> Result<Tracking> {
     let reply = broker.router().call_stream(broker.router().nobody(), stream, Operation::QueryStatus(true)).await?;
     let table = |rows: Vec<StreamTracked>| rows.into_iter().map(|row| (row.reference, row.value)).collect();
@@ -85,6 +87,7 @@ pub async fn tracking(broker: &Broker, stream: &QueueTarget) -> Result<Tracking>
 }
 
 /// Sets a consumer's stored offset to 0.
+#[warren_env::boxed]
 pub async fn reset_offset(broker: &Broker, actor: &Actor, stream: &QueueTarget, reference: &str) -> Result<()> {
     actor.require_administrator()?;
     if !tracking(broker, stream).await?.offsets.contains_key(reference) {
@@ -97,6 +100,7 @@ pub async fn reset_offset(broker: &Broker, actor: &Actor, stream: &QueueTarget, 
 }
 
 /// The clients on all running nodes, and the nodes that did not reply.
+#[warren_env::boxed]
 pub async fn clients(broker: &Broker, side: Side) -> (Vec<Client>, Vec<String>) {
     let (mut clients, mut silent, mut ends) = (Vec::new(), Vec::new(), BTreeMap::new());
     let ask = |node| async move { (node, broker.router().streams().clients_of(node).await) };

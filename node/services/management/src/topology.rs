@@ -76,6 +76,7 @@ pub fn exchanges(broker: &Broker, vhost: &str) -> Result<Vec<ExchangeInfo>> {
 }
 
 /// [`exchanges`] with their `messages_delayed`.
+#[warren_env::boxed]
 pub async fn exchanges_with_counts(broker: &Broker, vhost: &str) -> Result<Vec<ExchangeInfo>> {
     let mut all = exchanges(broker, vhost)?;
     let counts = all.iter_mut().map(|exchange| async move {
@@ -88,6 +89,7 @@ pub async fn exchanges_with_counts(broker: &Broker, vhost: &str) -> Result<Vec<E
 }
 
 /// How many messages of a holding queue have not reached their queues. `None` while it has no leader.
+#[warren_env::boxed]
 pub async fn messages_delayed(broker: &Broker, vhost: &str, holding_queue: &str) -> Option<u64> {
     let queue = broker.metadata().queue_target(vhost, holding_queue)?;
     Some(broker.router().queue_stats(&queue, STATS_TIMEOUT).await.ok()?.messages())

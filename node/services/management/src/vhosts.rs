@@ -87,6 +87,7 @@ fn info(broker: &Broker, vhost: &Vhost) -> VhostInfo {
 }
 
 /// Deletes a virtual host and closes its connections on all nodes.
+#[warren_env::boxed]
 pub async fn delete(broker: &Broker, actor: &Actor, name: &str) -> Result<()> {
     broker.accounts().delete_vhost(actor, name).await?;
     let reason = CloseReason::VhostDeleted(name.to_owned());
@@ -94,6 +95,7 @@ pub async fn delete(broker: &Broker, actor: &Actor, name: &str) -> Result<()> {
 }
 
 /// Waits until all running nodes know the same virtual hosts. A node serves every one that it knows.
+#[warren_env::boxed]
 pub async fn reconcile(broker: &Broker, timeout: Duration) -> Result<Reconciled> {
     #[derive(PartialEq, Deserialize)]
     struct Named {

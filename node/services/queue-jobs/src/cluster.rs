@@ -51,6 +51,7 @@ impl Call {
 }
 
 /// Serves [`COMMAND`].
+#[warren_env::boxed]
 pub async fn serve(broker: &Arc<Broker>, request: &Request) -> Result<Value> {
     let call =
         serde_json::from_value(request.args.get("call").cloned().unwrap_or_default()).map_err(Error::internal)?;
@@ -67,6 +68,7 @@ pub async fn serve(broker: &Arc<Broker>, request: &Request) -> Result<Value> {
 
 /// Starts a job. A user needs what a client would: read permission on the queue and, except for a deletion, write
 /// permission on the default exchange.
+#[warren_env::boxed]
 pub async fn start(broker: &Arc<Broker>, actor: &Actor, vhost: &str, queue: &str, spec: Spec) -> Result<Job> {
     let source = broker.topology().authorised_queue(actor, Permission::Read, vhost, queue)?;
     match (spec.action, actor) {
@@ -96,6 +98,7 @@ async fn gather(broker: &Broker, vhost: &str) -> Listing<Job> {
 }
 
 /// The running and recent jobs on the queues that the actor may read, the newest first.
+#[warren_env::boxed]
 pub async fn list(broker: &Broker, actor: &Actor, vhost: &str) -> Result<Listing<Job>> {
     broker.accounts().existing_vhost(vhost)?;
     let mut jobs = gather(broker, vhost).await;
@@ -106,6 +109,7 @@ pub async fn list(broker: &Broker, actor: &Actor, vhost: &str) -> Result<Listing
 }
 
 /// A queue's job with this id, or without one its latest.
+#[warren_env::boxed]
 pub async fn find(broker: &Broker, actor: &Actor, vhost: &str, queue: &str, id: Option<&str>) -> Result<Job> {
     let Listing { items, unresponsive } = list(broker, actor, vhost).await?;
     let found = items.into_iter().filter(|job| job.queue == queue && id.is_none_or(|id| job.id == id));
@@ -118,6 +122,7 @@ pub async fn find(broker: &Broker, actor: &Actor, vhost: &str, queue: &str, id: 
 }
 
 /// Stops the job that [`find`] finds, and returns it once it has ended.
+#[warren_env::boxed]
 pub async fn cancel(broker: &Arc<Broker>, actor: &Actor, vhost: &str, queue: &str, id: Option<&str>) -> Result<Job> {
     let Job { id, node, .. } = find(broker, actor, vhost, queue, id).await?;
     tracing::info!(%actor, id, queue, vhost, "cancelling queue job");

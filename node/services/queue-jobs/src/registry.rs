@@ -76,6 +76,7 @@ impl Registry {
     }
 
     /// Returns once the job has ended. It finishes its batch first, so that no message is left in two queues.
+    #[warren_env::boxed]
     pub async fn cancel(&self, id: &str) -> Result<Job, JobError> {
         let shared =
             self.0.lock().iter().find(|shared| shared.job.borrow().id == id).cloned().ok_or(JobError::Unknown)?;

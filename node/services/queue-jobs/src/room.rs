@@ -15,6 +15,7 @@ pub struct Room {
 
 impl Room {
     /// Asks the queue if it has a limit. That of a stream is its retention, which it is meant to reach.
+    #[warren_env::boxed]
     pub async fn of(broker: &Broker, queue: &QueueTarget) -> Result<Room, BrokerError> {
         let arguments = FieldTable::decode_bare(&queue.record().arguments).unwrap_or_default();
         let policies = policy::merged(&broker.metadata().queue_policies(&queue.vhost, &queue.name, queue.kind));

@@ -35,6 +35,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const ROOM_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts a job on a queue of this node. The caller has authorised it.
+#[warren_env::boxed]
 pub async fn spawn(broker: &Arc<Broker>, queue: Arc<QueueTarget>, owner: Owner, spec: Spec) -> Result<Job, JobError> {
     let cursor = broker.cursor(Arc::clone(&queue)).await?;
     let job = Job {

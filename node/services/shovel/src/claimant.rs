@@ -33,6 +33,7 @@ impl Claimant {
     }
 
     /// One round. `claim.holds` counts only if the lease is valid from before the claim until after the reply.
+    #[warren_env::boxed]
     pub async fn renew(&self, grant: Option<Grant>, mut claim: Claim) -> Option<Grant> {
         let (asked, grant) = (Instant::now(), grant.filter(|grant| grant.lease.is_valid()));
         match &grant {
@@ -46,6 +47,7 @@ impl Claimant {
     }
 
     /// Frees this node's jobs, so that their next nodes need not wait for the lease.
+    #[warren_env::boxed]
     pub async fn release(&self) {
         self.claim(Claim::default()).await;
     }

@@ -12,11 +12,13 @@ use crate::rpc::{self, Call, PAGE};
 use crate::{Service, Status};
 
 /// One status for each shovel, by virtual host and name.
+#[warren_env::boxed]
 pub async fn shovels(broker: &Broker) -> Result<Vec<Status>> {
     Ok(all(broker).await?.into_iter().filter(|status| status.kind().is_shovel()).collect())
 }
 
 /// One status for each federation link, by virtual host and name.
+#[warren_env::boxed]
 pub async fn links(broker: &Broker) -> Result<Vec<Status>> {
     Ok(all(broker).await?.into_iter().filter(|status| !status.kind().is_shovel()).collect())
 }
@@ -43,6 +45,7 @@ async fn of_node(broker: &Broker, node: NodeId) -> Vec<Status> {
 }
 
 /// The dynamic shovel of this name, or else the static one.
+#[warren_env::boxed]
 pub async fn shovel(broker: &Broker, vhost: &str, name: &str) -> Result<Status> {
     let found = shovels(broker)
         .await?
@@ -52,12 +55,14 @@ pub async fn shovel(broker: &Broker, vhost: &str, name: &str) -> Result<Status> 
 }
 
 /// The link with this id.
+#[warren_env::boxed]
 pub async fn link(broker: &Broker, id: &str) -> Result<Status> {
     let found = links(broker).await?.into_iter().find(|status| status.link_id() == id);
     found.ok_or_else(|| Error::new(Code::NotFound, format!("no federation link with the id '{id}'")))
 }
 
 /// Makes a shovel or link reconnect.
+#[warren_env::boxed]
 pub async fn restart(broker: &Broker, actor: &Actor, status: &Status) -> Result<()> {
     actor.require_policymaker(broker.metadata(), &status.key.vhost)?;
     let calls =
@@ -70,6 +75,7 @@ pub async fn restart(broker: &Broker, actor: &Actor, status: &Status) -> Result<
 }
 
 /// Deletes a dynamic shovel. Fails with `WrongState` for a static one, and for an internal one without `force`.
+#[warren_env::boxed]
 pub async fn delete_shovel(broker: &Broker, actor: &Actor, vhost: &str, name: &str, force: bool) -> Result<()> {
     if shovel(broker, vhost, name).await?.kind() == Kind::Static {
         return Err(Error::new(Code::WrongState, "a static shovel is removed from the configuration"));

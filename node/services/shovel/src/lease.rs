@@ -33,6 +33,7 @@ impl Lease {
     }
 
     /// Reads the clock at each poll: after a pause of the process, a socket can wake a task before its timer does.
+    #[warren_env::boxed]
     pub async fn expired(&self) {
         let deadline = || *self.0.lock();
         let mut timer = pin!(sleep_until(deadline()));

@@ -147,6 +147,7 @@ impl Pump {
     }
 
     /// Keeps the source's connection alive, and returns only its error. Cancel safe.
+    #[warren_env::boxed]
     pub async fn hold(&mut self) -> Result {
         loop {
             self.limit_intake();
@@ -158,6 +159,7 @@ impl Pump {
     }
 
     /// Goes on with another destination, which gets all that is unconfirmed.
+    #[warren_env::boxed]
     pub async fn resume(&mut self, destination: Box<dyn End>, transform: Transform) {
         let failed = std::mem::replace(&mut self.destination, destination);
         self.pending.extend(std::mem::take(&mut self.unconfirmed).into_values());
@@ -226,6 +228,7 @@ impl Pump {
     }
 
     /// Takes no more deliveries and awaits outstanding confirms, so that an orderly stop duplicates nothing.
+    #[warren_env::boxed]
     pub async fn drain(&mut self) {
         if self.destination_failed {
             return;

@@ -89,6 +89,7 @@ impl Service {
     }
 
     /// Stops all workers, which first await their outstanding confirms.
+    #[warren_env::boxed]
     pub async fn stop(&self) {
         self.supervisor.shutdown().await;
         let mut workers = std::mem::take(&mut *self.workers.lock());

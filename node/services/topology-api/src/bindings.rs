@@ -14,6 +14,7 @@ use crate::fields::Fields;
 use crate::target::{Target, checked_name};
 use crate::{ApiError, Document, Response};
 
+#[warren_env::boxed]
 pub async fn bind(broker: &Broker, caller: &Context, body: FieldTable) -> Result<Response, ApiError> {
     let known = ["source", "destination_queue", "destination_exchange", "binding_key", "arguments"];
     let fields = Fields::new("binding", body, &known)?;
@@ -46,6 +47,7 @@ pub fn list(broker: &Broker, caller: &Context, target: &Target<'_>) -> Result<Re
     Ok(Response::ok(Document::List(bindings.collect())))
 }
 
+#[warren_env::boxed]
 pub async fn unbind(broker: &Broker, caller: &Context, id: &str) -> Result<Response, ApiError> {
     let (mut spec, wanted) = parse_id(id)?;
     broker.topology().check_binding(caller, &spec)?;

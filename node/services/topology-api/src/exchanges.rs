@@ -10,6 +10,7 @@ use warren_proto::table::FieldTable;
 use crate::fields::{Fields, check_text_argument};
 use crate::{ApiError, Document, Response};
 
+#[warren_env::boxed]
 pub async fn declare(broker: &Broker, caller: &Context, name: String, body: FieldTable) -> Result<Response, ApiError> {
     let fields = Fields::new("exchange", body, &["type", "durable", "auto_delete", "internal", "arguments"])?;
     let spec = ExchangeSpec {
@@ -35,6 +36,7 @@ pub async fn declare(broker: &Broker, caller: &Context, name: String, body: Fiel
     }
 }
 
+#[warren_env::boxed]
 pub async fn get(broker: &Broker, caller: &Context, name: &str) -> Result<Response, ApiError> {
     broker.access().check_any(&caller.user, &caller.vhost, Resource::Exchange(name))?;
     let metadata = broker.metadata();
@@ -51,6 +53,7 @@ pub async fn get(broker: &Broker, caller: &Context, name: &str) -> Result<Respon
     ])))
 }
 
+#[warren_env::boxed]
 pub async fn delete(broker: &Broker, caller: &Context, name: &str) -> Result<Response, ApiError> {
     check_unreserved(caller, name)?;
     broker.topology().exchange_delete(caller, name, false).await?;

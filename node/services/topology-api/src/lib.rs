@@ -87,10 +87,11 @@ impl Response {
 }
 
 /// Authorises, executes, logs and counts a request. After `timeout` it fails with [`ApiError::Unavailable`].
-pub async fn handle(
-    broker: &Broker,
-    caller: &Context,
-    request: Request<'_>,
+#[warren_env::boxed]
+pub async fn handle<'a>(
+    broker: &'a Broker,
+    caller: &'a Context,
+    request: Request<'a>,
     timeout: Duration,
 ) -> Result<Response, ApiError> {
     let (line, began) = ((request.method, request.target), Instant::now());

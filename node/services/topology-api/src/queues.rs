@@ -15,6 +15,7 @@ use crate::{ApiError, Document, Response};
 
 const QUEUE_TYPE: &str = "x-queue-type";
 
+#[warren_env::boxed]
 pub async fn declare(broker: &Broker, caller: &Context, name: String, body: FieldTable) -> Result<Response, ApiError> {
     let fields = Fields::new("queue", body, &["durable", "exclusive", "auto_delete", "arguments"])?;
     let mut spec = QueueSpec {
@@ -51,6 +52,7 @@ pub async fn declare(broker: &Broker, caller: &Context, name: String, body: Fiel
     Ok(Response { status, body: describe(broker, &target).await?, location: None })
 }
 
+#[warren_env::boxed]
 pub async fn get(broker: &Broker, caller: &Context, name: &str) -> Result<Response, ApiError> {
     broker.access().check_any(&caller.user, &caller.vhost, Resource::Queue(name))?;
     if let Some(address) = broker.reply_addresses().reply_address(&caller.vhost, name.as_bytes())
@@ -72,6 +74,7 @@ pub async fn delete(broker: &Broker, caller: &Context, name: &str, target: &Targ
     }
 }
 
+#[warren_env::boxed]
 pub async fn purge(broker: &Broker, caller: &Context, name: &str) -> Result<Response, ApiError> {
     Ok(message_count(broker.topology().queue_purge(caller, name).await?))
 }

@@ -128,6 +128,7 @@ impl Client {
     }
 
     /// Connects under a connection name, logs in and opens the channel.
+    #[warren_env::boxed]
     pub async fn open(uri: &Uri, name: &str) -> Result<Self, Error> {
         let (mut client, _) = Client::connect(uri, name).await?;
         client.open_channel().await?;
@@ -135,6 +136,7 @@ impl Client {
     }
 
     /// [`open`](Self::open) for callers with a loop of their own. Returns the socket and the frame size.
+    #[warren_env::boxed]
     pub async fn open_socket(uri: &Uri, name: &str) -> Result<(Socket, u32), Error> {
         match Client::open(uri, name).await? {
             Client { transport: Transport::Socket(wire), frame_max, .. } => Ok((wire.socket, frame_max)),
@@ -182,6 +184,7 @@ impl Client {
     }
 
     /// Opens the channel after the broker has closed it.
+    #[warren_env::boxed]
     pub async fn open_channel(&mut self) -> Result<(), Error> {
         if let Transport::Lane(lane) = &mut self.transport {
             *lane = Lane::open(Arc::clone(&lane.connection)).await?;
@@ -351,6 +354,7 @@ impl Client {
 
     /// Ends the channel before [`close`](Self::close): RabbitMQ may drop the last acknowledgements of a channel that
     /// ends with its connection. A shared connection does this itself.
+    #[warren_env::boxed]
     pub async fn close_channel(&mut self) {
         if let Transport::Socket(_) = self.transport {
             let _ = self.call(ChannelClose { reply_code: 200, ..Default::default() }).await;

@@ -21,6 +21,7 @@ pub struct Client {
 
 impl Client {
     /// Connects to the URI's host and port, and logs in to its virtual host. The broker assigns the client identifier.
+    #[warren_env::boxed]
     pub async fn open(uri: &Uri) -> io::Result<Self> {
         let mut client = Client { wire: Wire::new(uri.dial().await?, BytesMut::new(), &[]) };
         let user = format!("{}:{}", uri.vhost, uri.user);

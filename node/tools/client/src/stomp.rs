@@ -18,6 +18,7 @@ pub struct Client {
 
 impl Client {
     /// Connects to the URI's host and port, and logs in to its virtual host.
+    #[warren_env::boxed]
     pub async fn open(uri: &Uri) -> io::Result<Self> {
         let wire = Wire::new(uri.dial().await?, BytesMut::new(), &[]);
         let mut client = Client { wire, decoder: Decoder::default() };

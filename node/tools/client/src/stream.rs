@@ -19,6 +19,7 @@ pub struct Client {
 
 impl Client {
     /// Connects to the URI's host and port under a connection name, and logs in.
+    #[warren_env::boxed]
     pub async fn open(uri: &Uri, name: &str) -> io::Result<Self> {
         let mut client = Client { wire: Wire::new(uri.dial().await?, BytesMut::new(), &[]) };
         let login = format!("\0{}\0{}", uri.user, uri.password);
@@ -59,6 +60,7 @@ impl Client {
     }
 
     /// The content of the next frame with this key. Other frames are dropped.
+    #[warren_env::boxed]
     pub async fn expect(&mut self, wanted: u16) -> io::Result<Bytes> {
         loop {
             match self.frame()? {

@@ -205,6 +205,7 @@ impl Uri {
     }
 
     /// Connects, with TLS for `amqps`.
+    #[warren_env::boxed]
     pub async fn dial(&self) -> io::Result<Socket> {
         let mut tls = self.tls.clone();
         if self.secure && tls.is_none() {

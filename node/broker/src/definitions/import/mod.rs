@@ -101,11 +101,12 @@ impl Broker {
 
     /// Carries out a document for an administrator. Queues and bindings wait for the nodes that the cluster is meant
     /// to have.
-    pub async fn import_definitions_as(
-        self: &Arc<Self>,
-        actor: &Actor,
+    #[warren_env::boxed]
+    pub async fn import_definitions_as<'a>(
+        self: &'a Arc<Self>,
+        actor: &'a Actor,
         document: Document,
-        count: &Count,
+        count: &'a Count,
     ) -> Result<Imported, ImportError> {
         let target = self.config.target_cluster_size;
         let nodes = self.metadata.nodes().len();

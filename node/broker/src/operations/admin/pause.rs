@@ -18,6 +18,7 @@ use crate::operations::{Actor, Topology};
 impl Topology {
     /// Stops or resumes a queue's deliveries, and returns once the queue has done so. Safe to repeat. A user needs
     /// configure and read permission.
+    #[warren_env::boxed]
     pub async fn set_paused(&self, actor: &Actor, vhost: &str, name: &str, paused: bool) -> Result<(), AdminError> {
         self.authorised_queue(actor, Permission::Configure, vhost, name)?;
         let queue = self.authorised_queue(actor, Permission::Read, vhost, name)?;

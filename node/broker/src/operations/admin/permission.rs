@@ -9,6 +9,7 @@ use crate::operations::{Actor, rules};
 
 impl Accounts {
     /// Replaces a user's permissions in a virtual host.
+    #[warren_env::boxed]
     pub async fn set_permissions(&self, actor: &Actor, grant: Permission) -> Result<(), AdminError> {
         actor.require_administrator()?;
         rules::patterns(&[&grant.configure, &grant.write, &grant.read])?;
@@ -19,6 +20,7 @@ impl Accounts {
     }
 
     /// Revokes a user's permissions in a virtual host.
+    #[warren_env::boxed]
     pub async fn clear_permissions(&self, actor: &Actor, vhost: &str, user: &str) -> Result<(), AdminError> {
         actor.require_administrator()?;
         self.check_grantee(vhost, user)?;
@@ -28,6 +30,7 @@ impl Accounts {
     }
 
     /// Replaces a user's topic permissions on an exchange, which need not exist yet.
+    #[warren_env::boxed]
     pub async fn set_topic_permissions(&self, actor: &Actor, grant: TopicPermission) -> Result<(), AdminError> {
         actor.require_administrator()?;
         rules::patterns(&[&grant.write, &grant.read])?;
@@ -38,6 +41,7 @@ impl Accounts {
     }
 
     /// Removes a user's topic permissions on one exchange, or on all exchanges of the virtual host.
+    #[warren_env::boxed]
     pub async fn clear_topic_permissions(
         &self,
         actor: &Actor,

@@ -30,6 +30,7 @@ impl Topology {
     }
 
     /// Drops a queue's ready messages and returns their number. A user needs read permission.
+    #[warren_env::boxed]
     pub async fn purge_queue_as(&self, actor: &Actor, vhost: &str, name: &str) -> Result<u64, AdminError> {
         let queue = self.authorised_queue(actor, Permission::Read, vhost, name)?;
         let messages = self.purge(&queue).await?;
@@ -39,6 +40,7 @@ impl Topology {
 
     /// Deletes a queue and returns its number of ready messages, waiting up to `timeout` for that count. A user needs
     /// configure permission.
+    #[warren_env::boxed]
     pub async fn delete_queue_as(
         &self,
         actor: &Actor,

@@ -111,6 +111,7 @@ impl Accounts {
     }
 
     /// Replaces a user's tags.
+    #[warren_env::boxed]
     pub async fn set_user_tags(&self, actor: &Actor, name: &str, tags: &[String]) -> Result<(), AdminError> {
         actor.require_administrator()?;
         rules::user_tags(tags)?;
@@ -125,6 +126,7 @@ impl Accounts {
     }
 
     /// Deletes a user and its permissions. The caller closes its connections.
+    #[warren_env::boxed]
     pub async fn delete_user(&self, actor: &Actor, name: &str) -> Result<(), AdminError> {
         actor.require_administrator()?;
         self.user_to_change(actor, name)?;

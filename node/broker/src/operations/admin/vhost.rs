@@ -47,6 +47,7 @@ impl Accounts {
     }
 
     /// Creates a virtual host with the configured defaults. An existing one is left unchanged.
+    #[warren_env::boxed]
     pub async fn add_vhost(&self, actor: &Actor, name: &str, settings: &VhostChange) -> Result<(), AdminError> {
         actor.require_administrator()?;
         rules::name(name)?;
@@ -73,6 +74,7 @@ impl Accounts {
     }
 
     /// Changes an existing virtual host.
+    #[warren_env::boxed]
     pub async fn update_vhost(&self, actor: &Actor, name: &str, change: &VhostChange) -> Result<(), AdminError> {
         actor.require_administrator()?;
         for _ in 0..ATTEMPTS {
@@ -98,6 +100,7 @@ impl Accounts {
     }
 
     /// Deletes a virtual host with everything in it. The caller closes its connections.
+    #[warren_env::boxed]
     pub async fn delete_vhost(&self, actor: &Actor, name: &str) -> Result<(), AdminError> {
         actor.require_administrator()?;
         // The delete is conditional on the revision: a concurrent change may have enabled protection.

@@ -26,6 +26,7 @@ const OWNER_POLL: Duration = Duration::from_millis(20);
 impl Topology {
     /// [`queue_declare`](Self::queue_declare) that waits up to a minute for a classic queue whose node has crashed, if
     /// the caller has a connection. A request over HTTP has none.
+    #[warren_env::boxed]
     pub async fn queue_declare_waiting(&self, cx: &Context, spec: QueueSpec) -> Result<QueueDeclared, BrokerError> {
         let since = warren_env::time::Instant::now();
         loop {

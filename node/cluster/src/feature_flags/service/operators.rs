@@ -20,6 +20,7 @@ const INVENTORY_TIMEOUT: Duration = Duration::from_secs(10);
 impl FeatureFlags {
     /// All flags and deprecated features of this node with their state: `enabled`, `disabled`, `state_changing`, and
     /// `unavailable` where one that is off cannot be enabled because a running node does not know it.
+    #[warren_env::boxed]
     pub async fn states(&self) -> Vec<(Properties, &'static str)> {
         let others = self.inventories().await;
         let state = |(id, entry): (FlagId, &crate::feature_flags::registry::Entry)| {
@@ -36,6 +37,7 @@ impl FeatureFlags {
     }
 
     /// The inventories of all nodes that run; this one's first.
+    #[warren_env::boxed]
     pub async fn inventories(&self) -> Vec<Inventory> {
         let me = self.member.node().to_owned();
         let nodes = self.cluster.members().into_iter().filter(|node| *node != me && self.cluster.is_running(node));
@@ -68,6 +70,7 @@ impl FeatureFlags {
     }
 
     /// Enables a flag on all nodes, or denies a deprecated feature. An experimental one has to be wanted.
+    #[warren_env::boxed]
     pub async fn enable(&self, name: &str, opt_in: bool) -> Result<(), EnableError> {
         self.check_wanted(name, opt_in).await?;
         let (controller, names) = (Arc::clone(&self.controller), vec![name.to_owned()]);
@@ -83,18 +86,21 @@ impl FeatureFlags {
     }
 
     /// Enables all stable and required flags on all nodes. Returns those that some node lacks.
+    #[warren_env::boxed]
     pub async fn enable_all(&self) -> Result<Vec<crate::feature_flags::Skipped>, EnableError> {
         let controller = Arc::clone(&self.controller);
         on_its_own(async move { controller.enable_all().await }).await
     }
 
     /// What [`enable`](Self::enable) would do now, in order, or why it would fail.
+    #[warren_env::boxed]
     pub async fn plan(&self, name: &str, opt_in: bool) -> Result<Vec<Planned>, EnableError> {
         self.check_wanted(name, opt_in).await?;
         self.controller.plan(Some(&[name.to_owned()])).await
     }
 
     /// What [`enable_all`](Self::enable_all) would do now, in order, or why it would fail.
+    #[warren_env::boxed]
     pub async fn plan_all(&self) -> Result<Vec<Planned>, EnableError> {
         self.controller.plan(None).await
     }

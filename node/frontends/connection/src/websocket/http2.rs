@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use h2::RecvStream;
@@ -36,12 +37,26 @@ pub async fn serve_http2<F>(
     endpoint: Endpoint<'_>,
     options: &'static TransportOptions,
     login_timeout: Duration,
-    is_listening: impl Fn() -> bool,
-    serve_stream: impl Fn(Transport) -> F,
+    is_listening: impl Fn() -> bool + Sync,
+    serve_stream: impl Fn(Transport) -> F + Sync,
 ) -> io::Result<()>
 where
     F: Future<Output = ()> + Send + 'static,
 {
+    let serve_stream = |transport| serve_stream(transport).boxed();
+    serve_streams(socket, &endpoint, options, login_timeout, &is_listening, &serve_stream).await
+}
+
+/// Has no type parameters, so that all frontends share one copy of the HTTP/2 server.
+#[warren_env::boxed]
+async fn serve_streams<'a>(
+    socket: Socket,
+    endpoint: &'a Endpoint<'a>,
+    options: &'static TransportOptions,
+    login_timeout: Duration,
+    is_listening: &(dyn Fn() -> bool + Sync),
+    serve_stream: &(dyn Fn(Transport) -> BoxFuture<'static, ()> + Sync),
+) -> io::Result<()> {
     let (peer, mut deadline) = (Arc::new(Peer::of(&socket)), socket.opened_at() + login_timeout);
     let handshake = Builder::new()
         .enable_connect_protocol()
@@ -76,9 +91,7 @@ where
             continue;
         };
         let logged_in = Arc::new(AtomicBool::new(false));
-        if let Some(serving) =
-            open(request, respond, &peer, &logged_in, endpoint, options).map(&serve_stream).map(Box::pin)
-        {
+        if let Some(serving) = open(request, respond, &peer, &logged_in, *endpoint, options).map(serve_stream) {
             let task = tokio::spawn(async move {
                 serving.await;
                 drop(permit);

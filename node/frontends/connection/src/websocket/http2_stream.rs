@@ -95,6 +95,7 @@ impl Http2Stream {
         Ok(len)
     }
 
+    #[warren_env::boxed]
     pub async fn shutdown(&mut self) -> Result<(), h2::Error> {
         self.outgoing.get_mut().send_data(Bytes::new(), true)?;
         let stream = &mut self.incoming.get_mut().stream;

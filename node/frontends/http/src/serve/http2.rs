@@ -70,6 +70,7 @@ impl Activity {
     }
 }
 
+#[warren_env::boxed]
 pub async fn serve(io: Io, peer: Peer, router: Router, idle_timeout: Duration) -> hyper::Result<()> {
     let activity = Arc::new(Activity {
         slots: Arc::new(Semaphore::new(MAX_STREAMS as usize)),

@@ -19,6 +19,7 @@ use crate::queues::session_pid;
 use crate::stats::{Query, Row, ages, drops};
 
 /// A row for each queue with findings or drops, and one for the node.
+#[warren_env::boxed]
 pub async fn rows(broker: &Broker, query: &Query, led: &[(GroupId, QueueStats)]) -> Vec<Row> {
     let unread = led.iter().filter(|(_, stats)| stats.ready > 0 && stats.consumers.is_empty());
     let unread: Vec<GroupId> = unread.map(|(group, _)| *group).collect();

@@ -34,6 +34,7 @@ pub struct Rendering {
 }
 
 /// Fetches up to `count` messages and then settles them all. After an error they are requeued instead.
+#[warren_env::boxed]
 pub async fn get(
     broker: &Broker,
     caller: &Context,
@@ -92,6 +93,7 @@ pub async fn peek(
 }
 
 /// Serves a [`peek`] on the queue's node.
+#[warren_env::boxed]
 pub async fn peek_for_peer(broker: &Broker, request: &Request) -> Result<Vec<Value>> {
     let queue = broker.topology().existing_queue(&request.vhost, request.text("queue")?)?;
     let (offset, count) = (request.integer("offset")?, request.integer("count")?);

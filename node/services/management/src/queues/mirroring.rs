@@ -51,6 +51,7 @@ impl MirrorInfo {
 }
 
 /// Makes a classic queue a quorum queue. After the timeout the conversion goes on.
+#[warren_env::boxed]
 pub async fn convert_to_quorum(broker: &Broker, actor: &Actor, queue: &QueueTarget, timeout: Duration) -> Result<()> {
     actor.require_administrator()?;
     broker.replicas().convert_to_quorum(queue.group, timeout).await.map_err(|error| {

@@ -103,6 +103,7 @@ enum Polled {
 }
 
 /// The queues of a virtual host that pass all filters, by name.
+#[warren_env::boxed]
 pub async fn list(broker: &Arc<Broker>, vhost: &str, filters: &[Filter], detail: Detail) -> Result<Listing<QueueInfo>> {
     let mut targets = targets(broker, vhost)?;
     for filter in filters {
@@ -128,6 +129,7 @@ pub async fn list(broker: &Arc<Broker>, vhost: &str, filters: &[Filter], detail:
 }
 
 /// Asks the running queues without a replica on this node who leads them, since only members know.
+#[warren_env::boxed]
 pub async fn find_leaders(broker: &Arc<Broker>, vhost: &str, queues: &mut [QueueInfo], timeout: Duration) {
     let remote = |queue: &QueueInfo| {
         let target = broker.metadata().queue_target(vhost, &queue.name)?;
@@ -150,6 +152,7 @@ pub async fn find_leaders(broker: &Arc<Broker>, vhost: &str, queues: &mut [Queue
 }
 
 /// The queues that have enough nodes up and still do not reply within `timeout`.
+#[warren_env::boxed]
 pub async fn unresponsive(broker: &Arc<Broker>, vhost: &str, timeout: Duration) -> Result<Vec<QueueInfo>> {
     let polled = poll(broker, targets(broker, vhost)?, timeout).await;
     let unresponsive = polled.iter().filter(|(_, polled)| matches!(polled, Polled::Unresponsive));
@@ -157,6 +160,7 @@ pub async fn unresponsive(broker: &Arc<Broker>, vhost: &str, timeout: Duration) 
 }
 
 /// The consumers of a virtual host's running queues.
+#[warren_env::boxed]
 pub async fn consumers(broker: &Arc<Broker>, vhost: &str, timeout: Duration) -> Result<Listing<ConsumerInfo>> {
     let (mut items, mut unresponsive) = (Vec::new(), Vec::new());
     for (target, polled) in poll(broker, targets(broker, vhost)?, timeout).await {

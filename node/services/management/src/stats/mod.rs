@@ -156,6 +156,7 @@ pub fn exchange_key(vhost: &str, name: &str) -> String {
 }
 
 /// Asks all nodes at once.
+#[warren_env::boxed]
 pub async fn gather(process: &dyn Process, query: Query) -> Result<Report> {
     let broker = process.broker()?;
     let (mut nodes, kind) = (peers::all(broker), query.kind);
@@ -173,6 +174,7 @@ pub async fn gather(process: &dyn Process, query: Query) -> Result<Report> {
 }
 
 /// Serves this node's part of a peer's [`gather`].
+#[warren_env::boxed]
 pub async fn for_peer(process: &dyn Process, request: &Request) -> Result<Vec<Row>> {
     let query = serde_json::from_value(request.args.get("query").cloned().unwrap_or_default());
     local(process, query.map_err(|error| Error::new(Code::Invalid, error.to_string()))?).await

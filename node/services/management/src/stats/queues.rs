@@ -80,6 +80,7 @@ pub fn consumer_capacity(broker: &Broker, queue: &QueueTarget, stats: &QueueStat
 }
 
 /// The `timestamp` property of each queue's first ready message, and the age of its oldest one.
+#[warren_env::boxed]
 pub async fn heads(broker: &Broker, query: &Query, led: &Led) -> Vec<Row> {
     let waiting = led.iter().filter(|(_, stats)| stats.ready > 0).map(|(group, _)| *group).collect();
     let timestamps: HashMap<_, _> = broker.head_timestamps(waiting).await.into_iter().collect();

@@ -29,6 +29,7 @@ pub struct Remote {
 }
 
 impl Remote {
+    #[warren_env::boxed]
     pub async fn open(uri: &Uri, name: &str) -> Result<Self> {
         Ok(Remote::new(Client::open(uri, name).await?))
     }

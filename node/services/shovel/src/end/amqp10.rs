@@ -31,6 +31,7 @@ pub struct Remote {
 }
 
 impl Remote {
+    #[warren_env::boxed]
     pub async fn open(uri: &Uri, name: String) -> Result<Self> {
         let client = Client::open_as(uri, 1, &name).await?;
         Ok(Remote {

@@ -37,6 +37,7 @@ pub fn system(worker: &Worker) -> Arc<Principal> {
 }
 
 /// The user that a URI names, who needs no password, or else the unrestricted one.
+#[warren_env::boxed]
 pub async fn login(worker: &Worker, uri: &Uri) -> Result<Arc<Principal>> {
     if !uri.given.user {
         return Ok(system(worker));

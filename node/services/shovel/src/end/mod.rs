@@ -120,6 +120,7 @@ pub trait End: Send {
 }
 
 /// Connects to the first of `uris` that works, in random order.
+#[warren_env::boxed]
 pub async fn connect(worker: &Worker, protocol: Protocol, uris: &[Uri]) -> Result<(Box<dyn End>, Uri)> {
     let mut uris = uris.to_vec();
     warren_env::random::rng().shuffle(&mut uris);

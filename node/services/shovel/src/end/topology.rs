@@ -26,6 +26,7 @@ pub fn bind(exchange: &str, key: &str, queue: &str) -> Method {
 }
 
 /// Whether a passive declare finds its object.
+#[warren_env::boxed]
 pub async fn exists(end: &mut dyn End, check: Method) -> Result<bool> {
     match end.apply(vec![check]).await {
         Err(error) if error.is_not_found() => Ok(false),

@@ -33,6 +33,7 @@ const MAX_QUEUE_NAME: usize = 253;
 /// Routing keys with encoded arguments.
 type Bindings = HashSet<(Arc<[u8]>, Arc<[u8]>)>;
 
+#[warren_env::boxed]
 pub async fn run(worker: &Worker, upstream: &Upstream, slot: &mut Option<Pump>) -> Result {
     let (mut source, uri) = end::connect(worker, Protocol::Amqp091, &upstream.uris).await?;
     let cluster =
@@ -72,6 +73,7 @@ pub async fn run(worker: &Worker, upstream: &Upstream, slot: &mut Option<Pump>) 
 }
 
 /// Deletes a removed link's queue at the upstream, which takes its auto-delete exchange along.
+#[warren_env::boxed]
 pub async fn clean_up(worker: &Worker, upstream: &Upstream) -> Result {
     let (mut end, uri) = end::connect(worker, Protocol::Amqp091, &upstream.uris).await?;
     let queue = queue_name(worker, &uri);

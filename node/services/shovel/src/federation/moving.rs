@@ -38,6 +38,7 @@ type Connections = tokio::sync::Mutex<Vec<Weak<Connection>>>;
 /// By address and credentials. An entry lives as long as a link that uses it.
 static POOLS: Mutex<Vec<(String, Weak<Connections>)>> = Mutex::new(Vec::new());
 
+#[warren_env::boxed]
 pub async fn run(worker: &Worker, upstream: &Upstream, slot: &mut Option<Pump>) -> Result {
     let key = &worker.key;
     let queue =

@@ -24,6 +24,7 @@ pub(super) const STATS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Below that of the upstream's own consumers. It also tells a link's consumer from a client's.
 pub(super) const PRIORITY: i64 = -1;
 
+#[warren_env::boxed]
 pub async fn run(worker: &Worker, upstream: &Upstream, slot: &mut Option<Pump>) -> Result {
     let key = &worker.key;
     let queue =

@@ -19,6 +19,7 @@ use definition::{DeleteAfter, Side, Terminus};
 use transform::Transform;
 
 /// Runs for as long as the source stays connected. Returns `Ok` once the shovel has finished.
+#[warren_env::boxed]
 pub async fn run(worker: &Worker, shovel: &Shovel, slot: &mut Option<Pump>) -> Result {
     let remaining = worker.report.remaining();
     if remaining == Some(0) || shovel.delete_after == DeleteAfter::Count(0) {

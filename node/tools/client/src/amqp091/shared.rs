@@ -63,6 +63,7 @@ fn lost() -> io::Error {
 
 impl Connection {
     /// Connects under a connection name and logs in.
+    #[warren_env::boxed]
     pub async fn open(uri: &Uri, name: &str) -> Result<Arc<Self>, Error> {
         let (client, channel_max) = Client::connect(uri, name).await?;
         let Client { transport: Transport::Socket(wire), frame_max, server_properties, .. } = client else {
@@ -106,6 +107,7 @@ pub(super) struct Lane {
 }
 
 impl Lane {
+    #[warren_env::boxed]
     pub async fn open(connection: Arc<Connection>) -> io::Result<Self> {
         let ((reply, replied), (sender, frames)) = (oneshot::channel(), mpsc::unbounded_channel());
         connection.commands.send(Command::Open(reply, sender)).map_err(|_| lost())?;

@@ -11,6 +11,7 @@ pub const ADDRESS: &str = "/management";
 
 impl Client {
     /// Declares a durable queue at a `/queues/` address. One that exists with other properties is left as it is.
+    #[warren_env::boxed]
     pub async fn declare_queue(&mut self, address: &str) -> io::Result<()> {
         let paired = Encoded::map(|map| map.entry(Symbol("paired"), true));
         let half = |role| LinkSpec {

@@ -86,11 +86,13 @@ pub struct Client {
 
 impl Client {
     /// Connects and begins `sessions` sessions, at least one.
+    #[warren_env::boxed]
     pub async fn open(uri: &Uri, sessions: u16) -> io::Result<Self> {
         Self::open_as(uri, sessions, "warren-perf").await
     }
 
     /// [`open`](Self::open) with a container id.
+    #[warren_env::boxed]
     pub async fn open_as(uri: &Uri, sessions: u16, container_id: &str) -> io::Result<Self> {
         let mut socket = uri.dial().await?;
         timeout(uri.timeout, login(&mut socket, uri)).await??;
@@ -121,6 +123,7 @@ impl Client {
     }
 
     /// Attaches a link to a queue. To be called before anything is sent or granted.
+    #[warren_env::boxed]
     pub async fn attach(&mut self, role: Role, queue: &str, settled: bool) -> io::Result<()> {
         let address = address::of_queue(queue);
         self.attach_link(LinkSpec { name: queue, role, address: &address, settled, ..LinkSpec::default() })
@@ -129,7 +132,8 @@ impl Client {
     }
 
     /// Attaches a link while no delivery is outstanding, and returns its handle.
-    pub async fn attach_link(&mut self, spec: LinkSpec<'_>) -> io::Result<usize> {
+    #[warren_env::boxed]
+    pub async fn attach_link<'a>(&'a mut self, spec: LinkSpec<'a>) -> io::Result<usize> {
         let LinkSpec { name, role, address, settled, filter, properties } = spec;
         // RabbitMQ wants the management address at both ends of a pair.
         let address_of = |end| (role == end || address == management::ADDRESS).then_some(address);
