@@ -292,9 +292,11 @@ fn apply(groups: &mut BTreeMap<GroupId, Stored>, write: &Write) -> Result<(), St
             }
             stored.take_snapshot(meta, state);
         }
-        Write::Install(group, meta, state) => {
+        Write::Install(group, meta, state, held) => {
             let stored = stored_in(groups, *group)?;
-            stored.entries = stored.staged.remove(&meta.index).unwrap_or_default();
+            let mut staged = stored.staged.remove(&meta.index).unwrap_or_default();
+            stored.entries.retain(|index, _| index <= held);
+            stored.entries.extend(staged.split_off(&(held + 1)));
             stored.staged.clear();
             stored.take_snapshot(meta, state);
             stored.record.last_index = meta.index;

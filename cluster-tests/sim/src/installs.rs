@@ -138,7 +138,7 @@ impl InstallMessage {
 /// The group of which this work stages entries.
 pub(crate) fn stages(work: &Work) -> Option<GroupId> {
     match work {
-        Work::Stage { group, .. } | Work::Restage { group, .. } => Some(*group),
+        Work::Stage { group, .. } => Some(*group),
         Work::LoadState { .. } | Work::LoadEntries { .. } | Work::Encode { .. } => None,
     }
 }

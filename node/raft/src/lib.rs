@@ -18,6 +18,7 @@ pub mod histogram;
 pub mod log_store;
 pub mod machine;
 pub mod meter;
+mod ranges;
 #[allow(clippy::disallowed_types, reason = "runs in real time, in an order of its own")]
 pub mod runtime;
 #[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "RocksDB's files are real, and so is its time")]

@@ -139,9 +139,9 @@ pub enum Write {
     Membership(GroupId, Membership),
     /// Stores a snapshot taken here: the log's floor rises to its index, entries at or below it that are not live may go.
     Snapshot(GroupId, SnapshotMeta, Bytes),
-    /// Stores a snapshot received from the leader in place of everything that was there. All of its live entries were
-    /// written before through [`LogStore::stage`], those included that the member had already.
-    Install(GroupId, SnapshotMeta, Bytes),
+    /// Stores a snapshot received from the leader in place of the log. The member keeps its own live entries up to the
+    /// given index, which it has applied. Those above it were written before, through [`LogStore::stage`].
+    Install(GroupId, SnapshotMeta, Bytes, u64),
     /// Deletes the member: a tombstone first, then its data.
     Delete(GroupId),
 }
@@ -217,6 +217,11 @@ pub trait LogStore: Send + Sync + 'static {
     /// where the group was deleted meanwhile.
     /// Called from another thread than [`write`](Self::write), at any time.
     fn stage(&self, group: GroupId, snapshot_index: u64, entries: &[Entry]) -> Result<(), StoreError>;
+
+    /// The highest index up to which a [`Write::Install`] may keep the group's entries. Does not block.
+    fn keepable_up_to(&self, _group: GroupId) -> u64 {
+        u64::MAX
+    }
 
     /// Says whether a group's large entries should go to plain files from now on. Warren 0.2 cannot read those.
     fn want_blobs(&self, _group: GroupId, _wanted: bool) {}

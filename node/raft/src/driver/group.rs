@@ -86,8 +86,6 @@ pub(crate) struct Group<M: StateMachine> {
     pub sending: Vec<Sending>,
     pub receiving: Option<Receiving>,
     pub installing: Option<Installing>,
-    /// A live entry was missing here when a snapshot was received.
-    pub lacks_live: bool,
     /// Term and number of the newest transfer that began here, and the number of the last that was completed.
     pub offered: (u64, u64),
     pub installed: Option<u64>,
@@ -167,7 +165,6 @@ impl<M: StateMachine> Group<M> {
             sending: Vec::new(),
             receiving: None,
             installing: None,
-            lacks_live: false,
             offered: (0, 0),
             installed: None,
             next_machine_tick: 0,

@@ -189,9 +189,11 @@ impl Disk {
                 stored.state = state.clone();
                 stored.record.snapshot = Some(meta.clone());
             }
-            Write::Install(group, meta, state) => {
+            Write::Install(group, meta, state, held) => {
                 let stored = self.stored(*group)?;
-                stored.entries = stored.staged.remove(&meta.index).unwrap_or_default();
+                let mut staged = stored.staged.remove(&meta.index).unwrap_or_default();
+                stored.entries.retain(|index, _| index <= held);
+                stored.entries.extend(staged.split_off(&(held + 1)));
                 stored.keep_live(meta);
                 let wanted: u64 = meta.live.iter().map(|r| r.end() - r.start() + 1).sum();
                 if stored.entries.len() as u64 != wanted {

@@ -103,19 +103,6 @@ pub enum Work {
         /// The entries.
         entries: Vec<Entry>,
     },
-    /// Read the first of these entries, which this member has already, and stage them: reply with `WorkDone::Restaged`.
-    Restage {
-        /// The group.
-        group: GroupId,
-        /// The transfer.
-        transfer: u64,
-        /// Index of the snapshot.
-        snapshot_index: u64,
-        /// Their indexes.
-        indexes: Vec<u64>,
-        /// Reading ends once it has this many bytes.
-        max_bytes: usize,
-    },
     /// Encode the state of a snapshot that was taken: reply with `WorkDone::Encoded`.
     Encode {
         /// The group.
@@ -133,8 +120,7 @@ impl Work {
         match self {
             Work::LoadState { group, transfer }
             | Work::LoadEntries { group, transfer, .. }
-            | Work::Stage { group, transfer, .. }
-            | Work::Restage { group, transfer, .. } => (*group, *transfer),
+            | Work::Stage { group, transfer, .. } => (*group, *transfer),
             Work::Encode { group, number, .. } => (*group, *number),
         }
     }
@@ -149,8 +135,6 @@ pub enum WorkDone {
     Entries(Vec<Option<Entry>>),
     /// Entries from the leader are staged.
     Staged,
-    /// So many of this member's own entries are staged; `None` = it lacks some of them.
-    Restaged(Option<usize>),
     /// The state of a snapshot.
     Encoded(Bytes),
     /// The store failed.

@@ -15,13 +15,11 @@ use super::log::raft_snapshot;
 use super::membership;
 use super::output::{Event, Work, WorkDone};
 use super::shared::Shared;
-use super::snapshot_send::{first_indexes, skip_indexes};
 use super::wire;
 use crate::log_store::{Entry, SnapshotMeta, Write};
 use crate::machine::StateMachine;
+use crate::ranges;
 
-/// Own entries staged by one piece of work.
-const RESTAGED_AT_ONCE: usize = 64;
 /// Ranges of live indexes in one offer, at most.
 const MOST_RANGES: usize = 16 << 20;
 
@@ -41,8 +39,6 @@ pub(crate) struct Receiving {
     /// What this member had applied when the transfer began: the leader sends the live entries above it. What is applied
     /// meanwhile changes nothing, whichever acknowledgement reaches the leader first.
     held: u64,
-    /// Live entries up to `held` that still have to be staged.
-    own: VecDeque<(u64, u64)>,
     /// When the sender was heard last.
     heard_tick: u64,
 }
@@ -63,6 +59,8 @@ pub(crate) struct Installing {
     from: u64,
     meta: Arc<SnapshotMeta>,
     state: Bytes,
+    /// See [`Receiving::held`].
+    held: u64,
     /// Number of the write that holds it; not known before Raft has taken the snapshot.
     pub write: u64,
     restored: bool,
@@ -122,7 +120,7 @@ impl<M: StateMachine> Group<M> {
             return;
         }
         self.offered = (term, transfer);
-        if let Some(receiving) = self.receiving.as_mut().filter(|r| r.meta == meta && !self.lacks_live) {
+        if let Some(receiving) = self.receiving.as_mut().filter(|r| r.meta == meta) {
             // The same snapshot as before: what is here stays. What was being staged may be staged twice.
             receiving.transfer = transfer;
             receiving.from = from;
@@ -132,16 +130,13 @@ impl<M: StateMachine> Group<M> {
             receiving.staging = 0;
             receiving.last_seen = false;
             receiving.heard_tick = shared.tick;
-            receiving.own = own_entries(&meta, receiving.held);
             tracing::info!(group = self.id.0, index = meta.index, "snapshot transfer resumed");
             self.ack(from, transfer, SnapshotAckStatus::SnapshotContinue, shared);
-            self.restage(shared);
             return;
         }
-        // What this member applied it has; the leader sends the rest. An entry that turned out to be missing makes the
-        // next attempt ask for all.
-        let held = if self.lacks_live { 0 } else { self.state.applied };
-        let own = own_entries(&meta, held);
+
+        // What this member has applied is committed, so it stays, and the leader sends only the rest.
+        let held = self.state.applied.min(shared.store.keepable_up_to(self.id));
         self.receiving = Some(Receiving {
             transfer,
             from,
@@ -154,11 +149,9 @@ impl<M: StateMachine> Group<M> {
             staging: 0,
             last_seen: false,
             held,
-            own,
             heard_tick: shared.tick,
         });
         self.ack(from, transfer, SnapshotAckStatus::SnapshotContinue, shared);
-        self.restage(shared);
     }
 
     /// The transfer in progress, if the step belongs to it. The sender of any other hears that it is over.
@@ -244,18 +237,6 @@ impl<M: StateMachine> Group<M> {
                 self.ack(from, transfer, SnapshotAckStatus::SnapshotContinue, shared);
                 self.complete_receiving(shared);
             }
-            WorkDone::Restaged(Some(count)) => {
-                skip_indexes(&mut receiving.own, *count as u64);
-                receiving.staging -= 1;
-                self.ack(from, transfer, SnapshotAckStatus::SnapshotContinue, shared);
-                self.restage(shared);
-                self.complete_receiving(shared);
-            }
-            WorkDone::Restaged(None) => {
-                tracing::error!(group = self.id.0, "live entry missing, requesting all live entries");
-                self.lacks_live = true;
-                self.abandon(from, transfer, shared);
-            }
             WorkDone::Failed(error) => {
                 tracing::error!(group = self.id.0, error, "cannot stage entries of a snapshot");
                 self.abandon(from, transfer, shared);
@@ -264,27 +245,10 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    /// Stages the next of this member's own live entries: the new snapshot's log holds what was staged for it.
-    fn restage(&mut self, shared: &mut Shared) {
-        let group = self.id;
-        let Some(receiving) = &mut self.receiving else { return };
-        let indexes = first_indexes(&receiving.own, RESTAGED_AT_ONCE);
-        if !indexes.is_empty() {
-            receiving.staging += 1;
-            let (transfer, snapshot_index) = (receiving.transfer, receiving.meta.index);
-            let max_bytes = shared.config.max_piece_bytes;
-            shared.work.push(Work::Restage { group, transfer, snapshot_index, indexes, max_bytes });
-        }
-    }
-
     /// Hands a complete snapshot to Raft.
     fn complete_receiving(&mut self, shared: &mut Shared) {
         let complete = |r: &Receiving| {
-            r.last_seen
-                && r.own.is_empty()
-                && r.staging == 0
-                && r.staged == r.entries
-                && r.state.len() as u64 == r.meta.state_len
+            r.last_seen && r.staging == 0 && r.staged == r.entries && r.state.len() as u64 == r.meta.state_len
         };
         if !self.receiving.as_ref().is_some_and(complete) {
             return;
@@ -301,7 +265,8 @@ impl<M: StateMachine> Group<M> {
             self.installing = Some(Installing {
                 transfer,
                 from,
-                meta: Arc::new(received.meta),
+                meta: Arc::new(self.without_dead_entries(received.meta, received.held)),
+                held: received.held,
                 state: received.state.into(),
                 write: u64::MAX,
                 restored: false,
@@ -311,6 +276,16 @@ impl<M: StateMachine> Group<M> {
             self.installed = Some(transfer);
             self.ack(from, transfer, SnapshotAckStatus::SnapshotDone, shared);
         }
+    }
+
+    /// Takes the entries up to `held` that this member has already let go off a snapshot's live ones. The leader may have
+    /// kept them for a reader of its own; the replicated state never needs an entry again.
+    fn without_dead_entries(&self, mut meta: SnapshotMeta, held: u64) -> SnapshotMeta {
+        for own in self.raw.store().snapshot_meta().into_iter().chain(self.snapshots.being_written()) {
+            let dead = ranges::difference([1..=own.index.min(held)], &own.live);
+            meta.live = ranges::difference(meta.live, &dead);
+        }
+        meta
     }
 
     fn step_snapshot(&mut self, from: u64, term: u64, meta: &SnapshotMeta) {
@@ -332,7 +307,7 @@ impl<M: StateMachine> Group<M> {
         };
         let meta = installing.meta.clone();
         crate::failpoint!("snap.install");
-        shared.write(self.id, Write::Install(self.id, (*meta).clone(), installing.state.clone()));
+        shared.write(self.id, Write::Install(self.id, (*meta).clone(), installing.state.clone(), installing.held));
         installing.write = shared.write(self.id, Write::Membership(self.id, meta.membership.clone()));
         self.raw.mut_store().install(meta);
     }
@@ -353,7 +328,6 @@ impl<M: StateMachine> Group<M> {
         self.state.applied_term = meta.term;
         self.state.last_ts = self.state.last_ts.max(meta.time_ms);
         self.follow_time(shared);
-        self.lacks_live = false;
         self.snapshot_replaced(meta.index, meta.state_len, shared);
         shared.counters.snapshots_installed += 1;
         shared.events.push(Event::Membership { group: self.id, membership: meta.membership.clone() });
@@ -370,11 +344,6 @@ impl<M: StateMachine> Group<M> {
             self.finish_reads(shared);
         }
     }
-}
-
-/// Live entries of a snapshot that a member which applied up to `held` has itself.
-fn own_entries(meta: &SnapshotMeta, held: u64) -> VecDeque<(u64, u64)> {
-    meta.live.iter().filter(|r| *r.start() <= held).map(|r| (*r.start(), (*r.end()).min(held))).collect()
 }
 
 pub(crate) fn meta_of(offer: &SnapshotOffer) -> Option<SnapshotMeta> {

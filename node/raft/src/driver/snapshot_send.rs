@@ -337,12 +337,12 @@ impl Sending {
 }
 
 /// The first indexes of ranges, `most` at most.
-pub(crate) fn first_indexes(ranges: &VecDeque<(u64, u64)>, most: usize) -> Vec<u64> {
+fn first_indexes(ranges: &VecDeque<(u64, u64)>, most: usize) -> Vec<u64> {
     ranges.iter().flat_map(|(first, last)| *first..=*last).take(most).collect()
 }
 
 /// Removes the first `skip` indexes from ranges.
-pub(crate) fn skip_indexes(ranges: &mut VecDeque<(u64, u64)>, mut skip: u64) {
+fn skip_indexes(ranges: &mut VecDeque<(u64, u64)>, mut skip: u64) {
     while let Some((first, last)) = ranges.front_mut() {
         let count = *last - *first + 1;
         if count > skip {

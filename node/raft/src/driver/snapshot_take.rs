@@ -70,6 +70,11 @@ impl Snapshots {
         self.encoding.is_some() || self.writing.is_some()
     }
 
+    /// The one that was handed to the disk and is not durable yet.
+    pub fn being_written(&self) -> Option<&Arc<SnapshotMeta>> {
+        self.writing.as_ref().map(|(_, meta)| meta)
+    }
+
     /// Milliseconds to the next snapshot, at least: as long as the state is large. A busy queue that is kept short is
     /// written often, so that its entries are dead before the database writes them a second time.
     fn pause(&self, config: &DriverConfig) -> u64 {

@@ -85,13 +85,6 @@ pub fn perform(store: &dyn LogStore, work: Work) -> Result<WorkDone, StoreError>
             store.stage(group, snapshot_index, &entries)?;
             WorkDone::Staged
         }
-        Work::Restage { group, snapshot_index, indexes, max_bytes, .. } => {
-            let held: Option<Vec<_>> = read_prefix(store, group, &indexes, max_bytes)?.into_iter().collect();
-            if let Some(entries) = &held {
-                store.stage(group, snapshot_index, entries)?;
-            }
-            WorkDone::Restaged(held.map(|entries| entries.len()))
-        }
     })
 }
 

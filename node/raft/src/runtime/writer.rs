@@ -168,7 +168,7 @@ impl Writer {
 pub(super) fn size(write: &Write) -> usize {
     match write {
         Write::Append(_, entries) => entries.iter().map(|e| e.data.len() + 64).sum(),
-        Write::Snapshot(_, _, state) | Write::Install(_, _, state) => state.len(),
+        Write::Snapshot(_, _, state) | Write::Install(_, _, state, _) => state.len(),
         Write::Create(_) | Write::HardState(..) | Write::Membership(..) | Write::Delete(_) => 64,
     }
 }

@@ -62,7 +62,7 @@ impl RocksStore {
                     Ok(())
                 }
                 Write::Snapshot(group, meta, state) => batch.snapshot(store, *group, meta, state),
-                Write::Install(group, meta, state) => batch.install(store, *group, meta, state),
+                Write::Install(group, meta, state, held) => batch.install(store, *group, meta, state, *held),
                 Write::Delete(group) => batch.delete(store, *group),
             })
         })
@@ -322,6 +322,7 @@ impl Batch<'_> {
         group: GroupId,
         meta: &SnapshotMeta,
         state: &[u8],
+        held: u64,
     ) -> Result<(), StoreError> {
         let mut old = self.index(store, group)?.clone();
         if old.has_snapshot && meta.index <= old.floor {
@@ -329,39 +330,50 @@ impl Batch<'_> {
             return Ok(());
         }
         check_live(group, meta)?;
-        for run in &old.runs {
-            let alive = old.alive_within(run.first, run.last);
-            self.drop_run(group, run, alive);
+
+        // Entries above `held` may never have been committed.
+        for run in old.truncate(held + 1) {
+            self.drop_run(group, &run, old.alive_within(run.first, run.last));
         }
-        let staging = old.staging.take();
-        let mut runs = Vec::new();
-        for run in staging.iter().flat_map(|s| &s.runs) {
-            let fits = staging.as_ref().is_some_and(|s| s.snapshot == meta.index);
-            let keep: &[RangeInclusive<u64>] = if fits { &meta.live } else { &[] };
-            let dead = ranges::difference([run.first..=run.last], keep);
-            let gone = dead == [run.first..=run.last];
-            self.mark_dead(group, run, dead);
-            self.note_row(run.segment, group);
-            if !gone {
-                runs.push(*run);
+
+        // Those up to it stay where they are, if the snapshot needs them. An entry that was dead stays dead.
+        let dead_before = ranges::difference([1..=held], &old.alive_within(1, held));
+        let live = ranges::difference(meta.live.iter().cloned(), &dead_before);
+        let mut runs = old.runs.clone();
+        for run in &runs {
+            self.mark_dead(group, run, ranges::difference(old.alive_within(run.first, run.last), &live));
+        }
+
+        // An earlier attempt may have staged entries that the member has applied since.
+        let needed: ranges::Ranges = ranges::within(&live, held + 1, meta.index).collect();
+        for run in old.staging.iter().flat_map(|staging| &staging.runs) {
+            let is_used = run.staged == meta.index && run.last > held;
+            let keep = if is_used { &needed[..] } else { &[] };
+            self.drop_run(group, run, ranges::difference([run.first..=run.last], keep));
+            if is_used {
+                runs.push(Run { first: run.first.max(held + 1), ..*run });
             }
         }
-        let staged: u64 = runs.iter().map(|r| ranges::count(&meta.live, r.first, r.last)).sum();
-        let wanted: u64 = ranges::count(&meta.live, 1, u64::MAX);
-        if staged != wanted {
+
+        let found: u64 = runs.iter().map(|run| ranges::count(&live, run.first, run.last)).sum();
+        let wanted = ranges::count(&meta.live, 1, meta.index);
+        if found != wanted {
             tracing::error!(
                 group = group.0,
                 index = meta.index,
-                staged,
+                found,
                 wanted,
                 "a received snapshot lacks live entries"
             );
         }
-        self.put_snapshot(group, &old, meta, meta.live.clone(), state, meta.index);
+
+        self.put_snapshot(group, &old, meta, live, state, meta.index);
         let index = self.index(store, group)?;
         index.staging = None;
         index.runs = runs;
+        let forgotten = index.forget_dead();
         index.join();
+        forgotten.iter().for_each(|run| self.note_row(run.segment, group));
         Ok(())
     }
 

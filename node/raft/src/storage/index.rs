@@ -86,6 +86,17 @@ impl Index {
         find(&self.runs, index)
     }
 
+    /// The index before the first live entry that has to be received again when a snapshot is installed.
+    ///
+    /// That is one that is missing, or without `keeps_staged` one that came with an earlier snapshot: Warren 0.3 finds
+    /// only those that were staged for the newest.
+    pub fn keepable_up_to(&self, keeps_staged: bool) -> u64 {
+        let keepable = self.runs.iter().filter(|run| keeps_staged || run.staged == 0);
+        let keepable: Ranges = keepable.map(|run| run.first..=run.last).collect();
+        let lacking = ranges::difference(self.live.iter().cloned(), &keepable);
+        lacking.first().map_or(self.last(), |range| range.start().saturating_sub(1))
+    }
+
     /// Adds entries at the end.
     pub fn append(&mut self, run: Run) {
         push(&mut self.runs, run);
@@ -157,7 +168,7 @@ impl Staging {
         find(&self.runs, index).is_some()
     }
 
-    /// Adds one entry, joined with its neighbours: what a member has itself comes between what it receives.
+    /// Adds one entry, joined with its neighbours.
     pub fn insert(&mut self, run: Run) {
         let at = self.runs.partition_point(|r| r.last < run.first);
         if let Some(next) = self.runs.get_mut(at).filter(|next| run.continues(next)) {

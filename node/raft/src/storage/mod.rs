@@ -22,7 +22,6 @@ mod index;
 mod keys;
 mod options;
 mod quarantine;
-mod ranges;
 mod read;
 mod recovery;
 pub mod salvage;
@@ -54,6 +53,7 @@ use warren_files::stats::{READS, SYNCS, WRITES};
 use warren_proto::ids::GroupId;
 
 use crate::log_store::{BlobLocation, Entry, GroupRecord, LogStore, LogStoreStats, SnapshotMeta, StoreError, Write};
+use crate::ranges;
 use blobs::Blobs;
 pub use database::{Database, open};
 use index::Index;
@@ -465,6 +465,11 @@ impl LogStore for RocksStore {
 
     fn stage(&self, group: GroupId, snapshot_index: u64, entries: &[Entry]) -> Result<(), StoreError> {
         self.stage_entries(group, snapshot_index, entries)
+    }
+
+    fn keepable_up_to(&self, group: GroupId) -> u64 {
+        let has_warren_0_4 = self.may_page.get().is_some_and(|allowed| allowed());
+        self.index(group).map_or(0, |index| index.keepable_up_to(has_warren_0_4))
     }
 
     fn want_blobs(&self, group: GroupId, wanted: bool) {

@@ -145,9 +145,10 @@ fn rows(
     Ok(stale)
 }
 
-/// Entries staged for a snapshot that was not installed are no part of the log.
+/// Entries staged for a snapshot that was not installed are no part of the log. Those of an abandoned transfer are
+/// removed before any later snapshot is installed, so only a snapshot above the installed one can be such.
 fn counts(index: &Index, run: &Run) -> bool {
-    run.staged == 0 || run.staged == index.installed
+    run.staged <= index.installed
 }
 
 /// Number of the segment that was open when the process ended; `None` in a new store.

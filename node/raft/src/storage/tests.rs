@@ -319,7 +319,7 @@ fn an_installed_snapshot_replaces_the_log() {
     assert_eq!(store.read(G, &[20, 60, 70]).unwrap(), [Some(entry(20, 1, 10)), None, None]);
     let live = vec![20..=26, 70..=70, 72..=72];
     let meta = snapshot(100, 6, live, b"state");
-    store.write(&[Write::Install(G, meta.clone(), Bytes::from_static(b"state"))]).unwrap();
+    store.write(&[Write::Install(G, meta.clone(), Bytes::from_static(b"state"), 0)]).unwrap();
     append(&store, G, entries(101..=105, 6, 10));
     let check = |store: &RocksStore| {
         let read = store.read(G, &[1, 20, 26, 27, 60, 70, 71, 72, 101]).unwrap();
@@ -341,8 +341,36 @@ fn an_installed_snapshot_replaces_the_log() {
     assert_eq!(dump(&store, G), before);
     store.stage(G, 200, &entries(150..=160, 7, 10)).unwrap();
     let meta = snapshot(200, 7, vec![150..=160], b"");
-    store.write(&[Write::Install(G, meta, Bytes::new())]).unwrap();
+    store.write(&[Write::Install(G, meta, Bytes::new(), 0)]).unwrap();
     assert_eq!(store.read(G, &[150, 20]).unwrap(), [Some(entry(150, 7, 10)), None]);
+}
+
+#[test]
+fn installed_snapshots_keep_the_applied_entries_where_they_are() {
+    let dir = TempDir::new().unwrap();
+    let store = open(&dir);
+    store.write(&[Write::Create(record(G))]).unwrap();
+    append(&store, G, entries(1..=30, 1, 2000));
+    assert_eq!(store.keepable_up_to(G), 30);
+
+    // Entries 21 to 30 were never committed.
+    store.stage(G, 100, &entries(21..=40, 2, 2000)).unwrap();
+    store.write(&[Write::Install(G, snapshot(100, 2, vec![5..=40], b""), Bytes::new(), 20)]).unwrap();
+    assert_eq!(store.keepable_up_to(G), 20, "Warren 0.3 would not find the received ones after another snapshot");
+    store.page_entries_if(Box::new(|| true));
+    assert_eq!(store.keepable_up_to(G), 100);
+
+    store.stage(G, 200, &entries(150..=151, 3, 2000)).unwrap();
+    store.write(&[Write::Install(G, snapshot(200, 3, vec![10..=35, 150..=151], b""), Bytes::new(), 100)]).unwrap();
+    let check = |store: &RocksStore| {
+        let read = store.read(G, &(1..=200).collect::<Vec<_>>()).unwrap();
+        let expected = [entries(10..=20, 1, 2000), entries(21..=35, 2, 2000), entries(150..=151, 3, 2000)];
+        assert_eq!(read.into_iter().flatten().collect::<Vec<_>>(), expected.concat());
+        assert_eq!(store.usage().alive, 28);
+    };
+    check(&store);
+    drop(store);
+    check(&open(&dir));
 }
 
 #[test]
@@ -368,7 +396,7 @@ fn staged_entries_survive_the_close_of_their_segment() {
     assert!(store.usage().segments > 2);
     store.maintain().unwrap();
     let meta = snapshot(1000, 2, vec![1..=50, 150..=199], b"s");
-    store.write(&[Write::Install(G, meta, Bytes::from_static(b"s"))]).unwrap();
+    store.write(&[Write::Install(G, meta, Bytes::from_static(b"s"), 0)]).unwrap();
     let before = dump(&store, G);
     let read = store.read(G, &[1, 50, 51, 150, 199]).unwrap();
     assert_eq!(read.iter().filter(|e| e.is_some()).count(), 4);
@@ -390,7 +418,7 @@ fn a_transfer_that_a_crash_cut_off_leaves_nothing_that_the_next_one_would_meet()
     let store = open(&dir);
     assert_eq!(store.usage().alive, 0);
     store.stage(G, 500, &entries(1..=100, 1, 2000)).unwrap();
-    store.write(&[Write::Install(G, snapshot(500, 2, vec![1..=100], b"s"), Bytes::from_static(b"s"))]).unwrap();
+    store.write(&[Write::Install(G, snapshot(500, 2, vec![1..=100], b"s"), Bytes::from_static(b"s"), 0)]).unwrap();
     let before = dump(&store, G);
     drop(store);
     let store = open(&dir);
@@ -730,7 +758,7 @@ fn random_histories_survive_restarts() {
                     let staged: Vec<Entry> = log.values().cloned().collect();
                     store.stage(group, index, &staged).unwrap();
                     *floor = index;
-                    writes.push(Write::Install(group, snapshot(index, 1, live, b"s"), Bytes::from_static(b"s")));
+                    writes.push(Write::Install(group, snapshot(index, 1, live, b"s"), Bytes::from_static(b"s"), 0));
                 }
                 10 => {
                     writes.push(Write::Delete(group));

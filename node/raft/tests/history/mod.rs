@@ -137,14 +137,17 @@ impl Model {
             3 if step.staged.is_none() && step.writes.is_empty() => {
                 let index = last + 1 + random.below(30);
                 let mut live = Vec::new();
-                group.log.clear();
-                for i in (1..=index).filter(|_| random.below(8) == 0) {
+                let held = random.below(last + 1);
+                group.log.retain(|i, _| *i <= held && random.below(3) > 0);
+                group.log.keys().for_each(|i| push_index(&mut live, *i));
+                for i in (held + 1..=index).filter(|_| random.below(8) == 0) {
                     push_index(&mut live, i);
                     group.log.insert(i, entry(i, group.record.hard_state.term, 100));
                 }
-                step.staged = Some((id, index, group.log.values().cloned().collect()));
+                step.staged = Some((id, index, group.log.range(held + 1..).map(|(_, e)| e.clone()).collect()));
                 group.record.last_index = index;
-                step.writes.push(group.snapshot(id, index, live, n, Write::Install));
+                step.writes
+                    .push(group.snapshot(id, index, live, n, |id, meta, state| Write::Install(id, meta, state, held)));
             }
             kind => {
                 let back = if kind < 8 { random.below(5) } else { 0 };
@@ -193,7 +196,7 @@ impl Group {
         index: u64,
         live: Vec<RangeInclusive<u64>>,
         n: u64,
-        write: fn(GroupId, SnapshotMeta, Bytes) -> Write,
+        write: impl Fn(GroupId, SnapshotMeta, Bytes) -> Write,
     ) -> Write {
         self.state = Bytes::from(vec![n as u8; 50 + (n % 500) as usize]);
         let meta = SnapshotMeta {

@@ -35,7 +35,7 @@ static STORE: LazyLock<TempDir> = LazyLock::new(|| {
         .unwrap();
     store.stage(GroupId(8), 100, &[entry(70, 5, 10), entry(72, 5, 10)]).unwrap();
     let received = snapshot(100, 6, vec![70..=70, 72..=72], b"received");
-    store.write(&[Write::Install(GroupId(8), received, Bytes::from_static(b"received"))]).unwrap();
+    store.write(&[Write::Install(GroupId(8), received, Bytes::from_static(b"received"), 0)]).unwrap();
     store.flush(&mut store.writer.lock(), true).unwrap();
     append(&store, GroupId(8), entries(101..=105, 6, 50));
     store.write(&[Write::HardState(G, HardState { term: 3, vote: 2, commit: 60 })]).unwrap();

@@ -2,16 +2,16 @@
 
 use std::ops::RangeInclusive;
 
-pub(super) type Ranges = Vec<RangeInclusive<u64>>;
+pub(crate) type Ranges = Vec<RangeInclusive<u64>>;
 
 /// Whether the set holds an index.
-pub(super) fn contains(set: &[RangeInclusive<u64>], index: u64) -> bool {
+pub(crate) fn contains(set: &[RangeInclusive<u64>], index: u64) -> bool {
     let at = set.partition_point(|r| *r.end() < index);
     set.get(at).is_some_and(|r| *r.start() <= index)
 }
 
 /// The set's part within `first..=last`, in order; nothing where `first` is above `last`.
-pub(super) fn within(
+pub(crate) fn within(
     set: &[RangeInclusive<u64>],
     first: u64,
     last: u64,
@@ -24,12 +24,12 @@ pub(super) fn within(
 }
 
 /// Number of indexes of the set within `first..=last`.
-pub(super) fn count(set: &[RangeInclusive<u64>], first: u64, last: u64) -> u64 {
+pub(crate) fn count(set: &[RangeInclusive<u64>], first: u64, last: u64) -> u64 {
     within(set, first, last).map(|r| r.end() - r.start() + 1).sum()
 }
 
 /// The indexes of `from` that `minus` does not hold.
-pub(super) fn difference(from: impl IntoIterator<Item = RangeInclusive<u64>>, minus: &[RangeInclusive<u64>]) -> Ranges {
+pub(crate) fn difference(from: impl IntoIterator<Item = RangeInclusive<u64>>, minus: &[RangeInclusive<u64>]) -> Ranges {
     let mut out = Ranges::new();
     for range in from {
         let mut next = *range.start();
@@ -47,7 +47,7 @@ pub(super) fn difference(from: impl IntoIterator<Item = RangeInclusive<u64>>, mi
 }
 
 /// Whether ranges are ascending, disjoint and not empty.
-pub(super) fn is_valid(set: &[RangeInclusive<u64>]) -> bool {
+pub(crate) fn is_valid(set: &[RangeInclusive<u64>]) -> bool {
     set.iter().all(|r| r.start() <= r.end()) && set.windows(2).all(|w| w[0].end() < w[1].start())
 }
 
