@@ -428,6 +428,8 @@ fn driver_config(seed: u64, defect: Defect, r: &mut Random) -> DriverConfig {
     config.disk_stall_ms = r.spread(1_000, 10_000);
     // Drawn apart, so that recorded seeds stay what they were.
     config.hibernate_ticks = Random::part(seed, "sleep").pick(&[0, 1, 2, 5, 20]);
+    config.max_retained_bytes = Random::part(seed, "retention").spread(1, 1 << 20) as usize;
+    config.max_catch_up_bytes = Random::part(seed, "catch-up").spread(64 << 10, 8 << 20) as usize;
     config.fault = match defect {
         Defect::VoteBeforeSync => Some(RaftFault::VoteBeforeSync),
         Defect::AckBeforeSync => Some(RaftFault::AckBeforeSync),

@@ -37,6 +37,11 @@ pub struct DriverConfig {
     /// Bytes of entries that were read from disk and are on their way to followers, for all groups together: this much for
     /// appends, and as much for snapshot transfers.
     pub max_read_bytes: usize,
+    /// Bytes for followers that catch up which may be ahead of live traffic: this much in the driver's appends that were
+    /// read from disk and have not left, and as much in a host's unacknowledged snapshots for each node.
+    pub max_catch_up_bytes: usize,
+    /// Bytes of dead entries that a host's leaders keep for followers that catch up, beyond what those were sent in snapshots.
+    pub max_retained_bytes: usize,
     /// Bytes of entries that one message or one read for a snapshot transfer is cut off at, whatever Raft has merged and
     /// however small earlier entries were.
     pub max_piece_bytes: usize,
@@ -109,6 +114,8 @@ impl DriverConfig {
             max_append_bytes: 512 << 10,
             max_inflight_messages: 32,
             max_read_bytes: 256 << 20,
+            max_catch_up_bytes: 8 << 20,
+            max_retained_bytes: 1 << 30,
             max_piece_bytes: 4 << 20,
             max_apply_bytes: 4 << 20,
             max_uncommitted_entries: 64,

@@ -11,6 +11,7 @@ use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
 use warren_proto::peer::{RaftMessage, RaftMessageKind, VersionRange};
 
 use super::applier::{Applier, Effect};
+use super::catch_up::Followers;
 use super::change::PendingChange;
 use super::commit_latency::CommitLatency;
 use super::election::Election;
@@ -83,6 +84,7 @@ pub(crate) struct Group<M: StateMachine> {
     pub ranges: Ranges,
     pub changes: Vec<PendingChange>,
     pub snapshots: Snapshots,
+    pub followers: Followers,
     pub sending: Vec<Sending>,
     pub receiving: Option<Receiving>,
     pub installing: Option<Installing>,
@@ -162,6 +164,7 @@ impl<M: StateMachine> Group<M> {
             ranges: Ranges::default(),
             changes: Vec::new(),
             snapshots: Snapshots::new(&shared.config, id, applied, state_len),
+            followers: Followers::default(),
             sending: Vec::new(),
             receiving: None,
             installing: None,
@@ -399,12 +402,16 @@ impl<M: StateMachine> Group<M> {
     }
 
     /// Sends a message, now or when what it promises is durable.
-    fn dispatch(&mut self, message: eraftpb::Message, leads: bool, shared: &mut Shared) {
+    fn dispatch(&mut self, mut message: eraftpb::Message, leads: bool, shared: &mut Shared) {
         let kind = message.get_msg_type();
         if kind == MessageType::MsgSnapshot {
             self.start_sending(message.to, message.get_snapshot().get_metadata().index, shared);
             return;
         }
+        if kind == MessageType::MsgAppend {
+            self.strip_repeated_probe(&mut message);
+        }
+
         let promises_nothing = matches!(
             kind,
             MessageType::MsgAppend
@@ -613,6 +620,7 @@ impl<M: StateMachine> Group<M> {
         self.uncommitted_bytes = 0;
         self.commit_latency = CommitLatency::default();
         self.sending.clear();
+        self.followers = Followers::default();
         self.changes_lost(shared);
         if self.raw.raft.leader_id == raft::INVALID_ID {
             self.rouse_all(shared);
@@ -630,6 +638,7 @@ impl<M: StateMachine> Group<M> {
         self.held.clear();
         self.released = 0..0;
         self.sending.clear();
+        self.followers = Followers::default();
         self.receiving = None;
         self.uncommitted.clear();
         self.changes_lost(shared);

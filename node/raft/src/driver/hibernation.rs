@@ -165,6 +165,7 @@ impl<M: StateMachine> Group<M> {
             && self.reads.is_idle()
             && self.changes.is_empty()
             && self.sending.is_empty()
+            && !self.followers.retains_log()
             && self.receiving.is_none()
             && self.installing.is_none()
             && !self.snapshots.is_writing()

@@ -6,6 +6,7 @@
 
 mod alone;
 mod applier;
+mod catch_up;
 mod change;
 mod commit_latency;
 mod config;
@@ -21,6 +22,7 @@ pub mod mem_store;
 mod membership;
 mod open;
 mod output;
+mod probe;
 mod propose;
 mod read_quota;
 mod reads;
@@ -45,6 +47,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use warren_proto::ids::{GroupId, NodeId};
 
 pub use alone::make_alone;
+pub(crate) use catch_up::CatchUpLimits;
 pub use config::DriverConfig;
 pub use counters::Counters;
 pub use entry_cache::{EntryCache, shard_of};
@@ -96,7 +99,8 @@ impl<M: StateMachine> Driver<M> {
         Driver {
             shared: Shared {
                 counters: Counters::default(),
-                append_reads: Meter::new(config.max_read_bytes),
+                catch_up: Arc::new(CatchUpLimits::new(&config)),
+                append_reads: Meter::new(config.max_read_bytes.min(config.max_catch_up_bytes)),
                 transfer_reads: Meter::new(config.max_read_bytes),
                 config,
                 store,
@@ -136,6 +140,11 @@ impl<M: StateMachine> Driver<M> {
             early: EarlyMail::default(),
             unopened: FxHashSet::default(),
         }
+    }
+
+    /// Makes the driver share its limits with the other shards of a host. To be called before it has a group.
+    pub(crate) fn share_limits(&mut self, limits: Arc<CatchUpLimits>) {
+        self.shared.catch_up = limits;
     }
 
     /// Sets the node's time for what follows, in ms since 1970. It neither jumps nor goes back.

@@ -39,6 +39,9 @@ impl<M: StateMachine> Group<M> {
         if matches!(kind, RaftMessageKind::RaftVote | RaftMessageKind::RaftPreVote) {
             self.heard_from_candidate(uid, from);
         }
+        if self.is_raft_leader() {
+            self.followers.entry(uid).heard_tick = Some(shared.tick);
+        }
         if let Some(range) = message.supported {
             self.note_range(uid, range);
         }
@@ -69,6 +72,7 @@ impl<M: StateMachine> Group<M> {
             MessageType::MsgHeartbeat => self.doubt_commit(&mut message, shared),
             MessageType::MsgHeartbeatResponse if message.reject => self.member_doubts(&message, shared),
             MessageType::MsgAppendResponse if message.reject && self.is_stale_rejection(&message) => return,
+            MessageType::MsgAppendResponse if !message.reject && self.intercept_probe_ack(&message) => return,
             _ => {}
         }
         let acknowledges = message.get_msg_type() == MessageType::MsgAppendResponse;
@@ -138,7 +142,7 @@ impl<M: StateMachine> Group<M> {
         }
         let lost = self.members_on(node);
         for uid in &lost {
-            self.raw.report_unreachable(uid.0);
+            self.probe_after_drop(uid.0);
         }
         !lost.is_empty()
     }
@@ -167,6 +171,7 @@ impl<M: StateMachine> Group<M> {
         self.tick_machine(shared);
         self.tick_sending(shared);
         self.tick_receiving(shared);
+        self.tick_retention(shared);
         if look_deeper {
             self.maybe_promote();
             self.maybe_raise_version();

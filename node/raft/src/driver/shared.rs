@@ -5,6 +5,7 @@ use std::sync::Arc;
 use rustc_hash::FxHashSet;
 use warren_proto::ids::{GroupId, NodeId};
 
+use super::catch_up::CatchUpLimits;
 use super::config::DriverConfig;
 use super::counters::Counters;
 use super::entry_cache::EntryCache;
@@ -45,6 +46,7 @@ pub(crate) struct Shared {
     /// Entries read from disk for appends, and for snapshot transfers.
     pub append_reads: Meter,
     pub transfer_reads: Meter,
+    pub catch_up: Arc<CatchUpLimits>,
     /// The last transfer number given out.
     pub transfers: u64,
     /// Nodes that are down, by the last peer status.

@@ -51,7 +51,7 @@ impl Receiving {
 }
 
 /// Ticks after which half a snapshot is thrown away: more than the longest pause before another attempt.
-const KEPT_TICKS: u64 = 600;
+pub(super) const KEPT_TICKS: u64 = 600;
 
 /// A complete snapshot on its way to the disk.
 pub(crate) struct Installing {
@@ -180,12 +180,16 @@ impl<M: StateMachine> Group<M> {
         self.ack(from, transfer, SnapshotAckStatus::SnapshotFailed, shared);
     }
 
+    /// A piece was lost. That ends the attempt, but what has arrived stays, and the sender's next offer resumes behind it.
+    fn report_gap(&mut self, from: u64, transfer: u64, shared: &mut Shared) {
+        self.ack(from, transfer, SnapshotAckStatus::SnapshotFailed, shared);
+    }
+
     fn on_state(&mut self, from: u64, transfer: u64, chunk: &SnapshotState, shared: &mut Shared) {
         let Some(receiving) = self.current(from, transfer, shared) else { return };
         let held = receiving.state.len() as u64;
         if chunk.offset > held {
-            // What comes before it was lost, and will be sent again.
-            return;
+            return self.report_gap(from, transfer, shared);
         }
         if chunk.offset == held {
             if held + chunk.data.len() as u64 > receiving.meta.state_len {
@@ -201,8 +205,8 @@ impl<M: StateMachine> Group<M> {
     fn on_entries(&mut self, from: u64, transfer: u64, step: SnapshotEntries, shared: &mut Shared) {
         let group = self.id;
         let Some(receiving) = self.current(from, transfer, shared) else { return };
-        if step.offset > receiving.entries {
-            return;
+        if step.offset > receiving.entries || (receiving.state.len() as u64) < receiving.meta.state_len {
+            return self.report_gap(from, transfer, shared);
         }
         if step.offset < receiving.entries {
             self.ack(from, transfer, SnapshotAckStatus::SnapshotContinue, shared);
@@ -213,8 +217,9 @@ impl<M: StateMachine> Group<M> {
         match entries {
             Some(entries) if entries.iter().all(|e| e.index <= index) => {
                 receiving.entries += entries.len() as u64;
-                receiving.last_seen = step.last;
+                receiving.last_seen |= step.last;
                 if entries.is_empty() {
+                    self.ack(from, transfer, SnapshotAckStatus::SnapshotContinue, shared);
                     self.complete_receiving(shared);
                 } else {
                     receiving.staging += 1;

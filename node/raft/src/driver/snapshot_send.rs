@@ -1,6 +1,8 @@
 //! Sending a snapshot to a follower that is behind the log: metadata, then the state in chunks, then the live entries
-//! that the follower does not have, on the bulk lane, with a window of unacknowledged messages, which are sent again when
-//! nothing moves.
+//! that the follower does not have, on the bulk lane, with a window of unacknowledged messages.
+//!
+//! No piece is repeated because of silence, which on a narrow link only means that it is still on its way. The sender
+//! asks with an empty piece instead. The lane is ordered, so the follower can tell from that whether one was lost.
 //!
 //! Each attempt ends in exactly one report to Raft: finished, or failed and retried after a growing pause. The next
 //! attempt with the same snapshot goes on where the follower says that it is.
@@ -25,10 +27,13 @@ use super::shared::Shared;
 use super::wire;
 use crate::log_store::{Entry, SnapshotMeta};
 use crate::machine::StateMachine;
+use crate::meter::{Charge, Meter};
 
 /// Pause after a failed transfer, in ticks; doubles with each further failure up to [`MOST_PAUSE`].
-const FIRST_PAUSE: u64 = 10;
+const FIRST_PAUSE: u64 = 2;
 const MOST_PAUSE: u64 = 300;
+/// Ticks after which a transfer that had to wait for others tries again, on average.
+const CROWDED_PAUSE: u64 = 10;
 /// Entries asked of the store at once, at most.
 const MOST_LOADED: usize = 512;
 
@@ -49,8 +54,10 @@ pub(crate) struct Sending {
     /// How many entries to read at once: follows their size.
     load_count: usize,
     quota: ReadQuota,
+    /// What all transfers to the follower's node have on their way.
+    link: Meter,
     window: VecDeque<Unacknowledged>,
-    /// When anything was heard of the follower, and when the window last moved or was sent again.
+    /// When anything was heard of the follower, and when the window last moved or was asked about.
     progress_tick: u64,
     moved_tick: u64,
 }
@@ -59,7 +66,7 @@ pub(crate) struct Sending {
 struct Unacknowledged {
     state: u64,
     entries: u64,
-    step: snapshot_step::Step,
+    charge: Charge,
 }
 
 impl<M: StateMachine> Group<M> {
@@ -70,7 +77,7 @@ impl<M: StateMachine> Group<M> {
             return;
         }
         let meta = self.raw.store().snapshot_meta().filter(|m| m.index == index).cloned();
-        let Some(meta) = meta else {
+        let Some((meta, node)) = meta.zip(self.node_of(uid)) else {
             self.raw.report_snapshot(uid, SnapshotStatus::Failure);
             return;
         };
@@ -81,7 +88,7 @@ impl<M: StateMachine> Group<M> {
         let crowded = shared.sending >= shared.config.max_transfers || meta.state_len.min(most / 2) > room;
         if crowded {
             // Others are first. The pauses differ, so that not all come again in one tick.
-            let pause = FIRST_PAUSE / 2 + (self.id.0 ^ uid) % FIRST_PAUSE;
+            let pause = CROWDED_PAUSE / 2 + (self.id.0 ^ uid) % CROWDED_PAUSE;
             self.raw.mut_store().hold_off(uid, pause);
             self.raw.report_snapshot(uid, SnapshotStatus::Failure);
             return;
@@ -114,6 +121,7 @@ impl<M: StateMachine> Group<M> {
             loading: false,
             load_count: 16,
             quota: ReadQuota::new(&shared.transfer_reads),
+            link: shared.catch_up.link(node),
             window: VecDeque::new(),
             progress_tick: shared.tick,
             moved_tick: shared.tick,
@@ -153,8 +161,12 @@ impl<M: StateMachine> Group<M> {
             SnapshotAckStatus::SnapshotContinue => {
                 let send = &mut self.sending[at];
                 send.progress_tick = shared.tick;
-                while send.window.front().is_some_and(|w| w.state <= ack.state && w.entries <= ack.entries) {
-                    send.window.pop_front();
+                while let Some(piece) = send.window.pop_front_if(|w| w.state <= ack.state && w.entries <= ack.entries) {
+                    self.followers.entry(from).transferred += piece.charge.bytes() as u64;
+                    if send.state.is_some() && !send.last_sent {
+                        // The pause grows only between attempts that achieve nothing.
+                        self.raw.mut_store().forgive(from);
+                    }
                     send.moved_tick = shared.tick;
                 }
                 if send.state.is_none() && !send.loading {
@@ -220,6 +232,10 @@ impl<M: StateMachine> Group<M> {
                 send.progress_tick = shared.tick;
                 return;
             }
+            if !send.link_has_room() {
+                return;
+            }
+
             let transfer = send.transfer;
             let step = if send.state_sent < state.len() as u64 {
                 let from = send.state_sent as usize;
@@ -245,13 +261,13 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    /// Sends a message and keeps it until the follower has it.
+    /// Sends a message and counts it until the follower has it.
     fn send_windowed(&mut self, at: usize, step: snapshot_step::Step, shared: &mut Shared) {
         let send = &mut self.sending[at];
         let (uid, transfer) = (send.uid, send.transfer);
         send.moved_tick = shared.tick;
         let (state, entries) = (send.state_sent, send.entries_sent);
-        send.window.push_back(Unacknowledged { state, entries, step: step.clone() });
+        send.window.push_back(Unacknowledged { state, entries, charge: send.link.charge(step.encoded_len()) });
         self.send_step(uid, transfer, step, shared);
     }
 
@@ -270,7 +286,14 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    /// Sends again what may be lost, and ends transfers that make no progress.
+    /// Ends all transfers, so that a newer snapshot can be taken.
+    pub fn abort_transfers(&mut self, shared: &mut Shared) {
+        while !self.sending.is_empty() {
+            self.fail_sending(0, shared);
+        }
+    }
+
+    /// Asks silent followers how far they are, and ends the transfers of those that do not reply.
     pub fn tick_sending(&mut self, shared: &mut Shared) {
         if shared.config.injects(Fault::NoSnapshotRetry) {
             return;
@@ -283,23 +306,21 @@ impl<M: StateMachine> Group<M> {
         for at in 0..self.sending.len() {
             self.pump(at, shared);
             let send = &mut self.sending[at];
-            if send.window.is_empty() || shared.tick < send.moved_tick + RESEND_TICKS + send.transit_ticks() {
+            if shared.tick < send.moved_tick + PROBE_TICKS {
                 continue;
             }
             send.moved_tick = shared.tick;
             let (uid, transfer) = (send.uid, send.transfer);
-            let again: Vec<_> = send.window.iter().map(|w| w.step.clone()).collect();
-            for step in again {
-                self.send_step(uid, transfer, step, shared);
-            }
+            let probe = send.probe();
+            self.send_step(uid, transfer, probe, shared);
         }
     }
 }
 
-/// Ticks without an acknowledgement after which what is on its way is sent again.
-const RESEND_TICKS: u64 = 5;
+/// Ticks without an acknowledgement after which the follower is asked.
+const PROBE_TICKS: u64 = 5;
 /// Further ticks that each MiB on its way may take to arrive and be written.
-const TICKS_PER_MIB: u64 = 2;
+const TICKS_PER_MIB: u64 = 20;
 
 impl Sending {
     /// The follower has some of it from an earlier attempt.
@@ -309,9 +330,26 @@ impl Sending {
         skip_indexes(&mut self.left, self.entries_sent);
     }
 
-    /// Ticks that the unacknowledged messages may take because of their size.
+    /// Ticks that a reply may take because of what is in the link.
     fn transit_ticks(&self) -> u64 {
-        (self.window.iter().map(|w| w.step.encoded_len() as u64).sum::<u64>() >> 20) * TICKS_PER_MIB
+        (self.link.used() as u64 >> 20) * TICKS_PER_MIB
+    }
+
+    /// A transfer with a piece on its way leaves half the link to others, so that a large one holds up no small one.
+    fn link_has_room(&self) -> bool {
+        self.link.used() < if self.window.is_empty() { self.link.limit() } else { self.link.limit() / 2 }
+    }
+
+    /// An empty piece that follows the last one sent.
+    fn probe(&self) -> snapshot_step::Step {
+        if self.entries_sent == 0 && !self.last_sent {
+            return snapshot_step::Step::State(SnapshotState { offset: self.state_sent, data: Bytes::new() });
+        }
+        snapshot_step::Step::Entries(SnapshotEntries {
+            offset: self.entries_sent,
+            entries: Vec::new(),
+            last: self.last_sent,
+        })
     }
 
     /// The next message of entries; `None` while they have to be read first.

@@ -99,7 +99,7 @@ impl Snapshots {
 impl<M: StateMachine> Group<M> {
     /// Takes a snapshot if it would free enough, or if `force` says so.
     pub fn maybe_snapshot(&mut self, force: bool, shared: &mut Shared) {
-        if !self.can_snapshot() {
+        if (!force && self.retain_log(shared)) || !self.can_snapshot() {
             return;
         }
         let applied = self.state.applied;

@@ -33,8 +33,8 @@ use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::peer::{RaftBatch, RaftMessage};
 
 use crate::driver::{
-    ChangeError, Counters, Driver, DriverConfig, DriverStats, EntryCache, Event, GroupSpec, GroupStatus, Lane,
-    MemberChange, MemberStatus, OpenError, Output, shard_of,
+    CatchUpLimits, ChangeError, Counters, Driver, DriverConfig, DriverStats, EntryCache, Event, GroupSpec, GroupStatus,
+    Lane, MemberChange, MemberStatus, OpenError, Output, shard_of,
 };
 use crate::histogram::Histogram;
 use crate::log_store::{GroupRecord, LogStore, StoreError};
@@ -607,8 +607,10 @@ fn recover<M: StateMachine>(
     records: Vec<Vec<GroupRecord>>,
     factory: &(impl Fn(GroupId, &Bytes) -> M + Send + Sync),
 ) -> Vec<Recovered<M>> {
+    let limits = Arc::new(CatchUpLimits::new(&config.driver));
     let open = |records: Vec<GroupRecord>| {
         let mut driver = Driver::new(config.driver.clone(), store.clone(), cache.clone());
+        driver.share_limits(limits.clone());
         driver.set_clock(clock::local_ms());
         driver.set_cluster_offset(clock::cluster_offset_ms());
         let (began, groups) = (warren_env::time::Instant::now(), records.len());

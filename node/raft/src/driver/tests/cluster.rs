@@ -63,6 +63,8 @@ pub struct Cluster {
     pub stuck: Vec<usize>,
     /// Disks that take long.
     pub slow: Vec<usize>,
+    /// Milliseconds for which appends and snapshots to a node wait in its link.
+    pub data_delay: BTreeMap<usize, u64>,
     /// Messages overtake each other on one lane and arrive twice, as no TCP does.
     pub wild: bool,
     /// Digest of everything that happened, in order.
@@ -90,6 +92,7 @@ impl Cluster {
             record_sent: false,
             stuck: Vec::new(),
             slow: Vec::new(),
+            data_delay: BTreeMap::new(),
             wild: false,
             digest: 0,
             seed,
@@ -340,7 +343,8 @@ impl Cluster {
         if self.cut.contains(&(from, to)) || self.draw(100) < loss {
             return;
         }
-        let delay = 1 + self.draw(10);
+        let queued = self.data_delay.get(&to).copied().filter(|_| lane != Lane::Control);
+        let delay = 1 + self.draw(10) + queued.unwrap_or(0);
         if self.wild {
             let copies = if self.draw(20) == 0 { 2 } else { 1 };
             for copy in 0..copies {

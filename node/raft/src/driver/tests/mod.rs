@@ -2,6 +2,7 @@
 
 mod abstention;
 mod byte_limits;
+mod catch_up;
 mod cluster;
 mod counters;
 mod forgetful_disks;

@@ -1,0 +1,132 @@
+//! What a leader sets aside for followers that are catching up: its log, and room on their links.
+//!
+//! A snapshot truncates the log. If the leader took one while a follower was still reading, that follower would need
+//! another snapshot, and on a busy queue it might never finish. So the leader postpones its snapshots until every follower
+//! that responds has reached the entries in memory, or the log that it keeps for them exceeds a bound.
+
+use parking_lot::Mutex;
+use raft::ProgressState;
+use rustc_hash::FxHashMap;
+use warren_proto::ids::NodeId;
+
+use super::config::DriverConfig;
+use super::group::Group;
+use super::shared::Shared;
+use super::snapshot_receive::KEPT_TICKS;
+use crate::machine::StateMachine;
+use crate::meter::{Charge, Meter};
+
+/// Ticks of silence after which no log is kept for a member whose node is up: it has stopped, or does not exist yet.
+const RESPONSE_TICKS: u64 = 50;
+
+/// The bounds that all drivers of a host share.
+pub(crate) struct CatchUpLimits {
+    /// Bytes that postponed snapshots would free.
+    retained: Meter,
+    /// Unacknowledged bytes of snapshot transfers, for each node.
+    links: Mutex<FxHashMap<NodeId, Meter>>,
+    link_bytes: usize,
+}
+
+impl CatchUpLimits {
+    pub fn new(config: &DriverConfig) -> Self {
+        CatchUpLimits {
+            retained: Meter::new(config.max_retained_bytes),
+            links: Mutex::default(),
+            link_bytes: config.max_catch_up_bytes,
+        }
+    }
+
+    /// Counts what all snapshot transfers to `node` have on their way.
+    pub fn link(&self, node: NodeId) -> Meter {
+        self.links.lock().entry(node).or_insert_with(|| Meter::new(self.link_bytes)).clone()
+    }
+}
+
+/// What a leader knows of its followers in this term, beside Raft's own progress.
+#[derive(Default)]
+pub(crate) struct Followers {
+    known: Vec<Follower>,
+    /// The group's part of [`CatchUpLimits::retained`], while it postpones snapshots.
+    retained: Option<Charge>,
+}
+
+#[derive(Default)]
+pub(crate) struct Follower {
+    uid: u64,
+    /// The index of the last probe that needs no entries when it is sent again.
+    pub probed: Option<u64>,
+    /// When its last message arrived.
+    pub heard_tick: Option<u64>,
+    /// Bytes of snapshots that it has acknowledged since it fell behind.
+    pub transferred: u64,
+}
+
+impl Followers {
+    pub fn entry(&mut self, uid: u64) -> &mut Follower {
+        let at = self.known.iter().position(|follower| follower.uid == uid).unwrap_or_else(|| {
+            self.known.push(Follower { uid, ..Follower::default() });
+            self.known.len() - 1
+        });
+        &mut self.known[at]
+    }
+
+    pub fn retains_log(&self) -> bool {
+        self.retained.is_some()
+    }
+}
+
+impl<M: StateMachine> Group<M> {
+    /// Decides anew whether the log is kept for a follower, and returns that.
+    pub fn retain_log(&mut self, shared: &mut Shared) -> bool {
+        let mut transferred = None;
+        for at in 0..self.followers.known.len() {
+            if self.is_catching_up(&self.followers.known[at], shared) {
+                transferred = transferred.max(Some(self.followers.known[at].transferred));
+            } else {
+                self.followers.known[at].transferred = 0;
+            }
+        }
+        let Some(transferred) = transferred else {
+            self.followers.retained = None;
+            return false;
+        };
+
+        // A transfer earns as much log as it has moved. So a backlog of any size gets through a link that is faster than
+        // the queue's traffic, and no bound would help on a slower one.
+        let reclaimable = self.state.machine.reclaimable_bytes().min(self.snapshots.log_bytes());
+        let bytes = reclaimable.saturating_sub(transferred);
+        let charge = self.followers.retained.get_or_insert_with(|| shared.catch_up.retained.charge(0));
+        charge.set(bytes as usize);
+        if !charge.is_spent() || bytes <= shared.config.snapshot_max_bytes {
+            return true;
+        }
+
+        self.abort_transfers(shared);
+        self.followers.retained = None;
+        self.followers.known.iter_mut().for_each(|follower| follower.transferred = 0);
+        false
+    }
+
+    /// Takes a postponed snapshot as soon as it may: the group might fall asleep before it next looks.
+    pub fn tick_retention(&mut self, shared: &mut Shared) {
+        if self.followers.retains_log() {
+            self.maybe_snapshot(false, shared);
+        }
+    }
+
+    /// Whether a follower still has to be sent entries that are only on disk, and can be expected to take them.
+    fn is_catching_up(&self, follower: &Follower, shared: &Shared) -> bool {
+        let Some(progress) = self.raw.raft.prs().get(follower.uid) else { return false };
+        if progress.state != ProgressState::Snapshot && progress.next_idx >= self.raw.store().tail_start() {
+            return false;
+        }
+
+        let silent_ticks = follower.heard_tick.map_or(u64::MAX, |heard| shared.tick - heard);
+        if follower.transferred > 0 {
+            // Its part of the snapshot outlasts a broken link, and is of no use for another snapshot.
+            return silent_ticks <= KEPT_TICKS;
+        }
+        silent_ticks <= RESPONSE_TICKS && self.node_of(follower.uid).is_some_and(|node| !shared.down.contains(&node))
+    }
+}

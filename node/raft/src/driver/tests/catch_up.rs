@@ -1,0 +1,118 @@
+//! What it costs a follower to catch up.
+
+use super::*;
+
+/// Replicates a backlog of 200 entries, and lets one follower miss 100 more. Returns that follower.
+fn fall_behind(c: &mut Cluster) -> usize {
+    let behind = (c.wait_leader() + 1) % 3;
+    churn(c, 400, 0);
+    c.wait_equal();
+    c.cut_off(behind);
+    churn(c, 100, 1000);
+    c.heal();
+    c.record_sent = true;
+    behind
+}
+
+/// The indexes of all entries that were sent to a node, as appends or with snapshots.
+fn sent_entries(c: &Cluster, node: usize) -> Vec<u64> {
+    let mut indexes = Vec::new();
+    for (.., message) in c.sent.iter().filter(|(_, to, ..)| *to == c.nodes[node].id) {
+        let entries = match message.snapshot.as_ref().and_then(|snapshot| snapshot.step.as_ref()) {
+            Some(snapshot_step::Step::Entries(piece)) => &piece.entries,
+            _ => &message.entries,
+        };
+        indexes.extend(entries.iter().map(|entry| entry.index));
+    }
+    indexes.sort_unstable();
+    indexes
+}
+
+#[track_caller]
+fn assert_nothing_sent_twice(c: &Cluster, node: usize) {
+    let sent = sent_entries(c, node);
+    assert!(!sent.is_empty() && sent.is_sorted_by(|a, b| a < b), "{sent:?}");
+}
+
+#[test]
+fn a_follower_of_a_busy_group_installs_one_snapshot_and_gets_only_what_it_missed() {
+    let mut c = Cluster::new(3, 3, 1, |config| {
+        small_snapshots(config);
+        config.max_append_bytes = 1;
+        config.max_inflight_messages = 4;
+    });
+    let behind = fall_behind(&mut c);
+    let applied = c.status(behind).unwrap().applied;
+
+    churn(&mut c, 400, 2000);
+
+    let leader = c.status(c.leader().unwrap()).unwrap();
+    assert!(leader.last_index - c.status(behind).unwrap().applied < 10, "it has not caught up under load");
+    assert!(leader.last_index - leader.snapshot_index < 50, "the log is still kept");
+    assert_eq!(c.driver(behind).counters().snapshots_installed, 1);
+    assert!(sent_entries(&c, behind)[0] > applied);
+    c.check_bodies(behind);
+}
+
+#[test]
+fn the_log_that_is_kept_for_a_follower_is_bounded() {
+    let mut c = Cluster::new(3, 3, 2, |config| {
+        small_snapshots(config);
+        config.snapshot_tick_bytes = 1;
+        config.max_retained_bytes = 2_000;
+    });
+    let behind = fall_behind(&mut c);
+    let leader = c.wait_leader();
+
+    for round in 0..50 {
+        churn(&mut c, 10, 2000 + 20 * round);
+        assert!(c.status(leader).unwrap().log_bytes < 4_000);
+    }
+
+    c.run_for_equal(200_000).unwrap();
+    c.check_bodies(behind);
+}
+
+#[test]
+fn a_slow_link_carries_a_snapshot_once() {
+    let mut c = Cluster::new(3, 3, 3, |config| {
+        small_snapshots(config);
+        config.snapshot_chunk_bytes = 1000;
+    });
+    let behind = fall_behind(&mut c);
+    c.data_delay.insert(behind, 2_000);
+
+    c.wait_equal();
+
+    assert!(c.machine(behind).restored > 0);
+    assert_nothing_sent_twice(&c, behind);
+}
+
+#[test]
+fn a_slow_link_carries_missed_entries_once() {
+    let mut c = Cluster::new(3, 3, 4, plain);
+    let behind = fall_behind(&mut c);
+    c.data_delay.insert(behind, 2_000);
+
+    c.wait_equal();
+
+    assert_nothing_sent_twice(&c, behind);
+}
+
+#[test]
+fn a_drop_of_other_messages_repeats_no_entry_that_is_on_its_way() {
+    let mut c = Cluster::new(3, 3, 5, plain);
+    let leader = c.wait_leader();
+    c.wait_equal();
+    let far = (leader + 1) % 3;
+    c.data_delay.insert(far, 2_000);
+    c.record_sent = true;
+
+    churn(&mut c, 20, 0);
+    let node = c.nodes[far].id;
+    c.driver(leader).peer_lost(node);
+    churn(&mut c, 20, 1000);
+    c.wait_equal();
+
+    assert_nothing_sent_twice(&c, far);
+}
