@@ -179,6 +179,7 @@ struct Boot {
     clock: Arc<ClusterClock>,
     sessions: Arc<Sessions>,
     metadata: Metadata,
+    disk: Arc<warren_raft::driver::DiskHealth>,
 }
 
 impl Boot {
@@ -214,7 +215,19 @@ impl Boot {
         let queue_defaults =
             Config { consumer_disconnected_timeout_ms: config.consumer_disconnected_timeout_ms, ..Config::default() };
         let metadata = Metadata::new(me, sessions.incarnation(), config.metadata_limits, queue_defaults);
-        Ok(Boot { config, identity, flags, transport, calls, hello, callers, clock, sessions, metadata })
+        Ok(Boot {
+            config,
+            identity,
+            flags,
+            transport,
+            calls,
+            hello,
+            callers,
+            clock,
+            sessions,
+            metadata,
+            disk: Arc::default(),
+        })
     }
 
     async fn ask_for_the_time(&self) {

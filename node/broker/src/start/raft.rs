@@ -10,7 +10,6 @@ use warren_queue_host::budget::{Budget, Part};
 use warren_queue_host::queue::group::GroupContext;
 use warren_queue_host::queue::hosts::QueueHosts;
 use warren_queue_host::queue::machine::GroupMachine;
-use warren_queue_host::session::registry::Sessions;
 use warren_raft::driver::{Event, OpenError, StopReason};
 use warren_raft::log_store::LogStore;
 use warren_raft::runtime::{Host, HostConfig, HostHooks, PeerSink};
@@ -18,7 +17,6 @@ use warren_raft::transport::{Lane, Transport};
 
 use super::stores::log_write_failed;
 use super::{Boot, StartError};
-use crate::config::NodeConfig;
 
 /// Bytes in the metadata group's entry cache, which only lagging followers read.
 const METADATA_CACHE: usize = 1 << 20;
@@ -30,11 +28,14 @@ const LINGER_MS: u64 = 2;
 const STALLS_TO_EXIT: u32 = 6;
 
 pub(super) fn start_metadata_host(boot: &Boot, store: Arc<dyn LogStore>) -> Result<Host<MetaMachine>, StartError> {
-    let Boot { config, sessions, transport, .. } = boot;
+    let Boot { config, transport, .. } = boot;
     let metadata = boot.metadata.clone();
-    let mut settings =
-        HostConfig { shards: 1, name: "meta".into(), cache_bytes: METADATA_CACHE, ..host_config(config, sessions) };
+    let mut settings = HostConfig { shards: 1, name: "meta".into(), cache_bytes: METADATA_CACHE, ..host_config(boot) };
     settings.driver.snapshot_max_entries = config.metadata_snapshot_interval;
+    if !config.queues_data.starts_with(&config.data) {
+        // These may be two disks, and quick writes to one say nothing of the other.
+        settings.disk = Arc::default();
+    }
     let hooks = hooks("metadata", true, transport.clone());
     let host = Host::start(settings, store, sink(transport), hooks, move |_, _| metadata.machine())?;
     if let Some(unopened) = host.unopened().first() {
@@ -53,8 +54,7 @@ pub(super) fn start_quorum_host(
     streams: &Arc<warren_queue_host::stream::Streams>,
 ) -> Result<Host<GroupMachine>, StartError> {
     let Boot { config, sessions, transport, .. } = boot;
-    let mut settings =
-        HostConfig { shards: shards(config.shards), name: "queue".into(), ..host_config(config, sessions) };
+    let mut settings = HostConfig { shards: shards(config.shards), name: "queue".into(), ..host_config(boot) };
     fit(&mut settings, sessions.budget());
     settings.driver.linger_ms = LINGER_MS;
     let hooks = hooks("queues", false, transport.clone());
@@ -83,13 +83,15 @@ pub(super) fn shards(configured: usize) -> usize {
 }
 
 /// What both Raft hosts of a node have in common.
-fn host_config(config: &NodeConfig, sessions: &Sessions) -> HostConfig {
+fn host_config(boot: &Boot) -> HostConfig {
+    let Boot { config, sessions, disk, .. } = boot;
     let mut settings = HostConfig::new(sessions.node(), sessions.incarnation());
     settings.driver.disk_stall_ms = config.disk_stall.as_millis() as u64;
     #[cfg(feature = "fault-injection")]
     if config.faults.has(crate::fault_injection::Fault::SkipHardState) {
         settings.driver.fault = Some(warren_raft::driver::Fault::SkipHardState);
     }
+    settings.disk = disk.clone();
     settings.in_place = true;
     settings.stall_limit = config.disk_stall * STALLS_TO_EXIT;
     settings

@@ -169,6 +169,8 @@ impl<M: StateMachine> Group<M> {
     /// Whether this member, whose time has come to stand, leaves it to others for now.
     fn abstains(&self, shared: &Shared) -> bool {
         let others = || self.state.membership.voters().any(|m| m.uid != self.me && !shared.down.contains(&m.node));
-        shared.abstains && self.election.abstained < ABSTENTION * shared.config.election_ticks && others()
+        (shared.abstains || shared.disk_is_slow)
+            && self.election.abstained < ABSTENTION * shared.config.election_ticks
+            && others()
     }
 }

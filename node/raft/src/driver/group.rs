@@ -22,6 +22,7 @@ use super::output::{Event, Outgoing, StopReason};
 use super::propose::CommitMark;
 use super::reads::Reads;
 use super::shared::Shared;
+use super::slow_disk::DiskComparison;
 use super::snapshot_receive::{Installing, Receiving};
 use super::snapshot_send::Sending;
 use super::snapshot_take::Snapshots;
@@ -62,6 +63,7 @@ pub(crate) struct Group<M: StateMachine> {
     /// Since when only deferrable requests have been queued.
     pub deferred_since_ms: Option<u64>,
     pub commit_latency: CommitLatency,
+    pub disk: DiskComparison,
     /// The commit index that followers were told.
     announced: u64,
     /// The last entry that may take long to apply.
@@ -150,6 +152,7 @@ impl<M: StateMachine> Group<M> {
             uncommitted_bytes: 0,
             deferred_since_ms: None,
             commit_latency: CommitLatency::default(),
+            disk: DiskComparison::default(),
             announced: 0,
             lengthy: 0,
             pending: VecDeque::new(),
@@ -278,6 +281,7 @@ impl<M: StateMachine> Group<M> {
             self.settle_alone(shared);
             self.count_candidacy(shared);
             self.commit_latency.committed(self.commit(), shared.now_ms, &mut shared.counters.commit_ms);
+            self.compare_disks(shared);
             self.propose_waiting(shared);
             self.ask_reads();
             self.announce_commit();
@@ -619,6 +623,7 @@ impl<M: StateMachine> Group<M> {
         self.uncommitted.clear();
         self.uncommitted_bytes = 0;
         self.commit_latency = CommitLatency::default();
+        self.disk = DiskComparison::default();
         self.sending.clear();
         self.followers = Followers::default();
         self.changes_lost(shared);

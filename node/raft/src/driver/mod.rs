@@ -28,6 +28,7 @@ mod read_quota;
 mod reads;
 mod receive;
 mod shared;
+mod slow_disk;
 mod snapshot_receive;
 mod snapshot_send;
 mod snapshot_take;
@@ -57,6 +58,7 @@ pub(crate) use membership::{decode_change, encode_change};
 pub use open::{GroupSpec, OpenError};
 pub use output::{ChangeError, Event, Lane, MemberChange, Outgoing, Output, StopReason, Work, WorkDone, WriteBatch};
 pub use read_quota::ReadQuota;
+pub use slow_disk::DiskHealth;
 #[cfg(any(test, fuzzing))]
 pub(crate) use snapshot_receive::meta_of as snapshot_of_offer;
 pub use stats::DriverStats;
@@ -109,6 +111,8 @@ impl<M: StateMachine> Driver<M> {
                 cluster_offset_ms: 0,
                 tick: 0,
                 stalled: false,
+                disk: Arc::default(),
+                disk_is_slow: false,
                 congested: false,
                 persisted: 0,
                 number: 1,
@@ -142,8 +146,9 @@ impl<M: StateMachine> Driver<M> {
         }
     }
 
-    /// Makes the driver share its limits with the other shards of a host. To be called before it has a group.
-    pub(crate) fn share_limits(&mut self, limits: Arc<CatchUpLimits>) {
+    /// Makes the driver share its limits and its disk with the other shards of a host. To be called before it has a group.
+    pub(crate) fn join_host(&mut self, limits: Arc<CatchUpLimits>, disk: Arc<DiskHealth>) {
+        self.shared.disk = disk;
         self.shared.catch_up = limits;
     }
 
@@ -252,6 +257,7 @@ impl<M: StateMachine> Driver<M> {
         if tick.is_multiple_of(RECHECK_TICKS) {
             self.tick_misled();
         }
+        self.tick_disk_health();
         self.tick_timers();
         self.budget_elections();
         self.budget_transfers();
@@ -309,7 +315,8 @@ impl<M: StateMachine> Driver<M> {
     pub fn persisted(&mut self, number: u64) {
         self.shared.persisted = self.shared.persisted.max(number);
         while self.in_flight.front().is_some_and(|(n, ..)| *n <= number) {
-            let Some((n, _, groups)) = self.in_flight.pop_front() else { break };
+            let Some((n, began_ms, groups)) = self.in_flight.pop_front() else { break };
+            self.shared.disk.wrote(self.shared.now_ms.saturating_sub(began_ms), self.shared.now_ms);
             for group in groups {
                 self.with(group, |g, shared| g.persisted(n, shared));
             }

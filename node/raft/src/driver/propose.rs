@@ -113,6 +113,7 @@ impl<M: StateMachine> Group<M> {
         let outcome = self.propose_entry(entry).ok_or(Refusal::Busy);
         if let Ok((index, _)) = &outcome {
             self.commit_latency.appended(*index, shared.now_ms);
+            self.disk.appended(*index, shared.now_ms);
         }
         let cx = self.cx(shared);
         self.state.machine.proposed(outcome, &cx);

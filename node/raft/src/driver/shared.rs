@@ -10,6 +10,7 @@ use super::config::DriverConfig;
 use super::counters::Counters;
 use super::entry_cache::EntryCache;
 use super::output::{Event, Outgoing, Work};
+use super::slow_disk::DiskHealth;
 use crate::log_store::{LogStore, Write};
 use crate::meter::Meter;
 
@@ -25,6 +26,9 @@ pub(crate) struct Shared {
     pub tick: u64,
     /// The disk has not finished a write for too long.
     pub stalled: bool,
+    pub disk: Arc<DiskHealth>,
+    /// What `disk` said at the last tick.
+    pub disk_is_slow: bool,
     /// So much waits for the disk that a healthy one may need longer than an election timeout.
     pub congested: bool,
     /// Highest number of a durable write.

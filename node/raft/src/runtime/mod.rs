@@ -33,8 +33,8 @@ use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::peer::{RaftBatch, RaftMessage};
 
 use crate::driver::{
-    CatchUpLimits, ChangeError, Counters, Driver, DriverConfig, DriverStats, EntryCache, Event, GroupSpec, GroupStatus,
-    Lane, MemberChange, MemberStatus, OpenError, Output, shard_of,
+    CatchUpLimits, ChangeError, Counters, DiskHealth, Driver, DriverConfig, DriverStats, EntryCache, Event, GroupSpec,
+    GroupStatus, Lane, MemberChange, MemberStatus, OpenError, Output, shard_of,
 };
 use crate::histogram::Histogram;
 use crate::log_store::{GroupRecord, LogStore, StoreError};
@@ -78,6 +78,8 @@ pub struct HostConfig {
     pub name: String,
     /// A write of the log that takes longer than this is reported as failed: the disk does not respond.
     pub stall_limit: Duration,
+    /// Hosts that write to the same disk share this.
+    pub disk: Arc<DiskHealth>,
     /// Pace of the drivers. Its seed should differ from one start of the process to the next.
     pub driver: DriverConfig,
 }
@@ -93,6 +95,7 @@ impl HostConfig {
             backlog_bytes: 64 << 20,
             name: "raft".into(),
             stall_limit: Duration::from_secs(60),
+            disk: Arc::default(),
             driver: DriverConfig::new(node, seed),
         }
     }
@@ -164,6 +167,7 @@ struct Inner<M: StateMachine> {
     backlog: Backlog,
     unopened: Vec<Unopened>,
     stats: Arc<WriterStats>,
+    disk: Arc<DiskHealth>,
     running: Running,
 }
 
@@ -201,6 +205,8 @@ pub struct RuntimeStats {
     pub cache_limit: u64,
     /// Bytes that wait for the disk.
     pub backlog_bytes: u64,
+    /// See [`DiskHealth::is_slow`].
+    pub disk_is_slow: bool,
     /// Mail that waits for the shards.
     pub waiting_mail: u64,
     /// Batches of writes that wait for the log's writer.
@@ -287,7 +293,18 @@ impl<M: StateMachine> Host<M> {
         };
         let running = workers.start(&config)?;
         let node = config.driver.node;
-        let inner = Inner { node, mailboxes, peer_statuses, registry, cache, backlog, unopened, stats, running };
+        let inner = Inner {
+            node,
+            mailboxes,
+            peer_statuses,
+            registry,
+            cache,
+            backlog,
+            unopened,
+            stats,
+            disk: config.disk,
+            running,
+        };
         Ok(Host { inner: Arc::new(inner) })
     }
 
@@ -357,6 +374,11 @@ impl<M: StateMachine> Host<M> {
             Mail::Request(_, request) => request,
             _ => unreachable!("the mail that was sent comes back"),
         })
+    }
+
+    /// See [`DiskHealth::is_slow`].
+    pub fn disk_is_slow(&self) -> bool {
+        self.inner.disk.is_slow()
     }
 
     /// Whether the disk is so far behind that appends should not be [delivered](Self::deliver) for the moment.
@@ -571,6 +593,7 @@ impl<M: StateMachine> Host<M> {
             cache_bytes: cache_bytes as u64,
             cache_limit: cache_limit as u64,
             backlog_bytes: self.inner.backlog.meter.used() as u64,
+            disk_is_slow: self.disk_is_slow(),
             waiting_mail,
             waiting_writes: self.inner.stats.waiting.load(Ordering::Relaxed),
             written: self.stats(),
@@ -610,7 +633,7 @@ fn recover<M: StateMachine>(
     let limits = Arc::new(CatchUpLimits::new(&config.driver));
     let open = |records: Vec<GroupRecord>| {
         let mut driver = Driver::new(config.driver.clone(), store.clone(), cache.clone());
-        driver.share_limits(limits.clone());
+        driver.join_host(limits.clone(), config.disk.clone());
         driver.set_clock(clock::local_ms());
         driver.set_cluster_offset(clock::cluster_offset_ms());
         let (began, groups) = (warren_env::time::Instant::now(), records.len());

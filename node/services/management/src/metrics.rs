@@ -55,6 +55,9 @@ const FAMILIES: &[Family] = &[
     ("warren_raft_groups_standing", "Groups whose member here is a candidate.", |d| d.host.groups.candidates),
     ("warren_raft_groups_stopped", "Groups whose member here stopped; its log is kept.", |d| d.host.groups.stopped),
     ("warren_raft_groups_amnesia", "Groups whose log here lost acknowledged writes.", |d| d.host.groups.lost_writes),
+    ("warren_raft_disk_slow", "1 while this node leaves leading to peers with much faster disks.", |d| {
+        d.host.disk_is_slow.into()
+    }),
     ("warren_raft_uncommitted_entries", "Entries appended here and not committed.", |d| {
         d.host.groups.uncommitted_entries
     }),

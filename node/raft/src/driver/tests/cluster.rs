@@ -63,6 +63,8 @@ pub struct Cluster {
     pub stuck: Vec<usize>,
     /// Disks that take long.
     pub slow: Vec<usize>,
+    /// Milliseconds that each sync of a node takes in addition.
+    pub sync_delay: BTreeMap<usize, u64>,
     /// Milliseconds for which appends and snapshots to a node wait in its link.
     pub data_delay: BTreeMap<usize, u64>,
     /// Messages overtake each other on one lane and arrive twice, as no TCP does.
@@ -92,6 +94,7 @@ impl Cluster {
             record_sent: false,
             stuck: Vec::new(),
             slow: Vec::new(),
+            sync_delay: BTreeMap::new(),
             data_delay: BTreeMap::new(),
             wild: false,
             digest: 0,
@@ -331,7 +334,7 @@ impl Cluster {
         self.nodes[node].store.submit(number, writes);
         let most = if self.slow.contains(&node) { 300 } else { 8 };
         let (life, ms) = (self.nodes[node].life, 1 + self.draw(most));
-        self.after(ms, Happening::Synced { node, life });
+        self.after(ms + self.sync_delay.get(&node).unwrap_or(&0), Happening::Synced { node, life });
     }
 
     fn transmit(&mut self, from: usize, to: NodeId, lane: Lane, message: RaftMessage) {

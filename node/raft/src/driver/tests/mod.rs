@@ -9,6 +9,7 @@ mod forgetful_disks;
 mod hibernation;
 mod light_load;
 mod machine;
+mod slow_disk;
 
 use std::collections::BTreeMap;
 
