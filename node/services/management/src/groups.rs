@@ -115,6 +115,8 @@ pub struct Replica {
     pub supported: (u16, u16),
     /// The last index of its log. Older releases report neither this nor `voter`.
     pub last_index: Option<u64>,
+    /// The last index that it has applied. Releases before 0.4 do not report it.
+    pub applied: Option<u64>,
     /// Whether it votes.
     pub voter: Option<bool>,
     /// Whether it lacks part of a stream's history.
@@ -149,6 +151,7 @@ pub fn local_replicas(broker: &Broker) -> Vec<Replica> {
             log: status.last_index.saturating_sub(status.snapshot_index),
             effective: status.version.0,
             last_index: Some(status.last_index),
+            applied: Some(status.applied),
             voter: status.membership.member(status.me).map(|own| own.role == MemberRole::Voter),
             incomplete: broker.router().streams().is_incomplete(status.group),
             supported: (status.supported.0.0, status.supported.1.0),
@@ -177,6 +180,10 @@ impl Replicas {
             }
         }
         all
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &(NodeId, Replica)> {
+        self.groups.values().flatten()
     }
 
     pub fn on(&self, group: GroupId, node: NodeId) -> Option<&Replica> {

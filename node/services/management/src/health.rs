@@ -5,11 +5,12 @@ use warren_broker::Broker;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, NodeId};
+use warren_raft::driver::GroupStatus;
 use warren_raft::log_store::{Member, MemberRole};
 
 use crate::groups::{RaftState, Replicas};
 use crate::queues::Selector;
-use crate::{Process, Result, vhosts};
+use crate::{Process, Result, up_to_date, vhosts};
 
 /// RabbitMQ's name for the metadata store's group.
 const METADATA: &str = "rabbitmq_metadata";
@@ -67,17 +68,20 @@ pub async fn quorum_critical(broker: &Broker) -> QuorumCheck {
     if groups.is_empty() { QuorumCheck::Safe } else { QuorumCheck::Critical(groups) }
 }
 
-/// The groups with a voter on this node and no online voter to spare. Empty in a cluster of one node.
+/// The groups with a voter on this node and no up-to-date voter to spare. Empty in a cluster of one node.
 #[warren_env::boxed]
 pub async fn at_minimum_quorum(broker: &Broker) -> Vec<Affected> {
     let mut found = Vec::new();
     if broker.metadata().nodes().len() == 1 {
         return found;
     }
-    let (me, replicas) = (broker.me(), Replicas::gather(broker).await);
-    let metadata = broker.metadata().host().and_then(|host| host.status(GroupId::METADATA));
-    // A node that replies has a running metadata member.
-    if metadata.is_some_and(|status| needs(&status.membership.members, me, |node| replicas.nodes.contains(&node))) {
+
+    let up_to_date = up_to_date::members(broker).await;
+    let is_critical = |status: GroupStatus| {
+        needs(&status.membership.members, broker.me(), |node| up_to_date.contains(&(status.group, node)))
+    };
+
+    if broker.metadata().host().and_then(|host| host.status(GroupId::METADATA)).is_some_and(is_critical) {
         found.push(Affected {
             readable_name: METADATA.to_owned(),
             name: METADATA.to_owned(),
@@ -86,10 +90,7 @@ pub async fn at_minimum_quorum(broker: &Broker) -> Vec<Affected> {
         });
     }
     for queue in Selector::default().select(broker) {
-        let online = |node| {
-            replicas.on(queue.group, node).is_some_and(|replica| replica.state.is_online() && !replica.incomplete)
-        };
-        if broker.queues().status(queue.group).is_some_and(|status| needs(&status.membership.members, me, online)) {
+        if broker.queues().status(queue.group).is_some_and(is_critical) {
             found.push(Affected::queue(&queue));
         }
     }

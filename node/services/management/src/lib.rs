@@ -45,6 +45,7 @@ pub mod replication;
 pub mod stats;
 pub mod streams;
 pub mod topology;
+mod up_to_date;
 pub mod vhost_definitions;
 pub mod vhosts;
 pub mod wire;
