@@ -52,7 +52,7 @@ setup-lint: setup-build
 	@cluster-tests/setup.sh lint
 
 # One set of features: a second would compile nearly every crate again. `make test-full` also tests a build without them.
-build: setup-build ## build everything, tests included, unoptimised
+build: setup-build ## build everything, tests included, lightly optimised
 	$(CARGO) build --locked --workspace --features warren/tested --bins --tests
 
 release: setup-build ## build the warren binary, optimised
@@ -69,9 +69,10 @@ dist: release ## a tarball and a Debian package with the stripped binary, in dis
 image: $(if $(BINARY),,release) ## the container image, with Docker, Podman or buildah (IMAGE, BASE, BINARY, RABBITMQADMIN, ENGINE)
 	@node/packaging/image.sh "$(or $(BINARY),$(CARGO_TARGET_DIR)/release/warren)"
 
+# With the packages and features of `make build`, which then finds all of this compiled.
 run: setup-build ## three nodes on loopback, until Ctrl-C; builds sooner and optimises less than release
-	$(CARGO) build --locked --profile quick -p warren
-	@$(CARGO_TARGET_DIR)/quick/warren local-cluster
+	$(CARGO) build --locked --workspace --features warren/tested --bin warren
+	@$(CARGO_TARGET_DIR)/debug/warren local-cluster
 
 QUEUES ?= 20000
 BINDINGS ?= 100000
