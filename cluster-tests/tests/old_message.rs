@@ -20,6 +20,9 @@ const MOST_BYTES: u64 = 100 << 20;
 /// Time in which it must have come down to that.
 const SILENCE: Duration = Duration::from_secs(60);
 
+/// The disk reserve of an empty node. What it has beyond that follows the logs, and counts with them.
+const EMPTY_RESERVE: u64 = 5 << 20;
+
 fn bytes_in(directory: &Path) -> u64 {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     entries
@@ -77,7 +80,7 @@ fn wait_small(cluster: &Cluster, most: u64) {
         let sizes: Vec<u64> = cluster.iter().map(|node| bytes_in(&node.data_dir())).collect();
         println!("bytes of the nodes' folders: {sizes:?}");
         std::thread::sleep(Duration::from_secs(1));
-        sizes.iter().all(|bytes| *bytes < most).then_some(())
+        sizes.iter().all(|bytes| *bytes < most + EMPTY_RESERVE).then_some(())
     });
 }
 

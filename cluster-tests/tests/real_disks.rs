@@ -180,3 +180,44 @@ fn file_systems_that_fill_up_and_are_freed_every_two_seconds_lose_nothing_confir
     assert!(ended >= 8, "the disks were full {ended} times");
     load.finish();
 }
+
+/// The body of the messages that fill a disk.
+const LARGE: usize = 256 << 10;
+
+fn has_alarm(cluster: &Cluster, index: usize) -> bool {
+    String::from_utf8_lossy(&cluster[index].ctl(&["check_local_alarms"]).stderr).contains("Free disk space alarm")
+}
+
+#[test]
+fn a_backlog_sets_the_alarm_in_time_and_is_drained_after_a_start_on_a_full_disk() {
+    // A flush of one segment of the usual size would need far more than this limit.
+    let mut cluster = Setup::new().line("disk_free_limit.absolute = 10MB").own_disks(128).start(1);
+    let (queue, runtime) = ("backlog", runtime());
+    let confirmed = runtime.block_on(async {
+        let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
+        amqp::declare_quorum(&channel, queue).await.unwrap();
+        let body = vec![7; LARGE];
+        let mut confirmed = 0;
+        loop {
+            // A blocked client may not even send.
+            let publishing = amqp::publish(&channel, queue, &body, amqp::REPLY_TIMEOUT);
+            match tokio::time::timeout(Duration::from_secs(1), publishing).await {
+                Ok(reply) => confirmed += usize::from(reply.unwrap() == Some(true)),
+                Err(_) if has_alarm(&cluster, 0) => return confirmed,
+                Err(_) => {}
+            }
+        }
+    });
+    assert!(confirmed * LARGE > 30 << 20, "the alarm came after {confirmed} messages");
+    assert!(cluster[0].exited().is_none());
+
+    cluster[0].stop(warren_cluster_tests::Stop::Kill);
+    cluster.fill_disk(0);
+    cluster.restart(0);
+    assert!(has_alarm(&cluster, 0), "publishers must not get the space of the reserve");
+    runtime.block_on(async {
+        let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
+        assert!(amqp::drain(&channel, queue).await.unwrap().len() >= confirmed);
+        publish(&channel, queue, 0..1, Duration::from_secs(120)).await;
+    });
+}

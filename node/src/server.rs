@@ -9,7 +9,7 @@ use bytes::Bytes;
 use clap::Args;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use warren_amqp091::AnonymousLogin;
-use warren_broker::alarms::AlarmSettings;
+use warren_broker::alarms::{AlarmSettings, reserve};
 use warren_broker::feature_flags::first_start::Forced;
 use warren_broker::feature_flags::{FeatureFlags, FlagSettings};
 use warren_broker::membership::contacts::contacts;
@@ -157,6 +157,17 @@ fn prepare_streams(configuration: &Configuration, own: &Path) -> Result<(), Boot
     Ok(())
 }
 
+/// Makes room on a full disk, where not even the pid file could be written.
+fn release_reserves(configuration: &Configuration) {
+    let Configuration { node, settings, .. } = configuration;
+    let own = data_dir::node_dir(&configuration.data_dir, node);
+    for directory in [&own, &settings.queues_dir(node, &own), &settings.streams_dir(node, &own)] {
+        if reserve::release_if_needed(directory) {
+            complain!("Warning: the disk of {} is nearly full; released the node's reserve", directory.display());
+        }
+    }
+}
+
 /// A node whose data directory is locked and whose log is open.
 struct Server {
     configuration: Configuration,
@@ -169,6 +180,7 @@ struct Server {
 impl Server {
     fn prepare(configuration: Configuration, faults: FaultInjection) -> Result<Self, BootError> {
         first_boot::check_directory(&configuration)?;
+        release_reserves(&configuration);
         let (dir, node) = (&configuration.data_dir, &configuration.node);
         let data = DataDir::open(dir, node, configuration.pid_file.as_deref())?;
         data_dir::create_private(&configuration.settings.queues_dir(node, &data.node))?;

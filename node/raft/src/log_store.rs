@@ -178,6 +178,15 @@ pub struct LogStoreStats {
     pub mem_tables: u64,
 }
 
+/// What a store asks of its disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct DiskDemand {
+    /// Bytes that it will write even if it is given nothing more.
+    pub unwritten: u64,
+    /// Bytes of messages in its files.
+    pub stored: u64,
+}
+
 /// Smaller entries never go to a [blob file](LogStore::want_blobs).
 pub const MIN_BLOB_BYTES: usize = 64 << 10;
 
@@ -200,6 +209,16 @@ pub trait LogStore: Send + Sync + 'static {
 
     /// Prepares what makes the next [`write`](Self::write) quicker. Called by the same thread after each, once everybody was told.
     fn make_room(&self) {}
+
+    /// Cheap enough to ask many times a second. May block.
+    fn disk_demand(&self) -> DiskDemand {
+        DiskDemand::default()
+    }
+
+    /// Whether the disk can take so many more bytes of entries, as far as is known. Never blocks.
+    fn has_room_for(&self, _bytes: usize) -> bool {
+        true
+    }
 
     /// Entries `from..to` above the floor, in order, stopping early once their data exceed `max_bytes` (one at least).
     fn entries(&self, group: GroupId, from: u64, to: u64, max_bytes: u64) -> Result<Vec<Entry>, StoreError>;

@@ -6,14 +6,16 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use warren_classic_store as classic_store;
 use warren_cluster::abandon::{EXIT_LOG_WRITE_FAILED, EXIT_NEEDS_OPERATOR, abandon};
+use warren_cluster::alarms::disk;
 use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::membership::identity_file::{IdentityError, NodeIdentity, database_paths};
 use warren_cluster::metadata::Metadata;
 use warren_proto::ids::NodeId;
 use warren_queue_host::budget::{Budget, Part};
 use warren_queue_host::queue::classic;
+use warren_queue_host::queue::hosts::QueueHosts;
 use warren_queue_host::queue::quarantine::Quarantine;
-use warren_raft::log_store::{LogStore, StoreError};
+use warren_raft::log_store::{DiskDemand, LogStore, StoreError};
 use warren_raft::storage::{self, Database, StoreConfig};
 
 use super::membership::is_alone;
@@ -99,6 +101,32 @@ pub(super) async fn open_classic(
         classic_store::StoreError::Io { .. } => StoreError::Read(error.to_string()),
         classic_store::StoreError::Corrupt { .. } => StoreError::Corrupt(error.to_string()),
         classic_store::StoreError::UnknownFormat { .. } => StoreError::Newer(error.to_string()),
+    })
+}
+
+/// What all stores ask of the disk, together with the publishes that are on their way to them.
+pub(super) fn disk_demand(stores: &[Arc<dyn LogStore>; 2], hosts: &Arc<QueueHosts>) -> disk::Demand {
+    // Whoever still has the alarms after a shutdown must not keep the databases open.
+    let stores = stores.each_ref().map(Arc::downgrade);
+    let hosts = Arc::downgrade(hosts);
+    let classic_segment = u64::from(classic_store::StoreConfig::default().segment_bytes);
+
+    Box::new(move || {
+        let Some(hosts) = hosts.upgrade() else { return DiskDemand::default() };
+        let budget = hosts.groups.sessions.budget();
+        // Each is written to the write-ahead log, and again by a flush.
+        let publishes = 2 * budget.publishes.used().max(budget.intake.used()) as u64;
+        // Compaction copies from one segment at a time, which is less than half live.
+        let classic = hosts.classic.store_stats();
+        let dead = classic.disk_bytes.saturating_sub(classic.live_bytes);
+        let compaction = classic.live_bytes.min(dead).min(classic_segment / 2);
+
+        let mut total = DiskDemand { unwritten: publishes + compaction, stored: classic.disk_bytes };
+        for demand in stores.iter().filter_map(|store| Some(store.upgrade()?.disk_demand())) {
+            total.unwritten += demand.unwritten;
+            total.stored += demand.stored;
+        }
+        total
     })
 }
 

@@ -42,7 +42,8 @@ impl Boot {
         let me = sessions.node();
         let directories = vec![config.data.clone(), config.queues_data.clone(), config.streams_data.clone()];
         let connections = Arc::new(Connections::new(Arc::clone(&router.stats), Arc::clone(metadata.events())));
-        let alarms = Arc::new(Alarms::new(transport.clone(), &config.name, config.alarms.clone(), directories));
+        let demand = super::stores::disk_demand(&stores, &hosts);
+        let alarms = Arc::new(Alarms::new(transport.clone(), &config.name, config.alarms.clone(), directories, demand));
         let (config, tasks, may_grow) = (Arc::new(config), Arc::<Tasks>::default(), Arc::<Notify>::default());
         let access = Arc::new(Access {
             config: Arc::clone(&config),

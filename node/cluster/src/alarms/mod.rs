@@ -13,11 +13,13 @@ mod exhaustion;
 mod limits;
 mod memory;
 mod monitor;
+pub mod reserve;
 mod resource;
 mod state;
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
@@ -53,8 +55,8 @@ pub struct Alarms {
     name: String,
     transport: Transport,
     settings: AlarmSettings,
-    /// The directories of the databases, which may be on two disks.
-    directories: Vec<PathBuf>,
+    /// Locked only on threads that may block.
+    disks: Arc<Mutex<disk::Disks>>,
     /// What any node is short of, for whoever asks often.
     now: AtomicU8,
     changes: watch::Sender<Resources>,
@@ -67,7 +69,13 @@ pub struct Alarms {
 
 impl Alarms {
     /// No alarm is set yet. Free disk space is watched in `directories`.
-    pub fn new(transport: Transport, name: &str, settings: AlarmSettings, directories: Vec<PathBuf>) -> Self {
+    pub fn new(
+        transport: Transport,
+        name: &str,
+        settings: AlarmSettings,
+        directories: Vec<PathBuf>,
+        demand: disk::Demand,
+    ) -> Self {
         let available = memory::available(settings.total_memory);
         let stats = ResourceStats {
             memory_setting: settings.memory,
@@ -81,7 +89,7 @@ impl Alarms {
             name: name.to_owned(),
             transport,
             settings,
-            directories,
+            disks: Arc::new(Mutex::new(disk::Disks::new(directories, demand))),
             now: AtomicU8::new(0),
             changes: watch::Sender::new(Resources::NONE),
             own: Mutex::new((stats, Resources::NONE)),
@@ -148,25 +156,27 @@ impl Alarms {
         memory::pause(used.unwrap_or(0), self.stats().memory_limit).min(self.settings.memory_interval)
     }
 
-    async fn look_at_disk(&self) {
-        let directories = self.directories.clone();
+    /// Returns the time until the next check.
+    async fn look_at_disk(&self) -> Duration {
+        let disks = Arc::clone(&self.disks);
         // A disk that does not respond holds a thread that may wait.
-        let looked = warren_env::blocking::spawn(move || disk::free(&directories)).await;
-        let free = looked.unwrap_or_else(|error| Err(io::Error::other(error)));
+        let looked = warren_env::blocking::spawn(move || disks.lock().check()).await;
+        let reading = looked.unwrap_or_else(|error| Err(io::Error::other(error)));
         let available = memory::available(self.settings.total_memory);
         {
             let (stats, short) = &mut *self.own.lock();
             stats.disk_limit = stats.disk_setting.bytes(available);
-            match &free {
-                Ok(free) => *short = short.with(Resource::Disk, *free < stats.disk_limit),
+            match &reading {
+                Ok(reading) => *short = short.with(Resource::Disk, reading.spare < stats.disk_limit),
                 Err(error) if stats.disk_free.is_some() => {
                     tracing::warn!(%error, "failed to read free disk space; disk alarm unchanged");
                 }
                 Err(_) => {}
             }
-            stats.disk_free = free.ok();
+            stats.disk_free = reading.as_ref().ok().map(|reading| reading.free);
         }
         self.compare();
+        reading.map_or(disk::MAX_CHECK_INTERVAL, |reading| reading.pause(self.stats().disk_limit))
     }
 
     /// Compares what all nodes say now with what was known, and tells whoever waits.

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use super::{Alarms, Exhaustion, disk, exhaustion, memory};
+use super::{Alarms, Exhaustion, exhaustion, memory};
 use crate::tasks::Tasks;
 
 /// How long a node that starts waits for the word of nodes that it reaches; they give it ten times a second.
@@ -79,11 +79,8 @@ async fn trim_memory(alarms: Weak<Alarms>, exhaustion: Exhaustion, reserve: impl
 
 async fn watch_disk(alarms: Weak<Alarms>) {
     while let Some(alarms) = alarms.upgrade() {
-        let stats = alarms.stats();
-        let pause = stats.disk_free.map_or(disk::MAX_CHECK_INTERVAL, |free| disk::pause(free, stats.disk_limit));
-        // Ended by a new limit, which was compared with what is free already.
-        if tokio::time::timeout(pause, alarms.disk_limit_changed.notified()).await.is_err() {
-            alarms.look_at_disk().await;
-        }
+        let pause = alarms.look_at_disk().await;
+        // A new limit may call for a shorter pause.
+        let _ = tokio::time::timeout(pause, alarms.disk_limit_changed.notified()).await;
     }
 }

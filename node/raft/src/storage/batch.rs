@@ -82,7 +82,7 @@ impl RocksStore {
     ) -> Result<(), StoreError> {
         let mut writer = self.writer.lock();
         self.check_failed(&mut writer)?;
-        let full = writer.unflushed >= writer.segment_limit(&self.config);
+        let full = writer.unflushed >= writer.segment_limit(&self.config, &self.space);
         if full {
             // The memtables end between two segments, so that each table file holds one.
             self.flush(&mut writer, false)?;

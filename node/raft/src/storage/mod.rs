@@ -11,6 +11,7 @@
 //! - [`blobs`]: large entries in plain files, which streams share.
 //! - [`recovery`]: from the disk to the index.
 //! - [`upkeep`]: closing segments, dropping dead ones, copying what a sparse one still holds.
+//! - [`space`]: staying within the free space of the disk.
 //! - [`quarantine`]: setting a group's data aside.
 
 mod batch;
@@ -27,6 +28,7 @@ mod recovery;
 pub mod salvage;
 #[cfg(feature = "simulation")]
 pub mod simulation;
+mod space;
 mod split;
 mod upkeep;
 mod values;
@@ -52,12 +54,15 @@ use warren_env::time::Instant;
 use warren_files::stats::{READS, SYNCS, WRITES};
 use warren_proto::ids::GroupId;
 
-use crate::log_store::{BlobLocation, Entry, GroupRecord, LogStore, LogStoreStats, SnapshotMeta, StoreError, Write};
+use crate::log_store::{
+    BlobLocation, DiskDemand, Entry, GroupRecord, LogStore, LogStoreStats, SnapshotMeta, StoreError, Write,
+};
 use crate::ranges;
 use blobs::Blobs;
 pub use database::{Database, open};
 use index::Index;
 pub use quarantine::Quarantined;
+use space::Space;
 pub use wal_loss::lacks_wal;
 use wal_room::Room;
 
@@ -148,10 +153,11 @@ struct Writer {
 impl Writer {
     /// The size at which the open segment closes. It is longer while consumers keep pace but lag: their backlog would be written
     /// a second time just before it dies.
-    fn segment_limit(&self, config: &StoreConfig) -> usize {
+    fn segment_limit(&self, config: &StoreConfig, space: &Space) -> usize {
         let open = self.segments.get(&self.open).copied().unwrap_or_default();
         let lagging = open.alive * 8 > open.entries && self.died * 2 > open.entries;
-        if lagging { config.segment_bytes } else { config.segment_bytes.min(config.short_segment_bytes) }
+        let longest = config.segment_bytes.min(space.max_segment());
+        if lagging { longest } else { longest.min(config.short_segment_bytes) }
     }
 }
 
@@ -167,6 +173,7 @@ pub struct RocksStore {
     may_split: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     lost_writes: bool,
     blobs: Blobs,
+    space: Space,
     db: DB,
     /// Given back once the database is closed.
     _lock: File,
@@ -227,9 +234,11 @@ impl RocksStore {
             may_split: OnceLock::new(),
             lost_writes,
             blobs: Blobs::open(path)?,
+            space: Space::unknown(),
             db,
             _lock: lock,
         };
+        store.measure_space();
         Ok(store)
     }
 
@@ -287,6 +296,7 @@ impl RocksStore {
         }
         if writer.errors_checked.elapsed() >= ERRORS_CHECKED_EVERY {
             writer.errors_checked = Instant::now();
+            self.measure_space();
             let errors = self.db.property_int_value(properties::BACKGROUND_ERRORS).map_err(write_error)?;
             if errors.unwrap_or(0) > 0 {
                 let mut why = "a background flush or compaction failed".to_owned();
@@ -327,6 +337,7 @@ impl RocksStore {
         let written = if self.config.sync { SYNCS.time(write) } else { write() };
         written.map_err(|e| fail(writer, e.to_string()))?;
         writer.room.wrote(bytes);
+        self.space.wrote(bytes);
         crate::failpoint!("wal.fsync", Err(fail(writer, "failpoint wal.fsync".to_owned())));
         Ok(())
     }
@@ -422,6 +433,14 @@ impl LogStore for RocksStore {
 
     fn write(&self, writes: &[Write]) -> Result<(), StoreError> {
         self.write_all(writes)
+    }
+
+    fn disk_demand(&self) -> DiskDemand {
+        self.read_demand()
+    }
+
+    fn has_room_for(&self, bytes: usize) -> bool {
+        self.space.has_room_for(bytes)
     }
 
     fn make_room(&self) {

@@ -96,7 +96,7 @@ impl RocksStore {
         self.check_failed(&mut writer)?;
         let (since, then) = writer.idle_mark;
         // Otherwise a huge entry would stay in memory until the next write.
-        let overfull = writer.unflushed >= writer.segment_limit(&self.config).saturating_add(OVERFULL);
+        let overfull = writer.unflushed >= writer.segment_limit(&self.config, &self.space).saturating_add(OVERFULL);
         if !overfull && since.elapsed() < self.config.idle_close {
             return Ok(false);
         }
@@ -263,7 +263,7 @@ impl RocksStore {
             }
         }
         let many = self.writer.lock().segments.len() > MANY_SEGMENTS;
-        let mut budget = COPY_ROUND;
+        let mut budget = COPY_ROUND.min(self.space.max_copy());
         let mut copied = false;
         for (number, segment) in segments {
             let on_disk = disk.get(&number).copied().unwrap_or_default();

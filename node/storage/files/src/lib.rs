@@ -31,4 +31,4 @@ pub use directory::{
 };
 pub use file::{File, OpenOptions};
 pub use metadata::{Metadata, exists, free_space, is_dir, metadata};
-pub use whole_file::{read, read_to_string, replace, write};
+pub use whole_file::{allocate, read, read_to_string, replace, write};

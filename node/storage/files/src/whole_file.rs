@@ -1,4 +1,4 @@
-//! Small files that are read and written in one piece.
+//! Files that are read, written or allocated in one piece.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -39,4 +39,22 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     file.sync_all()?;
     rename(&draft, path)?;
     sync_dir(path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new(".")))
+}
+
+/// Makes the file at `path` take `len` bytes of its file system, without writing them: `fallocate`. Creates or shortens it
+/// as needed. A simulated disk, like some file systems, fails with [`io::ErrorKind::Unsupported`].
+pub fn allocate(path: impl AsRef<Path>, len: u64) -> io::Result<()> {
+    #[cfg(feature = "simulation")]
+    if Disk::current().is_some() {
+        return Err(io::ErrorKind::Unsupported.into());
+    }
+    let file = std::fs::File::options().write(true).create(true).truncate(false).open(path)?;
+    if len <= file.metadata()?.len() {
+        return file.set_len(len);
+    }
+    // From the start, because a copy of the file may be sparse.
+    match rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, len) {
+        Err(rustix::io::Errno::OPNOTSUPP) => Err(io::ErrorKind::Unsupported.into()),
+        outcome => Ok(outcome?),
+    }
 }

@@ -1,0 +1,89 @@
+//! Keeps a store's own work within the free space of its disk.
+//!
+//! An entry takes space twice for a while: in the write-ahead log, and in the table file that its segment's flush writes.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use rocksdb::properties::{self, PropName};
+
+use super::RocksStore;
+use super::keys::{LOG, META, SNAP};
+use crate::log_store::DiskDemand;
+
+/// Smaller segments would cost more in files than they save.
+const MIN_SEGMENT: usize = 1 << 20;
+/// Kept for settlements and snapshots, without which no space is ever freed.
+const MARGIN: u64 = 2 << 20;
+/// Writes up to this size may use the margin.
+const SMALL_WRITE: usize = 16 << 10;
+
+/// The free bytes that are left once the store has written all that it must.
+pub(super) struct Space(AtomicU64);
+
+impl Space {
+    /// Sets no bounds until it is measured.
+    pub fn unknown() -> Self {
+        Space(AtomicU64::new(u64::MAX))
+    }
+
+    fn spare(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    /// Counts a write until the next measurement does.
+    pub fn wrote(&self, bytes: usize) {
+        self.0.store(self.spare().saturating_sub(2 * bytes as u64), Ordering::Relaxed);
+    }
+
+    /// Segments shrink as the disk fills. Otherwise the entries that have died in the open one could hold the disk alarm.
+    pub fn max_segment(&self) -> usize {
+        usize::try_from(self.spare() / 8).unwrap_or(usize::MAX).max(MIN_SEGMENT)
+    }
+
+    /// Bytes that a round of upkeep may copy. It frees their old place only afterwards.
+    pub fn max_copy(&self) -> u64 {
+        self.spare().saturating_sub(MARGIN) / 4
+    }
+
+    pub fn has_room_for(&self, bytes: usize) -> bool {
+        bytes <= SMALL_WRITE || 2 * bytes as u64 + MARGIN <= self.spare()
+    }
+}
+
+impl RocksStore {
+    /// Measures the [`Space`] anew, and returns what the store has yet to write.
+    pub(super) fn measure_space(&self) -> u64 {
+        // RocksDB compacts the small families when it sees fit, which copies them.
+        let unwritten = self.sum_of(properties::CUR_SIZE_ALL_MEM_TABLES, &[LOG, META, SNAP])
+            + self.sum_of(properties::TOTAL_SST_FILES_SIZE, &[META, SNAP]);
+        if let Ok(free) = warren_files::free_space(&self.path) {
+            self.space.0.store(free.saturating_sub(unwritten), Ordering::Relaxed);
+        }
+        unwritten
+    }
+
+    pub(super) fn read_demand(&self) -> DiskDemand {
+        DiskDemand { unwritten: self.measure_space(), stored: self.sum_of(properties::LIVE_SST_FILES_SIZE, &[LOG]) }
+    }
+
+    fn sum_of(&self, property: &PropName, families: &[&str]) -> u64 {
+        let families = families.iter().filter_map(|family| self.db.cf_handle(family));
+        families.filter_map(|family| self.db.property_int_value_cf(family, property).ok().flatten()).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_filling_disk_gets_short_segments_and_in_the_end_only_small_writes() {
+        let space = Space(AtomicU64::new(80 << 20));
+        assert_eq!(space.max_segment(), 10 << 20);
+        assert!(space.has_room_for(39 << 20) && !space.has_room_for(40 << 20));
+
+        space.wrote(39 << 20);
+        assert_eq!((space.max_segment(), space.max_copy()), (MIN_SEGMENT, 0));
+        assert!(space.has_room_for(SMALL_WRITE) && !space.has_room_for(SMALL_WRITE + 1));
+    }
+}
