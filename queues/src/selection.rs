@@ -5,8 +5,22 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::BufMut;
+use warren_proto::ids::Reference;
 
 use crate::wire::{DecodeError, Reader, put_varint};
+
+#[cfg(test)]
+thread_local! {
+    /// How many messages this thread has looked at, to page or to delete.
+    pub(crate) static STEPS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
+/// Counts work for tests, and does nothing in other builds.
+#[inline]
+pub(crate) fn count_steps(_steps: usize) {
+    #[cfg(test)]
+    STEPS.set(STEPS.get() + _steps);
+}
 
 /// A set of message ids.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -18,12 +32,19 @@ impl Selection {
         &self.0
     }
 
+    /// The same, as those of a quorum queue.
+    pub(crate) fn references(&self) -> impl Iterator<Item = Reference> {
+        count_steps(self.0.len());
+        self.0.iter().map(|id| Reference(*id))
+    }
+
     /// The shortest range with all of them.
     pub(crate) fn span(&self) -> Range<u64> {
         self.0.first().zip(self.0.last()).map_or(0..0, |(first, last)| *first..last.saturating_add(1))
     }
 
     pub(crate) fn contains(&self, id: u64) -> bool {
+        count_steps(1);
         self.span().contains(&id) && self.0.binary_search(&id).is_ok()
     }
 
@@ -67,7 +88,8 @@ impl<T> Page<T> {
         Page { ids, limit, messages: BTreeMap::new() }
     }
 
-    pub fn offer(&mut self, id: u64, message: impl FnOnce() -> T) {
+    fn offer(&mut self, id: u64, message: impl FnOnce() -> T) {
+        count_steps(1);
         if !self.ids.contains(&id) {
             return;
         }

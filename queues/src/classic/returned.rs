@@ -6,10 +6,12 @@
 use std::collections::BTreeMap;
 
 use super::entry::{Entry, Packed};
-use crate::selection::{Page, Selection};
+use crate::selection::{Page, Selection, count_steps};
 
 /// Entries that are packed into one run.
 const RUN: usize = 1024;
+/// A page searches each run, so a deletion merges them if there are more than this.
+const MAX_SEARCHED_RUNS: usize = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct Returned {
@@ -63,11 +65,15 @@ impl Returned {
 
     pub fn fill(&self, page: &mut Page<Entry>) {
         self.runs.values().for_each(|run| run.fill(page));
-        page.offer_ascending(self.loose.values().copied(), |entry| entry.position);
+        page.offer_ascending(self.loose.range(page.ids.start..).map(|(_, entry)| *entry), |entry| entry.position);
     }
 
     /// Moves the selected entries to `deleted`.
     pub fn delete(&mut self, selection: &Selection, deleted: &mut Vec<Entry>) {
+        if self.runs.len() > MAX_SEARCHED_RUNS {
+            self.merge();
+        }
+
         let before = deleted.len();
         deleted.extend(selection.ids().iter().filter_map(|position| self.loose.remove(position)));
         // A run that loses its first entry gets another key.
@@ -76,6 +82,15 @@ impl Returned {
             self.keep(run);
         }
         self.len -= deleted.len() - before;
+    }
+
+    fn merge(&mut self) {
+        count_steps(self.len);
+        let mut run = Box::<Packed>::default();
+        self.iter().for_each(|entry| run.push(entry));
+        self.loose.clear();
+        self.runs.clear();
+        self.keep(run);
     }
 
     pub fn iter(&self) -> impl Iterator<Item = Entry> {
@@ -98,6 +113,23 @@ impl Returned {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::selection::STEPS;
+
+    #[test]
+    fn paging_through_shuffled_messages_looks_at_each_a_few_times() {
+        const COUNT: u64 = 50_000;
+        let mut returned = Returned::default();
+        (0..COUNT).for_each(|i| returned.insert(Entry { position: i * 7919 % COUNT, ..Entry::default() }));
+
+        STEPS.set(0);
+        for start in (0..COUNT).step_by(1000) {
+            let mut page = Page::new(start..COUNT, 1000);
+            returned.fill(&mut page);
+            returned.delete(&page.into_messages().map(|entry| entry.position).step_by(2).collect(), &mut Vec::new());
+        }
+        assert!(STEPS.get() < 12 * COUNT as usize, "{} steps", STEPS.get());
+        assert!(returned.iter().map(|entry| entry.position).eq((1..COUNT).step_by(2)));
+    }
 
     #[test]
     fn messages_that_return_in_any_order_leave_in_the_order_of_their_positions() {

@@ -77,7 +77,7 @@ impl Queue {
         }
         put_varint(&mut out, self.messages.returns().len() as u64);
         let mut last = 0;
-        for message in self.messages.returns() {
+        for message in self.messages.returns().iter() {
             put_message(&mut out, &mut last, message);
         }
         put_varint(&mut out, self.messages.delayed().len() as u64);

@@ -27,8 +27,6 @@ const PAGE_MESSAGES: usize = 1000;
 const PAGE_BYTES: usize = 1 << 20;
 /// A rate is spread over so many batches a second.
 const BATCHES_PER_SECOND: u32 = 10;
-/// A longer queue gets one batch a second, since each may take a pass over all of its delayed messages.
-const LONG_QUEUE: u64 = 100_000;
 /// While it waits for an alarm to end, or for room in a target.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long it waits for the consumers of a full target.
@@ -108,8 +106,7 @@ struct Worker {
 impl Worker {
     async fn run(&mut self) -> Result<State, JobError> {
         let rate = self.spec.rate.filter(|_| !self.spec.dry_run);
-        let batches = if self.cursor.total() > LONG_QUEUE { 1 } else { BATCHES_PER_SECOND };
-        let per_batch = rate.map_or(PAGE_MESSAGES as u64, |rate| rate.div_ceil(batches).into());
+        let per_batch = rate.map_or(PAGE_MESSAGES as u64, |rate| rate.div_ceil(BATCHES_PER_SECOND).into());
         let (mut left, mut scanned) = (self.spec.count.unwrap_or(u64::MAX), 0);
         while left > 0 {
             if self.running.is_cancelled() {

@@ -28,7 +28,7 @@ impl Messages {
     #[inline]
     pub fn sort_returns(&mut self) {
         if std::mem::take(&mut self.unsorted) {
-            self.returns.make_contiguous().sort_by_key(rank);
+            self.returns.sort_by_key(rank);
         }
     }
 

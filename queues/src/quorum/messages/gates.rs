@@ -6,9 +6,11 @@ use warren_proto::ids::Reference;
 
 use super::groups::Groups;
 use super::keys::Keys;
+use super::lazy_index::{Index, LazyIndex};
 use super::{ENQUEUE_OVERHEAD, Message, Messages, Pending, When};
 use crate::quorum::handling::{Deduplication, Features, Handling};
 use crate::quorum::state::Meta;
+use crate::selection::{Page, Selection};
 use crate::wire::{DecodeError, Reader};
 
 /// The state of version 4. A queue has none until it uses one of the gates.
@@ -20,6 +22,8 @@ pub(in crate::quorum) struct Gates {
     /// Waiting only for their time.
     pub scheduled: BTreeSet<Pending>,
     pub scheduled_bytes: u64,
+    /// Not state: the time of each of those.
+    scheduled_index: LazyIndex<u64>,
     /// Not state: the time and place of the command that is being applied.
     now_ms: u64,
     applying: Reference,
@@ -41,7 +45,7 @@ impl Gates {
 
     pub fn memory(&self) -> usize {
         // The nodes of a tree are half empty where keys only ascend.
-        let scheduled = self.scheduled.len() * 2 * size_of::<Pending>();
+        let scheduled = self.scheduled.len() * 2 * size_of::<Pending>() + self.scheduled_index.memory();
         scheduled + self.groups.memory() + (self.keys.len() * Deduplication::KEY_BYTES) as usize
     }
 
@@ -51,11 +55,39 @@ impl Gates {
 
     fn schedule(&mut self, pending: Pending) {
         self.scheduled_bytes += u64::from(pending.size);
+        self.scheduled_index.insert(pending.reference, || pending.not_before_ms);
         self.scheduled.insert(pending);
     }
 
     fn take_scheduled(&mut self) -> Option<Pending> {
-        self.scheduled.pop_first().inspect(|first| self.scheduled_bytes -= u64::from(first.size))
+        self.scheduled.pop_first().inspect(|first| self.unscheduled(first))
+    }
+
+    fn unscheduled(&mut self, pending: &Pending) {
+        self.scheduled_bytes -= u64::from(pending.size);
+        self.scheduled_index.remove(pending.reference);
+    }
+
+    fn scheduled_index(&self) -> &Index<u64> {
+        let all = self.scheduled.iter().map(|pending| (pending.reference, pending.not_before_ms));
+        self.scheduled_index.get_or_build(self.scheduled.len(), all)
+    }
+
+    /// Offers the scheduled and the blocked messages to a page.
+    pub fn fill(&self, page: &mut Page<Message>) {
+        let read = |reference, at: &u64| self.scheduled.get(&Pending::key(*at, reference)).map(Pending::message);
+        self.scheduled_index().fill(page, read);
+        self.groups.fill(page);
+    }
+
+    /// Removes those of the selected messages that are scheduled or blocked.
+    pub fn delete(&mut self, selection: &Selection) -> Vec<Pending> {
+        let mut deleted = self.groups.delete(selection);
+        deleted.extend(selection.references().filter_map(|reference| {
+            let at = *self.scheduled_index().get(reference)?;
+            self.scheduled.take(&Pending::key(at, reference)).inspect(|pending| self.unscheduled(pending))
+        }));
+        deleted
     }
 
     /// Takes a message to make room for others: the one that is due first, or else a blocked one.
@@ -67,7 +99,7 @@ impl Gates {
         self.features.encode(out);
         self.keys.encode(out);
         self.groups.encode(out);
-        Pending::encode_list(out, self.scheduled.iter());
+        Pending::encode_list(out, self.scheduled.len(), self.scheduled.iter());
     }
 
     pub fn decode(r: &mut Reader<'_>, applied: Reference) -> Result<Self, DecodeError> {
@@ -200,6 +232,7 @@ impl Messages {
         let Some(gates) = &mut self.gates else { return 0 };
         let (count, bytes, held) = (gates.len(), gates.bytes(), BTreeSet::from_iter(held));
         (gates.scheduled, gates.scheduled_bytes) = (BTreeSet::new(), 0);
+        gates.scheduled_index = LazyIndex::default();
         gates.groups.purge(|head| held.contains(head));
         let purged: Vec<Reference> = gates.keys.references().filter(|reference| !held.contains(reference)).collect();
         purged.into_iter().for_each(|reference| gates.keys.depart(reference, gates.now_ms));

@@ -6,26 +6,27 @@
 
 #![allow(clippy::disallowed_types, reason = "the map is never listed, and clients choose its keys, so it needs a seed")]
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use bytes::BufMut;
 use warren_proto::ids::Reference;
 
 use super::ascending::AscendingMap;
+use super::fifo::Fifo;
+use super::lazy_index::{Index, LazyIndex};
 use super::message::{Message, When};
 use super::pending::Pending;
-use super::selected::extract;
-use crate::selection::Selection;
+use crate::selection::{Page, Selection};
 use crate::wire::{DecodeError, Reader, put_varint};
 
 /// The memory of a group's entries in both maps.
-const GROUP_BYTES: usize = 104;
+const GROUP_BYTES: usize = 112;
 
 #[derive(Debug, Default)]
 struct Group {
     heads: usize,
     /// Oldest first.
-    backlog: VecDeque<Pending>,
+    backlog: Fifo<Pending>,
 }
 
 #[derive(Debug, Default)]
@@ -34,6 +35,8 @@ pub(in crate::quorum) struct Groups {
     by_id: HashMap<u64, Group, foldhash::fast::RandomState>,
     /// The counts and annotations of those blocked messages that were delivered before.
     pub requeued: BTreeMap<Reference, Message>,
+    /// Not state: the group of each blocked message.
+    index: LazyIndex<u64>,
     pub blocked: u64,
     pub blocked_bytes: u64,
 }
@@ -47,6 +50,7 @@ impl Groups {
         self.heads.len() * GROUP_BYTES
             + self.blocked as usize * size_of::<Pending>()
             + self.requeued.len() * 2 * size_of::<Message>()
+            + self.index.memory()
     }
 
     /// Returns whether the message is its group's head. Otherwise it is kept here.
@@ -58,6 +62,7 @@ impl Groups {
             return true;
         }
         group.backlog.push_back(pending);
+        self.index.insert(pending.reference, || id);
         self.blocked += 1;
         self.blocked_bytes += u64::from(pending.size);
         false
@@ -103,13 +108,15 @@ impl Groups {
     /// then has it [`depart`](Self::depart).
     pub fn block_again(&mut self, message: &Message, not_before_ms: u64) -> bool {
         let Message { reference, size, expiry, .. } = *message;
-        let Some(group) = self.heads.get(&reference).and_then(|id| self.by_id.get_mut(id)) else { return false };
-        let at = group.backlog.partition_point(|blocked| blocked.reference < reference);
-        if at == 0 && group.heads == 1 {
+        let Some(id) = self.of(reference) else { return false };
+        let Some(group) = self.by_id.get_mut(&id) else { return false };
+        let is_oldest = group.backlog.front().is_none_or(|blocked| blocked.reference >= reference);
+        if is_oldest && group.heads == 1 {
             return false;
         }
         let pending = Pending { not_before_ms, reference, size, carried: message.carried(), expiry, priority: None };
-        group.backlog.insert(at, pending);
+        group.backlog.insert_ascending(pending);
+        self.index.insert(reference, || id);
         self.requeued.insert(reference, message.clone());
         self.blocked += 1;
         self.blocked_bytes += u64::from(size);
@@ -117,11 +124,8 @@ impl Groups {
     }
 
     fn pop(&mut self, id: u64) -> Option<Pending> {
-        let backlog = &mut self.by_id.get_mut(&id)?.backlog;
-        let next = backlog.pop_front()?;
-        if super::is_sparse(backlog.len(), backlog.capacity()) {
-            backlog.shrink_to(2 * backlog.len());
-        }
+        let next = self.by_id.get_mut(&id)?.backlog.pop_front()?;
+        self.index.remove(next.reference);
         self.blocked -= 1;
         self.blocked_bytes -= u64::from(next.size);
         Some(next)
@@ -130,24 +134,39 @@ impl Groups {
     /// Takes the first blocked message of the oldest group that has one. The search is short: this is only asked when
     /// consumers hold all heads.
     pub fn take_blocked(&mut self) -> Option<Message> {
-        let (_, id, _) = self.iter().find(|(.., backlog)| !backlog.is_empty())?;
+        let (_, id, _) = self.iter().find(|(.., backlog)| backlog.front().is_some())?;
         let pending = self.pop(id)?;
         Some(self.requeued.remove(&pending.reference).unwrap_or_else(|| pending.message()))
     }
 
+    fn index(&self) -> &Index<u64> {
+        let groups = self.iter().take_while(|_| self.blocked > 0);
+        let all = groups.flat_map(|(_, id, backlog)| backlog.iter().map(move |pending| (pending.reference, id)));
+        self.index.get_or_build(self.heads.len() + self.blocked as usize, all)
+    }
+
+    /// Offers the blocked messages to a page.
+    pub fn fill(&self, page: &mut Page<Message>) {
+        let read = |reference, id: &u64| Some(self.message(self.by_id.get(id)?.backlog.find_ascending(reference)?));
+        self.index().fill(page, read);
+    }
+
     /// Removes those of the selected messages that are blocked.
     pub fn delete(&mut self, selection: &Selection) -> Vec<Pending> {
-        let mut deleted = Vec::new();
-        for id in BTreeSet::from_iter(self.heads.values()) {
-            let Some(group) = self.by_id.get_mut(id) else { continue };
-            deleted.extend(extract(&mut group.backlog, |pending| selection.contains(pending.reference.0)));
-        }
-        for pending in &deleted {
-            self.requeued.remove(&pending.reference);
-            self.blocked -= 1;
-            self.blocked_bytes -= u64::from(pending.size);
-        }
-        deleted
+        selection.references().filter_map(|reference| self.delete_blocked(reference)).collect()
+    }
+
+    fn delete_blocked(&mut self, reference: Reference) -> Option<Pending> {
+        let id = *self.index().get(reference)?;
+        let backlog = &mut self.by_id.get_mut(&id)?.backlog;
+        let pending = *backlog.find_ascending(reference)?;
+        backlog.delete(reference);
+
+        self.index.remove(reference);
+        self.requeued.remove(&reference);
+        self.blocked -= 1;
+        self.blocked_bytes -= u64::from(pending.size);
+        Some(pending)
     }
 
     /// Drops all blocked messages, and the groups whose heads do not stay.
@@ -162,8 +181,8 @@ impl Groups {
     }
 
     /// Each head, oldest first, with its group's id. A group's blocked messages come with its oldest head.
-    pub fn iter(&self) -> impl Iterator<Item = (Reference, u64, &VecDeque<Pending>)> {
-        static NONE: VecDeque<Pending> = VecDeque::new();
+    pub fn iter(&self) -> impl Iterator<Item = (Reference, u64, &Fifo<Pending>)> {
+        static NONE: Fifo<Pending> = Fifo::new();
         let mut seen = BTreeSet::new();
         self.heads.iter().filter_map(move |(head, id)| {
             let group = self.by_id.get(id)?;
@@ -172,7 +191,7 @@ impl Groups {
     }
 
     pub fn messages(&self) -> impl Iterator<Item = &Pending> {
-        self.iter().flat_map(|(.., backlog)| backlog)
+        self.iter().flat_map(|(.., backlog)| backlog.iter())
     }
 
     /// A blocked message with its counts.
@@ -206,7 +225,7 @@ impl Groups {
             put_varint(out, head.0 - last);
             last = head.0;
             out.put_u64_le(id);
-            Pending::encode_list(out, backlog.iter());
+            Pending::encode_list(out, backlog.len(), backlog.iter());
         }
     }
 

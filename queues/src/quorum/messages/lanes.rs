@@ -1,16 +1,15 @@
 //! Messages that were never handed out: a FIFO for each priority.
 
-use std::collections::VecDeque;
 use std::mem;
 
 use warren_proto::ids::{MachineVersion, Reference};
 
+use super::fifo::IndexedFifo;
 use super::message::{Message, When};
 use super::packed::PackedFifo;
-use super::selected::extract;
 use crate::quorum::config::PriorityMode;
 use crate::quorum::version::MV2;
-use crate::selection::Selection;
+use crate::selection::{Page, Selection};
 
 /// The highest priority that counts; what is above is treated like it.
 pub(in crate::quorum) const MAX_PRIORITY: u8 = 31;
@@ -29,7 +28,7 @@ struct Lane {
     fifo: PackedFifo,
     /// Those that waited at a gate, so their references do not ascend. Each has the place in the log at which it got
     /// ready, which orders it among those of `fifo`.
-    admitted: VecDeque<(Reference, Message)>,
+    admitted: IndexedFifo<(Reference, Message)>,
 }
 
 impl Lane {
@@ -53,9 +52,6 @@ impl Lane {
     fn pop(&mut self) -> Option<Message> {
         if self.admitted_head().is_none() {
             return self.fifo.pop();
-        }
-        if super::is_sparse(self.admitted.len(), self.admitted.capacity()) {
-            self.admitted.shrink_to(2 * self.admitted.len());
         }
         self.admitted.pop_front().map(|(_, message)| message)
     }
@@ -93,10 +89,7 @@ fn lane_of(priority: Option<u8>, strict: bool) -> u8 {
 
 impl Lanes {
     pub fn memory(&self) -> usize {
-        self.lanes
-            .iter()
-            .map(|lane| lane.fifo.memory() + lane.admitted.capacity() * size_of::<(Reference, Message)>())
-            .sum()
+        self.lanes.iter().map(|lane| lane.fifo.memory() + lane.admitted.memory()).sum()
     }
 
     pub fn len(&self) -> usize {
@@ -139,7 +132,7 @@ impl Lanes {
     pub fn restore(&mut self, priority: u8, fifo: PackedFifo) {
         self.len += fifo.len();
         let at = self.lanes.partition_point(|lane| lane.priority > priority);
-        self.lanes.insert(at, Lane { priority, fifo, admitted: VecDeque::new() });
+        self.lanes.insert(at, Lane { priority, fifo, admitted: IndexedFifo::default() });
     }
 
     #[allow(clippy::too_many_arguments)]
@@ -170,7 +163,7 @@ impl Lanes {
     fn lane_or_insert(&mut self, priority: u8) -> &mut Lane {
         let at = self.lanes.partition_point(|lane| lane.priority > priority);
         if self.lanes.get(at).is_none_or(|lane| lane.priority != priority) {
-            self.lanes.insert(at, Lane { priority, fifo: PackedFifo::default(), admitted: VecDeque::new() });
+            self.lanes.insert(at, Lane { priority, fifo: PackedFifo::default(), admitted: IndexedFifo::default() });
         }
         &mut self.lanes[at]
     }
@@ -188,13 +181,20 @@ impl Lanes {
         version >= MV2 && self.mode == PriorityMode::Strict
     }
 
+    /// Offers the messages to a page.
+    pub fn fill(&self, page: &mut Page<Message>) {
+        for lane in &self.lanes {
+            lane.fifo.fill(page);
+            lane.admitted.fill(page, |(_, message)| message);
+        }
+    }
+
     /// Removes the selected messages.
     pub fn delete(&mut self, selection: &Selection) -> Vec<Message> {
         let mut deleted = Vec::new();
         for lane in &mut self.lanes {
             lane.fifo.delete(selection, &mut deleted);
-            let admitted = extract(&mut lane.admitted, |(_, message)| selection.contains(message.reference.0));
-            deleted.extend(admitted.into_iter().map(|(_, message)| message));
+            deleted.extend(lane.admitted.delete(selection).into_iter().map(|(_, message)| message));
         }
         self.len -= deleted.len();
         deleted

@@ -5,11 +5,13 @@
 
 mod ascending;
 mod classic_order;
+mod fifo;
 mod gates;
 mod groups;
 mod key_set;
 mod keys;
 mod lanes;
+mod lazy_index;
 mod message;
 mod packed;
 mod pending;
@@ -22,8 +24,10 @@ use warren_proto::ids::{MachineVersion, Reference};
 use super::config::{DelayedRetry, PriorityMode, RetryOn};
 use crate::defect::{Defect, broken};
 
+use fifo::IndexedFifo;
 pub(super) use gates::Gates;
 pub(super) use lanes::{Lanes, MAX_PRIORITY};
+use lazy_index::LazyIndex;
 pub use message::Annotations;
 pub(super) use message::{Message, When};
 pub(super) use packed::PackedFifo;
@@ -98,9 +102,11 @@ pub(super) struct Messages {
     /// Never handed out.
     lanes: Lanes,
     /// Requeued, in the order of their return; served before the lanes.
-    returns: VecDeque<Message>,
+    returns: IndexedFifo<Message>,
     /// Requeued and not ready before their time.
     delayed: BTreeMap<(u64, Reference), Message>,
+    /// Not state: the time of each of those.
+    delayed_index: LazyIndex<u64>,
     gates: Option<Box<Gates>>,
     totals: Totals,
     /// Not state: how many in the lanes and returns have an expiry time.
@@ -121,7 +127,7 @@ impl Messages {
             ..Totals::default()
         };
         let expiring = ready().filter(|m| m.expiry != When::NEVER).count() as u64;
-        Messages { lanes, returns, delayed, gates: None, totals, expiring, reclaimable: 0, unsorted: false }
+        Messages { lanes, returns: returns.into(), delayed, totals, expiring, ..Messages::default() }
     }
 
     pub fn restore_held(&mut self, message: &Message) {
@@ -145,8 +151,9 @@ impl Messages {
 
     /// Bytes of memory, with the messages that consumers hold.
     pub fn memory(&self) -> usize {
-        let unpacked = self.returns.capacity() + self.delayed.len() + self.totals.held as usize;
-        self.lanes.memory() + unpacked * size_of::<Message>() + self.gates().map_or(0, Gates::memory)
+        let unpacked = self.delayed.len() + self.totals.held as usize;
+        let lists = self.lanes.memory() + self.returns.memory() + self.delayed_index.memory();
+        lists + unpacked * size_of::<Message>() + self.gates().map_or(0, Gates::memory)
     }
 
     /// The messages that wait at a gate, or did so and are in a lane now.
@@ -167,7 +174,7 @@ impl Messages {
         self.lanes.mode = mode;
     }
 
-    pub fn returns(&self) -> &VecDeque<Message> {
+    pub fn returns(&self) -> &IndexedFifo<Message> {
         &self.returns
     }
 
@@ -244,7 +251,12 @@ impl Messages {
             true => self.delayed.keys().copied().min_by_key(|(_, reference)| *reference)?,
             false => *self.delayed.first_key_value()?.0,
         };
-        let message = self.delayed.remove(&first)?;
+        self.remove_delayed(first)
+    }
+
+    fn remove_delayed(&mut self, key: (u64, Reference)) -> Option<Message> {
+        let message = self.delayed.remove(&key)?;
+        self.delayed_index.remove(message.reference);
         self.totals.delayed_bytes -= u64::from(message.size);
         Some(message)
     }
@@ -311,6 +323,7 @@ impl Messages {
         match ready_at {
             Some(at) => {
                 self.totals.delayed_bytes += u64::from(message.size);
+                self.delayed_index.insert(message.reference, || at);
                 self.delayed.insert((at, message.reference), message);
             }
             None => self.back(message),
@@ -336,7 +349,7 @@ impl Messages {
         let count = self.ready();
         self.reclaimed(self.totals.ready_bytes + count * ENQUEUE_OVERHEAD);
         self.lanes.clear();
-        self.returns = VecDeque::new();
+        self.returns = IndexedFifo::default();
         self.totals.ready_bytes = 0;
         self.expiring = 0;
         count
@@ -347,6 +360,7 @@ impl Messages {
         let count = self.delayed.len() as u64;
         self.reclaimed(self.totals.delayed_bytes + count * ENQUEUE_OVERHEAD);
         self.delayed.clear();
+        self.delayed_index = LazyIndex::default();
         self.totals.delayed_bytes = 0;
         count
     }

@@ -32,12 +32,17 @@ impl PartialOrd for Pending {
 }
 
 impl Pending {
+    /// Finds the message with this time and reference in an ordered set.
+    pub fn key(not_before_ms: u64, reference: Reference) -> Self {
+        Pending { not_before_ms, reference, ..Pending::default() }
+    }
+
     pub fn message(&self) -> Message {
         Message::fresh(self.reference, self.size, self.carried, self.expiry)
     }
 
-    pub fn encode_list<'a>(out: &mut Vec<u8>, list: impl ExactSizeIterator<Item = &'a Pending>) {
-        put_varint(out, list.len() as u64);
+    pub fn encode_list<'a>(out: &mut Vec<u8>, len: usize, list: impl Iterator<Item = &'a Pending>) {
+        put_varint(out, len as u64);
         let mut last = Pending::default();
         for pending in list {
             put_zigzag(out, pending.not_before_ms.wrapping_sub(last.not_before_ms) as i64);

@@ -15,6 +15,7 @@ mod limits;
 mod mirrored;
 mod model;
 mod ops;
+mod paging;
 mod priorities;
 mod property;
 mod publishing;

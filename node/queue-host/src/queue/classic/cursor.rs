@@ -17,7 +17,10 @@ impl ClassicSource {
     /// The source with its machine's extent, if the queue runs here.
     pub fn open(host: &ClassicHost, group: GroupId) -> Option<(Self, (u64, u64))> {
         let queue = host.get(group)?;
-        let extent = queue.state.lock().machine.extent();
+        let machine = &mut queue.state.lock().machine;
+        // Deletes nothing, and arranges the requeued messages for paging.
+        machine.delete(&Selection::default());
+        let extent = machine.extent();
         Some((ClassicSource(Arc::downgrade(&queue)), extent))
     }
 

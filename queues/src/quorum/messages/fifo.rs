@@ -1,0 +1,215 @@
+//! FIFOs from whose middle messages are deleted without moving the others.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use warren_proto::ids::Reference;
+
+use super::lazy_index::{Index, LazyIndex};
+use super::{Message, Pending};
+use crate::selection::{Page, Selection, count_steps};
+
+/// What stands for a message in a FIFO.
+pub(in crate::quorum) trait Item: Clone {
+    fn reference(&self) -> Reference;
+}
+
+impl Item for Message {
+    fn reference(&self) -> Reference {
+        self.reference
+    }
+}
+
+impl Item for Pending {
+    fn reference(&self) -> Reference {
+        self.reference
+    }
+}
+
+/// An admitted message behind its position.
+impl Item for (Reference, Message) {
+    fn reference(&self) -> Reference {
+        self.1.reference
+    }
+}
+
+/// Deleted items that still take their place. A deleted message never comes back, so its reference names just that item.
+#[derive(Debug, Default)]
+struct Tombstones(BTreeSet<Reference>);
+
+#[derive(Debug)]
+pub(in crate::quorum) struct Fifo<T> {
+    /// The first is never a deleted one.
+    items: VecDeque<T>,
+    /// Boxed, since each message group has a FIFO. Not state: a snapshot leaves the deleted items out.
+    tombstones: Option<Box<Tombstones>>,
+}
+
+impl<T> Fifo<T> {
+    pub const fn new() -> Self {
+        Fifo { items: VecDeque::new(), tombstones: None }
+    }
+}
+
+impl<T> Default for Fifo<T> {
+    fn default() -> Self {
+        Fifo::new()
+    }
+}
+
+impl<T: Item> Fifo<T> {
+    pub fn len(&self) -> usize {
+        self.items.len() - self.tombstones.as_ref().map_or(0, |deleted| deleted.0.len())
+    }
+
+    pub fn front(&self) -> Option<&T> {
+        self.items.front()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &T> {
+        self.items.iter().filter(|item| {
+            count_steps(1);
+            self.tombstones.as_ref().is_none_or(|deleted| !deleted.0.contains(&item.reference()))
+        })
+    }
+
+    pub fn push_back(&mut self, item: T) {
+        self.items.push_back(item);
+    }
+
+    #[inline]
+    pub fn pop_front(&mut self) -> Option<T> {
+        let item = self.items.pop_front()?;
+        self.trim();
+        Some(item)
+    }
+
+    /// Inserts an item into a FIFO whose references ascend.
+    pub fn insert_ascending(&mut self, item: T) {
+        let at = self.items.partition_point(|other| other.reference() < item.reference());
+        self.items.insert(at, item);
+    }
+
+    /// Finds an item in such a FIFO. It must not have been deleted.
+    pub fn find_ascending(&self, reference: Reference) -> Option<&T> {
+        self.items.get(self.items.binary_search_by_key(&reference, T::reference).ok()?)
+    }
+
+    /// Deletes an item that is in the FIFO.
+    pub fn delete(&mut self, reference: Reference) {
+        let is_new = self.tombstones.get_or_insert_default().0.insert(reference);
+        debug_assert!(is_new, "{reference:?} is deleted twice");
+        if self.len() < self.items.len() / 2 {
+            self.compact();
+        }
+        self.trim();
+    }
+
+    fn compact(&mut self) {
+        if let Some(deleted) = self.tombstones.take() {
+            count_steps(self.items.len());
+            self.items.retain(|item| !deleted.0.contains(&item.reference()));
+        }
+    }
+
+    /// Drops the deleted items at the front, and gives spare memory back.
+    fn trim(&mut self) {
+        if let Some(deleted) = &mut self.tombstones {
+            while self.items.pop_front_if(|item| deleted.0.remove(&item.reference())).is_some() {}
+            if deleted.0.is_empty() {
+                self.tombstones = None;
+            }
+        }
+        if super::is_sparse(self.items.len(), self.items.capacity()) {
+            self.items.shrink_to(2 * self.items.len());
+        }
+    }
+}
+
+/// A FIFO in any order of references, which can be paged through in theirs.
+#[derive(Debug)]
+pub(in crate::quorum) struct IndexedFifo<T> {
+    fifo: Fifo<T>,
+    /// Has copies rather than positions, which each insertion would shift.
+    index: LazyIndex<T>,
+}
+
+impl<T> From<VecDeque<T>> for IndexedFifo<T> {
+    fn from(items: VecDeque<T>) -> Self {
+        IndexedFifo { fifo: Fifo { items, tombstones: None }, index: LazyIndex::default() }
+    }
+}
+
+impl<T> Default for IndexedFifo<T> {
+    fn default() -> Self {
+        VecDeque::new().into()
+    }
+}
+
+impl<T: Item> IndexedFifo<T> {
+    pub fn len(&self) -> usize {
+        self.fifo.len()
+    }
+
+    pub fn front(&self) -> Option<&T> {
+        self.fifo.front()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &T> {
+        self.fifo.iter()
+    }
+
+    pub fn memory(&self) -> usize {
+        self.fifo.items.capacity() * size_of::<T>() + self.index.memory()
+    }
+
+    pub fn push_back(&mut self, item: T) {
+        self.index.insert(item.reference(), || item.clone());
+        self.fifo.push_back(item);
+    }
+
+    #[inline]
+    pub fn pop_front(&mut self) -> Option<T> {
+        self.fifo.pop_front().inspect(|item| self.index.remove(item.reference()))
+    }
+
+    pub fn pop_front_if(&mut self, is_wanted: impl FnOnce(&T) -> bool) -> Option<T> {
+        if self.front().is_some_and(is_wanted) { self.pop_front() } else { None }
+    }
+
+    /// A position for [`insert`](Self::insert). Deleted items go first, so that all members find the same.
+    pub fn partition_point(&mut self, is_before: impl FnMut(&T) -> bool) -> usize {
+        self.fifo.compact();
+        self.fifo.items.partition_point(is_before)
+    }
+
+    pub fn insert(&mut self, at: usize, item: T) {
+        debug_assert!(self.fifo.tombstones.is_none());
+        self.index.insert(item.reference(), || item.clone());
+        self.fifo.items.insert(at, item);
+    }
+
+    pub fn sort_by_key<K: Ord>(&mut self, key: impl FnMut(&T) -> K) {
+        self.fifo.compact();
+        self.fifo.items.make_contiguous().sort_by_key(key);
+    }
+
+    /// Offers the `message` of each item to a page.
+    pub fn fill(&self, page: &mut Page<Message>, message: impl Fn(&T) -> &Message) {
+        self.index().fill(page, |_, item| Some(message(item).clone()));
+    }
+
+    /// Removes the selected items. The others keep their order.
+    pub fn delete(&mut self, selection: &Selection) -> Vec<T> {
+        let index = self.index();
+        let deleted: Vec<T> = selection.references().filter_map(|reference| index.get(reference).cloned()).collect();
+        for item in &deleted {
+            self.index.remove(item.reference());
+            self.fifo.delete(item.reference());
+        }
+        deleted
+    }
+
+    fn index(&self) -> &Index<T> {
+        self.index.get_or_build(self.len(), self.iter().map(|item| (item.reference(), item.clone())))
+    }
+}
