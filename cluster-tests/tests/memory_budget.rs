@@ -88,8 +88,19 @@ fn drained_queues_leave_no_alarm() {
     let memory: Value = serde_json::from_str(&cluster[0].ctl_ok(&["memory_breakdown", "--formatter", "json"])).unwrap();
     let parts = memory["budget"].as_object().unwrap();
     let limit_of = |name: &str| parts[name]["limit"].as_u64().unwrap();
-    let bursts = ["intake", "dead_letters", "peer_lanes", "forwarding", "unacknowledged", "conversions"].map(limit_of);
-    assert_eq!(bursts.map(|limit| limit / MIB), [19, 19, 38, 19, 38, 19]);
+    let bursts = [
+        "intake",
+        "dead_letters",
+        "peer_lanes",
+        "forwarding",
+        "unacknowledged",
+        "conversions",
+        "deduplication",
+        "scans",
+        "exports",
+    ]
+    .map(limit_of);
+    assert_eq!(bursts.map(|limit| limit / MIB), [19, 19, 38, 19, 38, 19, 19, 19, 19]);
     let shares = parts.keys().map(|name| limit_of(name)).sum::<u64>() - bursts.iter().sum::<u64>();
     assert_eq!(shares / MIB, 76, "half the watermark: {memory}");
     let [used, limit] = ["used", "limit"].map(|key| memory["budget"]["entry_cache"][key].as_u64().unwrap());
@@ -187,4 +198,50 @@ fn a_mixed_load_with_kills_stays_within_memory() {
     }
     println!("confirmed MiB: {}", clients.pass().number("confirmed_mib"));
     assert_peaks(&cluster, 512);
+}
+
+/// The bytes in use and the limit of one of a node's accounts.
+fn account(node: &Node, name: &str) -> [u64; 2] {
+    let memory: Value = serde_json::from_str(&node.ctl_ok(&["memory_breakdown", "--formatter", "json"])).unwrap();
+    ["used", "limit"].map(|key| memory["budget"][name][key].as_u64().unwrap())
+}
+
+#[test]
+fn a_follower_with_little_memory_has_deduplication_keys_evicted_on_all_replicas() {
+    let mut cluster = start(2, 2048);
+    cluster[1].stop(Stop::Kill);
+    cluster[1].configure(|text| text.replace("2048MiB", "320MiB"));
+    cluster.restart(1);
+    load(&cluster, "keys", 10_000, 0).arg("--queues", 30).pass();
+
+    let agree_within_the_limit = |cluster: &Cluster| {
+        let [used, limit] = account(&cluster[1], "deduplication");
+        ((limit / 2..=limit).contains(&used) && account(&cluster[0], "deduplication")[0] == used).then_some(())
+    };
+    wait_for("the eviction", SOON, || agree_within_the_limit(&cluster));
+    assert!(cluster[1].log().contains("deduplication keys exceed the node's limit"));
+    let queues =
+        cluster[0].ctl_rows(&["list_queues", "name", "deduplication_keys", "deduplication_evictions"]).unwrap();
+    assert_eq!(queues.len(), 31);
+    for queue in queues {
+        let [keys, evictions] =
+            ["deduplication_keys", "deduplication_evictions"].map(|key| queue[key].as_u64().unwrap());
+        assert!(if queue["name"] == "few" { keys == 1 } else { keys + evictions == 10_000 }, "{queue}");
+    }
+
+    cluster[1].stop(Stop::Kill);
+    cluster.restart(1);
+    wait_for("the same keys after a restart", SOON, || agree_within_the_limit(&cluster));
+}
+
+#[test]
+fn exports_of_large_messages_take_turns_on_both_of_their_nodes() {
+    let cluster = Setup::new().http().line("total_memory_available_override_value = 400MiB").start(2);
+    load(&cluster, "publish", 2, 15 * MIB).pass();
+    let follower = 1 - cluster.wait_leader("q");
+    load(&cluster, "export", 2, 15 * MIB).arg("--http", cluster.http_port(follower)).pass();
+    assert_peaks(&cluster, 400);
+    wait_for("the pages to be freed", SOON, || {
+        cluster.iter().all(|node| account(node, "exports")[0] == 0).then_some(())
+    });
 }

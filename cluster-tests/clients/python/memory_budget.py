@@ -1,10 +1,13 @@
 """Loads that are larger than a node's memory. The caller watches the nodes."""
 
 import argparse
+import base64
 import itertools
+import json
 import random
 import threading
 import time
+import urllib.request
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
@@ -199,12 +202,52 @@ def mixed(run: Scenario) -> None:
     run.equal("confirmed and not received", len(load.confirmed.keys() - load.received), 0)
 
 
-CASES = {case.__name__: case for case in (publish, consume, fanout, flood, interleave, expire, reject, keep, mixed)}
+def keys(run: Scenario) -> None:
+    """Leaves `count` deduplication keys in each of many empty queues, and one in the queue `few`."""
+    channel = declare(run)
+    queues = [f"q{n}" for n in range(run.options.queues)]
+    for queue in [*queues, "few"]:
+        channel.queue_declare(queue, durable=True, arguments={**QUORUM, "x-message-deduplication": True, "x-cache-ttl": 86_400_000})
+    for queue in queues:
+        channel.queue_bind(queue, "amq.fanout")
+
+    def keyed(number: int) -> pika.BasicProperties:
+        return pika.BasicProperties(headers={"x-deduplication-header": number})
+
+    channel.basic_publish("", "few", b"", keyed(0))
+    batches = channel.connection.channel()
+    batches.tx_select()
+    for first in range(0, run.options.count, 500):
+        for number in range(first, first + 500):
+            batches.basic_publish("amq.fanout", "", b"", keyed(number))
+        batches.tx_commit()
+    run.equal("purged per queue", {channel.queue_purge(queue).method.message_count for queue in queues}, {run.options.count})
+
+    channel.basic_publish("amq.fanout", "", b"", keyed(run.options.count - 1))
+    run.equal("duplicates of the newest message", sum(ready(channel, queue) for queue in queues), 0)
+
+
+def export(run: Scenario) -> None:
+    """Downloads the queue `q` eight times at once, with clients that pause before they read."""
+    login = {"Authorization": "Basic " + base64.b64encode(b"guest:guest").decode()}
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    payload = base64.b64encode(body_of(run.options.size)).decode()
+
+    def download(_: int) -> int:
+        with opener.open(urllib.request.Request(f"http://127.0.0.1:{run.options.http}/api/queues/%2F/q/export", headers=login)) as response:
+            time.sleep(1)
+            return sum(json.loads(line)["payload"] == payload for line in response.read().splitlines())
+
+    with ThreadPoolExecutor(8) as pool:
+        run.equal("intact messages per download", set(pool.map(download, range(8))), {run.options.count})
+
+
+CASES = {case.__name__: case for case in (publish, consume, fanout, flood, interleave, expire, reject, keep, mixed, keys, export)}
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--case", choices=CASES, required=True)
-    for name in ("count", "size", "queues", "node"):
+    for name in ("count", "size", "queues", "node", "http"):
         parser.add_argument(f"--{name}", type=int, default=0)
 
 

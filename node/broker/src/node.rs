@@ -303,6 +303,11 @@ impl Broker {
         self.hosts.local_stats(only).await
     }
 
+    /// Bytes that delayed messages and message groups take in this node's replicas.
+    pub async fn delay_and_group_memory(&self) -> u64 {
+        self.hosts.delay_and_group_memory().await
+    }
+
     /// Reads up to `count` ready messages from `offset` on, and leaves the queue as it is. `None` unless it runs here.
     #[warren_env::boxed]
     pub async fn peek_local(&self, queue: &QueueTarget, offset: usize, count: usize) -> Option<Vec<Delivery>> {

@@ -12,6 +12,7 @@ use warren_raft::meter::Meter;
 
 use crate::error::{BrokerError, Precondition, Restriction};
 use crate::intake::Intake;
+use crate::key_budget::KeyBudget;
 use crate::reservations::Reservations;
 
 /// The smallest budget. Below it batches are too small to be of use.
@@ -153,6 +154,12 @@ pub struct Budget {
     pub unacknowledged: Meter,
     /// The second indexes and the buffers of queues that are being converted.
     pub conversions: Reservations,
+    /// The deduplication keys of all queues.
+    pub deduplication: Arc<KeyBudget>,
+    /// The lists of messages that exports and backups have yet to read.
+    pub scans: Meter,
+    /// Pages that exports have read, and their clients have not taken.
+    pub exports: Meter,
     /// Set while the process as a whole nears the end of its memory.
     pub exhaustion: Exhaustion,
 }
@@ -171,6 +178,9 @@ impl Budget {
             forwarding: Meter::new(total),
             unacknowledged: Meter::new(total),
             conversions: Reservations::new(total),
+            deduplication: KeyBudget::new(total),
+            scans: Meter::new(total),
+            exports: Meter::new(total),
             exhaustion: Exhaustion::default(),
         }
     }
@@ -184,6 +194,9 @@ impl Budget {
             forwarding: Meter::new(eighth),
             unacknowledged: Meter::new(eighth.saturating_mul(2)),
             conversions: Reservations::new(eighth),
+            deduplication: KeyBudget::new(eighth),
+            scans: Meter::new(eighth),
+            exports: Meter::new(eighth),
             ..self
         }
     }

@@ -6,7 +6,7 @@
 //!
 //! [`queue`] *hosts* the queues that run here: it drives the state machines of `warren-queues` from a Raft log or from the
 //! classic store, and carries out their effects. [`stream`] holds the data of streams, which readers take past the log.
-//! [`budget`], [`intake`] and [`reservations`] bound the bytes that all of this holds.
+//! [`budget`], [`intake`], [`key_budget`] and [`reservations`] bound the bytes that all of this holds.
 //!
 //! Nothing here knows of users, permissions or protocols.
 
@@ -18,6 +18,7 @@ pub mod dead_letter;
 pub mod direct_reply;
 pub mod error;
 pub mod intake;
+pub mod key_budget;
 pub mod queue;
 pub mod queue_rpc;
 pub mod recent_history;

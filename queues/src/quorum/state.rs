@@ -386,6 +386,11 @@ impl Queue {
         self.messages.memory() as u64
     }
 
+    /// The part of [`memory_bytes`](Self::memory_bytes) that delayed messages and message groups take.
+    pub fn delay_and_group_memory_bytes(&self) -> u64 {
+        self.messages.delay_and_group_memory() as u64
+    }
+
     /// A snapshot was taken.
     pub fn reset_reclaimable_bytes(&mut self) {
         self.messages.reset_reclaimable();

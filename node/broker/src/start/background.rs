@@ -9,7 +9,7 @@ use warren_cluster::events::Deletions;
 use warren_cluster::membership::{callers, contacts, removal, voters};
 use warren_cluster::metadata::leader_watch;
 use warren_proto::ids::GroupId;
-use warren_queue_host::queue::policies;
+use warren_queue_host::queue::{key_eviction, policies};
 
 use super::queues::QueueReports;
 use super::{peers, stores};
@@ -72,6 +72,8 @@ pub(super) fn spawn(
     });
     let state = (Arc::clone(&broker.hosts), Arc::clone(&broker.may_grow));
     tasks.spawn("policies", state, |(hosts, may_grow)| policies::run(hosts, may_grow));
+    let state = (Arc::clone(&broker.hosts), broker.transport.clone(), Arc::clone(&broker.flags));
+    tasks.spawn("key eviction", state, |(hosts, transport, flags)| key_eviction::run(hosts, transport, flags));
     tasks.spawn("removed nodes", (Arc::downgrade(&broker.node_removal), reports.unreachable), |(removal, nodes)| {
         forget::run(removal, nodes)
     });

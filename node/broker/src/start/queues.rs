@@ -10,6 +10,7 @@ use warren_queue_host::dead_letter::DeadLetters;
 use warren_queue_host::queue::classic::{self, ClassicHost};
 use warren_queue_host::queue::group::GroupContext;
 use warren_queue_host::queue::hosts::QueueHosts;
+use warren_queue_host::queue::key_eviction;
 use warren_queue_host::queue::quarantine::Quarantine;
 use warren_queue_host::queue::queue_transport::QueueTransport;
 use warren_queue_host::queue_rpc::router::{ClientSettings, QueueRouter};
@@ -142,5 +143,6 @@ pub(super) fn connect(boot: &Boot, hosts: &Arc<QueueHosts>) -> Arc<QueueRouter> 
         stopped: Default::default(),
     });
     router.register_calls(&boot.calls);
+    key_eviction::register_calls(hosts, &boot.calls);
     router
 }

@@ -26,6 +26,7 @@ use warren_raft::machine::{Applied, GroupCx, MachineSnapshot, Refusal, RestoreEr
 
 use self::requests::not_leader;
 use crate::dead_letter::{DeadLetters, Outlet, Pins, Worker};
+use crate::key_budget::KeyCharge;
 use crate::queue::protocol::{QueueEvent, ToQueue, ToSession};
 use crate::queue::queue_transport::QueueTransport;
 use crate::queue_rpc::pacing::{AckWaits, Acks};
@@ -54,6 +55,11 @@ pub enum GroupRequest {
     Configure,
     /// Nodes have left the cluster for good.
     NodesLeft(Vec<NodeId>),
+    /// A member's node has too many deduplication keys.
+    EvictKeys {
+        /// How many the queue may keep.
+        keep: u64,
+    },
 }
 
 /// What every member on this node shares.
@@ -159,6 +165,7 @@ pub struct QuorumMachine {
     /// The same of the features.
     appended_features: Option<Features>,
     declared: handling::Declared,
+    keys: KeyCharge,
     mirror: Option<Box<mirror::MirrorState>>,
     /// As declared. The queue gets it through the log, since older members ignore the argument.
     priority_mode: PriorityMode,
@@ -181,6 +188,7 @@ impl QuorumMachine {
     /// A member that has applied nothing.
     pub fn new(context: Arc<GroupContext>, config: Config) -> Self {
         QuorumMachine {
+            keys: context.sessions.budget().deduplication.charge(),
             context,
             queue: Queue::new(config),
             version: MV1,
@@ -263,6 +271,7 @@ impl StateMachine for QuorumMachine {
                 }
             }
             GroupRequest::Configure => self.configure(out, cx),
+            GroupRequest::EvictKeys { keep } => self.evict_keys(keep, out),
             GroupRequest::NodesLeft(nodes) => {
                 let nodes = self.left(nodes);
                 if !nodes.is_empty() {
@@ -287,6 +296,7 @@ impl StateMachine for QuorumMachine {
         let place = (entry.index, entry.term);
         self.apply_entry(entry, cx);
         self.step_applied(place, cx);
+        self.keys.set(cx.group, self.queue.gate_counts().keys);
     }
 
     fn is_deferrable(&self, request: &GroupRequest) -> bool {
@@ -373,6 +383,7 @@ impl StateMachine for QuorumMachine {
     ) -> Result<(), RestoreError> {
         self.version = version;
         self.queue = Queue::decode_state(state).map_err(RestoreError::new)?;
+        self.keys.set(cx.group, self.queue.gate_counts().keys);
         self.fx.clear();
         // Handed out between the last entry applied here and the snapshot.
         self.queue.redeliver(self.context.me, &mut self.fx);

@@ -6,6 +6,7 @@ use warren_proto::ids::GroupId;
 use warren_raft::machine::Role;
 
 use super::hosts::QueueHosts;
+use super::machine::GroupMachine;
 use super::protocol::{Delivery, QueueStats, load_bodies};
 
 /// Bytes of messages that one peek reads, unless its first message alone has more.
@@ -23,6 +24,15 @@ impl QueueHosts {
         stats.extend(self.classic.stats(only));
         stats.extend(super::mailboxes::local_stats(&self.queue_transport, only));
         stats
+    }
+
+    /// Bytes that delayed messages and message groups take in this node's replicas.
+    pub async fn delay_and_group_memory(&self) -> u64 {
+        let read = |machine: &GroupMachine| match machine {
+            GroupMachine::Quorum(machine) => machine.state().delay_and_group_memory_bytes(),
+            GroupMachine::Stream(_) => 0,
+        };
+        self.quorum.inspect(&self.quorum.groups(), read).await.into_iter().map(|(_, bytes)| bytes).sum()
     }
 
     /// Up to `count` ready messages from `offset` on. `None` if the queue does not run here.

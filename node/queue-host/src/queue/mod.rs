@@ -10,6 +10,7 @@ pub mod group;
 mod heads;
 pub mod hosts;
 mod inspect;
+pub mod key_eviction;
 pub mod machine;
 mod mailboxes;
 pub mod pause;

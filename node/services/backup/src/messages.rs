@@ -1,6 +1,6 @@
 //! Exports a queue as JSON Lines, and imports such lines.
 
-use std::io::{BufRead, Write};
+use std::io::{self, BufRead, Write};
 
 use prost::Message as _;
 
@@ -23,7 +23,23 @@ pub struct ImportOptions {
     pub allow_overflow: bool,
 }
 
-/// Writes the lines of one queue.
+/// Counts the bytes that are written.
+struct Counted<'a> {
+    out: &'a mut dyn Write,
+    bytes: usize,
+}
+
+impl Write for Counted<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.out.write(bytes).inspect(|written| self.bytes += written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+}
+
+/// Writes the lines of one queue, in small pieces: `out` should have a buffer.
 pub struct Lines<'a> {
     pub out: &'a mut dyn Write,
     /// Its virtual host is empty if that is not known.
@@ -35,10 +51,10 @@ impl Lines<'_> {
     pub fn write(&mut self, mut line: Line) -> Result<()> {
         line.vhost = Some(self.queue.vhost.clone()).filter(|vhost| !vhost.is_empty());
         line.queue = Some(self.queue.name.clone());
-        let mut text = serde_json::to_vec(&line).map_err(|error| Error::Output(error.into()))?;
-        text.push(b'\n');
-        self.out.write_all(&text).map_err(Error::Output)?;
-        self.progress.add(1, text.len())
+        let mut out = Counted { out: &mut *self.out, bytes: 0 };
+        serde_json::to_writer(&mut out, &line).map_err(|error| Error::Output(error.into()))?;
+        out.write_all(b"\n").map_err(Error::Output)?;
+        self.progress.add(1, out.bytes)
     }
 
     pub fn write_page(&mut self, page: &Page) -> Result<()> {

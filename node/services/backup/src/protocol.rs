@@ -1,12 +1,14 @@
 //! What tools ask of a node, and nodes of each other. Either direction is a line of JSON followed by an encoded page.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use warren_broker::meter::Charge;
 use warren_management::{Code, Error as NodeError};
 use warren_raft::transport::CallError;
 
@@ -45,6 +47,9 @@ impl From<&QueueEntry> for QueueName {
 pub struct Cursor {
     pub node: u64,
     pub id: u64,
+    /// Whether its pages count as those of an export. Warren 0.3 neither sends nor reads this.
+    #[serde(default)]
+    pub is_export: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -165,6 +170,20 @@ pub struct Reply {
     pub(crate) notices: Vec<String>,
     #[serde(skip)]
     pub(crate) page: Bytes,
+    /// Counts the page of an export for as long as the reply or its encoding lives.
+    #[serde(skip)]
+    pub(crate) charge: Option<Arc<Charge>>,
+}
+
+struct EncodedReply {
+    bytes: Bytes,
+    _charge: Option<Arc<Charge>>,
+}
+
+impl AsRef<[u8]> for EncodedReply {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
 }
 
 fn encode(head: &impl Serialize, page: &[u8]) -> Bytes {
@@ -195,7 +214,7 @@ impl Request {
 impl Reply {
     /// The payload of the call's one reply.
     pub fn encode(&self) -> Bytes {
-        encode(self, &self.page)
+        Bytes::from_owner(EncodedReply { bytes: encode(self, &self.page), _charge: self.charge.clone() })
     }
 
     /// Reads the outcome of a call.

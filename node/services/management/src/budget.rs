@@ -51,6 +51,9 @@ pub async fn usage(broker: &Broker) -> BTreeMap<&'static str, Usage> {
         ("forwarding", budget.forwarding.used(), budget.forwarding.limit()),
         ("unacknowledged", budget.unacknowledged.used(), budget.unacknowledged.limit()),
         ("conversions", budget.conversions.used(), budget.conversions.limit()),
+        ("deduplication", budget.deduplication.used(), budget.deduplication.limit()),
+        ("scans", budget.scans.used(), budget.scans.limit()),
+        ("exports", budget.exports.used(), budget.exports.limit()),
         ("peer_lanes", waiting, budget.peer_lanes()),
     ];
     let bursts = bursts.map(|(name, used, limit)| (name, Usage { used: used as u64, limit: limit as u64 }));
@@ -65,6 +68,7 @@ pub async fn objects(
     allocated: u64,
 ) -> BTreeMap<&'static str, u64> {
     let ([metadata, _], host) = (broker.store_stats().await, broker.queues().runtime_stats().await);
+    let delays_and_groups = broker.delay_and_group_memory().await;
     let (view, queues) = (broker.metadata().projections().load(), broker.local_queue_stats(None).await);
     let bindings: usize =
         view.vhosts().filter_map(|vhost| view.vhost(&vhost.name)).map(|vhost| vhost.binding_count()).sum();
@@ -81,6 +85,7 @@ pub async fn objects(
         ("connections", connections.len() as u64 * CONNECTION + connections.channel_count() as u64 * CHANNEL),
         ("consumers", consumers * CONSUMER),
         ("message_index", ready * READY_MESSAGE),
+        ("delays_and_groups", delays_and_groups),
     ]);
     let accounted = objects.values().sum::<u64>() + budget.values().map(|part| part.used).sum::<u64>();
     objects.insert("unaccounted", allocated.saturating_sub(accounted));

@@ -65,6 +65,11 @@ impl<K: Ord + Copy, V> AscendingMap<K, V> {
         self.iter().map(|(_, value)| value)
     }
 
+    /// Keeps no more room than growing would have left.
+    pub fn shrink(&mut self) {
+        self.run.shrink_to(2 * self.run.len());
+    }
+
     fn position(&self, key: &K) -> Option<usize> {
         match self.run.front()? {
             (first, _) if first >= key => (first == key).then_some(0),

@@ -44,9 +44,14 @@ impl Gates {
     }
 
     pub fn memory(&self) -> usize {
+        self.message_memory() + (self.keys.len() * Deduplication::KEY_BYTES) as usize
+    }
+
+    /// The same without the keys.
+    pub fn message_memory(&self) -> usize {
         // The nodes of a tree are half empty where keys only ascend.
         let scheduled = self.scheduled.len() * 2 * size_of::<Pending>() + self.scheduled_index.memory();
-        scheduled + self.groups.memory() + (self.keys.len() * Deduplication::KEY_BYTES) as usize
+        scheduled + self.groups.memory()
     }
 
     pub fn next_due(&self) -> Option<u64> {
@@ -137,7 +142,7 @@ impl Messages {
         let gates = self.gates_or_insert(meta);
         gates.features = Features { pause: features.pause.max(gates.features.pause), ..features };
         match features.deduplication {
-            Some(deduplication) => gates.keys.evict_beyond(deduplication.max_keys),
+            Some(deduplication) => gates.keys.shrink_to(deduplication.max_keys),
             None => gates.keys.clear(),
         }
     }

@@ -48,6 +48,11 @@ impl KeySet {
         }
     }
 
+    /// Keeps room for a quarter more keys.
+    pub fn shrink(&mut self) {
+        self.older.shrink_to(self.older.len() / 4 * 5);
+    }
+
     pub fn remove_all(&mut self, keys: impl Iterator<Item = Key>) {
         let mut keys = keys.peekable();
         while keys.peek().is_some() {

@@ -48,6 +48,14 @@ impl Keys {
         }
     }
 
+    /// The same, and gives back the memory, which may pass over all keys.
+    pub fn shrink_to(&mut self, max_keys: u64) {
+        self.evict_beyond(max_keys);
+        self.known.shrink();
+        self.queued.shrink();
+        self.lingering.shrink();
+    }
+
     /// A message has left the queue.
     pub fn depart(&mut self, reference: Reference, now_ms: u64) {
         match self.queued.remove(&reference) {

@@ -92,6 +92,11 @@ impl Lanes {
         self.lanes.iter().map(|lane| lane.fifo.memory() + lane.admitted.memory()).sum()
     }
 
+    /// The part of that for messages that waited at a gate.
+    pub fn admitted_memory(&self) -> usize {
+        self.lanes.iter().map(|lane| lane.admitted.memory()).sum()
+    }
+
     pub fn len(&self) -> usize {
         self.len
     }

@@ -156,6 +156,12 @@ impl Messages {
         lists + unpacked * size_of::<Message>() + self.gates().map_or(0, Gates::memory)
     }
 
+    /// The part of that for delays and groups.
+    pub fn delay_and_group_memory(&self) -> usize {
+        let retries = self.delayed.len() * size_of::<Message>() + self.delayed_index.memory();
+        retries + self.lanes.admitted_memory() + self.gates().map_or(0, Gates::message_memory)
+    }
+
     /// The messages that wait at a gate, or did so and are in a lane now.
     pub fn gated_references(&self) -> impl Iterator<Item = Reference> + '_ {
         let pending = self.gates().into_iter().flat_map(Gates::messages).map(|pending| pending.reference);

@@ -9,7 +9,7 @@ use warren_proto::batch::BatchBuilder;
 use warren_proto::message::directives::Directives;
 use warren_proto::table::FieldTable;
 use warren_queues::Origin;
-use warren_queues::quorum::{EncodeError, Encoder, Features, GateCounts, Handling, MV4, Operation};
+use warren_queues::quorum::{Deduplication, EncodeError, Encoder, Features, GateCounts, Handling, MV4, Operation};
 use warren_raft::machine::GroupCx;
 use warren_raft::runtime::clock::{local_ms, max_lag_ms};
 
@@ -72,6 +72,24 @@ impl QuorumMachine {
         if wanted == latest || out.effective() < MV4 {
             return;
         }
+        self.append_features(wanted, out);
+    }
+
+    /// Evicts all but `keep` keys, by lowering the queue's limit and raising it again. Every member that has keys knows these
+    /// commands, whatever its release.
+    pub(super) fn evict_keys(&mut self, keep: u64, out: &mut BatchBuilder) {
+        let latest = self.latest_features();
+        if let Some(deduplication) = latest.deduplication
+            && self.queue.gate_counts().keys > keep
+        {
+            let lowered = Deduplication { max_keys: keep, ..deduplication };
+            self.append_features(Features { deduplication: Some(lowered), ..latest }, out);
+            self.append_features(latest, out);
+        }
+    }
+
+    /// If the batch is full, the features are compared again before the next publish.
+    fn append_features(&mut self, wanted: Features, out: &mut BatchBuilder) {
         match Encoder::for_group(out.effective()).encode_operation(&Operation::SetFeatures(wanted), out) {
             Ok(_) => self.appended_features = Some(wanted),
             Err(_) => self.configure_at = 0,

@@ -110,6 +110,7 @@ impl StateMachine for StreamMachine {
             GroupRequest::NodeUp(_) => self.ping(cx),
             GroupRequest::NodeDown(_) => self.check_sessions(out, cx),
             GroupRequest::NodesLeft(nodes) => self.forget_nodes(nodes, out),
+            GroupRequest::EvictKeys { .. } => {}
         }
     }
 

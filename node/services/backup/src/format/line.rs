@@ -5,9 +5,10 @@
 
 use std::io::{self, BufRead, Read};
 
+use base64::display::Base64Display;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::{Bytes, BytesMut};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
 use warren_management::messages::properties;
 use warren_proto::amqp091::PropertiesRef;
@@ -63,6 +64,30 @@ enum Encoding {
     Base64,
 }
 
+/// The value of `payload`. It shares the memory of its message and is encoded while it is written, since it may be large.
+#[derive(Debug, Default, Deserialize)]
+#[serde(from = "String")]
+struct Payload {
+    bytes: Bytes,
+    /// What is yet to be applied to the bytes. One that was read has the text of its line.
+    encoding: Encoding,
+}
+
+impl From<String> for Payload {
+    fn from(text: String) -> Self {
+        Payload { bytes: text.into(), encoding: Encoding::String }
+    }
+}
+
+impl Serialize for Payload {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self.encoding {
+            Encoding::String => serializer.serialize_str(&String::from_utf8_lossy(&self.bytes)),
+            Encoding::Base64 => serializer.collect_str(&Base64Display::new(&self.bytes, &BASE64_STANDARD)),
+        }
+    }
+}
+
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Line {
@@ -88,7 +113,7 @@ pub struct Line {
     exchange: Option<String>,
     routing_key: Option<String>,
     properties: Option<Value>,
-    payload: String,
+    payload: Payload,
     #[serde(default)]
     payload_encoding: Encoding,
     head: Option<String>,
@@ -113,11 +138,9 @@ impl Line {
             line = Line::showing(&shown);
         }
         // JSON takes six bytes for a control character.
-        let is_text = |text: &&str| text.bytes().all(|byte| byte >= b' ' || byte.is_ascii_whitespace());
-        (line.payload, line.payload_encoding) = match std::str::from_utf8(&payload).ok().filter(is_text) {
-            Some(text) => (text.to_owned(), Encoding::String),
-            None => (BASE64_STANDARD.encode(&payload), Encoding::Base64),
-        };
+        let is_text = |text: &str| text.bytes().all(|byte| byte >= b' ' || byte.is_ascii_whitespace());
+        let encoding =
+            if std::str::from_utf8(&payload).is_ok_and(is_text) { Encoding::String } else { Encoding::Base64 };
         Line {
             state: item.offset.is_none().then(|| item.state()),
             offset: item.offset,
@@ -125,6 +148,8 @@ impl Line {
             expires_at: item.expires_at,
             due_at: item.due_at,
             head: Some(BASE64_STANDARD.encode(&item.content[..item.content.len() - payload.len()])),
+            payload: Payload { bytes: payload, encoding },
+            payload_encoding: encoding,
             ..line
         }
     }
@@ -162,8 +187,8 @@ impl Line {
     /// `queue` is the routing key of a line that has none.
     fn into_item(mut self, queue: &str) -> Result<Item, LineError> {
         let payload = match self.payload_encoding {
-            Encoding::String => std::mem::take(&mut self.payload).into_bytes(),
-            Encoding::Base64 => decode("payload", &self.payload)?,
+            Encoding::String => std::mem::take(&mut self.payload.bytes).into(),
+            Encoding::Base64 => decode("payload", &String::from_utf8_lossy(&self.payload.bytes))?,
         };
         if self.payload_bytes.is_some_and(|bytes| bytes != payload.len()) {
             return Err(LineError::Truncated);

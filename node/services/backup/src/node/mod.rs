@@ -1,6 +1,7 @@
 //! The node's side: authorises a request, and carries it out or passes it on to the queue's leader.
 
 mod catalog;
+mod exports;
 mod prepare;
 mod publish;
 mod put;
@@ -21,7 +22,7 @@ use warren_proto::ids::NodeId;
 use warren_raft::transport::CallTarget;
 
 use crate::format::page::Page;
-use crate::protocol::{Operation, Purpose};
+use crate::protocol::{Cursor, Operation, Purpose};
 use crate::{Error, METHOD, QueueName, Reply, Request};
 
 /// Longer than a leader waits for its queue, so that its own error arrives.
@@ -60,6 +61,15 @@ impl Node {
             Operation::Read(cursor) | Operation::Close(cursor) => NodeId(cursor.node),
             _ => self.broker.me(),
         };
+        match request.operation {
+            Operation::Scan { purpose: Purpose::Export, .. } | Operation::Read(Cursor { is_export: true, .. }) => {
+                self.export_page(node, request).await
+            }
+            _ => self.carry_out_on(node, request).await,
+        }
+    }
+
+    async fn carry_out_on(&self, node: NodeId, request: Request) -> Result<Reply> {
         if node == self.broker.me() { self.carry_out(request).await } else { self.forward(node, request).await }
     }
 

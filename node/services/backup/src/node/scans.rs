@@ -1,14 +1,14 @@
 //! The scans that are open on this node, between two reads of their tools.
 
 use std::collections::HashMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::task::AbortHandle;
 use warren_broker::clock;
-use warren_broker::meter::{Charge, Meter};
+use warren_broker::meter::Charge;
 use warren_broker::node::QUEUE_TIMEOUT;
 use warren_broker::queue::scan::Scan;
 use warren_broker::stream::Reader;
@@ -31,7 +31,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 struct Scans {
     /// With the timer that closes each.
     idle: Mutex<HashMap<u64, (Open, AbortHandle)>>,
-    memory: OnceLock<Meter>,
 }
 
 struct Open {
@@ -107,9 +106,9 @@ impl Node {
 
     /// Any reader of a queue may export it, and must not keep a backup out by doing so.
     fn admit(&self, purpose: Purpose) -> Result<Charge> {
-        let (scans, budget) = (self.broker.service::<Scans>(), self.broker.sessions().budget());
+        let budget = self.broker.sessions().budget();
         budget.check_room("a copy of a queue")?;
-        let memory = scans.memory.get_or_init(|| Meter::new(budget.forwarding.limit()));
+        let memory = &budget.scans;
         match purpose {
             // It has all queues open, and reads one page at a time.
             Purpose::Backup => Ok(memory.charge(0)),
@@ -139,7 +138,7 @@ impl Node {
             later.upgrade().into_iter().for_each(|scans| scans.close(id));
         });
         scans.idle.lock().insert(id, (Open { source, charge }, timer.abort_handle()));
-        Ok(Reply { cursor: Some(Cursor { node: self.broker.me().0, id }), ..reply })
+        Ok(Reply { cursor: Some(Cursor { node: self.broker.me().0, id, is_export: false }), ..reply })
     }
 }
 

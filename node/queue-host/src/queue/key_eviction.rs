@@ -1,0 +1,106 @@
+//! Keeps deduplication keys within the node's [budget](crate::key_budget).
+//!
+//! Replicas must agree on which keys they know, so none evicts by itself. It asks its leader, which evicts through the log.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message as _;
+use tokio::task::JoinHandle;
+use warren_cluster::feature_flags::FeatureFlags;
+use warren_cluster::peer_calls::{Callers, PeerCalls};
+use warren_env::time::Instant;
+use warren_proto::ids::{GroupId, NodeId};
+use warren_raft::transport::{CallTarget, Transport};
+
+use super::group::GroupRequest;
+use super::hosts::QueueHosts;
+use crate::key_budget::Eviction;
+
+/// Needs `warren_0.4.0`.
+const EVICT: &str = "deduplication/evict";
+/// Time for an eviction to be committed. A request that is repeated too early does no harm.
+const PAUSE: Duration = Duration::from_millis(50);
+/// When a request is repeated that has changed nothing, as for a queue without a leader.
+const RETRY: Duration = Duration::from_secs(1);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+#[derive(prost::Message)]
+struct Request {
+    #[prost(uint64, tag = "1")]
+    keep: u64,
+    #[prost(uint64, repeated, tag = "2")]
+    groups: Vec<u64>,
+}
+
+/// Has keys evicted whenever this node has too many.
+pub async fn run(hosts: Arc<QueueHosts>, transport: Transport, flags: Arc<FeatureFlags>) {
+    let budget = &hosts.groups.sessions.budget().deduplication;
+    let mut warned_at: Option<Instant> = None;
+    // One call at a time to each peer, so that a slow one holds up no other.
+    let mut calls: BTreeMap<NodeId, JoinHandle<()>> = BTreeMap::new();
+    loop {
+        let Some(eviction) = budget.eviction() else {
+            budget.exceeded().await;
+            continue;
+        };
+        if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            warned_at = Some(Instant::now());
+            tracing::warn!(
+                limit_bytes = budget.limit(),
+                queues = eviction.queues.len(),
+                keys_per_queue = eviction.keep,
+                "deduplication keys exceed the node's limit; evicting keys early"
+            );
+        }
+
+        calls.retain(|_, call| !call.is_finished());
+        for (leader, request) in hosts.requests_by_leader(eviction) {
+            if leader == hosts.me {
+                hosts.evict_keys(&request);
+            } else if flags.has_warren_0_4() {
+                calls.entry(leader).or_insert_with(|| tokio::spawn(ask(transport.clone(), leader, request)));
+            }
+        }
+
+        tokio::time::sleep(PAUSE).await;
+        let _ = tokio::time::timeout(RETRY, budget.exceeded()).await;
+    }
+}
+
+/// The outcome shows in the budget, so a failure needs no handling.
+async fn ask(transport: Transport, leader: NodeId, request: Request) {
+    let payload = Bytes::from(request.encode_to_vec());
+    if let Ok(replies) = transport.call(CallTarget::Node(leader), EVICT, payload, RETRY).await {
+        let _ = replies.one().await;
+    }
+}
+
+/// Serves the requests of followers.
+pub fn register_calls(hosts: &Arc<QueueHosts>, calls: &PeerCalls) {
+    calls.register(EVICT, Callers::Nodes, Arc::downgrade(hosts), |hosts, request, replies| async move {
+        match Request::decode(request).map(|request| hosts.evict_keys(&request)) {
+            Ok(()) => _ = replies.send(Bytes::new()).await,
+            Err(error) => replies.fail("invalid", error.to_string()).await,
+        }
+    });
+}
+
+impl QueueHosts {
+    fn requests_by_leader(&self, Eviction { keep, queues }: Eviction) -> BTreeMap<NodeId, Request> {
+        let mut requests = BTreeMap::new();
+        for group in queues {
+            let leader = self.quorum.leader(group).unwrap_or(self.me);
+            requests.entry(leader).or_insert(Request { keep, groups: Vec::new() }).groups.push(group.0);
+        }
+        requests
+    }
+
+    fn evict_keys(&self, request: &Request) {
+        for group in request.groups.iter().copied().map(GroupId) {
+            let _ = self.quorum.send(group, GroupRequest::EvictKeys { keep: request.keep }.into());
+        }
+    }
+}
