@@ -47,6 +47,11 @@ impl Installs {
         let random = Random::part(seed, "installs");
         Installs { random, under_way: BTreeMap::new(), switches: BTreeMap::new(), cut: [0; STEPS.len()] }
     }
+
+    /// Whether the node's process has been offered a snapshot of the group.
+    pub fn has_begun(&self, node: usize, group: GroupId) -> bool {
+        self.under_way.contains_key(&(node, group))
+    }
 }
 
 impl World {

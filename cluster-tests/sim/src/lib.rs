@@ -23,6 +23,7 @@ pub mod plan;
 pub mod random;
 pub mod regressions;
 pub mod run;
+pub mod scripts;
 pub mod shelf;
 pub mod sweep;
 pub mod world;

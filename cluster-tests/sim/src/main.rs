@@ -11,7 +11,8 @@ use warren_sim::crash_points::POINTS;
 use warren_sim::installs::STEPS;
 use warren_sim::plan::{Defect, Profile};
 use warren_sim::regressions;
-use warren_sim::run::{Report, Watch, run};
+use warren_sim::run::{Report, Watch, run, run_script};
+use warren_sim::scripts::Script;
 use warren_sim::sweep::{Sweep, sweep};
 
 /// Much of a run's time goes into small pieces of memory.
@@ -50,6 +51,9 @@ enum Command {
         /// Print every event.
         #[arg(long)]
         trace: bool,
+        /// A fixed sequence of faults in place of random ones.
+        #[arg(long, value_enum, conflicts_with = "profile")]
+        script: Option<Script>,
         #[command(flatten)]
         how: How,
     },
@@ -99,7 +103,7 @@ fn main() -> ExitCode {
     std::panic::set_hook(Box::new(|_| {}));
     match Arguments::parse().command {
         Command::Run { seeds, jobs, how } => run_all(seeds, jobs, how),
-        Command::Replay { seed, trace, how } => replay(seed, trace, how),
+        Command::Replay { seed, trace, script, how } => replay(seed, trace, script, how),
     }
 }
 
@@ -161,8 +165,11 @@ fn run_all(seeds: Range<u64>, jobs: usize, how: How) -> ExitCode {
     if failed || !summary.failures.is_empty() { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
-fn replay(seed: u64, trace: bool, how: How) -> ExitCode {
-    let report = run(seed, how.profile, how.defect, how.watch(trace));
+fn replay(seed: u64, trace: bool, script: Option<Script>, how: How) -> ExitCode {
+    let report = match script {
+        Some(script) => run_script(seed, script, how.defect, how.watch(trace)),
+        None => run(seed, how.profile, how.defect, how.watch(trace)),
+    };
     println!("seed {seed}: digest {:016x}, {:?}", report.digest, report.stats);
     match report.wrong {
         Some(wrong) => {

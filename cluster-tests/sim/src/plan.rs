@@ -384,7 +384,7 @@ impl Plan {
     }
 }
 
-fn group_plan(group: GroupId, on: Vec<usize>, version: u16) -> GroupPlan {
+pub(crate) fn group_plan(group: GroupId, on: Vec<usize>, version: u16) -> GroupPlan {
     let member = |node: &usize| Member {
         uid: member_uid(group, *node as u64 + 1),
         node: node_id(*node),

@@ -12,6 +12,7 @@ use crate::installs::STEPS;
 use crate::member::{Member, TreeMember};
 use crate::plan::{Defect, Plan, Profile};
 use crate::random::{Random, mix};
+use crate::scripts::Script;
 use crate::shelf::Shelf;
 use crate::world::World;
 
@@ -133,25 +134,39 @@ pub fn replay(seed: u64, profile: Profile, defect: Defect, watch: Watch) -> Stri
 
 /// Runs a seed.
 pub fn run(seed: u64, profile: Profile, defect: Defect, watch: Watch) -> Report {
-    let ran = catch_unwind(AssertUnwindSafe(|| run_plan(Plan::new(seed, profile, defect), watch)));
-    ran.unwrap_or_else(|panic| {
+    report_panics(seed, || run_plan(Plan::new(seed, profile, defect), watch, random_faults))
+}
+
+/// Runs a script in place of the faults that the seed would draw.
+pub fn run_script(seed: u64, script: Script, defect: Defect, watch: Watch) -> Report {
+    report_panics(seed, || run_plan(script.plan(seed, defect), watch, |world| script.play(world)))
+}
+
+fn report_panics(seed: u64, run: impl FnOnce() -> Report) -> Report {
+    catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("?");
         Report { seed, wrong: Some(format!("panic: {text}")), digest: 0, stats: RunStats::default() }
     })
 }
 
-fn run_plan(plan: Plan, watch: Watch) -> Report {
-    let seed = plan.seed;
+fn random_faults(world: &mut World) -> Vec<usize> {
+    let plan = &world.plan;
     // With members that change, are lost or forget, a minority of the nodes may be what a group's majority needs.
     let core_first = plan.core_first && !plan.changes_members() && plan.disk.lying.is_empty();
     let faulty_us = plan.faulty_ms * 1000;
+    world.run_until(world.now_us + faulty_us);
+    if core_first { world.minority() } else { Vec::new() }
+}
+
+/// `faults` lets the time of faults pass, and returns the nodes that stay down at first after it.
+fn run_plan(plan: Plan, watch: Watch, faults: impl FnOnce(&mut World) -> Vec<usize>) -> Report {
+    let seed = plan.seed;
     let mut world = World::new(plan, watch.trace, watch.inside);
     world.add_clients();
     world.run_until(world.now_us + 300_000);
     world.begin_faults();
-    world.run_until(world.now_us + faulty_us);
-    let dead = if core_first { world.minority() } else { Vec::new() };
+    let dead = faults(&mut world);
     world.end_faults(&dead);
     world.rest();
     if !dead.is_empty() {

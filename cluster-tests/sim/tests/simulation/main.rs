@@ -6,6 +6,5 @@ mod defects;
 #[path = "../../../../node/raft/tests/history/mod.rs"]
 mod history;
 mod replays;
-mod search;
 mod seeds;
 mod stores;

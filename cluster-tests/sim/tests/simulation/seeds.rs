@@ -1,4 +1,4 @@
-//! Seeds under which nothing may go wrong. Each part of a range is a test of its own, so that they share the cores.
+//! Seeds under which nothing may go wrong. `make test-full` runs 2,000 new ones of each profile.
 
 use std::ops::Range;
 
@@ -22,32 +22,12 @@ fn nothing_goes_wrong(profile: Profile, seeds: Range<u64>) -> RunStats {
     summary.stats
 }
 
-/// Of the range that every change goes through, each part has nodes that die at every point.
-fn nothing_goes_wrong_at_any_point(seeds: Range<u64>) {
-    let stats = nothing_goes_wrong(Profile::Ci, seeds);
+#[test]
+fn ci_seeds_0_to_250_have_nodes_die_at_every_point() {
+    let stats = nothing_goes_wrong(Profile::Ci, 0..250);
     for (point, count) in POINTS.iter().zip(stats.crash_points) {
         assert!(count > 0, "no node died at {}", point.name());
     }
-}
-
-#[test]
-fn ci_seeds_0_to_250() {
-    nothing_goes_wrong_at_any_point(0..250);
-}
-
-#[test]
-fn ci_seeds_250_to_500() {
-    nothing_goes_wrong_at_any_point(250..500);
-}
-
-#[test]
-fn ci_seeds_500_to_750() {
-    nothing_goes_wrong_at_any_point(500..750);
-}
-
-#[test]
-fn ci_seeds_750_to_1000() {
-    nothing_goes_wrong_at_any_point(750..1000);
 }
 
 #[test]

@@ -187,7 +187,7 @@ impl Outbox {
     }
 
     /// Number of frames waiting.
-    #[cfg(test)]
+    #[cfg(all(test, feature = "simulation"))]
     pub(crate) fn waiting(&self) -> usize {
         self.frames.load(Ordering::Relaxed)
     }

@@ -1002,7 +1002,8 @@ fn nothing_committed_is_lost_under_crashes_loss_and_partitions() {
 }
 
 #[test]
-fn the_checks_find_a_member_that_counts_entries_before_they_are_synced() {
+#[ignore = "searches for a seed: part of make test-full"]
+fn random_seeds_find_a_member_that_counts_entries_before_they_are_synced() {
     let sabotaged = |config: &mut DriverConfig| {
         small_snapshots(config);
         config.fault = Some(Fault::CountUnsynced);
@@ -1012,7 +1013,8 @@ fn the_checks_find_a_member_that_counts_entries_before_they_are_synced() {
 }
 
 #[test]
-fn the_checks_find_a_member_that_replies_before_it_is_durable() {
+#[ignore = "searches for a seed: part of make test-full"]
+fn random_seeds_find_a_member_that_replies_before_it_is_durable() {
     let sabotaged = |config: &mut DriverConfig| {
         small_snapshots(config);
         config.fault = Some(Fault::AckBeforeSync);
