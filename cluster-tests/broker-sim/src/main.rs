@@ -6,6 +6,7 @@
 
 mod aim;
 mod clients;
+mod controls;
 mod defects;
 mod faults;
 mod health;
@@ -29,6 +30,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser};
 
+use controls::Control;
 use defects::Defect;
 use scripts::Script;
 
@@ -65,6 +67,9 @@ struct Run {
     /// Runs a fixed story in place of random workloads and faults
     #[arg(long)]
     script: Option<Script>,
+    /// Runs a fixed story that shows a defect
+    #[arg(long, conflicts_with = "script")]
+    control: Option<Control>,
 }
 
 impl Run {
@@ -74,7 +79,7 @@ impl Run {
         if let Some(defect) = self.defect {
             defect.inject();
         }
-        let stats = std::panic::catch_unwind(|| run::run(self.seed, self.script)).unwrap_or_default();
+        let stats = std::panic::catch_unwind(|| run::run(self.seed, self.script, self.control)).unwrap_or_default();
         let (hash, violation) = trace::summary();
         let verdict = violation.as_ref().map_or("passed".into(), |violation| format!("FAILED: {violation}"));
         let (seed, seconds, run::Stats { faults, confirmed, excused }) = (self.seed, system::now() / 1000, stats);

@@ -69,6 +69,7 @@ impl Plan {
             workloads,
             upgrade: None,
             consumer_disconnected_timeout_ms: 60_000,
+            mqtt_queue_type: QueueKind::Classic,
             ..Plan::draw(rng)
         }
     }

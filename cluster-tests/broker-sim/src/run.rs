@@ -6,6 +6,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use tokio::task::LocalSet;
 
+use crate::controls::{self, Control};
 use crate::faults::Faults;
 use crate::node::{HOSTS, Status};
 use crate::plan::Plan;
@@ -41,10 +42,11 @@ struct Run {
     tasks: LocalSet,
 }
 
-pub fn run(seed: u64, script: Option<Script>) -> Stats {
+pub fn run(seed: u64, script: Option<Script>, control: Option<Control>) -> Stats {
     let mut rng = Rng::with_seed(seed);
     let plan = match script {
         Some(script) => Plan::quiet(script.nodes(), &mut rng),
+        None if control.is_some() => Plan::quiet(controls::NODES, &mut rng),
         None => Plan::draw(&mut rng),
     };
     note!("{plan:?}");
@@ -52,7 +54,7 @@ pub fn run(seed: u64, script: Option<Script>) -> Stats {
     let clients = Process::new("client", rng.u64(..), 0);
     world.network.attach(&clients.host, "clients", CLIENTS_IP);
     let mut run = Run { faults: Faults::new(rng.fork(), &world), world, clients, tasks: LocalSet::new() };
-    run.phases(script);
+    run.phases(script, control);
     let mut stats = Stats { faults: run.faults.count, ..Stats::default() };
     for ledger in run.world.ledgers.borrow().iter() {
         stats.confirmed += ledger.confirms_between(0, u64::MAX);
@@ -65,15 +67,16 @@ pub fn run(seed: u64, script: Option<Script>) -> Stats {
 
 impl Run {
     /// `None` once an invariant is broken.
-    fn phases(&mut self, script: Option<Script>) -> Option<()> {
+    fn phases(&mut self, script: Option<Script>, control: Option<Control>) -> Option<()> {
         self.wait(BOOT_TIMEOUT_MS, unready_node)?;
         self.pass(1_000)?;
-        match script {
-            Some(script) => {
-                let story = self.tasks.spawn_local(script.run(Rc::clone(&self.world)));
-                self.wait(DRAIN_TIMEOUT_MS, |_| (!story.is_finished()).then(|| "the script has not ended".into()))?;
+        match (script, control) {
+            (Some(script), _) => self.play(script.run(Rc::clone(&self.world)))?,
+            (None, Some(control)) => {
+                self.play(control.run(Rc::clone(&self.world)))?;
+                self.drain()?;
             }
-            None => self.run_workloads()?,
+            (None, None) => self.run_workloads()?,
         }
         note!("all clients leave");
         let tasks = std::mem::take(&mut self.tasks);
@@ -82,6 +85,11 @@ impl Run {
         self.pass(500)?;
         let compared = self.tasks.spawn_local(replicas::compare(Rc::clone(&self.world)));
         self.wait(RELEASE_TIMEOUT_MS, |_| (!compared.is_finished()).then(|| "the replicas are not compared".into()))
+    }
+
+    fn play(&mut self, story: impl Future<Output = ()> + 'static) -> Option<()> {
+        let story = self.tasks.spawn_local(story);
+        self.wait(DRAIN_TIMEOUT_MS, |_| (!story.is_finished()).then(|| "the script has not ended".into()))
     }
 
     fn run_workloads(&mut self) -> Option<()> {
@@ -97,8 +105,11 @@ impl Run {
         self.faults.end(&world);
         self.wait(BOOT_TIMEOUT_MS, unready_node)?;
         self.pass(PROGRESS_BOUND_MS + 2_000)?;
+        self.drain()
+    }
 
-        world.phase.set(Phase::Drain);
+    fn drain(&mut self) -> Option<()> {
+        self.world.phase.set(Phase::Drain);
         note!("publishers stop");
         let duties = |world: &World| (world.duties.get() > 0).then(|| "a client still waits for a reply".into());
         self.wait(DRAIN_TIMEOUT_MS, |world| lost_messages(world).or_else(|| duties(world)))?;

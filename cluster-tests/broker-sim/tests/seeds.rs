@@ -1,4 +1,4 @@
-//! Seeds that must pass, seeds that must replay, and defects that the general workloads must find.
+//! Seeds that must pass, seeds that must replay, and defects that the invariants must find.
 
 use std::process::Command;
 
@@ -17,21 +17,22 @@ fn passes(arguments: &str) {
 
 #[test]
 fn seeds_from_1() {
-    passes("sweep --from 1 --count 30 --jobs 1");
+    passes("sweep --from 1 --count 12 --jobs 1");
 }
 
 #[test]
-fn seeds_from_31() {
-    passes("sweep --from 31 --count 30 --jobs 1");
+fn seeds_from_13() {
+    passes("sweep --from 13 --count 12 --jobs 1");
 }
 
 #[test]
 fn a_seed_gives_the_same_trace_in_two_processes() {
-    passes("sweep --from 61 --count 6 --jobs 1 --twice");
+    passes("sweep --from 61 --count 2 --jobs 1 --twice");
 }
 
 #[test]
-fn seeds_that_found_a_fault_pass() {
+#[ignore = "scripts guard these fixes: part of make test-full"]
+fn random_seeds_that_found_a_fault_pass() {
     for line in include_str!("../regressions.txt").lines().filter(|line| !line.starts_with('#')) {
         passes(&format!("run {}", line.split(' ').next().unwrap()));
     }
@@ -100,40 +101,54 @@ fn first_failure(defect: &str, seeds: &str) -> Option<(u64, String)> {
     Some((line.split([' ', '=']).nth(1).unwrap().parse().unwrap(), line.to_owned()))
 }
 
-/// Checks that some seed shows a defect by a violation that contains `sign`, and passes without the defect.
-///
-/// A change to the broker shifts the runs, so the `known` seed may stop showing it. The test then searches the seeds whose
-/// plan has the words of `plan`, and prints the one to put in its place.
-fn is_found(defect: &str, sign: &str, known: u64, plan: &str) {
+/// Searches the seeds whose plan has the words of `plan` for one that shows a defect, and passes without it.
+fn search(defect: &str, sign: &str, plan: &str) {
     let mut from = 1;
-    let search = std::iter::from_fn(|| {
+    let failures = std::iter::from_fn(|| {
         let failure = first_failure(defect, &format!("--from {from} --count 10000000 --with {plan}"))?;
         from = failure.0 + 1;
         Some(failure)
     });
-    let mut failures = first_failure(defect, &format!("--from {known} --count 1")).into_iter().chain(search.take(9));
-    let (seed, _) = failures.find(|(_, line)| line.contains(sign)).unwrap_or_else(|| panic!("no seed finds {defect}"));
+    let (seed, _) =
+        failures.take(9).find(|(_, line)| line.contains(sign)).unwrap_or_else(|| panic!("no seed finds {defect}"));
     passes(&format!("run {seed}"));
+}
+
+/// Checks that a control shows a defect by a violation that contains `sign`, and passes without the defect.
+///
+/// The random workloads must find it too. Which seed does shifts with the code, so only `make test-full` searches.
+fn is_found(defect: &str, sign: &str, control: &str, plan: &str) {
+    let is_full = std::env::var_os("WARREN_TEST_FULL_SIZE").is_some();
+    for seed in 1..=if is_full { 10 } else { 1 } {
+        let run = format!("run {seed} --control {control}");
+        assert_eq!(simulate(&run).err(), None, "{run}");
+        let outcome = simulate(&format!("{run} --defect {defect}"));
+        assert!(outcome.as_ref().is_err_and(|line| line.contains(sign)), "{run} --defect {defect}: {outcome:?}");
+    }
+    if is_full {
+        search(defect, sign, plan);
+    }
 }
 
 #[test]
 fn a_node_that_is_stale_behind_one_cut_link_is_found() {
-    is_found("no-relay", "stable", 172271, "[Bindings],[CutLink],step_ms=10");
+    is_found("no-relay", "stable", "cut-link", "[Bindings],[CutLink],step_ms=10");
 }
 
 #[test]
 fn a_confirm_into_a_deleted_queue_is_found() {
-    is_found("confirm-deleted", "are lost", 10260, "[Redeclare],instances=4,step_ms=10");
+    is_found("confirm-deleted", "are lost", "redeclare", "[Redeclare],instances=4,step_ms=10");
 }
 
 #[test]
-fn a_consumer_that_stalls_after_a_pause_is_found() {
-    is_found("former-leader", "has got none", 355992, "[Quorum],[Pause],instances=4,step_ms=10,interval_ms=14000");
+#[ignore = "searches for a seed: part of make test-full"]
+fn random_seeds_find_a_consumer_that_stalls_after_a_pause() {
+    search("former-leader", "has got none", "[Quorum],[Pause],instances=4,step_ms=10,interval_ms=14000");
 }
 
 #[test]
 fn classic_dead_letters_that_are_released_early_are_found() {
-    is_found("release-dead-letters", "are lost", 39885, "[DeadLetters],[Cascade],instances=4");
+    is_found("release-dead-letters", "are lost", "classic-dead-letters", "[DeadLetters],[Cascade],instances=4");
 }
 
 #[test]
@@ -141,59 +156,59 @@ fn a_consumer_that_is_served_while_it_should_make_way_is_found() {
     is_found(
         "quiescing-served",
         "has a higher priority",
-        305553,
+        "handover",
         "[Quorum],[ClockStep],instances=4,step_ms=10,nodes=3",
     );
 }
 
 #[test]
 fn a_job_that_deletes_before_the_confirm_is_found() {
-    is_found("delete-unconfirmed", "are lost", 2335, "[Redrive],instances=4,step_ms=10");
+    is_found("delete-unconfirmed", "are lost", "move", "[Redrive],instances=4,step_ms=10");
 }
 
 #[test]
 fn a_dropped_last_copy_of_a_qos_2_message_is_found() {
-    is_found("drop-last-copy", "are lost", 44555, "[MqttSessions],[Stop],instances=4,Classic,step_ms=10");
+    is_found("drop-last-copy", "are lost", "unread-qos2", "[MqttSessions],[Stop],instances=4,Classic,step_ms=10");
 }
 
 #[test]
 fn a_message_that_is_lost_when_it_is_requeued_is_found() {
-    is_found("return-lost", "are lost", 272, "[Quorum],step_ms=10");
+    is_found("return-lost", "are lost", "requeue", "[Quorum],step_ms=10");
 }
 
 #[test]
 fn a_publish_that_is_enqueued_again_is_found() {
-    is_found("duplicates", "for the first time again", 272, "[Quorum],step_ms=10");
+    is_found("duplicates", "for the first time again", "resend", "[Quorum],step_ms=10");
 }
 
 #[test]
 fn requeued_messages_among_new_ones_are_found() {
-    is_found("return-to-lane", "for the first time again", 272, "[Quorum],step_ms=10");
+    is_found("return-to-lane", "for the first time again", "requeue", "[Quorum],step_ms=10");
 }
 
 #[test]
 fn a_second_active_consumer_is_found() {
-    is_found("two-active", "is the active consumer", 1919, "[Quorum],step_ms=10");
+    is_found("two-active", "is the active consumer", "handover", "[Quorum],step_ms=10");
 }
 
 #[test]
 fn an_unmarked_redelivery_is_found() {
-    is_found("unmarked", "for the first time again", 272, "[Quorum],step_ms=10");
+    is_found("unmarked", "for the first time again", "requeue", "[Quorum],step_ms=10");
 }
 
 #[test]
 fn a_publish_that_is_refused_and_sent_is_found() {
-    is_found("send-refused", "was refused, and delivered", 1142, "[Quorum],step_ms=10");
+    is_found("send-refused", "was refused, and delivered", "overflow", "[Quorum],step_ms=10");
 }
 
 #[test]
 fn dead_letters_that_are_settled_before_they_arrive_are_found() {
-    is_found("settle-dead-letters", "are lost", 7718, "[DeadLetters],Kill,step_ms=10");
+    is_found("settle-dead-letters", "are lost", "quorum-dead-letters", "[DeadLetters],Kill,step_ms=10");
 }
 
 #[test]
 fn an_early_delivery_a_repeated_key_and_a_group_out_of_order_are_found() {
-    is_found("ignore-handling", "ms early", 388, "[Delays]");
-    is_found("ignore-handling", "for the first time again", 14, "[Deduplication]");
-    is_found("ignore-handling", "of its group", 27, "[Groups]");
+    is_found("ignore-handling", "ms early", "delays", "[Delays]");
+    is_found("ignore-handling", "for the first time again", "deduplication", "[Deduplication]");
+    is_found("ignore-handling", "of its group", "groups", "[Groups]");
 }

@@ -3,9 +3,9 @@
 pub mod consumer;
 pub mod mqtt;
 pub mod publisher;
-mod receiver;
-mod sender;
-mod single_active;
+pub mod receiver;
+pub mod sender;
+pub mod single_active;
 
 use std::time::Duration;
 

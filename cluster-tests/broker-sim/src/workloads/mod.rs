@@ -1,7 +1,7 @@
 //! What clients and operators do. Each workload declares what it needs, and then starts tasks that last through the faults.
 
 mod bindings;
-mod gates;
+pub mod gates;
 mod mirroring;
 mod mqtt;
 mod operator;

@@ -1,0 +1,323 @@
+//! Negative controls: fixed stories in which a [defect](crate::defects) matters under any seed. They assert nothing
+//! themselves. The invariants of the random workloads judge them, so a story shows that those notice the defect.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use clap::ValueEnum;
+use tokio::time::sleep;
+use warren_broker::operations::Actor;
+use warren_metastore::records::QueueKind;
+use warren_proto::amqp091::QueueDelete;
+use warren_proto::mqtt::{Publish, Qos, kind};
+use warren_queue_jobs::{Action, Spec};
+
+use crate::clients::receiver::{self, Receiver, Settlement};
+use crate::clients::sender::{self, Sender};
+use crate::clients::single_active::Seats;
+use crate::clients::{Queue, connect, mqtt, short};
+use crate::faults::{Fault, Order};
+use crate::health::Needs;
+use crate::ledger::{Ledger, Outcome, Promises};
+use crate::node::ip;
+use crate::system::now;
+use crate::trace::violation;
+use crate::workloads::gates;
+use crate::world::{Attempt, PROGRESS_BOUND_MS, TICK, World};
+
+pub const NODES: usize = 3;
+/// Where `QUEUE` is declared, and so its leader or home.
+const HOME: usize = 0;
+const NEAR: usize = 1;
+const FAR: usize = 2;
+const QUEUE: &str = "source";
+const TARGET: &str = "target";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Control {
+    /// A message is requeued
+    Requeue,
+    /// A leader dies before its confirm arrives, so the publish is sent again
+    Resend,
+    /// A full queue refuses publishes
+    Overflow,
+    /// A consumer of a higher priority comes while the single active one holds a message
+    Handover,
+    /// A queue is declared anew, and a node that has not heard of it takes a publish
+    Redeclare,
+    /// A publisher's node has no direct link to its queue
+    CutLink,
+    /// A classic queue's home is killed while the target of its dead letters is down
+    ClassicDeadLetters,
+    /// The same for the leader of a quorum queue that dead-letters at least once
+    QuorumDeadLetters,
+    /// The same for a job that moves messages
+    Move,
+    /// A QoS 2 message is redelivered to a session whose client never reads the first copy
+    UnreadQos2,
+    /// The workload of that name, without faults
+    Delays,
+    /// The workload of that name, without faults
+    Deduplication,
+    /// The workload of that name, without faults
+    Groups,
+}
+
+impl Control {
+    pub async fn run(self, world: Rc<World>) {
+        // A step from one queue to another may repeat a message as a new one.
+        let is_one_queue = !matches!(self, Control::ClassicDeadLetters | Control::QuorumDeadLetters | Control::Move);
+        let promises = Promises {
+            losses: Vec::new(),
+            marks_redeliveries: is_one_queue,
+            keeps_order: is_one_queue,
+            has_priorities: false,
+            refusal_is_final: true,
+            needs: None,
+        };
+        let story = Story { ledger: Ledger::open(&world, QUEUE, promises), world: Rc::clone(&world) };
+
+        // Some invariants hold only once the cluster counts as stable after its boot.
+        sleep(Duration::from_millis(PROGRESS_BOUND_MS)).await;
+        let result = match self {
+            Control::Requeue => story.requeue().await,
+            Control::Resend => story.resend().await,
+            Control::Overflow => story.overflow().await,
+            Control::Handover => story.handover().await,
+            Control::Redeclare => story.redeclare().await,
+            Control::CutLink => story.cut_link().await,
+            Control::ClassicDeadLetters => story.dead_letters(Queue::new(QUEUE, QueueKind::Classic, 1)).await,
+            Control::QuorumDeadLetters => {
+                let source = quorum().with("x-dead-letter-strategy", "at-least-once");
+                story.dead_letters(source.with("x-overflow", "reject-publish")).await
+            }
+            Control::Move => story.move_job().await,
+            Control::UnreadQos2 => story.unread_qos_2().await,
+            Control::Delays => let_run(gates::start_delays(&world, TARGET)).await,
+            Control::Deduplication => let_run(gates::start_deduplication(&world, TARGET)).await,
+            Control::Groups => let_run(gates::start_groups(&world, TARGET)).await,
+        };
+        if let Err(error) = result {
+            violation!("{self:?}: {error}");
+        }
+    }
+}
+
+fn quorum() -> Queue {
+    Queue::new(QUEUE, QueueKind::Quorum, NODES)
+}
+
+async fn let_run(workload: impl Future<Output = ()>) -> Attempt {
+    workload.await;
+    sleep(Duration::from_secs(8)).await;
+    Ok(())
+}
+
+async fn sender(node: usize) -> Attempt<Sender> {
+    Sender::open(node, QUEUE, sender::Mode::Confirms).await
+}
+
+async fn consumer(queue: &str, priority: i64) -> Attempt<Receiver> {
+    Receiver::open(NEAR, queue, receiver::Mode::Consume, 100, priority).await
+}
+
+struct Story {
+    world: Rc<World>,
+    ledger: Rc<Ledger>,
+}
+
+impl Story {
+    async fn requeue(&self) -> Attempt {
+        quorum().declare_at(HOME).await?;
+        self.publish(&mut sender(HOME).await?).await?;
+
+        let mut consumer = consumer(QUEUE, 0).await?;
+        for (tag, _) in self.receive(&mut consumer).await? {
+            consumer.settle(tag, Settlement::Requeue);
+        }
+        self.drain(consumer).await
+    }
+
+    async fn resend(&self) -> Attempt {
+        quorum().declare_at(HOME).await?;
+        let mut sender = sender(FAR).await?;
+        self.publish(&mut sender).await?;
+
+        self.world.network.cut(ip(HOME), ip(FAR));
+        let kill = async {
+            sleep(Duration::from_millis(400)).await;
+            self.world.network.reset(ip(HOME), ip(FAR));
+            self.inject(Fault::Kill, HOME, 2_000).await;
+        };
+        tokio::join!(self.publish(&mut sender), kill).0?;
+        self.drain(consumer(QUEUE, 0).await?).await
+    }
+
+    async fn overflow(&self) -> Attempt {
+        quorum().with("x-max-length", 2_i64).with("x-overflow", "reject-publish").declare_at(HOME).await?;
+        let mut sender = sender(HOME).await?;
+        for _ in 0..10 {
+            self.publish(&mut sender).await?;
+        }
+        self.drain(consumer(QUEUE, 0).await?).await
+    }
+
+    async fn handover(&self) -> Attempt {
+        quorum().with("x-single-active-consumer", true).declare_at(HOME).await?;
+        let mut sender = sender(HOME).await?;
+        let seats = Seats::default();
+        let mut consumers = Vec::new();
+
+        for priority in [0, 1] {
+            let me = self.world.new_id();
+            consumers.push((me, consumer(QUEUE, priority).await?));
+            seats.subscribe(me, priority);
+            sleep(Duration::from_secs(1)).await;
+            self.publish(&mut sender).await?;
+            for (me, consumer) in &mut consumers {
+                self.receive(consumer).await?.iter().for_each(|_| seats.deliver(&self.world, *me, NEAR));
+            }
+        }
+
+        drop(consumers);
+        self.drain(consumer(QUEUE, 0).await?).await
+    }
+
+    async fn redeclare(&self) -> Attempt {
+        quorum().declare_at(HOME).await?;
+        let mut sender = sender(FAR).await?;
+        self.publish(&mut sender).await?;
+        self.drain(consumer(QUEUE, 0).await?).await?;
+
+        self.inject(Fault::Isolate, FAR, 6_000).await;
+        connect(HOME).await?.call(QueueDelete { queue: short(QUEUE), ..Default::default() }).await?;
+        quorum().declare_at(HOME).await?;
+        self.publish(&mut sender).await?;
+        self.drain(consumer(QUEUE, 0).await?).await
+    }
+
+    async fn cut_link(&self) -> Attempt {
+        Queue::new(QUEUE, QueueKind::Quorum, 1).declare_at(HOME).await?;
+        let mut sender = sender(FAR).await?;
+        self.publish(&mut sender).await?;
+
+        let links = [(ip(HOME), ip(FAR)), (ip(FAR), ip(HOME))];
+        links.iter().for_each(|(from, to)| self.world.network.cut(*from, *to));
+        sleep(Duration::from_millis(PROGRESS_BOUND_MS)).await;
+        self.world.expect("a publish", FAR, Some(Needs::Majority), self.publish(&mut sender)).await?;
+
+        links.iter().for_each(|(from, to)| self.world.network.heal(*from, *to));
+        self.drain(consumer(QUEUE, 0).await?).await
+    }
+
+    async fn dead_letters(&self, source: Queue) -> Attempt {
+        let source = source.with("x-dead-letter-exchange", "").with("x-dead-letter-routing-key", TARGET);
+        source.with("x-message-ttl", 100_i64).declare_at(HOME).await?;
+        self.interrupt(async { self.publish(&mut sender(HOME).await?).await }).await
+    }
+
+    async fn move_job(&self) -> Attempt {
+        quorum().declare_at(HOME).await?;
+        self.publish(&mut sender(HOME).await?).await?;
+
+        let spec = Spec {
+            action: Action::Move,
+            to: Some(TARGET.to_owned()),
+            count: None,
+            rate: None,
+            reason: None,
+            origin: None,
+            headers: None,
+            dry_run: false,
+        };
+        let start = self.world.operate(HOME, |broker| async move {
+            warren_queue_jobs::start(&broker, &Actor::Operator, "/", QUEUE, spec).await.map(drop)
+        });
+        self.interrupt(start).await?;
+        self.drain(consumer(QUEUE, 0).await?).await
+    }
+
+    /// Lets `forward` send a message towards a target that is down, and kills the node that has it under way.
+    async fn interrupt(&self, forward: impl Future<Output = Attempt>) -> Attempt {
+        Queue::new(TARGET, QueueKind::Quorum, 1).declare_at(FAR).await?;
+        self.inject(Fault::Kill, FAR, 6_000).await;
+        forward.await?;
+        sleep(Duration::from_secs(2)).await;
+        self.inject(Fault::Kill, HOME, 500).await;
+
+        sleep(Duration::from_secs(15)).await;
+        self.drain(consumer(TARGET, 0).await?).await
+    }
+
+    async fn unread_qos_2(&self) -> Attempt {
+        const CLIENT: &str = "subscriber";
+        let mut first = mqtt::Connection::open(HOME, CLIENT, true, None).await?;
+        first.subscribe(QUEUE, Qos::Two).await?;
+        first.disconnect().await?;
+        let unread = mqtt::Connection::open(FAR, CLIENT, true, None).await?;
+
+        let mut publisher = mqtt::Connection::open(NEAR, "publisher", false, None).await?;
+        let (id, body) = self.ledger.send(0, 0);
+        publisher.publish(&Publish { qos: Qos::Two, topic: QUEUE, packet_id: 1, payload: &body, ..Publish::default() });
+        publisher.reply(kind::PUBREC).await?;
+        self.ledger.resolve(id, Outcome::Confirmed);
+
+        // The session's queue takes its delivery back when it restarts.
+        sleep(Duration::from_secs(1)).await;
+        self.inject(Fault::Stop, HOME, 500).await;
+        sleep(Duration::from_secs(15)).await;
+        drop(unread);
+
+        let session = mqtt::Session {
+            world: Rc::clone(&self.world),
+            ledger: Rc::clone(&self.ledger),
+            client_id: CLIENT.to_owned(),
+            qos: Qos::Two,
+        };
+        session.spawn_subscriber().await;
+        Ok(())
+    }
+
+    /// Returns once the fault is in effect.
+    async fn inject(&self, fault: Fault, node: usize, lasts_ms: u64) {
+        self.world.order.set(Some(Order { fault, node, lasts_ms }));
+        sleep(Duration::from_millis(2 * self.world.plan.step_ms)).await;
+    }
+
+    /// Publishes one message, and waits for its outcome.
+    async fn publish(&self, sender: &mut Sender) -> Attempt {
+        let (id, body) = self.ledger.send(0, 0);
+        sender.send(id, &body, None);
+        while sender.pending().len() > 0 {
+            for (id, outcome) in sender.exchange(&self.world, &self.ledger, TICK).await? {
+                self.ledger.resolve(id, outcome);
+            }
+        }
+        Ok(())
+    }
+
+    /// The delivery tags and numbers of the messages that arrive within a second.
+    async fn receive(&self, consumer: &mut Receiver) -> Attempt<Vec<(u64, u64)>> {
+        let until = now() + 1_000;
+        let mut received = Vec::new();
+        while now() < until {
+            for delivery in consumer.exchange(TICK).await? {
+                let id = self.ledger.identify(&delivery.body).ok_or("an unknown message")?;
+                self.ledger.deliver(id, 0, delivery.redelivered);
+                received.push((delivery.tag, id));
+            }
+        }
+        Ok(received)
+    }
+
+    /// Acknowledges what arrives within three seconds.
+    async fn drain(&self, mut consumer: Receiver) -> Attempt {
+        for _ in 0..3 {
+            for (tag, id) in self.receive(&mut consumer).await? {
+                consumer.settle(tag, Settlement::Ack);
+                self.ledger.consume(id);
+            }
+        }
+        Ok(())
+    }
+}
