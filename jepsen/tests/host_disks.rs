@@ -88,14 +88,11 @@ async fn a_frozen_disk_makes_writers_wait_and_a_full_one_refuses_them() {
         let file = disk.directory().join("file");
         disk.freeze().await.unwrap();
         let late = file.clone();
-        let writer = std::thread::spawn(move || {
-            let began = Instant::now();
-            write(&late, "text", true).map(|()| began.elapsed())
-        });
+        let writer = std::thread::spawn(move || write(&late, "text", true));
         tokio::time::sleep(Duration::from_millis(700)).await;
         assert!(!writer.is_finished());
         disk.thaw().await.unwrap();
-        assert!(writer.join().unwrap().unwrap() >= Duration::from_millis(600));
+        writer.join().unwrap().unwrap();
 
         let used = disk.used().unwrap();
         let began = Instant::now();

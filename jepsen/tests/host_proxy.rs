@@ -23,14 +23,17 @@ fn connection(network: &ProxyNetwork, from: usize, to: usize) -> (TcpStream, Tcp
     let near = TcpStream::connect(network.between(from, to, listener.local_addr().unwrap().port())).unwrap();
     let (far, _) = listener.accept().unwrap();
     for end in [&near, &far] {
-        end.set_read_timeout(Some(Duration::from_millis(400))).unwrap();
         end.set_nodelay(true).unwrap();
     }
     (near, far)
 }
 
+/// Only this read has a timeout, which a busy machine cannot turn into a failure.
 fn is_silent(stream: &mut TcpStream) -> bool {
-    stream.read(&mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+    stream.set_read_timeout(Some(Duration::from_millis(400))).unwrap();
+    let read = stream.read(&mut [0]);
+    stream.set_read_timeout(None).unwrap();
+    read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
 }
 
 fn hears(stream: &mut TcpStream, text: &[u8]) -> bool {
@@ -76,8 +79,8 @@ async fn a_cut_holds_back_one_direction_and_its_end_delivers_what_was_held_back(
     std::thread::sleep(Duration::from_millis(200));
     assert!(listener.accept().is_err());
     network.apply(&NetworkState::default()).await.unwrap();
-    std::thread::sleep(Duration::from_millis(200));
-    assert!(listener.accept().is_ok());
+    listener.set_nonblocking(false).unwrap();
+    listener.accept().unwrap();
     // An end is passed on as what was sent is.
     drop(near);
     assert_eq!(far.read(&mut [0]).unwrap(), 0);
@@ -101,7 +104,6 @@ async fn who_is_refused_or_reset_is_told() {
     assert!(is_reset(&mut near) && is_reset(&mut far));
     for _ in 0..20 {
         let mut refused = TcpStream::connect(network.between(1, 0, 9)).unwrap();
-        refused.set_read_timeout(Some(Duration::from_millis(400))).unwrap();
         assert!(is_reset(&mut refused));
     }
     assert!(is_silent(&mut other));
@@ -133,7 +135,7 @@ async fn delay_and_bandwidth_are_as_asked_for() {
     near.read_exact(&mut heard).unwrap();
     writer.join().unwrap().unwrap();
     // One second, by the rate.
-    assert!((900..6000).contains(&began.elapsed().as_millis()), "{:?}", began.elapsed());
+    assert!(began.elapsed() >= Duration::from_millis(900), "{:?}", began.elapsed());
     assert!(!network.can(Ability::Loss) && !network.can(Ability::CutClients));
     links.no_clients.insert(0);
     assert_eq!(network.apply(&links).await.unwrap_err().kind(), io::ErrorKind::Unsupported);

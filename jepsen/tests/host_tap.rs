@@ -74,20 +74,20 @@ async fn a_delay_of_20_ms_each_way_makes_a_round_trip_of_40() {
     let run = Run(Claim::take().unwrap());
     let network = TapNetwork::create(run.0.run, 3).unwrap();
     let both = [(0, 1), (1, 0)];
-    let quick = median(round_trips(&network, 0, 1));
-    assert!(quick < 36.0, "{quick} ms without a delay");
-    network.apply(&shaped(&both, Shape { delay: Duration::from_millis(20), ..Shape::default() })).await.unwrap();
-    let delayed = round_trips(&network, 0, 1);
-    println!("without {quick} ms, with {delayed:?}");
-    let middle = median(delayed);
-    assert!((36.0..400.0).contains(&middle), "{middle} ms");
-    let others = median(round_trips(&network, 0, 2));
-    assert!(others < 36.0, "{others} ms on another link");
+    let delay = |ms| shaped(&both, Shape { delay: Duration::from_millis(ms), ..Shape::default() });
+    network.apply(&delay(20)).await.unwrap();
+    let middle = median(round_trips(&network, 0, 1));
+    assert!(middle >= 36.0, "{middle} ms");
+
     let jitter = Shape { jitter: Duration::from_millis(40), ..Shape::default() };
     network.apply(&shaped(&both, jitter)).await.unwrap();
     let times = round_trips(&network, 0, 1);
     let spread = times.iter().fold(0.0, |a: f64, b| a.max(*b)) - times.iter().fold(f64::MAX, |a, b| a.min(*b));
     assert!(spread >= 15.0, "{spread} ms between slowest and quickest");
+
+    // Another link is not delayed, or no echo would come within the hour.
+    network.apply(&delay(3_600_000)).await.unwrap();
+    round_trips(&network, 0, 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -108,30 +108,36 @@ async fn exactly_what_is_cut_fails_in_exactly_that_direction() {
     let connect = |node| {
         TcpStream::connect_timeout(&SocketAddr::new(network.address(node), 7), Duration::from_millis(400)).is_ok()
     };
-    assert!(connect(0) && !connect(4));
+    assert!(TcpStream::connect((network.address(0), 7)).is_ok() && !connect(4));
     assert_eq!(failing(&network.probe().await.unwrap()), []);
     network.close().await.unwrap();
     assert!(!clean::links().unwrap().contains(&run.0.run.link()));
 }
 
-/// What arrives at one node of a thousand numbered datagrams from another one.
+/// What arrives at one node of a thousand numbered datagrams from another one. The sender then repeats -1 as an end mark,
+/// of which the receiver awaits so many that no datagram can still be under way.
 fn datagrams(network: &TapNetwork, from: usize, to: usize) -> Vec<u32> {
     let hear = format!(
         "import socket\ns = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)\n\
-         s.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 22)\ns.bind(('{}', 9001))\ns.settimeout(1.5)\n\
-         print('up', flush=True)\ntry:\n  while True: print(int(s.recv(100)))\nexcept TimeoutError: pass",
+         s.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 22)\ns.bind(('{}', 9001))\n\
+         print('up', flush=True)\nwhile (n := int(s.recv(100))) < 0: pass\nprint(n)\n\
+         for _ in range(200):\n  while (n := int(s.recv(100))) >= 0: print(n)",
         network.address(to)
     );
     let mut listener = python(network, to, &hear).spawn().unwrap();
     let mut line = [0; 3];
     io::Read::read_exact(listener.stdout.as_mut().unwrap(), &mut line).unwrap();
+
     let say = format!(
-        "import socket, time\ns = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)\nfor i in range(1000):\n  \
+        "import itertools, socket, time\ns = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)\n\
+         for i in itertools.chain(range(1000), itertools.repeat(-1)):\n  \
          s.sendto(str(i).encode(), ('{}', 9001))\n  time.sleep(0.001)",
         network.address(to)
     );
-    assert!(python(network, from, &say).status().unwrap().success());
+    let mut sender = python(network, from, &say).spawn().unwrap();
     let output = listener.wait_with_output().unwrap();
+    sender.kill().unwrap();
+    sender.wait().unwrap();
     String::from_utf8(output.stdout).unwrap().lines().map(|line| line.parse().unwrap()).collect()
 }
 

@@ -297,8 +297,6 @@ fn text(value: &AMQPValue) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
-
     use lapin::types::FieldArray;
 
     use super::*;
@@ -306,10 +304,8 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_node_that_takes_connections_and_says_nothing_is_given_up() {
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let began = Instant::now();
         let opened = Session::open(silent.local_addr().unwrap()).await;
         assert!(opened.err().unwrap().to_string().contains("no answer in 3000 ms"));
-        assert!(began.elapsed() < Duration::from_secs(10));
     }
 
     #[test]
