@@ -2,8 +2,8 @@
 //! is tested, `warren-tested`, beside the test program or in `WARREN_TESTED`.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
@@ -39,6 +39,8 @@ struct Ground {
     host: Host,
     context: Arc<Context>,
     directory: tempfile::TempDir,
+    /// The lines of all plans so far. Each plan begins `net.jsonl` anew.
+    journal: Mutex<Vec<Value>>,
 }
 
 impl Ground {
@@ -62,7 +64,7 @@ impl Ground {
         let cluster = Cluster::lay_out(settings, options.nodes, host.network.clone(), host.disks.clone()).unwrap();
         let recorder = Recorder::create(&directory.path().join("history.jsonl")).unwrap();
         let context = Context::new(options, Streams::new(1), cluster, recorder, directory.path().to_owned());
-        let ground = Ground { host, context, directory };
+        let ground = Ground { host, context, directory, journal: Mutex::default() };
         nemesis::prepare(&ground.context).unwrap();
         ground.context.cluster.start(Duration::from_secs(60)).await.unwrap();
         ground.declare("jepsen.queue.0").await;
@@ -111,16 +113,37 @@ impl Ground {
         connection.close(200, "".into()).await.unwrap();
     }
 
-    /// Carries faults out one after the other, each for so long, then mends everything; what became of each, by its id.
+    /// Carries faults out, each for so many seconds at most and once the cluster has recovered from the one before.
+    /// Returns what became of each, by its id.
     async fn carry_out(&self, faults: Vec<(&str, u64, Fault)>) -> BTreeMap<String, Effect> {
-        let mut plan = Vec::new();
-        let mut at = Duration::ZERO;
+        let mut effects = BTreeMap::new();
         for (id, seconds, fault) in faults {
-            let lasts = Duration::from_secs(seconds);
-            plan.push(Planned { id: id.to_owned(), nemesis: id.to_owned(), at, lasts, optional: false, fault });
-            at += lasts + PAUSE;
+            println!("waiting to begin {id}");
+            while !effects.is_empty() && !self.has_recovered().await {
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+            effects.extend(self.carry_out_plan(vec![planned(id, 0, seconds, fault)]).await);
         }
-        self.carry_out_plan(plan).await
+        effects
+    }
+
+    /// Whether the metadata and the queue each have a leader, whose members all vote and have applied its whole log.
+    async fn has_recovered(&self) -> bool {
+        let cluster = &self.context.cluster;
+        let states = cluster.groups(false).await;
+        ["metadata", "//jepsen.queue.0"].into_iter().all(|name| {
+            let on = |node| states.iter().find(|(at, _)| *at == node)?.1.iter().find(|group| group.name == name);
+            let leader = cluster.members().into_iter().filter_map(on).find(|group| group.role == "leader");
+            leader.is_some_and(|leader| {
+                let mut members = leader.members.iter().map(|member| on(cluster.index_of(member)?));
+                members
+                    .all(|own| own.is_some_and(|own| own.role != "learner" && own.applied_index == leader.last_index))
+            })
+        })
+    }
+
+    fn journal(&self) -> Vec<Value> {
+        self.journal.lock().unwrap().clone()
     }
 
     async fn carry_out_plan(&self, plan: Vec<Planned>) -> BTreeMap<String, Effect> {
@@ -130,6 +153,9 @@ impl Ground {
         for index in self.context.cluster.members() {
             assert!(self.context.cluster.node(index).responds().await, "node {} did not come back", index + 1);
         }
+
+        let text = std::fs::read_to_string(self.directory.path().join("net.jsonl")).unwrap();
+        self.journal.lock().unwrap().extend(text.lines().map(|line| line.parse::<Value>().unwrap()));
         driver.effects().iter().map(|(planned, effect)| (planned.id.clone(), effect.clone())).collect()
     }
 }
@@ -143,9 +169,6 @@ fn quorum() -> FieldTable {
 fn durable() -> QueueDeclareOptions {
     QueueDeclareOptions { durable: true, ..QueueDeclareOptions::default() }
 }
-
-/// Time between two faults: all nodes are back by then, also on a slow machine.
-const PAUSE: Duration = Duration::from_secs(6);
 
 /// Ends the nodes and removes what was made for them, also when a test fails.
 impl Drop for Ground {
@@ -164,9 +187,15 @@ impl Drop for Ground {
     }
 }
 
-fn journal(directory: &Path) -> Vec<Value> {
-    let text = std::fs::read_to_string(directory.join("net.jsonl")).unwrap();
-    text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+fn planned(id: &str, at_ms: u64, seconds: u64, fault: Fault) -> Planned {
+    Planned {
+        id: id.to_owned(),
+        nemesis: id.to_owned(),
+        at: Duration::from_millis(at_ms),
+        lasts: Duration::from_secs(seconds),
+        optional: false,
+        fault,
+    }
 }
 
 fn one() -> Target {
@@ -255,7 +284,7 @@ async fn partitions_are_seen_by_probes_and_one_that_is_flushed_is_found_out() {
         }
     }
     assert_eq!(effects.len(), 8);
-    let lines = journal(ground.directory.path());
+    let lines = ground.journal();
     let deaf = lines.iter().find(|line| line["id"] == "deaf" && line["action"] == "start").unwrap();
     let passes = |from: usize, to: usize| {
         deaf["probes"].as_array().unwrap().iter().find(|row| row[0] == from && row[1] == to).unwrap()[2] == true
@@ -266,15 +295,7 @@ async fn partitions_are_seen_by_probes_and_one_that_is_flushed_is_found_out() {
 #[tokio::test(flavor = "multi_thread")]
 async fn faults_that_overlap_are_together_in_force_and_a_second_one_takes_another_node() {
     let ground = Ground::lay_out("--nodes 3 --nemesis kill,pause").await;
-    let lasts = Duration::from_secs(4);
-    let planned = |id: &str, at, fault| Planned {
-        id: id.to_owned(),
-        nemesis: id.to_owned(),
-        at: Duration::from_millis(at),
-        lasts,
-        optional: false,
-        fault,
-    };
+    let planned = |id, at_ms, fault| planned(id, at_ms, 4, fault);
     let cut = |order| Partition { form: Form::Alone, order, front: None, how: Cut::Drop };
     // Nobody leads with two nodes away.
     let whoever = Target { aim: Aim::MetaLeader, order: vec![1, 2, 0], exact: false };
@@ -292,7 +313,7 @@ async fn faults_that_overlap_are_together_in_force_and_a_second_one_takes_anothe
         assert_eq!(effects[id], Effect::Effective, "{id}");
     }
     assert!(matches!(&effects["all"], Effect::Left(why) if why == "only 1 of 3 nodes are at hand"), "{effects:?}");
-    let lines = journal(ground.directory.path());
+    let lines = ground.journal();
     let targets =
         |id: &str| lines.iter().find(|line| line["id"] == id && line["action"] == "start").unwrap()["targets"].clone();
     let nodes = ["pause", "kill", "rest"].map(targets);
@@ -313,11 +334,12 @@ async fn operators_faults_are_carried_out_and_members_change_one_at_a_time() {
             ("transfer", 6, Fault::Transfer { order: order.clone() }),
             ("drain", 4, Fault::Drain { target: leader() }),
             ("flag", 2, Fault::Flags { order: order.clone() }),
-            ("rolling-restart", 60, Fault::Rolling { order }),
-            ("join", 30, wish(Change::Join)),
-            ("remove", 10, wish(Change::Remove)),
-            ("add", 10, wish(Change::Add)),
-            ("forget", 25, wish(Change::Forget)),
+            // These end as soon as they are done.
+            ("rolling-restart", 300, Fault::Rolling { order }),
+            ("join", 300, wish(Change::Join)),
+            ("remove", 300, wish(Change::Remove)),
+            ("add", 300, wish(Change::Add)),
+            ("forget", 300, wish(Change::Forget)),
             ("forget-again", 5, wish(Change::Forget)),
         ])
         .await;
@@ -328,7 +350,7 @@ async fn operators_faults_are_carried_out_and_members_change_one_at_a_time() {
         }
     }
     assert_eq!(effects.len(), 9);
-    let lines = journal(ground.directory.path());
+    let lines = ground.journal();
     for id in ["join", "remove", "add", "forget"] {
         let stop = lines.iter().find(|line| line["id"] == id && line["action"] == "stop").unwrap();
         assert_eq!(stop["done"], true, "{stop}");
@@ -342,15 +364,15 @@ async fn a_wiped_node_catches_up_before_the_next_is_wiped_and_a_failed_sync_ends
     let effects = ground.carry_out(vec![("disk-eio", 6, Fault::DiskFailure { target: leader() })]).await;
     assert!(matches!(effects["disk-eio"], Effect::Effective | Effect::Without(_)), "{effects:?}");
     let effects = ground
-        .carry_out(vec![
-            ("wipe", 1, Fault::Wipe { target: one() }),
-            ("wipe-another", 1, Fault::Wipe { target: leader() }),
+        .carry_out_plan(vec![
+            planned("wipe", 0, 1, Fault::Wipe { target: one() }),
+            planned("wipe-another", 7_000, 1, Fault::Wipe { target: leader() }),
         ])
         .await;
     assert_eq!(effects["wipe"], Effect::Effective);
     // While the first one is not back with all its copies, every node belongs to its fault.
     assert!(matches!(effects["wipe-another"], Effect::Effective | Effect::Left(_)), "{effects:?}");
-    let lines = journal(ground.directory.path());
+    let lines = ground.journal();
     let stop = lines.iter().find(|line| line["id"] == "wipe" && line["action"] == "stop").unwrap();
     assert_eq!(stop["caught_up"], true);
 }
