@@ -75,6 +75,10 @@ const CI: &[(&str, &str)] = &[
     ("--workload migrate,meta-set,queue --nemesis kill --rate 10 --time-limit 30", OFTEN),
     ("--workload classic --nemesis kill-all --rate 20 --time-limit 20 --calm 0", OFTEN),
     ("--workload classic-fsync --nemesis power-loss-all --rate 20 --time-limit 20 --calm 0", OFTEN),
+    (
+        "--workload queue-order,register-local,unique-create,meta-refs,flag-enable --nemesis kill --rate 10 --pipeline 8 --time-limit 30",
+        OFTEN,
+    ),
 ];
 
 /// The controls that every change goes through.
@@ -289,7 +293,7 @@ mod tests {
         // Start, quiet time, recovery and last reads of a run take less than this.
         let others_s = 25;
         // `make jepsen` makes this many runs at a time.
-        let jobs = 2;
+        let jobs = 3;
         let runs = runs(Set::Ci, Path::new("w"), Path::new("s"), 1);
         assert!(runs.iter().map(|run| run.time_limit + others_s).sum::<u64>() / jobs <= 12 * 60);
     }
