@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use crate::disk::{self, LoopDisk};
 use crate::node::{Node, Stop};
 use crate::ports::Claim;
-use crate::wait_for;
+use crate::{SharedCluster, wait_for};
 
 /// Longest time that a node may take from its start until it serves clients. Generous: the machine may be busy.
 pub const READY_LIMIT: Duration = Duration::from_secs(60);
@@ -125,7 +125,7 @@ impl Setup {
             Some(LoopDisk::mount(&image, megabytes, node.data_dir()))
         };
         let disks = nodes.iter().filter_map(mount).collect();
-        Cluster { nodes, disks, directory: Some(directory), _ports: ports, http_ports }
+        Cluster { nodes, disks, directory: Some(directory), _ports: Some(ports), http_ports }
     }
 
     /// Lays out `count` nodes, and one more that they do not know: it joins them when it starts.
@@ -154,7 +154,7 @@ pub struct Cluster {
     nodes: Vec<Node>,
     disks: Vec<LoopDisk>,
     directory: Option<TempDir>,
-    _ports: Claim,
+    _ports: Option<Claim>,
     http_ports: Option<Claim>,
 }
 
@@ -162,6 +162,24 @@ impl Cluster {
     /// Starts `count` nodes with the default settings and waits until each serves clients.
     pub fn start(count: usize) -> Cluster {
         Setup::new().start(count)
+    }
+
+    /// Borrows `count` running nodes with the default settings, which other tests use before and after this one.
+    pub fn shared(count: usize) -> SharedCluster {
+        SharedCluster::borrow(count)
+    }
+
+    /// Nodes of another process, and a new directory for the test's own files.
+    pub(crate) fn attach(nodes: Vec<Node>) -> Cluster {
+        let directory = TempDir::with_prefix("warren-test-").expect("a temporary folder can be made");
+        Cluster { nodes, disks: Vec::new(), directory: Some(directory), _ports: None, http_ports: None }
+    }
+
+    /// Leaves the directory in place when the cluster ends.
+    pub(crate) fn keep_files(&mut self) {
+        if let Some(directory) = self.directory.take() {
+            eprintln!("the cluster's files are kept in {}", directory.keep().display());
+        }
     }
 
     /// Starts every node that does not run, and waits until each serves clients.
@@ -246,7 +264,7 @@ impl Cluster {
         ports.join(",")
     }
 
-    /// The directory that holds the nodes' directories, for a test's own files.
+    /// A directory for a test's own files. Unless the cluster is shared, it also holds the nodes' directories.
     pub fn directory(&self) -> PathBuf {
         self.directory.as_ref().map(|directory| directory.path().to_owned()).unwrap_or_default()
     }
@@ -294,16 +312,16 @@ impl Drop for Cluster {
         // A process does not end while it waits for a frozen disk.
         self.disks.iter_mut().for_each(LoopDisk::thaw);
         for node in &mut self.nodes {
-            if node.pid().is_some() {
+            if node.is_child() {
                 node.stop(Stop::Kill);
             }
             if failed {
-                eprintln!("---- last lines of {}\n{}", node.name(), node.log_tail(40));
+                eprintln!("---- last lines of {}\n{}", node.log_path().display(), node.log_tail(40));
             }
         }
         self.disks.clear();
-        if failed && let Some(directory) = self.directory.take() {
-            eprintln!("the cluster's files are kept in {}", directory.keep().display());
+        if failed {
+            self.keep_files();
         }
     }
 }

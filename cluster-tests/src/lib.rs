@@ -3,7 +3,7 @@
 //! [`Cluster`] starts nodes on loopback ports, each with its own configuration and data directory, and gives them back
 //! as [`Node`]s that a test kills, stops, wipes and restarts by their process id. [`Program`] runs the client programs
 //! in `clients/` (pika and amqplib) against a cluster and reads their one-line verdict. [`amqp`] is the little that the
-//! tests written in Rust need on top of lapin.
+//! tests written in Rust need on top of lapin. A test that breaks nothing borrows its nodes with [`Cluster::shared`].
 //!
 //! With [`Setup::faulty_disks`] a node's disk fails when a test says so; with [`Setup::own_disks`] it is a file system of its
 //! own, which can be frozen and filled up. That needs root and loop devices.
@@ -14,12 +14,14 @@
 pub mod amqp;
 mod cluster;
 mod disk;
+pub mod keeper;
 mod load;
 mod netns;
 mod node;
 mod ports;
 pub mod process;
 mod program;
+mod shared;
 pub mod table_files;
 
 pub use cluster::{Cluster, Setup, tested_binary, warren_binary};
@@ -29,6 +31,7 @@ pub use netns::{can_isolate, isolated};
 pub use node::{Node, Stop};
 pub use ports::Claim;
 pub use program::{Program, Running, Verdict, clients_directory};
+pub use shared::SharedCluster;
 
 use std::time::{Duration, Instant};
 

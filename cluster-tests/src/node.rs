@@ -8,6 +8,7 @@ use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
 
 use crate::disk::{DiskFault, FaultyDisk};
 use crate::process::wait_stopped;
@@ -33,6 +34,8 @@ pub struct Node {
     secret: String,
     binary: PathBuf,
     process: Option<Child>,
+    /// The process id of a shared node, which is the keeper's child.
+    attached: Option<u32>,
     disk: Option<FaultyDisk>,
     variables: Vec<(String, String)>,
     arguments: Vec<String>,
@@ -58,10 +61,45 @@ impl Node {
             secret: secret.to_owned(),
             binary: binary.to_owned(),
             process: None,
+            attached: None,
             disk: None,
             variables: Vec::new(),
             arguments: Vec::new(),
         })
+    }
+
+    /// What another process needs to [attach](Self::attach) to this running node.
+    pub(crate) fn attachment(&self) -> Value {
+        json!([self.name, self.amqp_port, self.peer_port, self.directory, self.secret, self.binary, self.pid()])
+    }
+
+    /// A node that another process runs and ends.
+    pub(crate) fn attach(attachment: &Value) -> Node {
+        let (name, amqp_port, peer_port, directory, secret, binary, attached) =
+            serde_json::from_value(attachment.clone()).expect("a node's attachment");
+        Node {
+            name,
+            amqp_port,
+            peer_port,
+            directory,
+            secret,
+            binary,
+            attached,
+            process: None,
+            disk: None,
+            variables: Vec::new(),
+            arguments: Vec::new(),
+        }
+    }
+
+    /// Whether it runs as a child of this process.
+    pub(crate) fn is_child(&self) -> bool {
+        self.process.is_some()
+    }
+
+    /// The definitions that it exports.
+    pub(crate) fn definitions(&self) -> Value {
+        self.ctl_ok(&["export_definitions", "-"]).parse().expect("an export is JSON")
     }
 
     /// The node's name, `wN@localhost`.
@@ -131,7 +169,7 @@ impl Node {
 
     /// The process id while the node runs.
     pub fn pid(&self) -> Option<u32> {
-        self.process.as_ref().map(Child::id)
+        self.process.as_ref().map(Child::id).or(self.attached)
     }
 
     /// The directory that `--data-dir` names.
@@ -363,13 +401,13 @@ impl Node {
     }
 
     /// Runs a listing verb with the JSON formatter and returns its rows; none where the node does not reply.
-    pub fn ctl_rows(&self, arguments: &[&str]) -> Option<Vec<serde_json::Value>> {
+    pub fn ctl_rows(&self, arguments: &[&str]) -> Option<Vec<Value>> {
         let output = self.ctl(&[arguments, &["--formatter", "json"]].concat());
         if !output.status.success() {
             return None;
         }
         match serde_json::from_slice(&output.stdout).ok()? {
-            serde_json::Value::Array(rows) => Some(rows),
+            Value::Array(rows) => Some(rows),
             row => Some(vec![row]),
         }
     }

@@ -116,7 +116,7 @@ fn an_unknown_configuration_key_is_refused_with_its_line() {
 
 #[test]
 fn users_vhosts_and_permissions_are_seen_on_every_node() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared(3);
     cluster[0].ctl_ok(&["add_vhost", "shop"]);
     cluster[1].ctl_ok(&["add_user", "alice", "secret"]);
     cluster[2].ctl_ok(&["set_permissions", "-p", "shop", "alice", "^a", ".*", ".*"]);

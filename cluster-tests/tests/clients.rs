@@ -9,19 +9,19 @@ fn runtime() -> tokio::runtime::Runtime {
 
 #[test]
 fn pika_publishes_and_consumes_through_every_node() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared(3);
     Program::python("each_node.py").arg("--ports", cluster.ports()).pass();
 }
 
 #[test]
 fn amqplib_publishes_and_consumes_through_every_node() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared(3);
     Program::node("each_node.js").arg("--ports", cluster.ports()).pass();
 }
 
 #[test]
 fn lapin_publishes_and_consumes_through_every_node() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared(3);
     runtime().block_on(async {
         for publisher in cluster.iter() {
             for consumer in cluster.iter() {
@@ -42,31 +42,31 @@ fn lapin_publishes_and_consumes_through_every_node() {
 
 #[test]
 fn the_tutorials_of_pika_run() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared(3);
     Program::python("tutorials.py").arg("--ports", cluster.ports()).pass();
 }
 
 #[test]
 fn the_tutorials_of_amqplib_run() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared(3);
     Program::node("tutorials.js").arg("--ports", cluster.ports()).pass();
 }
 
 #[test]
 fn a_quorum_queue_gives_messages_back_in_order_and_counts_them() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared(3);
     Program::python("redelivery.py").arg("--ports", cluster.ports()).pass();
 }
 
 #[test]
 fn what_was_published_without_confirms_before_an_orderly_close_is_there() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared(3);
     Program::python("publish_and_leave.py").arg("--ports", cluster.ports()).pass();
 }
 
 #[test]
 fn a_quorum_queue_declared_by_pika_has_a_member_on_each_node_and_its_leader_where_it_was_declared() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared(3);
     Program::python("declare.py").arg("--ports", cluster.ports()).arg("--queue", "declared").pass();
     for (index, node) in cluster.iter().enumerate() {
         let queue = format!("declared-{index}");
@@ -106,19 +106,19 @@ fn bad_input_gets_the_right_error_and_harms_nobody_else() {
 
 #[test]
 fn what_warren_does_not_have_is_refused_by_name() {
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::shared(1);
     Program::python("refusals.py").arg("--ports", cluster.ports()).pass();
 }
 
 #[test]
 fn corner_cases_are_as_in_rabbitmq() {
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::shared(1);
     Program::python("corners.py").arg("--ports", cluster.ports()).pass();
 }
 
 #[test]
 fn a_consumer_that_may_not_read_any_more_ends_when_its_clients_secret_is_updated() {
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::shared(1);
     let node = &cluster[0];
     node.ctl_ok(&["add_user", "reader", "secret"]);
     node.ctl_ok(&["set_permissions", "reader", ".*", ".*", ".*"]);
@@ -146,7 +146,7 @@ fn a_consumer_that_may_not_read_any_more_ends_when_its_clients_secret_is_updated
 
 #[test]
 fn a_steady_load_keeps_every_rule() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared(3);
     let verdict = Program::python("load.py")
         .arg("--ports", cluster.ports())
         .arg("--history", cluster.directory().join("history.jsonl").display())

@@ -21,7 +21,7 @@ fn fails(node: &Node, arguments: &[&str], code: i32) -> String {
 
 #[test]
 fn a_virtual_host_has_a_description_tags_a_default_type_and_protection() {
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::shared(1);
     let node = &cluster[0];
     node.ctl_ok(&["add_vhost", "v", "--description", "the first", "--tags", "a, b", "--default-queue-type", "quorum"]);
     let row = |node: &Node| {
@@ -53,7 +53,7 @@ fn a_virtual_host_has_a_description_tags_a_default_type_and_protection() {
 
 #[test]
 fn tables_banners_and_machine_formats_are_those_of_rabbitmqctl() {
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::shared(1);
     let node = &cluster[0];
     let nasty = "q\"\t, ü";
     let declare = json!({"queues": [{"vhost": "/", "name": "plain"}, {"vhost": "/", "name": nasty}]});
@@ -88,7 +88,7 @@ fn tables_banners_and_machine_formats_are_those_of_rabbitmqctl() {
 
 #[test]
 fn exit_codes_of_users_are_those_of_rabbitmqctl() {
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::shared(1);
     let node = &cluster[0];
     fails(node, &["delete_user", "nope"], 67);
     fails(node, &["add_user", "guest", "x"], 70);
@@ -217,7 +217,7 @@ fn the_log_level_is_set_while_the_node_runs() {
 
 #[test]
 fn definitions_pass_through_a_pipe() {
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::shared(1);
     let node = &cluster[0];
     node.ctl_ok(&["add_user", "piped", "secret"]);
     let exported = node.ctl_ok(&["export_definitions", "-"]);
@@ -347,7 +347,7 @@ fn a_node_counts_as_running_once_it_serves() {
 
 #[test]
 fn a_virtual_host_that_others_keep_changing_is_deleted_or_not_but_never_said_to_be() {
-    let cluster = Cluster::start(2);
+    let cluster = Cluster::shared(2);
     let began = Instant::now();
     std::thread::scope(|scope| {
         for tag in ["a", "b", "c", "d"] {
@@ -428,7 +428,7 @@ fn messages_and_policies_of_a_queue_are_inspected_from_another_node() {
 
 #[test]
 fn permissions_are_set_in_all_virtual_hosts_and_the_events_show_it() {
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::shared(1);
     let node = &cluster[0];
     node.ctl_ok(&["add_vhost", "second"]);
     node.ctl_ok(&["add_user", "watcher", "secret"]);

@@ -240,7 +240,7 @@ fn fails(cluster: &Cluster, document: &Value, code: i32, named: &str) {
 
 #[test]
 fn what_is_wrong_is_named_and_a_document_that_is_no_document_changes_nothing() {
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::shared(1);
     let node = &cluster[0];
     let before = settled(&export(node));
     let user = json!([{"name": "new", "password": "x", "tags": []}]);
@@ -286,7 +286,7 @@ fn what_is_wrong_is_named_and_a_document_that_is_no_document_changes_nothing() {
 /// As real brokers and people write them.
 #[test]
 fn what_rabbitmq_takes_is_taken_with_a_word_on_what_is_left_out() {
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::shared(1);
     let node = &cluster[0];
     let binding = |source: &str, destination: &str| json!({"source": source, "vhost": "/", "destination": destination, "destination_type": "queue", "routing_key": "k"});
     let warnings = import(
@@ -324,7 +324,7 @@ fn what_rabbitmq_takes_is_taken_with_a_word_on_what_is_left_out() {
 
 #[test]
 fn definitions_that_would_exceed_a_limit_are_refused_before_the_first_queue() {
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::shared(1);
     cluster[0].ctl_ok(&["set_vhost_limits", r#"{"max-queues": 3}"#]);
     let queues: Vec<Value> = (0..4).map(|n| json!({"name": format!("q{n}"), "vhost": "/"})).collect();
     fails(&cluster, &json!({"queues": queues}), 69, "limit of 3");
@@ -416,7 +416,7 @@ fn queues_wait_for_the_nodes_that_the_cluster_is_meant_to_have() {
 
 #[test]
 fn exclusive_queues_and_what_leads_to_them_are_in_no_export() {
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::shared(1);
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
         let uri = format!("amqp://127.0.0.1:{}/%2f", cluster[0].amqp_port());

@@ -104,7 +104,7 @@ fn limits_of_a_node_are_told_to_whoever_meets_them() {
 
 #[test]
 fn topics_are_checked_at_publish_and_at_bind_with_the_users_name_in_the_expression() {
-    let cluster = Cluster::start(2);
+    let cluster = Cluster::shared(2);
     let node = &cluster[0];
     add_user(node, "a.b", "/");
     node.ctl_ok(&["set_topic_permissions", "a.b", "amq.topic", r"^{username}\.", "^allowed"]);
@@ -129,7 +129,7 @@ fn topics_are_checked_at_publish_and_at_bind_with_the_users_name_in_the_expressi
 
 #[test]
 fn limits_are_set_shown_and_refused_as_with_rabbitmqctl() {
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::shared(1);
     let node = &cluster[0];
     node.ctl_ok(&["add_vhost", "v"]);
     assert_eq!(node.ctl_ok(&["-q", "list_vhost_limits"]), "\n");
@@ -165,7 +165,7 @@ fn limits_are_set_shown_and_refused_as_with_rabbitmqctl() {
 
 #[test]
 fn topic_permissions_are_set_listed_and_go_with_their_user() {
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::shared(1);
     let node = &cluster[0];
     node.ctl_ok(&["add_vhost", "v"]);
     add_user(node, "app", "v");

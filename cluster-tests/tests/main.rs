@@ -61,6 +61,7 @@ mod released_data;
 mod routing;
 mod runbook;
 mod settings;
+mod shared_clusters;
 mod slow_consumer;
 mod stomp;
 mod streams;

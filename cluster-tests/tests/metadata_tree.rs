@@ -13,7 +13,7 @@ const SOON: Duration = Duration::from_secs(30);
 
 #[test]
 fn the_tree_is_shown_on_every_node_without_hashes_of_passwords() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared(3);
     cluster[0].ctl_ok(&["add_vhost", "pro/d", "--description", "for orders"]);
     cluster[0].ctl_ok(&["add_user", "alice", "s3cret"]);
     cluster[0].ctl_ok(&["set_permissions", "-p", "pro/d", "alice", ".*", ".*", ".*"]);

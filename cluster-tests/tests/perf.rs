@@ -5,7 +5,7 @@ use warren_cluster_tests::{Cluster, amqp, runtime};
 
 #[test]
 fn polling_consumers_get_every_message() {
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::shared(1);
     let arguments =
         format!("perf amqp091 --get --json -z 60 -C 200 --queues 2 --uri amqp://127.0.0.1:{}", cluster[0].amqp_port());
     let output = cluster[0].command().args(arguments.split(' ')).output().unwrap();
@@ -16,7 +16,7 @@ fn polling_consumers_get_every_message() {
 
 #[test]
 fn messages_with_headers_have_ids_of_their_own() {
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::shared(1);
     let arguments =
         format!("perf amqp091 --headers --no-consume -C 2 -u q --uri amqp://127.0.0.1:{}", cluster[0].amqp_port());
     let output = cluster[0].command().args(arguments.split(' ')).output().unwrap();

@@ -244,7 +244,7 @@ async fn refusal(connection: &Connection, queue: &str, arguments: &[(&str, AMQPV
 
 #[test]
 fn declarations_are_checked_and_policies_route_what_an_exchange_cannot() {
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::shared(1);
     let node = &cluster[0];
     node.ctl_ok(&["add_user", "limited", "secret"]);
     node.ctl_ok(&["set_permissions", "limited", ".*", "^allowed$", ".*"]);

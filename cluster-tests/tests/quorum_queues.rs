@@ -11,7 +11,7 @@ use warren_cluster_tests::{Cluster, Node, Program, Setup, Stop, amqp, runtime, w
 const SOON: Duration = Duration::from_secs(60);
 
 fn passes(program: &str) {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared(3);
     Program::python(program).arg("--ports", cluster.ports()).pass();
 }
 
@@ -66,7 +66,7 @@ fn an_older_machine_version_gives_high_priorities_two_turns_of_three() {
 
 #[test]
 fn fair_mode_gives_high_priorities_two_turns_of_three() {
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::shared(1);
     Program::python("fair_share.py").arg("--ports", cluster.ports()).arg("--mode", "fair").pass();
 }
 
@@ -90,7 +90,7 @@ async fn channel(node: &Node) -> (Connection, Channel) {
 
 #[test]
 fn a_policy_that_limits_a_queue_refuses_publishes_until_it_is_cleared() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared(3);
     runtime().block_on(async {
         let (_connection, channel) = channel(&cluster[0]).await;
         declare(&channel, "limited", &[]).await;
@@ -118,7 +118,7 @@ fn a_policy_that_limits_a_queue_refuses_publishes_until_it_is_cleared() {
 
 #[test]
 fn an_unused_queue_lives_by_the_shorter_of_its_own_time_and_its_policys() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared(3);
     cluster[0].ctl_ok(&["set_policy", "unused", "^short", r#"{"expires": 1000}"#]);
     cluster[0].ctl_ok(&["set_policy", "long", "^own", r#"{"expires": 100000}"#]);
     runtime().block_on(async {
@@ -198,7 +198,7 @@ async fn wait_for_ready(channel: &Channel, queue: &str, count: u32) {
 #[test]
 fn kept_dead_letters_follow_the_policy_and_go_with_a_purge() {
     const MESSAGES: usize = 100;
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared(3);
     let policy = |definition: &str| {
         cluster[1].ctl_ok(&["set_policy", "dead", "^kept", definition]);
     };
@@ -236,13 +236,13 @@ fn kept_dead_letters_follow_the_policy_and_go_with_a_purge() {
 
 #[test]
 fn amqplib_programs_use_them_as_well() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared(3);
     Program::node("quorum_queue.js").arg("--ports", cluster.ports()).pass();
 }
 
 #[test]
 fn a_node_without_a_replica_lists_the_leader() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared(3);
     runtime().block_on(async {
         let (_connection, far) = channel(&cluster[2]).await;
         declare(&far, "single", &[("x-quorum-initial-group-size", AMQPValue::LongInt(1))]).await;

@@ -85,7 +85,7 @@ fn fill(node: &Node, queue: &str, kind: &str) {
 
 #[test]
 fn a_client_that_does_not_read_can_still_publish_and_make_requests() {
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::shared(1);
     for kind in KINDS {
         let (mut observer, output) = (guest(&cluster[0]), format!("{kind}-output"));
         observer.declare(&output, kind);
@@ -163,7 +163,7 @@ fn teardown_succeeds_whatever_became_of_the_queue() {
 
 #[test]
 fn a_client_that_closes_its_connection_closes_the_socket_first() {
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::shared(1);
     let mut client = guest(&cluster[0]);
     expect!(client.send(ConnectionClose::default()), ConnectionCloseOk);
     client.socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
@@ -175,7 +175,7 @@ fn a_client_that_closes_its_connection_closes_the_socket_first() {
 
 #[test]
 fn changes_reach_open_channels() {
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::shared(1);
     let node = &cluster[0];
     add_user(node, "app");
     global_prefetch_changes(node);

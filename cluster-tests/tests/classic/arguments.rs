@@ -5,13 +5,13 @@ use super::*;
 
 #[test]
 fn every_argument_works_through_any_node() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared(3);
     Program::python("classic_arguments.py").arg("--ports", cluster.ports()).pass();
 }
 
 #[test]
 fn celery_and_dramatiq_run_tasks_with_retries_on_their_default_settings() {
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::shared(1);
     Program::python("default_workers.py").arg("--ports", cluster.ports()).pass();
 }
 
@@ -52,7 +52,7 @@ fn imported_arguments_and_policies_apply_and_a_change_reaches_waiting_messages()
 #[test]
 fn a_consumer_that_races_a_full_queue_gets_exactly_what_was_confirmed() {
     let count = 10_000 * rounds(2) as u32;
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::shared(1);
     let (publisher, consumer) = (Client::of(&cluster[0]), Client::of(&cluster[0]));
     publisher.declare("q", &[("x-max-length", 12.into()), ("x-overflow", text("reject-publish"))]);
     let mut confirmed = publisher.try_publish(("", "q"), 0..100, 4, PERSISTENT);
@@ -78,7 +78,7 @@ fn a_consumer_that_races_a_full_queue_gets_exactly_what_was_confirmed() {
 
 #[test]
 fn a_dead_letter_is_in_its_target_once_a_get_has_found_it_gone() {
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::shared(1);
     let client = Client::of(&cluster[0]);
     let to_dead = [("x-dead-letter-exchange", text("")), ("x-dead-letter-routing-key", text("dead"))];
     client.declare("dead", &[]);
@@ -97,7 +97,7 @@ fn a_dead_letter_is_in_its_target_once_a_get_has_found_it_gone() {
 
 #[test]
 fn an_expired_message_is_in_its_target_once_a_get_has_passed_it_over() {
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::shared(1);
     let client = Client::of(&cluster[0]);
     client.declare("dead", &[]);
     client.declare("q", &[("x-dead-letter-exchange", text("")), ("x-dead-letter-routing-key", text("dead"))]);
