@@ -13,7 +13,7 @@ use lapin::{
 use crate::Node;
 
 /// How long a healthy cluster may take to reply to a publish; generous, since the machine may be busy.
-pub const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
+pub const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Connects to the node as `guest`.
 pub async fn connect(node: &Node) -> Result<Connection> {

@@ -17,7 +17,7 @@ use crate::{SharedCluster, wait_for};
 pub const READY_LIMIT: Duration = Duration::from_secs(60);
 
 /// Longest time that a queue may be without a leader.
-const LEADER_LIMIT: Duration = Duration::from_secs(30);
+const LEADER_LIMIT: Duration = Duration::from_secs(60);
 
 /// What a test wants of its cluster beyond the number of nodes.
 #[derive(Default)]

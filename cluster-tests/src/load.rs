@@ -9,6 +9,7 @@ use crate::{Cluster, Program, Running, Verdict, wait_for};
 /// Publishers and consumers that go on until [`Load::finish`], and keep a history that is checked then.
 pub struct Load {
     program: Running,
+    history: PathBuf,
     stop_file: PathBuf,
 }
 
@@ -32,11 +33,16 @@ impl Load {
             .arg("--rate", 300)
             .arg("--drain", 90)
             .start();
-        wait_for("the first confirms", Duration::from_secs(30), || {
-            let size = fs::metadata(&history).map(|file| file.len());
-            size.is_ok_and(|bytes| bytes > 50_000).then_some(())
-        });
-        Load { program, stop_file }
+        let load = Load { program, history, stop_file };
+        load.await_confirms(200);
+        load
+    }
+
+    /// Waits until the history has so many more confirms than now.
+    pub fn await_confirms(&self, count: usize) {
+        let confirmed = || fs::read_to_string(&self.history).unwrap_or_default().matches(r#""e": "confirm""#).count();
+        let goal = confirmed() + count;
+        wait_for("publishes to be confirmed", Duration::from_secs(60), || (confirmed() >= goal).then_some(()));
     }
 
     /// Stops publishing, lets the queue drain, and checks the history.

@@ -123,7 +123,7 @@ async fn deleting_a_vhost_closes_its_connections(v: Vhost<'_>) {
     v.node.ctl_ok(&["delete_vhost", v.name]);
     let error = loop {
         if let lapin::Event::Error(error) =
-            tokio::time::timeout(Duration::from_secs(30), events.next()).await.unwrap().unwrap()
+            tokio::time::timeout(Duration::from_secs(60), events.next()).await.unwrap().unwrap()
         {
             break error;
         }

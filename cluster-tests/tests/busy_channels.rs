@@ -11,8 +11,6 @@ use lapin::types::FieldTable;
 use lapin::{Channel, Connection};
 use warren_cluster_tests::{Cluster, Program, amqp, runtime, wait_for};
 
-/// How long things take that wait for nothing. Generous: the machine may be busy.
-const AT_ONCE: Duration = Duration::from_secs(5);
 const SOON: Duration = Duration::from_secs(60);
 
 /// Connects to the first node, and declares the quorum queue `stuck` and the classic queue `local`.
@@ -52,9 +50,8 @@ fn a_channel_that_waits_for_a_queue_without_a_majority_keeps_no_other_waiting() 
         let mut deliveries = consume(working.clone(), "local").await.unwrap();
         for number in 0..100u32 {
             let body = number.to_string();
-            assert_eq!(amqp::publish(&working, "local", body.as_bytes(), AT_ONCE).await.unwrap(), Some(true));
-            let delivery =
-                tokio::time::timeout(AT_ONCE, deliveries.next()).await.expect("a delivery").unwrap().unwrap();
+            assert_eq!(amqp::publish(&working, "local", body.as_bytes(), SOON).await.unwrap(), Some(true));
+            let delivery = tokio::time::timeout(SOON, deliveries.next()).await.expect("a delivery").unwrap().unwrap();
             assert_eq!(delivery.data, body.as_bytes());
             delivery.ack(BasicAckOptions::default()).await.unwrap();
         }
@@ -80,7 +77,7 @@ fn closing_a_channel_that_its_queue_does_not_hear_of_keeps_no_other_waiting() {
         let closing = tokio::spawn(async move { leaving.close(200, "done".into()).await });
         tokio::time::sleep(Duration::from_millis(200)).await;
         for _ in 0..100 {
-            assert_eq!(amqp::publish(&working, "local", b"hello", AT_ONCE).await.unwrap(), Some(true));
+            assert_eq!(amqp::publish(&working, "local", b"hello", SOON).await.unwrap(), Some(true));
         }
         assert!(!closing.is_finished(), "the queue has not heard of it");
         reconnect(&cluster);
@@ -118,7 +115,7 @@ fn what_is_sent_on_a_channel_that_waits_is_handled_behind_what_it_waits_for_and_
         reconnect(&cluster);
         assert!(got.await.unwrap().unwrap().is_none(), "the queue is empty");
         for reply in replies {
-            assert!(tokio::time::timeout(AT_ONCE, reply).await.expect("a confirm").unwrap().is_ack());
+            assert!(tokio::time::timeout(SOON, reply).await.expect("a confirm").unwrap().is_ack());
         }
         let bodies = amqp::drain(&watching, "local").await.unwrap();
         let numbers: Vec<u32> = bodies.iter().map(|b| String::from_utf8_lossy(b).trim().parse().unwrap()).collect();

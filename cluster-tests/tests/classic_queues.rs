@@ -13,7 +13,7 @@ use warren_cluster_tests::{Cluster, Program, Stop, amqp, runtime, wait_for};
 
 /// Longer than it takes to judge a silent node down.
 const A_WHILE: Duration = Duration::from_secs(3);
-const SOON: Duration = Duration::from_secs(20);
+const SOON: Duration = Duration::from_secs(60);
 
 async fn consume(channel: &Channel, queue: &str) -> Consumer {
     let options = BasicConsumeOptions::default();

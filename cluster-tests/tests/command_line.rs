@@ -4,13 +4,13 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lapin::options::QueueDeclareOptions;
 use serde_json::{Value, json};
 use warren_cluster_tests::{Cluster, Node, Setup, Stop, amqp, runtime, wait_for, warren_binary};
 
-const SOON: Duration = Duration::from_secs(30);
+const SOON: Duration = Duration::from_secs(60);
 
 fn fails(node: &Node, arguments: &[&str], code: i32) -> String {
     let output = node.ctl(arguments);
@@ -110,9 +110,8 @@ fn exit_codes_of_users_are_those_of_rabbitmqctl() {
     for verb in ["ping", "report"] {
         fails(node, &["-n", "no@localhost", "--address", &address, "--erlang-cookie", node.secret(), verb], 69);
     }
-    let began = Instant::now();
-    fails(node, &["-n", "no@localhost", "status"], 69);
-    assert!(began.elapsed() < Duration::from_secs(30), "nobody waits for a node that is not there");
+    // Nobody waits for a node that is not there, or this would take an hour.
+    fails(node, &["-n", "no@localhost", "-t", "3600", "status"], 69);
 }
 
 #[test]
@@ -348,17 +347,19 @@ fn a_node_counts_as_running_once_it_serves() {
 #[test]
 fn a_virtual_host_that_others_keep_changing_is_deleted_or_not_but_never_said_to_be() {
     let cluster = Cluster::shared(2);
-    let began = Instant::now();
+    // The test's side of the channel closes when it ends or fails.
     std::thread::scope(|scope| {
-        for tag in ["a", "b", "c", "d"] {
+        let _changing = ["a", "b", "c", "d"].map(|tag| {
             let node = &cluster[1];
+            let (running, ended) = mpsc::channel::<()>();
             scope.spawn(move || {
-                while began.elapsed() < Duration::from_secs(10) {
+                while ended.try_recv() == Err(mpsc::TryRecvError::Empty) {
                     node.ctl(&["set_vhost_tags", "busy", tag]);
                 }
             });
-        }
-        while began.elapsed() < Duration::from_secs(10) {
+            running
+        });
+        for _ in 0..10 * warren_cluster_tests::rounds(2) {
             cluster[0].ctl_ok(&["add_vhost", "busy"]);
             let deleted = cluster[0].ctl(&["delete_vhost", "busy"]).status.success();
             let listed = cluster[0].ctl_ok(&["-s", "list_vhosts"]).lines().any(|line| line == "busy");

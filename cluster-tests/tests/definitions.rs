@@ -7,7 +7,7 @@ use lapin::{Connection, ConnectionProperties};
 use serde_json::{Map, Value, json};
 use warren_cluster_tests::{Cluster, Node, Setup, Stop, wait_for};
 
-const SOON: Duration = Duration::from_secs(30);
+const SOON: Duration = Duration::from_secs(60);
 
 /// Lists of a document, and the fields that name an object of each.
 const LISTS: &[(&str, &[&str])] = &[

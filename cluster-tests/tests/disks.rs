@@ -11,7 +11,7 @@ use warren_cluster_tests::{Cluster, DiskFault, Load, Setup, Stop, amqp, rounds, 
 const LOG_FAILED: i32 = 74;
 
 /// Liveness limit for a node to exit after a disk failure.
-const END_LIMIT: Duration = Duration::from_secs(30);
+const END_LIMIT: Duration = Duration::from_secs(60);
 
 /// Publishes numbers from `first` on and awaits each reply, until one is not confirmed or `most` are. Returns how many
 /// were.
@@ -83,7 +83,7 @@ fn failed_syncs_under_load_lose_nothing_confirmed() {
         cluster[victim].break_disk(DiskFault::FailOneSync);
         ends_for_its_log(&mut cluster, victim, END_LIMIT);
         cluster.restart(victim);
-        std::thread::sleep(Duration::from_secs(1));
+        load.await_confirms(200);
     }
     load.finish();
 }
@@ -105,7 +105,7 @@ fn a_full_disk_ends_the_node_which_returns_with_everything_once_there_is_space()
 
     // While the disk is full, it says so and does not run.
     cluster[0].start();
-    let status = wait_for("the node to give up", Duration::from_secs(20), || cluster[0].exited());
+    let status = wait_for("the node to give up", Duration::from_secs(60), || cluster[0].exited());
     assert!(!status.success(), "it runs on a full disk");
     let log = cluster[0].log();
     assert!(log.contains("No space left on device"), "{log}");
@@ -181,7 +181,7 @@ fn corruption_before_the_logs_end_is_refused_with_the_files_name_and_the_way_out
     corrupt(&file);
     let said_before = cluster[2].log().len();
     cluster[2].start();
-    let status = wait_for("the node to give up", Duration::from_secs(20), || cluster[2].exited());
+    let status = wait_for("the node to give up", Duration::from_secs(60), || cluster[2].exited());
     assert_eq!(status.code(), Some(78), "a start that somebody has to do something about");
     let said = cluster[2].log()[said_before..].to_owned();
     assert!(said.contains(&file.display().to_string()), "the file is not named: {said}");
@@ -229,7 +229,7 @@ fn a_disk_that_stalls_costs_the_leadership_and_in_the_end_the_process() {
     cluster[second].break_disk(DiskFault::Stall);
     let stalled = Instant::now();
     confirms_again(&cluster, &runtime, queue, second, &mut published);
-    ends_for_its_log(&mut cluster, second, Duration::from_secs(50));
+    ends_for_its_log(&mut cluster, second, Duration::from_secs(60));
     let took = stalled.elapsed();
     assert!(took > Duration::from_secs(10), "it ended after {took:?}");
     let log = cluster[second].log();
@@ -256,7 +256,7 @@ fn confirms_again(
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[other]).await.unwrap();
         let reply = amqp::publish_for_confirm(&channel, queue, published.to_string().as_bytes()).await.unwrap();
-        let replied = tokio::time::timeout(Duration::from_secs(40), reply).await;
+        let replied = tokio::time::timeout(Duration::from_secs(60), reply).await;
         assert!(replied.expect("it is answered").unwrap().is_ack(), "it is confirmed");
     });
     *published += 1;

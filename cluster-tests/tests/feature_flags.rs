@@ -835,13 +835,11 @@ async fn given(node: &Node) -> (usize, usize) {
     let after = held.len();
     // Everything gets through in the end, each once.
     let mut bodies = vec![0];
-    let mut left = held;
-    while !left.is_empty() {
-        for delivery in std::mem::take(&mut left) {
-            bodies.push(delivery.data[0]);
-            delivery.ack(BasicAckOptions::default()).await.unwrap();
-        }
-        gather(&mut left).await;
+    let mut deliveries = futures_util::stream::iter(held).map(Ok).chain(futures_util::stream::select(one, two));
+    while bodies.len() < 20 {
+        let delivery = deliveries.next().await.unwrap().unwrap();
+        bodies.push(delivery.data[0]);
+        delivery.ack(BasicAckOptions::default()).await.unwrap();
     }
     bodies.sort();
     assert_eq!(bodies, (0..20).collect::<Vec<u8>>());

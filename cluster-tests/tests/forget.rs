@@ -125,8 +125,8 @@ fn a_node_is_replaced_under_load(size: usize) {
     }
     wait_voters(&cluster[1], size + 1);
     cluster[0].ctl_ok(&["add_member", "served", old]);
-    let verdict = load.finish();
-    assert!(verdict.number("confirmed") > 1_000.0);
+    load.await_confirms(500);
+    load.finish();
     runtime().block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         for queue in &others {

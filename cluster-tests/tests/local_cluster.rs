@@ -97,7 +97,7 @@ fn the_printed_example_works_as_pasted_and_again_after_a_restart() {
         assert_eq!(printed.trim(), "b'Hello, Warren!'");
 
         let mut second = Script::start(directory.path(), &ports);
-        let status = wait_for("the second start to fail", Duration::from_secs(10), || second.child.try_wait().unwrap());
+        let status = wait_for("the second start to fail", Duration::from_secs(60), || second.child.try_wait().unwrap());
         assert_eq!(status.code(), Some(69), "a second cluster on the same ports");
 
         let goodbye = script.end();

@@ -7,7 +7,7 @@ use lapin::types::{AMQPValue, FieldTable};
 use serde_json::Value;
 use warren_cluster_tests::{Cluster, Load, Node, Setup, Stop, amqp, wait_for};
 
-const SOON: Duration = Duration::from_secs(30);
+const SOON: Duration = Duration::from_secs(60);
 
 /// The queue's members by `quorum_status`: node, state and part.
 fn members(node: &Node, queue: &str) -> Option<Vec<(String, String, String)>> {
@@ -69,8 +69,8 @@ fn a_queue_moves_from_node_to_node_under_load_without_losing_anything() {
         wait_for("the new leader", SOON, || (cluster[cluster.leader_of("moving")?].name() == to).then_some(()));
     }
     assert_eq!(exit(&cluster[0], &["transfer_leadership", "moving", "nobody@localhost"]), 69);
-    let verdict = load.finish();
-    assert!(verdict.number("confirmed") > 1_000.0);
+    load.await_confirms(500);
+    load.finish();
 }
 
 #[test]
@@ -204,9 +204,9 @@ fn a_node_is_added_to_a_cluster_under_load_and_an_old_one_leaves_without_a_faile
         (exit(&cluster[0], &["check_if_node_is_quorum_critical"]) == 0).then_some(())
     });
     cluster[0].stop(Stop::Terminate);
-    std::thread::sleep(Duration::from_secs(3));
-    let verdict = load.finish();
-    assert!(verdict.number("confirmed") > 1_000.0);
+
+    load.await_confirms(500);
+    load.finish();
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[3]).await.unwrap();
         for queue in &others {

@@ -9,7 +9,7 @@ use lapin::types::FieldTable;
 use serde_json::Value;
 use warren_cluster_tests::{Cluster, amqp, runtime, wait_for};
 
-const SOON: Duration = Duration::from_secs(30);
+const SOON: Duration = Duration::from_secs(60);
 
 #[test]
 fn the_tree_is_shown_on_every_node_without_hashes_of_passwords() {

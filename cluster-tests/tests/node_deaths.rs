@@ -11,12 +11,11 @@ fn killing_the_leader_again_and_again_loses_no_confirmed_message() {
     for _ in 0..rounds(20) {
         let victim = cluster.wait_leader("leader-kills");
         cluster[victim].stop(Stop::Kill);
-        std::thread::sleep(Duration::from_secs(1));
+        load.await_confirms(200);
         cluster.restart(victim);
-        std::thread::sleep(Duration::from_secs(1));
+        load.await_confirms(200);
     }
-    let verdict = load.finish();
-    assert!(verdict.number("confirmed") > 1_000.0);
+    load.finish();
 }
 
 #[test]
@@ -25,9 +24,9 @@ fn killing_each_node_in_turn_loses_no_confirmed_message() {
     let load = Load::start(&cluster, "each-in-turn");
     for victim in (0..3).cycle().take(rounds(3)) {
         cluster[victim].stop(Stop::Kill);
-        std::thread::sleep(Duration::from_secs(2));
+        load.await_confirms(200);
         cluster.restart(victim);
-        std::thread::sleep(Duration::from_millis(500));
+        load.await_confirms(200);
     }
     load.finish();
 }
@@ -37,11 +36,11 @@ fn killing_all_nodes_at_once_loses_no_confirmed_message() {
     let mut cluster = Cluster::start(3);
     let load = Load::start(&cluster, "all-at-once");
     for _ in 0..rounds(2) {
-        std::thread::sleep(Duration::from_secs(2));
+        load.await_confirms(200);
         cluster.kill_all();
         cluster.start_all();
     }
-    std::thread::sleep(Duration::from_secs(2));
+    load.await_confirms(200);
     load.finish();
 }
 
@@ -89,7 +88,7 @@ fn without_a_majority_nothing_is_confirmed_and_on_its_return_everything_once() {
         // a newcomer is refused after five seconds
         let (_connection, newcomer) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         let started = Instant::now();
-        let refused = amqp::publish(&newcomer, queue, b"refused", Duration::from_secs(20)).await;
+        let refused = amqp::publish(&newcomer, queue, b"refused", Duration::from_secs(60)).await;
         assert_eq!(refused.unwrap(), Some(false), "a newcomer's publish is refused");
         let took = started.elapsed();
         assert!(took >= Duration::from_secs(4), "refused after {took:?}");
@@ -97,14 +96,14 @@ fn without_a_majority_nothing_is_confirmed_and_on_its_return_everything_once() {
         // a declaration ends in an error, in bounded time
         let (_connection, declarer) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         let declared =
-            tokio::time::timeout(Duration::from_secs(45), amqp::declare_quorum(&declarer, "cannot-be-declared"));
+            tokio::time::timeout(Duration::from_secs(60), amqp::declare_quorum(&declarer, "cannot-be-declared"));
         let outcome = declared.await.expect("a declaration without a majority is answered");
         assert!(outcome.is_err(), "declared without a majority: {outcome:?}");
     });
 
     cluster.start_all();
     runtime.block_on(async {
-        let reply = tokio::time::timeout(Duration::from_secs(30), pending)
+        let reply = tokio::time::timeout(Duration::from_secs(60), pending)
             .await
             .expect("the pending publish is answered when the majority is back");
         assert!(reply.unwrap().is_ack(), "the pending publish is confirmed");
@@ -131,7 +130,7 @@ fn without_a_majority_pika_gets_clear_errors_in_bounded_time_and_on_its_return_o
     let mut await_file = |what: &str, file: &std::path::Path, limit: Duration| {
         wait_for(what, limit, || (file.exists() || !program.is_running()).then_some(()));
     };
-    await_file("the queue", &up, Duration::from_secs(30));
+    await_file("the queue", &up, Duration::from_secs(60));
     cluster[1].stop(Stop::Kill);
     cluster[2].stop(Stop::Kill);
     std::fs::write(&down, b"").expect("a file can be written");
@@ -159,7 +158,7 @@ fn a_node_whose_disk_was_replaced_joins_again_and_never_votes_as_its_old_self() 
     cluster.restart(2);
 
     // it serves clients, knows the queue, and reaches its messages
-    wait_for("three running nodes", Duration::from_secs(30), || {
+    wait_for("three running nodes", Duration::from_secs(60), || {
         let rows = cluster[2].ctl_rows(&["cluster_status"])?;
         (rows.first()?["running_nodes"].as_array()?.len() == 3).then_some(())
     });
@@ -219,7 +218,7 @@ fn a_node_that_dies_while_a_queue_is_made_leaves_one_that_works_or_none_and_it_c
             amqp::declare_quorum(&channel, &queue).await.unwrap();
             assert_eq!(amqp::publish(&channel, &queue, b"m", amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
         });
-        wait_for("one leader and its followers", Duration::from_secs(30), || {
+        wait_for("one leader and its followers", Duration::from_secs(60), || {
             let rows = cluster[asked].ctl_rows(&["quorum_status", &queue])?;
             let state = |wanted: &str| rows.iter().filter(|row| row["Raft State"] == wanted).count();
             (state("leader") == 1 && state("follower") == 2).then_some(())

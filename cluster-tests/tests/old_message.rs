@@ -8,7 +8,7 @@ use futures_util::StreamExt as _;
 use lapin::options::{BasicAckOptions, BasicConsumeOptions, BasicNackOptions, BasicQosOptions};
 use lapin::types::FieldTable;
 use lapin::{Channel, Connection, Consumer};
-use warren_cluster_tests::{Cluster, Node, Stop, amqp, wait_for, warren_binary};
+use warren_cluster_tests::{Cluster, Node, Stop, amqp, rounds, wait_for, warren_binary};
 
 /// `$WARREN_TEST_PASSING` messages go by, else so many that a log that kept them would be too big: 300 MB.
 fn passing() -> u64 {
@@ -127,7 +127,7 @@ fn a_follower_that_was_away_meanwhile_gets_a_snapshot_and_can_lead() {
 fn messages_that_are_returned_again_and_again_do_not_fill_the_disk() {
     let cluster = Cluster::start(3);
     let queue = "returned";
-    let returned = tokio::runtime::Runtime::new().unwrap().block_on(async {
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         amqp::declare_quorum(&channel, queue).await.unwrap();
         for _ in 0..100 {
@@ -137,17 +137,12 @@ fn messages_that_are_returned_again_and_again_do_not_fill_the_disk() {
         let options = BasicConsumeOptions::default();
         let mut consumer =
             channel.basic_consume(queue.into(), "c".into(), options, FieldTable::default()).await.unwrap();
-        let until = tokio::time::Instant::now() + Duration::from_secs(10);
-        let mut returned = 0;
-        while tokio::time::Instant::now() < until {
+        for _ in 0..50_000 * rounds(1) {
             let delivery = consumer.next().await.expect("a delivery").expect("the connection works");
             let options = BasicNackOptions { requeue: true, ..BasicNackOptions::default() };
             delivery.acker.nack(options).await.unwrap();
-            returned += 1;
         }
-        returned
     });
-    assert!(returned > 1_000, "{returned}");
     wait_small(&cluster, 4 << 20);
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[1]).await.unwrap();

@@ -11,7 +11,7 @@ use lapin::{BasicProperties, Channel, Connection, ConnectionProperties, Exchange
 use serde_json::{Value, json};
 use warren_cluster_tests::{Cluster, Node, Stop, amqp, wait_for};
 
-const SOON: Duration = Duration::from_secs(30);
+const SOON: Duration = Duration::from_secs(60);
 /// Deliveries of a message that is rejected again and again, where nothing else is set.
 const BY_DEFAULT: usize = 21;
 

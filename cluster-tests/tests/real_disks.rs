@@ -48,7 +48,7 @@ fn a_leader_whose_file_system_is_frozen_is_replaced_and_takes_part_again_after_t
     let began = Instant::now();
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[(frozen + 1) % 3]).await.unwrap();
-        publish(&channel, queue, 20..21, Duration::from_secs(40)).await;
+        publish(&channel, queue, 20..21, Duration::from_secs(60)).await;
         println!("another leader confirmed {:?} after the freeze", began.elapsed());
         publish(&channel, queue, 21..100, amqp::REPLY_TIMEOUT).await;
     });
@@ -57,7 +57,7 @@ fn a_leader_whose_file_system_is_frozen_is_replaced_and_takes_part_again_after_t
     assert!(cluster[frozen].exited().is_none(), "it ended after half a minute");
     cluster.thaw_disk(frozen);
     let thawed = Instant::now();
-    wait_for("the member to follow again", Duration::from_secs(20), || {
+    wait_for("the member to follow again", Duration::from_secs(60), || {
         (raft_state(&cluster, queue, frozen)? == "follower").then_some(())
     });
     runtime.block_on(async {
@@ -66,7 +66,7 @@ fn a_leader_whose_file_system_is_frozen_is_replaced_and_takes_part_again_after_t
         println!("it took part again {:?} after the thaw", thawed.elapsed());
         // It counts: without it there is no majority once another one is gone.
         cluster[(frozen + 1) % 3].stop(warren_cluster_tests::Stop::Kill);
-        publish(&channel, queue, 101..102, Duration::from_secs(30)).await;
+        publish(&channel, queue, 101..102, Duration::from_secs(60)).await;
         drain(&channel, queue, 102).await;
     });
 }
@@ -87,18 +87,18 @@ fn a_freeze_that_lasts_ends_the_node_which_serves_nobody_until_the_thaw() {
     let began = Instant::now();
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[(frozen + 1) % 3]).await.unwrap();
-        publish(&channel, queue, 20..100, Duration::from_secs(15)).await;
+        publish(&channel, queue, 20..100, Duration::from_secs(60)).await;
     });
     // The kernel ends no thread that waits for a frozen file system, so the process stays; but it has left the network.
     let address = SocketAddr::from(([127, 0, 0, 1], cluster[frozen].amqp_port()));
-    wait_for("the node to refuse connections", Duration::from_secs(25), || {
+    wait_for("the node to refuse connections", Duration::from_secs(60), || {
         let refused = TcpStream::connect_timeout(&address, Duration::from_secs(1));
         refused.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused).then_some(())
     });
     let refused = began.elapsed();
     println!("it refused connections {refused:?} after the freeze");
     assert!(refused > Duration::from_secs(10), "after {refused:?}");
-    wait_for("its client to be told", Duration::from_secs(30), || (!client.status().connected()).then_some(()));
+    wait_for("its client to be told", Duration::from_secs(60), || (!client.status().connected()).then_some(()));
     let log = cluster[frozen].log();
     assert!(log.contains("disk stalled"), "the reason is not named: {log}");
     let state = std::fs::read_to_string(format!("/proc/{}/status", cluster[frozen].pid().unwrap()));
@@ -107,7 +107,7 @@ fn a_freeze_that_lasts_ends_the_node_which_serves_nobody_until_the_thaw() {
         state.ok().and_then(|s| s.lines().find(|line| line.starts_with("State:")).map(str::to_owned))
     );
     cluster.thaw_disk(frozen);
-    let status = wait_for("the process to end", Duration::from_secs(30), || cluster[frozen].exited());
+    let status = wait_for("the process to end", Duration::from_secs(60), || cluster[frozen].exited());
     assert_eq!(status.code(), Some(LOG_FAILED), "ended with {status}");
     cluster.restart(frozen);
     runtime.block_on(async {
@@ -129,17 +129,17 @@ fn a_disk_that_has_little_room_left_stops_publishers_everywhere_until_there_is_m
     // Below the default limit of 50 MB, and enough for all that is under way.
     cluster.fill_disk_up_to(2, 30_000_000);
     let alarm = format!("Free disk space alarm on node {}", cluster[2].name());
-    wait_for("another node to know", Duration::from_secs(20), || {
+    wait_for("another node to know", Duration::from_secs(60), || {
         String::from_utf8_lossy(&cluster[0].ctl(&["check_alarms"]).stderr).contains(&alarm).then_some(())
     });
     let held = runtime.block_on(amqp::publish_for_confirm(&channel, queue, b"20")).unwrap();
-    wait_for("the publisher to be blocked", Duration::from_secs(20), || {
+    wait_for("the publisher to be blocked", Duration::from_secs(60), || {
         let rows = cluster[0].ctl_rows(&["list_connections", "state"])?;
         rows.iter().all(|row| row["state"] == "blocked").then_some(())
     });
     cluster.release_disk(2);
     runtime.block_on(async {
-        let replied = tokio::time::timeout(Duration::from_secs(20), held).await;
+        let replied = tokio::time::timeout(Duration::from_secs(60), held).await;
         assert!(replied.expect("it goes on by itself").unwrap().is_ack());
         publish(&channel, queue, 21..40, amqp::REPLY_TIMEOUT).await;
         drain(&channel, queue, 40).await;

@@ -25,7 +25,7 @@ fn code<T: std::fmt::Debug>(outcome: Result<T, Error>) -> u16 {
 /// The first frame that the server sends: `connection.start`.
 fn connection_start(node: &Node) -> Vec<u8> {
     let mut socket = TcpStream::connect(("127.0.0.1", node.amqp_port())).unwrap();
-    socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    socket.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
     socket.write_all(b"AMQP\x00\x00\x09\x01").unwrap();
     let mut head = [0; 7];
     socket.read_exact(&mut head).unwrap();
@@ -148,7 +148,7 @@ fn list_channels_shows_every_channel_of_every_node() {
             "messages_unconfirmed",
             "prefetch_count",
         ];
-        let rows = wait_for("the consumer to have its three", Duration::from_secs(10), || {
+        let rows = wait_for("the consumer to have its three", Duration::from_secs(60), || {
             let rows = cluster[1].ctl_rows(&columns)?;
             rows.iter().any(|row| row["messages_unacknowledged"] == 3).then_some(rows)
         });

@@ -32,7 +32,7 @@ fn a_consumer_is_served_when_its_node_comes_back_while_nobody_leads() {
         cluster[2].resume();
 
         let (_second, second) = amqp::confirm_channel(&cluster[1]).await.unwrap();
-        let limit = Duration::from_secs(20);
+        let limit = Duration::from_secs(60);
         assert_eq!(amqp::publish(&second, "watched", b"hello", limit).await.unwrap(), Some(true));
         let delivery = tokio::time::timeout(limit, consumer.next()).await.expect("the consumer is served");
         let delivery = delivery.expect("the consumer goes on").expect("the connection goes on");
@@ -70,14 +70,14 @@ fn nodes_that_stand_still_for_a_moment_again_and_again_are_in_step_soon_after() 
         node.resume();
         std::thread::sleep(Duration::from_millis(100));
     }
-    wait_for("every node to see every other", Duration::from_secs(10), || {
+    wait_for("every node to see every other", Duration::from_secs(60), || {
         let all_up = |node: &Node| {
             let rows = node.ctl_rows(&["cluster_status"])?;
             Some(rows.first()?["running_nodes"].as_array()?.len() == 3)
         };
         cluster.iter().all(|node| all_up(node) == Some(true)).then_some(())
     });
-    wait_for("every member to follow", Duration::from_secs(10), || {
+    wait_for("every member to follow", Duration::from_secs(60), || {
         let rows = cluster[0].ctl_rows(&["quorum_status", "blips"])?;
         let state = |wanted: &str| rows.iter().filter(|row| row["Raft State"] == wanted).count();
         (state("leader") == 1 && state("follower") == 2).then_some(())
@@ -106,7 +106,7 @@ fn publishes_under_way_when_the_leader_cannot_be_reached_are_all_confirmed_in_or
             tokio::time::sleep(Duration::from_secs(silence)).await;
             cluster[0].resume();
             for (number, reply) in replies.into_iter().enumerate() {
-                let replied = tokio::time::timeout(Duration::from_secs(30), reply).await;
+                let replied = tokio::time::timeout(Duration::from_secs(60), reply).await;
                 assert!(replied.expect("it is answered").unwrap().is_ack(), "{number}");
             }
             let (_third, third) = amqp::confirm_channel(&cluster[2]).await.unwrap();

@@ -10,7 +10,7 @@ use warren_proto::test_service::{
     PutRequest, ReadMode, TxnRequest,
 };
 
-const SOON: Duration = Duration::from_secs(30);
+const SOON: Duration = Duration::from_secs(60);
 
 fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Runtime::new().expect("a runtime can be started")

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use warren_cluster_tests::{Cluster, Load, Node, Setup, Stop, amqp, wait_for};
 
-const SOON: Duration = Duration::from_secs(30);
+const SOON: Duration = Duration::from_secs(60);
 const OLD: &str = "quorum_queue.machine_version_limit = 1\n";
 
 /// What `versions` says of a queue: node, effective version, supported versions.

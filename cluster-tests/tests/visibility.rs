@@ -11,7 +11,7 @@ use warren_cluster_tests::{Cluster, Node, Program, Setup, Stop, amqp, runtime, w
 use warren_jepsen::client::meta_kv::MetaKv;
 use warren_proto::test_service::{FailpointRequest, GroupsRequest};
 
-const SOON: Duration = Duration::from_secs(30);
+const SOON: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_binding_routes_on_every_node_once_it_gets_a_reply() {

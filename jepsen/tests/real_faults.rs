@@ -105,7 +105,7 @@ impl Ground {
         channel.basic_publish("".into(), name.into(), options, b"m", properties).await.unwrap().await.unwrap();
         let count =
             async || channel.queue_declare(name.into(), durable(), arguments.clone()).await.unwrap().message_count();
-        let deadline = Instant::now() + Duration::from_secs(20);
+        let deadline = Instant::now() + Duration::from_secs(60);
         while count().await > 0 {
             assert!(Instant::now() < deadline, "the message does not expire");
             tokio::time::sleep(Duration::from_millis(200)).await;

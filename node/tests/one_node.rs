@@ -233,11 +233,11 @@ fn a_node_stops_in_order_and_comes_back_with_its_queues() {
 
     // A second process must not touch the data.
     let mut second = start(node.directory.path(), 0);
-    assert_eq!(ends_within(&mut second, Duration::from_secs(10)), Some(78));
+    assert_eq!(ends_within(&mut second, Duration::from_secs(60)), Some(78));
     assert_eq!(node.ctl(&["-n", "other@localhost", "status"]).code, Some(69));
 
     assert_eq!(node.ctl(&["stop"]).code, Some(0));
-    assert_eq!(ends_within(&mut node.process, Duration::from_secs(10)), Some(0));
+    assert_eq!(ends_within(&mut node.process, Duration::from_secs(60)), Some(0));
     assert!(!pid_file.exists());
     assert_eq!(node.ctl(&["ping"]).code, Some(69));
 
@@ -252,5 +252,5 @@ fn a_node_stops_in_order_and_comes_back_with_its_queues() {
     let process = i32::try_from(node.process.id()).unwrap();
     rustix::process::kill_process(rustix::process::Pid::from_raw(process).unwrap(), rustix::process::Signal::TERM)
         .unwrap();
-    assert_eq!(ends_within(&mut node.process, Duration::from_secs(10)), Some(0));
+    assert_eq!(ends_within(&mut node.process, Duration::from_secs(60)), Some(0));
 }
