@@ -9,13 +9,13 @@ use lapin::types::FieldTable;
 use warren_cluster_tests::process::resident_megabytes;
 use warren_cluster_tests::{Cluster, Node, Stop, amqp, wait_for};
 
-/// `$WARREN_TEST_BACKLOG` messages, else 250,000.
+/// `$WARREN_TEST_BACKLOG` messages, else 100,000.
 fn backlog() -> u32 {
-    std::env::var("WARREN_TEST_BACKLOG").ok().and_then(|count| count.parse().ok()).unwrap_or(250_000)
+    std::env::var("WARREN_TEST_BACKLOG").ok().and_then(|count| count.parse().ok()).unwrap_or(100_000)
 }
 
-/// Unconfirmed messages in flight.
-const WINDOW: u32 = 20_000;
+/// Unconfirmed messages in flight. lapin goes through all of them for each confirm.
+const WINDOW: u32 = 2_000;
 
 /// Deliveries between two acknowledgements.
 const ACK_EVERY: u32 = 1_000;

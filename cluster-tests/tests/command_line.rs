@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use lapin::options::QueueDeclareOptions;
 use serde_json::{Value, json};
-use warren_cluster_tests::{Cluster, Node, Setup, Stop, amqp, runtime, wait_for, warren_binary};
+use warren_cluster_tests::{Cluster, Node, Setup, Stop, amqp, rounds, runtime, wait_for, warren_binary};
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -359,7 +359,7 @@ fn a_virtual_host_that_others_keep_changing_is_deleted_or_not_but_never_said_to_
             });
             running
         });
-        for _ in 0..10 * warren_cluster_tests::rounds(2) {
+        for _ in 0..10 * rounds(2) {
             cluster[0].ctl_ok(&["add_vhost", "busy"]);
             let deleted = cluster[0].ctl(&["delete_vhost", "busy"]).status.success();
             let listed = cluster[0].ctl_ok(&["-s", "list_vhosts"]).lines().any(|line| line == "busy");

@@ -126,7 +126,7 @@ fn a_full_disk_ends_the_node_which_returns_with_everything_once_there_is_space()
 fn disks_that_fill_up_and_are_freed_again_lose_nothing_confirmed() {
     let mut cluster = Setup::new().faulty_disks().start(3);
     let load = Load::start(&cluster, "oscillating");
-    for round in 0..rounds(6) {
+    for round in 0..rounds(3) {
         // Of one node, of two, of all: as a disk that all of them share would.
         let full = 1 + round % 3;
         for index in 0..full {

@@ -8,7 +8,7 @@ use futures_util::stream;
 use lapin::Channel;
 use serde_json::Value;
 use warren_cluster_tests::process::{processor_seconds, resident_megabytes};
-use warren_cluster_tests::{Cluster, Node, Stop, amqp};
+use warren_cluster_tests::{Cluster, Node, Stop, amqp, rounds};
 
 /// Declarations and publishes under way at once.
 const AT_ONCE: usize = 64;
@@ -71,7 +71,7 @@ fn all_of_many_queues_are_served_and_again_after_their_leader_died() {
         tokio::time::sleep(Duration::from_secs(6)).await;
         let pids: Vec<u32> = cluster.iter().filter_map(Node::pid).collect();
         let before: Vec<f64> = pids.iter().map(|pid| processor_seconds(*pid)).collect();
-        let watched = Duration::from_secs(10);
+        let watched = Duration::from_secs(rounds(1) as u64);
         tokio::time::sleep(watched).await;
         for (pid, before) in pids.iter().zip(before) {
             let share = (processor_seconds(*pid) - before) / watched.as_secs_f64();

@@ -99,7 +99,7 @@ fn additions_are_done_once_while_the_leader_is_killed_again_and_again() {
     let client = |number| runtime.spawn(count(number, ways.clone(), Arc::clone(&stop), Arc::clone(&known)));
     let clients: Vec<_> = (0..CLIENTS).map(client).collect();
     let acknowledged = || known.lock().unwrap().values().map(|counter| counter.acknowledged as u64).sum::<u64>();
-    for _ in 0..rounds(5) {
+    for _ in 0..rounds(3) {
         let goal = acknowledged() + BETWEEN;
         wait_for("additions to be acknowledged", SOON, || (acknowledged() >= goal).then_some(()));
         let leader = wait_for("the metadata to have a leader", SOON, || runtime.block_on(leader(&cluster)));

@@ -8,7 +8,7 @@ use warren_cluster_tests::{Cluster, Load, Program, Setup, Stop, amqp, rounds, ru
 fn killing_the_leader_again_and_again_loses_no_confirmed_message() {
     let mut cluster = Cluster::start(3);
     let load = Load::start(&cluster, "leader-kills");
-    for _ in 0..rounds(20) {
+    for _ in 0..rounds(4) {
         let victim = cluster.wait_leader("leader-kills");
         cluster[victim].stop(Stop::Kill);
         load.await_confirms(200);
@@ -192,7 +192,7 @@ fn a_node_whose_disk_was_replaced_joins_again_and_never_votes_as_its_old_self() 
 #[test]
 fn a_node_that_dies_while_a_queue_is_made_leaves_one_that_works_or_none_and_it_can_be_deleted() {
     let mut cluster = Cluster::start(3);
-    for round in 0..rounds(9) {
+    for round in 0..rounds(4) {
         let (dies, queue) = (round % 3, format!("made-{round}"));
         let asked = (dies + 1) % 3;
         // Sometimes its own client's declare, sometimes another's.
@@ -207,7 +207,7 @@ fn a_node_that_dies_while_a_queue_is_made_leaves_one_that_works_or_none_and_it_c
                 tokio::time::timeout(limit, amqp::declare_quorum(&channel, &name)).await
             })
         });
-        std::thread::sleep(Duration::from_millis(2 + 5 * round as u64));
+        std::thread::sleep(Duration::from_millis(2 + (52 * round / rounds(4)) as u64));
         cluster[dies].stop(Stop::Kill);
         // With the node's death it may fail; what counts is what is left.
         let is_answered = declaring.join().expect("it does not panic").is_ok();

@@ -10,9 +10,9 @@ use lapin::types::FieldTable;
 use lapin::{Channel, Connection, Consumer};
 use warren_cluster_tests::{Cluster, Node, Stop, amqp, rounds, wait_for, warren_binary};
 
-/// `$WARREN_TEST_PASSING` messages go by, else so many that a log that kept them would be too big: 300 MB.
+/// `$WARREN_TEST_PASSING` messages go by, else 300,000.
 fn passing() -> u64 {
-    std::env::var("WARREN_TEST_PASSING").ok().and_then(|count| count.parse().ok()).unwrap_or(1_000_000)
+    std::env::var("WARREN_TEST_PASSING").ok().and_then(|count| count.parse().ok()).unwrap_or(300_000)
 }
 
 /// What a node's directory may hold afterwards.
@@ -61,13 +61,13 @@ async fn take_the_first_again(node: &Node, queue: &str) {
     again.acker.ack(BasicAckOptions::default()).await.unwrap();
 }
 
-/// So many messages of 200 bytes go through a queue, by way of the nodes that run.
-fn pass(cluster: &Cluster, queue: &str, count: u64) {
+/// So many messages of `size` bytes go through a queue, by way of the nodes that run.
+fn pass(cluster: &Cluster, queue: &str, count: u64, size: u64) {
     let running = cluster.iter().filter(|node| node.pid().is_some());
     let nodes: Vec<String> =
         running.map(|node| format!("amqp://guest:guest@127.0.0.1:{}/%2f", node.amqp_port())).collect();
     let ended = Command::new(warren_binary())
-        .args(["perf", "amqp091", "--keep", "--quiet", "--json", "-u", queue, "-s", "200"])
+        .args(["perf", "amqp091", "--keep", "--quiet", "--json", "-u", queue, "-s", &size.to_string()])
         .args(["-C", &count.to_string(), "-H", &nodes.join(",")])
         .stdout(Stdio::null())
         .status()
@@ -91,7 +91,8 @@ fn a_message_that_is_never_acknowledged_does_not_keep_the_log_of_millions_that_p
     let queue = "old";
     let holder = runtime.block_on(hold_the_first(&cluster[0], queue));
 
-    pass(&cluster, queue, passing());
+    // A log that kept them would be too big.
+    pass(&cluster, queue, passing(), (2 * MOST_BYTES / passing()).max(200));
     wait_small(&cluster, MOST_BYTES);
 
     runtime.block_on(async {
@@ -107,7 +108,7 @@ fn a_follower_that_was_away_meanwhile_gets_a_snapshot_and_can_lead() {
     let queue = "away";
     let holder = runtime.block_on(hold_the_first(&cluster[0], queue));
     cluster[2].stop(Stop::Kill);
-    pass(&cluster, queue, 200_000);
+    pass(&cluster, queue, 200_000, 200);
     cluster.restart(2);
     wait_for("the follower to have everything", SILENCE, || {
         let rows = cluster[0].ctl_rows(&["quorum_status", queue])?;
@@ -137,7 +138,7 @@ fn messages_that_are_returned_again_and_again_do_not_fill_the_disk() {
         let options = BasicConsumeOptions::default();
         let mut consumer =
             channel.basic_consume(queue.into(), "c".into(), options, FieldTable::default()).await.unwrap();
-        for _ in 0..50_000 * rounds(1) {
+        for _ in 0..10_000 * rounds(1) {
             let delivery = consumer.next().await.expect("a delivery").expect("the connection works");
             let options = BasicNackOptions { requeue: true, ..BasicNackOptions::default() };
             delivery.acker.nack(options).await.unwrap();

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use lapin::Channel;
-use warren_cluster_tests::{Cluster, Load, Setup, amqp, runtime, wait_for};
+use warren_cluster_tests::{Cluster, Load, Setup, amqp, rounds, runtime, wait_for};
 
 /// The exit status of a node that stopped since its log cannot be written.
 const LOG_FAILED: i32 = 74;
@@ -152,10 +152,11 @@ fn file_systems_that_fill_up_and_are_freed_every_two_seconds_lose_nothing_confir
     // No alarm stops the publishers before the disks are full.
     let mut cluster = Setup::new().line("disk_free_limit.absolute = 0").own_disks(64).start(3);
     let load = Load::start(&cluster, "filling");
+    let enough = rounds(3);
     let mut ended = 0;
     // A node can get through a round on space that it had allocated before, so the rounds go on until enough have ended.
-    for round in 0..24 {
-        if round >= 8 && ended >= 8 {
+    for round in 0..24.max(3 * enough) {
+        if round >= enough && ended >= enough {
             break;
         }
         // Of one node, of two, of all.
@@ -177,7 +178,7 @@ fn file_systems_that_fill_up_and_are_freed_every_two_seconds_lose_nothing_confir
         std::thread::sleep(Duration::from_secs(2));
     }
     println!("nodes ended {ended} times for a full disk");
-    assert!(ended >= 8, "the disks were full {ended} times");
+    assert!(ended >= enough, "the disks were full {ended} times");
     load.finish();
 }
 

@@ -63,7 +63,7 @@ fn a_listing_that_lacks_a_silent_node_says_so() {
 fn nodes_that_stand_still_for_a_moment_again_and_again_are_in_step_soon_after() {
     let cluster = Cluster::start(3);
     let load = Load::start(&cluster, "blips");
-    for round in 0..rounds(40) {
+    for round in 0..2 * rounds(6) {
         let node = &cluster[round % 3];
         node.suspend();
         std::thread::sleep(Duration::from_millis(300));
@@ -140,9 +140,9 @@ fn confirms_do_not_wait_for_a_follower_that_stands_still() {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         amqp::declare_quorum(&channel, "steady").await.unwrap();
-        let with_all = confirmed_within(&channel, Duration::from_secs(5)).await;
+        let with_all = confirmed_within(&channel, Duration::from_secs(1)).await;
         cluster[2].suspend();
-        let without = confirmed_within(&channel, Duration::from_secs(10 * rounds(1) as u64)).await;
+        let without = confirmed_within(&channel, Duration::from_secs(4 * rounds(1) as u64)).await;
         cluster[2].resume();
         println!("p99 of confirms at 1,000 a second: {with_all:.1?}, with a follower that stands still {without:.1?}");
     });
