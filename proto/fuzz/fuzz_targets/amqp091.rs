@@ -5,7 +5,8 @@
 use bytes::{Bytes, BytesMut};
 use libfuzzer_sys::fuzz_target;
 use warren_proto::amqp091::{
-    Assembly, Content, Credentials, DeliverRef, FrameKind, FrameLimits, Method, Opening, PropertiesRef, PublishRef,
+    Assembly, BasicPublish, Content, Credentials, DeliverRef, FrameKind, FrameLimits, Method, Opening, PropertiesRef,
+    PublishRef,
 };
 
 fuzz_target!(|data: &[u8]| {
@@ -16,6 +17,8 @@ fuzz_target!(|data: &[u8]| {
     let _ = Credentials::from_amqplain(data);
     let limits = FrameLimits::new(8192);
     let whole = limits.whole_frames(data);
+    publishes(limits, Bytes::copy_from_slice(&data[..whole]));
+
     let mut assembly = Assembly::default();
     for frame in limits.frames(Bytes::copy_from_slice(&data[..whole])) {
         let Ok(frame) = frame else { break };
@@ -38,6 +41,36 @@ fuzz_target!(|data: &[u8]| {
         assert_eq!(Method::decode(&again.payload).expect("own methods read back").ids(), method.ids());
     }
 });
+
+/// A publish that is taken at once is what its three frames assemble to, and no other frame is skipped.
+fn publishes(limits: FrameLimits, bytes: Bytes) {
+    let mut at_once = limits.frames(bytes.clone());
+    let mut singly = limits.frames(bytes);
+    loop {
+        let Some(whole) = at_once.next_publish() else {
+            let frame = at_once.next().and_then(Result::ok);
+            assert_eq!(frame, singly.next().and_then(Result::ok));
+            if frame.is_none() {
+                return;
+            }
+            continue;
+        };
+
+        let [method, header, body] = [(); 3].map(|()| singly.next().expect("a frame").expect("a valid frame"));
+        assert_eq!([method.kind, header.kind, body.kind], [FrameKind::Method, FrameKind::Header, FrameKind::Body]);
+        assert_eq!([header.channel, body.channel], [method.channel; 2]);
+        assert_eq!(method.payload, whole.method);
+
+        let mut assembly = Assembly::default();
+        assembly.begin((), BasicPublish::IDS);
+        match assembly.frame(header).and_then(|_| assembly.frame(body)) {
+            Ok(Some(content)) => assert!(content.properties == whole.properties && content.body == whole.body),
+            Ok(None) => panic!("the body is incomplete"),
+            // `next_publish` leaves the properties to its caller.
+            Err(_) => assert!(PropertiesRef::parse(whole.properties).is_err()),
+        }
+    }
+}
 
 /// A checked block stays readable whatever is changed in it.
 fn rewrite(block: &Bytes) {
