@@ -72,7 +72,7 @@ fn links_between_documents_lead_to_files() {
 /// The Rust files at or under `path`, without tests and fuzz targets.
 fn product_files(path: &Path) -> Vec<PathBuf> {
     let name = path.file_name().expect("it has a name").to_string_lossy();
-    if path.is_symlink() || name == "fuzz" || name.trim_end_matches(".rs").ends_with("tests") {
+    if name.starts_with("fuzz") || name.trim_end_matches(".rs").ends_with("tests") {
         return Vec::new();
     }
     if !path.is_dir() {

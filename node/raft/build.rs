@@ -7,8 +7,6 @@ const PROTOS: &str = "../../proto/peer";
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed={PROTOS}");
-    // Set by `make fuzz`.
-    println!("cargo::rustc-check-cfg=cfg(fuzzing)");
     let descriptors = protox::compile([format!("{PROTOS}/peer.proto")], [PROTOS])?;
     tonic_prost_build::configure()
         .extern_path(".warren.peer", "::warren_proto::peer")

@@ -52,6 +52,8 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use warren_backup::cli::{Backup, Invocation, Messages};
 
 use cli::Tool;
+#[doc(hidden)]
+pub use config::fuzzing;
 use exit::Exit;
 
 /// A message broker for RabbitMQ's clients.

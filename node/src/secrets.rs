@@ -198,7 +198,8 @@ impl Term {
         }
     }
 
-    fn decode(payload: &[u8]) -> Option<Self> {
+    /// Reads the external term format, as it is after decryption.
+    pub fn decode(payload: &[u8]) -> Option<Self> {
         let (131, rest) = payload.split_first().map(|(version, rest)| (*version, rest))? else { return None };
         let (tag, rest) = rest.split_first()?;
         let of = |len: usize, bytes: &[u8]| (bytes.len() == len).then(|| bytes.to_vec());

@@ -194,7 +194,7 @@ impl Document {
     }
 
     /// The document without its queues and bindings, and these alone.
-    pub(super) fn split(mut self) -> (Self, Self) {
+    pub fn split(mut self) -> (Self, Self) {
         let later = Document {
             queues: std::mem::take(&mut self.queues),
             bindings: std::mem::take(&mut self.bindings),

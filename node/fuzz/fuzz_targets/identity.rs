@@ -5,12 +5,7 @@
 use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
-
-#[allow(dead_code)]
-#[path = "../../cluster/src/membership/identity_file.rs"]
-mod identity_file;
-
-use identity_file::{Cluster, InitialMember, NodeIdentity};
+use warren_cluster::membership::identity_file::{Cluster, InitialMember, NodeIdentity};
 
 /// The file of an initial member of a cluster of two.
 static WRITTEN: LazyLock<Vec<u8>> = LazyLock::new(|| {

@@ -12,6 +12,8 @@
 
 mod descriptors;
 mod dispatch;
+#[doc(hidden)]
+pub mod fuzzing;
 mod listener;
 mod proxy;
 mod socket;

@@ -10,6 +10,8 @@ mod env_file;
 pub mod environment;
 pub mod erlang;
 mod files;
+#[doc(hidden)]
+pub mod fuzzing;
 mod identity;
 pub mod inert;
 pub mod keys;

@@ -82,7 +82,8 @@ fn check_shape(text: &[u8]) -> Result<()> {
 pub struct Json(pub Map<String, Value>);
 
 impl Json {
-    pub(crate) fn parse(text: &[u8]) -> Result<Self> {
+    /// Reads the body of a request.
+    pub fn parse(text: &[u8]) -> Result<Self> {
         if matches!(text.trim_ascii(), b"" | b"null" | b"undefined" | b"[]") {
             return Ok(Json::default());
         }

@@ -10,6 +10,8 @@ mod connection;
 mod encoder;
 mod fault;
 mod flows;
+#[doc(hidden)]
+pub mod fuzzing;
 mod login;
 mod majority;
 mod metrics;

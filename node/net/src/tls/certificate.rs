@@ -62,7 +62,7 @@ pub struct Certificate {
 }
 
 impl Certificate {
-    pub(super) fn parse(der: &CertificateDer<'_>) -> der::Result<Self> {
+    pub(crate) fn parse(der: &CertificateDer<'_>) -> der::Result<Self> {
         let fields = Box::new(CertificateInner::<AnySerialNumber>::from_der(der)?.tbs_certificate);
         Ok(Certificate { der: der.clone().into_owned(), fields })
     }

@@ -9,7 +9,7 @@ use pkcs8::EncryptedPrivateKeyInfoRef;
 use rustls::pki_types::PrivateKeyDer;
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum KeyError {
+pub(crate) enum KeyError {
     #[error("it holds no private key in PEM format")]
     Malformed,
     #[error("the key is encrypted, and password is not set")]
@@ -21,7 +21,7 @@ pub(super) enum KeyError {
 }
 
 /// The first private key of a PEM file.
-pub(super) fn parse(pem: &str, password: Option<&str>) -> Result<PrivateKeyDer<'static>, KeyError> {
+pub(crate) fn parse(pem: &str, password: Option<&str>) -> Result<PrivateKeyDer<'static>, KeyError> {
     // The PEM readers of rustls and pkcs8 reject the headers of OpenSSL's traditional encryption.
     let mut lines = pem.lines().map(str::trim);
     let begin = lines.find(|line| line.starts_with("-----BEGIN") && line.ends_with("PRIVATE KEY-----"));

@@ -7,7 +7,7 @@ mod connector;
 mod error;
 mod files;
 mod https;
-mod key;
+pub(crate) mod key;
 mod normalize;
 mod options;
 mod peer;

@@ -12,4 +12,5 @@ pub mod registry;
 pub mod router;
 pub(crate) mod small;
 mod stream;
-mod wire;
+#[doc(hidden)]
+pub mod wire;

@@ -38,7 +38,7 @@ mod status;
 mod tests;
 mod verified_prefix;
 mod versions;
-mod wire;
+pub(crate) mod wire;
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -53,13 +53,11 @@ pub use config::DriverConfig;
 pub use counters::Counters;
 pub use entry_cache::{EntryCache, shard_of};
 pub use fault::Fault;
-#[cfg(any(test, fuzzing))]
 pub(crate) use membership::{decode_change, encode_change};
 pub use open::{GroupSpec, OpenError};
 pub use output::{ChangeError, Event, Lane, MemberChange, Outgoing, Output, StopReason, Work, WorkDone, WriteBatch};
 pub use read_quota::ReadQuota;
 pub use slow_disk::DiskHealth;
-#[cfg(any(test, fuzzing))]
 pub(crate) use snapshot_receive::meta_of as snapshot_of_offer;
 pub use stats::DriverStats;
 pub use status::{GroupStatus, MemberStatus};

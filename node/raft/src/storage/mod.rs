@@ -17,7 +17,7 @@
 mod batch;
 mod blobs;
 mod database;
-#[cfg(any(test, fuzzing))]
+#[doc(hidden)]
 pub mod fuzzing;
 mod index;
 mod keys;

@@ -109,7 +109,6 @@ fn read(file: &Path) -> io::Result<(Tail, Batches)> {
 }
 
 /// A file of these bytes.
-#[cfg(any(test, fuzzing))]
 pub(super) fn tail_of(bytes: &[u8]) -> Tail {
     let mut scan = Scan::default();
     let _ = bytes.chunks(BLOCK).all(|block| scan.take(block));
@@ -249,7 +248,6 @@ fn is_blank(bytes: &[u8]) -> bool {
 }
 
 /// Writes a fragment behind others; its payload fits into what is left of the block.
-#[cfg(any(test, fuzzing))]
 fn put(out: &mut Vec<u8>, kind: u8, payload: &[u8]) {
     let left = BLOCK - out.len() % BLOCK;
     if left < HEADER {
@@ -265,7 +263,6 @@ fn put(out: &mut Vec<u8>, kind: u8, payload: &[u8]) {
 
 /// A file that a script of four bytes a fragment describes, so that few bytes make several blocks: the type, the length of
 /// the payload, and whether a bit of it is wrong. With it, how the file ends, if it has no wrong bit.
-#[cfg(any(test, fuzzing))]
 pub(super) fn scripted(script: &[u8]) -> (Vec<u8>, Option<Tail>) {
     const FRAGMENTS: usize = 12;
     let (mut log, mut whole, mut corrupted) = (Vec::new(), 0, false);

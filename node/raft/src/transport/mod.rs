@@ -15,6 +15,8 @@ mod connection;
 mod dial;
 mod dialer;
 mod fragment;
+#[doc(hidden)]
+pub mod fuzzing;
 mod inline;
 mod lane;
 mod listener;

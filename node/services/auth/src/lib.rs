@@ -11,6 +11,8 @@ mod cache;
 mod chain;
 mod error;
 mod fetch;
+#[doc(hidden)]
+pub mod fuzzing;
 mod http;
 mod ldap;
 mod oauth2;

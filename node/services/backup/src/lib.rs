@@ -17,6 +17,8 @@ mod create;
 mod definitions;
 mod error;
 mod format;
+#[doc(hidden)]
+pub mod fuzzing;
 pub mod jobs;
 mod messages;
 mod node;

@@ -7,6 +7,8 @@ mod bindings;
 mod error;
 mod exchanges;
 mod fields;
+#[doc(hidden)]
+pub mod fuzzing;
 mod queues;
 mod report;
 mod target;

@@ -6,6 +6,8 @@
 
 mod deflate;
 mod frames;
+#[doc(hidden)]
+pub mod fuzzing;
 mod http2;
 mod http2_stream;
 mod settings;

@@ -8,10 +8,10 @@ mod directory;
 mod error;
 mod evaluation;
 mod pool;
-mod query;
+pub(crate) mod query;
 mod session;
 mod settings;
-mod template;
+pub(crate) mod template;
 
 use std::sync::Arc;
 

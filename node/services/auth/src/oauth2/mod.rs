@@ -4,7 +4,7 @@ mod claims;
 mod jwk;
 mod keys;
 mod provider;
-mod scope;
+pub(crate) mod scope;
 mod settings;
 pub mod sign_in;
 mod signature;

@@ -1,7 +1,5 @@
 //! Valid AMQP 1.0 frames with a few bytes changed. `WARREN_TEST_FRAMES` sets their number.
 
-mod check;
-
 use std::hash::{DefaultHasher, Hasher};
 
 use bytes::BytesMut;
@@ -72,7 +70,7 @@ fn valid_frames() -> Vec<Vec<u8>> {
 #[test]
 fn mutated_frames_are_refused_or_understood() {
     let (frames, count) = (valid_frames(), variable("WARREN_TEST_FRAMES", 200_000) as usize);
-    assert!(frames.iter().all(|frame| check::input(frame) == 1));
+    assert!(frames.iter().all(|frame| warren_proto_fuzz::amqp10::input(frame) == 1));
     let (mut random, seed) = (DefaultHasher::new(), variable("PROPTEST_RNG_SEED", 1));
     let mut below = |limit: usize| {
         random.write_u64(seed);
@@ -90,7 +88,8 @@ fn mutated_frames_are_refused_or_understood() {
                 _ => bytes[at] ^= 1 << below(8),
             }
         }
-        decoded += std::panic::catch_unwind(|| check::input(&bytes)).unwrap_or_else(|_| panic!("{bytes:02x?}"));
+        decoded += std::panic::catch_unwind(|| warren_proto_fuzz::amqp10::input(&bytes))
+            .unwrap_or_else(|_| panic!("{bytes:02x?}"));
     }
     assert!((count / 10..count * 9 / 10).contains(&decoded), "{decoded} of {count} frames decode");
 }
