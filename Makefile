@@ -94,7 +94,7 @@ lint: setup-lint ## formatting, clippy, ruff, shellcheck, eslint, tsc, licences 
 	$(CARGO) fmt --all --check
 	@cluster-tests/lint/scripts.sh
 	$(CARGO) clippy --locked --workspace --exclude warren-broker-sim --bin warren --test command_line -- -D warnings
-	$(CARGO) clippy --locked --workspace --all-targets --features warren/tested -- -D warnings
+	$(CARGO) clippy --locked --workspace --all-targets --features warren/tested,libfuzzer -- -D warnings
 	$(CARGO) deny --log-level error check licenses bans sources
 
 fuzz: setup-build ## fuzz each parser for ten minutes (SECONDS, JOBS, TARGETS)

@@ -56,6 +56,8 @@ if ((${#targets[@]} == 0)); then
 fi
 
 # Examples of the whole workspace resolve to the features of `make build`, so its dependencies are reused.
+# libFuzzer itself is compiled only here: `make lint` checks the targets without it.
 RUSTC_WORKSPACE_WRAPPER=$PWD/cluster-tests/fuzz/rustc.sh \
-  cargo build --locked --keep-going --workspace --features warren/tested,libfuzzer "${targets[@]/#/--example=}"
+  cargo build --locked --keep-going --workspace --features warren/tested,libfuzzer,libfuzzer-sys/link_libfuzzer \
+  "${targets[@]/#/--example=}"
 printf '%s\n' "${targets[@]}" | xargs -P "$jobs" -I TARGET bash -c 'fuzz TARGET'
