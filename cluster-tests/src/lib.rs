@@ -21,6 +21,7 @@ mod node;
 mod ports;
 pub mod process;
 mod program;
+mod pytest;
 mod shared;
 pub mod table_files;
 
@@ -31,6 +32,7 @@ pub use netns::{can_isolate, isolated};
 pub use node::{Node, Stop};
 pub use ports::Claim;
 pub use program::{Program, Running, Verdict, clients_directory};
+pub use pytest::Pytest;
 pub use shared::SharedCluster;
 
 use std::time::{Duration, Instant};

@@ -23,7 +23,7 @@ fn environment_directory() -> PathBuf {
 }
 
 /// The Python that `make setup` laid out.
-fn python() -> Command {
+pub(crate) fn python() -> Command {
     let mut command = Command::new(environment_directory().join("python/bin/python"));
     command.env("PYTHONDONTWRITEBYTECODE", "1");
     command
@@ -49,16 +49,6 @@ impl Program {
         let directory = clients_directory().join("node");
         let program = Program::new(file, Path::new("node"), &directory);
         program.env("NODE_PATH", &modules.to_string_lossy())
-    }
-
-    /// Runs a module of Python unit tests of `clients/python`, which must all pass.
-    pub fn unittest(module: &str) {
-        let status = python()
-            .args(["-m", "unittest", "-q", module])
-            .current_dir(clients_directory().join("python"))
-            .status()
-            .expect("python can be run; `make setup` installs it");
-        assert!(status.success(), "{module}: {status}");
     }
 
     /// Runs Python text as if it were pasted at a prompt; returns what it printed.

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use warren_cluster_tests::{Cluster, Node, Program, Setup, wait_for, warren_binary};
+use warren_cluster_tests::{Cluster, Node, Program, Pytest, Setup, wait_for, warren_binary};
 
 pub fn describe(node: &Node) -> Value {
     let secret = format!("WARREN_ERLANG_COOKIE={}", node.secret());
@@ -16,11 +16,10 @@ pub fn describe(node: &Node) -> Value {
 fn suite(setup: Setup, nodes: usize, modules: &str) {
     let cluster = setup.line("auth_failure_delay = 10").start(nodes);
     let described: Value = (0..nodes).map(|index| describe(&cluster[index])).collect();
-    Program::python("amqp10_suite.py")
+    Pytest::new("amqp10", modules)
         .arg("--ports", cluster.ports())
         .arg("--nodes", described)
-        .arg("--modules", modules)
-        .arg("--limit", if std::env::var_os("WARREN_TEST_FRAMES").is_some() { 3600 } else { 300 })
+        .arg("--timeout", if std::env::var_os("WARREN_TEST_FRAMES").is_some() { 3600 } else { 300 })
         .pass();
     for index in 0..nodes {
         assert!(!cluster[index].log().contains("panicked"), "see {}", cluster[index].log_path().display());

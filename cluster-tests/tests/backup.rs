@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use warren_cluster_tests::{Claim, Cluster, Program, Setup, Stop, warren_binary};
+use warren_cluster_tests::{Claim, Cluster, Pytest, Setup, Stop, warren_binary};
 
 /// A cluster with HTTP, and with MQTT and the stream protocol on a second claim's ports.
 struct Site {
@@ -26,7 +26,7 @@ impl Site {
         site
     }
 
-    /// Runs functions, given as `MODULE.FUNCTION`. They hand files to later ones in `files`.
+    /// Runs cases until one fails. They hand files to later ones in `files`.
     fn pass(&self, files: &TempDir, steps: &str) {
         let nodes = self.cluster.iter().enumerate().map(|(index, node)| {
             json!({
@@ -34,12 +34,12 @@ impl Site {
                 "http": self.cluster.http_port(index), "mqtt": self.ports.amqp(index), "stream": self.ports.peer(index),
             })
         });
-        Program::python("backup_suite.py")
+        Pytest::new("backup", steps)
             .arg("--ports", self.cluster.ports())
             .arg("--nodes", nodes.collect::<Value>())
             .arg("--warren", warren_binary().display())
             .arg("--files", files.path().display())
-            .arg("--steps", steps)
+            .arg("--maxfail", 1)
             .pass();
     }
 }
@@ -47,10 +47,9 @@ impl Site {
 #[test]
 fn a_cluster_under_load_is_restored_into_one_node_and_into_five_with_other_names() {
     let files = TempDir::new().unwrap();
-    Site::start(Setup::new(), 3).pass(&files, "whole_cluster.back_up");
-    Site::start(Setup::new().named("solo"), 1)
-        .pass(&files, "partial.refuse_damage,whole_cluster.restore,partial.restore_parts");
-    Site::start(Setup::new().named("site"), 5).pass(&files, "whole_cluster.restore");
+    Site::start(Setup::new(), 3).pass(&files, "whole_cluster:backed_up");
+    Site::start(Setup::new().named("solo"), 1).pass(&files, "partial:damaged,whole_cluster:restored,partial:parts");
+    Site::start(Setup::new().named("site"), 5).pass(&files, "whole_cluster:restored");
 }
 
 #[test]
@@ -58,20 +57,20 @@ fn a_restore_repeats_no_message_after_the_command_or_the_node_is_killed() {
     let (files, mut site) = (TempDir::new().unwrap(), Site::lay_out(Setup::new().tested(), 1));
     site.cluster[0].set_variable("FAILPOINTS", "restore.count=3*off->return");
     site.cluster.start_all();
-    site.pass(&files, "interrupted.leave_pages_in_doubt");
+    site.pass(&files, "interrupted:in_doubt");
     site.cluster[0].set_variable("FAILPOINTS", "");
     site.cluster.flush();
-    site.pass(&files, "interrupted.finish,interrupted.kill_the_command");
+    site.pass(&files, "interrupted:finished,interrupted:killed");
 }
 
 #[test]
 fn messages_are_exported_imported_and_salvaged() {
     let (files, mut site) = (TempDir::new().unwrap(), Site::start(Setup::new(), 1));
-    site.pass(&files, "lines.run,over_http.run,salvage.prepare");
+    site.pass(&files, "lines,over_http,salvage:filled");
     site.cluster[0].stop(Stop::Terminate);
-    site.pass(&files, "salvage.stopped_node");
+    site.pass(&files, "salvage:stopped_node");
     site.cluster.restart(0);
-    site.pass(&files, "salvage.quarantine");
+    site.pass(&files, "salvage:quarantine");
 }
 
 #[test]
@@ -79,5 +78,5 @@ fn backups_wait_for_the_feature_flag() {
     let mut site = Site::lay_out(Setup::new(), 1);
     site.cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.3.0");
     site.cluster.start_all();
-    site.pass(&TempDir::new().unwrap(), "partial.without_the_flag");
+    site.pass(&TempDir::new().unwrap(), "partial:flag");
 }

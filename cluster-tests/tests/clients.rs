@@ -1,7 +1,7 @@
 //! Ordinary client programs, written for RabbitMQ, against a cluster of three.
 
 use futures_util::StreamExt as _;
-use warren_cluster_tests::{Cluster, Program, Setup, amqp, rounds};
+use warren_cluster_tests::{Cluster, Program, Pytest, Setup, amqp, rounds};
 
 fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Runtime::new().expect("a runtime can be started")
@@ -157,7 +157,7 @@ fn a_steady_load_keeps_every_rule() {
 
 #[test]
 fn the_history_checker_finds_each_kind_of_fault() {
-    Program::unittest("test_history");
+    Pytest::new(".", "test_history").pass();
 }
 
 #[test]

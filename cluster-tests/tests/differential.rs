@@ -1,6 +1,6 @@
 //! Warren against RabbitMQ on generated programs and configuration. The tester is in `clients/python/differential`.
 
-use warren_cluster_tests::{Program, Setup, warren_binary};
+use warren_cluster_tests::{Pytest, Setup, warren_binary};
 
 use crate::rabbitmq::RabbitMq;
 
@@ -10,7 +10,7 @@ fn variable(name: &str, default: u64) -> u64 {
 
 #[test]
 fn the_tester_allows_only_documented_differences() {
-    Program::unittest("test_differential");
+    Pytest::new(".", "test_differential").pass();
 }
 
 #[test]
@@ -18,7 +18,7 @@ fn the_tester_allows_only_documented_differences() {
 fn rabbitmq_4_2_replies_alike() {
     let (cluster, rabbitmq) = (Setup::new().http().start(1), RabbitMq::start("4.2.5", "rabbit1"));
     let (ports, seconds) = (&rabbitmq.describe()[0], variable("WARREN_TEST_SECONDS", 600));
-    Program::python("differential_suite.py")
+    Pytest::new("differential", "against_rabbitmq")
         .arg("--ports", cluster.ports())
         .arg("--http", cluster.http_port(0))
         .arg("--rabbitmq-amqp", &ports["amqp"])
@@ -27,7 +27,7 @@ fn rabbitmq_4_2_replies_alike() {
         .arg("--warren-binary", warren_binary().display())
         .arg("--seed", variable("WARREN_TEST_SEED", 1))
         .arg("--seconds", seconds)
-        .arg("--limit", seconds + 1800)
+        .arg("--timeout", seconds + 1800)
         .pass();
     assert!(!cluster[0].log().contains("panicked"), "see {}", cluster[0].log_path().display());
 }

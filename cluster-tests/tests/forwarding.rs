@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use warren_cluster_tests::{Claim, Cluster, Node, Program, Setup, Stop, wait_for, warren_binary};
+use warren_cluster_tests::{Claim, Cluster, Node, Program, Pytest, Setup, Stop, wait_for, warren_binary};
 
 use crate::network::pki::Pki;
 use crate::rabbitmq::RabbitMq;
@@ -61,12 +61,11 @@ fn suite(home: &Cluster, peer: Value, modules: &str) {
 }
 
 fn suite_at(home: &Cluster, nodes: Value, peer: Value, modules: &str) {
-    Program::python("forwarding_suite.py")
+    Pytest::new("forwarding", modules)
         .arg("--ports", home.ports())
         .arg("--home", nodes)
         .arg("--peer", peer)
-        .arg("--modules", modules)
-        .arg("--limit", 900)
+        .arg("--timeout", 900)
         .pass();
     for node in home.iter() {
         assert!(

@@ -1,7 +1,7 @@
 //! Delayed delivery, deduplication and message groups. The cases are in `clients/python/gates`.
 
 use serde_json::{Value, json};
-use warren_cluster_tests::{Claim, Cluster, Program, Setup, Stop, warren_binary};
+use warren_cluster_tests::{Claim, Cluster, Pytest, Setup, Stop, warren_binary};
 
 /// Nodes with HTTP, with MQTT on the claim's AMQP ports, and with STOMP on its peer ports.
 pub fn start(count: usize, line: &str) -> (Cluster, Claim) {
@@ -30,12 +30,7 @@ pub fn pass_package(cluster: &Cluster, claim: &Claim, nodes: &[usize], package: 
     };
     let ports: Vec<String> = nodes.iter().map(|index| cluster[*index].amqp_port().to_string()).collect();
     let nodes: Value = nodes.iter().map(describe).collect();
-    Program::python("mqtt_suite.py")
-        .arg("--package", package)
-        .arg("--ports", ports.join(","))
-        .arg("--nodes", nodes)
-        .arg("--modules", modules)
-        .pass();
+    Pytest::new(package, modules).arg("--ports", ports.join(",")).arg("--nodes", nodes).pass();
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! `WARREN_TEST_FULL_SIZE=1` doubles the node and the rows.
 
 use serde_json::json;
-use warren_cluster_tests::{Claim, Program, Setup, Stop};
+use warren_cluster_tests::{Claim, Program, Pytest, Setup, Stop};
 
 fn grow(rows: &str) {
     grow_at(1 + u64::from(std::env::var_os("WARREN_TEST_FULL_SIZE").is_some()), rows);
@@ -23,8 +23,16 @@ fn grow_at(scale: u64, rows: &str) {
     cluster.start_all();
     let (pid, amqp, http) = (cluster[0].pid(), cluster[0].amqp_port(), cluster.http_port(0));
     let node = json!({"pid": pid, "amqp": amqp, "http": http, "mqtt": mqtt, "stream": stream, "stomp": stomp});
-    let program = Program::python("growth_suite.py").arg("--ports", amqp).arg("--limit", 900).arg("--node", node);
-    program.arg("--total", total).arg("--scale", scale).arg("--rows", rows).pass();
+    // A row's name stands in brackets behind that of its case.
+    let select = |row| if row == "limits" { "bounds:limits".to_owned() } else { format!("bounds:[{row}") };
+    let cases = Pytest::new("growth", &rows.split(',').map(select).collect::<Vec<_>>().join(","));
+    cases
+        .arg("--ports", amqp)
+        .arg("--timeout", 900)
+        .arg("--node", node)
+        .arg("--total", total)
+        .arg("--scale", scale)
+        .pass();
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use warren_cluster_tests::{Claim, Cluster, Program, Setup, wait_for, warren_binary};
+use warren_cluster_tests::{Claim, Cluster, Pytest, Setup, wait_for, warren_binary};
 
 fn describe(cluster: &Cluster) -> Value {
     let nodes = cluster.iter().enumerate().map(|(index, node)| {
@@ -19,12 +19,9 @@ fn describe(cluster: &Cluster) -> Value {
     nodes.collect()
 }
 
-/// The program that runs these modules against the cluster.
-pub fn suite(cluster: &Cluster, modules: &str) -> Program {
-    Program::python("http_suite.py")
-        .arg("--ports", cluster.ports())
-        .arg("--nodes", describe(cluster))
-        .arg("--modules", modules)
+/// The cases of these modules, to be run against the cluster.
+pub fn suite(cluster: &Cluster, modules: &str) -> Pytest {
+    Pytest::new("http_api", modules).arg("--ports", cluster.ports()).arg("--nodes", describe(cluster))
 }
 
 #[test]

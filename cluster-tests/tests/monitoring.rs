@@ -1,7 +1,7 @@
 //! The metrics endpoints, the event exchange and the firehose. The cases are in `clients/python/monitoring`.
 
 use serde_json::Value;
-use warren_cluster_tests::{Claim, Program, Setup};
+use warren_cluster_tests::{Claim, Pytest, Setup};
 
 use crate::amqp10::describe;
 
@@ -16,12 +16,7 @@ fn suite(setup: Setup, count: usize, modules: &str) {
     let mut nodes: Value = (0..count).map(|index| describe(&cluster[index])).collect();
     (0..count).for_each(|index| nodes[index]["metrics"] = ports.amqp(index).into());
     (0..count).for_each(|index| nodes[index]["stream"] = streams.amqp(index).into());
-    Program::python("amqp10_suite.py")
-        .arg("--package", "monitoring")
-        .arg("--ports", cluster.ports())
-        .arg("--nodes", nodes)
-        .arg("--modules", modules)
-        .pass();
+    Pytest::new("monitoring", modules).arg("--ports", cluster.ports()).arg("--nodes", nodes).pass();
     assert!((0..count).all(|index| !cluster[index].log().contains("panicked")));
 }
 

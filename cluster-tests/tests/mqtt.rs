@@ -1,7 +1,7 @@
 //! MQTT with paho-mqtt, MQTT.js, Mosquitto's clients and a packet-level client. The cases are in `clients/python/mqtt`.
 
 use serde_json::{Value, json};
-use warren_cluster_tests::{Claim, Cluster, Program, Setup, Stop, warren_binary};
+use warren_cluster_tests::{Claim, Cluster, Program, Pytest, Setup, Stop, warren_binary};
 
 use crate::network::pki::Pki;
 
@@ -35,12 +35,7 @@ impl Nodes {
             })
         };
         let nodes: Value = (0..self.count).map(describe).collect();
-        Program::python("mqtt_suite.py")
-            .arg("--ports", self.cluster.ports())
-            .arg("--nodes", nodes)
-            .arg("--modules", modules)
-            .arg("--limit", 400)
-            .pass();
+        Pytest::new("mqtt", modules).arg("--ports", self.cluster.ports()).arg("--nodes", nodes).pass();
         for node in (0..self.count).map(|index| &self.cluster[index]) {
             assert!(!node.log().contains("panicked"), "see {}", node.log_path().display());
         }

@@ -1,7 +1,7 @@
 //! Redrives, pauses, protection and the log of deletions. The cases are in `clients/python/queue_actions`.
 
 use serde_json::{Value, json};
-use warren_cluster_tests::{Claim, Cluster, Program, Setup, Stop, warren_binary};
+use warren_cluster_tests::{Claim, Cluster, Pytest, Setup, Stop, warren_binary};
 
 /// Three nodes with HTTP, and with MQTT on the claim's AMQP ports.
 fn start() -> (Cluster, Claim) {
@@ -23,11 +23,9 @@ fn pass(cluster: &Cluster, claim: &Claim, nodes: &[usize], modules: &str) {
         json!({"ctl": ctl, "name": node.name(), "log": node.log_path(), "mqtt": mqtt, "http": http})
     };
     let ports: Vec<String> = nodes.iter().map(|index| cluster[*index].amqp_port().to_string()).collect();
-    Program::python("mqtt_suite.py")
-        .arg("--package", "queue_actions")
+    Pytest::new("queue_actions", modules)
         .arg("--ports", ports.join(","))
         .arg("--nodes", nodes.iter().map(describe).collect::<Value>())
-        .arg("--modules", modules)
         .pass();
 }
 

@@ -2,7 +2,9 @@
 //! @stomp/stompjs in Chromium.
 
 use serde_json::{Value, json};
-use warren_cluster_tests::{Claim, Cluster, Program, Setup, can_isolate, clients_directory, isolated, warren_binary};
+use warren_cluster_tests::{
+    Claim, Cluster, Program, Pytest, Setup, can_isolate, clients_directory, isolated, warren_binary,
+};
 
 use crate::network::pki::Pki;
 
@@ -29,8 +31,8 @@ fn pass(count: usize, lines: &str, modules: &str, extra: &Value) {
             "stomp": ports.amqp(index), "web": ports.peer(index), "http": cluster.http_port(index),
         })
     };
-    let program = Program::python("stomp_suite.py").arg("--ports", cluster.ports()).arg("--limit", 400);
-    program.arg("--nodes", (0..count).map(describe).collect::<Value>()).arg("--modules", modules).pass();
+    let program = Pytest::new("stomp_cases", modules).arg("--ports", cluster.ports());
+    program.arg("--nodes", (0..count).map(describe).collect::<Value>()).pass();
     for node in (0..count).map(|index| &cluster[index]) {
         assert!(!node.log().contains("panicked"), "see {}", node.log_path().display());
     }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use warren_cluster_tests::{Claim, Cluster, Node, Program, Setup, Stop, wait_for, warren_binary};
+use warren_cluster_tests::{Claim, Cluster, Node, Program, Pytest, Setup, Stop, wait_for, warren_binary};
 
 const LIMIT: Duration = Duration::from_secs(90);
 
@@ -34,11 +34,7 @@ fn suite(modules: &str) {
     let (cluster, ports) = start(3);
     let nodes: Value =
         (0..3).map(|index| describe(&cluster[index], ports.amqp(index), cluster.http_port(index))).collect();
-    Program::python("streams_suite.py")
-        .arg("--ports", cluster.ports())
-        .arg("--nodes", nodes)
-        .arg("--modules", modules)
-        .pass();
+    Pytest::new("streams", modules).arg("--ports", cluster.ports()).arg("--nodes", nodes).pass();
     assert!((0..3).all(|index| !cluster[index].log().contains("panicked")));
 }
 

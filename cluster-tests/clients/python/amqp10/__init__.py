@@ -1,1 +1,1 @@
-"""Tests of AMQP 1.0; amqp10_suite.py runs them."""
+"""Tests of AMQP 1.0."""

@@ -5,16 +5,14 @@ import functools
 import json
 import subprocess
 
+import pytest
 from proton.utils import BlockingConnection
 from scenario import eventually
 
 from amqp10.raw import TIMEOUT, Raw
 
-
-def both_types(test):
-    """Runs a test with classic queues and with quorum queues."""
-    test.kinds = ["classic", "quorum"]
-    return test
+# Runs a test with classic queues and with quorum queues.
+both_types = pytest.mark.parametrize("kind", ["classic", "quorum"])
 
 
 def equal(got, expected):

@@ -175,7 +175,7 @@ def test_mutated_frames_leave_nothing_behind(case: Case) -> None:
         raw = Raw(case.port())
         # A client that is slow to reply to `close` is reset.
         with raw.socket, contextlib.suppress(ConnectionError):
-            raw.socket.settimeout(case.scenario.options.limit)
+            raw.socket.settimeout(case.scenario.options.timeout)
             raw.login(case.vhost, max_frame=512)
             raw.begin()
             while play(raw, scripts, seen) and seen["mutated"] < wanted:

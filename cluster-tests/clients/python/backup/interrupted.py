@@ -16,7 +16,7 @@ def empty(site: Site) -> None:
         site.declare(kind, kind)
 
 
-def leave_pages_in_doubt(site: Site) -> None:
+def test_a_failed_restore_leaves_pages_in_doubt(site: Site) -> None:
     """The node counts three pages, and then fails between publishing a page and counting it."""
     for kind in KINDS:
         site.publish(site.declare(kind, kind), BODIES)
@@ -27,13 +27,13 @@ def leave_pages_in_doubt(site: Site) -> None:
         assert 0 < site.depth(kind) < len(BODIES)
 
 
-def finish(site: Site) -> None:
+def test_the_restore_is_finished(site: Site) -> None:
     site.run("backup", "restore", site.files / "backup")
     for kind in KINDS:
         assert [line["payload"] for line in site.export(kind)] == BODIES, (kind, site.depth(kind))
 
 
-def kill_the_command(site: Site) -> None:
+def test_a_killed_command_repeats_nothing(site: Site) -> None:
     empty(site)
     restore = site.command("backup", "restore", site.files / "backup", "--quiet")
     for kind in KINDS:

@@ -3,6 +3,7 @@
 import json
 import subprocess
 
+import pytest
 from backup import contents
 from backup.site import KINDS, REFUSED, Site, parse, same
 
@@ -18,7 +19,8 @@ BAD_LINES = {
 }
 
 
-def round_trip(site: Site, kind: str) -> None:
+@pytest.mark.parametrize("kind", KINDS)
+def test_an_export_is_imported_unchanged(site: Site, kind: str) -> None:
     contents.mixed(site, site.declare(kind, kind))
     file, copy = site.files / f"{kind}.jsonl", site.declare(f"copy-{kind}", kind)
     site.run("messages", "export", kind, file)
@@ -33,7 +35,8 @@ def round_trip(site: Site, kind: str) -> None:
         assert site.drain(copy) == site.drain(kind) != []
 
 
-def one_moment(site: Site, kind: str) -> None:
+@pytest.mark.parametrize("kind", ["classic", "quorum"])
+def test_an_export_shows_one_moment(site: Site, kind: str) -> None:
     """The export waits for its pipe while the queue is emptied, compacted and filled again."""
     bodies = [f"{number:<3000}" for number in range(3000)]
     site.publish(kind, bodies)
@@ -46,7 +49,7 @@ def one_moment(site: Site, kind: str) -> None:
     assert export.returncode == 0
 
 
-def written_by_hand(site: Site) -> None:
+def test_lines_may_be_written_by_hand(site: Site) -> None:
     queue, file = site.declare("typed", "quorum"), site.files / "typed.jsonl"
     for line, reason in BAD_LINES.items():
         file.write_text('{"payload": "good"}\n' + line)
@@ -71,7 +74,7 @@ def written_by_hand(site: Site) -> None:
     same(site.export(queue), [line])
 
 
-def nothing_is_dropped_silently(site: Site) -> None:
+def test_nothing_is_dropped_silently(site: Site) -> None:
     twins = '{"payload": "a", "properties": {"headers": {"x-deduplication-header": "k"}}}\n' * 2
     site.run("messages", "import", site.declare("once", "quorum", message_deduplication=True), given=twins)
     assert site.depth("once") == 2
@@ -81,12 +84,3 @@ def nothing_is_dropped_silently(site: Site) -> None:
     site.run("messages", "import", ring, given=twins, status=REFUSED, says="--allow-overflow")
     assert site.depth(ring) == 0
     site.run("messages", "import", ring, "--allow-overflow", given=twins)
-
-
-def run(site: Site) -> None:
-    for kind in KINDS:
-        round_trip(site, kind)
-    for kind in ("classic", "quorum"):
-        one_moment(site, kind)
-    written_by_hand(site)
-    nothing_is_dropped_silently(site)

@@ -62,7 +62,7 @@ def backups(site: Site) -> None:
     assert site.http("GET", "backups") == "[]"
 
 
-def run(site: Site) -> None:
+def test_messages_and_backups_are_served_over_http(site: Site) -> None:
     site.http("PUT", "users/reader", 201, '{"password": "reader", "tags": "monitoring"}')
     site.run("ctl", "set_permissions", "reader", "", ".*", "^web$")
     messages(site)

@@ -3,7 +3,7 @@
 from backup.site import REFUSED, Site, parse
 
 
-def refuse_damage(site: Site) -> None:
+def test_a_damaged_backup_is_refused(site: Site) -> None:
     backup, before = site.files / "backup", site.http("GET", "definitions")
     last = max(backup.glob("queue-*"))
     for path in [last, *(path for path in backup.iterdir() if not path.name.startswith("queue-"))]:
@@ -27,7 +27,7 @@ def refuse_damage(site: Site) -> None:
     assert site.http("GET", "definitions") == before
 
 
-def restore_parts(site: Site) -> None:
+def test_parts_are_restored(site: Site) -> None:
     backup = site.files / "backup"
     site.run("ctl", "delete_vhost", "shop")
     site.run("ctl", "delete_user", "app")
@@ -56,6 +56,6 @@ def restore_parts(site: Site) -> None:
     assert (site.depth("quorum"), site.depth("classic")) == (0, len(saved))
 
 
-def without_the_flag(site: Site) -> None:
+def test_backups_wait_for_the_flag(site: Site) -> None:
     site.run("backup", "create", site.files / "backup", status=REFUSED, says="warren_0.3.0")
     site.run("messages", "import", site.declare("q", "quorum"), given='{"payload": ""}', status=REFUSED, says="warren_0.3.0")

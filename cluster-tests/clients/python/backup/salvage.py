@@ -9,7 +9,7 @@ from scenario import get_within
 from backup.site import KINDS, REFUSED, UNAVAILABLE, WAIT, Line, Site, parse, same
 
 
-def prepare(site: Site) -> None:
+def test_queues_are_filled(site: Site) -> None:
     for kind in KINDS:
         queue = site.declare(f"saved-{kind}", kind)
         site.publish(queue, ["consumed", "first", "large" * 200_000])
@@ -27,7 +27,7 @@ def payloads(lines: list[Line]) -> list[str]:
     return [line["payload"][:5] for line in lines]
 
 
-def stopped_node(site: Site) -> None:
+def test_a_stopped_node_is_salvaged(site: Site) -> None:
     data = Path(site.nodes[0]["data"])
 
     def checksums() -> dict[Path, int]:
@@ -59,7 +59,7 @@ def stopped_node(site: Site) -> None:
                 path.write_bytes(content)
 
 
-def quarantine(site: Site) -> None:
+def test_a_quarantine_file_is_salvaged(site: Site) -> None:
     """The node quarantines the classic segment once it reads the corrupt record."""
     assert [get_within(site.channel, "saved-classic", WAIT)[2][:5] for _ in range(3)] == [b"first", b"large", b"last"]
     file = site.rows("list_quarantined")[-1]["file"]

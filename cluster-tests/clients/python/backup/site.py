@@ -25,7 +25,7 @@ Line = dict[str, Any]
 class Site:
     def __init__(self, scenario: Scenario) -> None:
         self.scenario = scenario
-        self.nodes: list[dict[str, Any]] = scenario.options.nodes
+        self.nodes: list[dict[str, Any]] = json.loads(scenario.options.nodes)
         self.files: Path = scenario.options.files
 
     @functools.cached_property

@@ -54,7 +54,7 @@ def seen_by_clients(site: Site) -> dict[str, Any]:
     return seen | {"events": asyncio.run(contents.read_events(site))}
 
 
-def back_up(site: Site) -> None:
+def test_a_cluster_is_backed_up_under_load(site: Site) -> None:
     contents.fill(site)
     lines, load, backup = quiet_queues(site), Load(site), site.files / "backup"
     for name in ("held-classic", "held-quorum"):
@@ -88,7 +88,7 @@ def back_up_without_a_node(site: Site) -> None:
     site.run("backup", "verify", degraded, status=1, says="lacks the messages of queue 'orders'")
 
 
-def restore(site: Site) -> None:
+def test_everything_is_restored(site: Site) -> None:
     lines, seen, confirmed = pickle.loads((site.files / "expected").read_bytes())
     site.run("backup", "restore", site.files / "backup", says="Restored")
     site.run("backup", "restore", site.files / "backup", says=" 0 messages")

@@ -61,7 +61,7 @@ def test_an_exchange_follows_its_bindings(home: Site, peer: Site) -> None:
     await_mirrored(peer)
 
 
-def test_the_upstream_exchange_checks_hops(home: Site, _peer: Site) -> None:
+def test_the_upstream_exchange_checks_hops(home: Site) -> None:
     arguments = {"x-max-hops": 2, "x-downstream-name": "c", "x-downstream-vhost": "v"}
     home.channel.exchange_declare("x", "x-federation-upstream", durable=True, arguments=arguments)
     home.queue("q")
@@ -76,7 +76,7 @@ def test_the_peer_federates_an_exchange(home: Site, peer: Site) -> None:
     federate_exchange(peer, home)
 
 
-def test_a_ring_delivers_once_within_the_hop_limit(home: Site, _peer: Site) -> None:
+def test_a_ring_delivers_once_within_the_hop_limit(home: Site) -> None:
     with home.sibling("-y") as y, home.sibling("-z") as z:
         ring = [(y, home), (z, y), (home, z)]
         for hops, bindings, last in [(5, ["#", "#"], range(2)), (1, ["#"], range(1, 2))]:

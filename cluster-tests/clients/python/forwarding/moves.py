@@ -52,7 +52,7 @@ def transfer(home: Site, peer: Site, *more: str, status: int = 0) -> str:
     return home.warren(*command(home, peer, "--all-queues", *more), status=status)
 
 
-def test_only_an_administrator_may_put(home: Site, _: Site) -> None:
+def test_only_an_administrator_may_put(home: Site) -> None:
     home.queue("q")
     envelope = {"exchange": "orders", "routing-key": "k", "properties": "\0\0"}
 

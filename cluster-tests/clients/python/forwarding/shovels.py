@@ -11,7 +11,7 @@ from scenario import HOST
 from .site import Site, alone, refusing_port, until
 
 
-def test_delete_after_a_duration(home: Site, _peer: Site) -> None:
+def test_delete_after_a_duration(home: Site) -> None:
     """First, so that the other cases run while it waits."""
     home.shovel(src_queue="a", dest_queue="b", src_delete_after_duration=1)
     until(lambda: not home.parameters("shovel"))
@@ -140,7 +140,7 @@ def test_a_failing_destination_leaves_the_source_connected(home: Site, peer: Sit
     home.shovel_status(state="running", forwarded=6)
 
 
-def test_an_update_takes_effect(home: Site, _peer: Site) -> None:
+def test_an_update_takes_effect(home: Site) -> None:
     for queue, mode in [("b", "on-publish"), ("c", "no-ack")]:
         home.shovel(src_queue="a", dest_queue=queue, ack_mode=mode)
         home.shovel_status(state="running", dest_queue=queue)
@@ -152,14 +152,14 @@ def test_an_update_takes_effect(home: Site, _peer: Site) -> None:
     assert home.request("DELETE", f"shovels/vhost/{home.v}/other/restart")[0] == 404
 
 
-def test_every_problem_is_named(home: Site, _peer: Site) -> None:
+def test_every_problem_is_named(home: Site) -> None:
     value = {"ack-mode": "no-ack", "src-delete-after": 1, "src-queue": "a", "src-exchange": "x", "colour": 1}
     status, reply = home.request("PUT", f"parameters/shovel/{home.v}/s", {"value": value | {"dest-uri": "http://"}})
     assert status == 400
     assert all(word in reply["reason"] for word in ["no-ack", "src-exchange", "src-uri", "dest-uri", "colour"]), reply
 
 
-def test_a_policymaker_stays_in_their_vhosts(home: Site, _peer: Site) -> None:
+def test_a_policymaker_stays_in_their_vhosts(home: Site) -> None:
     home.api("PUT", "users/maker", {"password": "pw", "tags": "policymaker"})
     home.api("PUT", f"permissions/{home.v}/maker", {"configure": ".*", "write": ".*", "read": ".*"})
     for uri, expected in [("amqp://", 400), (home.local, 201)]:
@@ -167,7 +167,7 @@ def test_a_policymaker_stays_in_their_vhosts(home: Site, _peer: Site) -> None:
         assert home.request("PUT", f"parameters/shovel/{home.v}/s", {"value": value}, "maker:pw")[0] == expected
 
 
-def test_a_local_end_stops_when_its_rights_are_revoked(home: Site, _peer: Site) -> None:
+def test_a_local_end_stops_when_its_rights_are_revoked(home: Site) -> None:
     grant, rights = f"permissions/{home.v}/partner", {"configure": ".*", "write": ".*", "read": ".*"}
     home.api("PUT", "users/partner", {"password": "pw", "tags": ""})
     home.queue("a", "b")

@@ -12,15 +12,12 @@ from typing import Any, Self
 from urllib.parse import quote
 
 import pika
+import pytest
 from scenario import HOST, consume_within
 
 TIMEOUT = 60
 
-
-def alone(test: Callable) -> Callable:
-    """Marks a case that affects or observes the whole cluster."""
-    test.alone = True
-    return test
+alone = pytest.mark.alone
 
 
 def until(read: Callable[[], Any], holds: Callable[[Any], Any] = bool) -> Any:

@@ -1,1 +1,1 @@
-"""The cases of streams_suite.py."""
+"""Tests of streams."""

@@ -1,13 +1,12 @@
 """Compares Warren with RabbitMQ on generated programs, and on RabbitMQ's configuration keys and variables."""
 
-import argparse
 import itertools
 import sys
 import tempfile
 import time
 from pathlib import Path
 
-import scenario
+from scenario import Scenario
 from differential.allowed import explain_refusal
 from differential.client import Client
 from differential.configuration import Checker
@@ -21,17 +20,7 @@ SLOW = Pace(pause=0.05, timeout=5)
 MAX_REPORTS = 5
 
 
-def arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--http", type=int, required=True, help="Warren's HTTP port")
-    parser.add_argument("--rabbitmq-amqp", type=int, required=True, help="RabbitMQ's AMQP port")
-    parser.add_argument("--rabbitmq-http", type=int, required=True, help="RabbitMQ's HTTP port")
-    parser.add_argument("--seed", type=int, default=1, help="the seed of the first program; the next ones count up")
-    parser.add_argument("--seconds", type=float, default=60, help="starts no program after this time")
-    parser.add_argument("--warren-binary", type=Path, help="with --rabbitmq-prefix, also compares the configuration")
-    parser.add_argument("--rabbitmq-prefix", type=Path, help="where RabbitMQ is installed")
-
-
-def programs(run: scenario.Scenario) -> list[int]:
+def programs(run: Scenario) -> list[int]:
     """Prints the unexplained differences, and returns their seeds."""
     options = run.options
     lockstep = Lockstep(Client(options.rabbitmq_amqp, options.rabbitmq_http), Client(run.ports[0], options.http))
@@ -50,7 +39,7 @@ def programs(run: scenario.Scenario) -> list[int]:
     return differing
 
 
-def configuration(run: scenario.Scenario) -> list[str]:
+def configuration(run: Scenario) -> list[str]:
     with tempfile.TemporaryDirectory() as scratch:
         checker = Checker(run.options.warren_binary, run.options.rabbitmq_prefix, Path(scratch))
         run.check("RabbitMQ's schemas were read", any(setting.get("key") == "heartbeat" for setting in checker.settings))
@@ -58,11 +47,9 @@ def configuration(run: scenario.Scenario) -> list[str]:
         return [str(refusal) for refusal in checker.refusals() if not explain_refusal(refusal)]
 
 
-def body(run: scenario.Scenario) -> None:
-    run.equal("the seeds with unexplained differences", programs(run), [])
-    if run.options.rabbitmq_prefix:
-        run.equal("the settings with unexplained differences", configuration(run), [])
+def test_programs_get_the_same_replies(scenario: Scenario) -> None:
+    assert programs(scenario) == []
 
 
-if __name__ == "__main__":
-    scenario.run("differential", body, arguments)
+def test_rabbitmqs_settings_are_accepted(scenario: Scenario) -> None:
+    assert configuration(scenario) == []

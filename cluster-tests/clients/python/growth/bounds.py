@@ -1,19 +1,17 @@
 """Runs rows of the table in growth/rows.py on a small node: at a tenth of their size, at their size, and until the node refuses."""
 
-import argparse
 import json
-import resource
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import NamedTuple
 
-import scenario
+import pytest
 from growth.amqp import Amqp
 from growth.node import MIB, Node, Refused, report
 from growth.rows import ROWS, Row, connect_mqtt, until
 from pika import spec
-from scenario import Scenario
+from scenario import Scenario, eventually
 
 # Ten times the objects may cost so many times the work.
 MAX_RATIO = 15
@@ -56,9 +54,9 @@ def clean_up(run: Scenario, node: Node, name: str, before: int) -> None:
     peak = node.take_peak()
     report(f"{name}: peak {peak // MIB} MiB")
     run.check(f"{name} stays within the node's memory", peak < run.options.total * MIB, f"{peak // MIB} MiB")
-    returned = scenario.eventually(lambda: outside_caches(node) < before + RESIDUE, 30, every=0.3)
+    returned = eventually(lambda: outside_caches(node) < before + RESIDUE, 30, every=0.3)
     run.check(f"the memory of {name} returns", returned, json.dumps(node.memory()))
-    run.check(f"objects are accepted after {name}", scenario.eventually(lambda: accepts_objects(node), 30, every=0.2))
+    run.check(f"objects are accepted after {name}", eventually(lambda: accepts_objects(node), 30, every=0.2))
 
 
 def measure(run: Scenario, node: Node, name: str, row: Row, count: int) -> dict[str, Work]:
@@ -85,7 +83,21 @@ def flood(run: Scenario, node: Node, name: str, row: Row) -> None:
     clean_up(run, node, f"a flood of {name}", before)
 
 
-def check_limit_under_concurrency(run: Scenario, node: Node) -> None:
+@pytest.mark.parametrize("name", ROWS)
+def test_work_is_linear_and_memory_returns(scenario: Scenario, node: Node, name: str) -> None:
+    row = ROWS[name]
+    count = row.count * scenario.options.scale
+    small, large = (measure(scenario, node, name, row, size) for size in (count // 10, count))
+    for step, (allocations, seconds, elapsed) in large.items():
+        tenth = small[step]
+        # Processor time also shows searches that allocate nothing, but it is too noisy to assert.
+        report(f"{name} {step}: allocations {tenth.allocations} -> {allocations}, seconds {tenth.processor_seconds:.2f} -> {seconds:.2f}")
+        scenario.check(f"{name}: {step} takes linear work", allocations - IDLE_RATE * elapsed <= MAX_RATIO * tenth.allocations)
+    if row.floods:
+        flood(scenario, node, name, row)
+
+
+def test_limits_hold_under_concurrency(scenario: Scenario, node: Node) -> None:
     def declare(number: int) -> int:
         with suppress(Refused):
             clients[number].call(spec.Queue.Declare(queue=f"q{number}", durable=True))
@@ -101,37 +113,6 @@ def check_limit_under_concurrency(run: Scenario, node: Node) -> None:
     node.api("PUT", "vhost-limits/%2F/max-queues", {"value": 5})
     with node, ThreadPoolExecutor(40) as pool:
         clients = [Amqp(node, 1) for _ in range(40)]
-        run.equal("queues declared at once under a limit of 5", sum(pool.map(declare, range(40))), 5)
-        run.equal("sessions stored at once under that limit", sum(pool.map(store, range(40))), 5)
+        scenario.equal("queues declared at once under a limit of 5", sum(pool.map(declare, range(40))), 5)
+        scenario.equal("sessions stored at once under that limit", sum(pool.map(store, range(40))), 5)
     node.api("DELETE", "vhost-limits/%2F/max-queues")
-
-
-def main(run: Scenario) -> None:
-    # A flood of connections takes a few thousand sockets.
-    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    node = Node(json.loads(run.options.node))
-    names = [name for name in ROWS if name.startswith(tuple(run.options.rows.split(",")))]
-    for name, row in ((name, ROWS[name]) for name in names):
-        count = row.count * run.options.scale
-        small, large = (measure(run, node, name, row, size) for size in (count // 10, count))
-        for step, (allocations, seconds, elapsed) in large.items():
-            tenth = small[step]
-            # Processor time also shows searches that allocate nothing, but it is too noisy to assert.
-            report(f"{name} {step}: allocations {tenth.allocations} -> {allocations}, seconds {tenth.processor_seconds:.2f} -> {seconds:.2f}")
-            run.check(f"{name}: {step} takes linear work", allocations - IDLE_RATE * elapsed <= MAX_RATIO * tenth.allocations)
-        if row.floods:
-            flood(run, node, name, row)
-    if "limits" in run.options.rows:
-        check_limit_under_concurrency(run, node)
-    run.check("something was checked", run.passed)
-
-
-def arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--node", required=True, help="its process id and its ports, as JSON")
-    parser.add_argument("--total", type=int, required=True, help="its memory in MiB")
-    parser.add_argument("--rows", required=True, help="beginnings of the rows' names, or `limits`")
-    parser.add_argument("--scale", type=int, default=1)
-
-
-if __name__ == "__main__":
-    scenario.run("growth", main, arguments)
