@@ -15,7 +15,7 @@ export ROCKSDB_LIB_DIR ?= $(HOME)/.cache/warren-rocksdb/$(shell sed -n '/^name =
 export ROCKSDB_STATIC ?= 1
 
 .DEFAULT_GOAL := help
-.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-jepsen build release install dist image run migration-demo check test test-full lint fuzz bench figures jepsen jepsen-full jepsen-upgrade simulate
+.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-nextest setup-jepsen build release install dist image run migration-demo check test test-full lint fuzz bench figures jepsen jepsen-full jepsen-upgrade simulate
 
 # Where `make install` puts things; DESTDIR before it for packagers.
 PREFIX ?= /usr/local
@@ -29,10 +29,10 @@ help: ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):[^#]*## */  make \1\t/' | expand -t 23
 
 env: ## what cargo by hand needs, to share these builds (for eval)
-	@echo 'export CARGO_TARGET_DIR="$(CARGO_TARGET_DIR)" ROCKSDB_LIB_DIR="$(ROCKSDB_LIB_DIR)" ROCKSDB_STATIC=1'
+	@echo 'export CARGO_TARGET_DIR="$(CARGO_TARGET_DIR)" ROCKSDB_LIB_DIR="$(ROCKSDB_LIB_DIR)" ROCKSDB_STATIC=1 PATH="$(WARREN_TOOLS)/bin:$$PATH"'
 
-setup: ## install what building, testing and linting need (Debian packages, Python and Node.js clients, linters)
-	@cluster-tests/setup.sh build clients browser jepsen lint
+setup: ## install what building, testing and linting need (Debian packages, Python and Node.js clients, nextest, linters)
+	@cluster-tests/setup.sh build clients browser jepsen lint nextest
 	@cluster-tests/rocksdb.sh "$(ROCKSDB_LIB_DIR)"
 
 setup-build:
@@ -47,6 +47,9 @@ setup-browser:
 
 setup-jepsen:
 	@cluster-tests/setup.sh jepsen
+
+setup-nextest: setup-build
+	@cluster-tests/setup.sh nextest
 
 setup-lint: setup-build
 	@cluster-tests/setup.sh lint
@@ -81,13 +84,13 @@ CLIENTS ?= 20
 migration-demo: setup-clients release ## migrate three local nodes from the legacy store under load (QUEUES, BINDINGS, CLIENTS)
 	@cluster-tests/migration-demo.sh $(CARGO_TARGET_DIR)/release/warren $(QUEUES) $(BINDINGS) $(CLIENTS)
 
-check: lint ## lint, unit and property tests: starts no cluster
+check: setup-nextest lint ## lint, unit and property tests: starts no cluster
 	@cluster-tests/run-tests.sh --quick
 
-test: setup-clients setup-browser setup-jepsen build ## every test, those with real clusters and clients included
+test: setup-clients setup-browser setup-jepsen setup-nextest build ## every test, those with real clusters and clients included
 	@cluster-tests/run-tests.sh
 
-test-full: setup-clients setup-browser setup-jepsen build ## every test with new seeds, more rounds and at scale: hours (SEED repeats a run)
+test-full: setup-clients setup-browser setup-jepsen setup-nextest build ## every test with new seeds, more rounds and at scale: hours (SEED repeats a run)
 	@cluster-tests/test-full.sh $(SEED)
 
 lint: setup-lint ## formatting, clippy, ruff, shellcheck, eslint, tsc, licences and sources of dependencies

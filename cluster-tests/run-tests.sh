@@ -8,7 +8,6 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-has_nextest() { cargo nextest --version >/dev/null 2>&1; }
 have() { command -v "$1" >/dev/null 2>&1; }
 
 is_root() { [ "$(id -u)" = 0 ]; }
@@ -48,8 +47,7 @@ workspace=(--locked --workspace --features warren/tested)
 if $quick; then
   # `make test` installs one, and `make check` does not.
   needs has_browser Chromium a_browser_shows_the_pages
-  has_nextest && exec cargo nextest run "${workspace[@]}" --lib --bins "${options[@]}" -- "${filters[@]}"
-  exec cargo test "${workspace[@]}" --lib --bins "${options[@]}" -- "${filters[@]}"
+  exec cargo nextest run "${workspace[@]}" --lib --bins "${options[@]}" -- "${filters[@]}"
 fi
 
 needs has_loop_devices "root and loop devices" real_disks:: host_disks::ext4_ host_disks::xfs_ host_disks::a_frozen_disk_
@@ -60,6 +58,4 @@ needs has_user_namespaces "user namespaces" released_data:: deployment::discover
 needs nobody_has_user_namespaces "root, and user namespaces for other users" without_root::
 
 # .config/nextest.toml keeps the cluster tests from crowding each other
-has_nextest && exec cargo nextest run "${workspace[@]}" "${options[@]}" -- "${filters[@]}"
-cargo test "${workspace[@]}" --lib --bins --tests --exclude warren-cluster-tests "${options[@]}" -- "${filters[@]}"
-exec cargo test --locked -p warren-cluster-tests "${options[@]}" -- --test-threads=1 "${filters[@]}"
+exec cargo nextest run "${workspace[@]}" "${options[@]}" -- "${filters[@]}"

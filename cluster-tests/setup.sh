@@ -7,6 +7,7 @@
 #   setup.sh containers  what builds and runs the image without an engine, and its tests' packages under $WARREN_TEST_ENV
 #   setup.sh dist      dpkg-dev, on systems that have dpkg
 #   setup.sh figures   curl, and Matplotlib under $WARREN_TOOLS
+#   setup.sh nextest   the test runner, under $WARREN_TOOLS
 #   setup.sh linters   shellcheck, and ruff, eslint and TypeScript under $WARREN_TOOLS
 #   setup.sh lint      those, and cargo-deny under $WARREN_TOOLS
 set -euo pipefail
@@ -14,6 +15,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 env_dir=${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}
 tools=${WARREN_TOOLS:-$HOME/.cache/warren-tools}
 deny_version=0.20.2
+nextest_version=0.9.143
 # where rustup puts Rust; behind everything else, so that another one is preferred
 PATH=$PATH:${CARGO_HOME:-$HOME/.cargo}/bin
 
@@ -152,24 +154,35 @@ linters() {
   node_env "$here/../node/frontends/http/ui" "$tools/ui"
 }
 
+# cargo_tool CRATE VERSION
+cargo_tool() (
+  say "$1 $2 into $tools (a few minutes, once)"
+  scratch=$(mktemp -d)
+  trap 'rm -rf "$scratch"' EXIT
+  # unoptimised: it takes a third of the time to build, and these tools compute little
+  CARGO_TARGET_DIR=$scratch CARGO_PROFILE_DEV_DEBUG=false cargo install --quiet --locked --debug --root "$tools" "$1@$2"
+)
+
+nextest() {
+  # Any version will do that understands .config/nextest.toml.
+  (cd "$here/.." && PATH=$tools/bin:$PATH cargo nextest show-config version) >/dev/null 2>&1 && return 0
+  cargo_tool cargo-nextest "$nextest_version"
+}
+
 lint() {
   linters
   cargo fmt --version >/dev/null 2>&1 || die "rustfmt is missing: rustup component add rustfmt"
   cargo clippy --version >/dev/null 2>&1 || die "clippy is missing: rustup component add clippy"
   [ "$(PATH=$tools/bin:$PATH cargo deny --version 2>/dev/null)" = "cargo-deny $deny_version" ] && return 0
-  say "cargo-deny $deny_version into $tools (a few minutes, once)"
-  scratch=$(mktemp -d)
-  trap 'rm -rf "$scratch"' EXIT
-  # unoptimised: it takes a third of the time to build, and checks this workspace in a second all the same
-  CARGO_TARGET_DIR=$scratch cargo install --quiet --locked --debug --root "$tools" "cargo-deny@$deny_version"
+  cargo_tool cargo-deny "$deny_version"
 }
 
-[ $# -gt 0 ] || { sed -n 2,11p "$0"; exit 64; }
+[ $# -gt 0 ] || { sed -n 2,12p "$0"; exit 64; }
 # shellcheck disable=SC2046 # package names hold no spaces
 packages $(for part in "$@"; do missing_for "$part"; done)
 for part in "$@"; do
   case $part in
-    build | clients | lint | linters) "$part" ;;
+    build | clients | lint | linters | nextest) "$part" ;;
     containers) python_env "$here/containers" "$env_dir/containers" ;;
     figures) python_env "$here/figures" "$tools/figures" ;;
     browser | dist | jepsen) ;; # packages alone
