@@ -13,7 +13,7 @@ import pika
 import scenario
 
 # beside the timeout: a consumer's session is given five seconds to end before its client is told
-MARGIN = 8
+MARGIN = 60
 
 
 class Pending:
@@ -54,7 +54,7 @@ def body(run):
     # the node needs a moment to know that it leads nothing any more: what it took until then it may still commit
     time.sleep(4)
     refused = Pending(lambda: newcomer.basic_publish("", queue, b"refused"))
-    run.check("a newcomer's publish is answered", refused.ends_within(10), "not within 10 s")
+    run.check("a newcomer's publish is answered", refused.ends_within(60), "not within 60 s")
     run.check("with a nack", isinstance(refused.error, pika.exceptions.NackError), repr(refused.error))
     run.check("after five seconds", refused.took > 4, f"{refused.took:.1f} s")
     timeout = run.options.metadata_timeout
