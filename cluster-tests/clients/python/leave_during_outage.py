@@ -1,7 +1,7 @@
 """Clients leave while a method of theirs waits for a classic queue whose node has crashed. They take nothing along."""
 
 import itertools
-import time
+from pathlib import Path
 
 import pika
 import scenario
@@ -24,6 +24,21 @@ def is_gone(connection, queue):
     return False
 
 
+def socket_queues(local, remote):
+    """The unacknowledged and the unread bytes of a socket on loopback, in which a FIN counts as one."""
+    for row in Path("/proc/net/tcp").read_text().splitlines():
+        _, source, target, _, queues, *_ = row.split()
+        if (source, target) == (f"0100007F:{local:04X}", f"0100007F:{remote:04X}"):
+            return [int(count, 16) for count in queues.split(":")]
+    return [0, 0]
+
+
+def await_read(run, client, node):
+    """Waits until the node has read all that the client sent. The node gives no sign of that, so the kernel is asked."""
+    run.check("the bytes arrive", scenario.eventually(lambda: socket_queues(client, node)[0] == 0, SOON))
+    run.check("the node reads them", scenario.eventually(lambda: socket_queues(node, client)[1] == 0, SOON))
+
+
 def leave(run, watcher, case, waiting, says_goodbye):
     classic, quorum, behind, private = (run.name_of(f"{case}-{stem}") for stem in ("classic", "quorum", "behind", "private"))
     for queue, arguments in ((classic, None), (quorum, QUORUM), (behind, None)):
@@ -39,13 +54,14 @@ def leave(run, watcher, case, waiting, says_goodbye):
             client.send(consume(1, queue, no_ack=True))
             client.expect(wire.CONSUME_OK)
         client.send(waiting + publish(2, "", behind) + content(2, b"left behind"))
-        time.sleep(0.2)
+        ports = client.socket.getsockname()[1], run.ports[0]
+        await_read(run, *ports)
         if says_goodbye:
             client.send(GOODBYE)
         else:
             client.socket.close()
         # A message that overtakes the news of the client's end is rightly lost.
-        time.sleep(0.3)
+        await_read(run, *ports)
         for queue in (classic, quorum) * COUNT:
             watcher.basic_publish("", queue, b"kept")
         while says_goodbye and client.read_method()[0] != wire.CONNECTION_CLOSE_OK:
