@@ -128,7 +128,7 @@ def goodbye_after_broken_arguments(run):
         connection.open_channel(1)
         connection.send(wire.method(1, (50, 10), b"\x00\x00\x20abc"))
         run.equal("arguments that end early", connection.read_close()[:2], ("connection", 501))
-        run.check("the socket closes", connection.reads_end(60))
+        run.check("the socket closes", connection.reads_end(25))
 
 
 def heartbeats_each_half_interval(run):

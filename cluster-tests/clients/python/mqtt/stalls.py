@@ -79,7 +79,8 @@ def test_clean_clients_work_without_a_majority(case: Case) -> None:
     with frozen(case, 1, 2):
         subscriber.close()
         clients = [case.raw(name, 0) for name in ["subscriber", "member", "persistent"]]
-        for client in clients * 5:
+        # So many that the case would hang for ten minutes if each waited for the store.
+        for client in clients * 20:
             client.publish("t", b"live", retain=True)
             equal(observer.message().payload, b"live")
             client.publish("t", b"rejected", 2, retain=True)
