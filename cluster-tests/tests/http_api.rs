@@ -7,7 +7,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use warren_cluster_tests::{Claim, Cluster, Pytest, Setup, wait_for, warren_binary};
 
-fn describe(cluster: &Cluster) -> Value {
+/// What Python cases need to reach each node.
+pub fn describe(cluster: &Cluster) -> Value {
     let nodes = cluster.iter().enumerate().map(|(index, node)| {
         let secret = format!("WARREN_ERLANG_COOKIE={}", node.secret());
         let data = format!("WARREN_DATA_DIR={}", node.data_dir().display());

@@ -1,17 +1,19 @@
-//! The data directories of a released version open whole. `data/warren-COMMIT/README.md` says what they hold.
+//! The data directories of a released version open whole, and its backup is restored.
+//! `data/warren-COMMIT/README.md` says what they hold.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use warren_cluster_tests::{Cluster, Program, Setup, Stop, isolated, wait_for};
+use warren_cluster_tests::{Cluster, Program, Pytest, Setup, Stop, isolated, wait_for};
 
 /// The peer ports stored in the fixture.
 const PEER_PORTS: [u16; 3] = [25672, 25772, 25872];
 
 const RELEASE_0_1: &str = "820713d";
 const RELEASE_0_2: &str = "005941a";
+const RELEASE_0_3: &str = "bb77d24";
 
 fn fixture(release: &str, file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("data/warren-{release}")).join(file)
@@ -47,6 +49,8 @@ fn check_listings(release: &str, cluster: &Cluster) {
             wait_for(command, Duration::from_secs(30), || {
                 let output = node.ctl_ok(&arguments);
                 let mut lines: Vec<&str> = output.lines().collect();
+                // The fixtures leave out the queues that belong to exchanges.
+                lines.retain(|line| !line.contains("amq.delayed.") && !line.contains("amq.deduplicated."));
                 lines.sort_unstable();
                 (lines == *expected).then_some(())
             });
@@ -75,36 +79,87 @@ fn data_of_0_1_is_whole_before_and_after_all_feature_flags_are_enabled() {
     });
 }
 
-/// Reading MQTT messages consumes them, so each check starts from a fresh copy.
-fn check_data_of_0_2(prepare: fn(&mut Cluster)) {
-    let mut cluster =
-        unpack(RELEASE_0_2, Setup::new().shovels().line("mqtt.max_session_expiry_interval_seconds = infinity"));
-    // The shovel's URIs are encrypted with this secret, and name port 5672.
-    cluster.iter_mut().for_each(|node| node.set_secret("secret-of-a-test-cluster"));
+fn setup() -> Setup {
+    Setup::new().http().shovels().line("mqtt.max_session_expiry_interval_seconds = infinity")
+}
+
+/// The first node gets each protocol's default port. The shovel's URIs name 5672.
+fn start_on_default_ports(cluster: &mut Cluster) {
+    let listeners = [
+        ("listeners.tcp.2", 5672),
+        ("mqtt.listeners.tcp.1", 1883),
+        ("stomp.listeners.tcp.1", 61613),
+        ("stream.listeners.tcp.1", 5552),
+    ];
     for (index, node) in cluster.iter().enumerate() {
-        let listeners = [("listeners.tcp.2", 5672), ("mqtt.listeners.tcp.1", 1883), ("stream.listeners.tcp.1", 5552)];
         let lines = listeners.map(|(key, port)| format!("{key} = 127.0.0.1:{}\n", port + 100 * index));
         node.configure(|text| text + &lines.concat());
     }
     cluster.start_all();
+}
+
+/// This consumes messages, so each check starts from a fresh copy.
+fn check_contents(release: &str, source: &str, cluster: &Cluster) {
+    check_listings(release, cluster);
+    Pytest::new("released", if release == RELEASE_0_2 { "shop" } else { "shop,depot" })
+        .arg("--ports", cluster.ports())
+        .arg("--nodes", crate::http_api::describe(cluster))
+        .arg("--source", source)
+        .pass();
+}
+
+fn check_data(release: &str, prepare: fn(&mut Cluster)) {
+    let mut cluster = unpack(release, setup());
+    // The shovel's URIs are encrypted with this secret.
+    cluster.iter_mut().for_each(|node| node.set_secret("secret-of-a-test-cluster"));
+    start_on_default_ports(&mut cluster);
     prepare(&mut cluster);
-    check_listings(RELEASE_0_2, &cluster);
-    Program::python("released_data_0_2.py").arg("--ports", cluster.ports()).pass();
+    check_contents(release, "data", &cluster);
+}
+
+fn enable_all_and_restart(cluster: &mut Cluster) {
+    cluster[0].ctl_ok(&["enable_feature_flag", "all"]);
+    for index in 0..3 {
+        assert!(cluster[index].stop(Stop::Terminate).success());
+        cluster.restart(index);
+    }
 }
 
 #[test]
 fn data_of_0_2_is_whole() {
-    isolated(|| check_data_of_0_2(|_| {}));
+    isolated(|| check_data(RELEASE_0_2, |_| {}));
 }
 
 #[test]
 fn data_of_0_2_is_whole_after_all_feature_flags_are_enabled() {
-    fn enable_all_and_restart(cluster: &mut Cluster) {
-        cluster[0].ctl_ok(&["enable_feature_flag", "all"]);
-        for index in 0..3 {
-            assert!(cluster[index].stop(Stop::Terminate).success());
-            cluster.restart(index);
-        }
-    }
-    isolated(|| check_data_of_0_2(enable_all_and_restart));
+    isolated(|| check_data(RELEASE_0_2, enable_all_and_restart));
+}
+
+#[test]
+fn data_of_0_3_is_whole() {
+    isolated(|| check_data(RELEASE_0_3, |_| {}));
+}
+
+#[test]
+fn data_of_0_3_is_whole_after_all_feature_flags_are_enabled() {
+    isolated(|| check_data(RELEASE_0_3, enable_all_and_restart));
+}
+
+#[test]
+fn a_backup_of_0_3_is_restored_whole() {
+    isolated(|| {
+        let mut cluster = setup().lay_out(3);
+        start_on_default_ports(&mut cluster);
+        let mut tar = Command::new("tar");
+        tar.args(["--no-same-owner", "-xf"])
+            .arg(fixture(RELEASE_0_3, "backup.tar.xz"))
+            .current_dir(cluster.directory());
+        assert!(tar.status().unwrap().success());
+
+        let mut restore = cluster[0].command();
+        restore.args(["backup", "-n", cluster[0].name(), "restore"]).arg(cluster.directory().join("backup"));
+        let output = restore.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        check_contents(RELEASE_0_3, "backup", &cluster);
+    });
 }
