@@ -1,6 +1,7 @@
 """Each case has a virtual host, with clients of AMQP 1.0."""
 
 import pytest
+
 from amqp10.case import Case
 
 

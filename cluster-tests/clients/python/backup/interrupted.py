@@ -41,6 +41,6 @@ def test_a_killed_command_repeats_nothing(site: Site) -> None:
             assert eventually(lambda queue=kind: site.depth(queue), WAIT, every=0.001)
             process.kill()
     with subprocess.Popen(restore) as concurrent:
-        finish(site)
+        test_the_restore_is_finished(site)
     assert concurrent.returncode == 0
     assert [site.depth(kind) for kind in KINDS] == [len(BODIES)] * len(KINDS)

@@ -4,6 +4,7 @@ import json
 import subprocess
 
 import pytest
+
 from backup import contents
 from backup.site import KINDS, REFUSED, Site, parse, same
 

@@ -7,6 +7,7 @@ import time
 from pathlib import Path
 
 from scenario import Scenario
+
 from differential.allowed import explain_refusal
 from differential.client import Client
 from differential.configuration import Checker

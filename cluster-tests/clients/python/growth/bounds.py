@@ -7,11 +7,12 @@ from contextlib import suppress
 from typing import NamedTuple
 
 import pytest
+from pika import spec
+from scenario import Scenario, eventually
+
 from growth.amqp import Amqp
 from growth.node import MIB, Node, Refused, report
 from growth.rows import ROWS, Row, connect_mqtt, until
-from pika import spec
-from scenario import Scenario, eventually
 
 # Ten times the objects may cost so many times the work.
 MAX_RATIO = 15

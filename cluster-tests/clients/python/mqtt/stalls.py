@@ -4,13 +4,12 @@ import contextlib
 import os
 import signal
 import socket
-import time
 from collections.abc import Iterator
 
 from freezing import freeze
 
 from mqtt.case import Case, becomes, equal
-from mqtt.raw import PUBACK, PUBREC, TIMEOUT
+from mqtt.raw import PUBACK, PUBREC
 
 
 @contextlib.contextmanager
