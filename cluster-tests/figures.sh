@@ -1,7 +1,7 @@
 #!/bin/bash
 # Measures every figure of docs/performance.md beside RabbitMQ, then rewrites that page, its chart and the README's table.
 #   figures.sh PATH/TO/warren [RESULTS]
-# RESULTS is a new directory for the raw results, by default under bench-results/. FIGURES_SECONDS (2650) bounds the measuring.
+# RESULTS is a new directory for the raw results, by default under bench-results/. FIGURES_SECONDS (2650) bounds all but the drill.
 # Exits with status 1 if a figure is missing; the others are written all the same.
 set -euo pipefail
 [[ $# = [12] && -x $1 ]] || { sed -n 2,5p "$0" >&2; exit 64; }
@@ -44,6 +44,17 @@ bench 1 rabbit1 idle mqtt-qos0 mqtt-qos1 classic-small classic-large classic-4k 
 # RabbitMQ needs minutes to declare that many quorum queues.
 bench 3 "" http-quorum
 bench 1 rabbit1 amqp091-idle amqp10-idle mqtt-idle fill-quorum fill-classic shovel http-classic
+
+# drill NAME BROKER: leaves its result as bench.sh does. It has a time limit of its own.
+drill() {
+  local results=$BENCH_RESULTS/$1/drill
+  mkdir -p "$results"
+  if timeout --foreground 900 "$here/drill.sh" "$2" --backlog-mb $((20 * BENCH_SCALE)) 2>"$results/stderr" | tee "$results/1.jsonl"; then
+    touch "$results/finished"
+  fi
+}
+drill warren3 "$warren"
+drill rabbit3 rabbitmq
 
 echo "figures.sh: raw results are in $BENCH_RESULTS"
 "${WARREN_TOOLS:-$HOME/.cache/warren-tools}/figures/bin/python" -B "$here/figures/render.py" "$BENCH_RESULTS"

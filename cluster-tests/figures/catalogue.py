@@ -102,6 +102,13 @@ OTHER = {
             for phase in ("declared", "bound", "deleted")
         ),
     ],
+    "A rolling restart and a replaced node, with a backlog of 2 GB": [
+        Figure("time until all replicas are current", 3, "drill", "until_current_seconds", " s"),
+        Figure("written by all nodes", 3, "drill", "written_bytes", " MB", 1e-6),
+        Figure("peak of a node's disk use", 3, "drill", "peak_disk_bytes", " MB", 1e-6),
+        Figure("longest wait for a confirm", 3, "drill", "longest_confirm_seconds", " s"),
+        Figure("published meanwhile", 3, "drill", "traffic_bytes", " MB", 1e-6),
+    ],
     "Moving a backlog": [
         Figure("shovel, AMQP 0-9-1", 1, "shovel", "amqp091", "/s"),
         Figure("shovel, AMQP 1.0", 1, "shovel", "amqp10", "/s"),

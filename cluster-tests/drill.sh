@@ -1,0 +1,17 @@
+#!/bin/bash
+# The bad-day drill for one broker: drill.sh PATH/TO/warren|rabbitmq [OPTION...]
+# --help as an option lists the sizes. The nodes keep their data in TMPDIR.
+set -euo pipefail
+[[ ${1:-} = rabbitmq || -x ${1:-} ]] || { sed -n 2,3p "$0" >&2; exit 64; }
+here=$(cd "$(dirname "$0")" && pwd)
+
+"$here/setup.sh" clients >&2
+broker=(--warren "$1")
+if [ "$1" = rabbitmq ]; then
+  export BENCH_RABBITMQ_DATA=${TMPDIR:-/tmp}
+  # Asking for the version installs it.
+  version=$("$here/rabbitmq.sh" version rabbit3)
+  echo "RabbitMQ $version" >&2
+  broker=(--rabbitmq "$("$here/rabbitmq.sh" prefix rabbit3)")
+fi
+PYTHONPATH=$here/clients/python exec "${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}/python/bin/python" -B -m drill "${broker[@]}" "${@:2}"
