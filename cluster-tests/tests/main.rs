@@ -19,6 +19,7 @@ mod deployment;
 mod differential;
 mod disks;
 mod documents;
+mod drill;
 mod feature_flags;
 mod foreign_data;
 mod forget;
