@@ -61,9 +61,16 @@ impl Frame {
 
     /// Parses the headers.
     pub fn headers(&self) -> Headers<'_> {
+        self.headers_in(Version::V12)
+    }
+
+    /// Parses the headers as a client of this version means them: in 1.0, spaces before a value are padding.
+    pub fn headers_in(&self, version: Version) -> Headers<'_> {
         let headers = self.lines().skip(1).filter_map(|line| {
             let colon = memchr(b':', line)?;
-            Some((unescaped(&line[..colon])?, unescaped(&line[colon + 1..])?))
+            let value = &line[colon + 1..];
+            let padding = value.iter().take_while(|byte| version == Version::V10 && **byte == b' ').count();
+            Some((unescaped(&line[..colon])?, unescaped(&value[padding..])?))
         });
         Headers(headers.collect())
     }

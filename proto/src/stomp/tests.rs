@@ -90,3 +90,10 @@ fn a_publishers_headers_cannot_forge_a_frame() {
     writer.body(b"hi");
     assert_eq!(out, "MESSAGE\nb:\\n\\n\ncontent-length:2\n\nhi\0");
 }
+
+#[test]
+fn spaces_before_a_value_are_padding_only_in_version_1_0() {
+    let frames = decode(b"SEND\na:  b \n\n\0", 1, 100).unwrap();
+    assert_eq!(frames[0].headers_in(Version::V10).text("a"), Ok(Some("b ")));
+    assert_eq!(frames[0].headers_in(Version::V11).text("a"), Ok(Some("  b ")));
+}

@@ -84,9 +84,9 @@ impl Stomp {
         if implicit_connect && !settings.implicit_connect {
             return Err(Fault::NotConnected.into());
         }
-        let headers = connect.headers();
-        let version =
-            Version::negotiate(headers.text("accept-version")?.unwrap_or("1.0")).ok_or(Fault::VersionMismatch)?;
+        let version = Version::negotiate(connect.headers().text("accept-version")?.unwrap_or("1.0"))
+            .ok_or(Fault::VersionMismatch)?;
+        let headers = connect.headers_in(version);
         socket.heartbeats = heartbeats(headers.text("heart-beat")?.unwrap_or("0,0"))?;
         let vhost = headers.text("host")?.unwrap_or(&settings.default_vhost);
         let (user, mechanism) = self.log_in(&headers, vhost, transport).await?;

@@ -26,7 +26,7 @@ impl Connection {
             let Some(frame) = self.socket.next_frame()? else { return Ok(()) };
             self.note_activity();
             allowance = allowance.saturating_sub(frame.size());
-            let headers = frame.headers();
+            let headers = frame.headers_in(self.state.version);
             match self.handle_frame(&frame, &headers).await {
                 Ok(()) => {}
                 Err(End::Fault(fault)) if fault.is_recoverable() => {

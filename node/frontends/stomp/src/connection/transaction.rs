@@ -119,7 +119,7 @@ impl Connection {
                 allowance = BATCH_BYTES;
             }
             allowance = allowance.saturating_sub(frame.size());
-            let headers = frame.headers();
+            let headers = frame.headers_in(self.state.version);
             self.send(&frame, &headers).await?;
             self.add_receipt(&headers);
             tokio::task::consume_budget().await;
