@@ -44,6 +44,8 @@ pub struct Decoder {
     /// Where the current line begins. Behind the head, that is the blank one.
     line: usize,
     headers: usize,
+    /// Only then does `content-length` count. Some clients acknowledge with all headers of the message.
+    may_have_body: bool,
     content_length: Option<usize>,
     body: Option<usize>,
 }
@@ -96,7 +98,10 @@ impl Decoder {
             self.scanned = end + 1;
             match without_cr(&input[self.line..end]) {
                 [] => self.body = Some(self.scanned),
-                _command if self.line == 0 => self.line = self.scanned,
+                command if self.line == 0 => {
+                    self.may_have_body = matches!(command, b"SEND" | b"MESSAGE" | b"ERROR");
+                    self.line = self.scanned;
+                }
                 header => {
                     self.check_header(header)?;
                     self.line = self.scanned;
@@ -113,7 +118,9 @@ impl Decoder {
         }
         memchr(b':', line).ok_or(FrameError::NoColon)?;
         unescaped(line).ok_or(FrameError::InvalidEscape)?;
-        if let (None, Some(length)) = (self.content_length, line.strip_prefix(b"content-length:")) {
+        if self.may_have_body
+            && let (None, Some(length)) = (self.content_length, line.strip_prefix(b"content-length:"))
+        {
             self.content_length = Some(parse(length).ok_or(FrameError::WrongLength)?);
         }
         Ok(())

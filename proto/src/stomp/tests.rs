@@ -97,3 +97,10 @@ fn spaces_before_a_value_are_padding_only_in_version_1_0() {
     assert_eq!(frames[0].headers_in(Version::V10).text("a"), Ok(Some("b ")));
     assert_eq!(frames[0].headers_in(Version::V11).text("a"), Ok(Some("  b ")));
 }
+
+#[test]
+fn content_length_counts_only_in_frames_that_have_a_body() {
+    let frames = decode(b"ACK\ncontent-length:5\n\n\0SEND\ncontent-length:1\n\n\0\0", 1, 100).unwrap();
+    let read: Vec<_> = frames.iter().map(|frame| (frame.command(), frame.body.len())).collect();
+    assert_eq!(read, [(&b"ACK"[..], 0), (&b"SEND"[..], 1)]);
+}

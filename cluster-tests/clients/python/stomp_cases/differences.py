@@ -14,6 +14,9 @@ def test_a_malformed_or_oversized_frame_gets_an_error_before_it_ends(case: Case)
         (b"\n" + b"x" * (4 << 20), "Frame too large"),
     ]:
         for client, command in [(case.dial(), b"CONNECT\n"), (case.raw(), b"SEND\n")]:
+            # As in RabbitMQ, only a SEND announces its length.
+            if rest.startswith(b"content-length") and command != b"SEND\n":
+                continue
             client.socket.sendall(command + rest[: 70_000 if command == b"CONNECT\n" else None])
             client.fails(message)
 
