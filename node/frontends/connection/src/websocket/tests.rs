@@ -86,3 +86,14 @@ async fn a_client_that_offers_only_other_subprotocols_is_refused() {
     assert!(response(&mut client).await.starts_with("http/1.1 400"));
     assert_eq!(transport.framing(), Framing::Stream);
 }
+
+#[tokio::test]
+async fn a_final_slash_makes_no_other_path() {
+    for (path, status) in [("/ws/", 101), ("/ws/?id=1", 101), ("/ws/more", 404), ("/", 404)] {
+        let (mut transport, mut client) = pair().await;
+        let request = String::from_utf8(request("amqp")).unwrap().replacen("/ws", path, 1);
+        client.write_all(request.as_bytes()).await.unwrap();
+        assert_eq!(upgrade(&mut transport).await.is_ok(), status == 101, "{path}");
+        assert!(response(&mut client).await.starts_with(&format!("http/1.1 {status}")), "{path}");
+    }
+}

@@ -45,7 +45,7 @@ pub(super) fn accept(
     Endpoint { settings, subprotocols, requires_subprotocol, accepts_text }: Endpoint<'_>,
 ) -> Result<(Response, Box<WebSocket>), StatusCode> {
     check_limits(request, &settings.request)?;
-    if request.uri().path() != settings.path {
+    if request.uri().path().trim_end_matches('/') != settings.path.trim_end_matches('/') {
         return Err(StatusCode::NOT_FOUND);
     }
     if let Some(origin) = request.headers().get(header::ORIGIN)
