@@ -10,6 +10,9 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 const V1_MAX: usize = 107;
 /// The fixed part of a version 2 header; its last two bytes are the length of the rest.
 const V2_FIXED: usize = 16;
+/// Where it has the version and command. The address family and protocol follow.
+const V2_COMMAND: usize = 12;
+const V2_LOCAL: u8 = 0x20;
 
 /// Source and destination; `None` for the proxy's own health checks and for clients that do not use IP.
 pub(crate) type Addresses = Option<(SocketAddr, SocketAddr)>;
@@ -32,6 +35,10 @@ pub(crate) async fn read_header(from: &mut (impl AsyncRead + Unpin)) -> io::Resu
         from.read_exact(&mut header[6..]).await?;
         let rest = u16::from_be_bytes([header[V2_FIXED - 2], header[V2_FIXED - 1]]);
         from.take(rest.into()).read_to_end(&mut header).await?;
+        // With LOCAL the receiver must ignore the family. The parser would demand addresses of it.
+        if header[V2_COMMAND] == V2_LOCAL {
+            header[V2_COMMAND + 1] = 0;
+        }
         let header = v2::Header::try_from(&header[..]).map_err(invalid)?;
         Ok(match (header.command, header.addresses) {
             (v2::Command::Proxy, v2::Addresses::IPv4(addresses)) => ipv4(addresses),
@@ -61,7 +68,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_header_names_the_client_and_leaves_what_follows() {
-        let cases: [(&[u8], Option<&str>); 5] = [
+        let cases: [(&[u8], Option<&str>); 7] = [
             (b"PROXY TCP4 192.0.2.1 192.0.2.2 7 5672\r\n", Some("192.0.2.1:7")),
             (b"PROXY TCP6 2001:db8::1 ::1 7 5672\r\n", Some("[2001:db8::1]:7")),
             (b"PROXY UNKNOWN\r\n", None),
@@ -70,6 +77,8 @@ mod tests {
                 Some("192.0.2.1:7"),
             ),
             (b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0", None),
+            (b"\r\n\r\n\0\r\nQUIT\n\x20\x11\0\0", None),
+            (b"\r\n\r\n\0\r\nQUIT\n\x20\x11\0\x0c\xc0\0\x02\x01\xc0\0\x02\x02\0\x07\0\x08", None),
         ];
         for (header, client) in cases {
             let mut input = &[header, b"AMQP"].concat()[..];
