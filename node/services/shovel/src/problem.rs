@@ -44,8 +44,6 @@ pub enum Problem {
     InvalidLocalAddress { prefix: String },
     #[error("Cannot specify '{prefix}-exchange' and '{prefix}-queue'")]
     ExchangeWithQueue { prefix: String },
-    #[error("Cannot specify '{prefix}-exchange-key' and '{prefix}-queue'")]
-    ExchangeKeyWithQueue { prefix: String },
     #[error("{prefix}-queue must not be empty")]
     EmptyQueue { prefix: String },
     #[error("Cannot specify 'no-ack' and numerical 'src-delete-after'")]

@@ -105,11 +105,10 @@ impl Side {
 
 fn queue_or_exchange(fields: &mut Fields, prefix: &str) -> Terminus {
     let [queue, name, key] = ["queue", "exchange", "exchange-key"].map(|key| fields.name(&format!("{prefix}-{key}")));
+    // As in RabbitMQ, a key beside a queue means nothing: there is no exchange for it.
     let Some(queue) = queue else { return Terminus::Exchange { name, key } };
     if name.is_some() {
         fields.problem(Problem::ExchangeWithQueue { prefix: prefix.to_owned() });
-    } else if key.is_some_and(|key| !key.is_empty()) {
-        fields.problem(Problem::ExchangeKeyWithQueue { prefix: prefix.to_owned() });
     }
     if queue.is_empty() {
         fields.problem(Problem::EmptyQueue { prefix: prefix.to_owned() });
@@ -210,5 +209,21 @@ fn delete_after(value: &Value) -> Option<DeleteAfter> {
         Some("never") => Some(DeleteAfter::Never),
         Some("queue-length") => Some(DeleteAfter::QueueLength),
         _ => value.as_u64().map(DeleteAfter::Count),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_queue_takes_precedence_over_an_exchange_key() {
+        let definition = serde_json::json!({
+            "src-uri": "amqp://", "src-queue": "a", "src-exchange-key": "k",
+            "dest-uri": "amqp://", "dest-queue": "b", "dest-exchange-key": "k",
+        });
+        let shovel = Shovel::parse(&definition).unwrap();
+        assert_eq!(shovel.source.terminus.fields(), [("queue", &"a".to_owned())]);
+        assert_eq!(shovel.destination.terminus.fields(), [("queue", &"b".to_owned())]);
     }
 }
