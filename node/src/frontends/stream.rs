@@ -184,7 +184,10 @@ fn frontend_settings(&Context { settings, shared, .. }: &Context<'_>) -> warren_
     let mechanisms = settings.auth.mechanisms.iter().filter_map(|mechanism| match mechanism {
         settings::Mechanism::Plain => Some(Mechanism::Plain),
         settings::Mechanism::External => Some(Mechanism::External(shared.login_from)),
-        settings::Mechanism::AmqPlain | settings::Mechanism::Anonymous => None,
+        settings::Mechanism::Anonymous => {
+            settings.auth.anonymous.clone().map(|(user, password)| Mechanism::Anonymous { user, password })
+        }
+        settings::Mechanism::AmqPlain => None,
     });
     let properties =
         shared.server_properties.iter().filter_map(|(name, value)| Some((name.into(), value.as_str()?.into())));

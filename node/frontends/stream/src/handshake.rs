@@ -119,6 +119,9 @@ impl Handshake<'_> {
                     .ok_or_else(|| refused(Code::SaslError, "malformed SASL response"))?;
                 self.broker.access().authenticate(user, password, peer.client()).await
             }
+            Some(Mechanism::Anonymous { user, password }) => {
+                self.broker.access().authenticate(user, password.as_bytes(), peer.client()).await
+            }
             Some(Mechanism::External(from)) => {
                 let certificate =
                     peer.certificate().ok_or_else(|| refused(Code::AuthenticationFailure, "no client certificate"))?;

@@ -58,10 +58,17 @@ impl Default for Tuning {
 }
 
 /// A SASL mechanism.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub enum Mechanism {
     /// User name and password.
     Plain,
+    /// No credentials: the client logs in with these.
+    Anonymous {
+        /// `anonymous_login_user`
+        user: String,
+        /// `anonymous_login_pass`
+        password: String,
+    },
     /// The user that the client's certificate names.
     External(LoginFrom),
 }
@@ -70,6 +77,7 @@ impl Mechanism {
     pub(crate) fn name(&self) -> &'static str {
         match self {
             Mechanism::Plain => "PLAIN",
+            Mechanism::Anonymous { .. } => "ANONYMOUS",
             Mechanism::External(_) => "EXTERNAL",
         }
     }
