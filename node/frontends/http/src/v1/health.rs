@@ -55,6 +55,7 @@ pub fn routes() -> Vec<Route> {
         local("GET /health/checks/reached-target-cluster-size", Anyone, "Enough nodes have joined", cluster_size),
         local("GET /aliveness-test/{vhost}", Management, "The virtual host is served", vhosts),
         local("GET /healthchecks/node", Management, "Older name of local-alarms", local_alarms),
+        local("GET /healthchecks/node/{node}", Management, "A node is running and has no alarm", named_node),
         Route::new(
             "GET /health/checks/node-is-quorum-critical",
             Management,
@@ -91,6 +92,15 @@ fn alarms(call: &Call, node: Option<&str>) -> Result {
 
 fn local_alarms(call: &Call) -> Result {
     alarms(call, Some(call.broker.name()))
+}
+
+fn named_node(call: &Call) -> Result {
+    let nodes = call.broker.metadata().nodes();
+    let node = nodes.iter().find(|node| *node.name == *call.param("node")).ok_or_else(ApiError::not_found)?;
+    if node.id != call.broker.me() && !call.broker.queue_transport().is_up(node.id) {
+        return fail("nodedown", json!({}));
+    }
+    alarms(call, Some(&node.name))
 }
 
 fn certificates(call: &Call) -> Result {
