@@ -47,7 +47,7 @@ pub fn apply_environment(
     warnings: &mut Vec<Problem>,
 ) -> bool {
     let mut read = Reader { environment, problems };
-    let ip = read.parsed("NODE_IP_ADDRESS", |text| if text == "auto" { Ok(None) } else { value::ip(text).map(Some) });
+    let ip = read.parsed("NODE_IP_ADDRESS", |text| if text == "auto" { Ok(None) } else { value::host(text).map(Some) });
     let ip = ip.flatten();
     if let Some((_, origin)) = environment.get("NODE_IP_ADDRESS").filter(|_| ports_in_files && ip.is_some()) {
         warnings.push(Problem::new(origin, "NODE_IP_ADDRESS has no effect, since listeners.tcp is set"));

@@ -172,6 +172,15 @@ pub fn ip(text: &str) -> Result<IpAddr, ValueError> {
     text.trim_start_matches('[').trim_end_matches(']').parse().map_err(|_| ValueError::malformed(text, "an IP address"))
 }
 
+/// An IP address, or that of a host name. IPv4 is preferred, since more clients reach it.
+pub fn host(text: &str) -> Result<IpAddr, ValueError> {
+    ip(text).or_else(|_| {
+        let resolved = std::net::ToSocketAddrs::to_socket_addrs(&(text, 0)).into_iter().flatten();
+        let preferred = resolved.map(|address| address.ip()).min_by_key(IpAddr::is_ipv6);
+        preferred.ok_or_else(|| ValueError::malformed(text, "an IP address or a host name that resolves"))
+    })
+}
+
 /// Where to listen.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Listen {

@@ -89,3 +89,9 @@ fn no_wish_for_the_log_stops_the_boot() {
     );
     assert_eq!(found.warnings.len(), 3, "{:?}", found.warnings);
 }
+
+#[test]
+fn the_address_to_listen_on_may_be_a_host_name() {
+    let settings = load_text("", &[("RABBITMQ_NODE_IP_ADDRESS", "localhost")]).unwrap().settings;
+    assert_eq!(settings.listeners.amqp(), [value::listener("127.0.0.1:5672").unwrap()]);
+}
