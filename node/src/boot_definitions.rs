@@ -111,7 +111,9 @@ fn files(path: &Path) -> Result<Vec<PathBuf>, ReadError> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(path).map_err(wrong)? {
         let file = entry.map_err(wrong)?.path();
-        if file.extension().is_some_and(|extension| extension == "json") && file.is_file() {
+        // Editors and archivers leave hidden copies beside the real files.
+        let is_hidden = file.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
+        if !is_hidden && file.extension().is_some_and(|extension| extension == "json") && file.is_file() {
             found.push(file);
         }
     }
@@ -187,7 +189,9 @@ mod tests {
     #[test]
     fn a_directory_is_read_in_the_order_of_its_names_and_its_other_files_are_not() {
         let directory = tempfile::tempdir().unwrap();
-        for (name, text) in [("b.json", "{}"), ("a.json", "{\"users\": []}"), ("notes.txt", "not JSON")] {
+        for (name, text) in
+            [("b.json", "{}"), ("a.json", "{\"users\": []}"), ("notes.txt", "not JSON"), (".hidden.json", "{")]
+        {
             std::fs::write(directory.path().join(name), text).unwrap();
         }
         let read = Definitions::read(&settings(directory.path())).unwrap().unwrap();
