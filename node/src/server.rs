@@ -374,6 +374,11 @@ impl Server {
             transition = state.requested() => return Ok(Some(transition)),
         };
         imported?;
+        if broker.metadata().projections().peek().users().next().is_none() {
+            tracing::warn!(
+                "no user exists: the definitions have none, and the default user is not created beside them"
+            );
+        }
         Ok(None)
     }
 

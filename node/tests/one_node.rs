@@ -254,3 +254,13 @@ fn a_node_stops_in_order_and_comes_back_with_its_queues() {
         .unwrap();
     assert_eq!(ends_within(&mut node.process, Duration::from_secs(60)), Some(0));
 }
+
+#[test]
+fn boot_definitions_that_leave_no_user_draw_a_warning() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, r#"{"vhosts": [{"name": "/"}]}"#).unwrap();
+    let node = Node::start_with(&format!("load_definitions = {}\n", file.path().display()));
+    assert_eq!(node.ctl(&["stop"]).code, Some(0));
+    let log = std::fs::read_to_string(node.directory.path().join(format!("log.{}", node.port))).unwrap();
+    assert!(log.contains("no user exists"), "{log}");
+}
