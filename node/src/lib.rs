@@ -141,6 +141,11 @@ fn run() -> Exit {
     if arguments.get(1).is_some_and(|word| word == "server") {
         detach::accept_erlang_flag(&mut arguments);
     }
+    // Only a tool itself knows its commands: `help ctl` becomes `ctl help`.
+    if matches!(&arguments[..], [_, help, tool, ..] if help == "help" && tool.to_str().and_then(Tool::from_subcommand).is_some())
+    {
+        arguments.swap(1, 2);
+    }
     // These tools read their own arguments, which saves them the setting up of a parser for everything.
     let tool = arguments.get(1).and_then(|word| word.to_str()).and_then(Tool::from_subcommand);
     if let Some(tool) = tool {

@@ -403,3 +403,10 @@ fn each_name_of_the_binary_is_the_tool_of_that_name() {
         assert_eq!(run(Command::new(&link).args([other, "--help"])).code, Some(64), "{name} {other}");
     }
 }
+
+#[test]
+fn help_for_a_tool_is_that_tools_own() {
+    assert!(warren(&["help", "ctl"]).stdout.contains("list_queues"));
+    assert!(warren(&["help", "plugins"]).stdout.contains("disable"));
+    assert_eq!(warren(&["help", "ctl", "add_user"]).stdout, warren(&["ctl", "help", "add_user"]).stdout);
+}
