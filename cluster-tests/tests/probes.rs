@@ -102,7 +102,7 @@ fn a_detached_node_has_its_own_session_and_logs_to_a_file() {
     let cluster = Setup::new().lay_out(1);
     let node = &cluster[0];
     // Reading its output to the end shows that the node holds neither pipe.
-    let start = || node.server_command().arg("-detached").output().unwrap();
+    let start = || node.server_command().args(["start", "-detached"]).output().unwrap();
     assert!(start().status.success());
     let pid = wait_for("the pid file", LIMIT, || {
         Pid::from_raw(fs::read_to_string(node.data_dir().join("w1@localhost.pid")).ok()?.trim().parse().ok()?)

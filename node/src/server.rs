@@ -66,6 +66,9 @@ pub struct Options {
     /// Marks the process that `--detached` started.
     #[arg(long, hide = true)]
     background: bool,
+    /// Start scripts say `rabbitmq-server start`.
+    #[arg(hide = true, value_parser = ["start"], value_name = "start")]
+    _verb: Option<String>,
     #[cfg(feature = "unsafe-test")]
     #[command(flatten)]
     faults: Switches,
