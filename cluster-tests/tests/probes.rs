@@ -104,10 +104,12 @@ fn a_detached_node_has_its_own_session_and_logs_to_a_file() {
     // Reading its output to the end shows that the node holds neither pipe.
     let start = || node.server_command().args(["start", "-detached"]).output().unwrap();
     assert!(start().status.success());
+    let first_command = node.ctl(&["ping"]);
     let pid = wait_for("the pid file", LIMIT, || {
         Pid::from_raw(fs::read_to_string(node.data_dir().join("w1@localhost.pid")).ok()?.trim().parse().ok()?)
     });
     let _process = Detached(pid);
+    assert!(first_command.status.success(), "{first_command:?}");
     node.ctl_ok(&["await_startup"]);
     assert_eq!(getsid(Some(pid)).unwrap(), pid);
     assert!(fs::read_to_string(node.data_dir().join("log/w1@localhost.log")).unwrap().contains("started TCP listener"));

@@ -1,11 +1,14 @@
 //! `rabbitmq-server -detached`: the command checks what it can, runs itself again in the background, and returns.
 //!
-//! It does not wait for the node to be ready: that may take a majority, whose other nodes the same script starts next.
+//! It waits until commands can reach the node, but not for the node to be ready: that may take a majority, whose other
+//! nodes the same script starts next.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
+use std::net::{SocketAddr, TcpStream};
 use std::os::unix::process::CommandExt as _;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
 
 use crate::config::settings::Log;
 
@@ -14,6 +17,9 @@ const ERLANG_FLAG: &str = "-detached";
 const FLAG: &str = "--detached";
 /// What the process in the background gets in its place.
 const BACKGROUND_FLAG: &str = "--background";
+/// Bounds the wait for the peer port. A node opens it only after discovery, which may need the script to go on.
+const PORT_TIMEOUT: Duration = Duration::from_secs(15);
+const PORT_POLL: Duration = Duration::from_millis(20);
 
 /// Rewrites RabbitMQ's spelling of the flag.
 pub fn accept_erlang_flag(arguments: &mut [OsString]) {
@@ -31,7 +37,7 @@ pub fn log_to_file(log: &mut Log) {
 }
 
 /// Runs this command line again without a terminal.
-pub fn spawn() -> io::Result<()> {
+pub fn spawn() -> io::Result<Child> {
     let mut arguments = std::env::args_os();
     let mut command = Command::new(std::env::current_exe()?);
     if let Some(name) = arguments.next() {
@@ -39,7 +45,19 @@ pub fn spawn() -> io::Result<()> {
     }
     let is_flag = |argument: &OsStr| argument == ERLANG_FLAG || argument == FLAG;
     command.args(arguments.filter(|argument| !is_flag(argument))).arg(BACKGROUND_FLAG);
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(drop)
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()
+}
+
+/// Returns whether the node has opened its peer port, before it ended or the time was up.
+pub fn await_port(node: &mut Child, address: SocketAddr) -> bool {
+    let deadline = Instant::now() + PORT_TIMEOUT;
+    while Instant::now() < deadline && matches!(node.try_wait(), Ok(None)) {
+        if TcpStream::connect_timeout(&address, PORT_POLL).is_ok() {
+            return true;
+        }
+        std::thread::sleep(PORT_POLL);
+    }
+    false
 }
 
 /// Leaves the caller's session, so that its signals do not reach the node.

@@ -202,9 +202,16 @@ impl Server {
 
     /// Leaves the node to a process in the background. What stops a start early has been reported to the caller by now.
     fn detach(self) -> Exit {
+        let peer = &self.configuration.settings.peer;
+        let address = SocketAddr::new(peer.ip.unwrap_or(std::net::Ipv4Addr::LOCALHOST.into()), peer.port);
         self.data.close();
         match detach::spawn() {
-            Ok(()) => Exit::Ok,
+            Ok(mut node) => {
+                if !detach::await_port(&mut node, address) {
+                    complain!("Warning: the node does not listen on {address}; see its log");
+                }
+                Exit::Ok
+            }
             Err(error) => {
                 complain!("Error: failed to start the node in the background: {error}");
                 Exit::Software
