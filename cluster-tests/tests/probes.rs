@@ -79,6 +79,10 @@ fn a_node_has_the_log_lines_and_the_answers_that_tools_wait_for() {
     assert_eq!(eval(node, "node()."), "w1@localhost");
     assert_eq!(eval(node, "rabbit:is_running()."), "true");
     assert_eq!(eval(node, IS_HEALTHY), "rabbitmq_node_is_healthy");
+    for (password, answer) in [("guest", "{ok,"), ("wrong", "{refused,")] {
+        let arguments = format!(r#"list_to_binary("guest"), list_to_binary("{password}")"#);
+        assert!(eval(node, &format!("rabbit_access_control:check_user_pass_login({arguments}).")).starts_with(answer));
+    }
     assert_eq!(node.ctl(&["eval", "rabbit:stop()."]).status.code(), Some(64));
     node.ctl_ok(&["set_vm_memory_high_watermark", "0"]);
     let failed =

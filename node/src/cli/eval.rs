@@ -1,6 +1,7 @@
 //! `eval`: there is no Erlang to evaluate, so only the fixed expressions of common probes are answered.
 
 use serde_json::Value;
+use warren_management::Code;
 
 use super::Call;
 use crate::exit::Exit;
@@ -30,16 +31,25 @@ const PROBES: &[(&str, Probe)] = &[
     ),
 ];
 
+/// The function with which Puppet finds out whether a password needs to be set.
+const CHECK_LOGIN: &str = "rabbit_access_control:check_user_pass_login";
+
 /// Prints the expression's value as an Erlang term.
 pub async fn run(call: &Call) -> Exit {
     let words = call.args["expression"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    let Some(probe) = recognise(&words.collect::<String>()) else {
+    let expression: String = words.collect();
+    let value = if let Some(probe) = recognise(&expression) {
+        evaluate(call, probe).await
+    } else if let Some((user, password)) = credentials(&expression) {
+        check_login(call, &user, &password).await
+    } else {
         let known: Vec<&str> =
             PROBES.iter().filter(|(_, probe)| *probe != Probe::IsHealthy).map(|(text, _)| *text).collect();
         complain!("Error:\nthis expression is not available in Warren, which answers only:\n{}", known.join("\n"));
+        complain!("{CHECK_LOGIN}(User, Password).");
         return Exit::Usage;
     };
-    match evaluate(call, probe).await {
+    match value {
         Ok(term) => {
             say!("{term}");
             Exit::Ok
@@ -51,6 +61,50 @@ pub async fn run(call: &Call) -> Exit {
 fn recognise(expression: &str) -> Option<Probe> {
     let compact: String = expression.split_whitespace().collect();
     PROBES.iter().find(|(text, _)| *text == compact).map(|(_, probe)| *probe)
+}
+
+/// The arguments of a call of [`CHECK_LOGIN`].
+fn credentials(expression: &str) -> Option<(String, String)> {
+    let (user, rest) = binary(skip(expression, &[CHECK_LOGIN, "("])?)?;
+    let (password, rest) = binary(skip(rest, &[","])?)?;
+    skip(rest, &[")", "."])?.trim().is_empty().then_some((user, password))
+}
+
+/// What follows these tokens.
+fn skip<'a>(text: &'a str, tokens: &[&str]) -> Option<&'a str> {
+    tokens.iter().try_fold(text, |rest, token| rest.trim_start().strip_prefix(token))
+}
+
+/// Reads `list_to_binary("text")` or `<<"text">>`, and returns the rest too.
+fn binary(text: &str) -> Option<(String, &str)> {
+    let (literal, end) = match skip(text, &["list_to_binary", "(", "\""]) {
+        Some(literal) => (literal, ")"),
+        None => (skip(text, &["<<", "\""])?, ">>"),
+    };
+
+    let mut characters = literal.chars();
+    let mut value = String::new();
+    loop {
+        match characters.next()? {
+            '"' => return Some((value, skip(characters.as_str(), &[end])?)),
+            // Other escapes stand for control characters. They are refused rather than misread.
+            '\\' => value.push(characters.next().filter(|c| c.is_ascii_punctuation() && *c != '^')?),
+            other => value.push(other),
+        }
+    }
+}
+
+/// A wrong password is a value, and no failure of the command.
+async fn check_login(call: &Call, user: &str, password: &str) -> Result<String, Exit> {
+    let arguments = [("user", user.into()), ("password", password.into()), ("expression", Value::Null)];
+    let reply = call.call_with("authenticate_user", call.timeout, arguments).await;
+    match reply.map_err(|failure| call.failed(&failure))?.refusal {
+        None => Ok(format!("{{ok,{{user,<<{user:?}>>}}}}")),
+        Some(refusal) if refusal.code == Code::AccessRefused => {
+            Ok(format!("{{refused,<<{user:?}>>,\"invalid credentials\",[]}}"))
+        }
+        Some(refusal) => Err(call.refused(&refusal)),
+    }
 }
 
 async fn evaluate(call: &Call, probe: Probe) -> Result<String, Exit> {
@@ -106,5 +160,12 @@ mod tests {
     fn a_name_is_quoted_where_erlang_quotes_it() {
         assert_eq!(atom("rabbit@mq1"), "rabbit@mq1");
         assert_eq!(atom("rabbit@mq-0.mq"), "'rabbit@mq-0.mq'");
+    }
+
+    #[test]
+    fn a_password_keeps_its_spaces_and_quotes() {
+        let call = format!(r#"{CHECK_LOGIN}( <<"ann">>, list_to_binary("a \"b\\).") )."#);
+        assert_eq!(credentials(&call), Some(("ann".to_owned(), r#"a "b\)."#.to_owned())));
+        assert_eq!(credentials(&format!("{call} rabbit:stop().")), None);
     }
 }
