@@ -103,7 +103,14 @@ impl Evaluation<'_> {
                 return Err(LdapError::TooLarge { base: base.to_owned() });
             }
         }
-        Ok(Some(false))
+
+        // The user is outside the group only if the walk could have found it. A misspelt group, or one that the searches
+        // do not cover, is unknown. The server's spelling of its name may differ from the query's.
+        let base_of_group = &group.fill(self.variables, Syntax::Dn);
+        let found =
+            self.search(Search { base: base_of_group, scope: Scope::Base, having: None, attribute: None }).await?;
+        let Some(name) = found.into_iter().flatten().next().map(|entry| comparable(&entry.dn)) else { return Ok(None) };
+        Ok((!seen.contains(&name) && is_within(&name, &comparable(base), scope)).then_some(false))
     }
 
     async fn values(&mut self, operand: &Operand, syntax: Syntax) -> Result<Option<Vec<String>>, LdapError> {
@@ -144,6 +151,12 @@ fn comparable(dn: &str) -> String {
         escaped = !escaped && character == '\\';
     }
     result
+}
+
+/// Whether a search below `base` covers an entry. Both names are [`comparable`], so each comma is a separator.
+fn is_within(entry: &str, base: &str, scope: Scope) -> bool {
+    let [entry, base] = [entry, base].map(|dn| dn.split_terminator(',').map(str::trim).collect::<Vec<_>>());
+    entry.ends_with(&base) && (scope != Scope::OneLevel || entry.len() == base.len() + 1)
 }
 
 fn equals(left: &[String], right: &[String]) -> bool {
@@ -196,5 +209,13 @@ mod tests {
         let name: String = (' '..='~').chain(['é']).collect();
         let pattern = Template::new("^${username}$").fill(&Variables::of_user(&name), Syntax::Regex);
         assert_eq!(any_matches(&[name], &[pattern]), Ok(true));
+    }
+
+    #[test]
+    fn a_search_covers_the_groups_within_its_base_and_scope() {
+        assert!(is_within("cn=a,ou=b,o=x", "ou=b, o=x", Scope::OneLevel));
+        assert!(is_within("cn=a,ou=b,o=x", "o=x", Scope::Subtree));
+        assert!(!is_within("cn=a,ou=b,o=x", "o=x", Scope::OneLevel));
+        assert!(!is_within("cn=a,ou=b,o=x", "ou=c,o=x", Scope::Subtree));
     }
 }
