@@ -45,6 +45,11 @@ impl SigningKey {
         })
     }
 
+    /// Whether it may verify signatures of this algorithm.
+    pub fn is_for(&self, algorithm: Algorithm) -> bool {
+        self.key.family() == algorithm.family() && self.algorithm.is_none_or(|only| only == algorithm)
+    }
+
     /// Reads a public key or a certificate in PEM format, or a JWK.
     pub fn from_file(content: &[u8]) -> Option<SigningKey> {
         let readers = [DecodingKey::from_rsa_pem, DecodingKey::from_ec_pem, DecodingKey::from_ed_pem];

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use jsonwebtoken::AlgorithmFamily;
+use jsonwebtoken::{Algorithm, AlgorithmFamily};
 use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
 use url::Url;
@@ -55,19 +55,21 @@ impl KeySet {
         }
     }
 
-    pub fn key(&self, id: Option<&str>) -> Result<Arc<SigningKey>, AuthError> {
+    /// Of several keys with this id, the one for `algorithm` is preferred (RFC 7517, 4.5).
+    pub fn key(&self, id: Option<&str>, algorithm: Algorithm) -> Result<Arc<SigningKey>, AuthError> {
         // While one login waits for the provider, the others use what there is.
         let max_age = if self.last_download.is_locked() { MAX_AGE } else { REFRESH_AFTER };
-        if let Some(key) = self.cached(id, max_age) {
+        if let Some(key) = self.cached(id, algorithm, max_age) {
             return Ok(key);
         }
         let refreshed = blocking::wait(|| self.refresh());
-        self.cached(id, MAX_AGE).ok_or(refreshed.err().unwrap_or(UNKNOWN_KEY))
+        self.cached(id, algorithm, MAX_AGE).ok_or(refreshed.err().unwrap_or(UNKNOWN_KEY))
     }
 
-    fn cached(&self, id: Option<&str>, max_age: Duration) -> Option<Arc<SigningKey>> {
+    fn cached(&self, id: Option<&str>, algorithm: Algorithm, max_age: Duration) -> Option<Arc<SigningKey>> {
         let (downloaded, keys) = &*self.keys.read();
-        let key = keys.iter().find(|key| key.id.as_deref() == id || id.is_none() && keys.len() == 1);
+        let named = keys.iter().filter(|key| key.id.as_deref() == id || id.is_none() && keys.len() == 1);
+        let key = named.min_by_key(|key| !key.is_for(algorithm));
         key.filter(|_| downloaded.elapsed() < max_age).cloned()
     }
 
@@ -142,8 +144,20 @@ mod tests {
         let url = value::url(&format!("http://{}", silent.local_addr().unwrap())).unwrap();
         let timeout = Duration::from_millis(20);
         let keys = KeySet::new(Location::Jwks(url), Fetcher::new(None, timeout, timeout).unwrap());
-        assert!(matches!(keys.key(Some("k")), Err(AuthError::Unavailable { .. })));
+        assert!(matches!(keys.key(Some("k"), Algorithm::RS256), Err(AuthError::Unavailable { .. })));
         let _downloading = keys.last_download.lock();
-        assert_eq!(keys.key(Some("k")).err(), Some(UNKNOWN_KEY));
+        assert_eq!(keys.key(Some("k"), Algorithm::RS256).err(), Some(UNKNOWN_KEY));
+    }
+
+    #[test]
+    fn one_id_may_name_a_key_for_each_algorithm() {
+        let unused = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = value::url(&format!("http://{}", unused.local_addr().unwrap())).unwrap();
+        let keys = KeySet::new(Location::Jwks(url), Fetcher::new(None, MIN_INTERVAL, MIN_INTERVAL).unwrap());
+        let jwk = |alg| serde_json::json!({"kty": "RSA", "kid": "k", "alg": alg, "n": "AQAB", "e": "AQAB"});
+        keys.keys.write().1 = keys.usable(&["PS256", "RS256"].map(jwk));
+        for (algorithm, fits) in [(Algorithm::PS256, true), (Algorithm::RS256, true), (Algorithm::RS512, false)] {
+            assert_eq!(keys.key(Some("k"), algorithm).unwrap().is_for(algorithm), fits);
+        }
     }
 }

@@ -147,8 +147,8 @@ impl Provider {
         if !algorithms.is_empty() && !algorithms.values().any(|algorithm| *algorithm == header.alg) {
             return Err(AuthError::Token("its algorithm is not permitted"));
         }
-        let key = self.key(header.kid.as_deref().or(default_key.as_deref()))?;
-        if key.key.family() != header.alg.family() || key.algorithm.is_some_and(|only| only != header.alg) {
+        let key = self.key(header.kid.as_deref().or(default_key.as_deref()), header.alg)?;
+        if !key.is_for(header.alg) {
             return Err(AuthError::Token("its algorithm is not that of its key"));
         }
         let claims = super::signature::verified_claims(token, &key.key, header.alg)
@@ -180,13 +180,13 @@ impl Provider {
         Ok(true)
     }
 
-    fn key(&self, id: Option<&str>) -> Result<Arc<SigningKey>, AuthError> {
+    fn key(&self, id: Option<&str>, algorithm: Algorithm) -> Result<Arc<SigningKey>, AuthError> {
         if let Some(key) = self.added.as_ref().and_then(|added| added.read().get(id.unwrap_or("default")).cloned()) {
             return Ok(key);
         }
         match self.settings.keys.get(id.unwrap_or("default")) {
             Some(key) => Ok(Arc::clone(key)),
-            None => self.published.as_ref().ok_or(UNKNOWN_KEY)?.key(id),
+            None => self.published.as_ref().ok_or(UNKNOWN_KEY)?.key(id, algorithm),
         }
     }
 }
