@@ -36,6 +36,7 @@ struct Ticket<T> {
 struct SessionTokens {
     refresh: Option<String>,
     id: Option<String>,
+    scopes: Option<String>,
 }
 
 pub fn routes() -> Vec<Route> {
@@ -80,7 +81,11 @@ async fn callback(call: Call) -> Result {
 async fn refresh(call: Call) -> Result {
     let session: Ticket<SessionTokens> = open(&call, Purpose::Session, "session")?;
     let token = session.secrets.refresh.as_ref().ok_or_else(|| unauthenticated("the session has no refresh token"))?;
-    let grant = relying_party(&call, &session.resource)?.refresh(&home(&session.home)?, token);
+    let grant = relying_party(&call, &session.resource)?.refresh(
+        &home(&session.home)?,
+        token,
+        session.secrets.scopes.as_deref(),
+    );
     let grant = grant.map_err(|error| failure(&call, error))?;
     respond(&call, session, grant).await
 }
@@ -100,8 +105,12 @@ async fn logout(call: Call) -> Result {
 async fn respond(call: &Call, mut session: Ticket<SessionTokens>, grant: Grant) -> Result {
     let lifetime = Duration::from_secs(session.expiry.saturating_sub(now_s()));
     let is_refresh = session.secrets.refresh.is_some();
-    let SessionTokens { refresh, id } = session.secrets;
-    session.secrets = SessionTokens { refresh: grant.refresh_token.or(refresh), id: grant.id_token.or(id) };
+    let SessionTokens { refresh, id, scopes } = session.secrets;
+    session.secrets = SessionTokens {
+        refresh: grant.refresh_token.or(refresh),
+        id: grant.id_token.or(id),
+        scopes: grant.scopes.or(scopes),
+    };
     let sealed = call.api.tokens.seal(Purpose::Session, &session)?;
     let Ok(user) = login(&call.api, call.peer, "", &grant.access_token).await else {
         if !is_refresh {

@@ -49,6 +49,8 @@ pub struct Grant {
     pub refresh_token: Option<String>,
     /// Names the session to end at the provider.
     pub id_token: Option<String>,
+    /// What was granted. `None` means all that was asked for.
+    pub scopes: Option<String>,
 }
 
 /// A client of one provider. Its methods block the calling task, and no other.
@@ -130,10 +132,25 @@ impl RelyingParty {
         Ok(grant)
     }
 
-    /// Obtains the next access token.
-    pub fn refresh(&self, home: &Url, refresh_token: &str) -> Result<Grant, SignInError> {
-        let form = [("grant_type", "refresh_token"), ("refresh_token", refresh_token)];
-        self.step(&self.session_steps, |provider| self.request_tokens(provider, home, &form))
+    /// Obtains the next access token, for the scopes that were `granted`. Entra ID needs them, and others refuse more.
+    pub fn refresh(&self, home: &Url, refresh_token: &str, granted: Option<&str>) -> Result<Grant, SignInError> {
+        let form = [
+            ("grant_type", "refresh_token"),
+            ("refresh_token", refresh_token),
+            ("scope", granted.unwrap_or(&self.scopes)),
+        ];
+        let request = |form: &[(&str, &str)]| {
+            self.step(&self.session_steps, |provider| self.request_tokens(provider, home, form))
+        };
+        // A parameter must not be sent twice.
+        if self.token_params.contains_key("scope") {
+            return request(&form[..2]);
+        }
+        match request(&form) {
+            // The provider has granted less than it said. Without the parameter it renews just that.
+            Err(SignInError::Refused { code, .. }) if code == "invalid_scope" => request(&form[..2]),
+            outcome => outcome,
+        }
     }
 
     /// Revokes a refresh token, if the provider has an endpoint for that.
@@ -189,6 +206,7 @@ impl RelyingParty {
             access_token: token("access_token").ok_or_else(|| unavailable(&provider.token, "no access_token"))?,
             refresh_token: token("refresh_token"),
             id_token: token("id_token"),
+            scopes: token("scope"),
         })
     }
 

@@ -61,3 +61,37 @@ fn discovered_endpoints_need_tls_and_configured_ones_replace_them() {
         assert!(parse(url).is_err(), "{url}");
     }
 }
+
+/// Answers one request, and returns its body.
+fn answer(listener: &std::net::TcpListener, status: u16, reply: &serde_json::Value) -> String {
+    use std::io::{BufRead, BufReader, Read, Write};
+    let mut socket = BufReader::new(listener.accept().unwrap().0);
+    let head: Vec<_> = socket.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty()).collect();
+    let length = head.iter().find_map(|line| line.to_lowercase().strip_prefix("content-length: ")?.parse().ok());
+    let body = std::io::read_to_string(socket.by_ref().take(length.unwrap_or(0))).unwrap();
+    let length = reply.to_string().len();
+    write!(socket.get_mut(), "HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{reply}")
+        .unwrap();
+    body
+}
+
+#[test]
+fn a_renewal_names_its_scopes_unless_the_provider_refuses_them() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}/", listener.local_addr().unwrap());
+    let lines = format!("auth_oauth2.issuer = {url}\nmanagement.oauth_scopes = asked");
+    let party = sign_in(&lines).resources.remove(0).relying_party.unwrap();
+    let home = url.parse().unwrap();
+    let provider = std::thread::spawn(move || {
+        answer(&listener, 200, &json!({"issuer": url, "authorization_endpoint": url, "token_endpoint": url}));
+        let grant = json!({"access_token": "a", "scope": "granted"});
+        let refusal = json!({"error": "invalid_scope"});
+        [(200, &grant), (400, &refusal), (200, &grant)].map(|(status, reply)| answer(&listener, status, reply))
+    });
+
+    let granted = party.refresh(&home, "r", None).unwrap().scopes;
+    party.refresh(&home, "r", granted.as_deref()).unwrap();
+    let forms = provider.join().unwrap();
+    let scopes = forms.each_ref().map(|form| form.split('&').find_map(|pair| pair.strip_prefix("scope=")));
+    assert_eq!(scopes, [Some("asked"), Some("granted"), None]);
+}
