@@ -35,6 +35,7 @@ impl Connection {
     ) -> Result<(), Fault> {
         let shallow = filters.iter().all(|(filter, _)| topic::depth(filter) <= self.mqtt.settings.max_topic_slashes);
         Violation::malformed("the topic filter has too many levels").unless(shallow)?;
+        self.check_reply_fits(filters.len())?;
         self.commit().await?;
         self.session.flush();
         self.write_deferred().await?;
@@ -53,6 +54,16 @@ impl Connection {
         }
         write::suback(self.transport.output.buffer(), self.version, packet_id, &reasons);
         result
+    }
+
+    /// A SUBACK or UNSUBACK has a byte for each filter and cannot be split. A request that could get no reply is refused
+    /// before it changes anything.
+    fn check_reply_fits(&self, filters: usize) -> Result<(), Violation> {
+        // The packet identifier and the length of the properties come first. A length takes a byte for every seven bits.
+        let remaining = 3 + filters;
+        let size = 2 + remaining.ilog2() as usize / 7 + remaining;
+        let text = "too many filters for the maximum packet size";
+        Violation { reason: Reason::PACKET_TOO_LARGE, text }.unless(size <= self.encoder.max_packet_size)
     }
 
     /// Appends the reason codes of the filters before the first fatal error.
@@ -125,6 +136,7 @@ impl Connection {
     }
 
     pub(super) async fn unsubscribe(&mut self, packet_id: u16, filters: Vec<&str>) -> Result<(), Fault> {
+        self.check_reply_fits(filters.len())?;
         self.commit().await?;
         self.session.flush();
         let mut reasons = Vec::new();
