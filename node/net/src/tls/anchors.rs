@@ -1,86 +1,72 @@
-//! The authorities that are trusted at a given time.
+//! Divides the authorities of `cacertfile` into trust anchors and intermediates.
 //!
-//! rustls keeps only the name and the key of a trust anchor, and would trust it for ever. OpenSSL and Erlang do not, so
-//! authorities that have expired are often left in `cacertfile`.
+//! Nothing above an anchor is checked. So a certificate whose issuer is in the file too must not be one, or that issuer
+//! could neither revoke nor constrain it.
 
-use std::fmt;
-use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
-
-use arc_swap::ArcSwapOption;
-use rustls::pki_types::UnixTime;
-use rustls::server::VerifierBuilderError;
-use rustls::{CertificateError, Error, RootCertStore};
+use rustls::pki_types::{CertificateDer, TrustAnchor};
+use x509_cert::ext::pkix::{AuthorityKeyIdentifier, SubjectKeyIdentifier};
 
 use super::Certificate;
 use super::files::Material;
+use super::normalize::{Role, normalized};
 
-type Build<V> = Box<dyn Fn(Arc<RootCertStore>) -> Result<Arc<V>, VerifierBuilderError> + Send + Sync>;
-
-/// A verifier for the authorities that are current.
-struct Current<V: ?Sized> {
-    /// For each authority, whether it was within its validity period.
-    in_date: Vec<bool>,
-    /// `None` if no authority is left.
-    verifier: Option<Arc<V>>,
+/// The certificate of an issuer.
+#[derive(Debug)]
+pub(super) struct Authority {
+    pub original: Certificate,
+    /// What webpki gets to see of it.
+    pub normalized: CertificateDer<'static>,
 }
 
-/// Verifiers of type `V` over the authorities of one `cacertfile`.
-pub(super) struct Anchors<V: ?Sized> {
-    /// Trusts every authority, whatever its dates.
-    pub all: Arc<V>,
-    /// Empty if the system's authorities are used.
-    authorities: Vec<Certificate>,
-    build: Build<V>,
-    current: ArcSwapOption<Current<V>>,
-}
-
-impl<V: ?Sized> fmt::Debug for Anchors<V> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Anchors").finish_non_exhaustive()
+impl Authority {
+    pub fn new(original: Certificate) -> Option<Self> {
+        let normalized = normalized(&original.der, Role::Other).ok()?.into_owned();
+        Some(Authority { original, normalized })
     }
 }
 
-impl<V: ?Sized> Anchors<V> {
-    pub fn new(material: &Material, build: Build<V>) -> Result<Self, VerifierBuilderError> {
-        let authorities = material.cacertfile.as_ref().map(|file| file.certificates.clone()).unwrap_or_default();
-        Ok(Anchors { all: build(material.roots.clone())?, authorities, build, current: ArcSwapOption::empty() })
+/// What one end of a connection trusts.
+#[derive(Debug, Default)]
+pub(super) struct Anchors {
+    pub anchors: Vec<TrustAnchor<'static>>,
+    /// The certificate of each anchor. Empty if the system's authorities are used.
+    roots: Vec<Certificate>,
+    pub intermediates: Vec<Authority>,
+}
+
+impl Anchors {
+    pub fn new(material: &Material) -> Self {
+        let Some(file) = &material.cacertfile else {
+            return Anchors { anchors: material.roots.roots.clone(), ..Anchors::default() };
+        };
+
+        let mut all = Anchors::default();
+        for authority in file.certificates.iter().cloned().filter_map(Authority::new) {
+            if file.certificates.iter().any(|other| is_below(&authority.original, other)) {
+                all.intermediates.push(authority);
+            } else if let Ok(anchor) = webpki::anchor_from_trusted_cert(&authority.normalized) {
+                all.anchors.push(anchor.to_owned());
+                all.roots.push(authority.original);
+            }
+        }
+        all
     }
 
-    /// Runs `verify` with the authorities that are valid at `now`. They are chosen at each handshake, since one may
-    /// expire while the node runs.
-    pub fn verify<T>(&self, now: UnixTime, verify: impl Fn(&V) -> Result<T, Error>) -> Result<T, Error> {
-        let time = UNIX_EPOCH + Duration::from_secs(now.as_secs());
-        let in_date: Vec<bool> = self.authorities.iter().map(|authority| authority.is_valid_at(time)).collect();
-        if !in_date.contains(&false) {
-            return verify(&self.all);
-        }
-        let current = self.current.load_full().filter(|current| current.in_date == in_date).unwrap_or_else(|| {
-            let current = Arc::new(Current { verifier: (self.build)(self.roots(&in_date)).ok(), in_date });
-            self.current.store(Some(Arc::clone(&current)));
-            current
-        });
-        if let Some(Ok(verified)) = current.verifier.as_deref().map(&verify) {
-            return Ok(verified);
-        }
-        // The other end may have a fault of its own, which is then the better error.
-        verify(&self.all)?;
-        tracing::warn!("certificate refused: its authority in cacertfile has expired or is not valid yet");
-        Err(CertificateError::Expired.into())
+    /// The certificate of an element of `anchors`. It is found by address: a renewed root makes an equal anchor.
+    pub fn root(&self, anchor: &TrustAnchor<'_>) -> Option<&Certificate> {
+        self.roots.get(self.anchors.iter().position(|own| std::ptr::addr_eq(own, anchor))?)
     }
+}
 
-    /// An intermediate in the file is an anchor too, but ends with the last of its issuers there.
-    fn roots(&self, in_date: &[bool]) -> Arc<RootCertStore> {
-        let mut trusted: Vec<&Certificate> =
-            self.authorities.iter().zip(in_date).filter_map(|(authority, valid)| valid.then_some(authority)).collect();
-        while let Some(orphan) = trusted.iter().position(|authority| {
-            self.authorities.iter().any(|issuer| authority.is_issued_by(issuer))
-                && !trusted.iter().any(|issuer| authority.is_issued_by(issuer))
-        }) {
-            trusted.swap_remove(orphan);
-        }
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(trusted.iter().map(|authority| authority.der.clone()));
-        Arc::new(roots)
+/// Whether `certificate` names another authority as its issuer. Key identifiers tell authorities of one name apart.
+fn is_below(certificate: &Certificate, issuer: &Certificate) -> bool {
+    if !certificate.is_issued_by(issuer)
+        || certificate.fields.subject_public_key_info == issuer.fields.subject_public_key_info
+    {
+        return false;
     }
+    let wanted =
+        certificate.fields.get::<AuthorityKeyIdentifier>().ok().flatten().and_then(|(_, id)| id.key_identifier);
+    let found = issuer.fields.get::<SubjectKeyIdentifier>().ok().flatten().map(|(_, id)| id.0);
+    wanted.zip(found).map_or(!certificate.is_issued_by(certificate), |(wanted, found)| wanted == found)
 }

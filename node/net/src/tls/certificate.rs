@@ -58,7 +58,7 @@ impl Profile for AnySerialNumber {
 #[derive(Debug, Clone)]
 pub struct Certificate {
     pub(super) der: CertificateDer<'static>,
-    fields: Box<TbsCertificateInner<AnySerialNumber>>,
+    pub(super) fields: Box<TbsCertificateInner<AnySerialNumber>>,
 }
 
 impl Certificate {
@@ -222,7 +222,7 @@ fn label(attribute: &AttributeTypeAndValue) -> String {
     .to_owned()
 }
 
-fn text(value: &Any) -> Option<String> {
+pub(super) fn text(value: &Any) -> Option<String> {
     match value.tag() {
         Tag::Utf8String | Tag::PrintableString | Tag::Ia5String | Tag::VisibleString | Tag::NumericString => {
             String::from_utf8(value.value().to_vec()).ok()

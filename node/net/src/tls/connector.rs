@@ -32,7 +32,7 @@ impl TlsConnector {
     pub(super) fn from_material(options: &TlsOptions, material: &Material) -> Result<Self, TlsError> {
         let builder = ClientConfig::builder_with_provider(material.provider.clone())
             .with_safe_default_protocol_versions()?
-            // The verifier is that of rustls, which `depth` and expired authorities can only make stricter.
+            // The verifier uses webpki, as that of rustls does, and adds the checks in `chain`.
             .dangerous()
             .with_custom_certificate_verifier(verifier::of_servers(options, material)?);
         let mut config = match material.identity.clone() {

@@ -3,7 +3,11 @@
 mod acceptor;
 mod anchors;
 mod certificate;
+mod chain;
+#[cfg(test)]
+mod chain_tests;
 mod connector;
+mod constraints;
 mod error;
 mod files;
 mod https;
@@ -13,6 +17,7 @@ mod options;
 mod peer;
 mod refusal;
 mod reload;
+mod revocation;
 mod session;
 mod suites;
 mod verifier;

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | X.509 version 1, as `openssl x509 -req` makes it | version 3 without extensions, so never as an authority |
 //! | a critical `certificatePolicies` | not critical: any policy is acceptable (RFC 5280, 6.1.1), and `policyConstraints` stays refused |
+//! | name constraints that webpki lacks | without them: [`constraints`] checks those |
 //! | a server's without `subjectAltName` | with its common name as the alternative name (RFC 6125, 6.4.4), so name constraints apply to it |
 //!
 //! Such a certificate is rewritten, and carries its original fields in one more extension. Its signature is checked against
@@ -27,6 +28,7 @@ use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{CertificatePolicies, SubjectAltName};
 
 use super::certificate::{AnySerialNumber, common_names};
+use super::constraints;
 
 type Fields = TbsCertificateInner<AnySerialNumber>;
 
@@ -74,6 +76,9 @@ fn rewrite(original: &[u8], role: Role) -> Option<Fields> {
     let extensions = fields.extensions.get_or_insert_default();
     for policies in extensions.iter_mut().filter(|extension| extension.extn_id == CertificatePolicies::OID) {
         changed |= std::mem::take(&mut policies.critical);
+    }
+    for extension in extensions.iter_mut() {
+        changed |= constraints::hide(extension);
     }
     let mut add = |extn_id, value: Vec<u8>| {
         extensions.push(Extension { extn_id, critical: false, extn_value: OctetString::new(value).ok()? });

@@ -1,0 +1,132 @@
+//! Finds a valid path from a certificate to a trust anchor.
+//!
+//! webpki builds the paths and checks signatures, dates, purposes, lengths and revocation. It offers each path that passes to
+//! [`ChainVerifier::check_path`], which adds what OpenSSL and Erlang check and webpki does not.
+
+use std::cell::OnceCell;
+use std::time::{Duration, UNIX_EPOCH};
+
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::{CertificateError, Error};
+use webpki::{EndEntityCert, KeyUsage, RevocationOptionsBuilder, UnknownStatusPolicy, VerifiedPath};
+
+use super::anchors::{Anchors, Authority};
+use super::files::Material;
+use super::normalize::algorithms;
+use super::refusal::{issuer_may_not_sign, refused};
+use super::revocation::RevocationLists;
+use super::{Certificate, TlsError, TlsOptions, constraints};
+
+/// Verifies chains for one purpose, as `cacertfile`, `crlfile` and `depth` say.
+#[derive(Debug)]
+pub(super) struct ChainVerifier {
+    trusted: Anchors,
+    lists: RevocationLists,
+    depth: Option<u8>,
+    usage: KeyUsage,
+}
+
+impl ChainVerifier {
+    pub fn new(options: &TlsOptions, material: &Material, usage: KeyUsage) -> Result<Self, TlsError> {
+        let trusted = Anchors::new(material);
+        if trusted.anchors.is_empty() {
+            return Err(TlsError::Missing("cacertfile"));
+        }
+        let lists = RevocationLists::new(&material.crls).map_err(|error| {
+            TlsError::file(&options.crlfile.clone().unwrap_or_default(), format!("a list cannot be parsed: {error}"))
+        })?;
+        Ok(ChainVerifier { trusted, lists, depth: options.depth, usage })
+    }
+
+    /// Takes a normalized leaf, and the intermediates as the other end sent them.
+    pub fn verify(&self, leaf: &CertificateDer<'_>, sent: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
+        // One that cannot be parsed may hide a restriction. It is left out and not refused, because a chain may carry
+        // certificates that its path does not need.
+        let sent: Vec<_> = sent.iter().filter_map(|der| Authority::new(Certificate::parse(der).ok()?)).collect();
+        let unlisted = sent.iter().filter(|authority| !self.is_listed(&authority.original));
+        let pool: Vec<&Authority> = self.trusted.intermediates.iter().chain(unlisted).collect();
+        let encoded: Vec<_> = pool.iter().map(|authority| CertificateDer::from(&authority.normalized[..])).collect();
+
+        // The fault of a path that was otherwise valid says more than those of the dead ends.
+        let first_fault = OnceCell::new();
+        let check = |path: &VerifiedPath<'_>| {
+            self.check_path(path, &pool, now).map_err(|fault| {
+                first_fault.get_or_init(|| fault);
+                webpki::Error::UnknownIssuer
+            })
+        };
+        let leaf = EndEntityCert::try_from(leaf).map_err(refused)?;
+        let anchors = &self.trusted.anchors;
+        let found = leaf.verify_for_usage(algorithms().all, anchors, &encoded, now, self.usage, None, Some(&check));
+        let Err(error) = found else { return Ok(()) };
+
+        if first_fault.get() == Some(&CertificateError::Expired.into()) {
+            tracing::warn!("certificate refused: its authority in cacertfile has expired or is not valid yet");
+        }
+        Err(first_fault.into_inner().unwrap_or_else(|| refused(error)))
+    }
+
+    /// Whether an intermediate is in `cacertfile`.
+    fn is_listed(&self, certificate: &Certificate) -> bool {
+        self.trusted.intermediates.iter().any(|listed| listed.original.der == certificate.der)
+    }
+
+    fn check_path(&self, path: &VerifiedPath<'_>, pool: &[&Authority], now: UnixTime) -> Result<(), Error> {
+        // From the leaf's issuer upwards.
+        let mut intermediates = Vec::new();
+        for link in path.intermediate_certificates() {
+            let authority = pool.iter().find(|authority| authority.normalized == link.der());
+            intermediates.push(&authority.ok_or(CertificateError::UnknownIssuer)?.original);
+        }
+        let unlisted = intermediates.iter().take_while(|issuer| !self.is_listed(issuer)).count();
+        if self.depth.is_some_and(|depth| unlisted > depth.into()) {
+            return Err(CertificateError::UnknownIssuer.into());
+        }
+        if !intermediates.iter().all(|issuer| issuer.may_sign_certificates()) {
+            return Err(issuer_may_not_sign());
+        }
+
+        // An anchor has no dates, and expired roots are often left in the file.
+        let root = self.trusted.root(path.anchor());
+        if root.is_some_and(|root| !root.is_valid_at(UNIX_EPOCH + Duration::from_secs(now.as_secs()))) {
+            return Err(CertificateError::Expired.into());
+        }
+
+        let leaf = Certificate::parse(&path.end_entity().der()).ok();
+        for (height, issuer) in intermediates.iter().copied().chain(root).enumerate() {
+            // An authority's certificate for its own next key is exempt (RFC 5280, 6.1.3).
+            let below = intermediates[..height].iter().copied().filter(|ca| !ca.is_issued_by(ca)).map(Some);
+            if !below.chain([leaf.as_ref()]).all(|subject| constraints::permits(issuer, subject)) {
+                return Err(refused(webpki::Error::NameConstraintViolation));
+            }
+        }
+
+        self.check_revocation(path, unlisted, now).map_err(refused)
+    }
+
+    /// The leaf and the `unlisted` intermediates above it each need a list that covers them. One that the operator has put
+    /// into `cacertfile` needs none, but must be in none.
+    fn check_revocation(&self, path: &VerifiedPath<'_>, unlisted: usize, now: UnixTime) -> Result<(), webpki::Error> {
+        if self.lists.is_empty() {
+            return Ok(());
+        }
+        let lists = self.lists.of_path(path);
+        let options = RevocationOptionsBuilder::new(&lists).map_err(|_| webpki::Error::UnknownRevocationStatus)?;
+        let links: Vec<_> = path.intermediate_certificates().map(|link| link.der()).collect();
+        let verify = |anchor, length: usize, policy| {
+            let anchors = [anchor];
+            let options = Some(options.with_status_policy(policy).build());
+            let leaf = path.end_entity();
+            leaf.verify_for_usage(algorithms().all, &anchors, &links[..length], now, self.usage, options, None)
+                .map(drop)
+        };
+
+        match links.get(unlisted) {
+            None => verify(path.anchor().clone(), links.len(), UnknownStatusPolicy::Deny),
+            Some(listed) => {
+                verify(webpki::anchor_from_trusted_cert(listed)?, unlisted, UnknownStatusPolicy::Deny)?;
+                verify(path.anchor().clone(), links.len(), UnknownStatusPolicy::Allow)
+            }
+        }
+    }
+}
