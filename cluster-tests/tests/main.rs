@@ -50,6 +50,7 @@ mod network;
 mod node_deaths;
 mod old_message;
 mod online_migration;
+mod peer_calls;
 mod perf;
 mod policies;
 mod probes;

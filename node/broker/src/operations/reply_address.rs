@@ -3,14 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::peer_calls::{Callers, PeerCalls, reply_json};
 use warren_queue_host::direct_reply::ReplyAddress;
 use warren_queue_host::queue_rpc::router::QueueRouter;
 use warren_queue_host::session::registry::Sessions;
-use warren_raft::transport::{CallTarget, Transport};
+use warren_raft::transport::{CallTarget, Replies, Transport};
 
 const IS_ALIVE: &str = "addresses/reply-address";
+/// The name of the same call in 0.2.
+const IS_ALIVE_0_2: &str = "broker/reply-address";
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Checks the addresses of direct replies.
@@ -41,14 +44,25 @@ impl ReplyAddresses {
         if node == self.router.me() || !self.flags.has_warren_0_2() {
             return None;
         }
-        let call = self.transport.call(CallTarget::Node(node), IS_ALIVE, address.encode(), CALL_TIMEOUT).await;
+        match self.call(IS_ALIVE, address).await {
+            None if !self.flags.has_warren_0_3() => self.call(IS_ALIVE_0_2, address).await,
+            answer => answer,
+        }
+    }
+
+    async fn call(&self, method: &str, address: &ReplyAddress) -> Option<bool> {
+        let call =
+            self.transport.call(CallTarget::Node(address.session.node), method, address.encode(), CALL_TIMEOUT).await;
         serde_json::from_slice(&call.ok()?.one().await.ok()?).ok()
     }
 
     pub(crate) fn register_reply_calls(self: &Arc<Self>, calls: &PeerCalls) {
-        calls.register(IS_ALIVE, Callers::Nodes, Arc::downgrade(self), |addresses, name, replies| async move {
-            let alive = ReplyAddress::decode(&name).is_some_and(|address| addresses.sessions.contains(address.session));
-            reply_json(&alive, &replies).await;
-        });
+        calls.register(IS_ALIVE, Callers::Nodes, Arc::downgrade(self), Self::serve);
+        calls.register(IS_ALIVE_0_2, Callers::Nodes, Arc::downgrade(self), Self::serve);
+    }
+
+    async fn serve(self: Arc<Self>, name: Bytes, replies: Replies) {
+        let alive = ReplyAddress::decode(&name).is_some_and(|address| self.sessions.contains(address.session));
+        reply_json(&alive, &replies).await;
     }
 }
