@@ -13,6 +13,7 @@ mod classic_queues;
 mod clients;
 mod clocks;
 mod command_line;
+mod compatibility;
 mod corruption;
 mod definitions;
 mod deployment;

@@ -8,7 +8,7 @@ use warren_queues::quorum::MV4;
 
 use super::exchange::check_type;
 use super::{QueueSpec, Topology, write_failed};
-use crate::access::{Permission, Principal, Resource};
+use crate::access::{Permission, Principal, Resource, check_topics};
 use crate::node::QUEUE_TIMEOUT;
 
 const CACHE_SIZE: &str = "x-cache-size";
@@ -116,9 +116,21 @@ impl Topology {
         permission: Permission,
         queue: &Queue,
     ) -> Result<(), BrokerError> {
-        queue
-            .holds_for()
-            .map_or(Ok(()), |exchange| self.access.check(user, &queue.vhost, permission, Resource::Exchange(exchange)))
+        let Some(exchange) = queue.holds_for() else { return Ok(()) };
+        self.access.check(user, &queue.vhost, permission, Resource::Exchange(exchange))?;
+
+        // It holds the messages of all topics, so it is only for those who could subscribe to all of them.
+        let view = self.metadata.projections().load();
+        let Some(vhost) = view.vhost(&queue.vhost) else { return Ok(()) };
+        vhost
+            .exchange(exchange)
+            .map_or(Ok(()), |exchange| check_topics(vhost, user, exchange.record(), Permission::Read, &[b"#"]))
+    }
+
+    /// Checks that a user may read a queue's messages. Work that goes on for long repeats it.
+    pub fn check_read(&self, user: &Principal, queue: &Queue) -> Result<(), BrokerError> {
+        self.access.check(user, &queue.vhost, Permission::Read, Resource::Queue(&queue.name))?;
+        self.check_holder(user, Permission::Read, queue)
     }
 
     /// Fails for a queue that its exchange cannot do without. That of MQTT is created whenever it is needed.

@@ -1,0 +1,9 @@
+//! Access rules, JMS clients and corners of the protocols. The cases are in `clients/python/compat`.
+
+use crate::gates::{pass_package, start};
+
+#[test]
+fn access_rules_hold_and_clients_get_what_they_ask_for() {
+    let (cluster, claim) = start(2, "");
+    pass_package(&cluster, &claim, &[0, 1], "compat", "access");
+}
