@@ -1,5 +1,12 @@
 """Permissions hold on every way to a message, and for as long as the work goes on."""
 
+import json
+from http.client import IncompleteRead
+
+import pika
+import pytest
+from mqtt.case import becomes
+
 from compat.api import add_user, call, change
 
 
@@ -21,3 +28,36 @@ def test_delayed_messages_are_only_for_those_who_may_read_all_topics(case):
 
     change(case, "PUT", "topic-permissions/{}/ann", {"exchange": "amq.topic", "write": "^ann", "read": ".*"})
     assert b"code 4711" in call(case, "GET", queue + "/export", user="ann").read()
+
+
+def fill(case, count, size):
+    case.queue(queue_type="classic")
+    for _ in range(count):
+        case.channel.basic_publish("", "q", b"x" * size, pika.BasicProperties(delivery_mode=2))
+
+
+def test_an_export_breaks_off_when_its_rights_end(case):
+    # More than the sockets hold.
+    fill(case, 32, 1 << 20)
+    for withdrawal in [
+        ("DELETE", "users/eve"),
+        ("PUT", "users/eve", {"password": "eve", "tags": ""}),
+        ("PUT", "permissions/{}/eve", {"configure": ".*", "write": ".*", "read": "^other"}),
+    ]:
+        add_user(case, "eve")
+        download = call(case, "GET", "queues/{}/q/export", user="eve")
+        assert download.status == 200
+        change(case, *withdrawal)
+        with pytest.raises((IncompleteRead, ConnectionError)):
+            download.read()
+    case.channel.queue_delete("q")
+
+
+def test_jobs_end_when_their_user_is_demoted(case):
+    fill(case, 64, 256 << 10)
+    add_user(case, "joe", "administrator")
+    change(case, "PUT", "backups/by-joe", {"rate": 1}, "joe")
+    change(case, "POST", "queues/{}/q/jobs", {"action": "delete", "rate": 1}, "joe")
+    change(case, "PUT", "users/joe", {"password": "joe", "tags": ""})
+    becomes(lambda: json.load(call(case, "GET", "queues/{}/q/jobs"))[0]["state"], "failed")
+    becomes(lambda: "lost a tag" in str(json.load(call(case, "GET", "backups/by-joe"))["job"]["error"]), True)

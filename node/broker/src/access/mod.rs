@@ -1,5 +1,6 @@
 //! Who may do what.
 
+mod account;
 mod login;
 mod principal;
 mod watch;
@@ -13,6 +14,7 @@ use warren_metastore::projections::VhostView;
 use warren_metastore::records::{Exchange, ExchangeKind, User};
 
 use crate::config::NodeConfig;
+pub use account::{Account, AccountRevoked};
 pub use principal::Principal;
 use warren_cluster::metadata::Metadata;
 use warren_queue_host::error::{BrokerError, Refusal, Restriction};

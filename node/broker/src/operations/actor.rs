@@ -6,7 +6,7 @@ use std::sync::Arc;
 use warren_cluster::metadata::Metadata;
 use warren_metastore::records::User;
 
-use crate::access::Principal;
+use crate::access::{Account, Principal};
 
 const ADMINISTRATOR: &str = "administrator";
 const POLICYMAKER: &str = "policymaker";
@@ -39,6 +39,14 @@ impl Actor {
         match self {
             Actor::Operator => "rmq-cli",
             Actor::User(user) => &user.name,
+        }
+    }
+
+    /// What long work on its behalf checks from time to time.
+    pub fn account(&self, metadata: &Metadata) -> Option<Account> {
+        match self {
+            Actor::Operator => None,
+            Actor::User(user) => Account::of(user, metadata),
         }
     }
 

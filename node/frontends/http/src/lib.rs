@@ -15,6 +15,7 @@ mod listing;
 mod openapi;
 mod rates;
 mod reply;
+mod revocable;
 mod route;
 mod serve;
 mod settings;

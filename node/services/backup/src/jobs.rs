@@ -8,10 +8,12 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
+use warren_broker::access::Account;
 use warren_broker::alarms::Resource;
-use warren_management::Error as NodeError;
+use warren_management::{Code, Error as NodeError};
 
 use crate::error::at;
+use crate::protocol::Operation;
 use crate::{Archive, CreateOptions, Error, Link, Node, Progress, Reply, Request, RestoreOptions, Result};
 
 /// Exports and imports that run at a time. Each has a thread and a page.
@@ -74,10 +76,26 @@ struct Local {
     runtime: Handle,
     /// Set while it writes to the node's own disk.
     fills: Option<PathBuf>,
+    account: Option<Account>,
+}
+
+impl Local {
+    fn new(node: Node, fills: Option<PathBuf>) -> Self {
+        let account = node.actor.account(node.broker.metadata());
+        Local { node, runtime: Handle::current(), fills, account }
+    }
 }
 
 impl Link for Local {
     fn call(&self, request: Request) -> Result<Reply, NodeError> {
+        // A tool whose user is revoked still frees its scans and logs its end.
+        if let Some(account) = &self.account
+            && !matches!(request.operation, Operation::Close(_) | Operation::Log { .. })
+        {
+            let checked = account.check(self.node.broker.metadata());
+            checked.map_err(|revoked| NodeError::new(Code::AccessRefused, revoked.to_string()))?;
+        }
+
         let reply = self.runtime.block_on(self.node.clone().serve(request))?;
         match &self.fills {
             Some(path) if !reply.page.is_empty() && self.node.broker.alarms().now().contains(Resource::Disk) => {
@@ -99,8 +117,7 @@ impl Node {
             return Err(Error::Busy);
         }
         let permit = transfers.try_acquire_owned().map_err(|_| Error::Busy)?;
-        let (link, (done, outcome)) =
-            (Local { node: self, runtime: Handle::current(), fills: None }, oneshot::channel());
+        let (link, (done, outcome)) = (Local::new(self, None), oneshot::channel());
         let run = move || {
             let outcome = work(&link);
             drop(permit);
@@ -130,7 +147,7 @@ impl Node {
             progress: Progress::default(),
             outcome: Mutex::default(),
         });
-        let (running, link) = (Arc::clone(&job), Local { node: self, runtime: Handle::current(), fills });
+        let (running, link) = (Arc::clone(&job), Local::new(self, fills));
         let run = move || {
             let (link, progress): (&dyn Link, _) = (&link, &running.progress);
             let outcome = match &action {

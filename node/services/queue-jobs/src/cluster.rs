@@ -87,7 +87,7 @@ pub async fn start(broker: &Arc<Broker>, actor: &Actor, vhost: &str, queue: &str
     // A job stays on its node when the queue's leader moves.
     check_idle(&gather(broker, vhost).await.items, vhost, queue)?;
     let leader = broker.router().responsive_leader(&source, LOOKUP_TIMEOUT).await.ok_or(JobError::NoLeader)?;
-    Call::Start { queue: queue.to_owned(), owner: Owner::of(actor), spec }.at(broker, leader, vhost).await
+    Call::Start { queue: queue.to_owned(), owner: Owner::of(actor, broker), spec }.at(broker, leader, vhost).await
 }
 
 async fn gather(broker: &Broker, vhost: &str) -> Listing<Job> {

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use warren_broker::Broker;
-use warren_broker::access::Permission;
+use warren_broker::access::{Account, Permission, Principal, Resource};
 use warren_management::Actor;
 use warren_metastore::projections::QueueTarget;
 
@@ -16,21 +16,32 @@ pub struct Owner {
     pub is_administrator: bool,
     /// Its permissions are in the metadata, where every node can check them.
     is_internal: bool,
+    /// Nodes before 0.4 neither send nor read it.
+    account: Option<Account>,
 }
 
 impl Owner {
-    pub fn of(actor: &Actor) -> Self {
+    pub fn of(actor: &Actor, broker: &Broker) -> Self {
         let is_internal = matches!(actor, Actor::User(user) if user.is_internal());
-        Owner { name: actor.name().to_owned(), is_administrator: actor.require_administrator().is_ok(), is_internal }
+        Owner {
+            name: actor.name().to_owned(),
+            is_administrator: actor.require_administrator().is_ok(),
+            is_internal,
+            account: actor.account(broker.metadata()),
+        }
     }
 
-    /// Fails if it has lost a permission that it needed to start the job.
+    /// Fails if it is deleted, or has lost a tag or a permission that it needed to start the job.
     pub fn check(&self, broker: &Broker, queue: &QueueTarget, action: Action) -> Result<(), JobError> {
-        let view = broker.metadata().projections().peek();
-        let is_allowed = view.permission(&queue.vhost, &self.name).is_some_and(|granted| {
-            granted.allows(Permission::Read, &queue.name)
-                && (action == Action::Delete || granted.allows(Permission::Write, "amq.default"))
-        });
-        if is_allowed || !self.is_internal { Ok(()) } else { Err(JobError::Revoked { user: self.name.clone() }) }
+        let is_permitted = |user: &Principal| {
+            let may_publish = || broker.access().check(user, &queue.vhost, Permission::Write, Resource::Exchange(""));
+            broker.topology().check_read(user, &queue.record()).is_ok()
+                && (action == Action::Delete || may_publish().is_ok())
+        };
+        let metadata = broker.metadata();
+        let is_allowed = self.account.as_ref().is_none_or(|account| account.check(metadata).is_ok())
+            && (!self.is_internal
+                || metadata.user(&self.name).is_some_and(|user| is_permitted(&Principal::internal(&user))));
+        if is_allowed { Ok(()) } else { Err(JobError::Revoked { user: self.name.clone() }) }
     }
 }

@@ -4,7 +4,6 @@ use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use bytes::Bytes;
@@ -16,10 +15,11 @@ use tokio::sync::mpsc;
 use warren_backup::jobs::Action;
 use warren_backup::{ImportOptions, Link, Node, Progress, QueueName, SalvageOptions};
 use warren_management::Error;
+use warren_metastore::projections::QueueTarget;
 
 use super::queues;
 use crate::Role::{Administrator, Management};
-use crate::{ApiError, Call, Result, Route, no_content, ok};
+use crate::{ApiError, Call, Result, Route, no_content, ok, revocable};
 
 /// Bytes of one piece of a download, at most.
 const PIECE_BYTES: usize = 64 << 10;
@@ -105,7 +105,8 @@ async fn queue(call: &Call) -> Result<QueueName> {
 
 async fn export(call: Call) -> Result {
     let queue = queue(&call).await?;
-    download(&call, move |link, out| warren_backup::export(link, &queue, out, &Progress::default())).await
+    let source = call.broker.topology().existing_queue(&queue.vhost, &queue.name)?;
+    download(&call, Some(source), move |link, out| warren_backup::export(link, &queue, out, &Progress::default())).await
 }
 
 async fn import(call: Call) -> Result {
@@ -132,12 +133,13 @@ async fn import(call: Call) -> Result {
 
 async fn salvage(call: Call) -> Result {
     let (node, options) = (node(&call), SalvageOptions { all: call.flag("all")?, ..SalvageOptions::default() });
-    download(&call, move |link, out| node.salvage_quarantine(link, &options, out)).await
+    download(&call, None, move |link, out| node.salvage_quarantine(link, &options, out)).await
 }
 
 /// Streams what `write` writes. A failure before the first piece is the response, and a later one breaks it off.
 async fn download(
     call: &Call,
+    source: Option<Arc<QueueTarget>>,
     write: impl FnOnce(&dyn Link, &mut dyn Write) -> warren_backup::Result<()> + Send + 'static,
 ) -> Result {
     let (pieces, mut receiver) = mpsc::channel(2);
@@ -148,7 +150,7 @@ async fn download(
     let first = pieces.next().await.transpose()?;
     let headers =
         [("content-type", "application/x-ndjson"), ("content-disposition", "attachment; filename=messages.jsonl")];
-    Ok((headers, Body::from_stream(stream::iter(first.map(Ok)).chain(pieces))).into_response())
+    Ok((headers, revocable::body(call, source, stream::iter(first.map(Ok)).chain(pieces))).into_response())
 }
 
 struct Download {

@@ -90,7 +90,7 @@ fn document(call: &Call) -> Result<Body> {
         return Ok(Body::from_stream(futures_util::stream::empty::<warren_management::Result<String>>()));
     }
     let mut chunks = definitions::export(&call.broker, &call.actor(), call.optional_param("vhost"))?;
-    Ok(Body::from_stream(futures_util::stream::poll_fn(move |cx| chunks.poll_recv(cx))))
+    Ok(crate::revocable::body(call, None, futures_util::stream::poll_fn(move |cx| chunks.poll_recv(cx))))
 }
 
 async fn import(call: Call) -> Result {
