@@ -533,6 +533,7 @@ impl Server {
             dead_letter_retry: settings.queues.dead_letter_retry,
             member_placement_tag: settings.queues.member_placement_tag.clone(),
             relaxed_redeclaration: settings.queues.relaxed_redeclaration,
+            default_priority_mode: settings.queues.default_priority_mode,
             quorum_size: u32::try_from(settings.queues.initial_cluster_size).unwrap_or(u32::MAX),
             default_queue_type: match settings.queues.default_type {
                 QueueType::Classic => QueueKind::Classic,

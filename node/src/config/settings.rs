@@ -318,6 +318,8 @@ pub struct Queues {
     pub member_placement_tag: Option<String>,
     /// Whether a quorum queue may be declared again as a classic one.
     pub relaxed_redeclaration: bool,
+    /// Of quorum queues without `x-priority-mode`.
+    pub default_priority_mode: warren_broker::PriorityMode,
     /// Commands that a queue client sends ahead of their confirmation.
     pub commands_soft_limit: u64,
     /// How long a quorum queue's consumer may hold a message, where neither it nor the queue says so.
@@ -552,6 +554,7 @@ impl Default for Settings {
                 initial_cluster_size: 3,
                 member_placement_tag: None,
                 relaxed_redeclaration: false,
+                default_priority_mode: warren_broker::PriorityMode::Strict,
                 consumer_timeout: Duration::from_secs(30 * 60),
                 consumer_disconnected_timeout: Duration::from_secs(60),
                 dead_letter_prefetch: 32,

@@ -60,6 +60,7 @@ pub fn config(node: usize, plan: &Plan) -> NodeConfig {
         leader_locator: LeaderLocator::ClientLocal,
         member_placement_tag: None,
         relaxed_redeclaration: false,
+        default_priority_mode: Default::default(),
         limits: Default::default(),
         parameter_limits: Vec::new(),
         max_global_parameter_size: None,

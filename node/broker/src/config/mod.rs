@@ -139,6 +139,8 @@ pub struct NodeConfig {
     pub member_placement_tag: Option<String>,
     /// Whether a quorum queue may be declared again as a classic one.
     pub relaxed_redeclaration: bool,
+    /// Of quorum queues without `x-priority-mode`.
+    pub default_priority_mode: crate::PriorityMode,
     /// Whether classic queues sync a persistent message before they confirm it.
     pub classic_fsync: bool,
     /// Queue type where neither the client nor the vhost names one.

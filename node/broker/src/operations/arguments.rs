@@ -327,7 +327,7 @@ fn size(arguments: &FieldTable, name: &str) -> Option<usize> {
 
 /// Refuses a new queue whose members are too old for its arguments.
 pub(crate) fn check_version(arguments: &FieldTable, machine_version: u16, queue: Named<'_>) -> Result<(), BrokerError> {
-    if warren_cluster::policy::priority_mode(arguments) == PriorityMode::Fair && machine_version < MV3.0 {
+    if warren_cluster::policy::priority_mode(arguments) == Some(PriorityMode::Fair) && machine_version < MV3.0 {
         return Err(invalid("x-priority-mode", queue, "'fair' needs machine version 3 on all of the queue's nodes"));
     }
     let is_old_quorum = machine_version < MV4.0 && matches!(queue_kind(arguments, queue), Ok(Some(QueueKind::Quorum)));

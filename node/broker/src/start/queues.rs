@@ -53,6 +53,7 @@ pub(super) fn start_hosts(
     let noted = Arc::clone(&unreachable);
     let flags = Arc::clone(&boot.flags);
     let groups = Arc::new(GroupContext {
+        default_priority_mode: config.default_priority_mode,
         me,
         sessions: Arc::clone(sessions),
         queue_transport: Arc::clone(&queue_transport),

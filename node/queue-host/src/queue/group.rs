@@ -64,6 +64,8 @@ pub enum GroupRequest {
 
 /// What every member on this node shares.
 pub struct GroupContext {
+    /// Of the quorum queues without `x-priority-mode` that this node leads.
+    pub default_priority_mode: PriorityMode,
     /// This node.
     pub me: NodeId,
     /// Sessions of this node.
@@ -222,7 +224,7 @@ impl QuorumMachine {
         }
     }
 
-    /// Sets the priority mode that the queue was declared with.
+    /// Sets the priority mode that this member gives the queue when it leads.
     pub fn with_priority_mode(self, priority_mode: PriorityMode) -> Self {
         QuorumMachine { priority_mode, ..self }
     }

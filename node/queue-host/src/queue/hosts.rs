@@ -206,7 +206,7 @@ impl QueueHosts {
 pub(crate) fn quorum_machine(context: &Arc<GroupContext>, arguments: &[u8]) -> QuorumMachine {
     let arguments = FieldTable::decode_bare(arguments).unwrap_or_default();
     QuorumMachine::new(Arc::clone(context), quorum_config(&arguments, &Definition::new(), &Config::default()))
-        .with_priority_mode(warren_cluster::policy::priority_mode(&arguments))
+        .with_priority_mode(warren_cluster::policy::priority_mode(&arguments).unwrap_or(context.default_priority_mode))
         .with_features(&arguments)
         .with_mirroring(&arguments)
 }

@@ -1,6 +1,6 @@
 //! Keys for queues and consumers.
 
-use warren_broker::MACHINE_VERSIONS;
+use warren_broker::{MACHINE_VERSIONS, PriorityMode};
 
 use super::{Apply, more_than_zero, set};
 use crate::config::settings::{LeaderLocator, QueueType};
@@ -27,6 +27,10 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
     }),
     ("quorum_queue.property_equivalence.relaxed_checks_on_redeclaration", |d, _, v| {
         set(&mut d.settings.queues.relaxed_redeclaration, value::boolean(v))
+    }),
+    ("quorum_queue.default_priority_mode", |d, _, v| {
+        let choices = [("strict", PriorityMode::Strict), ("fair", PriorityMode::Fair)];
+        set(&mut d.settings.queues.default_priority_mode, value::word(v, &choices))
     }),
     ("quorum_queue.commands_soft_limit", |d, _, v| {
         set(&mut d.settings.queues.commands_soft_limit, value::integer(v, 1..=1_000_000))

@@ -12,6 +12,7 @@ use warren_net::{TlsConnector, TlsOptions};
 use crate::definitions::{Definitions, Key, Kind, document, normalize};
 use crate::error::{Error, Result};
 use crate::file;
+use crate::report::Report;
 
 /// Limit on a response: about three million bindings.
 const MAX_RESPONSE_BYTES: u64 = 512 << 20;
@@ -98,8 +99,18 @@ impl Api {
         parts.collect::<Vec<_>>().join(":")
     }
 
-    pub fn fetch(&self) -> Result<Definitions> {
-        let mut definitions = document::parse(&self.get("definitions")?, &self.url)?;
+    pub fn fetch(&self, report: &mut Report) -> Result<Definitions> {
+        let exported = self.get("definitions")?;
+        let mut definitions = document::parse(&exported, &self.url)?;
+        let has_quorum_queues =
+            definitions.iter().any(|(key, body)| key.kind == Kind::Queue && body["type"] == "quorum");
+        if has_quorum_queues && document::has_fair_priorities(&exported) {
+            report.recommendations.insert(
+                "set quorum_queue.default_priority_mode = fair on the target's nodes, so that quorum queues go on \
+                 delivering two high-priority messages for each normal one",
+            );
+        }
+
         // Some versions export only the names of virtual hosts, which would lose their default queue types.
         if definitions.iter().any(|(key, body)| key.kind == Kind::Vhost && *body == serde_json::json!({})) {
             let vhosts: Vec<Value> = serde_json::from_slice(&self.get("vhosts")?).map_err(|error| Error::Document {

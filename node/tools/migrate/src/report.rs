@@ -1,6 +1,6 @@
 //! What a migration read, changed and left behind. `--report` writes it as JSON.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
@@ -19,6 +19,8 @@ pub struct Report {
     pub import: Option<ImportStats>,
     pub warnings: Vec<String>,
     pub omitted_warnings: usize,
+    /// Unlike warnings, they do not change the exit status.
+    pub recommendations: BTreeSet<&'static str>,
     pub error: Option<String>,
     #[serde(skip)]
     warning_bytes: usize,
@@ -66,9 +68,9 @@ impl Report {
         }
     }
 
-    /// The counts, as lines for a terminal.
+    /// The recommendations and the counts, as lines for a terminal.
     pub fn summary(&self) -> Vec<String> {
-        let mut lines = Vec::new();
+        let mut lines: Vec<_> = self.recommendations.iter().map(|text| format!("Recommended: {text}")).collect();
         if !self.tables.is_empty() {
             lines.push(format!("{:<26} {:>8} {:>8}  skipped", "table", "read", "written"));
             for (name, TableStats { read, written, skipped }) in &self.tables {

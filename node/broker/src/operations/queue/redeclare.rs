@@ -3,6 +3,7 @@
 //! An auto-delete, exclusive or expired queue decides to be deleted some time before its record goes. A declare in
 //! between must not succeed against it: the delete would take what is published afterwards.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -10,6 +11,7 @@ use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Queue, QueueKind};
 use warren_proto::table::FieldTable;
 use warren_queue_host::error::{BrokerError, Precondition, no_queue};
+use warren_queues::quorum::PriorityMode;
 
 use super::{QueueDeclared, QueueSpec, STATS_TIMEOUT, locked};
 use crate::access::Resource;
@@ -95,6 +97,14 @@ impl Topology {
         }))
     }
 
+    /// The arguments with the priority mode that they come to, where the default is not the usual one.
+    fn with_priority_mode<'a>(&self, arguments: &'a FieldTable) -> Cow<'a, FieldTable> {
+        match (arguments.get("x-priority-mode"), self.config.default_priority_mode) {
+            (None, PriorityMode::Fair) => Cow::Owned(arguments.clone().with("x-priority-mode", "fair")),
+            _ => Cow::Borrowed(arguments),
+        }
+    }
+
     fn check_equivalent(
         &self,
         cx: &Context,
@@ -138,7 +148,8 @@ impl Topology {
             .into());
         }
         let current = FieldTable::decode_bare(&existing.arguments).unwrap_or_default();
-        arguments::equivalent(existing.kind, &current, &spec.arguments, named)?;
+        let [has, wants] = [&current, &spec.arguments].map(|arguments| self.with_priority_mode(arguments));
+        arguments::equivalent(existing.kind, &has, &wants, named)?;
         arguments::warn_of_unapplied(existing.kind, &current, &spec.arguments, named);
         Ok(())
     }

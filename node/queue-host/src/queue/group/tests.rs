@@ -59,6 +59,7 @@ impl Fixture {
         let unreachable = Arc::<Mutex<Vec<_>>>::default();
         let noted = Arc::clone(&unreachable);
         let context = GroupContext {
+            default_priority_mode: Default::default(),
             me,
             sessions,
             queue_transport: Arc::new(queue_transport),

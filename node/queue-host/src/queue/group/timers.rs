@@ -130,7 +130,9 @@ impl QuorumMachine {
 
     /// Appends the configuration that the queue should have, unless it has it.
     pub(super) fn configure(&mut self, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
-        if self.queue.priority_mode() != self.priority_mode && out.effective() >= MV3 {
+        // A mirrored classic queue has priorities of its own.
+        let is_quorum = self.kind() == warren_metastore::records::QueueKind::Quorum;
+        if is_quorum && self.queue.priority_mode() != self.priority_mode && out.effective() >= MV3 {
             self.append(&Command::SetPriorityMode(self.priority_mode), out);
         }
         self.configure_rules(out, cx);

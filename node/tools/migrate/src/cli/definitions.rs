@@ -42,7 +42,7 @@ impl Options {
     pub(super) fn run(&self, target: &mut dyn Target, console: &mut Console<'_>, report: &mut Report) -> Result<()> {
         let source = Api::source(&self.source, self.destination.target.timeout)?;
         report.source.clone_from(&source.url);
-        let definitions = self.transform.apply(source.fetch()?, report)?;
+        let definitions = self.transform.apply(source.fetch(report)?, report)?;
         self.destination.deliver(definitions, &Placement::new(), target, console, report)
     }
 
@@ -91,7 +91,7 @@ impl Options {
         console: &mut Console<'_>,
         report: &mut Report,
     ) -> Result<()> {
-        let mut definitions = self.transform.apply(source.fetch()?, report)?;
+        let mut definitions = self.transform.apply(source.fetch(report)?, report)?;
         let cluster = take_cluster_id(&mut definitions).unwrap_or_else(|| source.url.clone());
         follower.check_clusters(cluster, self.destination.target.to.clone().unwrap_or_default())?;
         follower.poll(&definitions, target, report, &mut |change| console.print(&change))
@@ -115,7 +115,7 @@ pub struct DiffOptions {
 
 impl DiffOptions {
     pub(super) fn run(&self, target: &mut dyn Target, console: &mut Console<'_>) -> Result<Status> {
-        let source = Api::source(&self.source, self.target.timeout)?.fetch()?;
+        let source = Api::source(&self.source, self.target.timeout)?.fetch(&mut Report::default())?;
         let mut source = self.transform.apply(source, &mut Report::default())?;
         take_cluster_id(&mut source);
         let mut found = sync::export(target)?;

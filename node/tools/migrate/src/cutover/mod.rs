@@ -250,6 +250,7 @@ impl Cutover<'_, '_> {
             Step::Definitions => {
                 let mut report = Report::default();
                 let definitions = self.definitions(&mut report)?;
+                report.summary().iter().for_each(|line| self.console.note(line));
                 self.save()?;
                 self.sync(&definitions, self.options.on_conflict, report)?;
             }
@@ -349,7 +350,7 @@ impl Cutover<'_, '_> {
 
     /// The definitions to import. Notes the virtual hosts, and the parameters that are held back.
     fn definitions(&mut self, report: &mut Report) -> Result<Definitions> {
-        let (mut definitions, transform) = (self.export.fetch()?, &self.options.transform);
+        let (mut definitions, transform) = (self.export.fetch(report)?, &self.options.transform);
         take_cluster_id(&mut definitions);
         let name = |key: &Key| text(&key.fields(), "name").to_owned();
         let vhosts = definitions.keys().filter(|key| key.kind == Kind::Vhost);

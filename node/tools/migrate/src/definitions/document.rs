@@ -17,6 +17,19 @@ pub fn parse(bytes: &[u8], origin: &str) -> Result<Definitions> {
     parsed.map_err(|error| Error::Document { origin: origin.to_owned(), line: error.line(), column: error.column() })
 }
 
+/// Whether a document is from a RabbitMQ whose quorum queues deliver two high messages for each normal one.
+pub fn has_fair_priorities(bytes: &[u8]) -> bool {
+    #[derive(serde::Deserialize)]
+    struct Exporter {
+        rabbitmq_version: String,
+        product_name: Option<String>,
+    }
+    serde_json::from_slice(bytes).is_ok_and(|Exporter { rabbitmq_version, product_name }| {
+        product_name.as_deref() != Some("Warren")
+            && ["4.0.", "4.1.", "4.2."].iter().any(|series| rabbitmq_version.starts_with(series))
+    })
+}
+
 /// Writes objects, which are sorted by kind, one to a line.
 pub fn write<'a>(objects: impl IntoIterator<Item = (&'a Key, &'a Value)>, out: &mut dyn Write) -> io::Result<()> {
     let mut objects = objects.into_iter().peekable();

@@ -76,3 +76,18 @@ fn obfuscation_keeps_the_shape_and_no_name_or_credential() {
     };
     assert_eq!(shape(output.definitions()), shape(fixture.run("--out -").definitions()));
 }
+
+#[test]
+fn the_fair_priority_mode_is_recommended_where_the_source_has_it() {
+    for (product, version, kind, expected) in [
+        ("RabbitMQ", "4.2.5", "quorum", true),
+        ("RabbitMQ", "4.2.5", "classic", false),
+        ("RabbitMQ", "3.13.7", "quorum", false),
+        ("Warren", "4.2.5", "quorum", false),
+    ] {
+        let queues = [queue_with("q", json!({"x-queue-type": kind}))];
+        let source = json!({"product_name": product, "rabbitmq_version": version, "queues": queues});
+        let output = transform(&source, "").expect(0, "");
+        assert_eq!(output.err.contains("default_priority_mode = fair"), expected, "{source}");
+    }
+}
