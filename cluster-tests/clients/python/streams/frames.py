@@ -138,3 +138,8 @@ def test_a_disk_alarm_holds_publishers_only(case: Case) -> None:
     finally:
         case.ctl("set_disk_free_limit", "1MB")
     publisher.expect(CONFIRM)
+
+
+def test_a_client_may_log_in_anonymously(case: Case) -> None:
+    client = Client(case, opened=False)
+    equal([client.call(AUTHENTICATE, text("ANONYMOUS") + sized(b"")), client.open(case.vhost)], [1, 1])

@@ -1,0 +1,24 @@
+"""Requests at the edge of what their protocols allow."""
+
+import json
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+from amqp10.raw import Pair, make
+from mqtt.raw import PUBCOMP, PUBREC, PUBREL, packet, text
+from proton import Described, symbol, ulong
+
+from compat.api import call
+
+
+def test_a_node_is_checked_by_its_name(case):
+    names = [node["name"] for node in json.load(call(case, "GET", "nodes"))] + ["nobody@localhost"]
+    assert [call(case, "GET", f"healthchecks/node/{name}").status for name in names] == [200, 200, 404]
+
+
+def test_no_reply_to_many_filters_exceeds_the_maximum_packet_size(case):
+    assert case.raw(MaximumPacketSize=60).subscribe(*["t"] * 55) == [1] * 55
+    for kind, options in [(0x82, b"\1"), (0xA2, b"")]:
+        raw = case.raw(MaximumPacketSize=60)
+        raw.send(packet(kind, b"\0\1\0" + (text("t") + options) * 56))
+        raw.closed(0x95)
