@@ -22,3 +22,12 @@ def test_no_reply_to_many_filters_exceeds_the_maximum_packet_size(case):
         raw = case.raw(MaximumPacketSize=60)
         raw.send(packet(kind, b"\0\1\0" + (text("t") + options) * 56))
         raw.closed(0x95)
+
+
+def test_a_declare_that_races_a_delete_succeeds(case):
+    def repeat(pair, method):
+        return {pair(method, "/queues/q", {} if method == "PUT" else None) for _ in range(30)}
+
+    with ThreadPoolExecutor() as pool:
+        statuses = pool.map(repeat, [Pair(case.raw(node)) for node in (0, 0, 1, 1)], ["PUT", "DELETE"] * 2)
+        assert set().union(*statuses) == {200, 201}

@@ -1,7 +1,7 @@
 //! `/queues/NAME` and `/queues/NAME/messages`.
 
 use warren_broker::access::Resource;
-use warren_broker::error::no_queue;
+use warren_broker::error::{Missing, no_queue};
 use warren_broker::node::QUEUE_TIMEOUT;
 use warren_broker::operations::{Context, QueueSpec};
 use warren_broker::{Broker, BrokerError};
@@ -14,6 +14,8 @@ use crate::target::Target;
 use crate::{ApiError, Document, Response};
 
 const QUEUE_TYPE: &str = "x-queue-type";
+/// Bounds a declare whose queue is deleted again and again before it can be described.
+const DECLARE_ATTEMPTS: usize = 32;
 
 #[warren_env::boxed]
 pub async fn declare(broker: &Broker, caller: &Context, name: String, body: FieldTable) -> Result<Response, ApiError> {
@@ -37,18 +39,31 @@ pub async fn declare(broker: &Broker, caller: &Context, name: String, body: Fiel
     if spec.arguments.get(QUEUE_TYPE).and_then(FieldValue::as_str) == Some("") {
         spec.arguments.remove(QUEUE_TYPE);
     }
+
+    // A declare that loses its queue to a concurrent delete takes effect after that delete.
+    for _ in 0..DECLARE_ATTEMPTS {
+        match declare_once(broker, caller, &spec).await {
+            Err(ApiError::NotFound(_)) => {}
+            outcome => return outcome,
+        }
+    }
+    Err(ApiError::Unavailable(format!("queue '{name}' in vhost '{}' keeps being deleted", caller.vhost)))
+}
+
+async fn declare_once(broker: &Broker, caller: &Context, spec: &QueueSpec) -> Result<Response, ApiError> {
+    let name = &spec.name;
     let declared = broker.topology().queue_declare_waiting(caller, spec.clone()).await;
-    let target = broker.metadata().queue_target(&caller.vhost, &name);
+    let target = broker.metadata().queue_target(&caller.vhost, name);
     if let (Err(BrokerError::PreconditionFailed(_)), None) = (&declared, &target) {
         // Of the reasons not to create a queue, only bad arguments are a conflict.
         spec.check_flags(&caller.vhost).map_err(ApiError::in_body)?;
         broker
             .topology()
-            .check_queue_limit(&caller.vhost, &name)
+            .check_queue_limit(&caller.vhost, name)
             .map_err(|error| ApiError::Forbidden(error.to_string()))?;
     }
     let status = if declared.map_err(absent)?.created { 201 } else { 200 };
-    let target = target.ok_or_else(|| no_queue(&caller.vhost, &name))?;
+    let target = target.ok_or_else(|| no_queue(&caller.vhost, name))?;
     Ok(Response { status, body: describe(broker, &target).await?, location: None })
 }
 
@@ -70,6 +85,7 @@ pub async fn delete(broker: &Broker, caller: &Context, name: &str, target: &Targ
     let (if_unused, if_empty) = (target.flag("if_unused")?, target.flag("if_empty")?);
     match broker.topology().queue_delete(caller, name, if_unused, if_empty).await {
         Err(BrokerError::NotFound(_)) if broker.metadata().queue(&caller.vhost, name).is_none() => Ok(message_count(0)),
+        Err(BrokerError::NotFound(missing)) if matches!(*missing, Missing::Queue { .. }) => Ok(message_count(0)),
         deleted => deleted.map(message_count).map_err(absent),
     }
 }
@@ -81,7 +97,10 @@ pub async fn purge(broker: &Broker, caller: &Context, name: &str) -> Result<Resp
 
 /// The broker reports a queue whose node is down as not found, but it does exist.
 fn absent(error: BrokerError) -> ApiError {
-    if matches!(error, BrokerError::NotFound(_)) { ApiError::in_body(error) } else { error.into() }
+    match &error {
+        BrokerError::NotFound(missing) if !matches!(**missing, Missing::Queue { .. }) => ApiError::in_body(error),
+        _ => error.into(),
+    }
 }
 
 fn message_count(count: u64) -> Response {
