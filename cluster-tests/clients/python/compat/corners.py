@@ -31,3 +31,14 @@ def test_a_declare_that_races_a_delete_succeeds(case):
     with ThreadPoolExecutor() as pool:
         statuses = pool.map(repeat, [Pair(case.raw(node)) for node in (0, 0, 1, 1)], ["PUT", "DELETE"] * 2)
         assert set().union(*statuses) == {200, 201}
+
+
+def test_no_reply_exceeds_the_maximum_frame_size(case):
+    raw, stream = case.raw(max_frame=512), case.queue(queue_type="stream")
+    long_filter = {symbol("sql"): Described(ulong(0x120), f"a = '{'x' * 600}'")}
+    for receiver in [True, False]:
+        raw.attach(receiver, stream, source=make("source", address=stream, filter=long_filter))
+        assert raw.expect("attach").size <= 512
+        assert raw.condition("detach") == "frame-size-too-small"
+    raw.attach(False, stream, name="x" * 600)
+    assert (raw.condition("close"), raw.seen("attach")) == ("frame-size-too-small", [])

@@ -41,6 +41,7 @@ impl Running {
             Some(fault) => fault.log(peer, "connection closed with an error"),
             None => tracing::info!(%peer, "connection closed"),
         }
+        self.io.oversized = None;
         self.io.send(0, &Close { error: fault.as_ref().map(Fault::error) });
         let transport = &mut self.io.transport;
         if timeout(CLOSE_TIMEOUT, transport.flush()).await.is_err() {

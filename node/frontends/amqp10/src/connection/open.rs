@@ -51,7 +51,7 @@ pub async fn open(
         return opened;
     }
     let out = transport.output.buffer();
-    write_open(out, opened.as_ref().ok().map(|opened| opened.info.channel_max), broker, settings);
+    write_open(out, opened.as_ref().ok().map(|opened| &opened.info), broker, settings);
     if let Err(End::Error(fault)) = &opened {
         write_frame(out, 0, &Close { error: Some(fault.error()) });
     }
@@ -109,7 +109,7 @@ fn not_admitted(refusal: Refusal) -> End {
     End::NotAdmitted(Fault::new(condition, refusal))
 }
 
-fn write_open(out: &mut BytesMut, channel_max: Option<u16>, broker: &Broker, settings: &Settings) {
+fn write_open(out: &mut BytesMut, info: Option<&ConnectionInfo>, broker: &Broker, settings: &Settings) {
     let mut properties = FieldTable::new()
         .with("cluster_name", settings.cluster_name.as_str())
         .with("node", broker.name())
@@ -125,12 +125,18 @@ fn write_open(out: &mut BytesMut, channel_max: Option<u16>, broker: &Broker, set
     let open = Open {
         container_id: &settings.cluster_name,
         max_frame_size: Some(settings.max_frame_size),
-        channel_max,
+        channel_max: info.map(|info| info.channel_max),
         // Half of the real threshold, as section 2.4.5 advises.
         idle_time_out: (settings.heartbeat > 0).then(|| u32::from(settings.heartbeat) * 500),
         offered_capabilities: capabilities.value(),
         properties: properties.as_map(),
         ..Open::default()
     };
+
+    let start = out.len();
     write_frame(out, 0, &open);
+    if info.is_some_and(|info| out.len() - start > info.frame_max as usize) {
+        out.truncate(start);
+        write_frame(out, 0, &Open { properties: Default::default(), ..open });
+    }
 }

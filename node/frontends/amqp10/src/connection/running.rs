@@ -79,8 +79,8 @@ impl Running {
         };
         Running {
             registration,
+            io: Io::new(transport, cx.connection.info.frame_max),
             cx: Arc::new(cx),
-            io: Io::new(transport),
             sessions: FxHashMap::default(),
             touched: Vec::new(),
             unhandled: None,
@@ -216,6 +216,9 @@ impl Running {
             if let Some(Some(session)) = self.sessions.get_mut(&channel) {
                 session.flush(&mut self.io);
             }
+        }
+        if let Some(fault) = self.io.oversized.take() {
+            return Err(fault.into());
         }
         self.io.transport.try_write().map(drop).map_err(End::Lost)
     }

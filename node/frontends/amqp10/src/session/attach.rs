@@ -28,9 +28,10 @@ pub struct Attaching {
 }
 
 impl Attaching {
-    /// The reply without the broker's terminus, which announces a `detach`.
-    pub fn refusal(&self) -> Attach<'_> {
-        reply(&decoded(&self.request), Value::Null)
+    /// The reply without the broker's terminus, which announces a `detach`. It repeats the client's if that fits.
+    pub fn refusal(&self, io: &Io) -> Attach<'_> {
+        let full = reply(&decoded(&self.request), Value::Null);
+        if io.check_fits(&full).is_ok() { full } else { Attach { source: Value::Null, target: Value::Null, ..full } }
     }
 }
 
@@ -98,7 +99,7 @@ impl Session {
         };
         let attach = decoded(&request);
         let link = terminus.and_then(|Terminus { node, temporary }| match node {
-            Node::Destination(destination) => Ok(self.accept_sender(id, &attach, destination, temporary, io)),
+            Node::Destination(destination) => self.accept_sender(id, &attach, destination, temporary, io),
             Node::Origin(origin) => self.accept_receiver(&attach, origin, temporary, io),
         });
         match link {
@@ -121,7 +122,7 @@ impl Session {
         destination: Destination,
         temporary: Option<TemporaryQueue>,
         io: &mut Io,
-    ) -> Link {
+    ) -> Result<Link, Fault> {
         let dynamic = temporary.as_ref().map(|queue| Dynamic::new(queue.name(), TEMPORARY_QUEUE));
         let target =
             dynamic.as_ref().map_or_else(|| Target::decode(attach.target).unwrap_or_default(), Dynamic::target);
@@ -138,14 +139,15 @@ impl Session {
             properties: if matches!(destination, Destination::Management) { attach.properties } else { Map::default() },
             ..reply(attach, target.value())
         };
+        io.check_fits(&reply)?;
         io.send(self.channel, &reply);
-        Link::Incoming(Box::new(Incoming::new(
+        Ok(Link::Incoming(Box::new(Incoming::new(
             id,
             attach,
             destination,
             temporary,
             self.cx.settings.tuning.max_link_credit,
-        )))
+        ))))
     }
 
     fn accept_receiver(
@@ -172,6 +174,8 @@ impl Session {
             properties: if manages { attach.properties } else { Map::default() },
             ..reply(attach, source.value())
         };
+        io.check_fits(&reply)?;
+
         let mut link = Outgoing::new(attach, settled, origin, temporary);
         link.filters = accepted.map(|set| filters::describe(set.as_map(), &self.cx.broker)).unwrap_or_default();
         if let Origin::Queue(queue) = &link.origin {

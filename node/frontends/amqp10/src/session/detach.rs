@@ -38,7 +38,10 @@ impl Session {
         match self.links.remove(&detach.handle) {
             None => return 0,
             Some(Link::Detached { credit }) => return credit,
-            Some(Link::Attaching(link)) => io.send(self.channel, &link.refusal()),
+            Some(Link::Attaching(link)) => {
+                let refusal = link.refusal(io);
+                io.send(self.channel, &refusal);
+            }
             // One more for the delivery that may be under way.
             Some(Link::Incoming(link)) => credit = link.credit + 1,
             Some(Link::Outgoing(link)) => {

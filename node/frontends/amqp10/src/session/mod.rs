@@ -46,15 +46,51 @@ pub struct Io {
     /// Memory for the heads of messages.
     arena: BytesMut,
     outputs: Vec<Output>,
+    max_frame_size: usize,
+    /// Set once a frame was too large to be sent. The connection then ends.
+    pub oversized: Option<Fault>,
 }
 
 impl Io {
-    pub fn new(transport: Transport) -> Self {
-        Io { transport, operations: FuturesUnordered::new(), arena: BytesMut::new(), outputs: Vec::new() }
+    pub fn new(transport: Transport, max_frame_size: u32) -> Self {
+        Io {
+            transport,
+            operations: FuturesUnordered::new(),
+            arena: BytesMut::new(),
+            outputs: Vec::new(),
+            max_frame_size: max_frame_size as usize,
+            oversized: None,
+        }
     }
 
     pub fn send(&mut self, channel: u16, performative: &impl Encode) {
-        write_frame(self.transport.output.buffer(), channel, performative);
+        // Later frames would make no sense without the missing one.
+        if self.oversized.is_some() {
+            return;
+        }
+        let out = self.transport.output.buffer();
+        let start = out.len();
+        write_frame(out, channel, performative);
+        let size = out.len() - start;
+        if let Err(fault) = self.check_size(size) {
+            self.transport.output.buffer().truncate(start);
+            self.oversized = Some(fault);
+        }
+    }
+
+    /// Fails if the client does not take a frame with this performative, which cannot be split.
+    fn check_fits(&self, performative: &impl Encode) -> Result<(), Fault> {
+        let mut frame = BytesMut::new();
+        write_frame(&mut frame, 0, performative);
+        self.check_size(frame.len())
+    }
+
+    fn check_size(&self, size: usize) -> Result<(), Fault> {
+        if size <= self.max_frame_size {
+            return Ok(());
+        }
+        let text = format!("a reply of {size} bytes exceeds max-frame-size {}", self.max_frame_size);
+        Err(Fault::new(condition::FRAME_SIZE_TOO_SMALL, text))
     }
 
     /// Frees the buffers of an idle connection.
