@@ -11,6 +11,7 @@
 
 pub mod access;
 mod announce;
+pub mod browse;
 mod config;
 pub mod connections;
 pub mod definitions;

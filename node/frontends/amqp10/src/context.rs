@@ -20,6 +20,8 @@ pub struct Context {
     pub max_frame_size: u32,
     /// Bytes of messages whose last frame has not arrived.
     pub partial_bytes: AtomicUsize,
+    /// Held while a browsing link reads, so that a connection has one page in memory however many links it has.
+    pub browsing: tokio::sync::Mutex<()>,
     /// Why a new token was refused. The connection then closes.
     pub refused_token: OnceLock<BrokerError>,
 }

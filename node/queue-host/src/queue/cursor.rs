@@ -79,6 +79,18 @@ impl Cursor {
         Ok(cursor)
     }
 
+    /// A cursor before the message `next`, which also sees what is published later. It writes nothing to the queue's log.
+    pub fn following(hosts: Arc<QueueHosts>, router: Arc<QueueRouter>, queue: Arc<QueueTarget>, next: u64) -> Self {
+        let classic = ClassicSource::open(&hosts.classic, queue.group).map(|(source, _)| source);
+        let member = local_member(&hosts, &queue);
+        Cursor { hosts, router, queue, classic, member, ahead: next..u64::MAX, total: 0 }
+    }
+
+    /// The member whose log its ids refer to; `None` if they are positions in the classic store.
+    pub fn member(&self) -> Option<MemberUid> {
+        self.member.filter(|_| self.classic.is_none())
+    }
+
     /// How many messages waited when it was opened.
     pub fn total(&self) -> u64 {
         self.total

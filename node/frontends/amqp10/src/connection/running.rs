@@ -75,6 +75,7 @@ impl Running {
             connection,
             events: sender,
             partial_bytes: 0.into(),
+            browsing: Default::default(),
             refused_token: Default::default(),
         };
         Running {

@@ -11,11 +11,14 @@ use warren_proto::amqp10::{
 };
 use warren_proto::table::FieldTable;
 
+use super::browse::Browser;
 use super::incoming::Incoming;
 use super::outgoing::{Grant, Outgoing, consumer_tag};
 use super::{Completion, Io, Link, LinkId, Session, filters};
 use crate::fault::Fault;
-use crate::terminus::{self, Destination, Node, Origin, TEMPORARY_QUEUE, TemporaryQueue, Terminus, VOLATILE_QUEUE};
+use crate::terminus::{
+    self, COPY, Destination, Node, Origin, TEMPORARY_QUEUE, TemporaryQueue, Terminus, VOLATILE_QUEUE,
+};
 
 const OUTCOMES: [&str; 4] = ["amqp:accepted:list", "amqp:rejected:list", "amqp:released:list", "amqp:modified:list"];
 
@@ -100,7 +103,7 @@ impl Session {
         let attach = decoded(&request);
         let link = terminus.and_then(|Terminus { node, temporary }| match node {
             Node::Destination(destination) => self.accept_sender(id, &attach, destination, temporary, io),
-            Node::Origin(origin) => self.accept_receiver(&attach, origin, temporary, io),
+            Node::Origin(origin) => self.accept_receiver(id, &attach, origin, temporary, io),
         });
         match link {
             Ok(link) => self.links.insert(id.handle, link),
@@ -152,6 +155,7 @@ impl Session {
 
     fn accept_receiver(
         &mut self,
+        id: LinkId,
         attach: &Attach<'_>,
         origin: Origin,
         temporary: Option<TemporaryQueue>,
@@ -166,7 +170,11 @@ impl Session {
         };
         let offered = stream.map(filters::capabilities).unwrap_or_default();
         let (options, accepted) = stream.map(|_| filters::accept(requested.filter, &self.cx.broker)).unzip();
-        let source = actual_source(&requested, &origin, accepted.as_ref());
+        // A queue that was made for this link has only copies already, and would grow for ever if they stayed.
+        let is_shared_queue = matches!(origin, Origin::Queue(_)) && stream.is_none() && temporary.is_none();
+        let browses = is_shared_queue && requested.distribution_mode == Some(COPY);
+        let mode = if browses || stream.is_some() { COPY } else { Symbol("move") };
+        let source = actual_source(&requested, &origin, mode, accepted.as_ref());
         let reply = Attach {
             offered_capabilities: offered.value(),
             snd_settle_mode: if settled { SenderSettleMode::Settled } else { SenderSettleMode::Unsettled },
@@ -178,7 +186,10 @@ impl Session {
 
         let mut link = Outgoing::new(attach, settled, origin, temporary);
         link.filters = accepted.map(|set| filters::describe(set.as_map(), &self.cx.broker)).unwrap_or_default();
-        if let Origin::Queue(queue) = &link.origin {
+        if browses && let Origin::Queue(queue) = &link.origin {
+            self.browsers.insert(id.handle, Browser::new(id, Arc::clone(queue)));
+            io.send(self.channel, &reply);
+        } else if let Origin::Queue(queue) = &link.origin {
             let spec = consumer_spec(attach, settled, &self.cx.caller.user.name)?;
             match options {
                 Some(options) => self.queues.consume_stream_with_credit(queue, spec, options),
@@ -230,7 +241,7 @@ fn consumer_spec(attach: &Attach<'_>, settled: bool, user: &str) -> Result<Consu
 }
 
 /// The source as it is in force. Only a stream has `filters`.
-fn actual_source(requested: &Source<'_>, origin: &Origin, filters: Option<&Encoded>) -> Encoded {
+fn actual_source(requested: &Source<'_>, origin: &Origin, mode: Symbol<'_>, filters: Option<&Encoded>) -> Encoded {
     let dynamic = match origin {
         Origin::Queue(queue) if requested.dynamic => Some(Dynamic::new(&queue.name, TEMPORARY_QUEUE)),
         Origin::Replies(endpoint) => Some(Dynamic::new(&endpoint.address.encode(), VOLATILE_QUEUE)),
@@ -238,7 +249,7 @@ fn actual_source(requested: &Source<'_>, origin: &Origin, filters: Option<&Encod
     };
     let (released, all) = (Encoded::new(Released {}), Encoded::symbols(OUTCOMES));
     Encoded::new(Source {
-        distribution_mode: Some(Symbol(if filters.is_some() { "copy" } else { "move" })),
+        distribution_mode: Some(mode),
         filter: filters.map(Encoded::as_map).unwrap_or_default(),
         default_outcome: released.value(),
         outcomes: requested.outcomes.multiple().next().map_or(all.value(), |_| requested.outcomes),

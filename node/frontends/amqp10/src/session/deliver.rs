@@ -81,7 +81,7 @@ impl Session {
     }
 
     #[inline]
-    fn send_stored(
+    pub(super) fn send_stored(
         &mut self,
         handle: u32,
         tag: Option<u64>,

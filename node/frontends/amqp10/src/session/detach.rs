@@ -48,6 +48,7 @@ impl Session {
                 if let Some(Ok(reply)) = link.unsent_attach.as_ref().map(|reply| Attach::decode(reply.value())) {
                     io.send(self.channel, &Attach { source: Value::Null, ..reply });
                 }
+                self.browsers.remove(&detach.handle);
                 self.windows.forget(detach.handle, &mut self.queues, io);
                 self.queues.remove_consumer(&consumer_tag(detach.handle));
             }

@@ -49,9 +49,9 @@ impl Session {
         self.queues.node_up(node);
     }
 
-    /// Whether a request to a queue has no reply yet.
+    /// Whether a request to a queue has no reply yet, or a browsing link needs the timer.
     pub fn is_waiting(&self) -> bool {
-        self.queues.is_waiting()
+        self.queues.is_waiting() || !self.browsers.is_empty()
     }
 
     pub fn has_links(&self) -> bool {

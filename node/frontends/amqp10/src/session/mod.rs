@@ -3,6 +3,7 @@
 //! An `Err` from any method here ends the session. Errors that end only a link are handled where they arise.
 
 mod attach;
+mod browse;
 mod confirms;
 mod deliver;
 mod detach;
@@ -32,6 +33,7 @@ use crate::context::Context;
 use crate::fault::Fault;
 use crate::terminus::{Destination, Terminus};
 use attach::Attaching;
+use browse::Browser;
 use confirms::Confirms;
 use incoming::Incoming;
 use outgoing::Outgoing;
@@ -103,6 +105,7 @@ impl Io {
 /// The result of an operation.
 pub enum Completion {
     Resolved(LinkId, Result<Terminus, Fault>),
+    Browsed(LinkId, Result<warren_broker::browse::Page, Fault>),
     Responded {
         pair: u32,
         response: Result<Bytes, Fault>,
@@ -138,8 +141,10 @@ pub struct Session {
     windows: Windows,
     handle_max: u32,
     links: FxHashMap<u32, Link>,
+    /// The outgoing links that only take copies, by handle.
+    browsers: FxHashMap<u32, Browser>,
     last_serial: u32,
-    /// Attaches and management requests that have not completed, also those whose links are gone.
+    /// Attaches, reads of pages and management requests that have not completed, also those whose links are gone.
     operations: u32,
     pairs: Vec<Pair>,
     confirms: Confirms,
@@ -168,6 +173,7 @@ impl Session {
             windows,
             handle_max,
             links: FxHashMap::default(),
+            browsers: FxHashMap::default(),
             last_serial: 0,
             operations: 0,
             pairs: Vec::new(),
@@ -231,6 +237,7 @@ impl Session {
         match completion {
             Completion::Resolved(id, terminus) => self.resolved(id, terminus, io),
             Completion::Responded { pair, response } => self.responded(pair, response, io),
+            Completion::Browsed(id, page) => self.browsed(id, page, io),
             Completion::Ended => Ok(()),
         }
     }
@@ -241,6 +248,7 @@ impl Session {
             self.missed.drain(..).for_each(|group| self.queues.missed(group));
         }
         self.queues.flush();
+        self.browse(io);
         self.write_outcomes(io);
         (0..self.pairs.len()).for_each(|at| self.pace_requests(at));
         while let Some(handle) = self.low_on_credit.pop() {

@@ -126,6 +126,13 @@ impl Session {
         let Some(Link::Outgoing(link)) = self.links.get_mut(&handle) else { return };
         let Grant { delivery_count, credit, drain, echo } = grant;
         link.credit = credit.map_or(link.credit, |credit| link.delivery_count.remaining(delivery_count, credit));
+        if let Some(browser) = self.browsers.get_mut(&handle) {
+            browser.granted(drain);
+            if echo && !drain {
+                self.windows.send_flow(LinkFlow { available: None, ..link.report(0, false, None) }, io);
+            }
+            return;
+        }
         match link.origin {
             Origin::Queue(_) => {
                 self.queues.grant(&consumer_tag(handle), CreditGrant { credit: link.credit, drain, echo })

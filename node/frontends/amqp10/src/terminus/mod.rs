@@ -14,6 +14,8 @@ use crate::context::Context;
 use crate::fault::Fault;
 pub use temporary::{ReplyEndpoint, TemporaryQueue};
 
+/// The distribution mode that leaves messages where they are.
+pub const COPY: Symbol<'static> = Symbol("copy");
 pub const TEMPORARY_QUEUE: &str = "temporary-queue";
 pub const VOLATILE_QUEUE: &str = "rabbitmq:volatile-queue";
 

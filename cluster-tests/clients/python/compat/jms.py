@@ -1,0 +1,35 @@
+"""The frames that Qpid JMS sends."""
+
+import pytest
+from amqp10.raw import SETTLED, UNSETTLED, make
+from proton import Described, symbol, ulong
+
+COPY, TOPIC = symbol("copy"), symbol("topic")
+
+
+@pytest.mark.parametrize("queue_type", ["classic", "quorum"])
+def test_browsing_leaves_the_messages_in_their_queue(case, queue_type):
+    source = make("source", address=case.queue(messages=5, queue_type=queue_type), distribution=COPY)
+    for node, mode in [(0, SETTLED), (1, UNSETTLED)]:
+        raw = case.raw(node)
+        link = raw.receiver(None, credit=2, source=source, mode=mode)
+        assert (raw.source.distribution, raw.bodies(link, 2), raw.echo(link).count) == ("copy", [0, 1], 2)
+        raw.flow(handle=link, count=2, credit=10, drain=True)
+        assert (raw.bodies(link, 3), raw.expect("flow", drain=True).count) == ([2, 3, 4], 12)
+        raw.settle(0, 4)
+
+    raw.echo(link, count=12, credit=10)
+    case.channel.basic_publish("", "q", "5")
+    assert raw.bodies(link, 1) == [5]
+    got = [case.channel.basic_get("q", auto_ack=True) for _ in range(6)]
+    assert [(int(body), method.redelivered) for method, _, body in got] == [(number, False) for number in range(6)]
+    case.channel.queue_delete("q")
+    assert raw.condition("detach") in ("resource-deleted", "illegal-state")
+
+
+def test_browsing_goes_on_through_many_pages(case):
+    source = make("source", address=case.queue(), distribution=COPY)
+    for number in range(20):
+        case.channel.basic_publish("", "q", str(number).ljust(200_000))
+    raw = case.raw()
+    assert raw.bodies(raw.receiver(None, credit=100, source=source), 20) == list(range(20))

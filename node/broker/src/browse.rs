@@ -1,0 +1,118 @@
+//! Reads copies of a queue's waiting messages through any node, a page at a time.
+//!
+//! The queue's node keeps nothing between pages: the reader has a [`Bookmark`]. So a slow or lost reader costs nothing,
+//! and a page that it has no room for can be dropped and read again.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use serde::{Deserialize, Serialize};
+use warren_cluster::peer_calls::{Callers, PeerCalls};
+use warren_metastore::projections::QueueTarget;
+use warren_proto::ids::{GroupId, NodeId};
+use warren_queue_host::queue::cursor::{Cursor, CursorError};
+use warren_raft::transport::CallTarget;
+
+use crate::node::QUEUE_TIMEOUT;
+use crate::{Broker, BrokerError};
+
+const BROWSE: &str = "queues/browse";
+/// A page has at most so many messages, and about so many bytes unless it has only one.
+const PAGE_MESSAGES: usize = 512;
+const PAGE_BYTES: usize = 256 << 10;
+
+/// Where a reader goes on.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Bookmark {
+    /// Ids mean something only on this node, and to this member of the queue.
+    node: u64,
+    member: Option<u64>,
+    next: u64,
+}
+
+/// Stored messages in the order of publishing, each with the place behind it.
+pub type Page = Vec<(Bytes, Bookmark)>;
+
+#[derive(Serialize, Deserialize)]
+struct Request {
+    group: u64,
+    from: Option<Bookmark>,
+    limit: usize,
+}
+
+impl Broker {
+    /// Up to `limit` messages from a bookmark or from the oldest on; none at the end. The caller checks permissions.
+    pub fn browse<'a>(
+        &'a self,
+        queue: &'a QueueTarget,
+        from: Option<Bookmark>,
+        limit: usize,
+    ) -> BoxFuture<'a, Result<Page, CursorError>> {
+        let read = async move {
+            let node = match from {
+                Some(bookmark) => NodeId(bookmark.node),
+                None => self.router.locate_leader(queue, QUEUE_TIMEOUT).await.ok_or(CursorError::Stopped)?,
+            };
+            let request = Request { group: queue.group.0, from, limit };
+            if node == self.me() {
+                return self.browse_here(request).await;
+            }
+            self.flags.require_warren_0_4("browsing a queue of another node").map_err(BrokerError::from)?;
+            self.browse_at(node, &request).await.ok_or(CursorError::Stopped)
+        };
+        Box::pin(async { tokio::time::timeout(QUEUE_TIMEOUT, read).await.unwrap_or(Err(CursorError::Stopped)) })
+    }
+
+    async fn browse_here(&self, Request { group, from, limit }: Request) -> Result<Page, CursorError> {
+        let record = self.metadata.queue_of_group(GroupId(group));
+        let queue = record.and_then(|record| self.metadata.queue_target(&record.vhost, &record.name));
+        let queue = queue.filter(|queue| queue.group.0 == group).ok_or(CursorError::Stopped)?;
+        // Waits until this member has all confirmed messages, so that an empty page means the end.
+        self.hosts.upcoming_id(queue.group).await.ok_or(CursorError::Stopped)?;
+
+        let next = from.map_or(0, |bookmark| bookmark.next);
+        let mut cursor = Cursor::following(Arc::clone(&self.hosts), Arc::clone(&self.router), queue, next);
+        let member = cursor.member().map(|member| member.0);
+        if from.is_some_and(|bookmark| bookmark.member != member) {
+            return Err(CursorError::Stopped);
+        }
+
+        let page = cursor.page(limit.min(PAGE_MESSAGES), PAGE_BYTES).await?.into_iter();
+        Ok(page.map(|(id, message)| (message, Bookmark { node: self.me().0, member, next: id + 1 })).collect())
+    }
+
+    async fn browse_at(&self, node: NodeId, request: &Request) -> Option<Page> {
+        let payload = serde_json::to_vec(request).ok()?;
+        let call = self.transport.call(CallTarget::Node(node), BROWSE, payload, QUEUE_TIMEOUT).await;
+        decode(call.ok()?.one().await.ok()?)
+    }
+
+    pub(crate) fn register_browse_calls(self: &Arc<Self>, calls: &PeerCalls) {
+        calls.register(BROWSE, Callers::Nodes, Arc::downgrade(self), |broker, payload, replies| async move {
+            let page = async { encode(&broker.browse_here(serde_json::from_slice(&payload).ok()?).await.ok()?) };
+            match page.await {
+                Some(page) => drop(replies.send(page).await),
+                None => replies.fail("unavailable", "the queue cannot be read on this node").await,
+            }
+        });
+    }
+}
+
+/// A line of JSON with each message's size and bookmark, and then the messages.
+fn encode(page: &Page) -> Option<Vec<u8>> {
+    let index: Vec<_> = page.iter().map(|(message, bookmark)| (message.len(), bookmark)).collect();
+    let mut encoded = serde_json::to_vec(&index).ok()?;
+    encoded.push(b'\n');
+    page.iter().for_each(|(message, _)| encoded.extend_from_slice(message));
+    Some(encoded)
+}
+
+fn decode(mut encoded: Bytes) -> Option<Page> {
+    let line = encoded.split_to(encoded.iter().position(|byte| *byte == b'\n')? + 1);
+    let index: Vec<(usize, Bookmark)> = serde_json::from_slice(&line).ok()?;
+    index
+        .into_iter()
+        .map(|(size, bookmark)| (size <= encoded.len()).then(|| (encoded.split_to(size), bookmark)))
+        .collect()
+}
