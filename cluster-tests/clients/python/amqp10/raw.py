@@ -13,7 +13,7 @@ TERMINUS = "address durable expiry timeout dynamic node_properties"
 TYPES = {
     "open": (0x10, "container hostname max_frame channel_max idle _ _ offered _ properties"),
     "begin": (0x11, "remote_channel next_out window out_window handle_max"),
-    "attach": (0x12, "name handle role mode rcv_mode source target unsettled _ count max_size _ _ properties"),
+    "attach": (0x12, "name handle role mode rcv_mode source target unsettled _ count max_size offered _ properties"),
     "flow": (0x13, "next_in window next_out out_window handle count credit available drain echo properties"),
     "transfer": (0x14, "handle id tag format settled more _ _ _ aborted"),
     "disposition": (0x15, "role first last settled state"),

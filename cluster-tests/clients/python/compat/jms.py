@@ -21,7 +21,7 @@ def test_browsing_leaves_the_messages_in_their_queue(case, queue_type):
     raw.echo(link, count=12, credit=10)
     case.channel.basic_publish("", "q", "5")
     assert raw.bodies(link, 1) == [5]
-    got = [case.channel.basic_get("q", auto_ack=True) for _ in range(6)]
+    got = [amqp.channel.basic_get("q", auto_ack=True) for _ in range(6)]
     assert [(int(body), method.redelivered) for method, _, body in got] == [(number, False) for number in range(6)]
     case.channel.queue_delete("q")
     assert raw.condition("detach") in ("resource-deleted", "illegal-state")
@@ -33,3 +33,38 @@ def test_browsing_goes_on_through_many_pages(case):
         case.channel.basic_publish("", "q", str(number).ljust(200_000))
     raw = case.raw()
     assert raw.bodies(raw.receiver(None, credit=100, source=source), 20) == list(range(20))
+
+
+def test_each_subscriber_of_a_topic_gets_its_messages(case):
+    raw = case.raw()
+    links = [raw.receiver(None, credit=1, source=make("source", address="news", capabilities=TOPIC)) for _ in range(2)]
+    target = make("target", address="news")
+    target.value.append(TOPIC)
+    assert raw.publish(raw.sender(None, target=target)).kind == "accepted"
+    assert [raw.expect("transfer", handle=link).payload[-4:] for link in links] == [b"body"] * 2
+
+
+def test_what_cannot_be_done_is_refused(case):
+    raw, queue, stream = case.raw(), case.queue(), case.queue("s", queue_type="stream")
+    selector = {symbol("jms-selector"): Described(ulong(0x468C00000004), "a = 1")}
+    no_local = {symbol("no-local"): Described(symbol("apache.org:no-local-filter:list"), [])}
+    for source in [
+        make("source", address=queue, filter=selector),
+        make("source", address=stream, filter=selector),
+        make("source", address="news", capabilities=TOPIC, filter=no_local),
+        make("source", address="news", capabilities=TOPIC, durable=2, expiry=symbol("never"), distribution=COPY),
+        make("source", address="/topic/news", capabilities=symbol("shared")),
+        make("source", dynamic=True, capabilities=symbol("temporary-topic")),
+    ]:
+        assert raw.refusal(True, None, source=source) == "not-implemented", source
+    assert raw.refusal(True, None, source=None) == "invalid-field"
+
+    raw.receiver(None, source=make("source", address="/topic/news", durable=2, expiry=symbol("never")))
+    assert (raw.source.durable, raw.source.expiry) == (0, "link-detach")
+
+
+def test_delays_are_offered_where_they_work(case):
+    raw = case.raw()
+    for queue_type, expected in [("quorum", ["DELAYED_DELIVERY"]), ("classic", [])]:
+        raw.attach(False, case.queue(queue_type, queue_type=queue_type))
+        assert list(raw.expect("attach").offered or []) == expected

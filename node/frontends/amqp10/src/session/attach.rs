@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use warren_broker::ConsumerSpec;
+use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::amqp10::{
     Attach, Decode, DeliveryCount, Encoded, Map, ReceiverSettleMode, Released, Role, SenderSettleMode, Source, Symbol,
@@ -130,11 +131,8 @@ impl Session {
         let target =
             dynamic.as_ref().map_or_else(|| Target::decode(attach.target).unwrap_or_default(), Dynamic::target);
         let target = Encoded::new(target);
-        let offered = if let Destination::Queue(queue) = &destination {
-            filters::capabilities(queue)
-        } else {
-            Encoded::default()
-        };
+        let offered =
+            if let Destination::Queue(queue) = &destination { target_capabilities(queue) } else { Encoded::default() };
         let reply = Attach {
             offered_capabilities: offered.value(),
             rcv_settle_mode: ReceiverSettleMode::First,
@@ -163,7 +161,11 @@ impl Session {
     ) -> Result<Link, Fault> {
         let manages = matches!(origin, Origin::Management);
         let settled = manages || attach.snd_settle_mode == SenderSettleMode::Settled;
-        let requested = Source::decode(attach.source)?;
+        let mut requested = Source::decode(attach.source)?;
+        if temporary.is_some() {
+            requested =
+                Source { durable: Some(0), expiry_policy: Some(Symbol("link-detach")), timeout: Some(0), ..requested };
+        }
         let stream = match &origin {
             Origin::Queue(queue) if queue.kind == QueueKind::Stream => Some(&**queue),
             _ => None,
@@ -172,7 +174,10 @@ impl Session {
         let (options, accepted) = stream.map(|_| filters::accept(requested.filter, &self.cx.broker)).unzip();
         // A queue that was made for this link has only copies already, and would grow for ever if they stayed.
         let is_shared_queue = matches!(origin, Origin::Queue(_)) && stream.is_none() && temporary.is_none();
-        let browses = is_shared_queue && requested.distribution_mode == Some(COPY);
+        // A durable subscriber says `copy` too, and means to consume.
+        let browses = is_shared_queue
+            && !terminus::jms::is_topic(requested.capabilities)
+            && requested.distribution_mode == Some(COPY);
         let mode = if browses || stream.is_some() { COPY } else { Symbol("move") };
         let source = actual_source(&requested, &origin, mode, accepted.as_ref());
         let reply = Attach {
@@ -200,6 +205,14 @@ impl Session {
             io.send(self.channel, &reply);
         }
         Ok(Link::Outgoing(Box::new(link)))
+    }
+}
+
+/// Delays are offered for each link and not for the connection, because other types of queues would ignore them.
+fn target_capabilities(queue: &QueueTarget) -> Encoded {
+    match queue.kind {
+        QueueKind::Quorum => Encoded::symbols(["DELAYED_DELIVERY"]),
+        QueueKind::Classic | QueueKind::Stream | QueueKind::MqttQos0 => filters::capabilities(queue),
     }
 }
 

@@ -1,5 +1,6 @@
 //! Finds or creates the node that a link's source or target names.
 
+pub mod jms;
 mod temporary;
 mod v1;
 
@@ -83,7 +84,7 @@ async fn resolve_target(cx: &Context, target: &Target<'_>, link: &str) -> Result
         Some(address) => match Address::parse(address) {
             Some(Address::Queue(name)) => to_queue(cx, &name).await?,
             Some(Address::Exchange(name, key)) => to_exchange(cx, &name, Some(&key)).await?,
-            None => v1::target(cx, address, target.durable).await?,
+            None => v1::target(cx, address, target).await?,
         },
     };
     Ok(Node::Destination(destination).into())
@@ -95,6 +96,7 @@ async fn resolve_source(
     link: &str,
     mode: SenderSettleMode,
 ) -> Result<Terminus, Fault> {
+    jms::check_source(source)?;
     if source.dynamic && source.capabilities.multiple().any(|name| name.as_str() == Some(VOLATILE_QUEUE)) {
         check_dynamic(source.address, source.capabilities, VOLATILE_QUEUE)?;
         let expires = source.expiry_policy == Some(Symbol("link-detach")) && source.timeout.unwrap_or(0) == 0;
@@ -112,7 +114,7 @@ async fn resolve_source(
     match Address::parse(address) {
         Some(Address::Queue(name)) => from_queue(cx, &name).await.map(Terminus::from),
         Some(Address::Exchange(..)) => Err(bad_address(address)),
-        None => v1::source(cx, address, source.durable).await,
+        None => v1::source(cx, address, source).await,
     }
 }
 

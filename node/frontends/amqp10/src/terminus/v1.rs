@@ -4,9 +4,10 @@ use warren_broker::feature_flags::Feature;
 use warren_broker::operations::{BindingSpec, QueueSpec};
 use warren_metastore::records::DestinationKind;
 use warren_proto::amqp10::address::{Address, MAX_NAME};
+use warren_proto::amqp10::{Source, Target, Value};
 use warren_proto::table::FieldTable;
 
-use super::{Destination, TemporaryQueue, Terminus, bad_address, from_queue, to_exchange, to_queue};
+use super::{Destination, TemporaryQueue, Terminus, bad_address, from_queue, jms, to_exchange, to_queue};
 use crate::context::Context;
 use crate::fault::Fault;
 
@@ -17,9 +18,12 @@ enum Parsed {
     Queue(String),
 }
 
-fn parse(address: &str) -> Option<Parsed> {
+fn parse(address: &str, capabilities: Value<'_>) -> Option<Parsed> {
     let name = |text: &str| Some(text.replace("%2F", "/")).filter(|name| name.len() <= MAX_NAME);
     let queue = |text| name(text).filter(|name| !name.is_empty() && !name.contains(['\r', '\n']));
+    if !address.starts_with('/') && jms::is_topic(capabilities) {
+        return Some(Parsed::Exchange("amq.topic".into(), Some(name(address)?)));
+    }
     let Some(path) = address.strip_prefix('/') else { return queue(address).map(Parsed::Queue) };
     Some(match path.splitn(4, '/').collect::<Vec<_>>()[..] {
         ["exchange", exchange] => Parsed::Exchange(name(exchange)?, None),
@@ -32,37 +36,40 @@ fn parse(address: &str) -> Option<Parsed> {
     })
 }
 
-fn permitted(cx: &Context, address: &str) -> Result<Parsed, Fault> {
-    let parsed = parse(address).filter(|_| !Address::is_v2(address)).ok_or_else(|| bad_address(address))?;
+fn permitted(cx: &Context, address: &str, capabilities: Value<'_>) -> Result<Parsed, Fault> {
+    let parsed =
+        parse(address, capabilities).filter(|_| !Address::is_v2(address)).ok_or_else(|| bad_address(address))?;
     let permit = cx.broker.feature_flags().permits(Feature::AmqpAddressV1);
     permit.map_err(|why| Fault::invalid(format!("address format v1 is not permitted: '{address}'. {why}")))?;
     Ok(parsed)
 }
 
-pub async fn target(cx: &Context, address: &str, durable: Option<u32>) -> Result<Destination, Fault> {
-    match permitted(cx, address)? {
+pub async fn target(cx: &Context, address: &str, target: &Target<'_>) -> Result<Destination, Fault> {
+    match permitted(cx, address, target.capabilities)? {
         Parsed::Exchange(name, key) => to_exchange(cx, &name, key.as_deref()).await,
         Parsed::ExistingQueue(name) => to_queue(cx, &name).await,
         Parsed::Queue(name) => {
-            declare_if_missing(cx, &name, durable).await?;
+            declare_if_missing(cx, &name, target.durable).await?;
             to_queue(cx, &name).await
         }
     }
 }
 
-pub async fn source(cx: &Context, address: &str, durable: Option<u32>) -> Result<Terminus, Fault> {
-    match permitted(cx, address)? {
+pub async fn source(cx: &Context, address: &str, source: &Source<'_>) -> Result<Terminus, Fault> {
+    match permitted(cx, address, source.capabilities)? {
         Parsed::Exchange(_, None) => Err(bad_address(address)),
-        Parsed::Exchange(source, Some(key)) => {
+        Parsed::Exchange(exchange, Some(key)) => {
+            jms::check_subscription(source)?;
             let queue = TemporaryQueue::declare(cx, "amq.gen").await?;
             let (kind, destination) = (DestinationKind::Queue, queue.name().to_owned());
-            let binding = BindingSpec { source, kind, destination, key: key.into(), arguments: FieldTable::new() };
+            let binding =
+                BindingSpec { source: exchange, kind, destination, key: key.into(), arguments: FieldTable::new() };
             cx.broker.topology().bind(&cx.caller, binding).await.map_err(|error| cx.fault(error))?;
             Ok(Terminus { node: from_queue(cx, queue.name()).await?, temporary: Some(queue) })
         }
         Parsed::ExistingQueue(name) => from_queue(cx, &name).await.map(Terminus::from),
         Parsed::Queue(name) => {
-            declare_if_missing(cx, &name, durable).await?;
+            declare_if_missing(cx, &name, source.durable).await?;
             from_queue(cx, &name).await.map(Terminus::from)
         }
     }

@@ -1,0 +1,48 @@
+//! What JMS clients ask of a terminus. They check only that the reply has one, so what cannot be done must be refused.
+
+use warren_proto::amqp10::{Source, Symbol, Value};
+
+use super::COPY;
+use crate::fault::Fault;
+
+/// The two descriptors of each filter, and what it is.
+const FILTERS: [(u64, &str, &str); 2] = [
+    (0x468C_0000_0003, "apache.org:no-local-filter:list", "the no-local filter"),
+    (0x468C_0000_0004, "apache.org:selector-filter:string", "a JMS selector"),
+];
+
+fn has(capabilities: Value<'_>, name: &str) -> bool {
+    capabilities.multiple().any(|capability| capability.as_str() == Some(name))
+}
+
+/// Whether a terminus with these capabilities stands for a topic.
+pub fn is_topic(capabilities: Value<'_>) -> bool {
+    has(capabilities, "topic")
+}
+
+/// Refuses a source that would get other messages than it asks for.
+pub fn check_source(source: &Source<'_>) -> Result<(), Fault> {
+    if has(source.capabilities, "shared") {
+        return Err(Fault::unsupported("a shared subscription"));
+    }
+    source.filter.iter().find_map(|(_, filter)| jms_filter(filter)).map_or(Ok(()), |what| Err(Fault::unsupported(what)))
+}
+
+fn jms_filter(filter: Value<'_>) -> Option<&'static str> {
+    let Value::Described(mut bytes) = filter else { return None };
+    let descriptor = Value::read(&mut bytes).ok()?;
+    let (.., what) = FILTERS
+        .iter()
+        .find(|(code, name, _)| descriptor.as_int() == Some((*code).into()) || descriptor.as_str() == Some(name))?;
+    // An empty selector selects everything.
+    (Value::read(&mut bytes).ok()?.as_str() != Some("")).then_some(*what)
+}
+
+/// Refuses a durable subscription to an exchange, whose queue would go with the link.
+pub fn check_subscription(source: &Source<'_>) -> Result<(), Fault> {
+    let is_subscription = is_topic(source.capabilities) || source.distribution_mode == Some(COPY);
+    if is_subscription && source.durable.unwrap_or(0) > 0 && source.expiry_policy == Some(Symbol("never")) {
+        return Err(Fault::unsupported("a durable subscription"));
+    }
+    Ok(())
+}
