@@ -150,6 +150,11 @@ impl Parameters {
 
     /// Fails for keys that a node might ignore because it is not upgraded yet.
     pub(crate) fn check_flagged_keys(&self, policy: &Policy) -> Result<(), FlagRequired> {
+        if let Some(key) =
+            warren_cluster::policy::PLUGIN_CACHE_KEYS.iter().find(|key| policy.definition.contains_key(**key))
+        {
+            self.flags.require_warren_0_4(&format!("the policy key '{key}'"))?;
+        }
         let mut flagged = warren_cluster::policy::DEDUPLICATION_KEYS
             .into_iter()
             .chain([zones::POLICY_KEY, warren_cluster::policy::PROTECTION_KEY]);

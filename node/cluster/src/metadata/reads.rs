@@ -79,6 +79,12 @@ impl Metadata {
     pub fn quorum_features(&self, group: GroupId) -> Option<Features> {
         let pause = warren_queues::PauseEpoch(self.queue_of_group(group)?.pause().epoch);
         let (queue, arguments, policies) = self.queue_settings(group)?;
+        if let (Some(exchange), Some(warren_metastore::records::Hold::Deduplication)) =
+            (queue.holds_for(), policy::hold(&arguments))
+        {
+            let applied = self.exchange_policies(&queue.vhost, exchange);
+            return Some(Features { pause, ..policy::exchange_features(arguments, &applied) });
+        }
         let features = (queue.kind != QueueKind::Classic).then(|| policy::quorum_features(&arguments, &policies));
         Some(Features { pause, ..features.unwrap_or_default() })
     }

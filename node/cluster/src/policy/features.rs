@@ -1,6 +1,7 @@
 //! Deduplication, message groups and holding queues, from arguments and policies.
 
 use serde_json::Value;
+use warren_metastore::projections::Applied;
 use warren_metastore::records::{Definition, Hold};
 use warren_proto::table::{FieldTable, FieldValue};
 use warren_queues::quorum::{Deduplication, Features};
@@ -14,6 +15,8 @@ pub const MAX_DEDUPLICATION_KEYS: u64 = MAX_KEY_BYTES / Deduplication::KEY_BYTES
 /// The policy keys of deduplication. The second is how RabbitMQ's plugin spells the first.
 pub const DEDUPLICATION_KEYS: [&str; 4] =
     ["message-deduplication", "x-message-deduplication", "cache-size", "cache-ttl"];
+/// The plugin's keys for the window, which nodes before 0.4 do not know.
+pub const PLUGIN_CACHE_KEYS: [&str; 3] = ["x-cache-size", "x-cache-ttl", "x-cache-persistence"];
 
 /// Whether a quorum queue has message groups.
 pub fn has_message_groups(arguments: &FieldTable) -> bool {
@@ -30,12 +33,28 @@ pub fn quorum_features(arguments: &FieldTable, policies: &Definition) -> Feature
     let (sources, forwards) = (Sources { arguments, policies }, hold(arguments).is_some());
     let by_policy = || DEDUPLICATION_KEYS[..2].iter().find_map(|key| policies.get(*key)).and_then(Value::as_bool);
     let is_on = arguments.get("x-message-deduplication").and_then(FieldValue::as_bool).or_else(by_policy) == Some(true);
+    let least = |key: &str| {
+        let as_in_plugin = policies.get(&format!("x-{key}")).and_then(Value::as_u64);
+        sources.least(key).into_iter().chain(as_in_plugin).min()
+    };
     let deduplication = is_on.then(|| Deduplication {
         // An exchange's messages leave at once, so without a window it would know no key.
-        ttl_ms: sources.least("cache-ttl").unwrap_or(if forwards { u64::MAX } else { 0 }),
-        max_keys: sources.least("cache-size").unwrap_or(u64::MAX).min(MAX_DEDUPLICATION_KEYS),
+        ttl_ms: least("cache-ttl").unwrap_or(if forwards { u64::MAX } else { 0 }),
+        max_keys: least("cache-size").filter(|size| *size > 0).unwrap_or(u64::MAX).min(MAX_DEDUPLICATION_KEYS),
     });
     let batch_size = arguments.get("x-group-batch-size").and_then(FieldValue::as_int);
     let group_followers = batch_size.and_then(|size| u16::try_from(size).ok()).unwrap_or(1).saturating_sub(1);
     Features { deduplication, forwards, group_followers, pause: Default::default() }
+}
+
+/// The features of a deduplicating exchange's queue, with the policies of that exchange.
+pub fn exchange_features(mut arguments: FieldTable, applied: &Applied) -> Features {
+    // A policy replaces an argument, or the window of an exchange could never grow. An operator policy only limits it.
+    for key in ["cache-size", "cache-ttl"] {
+        let argument = format!("x-{key}");
+        if applied.definition().is_some_and(|policy| policy.contains_key(key) || policy.contains_key(&argument)) {
+            arguments.remove(&argument);
+        }
+    }
+    quorum_features(&arguments, &super::merged(applied))
 }

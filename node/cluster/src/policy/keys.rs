@@ -123,6 +123,9 @@ const KEYS: &[Key] = {
         key_of("stream-filter-size-bytes", Between(16, 255), "a valid filter size. Valid range is 16-255", None),
         key_of("stream-max-segment-size-bytes", Between(0, 3_000_000_000), "a valid segment size", None),
         key_of("target-group-size", From(1), "a valid target group size", Some(Most)),
+        key_of("x-cache-persistence", OneOf(&["disk", "memory"]), "a valid cache persistence", None),
+        key_of("x-cache-size", From(1), "a valid cache size", None),
+        key_of("x-cache-ttl", From(1), "a valid cache TTL", None),
         key_of("x-message-deduplication", Boolean, "a valid x-message-deduplication value", None),
     ]
 };
@@ -253,6 +256,9 @@ mod tests {
             ("stream-filter-size-bytes", json!(16), json!(15)),
             ("stream-max-segment-size-bytes", json!(5), json!(-5)),
             ("target-group-size", json!(1), json!(0)),
+            ("x-cache-persistence", json!("disk"), json!("tape")),
+            ("x-cache-size", json!(1), json!(0)),
+            ("x-cache-ttl", json!(1), json!(0)),
             ("x-message-deduplication", json!(false), json!(0)),
         ] {
             assert_eq!(problems(Kind::Policy, &json!({key: right})), Vec::<String>::new(), "{key}");
@@ -273,7 +279,7 @@ mod tests {
             definition[key] = wrong;
             assert!(!problems(Kind::Policy, &definition).is_empty(), "{key}");
         }
-        assert_eq!(KEYS.len(), 41, "every key is in the lists above");
+        assert_eq!(KEYS.len(), 44, "every key is in the lists above");
     }
 
     #[test]

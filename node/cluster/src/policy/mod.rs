@@ -13,7 +13,10 @@ mod protection;
 mod stream;
 
 pub use effective::{classic_config, leader_locator, locator, quorum_config, target_group_size, warn_of_fallback};
-pub use features::{DEDUPLICATION_KEYS, MAX_DEDUPLICATION_KEYS, has_message_groups, hold, quorum_features};
+pub use features::{
+    DEDUPLICATION_KEYS, MAX_DEDUPLICATION_KEYS, PLUGIN_CACHE_KEYS, exchange_features, has_message_groups, hold,
+    quorum_features,
+};
 pub use keys::term;
 pub use keys::{Kind, problems};
 pub use leader_locator::LeaderLocator;

@@ -91,7 +91,8 @@ impl QueueHosts {
             let chunk = doubtful.split_off(doubtful.len().saturating_sub(AT_ONCE));
             for (queue, before, now) in chunk {
                 let kind = queue.kind;
-                let same = before.of_queue(&queue.name, kind) == now.of_queue(&queue.name, kind);
+                let same = before.of_queue(&queue.name, kind) == now.of_queue(&queue.name, kind)
+                    && queue.record().holds_for().is_none_or(|name| before.of_exchange(name) == now.of_exchange(name));
                 if same || !self.quorum.has_group(queue.group) {
                     continue;
                 }
