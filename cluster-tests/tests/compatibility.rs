@@ -1,9 +1,30 @@
 //! Access rules, JMS clients and corners of the protocols. The cases are in `clients/python/compat`.
 
+use warren_cluster_tests::{Program, Setup, Stop};
+
 use crate::gates::{pass_package, start};
 
 #[test]
 fn access_rules_hold_and_clients_get_what_they_ask_for() {
     let (cluster, claim) = start(2, "quorum_queue.default_priority_mode = fair");
     pass_package(&cluster, &claim, &[0, 1], "compat", "access,deduplication,jms,corners,priorities");
+}
+
+#[test]
+fn a_classic_queue_knows_the_keys_of_its_messages_after_a_crash() {
+    let mut cluster = Setup::new().start(1);
+    let publish = format!(
+        "import pika
+channel = pika.BlockingConnection(pika.ConnectionParameters('127.0.0.1', {})).channel()
+channel.queue_declare('q', durable=True, arguments={{'x-message-deduplication': True}})
+channel.confirm_delivery()
+for key, mode in [('a', 1), ('b', 2), ('a', 2)]:
+    channel.basic_publish('', 'q', '', pika.BasicProperties(delivery_mode=mode, headers={{'x-deduplication-header': key}}))",
+        cluster[0].amqp_port()
+    );
+    Program::paste(&publish);
+    cluster[0].stop(Stop::Kill);
+    cluster.restart(0);
+    Program::paste(&publish);
+    assert_eq!(cluster[0].ctl_ok(&["-s", "list_queues", "messages", "messages_deduplicated"]).trim(), "2\t3");
 }

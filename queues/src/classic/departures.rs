@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use super::config::Config;
+use super::deduplication::Deduplicator;
 use super::entry::{Entry, Packed};
 use super::event::{Event, Events};
 use super::messages::Tally;
@@ -13,7 +14,9 @@ use crate::quorum::DeadReason;
 #[derive(Debug, Default)]
 pub(super) struct Departures {
     /// Positions whose content is no longer needed.
-    pub removed: MsgIds,
+    removed: MsgIds,
+    /// It is here because every message that leaves must free its key at once.
+    pub deduplicator: Option<Box<Deduplicator>>,
     /// To be dead-lettered, in order. They wait as cheaply as ready messages, so a slow target loses none.
     pub dead: Packed,
     tally: Tally,
@@ -22,8 +25,21 @@ pub(super) struct Departures {
 }
 
 impl Departures {
+    /// A message leaves, and needs no dead-lettering.
+    pub fn remove(&mut self, position: u64) {
+        self.free_key(position);
+        self.removed.push(position);
+    }
+
+    fn free_key(&mut self, position: u64) {
+        if let Some(deduplicator) = &mut self.deduplicator {
+            deduplicator.depart(position);
+        }
+    }
+
     /// A message leaves unconsumed.
     pub fn dead_letter(&mut self, config: &Config, reason: DeadReason, entry: Entry, fx: &mut Events) {
+        self.free_key(entry.position);
         if config.dead_letter.is_none() {
             self.removed.push(entry.position);
             match fx.last_mut() {

@@ -16,6 +16,9 @@ const MAX_DELIVERIES: usize = 16_384;
 impl Machine {
     /// Does what follows from the last operation and from the time: timeouts, deliveries, expiry and length limits.
     pub fn advance(&mut self, now_ms: u64, fx: &mut Events) {
+        if let Some(deduplicator) = &mut self.departures.deduplicator {
+            deduplicator.expire(now_ms);
+        }
         if now_ms >= self.next_deadline_ms {
             self.time_out_consumers(now_ms, fx);
         }

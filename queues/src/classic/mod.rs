@@ -18,6 +18,7 @@ mod command;
 mod config;
 mod consumer;
 mod credit;
+mod deduplication;
 mod departures;
 mod dispatch;
 mod effects;
@@ -46,7 +47,7 @@ pub use entry::Entry;
 pub use event::{Assigned, Event, Events};
 pub use in_memory::Queue;
 pub use overview::{ConsumerInfo, Overview};
-pub use publish::{Content, Published};
+pub use publish::{Content, Publish, Published};
 pub use state::Machine;
 
 pub(crate) use entry::Packed;

@@ -34,7 +34,7 @@ impl Machine {
     /// Drops those of the selected messages that are ready, and returns how many. All others stay as they are.
     pub fn delete(&mut self, selection: &Selection) -> u64 {
         let deleted: Selection = self.messages.delete(selection).iter().map(|entry| entry.position).collect();
-        deleted.ids().iter().for_each(|position| self.departures.removed.push(*position));
+        deleted.ids().iter().for_each(|position| self.departures.remove(*position));
         deleted.ids().len() as u64
     }
 }

@@ -61,7 +61,7 @@ impl Machine {
             consumer.held.take_run(run.start, run.count, |mut held| match outcome {
                 Outcome::Acknowledged => {
                     self.messages.release(&held.entry);
-                    self.departures.removed.push(held.entry.position);
+                    self.departures.remove(held.entry.position);
                 }
                 Outcome::Requeued { failed } => self.messages.requeue(held.entry, failed),
                 Outcome::Rejected { failed } => {

@@ -11,7 +11,7 @@ use super::entry::Entry;
 use super::event::Events;
 use super::state::Machine;
 use crate::enqueuer::{Admission, Origin};
-use crate::quorum::{Attributes, DeadReason};
+use crate::quorum::{Attributes, DeadReason, Handling};
 use crate::retention;
 use crate::wire::{DecodeError, Reader, put_varint};
 
@@ -29,12 +29,27 @@ pub struct Content {
     pub durable: bool,
 }
 
+/// A publish with all that it can ask for.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Publish {
+    /// Its place in its session's sequence.
+    pub origin: Option<Origin>,
+    /// What the host keeps of it.
+    pub content: Content,
+    /// Its priority, time to live and failed deliveries.
+    pub attributes: Attributes,
+    /// Only the key and its window count: a classic queue has neither delays nor groups.
+    pub handling: Handling,
+    /// A consumer may have seen a copy.
+    pub redelivered: bool,
+}
+
 /// What became of a publish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Published {
     /// It is in the queue: the host stores its content.
     Enqueued(Entry),
-    /// It was enqueued before.
+    /// It was enqueued before, or its key is known.
     Duplicate,
     /// The queue is full, or was when it first came.
     Rejected,
@@ -97,7 +112,7 @@ impl Machine {
         attributes: &Attributes,
         fx: &mut Events,
     ) -> Published {
-        self.enqueue(now_ms, origin, content, attributes, false, fx)
+        self.enqueue(now_ms, Publish { origin, content, attributes: *attributes, ..Publish::default() }, fx)
     }
 
     /// Publishes a message of which a consumer may have seen a copy. It waits for its turn, and counts as redelivered.
@@ -109,18 +124,16 @@ impl Machine {
         attributes: &Attributes,
         fx: &mut Events,
     ) -> Published {
-        self.enqueue(now_ms, origin, content, attributes, true, fx)
+        self.enqueue(
+            now_ms,
+            Publish { origin, content, attributes: *attributes, redelivered: true, ..Publish::default() },
+            fx,
+        )
     }
 
-    fn enqueue(
-        &mut self,
-        now_ms: u64,
-        origin: Option<Origin>,
-        content: Content,
-        attributes: &Attributes,
-        redelivered: bool,
-        fx: &mut Events,
-    ) -> Published {
+    /// The general form of [`publish`](Self::publish).
+    pub fn enqueue(&mut self, now_ms: u64, publish: Publish, fx: &mut Events) -> Published {
+        let Publish { origin, content, ref attributes, handling, redelivered } = publish;
         if let Some(origin) = origin {
             match self.sessions.admit(origin, fx) {
                 Some(Admission::Next) => {}
@@ -133,6 +146,11 @@ impl Machine {
             }
         }
         if self.config.overflow == Overflow::DropHead || !self.exceeds_limits_with(1, content.body_size) {
+            if let Some(deduplicator) = &mut self.departures.deduplicator
+                && !deduplicator.admit(now_ms, self.next_position, &handling)
+            {
+                return Published::Duplicate;
+            }
             let mut entry = Entry { redelivered, ..self.new_entry(now_ms, content, attributes) };
             // A time to live of 0 allows one delivery, which a marked message would seem to have had.
             entry.expires_at_ms = entry.expires_at_ms.max(now_ms.saturating_add(redelivered.into()));

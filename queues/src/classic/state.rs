@@ -71,7 +71,7 @@ impl Machine {
     pub fn purge(&mut self) -> u64 {
         let count = self.messages.ready();
         while let Some(entry) = self.messages.pop() {
-            self.departures.removed.push(entry.position);
+            self.departures.remove(entry.position);
         }
         count
     }

@@ -123,7 +123,7 @@ impl Machine {
         let key = self.new_key();
         let message = if settled {
             self.messages.release(&entry);
-            self.departures.removed.push(entry.position);
+            self.departures.remove(entry.position);
             Assigned { msg_id: 0, entry }
         } else {
             let mut consumer = new_consumer(id, key, Kind::Dequeue, Window::Held(1));

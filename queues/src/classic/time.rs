@@ -22,7 +22,8 @@ impl Machine {
     /// When something is due next. It may be too early, never too late.
     pub fn next_timer(&self) -> Option<u64> {
         let due = self.messages.next_expiry().min(self.next_deadline_ms).min(self.expires_at().unwrap_or(u64::MAX));
-        (due != u64::MAX).then_some(due)
+        let sweep = self.departures.deduplicator.as_ref().and_then(|keys| keys.next_sweep());
+        (due != u64::MAX).then_some(due).into_iter().chain(sweep).min()
     }
 
     /// Takes expired messages from the head of every priority.

@@ -37,7 +37,7 @@ impl Queue {
             Some(origin) => self.admit(origin, fx),
         };
         if let (None, Some(rules)) = (&refusal, self.classic_rules()) {
-            return self.enqueue_by_rules(meta, rules, enqueue, fx);
+            return self.enqueue_by_rules(meta, rules, enqueue, handling, fx);
         }
         match (refusal, handling) {
             (None, Some(handling)) => {

@@ -8,8 +8,10 @@ use warren_proto::ids::{Reference, SessionRef};
 use super::command::{Attach, Enqueue, Mode};
 use super::config::{Config, DeadLetter, DeadLetterStrategy, Overflow};
 use super::effects::{DeadReason, Effects};
-use super::messages::{Message, When};
+use super::handling::Handling;
+use super::messages::{Message, Pending, When};
 use super::state::{Meta, Queue};
+use super::version::MV5;
 use super::{Reply, codec};
 use crate::classic::{self, Rejections};
 use crate::consumer::ConsumerKey;
@@ -213,6 +215,7 @@ impl Queue {
         meta: &Meta,
         rules: ClassicRules,
         enqueue: &Enqueue,
+        handling: Option<&Handling>,
         fx: &mut Effects,
     ) -> Reply {
         let (size, carried) = (enqueue.message.body_size(), enqueue.delivery_count);
@@ -220,7 +223,16 @@ impl Queue {
         let Config { overflow, max_length, max_length_bytes, .. } = self.config;
         if overflow == Overflow::DropHead || !retention::exceeds(length(), max_length, max_length_bytes) {
             let expiry = self.expiry(meta, enqueue.ttl_ms);
-            self.messages.enqueue(rules.lane(enqueue.priority), meta.version, meta.reference, size, carried, expiry);
+            let priority = rules.lane(enqueue.priority);
+            match handling.filter(|handling| handling.key.is_some() && meta.version >= MV5) {
+                // A classic queue has neither delays nor groups.
+                Some(handling) => {
+                    let pending =
+                        Pending { not_before_ms: 0, reference: meta.reference, size, carried, expiry, priority };
+                    self.messages.enqueue_gated(meta, pending, &Handling { group: None, ..*handling });
+                }
+                None => self.messages.enqueue(priority, meta.version, meta.reference, size, carried, expiry),
+            }
             return Reply::Ok;
         }
         if let (Some(mirror), Some(origin)) = (&mut self.mirror, enqueue.origin) {

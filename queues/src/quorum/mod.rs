@@ -50,6 +50,7 @@ pub use effects::{CreditReply, DeadReason, Delivered, Effect, Effects, TimerKey}
 pub use encoder::{EncodeError, Encoder};
 pub use handling::{Deduplication, Features, Handling, Key, Operation};
 pub use messages::Annotations;
+pub(crate) use messages::Keys;
 pub use mirror::{ClassicRules, Custody, Mirroring};
 pub use overview::{ConsumerInfo, ConsumerStatus, GateCounts, Overview};
 pub use state::{Meta, Queue};

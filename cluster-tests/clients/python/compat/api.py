@@ -14,7 +14,8 @@ def call(case: Case, method: str, path: str, body: Any = None, user: str = "gues
     case.callback(connection.close)
     login = base64.b64encode(f"{user}:{user}".encode()).decode()
     headers = {"authorization": f"Basic {login}", "content-type": "application/json"}
-    connection.request(method, "/api/" + path.format(case.vhost), None if body is None else json.dumps(body), headers)
+    content = json.dumps(body) if isinstance(body, dict) else body
+    connection.request(method, "/api/" + path.format(case.vhost), content, headers)
     return connection.getresponse()
 
 

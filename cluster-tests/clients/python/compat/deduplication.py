@@ -1,5 +1,7 @@
 """Deduplication as the users of RabbitMQ's plugin set it up."""
 
+import json
+
 import pytest
 from gates.clients import HOUR, bodies, send, take
 from mqtt.case import becomes
@@ -22,3 +24,44 @@ def test_a_policy_sets_the_window_of_an_exchange(case):
         return "second" in list(iter(lambda: take(case)[2], "last"))
 
     becomes(passes_twice, True)
+
+
+@pytest.mark.parametrize("mirrored", [False, True])
+def test_a_classic_queue_knows_a_key_until_its_message_leaves(case, mirrored):
+    if mirrored:
+        change(case, "PUT", "policies/{}/ha", {"pattern": "", "definition": {"ha-mode": "all"}})
+    case.queue(queue_type="classic", message_deduplication=True, cache_ttl=HOUR)
+    for settle in [case.channel.basic_ack, lambda tag: case.channel.basic_reject(tag, requeue=False)]:
+        send(case, "first", deduplication_header="k", cache_ttl=HOUR)
+        send(case, "while ready", deduplication_header="k")
+        method, _, body = take(case, auto_ack=False)
+        send(case, "while held", deduplication_header="k")
+        settle(method.delivery_tag)
+        assert (body, case.depth()) == ("first", 0)
+    assert case.queues("messages_deduplicated") == {"q": 4}
+
+    # An import keeps every line.
+    send(case, "exported", deduplication_header="k")
+    change(case, "POST", "queues/{}/q/import", call(case, "GET", "queues/{}/q/export").read())
+    assert bodies(case, 2) == ["exported"] * 2
+
+
+def test_a_policy_makes_a_classic_queue_learn_the_keys_that_it_has(case):
+    case.queue(queue_type="classic")
+    send(case, "first", deduplication_header="k")
+    change(case, "PUT", "policies/{}/once", {"pattern": "", "definition": {"x-message-deduplication": True}})
+    becomes(lambda: case.queues("deduplication_keys"), {"q": 1})
+    send(case, "second", deduplication_header="k")
+    assert case.depth() == 1
+
+
+def test_a_queue_keeps_its_keys_when_it_stops_being_mirrored(case):
+    change(case, "PUT", "policies/{}/ha", {"pattern": "", "definition": {"ha-mode": "all"}})
+    case.queue(queue_type="classic", message_deduplication=True)
+    for body in ["first", "second"]:
+        send(case, body, deduplication_header="k")
+    change(case, "DELETE", "policies/{}/ha")
+    becomes(lambda: json.load(call(case, "GET", "queues/{}/q")).get("members", []), [])
+    becomes(lambda: case.queues("deduplication_keys"), {"q": 1})
+    send(case, "third", deduplication_header="k")
+    assert (bodies(case, 1), case.depth()) == (["first"], 0)

@@ -32,8 +32,6 @@ pub enum Obstacle {
     Argument(&'static str),
     #[error("its {0} would change (a policy with ha-* keys or for classic queues does not apply to quorum queues)")]
     Setting(&'static str),
-    #[error("deduplication, which classic queues ignore, would take effect")]
-    Deduplication,
     #[error("a node does not support machine version 4")]
     OldNode,
     #[error("quorum queues are disabled by the configuration")]
@@ -101,6 +99,8 @@ impl Replicas {
         let new = policy::quorum_config(&arguments, &policies, &Config::default());
         let route = |config: &Config| config.dead_letter.clone().map(|to| (to.exchange, to.routing_key));
         let rejects_to_dlx = classic.overflow == Overflow::RejectPublishDlx;
+        let deduplication =
+            policy::classic_deduplication(&arguments, &before).filter(|_| self.router.flags.has_warren_0_4());
         let checks = [
             (queue.exclusive_owner.is_some(), Property("exclusive")),
             (!queue.durable, Property("not durable")),
@@ -115,7 +115,7 @@ impl Replicas {
             (old.consumer_timeout_ms != new.consumer_timeout_ms, Setting("consumer-timeout")),
             (old.expires_ms != new.expires_ms, Setting("expires")),
             (route(&old) != route(&new), Setting("dead-letter exchange or key")),
-            (policy::quorum_features(&arguments, &policies).deduplication.is_some(), Obstacle::Deduplication),
+            (deduplication != policy::quorum_features(&arguments, &policies).deduplication, Setting("deduplication")),
             (
                 serving.max(queue.members.len()) < nodes.len().min(self.config.quorum_size as usize),
                 Obstacle::TooFewNodes,

@@ -60,8 +60,8 @@ const ARGUMENTS: &[(&str, Support, Support)] = {
         ("x-delayed-retry-max", No, Yes),
         ("x-consumer-timeout", Flagged, Yes),
         ("x-consumer-disconnected-timeout", No, Yes),
-        ("x-message-deduplication", No, Yes),
-        ("x-cache-size", No, Yes),
+        ("x-message-deduplication", Yes, Yes),
+        ("x-cache-size", Yes, Yes),
         ("x-cache-ttl", No, Yes),
         ("x-message-groups", No, Yes),
         ("x-group-batch-size", No, Yes),
@@ -153,6 +153,8 @@ pub(crate) fn check(kind: QueueKind, arguments: &FieldTable, queue: Named<'_>) -
         match support(kind, name) {
             None => {}
             Some(Support::No) if UNCOMPARED.contains(&name) => {}
+            // Programs for the deduplication plugin declare classic queues with values of any type.
+            Some(Support::Yes) if kind == QueueKind::Classic && UNCOMPARED.contains(&name) => {}
             Some(Support::Yes | Support::Flagged) if UNVALIDATED.contains(&name) => {}
             Some(Support::Yes | Support::Flagged | Support::Ignored) => check_value(name, value, arguments, queue)?,
             Some(Support::No) => {

@@ -52,6 +52,7 @@ pub(super) fn start_hosts(
     let (featured, mirrored) = (metadata.clone(), metadata.clone());
     let noted = Arc::clone(&unreachable);
     let flags = Arc::clone(&boot.flags);
+    let feature_flags = Arc::clone(&boot.flags);
     let groups = Arc::new(GroupContext {
         default_priority_mode: config.default_priority_mode,
         me,
@@ -64,7 +65,14 @@ pub(super) fn start_hosts(
         dead_letters: Arc::new(DeadLetters::new(Handle::current())),
         unused,
         configuration: Box::new(move |group| configured.quorum_config(group)),
-        features: Box::new(move |group| featured.quorum_features(group)),
+        features: Box::new(move |group| {
+            let mut features = featured.quorum_features(group)?;
+            // A mirrored queue begins to deduplicate when other classic queues do.
+            if !feature_flags.has_warren_0_4() && featured.classic_rules(group)?.is_some() {
+                features.deduplication = None;
+            }
+            Some(features)
+        }),
         classic_rules: Box::new(move |group| mirrored.classic_rules(group)),
         totals: Arc::default(),
         unreachable: Box::new(move |group, node| {
@@ -98,6 +106,7 @@ pub(super) fn start_hosts(
         flags: Arc::clone(&boot.flags),
         dead_letters: Arc::clone(&groups.dead_letters),
         runtime: Handle::current(),
+        totals: Arc::clone(&groups.totals),
         abandoned: last_consumer_left,
     };
     let classic = Arc::new(ClassicHost::new(context, recovered));

@@ -85,8 +85,11 @@ impl Metadata {
             let applied = self.exchange_policies(&queue.vhost, exchange);
             return Some(Features { pause, ..policy::exchange_features(arguments, &applied) });
         }
-        let features = (queue.kind != QueueKind::Classic).then(|| policy::quorum_features(&arguments, &policies));
-        Some(Features { pause, ..features.unwrap_or_default() })
+        if queue.kind == QueueKind::Classic {
+            let deduplication = policy::classic_deduplication(&arguments, &policies);
+            return Some(Features { pause, deduplication, ..Features::default() });
+        }
+        Some(Features { pause, ..policy::quorum_features(&arguments, &policies) })
     }
 
     /// [`quorum_config`](Self::quorum_config) for the rules of a mirrored queue. A quorum queue has none.

@@ -1,6 +1,7 @@
 //! Tells a quorum queue when a restored message is due, whatever delay its headers asked for when it was published.
 //!
-//! Such a message is not deduplicated either: the queue may still know its key from before a purge.
+//! Such a message is not deduplicated either: the queue may still know its key from before a purge. That is all that
+//! it means to a classic queue, which takes it once `warren_0.4.0` is enabled.
 //!
 //! The time travels before the message's head, and the leader takes it off. Warren 0.2 would store it.
 

@@ -11,7 +11,7 @@ use crate::wire::{DecodeError, Reader, put_varint, put_zigzag};
 const SWEEP_MS: u64 = 5_000;
 
 #[derive(Debug, Default)]
-pub(in crate::quorum) struct Keys {
+pub(crate) struct Keys {
     /// Those of both maps.
     known: KeySet,
     /// Of messages in the queue, each with the end of its window.

@@ -26,6 +26,7 @@ use crate::defect::{Defect, broken};
 
 use fifo::IndexedFifo;
 pub(super) use gates::Gates;
+pub(crate) use keys::Keys;
 pub(super) use lanes::{Lanes, MAX_PRIORITY};
 use lazy_index::LazyIndex;
 pub use message::Annotations;

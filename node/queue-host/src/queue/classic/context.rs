@@ -10,6 +10,7 @@ use warren_cluster::metadata::Metadata;
 use warren_proto::ids::{GroupId, NodeId};
 
 use crate::dead_letter::DeadLetters;
+use crate::queue::group::GateTotals;
 use crate::queue::queue_transport::QueueTransport;
 use crate::queue_rpc::registry::Sessions;
 
@@ -29,6 +30,8 @@ pub struct Context {
     pub flags: Arc<FeatureFlags>,
     /// Publishes what dies in them.
     pub dead_letters: Arc<DeadLetters>,
+    /// Counts their duplicates and evicted keys.
+    pub totals: Arc<GateTotals>,
     /// Runs their timers and reads, also for calls from the store's thread.
     pub runtime: Handle,
     /// Takes the queues whose records are to be deleted: they expired, or lost their last consumer.

@@ -111,6 +111,7 @@ impl ClassicHost {
         machine.set_pause(PauseEpoch(record.pause().epoch));
         let queue = ClassicQueue::new(Arc::clone(&self.cx), record, machine);
         queue.state.lock().purges = queues.purges.remove(&group).unwrap_or_default();
+        queue.configure_deduplication(&mut queue.state.lock(), &queue.record);
         queues.running.insert(group, Arc::clone(&queue));
         drop(queues);
         queue.update(|_, _| {});
@@ -123,6 +124,7 @@ impl ClassicHost {
                 let current = self.cx.metadata.queue_of_group(group);
                 state.machine.set_pause(PauseEpoch(current.as_ref().unwrap_or(&queue.record).pause().epoch));
                 state.machine.configure(now_ms, self.config_of(current.as_ref().unwrap_or(&queue.record)));
+                queue.configure_deduplication(state, current.as_ref().unwrap_or(&queue.record));
             });
         }
     }

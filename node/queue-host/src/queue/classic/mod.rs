@@ -7,6 +7,7 @@
 mod context;
 mod corruption;
 mod cursor;
+mod deduplication;
 mod deliveries;
 mod handover;
 mod host;

@@ -8,9 +8,11 @@ use warren_classic_store::NewMessage;
 use warren_proto::ids::SessionRef;
 use warren_proto::message::head_is_durable;
 use warren_queues::Origin;
-use warren_queues::classic::{Content, Machine, Published};
+use warren_queues::classic::{Content, Publish, Published};
 
+use super::deduplication;
 use super::queue::{ClassicQueue, State};
+use crate::queue::due;
 use crate::queue::protocol::{EnqueueOutcome, QueueEvent, QueuedMessage};
 
 /// First and last sequence number of each run of publishes with the same outcome.
@@ -28,12 +30,24 @@ impl ClassicQueue {
     ) {
         // Until the flag is enabled the node may be rolled back to a release that does not read the store.
         let durable_queue = self.record.durable && self.cx.flags.has_warren_0_2();
-        let publish = if may_repeat { Machine::publish_again } else { Machine::publish };
+        // Older nodes do not mark the messages that they restore, which would be dropped as duplicates.
+        let deduplicates = state.machine.deduplication().is_some() && self.cx.flags.has_warren_0_4();
+        let counts_before = state.machine.gate_counts();
+
         let (mut outcomes, mut content) = (Outcomes::new(), Vec::with_capacity(messages.len()));
         for (seq, QueuedMessage { head, body, attributes }) in (first.seq..).zip(messages) {
-            let (origin, durable) = (Some(Origin { seq, ..first }), durable_queue && head_is_durable(head));
+            let (head, handling) = match due::split(head) {
+                Some((_, restored)) => (restored, Default::default()),
+                None if deduplicates => (&head[..], deduplication::handling(head)),
+                None => (&head[..], Default::default()),
+            };
+            let origin = Some(Origin { seq, ..first });
+            // A message with a key stands in for its duplicates, which may be persistent.
+            let durable = durable_queue && (head_is_durable(head) || handling.key.is_some());
             let message = Content { head_size: head.len() as u32, body_size: body.len() as u32, durable };
-            let outcome = match publish(&mut state.machine, now_ms, origin, message, attributes, &mut state.events) {
+            let publish =
+                Publish { origin, content: message, attributes: *attributes, handling, redelivered: may_repeat };
+            let outcome = match state.machine.enqueue(now_ms, publish, &mut state.events) {
                 Published::Enqueued(entry) => {
                     content.push(NewMessage { entry, head, body });
                     EnqueueOutcome::Enqueued
@@ -54,6 +68,8 @@ impl ClassicQueue {
             // A message that a consumer takes at once leaves room for the next one.
             state.advance(now_ms);
         }
+        self.cx.totals.add(&counts_before, &state.machine.gate_counts());
+
         let must_wait = self.cx.store.append(self.record.group, &content);
         if !must_wait && self.awaiting_writes.load(Ordering::Acquire) == 0 {
             return self.confirm(first.session, outcomes);

@@ -44,6 +44,8 @@ pub(super) struct State {
     /// Sessions that publish or consume here.
     pub sessions: BTreeSet<SessionRef>,
     pub purges: RecentPurges,
+    /// Set while it reads the keys of the messages that it has started with.
+    pub loading_keys_since: Option<Instant>,
     pub outlet: Outlet,
     /// The body sizes of dead letters that the outlet has and their targets have not confirmed, by position.
     pub dead_lettering: BTreeMap<u64, u32>,

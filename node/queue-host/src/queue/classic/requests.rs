@@ -16,7 +16,7 @@ impl ClassicQueue {
     /// Carries out a request item by item, or returns it if the queue has stopped.
     pub(super) fn accept(self: &Arc<Self>, to: ToQueue) -> Result<(), ToQueue> {
         let state = &mut *self.state.lock();
-        if state.phase >= Phase::Deleted || state.phase == Phase::Frozen {
+        if state.phase >= Phase::Deleted || state.phase == Phase::Frozen || state.awaits_keys() {
             return Err(to);
         }
         let (now_ms, session) = (now_ms(), to.from);

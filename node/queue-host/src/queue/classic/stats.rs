@@ -32,6 +32,7 @@ pub(super) fn stats(state: &State) -> QueueStats {
     let (transient, transient_bytes) = machine.transient();
     let (dead, dead_bytes) = state.dead_letters();
     QueueStats {
+        gates: machine.gate_counts(),
         dead,
         dead_bytes,
         transient,

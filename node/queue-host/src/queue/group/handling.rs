@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use warren_cluster::policy;
-use warren_metastore::records::{Definition, Hold};
+use warren_metastore::records::{Definition, Hold, QueueKind};
 use warren_proto::batch::BatchBuilder;
 use warren_proto::message::directives::Directives;
 use warren_proto::table::FieldTable;
@@ -31,11 +31,12 @@ pub struct GateTotals {
 }
 
 impl GateTotals {
-    pub(super) fn add(&self, before: &GateCounts, after: &GateCounts) {
+    pub(in crate::queue) fn add(&self, before: &GateCounts, after: &GateCounts) {
         // All shards share the counters, so most entries should not touch them.
         if (before.duplicates, before.evictions) != (after.duplicates, after.evictions) {
-            self.duplicates.fetch_add(after.duplicates - before.duplicates, Ordering::Relaxed);
-            self.evictions.fetch_add(after.evictions - before.evictions, Ordering::Relaxed);
+            // The counts fall to zero when a mirrored queue leaves its group.
+            self.duplicates.fetch_add(after.duplicates.saturating_sub(before.duplicates), Ordering::Relaxed);
+            self.evictions.fetch_add(after.evictions.saturating_sub(before.evictions), Ordering::Relaxed);
         }
     }
 }
@@ -136,7 +137,7 @@ impl QuorumMachine {
         let handling = Handling {
             not_before_ms: delay_ms.map(|delay_ms| now_ms() + delay_ms),
             key,
-            key_ttl_ms: key.and_then(|_| directives.key_ttl_ms()),
+            key_ttl_ms: key.filter(|_| self.kind() == QueueKind::Quorum).and_then(|_| directives.key_ttl_ms()),
             group: self.declared.has_groups.then(|| directives.group()).flatten(),
         };
         (handling != Handling::default() && !warren_raft::failpoint::is_set("defect.ignore_handling"))

@@ -49,9 +49,10 @@ impl Node {
         admission: Admission,
     ) -> Result<Reply> {
         let now_ms = warren_env::time::wall_ms();
+        let has_warren_0_4 = self.broker.feature_flags().has_warren_0_4();
         let messages: Vec<_> = items
             .iter()
-            .map(|item| queued(item, target.kind, now_ms, admission.restart_ttl))
+            .map(|item| queued(item, target.kind, now_ms, admission.restart_ttl, has_warren_0_4))
             .collect::<Result<_, _>>()?;
         let expires =
             |message: &&QueuedMessage| message.attributes.ttl_ms == Some(0) && target.kind != QueueKind::Stream;
@@ -121,7 +122,13 @@ impl Node {
     }
 }
 
-fn queued(item: &Item, kind: QueueKind, now_ms: u64, restart_ttl: bool) -> Result<QueuedMessage, Error> {
+fn queued(
+    item: &Item,
+    kind: QueueKind,
+    now_ms: u64,
+    restart_ttl: bool,
+    has_warren_0_4: bool,
+) -> Result<QueuedMessage, Error> {
     let message = line::message(item);
     if item.offset.is_some() && kind == QueueKind::Stream {
         return Ok(stream_entry(&item.content, message.as_ref()));
@@ -139,6 +146,11 @@ fn queued(item: &Item, kind: QueueKind, now_ms: u64, restart_ttl: bool) -> Resul
         if due_at.is_some() || has_waited || asked.key().is_some() {
             head = due::prefix(due_at.map_or(0, |at| clock::from_wall(at.min(LATEST_DUE_MS))), &head);
         }
+    } else if kind == QueueKind::Classic
+        && has_warren_0_4
+        && Directives::of(&head).is_some_and(|asked| asked.key().is_some())
+    {
+        head = due::prefix(0, &head);
     }
     let attributes = Attributes { delivery_count: item.delivery_count, priority: message.priority(), ttl_ms };
     Ok(QueuedMessage { head, body: message.body().clone(), attributes })

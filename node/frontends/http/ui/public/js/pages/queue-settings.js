@@ -19,7 +19,7 @@ const COMMON = { ...LIMITS, ...DEAD_LETTERS, "single-active-consumer": "boolean"
 
 /** @type {Record<string, Record<string, string>>} */
 const BY_TYPE = {
-  classic: { ...COMMON, "max-priority": "number" },
+  classic: { ...COMMON, "max-priority": "number", "message-deduplication": "boolean" },
   quorum: {
     ...COMMON,
     ...RETRIES,
