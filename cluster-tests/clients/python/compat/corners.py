@@ -24,17 +24,17 @@ def test_no_reply_to_many_filters_exceeds_the_maximum_packet_size(case):
         raw.closed(0x95)
 
 
-def test_a_declare_that_races_a_delete_succeeds(case):
+def test_a_declare_that_races_a_delete_succeeds(amqp):
     def repeat(pair, method):
         return {pair(method, "/queues/q", {} if method == "PUT" else None) for _ in range(30)}
 
     with ThreadPoolExecutor() as pool:
-        statuses = pool.map(repeat, [Pair(case.raw(node)) for node in (0, 0, 1, 1)], ["PUT", "DELETE"] * 2)
+        statuses = pool.map(repeat, [Pair(amqp.raw(node)) for node in (0, 0, 1, 1)], ["PUT", "DELETE"] * 2)
         assert set().union(*statuses) == {200, 201}
 
 
-def test_no_reply_exceeds_the_maximum_frame_size(case):
-    raw, stream = case.raw(max_frame=512), case.queue(queue_type="stream")
+def test_no_reply_exceeds_the_maximum_frame_size(amqp):
+    raw, stream = amqp.raw(max_frame=512), amqp.queue(queue_type="stream")
     long_filter = {symbol("sql"): Described(ulong(0x120), f"a = '{'x' * 600}'")}
     for receiver in [True, False]:
         raw.attach(receiver, stream, source=make("source", address=stream, filter=long_filter))
@@ -42,3 +42,22 @@ def test_no_reply_exceeds_the_maximum_frame_size(case):
         assert raw.condition("detach") == "frame-size-too-small"
     raw.attach(False, stream, name="x" * 600)
     assert (raw.condition("close"), raw.seen("attach")) == ("frame-size-too-small", [])
+
+
+def test_a_qos_2_message_that_was_sent_no_longer_expires(case):
+    raw, publisher = case.session("c", 0), case.paho()
+    raw.subscribe("t", options=2)
+    publisher.publish("t", "sent", 2, MessageExpiryInterval=3)
+    first = raw.message()
+    raw.disconnect()
+    publisher.publish("t", "unsent", 2, MessageExpiryInterval=1)
+    publisher.publish("t", "last", 1)
+    time.sleep(3.2)
+
+    raw = case.session("c", 1)
+    assert raw.message() == first._replace(dup=True, properties={"MessageExpiryInterval": 0})
+    assert raw.message().payload == b"last"
+    raw.ack(PUBREC, first.id)
+    raw.expect(PUBREL)
+    raw.ack(PUBCOMP, first.id)
+    raw.ping()

@@ -47,13 +47,24 @@ impl Template {
         version: Version,
         settings: &Settings,
     ) -> Result<Self, Unsendable> {
+        Self::with_expiry(message, remaining_seconds(message)?, routing, default_qos, version, settings)
+    }
+
+    /// The same with the seconds that the message is said to have left.
+    pub fn with_expiry<'s>(
+        message: &Message,
+        expiry: Option<u32>,
+        routing: impl Iterator<Item = &'s Subscription>,
+        default_qos: Qos,
+        version: Version,
+        settings: &Settings,
+    ) -> Result<Self, Unsendable> {
         let key = message.routing_key_lossy();
         let (attributes, topic) = (message.mqtt_attributes(), settings.translation.topic(&key));
         if topic.is_empty() || topic.len() > usize::from(u16::MAX) {
             return Err(Unsendable::Unfit);
         }
         let (mut properties, mut retain) = (Vec::new(), attributes.replayed);
-        let expiry = remaining_seconds(message)?;
         if version == Version::V5 {
             message.write_mqtt_properties(&settings.exchange, settings.translation, &mut properties);
             expiry

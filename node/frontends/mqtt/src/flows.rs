@@ -11,10 +11,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use bytes::{Buf, BufMut};
+use bytes::{Buf, BufMut, Bytes};
 use warren_proto::ids::GroupId;
 use warren_proto::mqtt::{Ack, Qos, Reason, Violation};
 
+/// Bytes of the [copies](Flows::keep_copy) in one session record. They are written with each of its changes.
+const MAX_COPY_BYTES: usize = 64 << 10;
 /// Publishers whose latest QoS 2 message a subscriber remembers.
 const REMEMBERED_ORIGINS: usize = 1024;
 /// Flows in each direction, at most. It keeps a session record within the size of a metadata payload.
@@ -116,6 +118,8 @@ pub struct Flows {
     outbound: VecDeque<Outbound>,
     /// Reserved, or begun on an earlier connection, and waiting for their messages.
     suspended: VecDeque<Outbound>,
+    /// The expiry and the stored form of messages that await PUBREC, by packet identifier.
+    copies: BTreeMap<u16, (u64, Bytes)>,
     /// Least recent origin first.
     seen: VecDeque<Seen>,
 }
@@ -202,6 +206,29 @@ impl Flows {
         packet_id
     }
 
+    /// Keeps a QoS 2 message that expires, if there is room. Once sent it must not expire (MQTT-4.3.3-7), but its queue
+    /// would drop it while the client is away.
+    pub fn keep_copy(&mut self, packet_id: u16, expires_at_ms: u64, message: &[u8]) {
+        if self.copies.values().map(|(_, kept)| kept.len()).sum::<usize>() + message.len() <= MAX_COPY_BYTES {
+            self.copies.insert(packet_id, (expires_at_ms, Bytes::copy_from_slice(message)));
+        }
+    }
+
+    pub fn drop_copy(&mut self, packet_id: u16) {
+        self.copies.remove(&packet_id);
+    }
+
+    /// The first flow of an earlier connection that only its copy can resume: its identifier, fingerprint and message.
+    pub fn expired_copy(&self, now_ms: impl Fn() -> u64) -> Option<(u16, u64, Bytes)> {
+        if self.copies.is_empty() {
+            return None;
+        }
+        self.suspended.iter().find_map(|flow| {
+            let (_, message) = self.copies.get(&flow.packet_id).filter(|(expiry, _)| *expiry <= now_ms())?;
+            Some((flow.packet_id, flow.fingerprint?, message.clone()))
+        })
+    }
+
     fn next_packet_id(&mut self) -> u16 {
         let mut packet_id = self.last_packet_id.wrapping_add(1);
         while packet_id == 0 || self.outbound.iter().chain(&self.suspended).any(|flow| flow.packet_id == packet_id) {
@@ -262,6 +289,7 @@ impl Flows {
             if !flow.shared && flow.awaits == Ack::Pubrec {
                 self.outbound.push_back(Outbound { awaits: Ack::Pubcomp, ..*flow });
                 self.unsaved = true;
+                self.copies.remove(&flow.packet_id);
                 pubrel(flow.packet_id);
             }
             flow.shared
@@ -293,6 +321,7 @@ impl Flows {
         let expected = kind == flow.awaits || (kind, flow.awaits) == (Ack::Pubrec, Ack::Pubcomp);
         Violation::protocol("the acknowledgement does not fit the state of its message").unless(expected)?;
         let delivery_tag = flow.delivery_tag.take();
+        self.copies.remove(&packet_id);
         self.unsaved |= kind == Ack::Pubrec;
         if kind == Ack::Pubrec && !reason.is_error() {
             flow.awaits = Ack::Pubcomp;
@@ -340,6 +369,14 @@ impl Flows {
             out.put_u16(*packet_id);
             out.put_u64(queue.0);
         }
+        for (packet_id, (expires_at_ms, message)) in &self.copies {
+            // No rejection has this packet identifier.
+            out.put_u16(0);
+            out.put_u16(*packet_id);
+            out.put_u64(*expires_at_ms);
+            out.put_u32(message.len() as u32);
+            out.put_slice(message);
+        }
         out
     }
 
@@ -372,7 +409,14 @@ impl Flows {
             flows.seen.push_back(Seen { newest: identity(&mut bytes)?, window: bytes.try_get_u128().ok()? });
         }
         while bytes.has_remaining() {
-            flows.rejections.insert((bytes.try_get_u16().ok()?, GroupId(bytes.try_get_u64().ok()?)));
+            if let packet_id @ 1.. = bytes.try_get_u16().ok()? {
+                flows.rejections.insert((packet_id, GroupId(bytes.try_get_u64().ok()?)));
+                continue;
+            }
+            let packet_id = bytes.try_get_u16().ok()?;
+            let expires_at_ms = bytes.try_get_u64().ok()?;
+            let size = bytes.try_get_u32().ok()? as usize;
+            flows.copies.insert(packet_id, (expires_at_ms, Bytes::copy_from_slice(bytes.split_off(..size)?)));
         }
         Some(flows)
     }
@@ -466,5 +510,19 @@ mod tests {
         assert_eq!((flows.supersede(7, 2), flows.held(7)), (1, Some(2)));
         assert_eq!(flows.acknowledge(Ack::Pubrec, packet_id, Reason::SUCCESS), Ok(Some(Some(2))));
         assert_eq!((flows.supersede(7, 3), flows.held(7)), (3, None));
+    }
+
+    #[test]
+    fn a_copy_serves_from_its_expiry_until_pubrec() {
+        let mut flows = Flows::default();
+        for (fingerprint, size) in [(7, 1), (8, MAX_COPY_BYTES)] {
+            let packet_id = flows.begin(Qos::Two, Some(fingerprint), None);
+            flows.keep_copy(packet_id, 100, &vec![b'm'; size]);
+        }
+        let mut flows = reconnected(&flows);
+        assert_eq!(flows.expired_copy(|| 99), None);
+        assert_eq!(flows.expired_copy(|| 100), Some((1, 7, "m".into())));
+        flows.acknowledge(Ack::Pubrec, 1, Reason::SUCCESS).unwrap();
+        assert!(reconnected(&flows).copies.is_empty());
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use twox_hash::XxHash64;
+use warren_broker::clock::now_ms;
 use warren_broker::dead_letter::Treatment;
 use warren_broker::failpoint;
 use warren_broker::stats::Metric;
@@ -36,6 +37,7 @@ pub struct Prepared {
     /// `None` if the template fits no other message.
     head: Option<Box<[u8]>>,
     template: Template,
+    expires_at_ms: Option<u64>,
     /// For a message that was published with QoS 2, the queue of the shared subscription that it belongs to.
     share: Option<Arc<str>>,
 }
@@ -64,8 +66,33 @@ impl Connection {
         if self.replay.is_some() {
             return;
         }
+        self.resend_expired();
         while self.has_room() && self.deliver_next() {}
         self.deliver_mail();
+    }
+
+    /// Resumes the QoS 2 flows whose messages have expired since they were sent. That must precede new deliveries,
+    /// which abandon them.
+    fn resend_expired(&mut self) {
+        while let Some((packet_id, fingerprint, container)) = self.flows.expired_copy(now_ms)
+            && !self.is_window_full()
+        {
+            if self.resend(packet_id, container).is_some() {
+                self.flows.resume(fingerprint, None);
+            } else {
+                self.flows.drop_copy(packet_id);
+            }
+        }
+    }
+
+    /// `None` if this connection cannot take the message.
+    fn resend(&mut self, packet_id: u16, container: Bytes) -> Option<()> {
+        let message = Message::parse(container).ok()?.into_amqp091();
+        let routing = self.subscriptions.routing(message.routing_key(), SessionQueue::Qos1);
+        let template =
+            Template::with_expiry(&message, Some(0), routing, Qos::Two, self.version, &self.mqtt.settings).ok()?;
+        let publish = Publish { packet_id, qos: Qos::Two, dup: true, ..template.publish(message.body()) };
+        self.encoder.fits(&publish).then(|| self.encoder.write(&publish, message.body(), &mut self.transport.output))
     }
 
     /// False if the backlog is empty, or has to wait for the window.
@@ -200,7 +227,10 @@ impl Connection {
         };
         let share = share.filter(|_| template.attributes.qos == Qos::Two).map(Arc::from);
         let head = reusable.then(|| message.head()[..].into());
-        Ok((Box::new(Prepared { source, head, template, share }), message.body().clone()))
+        Ok((
+            Box::new(Prepared { source, head, template, expires_at_ms: message.expires_at_ms(), share }),
+            message.body().clone(),
+        ))
     }
 
     /// Gives a delivery its packet identifier. Also returns whether to send it.
@@ -241,6 +271,12 @@ impl Connection {
         }
         publish.dup = own && delivery.redelivered && publish.qos == Qos::One;
         publish.packet_id = self.flows.begin(publish.qos, fingerprint, tag);
+        if let (Qos::Two, Some(_), Some(expires_at_ms)) = (publish.qos, fingerprint, prepared.expires_at_ms)
+            && self.mqtt.broker.feature_flags().has_warren_0_4()
+            && self.mqtt.broker.sessions().budget().check_room("a copy of a message").is_ok()
+        {
+            self.flows.keep_copy(publish.packet_id, expires_at_ms, &delivery.container);
+        }
         (Outcome::InFlight, true)
     }
 
