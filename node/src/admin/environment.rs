@@ -6,15 +6,15 @@ use warren_management::wire::Row;
 
 use super::response::{Outcome, Response, row};
 use super::state::NodeState;
+use crate::config::Configuration;
 use crate::config::settings::{LeaderLocator, LogFormat, LogOutput, QueueType, Settings};
 
 /// `environment`: what the configuration came to, without secrets.
 pub fn environment(state: &NodeState) -> Outcome {
-    Ok(Response::Value(effective(state)))
+    Ok(Response::Value(effective(&state.configuration)))
 }
 
-pub fn effective(state: &NodeState) -> Value {
-    let configuration = &state.configuration;
+pub fn effective(configuration: &Configuration) -> Value {
     let settings = &configuration.settings;
     let listeners: Vec<String> = settings.listeners.amqp().iter().map(ToString::to_string).collect();
     let seeds: Vec<String> = settings.cluster.seeds.iter().map(|seed| format!("{}:{}", seed.node, seed.port)).collect();
@@ -80,12 +80,24 @@ pub fn effective(state: &NodeState) -> Value {
     if let Value::Object(all) = &mut all {
         all.extend(limits(settings));
         all.extend(network(settings));
+        all.extend(consumers(settings));
         all.extend(flags(settings));
         all.extend(alarms(settings));
         all.extend(new_vhosts(settings));
         all.extend(crate::frontends::ALL.iter().flat_map(|frontend| (frontend.effective)(settings)));
+        // The rows above know about variables and other names of a key, so they take precedence.
+        for (key, value) in &configuration.in_force {
+            all.entry(key.as_str()).or_insert_with(|| value.clone());
+        }
     }
     all
+}
+
+fn consumers(settings: &Settings) -> Row {
+    row([
+        ("consumer_timeout", json!(millis(settings.queues.consumer_timeout))),
+        ("consumer_disconnected_timeout", json!(millis(settings.queues.consumer_disconnected_timeout))),
+    ])
 }
 
 /// TLS and proxies.
@@ -96,6 +108,8 @@ fn network(settings: &Settings) -> Row {
         ("listeners.ssl", json!(listeners)),
         ("proxy_protocol", json!(settings.listeners.proxy_protocol)),
         ("ssl_handshake_timeout", json!(millis(settings.tls.handshake_timeout))),
+        ("management.tcp.max_connections", limit(settings.management.tcp.max_connections)),
+        ("management.ssl.max_connections", limit(settings.management.ssl.max_connections)),
         ("peer.tls.required", json!(required)),
     ])
 }

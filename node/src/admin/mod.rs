@@ -6,7 +6,7 @@ mod checks;
 mod cluster;
 mod connections;
 mod dispatch;
-mod environment;
+pub(crate) mod environment;
 mod host;
 mod log;
 mod metadata;

@@ -151,7 +151,7 @@ impl Process for NodeState {
     }
 
     fn effective_config(&self) -> serde_json::Value {
-        super::environment::effective(self)
+        super::environment::effective(&self.configuration)
     }
 
     fn is_ready(&self) -> bool {

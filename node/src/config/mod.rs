@@ -13,6 +13,7 @@ mod files;
 #[doc(hidden)]
 pub mod fuzzing;
 mod identity;
+mod in_force;
 pub mod inert;
 pub mod keys;
 pub mod listener_list;
@@ -84,6 +85,8 @@ pub struct Configuration {
     pub plugin_source: plugins::PluginSource,
     /// The settings.
     pub settings: Settings,
+    /// The keys that take effect and their values, without secrets.
+    pub in_force: std::collections::BTreeMap<String, serde_json::Value>,
     /// What has no effect; to be logged once.
     pub warnings: Vec<Problem>,
     /// Ignored keys that resemble a known one; errors that do not stop the boot.
@@ -106,6 +109,7 @@ pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Conf
     let long = overrides.long_names || environment.flag("USE_LONGNAME");
     let host = environment::host_name(long);
     let node = identity::node_name(overrides, environment, &host, long, problems);
+    let written = assignments.clone();
     encrypted::decrypt(&mut assignments, problems);
     let mut draft = Draft { host, ..Draft::default() };
     let mut peer_port_given = false;
@@ -166,6 +170,7 @@ pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Conf
         rabbitmq_data_dir: is_in_place.then(|| "/var/lib/rabbitmq".into()),
         plugin_source,
         settings,
+        in_force: in_force::list(&written, &warnings),
         warnings,
         misspelt,
     })

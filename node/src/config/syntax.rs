@@ -18,6 +18,14 @@ pub struct Assignment {
     pub origin: Origin,
 }
 
+/// Whether the value of a key must not be shown.
+pub fn is_secret(key: &str, value: &str) -> bool {
+    let is_password = ["pass", "password", "passphrase", "secret"].iter().any(|word| key.ends_with(word));
+    let is_key = key.contains(".signing_keys") && !value.starts_with('/');
+    let has_credentials = value.contains("://") && value.contains(['@', '?']);
+    is_password || is_key || has_credentials
+}
+
 impl Assignment {
     /// The key as it was written.
     pub fn name(&self) -> String {
@@ -26,12 +34,9 @@ impl Assignment {
 
     /// A line that says the same, but for passwords and keys.
     pub fn redacted(&self) -> String {
-        let is_password = ["pass", "password", "passphrase", "secret"].iter().any(|word| self.name().ends_with(word));
-        let is_key = self.key.iter().any(|part| part == "signing_keys") && !self.value.starts_with('/');
-        let has_credentials = self.value.contains("://") && self.value.contains(['@', '?']);
         let value = self.value.replace("$(", "\\$(");
         let value = match value.as_str() {
-            _ if is_password || is_key || has_credentials => "[redacted]".to_owned(),
+            _ if is_secret(&self.name(), &self.value) => "[redacted]".to_owned(),
             text if text.contains('\n') => format!("{TRIPLE_QUOTE}\n{text}\n{TRIPLE_QUOTE}"),
             text if text.is_empty() || text.trim() != text => format!("'{text}'"),
             text => text.replace('#', "\\#"),

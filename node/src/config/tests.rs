@@ -395,3 +395,32 @@ fn the_lines_of_a_local_listener_enable_its_plugin_and_set_its_address() {
         assert!(kind.plugin.is_none_or(|plugin| settings.plugins.contains(plugin)), "{}", kind.protocol);
     }
 }
+
+#[test]
+fn environment_lists_every_default_of_the_reference() {
+    // These are shown under another key.
+    let others = "max_channels_per_connection connection_max ranch_connection_max
+        metadata_store.khepri.default_timeout queue_master_locator distribution.listener.
+        default_permissions. log.console. log.file.level log.file.formatter ssl_options";
+    let all_plugins = [("WARREN_ENABLED_PLUGINS", "ALL")];
+    let blank = load_text("", &all_plugins).unwrap();
+    let shown = crate::admin::environment::effective(&blank);
+    for (key, _) in reference().iter().filter(|(key, default)| default.starts_with('`') && !key.contains('*')) {
+        let is_shown = shown.get(key).is_some() || others.split_whitespace().any(|other| key.starts_with(other));
+        assert!(is_shown, "add {key} to defaults.conf");
+    }
+    let spelt_out = load_text(in_force::DEFAULTS, &all_plugins).unwrap();
+    assert_eq!(format!("{:?}", spelt_out.settings), format!("{:?}", blank.settings));
+}
+
+#[test]
+fn environment_lists_the_lines_that_take_effect_without_their_secrets() {
+    let text = "consumer_timeout = 1m\nmqtt.prefetch = 5\nstomp.default_pass = hunter2\ncollect_statistics = fine
+        shovel.static.s.source.uris.1 = amqp://u:hunter2@localhost\nshovel.static.s.source.queue = a
+        shovel.static.s.destination.uris.1 = amqp://\nshovel.static.s.destination.queue = b";
+    let shown = crate::admin::environment::effective(&load_text(text, &[]).unwrap());
+    assert_eq!(shown["consumer_timeout"], 60_000);
+    assert_eq!(shown["mqtt.prefetch"], 5);
+    assert_eq!(shown["shovel.static.s.source.queue"], "a");
+    assert!(shown.get("collect_statistics").is_none() && !shown.to_string().contains("hunter2"), "{shown}");
+}

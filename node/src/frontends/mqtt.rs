@@ -41,7 +41,11 @@ pub const FRONTEND: Frontend = Frontend {
     finish: |drafts, settings, problems, warnings| {
         std::mem::take(&mut drafts.mqtt).finish(settings, problems, warnings)
     },
-    effective: |_| Row::new(),
+    // Its default follows `max_message_size`.
+    effective: |settings| {
+        let size = settings.frontends.mqtt.frontend.max_packet_size;
+        Row::from_iter([("mqtt.max_packet_size_authenticated".to_owned(), size.into())])
+    },
     listeners: &[PLAIN, SECURE, WEB, WEB_SECURE],
     start,
     listings: &[LISTING, WEB_LISTING],
