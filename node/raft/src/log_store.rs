@@ -215,8 +215,8 @@ pub trait LogStore: Send + Sync + 'static {
         DiskDemand::default()
     }
 
-    /// Whether the disk can take so many more bytes of entries, as far as is known. Never blocks.
-    fn has_room_for(&self, _bytes: usize) -> bool {
+    /// Whether the disk can take so many bytes behind those that are waiting for it, as far as is known. Never blocks.
+    fn has_room_for(&self, _bytes: usize, _waiting: usize) -> bool {
         true
     }
 

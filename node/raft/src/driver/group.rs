@@ -105,6 +105,8 @@ pub(crate) struct Group<M: StateMachine> {
     pub tail_kept: usize,
     /// The tick of the last append.
     pub last_append: u64,
+    /// The tick from which it takes appends again, after one that the disk had no room for.
+    pub drops_appends_until: u64,
     /// Made the only one of its group, which neither the log nor a snapshot says yet.
     pub alone: bool,
     /// The machine was told that the group stopped.
@@ -179,6 +181,7 @@ impl<M: StateMachine> Group<M> {
             commit_mark: CommitMark::default(),
             tail_kept: 0,
             last_append: shared.tick,
+            drops_appends_until: 0,
             alone: false,
             stopped: false,
             dirty: false,

@@ -17,6 +17,7 @@ pub struct MemStore {
     inner: Mutex<Inner>,
     /// The disk stands still.
     stalled: AtomicBool,
+    nearly_full: AtomicBool,
 }
 
 #[derive(Default)]
@@ -51,6 +52,11 @@ impl MemStore {
     /// An empty store.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Has it say that it has no room for entries. Writes still succeed.
+    pub fn set_nearly_full(&self, nearly_full: bool) {
+        self.nearly_full.store(nearly_full, Ordering::Relaxed);
     }
 
     /// Hands over a write without waiting for it.
@@ -226,6 +232,10 @@ impl Stored {
 impl LogStore for MemStore {
     fn groups(&self) -> Result<Vec<GroupRecord>, StoreError> {
         Ok(self.inner.lock().durable.groups.values().map(|s| s.record.clone()).collect())
+    }
+
+    fn has_room_for(&self, bytes: usize, _waiting: usize) -> bool {
+        bytes == 0 || !self.nearly_full.load(Ordering::Relaxed)
     }
 
     fn write(&self, writes: &[Write]) -> Result<(), StoreError> {

@@ -15,6 +15,7 @@ mod deadlines;
 mod election;
 mod entry_cache;
 mod fault;
+mod full_disk;
 mod group;
 mod hibernation;
 mod log;
@@ -112,6 +113,7 @@ impl<M: StateMachine> Driver<M> {
                 disk: Arc::default(),
                 disk_is_slow: false,
                 congested: false,
+                backlog: Meter::new(usize::MAX),
                 persisted: 0,
                 number: 1,
                 writes: Vec::new(),

@@ -53,6 +53,9 @@ impl<M: StateMachine> Group<M> {
             return;
         }
         self.wake_for(&message, shared);
+        if self.lacks_room_for(&message, shared) {
+            return;
+        }
         if kind == RaftMessageKind::RaftSnapshot {
             let term = message.term;
             if let Some(step) = message.snapshot.take() {

@@ -31,6 +31,8 @@ pub(crate) struct Shared {
     pub disk_is_slow: bool,
     /// So much waits for the disk that a healthy one may need longer than an election timeout.
     pub congested: bool,
+    /// Bytes that wait for the disk, of all shards.
+    pub backlog: Meter,
     /// Highest number of a durable write.
     pub persisted: u64,
     /// Number that the writes gathered now will have.

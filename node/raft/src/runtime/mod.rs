@@ -247,7 +247,8 @@ impl<M: StateMachine> Host<M> {
         let recovered = recover(&config, &store, &cache, records, &factory);
         let mut start = Starting::default();
         let mut unopened = Vec::new();
-        for (number, (driver, failed)) in recovered.into_iter().enumerate() {
+        for (number, (mut driver, failed)) in recovered.into_iter().enumerate() {
+            driver.set_backlog(backlog.meter.clone());
             unopened.extend(failed);
             for group in driver.groups() {
                 if let Some(status) = driver.status(group) {

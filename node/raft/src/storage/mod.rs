@@ -439,8 +439,8 @@ impl LogStore for RocksStore {
         self.read_demand()
     }
 
-    fn has_room_for(&self, bytes: usize) -> bool {
-        self.space.has_room_for(bytes)
+    fn has_room_for(&self, bytes: usize, waiting: usize) -> bool {
+        self.space.has_room_for(bytes, waiting)
     }
 
     fn make_room(&self) {

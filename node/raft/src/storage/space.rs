@@ -45,8 +45,8 @@ impl Space {
         self.spare().saturating_sub(MARGIN) / 4
     }
 
-    pub fn has_room_for(&self, bytes: usize) -> bool {
-        bytes <= SMALL_WRITE || 2 * bytes as u64 + MARGIN <= self.spare()
+    pub fn has_room_for(&self, bytes: usize, waiting: usize) -> bool {
+        bytes <= SMALL_WRITE || bytes.saturating_add(waiting) as u64 <= self.spare().saturating_sub(MARGIN) / 2
     }
 }
 
@@ -80,10 +80,10 @@ mod tests {
     fn a_filling_disk_gets_short_segments_and_in_the_end_only_small_writes() {
         let space = Space(AtomicU64::new(80 << 20));
         assert_eq!(space.max_segment(), 10 << 20);
-        assert!(space.has_room_for(39 << 20) && !space.has_room_for(40 << 20));
+        assert!(space.has_room_for(39 << 20, 0) && !space.has_room_for(39 << 20, 1));
 
         space.wrote(39 << 20);
         assert_eq!((space.max_segment(), space.max_copy()), (MIN_SEGMENT, 0));
-        assert!(space.has_room_for(SMALL_WRITE) && !space.has_room_for(SMALL_WRITE + 1));
+        assert!(space.has_room_for(SMALL_WRITE, 1) && !space.has_room_for(SMALL_WRITE + 1, 0));
     }
 }

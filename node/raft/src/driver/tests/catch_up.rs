@@ -116,3 +116,21 @@ fn a_drop_of_other_messages_repeats_no_entry_that_is_on_its_way() {
 
     assert_nothing_sent_twice(&c, far);
 }
+
+#[test]
+fn a_follower_without_disk_space_stays_behind_and_catches_up_once_it_has_some() {
+    let mut c = Cluster::new(3, 3, 1, plain);
+    let behind = fall_behind(&mut c);
+    c.nodes[behind].store.set_nearly_full(true);
+    let last_index = c.status(behind).unwrap().last_index;
+
+    c.run(12_000);
+    assert_eq!(c.status(behind).unwrap().last_index, last_index);
+    let sent = sent_entries(&c, behind);
+    assert!(sent.chunk_by(|a, b| a == b).all(|copies| copies.len() <= 6), "{sent:?}");
+
+    c.nodes[behind].store.set_nearly_full(false);
+    c.run(6_000);
+    c.wait_equal();
+    c.check_bodies(behind);
+}

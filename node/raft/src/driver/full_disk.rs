@@ -1,0 +1,48 @@
+//! A follower whose disk is nearly full stays behind. The disk alarm does not stop a catch-up, and a failed write would end
+//! the process.
+
+use warren_proto::peer::snapshot_step::Step;
+use warren_proto::peer::{RaftEntry, RaftMessage, RaftMessageKind};
+
+use super::Driver;
+use super::group::Group;
+use super::shared::Shared;
+use crate::machine::StateMachine;
+use crate::meter::Meter;
+
+/// For so long after a dropped append the later ones are dropped too. Rejecting them would make the leader resend at once.
+const RETRY_TICKS: u64 = 50;
+/// An allowance for the pieces of snapshots that are being staged, which the backlog does not count.
+const STAGING_BYTES: usize = 8 << 20;
+
+impl<M: StateMachine> Driver<M> {
+    /// Gives it the count of the bytes that wait for the disk.
+    pub fn set_backlog(&mut self, backlog: Meter) {
+        self.shared.backlog = backlog;
+    }
+}
+
+impl<M: StateMachine> Group<M> {
+    /// Whether a message is to be dropped, as if the network had lost it.
+    pub(super) fn lacks_room_for(&mut self, message: &RaftMessage, shared: &Shared) -> bool {
+        let fits = |bytes, staging: usize| shared.store.has_room_for(bytes, shared.backlog.used() + staging);
+        let size = |entries: &[RaftEntry]| entries.iter().map(|entry| entry.data.len()).sum::<usize>();
+
+        if message.kind() == RaftMessageKind::RaftAppend {
+            if shared.tick >= self.drops_appends_until && !fits(size(&message.entries), 0) {
+                if self.drops_appends_until == 0 {
+                    tracing::warn!(group = self.id.0, "disk nearly full; replica stays behind until there is space");
+                }
+                self.drops_appends_until = shared.tick + RETRY_TICKS;
+            }
+            return shared.tick < self.drops_appends_until;
+        }
+
+        // A snapshot that fits is welcome at any time: that of a drained queue frees the disk.
+        match message.snapshot.as_ref().and_then(|snapshot| snapshot.step.as_ref()) {
+            Some(Step::Offer(offer)) => !fits(offer.state_len as usize, 0),
+            Some(Step::Entries(piece)) => !fits(size(&piece.entries), STAGING_BYTES),
+            Some(Step::State(_) | Step::Ack(_)) | None => false,
+        }
+    }
+}
