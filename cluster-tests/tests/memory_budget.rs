@@ -235,6 +235,17 @@ fn a_follower_with_little_memory_has_deduplication_keys_evicted_on_all_replicas(
 }
 
 #[test]
+fn the_deduplication_keys_of_classic_queues_have_the_same_limit() {
+    let cluster = start(1, 320);
+    cluster[0].ctl_ok(&["set_policy", "window", "^", r#"{"cache-ttl": 86400000}"#]);
+    load(&cluster, "classic_keys", 10_000, 0).arg("--queues", 30).pass();
+    wait_for("the eviction", SOON, || {
+        let [used, limit] = account(&cluster[0], "deduplication");
+        (limit / 2..=limit).contains(&used).then_some(())
+    });
+}
+
+#[test]
 fn exports_of_large_messages_take_turns_on_both_of_their_nodes() {
     let cluster = Setup::new().http().line("total_memory_available_override_value = 400MiB").start(2);
     load(&cluster, "publish", 2, 15 * MIB).pass();

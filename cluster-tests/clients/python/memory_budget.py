@@ -202,12 +202,12 @@ def mixed(run: Scenario) -> None:
     run.equal("confirmed and not received", len(load.confirmed.keys() - load.received), 0)
 
 
-def keys(run: Scenario) -> None:
+def keys(run: Scenario, kind: str = "quorum") -> None:
     """Leaves `count` deduplication keys in each of many empty queues, and one in the queue `few`."""
     channel = declare(run)
     queues = [f"q{n}" for n in range(run.options.queues)]
     for queue in [*queues, "few"]:
-        channel.queue_declare(queue, durable=True, arguments={**QUORUM, "x-message-deduplication": True, "x-cache-ttl": 86_400_000})
+        channel.queue_declare(queue, durable=True, arguments={"x-queue-type": kind, "x-message-deduplication": True, "x-cache-ttl": 86_400_000})
     for queue in queues:
         channel.queue_bind(queue, "amq.fanout")
 
@@ -227,6 +227,10 @@ def keys(run: Scenario) -> None:
     run.equal("duplicates of the newest message", sum(ready(channel, queue) for queue in queues), 0)
 
 
+def classic_keys(run: Scenario) -> None:
+    keys(run, "classic")
+
+
 def export(run: Scenario) -> None:
     """Downloads the queue `q` eight times at once, with clients that pause before they read."""
     login = {"Authorization": "Basic " + base64.b64encode(b"guest:guest").decode()}
@@ -242,7 +246,7 @@ def export(run: Scenario) -> None:
         run.equal("intact messages per download", set(pool.map(download, range(8))), {run.options.count})
 
 
-CASES = {case.__name__: case for case in (publish, consume, fanout, flood, interleave, expire, reject, keep, mixed, keys, export)}
+CASES = {case.__name__: case for case in (publish, consume, fanout, flood, interleave, expire, reject, keep, mixed, keys, classic_keys, export)}
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:

@@ -55,6 +55,13 @@ impl Machine {
         });
     }
 
+    /// Evicts all but so many keys, and gives their memory back. The rules stay.
+    pub fn evict_keys(&mut self, keep: u64) {
+        if let Some(own) = &mut self.departures.deduplicator {
+            own.keys.shrink_to(keep);
+        }
+    }
+
     /// Learns the key of a message that is in the queue already. It is known until that message leaves.
     pub fn restore_key(&mut self, position: u64, key: Key) {
         let Some(own) = &mut self.departures.deduplicator else { return };

@@ -100,6 +100,7 @@ impl QueueHosts {
 
     fn evict_keys(&self, request: &Request) {
         for group in request.groups.iter().copied().map(GroupId) {
+            self.classic.evict_keys(group, request.keep);
             let _ = self.quorum.send(group, GroupRequest::EvictKeys { keep: request.keep }.into());
         }
     }

@@ -129,6 +129,16 @@ impl ClassicHost {
         }
     }
 
+    /// Evicts all but `keep` of a queue's deduplication keys, if it runs here.
+    pub(crate) fn evict_keys(&self, group: GroupId, keep: u64) {
+        let Some(queue) = self.get(group) else { return };
+        queue.update(|state, _| {
+            let before = state.machine.gate_counts();
+            state.machine.evict_keys(keep);
+            self.cx.totals.add(&before, &state.machine.gate_counts());
+        });
+    }
+
     /// What a queue's arguments and policies make together now.
     pub fn config_of(&self, queue: &Queue) -> Config {
         let arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();

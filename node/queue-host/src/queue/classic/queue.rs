@@ -17,6 +17,7 @@ use warren_queues::{MsgIds, RecentPurges};
 use super::context::Context;
 use super::deliveries::Handoff;
 use crate::dead_letter::Outlet;
+use crate::key_budget::KeyCharge;
 use crate::queue::protocol::{NO_TERM, QueueEvent, ToSession};
 
 /// A deleted queue with more messages is emptied on another thread than the metadata's.
@@ -58,6 +59,8 @@ pub(super) struct State {
     /// Messages that were dropped ahead of the deletion of its record.
     discarded: u64,
     timer: Option<Timer>,
+    /// Set from its first deduplication key on.
+    keys: Option<KeyCharge>,
 }
 
 impl State {
@@ -159,6 +162,15 @@ impl ClassicQueue {
         self.remove_content(state);
         self.dead_letter(state);
         self.arm_timer(state, now_ms);
+        self.charge_keys(state);
+    }
+
+    fn charge_keys(&self, state: &mut State) {
+        let keys = state.machine.gate_counts().keys;
+        if keys > 0 || state.keys.is_some() {
+            let charge = state.keys.get_or_insert_with(|| self.cx.sessions.budget().deduplication.charge());
+            charge.set(self.record.group, keys);
+        }
     }
 
     /// Removes the messages that have left the machine from the store.
