@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use lapin::Channel;
-use warren_cluster_tests::table_files::{flip_in_first_block, table_files};
+use warren_cluster_tests::table_files::{flip, flip_in_first_block, table_files};
 use warren_cluster_tests::{Cluster, Node, Setup, Stop, amqp, runtime, wait_for};
 
 /// The exit status of a node that somebody has to do something about.
@@ -69,7 +69,12 @@ fn wait_member(cluster: &Cluster, queue: &str, index: usize) {
 fn corrupted(node: &Node, database: &str, family: &str) -> PathBuf {
     let files = table_files(&node.database(database), family);
     let file = files.first().unwrap_or_else(|| panic!("{database} has no table files of {family}")).clone();
-    flip_in_first_block(&file);
+    if family == "log" {
+        // The first block may hold no message.
+        flip(&file, fs::metadata(&file).unwrap().len() as usize / 2);
+    } else {
+        flip_in_first_block(&file);
+    }
     file
 }
 

@@ -199,6 +199,15 @@ pub struct BlobLocation {
     pub offset: u64,
 }
 
+/// What a store has read to find some commands of an entry.
+#[derive(Debug)]
+pub enum CommandsRead {
+    /// Just those, each in a buffer of its own. One that is not there is empty.
+    Selected(Vec<Bytes>),
+    /// The entry is stored in one piece.
+    Whole(Entry),
+}
+
 /// Where the logs of many groups live.
 pub trait LogStore: Send + Sync + 'static {
     /// Every local member, for recovery. Called once, before anything else.
@@ -228,6 +237,16 @@ pub trait LogStore: Send + Sync + 'static {
 
     /// Entries by index, above the floor or live below it; `None` where there is none.
     fn read(&self, group: GroupId, indexes: &[u64]) -> Result<Vec<Option<Entry>>, StoreError>;
+
+    /// The commands of an entry at strictly ascending positions; `None` where [`read`](Self::read) finds no entry.
+    fn read_commands(
+        &self,
+        group: GroupId,
+        index: u64,
+        _positions: &[u16],
+    ) -> Result<Option<CommandsRead>, StoreError> {
+        Ok(self.read(group, &[index])?.pop().flatten().map(CommandsRead::Whole))
+    }
 
     /// The stored snapshot with its state.
     fn snapshot(&self, group: GroupId) -> Result<Option<(SnapshotMeta, Bytes)>, StoreError>;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use warren_proto::batch::{Batch, BatchBuilder};
-use warren_proto::ids::{GroupId, MachineVersion, NodeId};
+use warren_proto::ids::{GroupId, MachineVersion, NodeId, Reference};
 
 use crate::log_store::{BlobLocation, StoreError};
 
@@ -59,6 +59,10 @@ pub trait EntryReader: Send + Sync {
     /// never call it from `apply`.
     fn read(&self, group: GroupId, indexes: &[u64]) -> Result<Vec<Option<Batch>>, ReadError>;
 
+    /// Commands in any order, at a cost that follows their size and not that of their entries; `None` where one is gone.
+    /// Blocks as [`read`](Self::read) does.
+    fn read_commands(&self, group: GroupId, references: &[Reference]) -> Result<Vec<Option<Bytes>>, ReadError>;
+
     /// See [`LogStore::want_blobs`](crate::log_store::LogStore::want_blobs).
     fn want_blobs(&self, _group: GroupId, _wanted: bool) {}
 
@@ -66,6 +70,13 @@ pub trait EntryReader: Send + Sync {
     fn take_blob(&self, _group: GroupId, _index: u64, _term: u64) -> Option<BlobLocation> {
         None
     }
+}
+
+/// A command that does not keep the rest of its entry in memory. `None` if it is not there, or empty.
+pub fn detached_command(batch: &Batch, position: u16) -> Option<Bytes> {
+    const COPIED_BYTES: usize = 1 << 20;
+    let command = batch.get(usize::from(position)).filter(|command| !command.is_empty())?;
+    Some(if batch.len() > 1 && command.len() < COPIED_BYTES { Bytes::copy_from_slice(&command) } else { command })
 }
 
 /// The log could not be read.

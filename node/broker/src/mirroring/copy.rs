@@ -24,6 +24,8 @@ use super::memory::Extent;
 /// A chunk becomes one log entry, and reading one message later reads all of that.
 const CHUNK_BYTES: usize = 512 << 10;
 const CHUNK_MESSAGES: usize = 4096;
+/// Messages in one read. A mirrored queue does not know the size of their headers before it.
+const READ_MESSAGES: usize = 32;
 /// Bytes after which the store is synced, so that little is left for the sync that clients wait for.
 const SYNC_BYTES: usize = 16 << 20;
 /// Positions for each millisecond of cluster time: more than any queue uses.
@@ -195,22 +197,34 @@ impl<'a> Copier<'a> {
 /// Takes the next messages of the backlog that `read` still finds.
 fn read_chunk(
     backlog: &mut Backlog,
-    mut read: impl FnMut(&Entry) -> Result<Option<StoredMessage>, StepError>,
+    mut read: impl FnMut(&[Entry]) -> Result<Vec<Option<StoredMessage>>, StepError>,
 ) -> Result<Chunk, StepError> {
-    let (mut chunk, mut bytes) = (Chunk::new(), 0);
-    while bytes < CHUNK_BYTES
-        && chunk.len() < CHUNK_MESSAGES
-        && let Some(entry) = backlog.next()
-    {
-        if let Some(message) = read(&entry)? {
-            bytes += message.container().len();
-            chunk.push((entry, message));
+    let mut chunk = Chunk::new();
+    let mut bytes = 0;
+    loop {
+        let mut listed = Vec::new();
+        let mut expected = bytes;
+        while expected < CHUNK_BYTES
+            && listed.len() < READ_MESSAGES.min(CHUNK_MESSAGES - chunk.len())
+            && let Some(entry) = backlog.next()
+        {
+            expected += entry.head_size as usize + entry.body_size as usize;
+            listed.push(entry);
+        }
+        if listed.is_empty() {
+            return Ok(chunk);
+        }
+
+        for (message, entry) in read(&listed)?.into_iter().zip(listed) {
+            if let Some(message) = message {
+                bytes += message.container().len();
+                chunk.push((entry, message));
+            }
         }
     }
-    Ok(chunk)
 }
 
-/// A slice would keep its whole block or log entry in memory, however little of that is still in the queue.
+/// A slice would keep its whole block in memory, however little of that is still in the queue.
 fn detached(head_size: u32, container: bytes::Bytes) -> Option<StoredMessage> {
     let is_small = container.len() < CHUNK_BYTES;
     StoredMessage::new(head_size, if is_small { bytes::Bytes::copy_from_slice(&container) } else { container })
@@ -218,24 +232,21 @@ fn detached(head_size: u32, container: bytes::Bytes) -> Option<StoredMessage> {
 
 fn read_store(host: &ClassicHost, group: GroupId, backlog: &mut Backlog) -> Result<Chunk, StepError> {
     let mut reader = host.store().reader(group);
-    read_chunk(backlog, |entry| match reader.read(entry.position) {
+    let mut read = |entry: &Entry| match reader.read(entry.position) {
         Err(error @ StoreError::Corrupt { .. }) => {
             host.drop_corrupt(group, entry.position, &error);
             Ok(None)
         }
         content => Ok(content?.and_then(|content| detached(entry.head_size, content))),
-    })
+    };
+    read_chunk(backlog, |listed| listed.iter().map(&mut read).collect())
 }
 
 fn read_log(entries: &dyn EntryReader, group: GroupId, backlog: &mut Backlog) -> Result<Chunk, StepError> {
-    let (mut index, mut batch) = (None, None);
-    read_chunk(backlog, |entry| {
-        let reference = Reference(entry.position);
-        if index.replace(reference.index()) != Some(reference.index()) {
-            batch = entries.read(group, &[reference.index()])?.pop().flatten();
-        }
-        let message = batch.as_ref().and_then(|batch| stored_message(&batch.get(reference.position().into())?));
-        Ok(message.and_then(|message| detached(message.meta_size(), message.into_container())))
+    read_chunk(backlog, |listed| {
+        let references: Vec<_> = listed.iter().map(|entry| Reference(entry.position)).collect();
+        let commands = entries.read_commands(group, &references)?;
+        Ok(commands.iter().map(|command| stored_message(command.as_ref()?)).collect())
     })
 }
 

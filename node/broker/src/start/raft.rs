@@ -20,7 +20,7 @@ use super::{Boot, StartError};
 
 /// Bytes in the metadata group's entry cache, which only lagging followers read.
 const METADATA_CACHE: usize = 1 << 20;
-/// Bytes at which a queue's log entry is closed. Reading one message from disk reads its whole entry.
+/// Bytes at which a queue's log entry is closed. An entry is replicated, applied and cached as a whole.
 const ENTRY_BYTES: usize = 512 << 10;
 /// Long enough for a client on the local network to follow its acknowledgement with a get, or a confirm with a publish.
 const LINGER_MS: u64 = 2;

@@ -9,6 +9,7 @@ use warren_metastore::records::{Queue, QueueKind};
 use warren_proto::ids::GroupId;
 use warren_proto::message::Message;
 use warren_queues::quorum::{Attributes, DeadLetter, DeadReason};
+use warren_raft::machine::detached_command;
 
 use super::DeadLetters;
 use super::deaths::{Rewritten, rewrite};
@@ -82,11 +83,11 @@ impl Source {
             if let Some(reference) = message.body.in_log() {
                 if index.replace(reference.index()) != Some(reference.index()) {
                     cached = entries.cached(self.group, reference.index());
-                    // The size of an entry on disk is not known before it is read.
+                    // The size of headers on disk is not known before they are read; that of an entry bounds it.
                     bytes += if cached.is_none() { CHUNK_BYTES / 2 } else { 0 };
                 }
                 if let Some(batch) = &cached {
-                    message.body.load_from(Some(batch));
+                    message.body.load_from(detached_command(batch, reference.position()));
                 }
             }
             bytes += message.body.len();

@@ -19,7 +19,7 @@ use super::protocol::{Body, Delivery, QueueReply, QueueRequest, Room, load_bodie
 use crate::error::BrokerError;
 use crate::queue_rpc::router::QueueRouter;
 
-/// Messages that are read at once. Each may bring a whole log entry into memory, and headers of unknown size.
+/// Messages that are read at once. Each may have headers of unknown size.
 const READ_MESSAGES: usize = 32;
 
 /// Why a cursor cannot go on.

@@ -16,7 +16,7 @@ use super::machine::GroupMachine;
 use super::protocol::{Body, BodySource, Delivery, load_bodies};
 use crate::dead_letter::PinnedRanges;
 
-/// Log entries that are read at a time. Each is read whole, however little of it is wanted.
+/// Log entries whose messages are read at a time. That bounds their headers, whose size is not known before.
 const ENTRIES: usize = 8;
 /// What a message counts besides its content, so that a read of empty ones is bounded too.
 const OVERHEAD: usize = 128;

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use warren_proto::batch::Batch;
 use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};
 use warren_proto::message::Message;
 use warren_queues::quorum::Annotations;
@@ -575,36 +574,21 @@ pub(crate) fn load(group: GroupId, bodies: &mut [&mut Body], entries: &Arc<dyn E
     if let Some(source) = source.cloned() {
         return source.load(bodies);
     }
-    let mut indexes: Vec<u64> = bodies.iter().filter_map(|b| b.in_log()).map(Reference::index).collect();
-    indexes.sort_unstable();
-    indexes.dedup();
-    if indexes.is_empty() {
+    let references: Vec<Reference> = bodies.iter().filter_map(|body| body.in_log()).collect();
+    if references.is_empty() {
         return;
     }
-    let batches = match entries.read(group, &indexes) {
-        Ok(batches) => batches,
+    let mut commands = match entries.read_commands(group, &references) {
+        Ok(commands) => commands.into_iter(),
         Err(error) => {
             tracing::error!(%group, %error, "message bodies could not be read");
             bodies.iter_mut().filter(|body| body.in_log().is_some()).for_each(|body| **body = Body::Unreadable);
             return;
         }
     };
-    for body in bodies {
-        let Some(reference) = body.in_log() else { continue };
-        let batch = indexes
-            .binary_search(&reference.index())
-            .ok()
-            .and_then(|at| batches.get(at))
-            .and_then(|batch| batch.as_ref());
-        body.load_from(batch);
+    for body in bodies.iter_mut().filter(|body| body.in_log().is_some()) {
+        body.load_from(commands.next().flatten());
     }
-}
-
-/// A command that does not keep the rest of its entry in memory: each read from disk makes a new copy of that.
-fn detached(batch: &Batch, position: u16) -> Option<Bytes> {
-    const COPIED_BYTES: usize = 1 << 20;
-    let command = batch.get(usize::from(position))?;
-    Some(if batch.len() > 1 && command.len() < COPIED_BYTES { Bytes::copy_from_slice(&command) } else { command })
 }
 
 impl Body {
@@ -617,12 +601,10 @@ impl Body {
         Body::Here([&message.head()[..], message.body()].concat().into())
     }
 
-    /// Takes a body that is in the log from its entry's batch; without one it is gone.
-    pub(crate) fn load_from(&mut self, batch: Option<&Batch>) {
-        let Body::InLog(reference, annotations) = &*self else { return };
-        let container = batch
-            .and_then(|batch| detached(batch, reference.position()))
-            .and_then(|command| warren_queues::quorum::stored_message(&command));
+    /// Takes a body that is in the log from the command that published it; without one it is gone.
+    pub(crate) fn load_from(&mut self, command: Option<Bytes>) {
+        let Body::InLog(_, annotations) = &*self else { return };
+        let container = command.as_ref().and_then(warren_queues::quorum::stored_message);
         *self = container.map_or(Body::Gone, |message| Body::annotated(message.into_container(), annotations.as_ref()));
     }
 

@@ -583,6 +583,14 @@ impl EntryReader for NoLog {
     ) -> Result<Vec<Option<warren_proto::batch::Batch>>, warren_raft::machine::ReadError> {
         Ok(Vec::new())
     }
+
+    fn read_commands(
+        &self,
+        _: GroupId,
+        references: &[warren_proto::ids::Reference],
+    ) -> Result<Vec<Option<bytes::Bytes>>, warren_raft::machine::ReadError> {
+        Ok(vec![None; references.len()])
+    }
 }
 
 #[cfg(test)]

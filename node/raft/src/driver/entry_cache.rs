@@ -3,20 +3,21 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
 use warren_proto::batch::Batch;
-use warren_proto::ids::GroupId;
+use warren_proto::ids::{GroupId, Reference};
 
-use crate::log_store::{BlobLocation, Entry, EntryKind, LogStore};
-use crate::machine::{EntryReader, ReadError};
+use crate::log_store::{BlobLocation, CommandsRead, Entry, EntryKind, LogStore};
+use crate::machine::{EntryReader, ReadError, detached_command};
 
 /// Bytes that a cached entry costs beside its data.
 const OVERHEAD: usize = 96;
 /// While nothing is consumed, a partition keeps an eighth of its limit, or this much.
 const BACKLOG_BYTES: usize = 8 << 20;
 /// Batches read from disk that a partition keeps, and the most bytes of each. A consumer with a small prefetch asks for the same
-/// batch once per message.
+/// batch once per message, and what was stored before `warren_0.4.0` can only be read whole.
 const LOADED_BATCHES: usize = 4;
 const LOADED_BYTES: usize = 1 << 20;
 
@@ -153,6 +154,23 @@ impl EntryCache {
         Some(batch)
     }
 
+    /// The commands of one entry at strictly ascending positions.
+    fn commands_of(&self, group: GroupId, index: u64, positions: &[u16]) -> Result<Vec<Option<Bytes>>, ReadError> {
+        let mut batch = self.cached(group, index).or_else(|| self.loaded(group, index));
+        if batch.is_none() {
+            match self.store.read_commands(group, index, positions)? {
+                Some(CommandsRead::Selected(commands)) => {
+                    return Ok(commands.into_iter().map(|command| (!command.is_empty()).then_some(command)).collect());
+                }
+                Some(CommandsRead::Whole(entry)) if entry.kind == EntryKind::Commands => {
+                    batch = self.load(group, entry)
+                }
+                Some(CommandsRead::Whole(_)) | None => {}
+            }
+        }
+        Ok(positions.iter().map(|position| detached_command(batch.as_ref()?, *position)).collect())
+    }
+
     /// Forgets a group that is deleted. Its places in the eviction order go as they come up.
     pub(crate) fn remove(&self, group: GroupId) {
         let mut part = self.part(group).write();
@@ -193,6 +211,24 @@ impl EntryReader for EntryCache {
                 entries.next().flatten().filter(|e| e.kind == EntryKind::Commands).and_then(|e| self.load(group, e));
         }
         Ok(out)
+    }
+
+    fn read_commands(&self, group: GroupId, references: &[Reference]) -> Result<Vec<Option<Bytes>>, ReadError> {
+        // In the order of the log, so that nothing is read twice, and only one entry is in memory at a time.
+        let mut sorted = references.to_vec();
+        sorted.sort_unstable();
+        sorted.dedup();
+
+        let mut commands = Vec::with_capacity(sorted.len());
+        for of_entry in sorted.chunk_by(|a, b| a.index() == b.index()) {
+            let positions: Vec<u16> = of_entry.iter().map(|reference| reference.position()).collect();
+            commands.extend(self.commands_of(group, of_entry[0].index(), &positions)?);
+        }
+
+        if sorted == references {
+            return Ok(commands);
+        }
+        Ok(references.iter().map(|reference| commands[sorted.binary_search(reference).ok()?].clone()).collect())
     }
 }
 

@@ -4,7 +4,6 @@ use std::collections::hash_map::Entry as Slot;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use rocksdb::{ColumnFamily, WriteBatch};
 use rustc_hash::{FxHashMap, FxHashSet};
 use warren_proto::ids::GroupId;
@@ -13,6 +12,8 @@ use warren_proto::peer::{StoredGroup, StoredRun, StoredRuns, StoredSegment, Stor
 use super::blobs::Pointers;
 use super::index::{self, Index, Run, Staging};
 use super::keys::{self, Chunk, ENTRY_KEY, EntryKey, GroupKey};
+use super::pages::Layout;
+use super::split::Parts;
 use super::{RocksStore, Segment, Writer, ranges, split, values};
 use crate::log_store::{Entry, GroupRecord, SnapshotMeta, StoreError, Write};
 
@@ -32,7 +33,7 @@ pub(super) struct Batch<'a> {
     rows: FxHashSet<(u32, GroupId)>,
     value: Vec<u8>,
     /// The data of split entries, to be written before the batch.
-    parts: Vec<(EntryKey, Bytes)>,
+    parts: Vec<(EntryKey, Parts)>,
     in_blobs: Pointers,
 }
 
@@ -173,18 +174,28 @@ impl Batch<'_> {
         let segment = self.writer.open;
         let key = EntryKey { segment, group, index: entry.index, term: entry.term, staged };
         self.value.clear();
+        let mut pages = None;
         if let Some(pointer) = self.in_blobs.get(&(group, entry.index, entry.term)) {
             pointer.encode(entry, &mut self.value);
             // A blob file ends with its segment, so this bounds its size.
             self.writer.unflushed += entry.data.len();
+        } else if let Some(layout) = store.layout(group, entry) {
+            layout.put_head(&mut self.value);
+            pages = Some(layout);
         } else if store.splits(entry) {
             self.value = split::head(entry);
-            self.parts.push((key, entry.data.clone()));
+            self.parts.push((key, Parts::Slices(entry.data.clone())));
         } else {
             values::put_entry(entry.kind, &entry.data, &mut self.value);
         }
         let mut buf = [0; ENTRY_KEY + 8];
         self.batch.put_cf(self.log, key.encode(&mut buf), &self.value);
+        match pages {
+            Some(layout) if store.splits(entry) => self.parts.push((key, Parts::Pages(layout))),
+            Some(layout) if layout.pages() > 0 => self.put_pages(key, &layout),
+            _ => {}
+        }
+
         let count = self.writer.segments.entry(segment).or_default();
         count.entries += 1;
         count.alive += 1;
@@ -194,6 +205,15 @@ impl Batch<'_> {
             self.value = Vec::new();
         }
         Run { first: entry.index, last: entry.index, term: entry.term, segment, staged }
+    }
+
+    fn put_pages(&mut self, key: EntryKey, layout: &Layout) {
+        for number in 0..layout.pages() {
+            self.value.clear();
+            layout.put_page(number, &mut self.value);
+            self.batch.put_cf(self.log, split::part_key(&key, number), &self.value);
+        }
+        self.writer.open_pages.insert(key, layout.pages());
     }
 
     /// Notes that alive entries of a run are dead. In the open segment their keys go, so that they die in the memtable:
@@ -208,6 +228,9 @@ impl Batch<'_> {
                     let key = EntryKey { segment: run.segment, group, index, term: run.term, staged: run.staged };
                     let mut buf = [0; ENTRY_KEY + 8];
                     self.batch.single_delete_cf(self.log, key.encode(&mut buf));
+                    for number in 0..self.writer.open_pages.remove(&key).unwrap_or(0) {
+                        self.batch.single_delete_cf(self.log, split::part_key(&key, number));
+                    }
                 }
             }
         }
@@ -501,6 +524,7 @@ impl Batch<'_> {
         let groups = std::mem::take(&mut self.writer.open_groups);
         self.writer.open = closed + 1;
         self.writer.died = 0;
+        self.writer.open_pages = FxHashMap::default();
         self.writer.segments.insert(closed + 1, Segment::default());
         let count = self.writer.segments.get(&closed).copied().unwrap_or_default();
         let value = values::message(&StoredSegment { entries: count.entries, bytes: count.bytes });

@@ -102,6 +102,10 @@ impl Blobs {
         }
     }
 
+    pub fn is_wanted(&self, group: GroupId) -> bool {
+        self.wanted.lock().contains_key(&group)
+    }
+
     /// Also forgets the entries before it.
     pub fn take_location(&self, group: GroupId, index: u64, term: u64) -> Option<BlobLocation> {
         let mut wanted = self.wanted.lock();

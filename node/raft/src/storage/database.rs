@@ -19,6 +19,9 @@ pub trait Database: LogStore {
     /// Lets large entries be stored in parts from the time that `allowed` says so.
     fn split_entries_if(&self, allowed: Box<dyn Fn() -> bool + Send + Sync>);
 
+    /// Lets batches be stored in pages from the time that `allowed` says so.
+    fn page_entries_if(&self, allowed: Box<dyn Fn() -> bool + Send + Sync>);
+
     /// Tells `hook` of every group whose data cannot be read.
     fn on_corruption(&self, hook: OnCorruption);
 
@@ -54,6 +57,10 @@ impl Database for RocksStore {
 
     fn split_entries_if(&self, allowed: Box<dyn Fn() -> bool + Send + Sync>) {
         self.split_entries_if(allowed);
+    }
+
+    fn page_entries_if(&self, allowed: Box<dyn Fn() -> bool + Send + Sync>) {
+        self.page_entries_if(allowed);
     }
 
     fn on_corruption(&self, hook: OnCorruption) {

@@ -6,7 +6,7 @@ use prost::Message;
 use warren_proto::peer::{SnapshotOffer, StoredMembership, StoredRuns, StoredSegment, StoredSnapshot, StoredTombstone};
 
 use super::keys::{self, ENTRY_KEY, EntryKey, GroupKey};
-use super::{ranges, values, wal_tail};
+use super::{pages, ranges, values, wal_tail};
 use crate::driver::{decode_change, encode_change, snapshot_of_offer};
 
 /// A key of any column family.
@@ -50,6 +50,8 @@ pub fn value(bytes: &[u8]) {
     if let Ok(stored) = values::parse_message::<StoredSnapshot>("snapshot", bytes) {
         let _ = values::parse_snapshot(&stored, Vec::new());
     }
+    // The same bytes stand for a head and for each of its pages.
+    let _ = pages::PageReader::new(bytes, &mut |_| Ok(Some(bytes.to_vec()))).and_then(pages::PageReader::batch);
     let _ = values::parse_founding(bytes);
     let _ = values::parse_message::<StoredRuns>("row", bytes);
     let _ = values::parse_message::<StoredSegment>("segment", bytes);

@@ -91,7 +91,7 @@ fn segment_prefix(kind: u8, segment: u32) -> Vec<u8> {
 pub(super) const ENTRY_KEY: usize = 4 + 8 + 8 + 8;
 
 /// An entry's key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct EntryKey {
     pub segment: u32,
     pub group: GroupId,

@@ -7,7 +7,8 @@
 //!
 //! - [`index`]: where each entry of a group is, in memory.
 //! - [`batch`]: one write of the driver as one RocksDB batch.
-//! - [`split`]: a huge entry as many values.
+//! - [`split`]: an entry as many values.
+//! - [`pages`]: the form of a batch from which one command can be read.
 //! - [`blobs`]: large entries in plain files, which streams share.
 //! - [`recovery`]: from the disk to the index.
 //! - [`upkeep`]: closing segments, dropping dead ones, copying what a sparse one still holds.
@@ -22,6 +23,7 @@ pub mod fuzzing;
 mod index;
 mod keys;
 mod options;
+mod pages;
 mod quarantine;
 mod read;
 mod recovery;
@@ -55,7 +57,8 @@ use warren_files::stats::{READS, SYNCS, WRITES};
 use warren_proto::ids::GroupId;
 
 use crate::log_store::{
-    BlobLocation, DiskDemand, Entry, GroupRecord, LogStore, LogStoreStats, SnapshotMeta, StoreError, Write,
+    BlobLocation, CommandsRead, DiskDemand, Entry, GroupRecord, LogStore, LogStoreStats, SnapshotMeta, StoreError,
+    Write,
 };
 use crate::ranges;
 use blobs::Blobs;
@@ -136,6 +139,8 @@ struct Writer {
     segments: BTreeMap<u32, Segment>,
     /// Groups with entries in the open segment.
     open_groups: FxHashSet<GroupId>,
+    /// The number of pages of each alive entry in the open segment that has any: they are deleted with it.
+    open_pages: FxHashMap<keys::EntryKey, u32>,
     /// Bytes written since the last flush, of all column families.
     unflushed: usize,
     /// Entries of any segment that died since this one was opened.
@@ -171,6 +176,7 @@ pub struct RocksStore {
     upkeep: Mutex<()>,
     on_corruption: OnceLock<OnCorruption>,
     may_split: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
+    may_page: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     lost_writes: bool,
     blobs: Blobs,
     space: Space,
@@ -220,6 +226,7 @@ impl RocksStore {
                 open: recovered.open,
                 segments: recovered.segments,
                 open_groups: FxHashSet::default(),
+                open_pages: FxHashMap::default(),
                 unflushed: 0,
                 died: 0,
                 idle_mark: (now, 0),
@@ -232,6 +239,7 @@ impl RocksStore {
             upkeep: Mutex::new(()),
             on_corruption: OnceLock::new(),
             may_split: OnceLock::new(),
+            may_page: OnceLock::new(),
             lost_writes,
             blobs: Blobs::open(path)?,
             space: Space::unknown(),
@@ -414,7 +422,7 @@ fn open_database(path: &Path, config: &StoreConfig) -> Result<DB, StoreError> {
     if let Some(wal_tail::Corruption { file, after }) = found {
         return Err(values::corrupt(format_args!("{} is corrupt after {after} bytes", file.display())));
     }
-    DB::open_cf_descriptors(&options::database(config)?, path, options::families(config)).map_err(|e| match e.kind() {
+    DB::open_cf_descriptors(&options::database(config)?, path, options::families(config)?).map_err(|e| match e.kind() {
         rocksdb::ErrorKind::Corruption => values::corrupt(e),
         _ if lacks_manifest(path) => values::corrupt(e),
         _ => StoreError::Read(format!("{}: {e}", path.display())),
@@ -474,6 +482,10 @@ impl LogStore for RocksStore {
         let entries = self.of_group(group, READS.time(|| self.read_indexes(group, indexes)))?;
         READS.add_bytes(entries.iter().flatten().map(|entry| entry.data.len()).sum());
         Ok(entries)
+    }
+
+    fn read_commands(&self, group: GroupId, index: u64, positions: &[u16]) -> Result<Option<CommandsRead>, StoreError> {
+        self.of_group(group, READS.time(|| self.read_positions(group, index, positions)))
     }
 
     fn snapshot(&self, group: GroupId) -> Result<Option<(SnapshotMeta, Bytes)>, StoreError> {

@@ -1,6 +1,9 @@
 //! How RocksDB is set up, and why.
 
-use rocksdb::{BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode, LogLevel, Options};
+use rocksdb::{
+    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode, LogLevel,
+    Options,
+};
 
 use super::StoreConfig;
 use super::keys::{LOG, META, SNAP};
@@ -42,6 +45,8 @@ pub(super) fn database(config: &StoreConfig) -> Result<Options, StoreError> {
         // Each of the cache's shards rounds its share up.
         options.set_table_cache_num_shard_bits(1);
     }
+    // Most backlogs are consumed in order, page by page, which is slow unless the kernel reads ahead.
+    options.set_advise_random_on_open(false);
     options.set_max_background_jobs(config.background_jobs);
     options.set_bytes_per_sync(1 << 20);
     options.set_keep_log_file_num(2);
@@ -52,7 +57,7 @@ pub(super) fn database(config: &StoreConfig) -> Result<Options, StoreError> {
     Ok(options)
 }
 
-pub(super) fn families(config: &StoreConfig) -> Vec<ColumnFamilyDescriptor> {
+pub(super) fn families(config: &StoreConfig) -> Result<Vec<ColumnFamilyDescriptor>, StoreError> {
     let cache = Cache::new_lru_cache(config.block_cache);
     let table = |block: usize| {
         let mut table = BlockBasedOptions::default();
@@ -63,8 +68,19 @@ pub(super) fn families(config: &StoreConfig) -> Vec<ColumnFamilyDescriptor> {
         table
     };
 
+    // Reading a message reads whole blocks, also of a file's index, and in a long backlog none of them is cached.
+    let mut log_table = table(4 << 10);
+    log_table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+    log_table.set_metadata_block_size(2 << 10);
+    log_table.set_index_block_restart_interval(16);
+    log_table.set_pin_top_level_index_and_filter(true);
+
     let mut log = Options::default();
-    log.set_block_based_table_factory(&table(16 << 10));
+    log.set_block_based_table_factory(&log_table);
+    // A block ends before a value that would overfill it, so that a small message is never read with a large one.
+    let mut log = log
+        .get_options_from_string("block_based_table_factory={block_size_deviation=99}")
+        .map_err(|e| StoreError::Write(e.to_string()))?;
     log.set_arena_block_size(ARENA_STEP);
     // The store itself decides when a memtable ends: when the segment does. RocksDB never gets there first.
     log.set_write_buffer_size(config.segment_bytes.saturating_mul(4).clamp(1 << 30, 4 << 30));
@@ -90,11 +106,11 @@ pub(super) fn families(config: &StoreConfig) -> Vec<ColumnFamilyDescriptor> {
         options.set_compression_type(compression);
         options
     };
-    vec![
+    Ok(vec![
         ColumnFamilyDescriptor::new(LOG, log),
         ColumnFamilyDescriptor::new(META, small(DBCompressionType::None)),
         ColumnFamilyDescriptor::new(SNAP, small(DBCompressionType::Lz4)),
         // RocksDB insists on it; nothing is written there.
         ColumnFamilyDescriptor::new("default", small(DBCompressionType::None)),
-    ]
+    ])
 }

@@ -11,7 +11,7 @@ use warren_proto::ids::{GroupId, MemberUid};
 
 use super::blobs::{IN_BLOB, Pointer};
 use super::keys::{self, EntryKey, GroupKey};
-use super::{RocksStore, read_error, values};
+use super::{RocksStore, read_error, split, values};
 use crate::log_store::StoreError;
 
 /// First bytes of the file.
@@ -113,7 +113,8 @@ impl RocksStore {
                 match self.rows_between(keys::LOG, (range(next), range(run.last + 1)), out)? {
                     Read::All => break,
                     Read::UpTo(key) => {
-                        let read = key.and_then(|key| EntryKey::parse(&key)).map_or(next, |key| key.index + 1);
+                        let entry = key.and_then(|key| EntryKey::parse(&key).or_else(|| split::entry_of_part(&key)));
+                        let read = entry.map_or(next, |key| key.index + 1);
                         skipped = if read > next { 1 } else { skipped + 1 };
                         next = read.max(next) + u64::from(read <= next);
                     }

@@ -4,15 +4,17 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use rocksdb::{DB, ReadOptions};
+use warren_files::stats::READS;
 use warren_proto::ids::GroupId;
 use warren_proto::peer::{StoredMembership, StoredSnapshot};
 
 use super::index::{Index, Run};
 use super::keys::{self, Chunk, ENTRY_KEY, EntryKey, GroupKey};
+use super::pages::{self, PageReader};
 use super::ranges::Ranges;
 use super::values::{self, corrupt};
 use super::{RocksStore, family, read_error, recovery, split};
-use crate::log_store::{Entry, GroupRecord, HardState, Membership, SnapshotMeta, StoreError};
+use crate::log_store::{CommandsRead, Entry, GroupRecord, HardState, Membership, SnapshotMeta, StoreError};
 
 /// How often a read starts again because the log changed under it.
 const ATTEMPTS: usize = 8;
@@ -106,9 +108,16 @@ impl RocksStore {
         options.set_iterate_upper_bound(keys::entries_from(run.segment, group, last.saturating_add(1)));
         let mut iterator = self.db.raw_iterator_cf_opt(self.family(keys::LOG)?, options);
         iterator.seek(keys::entries_from(run.segment, group, first));
+        let mut found = None;
         while let Some((key, value)) = iterator.item() {
-            if split::is_part(key) {
-                iterator.next();
+            if let Some(entry) = split::entry_of_part(key) {
+                // Stepping through the parts would read them a second time. A staged entry with the same index and term sorts
+                // among them, so they are skipped only once the run's own was found.
+                if found == Some(entry.index) {
+                    iterator.seek(keys::entries_from(run.segment, group, entry.index + 1));
+                } else {
+                    iterator.next();
+                }
                 continue;
             }
             let key = EntryKey::parse(key).ok_or_else(|| corrupt("an entry's key has the wrong length"))?;
@@ -116,9 +125,11 @@ impl RocksStore {
             if key.term == run.term
                 && key.staged == run.staged
                 && let Some(entry) = self.load_entry(&key, value)?
-                && !take(entry)
             {
-                return Ok(());
+                if !take(entry) || key.index == last {
+                    return Ok(());
+                }
+                found = Some(key.index);
             }
             iterator.next();
         }
@@ -150,6 +161,34 @@ impl RocksStore {
         })?;
         // A group that is not here has no entries.
         Ok(if read.len() == indexes.len() { read } else { vec![None; indexes.len()] })
+    }
+
+    pub(super) fn read_positions(
+        &self,
+        group: GroupId,
+        at: u64,
+        positions: &[u16],
+    ) -> Result<Option<CommandsRead>, StoreError> {
+        let options = ReadOptions::default();
+        self.by_index(group, |index| {
+            let Some(run) = index.run_of(at).filter(|_| index.is_alive(at)) else { return Ok(Outcome::Done(None)) };
+            let key = EntryKey { segment: run.segment, group, index: at, term: run.term, staged: run.staged };
+            let value =
+                self.db.get_pinned_cf_opt(self.family(keys::LOG)?, key.encode(&mut [0; ENTRY_KEY + 8]), &options);
+            let Some(value) = value.map_err(read_error)? else { return Ok(Outcome::Missing(at)) };
+
+            let read = if pages::is_head(&value) {
+                READS.add_bytes(value.len());
+                let mut fetch =
+                    |number| Ok(self.read_page(&key, number, &options)?.inspect(|page| READS.add_bytes(page.len())));
+                PageReader::new(&value, &mut fetch)?.commands(positions)?.map(CommandsRead::Selected)
+            } else {
+                self.load_entry(&key, &value)?
+                    .inspect(|entry| READS.add_bytes(entry.data.len()))
+                    .map(CommandsRead::Whole)
+            };
+            Ok(if read.is_some() { Outcome::Done(read) } else { Outcome::Missing(at) })
+        })
     }
 
     pub(super) fn read_snapshot(&self, group: GroupId) -> Result<Option<(SnapshotMeta, Bytes)>, StoreError> {

@@ -11,8 +11,9 @@ use warren_proto::ids::{GroupId, MachineVersion};
 use warren_proto::peer::StoredSnapshot;
 
 use super::keys::{self, Chunk, ENTRY_KEY, EntryKey, GroupKey};
+use super::pages::{self, PageReader};
 use super::{StoreConfig, options, quarantine, read_error, split, values};
-use crate::log_store::{Entry, StoreError};
+use crate::log_store::{Entry, EntryKind, StoreError};
 
 /// In the order of their numbers in a quarantine file.
 const FAMILIES: [&str; 3] = [keys::META, keys::SNAP, keys::LOG];
@@ -54,12 +55,14 @@ impl Salvage {
         let mut options = options::database(&config)?;
         options.create_if_missing(false);
         options.set_paranoid_checks(false);
-        let open = |options: &_| DB::open_cf_descriptors_read_only(options, path, options::families(&config), false);
+        let open = |options: &_| {
+            DB::open_cf_descriptors_read_only(options, path, options::families(&config)?, false).map_err(read_error)
+        };
         let mut strict = options.clone();
         strict.set_paranoid_checks(true);
         options.set_wal_recovery_mode(DBRecoveryMode::SkipAnyCorruptedRecord);
         let opened = open(&strict).map(|db| (db, 0)).or_else(|_| open(&options).map(|db| (db, 1)));
-        let (db, mut corrupt) = opened.map_err(read_error)?;
+        let (db, mut corrupt) = opened?;
         let mut logs = BTreeMap::new();
         let family = super::family(&db, keys::LOG)?;
         let mut last = EntryKey { segment: 0, group: GroupId(0), index: 0, term: 0, staged: 0 };
@@ -157,6 +160,11 @@ impl Salvage {
     pub fn entry(&self, group: GroupId, index: u64) -> Option<Entry> {
         let key = self.logs.get(&group)?.get(&index)?;
         let mut value = self.get(keys::LOG, key.encode(&mut [0; ENTRY_KEY + 8]))?;
+        if pages::is_head(&value) {
+            let mut fetch = |number| Ok(self.get(keys::LOG, &split::part_key(key, number)));
+            let data = PageReader::new(&value, &mut fetch).ok()?.batch().ok()??;
+            return Some(Entry { index, term: key.term, kind: EntryKind::Commands, data });
+        }
         if let [version, kind, a, b, c, d] = value[..]
             && kind & split::SPLIT != 0
         {

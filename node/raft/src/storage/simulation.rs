@@ -59,6 +59,8 @@ impl Database for Simulated {
 
     fn split_entries_if(&self, _: Box<dyn Fn() -> bool + Send + Sync>) {}
 
+    fn page_entries_if(&self, _: Box<dyn Fn() -> bool + Send + Sync>) {}
+
     fn on_corruption(&self, _: OnCorruption) {}
 
     fn member(&self, group: GroupId) -> Option<MemberUid> {

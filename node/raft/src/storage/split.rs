@@ -1,22 +1,24 @@
-//! Stores a huge entry as many small values.
+//! Stores an entry as many small values, its *parts*: the [pages](super::pages) of a batch, or else slices of a huge entry.
 //!
 //! RocksDB copies a value once into the write batch, twice more to flush it and once to read it, each time as a whole.
-//! Parts are written first, and count for nothing until the entry's own key follows. They go with their segment.
+//! So the parts of a huge entry are written first, and count for nothing until its own key follows. They go with their segment.
 
 use bytes::{BufMut, Bytes};
 use rocksdb::{ReadOptions, WriteBatch};
+use warren_proto::ids::GroupId;
 
 use super::blobs::{IN_BLOB, Pointer};
 use super::keys::{self, ENTRY_KEY, EntryKey};
+use super::pages::{self, Layout, PageReader};
 use super::values::{self, corrupt};
 use super::{RocksStore, Writer, read_error};
-use crate::log_store::{Entry, StoreError};
+use crate::log_store::{Entry, EntryKind, StoreError};
 
-/// Larger entries are split. Smaller ones often die in the memtable, which parts do not.
+/// Larger entries are split. Smaller ones often die in the memtable, which these do not.
 pub(super) const THRESHOLD: usize = 20 << 20;
 pub(super) const PART_BYTES: usize = 1 << 20;
-/// Parts in one synced write.
-const PARTS_PER_WRITE: usize = 4;
+/// Bytes of parts after which a synced write ends.
+const WRITE_BYTES: usize = 4 * PART_BYTES;
 /// Set in the kind of an entry whose value holds only the length of its data.
 pub(super) const SPLIT: u8 = 0x80;
 
@@ -26,7 +28,17 @@ pub(super) fn part_key(entry: &EntryKey, number: u32) -> Vec<u8> {
 
 /// Whether a key of `log` is that of a part.
 pub(super) fn is_part(key: &[u8]) -> bool {
-    key.split_last_chunk::<4>().is_some_and(|(entry, _)| EntryKey::parse(entry).is_some())
+    entry_of_part(key).is_some()
+}
+
+pub(super) fn entry_of_part(key: &[u8]) -> Option<EntryKey> {
+    EntryKey::parse(key.split_last_chunk::<4>()?.0)
+}
+
+/// The parts of a huge entry.
+pub(super) enum Parts {
+    Slices(Bytes),
+    Pages(Layout),
 }
 
 /// The value under a split entry's own key.
@@ -36,6 +48,13 @@ pub(super) fn head(entry: &Entry) -> Vec<u8> {
     value[1] |= SPLIT;
     value.put_u32_le(entry.data.len() as u32);
     value
+}
+
+/// For what is read once, and must not displace the blocks that deliveries use.
+fn uncached() -> ReadOptions {
+    let mut options = ReadOptions::default();
+    options.fill_cache(false);
+    options
 }
 
 impl RocksStore {
@@ -48,11 +67,45 @@ impl RocksStore {
         entry.data.len() > THRESHOLD && self.may_split.get().is_some_and(|allowed| allowed())
     }
 
-    pub(super) fn write_parts(&self, writer: &mut Writer, key: &EntryKey, data: &[u8]) -> Result<(), StoreError> {
-        let (log, mut numbers) = (self.family(keys::LOG)?, 0..);
-        for parts in data.chunks(PARTS_PER_WRITE * PART_BYTES) {
-            let mut batch = WriteBatch::with_capacity_bytes(parts.len() + PARTS_PER_WRITE * 4 * ENTRY_KEY);
-            for (part, number) in parts.chunks(PART_BYTES).zip(&mut numbers) {
+    /// Stores batches in pages whenever `allowed` says so: Warren 0.3 cannot read them. Set once.
+    pub fn page_entries_if(&self, allowed: impl Fn() -> bool + Send + Sync + 'static) {
+        let _ = self.may_page.set(Box::new(allowed));
+    }
+
+    pub(super) fn may_page(&self) -> bool {
+        self.may_page.get().is_some_and(|allowed| allowed())
+    }
+
+    /// An entry's pages, if it is to have any. A group that wants blobs stores what it applies, and reads no command back.
+    pub(super) fn layout(&self, group: GroupId, entry: &Entry) -> Option<Layout> {
+        if self.may_page() && !self.blobs.is_wanted(group) { Layout::of(entry) } else { None }
+    }
+
+    pub(super) fn write_parts(&self, writer: &mut Writer, key: &EntryKey, parts: &Parts) -> Result<(), StoreError> {
+        match parts {
+            Parts::Slices(data) => self.write_values(writer, key, data.chunks(PART_BYTES)),
+            Parts::Pages(layout) => {
+                let encode = |number| {
+                    let mut page = Vec::new();
+                    layout.put_page(number, &mut page);
+                    page
+                };
+                self.write_values(writer, key, (0..layout.pages()).map(encode))
+            }
+        }
+    }
+
+    fn write_values(
+        &self,
+        writer: &mut Writer,
+        key: &EntryKey,
+        parts: impl Iterator<Item: AsRef<[u8]>>,
+    ) -> Result<(), StoreError> {
+        let log = self.family(keys::LOG)?;
+        let mut parts = parts.zip(0..).peekable();
+        while parts.peek().is_some() {
+            let mut batch = WriteBatch::with_capacity_bytes(WRITE_BYTES + PART_BYTES);
+            while let Some((part, number)) = parts.next_if(|_| batch.size_in_bytes() < WRITE_BYTES) {
                 batch.put_cf(log, part_key(key, number), part);
             }
             self.commit(writer, batch)?;
@@ -71,14 +124,29 @@ impl RocksStore {
                 let (kind, _) = values::entry(vec![version, kind & !SPLIT].into())?;
                 (kind, self.read_parts(key, u32::from_le_bytes([a, b, c, d]) as usize)?)
             }
+            _ if pages::is_head(value) => {
+                let options = uncached();
+                let mut fetch = |number| self.read_page(key, number, &options);
+                (EntryKind::Commands, PageReader::new(value, &mut fetch)?.batch()?)
+            }
             _ => values::entry(Bytes::copy_from_slice(value)).map(|(kind, data)| (kind, Some(data)))?,
         };
         Ok(data.map(|data| Entry { index: key.index, term: key.term, kind, data }))
     }
 
+    pub(super) fn read_page(
+        &self,
+        key: &EntryKey,
+        number: u32,
+        options: &ReadOptions,
+    ) -> Result<Option<Vec<u8>>, StoreError> {
+        let page = self.db.get_pinned_cf_opt(self.family(keys::LOG)?, part_key(key, number), options);
+        Ok(page.map_err(read_error)?.map(|page| page.to_vec()))
+    }
+
     fn read_parts(&self, key: &EntryKey, length: usize) -> Result<Option<Bytes>, StoreError> {
-        let (log, mut options) = (self.family(keys::LOG)?, ReadOptions::default());
-        options.fill_cache(false);
+        let log = self.family(keys::LOG)?;
+        let options = uncached();
         let mut data = Vec::with_capacity(length);
         for number in 0..length.div_ceil(PART_BYTES) as u32 {
             match self.db.get_pinned_cf_opt(log, part_key(key, number), &options).map_err(read_error)? {

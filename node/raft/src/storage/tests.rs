@@ -3,6 +3,7 @@
 mod blob_files;
 mod corruption;
 mod huge;
+mod paged;
 mod segment_size;
 
 use std::collections::{BTreeMap, BTreeSet};

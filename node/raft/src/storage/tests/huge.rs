@@ -64,8 +64,9 @@ fn parts_that_a_crash_left_without_their_entry_are_ignored() {
     let store = open(&dir);
     store.write(&[Write::Create(record(G)), Write::Append(G, entries(1..=1, 1, 10))]).unwrap();
     // The lost batch may also have been the one to open the next segment.
+    let parts = split::Parts::Slices(vec![9; 100].into());
     for segment in [1, 2] {
-        store.write_parts(&mut store.writer.lock(), &keys::EntryKey { segment, ..SECOND }, &[9; 100]).unwrap();
+        store.write_parts(&mut store.writer.lock(), &keys::EntryKey { segment, ..SECOND }, &parts).unwrap();
     }
     drop(store);
     let store = open(&dir);
