@@ -63,6 +63,7 @@ mod redeclared_queues;
 mod released_data;
 mod routing;
 mod runbook;
+mod scattered_messages;
 mod settings;
 mod shared_clusters;
 mod slow_consumer;

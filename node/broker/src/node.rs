@@ -248,6 +248,12 @@ impl Broker {
         asked.await.unwrap_or_default()
     }
 
+    /// The bytes that each of these queues takes in this node's log, consumed messages included.
+    pub async fn log_stored_bytes(&self, groups: Vec<GroupId>) -> Vec<u64> {
+        let [_, queues] = self.stores.clone();
+        warren_env::blocking::spawn(move || queues.stored_bytes(&groups)).await.unwrap_or_default()
+    }
+
     /// The segments of this node's log that hold entries of a queue.
     pub fn log_segments(&self, group: GroupId) -> u64 {
         let [_, queues] = &self.stores;

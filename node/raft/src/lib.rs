@@ -15,6 +15,7 @@
 pub mod driver;
 pub mod failpoint;
 pub mod histogram;
+pub mod live_commands;
 pub mod log_store;
 pub mod machine;
 pub mod meter;

@@ -6,6 +6,8 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
 
+use crate::live_commands::LiveCommands;
+
 /// A log entry as Warren stores and sends it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
@@ -259,6 +261,15 @@ pub trait LogStore: Send + Sync + 'static {
     /// The highest index up to which a [`Write::Install`] may keep the group's entries. Does not block.
     fn keepable_up_to(&self, _group: GroupId) -> u64 {
         u64::MAX
+    }
+
+    /// Lists the commands that a group's newest snapshot needs, once that is durable. From then on the other commands of their
+    /// entries may read as empty. Forgotten at a restart. Does not block.
+    fn retain(&self, _group: GroupId, _live: LiveCommands) {}
+
+    /// An estimate of the bytes that each group's entries take on disk, dead ones included; 0 where that is not known.
+    fn stored_bytes(&self, groups: &[GroupId]) -> Vec<u64> {
+        vec![0; groups.len()]
     }
 
     /// Says whether a group's large entries should go to plain files from now on. Warren 0.2 cannot read those.

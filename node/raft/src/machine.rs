@@ -8,6 +8,7 @@ use bytes::Bytes;
 use warren_proto::batch::{Batch, BatchBuilder};
 use warren_proto::ids::{GroupId, MachineVersion, NodeId, Reference};
 
+use crate::live_commands::LiveCommands;
 use crate::log_store::{BlobLocation, StoreError};
 
 /// A member's part in its group, as the machine sees it.
@@ -244,6 +245,12 @@ pub trait StateMachine: Send + 'static {
 
     /// The state now. Resets [`reclaimable_bytes`](Self::reclaimable_bytes).
     fn snapshot(&mut self) -> MachineSnapshot;
+
+    /// The commands that this state or any later one may read, of the entries applied so far. Asked right after
+    /// [`snapshot`](Self::snapshot) and [`restore`](Self::restore). By default all live entries stay whole.
+    fn live_commands(&self) -> LiveCommands {
+        LiveCommands::default()
+    }
 
     /// Replaces the state by a snapshot's, taken at `index` under `version`.
     fn restore(

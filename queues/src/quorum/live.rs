@@ -1,19 +1,18 @@
-//! Which log entries the state still needs.
+//! Which log entries and commands the state still needs.
 
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::collections::binary_heap::PeekMut;
 use std::ops::RangeInclusive;
+
+use warren_proto::ids::Reference;
 
 use super::state::Queue;
 
 impl Queue {
     /// The log indexes whose entries hold a message that is still in the queue: ascending, disjoint, not adjacent.
     pub fn live(&self) -> Vec<RangeInclusive<u64>> {
-        let mut scattered: Vec<u64> = self.messages.returns().iter().map(|m| m.reference.index()).collect();
-        scattered.extend(self.messages.delayed().values().map(|m| m.reference.index()));
-        scattered.extend(self.dlx.iter().map(|(_, m)| m.reference.index()));
-        scattered.extend(self.messages.gated_references().map(|reference| reference.index()));
-        for consumer in self.consumers.iter() {
-            scattered.extend(consumer.held.iter().map(|(_, m)| m.reference.index()));
-        }
+        let mut scattered: Vec<u64> = self.outside_fifos().map(|(reference, _)| reference.index()).collect();
         scattered.sort_unstable();
         let mut live = ranges(scattered.into_iter().map(|index| index..=index));
         for (_, lane) in self.messages.lanes().iter() {
@@ -21,6 +20,41 @@ impl Queue {
             live = merge(live, lane);
         }
         live
+    }
+
+    /// The reference and body size of each message that is still in the queue, in the order of the log.
+    pub fn live_messages(&self) -> impl Iterator<Item = (Reference, u32)> + '_ {
+        let mut scattered: Vec<_> = self.outside_fifos().collect();
+        scattered.sort_unstable();
+
+        // The FIFOs are in order already, and too long to be copied.
+        let mut sources: Vec<Box<dyn Iterator<Item = (Reference, u32)>>> = vec![Box::new(scattered.into_iter())];
+        for (_, lane) in self.messages.lanes().iter() {
+            sources.push(Box::new(lane.iter().map(|m| (m.reference, m.size))));
+        }
+
+        let heads = sources.iter_mut().enumerate().filter_map(|(at, source)| Some(Reverse((source.next()?, at))));
+        let mut heads: BinaryHeap<_> = heads.collect();
+        std::iter::from_fn(move || {
+            let mut head = heads.peek_mut()?;
+            let Reverse((message, at)) = *head;
+            match sources[at].next() {
+                Some(next) => *head = Reverse((next, at)),
+                None => _ = PeekMut::pop(head),
+            }
+            Some(message)
+        })
+    }
+
+    /// The reference and body size of each message that is in no lane's FIFO.
+    fn outside_fifos(&self) -> impl Iterator<Item = (Reference, u32)> + '_ {
+        let returned = self.messages.returns().iter().chain(self.messages.delayed().values());
+        let dead = self.dlx.iter().map(|(_, m)| m);
+        let held = self.consumers.iter().flat_map(|consumer| consumer.held.iter()).map(|(_, m)| m);
+        let admitted = self.messages.lanes().admitted().map(|(.., m)| m);
+        let gated = self.messages.gates().into_iter().flat_map(|gates| gates.messages());
+        let others = returned.chain(dead).chain(held).chain(admitted).map(|m| (m.reference, m.size));
+        others.chain(gated.map(|pending| (pending.reference, pending.size)))
     }
 }
 

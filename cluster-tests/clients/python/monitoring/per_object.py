@@ -73,6 +73,8 @@ def test_each_quorum_queue_has_raft_metrics(case: Case) -> None:
     equal(list(series(case, "ra_metrics", "raft_commit_latency_seconds")), ["q"])
     assert series(case, "ra_metrics", "raft_num_segments")["q"] >= 1
     becomes(lambda: series(case, "ra_metrics", "raft_live_bytes", node=1), {"q": 3})
+    case.channel.basic_publish("", "q", b"", BasicProperties(headers={"padding": "x" * 50_000}))
+    becomes(lambda: series(case, "ra_metrics", "raft_log_bytes", node=1)["q"] > 50_000, True)
 
     def awake_after_scraping() -> float:
         scrape(case, "/per-object")

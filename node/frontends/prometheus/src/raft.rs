@@ -33,7 +33,7 @@ const OLD_COLUMNS: &[Column<GroupStatus>] = &[
 
 const USAGE: &[Column<(u64, u64)>] = &[
     ("raft_live_bytes", "Bodies that the queue's log must keep.", |(live, _)| *live),
-    ("raft_log_bytes", "Those bodies, and what the queue's next snapshot would free.", |(live, dead)| live + dead),
+    ("raft_log_bytes", "What the queue's log stores, consumed messages included.", |(_, stored)| *stored),
 ];
 
 /// What only their shards know of the selected queues' members. Empty for sums.
@@ -52,6 +52,10 @@ impl Members {
         let groups = broker.queues().groups();
         let latencies = broker.queues().commit_latencies_ms(&groups).await;
         let usage = broker.queues().inspect(&groups, |machine| machine.log_usage()).await;
+        let stored = broker.log_stored_bytes(usage.iter().map(|(group, _)| *group).collect()).await;
+        // The store counts whole blocks, and neither blob files nor a segment that is being flushed.
+        let usage = usage.into_iter().zip(stored);
+        let usage = usage.map(|((group, (live, dead)), stored)| (group, (live, stored.max(live + dead)))).collect();
         Members { latencies_ms: labelled(selection, broker, latencies), usage: labelled(selection, broker, usage) }
     }
 }

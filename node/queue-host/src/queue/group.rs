@@ -22,6 +22,7 @@ use warren_queues::SessionLoss;
 use warren_queues::quorum::{
     ClassicRules, Command, Config, Effect, Effects, Features, MV1, PriorityMode, Queue, TimerKey,
 };
+use warren_raft::live_commands::LiveCommands;
 use warren_raft::machine::{Applied, GroupCx, MachineSnapshot, Refusal, RestoreError, Role, StateMachine};
 
 use self::requests::not_leader;
@@ -41,6 +42,8 @@ pub use requests::refuse;
 
 /// In a longer queue even one command can take long: a purge, or the snapshot that it triggers.
 const BRIEF_BACKLOG: u64 = 20_000;
+/// The least that a message takes in the log beside its body.
+const MIN_MESSAGE_OVERHEAD: u64 = 16;
 
 /// What reaches a quorum queue's member.
 #[derive(Debug)]
@@ -374,6 +377,16 @@ impl StateMachine for QuorumMachine {
         self.queue.reset_reclaimable_bytes();
         let live = self.pins.add_to(self.queue.live());
         MachineSnapshot { state: self.queue.encode_state().into(), live }
+    }
+
+    fn live_commands(&self) -> LiveCommands {
+        // A pin does not say which messages are still to be read, so its entries are not listed, and stay whole.
+        let mut pinned = self.pins.add_to(Vec::new()).into_iter().peekable();
+        let unpinned = self.queue.live_messages().filter(|(reference, _)| {
+            while pinned.next_if(|range| *range.end() < reference.index()).is_some() {}
+            pinned.peek().is_none_or(|range| reference.index() < *range.start())
+        });
+        LiveCommands::new(unpinned.map(|(reference, size)| (reference, u64::from(size) + MIN_MESSAGE_OVERHEAD)))
     }
 
     fn restore(

@@ -7,6 +7,7 @@ use warren_metastore::records::QueueKind;
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{MachineVersion, NodeId};
 use warren_proto::table::{FieldTable, FieldValue};
+use warren_raft::live_commands::LiveCommands;
 use warren_raft::machine::{Applied, GroupCx, MachineSnapshot, Refusal, RestoreError, StateMachine};
 
 use super::group::{GroupContext, GroupRequest, HandoverRequest, QuorumMachine};
@@ -159,6 +160,10 @@ impl StateMachine for GroupMachine {
 
     fn reclaimable_bytes(&self) -> u64 {
         forward!(self.reclaimable_bytes())
+    }
+
+    fn live_commands(&self) -> LiveCommands {
+        forward!(self.live_commands())
     }
 
     fn snapshot(&mut self) -> MachineSnapshot {

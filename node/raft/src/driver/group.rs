@@ -504,7 +504,7 @@ impl<M: StateMachine> Group<M> {
         if let Some(ready) = ready {
             self.raw.on_persist_ready(ready);
         }
-        self.finish_snapshot(number);
+        self.finish_snapshot(number, shared);
         self.acknowledge_install(shared);
         if !self.held.is_empty() {
             let from = if self.released.is_empty() { shared.messages.len() } else { self.released.start };

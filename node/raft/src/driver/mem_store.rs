@@ -8,6 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use warren_proto::ids::GroupId;
 
+use crate::live_commands::{LiveCommands, prune};
 use crate::log_store::{Entry, GroupRecord, LogStore, SnapshotMeta, StoreError, Write};
 
 /// Keeps logs in memory. Writes become durable when [`write`](LogStore::write) is used, or, with
@@ -279,6 +280,18 @@ impl LogStore for MemStore {
         let inner = self.inner.lock();
         let stored = inner.durable.groups.get(&group);
         Ok(indexes.iter().map(|i| stored.and_then(|s| s.entries.get(i).cloned())).collect())
+    }
+
+    /// Prunes at once, so that a test notices whoever still reads a command that is not listed.
+    fn retain(&self, group: GroupId, live: LiveCommands) {
+        let mut inner = self.inner.lock();
+        let Some(stored) = inner.durable.groups.get_mut(&group).filter(|_| !live.is_empty()) else { return };
+        let floor = stored.floor();
+        for (index, entry) in stored.entries.range_mut(..=floor) {
+            if let Some(pruned) = prune(&entry.data, &live.positions(*index)) {
+                entry.data = pruned;
+            }
+        }
     }
 
     fn snapshot(&self, group: GroupId) -> Result<Option<(SnapshotMeta, Bytes)>, StoreError> {

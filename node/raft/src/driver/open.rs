@@ -339,6 +339,8 @@ fn rebuild<M: StateMachine>(
         }
         let restored = state.machine.restore(&bytes, meta.index, meta.version, cx);
         restored.map_err(|e| OpenError::Machine(e.to_string()))?;
+        // Before the replay: the next start begins at this snapshot again, and so does a member that receives it.
+        store.retain(group, state.machine.live_commands());
     }
     let mut replayed = 0;
     let blocked = replay(store, group, &mut state, commit, &mut replayed, cx)?;

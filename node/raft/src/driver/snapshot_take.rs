@@ -9,6 +9,7 @@ use super::config::{DriverConfig, mix};
 use super::group::Group;
 use super::output::Work;
 use super::shared::Shared;
+use crate::live_commands::LiveCommands;
 use crate::log_store::{SnapshotMeta, Write};
 use crate::machine::{State, StateMachine};
 
@@ -40,6 +41,8 @@ pub(crate) struct Snapshots {
     encoding: Option<(u64, SnapshotMeta)>,
     /// Number of the write that holds it, while that is not durable.
     writing: Option<(u64, Arc<SnapshotMeta>)>,
+    /// What the one on its way to the disk needs. The store hears of it only once a restart cannot go back further.
+    live_commands: LiveCommands,
 }
 
 impl Snapshots {
@@ -55,6 +58,7 @@ impl Snapshots {
             costly: false,
             encoding: None,
             writing: None,
+            live_commands: LiveCommands::default(),
         };
         new.draw_threshold(config, group);
         new
@@ -145,6 +149,7 @@ impl<M: StateMachine> Group<M> {
             state_crc: 0,
             time_ms: self.state.last_ts,
         };
+        self.snapshots.live_commands = self.state.machine.live_commands();
         self.snapshots.taken += 1;
         self.snapshots.costly = matches!(snapshot.state, State::Frozen(_));
         self.snapshots.encoding = Some((self.snapshots.taken, meta));
@@ -185,16 +190,19 @@ impl<M: StateMachine> Group<M> {
     }
 
     /// Writes up to `number` are durable: Raft's log may begin above the snapshot.
-    pub fn finish_snapshot(&mut self, number: u64) {
+    pub fn finish_snapshot(&mut self, number: u64, shared: &Shared) {
         if let Some((_, meta)) = self.snapshots.writing.take_if(|(write, _)| *write <= number) {
             crate::failpoint!("snap.rename");
             self.raw.mut_store().compact(meta);
+            shared.store.retain(self.id, std::mem::take(&mut self.snapshots.live_commands));
         }
     }
 
     /// A snapshot from the leader took the place of the state at `applied`.
     pub fn snapshot_replaced(&mut self, applied: u64, state_len: u64, shared: &Shared) {
         (self.snapshots.encoding, self.snapshots.writing) = (None, None);
+        self.snapshots.live_commands = LiveCommands::default();
+        shared.store.retain(self.id, self.state.machine.live_commands());
         self.snapshots.replayed = 0;
         self.snapshots.state_len = state_len;
         self.snapshots.at = applied;

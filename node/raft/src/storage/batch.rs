@@ -190,6 +190,7 @@ impl Batch<'_> {
         }
         let mut buf = [0; ENTRY_KEY + 8];
         self.batch.put_cf(self.log, key.encode(&mut buf), &self.value);
+        let bytes = (ENTRY_KEY + values::ENTRY_HEADER + pages.as_ref().map_or(entry.data.len(), Layout::bytes)) as u64;
         match pages {
             Some(layout) if store.splits(entry) => self.parts.push((key, Parts::Pages(layout))),
             Some(layout) if layout.pages() > 0 => self.put_pages(key, &layout),
@@ -199,7 +200,8 @@ impl Batch<'_> {
         let count = self.writer.segments.entry(segment).or_default();
         count.entries += 1;
         count.alive += 1;
-        count.bytes += (ENTRY_KEY + values::ENTRY_HEADER + entry.data.len()) as u64;
+        count.bytes += bytes;
+        *self.writer.open_bytes.entry(group).or_default() += bytes;
         if self.value.len() > CHUNK {
             // Freed before the memtable makes its copy.
             self.value = Vec::new();
@@ -269,6 +271,8 @@ impl Batch<'_> {
         let membership = values::message(&values::membership(&record.membership));
         self.put_meta(GroupKey::Membership, group, &membership);
         self.batch.delete_cf(self.meta, keys::group(GroupKey::Tombstone, group));
+        // An earlier member had other commands under the same references, and may have listed them while it was deleted.
+        store.liveness.forget(group);
         self.changed.insert(group, Some(Index::default()));
         Ok(())
     }
@@ -481,6 +485,7 @@ impl Batch<'_> {
         for run in index.staging.iter().flat_map(|s| &s.runs) {
             self.drop_run(group, run, vec![run.first..=run.last]);
         }
+        store.liveness.forget(group);
         self.changed.insert(group, None);
         Ok(())
     }
@@ -524,6 +529,7 @@ impl Batch<'_> {
         let groups = std::mem::take(&mut self.writer.open_groups);
         self.writer.open = closed + 1;
         self.writer.died = 0;
+        self.writer.open_bytes.clear();
         self.writer.open_pages = FxHashMap::default();
         self.writer.segments.insert(closed + 1, Segment::default());
         let count = self.writer.segments.get(&closed).copied().unwrap_or_default();

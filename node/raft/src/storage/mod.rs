@@ -13,6 +13,7 @@
 //! - [`recovery`]: from the disk to the index.
 //! - [`upkeep`]: closing segments, dropping dead ones, copying what a sparse one still holds.
 //! - [`space`]: staying within the free space of the disk.
+//! - [`sparse`]: what a copy can leave out of an entry.
 //! - [`quarantine`]: setting a group's data aside.
 
 mod batch;
@@ -31,6 +32,7 @@ pub mod salvage;
 #[cfg(feature = "simulation")]
 pub mod simulation;
 mod space;
+mod sparse;
 mod split;
 mod upkeep;
 mod values;
@@ -56,6 +58,7 @@ use warren_env::time::Instant;
 use warren_files::stats::{READS, SYNCS, WRITES};
 use warren_proto::ids::GroupId;
 
+use crate::live_commands::LiveCommands;
 use crate::log_store::{
     BlobLocation, CommandsRead, DiskDemand, Entry, GroupRecord, LogStore, LogStoreStats, SnapshotMeta, StoreError,
     Write,
@@ -139,6 +142,8 @@ struct Writer {
     segments: BTreeMap<u32, Segment>,
     /// Groups with entries in the open segment.
     open_groups: FxHashSet<GroupId>,
+    /// Bytes of entries that each group has written to the open segment.
+    open_bytes: FxHashMap<GroupId, u64>,
     /// The number of pages of each alive entry in the open segment that has any: they are deleted with it.
     open_pages: FxHashMap<keys::EntryKey, u32>,
     /// Bytes written since the last flush, of all column families.
@@ -177,6 +182,7 @@ pub struct RocksStore {
     on_corruption: OnceLock<OnCorruption>,
     may_split: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     may_page: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
+    liveness: sparse::Liveness,
     lost_writes: bool,
     blobs: Blobs,
     space: Space,
@@ -226,6 +232,7 @@ impl RocksStore {
                 open: recovered.open,
                 segments: recovered.segments,
                 open_groups: FxHashSet::default(),
+                open_bytes: FxHashMap::default(),
                 open_pages: FxHashMap::default(),
                 unflushed: 0,
                 died: 0,
@@ -240,6 +247,7 @@ impl RocksStore {
             on_corruption: OnceLock::new(),
             may_split: OnceLock::new(),
             may_page: OnceLock::new(),
+            liveness: sparse::Liveness::default(),
             lost_writes,
             blobs: Blobs::open(path)?,
             space: Space::unknown(),
@@ -499,8 +507,15 @@ impl LogStore for RocksStore {
     }
 
     fn keepable_up_to(&self, group: GroupId) -> u64 {
-        let has_warren_0_4 = self.may_page.get().is_some_and(|allowed| allowed());
-        self.index(group).map_or(0, |index| index.keepable_up_to(has_warren_0_4))
+        self.index(group).map_or(0, |index| index.keepable_up_to(self.may_page()))
+    }
+
+    fn retain(&self, group: GroupId, live: LiveCommands) {
+        self.liveness.set(group, live);
+    }
+
+    fn stored_bytes(&self, groups: &[GroupId]) -> Vec<u64> {
+        self.read_stored_bytes(groups)
     }
 
     fn want_blobs(&self, group: GroupId, wanted: bool) {

@@ -74,6 +74,11 @@ impl Layout {
         self.starts.len() as u32
     }
 
+    /// The most bytes that its records take.
+    pub fn bytes(&self) -> usize {
+        self.records.iter().map(|(_, data)| RECORD_HEADER + data.len()).sum()
+    }
+
     /// Appends the value of the entry's own key.
     pub fn put_head(&self, out: &mut Vec<u8>) {
         out.put_slice(&[VERSION, PAGED]);
@@ -158,9 +163,18 @@ impl<'a> PageReader<'a> {
     }
 
     /// The entry's data. `None` if a page is missing.
-    pub fn batch(mut self) -> Result<Option<Bytes>, StoreError> {
+    pub fn batch(self) -> Result<Option<Bytes>, StoreError> {
+        let all = 0..=self.last_position;
+        self.batch_of(all)
+    }
+
+    /// The same, [pruned](crate::live_commands::prune) to the commands at strictly ascending positions.
+    pub fn batch_of(mut self, positions: impl Iterator<Item = u16>) -> Result<Option<Bytes>, StoreError> {
         let mut builder = BatchBuilder::new(MachineVersion(0));
-        for position in 0..=self.last_position {
+        for position in positions {
+            while builder.len() < usize::from(position) {
+                builder.push(MachineVersion(0), |_| {}).map_err(corrupt)?;
+            }
             let mut found = Ok(true);
             builder.push(MachineVersion(0), |out| found = self.append(position, out)).map_err(corrupt)?;
             if !found? {

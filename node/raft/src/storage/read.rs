@@ -104,6 +104,18 @@ impl RocksStore {
         last: u64,
         mut take: impl FnMut(Entry) -> bool,
     ) -> Result<(), StoreError> {
+        self.scan_values(group, run, first, last, |key, value| Ok(self.load_entry(key, value)?.is_none_or(&mut take)))
+    }
+
+    /// The same with the entries' own keys and values.
+    pub(super) fn scan_values(
+        &self,
+        group: GroupId,
+        run: &Run,
+        first: u64,
+        last: u64,
+        mut take: impl FnMut(&EntryKey, &[u8]) -> Result<bool, StoreError>,
+    ) -> Result<(), StoreError> {
         let mut options = ReadOptions::default();
         options.set_iterate_upper_bound(keys::entries_from(run.segment, group, last.saturating_add(1)));
         let mut iterator = self.db.raw_iterator_cf_opt(self.family(keys::LOG)?, options);
@@ -122,11 +134,8 @@ impl RocksStore {
             }
             let key = EntryKey::parse(key).ok_or_else(|| corrupt("an entry's key has the wrong length"))?;
             // Entries that were superseded after their segment closed have keys too.
-            if key.term == run.term
-                && key.staged == run.staged
-                && let Some(entry) = self.load_entry(&key, value)?
-            {
-                if !take(entry) || key.index == last {
+            if key.term == run.term && key.staged == run.staged {
+                if !take(&key, value)? || key.index == last {
                     return Ok(());
                 }
                 found = Some(key.index);

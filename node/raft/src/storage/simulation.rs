@@ -13,6 +13,7 @@ use warren_proto::ids::{GroupId, MemberUid};
 use super::quarantine::EXTENSION;
 use super::{Database, OnCorruption, Quarantined};
 use crate::driver::mem_store::MemStore;
+use crate::live_commands::LiveCommands;
 use crate::log_store::{Entry, GroupRecord, LogStore, SnapshotMeta, StoreError, Write};
 
 /// The file by which a node tells that a database is there.
@@ -95,6 +96,10 @@ impl LogStore for Simulated {
 
     fn read(&self, group: GroupId, indexes: &[u64]) -> Result<Vec<Option<Entry>>, StoreError> {
         self.log.read(group, indexes)
+    }
+
+    fn retain(&self, group: GroupId, live: LiveCommands) {
+        self.log.retain(group, live);
     }
 
     fn snapshot(&self, group: GroupId) -> Result<Option<(SnapshotMeta, Bytes)>, StoreError> {

@@ -51,7 +51,7 @@ pub(super) fn head(entry: &Entry) -> Vec<u8> {
 }
 
 /// For what is read once, and must not displace the blocks that deliveries use.
-fn uncached() -> ReadOptions {
+pub(super) fn uncached() -> ReadOptions {
     let mut options = ReadOptions::default();
     options.fill_cache(false);
     options

@@ -4,6 +4,7 @@ mod blob_files;
 mod corruption;
 mod huge;
 mod paged;
+mod pruned;
 mod segment_size;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -9,9 +9,10 @@ use warren_proto::ids::GroupId;
 use warren_proto::peer::StoredTombstone;
 
 use super::batch::Batch;
-use super::index::Run;
+use super::index::{Index, Run};
 use super::keys::{self, GroupKey, LOG, META, SNAP};
 use super::recovery::for_each;
+use super::sparse::Survey;
 use super::{RocksStore, Segment, Writer, read_error, values, write_error};
 use crate::log_store::{Entry, LogStoreStats, StoreError};
 
@@ -63,7 +64,8 @@ impl RocksStore {
         let cache = of_log(properties::BLOCK_CACHE_USAGE);
         let mem_tables = 1 + of_log(properties::NUM_IMMUTABLE_MEM_TABLE).unwrap_or_default();
         let segments = self.writer.lock().segments.values().filter(|s| s.entries > 0).count() as u64;
-        LogStoreStats { disk_bytes, memory_bytes: tables + cache.unwrap_or_default(), segments, wal_files, mem_tables }
+        let memory_bytes = tables + cache.unwrap_or_default() + self.liveness.memory_bytes();
+        LogStoreStats { disk_bytes, memory_bytes, segments, wal_files, mem_tables }
     }
 
     pub(super) fn run_upkeep(&self) -> Result<(), StoreError> {
@@ -243,7 +245,8 @@ impl RocksStore {
             let writer = self.writer.lock();
             closed(&writer).filter(|(_, s)| s.settled && s.alive > 0).collect()
         };
-        if !segments.iter().any(|(_, s)| s.alive < s.entries) {
+        let mut survey = Survey::new(self);
+        if !segments.iter().any(|(number, s)| s.alive < s.entries || survey.listed_bytes(*number) > 0) {
             return Ok(false);
         }
         let mut disk: HashMap<u32, OnDisk> = HashMap::new();
@@ -258,7 +261,7 @@ impl RocksStore {
                 continue;
             }
             let within = segments.iter().filter(|(n, _)| (first..=last).contains(n));
-            if self.is_sparse(within, OnDisk { bytes: file.size as u64, entries: file.num_entries })? {
+            if self.is_sparse(&mut survey, within, OnDisk { bytes: file.size as u64, entries: file.num_entries })? {
                 together.extend(first..=last);
             }
         }
@@ -267,7 +270,7 @@ impl RocksStore {
         let mut copied = false;
         for (number, segment) in segments {
             let on_disk = disk.get(&number).copied().unwrap_or_default();
-            let sparse = self.is_sparse([(number, segment)].iter(), on_disk)?;
+            let sparse = self.is_sparse(&mut survey, [(number, segment)].iter(), on_disk)?;
             let crowded = many && segment.alive * 2 < segment.entries;
             if budget > 0 && (sparse || crowded || together.contains(&number)) {
                 self.copy_segment(number, &mut budget)?;
@@ -280,14 +283,33 @@ impl RocksStore {
     /// Whether copying what is alive in these segments would free more than half of their files.
     fn is_sparse<'a>(
         &self,
+        survey: &mut Survey<'_>,
         segments: impl Iterator<Item = &'a (u32, Segment)> + Clone,
         files: OnDisk,
     ) -> Result<bool, StoreError> {
-        if files.bytes < SPARSE_WORTH || segments.clone().map(|(_, s)| s.alive).sum::<u64>() >= files.entries {
+        let half = files.bytes / 2;
+        let listed: u64 = segments.clone().map(|(number, _)| survey.listed_bytes(*number)).sum();
+        if files.bytes < SPARSE_WORTH || listed >= half {
             return Ok(false);
         }
-        let alive = segments.map(|(number, segment)| self.alive_bytes(*number, segment)).sum::<Result<u64, _>>()?;
-        Ok(alive * 2 < files.bytes)
+
+        // Whole entries first, since their sizes are known without reading them.
+        if segments.clone().map(|(_, s)| s.alive).sum::<u64>() < files.entries {
+            let alive = segments.clone().map(|(number, segment)| self.alive_bytes(*number, segment));
+            if alive.sum::<Result<u64, _>>()? < half {
+                return Ok(true);
+            }
+        }
+        if listed == 0 {
+            return Ok(false);
+        }
+
+        let mut limit = half;
+        for (number, segment) in segments {
+            let Some(live) = survey.live_bytes(*number, segment.alive, limit)? else { return Ok(false) };
+            limit -= live;
+        }
+        Ok(true)
     }
 
     /// Bytes of a closed segment's alive entries, estimated from its files' indexes. Measured again only after some have died.
@@ -295,11 +317,22 @@ impl RocksStore {
         if segment.measured.0 == segment.alive {
             return Ok(segment.measured.1);
         }
+        let bytes = self.entry_bytes(number, |_, _| 0)?;
+        if let Some(known) = self.writer.lock().segments.get_mut(&number) {
+            known.measured = (segment.alive, bytes);
+        }
+        Ok(bytes)
+    }
+
+    /// Bytes of a closed segment's staged entries, and of its alive ones above an index for each group.
+    pub(super) fn entry_bytes(&self, number: u32, above: impl Fn(GroupId, &Index) -> u64) -> Result<u64, StoreError> {
         let indexes: Vec<_> = self.groups.read().iter().map(|(group, index)| (*group, index.clone())).collect();
         let mut bounds = Vec::new();
         for (group, index) in indexes {
             let here = |run: &&Run| run.segment == number;
-            let logged = index.runs.iter().filter(here).flat_map(|run| index.alive_within(run.first, run.last));
+            let first = above(group, &index) + 1;
+            let logged =
+                index.runs.iter().filter(here).flat_map(|run| index.alive_within(run.first.max(first), run.last));
             let staged = index.staging.iter().flat_map(|staging| &staging.runs).filter(here);
             let key = |index| keys::entries_from(number, group, index);
             bounds.extend(
@@ -307,11 +340,7 @@ impl RocksStore {
             );
         }
         let ranges: Vec<_> = bounds.iter().map(|(from, to)| Range::new(from, to)).collect();
-        let bytes = self.db.get_approximate_sizes_cf(self.family(keys::LOG)?, &ranges).iter().sum();
-        if let Some(known) = self.writer.lock().segments.get_mut(&number) {
-            known.measured = (segment.alive, bytes);
-        }
-        Ok(bytes)
+        Ok(self.db.get_approximate_sizes_cf(self.family(keys::LOG)?, &ranges).iter().sum())
     }
 
     pub(super) fn copy_segment(&self, segment: u32, budget: &mut u64) -> Result<(), StoreError> {
@@ -395,7 +424,7 @@ enum Copied {
     Unreadable(StoreError),
 }
 
-/// Copies the alive entries of a group's first run in a segment, until `bytes` are a batch.
+/// Copies the alive entries of a group's first run in a segment without their dead commands, until `bytes` are a batch.
 fn copy_run(
     store: &RocksStore,
     batch: &mut Batch<'_>,
@@ -410,8 +439,9 @@ fn copy_run(
         if *bytes >= COPY_BATCH {
             break;
         }
-        let read = store.scan(group, &run, *range.start(), *range.end(), |entry| {
-            *bytes += entry.data.len() as u64 + 1;
+        let part = Run { first: *range.start(), last: *range.end(), ..run };
+        let read = store.scan_pruned(group, &index, &part, |entry, read| {
+            *bytes += read.max(entry.data.len() as u64) + 1;
             entries.push(entry);
             *bytes < COPY_BATCH
         });

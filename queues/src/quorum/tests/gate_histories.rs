@@ -98,6 +98,9 @@ fn run(config: Config, group_followers: u16, ops: &[Op]) -> Queue {
             let holders = m.queue.consumers.iter().filter(|c| c.held.iter().any(|(_, held)| in_group(&held.reference)));
             assert!(holders.count() <= 1, "two consumers work on the group of {reference:?}");
         }
+        let mut inventory: Vec<_> = m.queue.inventory().map(|listed| (listed.id, listed.size)).collect();
+        inventory.sort_unstable();
+        assert!(m.queue.live_messages().map(|(reference, size)| (reference.0, size)).eq(inventory));
         let live: BTreeSet<u64> = m.queue.live().into_iter().flatten().collect();
         assert_eq!(live, m.queue.references().map(|reference| reference.index()).collect());
     }

@@ -183,6 +183,9 @@ impl Run {
         assert_eq!(queue.is_expired(), self.model.expired, "{command:?}");
         let listed: Vec<_> = queue.consumers().map(|c| (c.key, c.status, c.num_checked_out)).collect();
         assert_eq!(listed, self.model.listed(), "{command:?}");
+        let mut inventory: Vec<_> = queue.inventory().map(|listed| (listed.id, listed.size)).collect();
+        inventory.sort_unstable();
+        assert!(queue.live_messages().map(|(reference, size)| (reference.0, size)).eq(inventory));
         let ranges = queue.live();
         assert!(ranges.windows(2).all(|pair| *pair[0].end() + 1 < *pair[1].start()));
         assert_eq!(ranges.into_iter().flatten().collect::<BTreeSet<_>>(), self.model.live(), "{command:?}");

@@ -334,3 +334,13 @@ async fn only_an_acknowledgement_that_frees_no_waiting_message_is_deferrable() {
     f.apply(&mut batch);
     assert!(is_deferrable(&f, Reference::new(f.index, 0), Settlement::Ack));
 }
+
+#[tokio::test]
+async fn entries_that_a_scan_has_pinned_stay_whole() {
+    let mut f = Fixture::new(Role::Follower).await;
+    f.publish(3, 10);
+    let scan = f.member.scan();
+    assert!(f.member.live_commands().positions(1).is_empty());
+    drop(scan);
+    assert_eq!(f.member.live_commands().positions(1), [0, 1, 2]);
+}
