@@ -56,6 +56,11 @@ impl Pins {
         pinned
     }
 
+    pub fn is_empty(&self) -> bool {
+        let pinned = self.0.lock();
+        pinned.entries.is_empty() && pinned.ranges.iter().all(|scanned| scanned.strong_count() == 0)
+    }
+
     /// Adds what is pinned to ascending ranges of live entries.
     pub fn add_to(&self, live: Vec<RangeInclusive<u64>>) -> Vec<RangeInclusive<u64>> {
         let pinned = self.0.lock();

@@ -179,6 +179,10 @@ pub struct QuorumMachine {
     outlet: Outlet,
     /// Entries whose messages are still to be published.
     pins: Pins,
+    /// What snapshots would have freed at most, had nothing been pinned.
+    pinned_bytes: u64,
+    /// The same once the pins are gone, for the next snapshot to free.
+    unpinned_bytes: u64,
     /// Leader: who takes dead messages that are kept to their new queues.
     worker: Option<Worker>,
     /// Leader: the same for a mirrored queue.
@@ -220,6 +224,8 @@ impl QuorumMachine {
             force_snapshot: false,
             outlet: Outlet::default(),
             pins: Pins::default(),
+            pinned_bytes: 0,
+            unpinned_bytes: 0,
             worker: None,
             relay: None,
             unused_said_at: 0,
@@ -369,11 +375,14 @@ impl StateMachine for QuorumMachine {
     }
 
     fn reclaimable_bytes(&self) -> u64 {
-        if self.force_snapshot { u64::MAX } else { self.queue.reclaimable_bytes() }
+        if self.force_snapshot { u64::MAX } else { self.queue.reclaimable_bytes().saturating_add(self.unpinned_bytes) }
     }
 
     fn snapshot(&mut self) -> MachineSnapshot {
         self.force_snapshot = false;
+        let kept = self.pinned_bytes.saturating_add(self.queue.reclaimable_bytes());
+        self.pinned_bytes = if self.pins.is_empty() { 0 } else { kept };
+        self.unpinned_bytes = 0;
         self.queue.reset_reclaimable_bytes();
         let live = self.pins.add_to(self.queue.live());
         MachineSnapshot { state: self.queue.encode_state().into(), live }

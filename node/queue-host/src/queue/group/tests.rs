@@ -344,3 +344,22 @@ async fn entries_that_a_scan_has_pinned_stay_whole() {
     drop(scan);
     assert_eq!(f.member.live_commands().positions(1), [0, 1, 2]);
 }
+
+#[tokio::test]
+async fn what_a_snapshot_kept_for_a_pin_is_reclaimable_once_that_is_gone() {
+    let mut f = Fixture::new(Role::Leader).await;
+    f.publish(3, 10_000);
+    let scan = f.member.scan();
+    let mut batch = BatchBuilder::new(VERSION);
+    Encoder::for_group(VERSION).encode(&Command::Purge, &mut batch).unwrap();
+    f.apply(&mut batch);
+    assert_eq!(f.member.snapshot().live, [1..=1]);
+    assert!(!f.tick().contains(&Command::Continue));
+    assert_eq!(f.member.reclaimable_bytes(), 0);
+
+    drop(scan);
+    assert!(f.tick().contains(&Command::Continue));
+    assert!(f.member.reclaimable_bytes() >= 30_000);
+    assert!(f.member.snapshot().live.is_empty());
+    assert_eq!(f.member.reclaimable_bytes(), 0);
+}

@@ -52,6 +52,7 @@ impl QuorumMachine {
                 self.append(&command, out);
             }
             self.keep_worker(cx);
+            self.reclaim_unpinned(out);
         }
         self.expire(out, cx);
         if cx.now_ms >= self.configure_at {
@@ -73,7 +74,7 @@ impl QuorumMachine {
             return Some(0);
         }
         let lost_worker = self.worker.as_ref().is_some_and(|worker| !worker.is_alive());
-        let at_work = self.queue.sessions().next().is_some() || lost_worker;
+        let at_work = self.queue.sessions().next().is_some() || lost_worker || self.pinned_bytes > 0;
         let recheck = at_work.then_some(self.rechecked_at + RESTING_RECHECK_MS);
         let unused = self.expiry_due_at();
         let configure = self.unconfigured.then_some(self.configure_at);
@@ -83,6 +84,15 @@ impl QuorumMachine {
             _ => *at,
         });
         timers.min().into_iter().chain(recheck).chain(unused).chain(configure).min()
+    }
+
+    /// Lets the next snapshot free what the last one kept for dead letters or a scan.
+    fn reclaim_unpinned(&mut self, out: &mut BatchBuilder) {
+        if self.pinned_bytes > 0 && self.pins.is_empty() {
+            self.unpinned_bytes = std::mem::take(&mut self.pinned_bytes);
+            // A snapshot needs an entry above the last one, and the queue may be idle.
+            self.append(&Command::Continue, out);
+        }
     }
 
     /// When a scheduled message may be due. Other timers can wait for Raft's tick, and so share log entries.
