@@ -122,6 +122,7 @@ impl<M: StateMachine> Driver<M> {
                 work: Vec::new(),
                 events: Vec::new(),
                 busy_groups: 0,
+                groups: 0,
                 tail_keep,
                 tails: 0,
                 transfers,
@@ -302,6 +303,7 @@ impl<M: StateMachine> Driver<M> {
         let tick = self.shared.tick;
         let busy = self.groups.iter().flatten().filter(|g| g.is_busy(tick)).count();
         self.shared.busy_groups = busy;
+        self.shared.groups = self.groups.iter().flatten().count();
         let config = &self.shared.config;
         self.shared.tail_keep = (config.tails_bytes / busy.max(1)).min(config.tail_bytes);
         self.shared.tails = 0;

@@ -45,6 +45,8 @@ pub(crate) struct Shared {
     pub events: Vec<Event>,
     /// Groups that have appended lately, counted every ten ticks.
     pub busy_groups: usize,
+    /// All groups, counted with those.
+    pub groups: usize,
     /// Bytes of applied entries that a group keeps, for now.
     pub tail_keep: usize,
     /// Bytes of applied entries that all groups keep. What idle and deleted groups gave up is deducted every ten ticks.

@@ -24,6 +24,10 @@ const EAGER_GAIN: u64 = 32;
 const EAGER_GROUPS: usize = 4;
 /// ... down to this fraction each.
 const MAX_EAGER_DIVISOR: usize = 32;
+/// All groups beyond this many divide their thresholds among them ...
+const THRESHOLD_GROUPS: usize = 16;
+/// ... down to this fraction each.
+const MAX_THRESHOLD_DIVISOR: usize = 256;
 
 pub(crate) struct Snapshots {
     taken: u64,
@@ -93,6 +97,13 @@ impl Snapshots {
         (shared.config.snapshot_eager_bytes / divisor as u64).max(EAGER_GAIN * self.state_len)
     }
 
+    /// Reclaimable bytes from which a snapshot is due. A group that falls idle below them keeps them on disk, so the more
+    /// groups there are, the less each may gather.
+    fn threshold_among(&self, groups: usize) -> u64 {
+        let divisor = if self.costly { 1 } else { groups.div_ceil(THRESHOLD_GROUPS).clamp(1, MAX_THRESHOLD_DIVISOR) };
+        self.threshold.div_ceil(divisor as u64)
+    }
+
     fn draw_threshold(&mut self, config: &DriverConfig, group: GroupId) {
         let span = config.snapshot_max_bytes.saturating_sub(config.snapshot_min_bytes).max(1);
         let draw = mix(&[config.seed, config.node.0, group.0, self.taken, 0x736e_6170]);
@@ -114,7 +125,8 @@ impl<M: StateMachine> Group<M> {
             // written less often, so that all its snapshots together cost a fraction of what the log does.
             let config = &shared.config;
             let long = self.snapshots.replayed >= config.snapshot_replay_bytes.max(4 * self.snapshots.state_len);
-            let frees_enough = reclaimable >= self.snapshots.threshold || (many && reclaimable > 0);
+            let frees_enough =
+                reclaimable >= self.snapshots.threshold_among(shared.groups) || (many && reclaimable > 0);
             let worth = (frees_enough && reclaimable >= MIN_GAIN * self.snapshots.state_len) || long;
             let eager = reclaimable.min(self.snapshots.replayed) >= self.snapshots.eager_bytes(shared)
                 && !self.has_follower_below(self.snapshots.at, shared);
@@ -213,6 +225,23 @@ impl<M: StateMachine> Group<M> {
     pub fn snapshot_if_wanted(&mut self, shared: &mut Shared) {
         if self.raw.store().take_wanted().is_some() {
             self.maybe_snapshot(true, shared);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use warren_proto::ids::NodeId;
+
+    use super::*;
+
+    #[test]
+    fn what_idle_groups_may_keep_together_does_not_grow_with_their_number() {
+        let config = DriverConfig::new(NodeId(1), 1);
+        for groups in [16, 100, 4000] {
+            let of_group = |group| Snapshots::new(&config, GroupId(group), 0, 0).threshold_among(groups);
+            let kept: u64 = (0..groups as u64).map(of_group).sum();
+            assert!((32 << 20..160 << 20).contains(&kept), "{groups} groups keep {kept} bytes");
         }
     }
 }
