@@ -2,7 +2,7 @@
 //!
 //! A snapshot truncates the log. If the leader took one while a follower was still reading, that follower would need
 //! another snapshot, and on a busy queue it might never finish. So the leader postpones its snapshots until every follower
-//! that responds has reached the entries in memory, or the log that it keeps for them exceeds a bound.
+//! that makes progress has reached the entries in memory, or the log that it keeps for them exceeds a bound.
 
 use parking_lot::Mutex;
 use raft::ProgressState;
@@ -16,8 +16,9 @@ use super::snapshot_receive::KEPT_TICKS;
 use crate::machine::StateMachine;
 use crate::meter::{Charge, Meter};
 
-/// Ticks of silence after which no log is kept for a member whose node is up: it has stopped, or does not exist yet.
-const RESPONSE_TICKS: u64 = 50;
+/// Ticks without progress after which no log is kept for a member whose node is up. It has stopped, or its disk is full,
+/// and then only a newer snapshot can free that disk.
+const PROGRESS_TICKS: u64 = 50;
 
 /// The bounds that all drivers of a host share.
 pub(crate) struct CatchUpLimits {
@@ -56,8 +57,8 @@ pub(crate) struct Follower {
     uid: u64,
     /// The index of the last probe that needs no entries when it is sent again.
     pub probed: Option<u64>,
-    /// When its last message arrived.
-    pub heard_tick: Option<u64>,
+    /// When it last acknowledged entries or a part of a snapshot.
+    pub progress_tick: Option<u64>,
     /// Bytes of snapshots that it has acknowledged since it fell behind.
     pub transferred: u64,
 }
@@ -108,6 +109,13 @@ impl<M: StateMachine> Group<M> {
         false
     }
 
+    /// A follower acknowledges its log up to `index`, which Raft has not seen yet.
+    pub fn note_progress(&mut self, uid: u64, index: u64, shared: &Shared) {
+        if self.is_raft_leader() && self.raw.raft.prs().get(uid).is_some_and(|progress| progress.matched < index) {
+            self.followers.entry(uid).progress_tick = Some(shared.tick);
+        }
+    }
+
     /// Takes a postponed snapshot as soon as it may: the group might fall asleep before it next looks.
     pub fn tick_retention(&mut self, shared: &mut Shared) {
         if self.followers.retains_log() {
@@ -118,15 +126,18 @@ impl<M: StateMachine> Group<M> {
     /// Whether a follower still has to be sent entries that are only on disk, and can be expected to take them.
     fn is_catching_up(&self, follower: &Follower, shared: &Shared) -> bool {
         let Some(progress) = self.raw.raft.prs().get(follower.uid) else { return false };
-        if progress.state != ProgressState::Snapshot && progress.next_idx >= self.raw.store().tail_start() {
+        if progress.state == ProgressState::Snapshot {
+            return true;
+        }
+        if progress.next_idx >= self.raw.store().tail_start() {
             return false;
         }
 
-        let silent_ticks = follower.heard_tick.map_or(u64::MAX, |heard| shared.tick - heard);
+        let idle_ticks = follower.progress_tick.map_or(u64::MAX, |tick| shared.tick - tick);
         if follower.transferred > 0 {
             // Its part of the snapshot outlasts a broken link, and is of no use for another snapshot.
-            return silent_ticks <= KEPT_TICKS;
+            return idle_ticks <= KEPT_TICKS;
         }
-        silent_ticks <= RESPONSE_TICKS && self.node_of(follower.uid).is_some_and(|node| !shared.down.contains(&node))
+        idle_ticks <= PROGRESS_TICKS && self.node_of(follower.uid).is_some_and(|node| !shared.down.contains(&node))
     }
 }

@@ -39,8 +39,8 @@ impl<M: StateMachine> Group<M> {
         if matches!(kind, RaftMessageKind::RaftVote | RaftMessageKind::RaftPreVote) {
             self.heard_from_candidate(uid, from);
         }
-        if self.is_raft_leader() {
-            self.followers.entry(uid).heard_tick = Some(shared.tick);
+        if kind == RaftMessageKind::RaftAppendResponse && !message.reject {
+            self.note_progress(uid, message.index, shared);
         }
         if let Some(range) = message.supported {
             self.note_range(uid, range);

@@ -50,6 +50,8 @@ pub(crate) struct Sending {
     entries_total: u64,
     entries_sent: u64,
     last_sent: bool,
+    /// The follower has acknowledged more than the offer.
+    has_advanced: bool,
     loading: bool,
     /// How many entries to read at once: follows their size.
     load_count: usize,
@@ -118,6 +120,7 @@ impl<M: StateMachine> Group<M> {
             entries_total: 0,
             entries_sent: 0,
             last_sent: false,
+            has_advanced: false,
             loading: false,
             load_count: 16,
             quota: ReadQuota::new(&shared.transfer_reads),
@@ -162,10 +165,12 @@ impl<M: StateMachine> Group<M> {
                 let send = &mut self.sending[at];
                 send.progress_tick = shared.tick;
                 while let Some(piece) = send.window.pop_front_if(|w| w.state <= ack.state && w.entries <= ack.entries) {
-                    self.followers.entry(from).transferred += piece.charge.bytes() as u64;
-                    if send.state.is_some() && !send.last_sent {
-                        // The pause grows only between attempts that achieve nothing.
-                        self.raw.mut_store().forgive(from);
+                    // The state is loaded once the offer is accepted, so this was more than the offer.
+                    if send.state.is_some() {
+                        let follower = self.followers.entry(from);
+                        follower.transferred += piece.charge.bytes() as u64;
+                        follower.progress_tick = Some(shared.tick);
+                        send.has_advanced = true;
                     }
                     send.moved_tick = shared.tick;
                 }
@@ -274,6 +279,10 @@ impl<M: StateMachine> Group<M> {
     fn fail_sending(&mut self, at: usize, shared: &mut Shared) {
         let send = self.sending.remove(at);
         shared.events.extend(self.node_of(send.uid).map(|to| Event::SnapshotFailed { group: self.id, to }));
+        if send.has_advanced && !send.window.is_empty() {
+            // It broke off halfway. The pause grows only between attempts that achieve nothing, or are refused when whole.
+            self.raw.mut_store().forgive(send.uid);
+        }
         self.raw.mut_store().back_off(send.uid, FIRST_PAUSE, MOST_PAUSE);
         self.raw.report_snapshot(send.uid, SnapshotStatus::Failure);
     }

@@ -134,3 +134,18 @@ fn a_follower_without_disk_space_stays_behind_and_catches_up_once_it_has_some() 
     c.wait_equal();
     c.check_bodies(behind);
 }
+
+#[test]
+fn no_log_is_kept_for_a_follower_that_responds_and_takes_nothing() {
+    let mut c = Cluster::new(3, 3, 6, small_snapshots);
+    let leader = c.wait_leader();
+    c.wait_equal();
+    let stuck = (leader + 1) % 3;
+    c.data_delay.insert(stuck, 1_000_000);
+
+    churn(&mut c, 100, 0);
+    c.run(20_000);
+
+    let status = c.status(leader).unwrap();
+    assert!(status.last_index - status.snapshot_index <= 10);
+}
