@@ -16,8 +16,4 @@ pub mod random;
 pub mod simulation;
 pub mod time;
 
-/// Makes an `async fn` return a boxed future, so that its own crate compiles it, once.
-///
-/// Without it, every crate that awaits the function compiles its body and all that the body awaits. Use it for what
-/// other crates call, unless they do so for each message. An argument that the body does not use is dropped at the call.
-pub use async_recursion::async_recursion as boxed;
+pub use warren_macros::boxed;

@@ -96,6 +96,7 @@ impl Maintenance {
 
     /// Hands what this node leads to nodes that are in service: the metadata first, then quorum queues. What has nobody to
     /// go to stays.
+    #[warren_env::boxed]
     pub async fn hand_over(self: &Arc<Self>) -> HandedOver {
         self.hand_over_metadata().await;
         let led = self.led_queues();

@@ -121,14 +121,14 @@ const ROUNDS_A_WORD: u32 = 10;
 /// Finds or founds the cluster; logs what it waits for. It waits for as long as it takes, for the nodes that have to found the
 /// cluster and for a majority of one that is there, which it needs to be taken in.
 #[warren_env::boxed]
-pub async fn find_cluster<'a>(
-    identity: &'a NodeIdentity,
-    me: &'a Peer,
-    mut candidates: Candidates<'a>,
+pub async fn find_cluster(
+    identity: &NodeIdentity,
+    me: &Peer,
+    mut candidates: Candidates<'_>,
     pause: Duration,
-    forced: &'a Forced,
-    transport: &'a Transport,
-    flags: &'a FeatureFlags,
+    forced: &Forced,
+    transport: &Transport,
+    flags: &FeatureFlags,
 ) -> Result<Membership, FlagsError> {
     let (mut round, mut refused) = (0_u32, 0_u32);
     loop {

@@ -79,12 +79,12 @@ impl Chain {
     /// Returns the first entry's login that succeeds, or every entry's reason. `password` is `None` for a client whose
     /// certificate was verified.
     #[warren_env::boxed]
-    pub async fn login<'a>(
-        &'a self,
-        name: &'a str,
-        password: Option<&'a [u8]>,
-        client: &'a Client,
-        users: InternalUsers<'a>,
+    pub async fn login(
+        &self,
+        name: &str,
+        password: Option<&[u8]>,
+        client: &Client,
+        users: InternalUsers<'_>,
     ) -> Result<Login, Vec<AuthError>> {
         let mut reasons = Vec::new();
         for entry in &self.0 {

@@ -219,6 +219,7 @@ pub async fn close(broker: &Broker, actor: &Actor, pid: &Pid, reason: &str) -> R
 }
 
 /// Closes up to `limit` connections one by one, pausing for `delay` after each. `timeout` bounds listing them.
+#[warren_env::boxed]
 pub async fn close_gradually(
     broker: &Broker,
     actor: &Actor,
@@ -241,6 +242,7 @@ pub async fn close_gradually(
 }
 
 /// Closes the matching connections on all running nodes.
+#[warren_env::boxed]
 pub async fn close_all(broker: &Broker, actor: &Actor, filter: Filter<'_>, reason: &CloseReason) -> Result<Closed> {
     actor.require_administrator()?;
     let (kind, text) = match reason {

@@ -131,6 +131,7 @@ pub async fn deprecated_in_use(broker: &Broker) -> Vec<DeprecatedInfo> {
 }
 
 /// Enables flags on all nodes. Returns a warning for each that [`Selection::AllStable`] skipped.
+#[warren_env::boxed]
 pub async fn enable(broker: &Broker, actor: &Actor, selection: Selection<'_>) -> Result<Vec<String>> {
     actor.require_administrator()?;
     let flags = broker.feature_flags();
@@ -143,6 +144,7 @@ pub async fn enable(broker: &Broker, actor: &Actor, selection: Selection<'_>) ->
 }
 
 /// What [`enable`] would do.
+#[warren_env::boxed]
 pub async fn plan(broker: &Broker, selection: Selection<'_>) -> Result<Vec<PlannedStep>> {
     let flags = broker.feature_flags();
     let plan = match selection {
@@ -159,6 +161,7 @@ pub async fn plan(broker: &Broker, selection: Selection<'_>) -> Result<Vec<Plann
 }
 
 /// The warnings that [`enable`] would return.
+#[warren_env::boxed]
 pub async fn planned_warnings(broker: &Broker, selection: Selection<'_>) -> Vec<String> {
     if !matches!(selection, Selection::AllStable) {
         return Vec::new();

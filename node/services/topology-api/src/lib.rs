@@ -90,10 +90,10 @@ impl Response {
 
 /// Authorises, executes, logs and counts a request. After `timeout` it fails with [`ApiError::Unavailable`].
 #[warren_env::boxed]
-pub async fn handle<'a>(
-    broker: &'a Broker,
-    caller: &'a Context,
-    request: Request<'a>,
+pub async fn handle(
+    broker: &Broker,
+    caller: &Context,
+    request: Request<'_>,
     timeout: Duration,
 ) -> Result<Response, ApiError> {
     let (line, began) = ((request.method, request.target), Instant::now());

@@ -102,11 +102,11 @@ impl Broker {
     /// Carries out a document for an administrator. Queues and bindings wait for the nodes that the cluster is meant
     /// to have.
     #[warren_env::boxed]
-    pub async fn import_definitions_as<'a>(
-        self: &'a Arc<Self>,
-        actor: &'a Actor,
+    pub async fn import_definitions_as(
+        self: &Arc<Self>,
+        actor: &Actor,
         document: Document,
-        count: &'a Count,
+        count: &Count,
     ) -> Result<Imported, ImportError> {
         let target = self.config.target_cluster_size;
         let nodes = self.metadata.nodes().len();

@@ -53,6 +53,7 @@ impl Accounts {
     }
 
     /// Creates a user without tags or permissions. Fails if the name is taken.
+    #[warren_env::boxed]
     pub async fn add_user(&self, actor: &Actor, name: &str, password: Password<'_>) -> Result<(), AdminError> {
         actor.require_administrator()?;
         rules::name(name)?;
@@ -71,6 +72,7 @@ impl Accounts {
     }
 
     /// Creates or changes a user in one write, and returns whether it existed.
+    #[warren_env::boxed]
     pub async fn put_user(
         &self,
         actor: &Actor,
@@ -103,6 +105,7 @@ impl Accounts {
     }
 
     /// Replaces or clears a user's password. Open connections stay open.
+    #[warren_env::boxed]
     pub async fn set_password(&self, actor: &Actor, name: &str, password: Password<'_>) -> Result<(), AdminError> {
         actor.require_administrator()?;
         self.update_user(actor, name, |user| password.apply(user, &self.config.passwords)).by(actor.name()).await?;

@@ -44,14 +44,14 @@ where
     F: Future<Output = ()> + Send + 'static,
 {
     let serve_stream = |transport| serve_stream(transport).boxed();
-    serve_streams(socket, &endpoint, options, login_timeout, &is_listening, &serve_stream).await
+    serve_streams(socket, endpoint, options, login_timeout, &is_listening, &serve_stream).await
 }
 
 /// Has no type parameters, so that all frontends share one copy of the HTTP/2 server.
 #[warren_env::boxed]
-async fn serve_streams<'a>(
+async fn serve_streams(
     socket: Socket,
-    endpoint: &'a Endpoint<'a>,
+    endpoint: Endpoint<'_>,
     options: &'static TransportOptions,
     login_timeout: Duration,
     is_listening: &(dyn Fn() -> bool + Sync),
@@ -91,7 +91,7 @@ async fn serve_streams<'a>(
             continue;
         };
         let logged_in = Arc::new(AtomicBool::new(false));
-        if let Some(serving) = open(request, respond, &peer, &logged_in, *endpoint, options).map(serve_stream) {
+        if let Some(serving) = open(request, respond, &peer, &logged_in, endpoint, options).map(serve_stream) {
             let task = tokio::spawn(async move {
                 serving.await;
                 drop(permit);

@@ -16,7 +16,7 @@ impl Transport {
     /// Replies to the upgrade request, and switches to WebSocket framing. Fails after it has sent a refusal. The caller
     /// bounds the time.
     #[warren_env::boxed]
-    pub async fn upgrade<'a>(&'a mut self, endpoint: Endpoint<'a>) -> io::Result<()> {
+    pub async fn upgrade(&mut self, endpoint: Endpoint<'_>) -> io::Result<()> {
         let accepted = self
             .receive(|input| match Request::try_parse(input) {
                 Ok(Some((len, request))) => {

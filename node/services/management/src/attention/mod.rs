@@ -115,7 +115,7 @@ pub enum Scope<'a> {
 
 /// The findings by urgency, and then the deepest queue first.
 #[warren_env::boxed]
-pub async fn list<'a>(process: &'a dyn Process, scope: Scope<'a>, thresholds: Thresholds) -> Result<Listing<Finding>> {
+pub async fn list(process: &dyn Process, scope: Scope<'_>, thresholds: Thresholds) -> Result<Listing<Finding>> {
     let (broker, query) = (process.broker()?, Query { thresholds, ..Query::all(Kind::Attention) });
     let (query, targets) = match scope {
         Scope::Queue(queue) => (query.only([queue.group.0.to_string()]), vec![Arc::clone(queue)]),

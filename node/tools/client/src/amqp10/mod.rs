@@ -133,7 +133,7 @@ impl Client {
 
     /// Attaches a link while no delivery is outstanding, and returns its handle.
     #[warren_env::boxed]
-    pub async fn attach_link<'a>(&'a mut self, spec: LinkSpec<'a>) -> io::Result<usize> {
+    pub async fn attach_link(&mut self, spec: LinkSpec<'_>) -> io::Result<usize> {
         let LinkSpec { name, role, address, settled, filter, properties } = spec;
         // RabbitMQ wants the management address at both ends of a pair.
         let address_of = |end| (role == end || address == management::ADDRESS).then_some(address);
