@@ -5,6 +5,7 @@ use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
@@ -24,12 +25,17 @@ impl Tasks {
     pub fn spawn<S, F>(&self, name: &'static str, state: S, task: impl Fn(S) -> F + Send + 'static)
     where
         S: Clone + Send + 'static,
-        F: Future<Output = ()> + Send,
+        F: Future<Output = ()> + Send + 'static,
     {
+        self.supervise(name, Box::new(move || task(state.clone()).boxed()));
+    }
+
+    /// Not generic, so that tokio's machinery for a task is compiled once for all of them.
+    fn supervise(&self, name: &'static str, start: Box<dyn Fn() -> BoxFuture<'static, ()> + Send>) {
         self.0.lock().spawn(async move {
             let mut backoff = MIN_BACKOFF;
             loop {
-                let run = AssertUnwindSafe(task(state.clone()));
+                let run = AssertUnwindSafe(start());
                 let Err(panic) = run.catch_unwind().await else { break };
                 tracing::error!(
                     task = name,

@@ -66,13 +66,8 @@ pub(crate) async fn gather<T: DeserializeOwned>(
 ) -> Gathered<T> {
     let mut unresponsive = nodes.to_vec();
     unresponsive.retain(|node| *node != broker.me() && is_up(broker, *node));
-    let mut calls = JoinSet::new();
-    for &node in &unresponsive {
-        let (transport, request) = (broker.transport().clone(), request.clone());
-        calls.spawn(async move {
-            (node, call(&transport, CallTarget::Node(node), command, request, timeout, &Progress::default()).await)
-        });
-    }
+    let mut calls = start_calls(broker, &unresponsive, command, &request, timeout);
+
     let mut replies = Vec::new();
     while let Some(joined) = calls.join_next().await {
         let Ok((node, reply)) = joined else { continue };
@@ -98,6 +93,25 @@ pub(crate) async fn ask<T: DeserializeOwned>(
     request: Request,
 ) -> Vec<(NodeId, T)> {
     gather(broker, nodes, command, request, TIMEOUT).await.replies
+}
+
+/// Apart from [`gather`], so that the calls are not compiled again for each type of reply.
+fn start_calls(
+    broker: &Broker,
+    nodes: &[NodeId],
+    command: &'static str,
+    request: &Request,
+    timeout: Duration,
+) -> JoinSet<(NodeId, std::result::Result<Option<serde_json::Value>, CallError>)> {
+    let mut calls = JoinSet::new();
+    for &node in nodes {
+        let transport = broker.transport().clone();
+        let request = request.clone();
+        calls.spawn(async move {
+            (node, call(&transport, CallTarget::Node(node), command, request, timeout, &Progress::default()).await)
+        });
+    }
+    calls
 }
 
 /// Extends this node's items with those of all other running nodes.
