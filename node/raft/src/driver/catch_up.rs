@@ -20,6 +20,9 @@ use crate::meter::{Charge, Meter};
 /// and then only a newer snapshot can free that disk.
 const PROGRESS_TICKS: u64 = 50;
 
+/// The disk must have room for this many bytes of entries: a slow follower is no reason to block all publishers.
+const DISK_MARGIN: usize = 128 << 20;
+
 /// The bounds that all drivers of a host share.
 pub(crate) struct CatchUpLimits {
     /// Bytes that postponed snapshots would free.
@@ -99,7 +102,10 @@ impl<M: StateMachine> Group<M> {
         let bytes = reclaimable.saturating_sub(transferred);
         let charge = self.followers.retained.get_or_insert_with(|| shared.catch_up.retained.charge(0));
         charge.set(bytes as usize);
-        if !charge.is_spent() || bytes <= shared.config.snapshot_max_bytes {
+        let ordinary = shared.config.snapshot_max_bytes;
+        let exceeds_bound = charge.is_spent() && bytes > ordinary;
+        let fills_disk = reclaimable > ordinary && !shared.store.has_room_for(DISK_MARGIN, 0);
+        if !exceeds_bound && !fills_disk {
             return true;
         }
 

@@ -149,3 +149,20 @@ fn no_log_is_kept_for_a_follower_that_responds_and_takes_nothing() {
     let status = c.status(leader).unwrap();
     assert!(status.last_index - status.snapshot_index <= 10);
 }
+
+#[test]
+fn a_leader_with_a_nearly_full_disk_keeps_no_log() {
+    let mut c = Cluster::new(3, 3, 7, |config| {
+        small_snapshots(config);
+        config.snapshot_tick_bytes = 1;
+    });
+    fall_behind(&mut c);
+    let leader = c.wait_leader();
+    churn(&mut c, 300, 2000);
+    let kept_from = c.status(leader).unwrap().snapshot_index;
+
+    c.nodes[leader].store.set_nearly_full(true);
+    c.run(300);
+
+    assert!(c.status(leader).unwrap().snapshot_index > kept_from + 250);
+}
