@@ -4,6 +4,7 @@ import json
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import wire
 from amqp10.raw import Pair, make
 from mqtt.raw import PUBCOMP, PUBREC, PUBREL, packet, text
 from proton import Described, symbol, ulong
@@ -61,3 +62,13 @@ def test_a_qos_2_message_that_was_sent_no_longer_expires(case):
     raw.expect(PUBREL)
     raw.ack(PUBCOMP, first.id)
     raw.ping()
+
+
+def test_close_ok_is_awaited_after_broken_arguments(case):
+    with wire.Wire(case.port(), timeout=60) as client:
+        client.handshake()
+        client.open_channel(1)
+        client.send(wire.method(1, (50, 10), b"\x00\x00\x20abc"))
+        client.expect(wire.CONNECTION_CLOSE)
+        # After a broken frame the node would read no more frames, and hang up after three seconds.
+        assert not client.reads_end(4)
