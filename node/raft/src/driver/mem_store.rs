@@ -18,7 +18,7 @@ pub struct MemStore {
     inner: Mutex<Inner>,
     /// The disk stands still.
     stalled: AtomicBool,
-    nearly_full: AtomicBool,
+    room: Mutex<Option<usize>>,
 }
 
 #[derive(Default)]
@@ -55,9 +55,14 @@ impl MemStore {
         Self::default()
     }
 
-    /// Has it say that it has no room for entries. Writes still succeed.
-    pub fn set_nearly_full(&self, nearly_full: bool) {
-        self.nearly_full.store(nearly_full, Ordering::Relaxed);
+    /// Has it say that it has room for only so many bytes. Writes still succeed.
+    pub fn set_room(&self, room: Option<usize>) {
+        *self.room.lock() = room;
+    }
+
+    /// How many entries are staged for each snapshot.
+    pub fn staged_counts(&self) -> Vec<usize> {
+        self.inner.lock().durable.groups.values().flat_map(|group| group.staged.values().map(BTreeMap::len)).collect()
     }
 
     /// Hands over a write without waiting for it.
@@ -235,8 +240,8 @@ impl LogStore for MemStore {
         Ok(self.inner.lock().durable.groups.values().map(|s| s.record.clone()).collect())
     }
 
-    fn has_room_for(&self, bytes: usize, _waiting: usize) -> bool {
-        bytes == 0 || !self.nearly_full.load(Ordering::Relaxed)
+    fn has_room_for(&self, bytes: usize, waiting: usize) -> bool {
+        bytes == 0 || self.room.lock().is_none_or(|room| bytes + waiting <= room)
     }
 
     fn write(&self, writes: &[Write]) -> Result<(), StoreError> {

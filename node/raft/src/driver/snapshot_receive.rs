@@ -22,6 +22,8 @@ use crate::ranges;
 
 /// Ranges of live indexes in one offer, at most.
 const MOST_RANGES: usize = 16 << 20;
+/// More bytes than any piece has.
+const AMPLE_ROOM: usize = 1 << 30;
 
 pub(crate) struct Receiving {
     transfer: u64,
@@ -131,6 +133,7 @@ impl<M: StateMachine> Group<M> {
             receiving.last_seen = false;
             receiving.heard_tick = shared.tick;
             tracing::info!(group = self.id.0, index = meta.index, "snapshot transfer resumed");
+            self.drop_stale_staging(shared);
             self.ack(from, transfer, SnapshotAckStatus::SnapshotContinue, shared);
             return;
         }
@@ -151,7 +154,25 @@ impl<M: StateMachine> Group<M> {
             held,
             heard_tick: shared.tick,
         });
+        self.drop_stale_staging(shared);
         self.ack(from, transfer, SnapshotAckStatus::SnapshotContinue, shared);
+    }
+
+    /// The store drops what was staged for another snapshot with the first piece of this one. If those entries fill the disk,
+    /// no piece gets that far, so an empty one goes ahead.
+    fn drop_stale_staging(&mut self, shared: &mut Shared) {
+        let Some(receiving) = self.receiving.as_mut().filter(|receiving| receiving.entries == 0) else { return };
+        if shared.store.has_room_for(AMPLE_ROOM, 0) {
+            return;
+        }
+        receiving.staging += 1;
+        receiving.arrived.push_back(0);
+        shared.work.push(Work::Stage {
+            group: self.id,
+            transfer: receiving.transfer,
+            snapshot_index: receiving.meta.index,
+            entries: Vec::new(),
+        });
     }
 
     /// The transfer in progress, if the step belongs to it. The sender of any other hears that it is over.

@@ -121,7 +121,7 @@ fn a_drop_of_other_messages_repeats_no_entry_that_is_on_its_way() {
 fn a_follower_without_disk_space_stays_behind_and_catches_up_once_it_has_some() {
     let mut c = Cluster::new(3, 3, 1, plain);
     let behind = fall_behind(&mut c);
-    c.nodes[behind].store.set_nearly_full(true);
+    c.nodes[behind].store.set_room(Some(0));
     let last_index = c.status(behind).unwrap().last_index;
 
     c.run(12_000);
@@ -129,7 +129,7 @@ fn a_follower_without_disk_space_stays_behind_and_catches_up_once_it_has_some() 
     let sent = sent_entries(&c, behind);
     assert!(sent.chunk_by(|a, b| a == b).all(|copies| copies.len() <= 6), "{sent:?}");
 
-    c.nodes[behind].store.set_nearly_full(false);
+    c.nodes[behind].store.set_room(None);
     c.run(6_000);
     c.wait_equal();
     c.check_bodies(behind);
@@ -161,8 +161,23 @@ fn a_leader_with_a_nearly_full_disk_keeps_no_log() {
     churn(&mut c, 300, 2000);
     let kept_from = c.status(leader).unwrap().snapshot_index;
 
-    c.nodes[leader].store.set_nearly_full(true);
+    c.nodes[leader].store.set_room(Some(0));
     c.run(300);
 
     assert!(c.status(leader).unwrap().snapshot_index > kept_from + 250);
+}
+
+#[test]
+fn a_store_without_room_for_a_piece_still_learns_which_snapshot_is_staged() {
+    let mut c = Cluster::new(3, 3, 1, small_snapshots);
+    let behind = fall_behind(&mut c);
+    c.nodes[behind].store.set_room(Some(1 << 20));
+
+    c.run(10_000);
+    assert_eq!(c.nodes[behind].store.staged_counts().last(), Some(&0));
+
+    c.nodes[behind].store.set_room(None);
+    c.run(60_000);
+    c.wait_equal();
+    c.check_bodies(behind);
 }
