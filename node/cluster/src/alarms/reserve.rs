@@ -17,6 +17,8 @@ const FILE: &str = "disk.reserve";
 const MIN_BYTES: u64 = 4 << 20;
 /// The most that is kept for the settlements and snapshots of a backlog.
 const MAX_DRAIN_BYTES: u64 = 64 << 20;
+/// Left free by writes that can wait.
+const BULK_MARGIN: u64 = 32 << 20;
 /// Sizes are multiples of this.
 const STEP: u64 = 1 << 20;
 /// The demand falls with each flush and rises again, which the file should not follow.
@@ -26,6 +28,12 @@ const SHRINK_INTERVAL: Duration = Duration::from_secs(5);
 /// before the first write of a start.
 pub fn release_if_needed(directory: &Path) -> bool {
     fs::free_space(directory).is_ok_and(|free| free < held(directory)) && fs::remove_file(directory.join(FILE)).is_ok()
+}
+
+/// Whether a data directory has room for writes that no alarm stops and that can wait. The size of its reserve stands for
+/// what the node has yet to write. Blocks.
+pub fn has_room_for_bulk(directory: &Path) -> bool {
+    !fs::free_space(directory).is_ok_and(|free| free < held(directory) + BULK_MARGIN)
 }
 
 fn held(directory: &Path) -> u64 {

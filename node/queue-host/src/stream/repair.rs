@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::Duration;
 
+use warren_cluster::alarms::reserve;
 use warren_stream_store::{READ_BYTES, Repair};
 
 use super::{Replica, Streams};
@@ -78,6 +79,13 @@ impl Streams {
                 Repair::Progressed => continue,
                 Repair::Missing(cursor) => cursor,
             };
+
+            // The disk alarm stops only publishers, and a full disk would end the process.
+            let directory = self.directory.clone();
+            if !replica.run(move |_| Ok(directory.parent().is_none_or(reserve::has_room_for_bulk))).await? {
+                return Err(io::Error::new(io::ErrorKind::StorageFull, "disk nearly full"));
+            }
+
             let chunks =
                 self.fetch(replica.group, cursor, READ_BYTES, false).await.map(|read| read.chunks).unwrap_or_default();
             self.copied_bytes.fetch_add(chunks.iter().map(|chunk| chunk.stored().len() as u64).sum(), Relaxed);

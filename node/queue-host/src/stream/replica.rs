@@ -63,7 +63,7 @@ impl Replica {
 
 /// The stream data of a node.
 pub struct Streams {
-    directory: PathBuf,
+    pub(super) directory: PathBuf,
     replicas: Mutex<FxHashMap<GroupId, Arc<Replica>>>,
     reads: Semaphore,
     pub(super) repairs: Semaphore,
