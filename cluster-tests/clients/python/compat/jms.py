@@ -43,6 +43,9 @@ def test_each_subscriber_of_a_topic_gets_its_messages(case):
     assert raw.publish(raw.sender(None, target=target)).kind == "accepted"
     assert [raw.expect("transfer", handle=link).payload[-4:] for link in links] == [b"body"] * 2
 
+    case.queue("news")
+    assert (raw.publish(raw.sender(None, target=target)).kind, case.depth("news")) == ("accepted", 1)
+
 
 def test_what_cannot_be_done_is_refused(case):
     raw, queue, stream = case.raw(), case.queue(), case.queue("s", queue_type="stream")

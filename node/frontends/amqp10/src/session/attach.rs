@@ -175,9 +175,8 @@ impl Session {
         // A queue that was made for this link has only copies already, and would grow for ever if they stayed.
         let is_shared_queue = matches!(origin, Origin::Queue(_)) && stream.is_none() && temporary.is_none();
         // A durable subscriber says `copy` too, and means to consume.
-        let browses = is_shared_queue
-            && !terminus::jms::is_topic(requested.capabilities)
-            && requested.distribution_mode == Some(COPY);
+        let is_subscriber = terminus::jms::is_topic(requested.capabilities) && requested.durable.unwrap_or(0) > 0;
+        let browses = is_shared_queue && !is_subscriber && requested.distribution_mode == Some(COPY);
         let mode = if browses || stream.is_some() { COPY } else { Symbol("move") };
         let source = actual_source(&requested, &origin, mode, accepted.as_ref());
         let reply = Attach {

@@ -18,12 +18,9 @@ enum Parsed {
     Queue(String),
 }
 
-fn parse(address: &str, capabilities: Value<'_>) -> Option<Parsed> {
+fn parse(address: &str) -> Option<Parsed> {
     let name = |text: &str| Some(text.replace("%2F", "/")).filter(|name| name.len() <= MAX_NAME);
     let queue = |text| name(text).filter(|name| !name.is_empty() && !name.contains(['\r', '\n']));
-    if !address.starts_with('/') && jms::is_topic(capabilities) {
-        return Some(Parsed::Exchange("amq.topic".into(), Some(name(address)?)));
-    }
     let Some(path) = address.strip_prefix('/') else { return queue(address).map(Parsed::Queue) };
     Some(match path.splitn(4, '/').collect::<Vec<_>>()[..] {
         ["exchange", exchange] => Parsed::Exchange(name(exchange)?, None),
@@ -37,11 +34,21 @@ fn parse(address: &str, capabilities: Value<'_>) -> Option<Parsed> {
 }
 
 fn permitted(cx: &Context, address: &str, capabilities: Value<'_>) -> Result<Parsed, Fault> {
-    let parsed =
-        parse(address, capabilities).filter(|_| !Address::is_v2(address)).ok_or_else(|| bad_address(address))?;
+    let parsed = parse(address).filter(|_| !Address::is_v2(address)).ok_or_else(|| bad_address(address))?;
     let permit = cx.broker.feature_flags().permits(Feature::AmqpAddressV1);
     permit.map_err(|why| Fault::invalid(format!("address format v1 is not permitted: '{address}'. {why}")))?;
-    Ok(parsed)
+
+    // Programs may rely on a queue of that name, and nodes before 0.4 would declare one.
+    let is_topic = |name: &str| {
+        !address.starts_with('/')
+            && jms::is_topic(capabilities)
+            && cx.broker.feature_flags().has_warren_0_4()
+            && cx.broker.metadata().queue(&cx.caller.vhost, name).is_none()
+    };
+    Ok(match parsed {
+        Parsed::Queue(name) if is_topic(&name) => Parsed::Exchange("amq.topic".into(), Some(name)),
+        other => other,
+    })
 }
 
 pub async fn target(cx: &Context, address: &str, target: &Target<'_>) -> Result<Destination, Fault> {
