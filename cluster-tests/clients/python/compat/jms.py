@@ -8,10 +8,10 @@ COPY, TOPIC = symbol("copy"), symbol("topic")
 
 
 @pytest.mark.parametrize("queue_type", ["classic", "quorum"])
-def test_browsing_leaves_the_messages_in_their_queue(case, queue_type):
-    source = make("source", address=case.queue(messages=5, queue_type=queue_type), distribution=COPY)
+def test_browsing_leaves_the_messages_in_their_queue(amqp, queue_type):
+    source = make("source", address=amqp.queue(messages=5, queue_type=queue_type), distribution=COPY)
     for node, mode in [(0, SETTLED), (1, UNSETTLED)]:
-        raw = case.raw(node)
+        raw = amqp.raw(node)
         link = raw.receiver(None, credit=2, source=source, mode=mode)
         assert (raw.source.distribution, raw.bodies(link, 2), raw.echo(link).count) == ("copy", [0, 1], 2)
         raw.flow(handle=link, count=2, credit=10, drain=True)
@@ -19,36 +19,36 @@ def test_browsing_leaves_the_messages_in_their_queue(case, queue_type):
         raw.settle(0, 4)
 
     raw.echo(link, count=12, credit=10)
-    case.channel.basic_publish("", "q", "5")
+    amqp.channel.basic_publish("", "q", "5")
     assert raw.bodies(link, 1) == [5]
     got = [amqp.channel.basic_get("q", auto_ack=True) for _ in range(6)]
     assert [(int(body), method.redelivered) for method, _, body in got] == [(number, False) for number in range(6)]
-    case.channel.queue_delete("q")
+    amqp.channel.queue_delete("q")
     assert raw.condition("detach") in ("resource-deleted", "illegal-state")
 
 
-def test_browsing_goes_on_through_many_pages(case):
-    source = make("source", address=case.queue(), distribution=COPY)
+def test_browsing_goes_on_through_many_pages(amqp):
+    source = make("source", address=amqp.queue(), distribution=COPY)
     for number in range(20):
-        case.channel.basic_publish("", "q", str(number).ljust(200_000))
-    raw = case.raw()
+        amqp.channel.basic_publish("", "q", str(number).ljust(200_000))
+    raw = amqp.raw()
     assert raw.bodies(raw.receiver(None, credit=100, source=source), 20) == list(range(20))
 
 
-def test_each_subscriber_of_a_topic_gets_its_messages(case):
-    raw = case.raw()
+def test_each_subscriber_of_a_topic_gets_its_messages(amqp):
+    raw = amqp.raw()
     links = [raw.receiver(None, credit=1, source=make("source", address="news", capabilities=TOPIC)) for _ in range(2)]
     target = make("target", address="news")
     target.value.append(TOPIC)
     assert raw.publish(raw.sender(None, target=target)).kind == "accepted"
     assert [raw.expect("transfer", handle=link).payload[-4:] for link in links] == [b"body"] * 2
 
-    case.queue("news")
-    assert (raw.publish(raw.sender(None, target=target)).kind, case.depth("news")) == ("accepted", 1)
+    amqp.queue("news")
+    assert (raw.publish(raw.sender(None, target=target)).kind, amqp.depth("news")) == ("accepted", 1)
 
 
-def test_what_cannot_be_done_is_refused(case):
-    raw, queue, stream = case.raw(), case.queue(), case.queue("s", queue_type="stream")
+def test_what_cannot_be_done_is_refused(amqp):
+    raw, queue, stream = amqp.raw(), amqp.queue(), amqp.queue("s", queue_type="stream")
     selector = {symbol("jms-selector"): Described(ulong(0x468C00000004), "a = 1")}
     no_local = {symbol("no-local"): Described(symbol("apache.org:no-local-filter:list"), [])}
     for source in [
@@ -66,8 +66,8 @@ def test_what_cannot_be_done_is_refused(case):
     assert (raw.source.durable, raw.source.expiry) == (0, "link-detach")
 
 
-def test_delays_are_offered_where_they_work(case):
-    raw = case.raw()
+def test_delays_are_offered_where_they_work(amqp):
+    raw = amqp.raw()
     for queue_type, expected in [("quorum", ["DELAYED_DELIVERY"]), ("classic", [])]:
-        raw.attach(False, case.queue(queue_type, queue_type=queue_type))
+        raw.attach(False, amqp.queue(queue_type, queue_type=queue_type))
         assert list(raw.expect("attach").offered or []) == expected
