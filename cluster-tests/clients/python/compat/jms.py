@@ -36,7 +36,7 @@ def test_browsing_goes_on_through_many_pages(amqp):
 
 
 def test_each_subscriber_of_a_topic_gets_its_messages(amqp):
-    raw = amqp.raw()
+    raw = amqp.raw(0)
     links = [raw.receiver(None, credit=1, source=make("source", address="news", capabilities=TOPIC)) for _ in range(2)]
     target = make("target", address="news")
     target.value.append(TOPIC)
