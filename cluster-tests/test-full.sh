@@ -16,7 +16,7 @@ PROPTEST_RNG_SEED=$seed WARREN_SEEDS=2000 WARREN_TEST_ROUNDS=20 WARREN_TEST_FRAM
   cluster-tests/run-tests.sh
 WARREN_TEST_SEED=$seed cargo test --locked --workspace --features warren/tested --test clusters -- \
   --ignored --test-threads=1 forwarding::rabbitmq differential::rabbitmq streams::idle_streams_cost_little
-cluster-tests/run-tests.sh -- --ignored random_seeds_
+cluster-tests/run-tests.sh -- --ignored random_seeds_ feature_flags::tests::
 # A faster node fills its buffers faster.
 make release
 WARREN_BIN=$CARGO_TARGET_DIR/release/warren WARREN_TEST_FULL_SIZE=1 cluster-tests/run-tests.sh memory_budget:: growth::

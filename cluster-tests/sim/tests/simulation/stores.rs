@@ -17,7 +17,8 @@ fn write(store: &impl LogStore, step: &Step) {
 
 #[test]
 fn the_simulated_disk_and_the_real_store_hold_the_same() {
-    for begin in [1, 10_000, 20_000] {
+    let histories = if std::env::var_os("WARREN_TEST_FULL_SIZE").is_some() { 3 } else { 1 };
+    for begin in [1, 10_000, 20_000].into_iter().take(histories) {
         let directory = tempfile::tempdir().unwrap();
         let (mut real, simulated) = (open(directory.path()), SimDisk::new(0));
         let mut model = Model::default();

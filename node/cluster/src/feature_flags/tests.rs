@@ -538,11 +538,13 @@ async fn flags_are_enabled_on_all_nodes_one_at_a_time_and_dependencies_first() {
 
 #[tokio::test(start_paused = true)]
 async fn nodes_agree_whatever_goes_wrong_at_any_message() {
-    let found = sweep(1, None).await;
+    let stride = if std::env::var_os("WARREN_TEST_FULL_SIZE").is_some() { 1 } else { 7 };
+    let found = sweep(stride, None).await;
     assert!(found.is_empty(), "{} wrong:\n{}", found.len(), found[..found.len().min(20)].join("\n"));
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "searches for the fault that shows each: part of make test-full"]
 async fn rules_that_are_broken_are_found() {
     let defects = [
         Defect::TurnsOverlap,
@@ -556,6 +558,10 @@ async fn rules_that_are_broken_are_found() {
     for defect in defects {
         assert!(!sweep(1, Some(defect)).await.is_empty(), "nothing sees {defect:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_callback_is_rolled_back() {
     assert_eq!(failed_callback(None).await, Vec::<String>::new());
     assert!(!failed_callback(Some(Defect::NoRollback)).await.is_empty(), "nothing sees that it is not rolled back");
 }
