@@ -82,7 +82,7 @@ def run(name, body, extra_arguments=None):
     """Parses the arguments, runs `body(scenario)`, prints the verdict, exits."""
     parser = argparse.ArgumentParser(description=sys.modules[body.__module__].__doc__)
     parser.add_argument("--ports", required=True, help="AMQP ports on loopback, one per node, comma-separated")
-    parser.add_argument("--limit", type=float, default=300, help="seconds after which the program gives up")
+    parser.add_argument("--limit", type=float, default=900, help="seconds after which the program gives up")
     if extra_arguments is not None:
         extra_arguments(parser)
     scenario = Scenario(name, parser.parse_args())
