@@ -52,6 +52,8 @@ pub(crate) struct Sending {
     last_sent: bool,
     /// The follower has acknowledged more than the offer.
     has_advanced: bool,
+    /// A probe has followed the offer, and neither is answered.
+    offer_probed: bool,
     loading: bool,
     /// How many entries to read at once: follows their size.
     load_count: usize,
@@ -99,16 +101,7 @@ impl<M: StateMachine> Group<M> {
         shared.sending_bytes += meta.state_len;
         shared.transfers += 1;
         let transfer = shared.transfers;
-        let offer = SnapshotOffer {
-            index: meta.index,
-            term: meta.term,
-            membership: Some(membership::to_wire(&meta.membership)),
-            version: meta.version.0.into(),
-            live: meta.live.iter().flat_map(|r| [*r.start(), *r.end()]).collect(),
-            state_len: meta.state_len,
-            state_crc: meta.state_crc,
-            time_ms: meta.time_ms,
-        };
+        let offer = offer_of(&meta);
         self.sending.push(Sending {
             transfer,
             uid,
@@ -121,6 +114,7 @@ impl<M: StateMachine> Group<M> {
             entries_sent: 0,
             last_sent: false,
             has_advanced: false,
+            offer_probed: false,
             loading: false,
             load_count: 16,
             quota: ReadQuota::new(&shared.transfer_reads),
@@ -160,10 +154,17 @@ impl<M: StateMachine> Group<M> {
                 self.raw.report_snapshot(from, SnapshotStatus::Finish);
                 shared.events.extend(self.node_of(from).map(|to| Event::SnapshotSent { group: self.id, to }));
             }
+            // The follower knows of no such transfer: the offer was lost, as when the lane had not connected yet.
+            SnapshotAckStatus::SnapshotFailed if self.sending[at].offer_probed => {
+                self.sending[at].offer_probed = false;
+                let offer = offer_of(&self.sending[at].meta);
+                self.send_step(from, transfer, snapshot_step::Step::Offer(offer), shared);
+            }
             SnapshotAckStatus::SnapshotFailed => self.fail_sending(at, shared),
             SnapshotAckStatus::SnapshotContinue => {
                 let send = &mut self.sending[at];
                 send.progress_tick = shared.tick;
+                send.offer_probed = false;
                 while let Some(piece) = send.window.pop_front_if(|w| w.state <= ack.state && w.entries <= ack.entries) {
                     // The state is loaded once the offer is accepted, so this was more than the offer.
                     if send.state.is_some() {
@@ -320,6 +321,7 @@ impl<M: StateMachine> Group<M> {
             }
             send.moved_tick = shared.tick;
             let (uid, transfer) = (send.uid, send.transfer);
+            send.offer_probed = send.state.is_none() && !send.loading;
             let probe = send.probe();
             self.send_step(uid, transfer, probe, shared);
         }
@@ -380,6 +382,19 @@ impl Sending {
         let last = self.entries_sent == self.entries_total;
         self.last_sent = last;
         Some(SnapshotEntries { offset, entries, last })
+    }
+}
+
+fn offer_of(meta: &SnapshotMeta) -> SnapshotOffer {
+    SnapshotOffer {
+        index: meta.index,
+        term: meta.term,
+        membership: Some(membership::to_wire(&meta.membership)),
+        version: meta.version.0.into(),
+        live: meta.live.iter().flat_map(|r| [*r.start(), *r.end()]).collect(),
+        state_len: meta.state_len,
+        state_crc: meta.state_crc,
+        time_ms: meta.time_ms,
     }
 }
 
