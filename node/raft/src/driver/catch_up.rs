@@ -109,9 +109,12 @@ impl<M: StateMachine> Group<M> {
             return true;
         }
 
-        self.abort_transfers(shared);
+        // A small disk alone ends no transfer, or a new replica of a busy queue would never get its backlog.
+        if exceeds_bound {
+            self.abort_transfers(shared);
+            self.followers.known.iter_mut().for_each(|follower| follower.transferred = 0);
+        }
         self.followers.retained = None;
-        self.followers.known.iter_mut().for_each(|follower| follower.transferred = 0);
         false
     }
 

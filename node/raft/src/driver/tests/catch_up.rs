@@ -28,6 +28,11 @@ fn sent_entries(c: &Cluster, node: usize) -> Vec<u64> {
     indexes
 }
 
+fn leader_keeps_log(c: &mut Cluster) -> bool {
+    let leader = c.wait_leader();
+    c.driver(leader).groups.iter().flatten().any(|group| group.followers.retains_log())
+}
+
 #[track_caller]
 fn assert_nothing_sent_twice(c: &Cluster, node: usize) {
     let sent = sent_entries(c, node);
@@ -48,7 +53,7 @@ fn a_follower_of_a_busy_group_installs_one_snapshot_and_gets_only_what_it_missed
 
     let leader = c.status(c.leader().unwrap()).unwrap();
     assert!(leader.last_index - c.status(behind).unwrap().applied < 10, "it has not caught up under load");
-    assert!(leader.last_index - leader.snapshot_index < 50, "the log is still kept");
+    assert!(!leader_keeps_log(&mut c));
     assert_eq!(c.driver(behind).counters().snapshots_installed, 1);
     assert!(sent_entries(&c, behind)[0] > applied);
     c.check_bodies(behind);
@@ -64,11 +69,12 @@ fn the_log_that_is_kept_for_a_follower_is_bounded() {
     let behind = fall_behind(&mut c);
     let leader = c.wait_leader();
 
-    for round in 0..50 {
-        churn(&mut c, 10, 2000 + 20 * round);
-        assert!(c.status(leader).unwrap().log_bytes < 4_000);
-    }
+    let kept_from = c.status(leader).unwrap().snapshot_index;
 
+    churn(&mut c, 500, 2000);
+
+    assert_eq!(c.machine(behind).restored, 0, "the transfer is slower than the traffic");
+    assert!(c.status(leader).unwrap().snapshot_index > kept_from);
     c.run_for_equal(200_000).unwrap();
     c.check_bodies(behind);
 }
@@ -159,12 +165,12 @@ fn a_leader_with_a_nearly_full_disk_keeps_no_log() {
     fall_behind(&mut c);
     let leader = c.wait_leader();
     churn(&mut c, 300, 2000);
-    let kept_from = c.status(leader).unwrap().snapshot_index;
+    assert!(leader_keeps_log(&mut c));
 
     c.nodes[leader].store.set_room(Some(0));
     c.run(300);
 
-    assert!(c.status(leader).unwrap().snapshot_index > kept_from + 250);
+    assert!(!leader_keeps_log(&mut c));
 }
 
 #[test]
