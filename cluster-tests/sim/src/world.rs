@@ -336,7 +336,12 @@ impl World {
                 let (install, group) = (InstallMessage::of(&message), GroupId(message.group));
                 if let Some(driver) = self.nodes[to].driver() {
                     driver.set_clock(clock);
-                    driver.step(from, *message);
+                    // Copies, as from a socket: the sender counts its buffers for as long as they live.
+                    let mut message = *message;
+                    for entry in &mut message.entries {
+                        entry.data = entry.data.to_vec().into();
+                    }
+                    driver.step(from, message);
                 }
                 if let Some(install) = install {
                     self.install_arrived(to, from, &install);
