@@ -23,7 +23,7 @@ DESTDIR ?=
 
 # Seed of the Jepsen runs, and how many are made at a time.
 JEPSEN_SEED ?= 1
-JEPSEN_JOBS ?= 3
+JEPSEN_JOBS ?= 2
 
 help: ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):[^#]*## */  make \1\t/' | expand -t 23
