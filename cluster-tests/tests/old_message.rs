@@ -138,7 +138,7 @@ fn messages_that_are_returned_again_and_again_do_not_fill_the_disk() {
         let options = BasicConsumeOptions::default();
         let mut consumer =
             channel.basic_consume(queue.into(), "c".into(), options, FieldTable::default()).await.unwrap();
-        for _ in 0..10_000 * rounds(1) {
+        for _ in 0..50_000 * rounds(1) {
             let delivery = consumer.next().await.expect("a delivery").expect("the connection works");
             let options = BasicNackOptions { requeue: true, ..BasicNackOptions::default() };
             delivery.acker.nack(options).await.unwrap();
