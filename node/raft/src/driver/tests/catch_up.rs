@@ -2,13 +2,18 @@
 
 use super::*;
 
-/// Replicates a backlog of 200 entries, and lets one follower miss 100 more. Returns that follower.
+/// Replicates a backlog of 200 entries, and lets one follower miss 100 more and a snapshot. Returns that follower.
 fn fall_behind(c: &mut Cluster) -> usize {
     let behind = (c.wait_leader() + 1) % 3;
     churn(c, 400, 0);
     c.wait_equal();
     c.cut_off(behind);
     churn(c, 100, 1000);
+
+    let leader = c.wait_leader();
+    c.run(100);
+    c.driver(leader).force_snapshot(GROUP);
+    c.run(200);
     c.heal();
     c.record_sent = true;
     behind

@@ -347,6 +347,8 @@ fn a_transfer_whose_messages_come_twice_is_one_transfer() {
     churn(&mut c, 10, 0);
     c.cut_off(behind);
     churn(&mut c, 60, 1000);
+    // An attempt whose offer was lost in the partition ends first.
+    c.run(8_000);
     c.heal();
     c.record_sent = true;
     let mut again = 0;
