@@ -14,10 +14,12 @@ use super::upkeep::{closed, segments_of};
 use super::{RocksStore, Segment, keys, values};
 use crate::log_store::{Entry, StoreError};
 
-/// A closed segment is worth copying if less than half of its bytes are alive and its files have this many bytes ...
+/// A closed segment is worth copying if less than half of its bytes are alive and its files have this many bytes.
 const MIN_SPARSE_BYTES: u64 = 1 << 20;
-/// ... or there are more closed segments than this.
-const MANY_SEGMENTS: usize = 64;
+/// With more segments than this, small ones that have lost most of their entries are merged by copying them too.
+pub(super) const MANY_SEGMENTS: usize = 64;
+/// A segment is small if its files have less than this fraction of the size at which segments usually close.
+const SMALL_FRACTION: usize = 8;
 /// Bytes copied in one batch. It holds the write lock, so this bounds the delay of appends.
 const COPY_BATCH: u64 = 1 << 20;
 /// Runs copied in one batch. Each costs a seek.
@@ -72,14 +74,19 @@ impl RocksStore {
             }
         }
 
+        // Counts of entries say nothing of bytes. Without a bound on the size, a backlog of large messages beside a
+        // busy queue of small ones would be copied again and again.
         let many = self.writer.lock().segments.len() > MANY_SEGMENTS;
+        let usual = self.config.segment_bytes.min(self.config.short_segment_bytes).min(self.space.max_segment());
+        let small = MIN_SPARSE_BYTES.max((usual / SMALL_FRACTION) as u64);
+
         let mut budget = COPY_ROUND.min(self.space.max_copy());
         let mut copied = false;
         for (number, segment) in segments {
             let tables = disk.get(&number).copied().unwrap_or_default();
             let on_disk = OnDisk { blob_bytes: blob_bytes(number, number), ..tables };
             let sparse = self.is_sparse(&mut survey, [(number, segment)].iter(), on_disk)?;
-            let crowded = many && segment.alive * 2 < segment.entries;
+            let crowded = many && segment.alive * 2 < segment.entries && on_disk.bytes + on_disk.blob_bytes < small;
             if budget > 0 && (sparse || crowded || in_sparse_file.contains(&number)) {
                 self.copy_segment(number, &mut budget)?;
                 copied = true;

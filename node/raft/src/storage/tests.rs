@@ -614,6 +614,27 @@ fn a_segment_is_sparse_by_its_bytes_and_not_by_its_entries() {
     }
 }
 
+#[test]
+fn among_many_segments_only_the_small_ones_are_merged() {
+    let dir = TempDir::new().unwrap();
+    let store = RocksStore::open(dir.path(), StoreConfig { sync: false, ..small() }).unwrap();
+    append_to_new(&store, G, Vec::new());
+
+    // Each segment has one entry that stays, and many that are dead before it closes.
+    let busy = GroupId(8);
+    for index in 1..=copy_forward::MANY_SEGMENTS as u64 + 1 {
+        append_to_new(&store, busy, entries(1..=10, 1, 10));
+        store.write(&[Write::Delete(busy)]).unwrap();
+        append(&store, G, vec![entry(index, 1, if index == 1 { 2 << 20 } else { 70_000 })]);
+    }
+    store.await_flush().unwrap();
+
+    let before = dump(&store, G);
+    store.maintain().unwrap();
+    assert_eq!([1, 2].map(|number| store.writer.lock().segments.contains_key(&number)), [true, false]);
+    assert!(dump(&store, G) == before);
+}
+
 fn append_to_new(store: &RocksStore, group: GroupId, entries: Vec<Entry>) {
     store.write(&[Write::Create(record(group)), Write::Append(group, entries)]).unwrap();
 }
