@@ -95,7 +95,7 @@ impl RocksStore {
         Ok(copied)
     }
 
-    /// Whether copying what is alive in these segments would free more than half of their files.
+    /// Whether copying what is alive in these segments would free more than half of their files, and fits on the disk.
     fn is_sparse<'a>(
         &self,
         survey: &mut Survey<'_>,
@@ -103,16 +103,16 @@ impl RocksStore {
         files: OnDisk,
     ) -> Result<bool, StoreError> {
         let total = files.bytes + files.blob_bytes;
-        let half = total / 2;
+        let mut limit = (total / 2).min(self.space.max_live_to_copy(self.may_page()));
         let listed: u64 = segments.clone().map(|(number, _)| survey.listed_bytes(*number)).sum();
-        if total < MIN_SPARSE_BYTES || listed >= half {
+        if total < MIN_SPARSE_BYTES || listed >= limit {
             return Ok(false);
         }
 
         // Whole entries first, since their sizes are known without reading them.
         if files.blob_bytes > 0 || segments.clone().map(|(_, s)| s.alive).sum::<u64>() < files.entries {
             let alive = segments.clone().map(|(number, segment)| self.alive_bytes(*number, segment));
-            if alive.sum::<Result<u64, _>>()? < half {
+            if alive.sum::<Result<u64, _>>()? < limit {
                 return Ok(true);
             }
         }
@@ -121,7 +121,6 @@ impl RocksStore {
         }
 
         // Then the live commands alone, which may have to be read.
-        let mut limit = half;
         for (number, segment) in segments {
             let Some(live) = survey.live_bytes(*number, segment.alive, limit)? else { return Ok(false) };
             limit -= live;

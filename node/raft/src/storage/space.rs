@@ -52,6 +52,13 @@ impl Space {
         self.spare().saturating_sub(MARGIN) / 4
     }
 
+    /// The most live bytes of a segment that is to be copied. A round exceeds [`max_copy`](Self::max_copy) by up to one
+    /// entry, which may be all that is alive there, and which is written twice unless it goes to a blob file.
+    pub fn max_live_to_copy(&self, has_blob_files: bool) -> u64 {
+        let after_round = 3 * self.max_copy();
+        if has_blob_files { after_round } else { after_round / 2 }
+    }
+
     /// Assumes that the bytes are written twice, although those that go to a blob file are not.
     pub fn has_room_for(&self, bytes: usize, waiting: usize) -> bool {
         bytes <= SMALL_WRITE || bytes.saturating_add(waiting) as u64 <= self.spare().saturating_sub(MARGIN) / 2

@@ -187,6 +187,25 @@ fn files_are_copied_forward_once_less_than_half_is_alive() {
 }
 
 #[test]
+fn a_large_entry_is_copied_forward_only_if_the_disk_has_room_for_it() {
+    for (allowed, room, copied) in [(true, 1, false), (true, 3, true), (false, 3, false), (false, 6, true)] {
+        let dir = TempDir::new().unwrap();
+        let store = open_shared(&dir, allowed);
+        let log = vec![batch(1, &[2 << 20]), batch(2, &[3 << 20])];
+        append_to_new(&store, G, log.clone());
+        close_segment(&store);
+        store.write(&[Write::Snapshot(G, snapshot(2, 1, vec![1..=1], b""), Bytes::new())]).unwrap();
+
+        // Leaves so many MiB beyond the margin, and keeps the store from measuring the real disk again.
+        store.writer.lock().errors_checked += Duration::from_secs(3600);
+        store.space.take(4 * store.space.max_copy() - (room << 20));
+        store.maintain().unwrap();
+        assert_eq!(store.writer.lock().segments.contains_key(&1), !copied);
+        assert_holds(&store, &log[..1]);
+    }
+}
+
+#[test]
 fn scattered_commands_keep_less_than_twice_their_size_on_disk() {
     for one_in in [3, 300] {
         let dir = TempDir::new().unwrap();
