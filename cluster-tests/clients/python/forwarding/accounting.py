@@ -56,11 +56,25 @@ def test_a_target_whose_consumer_hides_its_drops_gives_no_success(home: Site, pe
     assert "found 55, arrived 5, left behind 0, unverified 50" in home.warren(*words, status=1)
 
 
+def test_a_target_that_would_expire_them_sooner_gets_nothing(home: Site, peer: Site) -> None:
+    login(home, "hasty").connection.close()
+    home.policy("^(shorter|same)$", "ttl", message_ttl=HOUR)
+    home.policy("^unused$", "expiry", expires=HOUR)
+    peer.policy("^same$", message_ttl=HOUR)
+    peer.fill("shorter", 1, x_message_ttl=2 * HOUR)
+    peer.fill("unused", 1)
+    for target in [home.address, home.address.replace("guest:guest", "hasty:hasty")]:
+        peer.fill("same", 1, x_message_ttl=2 * HOUR)
+        said = home.warren(*command(home, peer, "--all-queues", "--once", "--target-api", home.url, target=target), status=75)
+        assert f"message-ttl is {HOUR} ms" in said and f"expires is {HOUR} ms" in said, said
+        assert [peer.depth(name) for name in ["shorter", "unused", "same"]] == [1, 1, 0]
+
+
 def test_a_transfer_counts_what_the_target_has_in_the_end(home: Site, peer: Site) -> None:
     home.policy("^q$", message_ttl=0)
     peer.fill("q", 50)
     peer.fill("kept", 5)
-    said = transfer(home, peer, status=1)
+    said = transfer(home, peer, "--allow-different-queues", status=1)
     assert "lacks 50 " in said and "found 55, arrived 5, left behind 0, unverified 50" in said, said
 
 

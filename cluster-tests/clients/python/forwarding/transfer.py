@@ -176,7 +176,7 @@ def test_it_outlasts_a_failure_of_the_target(home: Site, peer: Site) -> None:
     home.api("PUT", f"permissions/{home.v}/guest", {"configure": ".*", "write": "^$", "read": ".*"})
     words = home.node["warren"] + command(home, peer, "--attempts", "200")
     with subprocess.Popen(words, stdout=subprocess.PIPE, text=True) as run:
-        assert any("the target failed: 403" in line for line in run.stdout)
+        assert any("the target could not be checked" in line and ": 403" in line for line in run.stdout)
         home.api("PUT", f"permissions/{home.v}/guest", {"configure": ".*", "write": ".*", "read": ".*"})
         run.communicate()
     assert run.returncode == 0

@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use warren_broker::PublishOptions;
-use warren_broker::moves::{Moved, Put, check_dead_letter_route, is_deliverable};
+use warren_broker::moves::{Moved, Put, check_dead_letter_route, is_deliverable, queue_config};
 use warren_broker::publisher::adopt_deaths;
 use warren_metastore::records::Hold;
 use warren_proto::amqp091::{
@@ -73,6 +73,13 @@ impl Channel {
             check_dead_letter_route(broker, &route.queues[0], &keys)
                 .map_err(|missing| ProtocolError::new(ReplyCode::PreconditionFailed, missing.to_string()))?;
         }
+
+        if let Some(queue) = declare.arguments.get("lifetimes-of").and_then(FieldValue::as_str) {
+            let route = self.publisher.route_put(queue).map_err(from_broker)?;
+            let config = queue_config(broker, &route.queues[0]);
+            check_lifetime(declare, "message-ttl", config.message_ttl_ms)?;
+            check_lifetime(declare, "expires", config.expires_ms)?;
+        }
         Ok(reply)
     }
 
@@ -80,6 +87,15 @@ impl Channel {
     pub(super) fn offer_puts(&self, declare: &ExchangeDeclare) -> Result<MethodReply, ProtocolError> {
         self.publisher.check_put().map_err(from_broker)?;
         Ok(if declare.nowait { MethodReply::Silence } else { MethodReply::Method(ExchangeDeclareOk::default().into()) })
+    }
+}
+
+/// Fails if a queue's limit is below the question's argument `key`, which without a number stands for no limit.
+fn check_lifetime(question: &ExchangeDeclare, key: &str, limit_ms: Option<u64>) -> Result<(), ProtocolError> {
+    let wanted = question.arguments.get(key).and_then(FieldValue::as_int).and_then(|ms| u64::try_from(ms).ok());
+    match limit_ms.filter(|ms| wanted.is_none_or(|wanted| *ms < wanted)) {
+        Some(ms) => Err(ProtocolError::new(ReplyCode::PreconditionFailed, format!("the queue's {key} is {ms} ms"))),
+        None => Ok(()),
     }
 }
 

@@ -63,7 +63,7 @@ fn topic_matches(pattern: &str, key: &str) -> bool {
 }
 
 /// A passive declare. With the exchange of exact puts, its arguments are a question to Warren.
-fn passive(exchange: &str, arguments: FieldTable) -> ExchangeDeclare {
+pub fn passive(exchange: &str, arguments: FieldTable) -> ExchangeDeclare {
     let kind = ShortStr::from_static("fanout");
     ExchangeDeclare { exchange: ShortStr::truncated(exchange), kind, passive: true, arguments, ..Default::default() }
 }

@@ -36,6 +36,8 @@ pub enum Unfit {
     NoRoute(String),
     #[error("it dead-letters by a policy, which the target may lack: give --target-api, or --allow-different-queues")]
     UnknownRoute,
+    #[error("they could expire sooner in the target, where {0}: change that policy, or give --allow-different-queues")]
+    ShorterLife(String),
     #[error("they would exceed the target queue's limit of {0} bytes, which would drop messages")]
     Bytes(u64),
     #[error("the messages of an exchange move only to the same exchange, by an administrator of Warren 0.4 or later")]
@@ -101,6 +103,7 @@ impl Transfer<'_, '_> {
         }
         if is_exact {
             self.ask_for_route(name, queue, target)?;
+            self.ask_for_lifetimes(&to, queue, target)?;
             return Ok(Precautions::default());
         }
 
@@ -108,6 +111,7 @@ impl Transfer<'_, '_> {
             Some(api) => {
                 let settings = Settings::read(api, &to)?;
                 self.look_up_route(name, queue, api, &settings)?;
+                self.look_up_lifetimes(queue, &settings)?;
                 settings
             }
             None => {
@@ -129,7 +133,7 @@ impl Transfer<'_, '_> {
             .values("message-deduplication")
             .chain(settings.values("x-message-deduplication"))
             .any(|on| *on == true);
-        let has_ttl = queue.has_ttl || settings.values("message-ttl").next().is_some();
+        let has_ttl = queue.message_ttl_ms.is_some() || settings.values("message-ttl").next().is_some();
         Ok(Precautions {
             max_length: settings.dropping_limit("max-length"),
             watch_depth: (self.target_api.is_none() || deduplicates || max_bytes.is_some()) && !has_ttl,

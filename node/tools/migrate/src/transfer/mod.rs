@@ -7,6 +7,7 @@ mod audit;
 mod dead_letters;
 mod destination;
 mod history;
+mod lifetimes;
 mod limits;
 mod mover;
 mod options;
@@ -268,7 +269,7 @@ impl<'a, 'c> Transfer<'a, 'c> {
             }
             emptied.extend((outcome.moved > 0 && outcome.left == Some(0)).then(|| name.clone()));
             let queue = &snapshot.queues[name];
-            if !queue.has_ttl && !queue.is_holding {
+            if queue.message_ttl_ms.is_none() && !queue.is_holding {
                 self.expected.entry(options.target_of(name)).or_default().messages += outcome.lasting;
             }
             self.history.record_turn(name, outcome);

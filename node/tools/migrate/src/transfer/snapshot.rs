@@ -44,7 +44,8 @@ pub struct Queue {
     /// It holds the messages of an exchange, which stands as its dead-letter exchange.
     pub is_holding: bool,
     pub has_groups: bool,
-    pub has_ttl: bool,
+    pub message_ttl_ms: Option<u64>,
+    pub expires_ms: Option<u64>,
     /// Of the bodies of its messages.
     pub bytes: u64,
     pub has_single_consumer: bool,
@@ -73,7 +74,8 @@ impl Queue {
             is_paused: queue["paused"] == true,
             is_holding: queue["arguments"].get(Hold::ARGUMENT).is_some(),
             has_groups: queue["arguments"]["x-message-groups"] == true,
-            has_ttl: setting(queue, "message-ttl").is_some(),
+            message_ttl_ms: least(queue, "message-ttl"),
+            expires_ms: least(queue, "expires"),
             bytes: queue["message_bytes"].as_u64().unwrap_or(0),
             dead_letter_exchange: setting(queue, "dead-letter-exchange").and_then(Value::as_str).map(str::to_owned),
             dead_letter_key: setting(queue, "dead-letter-routing-key").and_then(Value::as_str).map(str::to_owned),
@@ -86,6 +88,12 @@ impl Queue {
 /// A queue's argument, or else its policy's value, by the policy's key.
 pub fn setting<'a>(queue: &'a Value, key: &str) -> Option<&'a Value> {
     queue["arguments"].get(format!("x-{key}")).or_else(|| queue["effective_policy_definition"].get(key))
+}
+
+/// A limit of a queue, for which the lower of argument and policy applies.
+fn least(queue: &Value, key: &str) -> Option<u64> {
+    let values = [&queue["arguments"][format!("x-{key}")], &queue["effective_policy_definition"][key]];
+    values.into_iter().filter_map(Value::as_u64).min()
 }
 
 #[derive(Clone, Copy, PartialEq)]
