@@ -77,6 +77,11 @@ def test_a_transfer_counts_what_the_target_has_in_the_end(home: Site, peer: Site
     said = transfer(home, peer, "--allow-different-queues", status=1)
     assert "lacks 50 " in said and "found 55, arrived 5, left behind 0, unverified 50" in said, said
 
+    # Neither a deadline that is far off nor an early end of the run spares them the count.
+    peer.policy("^q$", message_ttl=HOUR)
+    peer.fill("q", 7)
+    assert "lacks 7 " in transfer(home, peer, "--allow-different-queues", "--once", status=75)
+
 
 def test_a_binding_keeps_its_types_in_a_transfer_and_in_definitions(home: Site, peer: Site) -> None:
     # The client writes the number with 32 bits.

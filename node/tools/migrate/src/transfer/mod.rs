@@ -154,10 +154,12 @@ impl<'a, 'c> Transfer<'a, 'c> {
             }
             stuck = if self.is_stuck(&snapshot) { stuck + 1 } else { 0 };
             if stuck >= pace.attempts || pace.deadline.is_some_and(|deadline| started.elapsed() >= deadline) {
+                self.audit(target);
                 self.unaccounted(&snapshot);
                 return Err(Error::GaveUp(snapshot.remaining()));
             }
             if self.options.once && snapshot.queues.values().any(|queue| queue.messages != Some(0)) {
+                self.audit(target);
                 self.unaccounted(&snapshot);
                 return Ok(Status::Unfinished);
             }
@@ -255,10 +257,10 @@ impl<'a, 'c> Transfer<'a, 'c> {
                 signalled = pause(stop, Duration::ZERO);
                 signalled.is_ok() && (options.once || started.elapsed() < options.pace.interval.max(MIN_ROUND))
             };
+            let queue = &snapshot.queues[name];
+            let deadline = queue.message_ttl_ms.map(|ttl_ms| audit::now_ms().saturating_add(ttl_ms));
             let outcome = match check {
-                Ok(precautions) => {
-                    mover.drain(name, &snapshot.queues[name], &options.target_of(name), precautions, &mut go_on)
-                }
+                Ok(precautions) => mover.drain(name, queue, &options.target_of(name), precautions, &mut go_on),
                 Err(unfit) => Outcome { problem: Some(unfit.to_string()), ..Outcome::default() },
             };
             if outcome.without_puts && !std::mem::replace(&mut self.warned_of_changes, true) {
@@ -268,9 +270,8 @@ impl<'a, 'c> Transfer<'a, 'c> {
                 );
             }
             emptied.extend((outcome.moved > 0 && outcome.left == Some(0)).then(|| name.clone()));
-            let queue = &snapshot.queues[name];
-            if queue.message_ttl_ms.is_none() && !queue.is_holding {
-                self.expected.entry(options.target_of(name)).or_default().messages += outcome.lasting;
+            if !queue.is_holding {
+                self.expected.entry(options.target_of(name)).or_default().arrivals.merge(outcome.arrivals, deadline);
             }
             self.history.record_turn(name, outcome);
             std::mem::replace(&mut signalled, Ok(()))?;

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use warren_client::amqp091::Error::ChannelClosed;
 
+use super::audit::Arrivals;
 use super::destination::Destination;
 use super::limits::Precautions;
 use super::snapshot::Queue;
@@ -27,8 +28,8 @@ pub struct Outcome {
     pub raced: u64,
     /// Those of them that the target may have dropped unseen.
     pub unverified: u64,
-    /// Those of the rest that have neither a deadline nor a due time, and so should stay ready in the target.
-    pub lasting: u64,
+    /// Those of the rest that have no due time, and so should be ready in the target.
+    pub arrivals: Arrivals,
     /// Publishes that the target queue rejected.
     pub rejected: u64,
     /// The messages that are still ready or held by this command, if the queue could be asked.

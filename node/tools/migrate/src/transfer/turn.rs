@@ -7,6 +7,7 @@ use warren_client::amqp091::Error::{self, ChannelClosed};
 use warren_proto::amqp091::{PropertiesRef, QueueDeclareOk};
 use warren_proto::message::directives::{DELIVERY_DELAY, DELIVERY_TIME};
 
+use super::audit::now_ms;
 use super::destination::{Destination, Obstacle, Outgoing, Route};
 use super::limits::Precautions;
 use super::mover::Outcome;
@@ -282,6 +283,7 @@ impl Turn<'_> {
     fn send(&mut self, run: &[Outgoing]) -> Result<(), Failure> {
         let mut confirmed = vec![false; run.len()];
         let before = self.watched_depth(run.len())?;
+        let sent_at = now_ms();
         let sent = self.destination.send(run, &mut confirmed);
 
         let count = confirmed.iter().filter(|confirmed| **confirmed).count() as u64;
@@ -293,7 +295,9 @@ impl Turn<'_> {
             self.outcome.unverified += count;
         } else {
             let moved = self.held.waiting.iter().zip(&confirmed).filter(|(_, confirmed)| **confirmed);
-            self.outcome.lasting += moved.filter(|(delivery, _)| !is_timed(delivery)).count() as u64;
+            for (delivery, _) in moved.filter(|(delivery, _)| !is_delayed(delivery)) {
+                self.outcome.arrivals.add(1, deadline(delivery, sent_at));
+            }
         }
 
         let mut flags = confirmed.iter();
@@ -324,12 +328,21 @@ impl Turn<'_> {
 
 /// Whether a message may be missing from a queue's count by a rule of its own.
 fn is_timed(delivery: &Delivery) -> bool {
-    if delivery.terms.expires_at.or(delivery.terms.due_at).is_some() {
-        return true;
-    }
+    is_delayed(delivery) || deadline(delivery, 0).is_some()
+}
 
-    PropertiesRef::locate(&delivery.properties).is_ok_and(|properties| {
-        let has_header = |name| properties.headers().is_some_and(|headers| headers.get(name).is_some());
-        properties.expiration().is_some() || has_header(DELIVERY_DELAY) || has_header(DELIVERY_TIME)
+fn is_delayed(delivery: &Delivery) -> bool {
+    delivery.terms.due_at.is_some()
+        || PropertiesRef::locate(&delivery.properties).is_ok_and(|properties| {
+            let has_header = |name| properties.headers().is_some_and(|headers| headers.get(name).is_some());
+            has_header(DELIVERY_DELAY) || has_header(DELIVERY_TIME)
+        })
+}
+
+/// When a message that is sent at this time expires in the target, at the earliest.
+fn deadline(delivery: &Delivery, sent_at: u64) -> Option<u64> {
+    delivery.terms.expires_at.or_else(|| {
+        let expiration = PropertiesRef::locate(&delivery.properties).ok()?.expiration()?;
+        Some(sent_at.saturating_add(expiration.parse().unwrap_or(0)))
     })
 }
