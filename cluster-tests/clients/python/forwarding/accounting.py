@@ -210,6 +210,16 @@ def test_a_cutover_follows_the_definitions(home: Site, peer: Site) -> None:
 
 
 @alone
+def test_a_repeated_cutover_remembers_what_the_target_dropped(home: Site, peer: Site) -> None:
+    home.policy("^q$", message_ttl=0)
+    peer.fill("q", 5)
+    peer.channel.connection.close()
+    with planned(home, peer) as cutover:
+        for more, status in [([], 75), ([], 75), (["--accept", "drain", "--accept", "verify"], 0)]:
+            assert "may have dropped 5 messages" in home.warren(*cutover, *more, status=status)
+
+
+@alone
 def test_a_backup_has_the_messages_that_the_broker_moves(peer: Site, tmp_path: Path) -> None:
     """They go round by expiry and through a shovel. Queues are opened in the order of their names, with others in between."""
     peer.queue(*(f"m{number}" for number in range(20)), **dead_to("nowhere"))

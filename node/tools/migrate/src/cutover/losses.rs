@@ -84,6 +84,13 @@ impl Cutover<'_, '_> {
         self.state.losses.push(Loss { line, accepted: false });
     }
 
+    /// Keeps what a transfer could not verify. A repeat would find the queues drained, and nothing amiss.
+    pub(super) fn note_unverified(&mut self, cluster: &str, count: u64) {
+        if count > 0 {
+            self.lose(format!("the {cluster} may have dropped {count} messages that it confirmed"));
+        }
+    }
+
     /// Prints the losses that are not accepted yet, and returns whether there are any.
     pub(super) fn print_losses(&mut self) -> bool {
         let mut open = self.state.losses.iter().filter(|loss| !loss.accepted).peekable();

@@ -370,10 +370,12 @@ impl Cutover<'_, '_> {
         let mut transfer = Transfer::new(&self.target.api, &options, self.stop, self.console);
         transfer.target_api = Some(self.source.api.clone());
         let moved = transfer.run(Some(self.target.amqp.clone()), &mut self.source.amqp);
+        let unverified = transfer.unverified();
         // A repeated transfer would not know of them.
         for (name, count) in transfer.into_vanished() {
             self.lose(format!("queue {} has disappeared from the target with {count} messages", show(&name)));
         }
+        self.note_unverified("source", unverified);
         let has_losses = self.has_losses(Step::Federation)?;
         let is_moved = match moved {
             Err(error @ Error::GaveUp(_)) => {
@@ -459,16 +461,17 @@ impl Cutover<'_, '_> {
         let mut transfer = Transfer::new(&self.source.api, &options, self.stop, self.console);
         transfer.target_api = Some(self.target.api.clone());
         let drained = transfer.run(from, &mut self.target.amqp);
+        let unverified = transfer.unverified();
         // The target counts them as published, though they did not arrive.
         let rejected = transfer.into_rejected();
         for count in self.state.counts.iter_mut().flatten() {
             count.target_published += rejected.get(&count.queue).unwrap_or(&0);
         }
+        self.note_unverified("target", unverified);
         self.save()?;
         self.target.amqp.disconnect();
         let problem = match drained {
-            Ok(Status::Ok) => None,
-            Ok(Status::Warnings) => Some("the target may have dropped messages that it confirmed".to_owned()),
+            Ok(Status::Ok | Status::Warnings) => None,
             Ok(_) => Some("queues were skipped or have disappeared".to_owned()),
             Err(error @ Error::GaveUp(_)) => Some(error.to_string()),
             Err(error) => return Err(error),

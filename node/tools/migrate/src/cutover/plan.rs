@@ -114,7 +114,7 @@ pub struct State {
     pub accepted: BTreeMap<String, Vec<String>>,
 }
 
-/// A queue that disappeared with messages.
+/// Messages that disappeared, with their queue or after their move.
 #[derive(Serialize, Deserialize)]
 pub struct Loss {
     pub line: String,

@@ -112,6 +112,11 @@ impl<'a, 'c> Transfer<'a, 'c> {
         outcome
     }
 
+    /// How many messages the target has confirmed and may have dropped.
+    pub fn unverified(&self) -> u64 {
+        self.history.unverified + self.history.lacking
+    }
+
     /// The queues that disappeared during the run, and the messages that went with them.
     pub fn into_vanished(self) -> BTreeMap<Name, u64> {
         self.history.vanished
@@ -419,7 +424,7 @@ impl<'a, 'c> Transfer<'a, 'c> {
 
         if !snapshot.skipped.is_empty() || !self.history.vanished.is_empty() {
             Status::Failed
-        } else if unverified + self.history.lacking > 0 {
+        } else if self.unverified() > 0 {
             Status::Warnings
         } else {
             Status::Ok
