@@ -277,7 +277,8 @@ def test_a_restore_counts_what_its_queues_have_in_the_end(home: Site, peer: Site
 
     home.queue("q")
     words = ["backup", "-n", home.node["name"], "restore", tmp_path / "backup", "--vhost", home.vhost, "--rate", "1"]
-    with subprocess.Popen(home.node["warren"] + words, stderr=subprocess.PIPE, text=True) as run:
+    # Overflow explains nothing in a queue without a limit.
+    with subprocess.Popen([*home.node["warren"], *words, "--allow-overflow"], stderr=subprocess.PIPE, text=True) as run:
         home.await_depth("q", 5)
         run.send_signal(signal.SIGSTOP)
         home.channel.queue_purge("q")
@@ -315,6 +316,22 @@ def test_an_import_or_export_that_keeps_nothing_is_no_success(home: Site, tmp_pa
     with open(writer, "wb") as broken:
         words = ["messages", "-n", home.node["name"], "export", "q", "-p", home.vhost]
         assert subprocess.run(home.node["warren"] + words, stdout=broken, check=False).returncode == 1
+
+
+def test_an_import_counts_what_its_queue_has_in_the_end(home: Site, tmp_path: Path) -> None:
+    """A purge stands for the restart of a node with transient messages."""
+    home.queue("q")
+    lines = [json.dumps({"payload": f"{number:<1100000}", "properties": {"delivery_mode": 1}}) + "\n" for number in range(3)]
+    words = ["messages", "-n", home.node["name"], "import", "q", "-p", home.vhost]
+    with subprocess.Popen(home.node["warren"] + words, stdin=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as run:
+        run.stdin.write("".join(lines))
+        home.await_depth("q", 2)
+        home.channel.queue_purge("q")
+        said = run.communicate()[1]
+    assert run.returncode == 1 and "found 3, arrived 1, left behind 0, missing 2" in said, said
+
+    (tmp_path / "all").write_text("".join(lines))
+    assert "had 1 of the 3 messages" in home.warren(*words, str(tmp_path / "all"), "--resume", status=1)
 
 
 def test_an_interrupted_import_says_where_to_go_on(home: Site, tmp_path: Path) -> None:

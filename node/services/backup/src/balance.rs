@@ -64,3 +64,6 @@ impl fmt::Display for Balance {
 
 pub(crate) const TIME_TO_LIVE: &str = "their time to live";
 pub(crate) const LENGTH_LIMIT: &str = "a length limit";
+
+/// By how much the clocks of the tool and the cluster may differ.
+pub(crate) const CLOCK_SKEW_MS: u64 = 2_000;

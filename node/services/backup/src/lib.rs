@@ -21,6 +21,7 @@ mod error;
 mod format;
 #[doc(hidden)]
 pub mod fuzzing;
+mod import_audit;
 pub mod jobs;
 mod leases;
 mod messages;

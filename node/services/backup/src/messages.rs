@@ -7,6 +7,7 @@ use prost::Message as _;
 use crate::balance::{LENGTH_LIMIT, TIME_TO_LIVE};
 use crate::format::line::{self, Line};
 use crate::format::page::{ITEM_BYTES, PAGE_BYTES, Page};
+use crate::import_audit::ImportAudit;
 use crate::protocol::{Admission, Operation, Position, Purpose};
 use crate::{Error, Link, Progress, QueueName, Result};
 
@@ -118,7 +119,7 @@ pub fn import(
     let admission =
         Admission { restart_ttl: options.restart_ttl, allow_overflow: options.allow_overflow, source_limits: None };
     let send = |page: Page, end: Position| -> Result<()> {
-        let operation = Operation::Import { queue: queue.clone(), admission, end: Some(end) };
+        let operation = Operation::Import { queue: queue.clone(), admission, end: Some(end), only_count: false };
         progress.account(|balance| balance.find((page.messages.len() as u64).saturating_sub(balance.left_behind)));
         let reply = link.send(&operation, &page.encode_to_vec().into(), progress)?;
         progress.account(|balance| {
@@ -129,6 +130,7 @@ pub fn import(
     };
 
     let imported = link.logged("import", queue, progress, &mut || {
+        let mut audit = ImportAudit::begin(link, queue, options)?;
         let mut page = Page::default();
         let mut bytes = 0;
         let mut number = 0;
@@ -144,7 +146,10 @@ pub fn import(
 
             if read.messages > skip {
                 bytes += item.content.len() + ITEM_BYTES;
+                audit.add(&item);
                 page.messages.push(item);
+            } else {
+                audit.skip(&item);
             }
             if bytes >= PAGE_BYTES {
                 bytes = 0;
@@ -162,7 +167,9 @@ pub fn import(
             // An export that failed leaves such an input.
             progress.warn("the input has no messages".to_owned());
         }
-        send(page, read)
+        send(page, read)?;
+        audit.finish(progress);
+        Ok(())
     });
     imported.map_err(|cause| match progress.status().messages {
         0 => cause,

@@ -13,6 +13,7 @@ use warren_broker::meter::Charge;
 use warren_management::{Code, Error as NodeError};
 use warren_raft::transport::CallError;
 
+use crate::balance::LENGTH_LIMIT;
 use crate::format::manifest::{Limits, QueueEntry};
 use crate::{Progress, Result, Take};
 
@@ -145,6 +146,9 @@ pub enum Operation {
         admission: Admission,
         /// Where the input stands after this page. Warren 0.3 neither sends nor reads it.
         end: Option<Position>,
+        /// Asks only for the queue's state. Warren 0.3 takes this for an empty page, and tells nothing.
+        #[serde(default)]
+        only_count: bool,
     },
     /// Asks how far the latest import into the queue through this node has come. It is never forwarded.
     LastImport(QueueName),
@@ -181,7 +185,7 @@ pub struct Position {
     pub crc32c: u32,
 }
 
-/// Where the restore of a queue goes on.
+/// The state of a queue that is being filled, and where its restore goes on.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub struct Start {
     /// The pages that it was given before.
@@ -191,6 +195,24 @@ pub struct Start {
     #[serde(default)]
     pub has_consumers: bool,
     pub message_ttl_ms: Option<u64>,
+    /// It is known to have no length limit.
+    #[serde(default)]
+    pub is_unlimited: bool,
+    /// It holds the messages of an exchange.
+    #[serde(default)]
+    pub is_holding: bool,
+}
+
+impl Start {
+    /// What explains that the queue lacks messages which have not expired.
+    pub(crate) fn removal_rule(&self, allow_overflow: bool) -> Option<&'static str> {
+        let rules = [
+            (self.is_holding, "their exchange, which routed them"),
+            (self.has_consumers, "consumers"),
+            (allow_overflow && !self.is_unlimited, LENGTH_LIMIT),
+        ];
+        rules.into_iter().find_map(|(applies, rule)| applies.then_some(rule))
+    }
 }
 
 /// A request to a node.
@@ -314,6 +336,12 @@ pub trait Link: Sync {
 impl dyn Link + '_ {
     pub(crate) fn ask(&self, operation: Operation) -> Result<Reply> {
         Ok(self.call(Request::new(operation, Bytes::new()))?)
+    }
+
+    /// The state of a queue. `None` if its type or the node's release has no count that follows its puts.
+    pub(crate) fn count(&self, queue: &QueueName) -> Result<Option<Start>> {
+        let admission = Admission::default();
+        Ok(self.ask(Operation::Import { queue: queue.clone(), admission, end: None, only_count: true })?.starts.pop())
     }
 
     /// Sends a page, and waits out resource alarms as a publisher does.

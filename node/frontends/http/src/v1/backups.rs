@@ -141,7 +141,12 @@ async fn import(call: Call) -> Result {
     })?;
     importing.await?;
     let status = watched.status();
-    ok(json!({"messages": status.messages, "expired": status.expired, "balance": status.balance}))
+    ok(json!({
+        "messages": status.messages,
+        "expired": status.expired,
+        "balance": status.balance,
+        "warnings": status.warnings,
+    }))
 }
 
 async fn take(call: Call) -> Result {

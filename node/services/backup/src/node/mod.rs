@@ -1,6 +1,7 @@
 //! The node's side: authorises a request, and carries it out or passes it on to the queue's leader.
 
 mod catalog;
+mod count;
 mod exports;
 mod imports;
 mod leases;
@@ -134,7 +135,8 @@ impl Node {
             Operation::Define => return self.define(page).await,
             Operation::Begin { backup, queues, again } => return self.begin(backup, &queues, again).await,
             Operation::Put(put) => return self.put(&put, decoded(page)?).await,
-            Operation::Import { queue, admission, end } => {
+            Operation::Import { queue, only_count: true, .. } => return self.count(&queue).await,
+            Operation::Import { queue, admission, end, .. } => {
                 return self.import(&queue, decoded(page)?, admission, end).await;
             }
             Operation::LastImport(queue) => return self.last_import(&queue).await,

@@ -6,7 +6,6 @@ use serde_json::Value;
 use warren_broker::access::Principal;
 use warren_broker::definitions::Document;
 use warren_broker::metadata::batch::{Item, MANY, write_all};
-use warren_broker::moves::queue_config;
 use warren_broker::node::QUEUE_TIMEOUT;
 use warren_broker::operations::{Context, QueueSpec};
 use warren_broker::{clock, field_json};
@@ -106,11 +105,7 @@ impl Node {
             let mut start = Start { pages: progress.map_or(0, |progress| progress.pages), ..Start::default() };
             if start.pages > 0 && !entry.is_stream() {
                 let target = self.target(&queue).await?;
-                start.message_ttl_ms = queue_config(&self.broker, &target).message_ttl_ms;
-                if let Ok(stats) = self.broker.queue_stats(&target, QUEUE_TIMEOUT).await {
-                    start.depth = Some(stats.messages());
-                    start.has_consumers = stats.consumer_count() > 0;
-                }
+                start = Start { pages: start.pages, ..self.state_of(&target).await };
             }
             starts.push(start);
             if progress.is_some() || entry.file.pages == 0 && !entry.paused {

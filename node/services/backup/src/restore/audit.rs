@@ -2,15 +2,12 @@
 //! for one, loses its transient messages.
 
 use super::{QUEUES_PER_REQUEST, Restore};
-use crate::balance::{LENGTH_LIMIT, TIME_TO_LIVE};
+use crate::balance::{CLOCK_SKEW_MS, TIME_TO_LIVE};
 use crate::format::line;
 use crate::format::manifest::QueueEntry;
 use crate::format::page::Item;
 use crate::protocol::{Operation, Start, retry};
 use crate::{QueueName, Result};
-
-/// By how much the clocks of the tool and the cluster may differ.
-const CLOCK_SKEW_MS: u64 = 2_000;
 
 impl Restore<'_> {
     pub(super) fn audit(&self) -> Result<()> {
@@ -37,12 +34,8 @@ impl Restore<'_> {
         let Some(short @ 1..) = expected.checked_sub(depth) else { return Ok(()) };
 
         let expired = if entry.holds_for.is_some() { 0 } else { self.count_expirable(entry, state)?.min(short) };
-        let rules = [
-            (entry.holds_for.is_some(), "their exchange, which routed them"),
-            (state.has_consumers, "consumers"),
-            (self.options.allow_overflow, LENGTH_LIMIT),
-        ];
-        let rule = rules.into_iter().find_map(|(applies, rule)| applies.then_some(rule));
+        // A node of Warren 0.3 does not tell which queues hold.
+        let rule = Start { is_holding: entry.holds_for.is_some(), ..state }.removal_rule(self.options.allow_overflow);
         self.progress.account(|balance| {
             balance.remove(expired, Some(TIME_TO_LIVE));
             balance.remove(short - expired, rule);
