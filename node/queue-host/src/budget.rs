@@ -34,7 +34,7 @@ const MAX_POOL: usize = 256 << 20;
 /// Channels of a connection, or consumers or links of a channel, that are never refused for lack of memory: it takes
 /// some to drain a queue.
 const ALLOWANCE: usize = 16;
-/// The same for the connections of a node.
+/// Connections of a node that are never refused for lack of memory, so that consumers can still connect.
 const CONNECTION_ALLOWANCE: usize = 128;
 /// Entries for which a buffer keeps room however few it has.
 const KEPT_CAPACITY: usize = 32;
@@ -222,12 +222,13 @@ impl Budget {
         if self.exhaustion.is_near() { Err(Precondition::MemoryExhausted { object }.into()) } else { Ok(()) }
     }
 
-    /// The same for what a client needs in order to consume, and of which it `has` so many in that place.
+    /// Like [`Self::check_room`], for channels, consumers and links: the first few are always allowed, since a client
+    /// needs them to drain a queue. `has` is the number that the connection or channel has already.
     pub fn check_room_beyond_allowance(&self, object: &'static str, has: usize) -> Result<(), BrokerError> {
         if has < ALLOWANCE { Ok(()) } else { self.check_room(object) }
     }
 
-    /// The same for a connection to a node that `has` so many.
+    /// Fails if memory is nearly exhausted, unless the node has only a few connections. `has` is their number.
     pub fn check_room_for_connection(&self, has: usize) -> Result<(), BrokerError> {
         let is_refused = has >= CONNECTION_ALLOWANCE && self.exhaustion.is_near();
         if is_refused { Err(Restriction::MemoryExhausted.into()) } else { Ok(()) }

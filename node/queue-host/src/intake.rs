@@ -20,7 +20,7 @@ pub const LARGE: usize = 256 << 10;
 const INPUT_ALLOWANCE: usize = 2 * LARGE;
 /// A connection loses its turn if it takes longer than this to receive another [`LARGE`] bytes.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// One that cannot lose its turn is closed after this long without such progress, while others wait.
+/// A connection that cannot lose its turn is closed after this long without such progress, while others wait.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a waiting connection checks, per place in the queue and at the least.
 const POLL_STEP: Duration = Duration::from_millis(2);

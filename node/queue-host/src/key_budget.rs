@@ -41,7 +41,7 @@ pub struct KeyCharge {
 pub struct Eviction {
     /// How many keys each of the queues may keep.
     pub keep: u64,
-    /// Those that have more.
+    /// The queues that have more keys than `keep`.
     pub queues: Vec<GroupId>,
 }
 
@@ -94,7 +94,7 @@ impl KeyBudget {
 }
 
 impl KeyCharge {
-    /// Counts so many `keys` for a queue. Takes no lock if the number is unchanged, as it is without deduplication.
+    /// Sets a queue's number of keys. Takes no lock if the number is unchanged, as it is without deduplication.
     #[inline]
     pub fn set(&mut self, group: GroupId, keys: u64) {
         if keys == self.keys {

@@ -32,9 +32,9 @@ const DRAIN_POLL: Duration = Duration::from_millis(50);
 /// Queues that read dead letters at a time. A read takes a thread, and whole log entries however small the messages
 /// are.
 const READERS: usize = 4;
-/// Letters in an outbox beyond which expiry, and other work that can wait, does.
+/// An outbox with this many letters is crowded: expiry, and other work that can wait, is postponed.
 const CROWDED: u64 = 64 * 1024;
-/// The same while all outboxes together take more than the node's memory for dead letters.
+/// Replaces [`CROWDED`] while all outboxes together take more than the node's memory for dead letters.
 const CROWDED_ON_FULL_NODE: u64 = 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -24,11 +24,11 @@ pub(super) const MIN_BACKOFF: Duration = Duration::from_millis(500);
 /// How the target has answered lately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum TargetState {
-    /// It takes envelopes, and gets a whole window of them.
+    /// The target takes envelopes, and gets a whole window of them.
     Flowing,
-    /// It gets nothing more until it has replied.
+    /// The target gets nothing more until it has replied.
     Silent,
-    /// It gets one envelope after each pause, so that no later one overtakes that.
+    /// The target gets a single envelope after each pause, so that no later envelope overtakes a refused one.
     Refusing { since: Instant, backoff: Duration },
 }
 

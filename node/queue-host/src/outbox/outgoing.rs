@@ -68,7 +68,7 @@ impl Outgoing {
         }
     }
 
-    /// What one of its targets gets.
+    /// The message as it is published to the target `queue`.
     pub fn copy_for(&self, queue: &QueueTarget) -> QueuedMessage {
         let message = self.message();
         let (head, ttl_ms) = match &self.form {

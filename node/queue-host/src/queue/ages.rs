@@ -54,7 +54,7 @@ impl QueueHosts {
         warren_env::blocking::spawn(read).await.unwrap_or_default()
     }
 
-    /// The same for the chunk at one offset of each stream.
+    /// The time of the chunk at one offset of each stream, as far as it is cached or can be read soon.
     #[warren_env::boxed]
     pub async fn chunk_times(&self, offsets: Vec<(GroupId, u64)>) -> Vec<(GroupId, u64)> {
         let mut times = Vec::new();

@@ -36,7 +36,7 @@ impl Host for QueueHosts {
             };
             let holds = |node: NodeId| match nodes.iter().find(|n| n.id == node) {
                 _ if node == self.me => status.supported.1.0 < version,
-                // One that is down cannot say that it supports it.
+                // A node that is down cannot report that it supports the version.
                 Some(known) => known.machine_version < version || !self.queue_transport.is_up(node),
                 None => true,
             };

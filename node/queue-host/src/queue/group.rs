@@ -99,9 +99,9 @@ pub struct GroupContext {
     pub unused: tokio::sync::mpsc::UnboundedSender<(GroupId, warren_env::time::Instant)>,
     /// How the metadata says that this group's queue is configured; `None` where it does not know.
     pub configuration: Box<dyn Fn(GroupId) -> Option<Config> + Send + Sync>,
-    /// The same for its features.
+    /// The queue's features according to the metadata.
     pub features: Box<dyn Fn(GroupId) -> Option<Features> + Send + Sync>,
-    /// The same for its classic rules.
+    /// The queue's classic rules according to the metadata.
     pub classic_rules: Box<dyn Fn(GroupId) -> Option<Option<ClassicRules>> + Send + Sync>,
     /// Counters of deduplication and of holding queues.
     pub totals: Arc<GateTotals>,
@@ -180,11 +180,11 @@ pub struct QuorumMachine {
     pinged_at: u64,
     /// Leader: when the configuration is compared next; 0 = at once.
     configure_at: u64,
-    /// Leader: it could not be compared since this node has not caught up with the metadata.
+    /// Leader: the queue's configuration could not be compared since this node has not caught up with the metadata.
     unconfigured: bool,
-    /// Leader: the configuration that was appended last. The queue has it once that is applied.
+    /// Leader: the configuration that was appended last. The queue has it once its entry is applied.
     appended_config: Option<Config>,
-    /// The same of the features.
+    /// Leader: the features that were appended last.
     appended_features: Option<Features>,
     declared: handling::Declared,
     keys: KeyCharge,
@@ -196,7 +196,7 @@ pub struct QuorumMachine {
     pins: Pins,
     /// What snapshots would have freed at most, had nothing been pinned.
     pinned_bytes: u64,
-    /// The same once the pins are gone, for the next snapshot to free.
+    /// Takes over `pinned_bytes` once the pins are gone, for the next snapshot to free.
     unpinned_bytes: u64,
     outbox: outbox::OutboxLeader,
     legacy: Option<Box<legacy_outbox::LegacyOutbox>>,
@@ -394,7 +394,8 @@ impl StateMachine for QuorumMachine {
     fn followers(&mut self, keeping_up: &[NodeId], cx: &GroupCx<'_>) {
         let before = std::mem::replace(&mut self.delivering, keeping_up.to_vec());
         for node in before.into_iter().filter(|node| !keeping_up.contains(node)) {
-            // Its member may not have delivered everything. Sessions drop what they already have.
+            // The member on a node that fell behind may not have delivered everything. Sessions drop what they already
+            // have.
             self.queue.redeliver(node, &mut self.fx);
         }
         self.perform(None, cx);

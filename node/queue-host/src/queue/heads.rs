@@ -35,7 +35,7 @@ pub struct HeadCache {
 }
 
 impl QueueHosts {
-    /// The heads of those of `groups` that have one. Wakes no group.
+    /// Reads the first ready message of each queue in `groups` that has one. Wakes no group.
     #[warren_env::boxed]
     pub async fn read_heads(self: Arc<Self>, groups: Vec<GroupId>) -> Vec<(GroupId, Head)> {
         let quorum = self.quorum.inspect(&groups, |machine| machine.peek(0, 1)).await;

@@ -55,7 +55,7 @@ pub async fn run(hosts: Arc<QueueHosts>, may_grow: Arc<Notify>) {
     }
 }
 
-/// Returns the queues of the virtual hosts whose policies differ from `known`, and updates that.
+/// Returns the queues of the virtual hosts whose policies differ from `known`, and updates `known`.
 fn find_candidates(view: &View, known: &mut Known) -> Vec<Candidate> {
     let mut found = Vec::new();
     let mut now = Known::new();

@@ -23,9 +23,9 @@ pub struct Quarantine {
     pub directory: PathBuf,
     /// Groups whose data here cannot be read, until their members are replaced.
     pub corrupted: Mutex<BTreeSet<GroupId>>,
-    /// Groups without a queue, and since when that is known.
+    /// Groups without a queue, each with the time at which this was noticed.
     pub unknown: Mutex<BTreeMap<GroupId, Instant>>,
-    /// Those that are to be set aside.
+    /// Groups that are to be moved to the quarantine.
     pub due: Mutex<Vec<GroupId>>,
     /// Groups whose data here is of a member that was replaced while this node was away.
     pub foreign: Mutex<BTreeSet<GroupId>>,

@@ -21,7 +21,7 @@ pub enum Body {
     InStore(Arc<dyn BodySource>, u64),
     /// It is no longer stored: the message was settled meanwhile.
     Gone,
-    /// This node's log has it and cannot be read: whoever is to deliver it has to get it elsewhere.
+    /// This node cannot read the body. The session has to ask the queue's leader for the message again.
     Unreadable,
 }
 

@@ -95,7 +95,7 @@ struct Inbox {
     connection: Option<u64>,
     /// Body bytes of deliveries.
     bytes: usize,
-    /// The same in the budget, once a session is registered.
+    /// Charges `bytes` to the node's budget, once a session is registered.
     charge: Option<Charge>,
     /// The node's, once a session is registered.
     pacing: Option<Arc<Pacing>>,

@@ -16,9 +16,9 @@ use super::mailbox_receipts::MailboxReceipts;
 
 /// Bytes beyond which a mailbox drops its oldest messages even though its subscriber reads.
 pub const MAX_BYTES: usize = 32 << 20;
-/// The same while its subscriber does not read.
+/// Replaces [`MAX_BYTES`] while the subscriber does not read.
 const MAX_STALLED_BYTES: usize = 8 << 20;
-/// The same while the node's budget for deliveries is spent too.
+/// Replaces [`MAX_STALLED_BYTES`] while the node's budget for deliveries is spent too.
 const RESERVE_BYTES: usize = 256 << 10;
 /// Bytes of the length before each message of a batch.
 const PREFIX: usize = 4;

@@ -120,7 +120,7 @@ pub enum QueueRequest {
     },
     /// Take one message.
     Dequeue {
-        /// Unique in the session; a repeat gets the same message again until that is settled.
+        /// Unique in the session; a repeat gets the same message again until the message is settled.
         tag: Bytes,
         /// How long it may be held, in ms, if the queue does not say.
         default_timeout_ms: Option<u64>,
@@ -259,7 +259,7 @@ pub enum QueueReply {
     Unsupported,
     /// There is an exclusive consumer, or the new one would not be alone.
     ExclusiveUse,
-    /// The queue has a single active consumer: nothing can be taken past that.
+    /// The queue has a single active consumer, which a dequeue must not bypass.
     SingleActive,
     /// A stream's reply.
     Stream(Box<warren_proto::peer::StreamReply>),
@@ -375,7 +375,7 @@ pub enum QueueEvent {
         first_seq: u64,
         /// Last sequence number.
         last_seq: u64,
-        /// The same for all of them.
+        /// The outcome of every publish in the range.
         outcome: EnqueueOutcome,
     },
     /// A command was applied.
@@ -397,7 +397,8 @@ pub enum QueueEvent {
         /// goes.
         again: bool,
     },
-    /// Another member leads now: resend what is pending. Publishes are not refused any more, unless that is said again.
+    /// Another member leads now: resend what is pending. Publishes are not refused any more, unless the new leader
+    /// reports that the queue is full.
     LeaderChanged,
     /// Whether publishes of the session are to be refused: the queue is, or was, over its limit.
     Status {

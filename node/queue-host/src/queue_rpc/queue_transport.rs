@@ -43,7 +43,7 @@ const CROWDED: usize = 16 << 20;
 /// Bytes of retained messages on the lane of a suspected peer at which their publishers are held up. Well below what
 /// a connection's inbox takes, since they all arrive at once.
 const CONGESTED_LANE: usize = 2 << 20;
-/// The same for those that wait for room on a lane.
+/// Like [`CONGESTED_LANE`], for the messages that wait in a forwarder for room on a lane.
 const CONGESTED_FORWARDER: usize = 8 << 20;
 /// Beyond this they are dropped. Each publisher notices congestion only after it has added to it.
 const MAX_RETAINED: usize = 16 << 20;
@@ -411,7 +411,7 @@ impl Outgoing {
     fn is_retained(&self) -> bool {
         match self {
             Outgoing::Session(to) => to.group == NO_QUEUE,
-            // One that was encoded, and then found its lane full.
+            // A message to a session that was encoded, and then found its lane full.
             Outgoing::Node(peer::broker_message::Kind::ToSession(to)) => to.group == NO_QUEUE.0,
             Outgoing::Node(peer::broker_message::Kind::Mail(_)) => true,
             Outgoing::Queue(_) | Outgoing::Node(_) => false,

@@ -62,7 +62,7 @@ impl ReadAhead {
                 }
                 load_bodies(first.group, messages, &entries);
                 bytes += messages.iter().map(|message| message.body.len()).sum::<usize>();
-                // One that failed is tried again in its turn, where the failure is dealt with.
+                // A body that could not be read is tried again in its turn, where the failure is dealt with.
                 failed = messages.iter().any(|message| matches!(message.body, Body::Unreadable));
                 // Sizes are not known before the read. A very large body must not fill the inbox while it waits.
                 !failed && bytes < 2 * limit

@@ -145,7 +145,7 @@ impl QueueRouter {
         self.call_queue_at(from, target, request).await.map(|(_, reply)| reply)
     }
 
-    /// The same, with the node that replied.
+    /// Like [`Self::call_queue`], and also returns the node that replied.
     #[warren_env::boxed]
     pub async fn call_queue_at(
         &self,
@@ -156,7 +156,8 @@ impl QueueRouter {
         self.call_queue_behind(from, target, &[], request).await
     }
 
-    /// The same, with commands of the session and their correlations that each attempt repeats ahead of the request.
+    /// Like [`Self::call_queue_at`], but each attempt sends `preamble` ahead of the request: commands of the session,
+    /// with their correlation ids.
     pub(super) async fn call_queue_behind(
         &self,
         from: SessionRef,

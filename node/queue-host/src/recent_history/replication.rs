@@ -108,7 +108,7 @@ impl RecentHistory {
             tokio::select! {
                 Ok(()) = nodes.changed() => {}
                 event = events.recv() => match event {
-                    // It may have restarted, and a new task sends it everything.
+                    // The peer may have restarted, and a new task sends it everything.
                     Ok(PeerEvent::Up(peer, _) | PeerEvent::Suspected(peer)) => drop(tasks.remove(&peer)),
                     Ok(PeerEvent::Gone(_) | PeerEvent::Gap(..)) => {}
                     Err(_) => tasks.clear(),

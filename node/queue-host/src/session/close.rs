@@ -19,9 +19,10 @@ const LINGER: Duration = Duration::from_secs(60);
 const LINGER_TICK: Duration = Duration::from_millis(100);
 
 impl Session {
-    /// Ends the session: what it published is still brought to its queues. Each of them ends its consumers and takes
-    /// back what was not settled as soon as it has everything, whatever the others do. The receiver hears when all of
-    /// that is applied; whoever waits should do so for a bounded time.
+    /// Ends the session. Pending publishes are still sent to their queues. As soon as a queue has all of them, it
+    /// cancels the session's consumers and requeues their unsettled deliveries, without waiting for other queues.
+    ///
+    /// The returned receiver resolves when every queue has done so. Await it with a timeout.
     pub fn close(mut self) -> oneshot::Receiver<()> {
         self.tick(&mut Vec::new());
         self.credit_due.clear();

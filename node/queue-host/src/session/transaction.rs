@@ -138,7 +138,7 @@ impl Session {
             {
                 // A mailbox never replies, so nothing else would show that it was deleted since the message was routed.
                 route.queues.retain(|queue| !is_mailbox(queue) || self.router.metadata().has_queue(queue.group));
-                // They succeed or fail together, so one token serves for all.
+                // A transaction's publishes succeed or fail together, so one token serves for all.
                 self.dispatch(&route, message, PublishOptions { token: Some(0), mandatory });
             }
             self.strand_deleted();

@@ -67,7 +67,7 @@ impl Streams {
         self.fetch(group, cursor, max_bytes, long_poll.is_ok()).await.map_err(|elsewhere| here.max(elsewhere))
     }
 
-    /// The same for a caller that only tries again, whatever the reason.
+    /// Like `read_any`, but drops the error, for a caller that retries whatever the reason.
     pub(crate) async fn read_chunks(
         self: &Arc<Self>,
         group: GroupId,

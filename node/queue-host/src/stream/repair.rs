@@ -60,7 +60,7 @@ impl Streams {
         }
     }
 
-    /// Starts repairing the replica's marked segments, unless that is under way.
+    /// Starts repairing the replica's marked segments, unless a repair is under way.
     pub(crate) fn repair(self: &Arc<Self>, replica: &Arc<Replica>) {
         if replica.store.marked().is_empty() || replica.repairing.swap(true, SeqCst) {
             return;

@@ -18,7 +18,7 @@ use crate::outbox::reader::CHUNK;
 use crate::outbox::source::Strategy;
 use crate::session::confirms::{Cause, Token};
 
-/// Unconfirmed envelopes for one target, unless the configuration sets that. The quota and the session bound their
+/// Unconfirmed envelopes for one target, unless another limit is configured. The quota and the session bound their
 /// bytes.
 const WINDOW: usize = 2 * BATCH;
 
@@ -106,7 +106,8 @@ impl Worker {
 
     /// Gives up a target that the metadata lacks. Returns whether it did.
     async fn redirect_if_deleted(&mut self, target: GroupId) -> bool {
-        // It may yet confirm some. And an earlier leader may have known of a queue that this node has not heard of.
+        // The target may yet confirm the envelopes in flight. And an earlier leader may have known of a queue that this
+        // node has not heard of.
         let is_answered = self.lanes.get(&target).is_some_and(|lane| !lane.has_unconfirmed());
         let metadata = self.cx.router.metadata();
         if !is_answered || !self.fence.pass(metadata).await || metadata.has_queue(target) {

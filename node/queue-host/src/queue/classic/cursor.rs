@@ -10,7 +10,7 @@ use super::ClassicHost;
 use super::queue::{ClassicQueue, Phase};
 use crate::queue::protocol::{Body, Delivery};
 
-/// One run of a queue, within which positions are unique. Its methods return `None` once that has ended.
+/// One run of a queue, within which positions are unique. Its methods return `None` once the run has ended.
 pub(in crate::queue) struct ClassicSource(Weak<ClassicQueue>);
 
 impl ClassicSource {

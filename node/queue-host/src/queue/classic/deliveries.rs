@@ -78,7 +78,8 @@ impl BodySource for ClassicQueue {
         for body in bodies {
             let Body::InStore(_, position) = **body else { continue };
             **body = match reader.read(position) {
-                // It was not settled, but handed over: the session has to ask its new host.
+                // The message is missing because the queue was handed over, not because it was settled. The session has
+                // to ask the queue's new host.
                 Ok(None) if self.state.lock().phase == Phase::Closed => Body::Unreadable,
                 Ok(content) => content.map_or(Body::Gone, Body::Here),
                 Err(error @ StoreError::Corrupt { .. }) => {

@@ -101,7 +101,7 @@ impl ClassicHost {
         };
 
         let mut machine = queues.recovered.remove(&group).unwrap_or_else(new_machine);
-        // It was recovered while the node's time was provisional.
+        // A recovered queue was loaded while the node's time was provisional.
         machine.renew(now_ms());
         machine.configure(now_ms(), self.config_of(&record));
         machine.set_pause(PauseEpoch(record.pause().epoch));

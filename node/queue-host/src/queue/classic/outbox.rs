@@ -140,7 +140,8 @@ impl Source for ClassicQueue {
             let Outbound { outbox, charge, worker, .. } = &mut **state.outbound.get_or_insert_default();
             self.remove_letters(&outbox.apply(&call.steps));
 
-            // A letter can pass those for a stalled target only once it is in the outbox, so that grows while it may.
+            // A letter can overtake the letters for a stalled target only once it is in the outbox, so the outbox is
+            // filled as far as the memory budget allows.
             let account = &self.cx.sessions.budget().classic_outboxes;
             let room =
                 if account.is_spent() { RESERVED_LETTERS.saturating_sub(outbox.len() as usize) } else { usize::MAX };

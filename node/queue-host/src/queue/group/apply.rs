@@ -32,7 +32,7 @@ impl QuorumMachine {
             self.configure_at = 0;
         }
         if self.version < MV5 && entry.version >= MV5 {
-            // The queue's own outbox takes over what it keeps.
+            // The queue's own outbox takes over the dead letters that the legacy worker held.
             self.detach_legacy_worker();
         }
         self.version = entry.version;

@@ -31,7 +31,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) struct LegacyOutbox {
     pub outbox: Outbox,
     pub worker: WorkerHandle,
-    /// Keeps each letter's log entry, by its position. Also if the queue does: a policy or a conversion can end that.
+    /// Pins each letter's log entry, by its position. A letter that the queue keeps is pinned too, since a policy or a
+    /// conversion can make the queue drop it.
     pins: BTreeMap<u64, Arc<Pinned>>,
     checkout: Option<Checkout>,
     /// When the leader began to wait for the letters in flight, to raise the machine version.
@@ -148,7 +149,7 @@ impl QuorumMachine {
         }
     }
 
-    /// Leaves what the queue keeps to whoever attaches next.
+    /// Stops the worker, and leaves the dead letters that the queue keeps to the next worker that attaches.
     pub(super) fn detach_legacy_worker(&mut self) {
         let Some(legacy) = self.legacy.as_deref_mut() else { return };
         let Some(checkout) = legacy.checkout.take() else { return };
@@ -181,7 +182,7 @@ impl QuorumMachine {
         let checkout = self.legacy.as_mut().and_then(|legacy| legacy.checkout.as_mut());
         let Some(checkout) = checkout.filter(|checkout| checkout.session == session) else { return };
 
-        // The same entry went on to remove the exchange, and the queue has dropped them.
+        // The same entry went on to remove the exchange, and the queue has dropped these letters.
         if self.queue.config().dead_letter.is_none() {
             return self.context.dead_letters.dropped(
                 cx.group,

@@ -134,7 +134,7 @@ impl QuorumMachine {
     /// The operation for a request that means something else to a classic queue.
     pub(super) fn classic_operation(&self, from: SessionRef, request: &QueueRequest) -> Option<Operation> {
         match request {
-            // Also once it is a quorum queue, for the consumers that it had before.
+            // This also applies after a conversion to a quorum queue, for the consumers that attached before it.
             QueueRequest::Sent { key, count } if self.queue.custody().is_some() => {
                 Some(Operation::Mirroring(Mirroring::Sent { key: ConsumerKey(key.0), count: *count }))
             }
@@ -161,7 +161,7 @@ impl QuorumMachine {
                     mirror.pending = Some(PendingStep { position, entry: None, resumes, done });
                 }
             }
-            // It is about to be deleted, which its successor would not know.
+            // An expired queue is about to be deleted, which the exported classic queue would not know.
             HandoverRequest::Export(..) if self.queue.is_expired() => {}
             HandoverRequest::Export(config, next_position, mut copies, done) => {
                 let exported = self.queue.to_classic(cx.now_ms, config, next_position, &mut copies);
@@ -211,7 +211,8 @@ impl QuorumMachine {
 
         let Some(mirror) = &mut self.mirror else { return };
         let Some(step) = mirror.pending.take_if(|step| step.entry == Some(entry)) else { return };
-        // Not when it is appended: a release may be ahead of it, and what followed that would be confirmed and lost.
+        // The queue thaws when the step is applied, not when it is appended: a release may be ahead of it in the log,
+        // and publishes after the release would be confirmed and lost.
         mirror.frozen &= !step.resumes;
         if step.resumes && cx.role == Role::Leader && self.serves() {
             // Sets the timers, and has the sessions resend what was refused.

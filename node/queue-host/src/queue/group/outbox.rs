@@ -32,7 +32,7 @@ pub(super) struct OutboxLeader {
     pub worker: WorkerHandle,
     /// Calls whose steps are in the batch that is being collected.
     staged: Vec<Call>,
-    /// The same once it is proposed, with its index and term.
+    /// Calls whose batch was proposed, each with the index and term of its entry.
     proposed: Vec<((u64, u64), Call)>,
 }
 
@@ -173,7 +173,8 @@ impl QuorumMachine {
         self.queue.outbox().len() + self.legacy.as_ref().map_or(0, |legacy| legacy.outbox.len())
     }
 
-    /// Whether so many dead letters wait that expiry should, as an at-most-once quorum queue would soon drop them.
+    /// Whether expiry should pause because the outbox is crowded. An at-most-once quorum queue would soon drop further
+    /// dead letters.
     pub(super) fn is_outbox_crowded(&self) -> bool {
         self.context.dead_letters.is_crowded(self.owed_letters())
             && self.kind() == QueueKind::Quorum
@@ -197,7 +198,7 @@ impl QuorumMachine {
             self.workers().for_each(WorkerHandle::wake);
         }
         if let Some(out) = out.filter(|_| self.queue.closed().is_none()) {
-            // An older version refuses it. Its leader only finishes what it has in hand.
+            // A group at an older machine version refuses `Close`. Its leader only finishes what it has in hand.
             let _ = Encoder::for_group(out.effective()).encode_operation(&Operation::Close(name), out);
         }
         self.ensure_workers(cx);

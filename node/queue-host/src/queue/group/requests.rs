@@ -167,7 +167,8 @@ impl QuorumMachine {
                 self.sequencer.reset();
                 self.forget_appended_config();
                 if self.queue.gate_counts().scheduled > 0 {
-                    // The batch may have held their timeout, and the queue sets no timer until it has seen that.
+                    // The refused batch may have held the timeout for scheduled messages, and the queue sets no new
+                    // timer until it has applied a timeout.
                     self.timers.entry(TimerKey::ExpireMessages).or_insert(cx.now_ms);
                 }
 

@@ -11,7 +11,7 @@ use crate::queue::protocol::QueueEvent;
 /// Interval at which a leader checks which sessions are alive. A notification may have been refused, or have come while
 /// the queue had no leader.
 pub(super) const RECHECK_MS: u64 = 1_000;
-/// The same while the group sleeps.
+/// Replaces [`RECHECK_MS`] while the group sleeps.
 const RESTING_RECHECK_MS: u64 = 5_000;
 /// How often a leader compares its queue's configuration with what the metadata says, beside being told of changes.
 pub(super) const CONFIGURE_MS: u64 = 5_000;

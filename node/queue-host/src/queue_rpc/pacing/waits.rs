@@ -62,7 +62,7 @@ pub(in crate::queue_rpc) struct ReadWaits {
     window: Window,
     /// The queue that is being read, and since when.
     current: Option<(Read, Instant)>,
-    /// Those that were read in this window.
+    /// The queues that were read in this window.
     queues: Vec<Read>,
 }
 

@@ -172,7 +172,7 @@ impl Session {
                 break;
             }
             if consumer.shares_window && self.window.is_full() {
-                // It stays assigned to the consumer, and is asked for once there is room.
+                // The message stays assigned to the consumer, and is asked for once there is room.
                 consumer.resync = Some(Resync { asked: Instant::now(), node: Some(leader), passed_over: false });
                 self.window.wait(number);
                 is_cut_short = true;

@@ -193,7 +193,8 @@ impl Feeder {
         let mut sent = 0;
         let mut in_flight = Vec::new();
         let mut losses = 0;
-        // The latest grant, and while it waits for a reply, where the stream ended when it came.
+        // `granted` is the latest grant. While it waits for a reply, `end` is where the stream ended when the grant
+        // arrived.
         let mut granted = 0;
         let mut end = None;
         let mut scanning = true;

@@ -19,7 +19,7 @@ use crate::session::{Session, unexpected};
 use crate::stats::Metric;
 
 impl Session {
-    /// Takes one message (`basic.get`). With it, how many are ready behind it.
+    /// Takes one message (`basic.get`), and returns it with the number of messages that are still ready.
     #[warren_env::boxed]
     pub async fn get(
         &mut self,
@@ -42,7 +42,7 @@ impl Session {
             let default_timeout_ms = self.router.settings.consumer_timeout_ms;
             let request = QueueRequest::Dequeue { tag: tag.clone(), default_timeout_ms };
             match self.dequeue(target, request).await? {
-                // It was corrupt, and the queue has dropped it.
+                // The message was corrupt, and the queue has dropped it.
                 QueueReply::Got { message: Delivery { body: Body::Gone, .. }, .. } => continue,
                 QueueReply::Got { key, message, ready } => break (tag, key, message, ready),
                 QueueReply::NotFound => return Err(no_queue(&target.vhost, &target.name)),

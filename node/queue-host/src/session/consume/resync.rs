@@ -48,9 +48,9 @@ impl Session {
         });
     }
 
-    /// Repeats the questions that are overdue, or went to a node that does not lead.
+    /// Repeats the requests for missed deliveries that are overdue, or went to a node that does not lead.
     pub(in crate::session) fn retry_resyncs(&mut self, now: Instant) {
-        // Those that wait for room in the shared window are asked for when there is some.
+        // Consumers that wait for room in the shared window are skipped until there is room.
         let is_full = self.window.is_full();
         let mut moved = Vec::new();
         for (_, consumer) in self.consumers.iter_mut().filter(|(_, c)| !(c.cancelled || c.shares_window && is_full)) {

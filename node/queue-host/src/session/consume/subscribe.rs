@@ -112,7 +112,7 @@ impl Session {
             priority: spec.priority,
             arguments: spec.arguments,
             user: spec.user,
-            // What counts as acknowledged once it is sent is never settled late.
+            // With `no_ack` a delivery counts as acknowledged once it is sent, so it must never time out.
             timeout_ms: if spec.no_ack { Some(u64::MAX) } else { spec.timeout_ms },
             default_timeout_ms: self.router.settings.consumer_timeout_ms,
         };

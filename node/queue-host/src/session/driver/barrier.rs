@@ -64,7 +64,7 @@ impl Session {
         self.checkpoint_of(&busy)
     }
 
-    /// The same for some queues.
+    /// Like [`Self::checkpoint`], for the queues in `groups` only.
     pub(in crate::session) fn checkpoint_of(&mut self, groups: &[GroupId]) -> Checkpoint {
         self.flush();
         Checkpoint(groups.iter().filter_map(|group| self.streams.get(group)).map(Barrier::at_end).collect())

@@ -88,7 +88,7 @@ impl Session {
     pub fn tick(&mut self, out: &mut Vec<Output>) {
         let now = Instant::now();
 
-        // A queue may have said that it is gone while nobody could hear it.
+        // The event that announced a queue's deletion may have been lost, so the metadata is checked too.
         let metadata = self.router.metadata();
         for group in self.streams.select(|stream| !stream.is_closed() && !metadata.has_queue(stream.target().group)) {
             self.queue_gone(group, out);

@@ -16,9 +16,9 @@ use crate::session::ordered::OrderedStream;
 /// How many streams are in each state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(in crate::session) struct Load {
-    /// With so many publishes pending that their publisher should wait.
+    /// Streams with so many publishes pending that their publisher should wait.
     pub blocked: usize,
-    /// With publishes in flight. A reply, a refusal or a timeout will end that.
+    /// Streams with publishes in flight, which wait for a reply, a refusal or a timeout.
     pub charged: usize,
     /// With publishes that wait for their queue to be reachable.
     pub holding: usize,

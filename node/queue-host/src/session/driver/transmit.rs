@@ -20,14 +20,15 @@ impl Session {
         !self.router.sessions().budget().publishes.is_spent() || self.streams.load().charged == 0
     }
 
-    /// Whether it holds so many copies of messages that it must be flushed before it gets another publish. If that does
-    /// not help, a reply or a tick will. It is cheap enough to ask for each message.
+    /// Whether the session holds too many copies of messages to take another publish before a flush. If the flush makes
+    /// no room, a reply or a tick will. Cheap enough to call for each message.
     #[inline]
     pub fn is_saturated(&self) -> bool {
         self.is_saturated_for_all_queues() || (self.streams.is_holding() && !self.may_hold_more())
     }
 
-    /// The same for a caller that skips the queues at which it [is blocked](Self::is_blocked_at).
+    /// Like [`Self::is_saturated`], for a caller that skips the queues at which the session [is
+    /// blocked](Self::is_blocked_at).
     #[inline]
     pub(crate) fn is_saturated_for_all_queues(&self) -> bool {
         self.gathered >= MAX_GATHERED

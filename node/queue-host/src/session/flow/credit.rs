@@ -38,7 +38,7 @@ pub enum CreditEvent {
         available: u64,
         /// Its remaining credit is given up.
         drained: bool,
-        /// Whether it is the single active consumer, if that is new.
+        /// Whether the consumer is the single active one; `None` if unchanged.
         active: Option<bool>,
     },
     /// The queue took deliveries back after the consumer timeout. No more follow until they are settled.

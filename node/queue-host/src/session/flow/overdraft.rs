@@ -27,8 +27,8 @@ impl Overdraft {
         Overdraft { charge: budget.unacknowledged.charge(0), waiting: Vec::new(), is_logged: false }
     }
 
-    /// Whether a consumer with so many `unsettled` deliveries must wait for more. It is then looked at with every
-    /// flush.
+    /// Whether consumer `number`, which has `unsettled` deliveries, must wait before it gets more. A waiting consumer
+    /// is checked again at every flush.
     pub fn holds_back(&mut self, number: u32, unsettled: usize) -> bool {
         if unsettled < RESERVE || !self.charge.is_spent() {
             return false;

@@ -48,7 +48,7 @@ impl Session {
         let group = consumer.group;
         let attach = attach.clone();
         let correlation = self.command(group, attach);
-        // It supersedes a reattachment in progress.
+        // This attach supersedes a reattachment in progress.
         let attaching = &mut self.consumers[number as usize].attaching;
         *attaching = attaching.and(correlation);
     }

@@ -19,7 +19,8 @@ use crate::session::publish::reroute::Addressing;
 
 /// Bytes of messages without a reply at which the publisher has to wait, unless the queue is far away.
 pub(in crate::session) const BYTES_SOFT_LIMIT: usize = 2 << 20;
-/// The same for requests with publishes. All that one read of a socket gives a queue is one request.
+/// Unanswered requests with publishes at which the publisher has to wait, unless the queue is far away. All that one
+/// read of a socket gives a queue is one request.
 pub(super) const REQUESTS_SOFT_LIMIT: usize = 32;
 /// Bytes of messages at which a request is closed. A request goes into one log entry whole.
 pub(super) const REQUEST_BYTES: usize = 512 << 10;
@@ -77,13 +78,13 @@ pub(in crate::session) struct SendBuffer {
     publishes: VecDeque<PendingPublish>,
     /// The index of the first of `publishes`.
     head: u64,
-    /// The next to send. Those before it are in flight.
+    /// The next publish to send. Those before it are in flight.
     cursor: u64,
-    /// Those from here on were never sent.
+    /// Publishes from here on were never sent.
     high_water: u64,
-    /// Those below this were sent more than once.
+    /// Publishes below this were sent more than once.
     resent_below: u64,
-    /// Those below this may have reached the queue before it forgot their sequence.
+    /// Publishes below this may have reached the queue before it forgot their sequence.
     in_doubt_below: u64,
     /// The index that has [`FIRST_SEQ`].
     sequence_start: u64,

@@ -40,9 +40,10 @@ impl PendingCommand {
 pub(in crate::session) struct Commands {
     list: VecDeque<PendingCommand>,
     last_number: u64,
-    /// Those up to this number are in flight.
+    /// Commands up to this number are in flight.
     sent: u64,
-    /// Those up to this number must not change: they were sent once, or something follows them that nothing may pass.
+    /// Commands up to this number must not change: they were sent once, or something follows them that nothing may
+    /// pass.
     sealed: u64,
     /// The number of each consumer's latest acknowledgement, once it is not the last command.
     earlier_acks: FxHashMap<Reference, u64>,

@@ -60,7 +60,7 @@ fn claims_leadership(event: &QueueEvent) -> bool {
     }
 }
 
-/// Whether it holds whoever leads by now. Everything else is asked of the next leader again.
+/// Whether an event stays valid after a change of leader. Everything else is asked of the next leader again.
 fn outlasts_term(event: &QueueEvent) -> bool {
     match event {
         QueueEvent::Deliver { again, .. } => !again,

@@ -134,7 +134,7 @@ impl OrderedStream {
         &self.target
     }
 
-    /// The identity under which it publishes. The queue's replies to publishes are addressed to that.
+    /// The identity under which this stream publishes, and to which the queue addresses its replies to publishes.
     pub fn enqueuer(&self) -> SessionRef {
         self.enqueuer
     }

@@ -17,8 +17,8 @@ use crate::session::confirms::Cause;
 pub(super) const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// How long the oldest operation may go without a reply before everything is sent again.
 pub(super) const RESEND_AFTER: Duration = Duration::from_secs(5);
-/// The same where that is cheap, or the leader is in doubt. A new leader announces itself only to the sessions that the
-/// queue knows, so nothing else notices a first request that its predecessor lost.
+/// Replaces [`RESEND_AFTER`] where a resend is cheap, or the leader is in doubt. A new leader announces itself only to
+/// the sessions that the queue knows, so nothing else notices a first request that its predecessor lost.
 const EARLY_RESEND_AFTER: Duration = Duration::from_secs(1);
 /// The least time between two early resends to a leader that is only slow.
 const EARLY_RESEND_INTERVAL: Duration = Duration::from_secs(10);
@@ -212,8 +212,8 @@ impl OrderedStream {
         }
     }
 
-    /// The same with a pause that doubles, since an election may take long and each attempt carries all that is
-    /// pending. A new leader tells the sessions that it knows, and they do not wait.
+    /// Like [`Self::back_off`], with a pause that doubles, since an election may take long and each attempt carries all
+    /// that is pending. A new leader tells the sessions that it knows, and they do not wait.
     pub(super) fn back_off_without_leader(&mut self, now: Instant) {
         if let State::InFlight { .. } = self.state {
             let pause = self.recovery.backoff.min(self.resend_time()).max(RETRY_AFTER);
@@ -243,7 +243,7 @@ impl OrderedStream {
             None => return self.rewind(events),
         }
 
-        // Otherwise it may be overloaded, and a large resend would add to that.
+        // Otherwise the leader may be overloaded, and a large resend would add to its load.
         let is_cheap = self.buffer.bytes() <= CHEAP_RESEND_BYTES && self.buffer.commands.len() <= CHEAP_RESEND_COMMANDS;
         if is_cheap && self.recovery.last_early_resend.is_none_or(|at| now >= at + EARLY_RESEND_INTERVAL) {
             self.recovery.last_early_resend = Some(now);
@@ -283,7 +283,7 @@ impl OrderedStream {
             was_sent |= seq.is_some();
             events.push(Event::Refused { confirm: publish.confirm, cause: Cause::Unavailable });
         }
-        // Nobody knows how many of them the queue has counted.
+        // The queue may have taken any number of these publishes, so its next sequence number is unknown.
         if was_sent {
             events.push(Event::SequenceBroken);
         }

@@ -53,7 +53,7 @@ impl OrderedStream {
                 }
             }
             QueueEvent::LeaderChanged => {
-                // It goes on to say so if the queue is full.
+                // If the queue is still full, the new leader follows up with a `Status`.
                 self.on_status(false, now);
                 self.reconnect(to.leader, events);
             }
@@ -131,7 +131,7 @@ impl OrderedStream {
             self.back_off_without_leader(now);
         }
 
-        // If it has taken none of the publishes, they need no room in the node's budget while they wait.
+        // If the queue has taken none of the publishes, they need no room in the node's budget while they wait.
         if first_seq.is_some_and(|seq| seq <= self.buffer.head_seq()) {
             self.buffer.rewind();
         }

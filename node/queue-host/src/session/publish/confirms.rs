@@ -26,11 +26,11 @@ pub struct Unroutable {
 /// Why a queue did not take a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
-    /// It is at its length limit.
+    /// The queue is at its length limit.
     Full,
     /// Its node is down, or it has no leader.
     Unavailable,
-    /// It was deleted. With an ack, the message has no route since, and no other queue took it.
+    /// The queue was deleted. With an ack, the message has no route since, and no other queue took it.
     Deleted,
 }
 
@@ -91,8 +91,8 @@ pub struct Confirms {
 }
 
 impl Confirms {
-    /// Tracks a publish to so many queues and returns the number that [`resolve`](Self::resolve) takes. Without
-    /// queues it is confirmed at once.
+    /// Tracks a publish that waits for `queues` replies, and returns the number that [`resolve`](Self::resolve) takes.
+    /// Without queues it is confirmed at once.
     pub fn track(&mut self, token: Token, queues: u32, exchange: Option<ExchangeSlot>) -> Option<u64> {
         if let Some(index) = exchange.map(ExchangeSlot::index) {
             if self.by_exchange.len() <= index {
@@ -144,7 +144,7 @@ impl Confirms {
         self.resolve(number, false);
     }
 
-    /// Makes a publish wait for so many more queues. `mailed`: a mailbox, which does not reply, has it too.
+    /// Makes a publish wait for `queues` more replies. `mailed`: a mailbox, which does not reply, has the message too.
     pub(in crate::session) fn add_targets(&mut self, number: u64, queues: u32, mailed: bool) {
         if let Some(waiting) = self.waiting.get_mut(number) {
             waiting.queues = waiting.queues.saturating_add(queues);

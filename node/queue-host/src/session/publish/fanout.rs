@@ -118,7 +118,8 @@ impl Backlog {
 }
 
 impl Session {
-    /// Whether a message for so many queues goes to the backlog. While there is one, all do, so that none overtakes it.
+    /// Whether a message for `targets` queues goes to the backlog. While a backlog exists every message does, to keep
+    /// their order.
     #[inline]
     pub(in crate::session) fn needs_backlog(&self, targets: usize) -> bool {
         self.backlog.is_some() || (targets >= WIDE && (self.gathered >= DIRECT_COPIES || self.is_saturated()))

@@ -85,7 +85,7 @@ impl Mail {
         }
     }
 
-    /// Whether the publisher should wait. Only a later flush ends that.
+    /// Whether the publisher should wait. Only a later flush ends the wait.
     pub fn is_held_up(&self) -> bool {
         self.is_held_up
     }

@@ -1,4 +1,9 @@
 //! Hands messages to their queues and collects the confirms.
+//!
+//! A *stream* here is the session's ordered stream of requests to one queue of any type. A *mailbox* is an MQTT QoS 0
+//! queue, which never replies. A *put* is a publish by which an operator moves or restores a message. A publish is
+//! *stranded* if its queue was deleted before it replied. It is then routed again, perhaps to a *successor*: a new
+//! queue of the same name.
 
 pub mod confirms;
 pub(super) mod fanout;
@@ -104,6 +109,8 @@ impl Session {
             self.reroute_to_successors(&route.queues);
         }
 
+        // If its queue turns out to be deleted, only a message without other destinations can take a whole new route.
+        // Any other could arrive twice, or at a queue that the frontend has excluded (`narrowed`).
         let sole = route.queues.len() == 1 && route.replies.is_empty() && !route.narrowed;
         let addressing = if is_put(&message.head) {
             Addressing::Direct
@@ -120,7 +127,7 @@ impl Session {
         token
     }
 
-    /// The same with a token of the caller's.
+    /// Like [`Self::publish`], to one queue and with a token that the caller chooses.
     pub fn publish_as(&mut self, token: Token, target: &Arc<QueueTarget>, message: QueuedMessage) {
         self.enqueue(std::slice::from_ref(target), message, Addressing::Direct, Some(token), None);
     }
@@ -139,11 +146,14 @@ impl Session {
         if queues == 0 {
             return;
         }
+
+        // The remaining targets are mailboxes, so the message has arrived somewhere even if all its queues are deleted.
         if queues < targets.len()
             && let Some(number) = confirm
         {
             self.confirms.add_targets(number, 0, true);
         }
+
         let charge = self.router.sessions().budget().intake.charge(message.len());
         self.enqueue_at_all(targets, PendingPublish { confirm, message, addressing, charge });
     }
@@ -162,10 +172,10 @@ impl Session {
         self.enqueue_at(last, publish);
     }
 
-    /// Appends a publish to one queue's stream, unless that refuses it.
+    /// Appends a publish to one queue's stream, unless the stream refuses publishes.
     pub(super) fn enqueue_at(&mut self, target: &Arc<QueueTarget>, publish: PendingPublish) {
         let stream = self.stream_to(target);
-        // A full queue decides on each put by itself.
+        // A put is sent even to a full queue, which decides for each put whether the limit applies.
         match stream.refusal().filter(|cause| *cause != Cause::Full || !is_put(&publish.message.head)) {
             None => {
                 stream.publish(publish);
@@ -201,8 +211,8 @@ impl Session {
         }
     }
 
-    /// Whether the connection should stop reading publishes: some queue has not replied to enough, or the node's budget
-    /// is spent.
+    /// Whether the connection should stop reading publishes: too many are waiting for their queues, or the node's
+    /// budget is spent.
     pub fn is_blocked(&self) -> bool {
         self.is_saturated()
             || self.is_over_budget()

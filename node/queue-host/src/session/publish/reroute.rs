@@ -26,7 +26,7 @@ const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How a message came to a queue, which decides what becomes of it if that queue is deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::session) enum Addressing {
-    /// It is for this queue and no other, and is rejected.
+    /// The message is for this queue and no other, so it is rejected.
     Direct,
     /// An exchange chose the queue.
     Routed {
@@ -94,7 +94,7 @@ impl StrandedPublish {
             vhost.route_on(router.me(), message.exchange(), &keys, Some(&message), &mut queues);
         }
 
-        // Of several targets, only the one that was declared again is sure not to have it.
+        // If the message had several targets, only the redeclared queue is sure not to have it already.
         queues.retain(|queue| queue.group != self.target.group && (sole || queue.name == self.target.name));
         queues
     }
@@ -137,7 +137,7 @@ impl Session {
         }
     }
 
-    /// The same for all queues that this node knows to be deleted.
+    /// Takes back the unconfirmed publishes of all queues that this node knows to be deleted.
     pub(in crate::session) fn strand_deleted(&mut self) {
         self.strand_deleted_shares();
         if self.streams.load().publishes == 0 {
