@@ -229,7 +229,8 @@ pub trait LogStore: Send + Sync + 'static {
         DiskDemand::default()
     }
 
-    /// Whether the disk can take so many bytes behind those that are waiting for it, as far as is known. Never blocks.
+    /// Whether the disk can take `bytes` in addition to the `waiting` bytes that are not written yet, as far as is
+    /// known. Never blocks.
     fn has_room_for(&self, _bytes: usize, _waiting: usize) -> bool {
         true
     }
@@ -266,8 +267,8 @@ pub trait LogStore: Send + Sync + 'static {
         u64::MAX
     }
 
-    /// Lists the commands that a group's newest snapshot needs, once that is durable. From then on the other commands
-    /// of their entries may read as empty. Forgotten at a restart. Does not block.
+    /// Lists the commands that a group's newest snapshot needs, once the snapshot is durable. From then on the other
+    /// commands of their entries may read as empty. Forgotten at a restart. Does not block.
     fn retain(&self, _group: GroupId, _live: LiveCommands) {}
 
     /// An estimate of the bytes that each group's entries take on disk, dead ones included; 0 where that is not known.

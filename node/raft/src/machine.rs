@@ -282,7 +282,7 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
-    /// The group is deleted or stopped on this node: reply to whoever still waits. Called once; after a panic too, with
-    /// the state as the panic left it.
+    /// The group is deleted or stopped on this node: reply to all pending requests. Called once; after a panic too,
+    /// with the state as the panic left it.
     fn stopped(&mut self, cx: &GroupCx<'_>);
 }

@@ -58,7 +58,8 @@ impl<M: StateMachine> Group<M> {
         let mut change: Vec<MemberChange> = others.map(|m| MemberChange::Remove(m.uid)).collect();
         if !change.is_empty() {
             change.extend(next.members.iter().copied().map(MemberChange::Add));
-            // An empty change leaves a joint configuration, one that is under way as well as this one.
+            // An empty change makes Raft leave a joint configuration. One follows this change, and another precedes it
+            // if the group is in a joint configuration already.
             let mut steps = vec![conf_change(&change), ConfChangeV2::default()];
             if self.state.membership.is_joint() {
                 steps.insert(0, ConfChangeV2::default());

@@ -81,7 +81,7 @@ impl Followers {
 }
 
 impl<M: StateMachine> Group<M> {
-    /// Decides anew whether the log is kept for a follower, and returns that.
+    /// Decides anew whether the log is kept for a follower, and returns the decision.
     pub fn retain_log(&mut self, shared: &mut Shared) -> bool {
         let mut transferred = None;
         for at in 0..self.followers.known.len() {

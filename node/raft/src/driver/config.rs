@@ -50,13 +50,13 @@ pub struct DriverConfig {
     pub max_apply_bytes: u64,
     /// Entries that a leader may have appended and not yet committed. What arrives meanwhile waits, and is batched.
     pub max_uncommitted_entries: u64,
-    /// The same in bytes.
+    /// Bytes of entries that a leader may have appended and not yet committed.
     pub max_uncommitted_bytes: u64,
     /// Requests that wait in one group's queue; more are refused as busy.
     pub max_queued_requests: usize,
     /// Bytes of applied entries that a busy group keeps for followers a little behind.
     pub tail_bytes: usize,
-    /// The same for all groups of the driver together: with many busy ones, each keeps less.
+    /// Like `tail_bytes`, for all groups of the driver together: with many busy ones, each keeps less.
     pub tails_bytes: usize,
     /// Smallest number of reclaimable bytes that makes a snapshot worth its writing.
     pub snapshot_min_bytes: u64,

@@ -145,14 +145,15 @@ impl<M: StateMachine> Group<M> {
     pub fn tick_raft(&mut self, shared: &mut Shared) {
         if self.raw.raft.state == StateRole::Leader {
             if shared.stalled {
-                // It can apply nothing, yet its heartbeats would keep the others from electing a successor.
+                // A stalled leader can apply nothing, yet its heartbeats would keep the others from electing a
+                // successor.
                 let term = self.raw.raft.term;
                 self.raw.raft.become_follower(term, raft::INVALID_ID);
             } else {
                 self.raw.tick();
             }
         } else if !self.may_campaign(shared) {
-            // The leader's lease still has to run out, so that it can vote for others.
+            // The leader's lease still has to run out, so that this member can vote for others.
             self.raw.raft.election_elapsed += 1;
             if self.raw.raft.election_elapsed.is_multiple_of(2 * shared.config.election_ticks) {
                 self.wake_members(shared);

@@ -1,4 +1,5 @@
-//! Recent committed batches in memory, for whoever reads bodies: one bounded cache per node, shared by all groups.
+//! Recent committed batches in memory, from which message bodies are read. All groups of a node share one bounded
+//! cache.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -250,8 +250,8 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    /// Without a leader, and with too many nodes down to elect one: only a change of peer status or a message can
-    /// change that.
+    /// Whether the group has no leader, and too many nodes are down to elect one. Only a message or a change of peer
+    /// status ends this state.
     fn cannot_elect(&self, shared: &Shared) -> bool {
         self.stop.is_none()
             && self.raw.raft.leader_id == raft::INVALID_ID

@@ -55,7 +55,7 @@ impl MemStore {
         Self::default()
     }
 
-    /// Has it say that it has room for only so many bytes. Writes still succeed.
+    /// Makes the store report only `room` free bytes. Writes still succeed.
     pub fn set_room(&self, room: Option<usize>) {
         *self.room.lock() = room;
     }
@@ -287,7 +287,7 @@ impl LogStore for MemStore {
         Ok(indexes.iter().map(|i| stored.and_then(|s| s.entries.get(i).cloned())).collect())
     }
 
-    /// Prunes at once, so that a test notices whoever still reads a command that is not listed.
+    /// Prunes at once, so that a test notices any read of a command that is not listed.
     fn retain(&self, group: GroupId, live: LiveCommands) {
         let mut inner = self.inner.lock();
         let Some(stored) = inner.durable.groups.get_mut(&group).filter(|_| !live.is_empty()) else { return };

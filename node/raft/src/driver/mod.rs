@@ -211,7 +211,7 @@ impl<M: StateMachine> Driver<M> {
             Err(panic) => {
                 let reason = format!("{} (applied index {})", panic_text(&*panic), group.state.applied);
                 group.fault(reason, shared);
-                // Whoever waits is told, as far as the machine still can.
+                // Lets the machine reply to its pending requests, which may panic again.
                 if catch_unwind(AssertUnwindSafe(|| group.stop_machine(shared))).is_err() {
                     tracing::error!(group = group.id.0, "stopped state machine failed to reply to pending requests");
                 }

@@ -215,14 +215,14 @@ pub enum Event {
     SnapshotSent {
         /// The group.
         group: GroupId,
-        /// That member's node.
+        /// The node of the receiving member.
         to: NodeId,
     },
     /// The transfer of a snapshot to a member was given up. Another begins after a pause.
     SnapshotFailed {
         /// The group.
         group: GroupId,
-        /// That member's node.
+        /// The node of the receiving member.
         to: NodeId,
     },
 }

@@ -40,7 +40,7 @@ impl<M: StateMachine> Group<M> {
         let raft = &mut self.raw.raft;
         let Some(progress) = raft.mut_prs().get_mut(ack.from) else { return false };
 
-        // It answers an earlier append. Raft would resume from here, and repeat what is still on its way.
+        // This response answers an earlier append. Raft would resume from here, and repeat what is still on its way.
         if ack.index < probed {
             progress.recent_active = true;
             if progress.maybe_update(ack.index) {

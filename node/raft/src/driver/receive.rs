@@ -86,7 +86,7 @@ impl<M: StateMachine> Group<M> {
 
         let acknowledges = message.get_msg_type() == MessageType::MsgAppendResponse;
         let appends = VerifiedPrefix::end_of(&message);
-        // Raft refuses what does not fit its state; nothing follows from it.
+        // An error only means that the message does not fit Raft's state, and needs no handling.
         let _ = self.raw.step(message);
         self.reseed_election_timeout(shared);
         self.extend_verified_prefix(appends);

@@ -117,7 +117,7 @@ impl<M: StateMachine> Group<M> {
         }
 
         if (term, transfer) <= self.offered {
-            // It came twice, or late: its transfer goes on, or is over.
+            // The offer came twice, or late: its transfer goes on, or is over.
             if self.receiving.as_ref().is_some_and(|r| r.transfer == transfer) {
                 self.ack(from, transfer, SnapshotAckStatus::SnapshotContinue, shared);
             }
@@ -126,7 +126,8 @@ impl<M: StateMachine> Group<M> {
         self.offered = (term, transfer);
 
         if let Some(receiving) = self.receiving.as_mut().filter(|r| r.meta == meta) {
-            // The same snapshot as before: what is here stays. What was being staged may be staged twice.
+            // The same snapshot is offered again, so the transfer resumes after the staged entries. Entries that were
+            // being staged may be staged twice.
             receiving.transfer = transfer;
             receiving.from = from;
             receiving.term = term;

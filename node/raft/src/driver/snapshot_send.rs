@@ -77,7 +77,7 @@ impl<M: StateMachine> Group<M> {
     /// Raft wants this member to have the snapshot at `index`.
     pub fn start_sending(&mut self, uid: u64, index: u64, shared: &mut Shared) {
         if !self.is_raft_leader() {
-            // It led when Raft wanted this, earlier in the same round.
+            // This member has lost leadership since Raft asked for the snapshot, earlier in the same round.
             return;
         }
         let meta = self.raw.store().snapshot_meta().filter(|m| m.index == index).cloned();
@@ -291,8 +291,8 @@ impl<M: StateMachine> Group<M> {
         let send = self.sending.remove(at);
         shared.events.extend(self.node_of(send.uid).map(|to| Event::SnapshotFailed { group: self.id, to }));
         if send.has_advanced && !send.window.is_empty() {
-            // It broke off halfway. The pause grows only between attempts that achieve nothing, or are refused when
-            // whole.
+            // The transfer broke off halfway. The pause grows only between attempts that achieve nothing, or are
+            // refused when whole.
             self.raw.mut_store().reset_backoff(send.uid);
         }
         self.raw.mut_store().back_off(send.uid, FIRST_PAUSE, MAX_PAUSE);

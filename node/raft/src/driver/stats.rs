@@ -1,4 +1,4 @@
-//! What a driver's groups hold in memory and have under way, for whoever watches the node.
+//! Statistics for monitoring: what a driver's groups hold in memory and have under way.
 
 use std::ops::AddAssign;
 
@@ -12,15 +12,15 @@ use crate::machine::{Role, StateMachine};
 pub struct DriverStats {
     /// Local members.
     pub groups: u64,
-    /// Those that do not sleep.
+    /// Members that do not sleep.
     pub awake: u64,
-    /// Those that lead.
+    /// Members that lead.
     pub leading: u64,
-    /// Those that stand for election.
+    /// Members that stand for election.
     pub candidates: u64,
-    /// Those that stopped: faulted, or blocked on a version.
+    /// Members that stopped: faulted, or blocked on a version.
     pub stopped: u64,
-    /// Those whose log lost what it had acknowledged, and that do not vote until they have it again.
+    /// Members whose log lost what it had acknowledged, and that do not vote until they have it again.
     pub lost_writes: u64,
     /// Entries appended by leaders and not committed, and their bytes.
     pub uncommitted_entries: u64,

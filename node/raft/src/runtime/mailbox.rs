@@ -88,7 +88,7 @@ impl<M: StateMachine> Shared<M> {
 
 /// The mail that is handled in place.
 struct Combiner<M: StateMachine> {
-    /// Whoever unlocks the core checks this list afterwards.
+    /// Every thread that unlocks the core checks this list afterwards.
     pending: Mutex<Vec<Mail<M>>>,
     /// A task will work on them soon.
     deferred: AtomicBool,
@@ -124,7 +124,7 @@ pub(super) trait MailSender<M: StateMachine>: Send + Sync {
     /// Hands a mail over, and waits while the mailbox is full. Without effect where the shard has stopped.
     fn send(&self, mail: Mail<M>);
 
-    /// The same, but does not wait longer than this.
+    /// Like `send`, but waits for at most `timeout`.
     fn send_timeout(&self, mail: Mail<M>, timeout: Duration) -> Result<(), SendTimeoutError<Mail<M>>>;
 
     /// Mails that wait for the thread.
@@ -170,7 +170,7 @@ impl<M: StateMachine> Mailbox<M> {
     /// Takes a mail to be handled in place, or returns it if it is for the shard's thread.
     fn in_place(&self, mail: Mail<M>) -> Option<Mail<M>> {
         let Some(combiner) = self.shared.combiner.as_ref().filter(|_| mail.is_brief()) else { return Some(mail) };
-        // Nothing overtakes what came before it.
+        // This mail must not overtake mail that is queued for the thread.
         if self.shared.queued.load(Ordering::SeqCst) > 0 {
             return Some(mail);
         }

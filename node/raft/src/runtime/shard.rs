@@ -170,7 +170,7 @@ pub(super) enum Next {
     WriterFull,
 }
 
-/// Runs a shard's thread, until that is told to stop or every handle is gone.
+/// Runs a shard's thread, until the shard is told to stop or every handle is gone.
 pub(super) fn run<M: StateMachine>(inbox: Inbox<M>, core: &SharedCore<M>) {
     let mut locked = core.lock();
     while let Some(core) = locked.as_mut() {
@@ -428,7 +428,8 @@ impl<M: StateMachine> Core<M> {
         }
     }
 
-    /// Gives the writer what it had no room for, until the next tick. Returns whether it has all.
+    /// Offers the writer the writes that it had no room for, waiting until the next tick at most. Returns whether it
+    /// took them all.
     fn hand_over_held(&mut self) -> bool {
         while let Some(write) = self.held.pop_front() {
             if let Some(write) = writer::offer(&self.writer, write, self.schedule.next_tick) {
@@ -455,7 +456,7 @@ impl<M: StateMachine> Core<M> {
                 let work = refused.into_inner().work;
                 let (group, number) = work.whose();
                 let done = match work {
-                    // Unlike a transfer it would not be retried, so it is done here.
+                    // Unlike a transfer, the encoding of a snapshot would not be retried, so it is done here.
                     Work::Encode { state, .. } => WorkDone::Encoded(state.encode()),
                     _ => WorkDone::Failed("too many snapshot transfers".into()),
                 };
@@ -463,7 +464,7 @@ impl<M: StateMachine> Core<M> {
             }
         }
 
-        // Before the events, so that whoever hears of one finds the status up to date.
+        // Statuses are published before the events, so that the receiver of an event finds them up to date.
         for group in out.touched.drain(..) {
             if let Some(published) = self.registry.get(group)
                 && let Some(status) = self.driver.status(group)

@@ -120,7 +120,7 @@ impl Published {
     fn wake(&self, applied: u64) {
         let mut waiters = self.waiters.lock();
         for (_, waiter) in waiters.extract_if(.., |(index, _)| *index <= applied) {
-            // Whoever waited may have given up.
+            // The waiter may have given up.
             let _ = waiter.send(true);
         }
         let lowest = waiters.iter().map(|(index, _)| *index).min().unwrap_or(u64::MAX);

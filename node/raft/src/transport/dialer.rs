@@ -268,8 +268,8 @@ impl LaneDialer {
         &self.remote.lanes[self.lane.number()]
     }
 
-    /// Opens the control lane and stays until it ends. A relayed one also ends when the direct link works again, and
-    /// returns a connection over that.
+    /// Opens the control lane and runs until it ends. A relayed lane also ends when the direct link works again; the
+    /// new direct connection is then returned.
     async fn keep_control(&self, direct: Option<Dialed>) -> Result<Option<Dialed>, DialError> {
         let (mut dialed, relays) = match direct {
             Some(dialed) => (dialed, Vec::new()),

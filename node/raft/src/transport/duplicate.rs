@@ -48,7 +48,7 @@ pub(super) struct Contender {
     name: String,
     host: String,
     last_attempt: Instant,
-    /// When it first met the incumbent, and that one's beat then.
+    /// When the contender first met the incumbent, and the number of the incumbent's last beat at that time.
     met: Option<(Instant, u64)>,
     is_duplicate: bool,
 }

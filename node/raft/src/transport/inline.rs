@@ -68,7 +68,7 @@ impl Task {
 
 impl Wake for Task {
     fn wake(self: Arc<Self>) {
-        // Only noted: whoever wakes may hold a lock that the task needs.
+        // The task is only queued here, not polled: the caller may hold a lock that the task needs.
         let notice_changes =
             WOKEN.try_with(|woken| woken.borrow_mut().as_mut().map(|woken| woken.push_back(self.clone())));
         if !matches!(notice_changes, Ok(Some(()))) {

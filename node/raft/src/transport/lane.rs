@@ -247,7 +247,7 @@ impl Outbox {
         });
     }
 
-    /// The listener has delivered so many frames of the open stream.
+    /// Drops the frames that the listener has delivered: all up to number `frames` of the open stream.
     pub(crate) fn acknowledge(&self, frames: u64) {
         let mut state = self.state.lock();
         let delivered = Position { stream: state.attempt, frame: frames };

@@ -37,7 +37,7 @@ use super::secret::{self, NONCE_LEN, Side};
 use super::wire::peer_server::{Peer, PeerServer};
 use super::{Inner, MAX_MESSAGE, MIN_PROTOCOL, PROTOCOL, PeerEvent};
 
-/// One in so many heartbeats is answered while this node cannot send its own. The peer gives up after ten without a
+/// Heartbeats received for each reply, while this node cannot send its own. The peer gives up after ten without a
 /// reply.
 const BEATS_PER_REPLY: u64 = 3;
 

@@ -226,7 +226,7 @@ impl Detector {
         Some(Change::Suspected)
     }
 
-    /// Declares the peer gone. A reachable one is suspected first, since elections follow only that.
+    /// Declares the peer gone. A reachable peer is suspected first, since only a suspicion triggers elections.
     pub(crate) fn depart(&mut self, why: Departure) -> Vec<Change> {
         let mut changes = Vec::from_iter(self.suspect());
         if std::mem::replace(&mut self.status, PeerStatus::Gone) != PeerStatus::Gone {

@@ -1,4 +1,4 @@
-//! Connections between nodes: four lanes to each peer, heartbeats, and calls.
+//! Connections between nodes: four [lanes](Lane) to each peer (control, append, queue and bulk), heartbeats, and calls.
 //!
 //! A [`Transport`] listens on the peer port (and on the admin socket) and dials every peer it was told of. Frames flow
 //! from the dialer to the listener, so a pair of nodes has two connections per lane. A lane keeps order; a frame is
@@ -85,7 +85,7 @@ use threads::Threads;
 const PROTOCOL: u32 = 1;
 /// Oldest version that it still understands.
 const MIN_PROTOCOL: u32 = 1;
-/// A dead path is noticed by HTTP/2 after these two together, even when nothing is sent.
+/// HTTP/2 notices a dead path within this ping interval plus [`KEEPALIVE_TIMEOUT`], even when nothing is sent.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The ping interval of all connections but the control lane, which notices a dead path for them. Their pings only
@@ -143,12 +143,15 @@ pub(crate) struct Inner {
     remotes: RwLock<BTreeMap<NodeId, Arc<RemotePeer>>>,
     /// Nodes that were forgotten: their lanes are refused until they are peers again.
     removed: RwLock<HashSet<NodeId>>,
+    /// The receiving end of each peer's lanes.
     inlets: Mutex<HashMap<(NodeId, Lane), Arc<Inlet>>>,
     /// What peers called themselves when they last connected. A booting node hears from them before it has read its
     /// members.
     names: Mutex<HashMap<NodeId, String>>,
     detectors: Mutex<BTreeMap<NodeId, Arc<Mutex<Detector>>>>,
+    /// New processes that claim the identity of a peer whose old process may still run.
     contenders: Mutex<duplicate::Contenders>,
+    /// When this node recently stood still, or a peer was suspected.
     pauses: Mutex<pauses::Pauses>,
     handlers: RwLock<[Option<FrameHandler>; 4]>,
     /// Bytes that may wait in the lanes of all peers together.
@@ -159,8 +162,10 @@ pub(crate) struct Inner {
     throttles: [std::sync::OnceLock<Throttle>; 4],
     call_handler: RwLock<Option<Arc<dyn CallHandler>>>,
     #[cfg(feature = "test-service")]
+    /// Serves the requests of the consistency tests.
     tested: std::sync::OnceLock<tested::TestHandler>,
     calls: Arc<Semaphore>,
+    /// Permits that this node has issued to peers that want it to relay a connection.
     tickets: relay::Tickets,
     events: broadcast::Sender<PeerEvent>,
     /// Counts the challenges that peers have passed, which orders their connections by age.
@@ -171,7 +176,7 @@ pub(crate) struct Inner {
     stop: CancellationToken,
     /// Notified of each heartbeat from any peer.
     beat_arrived: Notify,
-    /// See [`Transport::set_notice`].
+    /// The bits that every heartbeat carries. See [`Transport::set_notice`].
     notice: AtomicU32,
     /// See [`Transport::notice_changes`].
     notice_changes: watch::Sender<u64>,
@@ -317,8 +322,8 @@ impl Transport {
         self.inner.name_of(node)
     }
 
-    /// Sets who takes a lane's frames. Lanes other than control are refused to peers until theirs is set, and frames on
-    /// the control lane are dropped until then.
+    /// Sets the handler of a lane's frames. Until it is set, the control lane drops its frames, and any other lane is
+    /// refused to peers.
     pub fn on_frame(&self, lane: Lane, handler: FrameHandler) {
         self.inner.handlers.write()[lane.number()] = Some(handler);
     }

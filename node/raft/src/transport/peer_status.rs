@@ -111,7 +111,7 @@ impl Inner {
 
     pub(super) fn control_opened(&self, node: NodeId, process: ProcessId) {
         self.detect(node, |detector| detector.opened(process, Instant::now()));
-        // It reaches us, so we may well reach it: no need to sit out the rest of a backoff.
+        // The peer reaches us, so we may well reach it: no need to sit out the rest of a backoff.
         self.redial(node);
     }
 

@@ -49,8 +49,8 @@ impl Transport {
             return Err(frame);
         }
 
-        // A shard sends one frame for all its groups. Those of sessions come one by one, and share a write while they
-        // wait.
+        // A shard sends one frame for all its groups. The frames of sessions come one by one, and share a write while
+        // they wait.
         let batched = matches!(frame.kind, Some(frame::Kind::Raft(_)));
         if batched && frame.encoded_len() <= INLINE_BYTES {
             return inline::run_woken(|| outbox.push(frame, on_break));

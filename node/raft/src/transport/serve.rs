@@ -72,7 +72,7 @@ impl Listeners {
             inner.tasks.spawn_on(serve(inner.clone(), incoming), runtime);
         }
 
-        // Whoever floods the peer port must leave descriptors for storage and the admin socket.
+        // A flood of connections to the peer port must leave descriptors for storage and the admin socket.
         let limit = Arc::new(Semaphore::new(MAX_CONNECTIONS.min(warren_net::reserved_descriptors() / 3)));
         let accepting = inner.clone();
         let accept = async move {

@@ -76,7 +76,7 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    /// A leader that removed itself stops leading once that is applied.
+    /// A leader that removed itself stops leading once the removal is applied.
     fn leave_if_removed(&mut self) {
         let votes = self.state.membership.voters().any(|m| m.uid == self.me)
             || self.state.membership.outgoing.contains(&self.me);

@@ -330,7 +330,7 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    /// Tells the machine what it is now, if that changed.
+    /// Tells the state machine of a change in this member's role or leader.
     pub fn update_role(&mut self, shared: &mut Shared) {
         let raft = &self.raw.raft;
         let term = raft.term;

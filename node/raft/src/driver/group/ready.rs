@@ -41,7 +41,7 @@ impl<M: StateMachine> Group<M> {
                 back.last = last.or(back.last);
             }
             (Some(last), _) => self.pending.push_back(PendingReady { write: shared.number, ready: number, last }),
-            // Nothing of it needs the disk: it counts as durable with what was before it.
+            // This `Ready` has nothing to write, so it counts as durable as soon as the previous one is.
             (None, Some(back)) => back.ready = number,
             (None, None) => self.raw.on_persist_ready(number),
         }
@@ -127,7 +127,8 @@ impl<M: StateMachine> Group<M> {
         let Some(mut message) = wire::message_to_wire(self.id, message) else { return };
         if kind == MessageType::MsgHeartbeatResponse {
             self.flag_unverified_commit(&mut message);
-            // It acknowledges the term and no entry. Held behind a large write, it would make the leader step down.
+            // A heartbeat response acknowledges the term and no entry. Held behind a large write, it would make the
+            // leader step down.
             if shared.congested && !shared.stalled && !message.reject {
                 after = self.vote_write;
             }
