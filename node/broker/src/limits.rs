@@ -114,7 +114,8 @@ impl ConnectionLimits {
         let of_vhost = limit(self.metadata.vhost(vhost).and_then(|record| record.max_connections));
         let of_user = limit(self.metadata.user(user).and_then(|record| record.max_connections));
 
-        // It counts from here on, so that of two concurrent connections to this node at least one sees the other.
+        // The connection counts from here on, so that of two concurrent connections to this node at least one sees the
+        // other.
         self.admissions.0.lock().push((user.to_owned(), vhost.to_owned()));
         let admission =
             Admission { admissions: Arc::clone(&self.admissions), user: user.to_owned(), vhost: vhost.to_owned() };
@@ -141,7 +142,8 @@ impl ConnectionLimits {
     /// Claims a client identifier. `None` if a connection of any node has it.
     #[warren_env::boxed]
     pub async fn claim_client(&self, vhost: &str, client: &str) -> Option<ClientClaim> {
-        // It is claimed before the others are asked, so that of two rivals at least one sees the other.
+        // The identifier is claimed here before the other nodes are asked, so that of two rivals at least one sees the
+        // other.
         let key = (vhost.to_owned(), client.to_owned());
         if !self.claims.lock().insert(key.clone()) {
             return None;

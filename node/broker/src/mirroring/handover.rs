@@ -51,6 +51,8 @@ impl Replicas {
         mut memory: Reservation<'_>,
     ) -> Result<(), StepError> {
         self.check_wanted(stored.group, direction)?;
+
+        // The handover is noted in the queue's record before anything is copied.
         let mut queue =
             stored.with_conversion(Conversion { handover: Some(direction), percent: 0, ..stored.conversion() });
         (queue.home, queue.leader) = (self.me, Some(self.me));
@@ -64,15 +66,18 @@ impl Replicas {
             queue.machine_version = if has_receipts { MV5.0 } else { MV4.0 };
         }
         self.metadata.write(queue.update(stored.mod_revision)).await?;
+
         let percent = AtomicU8::new(0);
         let started = Instant::now();
         let prepared = tokio::select! { prepared = self.prepare(&queue, direction, &percent, &mut memory) => prepared,
             never = self.report_progress(queue.group, &percent) => match never {},
         };
+
         // Without an import the store has the queue, whatever has become of the member.
         let unchanged = (prepared.is_err() && direction == Handover::ToLog).then_some(false);
         let outcome = async { self.commit(&queue, prepared?, started, memory.bytes()).await }.await;
         let in_log = outcome.as_ref().ok().copied().or(unchanged);
+
         // Asking a member for the outcome has no time limit, and must not keep other conversions waiting.
         let _memory = in_log.map(|_| memory);
         self.conclude_handover(queue.group, in_log).await?;
@@ -249,14 +254,15 @@ async fn catch_up(
     }
 }
 
-/// Copies for a time while the queue is frozen. Returns true, and leaves it so, if that has caught up.
+/// Freezes the queue and copies for about `time`. If the copy has caught up, returns true and leaves the queue frozen.
 async fn copy_frozen(copier: &mut Copier<'_>, memory: &mut Reservation<'_>, time: Duration) -> Result<bool, StepError> {
     let until = Instant::now() + time;
     copier.freeze().await?;
     while copier.chunks_left() > 0 && Instant::now() < until {
         copier.copy_chunk().await?;
     }
-    // What is left of the time goes to what has come since the scan. Whatever remains of that is the next round's.
+    // The remaining time goes to messages that have arrived since the last scan. If too many are left after that, the
+    // queue resumes, and the next round copies them.
     if copier.chunks_left() == 0 {
         copier.scan(memory).await?;
         while copier.chunks_left() > 0 && Instant::now() < until {

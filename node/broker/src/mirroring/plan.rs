@@ -94,7 +94,7 @@ impl Replicas {
             return None;
         }
 
-        // Those that are down go first, since each removal needs a majority of those that are left.
+        // Members that are down go first, since each removal needs a majority of those that are left.
         if let Some(member) = surplus.iter().max_by_key(|member| (role(member).is_none(), member.node != self.me)) {
             return Some(Step::Remove(member.uid));
         }

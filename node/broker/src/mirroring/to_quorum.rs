@@ -60,7 +60,7 @@ pub enum ConvertError {
 }
 
 impl Replicas {
-    /// Makes a classic queue a quorum queue, and waits for that. One that is a quorum queue already is fine.
+    /// Converts a classic queue to a quorum queue, and waits until it is done. Succeeds at once for a quorum queue.
     #[warren_env::boxed]
     pub async fn convert_to_quorum(&self, group: GroupId, timeout: Duration) -> Result<(), ConvertError> {
         let started = Instant::now();

@@ -33,7 +33,7 @@ impl Moved {
         Moved { message, delivery_count: 0, expires_at: None, due_at: None }
     }
 
-    /// Unless it has a due time, gives it the one that a publish to `target` would get now.
+    /// Gives a message without a due time the one that a publish to `target` would get now.
     pub fn with_asked_delay(self, target: &QueueTarget, now_ms: u64) -> Self {
         let asked = Directives::of(self.message.head()).unwrap_or_default();
         let delay_ms = match Hold::of_queue(&target.name, target.kind) {

@@ -21,9 +21,9 @@ use super::zones;
 /// How a queue type takes an argument.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Support {
-    /// It means something, and is compared when the queue is declared again.
+    /// The argument takes effect, and is compared when the queue is declared again.
     Yes,
-    /// The same, once the feature flag `warren_0.2.0` says that every node acts on it.
+    /// Like `Yes`, once the feature flag `warren_0.2.0` says that every node acts on it.
     Flagged,
     /// It is accepted and does nothing, as in RabbitMQ.
     Ignored,

@@ -69,7 +69,7 @@ impl Topology {
 
     /// The write that adds a binding, in the newest format that every node reads.
     pub(crate) fn put_binding(&self, binding: &Binding) -> Write {
-        // One that exists stays where it is: a move would copy the set that it leaves.
+        // An existing binding stays where it is: a move would copy the set that it leaves.
         if self.flags.has_warren_0_3() && binding.exists(&self.metadata.tree()) == Ok(false) {
             binding.put_in_leaf()
         } else {

@@ -29,7 +29,7 @@ pub(crate) async fn run(topology: Weak<Topology>, unused: &mut mpsc::UnboundedRe
             Ok(()) => {
                 tracing::info!(queue = %queue.name, vhost = %queue.vhost, "expired queue deleted");
             }
-            // Its leader reports it again.
+            // The queue's leader will report the expiry again.
             Err(error) => {
                 tracing::warn!(queue = %queue.name, vhost = %queue.vhost, %error, "failed to delete expired queue, will retry");
             }

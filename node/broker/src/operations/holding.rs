@@ -124,7 +124,7 @@ impl Topology {
         let Some(exchange) = queue.holds_for() else { return Ok(()) };
         self.access.check(user, &queue.vhost, permission, Resource::Exchange(exchange))?;
 
-        // It holds the messages of all topics, so it is only for those who could subscribe to all of them.
+        // A holding queue has the messages of all topics, so it is only for users who could subscribe to all topics.
         let view = self.metadata.projections().load();
         let Some(vhost) = view.vhost(&queue.vhost) else { return Ok(()) };
         vhost

@@ -30,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 pub struct HandedOver {
     /// Queues whose leader is on another node now.
     pub moved: usize,
-    /// Those that are still led here.
+    /// Queues that are still led here.
     pub kept: usize,
 }
 

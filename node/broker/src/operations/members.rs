@@ -652,7 +652,8 @@ impl Replicas {
     }
 }
 
-/// Whether a member is down, with so many others that a conversion cannot end before one of them is back or removed.
+/// Whether member `uid` is down while the group has no running majority. A conversion then cannot end until a member is
+/// back or removed.
 fn blocks_conversion(membership: &Membership, uid: MemberUid, is_up: impl Fn(NodeId) -> bool) -> bool {
     let running = membership.members.iter().filter(|member| is_up(member.node)).count();
     running <= membership.members.len() / 2 && membership.member(uid).is_some_and(|member| !is_up(member.node))

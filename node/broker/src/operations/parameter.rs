@@ -16,7 +16,7 @@ impl Parameters {
         let _ = self.extension.set(extension);
     }
 
-    /// That service, while it runs.
+    /// The registered [`Extension`], while it runs.
     pub fn extension(&self) -> Option<Arc<dyn Extension>> {
         self.extension.get()?.upgrade()
     }

@@ -1,4 +1,6 @@
 //! Creating and deleting streams and super streams.
+//!
+//! A super stream is a direct exchange with one stream bound to it for each partition.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,7 +28,7 @@ pub struct Partition {
 }
 
 impl Partition {
-    /// Partitions named `NAME-KEY`, for comma-separated binding keys or else for the keys from 0 below `count`.
+    /// Partitions named `NAME-KEY`, for comma-separated binding keys or else for the keys `0..count`.
     pub fn conventional(name: &str, keys: Option<&str>, count: usize) -> Result<Vec<Self>, BrokerError> {
         if keys.map_or(count, |keys| keys.split(',').count()) > MAX_PARTITIONS {
             return Err(Precondition::TooManyPartitions { max: MAX_PARTITIONS }.into());
@@ -165,7 +167,7 @@ impl Topology {
     pub async fn super_stream_delete(&self, cx: &Context, name: &str) -> Result<(), BrokerError> {
         let partitions = self.stream_partitions(&cx.vhost, name)?;
         self.check_configure(cx, name, &partitions)?;
-        // One protected partition keeps all of them.
+        // If a policy protects any partition from deletion, none is deleted.
         for stream in partitions.iter().filter_map(|partition| self.metadata.queue(&cx.vhost, &partition.stream)) {
             super::admin::check_unprotected(&self.metadata, &stream)?;
         }

@@ -11,7 +11,8 @@ use super::Publisher;
 use crate::QueuedMessage;
 use crate::moves::{Moved, Put};
 
-/// Such a user can give itself every permission and the tag `impersonator`, so a put grants it nothing new.
+/// The tag that a user needs for a put. An administrator can give itself every permission and the tag `impersonator`,
+/// so a put grants it nothing new.
 const REQUIRED_TAG: &str = "administrator";
 const DEATHS: &str = "x-death";
 

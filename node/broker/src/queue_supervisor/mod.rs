@@ -155,7 +155,7 @@ impl Replicas {
         self.start_here(&queue).await;
     }
 
-    /// Stops it at once, so that it neither leads nor votes with what it cannot read.
+    /// Stops a corrupt replica at once, so that it neither leads nor votes with data that it cannot read.
     fn stop_corrupt_replica(&self, group: GroupId) {
         let record = self.metadata.queue_of_group(group);
         let (queue, vhost) = record.as_ref().map(|queue| (display(&queue.name), display(&queue.vhost))).unzip();

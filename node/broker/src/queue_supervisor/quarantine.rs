@@ -86,7 +86,7 @@ impl Replicas {
                 let _ = self.queues.close_group(group);
             }
 
-            // It stops in the background, so its data is left to the next round.
+            // The replica stops in the background, so its data is left to the next round.
             due.retain(|other| *other != group);
         }
 

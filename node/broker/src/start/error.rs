@@ -34,7 +34,7 @@ pub enum StartError {
          reached: {}", missing.join(", ")
     )]
     NoLeader {
-        /// That time.
+        /// How long the node waited for a leader.
         within: Duration,
         /// Names of the members that cannot be reached.
         missing: Vec<String>,

@@ -100,7 +100,8 @@ pub(super) async fn follow(broker: Weak<Broker>, events: &mut broadcast::Receive
 }
 
 impl Broker {
-    /// Stops dialling those of `leaving` that have left. It keeps those that have neither left nor come back.
+    /// Stops dialling the nodes in `leaving` that have left. Nodes that have neither left nor rejoined stay in the
+    /// list.
     fn remove_departed(&self, leaving: &mut Vec<NodeId>) {
         leaving.retain(|node| !self.metadata.has_node(*node));
         let has_left =

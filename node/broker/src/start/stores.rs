@@ -111,7 +111,7 @@ pub(super) async fn open_classic(
 
 /// What all stores ask of the disk, together with the publishes that are on their way to them.
 pub(super) fn disk_demand(stores: &[Arc<dyn LogStore>; 2], hosts: &Arc<QueueHosts>) -> disk::Demand {
-    // Whoever still has the alarms after a shutdown must not keep the databases open.
+    // Weak references: the alarms may outlive a shutdown, and must not keep the databases open.
     let stores = stores.each_ref().map(Arc::downgrade);
     let hosts = Arc::downgrade(hosts);
     let classic_segment = u64::from(classic_store::StoreConfig::default().segment_bytes);
