@@ -10,7 +10,7 @@ pub enum Defect {
     ReturnToLane,
     /// A publish that is sent again is enqueued again.
     Duplicates,
-    /// In a single active queue, whoever waits first gets a turn beside the active one.
+    /// In a single active queue, the first waiting consumer gets a turn beside the active one.
     TwoActive,
     /// The message behind one that is handed out is handed out as well, expired or not.
     ExpiredServed,

@@ -17,14 +17,14 @@ const ANNOTATED: u8 = 32;
 /// What a message waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Standing {
-    /// A consumer, or an earlier message of its group.
+    /// It waits for a consumer, or for an earlier message of its group.
     #[default]
     Ready,
-    /// The acknowledgement of the consumer that holds it.
+    /// It waits for the acknowledgement of the consumer that holds it.
     Unacknowledged,
-    /// Its time.
+    /// It waits for its delay to end.
     Delayed,
-    /// The confirm of the queues that it is dead-lettered or forwarded to.
+    /// It waits for the confirm of the queues that it is dead-lettered or forwarded to.
     Dead,
 }
 

@@ -29,7 +29,7 @@ impl MsgIds {
         self.push_run(Run { start: id, count: 1 });
     }
 
-    /// Adds a run at the end, merged with the one before it where it continues that.
+    /// Appends a run of ids, and merges it into the last run if the two are contiguous.
     pub fn push_run(&mut self, run: Run) {
         if run.count == 0 {
             return;

@@ -62,7 +62,7 @@ pub enum Reply<M> {
     },
     /// There is no such consumer.
     NotFound,
-    /// Refused: the queue has a single active consumer, and none of its messages can be taken past that.
+    /// Refused: the queue has a single active consumer, which a dequeue must not bypass.
     SingleActive,
     /// Delayed messages are ready.
     Retried {

@@ -32,7 +32,7 @@ impl Selection {
         &self.0
     }
 
-    /// The same, as those of a quorum queue.
+    /// The ids as references into a quorum queue's log.
     pub(crate) fn references(&self) -> impl Iterator<Item = Reference> {
         count_steps(self.0.len());
         self.0.iter().map(|id| Reference(*id))

@@ -15,7 +15,7 @@ pub const UNSENT_WINDOW: u32 = 2000;
 pub(super) enum Kind {
     /// An attach: messages are pushed to it.
     Subscription,
-    /// A dequeue: it holds one message, and is removed once that is settled.
+    /// A dequeue: it holds one message, and is removed once the message is settled.
     Dequeue,
 }
 

@@ -70,7 +70,7 @@ impl Machine {
         self.departures.deduplicator = Some(Box::new(Deduplicator { rules, keys, now_ms: 0 }));
     }
 
-    /// Evicts all but so many keys, and gives their memory back. The rules stay.
+    /// Evicts all but `keep` keys, and gives their memory back. The rules stay.
     pub fn evict_keys(&mut self, keep: u64) {
         if let Some(own) = &mut self.departures.deduplicator {
             own.keys.shrink_to(keep);

@@ -1,4 +1,4 @@
-//! What a classic queue knows of a message, and a compact FIFO of that.
+//! What a classic queue knows of a message, and a compact FIFO of such entries.
 
 use std::collections::VecDeque;
 use std::ops::Range;

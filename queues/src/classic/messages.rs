@@ -9,7 +9,7 @@ use crate::selection::{Page, Selection};
 pub(super) struct Tally {
     pub messages: u64,
     pub bytes: u64,
-    /// The same of those that are not durable.
+    /// How many of the messages are not durable.
     pub transient: u64,
     pub transient_bytes: u64,
 }
@@ -94,7 +94,7 @@ impl Messages {
     /// Takes over a ready message of another machine.
     pub fn restore_ready(&mut self, entry: Entry) {
         let lane = self.admit(&entry);
-        // One that was marked when it was published keeps its place among the fresh ones.
+        // A message that was marked as redelivered when it was published keeps its place among the fresh ones.
         if entry.redelivered && lane.fresh.front().is_none() { lane.returned.insert(entry) } else { lane.push(entry) }
     }
 

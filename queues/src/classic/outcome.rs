@@ -41,7 +41,7 @@ impl Machine {
         }
     }
 
-    /// Takes messages whose content is lost from whoever holds them: no client will settle those.
+    /// Removes messages whose content is lost from the consumers that hold them, since no client will settle them.
     pub fn forget(&mut self, positions: &[u64], fx: &mut Events) {
         let mut lost = Vec::new();
         for consumer in self.consumers.iter() {

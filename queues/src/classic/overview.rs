@@ -10,11 +10,11 @@ use crate::consumer::{ConsumerId, ConsumerKey, ConsumerMeta};
 pub struct Overview {
     /// All messages.
     pub messages: u64,
-    /// Those that no consumer holds.
+    /// Messages that no consumer holds.
     pub ready: u64,
-    /// Those of them that were held before.
+    /// Ready messages that a consumer held before.
     pub ready_returned: u64,
-    /// Those that a consumer holds.
+    /// Messages that a consumer holds.
     pub unacked: u64,
     /// Bytes of all bodies.
     pub bytes: u64,

@@ -1,4 +1,4 @@
-//! Publishing.
+//! Publishing to a classic queue: registers publishers, recognises resent messages, and applies the length limits.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -207,7 +207,7 @@ impl Machine {
         self.rejections.get(&origin.session).is_some_and(|seqs| seqs.contains(origin.seq))
     }
 
-    /// Whether the ready messages, with so many more, are over a length limit.
+    /// Whether the ready messages would exceed a length limit if `messages` and `bytes` were added.
     pub(super) fn exceeds_limits_with(&self, messages: u64, bytes: u32) -> bool {
         let totals = self.messages.totals();
         let length = (totals.ready.messages + messages, totals.ready.bytes + u64::from(bytes));

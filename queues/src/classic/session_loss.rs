@@ -16,7 +16,7 @@ impl Machine {
     }
 
     /// A node cannot be reached: what its sessions hold is requeued. Subscriptions stay, and so does what is known of
-    /// publishers: whoever is still there goes on when the node is back.
+    /// publishers: a session that still exists goes on when the node is back.
     pub fn node_down(&mut self, now_ms: u64, node: NodeId, fx: &mut Events) {
         for key in self.consumers.of_node(node) {
             match self.consumers.get_mut(key) {

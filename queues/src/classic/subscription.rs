@@ -85,7 +85,8 @@ impl Machine {
             && (attach.exclusive || self.attached == 1 && self.consumers.iter().any(|c| c.attached() && c.exclusive))
     }
 
-    /// Ends the other consumers if all of them are cut off: they are told when they are back. False if one is not.
+    /// Removes the other consumers if all of them are cut off; they are told when their nodes are back. Returns false,
+    /// and removes none, if any is reachable.
     fn displace_absent(&mut self, now_ms: u64, attach: &Attach, fx: &mut Events) -> bool {
         let others = self.consumers.iter().filter(|c| c.attached() && c.common.id != attach.consumer);
         let others: Option<Vec<_>> = others.map(|c| c.cut_off.then_some(c.common.key)).collect();
@@ -173,7 +174,7 @@ impl Machine {
         Response::Cancelled { key, num_checked_out }
     }
 
-    /// Returns what a consumer holds, and forgets it.
+    /// Removes a consumer, and requeues the messages that it holds.
     pub(super) fn drop_consumer(&mut self, now_ms: u64, key: ConsumerKey, failed: bool, fx: &mut Events) {
         let Some(mut consumer) = self.consumers.remove(key) else {
             return;

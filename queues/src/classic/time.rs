@@ -37,7 +37,7 @@ impl Machine {
         }
     }
 
-    /// Requeues what was held too long, and cancels whoever held it.
+    /// Requeues the messages that were held too long, and cancels their consumers.
     pub(super) fn time_out_consumers(&mut self, now_ms: u64, fx: &mut Events) {
         self.next_deadline_ms = u64::MAX;
         let mut overdue = Vec::new();

@@ -19,7 +19,7 @@ const LONG_RUN: u64 = 32;
 pub enum Step {
     /// Gives letters their targets, unless they have some. Without targets they are dropped.
     Route {
-        /// That of the worker's leader.
+        /// The epoch of the worker's leader.
         epoch: Epoch,
         /// As [`Outbox::unrouted`] lists them.
         ids: MsgIds,
@@ -35,7 +35,7 @@ pub enum Step {
     },
     /// Takes all envelopes away from a target that was deleted.
     Redirect {
-        /// That of the worker's leader.
+        /// The epoch of the worker's leader.
         epoch: Epoch,
         /// The deleted queue.
         target: GroupId,

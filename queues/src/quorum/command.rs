@@ -212,7 +212,7 @@ pub struct Attach {
     pub priority: i32,
     /// How long it may hold a message, in ms, if it says so. From version 2.
     pub timeout_ms: Option<u64>,
-    /// The same, if neither it nor the queue's configuration says so; `None` = as long as it likes.
+    /// The timeout if neither the consumer nor the queue's configuration sets one; `None` = no limit.
     pub default_timeout_ms: Option<u64>,
     /// Its acknowledgement mode, arguments and user.
     pub meta: ConsumerMeta,
@@ -234,7 +234,7 @@ impl Mode {
     /// What a prefetch of 0, "unlimited", is.
     pub const UNLIMITED_PREFETCH: u32 = 2000;
 
-    /// How many messages the consumer may hold; `None` if that is not what bounds it.
+    /// How many messages the consumer may hold; `None` if it grants credit instead.
     pub(super) fn window(self) -> Option<u32> {
         match self {
             Mode::SimplePrefetch(0) => Some(Self::UNLIMITED_PREFETCH),

@@ -87,9 +87,9 @@ pub struct DelayedRetry {
 pub enum RetryOn {
     /// Every requeued message.
     All,
-    /// Those whose delivery failed.
+    /// Messages whose delivery failed.
     Failed,
-    /// Those whose delivery did not fail.
+    /// Messages whose delivery did not fail.
     Returned,
 }
 

@@ -1,4 +1,4 @@
-//! One consumer.
+//! The state of one consumer of a quorum queue: its life cycle, its credit and the messages that it holds.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ use crate::msg_ids::Run;
 pub(super) enum Kind {
     /// An attach: messages are pushed to it.
     Subscription,
-    /// A dequeue: it holds one message, and is removed once that is settled.
+    /// A dequeue: it holds one message, and is removed once the message is settled.
     Dequeue,
 }
 
@@ -104,7 +104,8 @@ impl Consumer {
         }
     }
 
-    /// When what it holds must be returned, if it is cut off. A single active one makes way then, whatever it holds.
+    /// When a consumer that is cut off loses its messages. A single active consumer has this deadline even if it holds
+    /// none, since it must make way for another.
     pub fn disconnected_deadline(&self, timeout_ms: u64, single_active: bool) -> Option<u64> {
         let since_ms = self.suspected?;
         let waits = !self.held.is_empty() || (single_active && self.attached() && !self.waiting);

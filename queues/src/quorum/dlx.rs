@@ -213,7 +213,7 @@ impl Queue {
         Reply::Ok
     }
 
-    /// Gives the worker what it may hold.
+    /// Delivers dead letters to the worker, as many as it may hold.
     pub(super) fn dlx_checkout(&mut self, fx: &mut Effects) {
         if let Some((session, messages)) = self.dlx.checkout() {
             fx.push(Effect::DlxDeliver { session, messages });

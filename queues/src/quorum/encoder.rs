@@ -1,4 +1,4 @@
-//! The leader's encoder.
+//! Encodes requests as log commands on the leader, in the machine version that the group has.
 
 use warren_proto::batch::{BatchBuilder, MAX_COMMANDS, UnsupportedVersion};
 use warren_proto::ids::MachineVersion;

@@ -110,7 +110,7 @@ impl Queue {
             .map_or(Ok(()), |stale| Err(Violation::StaleGate(stale)))
     }
 
-    /// Those of them that are dead and kept.
+    /// The references of the dead letters that the queue keeps.
     pub fn dead_references(&self) -> impl Iterator<Item = Reference> {
         self.dlx.iter().map(|(_, m)| m.reference).chain(self.outbox_messages().map(|(reference, _)| reference))
     }

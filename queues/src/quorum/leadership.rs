@@ -77,7 +77,8 @@ pub(super) fn announce_leader(session: SessionRef, state: &Session, fx: &mut Eff
     }
 }
 
-/// Tells a consumer's session again what was taken from it and not settled: it would wait for messages in vain.
+/// Tells a consumer's session again which deliveries timed out and are still unsettled. If it missed the notice, it
+/// would wait for messages in vain.
 pub(super) fn repeat_timeout_notice(consumer: &Consumer, fx: &mut Effects) {
     if !consumer.timed_out.is_empty() {
         let id = &consumer.common.id;

@@ -51,8 +51,8 @@ impl Queue {
             && self.puts.allowance.is_exceeded(self.counted(), self.config.max_length, self.config.max_length_bytes)
     }
 
-    /// Drops what is too much, or tells publishers to stop; tells them when they may go on. Takes from `budget` what it
-    /// drops.
+    /// Enforces the length limits: drops the excess messages, or tells publishers to stop and later to resume. Each
+    /// dropped message takes one from `budget`.
     pub(super) fn enforce_limits(&mut self, meta: &Meta, budget: &mut usize, fx: &mut Effects) {
         if !self.puts.allowance.is_none() {
             let needed = self.needed_allowance();

@@ -10,17 +10,17 @@ use crate::consumer::{ConsumerId, ConsumerKey, ConsumerMeta};
 pub struct Overview {
     /// All messages.
     pub messages: u64,
-    /// Those that wait for a consumer, or behind another message of their group.
+    /// Messages that wait for a consumer, or behind another message of their group.
     pub ready: u64,
-    /// Those of them that were held before.
+    /// Ready messages that a consumer held before.
     pub ready_returned: u64,
-    /// Those of the others that have a high priority: 5 and above.
+    /// Ready messages that were never held and have a high priority: 5 and above.
     pub ready_high: u64,
-    /// Those that are not ready before their time.
+    /// Messages that are not ready before their time.
     pub delayed: u64,
-    /// Those that are dead and kept until they have arrived elsewhere. Not among `messages`.
+    /// Messages that are dead and kept until they have arrived elsewhere. Not among `messages`.
     pub dead: u64,
-    /// Those that a consumer holds.
+    /// Messages that a consumer holds.
     pub unacked: u64,
     /// Bytes of all bodies.
     pub bytes: u64,

@@ -106,7 +106,8 @@ impl Queue {
     }
 
     fn is_full_for(&self, size: u32) -> bool {
-        // Such a queue takes the publish that crosses its limit, so the source may have that one too.
+        // A queue that blocks publishers accepts the publish that crosses its limit. The source of the put may hold
+        // such a message too, so it must fit here.
         if self.blocks_publishers() {
             return self.over_limit();
         }

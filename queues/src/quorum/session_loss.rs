@@ -150,9 +150,9 @@ impl Queue {
         }
 
         match self.disconnected_deadline(key) {
-            // It has come back or been removed, or it has nothing left to give up.
+            // The consumer has come back or been removed, or it has nothing left to give up.
             None => {}
-            // It came back and was cut off again, so its timeout has started anew.
+            // The consumer came back and was cut off again, so its timeout has started anew.
             Some(at_ms) if at_ms > meta.ts_ms => {
                 fx.push(Effect::Timer { key: TimerKey::ConsumerDisconnected(key), at_ms: Some(at_ms) });
             }

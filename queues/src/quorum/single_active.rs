@@ -57,7 +57,7 @@ impl Queue {
         consumer.is_some_and(|c| c.lifecycle == Lifecycle::Up && c.attached() && !c.waiting && c.timed_out.is_empty())
     }
 
-    /// Those that made way and hold nothing any more wait again.
+    /// Puts consumers that have made way for another back among the waiting ones, once they hold no messages.
     fn retire_quiesced(&mut self, fx: &mut Effects) {
         let done: Vec<_> = self
             .consumers
@@ -70,7 +70,7 @@ impl Queue {
         }
     }
 
-    /// Another one takes over from those that held messages too long: they make way when they have settled the rest.
+    /// Makes the consumers that held messages too long give way to another, once they have settled the rest.
     fn supersede(&mut self, fx: &mut Effects) {
         let served = self.consumers.iter().filter(|c| c.attached() && !c.waiting);
         let served: Vec<_> = served.map(|c| (c.common.key, c.held.is_empty())).collect();

@@ -142,7 +142,7 @@ impl Queue {
         Queue::decode_shifted(state, 0)
     }
 
-    /// The same with `shift_ms` added to all times, except those of sessions and leases.
+    /// Like [`Self::decode_state`], with `shift_ms` added to all times, except those of sessions and leases.
     pub(super) fn decode_shifted(state: &[u8], shift_ms: i64) -> Result<Queue, DecodeError> {
         let bytes = Bytes::copy_from_slice(state);
         let mut r = Reader::shifted(&bytes, shift_ms);

@@ -284,7 +284,7 @@ impl Queue {
                 self.apply_mv4(meta, fx, |queue, fx| queue.enqueue_stamped(meta, &publish, fx))
             }
             Operation::Close(name) => self.apply_mv4(meta, fx, |queue, _| queue.close(name)),
-            // Such letters count for the limits, so publishers may go on now.
+            // At-least-once dead letters count for the limits, so publishers may go on now.
             Operation::Outbox(steps) if self.config.at_least_once() => {
                 self.apply_mv4(meta, fx, |queue, _| queue.apply_steps(&steps))
             }
@@ -377,7 +377,7 @@ impl Queue {
         self.dlx_checkout(fx);
         self.enforce_limits(meta, &mut budget, fx);
         if self.mirror.is_some() {
-            // Only such a queue keeps what it drops for its limit.
+            // Only a mirrored queue keeps the messages that it drops for its limit as dead letters for the worker.
             self.dlx_checkout(fx);
         }
         self.arm_expiry(fx);

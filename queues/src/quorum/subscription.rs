@@ -71,7 +71,7 @@ impl Queue {
 
         if !was_attached {
             consumer.lifecycle = Lifecycle::Up;
-            // It may keep what it holds, but its turn is over if another one has taken it.
+            // The consumer may keep what it holds, but its turn is over if another one has taken it.
             consumer.waiting = self.config.single_active && another_active;
         }
 

@@ -1,4 +1,4 @@
-//! What time does: messages expire, delayed ones get ready, consumers hold theirs too long.
+//! Timed events: message expiry, the end of delays, and consumer timeouts.
 
 use super::Reply;
 use super::consumer::{Consumer, Kind};
@@ -13,7 +13,7 @@ impl Queue {
     /// When a message that is published now expires.
     pub(super) fn expiry(&self, meta: &Meta, ttl_ms: Option<u64>) -> When {
         match crate::retention::time_to_live(ttl_ms, self.config.message_ttl_ms) {
-            // One that may not wait at all can still be handed out at once.
+            // A TTL of 0 counts as 1 ms, so that the message can still go to a consumer that is ready now.
             Some(ttl) => When::at(meta.ts_ms.saturating_add(ttl.max(1))),
             None => When::NEVER,
         }

@@ -11,7 +11,7 @@ pub(super) struct Round<'a> {
     pub chunk: ChunkBuilder<'a>,
     /// The entry's time, by which everything ages.
     pub timestamp_ms: u64,
-    /// What a chunk's timestamp is ahead of that.
+    /// How far a chunk's timestamp is ahead of `timestamp_ms`.
     pub wall_offset_ms: i64,
     pub term: u64,
     pub writes: Vec<Effect>,

@@ -13,9 +13,9 @@ pub enum Restored {
     /// The body is a stored chunk. The reference names the restore, and its sequence number becomes the offset after
     /// the chunk. The chunk is dropped if the stream has it, or has any message from elsewhere.
     Chunk = 0xf3,
-    /// The body is a consumer's offset, a big-endian u64. One that the stream has stays.
+    /// The body is a consumer's offset, a big-endian u64. An offset that the stream already has is kept.
     Offset = 0xf4,
-    /// The same for a named publisher's sequence number.
+    /// Like `Offset`, for a named publisher's sequence number.
     Sequence = 0xf5,
 }
 

@@ -1,4 +1,6 @@
 //! FIFOs from whose middle messages are deleted without moving the others.
+//!
+//! A deleted item stays in place under a tombstone until it reaches the front, or until most items are deleted.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -25,7 +27,7 @@ impl Item for Pending {
     }
 }
 
-/// An admitted message behind its position.
+/// A message that had to wait for its group or its time, with the log position at which it became ready.
 impl Item for (Reference, Message) {
     fn reference(&self) -> Reference {
         self.1.reference
@@ -41,7 +43,8 @@ struct Tombstones(BTreeSet<Reference>);
 pub(in crate::quorum) struct Fifo<T> {
     /// The first is never a deleted one.
     items: VecDeque<T>,
-    /// Boxed, since each message group has a FIFO. Not state: a snapshot leaves the deleted items out.
+    /// Boxed, since each message group has a FIFO. Not part of the replicated state: a snapshot leaves the deleted
+    /// items out.
     tombstones: Option<Box<Tombstones>>,
 }
 
@@ -90,7 +93,7 @@ impl<T: Item> Fifo<T> {
         self.items.insert(at, item);
     }
 
-    /// Finds an item in such a FIFO. It must not have been deleted.
+    /// Finds an item in a FIFO whose references ascend. The item must not have been deleted.
     pub fn find_ascending(&self, reference: Reference) -> Option<&T> {
         self.items.get(self.items.binary_search_by_key(&reference, T::reference).ok()?)
     }
@@ -126,7 +129,7 @@ impl<T: Item> Fifo<T> {
     }
 }
 
-/// A FIFO in any order of references, which can be paged through in theirs.
+/// A FIFO whose references need not ascend, with an index for paging through its items in order of reference.
 #[derive(Debug)]
 pub(in crate::quorum) struct IndexedFifo<T> {
     fifo: Fifo<T>,
@@ -183,8 +186,8 @@ impl<T: Item> IndexedFifo<T> {
             let at = items.partition_point(&is_before);
             (at.min(items.len() - at) <= max_shift).then_some(at)
         };
-        // Deleted items are in order too, and only add to the distance. Members differ in which they still have, so
-        // only a search without them may fail.
+        // Deleted items are sorted too, and only add to the distance. Replicas differ in which tombstones they still
+        // have but must all decide alike, so a failed search is repeated after compacting.
         find(&self.fifo.items).or_else(|| {
             self.fifo.compact();
             find(&self.fifo.items)

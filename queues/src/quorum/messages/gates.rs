@@ -56,7 +56,7 @@ impl Gates {
         self.message_memory() + (self.keys.len() * Deduplication::KEY_BYTES) as usize
     }
 
-    /// The same without the keys.
+    /// The memory of the scheduled messages and of the groups, without the deduplication keys.
     pub fn message_memory(&self) -> usize {
         // The nodes of a tree are half empty where keys only ascend.
         let scheduled = self.scheduled.len() * 2 * size_of::<Pending>() + self.scheduled_index.memory();
@@ -182,7 +182,7 @@ impl Messages {
             gates.keys.evict_beyond(deduplication.max_keys);
         }
 
-        // Behind an earlier message, it stays with its group until that one has left.
+        // A message behind an earlier one of its group waits until the earlier one has left.
         if handling.group.is_some_and(|group| !gates.groups.join(group, pending)) {
             return;
         }
@@ -237,7 +237,8 @@ impl Messages {
         match gates.groups.requeued.remove(&next.reference) {
             Some(message) => self.push_returned_at(due, message),
             None if due.is_some() => gates.schedule(next),
-            // Behind all that is ready, so groups take turns however long one of them is.
+            // The group's next message goes behind all ready messages, so groups take turns however long one of them
+            // is.
             None => self.admit(self.lanes.lane_of(next.priority), position, next.message()),
         }
     }

@@ -12,7 +12,7 @@ const SWEEP_MS: u64 = 5_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct Keys {
-    /// Those of both maps.
+    /// The keys of both `queued` and `lingering`.
     known: KeySet,
     /// Of messages in the queue, each with the end of its window.
     queued: AscendingMap<Reference, (u64, Key)>,
@@ -52,7 +52,7 @@ impl Keys {
         }
     }
 
-    /// The same, and gives back the memory, which may pass over all keys.
+    /// Like [`Self::evict_beyond`], and frees the spare memory, which may take a pass over all keys.
     pub fn shrink_to(&mut self, max_keys: u64) {
         self.evict_beyond(max_keys);
         self.known.shrink();

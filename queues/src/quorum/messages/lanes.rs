@@ -19,15 +19,15 @@ const NORMAL: u8 = 4;
 const HIGH: u8 = 9;
 /// From here on, a priority counts as high.
 const FIRST_HIGH: u8 = 5;
-/// Fair mode: of so many turns one is a normal message's, if high ones wait too.
+/// Fair mode: while messages of high priority wait too, normal ones get one turn in this many.
 const TURNS: u8 = 3;
 
 #[derive(Debug)]
 struct Lane {
     priority: u8,
     fifo: PackedFifo,
-    /// Those that waited at a gate, so their references do not ascend. Each has the place in the log at which it got
-    /// ready, which orders it among those of `fifo`.
+    /// Messages that waited for their group or their time, so their references do not ascend. Each has the place in the
+    /// log at which it got ready, which orders it among those of `fifo`.
     admitted: IndexedFifo<(Reference, Message)>,
 }
 

@@ -11,9 +11,9 @@ use warren_proto::ids::Reference;
 use super::Message;
 use crate::selection::{Page, count_steps};
 
-/// An index lasts for so many changes per step that it took to build ...
+/// An index is kept for this many changes for each step that it took to build.
 const CHANGES_PER_STEP: usize = 4;
-/// ... and so many more.
+/// The changes for which an index is kept in addition, however cheap it was to build.
 const MIN_CHANGES: usize = 1024;
 
 /// `P` tells where a message is.
@@ -33,7 +33,7 @@ impl<P> Default for LazyIndex<P> {
 }
 
 impl<P> LazyIndex<P> {
-    /// `all` lists the container, which takes so many `steps`.
+    /// Returns the index, and builds it from `all` if there is none. `steps` is the cost of iterating over `all`.
     pub fn get_or_build(&self, steps: usize, all: impl Iterator<Item = (Reference, P)>) -> &Index<P> {
         self.0.get_or_init(|| {
             count_steps(steps);

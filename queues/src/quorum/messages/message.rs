@@ -65,7 +65,7 @@ pub(in crate::quorum) struct Message {
     pub size: u32,
     /// Times that it was requeued.
     pub acquired_count: u32,
-    /// Those of them that count as failed, in this queue: what the delivery limit looks at.
+    /// The requeues that count as failed, in this queue: what the delivery limit looks at.
     pub delivery_count: u32,
     /// When its time to live ends.
     pub expiry: When,
@@ -76,7 +76,7 @@ pub(in crate::quorum) struct Message {
 const _: () = assert!(size_of::<Message>() == 40);
 
 impl Message {
-    /// One that was never handed out.
+    /// A message that was never handed out.
     pub fn fresh(reference: Reference, size: u32, carried: u32, expiry: When) -> Self {
         let extra = (carried > 0).then(|| Box::new(Extra { carried, ..Extra::default() }));
         Message { reference, extra, size, acquired_count: 0, delivery_count: 0, expiry, deadline: When::NEVER }

@@ -141,7 +141,7 @@ impl Messages {
         (self.lanes.len() + self.returns.len()) as u64
     }
 
-    /// Those that nobody holds, ready or not.
+    /// The number of messages that no consumer holds, ready or not.
     pub fn waiting(&self) -> u64 {
         self.ready() + self.delayed.len() as u64 + self.gates().map_or(0, Gates::len)
     }

@@ -34,7 +34,7 @@ pub struct Stamped {
 }
 
 impl Queue {
-    /// What the queue owes to others. It is empty before version 5.
+    /// The letters that the queue has yet to pass on to other queues. Empty before version 5.
     pub fn outbox(&self) -> &Outbox {
         &self.outbox
     }
