@@ -71,7 +71,7 @@ impl Reading {
     }
 }
 
-/// Half the time in which the disk could reach the limit, so that a check always comes before that.
+/// The time until the next check: half the time in which the disk could fill up to the limit, within bounds.
 fn pause(free: u64, limit: u64) -> Duration {
     match free.checked_sub(limit) {
         Some(margin) => {

@@ -38,11 +38,11 @@ use state::{Change, State};
 pub struct ResourceStats {
     /// The watermark as it was set.
     pub memory_setting: MemoryLimit,
-    /// The same in bytes.
+    /// The watermark in bytes.
     pub memory_limit: u64,
     /// The free disk space that there must be, as it was set.
     pub disk_setting: DiskLimit,
-    /// The same in bytes.
+    /// The required free disk space in bytes.
     pub disk_limit: u64,
     /// Free bytes, or `None` if they could not be read.
     pub disk_free: Option<u64>,

@@ -49,7 +49,7 @@ fn affordable(wanted: u64, held: u64, free: u64) -> u64 {
 
 /// Keeps the files at the size that the stores need.
 pub(super) struct Reserve {
-    /// Those whose file systems can allocate space.
+    /// The directories whose file systems can allocate space.
     directories: Vec<PathBuf>,
     last_unwritten: u64,
     /// The highest need in this interval, and in the one before it.

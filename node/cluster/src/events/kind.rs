@@ -54,7 +54,8 @@ pub enum EventKind {
 }
 
 impl EventKind {
-    /// Whether the history keeps it. It leaves out what clients do all day, and what follows from another entry.
+    /// Whether the history keeps events of this kind. It omits routine client activity, and events that follow from
+    /// another entry.
     #[inline]
     pub(super) fn is_in_history(self) -> bool {
         !matches!(

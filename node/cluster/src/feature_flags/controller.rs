@@ -516,7 +516,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Enables one flag, what it depends on first.
+    /// Enables one flag, after its dependencies.
     fn enable_one<'a>(&'a self, guard: &'a LeaseGuard<'_>, name: &'a str) -> BoxFuture<'a, Result<(), EnableError>> {
         Box::pin(async move {
             let inventories = self.inventories(guard).await?;

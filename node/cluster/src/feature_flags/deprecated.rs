@@ -43,7 +43,7 @@ pub fn denied(registry: &Registry, permits: &Permits) -> BTreeSet<String> {
         .collect()
 }
 
-/// Says what it means that a feature is used or denied, and what to do about it.
+/// The text that tells an operator why a deprecated feature is permitted or denied, and what to do about it.
 pub fn message(name: &str, phase: Phase, configured: Option<bool>, denied: bool) -> String {
     let how = match (phase, denied, configured) {
         (Phase::Disconnected | Phase::Removed, ..) => "has been removed from this version",

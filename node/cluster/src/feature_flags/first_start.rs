@@ -161,7 +161,7 @@ pub fn initial(
         names.remove(&out);
     }
 
-    // That flag keeps out binaries that have no legacy store.
+    // `warren_0.2.0` keeps out binaries that have no legacy store.
     if forced.selects_legacy_store() && !names.contains(WARREN_0_2) {
         return Err(StartRefused::Forced(format!("`-{KHEPRI_DB}` requires `{WARREN_0_2}` on all nodes")));
     }

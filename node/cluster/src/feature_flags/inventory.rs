@@ -26,9 +26,9 @@ pub struct Inventory {
     pub providers: BTreeSet<String>,
     /// All flags that it knows.
     pub flags: BTreeMap<String, Properties>,
-    /// Those that are enabled.
+    /// The flags that are enabled.
     pub enabled: BTreeSet<String>,
-    /// Those that a controller is enabling.
+    /// The flags that a controller is enabling.
     #[serde(default)]
     pub changing: BTreeSet<String>,
     /// Known flags that this node cannot have: they promise a machine version that its binary does not support.

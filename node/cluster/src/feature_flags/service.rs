@@ -108,7 +108,7 @@ pub struct FlagRequired {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{explanation}")]
 pub struct FeatureDenied {
-    /// Which one.
+    /// The deprecated feature.
     pub feature: Feature,
     /// Its phase of deprecation, and how to permit it if that is possible.
     pub explanation: String,

@@ -57,7 +57,7 @@ impl WriteLock {
         self.active.lock().contains(&round)
     }
 
-    /// Takes the lock over from `round`, if that holds it.
+    /// Takes the lock over from `round`, if that round is the holder.
     pub fn take(&self, round: u64) -> Option<Holder> {
         self.holder.lock().take_if(|holder| holder.round == round)
     }

@@ -44,7 +44,7 @@ pub struct Callers {
     opened: Instant,
     /// Addresses by name.
     heard: Mutex<BTreeMap<String, String>>,
-    /// The same, of the handshakes that [`follow_addresses`] has not seen yet.
+    /// Addresses by name, from the handshakes that [`follow_addresses`] has not seen yet.
     announced: Mutex<BTreeMap<String, String>>,
     has_announcements: Notify,
 }

@@ -11,9 +11,9 @@ use super::formation::{Hello, Peer};
 /// How the list of peers was obtained.
 #[derive(Debug, Clone)]
 pub enum Discovery {
-    /// It is fixed. The node that sorts first forms the cluster with all others.
+    /// The list of peers is fixed. The node that sorts first forms the cluster with all others.
     Static,
-    /// The same, but the list is resolved again in each round.
+    /// Like `Static`, but the list is resolved again in each round.
     Dns {
         /// Resolves to all nodes.
         hostname: String,

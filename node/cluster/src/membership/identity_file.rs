@@ -19,7 +19,7 @@ pub struct InitialMember {
     /// The id of the data directory with which it formed the cluster.
     #[serde(deserialize_with = "not_zero")]
     pub incarnation: u64,
-    /// Its member of the metadata group.
+    /// The id of its Raft member in the metadata group.
     #[serde(deserialize_with = "not_zero")]
     pub uid: u64,
     /// `host:port` of its peer port.
@@ -35,10 +35,11 @@ pub struct Cluster {
     /// Its first members: at least one, and no node or member twice.
     #[serde(rename = "founders", deserialize_with = "initial_members")]
     pub initial_members: Vec<InitialMember>,
-    /// This node's member of the metadata group.
+    /// The id of this node's Raft member in the metadata group.
     #[serde(deserialize_with = "not_zero")]
     pub uid: u64,
-    /// Whether it was formed with `khepri_db` disabled. Stays set after the migration.
+    /// Whether the cluster was formed with the feature flag `khepri_db` disabled, and so began on the legacy metadata
+    /// store. Stays set after the migration.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub formed_on_legacy_store: bool,
 }
@@ -51,9 +52,10 @@ pub struct NodeIdentity {
     /// A random id of this data directory, by which peers tell a wiped node from its former self.
     #[serde(deserialize_with = "not_zero")]
     pub incarnation: u64,
-    /// `null` until the node has formed or joined one.
+    /// `null` until the node has formed or joined a cluster.
     pub cluster: Option<Cluster>,
-    /// Set once the node's databases exist. Without them it would vote under its old ids for logs that it has lost.
+    /// Set once the node's databases exist. From then on the node refuses to start without them, since it would vote
+    /// under its old member ids with empty logs.
     pub has_databases: bool,
 }
 
@@ -166,6 +168,7 @@ impl NodeIdentity {
 
     /// Refuses to go on without a database that the node had.
     pub fn check_databases(&self, paths: &[PathBuf]) -> Result<(), IdentityError> {
+        // Every RocksDB database has a file named `CURRENT`.
         match paths.iter().find(|path| self.has_databases && !fs::exists(path.join("CURRENT"))) {
             Some(lost) => Err(IdentityError::DatabaseLost(lost.display().to_string())),
             None => Ok(()),

@@ -67,7 +67,7 @@ impl LocalMember {
 
     /// Names of the unreachable metadata members. Works before the metadata can be read.
     pub fn missing_members(&self) -> Vec<String> {
-        // Those that have left since are not waited for.
+        // Known peers that have left the metadata group are not waited for.
         let status = self.metadata.host().and_then(|host| host.status(GroupId::METADATA));
         let belongs = |node| status.as_ref().is_none_or(|s| s.membership.on_node(node).is_some());
         let peers = known_peers(&self.configured, &self.cluster).into_iter().map(|peer| peer.name);

@@ -49,7 +49,7 @@ pub struct MembershipStatus {
     pub nodes: Vec<Peer>,
 }
 
-/// What a removed node tells whoever runs it.
+/// What a removed node tells its operator.
 pub const ADVICE: &str = "this node was removed from the cluster and cannot run with its old data. To have it join \
     again as a new node, reset it: start it with an empty data directory";
 

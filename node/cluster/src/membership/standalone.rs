@@ -18,7 +18,7 @@ const BATCH: usize = 256;
 pub struct Standalone {
     /// Quorum queues with a member here.
     pub queues: usize,
-    /// Those that had other members.
+    /// How many of these queues had other members.
     pub reduced: usize,
 }
 

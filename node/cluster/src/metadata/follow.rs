@@ -1,4 +1,4 @@
-//! Changes of the tree, for whoever follows them on this node.
+//! Lets readers on this node follow the changes of the metadata tree.
 
 use std::time::Duration;
 

@@ -78,7 +78,7 @@ impl StateMachine for MetaMachine {
 
     fn proposed(&mut self, _outcome: Result<(u64, u64), Refusal>, _cx: &GroupCx<'_>) {}
 
-    /// The proposer sends it again, to whoever leads then.
+    /// Does nothing: the proposer sends a refused request again, to the leader at that time.
     fn refuse(&mut self, _request: Bytes, _why: Refusal, _cx: &GroupCx<'_>) {}
 
     fn apply(&mut self, entry: Applied, _cx: &GroupCx<'_>) {

@@ -21,7 +21,7 @@ pub(super) enum Absent {
 }
 
 impl Metadata {
-    /// Legacy commands do not name their origin, so whoever is about to delete a queue notes the acting user.
+    /// Notes the acting user before a queue is deleted, since legacy commands do not name their origin.
     pub fn attribute_legacy_deletion(&self, group: GroupId) {
         if self.is_legacy() {
             self.events().deletions.attribute(group, acting_user().unwrap_or_else(|| INTERNAL_USER.into()));

@@ -10,7 +10,7 @@ use super::effective::Sources;
 
 /// Memory for the deduplication keys of one queue, on each of its nodes.
 const MAX_KEY_BYTES: u64 = 96 << 20;
-/// The same in keys.
+/// The most deduplication keys that one queue keeps.
 pub const MAX_DEDUPLICATION_KEYS: u64 = MAX_KEY_BYTES / Deduplication::KEY_BYTES;
 /// The policy keys of deduplication. The second is how RabbitMQ's plugin spells the first.
 pub const DEDUPLICATION_KEYS: [&str; 4] =

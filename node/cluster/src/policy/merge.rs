@@ -1,4 +1,4 @@
-//! A policy and an operator policy as one.
+//! Merges a policy and an operator policy into one definition.
 
 use serde_json::Value;
 use warren_metastore::projections::Applied;
@@ -18,7 +18,7 @@ pub fn merged(applied: &Applied) -> Definition {
         definition.insert(name.clone(), value);
     }
 
-    // These two keys only make sense as a pair. An operator policy can add replicas, but take none away.
+    // `ha-mode` and `ha-params` only make sense as a pair. An operator policy can add replicas, but take none away.
     let both = [applied.definition(), applied.operator_definition()].into_iter().flatten();
     if let Some((_, larger)) =
         both.filter_map(|one| Some((Mirrors::of(one)?.size(), one))).max_by_key(|(size, _)| *size)

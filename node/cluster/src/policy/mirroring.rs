@@ -72,7 +72,7 @@ pub(super) fn problem(definition: &Definition) -> Option<String> {
     Some(format!("ha-mode {mode} takes {expected}, but has {given}"))
 }
 
-/// Where a valid definition does not do what it did in RabbitMQ 3. `nodes` are those of the cluster.
+/// Notes on how a valid mirroring policy behaves differently than in RabbitMQ 3. `nodes` are the cluster's nodes.
 pub fn mirroring_notes(definition: &Definition, nodes: &[NodeId]) -> Vec<&'static str> {
     let has = |prefix| definition.keys().any(|key| key.starts_with(prefix));
     let Some(mirrors) = Mirrors::of(definition) else {

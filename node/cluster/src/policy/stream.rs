@@ -1,4 +1,4 @@
-//! A stream's arguments and policies as one. A policy wins, so that retention can be changed without redeclaring.
+//! Merges a stream's arguments and policies. A policy wins, so that retention can be changed without redeclaring.
 
 use serde_json::Value;
 use warren_metastore::records::Definition;
