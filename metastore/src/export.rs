@@ -40,7 +40,7 @@ pub enum Secrets {
 /// Text that is no export, or of one that cannot be imported.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ImportError {
-    /// It does not begin as one.
+    /// The input does not begin with the header of an export.
     #[error("not an export of metadata of a known format")]
     Format,
     /// A line cannot be read.
@@ -154,17 +154,19 @@ pub fn import<'t>(lines: impl IntoIterator<Item = &'t str>) -> Result<Vec<Write>
         return Err(ImportError::Format);
     }
     let expected = head["nodes"].as_u64().ok_or(ImportError::Format)?;
+
     let mut batches = Batches::default();
     let anything = Pattern::new(vec![Step::Where(Condition::AnyName)]);
     batches.push(Op::If(Guard::Exists(anything), vec![Op::Abort(AbortCode::InUse)], Vec::new()), 0);
+
     let mut later = VecDeque::new();
     let mut found = 0;
     for (line, text) in lines {
         found += 1;
         let wrong = |error: LineError| ImportError::Line { line, why: error.to_string() };
         let Some(node) = imported(text).map_err(wrong)? else { continue };
-        // Watches on what lies beneath may be unmet as long as the node is being made, and only then; others need what
-        // may come later.
+        // A watch on the node's own subtree may be unmet only while the node is being created. Other watches may need
+        // nodes from later lines, so they are attached at the end.
         let (own, others): (Vec<_>, Vec<_>) =
             node.watches.into_iter().partition(|watch| watch.is_within(node.path.components()));
         let bytes = node.payload.as_ref().map_or(0, |payload| payload.bytes.len());
@@ -181,6 +183,7 @@ pub fn import<'t>(lines: impl IntoIterator<Item = &'t str>) -> Result<Vec<Write>
     if found != expected {
         return Err(ImportError::CutOff { found, expected });
     }
+
     for (path, watches) in later {
         let keep_while: Option<Vec<Watch>> = Some(watches);
         batches.push(Op::Put { path, condition: Condition::NodeExists(true), payload: None, keep_while }, 0);

@@ -53,7 +53,7 @@ pub struct History {
 }
 
 impl History {
-    /// One that begins after this command.
+    /// An empty history that begins after the command at `revision`.
     pub fn after(revision: Reference) -> Self {
         History { floor: revision, newest: revision, ..History::default() }
     }
@@ -114,8 +114,8 @@ impl Subscription {
         self.seen
     }
 
-    /// What happened since, at most so many events; all events of a command come together, so that there may be more of
-    /// the last one. None where there is nothing new.
+    /// The events since the last call; empty if there is nothing new. Stops at `at_most` events, but never splits the
+    /// events of one command, so it may return more.
     pub fn next(&mut self, history: &History, at_most: usize) -> Result<Vec<Event>, Compacted> {
         if self.seen < history.floor {
             return Err(Compacted(history.floor));

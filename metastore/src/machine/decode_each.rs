@@ -34,7 +34,7 @@ pub(super) fn op(stored: wire::EachOp) -> Option<EachOp> {
         wire::OpKind::CounterAdd(add) => EachOp::CounterAdd { path, delta: add.delta, initial: add.initial },
         wire::OpKind::Patch(patch) => EachOp::Patch(path, decode::assignments(patch.assignments)?),
         wire::OpKind::Abort(code) => EachOp::Abort(AbortCode::from_number(code)),
-        // One level: nothing in it contains operations, and nothing in it returns a result.
+        // An operation for each node may neither contain other operations nor return a result.
         wire::OpKind::Get(_)
         | wire::OpKind::Count(_)
         | wire::OpKind::If(_)

@@ -156,6 +156,7 @@ impl Machine {
             return unknown(None);
         }
         self.version = self.version.max(meta.version);
+
         let Ok(command) = wire::Command::decode(command) else {
             return unknown(None);
         };
@@ -163,17 +164,20 @@ impl Machine {
             let request = command.request.map(|id| RequestId { origin: id.origin, seq: id.seq });
             return Outcome { request, reply: Err(MetaError::TxnTooLarge), changes: Changes::default() };
         }
+
+        // A retried request gets the reply that was remembered for it, and changes nothing.
         let request = command.request.map(|id| RequestId { origin: id.origin, seq: id.seq });
         if let Some(id) = request {
             self.dedups.remove_below(id.origin, command.acked_below.min(id.seq));
             if let Some(remembered) = self.dedups.get(&id) {
                 return Outcome { request, reply: remembered.reply.clone(), changes: Changes::default() };
             }
-            // Its dedup may have been dropped: doing it now could be doing it twice.
+            // The remembered reply to so old a request may have been dropped, so applying it could apply it twice.
             if command.deadline_ms.saturating_add(DEDUP_GRACE_MS) < meta.ts_ms && command.deadline_ms != 0 {
                 return Outcome { request, reply: Err(MetaError::Expired), changes: Changes::default() };
             }
         }
+
         let (reply, changes) = match command.body {
             Some(wire::Body::Write(write)) => self.write(meta, write),
             Some(wire::Body::DedupAck(acked)) => {
@@ -187,6 +191,7 @@ impl Machine {
             Some(wire::Body::Noop(_)) => (Ok(Reply::default()), Changes::default()),
             None => return unknown(request),
         };
+
         if let Some(id) = request {
             let deadline_ms = if command.deadline_ms == 0 { u64::MAX } else { command.deadline_ms };
             let remembered = Remembered { deadline_ms, reply: reply.clone() };
@@ -195,8 +200,8 @@ impl Machine {
         Outcome { request, reply, changes }
     }
 
-    /// Whether a command is soon carried out, whatever the tree holds: it touches the few nodes that it names. What
-    /// deletes may take any number of others along.
+    /// Whether a command is cheap to apply in any tree, because it touches only the few nodes that it names. A deletion
+    /// is not: it may cascade to any number of nodes.
     pub fn is_brief(command: &[u8]) -> bool {
         let body = || wire::Command::decode(command).ok()?.body;
         command.len() <= BRIEF_COMMAND
@@ -268,7 +273,7 @@ impl Machine {
         self.dedups.len()
     }
 
-    /// What must hold in every state; the reason where it does not.
+    /// Checks what must hold in every state. The error describes the violation.
     pub fn check_invariants(&self) -> Result<(), String> {
         self.tree.check_invariants(self.applied)?;
         if !self.dedups.is_consistent() {

@@ -180,8 +180,8 @@ fn attach_last(path: &mut Vec<(Option<Component>, Node)>) -> Option<Component> {
 /// Conditions as they are stored, and as nodes keep them.
 type Conditions<'a> = (&'a [u8], Option<Arc<KeepWhile>>);
 
-/// Reads a node. It shares its conditions with the last one that had any, where they are the same, as those of all
-/// bindings of a queue are.
+/// Reads a node. If its keep-while conditions equal those in `shared`, the last that were read, it shares their
+/// allocation. All bindings of a queue have equal conditions.
 pub(crate) fn take_node<'a>(input: &mut &'a [u8], shared: &mut Conditions<'a>) -> Option<Node> {
     let flags = input.try_get_u8().ok()?;
     let payload = if flags & HAS_PAYLOAD != 0 {
@@ -192,10 +192,12 @@ pub(crate) fn take_node<'a>(input: &mut &'a [u8], shared: &mut Conditions<'a>) -
     } else {
         None
     };
+
     let payload_version = decode_varint(input).ok()?;
     let child_list_version = decode_varint(input).ok()?;
     let create_revision = Reference(input.try_get_u64_le().ok()?);
     let mod_revision = Reference(input.try_get_u64_le().ok()?);
+
     let keep = match flags & !HAS_PAYLOAD {
         0 => Keep::Always,
         PLACEHOLDER => Keep::Placeholder,
@@ -209,6 +211,7 @@ pub(crate) fn take_node<'a>(input: &mut &'a [u8], shared: &mut Conditions<'a>) -
         }
         _ => return None,
     };
+
     let mut node = Node::new(create_revision, keep);
     node.payload = payload;
     node.payload_version = payload_version;

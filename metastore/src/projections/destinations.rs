@@ -17,7 +17,7 @@ pub enum Destination {
 }
 
 impl Destination {
-    /// What kind it is.
+    /// Whether the destination is a queue or an exchange.
     pub fn kind(&self) -> DestinationKind {
         match self {
             Destination::Queue(_) => DestinationKind::Queue,
@@ -64,7 +64,7 @@ pub(super) enum Destinations {
 }
 
 impl Destinations {
-    /// Adds one, or replaces the one of that name.
+    /// Adds a destination, or replaces the one of that name.
     pub(super) fn insert(&mut self, destination: Destination) {
         *self = match std::mem::take(self) {
             Destinations::None => Destinations::One(destination),

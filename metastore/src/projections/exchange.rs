@@ -77,7 +77,7 @@ impl ExchangeView {
         self.holding.as_deref().map(|(_, queue)| queue.as_str())
     }
 
-    /// The same, if it holds this message.
+    /// The name of the holding queue, if the exchange holds a message with these headers.
     pub(super) fn holds(&self, headers: Option<&dyn HeaderLookup>) -> Option<&str> {
         let (hold, queue) = self.holding.as_deref()?;
         let is_held = match hold {

@@ -14,7 +14,7 @@ pub trait HeaderLookup {
     /// The header of this name.
     fn header(&self, name: &str) -> Option<ValueRef<'_>>;
 
-    /// The same for a name that need not be UTF-8.
+    /// Like [`Self::header`], for a name that need not be UTF-8.
     fn raw_header(&self, name: &[u8]) -> Option<ValueRef<'_>> {
         self.header(std::str::from_utf8(name).ok()?)
     }

@@ -21,7 +21,7 @@ const NOT_FOR_CLASSIC: &[&str] = &[
     "max-in-memory-bytes",
     "target-group-size",
 ];
-/// The same for quorum queues; keys that begin with `ha-` are unsupported too.
+/// Keys that quorum queues do not support, besides all that begin with `ha-`.
 const NOT_FOR_QUORUM: &[&str] = &[
     "max-priority",
     "queue-mode",
@@ -30,7 +30,7 @@ const NOT_FOR_QUORUM: &[&str] = &[
     "stream-max-segment-size-bytes",
     "initial-cluster-size",
 ];
-/// The same for streams.
+/// Keys that streams do not support.
 const NOT_FOR_STREAMS: &[&str] = &[
     "expires",
     "message-ttl",
@@ -184,22 +184,22 @@ impl Policies {
         self.policies.is_empty() && self.operators.is_empty()
     }
 
-    /// These as they would be with a policy set.
+    /// The policies as they would be if `draft` were set.
     pub fn with_draft(&self, draft: Policy) -> Self {
         Policies { policies: with_unstored(&self.policies, draft), operators: self.operators.clone() }
     }
 
-    /// These as they would be with an operator policy set.
+    /// The policies as they would be if `draft` were set as an operator policy.
     pub fn with_operator_draft(&self, draft: Policy) -> Self {
         Policies { policies: self.policies.clone(), operators: with_unstored(&self.operators, draft) }
     }
 
-    /// These with a policy set, or removed where there is none any more.
+    /// A copy in which the policy `name` is set, or removed if `policy` is `None`.
     pub(super) fn with_policy(&self, name: &str, policy: Option<Stored<Policy>>) -> Self {
         Policies { policies: with(&self.policies, name, policy), operators: self.operators.clone() }
     }
 
-    /// These with an operator policy set, or removed where there is none any more.
+    /// A copy in which the operator policy `name` is set, or removed if `policy` is `None`.
     pub(super) fn with_operator_policy(&self, name: &str, policy: Option<Stored<OperatorPolicy>>) -> Self {
         let policy = policy.map(|stored| Stored {
             record: stored.record.0,

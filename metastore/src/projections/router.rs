@@ -157,9 +157,13 @@ impl<'v> Walk<'v, '_> {
         let mut open: SmallVec<[&'v ExchangeView; 4]> = SmallVec::new();
         self.exchanges.insert(first);
         open.push(first);
+
+        // Breadth first. Each exchange is visited once, so a cycle of bindings ends.
         let mut next = 0;
         while let Some(&exchange) = open.get(next) {
             next += 1;
+
+            // A held message goes to the holding queue instead of the exchange's bindings.
             if let Some(name) = exchange.holds(self.headers).filter(|_| next > 1 || !is_released) {
                 self.out.extend(self.vhost.queue(name).filter(|queue| self.queues.insert(Arc::as_ptr(queue))).cloned());
                 continue;
@@ -167,6 +171,7 @@ impl<'v> Walk<'v, '_> {
             if exchange.record().kind.is_recent_history() {
                 passed.push(Arc::clone(exchange.record()));
             }
+
             let mut none = true;
             if exchange.record().name.is_empty() {
                 none = self.default_exchange();
@@ -185,14 +190,16 @@ impl<'v> Walk<'v, '_> {
                     }
                 });
             }
+
             if none && let Some(alternate) = exchange.alternate_exchange() {
                 open.extend(self.vhost.exchange(alternate).map(|x| &**x).filter(|x| self.exchanges.insert(*x)));
             }
         }
+
         open.iter().all(|exchange| exchange.is_repeatable())
     }
 
-    /// The default exchange as somebody's alternate. Returns whether it routed nowhere.
+    /// Routes through the default exchange, as the alternate of another exchange. Returns true if no queue matched.
     fn default_exchange(&mut self) -> bool {
         let mut none = true;
         for queue in self.keys.iter().filter_map(|key| self.vhost.bound_by_default(key)) {

@@ -33,7 +33,7 @@ impl HeaderLookup for StampedHeaders<'_> {
     fn property(&self, property: Property) -> Option<ValueRef<'_>> {
         let own = self.published.and_then(|headers| headers.property(property));
         let is_stamped = matches!(property, Property::Timestamp) && self.stamps.timestamp.applies(|| own.is_some());
-        // It is only hashed, and milliseconds spread better than seconds.
+        // The timestamp is only hashed, and milliseconds spread better than seconds.
         if is_stamped { Some(ValueRef::Timestamp(self.now_ms)) } else { own }
     }
 }

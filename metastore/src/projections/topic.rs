@@ -1,9 +1,10 @@
 //! Topic exchanges: a trie of the words of binding keys, one for each exchange.
 //!
 //! The empty key has no words; otherwise there is one word more than dots, and words may be empty. `*` stands for one
-//! word, `#` for any number. Persistent: a view shares all but the changed branches with the one before.
+//! word, `#` for any number. The trie is copied on write, so each version shares all unchanged branches with the
+//! previous one.
 
-#![allow(clippy::disallowed_types, reason = "sets of what was met, which nobody lists")]
+#![allow(clippy::disallowed_types, reason = "the set of visited nodes is never iterated")]
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -38,6 +39,7 @@ pub(super) struct Topic {
 
 #[derive(Clone, Debug, Default)]
 struct Node {
+    /// The destinations of the binding key that ends at this node.
     here: Destinations,
     /// `None` without any: most nodes are the last of their keys.
     edges: Option<Box<Edges>>,

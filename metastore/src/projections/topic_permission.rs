@@ -70,7 +70,7 @@ fn expanded(expression: &str, of: &TopicPermission) -> String {
             out = out.replace(name, &regex::escape(value));
         }
     }
-    // Only MQTT clients have one; for others it stays what it says.
+    // Only MQTT clients have a client id. For other clients the placeholder matches literally.
     out.replace("{client_id}", "\\{client_id\\}")
 }
 

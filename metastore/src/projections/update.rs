@@ -1,4 +1,4 @@
-//! How a view takes in what one command did.
+//! Updates a view with the changes that one command made to the records.
 
 use std::sync::Arc;
 
@@ -293,7 +293,7 @@ impl View {
     }
 }
 
-/// What a record is called, whether it is there before or after.
+/// The name of a changed record: from its new version, or from the old one if it was deleted.
 fn named<T, R>(delta: &Delta<T>, name: impl Fn(&T) -> R) -> Option<R> {
     delta.new.as_ref().or(delta.old.as_ref()).map(|stored| name(&stored.record))
 }

@@ -309,7 +309,7 @@ impl Binding {
         (!self.arguments.is_empty()).then(|| Component::name(Sha256::digest(&self.arguments)))
     }
 
-    /// Its leaf if it has one, or else the shared node.
+    /// The tree node that stores this binding: its own leaf if it has one, or else the shared node.
     fn holder<'t>(&self, tree: &'t Tree) -> Option<&'t Node> {
         let shared = tree.node(&self.path())?;
         Some(self.leaf_name().and_then(|name| shared.child(&name)).unwrap_or(shared))

@@ -1,4 +1,4 @@
-//! Exchanges.
+//! The record of an exchange, the exchange types, and the writes that create, update and delete an exchange.
 
 use std::sync::Arc;
 
@@ -220,8 +220,8 @@ impl Exchange {
 
     pub(super) fn put_if_absent(&self) -> Op {
         let path = layout::exchange(&self.vhost, &self.name);
-        // The node above the bindings exists exactly while there is one; watching it costs the same however many there
-        // are. It is beneath the exchange, so it need not exist when the exchange is born.
+        // The node above the bindings exists exactly while there is a binding; watching it costs the same however many
+        // there are. It is beneath the exchange, so it need not exist when the exchange is born.
         let keep_while = self.auto_delete.then(|| vec![Watch::exists(layout::bindings(&self.vhost, &self.name))]);
         Op::Put { path, condition: Condition::absent_or_placeholder(), payload: Some(self.encode()), keep_while }
     }

@@ -1,4 +1,4 @@
-//! Where records lie, and what lies at a path.
+//! Maps records to their paths in the tree, and paths back to the kind of record.
 
 use std::sync::{Arc, LazyLock};
 

@@ -17,9 +17,9 @@ pub enum MaintenanceStatus {
     Regular,
     /// It is giving up its clients and what it leads.
     Draining,
-    /// It has given them up, and takes no new ones.
+    /// The node has given up its clients and leaderships, and takes no new ones.
     Drained,
-    /// One that a newer binary stored. Treat it as drained: it is certainly not regular.
+    /// A status that a newer binary stored. Treat it as drained: it is certainly not regular.
     Other(u32),
 }
 

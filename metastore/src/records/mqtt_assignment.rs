@@ -19,7 +19,8 @@ const KEPT_PER_QUEUE: usize = 16_384;
 pub struct MqttAssignment(Path);
 
 impl MqttAssignment {
-    /// That of message `sequence` of the publishing connection `origin`, in the queue of a shared subscription.
+    /// The assignment of message `sequence` of the publishing connection `origin`, in the queue of a shared
+    /// subscription.
     pub fn new(vhost: &str, queue: &str, origin: u64, sequence: u64) -> Self {
         let numbers = [origin, sequence].map(|number| Component::name(number.to_be_bytes()));
         MqttAssignment(layout::mqtt_assignments(vhost).child(Component::name(queue)).join(numbers))

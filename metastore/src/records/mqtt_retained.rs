@@ -26,7 +26,7 @@ pub struct RetainedUsage {
 }
 
 impl RetainedUsage {
-    /// That of one message of this size, or of none.
+    /// The usage of one message of `size` bytes; zero for `None`.
     pub fn of(size: Option<usize>) -> Self {
         RetainedUsage { messages: size.is_some().into(), bytes: size.unwrap_or(0) }
     }

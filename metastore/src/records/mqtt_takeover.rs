@@ -21,7 +21,7 @@ const OVERHEAD: usize = 256;
 pub struct MqttTakeover(Path);
 
 impl MqttTakeover {
-    /// That of a client identifier, for `node`.
+    /// The place for a takeover of `client_id` that `node` has missed.
     pub fn new(node: NodeId, vhost: &str, client_id: &str) -> Self {
         // A client identifier cannot contain a zero byte.
         MqttTakeover(directory(node).child(Component::name(format!("{vhost}\0{client_id}"))))

@@ -82,17 +82,17 @@ impl Parameter {
         Ok(found)
     }
 
-    /// Sets it, whatever was there; aborts with `NoSuchVhost`.
+    /// Creates or overwrites the parameter; aborts with `NoSuchVhost`.
     pub fn set(&self) -> Write {
         put_in_vhost(&self.vhost, layout::parameter(&self.vhost, &self.component, &self.name), self.encode())
     }
 
-    /// Replaces it unless it was written again or removed after `mod_revision`.
+    /// Replaces the parameter unless it was written again or removed after `mod_revision`.
     pub fn replace_unchanged(&self, mod_revision: Reference) -> Write {
         put_unchanged(layout::parameter(&self.vhost, &self.component, &self.name), self.encode(), mod_revision)
     }
 
-    /// Removes it unless it was written again after `mod_revision`.
+    /// Removes the parameter unless it was written again after `mod_revision`.
     pub fn clear_unchanged(vhost: &str, component: &str, name: &str, mod_revision: Reference) -> Write {
         let path = layout::parameter(vhost, component, name);
         if_unchanged(path.clone(), mod_revision, Op::Delete(path.into()))
@@ -172,12 +172,12 @@ impl GlobalParameter {
         Ok(found)
     }
 
-    /// Sets it, whatever was there.
+    /// Creates or overwrites the global parameter.
     pub fn set(name: &str, value: Value) -> Write {
         Self::put(name, value, Condition::always())
     }
 
-    /// Replaces it unless it was written again or removed after `mod_revision`.
+    /// Replaces the global parameter unless it was written again or removed after `mod_revision`.
     pub fn replace_unchanged(&self, name: &str, mod_revision: Reference) -> Write {
         put_unchanged(layout::global_parameter(name), self.encode(), mod_revision)
     }

@@ -150,7 +150,7 @@ impl Policy {
         stored::list(tree, &layout::policies(vhost), &[])
     }
 
-    /// Sets it, whatever was there; aborts with `NoSuchVhost`.
+    /// Creates or overwrites the policy; aborts with `NoSuchVhost`.
     pub fn set(&self) -> Write {
         put_in_vhost(&self.vhost, layout::policy(&self.vhost, &self.name), self.encode())
     }
@@ -198,7 +198,7 @@ impl OperatorPolicy {
         stored::list(tree, &layout::operator_policies(vhost), &[])
     }
 
-    /// Sets it, whatever was there; aborts with `NoSuchVhost`.
+    /// Creates or overwrites the operator policy; aborts with `NoSuchVhost`.
     pub fn set(&self) -> Write {
         put_in_vhost(&self.vhost, layout::operator_policy(&self.vhost, &self.name), self.encode())
     }
@@ -209,7 +209,7 @@ impl OperatorPolicy {
     }
 }
 
-/// Writes what lies in a vhost, if that exists.
+/// Writes a record that belongs to a vhost. Aborts with `NoSuchVhost` if the vhost does not exist.
 pub(super) fn put_in_vhost(vhost: &str, path: Path, payload: Payload) -> Write {
     let put = Op::Put { path, condition: Condition::always(), payload: Some(payload), keep_while: None };
     Op::If(vhost::exists(vhost), vec![put], vec![Op::Abort(AbortCode::NoSuchVhost)]).into()

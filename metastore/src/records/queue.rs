@@ -1,4 +1,4 @@
-//! Queues.
+//! The record of a queue, with its type and members, and the writes that create, update and delete it.
 
 use std::sync::Arc;
 

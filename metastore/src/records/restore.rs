@@ -41,7 +41,7 @@ impl Record for RestoreProgress {
 }
 
 impl RestoreProgress {
-    /// That of a queue.
+    /// Reads a queue's restore record, if it has one.
     pub fn get(tree: &Tree, vhost: &str, queue: &str) -> Result<Option<Self>, Invalid> {
         Ok(stored::get::<Self>(tree, &layout::restore(vhost, queue))?.map(|stored| stored.record))
     }

@@ -1,4 +1,4 @@
-//! How records become payloads and come back.
+//! Encodes records as the payloads of tree nodes, and decodes them.
 
 use std::ops::Deref;
 
@@ -136,14 +136,14 @@ pub(super) fn list<R: Record>(tree: &Tree, path: &Path, below: &[Component]) -> 
     Ok(records)
 }
 
-/// A payload of a record's known fields and those that it keeps for others.
+/// Encodes a record's known fields, followed by the unknown fields that were kept when it was decoded.
 pub(super) fn encode<R: Record>(known: &impl Message, unknown: &Unknown) -> Payload {
     let mut bytes = known.encode_to_vec();
     bytes.extend_from_slice(&unknown.0);
     Payload { kind: R::KIND, schema: 1, bytes: bytes.into() }
 }
 
-/// The fields numbered 1 to `last_known`, and the others as they are.
+/// Decodes the fields numbered 1 to `last_known`, and keeps all others as bytes.
 pub(super) fn decode<R: Record, M: Message + Default>(
     payload: &Payload,
     last_known: u32,

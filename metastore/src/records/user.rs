@@ -24,7 +24,7 @@ pub enum HashingAlgorithm {
     Sha512,
     /// `rabbit_password_hashing_md5`: of old definitions, never chosen for a new password.
     Md5,
-    /// One that a newer binary stored; no password matches it here.
+    /// An algorithm that a newer binary stored; no password matches it here.
     Other(u32),
 }
 

@@ -1,4 +1,4 @@
-//! Virtual hosts.
+//! The record of a virtual host, and the writes that create, update and delete it.
 
 use std::sync::Arc;
 

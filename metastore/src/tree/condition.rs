@@ -92,7 +92,7 @@ impl Condition {
         Condition::HasPayload(wanted)
     }
 
-    /// Whether, as a step of a pattern, it is tested on every descendant as well, whatever else it asks.
+    /// Whether a pattern's step with this condition is tested on every descendant, and not only on the children.
     pub fn applies_to_descendants(&self) -> bool {
         match self {
             Condition::PathMatches(_) => true,
@@ -195,7 +195,7 @@ impl Condition {
         }
     }
 
-    /// Whether a node of this name could meet it, whatever else it is.
+    /// Whether a node could meet the condition, going by its name alone.
     pub(crate) fn admits_name(&self, name: &Component) -> bool {
         match self {
             Condition::Is(component) => component == name,

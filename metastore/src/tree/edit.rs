@@ -73,6 +73,7 @@ impl Edit {
         if payload.as_ref().is_some_and(|payload| payload.bytes.len() > MAX_PAYLOAD) {
             return Err(MetaError::PayloadTooLarge);
         }
+
         let existing = self.tree.node(path);
         match existing {
             Some(node) if !condition.holds(name, node) => {
@@ -83,7 +84,9 @@ impl Edit {
             }
             Some(_) | None => {}
         }
-        // A node in the making cannot yet have what is to lie beneath it; filling a placeholder counts as making it.
+
+        // A node that is being created is exempt from watches on its own subtree, which may not exist yet. Filling a
+        // placeholder counts as creating it.
         let creating = existing.is_none_or(|node| node.payload.is_none());
         for (number, watch) in watches.unwrap_or_default().iter().enumerate() {
             let exempt = creating && watch.is_within(path.components());
@@ -91,6 +94,7 @@ impl Edit {
                 return Err(MetaError::KeepWhileConditionsNotMet { path: path.clone(), watch: number as u32 });
             }
         }
+
         let old = existing.map(Node::info);
         let mut happened = Vec::new();
         if old.is_none() {
@@ -103,6 +107,7 @@ impl Edit {
         if let Some(watches) = watches {
             self.set_keep(path, watches);
         }
+
         self.settle(happened);
         Ok(old)
     }
@@ -286,7 +291,7 @@ impl Edit {
             self.tree.index_mut().remove(path, keep);
         }
         match self.touches.get_mut(path) {
-            // It came and went within the command.
+            // The node was created and deleted by the same command.
             Some(touch) if touch.old.is_none() => drop(self.touches.remove(path)),
             Some(touch) => {
                 touch.removed = Some(reason);

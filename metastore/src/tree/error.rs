@@ -23,7 +23,7 @@ pub enum AbortCode {
 }
 
 impl MetaError {
-    /// The word that RabbitMQ's store has for it, or one like it.
+    /// The error's name in RabbitMQ's metadata store, or a name in the same style.
     pub fn word(&self) -> &'static str {
         match self {
             MetaError::NodeNotFound { .. } => "node_not_found",

@@ -210,7 +210,8 @@ fn diff(at: &mut Vec<Component>, old: Option<&Arc<Node>>, new: Option<&Arc<Node>
     {
         return;
     }
-    // A payload that changed and changed back is a change too: whoever compares revisions must learn of the new one.
+    // A payload that changed and changed back is a change too: a reader that compares revisions must learn of the new
+    // one.
     let written = |node: &Node| (node.create_revision, node.mod_revision);
     let same = match (old, new) {
         (Some(old), Some(new)) => written(old) == written(new) && old.payload == new.payload,

@@ -159,6 +159,8 @@ impl Pattern {
     }
 }
 
+/// Calls `found` for each match of `steps` from `node`, whose path is `at`. Stops and returns false as soon as `found`
+/// returns false.
 fn visit<'t>(
     steps: &[Step],
     node: &'t Node,
@@ -168,26 +170,27 @@ fn visit<'t>(
     let Some((step, rest)) = steps.split_first() else {
         return found(at, node);
     };
+
     let mut enter = |component: &Component, child: &'t Node, steps: &[Step], at: &mut Vec<Component>| {
         at.push(component.clone());
         let on = visit(steps, child, at, found);
         at.pop();
         on
     };
+
     match step {
         Step::Literal(component) => match node.child(component) {
             Some(child) => enter(component, child, rest, at),
             None => true,
         },
-        // A node that meets it, and, as the same step again, everything beneath each child, whether that meets it or
-        // not.
+        // Matches each child that meets the condition, and applies the same step beneath every child, matching or not.
         Step::Where(condition) if condition.applies_to_descendants() => node.children().all(|(component, child)| {
             let meets = condition.holds(component, child);
             (!meets || enter(component, child, rest, at))
                 && (!meets && broken(Defect::SweepStops) || enter(component, child, steps, at))
         }),
         Step::Where(condition) => match condition.targets() {
-            // Whoever names the children does not pay for their siblings.
+            // A condition that names its children looks them up, and does not scan their siblings.
             Some(names) => names
                 .into_iter()
                 .filter_map(|name| Some((name, node.child(name)?)))

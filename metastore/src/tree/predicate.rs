@@ -16,7 +16,7 @@ pub enum FieldValue {
     Bool(bool),
     /// Bytes.
     Bytes(Vec<u8>),
-    /// Several. A question about such a field is about whether one of them is as asked.
+    /// Several values. A test of such a field asks whether any of them passes.
     List(Vec<FieldValue>),
 }
 
@@ -41,25 +41,25 @@ impl From<bool> for FieldValue {
 /// A question about one field.
 #[derive(Clone, PartialEq, Debug)]
 pub enum FieldTest {
-    /// It has a value.
+    /// The field has a value.
     IsSet,
-    /// It is this. Values of different types differ.
+    /// The field equals this value. Values of different types differ.
     Eq(FieldValue),
-    /// It is not this.
+    /// The field does not equal this value.
     Ne(FieldValue),
-    /// It is less; no for values of different types, and for lists.
+    /// The field is less than this value. False for values of different types, and for lists.
     Lt(FieldValue),
-    /// It is less or equal.
+    /// The field is less than or equal to this value.
     Le(FieldValue),
-    /// It is greater.
+    /// The field is greater than this value.
     Gt(FieldValue),
-    /// It is greater or equal.
+    /// The field is greater than or equal to this value.
     Ge(FieldValue),
-    /// It is one of these.
+    /// The field equals one of these values.
     In(Vec<FieldValue>),
-    /// It begins with these bytes.
+    /// The field begins with these bytes.
     Prefix(Vec<u8>),
-    /// It matches; a text or bytes.
+    /// The field, a text or bytes, matches this expression.
     Regex(NameRegex),
 }
 

@@ -372,7 +372,7 @@ impl Op {
         Op::Put { path, condition, payload: Some(payload), keep_while: None }
     }
 
-    /// Whether it changes nothing, whatever the tree.
+    /// Whether the operation leaves every tree unchanged.
     pub fn reads_only(&self) -> bool {
         match self {
             Op::Get(_) | Op::Count(_) | Op::Abort(_) | Op::Return(_) => true,
