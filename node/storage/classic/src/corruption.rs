@@ -24,7 +24,7 @@ pub struct Corruption {
 }
 
 impl Corruption {
-    /// Notes a segment whose records are gone, by its checkpoint if that is left.
+    /// Notes a segment whose records are gone. Its checkpoint, if one is left, tells which queues lost messages.
     pub(crate) fn missing(&mut self, directory: &Directory, segment: SegmentId) -> Result<()> {
         let path = directory.path(segment, Part::Records);
         tracing::error!(path = %path.display(), "classic queue segment is missing");

@@ -153,7 +153,7 @@ impl Index {
         }
     }
 
-    /// The same for a record that a queue is about to read, which is counted.
+    /// Like [`Self::location`], and counts the live messages of a block as disk reads of their queue.
     pub fn begin_read(&mut self, key: Key) -> Option<Location> {
         let Key::Block { queue, first } = key else { return self.location(key) };
         let Block { live, location, .. } = *self.block(queue, first)?;

@@ -44,7 +44,7 @@ pub(crate) struct BlockHeader {
     pub first: u64,
     /// The messages that the record holds.
     pub present: u64,
-    /// The body of its only message, if that is a record of its own.
+    /// The body of its only message, if the body is a record of its own.
     pub body: Option<BodyId>,
     pub durable: bool,
 }

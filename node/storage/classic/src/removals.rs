@@ -63,7 +63,8 @@ pub(crate) fn load(directory: &Directory, segment: SegmentId) -> Result<FxHashMa
     Ok(live)
 }
 
-/// The same from the file's content, and how many of its bytes are corrupt.
+/// Parses the content of a removals file. Returns the live messages of each block by offset, and the number of corrupt
+/// bytes.
 pub(crate) fn parse(segment: SegmentId, data: &[u8]) -> (FxHashMap<u32, u64>, usize) {
     let mut live = FxHashMap::default();
     let mut bytes = data.len() % ENTRY_BYTES;

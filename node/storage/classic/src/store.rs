@@ -56,7 +56,7 @@ impl Default for StoreConfig {
 pub struct StoreStats {
     /// Bytes of segments.
     pub disk_bytes: u64,
-    /// Those of them that hold messages of queues.
+    /// The part of `disk_bytes` that holds messages of queues.
     pub live_bytes: u64,
     /// Bytes of messages in memory.
     pub memory_bytes: u64,
@@ -207,8 +207,8 @@ impl Store {
         self.shared.state.lock().index.traffic.by_queue.remove(&queue);
     }
 
-    /// The same, but the segments that hold them are kept in the directory `quarantine` for seven days. Returns how
-    /// many, or `None` if they cannot be kept: then nothing is deleted.
+    /// Like [`Self::delete_queue`], but keeps the queue's segments in the directory `quarantine` for seven days.
+    /// Returns their number, or `None` if they cannot be kept: then nothing is deleted.
     pub fn quarantine_queue(&self, queue: GroupId) -> Option<usize> {
         let segments = self.shared.state.lock().index.segments_of(queue);
         if !segments.iter().all(|segment| self.shared.directory.quarantine(*segment)) {
@@ -237,7 +237,7 @@ impl Store {
         self.shared.state.lock().index.in_memory(queue)
     }
 
-    /// What a queue has moved to and from the disk; without one, what all queues have.
+    /// The disk reads and writes of one queue, or of all queues for `None`.
     pub fn traffic(&self, queue: Option<GroupId>) -> DiskTraffic {
         let traffic = &self.shared.state.lock().index.traffic;
         queue.map_or(traffic.total, |queue| traffic.by_queue.get(&queue).copied().unwrap_or_default())

@@ -23,7 +23,7 @@ impl Store {
             .iter()
             .map(|(id, usage)| (*id, (usage.total, usage.live)))
             .collect();
-        // One that is gone by now was dead, or compaction has synced its copy.
+        // A segment that is gone by now was dead, or compaction has synced its copy.
         for (segment, _) in now.iter().filter(|(segment, usage)| before.0.get(segment) != Some(usage)) {
             directory::sync(&self.shared.directory.path(*segment, Part::Records))?;
             directory::sync(&self.shared.directory.path(*segment, Part::Removals))?;

@@ -47,7 +47,7 @@ impl Operations {
         outcome
     }
 
-    /// The same for an operation that moves `bytes` if it succeeds.
+    /// Like [`Self::time`], for an operation that moves `bytes` if it succeeds.
     pub fn transfer<T, E>(&self, bytes: usize, operation: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
         self.time(operation).inspect(|_| self.add_bytes(bytes))
     }

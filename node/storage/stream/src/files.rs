@@ -1,4 +1,8 @@
 //! A replica's directory. Files are named after their segment's first offset.
+//!
+//! A segment has a file of chunks and an index with one record for each chunk. A chunk whose entries are already in a
+//! *blob file* of the Raft log need not be written again: the segment gets a hard link to that file, and a *stub* in
+//! the chunk's place says where the entries are.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -70,7 +74,7 @@ impl Files {
 
     pub fn link(&self, blob: &Path, link: &Path) -> io::Result<()> {
         fs::create_dir_all(&self.directory)?;
-        // What has this name is left from chunks that a recovery has cut off.
+        // An existing link of this name is left from chunks that a recovery has cut off.
         if_exists(fs::remove_file(link))?;
         fs::hard_link(blob, link)
     }

@@ -30,7 +30,7 @@ impl Signal {
 }
 
 pub(crate) enum Driver {
-    /// It returns whether everything was written.
+    /// The thread returns whether everything was written.
     Thread(JoinHandle<bool>),
     #[cfg(feature = "simulation")]
     Task(simulation::Task),

@@ -28,6 +28,7 @@ struct Running {
     on_failure: OnFailure,
 }
 
+/// What one call of [`advance`] did.
 enum Outcome {
     Stepped,
     IdleUntil(Instant),
@@ -57,13 +58,14 @@ impl Task {
         task
     }
 
-    /// Does the last round in place: the caller blocks the only thread, so the task would never get to it.
+    /// Does the last round in place: the caller blocks the only thread, so the task would never get to it. Returns
+    /// whether everything was written.
     pub fn finish(self) -> bool {
         self.0.upgrade().is_some_and(|slot| matches!(advance(&slot), Outcome::Closed))
     }
 }
 
-/// Does one round, if one is due.
+/// Lets the writer do one round, which writes the work that has gathered, if a round is due.
 fn advance(slot: &Slot) -> Outcome {
     let Some(mut running) = slot.lock().take() else { return Outcome::Unavailable };
     let mut state = running.shared.state.lock();

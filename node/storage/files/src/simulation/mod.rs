@@ -1,8 +1,8 @@
 //! The disk of a simulated host: a file system in memory that keeps only what was synced when it crashes.
 //!
 //! It promises no more than POSIX does. Syncing a file does not save its name, and a move between two directories is
-//! saved in each by that one's own sync. It has no permissions and no symbolic links, and its working directory is the
-//! root. Listings are sorted, so that a seed gives the same run.
+//! durable in each directory only once that directory is synced. It has no permissions and no symbolic links, and its
+//! working directory is the root. Listings are sorted, so that a seed gives the same run.
 
 mod file;
 mod inode;
@@ -82,7 +82,8 @@ impl Disk {
         *self.limit.lock() = bytes;
     }
 
-    /// Makes the disk slow. No time passes within a call, so it is for the stores' writers to wait this long.
+    /// Makes the disk slow. File operations still return at once: the stores' writers sleep for
+    /// [`Self::current_latency`] themselves.
     pub fn set_latency(&self, latency: Duration) {
         *self.latency.lock() = latency;
     }
