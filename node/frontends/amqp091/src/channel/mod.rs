@@ -269,7 +269,7 @@ impl Channel {
             Method::BasicConsume(consume) => {
                 departure.at_least_briefly(self.consume(consume, context)).await.unwrap_or(given_up)
             }
-            // It would settle a message that nobody receives.
+            // Once the client has left, a get with `no_ack` would settle a message that nobody receives.
             Method::BasicGet(get) if get.no_ack => {
                 departure.unless_left(self.get(get, context)).await.unwrap_or(given_up)
             }

@@ -13,7 +13,7 @@ const METHODS: usize = 8;
 const METHOD_BYTES: usize = 4 << 10;
 /// Property blocks cached for one method frame: ten priorities and some more.
 const VARIANTS: usize = 16;
-/// In a long run of misses, one publish in so many is cached.
+/// In a long run of misses, one publish in this many is cached.
 const SAMPLE_INTERVAL: u32 = 64;
 
 /// The cache of one channel.

@@ -47,7 +47,7 @@ pub struct ClientProperties {
     pub name: Option<String>,
     /// Whether it understands a `basic.cancel` from the server.
     pub consumer_cancel_notify: bool,
-    /// Whether it wants to be told when it is not read because it publishes.
+    /// Whether it understands `connection.blocked`, which tells a publisher that the server has stopped reading.
     pub connection_blocked: bool,
     /// Whether it wants to be told of a failed login.
     pub authentication_failure_close: bool,
