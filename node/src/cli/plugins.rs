@@ -16,14 +16,14 @@ use crate::config::plugins::{PluginSource, PluginStatus, erlang_only_note};
 use crate::exit::Exit;
 
 /// A failure has been reported already.
-type Outcome<T = ()> = Result<T, Exit>;
+type CliResult<T = ()> = Result<T, Exit>;
 
 /// Runs any of the commands.
 pub async fn run(call: &Call) -> Exit {
     dispatch(call).await.err().unwrap_or(Exit::Ok)
 }
 
-async fn dispatch(call: &Call) -> Outcome {
+async fn dispatch(call: &Call) -> CliResult {
     if call.flag("online") && call.flag("offline") {
         return Err(usage::wrong(Some(call.command), "Cannot set both online and offline"));
     }
@@ -41,7 +41,7 @@ async fn dispatch(call: &Call) -> Outcome {
 }
 
 /// Asks the node. If it is down, reads the files that it would read.
-async fn status(call: &Call) -> Outcome<PluginStatus> {
+async fn status(call: &Call) -> CliResult<PluginStatus> {
     let offline = || PluginSource::offline(&Environment::new(&environment::process)).status(None);
     if call.flag("offline") {
         return Ok(offline());
@@ -62,7 +62,7 @@ fn is_local(call: &Call) -> bool {
     call.target.is_local() || call.target.node.host().split('.').next() == Some(&environment::host_name(false))
 }
 
-fn list(call: &Call, status: &PluginStatus) -> Outcome {
+fn list(call: &Call, status: &PluginStatus) -> CliResult {
     let pattern = Some(call.text("pattern")).filter(|pattern| !pattern.is_empty()).unwrap_or(".*");
     if let Some(why) = ResourcePattern::fault(pattern) {
         return Err(fail(call, Code::Invalid, format!("invalid pattern: {why}")));
@@ -119,7 +119,7 @@ fn list_header(call: &Call, status: &PluginStatus, pattern: &str) -> String {
     format!("{banner} Configured: E = explicitly enabled; e = implicitly enabled\n | Status: {legend}\n |/\n")
 }
 
-fn is_enabled(call: &Call, status: &PluginStatus) -> Outcome {
+fn is_enabled(call: &Call, status: &PluginStatus) -> CliResult {
     let enabled = Plugins::resolve(status.running.clone().map_or_else(|| explicit(call, status), Ok)?);
     let names = arguments(call)?;
     let node = &call.target.node;
@@ -132,7 +132,7 @@ fn is_enabled(call: &Call, status: &PluginStatus) -> Outcome {
 }
 
 /// `enable`, `disable` and `set`. The file is restored if the node refuses the change.
-async fn change(call: &Call, status: &PluginStatus) -> Outcome {
+async fn change(call: &Call, status: &PluginStatus) -> CliResult {
     let names = new_list(call, status)?;
     if let Some(variable) = &status.overridden_by {
         return Err(fail(call, Code::Unavailable, format!("the plugins are set by {variable}: change or unset it")));
@@ -157,7 +157,7 @@ async fn change(call: &Call, status: &PluginStatus) -> Outcome {
     Ok(())
 }
 
-fn new_list(call: &Call, status: &PluginStatus) -> Outcome<BTreeSet<String>> {
+fn new_list(call: &Call, status: &PluginStatus) -> CliResult<BTreeSet<String>> {
     let named = arguments(call)?;
     let disables = call.command.name == "disable";
     let mut list = if call.command.name == "set" { BTreeSet::new() } else { explicit(call, status)? };
@@ -208,7 +208,7 @@ fn without(plugins: Plugins, excluded: impl Fn(&str) -> bool) -> Vec<&'static st
     plugins.names().into_iter().filter(|name| !excluded(name)).collect()
 }
 
-fn arguments(call: &Call) -> Outcome<Vec<&str>> {
+fn arguments(call: &Call) -> CliResult<Vec<&str>> {
     let names: Vec<&str> = call.args["plugin"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     match (call.flag("all"), names.is_empty()) {
         (true, true) => Ok(Plugins::ALL.names()),
@@ -218,11 +218,11 @@ fn arguments(call: &Call) -> Outcome<Vec<&str>> {
     }
 }
 
-fn explicit(call: &Call, status: &PluginStatus) -> Outcome<BTreeSet<String>> {
+fn explicit(call: &Call, status: &PluginStatus) -> CliResult<BTreeSet<String>> {
     status.explicit.clone().map_err(|why| fail(call, Code::Invalid, why))
 }
 
-fn accepted(call: &Call, reply: Result<NodeReply, Failure>) -> Outcome<Value> {
+fn accepted(call: &Call, reply: Result<NodeReply, Failure>) -> CliResult<Value> {
     let reply = reply.map_err(|failure| call.failed(&failure))?;
     reply.refusal.map_or(Ok(reply.value), |refusal| Err(call.refused(&refusal)))
 }

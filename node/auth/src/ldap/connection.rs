@@ -20,7 +20,7 @@ const KEEPALIVE: Duration = Duration::from_secs(15);
 const NO_ATTRIBUTES: &str = "1.1";
 
 /// The outer error is the server's or the network's, so another server may do better. The inner one is an answer.
-pub type Outcome<T> = Result<Result<T, LdapError>, ldap3::LdapError>;
+pub type LdapReply<T> = Result<Result<T, LdapError>, ldap3::LdapError>;
 
 /// Whom a connection acts as.
 #[derive(Clone)]
@@ -112,7 +112,7 @@ impl Connection {
         self.ldap.is_closed()
     }
 
-    pub async fn bind(&mut self, identity: &Identity) -> Outcome<()> {
+    pub async fn bind(&mut self, identity: &Identity) -> LdapReply<()> {
         let result = served(match identity {
             Identity::Anonymous => self.ldap.simple_bind("", "").await?,
             Identity::Account(account) => self.ldap.simple_bind(&account.dn, &account.password).await?,
@@ -126,7 +126,7 @@ impl Connection {
     }
 
     /// Follows aliases, but no referrals: credentials go to the configured servers only.
-    pub async fn search(&mut self, search: &Search<'_>) -> Outcome<Vec<Entry>> {
+    pub async fn search(&mut self, search: &Search<'_>) -> LdapReply<Vec<Entry>> {
         let attribute = search.attribute.unwrap_or(NO_ATTRIBUTES);
         let ldap = self.ldap.with_search_options(SearchOptions::new().deref(DerefAliases::Always));
         let mut stream =

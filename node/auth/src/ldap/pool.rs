@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use url::Host;
 use warren_env::time::Instant;
 
-use super::connection::{Connection, Entry, Identity, Outcome, Search, Tls};
+use super::connection::{Connection, Entry, Identity, LdapReply, Search, Tls};
 use super::error::LdapError;
 
 /// How long a server that failed is tried after the others.
@@ -241,7 +241,7 @@ impl Lease<'_> {
         server: usize,
         open: Option<Connection>,
         search: Option<&Search<'_>>,
-    ) -> Outcome<Vec<Entry>> {
+    ) -> LdapReply<Vec<Entry>> {
         let config = &self.pool.config;
         let must_bind = open.is_none() || search.is_none();
         let mut connection = match open {

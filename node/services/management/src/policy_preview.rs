@@ -24,7 +24,7 @@ pub struct Match {
     #[serde(rename = "type")]
     pub kind: &'static str,
     /// Whether the policy would take effect there.
-    pub outcome: Outcome,
+    pub outcome: PolicyEffect,
     /// The policy that it would replace, or that outranks it.
     pub other_policy: Option<String>,
 }
@@ -32,7 +32,7 @@ pub struct Match {
 /// Whether a policy takes effect on something that it selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Outcome {
+pub enum PolicyEffect {
     /// It does.
     Applies,
     /// Another policy comes first.
@@ -78,9 +78,9 @@ pub fn matches(broker: &Broker, kind: Kind, draft: &Policy) -> Result<Vec<Match>
         }
         let other = |policies: &Policies| winner(policies).filter(|name| **name != *draft.name);
         let (outcome, other_policy) = match other(&after) {
-            _ if winner(&alone).is_none() => (Outcome::Unsupported, None),
-            Some(first) => (Outcome::Outranked, Some(first)),
-            None => (Outcome::Applies, other(vhost.policies())),
+            _ if winner(&alone).is_none() => (PolicyEffect::Unsupported, None),
+            Some(first) => (PolicyEffect::Outranked, Some(first)),
+            None => (PolicyEffect::Applies, other(vhost.policies())),
         };
         let kind = queue_kind.map_or("exchange", |kind| kind.name());
         found.push(Match { name: name.to_owned(), kind, outcome, other_policy });

@@ -168,7 +168,7 @@ fn run_plan(protocol: Protocol, plan: &Plan) -> Result<Report, Error> {
 }
 
 /// What a run gave.
-struct Outcome {
+struct Measurements {
     run: Arc<Run>,
     /// At the end of the warm-up.
     start: Snapshot,
@@ -182,7 +182,7 @@ struct Outcome {
     watched: Vec<process::Usage>,
 }
 
-async fn load(protocol: Protocol, plan: &Plan) -> io::Result<Outcome> {
+async fn load(protocol: Protocol, plan: &Plan) -> io::Result<Measurements> {
     if matches!(protocol, Protocol::Stream) {
         stream::prepare(plan).await?
     } else {
@@ -233,7 +233,7 @@ async fn load(protocol: Protocol, plan: &Plan) -> io::Result<Outcome> {
     if plan.delete_after {
         if matches!(protocol, Protocol::Stream) { drop(stream::delete(plan).await) } else { clean_up(plan).await }
     }
-    Ok(Outcome { run, start, end, last, own_cpu, watched })
+    Ok(Measurements { run, start, end, last, own_cpu, watched })
 }
 
 /// Waits until the measured time is over: the duration, all messages, or the end of all workers.

@@ -82,7 +82,7 @@ pub async fn produce(protocol: Protocol, plan: ProducerPlan, bodies: Arc<Bodies>
 
 /// What a broker says of a message.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
+pub enum Confirmation {
     Confirmed,
     Refused,
 }
@@ -148,8 +148,8 @@ impl Producer<'_> {
     }
 
     /// Takes outcomes that arrived at `now`. With `multiple`, a tag stands for all before it too.
-    pub fn settle(&mut self, tags: impl IntoIterator<Item = u64>, multiple: bool, outcome: Outcome, now: u64) {
-        let measured = outcome == Outcome::Confirmed && now >= self.run.measure_from.load(Relaxed);
+    pub fn settle(&mut self, tags: impl IntoIterator<Item = u64>, multiple: bool, outcome: Confirmation, now: u64) {
+        let measured = outcome == Confirmation::Confirmed && now >= self.run.measure_from.load(Relaxed);
         let mut record = |sent, count| {
             if measured {
                 self.latencies.record(sent, now, count);
@@ -157,8 +157,8 @@ impl Producer<'_> {
         };
         let count: u64 = tags.into_iter().map(|tag| self.window.settle(tag, multiple, &mut record)).sum();
         let total = match outcome {
-            Outcome::Confirmed => &self.run.totals.confirmed,
-            Outcome::Refused => &self.run.totals.nacked,
+            Confirmation::Confirmed => &self.run.totals.confirmed,
+            Confirmation::Refused => &self.run.totals.nacked,
         };
         total.fetch_add(count, Relaxed);
     }

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use serde_json::{Map, Value, json};
 
-use super::Outcome;
+use super::Measurements;
 use super::measure::Latencies;
 use super::options::Plan;
 
@@ -17,7 +17,7 @@ struct Rates {
     megabytes: f64,
 }
 
-fn rates(outcome: &Outcome) -> Rates {
+fn rates(outcome: &Measurements) -> Rates {
     let start = &outcome.start;
     let end = &outcome.end;
     let seconds = (end.at - start.at).max(1) as f64 / 1e9;
@@ -32,7 +32,7 @@ fn rates(outcome: &Outcome) -> Rates {
 }
 
 /// One line of JSON. Rates are per second of the measured time, latencies in microseconds, counts of the whole run.
-pub fn json(plan: &Plan, outcome: &Outcome) -> Value {
+pub fn json(plan: &Plan, outcome: &Measurements) -> Value {
     let rates = rates(outcome);
     let last = &outcome.last;
     let watched: Vec<Value> = outcome
@@ -97,7 +97,7 @@ fn round(value: f64) -> f64 {
 }
 
 /// A few lines for people.
-pub fn text(plan: &Plan, outcome: &Outcome) -> String {
+pub fn text(plan: &Plan, outcome: &Measurements) -> String {
     let rates = rates(outcome);
     let last = &outcome.last;
     let mut out = String::new();

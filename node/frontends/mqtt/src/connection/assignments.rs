@@ -16,7 +16,7 @@ use warren_proto::egress::FrameSink;
 use warren_proto::message::{Message, MqttAttributes};
 use warren_proto::mqtt::{Ack, Publish, Qos, Reason, write};
 
-use super::deliver::Outcome;
+use super::deliver::SendStatus;
 use super::{Connection, queued};
 use crate::flows::MAX_RESERVED;
 use crate::service::Mqtt;
@@ -100,7 +100,7 @@ impl Connection {
         publish: &mut Publish<'_>,
         (queue, attributes): (&Arc<str>, MqttAttributes),
         delivery: &Delivered,
-    ) -> Option<(Outcome, bool)> {
+    ) -> Option<(SendStatus, bool)> {
         let fits = self.encoder.fits(publish);
         let MqttAttributes { origin, sequence, .. } = attributes;
         let fingerprint = shared_fingerprint(queue, attributes);
@@ -123,17 +123,17 @@ impl Connection {
             None if delivery.redelivered => return Some((self.request(delivery, None), false)),
             None => return None,
         };
-        if !matches!(outcome.0, Outcome::Blocked) {
+        if !matches!(outcome.0, SendStatus::Blocked) {
             self.assignments.get_or_insert_default().held.push((delivery.delivery_tag, assignment));
         }
         Some(outcome)
     }
 
-    fn request(&mut self, delivery: &Delivered, wanted: Option<(MqttAssignment, u64)>) -> Outcome {
+    fn request(&mut self, delivery: &Delivered, wanted: Option<(MqttAssignment, u64)>) -> SendStatus {
         // A lost connection suspends all its flows, which must not crowd out those of the one before.
         let crowded = self.flows.in_flight() + self.requested() >= MAX_RESERVED / 4;
         if crowded || self.is_window_full() || self.requested() >= PER_COMMAND {
-            return Outcome::Blocked;
+            return SendStatus::Blocked;
         }
         let (assignment, fingerprint) = wanted.unzip();
         let delivery = Delivered { redelivered: false, ..delivery.clone() };
@@ -141,7 +141,7 @@ impl Connection {
         if let Some(abandoned) = fingerprint.and_then(|fingerprint| self.flows.reserve(fingerprint)) {
             write::ack(self.transport.output.buffer(), self.version, Ack::Pubrel, abandoned, Reason::SUCCESS);
         }
-        Outcome::InFlight
+        SendStatus::InFlight
     }
 
     /// The writes for the requests, to precede the session's record. Their deliveries go back to the front of the
@@ -162,13 +162,18 @@ impl Connection {
 
     /// Sends a message that is assigned to this client. Without a flow that waits for it, the client has had it, or it
     /// belonged to an earlier session.
-    fn continue_flow(&mut self, publish: &mut Publish<'_>, fingerprint: u64, delivery: &Delivered) -> (Outcome, bool) {
+    fn continue_flow(
+        &mut self,
+        publish: &mut Publish<'_>,
+        fingerprint: u64,
+        delivery: &Delivered,
+    ) -> (SendStatus, bool) {
         if self.is_window_full() {
-            return (Outcome::Blocked, false);
+            return (SendStatus::Blocked, false);
         }
         if let Some(resumed) = self.flows.resume(fingerprint, Some(delivery.delivery_tag)) {
             (publish.packet_id, publish.qos, publish.dup) = (resumed.packet_id, resumed.qos, resumed.dup);
-            return (Outcome::InFlight, true);
+            return (SendStatus::InFlight, true);
         }
         if delivery.tag != SessionQueue::Qos1.consumer_tag()
             && let Some(older) = self.flows.held(fingerprint)
@@ -184,19 +189,19 @@ impl Connection {
         (self.keep_newer_copy(fingerprint, delivery), false)
     }
 
-    fn hand_over(&mut self, member: &str, queue: &Arc<str>, delivery: &Delivered) -> Outcome {
+    fn hand_over(&mut self, member: &str, queue: &Arc<str>, delivery: &Delivered) -> SendStatus {
         let target = self.mqtt.broker.metadata().queue_target(&self.caller.vhost, &SessionQueue::Qos1.name(member));
         let (Some(target), Ok(message)) =
             (target.filter(|target| target.durable), Message::parse(delivery.container.clone()))
         else {
-            return Outcome::Done;
+            return SendStatus::Done;
         };
         let delivery_tag = delivery.delivery_tag;
         let stage = Stage::ToMember;
         self.session.publish_as(token(delivery_tag), &target, queued(&message.with_mqtt_share(queue)));
         let handover = Handover { delivery_tag, queue: Arc::clone(queue), message, stage };
         self.assignments.get_or_insert_default().handovers.push(handover);
-        Outcome::InFlight
+        SendStatus::InFlight
     }
 
     /// Takes the outcomes of handovers out of `resolved`.

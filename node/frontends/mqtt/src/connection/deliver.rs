@@ -43,7 +43,7 @@ pub struct Prepared {
     share: Option<Arc<str>>,
 }
 
-pub enum Outcome {
+pub enum SendStatus {
     /// The window is full.
     Blocked,
     /// It is settled later, normally by the client's acknowledgement.
@@ -140,9 +140,9 @@ impl Connection {
             own.or_else(|| self.shares().iter().position(|share| delivery.tag == share.queue).map(Source::Shared));
         let settlement =
             match source.map(|source| self.send(source, &delivery.container, &delivery.container, Some(delivery))) {
-                Some(Ok(Outcome::Blocked)) => return false,
-                Some(Ok(Outcome::InFlight)) => return true,
-                Some(Ok(Outcome::Done) | Err(Unsendable::Unmatched)) => Settlement::Ack,
+                Some(Ok(SendStatus::Blocked)) => return false,
+                Some(Ok(SendStatus::InFlight)) => return true,
+                Some(Ok(SendStatus::Done) | Err(Unsendable::Unmatched)) => Settlement::Ack,
                 Some(Err(Unsendable::Expired)) => {
                     if let Some((_, queue)) = self.session.consumed().find(|(tag, _)| **tag == delivery.tag) {
                         self.mqtt.broker.dead_letters().count(queue.kind, DeadReason::Expired, Treatment::Disabled, 1);
@@ -169,7 +169,7 @@ impl Connection {
         container: &[u8],
         buffer: &Bytes,
         delivery: Option<&Delivered>,
-    ) -> Result<Outcome, Unsendable> {
+    ) -> Result<SendStatus, Unsendable> {
         let body;
         let last = self.last_delivery.take().filter(|last| last.source == source);
         let (payload, prepared, buffer) =
@@ -185,7 +185,7 @@ impl Connection {
         let copy_expiry = self.copy_expiry(&prepared);
         let assigned = prepared.share.as_ref().zip(delivery).and_then(|(queue, delivery)| {
             if copy_expiry.is_some() && self.flows.is_copy_window_full(container.len()) {
-                return Some((Outcome::Blocked, false));
+                return Some((SendStatus::Blocked, false));
             }
             self.deliver_assigned(&mut publish, (queue, prepared.template.attributes), delivery)
         });
@@ -193,13 +193,13 @@ impl Connection {
             return Err(Unsendable::TooLarge(write::publish_size(self.version, &publish)));
         }
         let (outcome, wanted) = assigned.unwrap_or_else(|| match (publish.qos, delivery) {
-            (_, None) => (Outcome::Done, true),
+            (_, None) => (SendStatus::Done, true),
             (Qos::Zero, Some(delivery)) => {
                 // Another member may have returned it unsent, and only its publisher's QoS 0 rules out a duplicate.
                 let may_repeat = matches!(source, Source::Shared(_)) && prepared.template.attributes.qos != Qos::Zero;
-                (Outcome::Done, may_repeat || !delivery.redelivered)
+                (SendStatus::Done, may_repeat || !delivery.redelivered)
             }
-            _ if self.is_window_full() => (Outcome::Blocked, false),
+            _ if self.is_window_full() => (SendStatus::Blocked, false),
             (_, Some(delivery)) => self.begin_delivery(&mut publish, &prepared, delivery),
         });
         if wanted {
@@ -271,7 +271,7 @@ impl Connection {
         publish: &mut Publish<'_>,
         prepared: &Prepared,
         delivery: &Delivered,
-    ) -> (Outcome, bool) {
+    ) -> (SendStatus, bool) {
         let attributes = prepared.template.attributes;
         let tag = Some(delivery.delivery_tag);
         let own = matches!(prepared.source, Source::Own(_));
@@ -281,7 +281,7 @@ impl Connection {
         });
         if let Some(resumed) = fingerprint.and_then(|fingerprint| self.flows.resume(fingerprint, tag)) {
             (publish.packet_id, publish.qos, publish.dup) = (resumed.packet_id, resumed.qos, resumed.dup);
-            return (Outcome::InFlight, true);
+            return (SendStatus::InFlight, true);
         }
         if publish.qos == Qos::Two
             && let Some(fingerprint) = fingerprint.filter(|fingerprint| self.flows.held(*fingerprint).is_some())
@@ -301,7 +301,7 @@ impl Connection {
         let awaits_copy =
             self.copy_expiry(prepared).is_some() && self.flows.is_copy_window_full(delivery.container.len());
         if awaits_copy || self.is_window_full() {
-            return (Outcome::Blocked, false);
+            return (SendStatus::Blocked, false);
         }
 
         if own && attributes.replayed && self.is_replay_outdated(publish) {
@@ -313,25 +313,25 @@ impl Connection {
         }
         publish.dup = own && delivery.redelivered && publish.qos == Qos::One;
         publish.packet_id = self.flows.begin(publish.qos, fingerprint, tag);
-        (Outcome::InFlight, true)
+        (SendStatus::InFlight, true)
     }
 
     /// Takes another delivery of a QoS 2 message. Its queue may have taken the earlier one back, so until PUBREC this
     /// one can be the last copy.
-    pub(super) fn keep_newer_copy(&mut self, fingerprint: u64, delivery: &Delivered) -> Outcome {
+    pub(super) fn keep_newer_copy(&mut self, fingerprint: u64, delivery: &Delivered) -> SendStatus {
         match self.flows.supersede(fingerprint, delivery.delivery_tag) {
             tag if tag == delivery.delivery_tag => self.drop_duplicate(),
             older => {
                 self.settle(older, Settlement::Ack);
-                Outcome::InFlight
+                SendStatus::InFlight
             }
         }
     }
 
     /// Only the session's owner knows what the client has had, so the acknowledgement waits for a commit.
-    pub(super) fn drop_duplicate(&mut self) -> Outcome {
+    pub(super) fn drop_duplicate(&mut self) -> SendStatus {
         self.staged.needs_owner = self.record.is_some() && !failpoint::is_set("defect.drop_last_copy");
-        Outcome::Done
+        SendStatus::Done
     }
 
     pub(super) fn acknowledged(&mut self, kind: Ack, packet_id: u16, reason: Reason) -> Result<(), Violation> {

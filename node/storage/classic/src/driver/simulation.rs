@@ -29,7 +29,7 @@ struct Running {
 }
 
 /// What one call of [`advance`] did.
-enum Outcome {
+enum Progress {
     Stepped,
     IdleUntil(Instant),
     Closed,
@@ -44,14 +44,14 @@ impl Task {
         tokio::spawn(async move {
             loop {
                 match advance(&slot) {
-                    Outcome::Stepped => match Disk::current_latency() {
+                    Progress::Stepped => match Disk::current_latency() {
                         Duration::ZERO => tokio::task::yield_now().await,
                         latency => tokio::time::sleep(latency).await,
                     },
-                    Outcome::IdleUntil(deadline) => {
+                    Progress::IdleUntil(deadline) => {
                         let _ = tokio::time::timeout_at(deadline, shared.work.task.notified()).await;
                     }
-                    Outcome::Closed | Outcome::Unavailable => return,
+                    Progress::Closed | Progress::Unavailable => return,
                 }
             }
         });
@@ -61,30 +61,30 @@ impl Task {
     /// Does the last round in place: the caller blocks the only thread, so the task would never get to it. Returns
     /// whether everything was written.
     pub fn finish(self) -> bool {
-        self.0.upgrade().is_some_and(|slot| matches!(advance(&slot), Outcome::Closed))
+        self.0.upgrade().is_some_and(|slot| matches!(advance(&slot), Progress::Closed))
     }
 }
 
 /// Lets the writer do one round, which writes the work that has gathered, if a round is due.
-fn advance(slot: &Slot) -> Outcome {
-    let Some(mut running) = slot.lock().take() else { return Outcome::Unavailable };
+fn advance(slot: &Slot) -> Progress {
+    let Some(mut running) = slot.lock().take() else { return Progress::Unavailable };
     let mut state = running.shared.state.lock();
     if let Some(deadline) = running.writer.idle_until(&state).filter(|deadline| *deadline > Instant::now()) {
         drop(state);
         *slot.lock() = Some(running);
-        return Outcome::IdleUntil(deadline);
+        return Progress::IdleUntil(deadline);
     }
     let round = running.writer.take_round(&mut state);
     drop(state);
     match running.writer.step(round) {
         Ok(ControlFlow::Continue(())) => {
             *slot.lock() = Some(running);
-            Outcome::Stepped
+            Progress::Stepped
         }
-        Ok(ControlFlow::Break(())) => Outcome::Closed,
+        Ok(ControlFlow::Break(())) => Progress::Closed,
         Err(error) => {
             (running.on_failure)(error);
-            Outcome::Unavailable
+            Progress::Unavailable
         }
     }
 }

@@ -7,7 +7,7 @@ use warren_proto::amqp10::{DeliveryId, DeliveryState, Encode, Header, Role, Sect
 
 use super::{Client, Event};
 use crate::Uri;
-use crate::producer::{Outcome, Producer, ProducerPlan};
+use crate::producer::{Confirmation, Producer, ProducerPlan};
 use crate::publication::STAMP;
 
 pub async fn session(uri: &Uri, producer: &mut Producer<'_>) -> io::Result<()> {
@@ -65,7 +65,7 @@ fn settle(event: Event<'_>, producer: &mut Producer<'_>) {
     // The window counts from 1, and does not wrap.
     let [first, last] =
         [first, last].map(|id| oldest.saturating_add_signed(id.plus(1).since(DeliveryId(oldest as u32)).into()));
-    let outcome = if state == DeliveryState::Accepted { Outcome::Confirmed } else { Outcome::Refused };
+    let outcome = if state == DeliveryState::Accepted { Confirmation::Confirmed } else { Confirmation::Refused };
     if first <= oldest {
         producer.settle([last], true, outcome, now);
     } else {

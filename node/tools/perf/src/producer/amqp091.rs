@@ -5,7 +5,7 @@ use std::io;
 use tokio::io::Interest;
 use warren_proto::amqp091::FrameKind;
 
-use super::{Outcome, Producer};
+use super::{Confirmation, Producer};
 use crate::Uri;
 use crate::connection::{Connection, checked};
 use crate::inbox::Inbox;
@@ -94,7 +94,7 @@ fn confirmations(inbox: &mut Inbox, producer: &mut Producer<'_>) -> io::Result<(
         match frame.payload {
             _ if frame.kind != FrameKind::Method.octet() => {}
             [0, 60, 0, method @ (ACK | NACK), tag @ .., flags] if tag.len() == 8 => {
-                let outcome = if *method == ACK { Outcome::Confirmed } else { Outcome::Refused };
+                let outcome = if *method == ACK { Confirmation::Confirmed } else { Confirmation::Refused };
                 producer.settle([number(tag)], flags & 1 != 0, outcome, now);
             }
             other => {

@@ -6,7 +6,7 @@ use warren_client::stomp::Client;
 
 use super::{close, destination, exchange};
 use crate::Uri;
-use crate::producer::{Outcome, Producer};
+use crate::producer::{Confirmation, Producer};
 use crate::publication::STAMP;
 
 /// Unsent bytes at which no further message is buffered.
@@ -24,7 +24,7 @@ pub async fn session(uri: &Uri, producer: &mut Producer<'_>) -> io::Result<()> {
         while let Some(frame) = client.frame()? {
             receipts.extend(frame.headers().number::<u64>("receipt-id").map_err(io::Error::other)?);
         }
-        producer.settle(receipts.drain(..), false, Outcome::Confirmed, producer.run.clock.now());
+        producer.settle(receipts.drain(..), false, Confirmation::Confirmed, producer.run.clock.now());
     }
     close(client).await;
     Ok(())

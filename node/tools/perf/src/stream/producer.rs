@@ -9,7 +9,7 @@ use warren_proto::stream::{Code, FrameWriter, key};
 
 use super::connect;
 use crate::Uri;
-use crate::producer::{Outcome, Producer};
+use crate::producer::{Confirmation, Producer};
 use crate::publication::STAMP;
 
 /// Messages in a frame, as client libraries batch by default.
@@ -58,8 +58,8 @@ fn settle(client: &mut Client, producer: &mut Producer<'_>) -> io::Result<()> {
     let now = producer.run.clock.now();
     while let Some((key, mut frame)) = client.frame()? {
         let (outcome, item_bytes) = match key {
-            key::PUBLISH_CONFIRM => (Outcome::Confirmed, 8),
-            key::PUBLISH_ERROR => (Outcome::Refused, 10),
+            key::PUBLISH_CONFIRM => (Confirmation::Confirmed, 8),
+            key::PUBLISH_ERROR => (Confirmation::Refused, 10),
             _ => continue,
         };
         let _publisher = frame.try_get_u8()?;
