@@ -180,7 +180,7 @@ pub(crate) struct MovedConsumer {
     pub key: ConsumerKey,
     pub priority: i32,
     pub meta: ConsumerMeta,
-    pub standing: Standing,
+    pub role: ConsumerRole,
     pub flow: Flow,
     pub timeout_ms: Option<u64>,
     pub next_msg_id: u64,
@@ -189,7 +189,7 @@ pub(crate) struct MovedConsumer {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum ConsumerRole {
     Served,
     Exclusive,
     /// Behind a single active consumer.

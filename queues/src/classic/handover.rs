@@ -7,7 +7,7 @@ use super::event::Events;
 use super::state::Machine;
 use super::subscription::new_consumer;
 use crate::checked_out::CheckedOut;
-use crate::handover::{Backlog, Clients, Copies, Flow, MovedConsumer, NotCopied, Standing};
+use crate::handover::{Backlog, Clients, ConsumerRole, Copies, Flow, MovedConsumer, NotCopied};
 
 impl Machine {
     /// The ready and unacknowledged messages from a position on.
@@ -70,12 +70,12 @@ impl Machine {
             ..new_consumer(&moved.id, moved.key, Kind::Subscription, window)
         };
         consumer.common.priority = moved.priority;
-        match moved.standing {
-            Standing::Served => self.active = self.config.single_active.then_some(moved.key),
-            Standing::Exclusive => consumer.exclusive = true,
-            Standing::Waiting => consumer.waiting = true,
-            Standing::Cancelled => consumer.lifecycle = Lifecycle::Cancelled,
-            Standing::Dequeue => consumer.kind = Kind::Dequeue,
+        match moved.role {
+            ConsumerRole::Served => self.active = self.config.single_active.then_some(moved.key),
+            ConsumerRole::Exclusive => consumer.exclusive = true,
+            ConsumerRole::Waiting => consumer.waiting = true,
+            ConsumerRole::Cancelled => consumer.lifecycle = Lifecycle::Cancelled,
+            ConsumerRole::Dequeue => consumer.kind = Kind::Dequeue,
         }
 
         if !consumer.finished() {
@@ -94,12 +94,12 @@ fn moved(consumer: &Consumer, config: &Config) -> MovedConsumer {
         key: consumer.common.key,
         priority: consumer.common.priority,
         meta: consumer.meta.clone(),
-        standing: match (consumer.kind, consumer.lifecycle) {
-            (Kind::Dequeue, _) => Standing::Dequeue,
-            (_, Lifecycle::Cancelled) => Standing::Cancelled,
-            _ if consumer.waiting => Standing::Waiting,
-            _ if consumer.exclusive => Standing::Exclusive,
-            _ => Standing::Served,
+        role: match (consumer.kind, consumer.lifecycle) {
+            (Kind::Dequeue, _) => ConsumerRole::Dequeue,
+            (_, Lifecycle::Cancelled) => ConsumerRole::Cancelled,
+            _ if consumer.waiting => ConsumerRole::Waiting,
+            _ if consumer.exclusive => ConsumerRole::Exclusive,
+            _ => ConsumerRole::Served,
         },
         flow: match consumer.window {
             Window::Held(_) => Flow::Prefetch(if consumer.meta.ack { consumer.prefetch } else { 0 }),

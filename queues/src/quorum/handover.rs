@@ -15,7 +15,7 @@ use super::subscription::new_consumer;
 use super::version::MV4;
 use crate::checked_out::CheckedOut;
 use crate::classic::{self, Entry};
-use crate::handover::{Backlog, Clients, Copies, Flow, MovedConsumer, NotCopied, Standing};
+use crate::handover::{Backlog, Clients, ConsumerRole, Copies, Flow, MovedConsumer, NotCopied};
 use crate::purges::RecentPurges;
 
 impl Queue {
@@ -92,12 +92,12 @@ impl Queue {
                 (consumer.granted, consumer.delivery_count) = (credit, delivery_count);
             }
         }
-        match moved.standing {
-            Standing::Served => {}
-            Standing::Exclusive => self.mirror.iter_mut().for_each(|mirror| mirror.exclusive = Some(moved.key)),
-            Standing::Waiting => consumer.waiting = true,
-            Standing::Cancelled => consumer.lifecycle = Lifecycle::Cancelled,
-            Standing::Dequeue => consumer.kind = Kind::Dequeue,
+        match moved.role {
+            ConsumerRole::Served => {}
+            ConsumerRole::Exclusive => self.mirror.iter_mut().for_each(|mirror| mirror.exclusive = Some(moved.key)),
+            ConsumerRole::Waiting => consumer.waiting = true,
+            ConsumerRole::Cancelled => consumer.lifecycle = Lifecycle::Cancelled,
+            ConsumerRole::Dequeue => consumer.kind = Kind::Dequeue,
         }
 
         self.sessions.consumer_added(moved.id.session, &mut Effects::new());
@@ -182,15 +182,15 @@ impl Queue {
             key: consumer.common.key,
             priority: consumer.common.priority,
             meta: consumer.meta.clone(),
-            standing: match consumer.kind {
-                Kind::Dequeue => Standing::Dequeue,
+            role: match consumer.kind {
+                Kind::Dequeue => ConsumerRole::Dequeue,
                 // A classic queue cancels a consumer that times out.
                 _ if consumer.lifecycle == Lifecycle::Cancelled || !consumer.timed_out.is_empty() => {
-                    Standing::Cancelled
+                    ConsumerRole::Cancelled
                 }
-                _ if consumer.waiting || consumer.lifecycle == Lifecycle::Quiescing => Standing::Waiting,
-                _ if self.exclusive_consumer() == Some(consumer.common.key) => Standing::Exclusive,
-                _ => Standing::Served,
+                _ if consumer.waiting || consumer.lifecycle == Lifecycle::Quiescing => ConsumerRole::Waiting,
+                _ if self.exclusive_consumer() == Some(consumer.common.key) => ConsumerRole::Exclusive,
+                _ => ConsumerRole::Served,
             },
             flow: match (consumer.mode, consumer.unsent) {
                 (Mode::Credited { .. }, _) => {
