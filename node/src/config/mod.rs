@@ -154,10 +154,10 @@ pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Conf
     let streams = settings.streams_dir(&node, &own);
     let directories = variables::Directories { node: own, queues, streams, is_chosen };
     for variable in script.unread.iter().chain(&variables::unread(environment, takes_over)) {
-        variable.judge(&directories, &mut findings);
+        variable.report(&directories, &mut findings);
     }
     let requires_peer_tls = settings.tls.peers.as_ref().is_some_and(|tls| tls.is_required());
-    arguments.judge_flags(secret.as_deref(), requires_peer_tls, &mut findings);
+    arguments.report_flags(secret.as_deref(), requires_peer_tls, &mut findings);
     let Findings { mut problems, first_boot, mut warnings } = findings;
     let list = if crate::data_dir::has_node(&directories.node) { &mut warnings } else { &mut problems };
     list.extend(first_boot);
@@ -229,7 +229,7 @@ fn apply(draft: &mut Draft, assignment: &syntax::Assignment, problems: &mut Vec<
         if let Err(why) = check(&assignment.value) {
             problems.push(wrong(why));
         }
-        match protective::judge(assignment) {
+        match protective::classify(assignment) {
             protective::Ignored::Harmless => {}
             protective::Ignored::Misspelt(text) => {
                 return draft.misspelt.push(Problem::new(assignment.origin.clone(), text));

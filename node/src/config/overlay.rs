@@ -1,4 +1,4 @@
-//! Lays Erlang settings over the `key = value` lines, and judges the parts that have no twin.
+//! Lays Erlang settings over the `key = value` lines, and reports the parts that have no twin.
 
 use super::erlang::{self, Ignored, Setting};
 use super::problem::{Findings, Origin, Problem};
@@ -37,7 +37,7 @@ pub fn apply(lines: &mut Vec<Assignment>, settings: &[Setting], findings: &mut F
         }
         let mut translation = erlang::translate(setting, &keys);
         findings.problems.append(&mut translation.problems);
-        translation.ignored.iter().for_each(|ignored| judge(ignored, findings));
+        translation.ignored.iter().for_each(|ignored| report_ignored(ignored, findings));
         if translation.lines.iter().any(|line| is_withheld(setting, line, findings)) {
             continue;
         }
@@ -72,7 +72,7 @@ fn is_withheld(setting: &Setting, line: &Assignment, findings: &mut Findings) ->
     true
 }
 
-fn judge(Ignored { path, twin, subkeys }: &Ignored, findings: &mut Findings) {
+fn report_ignored(Ignored { path, twin, subkeys }: &Ignored, findings: &mut Findings) {
     let name = path.join(".");
     let mut paths = subkeys.iter().map(|key| [&path[..], std::slice::from_ref(key)].concat()).chain([path.clone()]);
     let protective = || PROTECTIVE.iter().chain(crate::frontends::rows(|frontend| frontend.protective_terms));
@@ -80,7 +80,7 @@ fn judge(Ignored { path, twin, subkeys }: &Ignored, findings: &mut Findings) {
     let checked = match row {
         Some((_, open, _)) if twin.value.split(',').any(|value| open.contains(&value)) => protective::Ignored::Harmless,
         Some((.., cure)) => protective::Ignored::Refused(format!("Warren cannot apply it; {cure} instead")),
-        None => protective::judge(twin),
+        None => protective::classify(twin),
     };
     let (list, text) = match (checked, &twin.origin) {
         (protective::Ignored::Harmless, _) => (&mut findings.warnings, format!("{name} has no effect in Warren")),

@@ -1,4 +1,4 @@
-//! A setting that protects something takes effect or stops the boot. This module judges the keys that take no effect.
+//! A setting that protects something takes effect or stops the boot. This module classifies the keys without effect.
 
 use super::syntax::Assignment;
 use super::{keys, pattern};
@@ -46,8 +46,8 @@ pub enum Ignored {
     Refused(String),
 }
 
-/// Judges a line that only an [inert key](super::inert::all) matches.
-pub fn judge(assignment: &Assignment) -> Ignored {
+/// Classifies a line that only an [inert key](super::inert::all) matches.
+pub fn classify(assignment: &Assignment) -> Ignored {
     let key = &assignment.key;
     let name = assignment.name();
     let protective = || PROTECTIVE.iter().chain(frontends::rows(|frontend| frontend.protective_keys));

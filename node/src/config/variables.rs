@@ -186,7 +186,7 @@ impl Unread {
     }
 
     /// Reports it, unless it names a directory that holds the node's data anyway.
-    pub fn judge(&self, directories: &Directories, findings: &mut Findings) {
+    pub fn report(&self, directories: &Directories, findings: &mut Findings) {
         let name = self.name.as_str();
         let Some((_, cure)) = PLACES.iter().find(|(known, _)| *known == name) else {
             let protects = APPLIED.contains(&(name, true))
@@ -243,7 +243,7 @@ impl Arguments {
     }
 
     /// Reports the flags of the runtime, none of which takes effect. Their values may be secrets.
-    pub fn judge_flags(&self, secret: Option<&str>, requires_peer_tls: bool, findings: &mut Findings) {
+    pub fn report_flags(&self, secret: Option<&str>, requires_peer_tls: bool, findings: &mut Findings) {
         for (origin, flags) in &self.flags {
             let mut harmless = Vec::new();
             for Flag { name, values } in flags {
