@@ -16,32 +16,32 @@ use warren_proto::stream::Chunk;
 pub const SEGMENT: &str = "segment";
 pub const INDEX: &str = "index";
 /// An empty file that marks its segment for repair.
-pub const MARK: &str = "repair";
+pub const REPAIR_MARK: &str = "repair";
 
 /// Three `u64` fields and their checksum.
-const INDEX_RECORD: u64 = 28;
+const INDEX_RECORD_BYTES: u64 = 28;
 
 /// The index record of a chunk.
-pub struct Indexed {
+pub struct IndexRecord {
     pub next_offset: u64,
     pub timestamp_ms: u64,
     pub position: u64,
 }
 
-impl Indexed {
+impl IndexRecord {
     pub fn read(index: &File, number: u64) -> io::Result<Self> {
-        let mut record = [0; INDEX_RECORD as usize];
-        READS.transfer(record.len(), || index.read_exact_at(&mut record, number * INDEX_RECORD))?;
+        let mut record = [0; INDEX_RECORD_BYTES as usize];
+        READS.transfer(record.len(), || index.read_exact_at(&mut record, number * INDEX_RECORD_BYTES))?;
 
         let (mut fields, mut crc) = record.split_at(24);
         if crc.get_u32() != crc32fast::hash(fields) {
             return Err(io::Error::other("index is corrupt"));
         }
-        Ok(Indexed { next_offset: fields.get_u64(), timestamp_ms: fields.get_u64(), position: fields.get_u64() })
+        Ok(IndexRecord { next_offset: fields.get_u64(), timestamp_ms: fields.get_u64(), position: fields.get_u64() })
     }
 }
 
-/// File operations on a replica's segments. A parameter `after` is the segment as it is before the write.
+/// File operations on a replica's segments. A parameter `before` is the segment without the chunks being written.
 pub struct Files {
     pub directory: PathBuf,
 }
@@ -57,9 +57,9 @@ impl Files {
         open().or_else(|_| fs::create_dir_all(&self.directory).and_then(|()| open()))
     }
 
-    pub fn write_chunks(&self, after: &StreamSegment, chunks: &[Chunk]) -> io::Result<()> {
-        let file = self.open_to_write(after.first_offset, SEGMENT)?;
-        let mut position = after.bytes;
+    pub fn write_chunks(&self, before: &StreamSegment, chunks: &[Chunk]) -> io::Result<()> {
+        let file = self.open_to_write(before.first_offset, SEGMENT)?;
+        let mut position = before.bytes;
         for chunk in chunks {
             WRITES.transfer(chunk.stored().len(), || file.write_all_at(chunk.stored(), position))?;
             position += chunk.stored().len() as u64;
@@ -92,15 +92,15 @@ impl Files {
     }
 
     /// Writes a stub in a chunk's place, and leaves the rest of that place as a hole.
-    pub fn write_stub(&self, after: &StreamSegment, stub: &[u8], chunk: &Chunk) -> io::Result<()> {
-        let file = self.open_to_write(after.first_offset, SEGMENT)?;
-        WRITES.transfer(stub.len(), || file.write_all_at(stub, after.bytes))?;
-        file.set_len(after.bytes + chunk.stored().len() as u64)
+    pub fn write_stub(&self, before: &StreamSegment, stub: &[u8], chunk: &Chunk) -> io::Result<()> {
+        let file = self.open_to_write(before.first_offset, SEGMENT)?;
+        WRITES.transfer(stub.len(), || file.write_all_at(stub, before.bytes))?;
+        file.set_len(before.bytes + chunk.stored().len() as u64)
     }
 
     /// Writes the chunks' index records, and returns the segment as it is with them.
-    pub fn write_index(&self, after: &StreamSegment, chunks: &[Chunk]) -> io::Result<StreamSegment> {
-        let mut segment = *after;
+    pub fn write_index(&self, before: &StreamSegment, chunks: &[Chunk]) -> io::Result<StreamSegment> {
+        let mut segment = *before;
         let mut records = Vec::new();
         for chunk in chunks {
             let start = records.len();
@@ -111,15 +111,15 @@ impl Files {
             segment.push(chunk);
         }
 
-        let index = self.open_to_write(after.first_offset, INDEX)?;
-        WRITES.transfer(records.len(), || index.write_all_at(&records, after.chunks * INDEX_RECORD))?;
+        let index = self.open_to_write(before.first_offset, INDEX)?;
+        WRITES.transfer(records.len(), || index.write_all_at(&records, before.chunks * INDEX_RECORD_BYTES))?;
         Ok(segment)
     }
 
     /// Cuts what lies behind the segment's end. Returns whether both files reach that end.
     pub fn cut(&self, segment: &StreamSegment) -> io::Result<bool> {
         let mut complete = true;
-        for (kind, expected) in [(SEGMENT, segment.bytes), (INDEX, segment.chunks * INDEX_RECORD)] {
+        for (kind, expected) in [(SEGMENT, segment.bytes), (INDEX, segment.chunks * INDEX_RECORD_BYTES)] {
             let len = if_exists(fs::metadata(self.path(segment.first_offset, kind)))?.map_or(0, |file| file.len);
             if len > expected {
                 self.open_to_write(segment.first_offset, kind)?.set_len(expected)?;

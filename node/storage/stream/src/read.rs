@@ -9,7 +9,7 @@ use warren_proto::peer::{StreamChunks, StreamCursor, StreamSegment};
 use warren_proto::stream::{Chunk, ChunkError};
 
 use crate::Store;
-use crate::files::{Files, INDEX, Indexed, SEGMENT, is_transient};
+use crate::files::{Files, INDEX, IndexRecord, SEGMENT, is_transient};
 use crate::stub::{self, Stub};
 
 /// The most bytes of one read, unless its only chunk is larger.
@@ -189,7 +189,7 @@ impl Files {
         let mut position = 0;
         while low < high {
             let middle = u64::midpoint(low, high);
-            let record = Indexed::read(&index, middle)?;
+            let record = IndexRecord::read(&index, middle)?;
             if precedes(record.next_offset, record.timestamp_ms, cursor) {
                 low = middle + 1;
                 first_offset = record.next_offset;

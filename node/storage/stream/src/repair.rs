@@ -7,7 +7,7 @@ use warren_proto::peer::{StreamCursor, StreamSegment};
 use warren_proto::stream::Chunk;
 
 use crate::Store;
-use crate::files::{MARK, SEGMENT, if_exists, is_transient};
+use crate::files::{REPAIR_MARK, SEGMENT, if_exists, is_transient};
 use crate::read::READ_BYTES;
 
 /// The outcome of a step of repair.
@@ -54,7 +54,7 @@ impl Store {
             state.marked.insert(first, StreamSegment::starting_at(first));
             state.stalled.remove(&first);
             state.generation += 1;
-            self.files.open_to_write(first, MARK).map(drop)
+            self.files.open_to_write(first, REPAIR_MARK).map(drop)
         })
     }
 
@@ -92,7 +92,7 @@ impl Store {
             return Ok(Repair::Progressed);
         }
         state.marked.remove(&first);
-        if_exists(fs::remove_file(self.files.path(first, MARK))).map(|_| Repair::Done)
+        if_exists(fs::remove_file(self.files.path(first, REPAIR_MARK))).map(|_| Repair::Done)
     }
 
     /// Writes chunks from another replica. Returns whether they were those that are [missing](Repair::Missing).

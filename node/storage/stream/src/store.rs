@@ -10,7 +10,7 @@ use warren_files::stats::SYNCS;
 use warren_proto::peer::{StreamCursor, StreamReplicaStatus, StreamSegment};
 use warren_proto::stream::Chunk;
 
-use crate::files::{Files, MARK, if_exists, is_transient};
+use crate::files::{Files, REPAIR_MARK, if_exists, is_transient};
 use crate::read::READ_BYTES;
 use crate::stub::{self, Blob};
 
@@ -219,8 +219,8 @@ impl Store {
                 let first = segment.first_offset;
                 let intact = self.files.cut(segment)?
                     && (*segment != last || self.files.read(segment, &last_chunk, READ_BYTES).is_ok());
-                if !intact || warren_files::exists(self.files.path(first, MARK)) {
-                    self.files.open_to_write(first, MARK)?;
+                if !intact || warren_files::exists(self.files.path(first, REPAIR_MARK)) {
+                    self.files.open_to_write(first, REPAIR_MARK)?;
                     let verified = state.marked.get(&first).copied().or_else(|| state.segment(first));
                     marked.insert(first, verified.unwrap_or_else(|| StreamSegment::starting_at(first)));
                 }
