@@ -20,7 +20,7 @@ use crate::errors::from_broker;
 use crate::settings::Settings;
 
 /// How long a client that was refused may take to read why.
-const REFUSAL_DELAY: Duration = Duration::from_secs(3);
+const CLOSE_OK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A client that may use a virtual host.
 pub struct Opened {
@@ -110,9 +110,9 @@ pub async fn handshake(framed: &mut FramedSocket, broker: &Arc<Broker>, settings
 async fn negotiate(framed: &mut FramedSocket, broker: &Arc<Broker>, settings: &Settings) -> Result<Opened, Failed> {
     let peer = framed.transport.peer();
     let offered = Mechanism::offered(settings, peer.certificate().is_some());
-    framed.send(0, &start(settings, &offered).into());
+    framed.send(0, &start_method(settings, &offered).into());
     framed.flush().await?;
-    let start_ok = match method(framed).await? {
+    let start_ok = match read_method(framed).await? {
         Method::ConnectionStartOk(start_ok) => start_ok,
         other => return Err(out_of_turn(&other)),
     };
@@ -123,13 +123,13 @@ async fn negotiate(framed: &mut FramedSocket, broker: &Arc<Broker>, settings: &S
         .map_err(|error| ProtocolError::new(ReplyCode::SyntaxError, format!("invalid client properties: {error}")))?;
     framed.send(0, &settings.tuning.offer().into());
     framed.flush().await?;
-    let tuning = match method(framed).await? {
+    let tuning = match read_method(framed).await? {
         Method::ConnectionTuneOk(tune_ok) => agree(settings, &tune_ok)?,
         other => return Err(out_of_turn(&other)),
     };
     framed.tuned(tuning.frame_max, tuning.heartbeat);
 
-    let open: ConnectionOpen = match method(framed).await? {
+    let open: ConnectionOpen = match read_method(framed).await? {
         Method::ConnectionOpen(open) => open,
         other => return Err(out_of_turn(&other)),
     };
@@ -145,7 +145,7 @@ fn agree(settings: &Settings, reply: &ConnectionTuneOk) -> Result<Tuning, Protoc
 }
 
 /// The next method on channel 0; everything else is out of turn before the connection is open.
-async fn method(framed: &mut FramedSocket) -> Result<Method, Failed> {
+async fn read_method(framed: &mut FramedSocket) -> Result<Method, Failed> {
     let frame = framed.read_frame().await??;
     if frame.channel != 0 || frame.kind != FrameKind::Method {
         let text = "frame on a channel before the connection is open";
@@ -190,7 +190,7 @@ async fn refuse(framed: &mut FramedSocket, error: &ProtocolError) -> Result<(), 
             }
         }
     };
-    let _ = tokio::time::timeout(REFUSAL_DELAY, read_on).await;
+    let _ = tokio::time::timeout(CLOSE_OK_TIMEOUT, read_on).await;
     Ok(())
 }
 
@@ -206,7 +206,7 @@ fn not_admitted(refusal: Refusal) -> ProtocolError {
     error.in_method(ConnectionOpen::IDS)
 }
 
-fn start(settings: &Settings, mechanisms: &[Mechanism]) -> ConnectionStart {
+fn start_method(settings: &Settings, mechanisms: &[Mechanism]) -> ConnectionStart {
     let mut capabilities = FieldTable::new();
     for name in [
         "publisher_confirms",
@@ -267,7 +267,7 @@ mod tests {
         let mut settings = Settings::default();
         settings.server_properties.push("product", "Custom");
         settings.server_properties.push("site", "here");
-        let start = start(&settings, &[]);
+        let start = start_method(&settings, &[]);
         let table = start.server_properties;
         assert_eq!(table.get("capabilities").and_then(|c| c.as_table()).map(FieldTable::len), Some(9));
         assert_eq!(table.get("product").and_then(|p| p.as_str()), Some("Custom"));
