@@ -141,7 +141,9 @@ impl NodeIdentity {
         }
         match &identity.cluster {
             None if identity.has_databases => Err(serde_json::Error::custom("databases without a cluster")),
-            Some(cluster) if cluster.initial_members.iter().any(|f| f.uid == cluster.uid && !identity.is(f)) => {
+            Some(cluster)
+                if cluster.initial_members.iter().any(|member| member.uid == cluster.uid && !identity.is(member)) =>
+            {
                 Err(serde_json::Error::custom("the node's member id belongs to another initial member"))
             }
             _ => Ok(identity),
@@ -191,8 +193,8 @@ fn initial_members<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Ini
     if initial_members.is_empty() {
         return Err(D::Error::invalid_length(0, &"at least one initial member"));
     }
-    let names: BTreeSet<&str> = initial_members.iter().map(|f| f.name.as_str()).collect();
-    let uids: BTreeSet<u64> = initial_members.iter().map(|f| f.uid).collect();
+    let names: BTreeSet<&str> = initial_members.iter().map(|member| member.name.as_str()).collect();
+    let uids: BTreeSet<u64> = initial_members.iter().map(|member| member.uid).collect();
     if names.len() < initial_members.len() || uids.len() < initial_members.len() {
         return Err(D::Error::custom("duplicate initial member"));
     }

@@ -69,9 +69,8 @@ impl Task {
 impl Wake for Task {
     fn wake(self: Arc<Self>) {
         // The task is only queued here, not polled: the caller may hold a lock that the task needs.
-        let notice_changes =
-            WOKEN.try_with(|woken| woken.borrow_mut().as_mut().map(|woken| woken.push_back(self.clone())));
-        if !matches!(notice_changes, Ok(Some(()))) {
+        let queued = WOKEN.try_with(|woken| woken.borrow_mut().as_mut().map(|woken| woken.push_back(self.clone())));
+        if !matches!(queued, Ok(Some(()))) {
             self.owner.wake();
         }
     }
