@@ -65,8 +65,11 @@ proptest! {
 
     #[test]
     fn stored_rows_and_a_copy_that_catches_up_equal_the_tree(rounds in vec(vec(act(), 0..40), 1..4)) {
-        let (mut log, mut replica) = (Log::default(), Replica::default());
-        let (mut disk, mut copy, mut copied) = (BTreeMap::new(), Tables::default(), Tables::default());
+        let mut log = Log::default();
+        let mut replica = Replica::default();
+        let mut disk = BTreeMap::new();
+        let mut copy = Tables::default();
+        let mut copied = Tables::default();
         for acts in rounds {
             for act in acts {
                 let Some(write) = log.compile(&act) else { continue };

@@ -275,7 +275,8 @@ proptest! {
     #[test]
     fn changes_add_up(acts in vec(act(), 1..60), from in 0usize..60) {
         let mut log = Log::default();
-        let (mut sum, mut old) = (Changes::default(), Tree::default());
+        let mut sum = Changes::default();
+        let mut old = Tree::default();
         for (i, act) in acts.iter().enumerate() {
             if i == from {
                 (sum, old) = (Changes::default(), log.machine.tree());

@@ -122,7 +122,8 @@ proptest! {
         acts in vec(act(), 1..120), install_at in 0usize..120
     ) {
         let mut log = Log::default();
-        let (fed, late) = (Projections::new(), Projections::new());
+        let fed = Projections::new();
+        let late = Projections::new();
         for (i, act) in acts.iter().enumerate() {
             if i == install_at {
                 late.install(log.machine.tree(), log.machine.applied());
@@ -145,7 +146,8 @@ proptest! {
         let mut behind = false;
         for (act, sync) in &steps {
             let Some(outcome) = log.act(act) else { continue };
-            let (tree, applied) = (log.machine.tree(), log.machine.applied());
+            let tree = log.machine.tree();
+            let applied = log.machine.applied();
             match (sync, behind) {
                 // It misses commands, until a snapshot brings it up to date.
                 (0, _) => behind = true,

@@ -221,7 +221,9 @@ words! {
     SessionOwner: |owner: &SessionOwner| format!("{}/{}/{}", owner.node.0, owner.incarnation, owner.connection),
         |text: &str| {
             let mut numbers = text.split('/').map(|number| number.parse().ok());
-            let (node, incarnation, connection) = (numbers.next()??, numbers.next()??, numbers.next()??);
+            let node = numbers.next()??;
+            let incarnation = numbers.next()??;
+            let connection = numbers.next()??;
             numbers.next().is_none().then_some(SessionOwner { node: NodeId(node), incarnation, connection })
         };
     QueueKind: |kind: &QueueKind| kind.name(),

@@ -195,7 +195,8 @@ mod tests {
     proptest! {
         #[test]
         fn a_search_finds_each_match_once(keys in keys(), start in levels(&["a", "a", "+", "+", "ab", ""]), end in select(&["", ".#"][..])) {
-            let (tree, pattern) = (tree_with(&keys), start + end);
+            let tree = tree_with(&keys);
+            let pattern = start + end;
             let found = MqttRetained::search(&tree, "v", &pattern).flatten().map(|found| found.container.to_vec());
             let mut found: Vec<_> = found.filter(|key| topic::matches(&pattern, key)).collect();
             found.sort();
@@ -205,7 +206,8 @@ mod tests {
 
         #[test]
         fn the_view_follows_the_size_of_what_is_retained(before in keys(), after in keys()) {
-            let (updated, fresh) = (Projections::new(), Projections::new());
+            let updated = Projections::new();
+            let fresh = Projections::new();
             updated.install(tree_with(&before), Reference(1));
             for projections in [&updated, &fresh] {
                 projections.install(tree_with(&after), Reference(2));

@@ -246,17 +246,21 @@ fn numbered(number: i64) -> Binding {
 proptest! {
     #[test]
     fn bindings_in_leaves_and_in_the_shared_node_form_one_set(steps in vec((0..4i64, 0..4u8), 0..40)) {
-        let (mut log, mut model) = (broker(), std::collections::BTreeSet::new());
+        let mut log = broker();
+        let mut model = std::collections::BTreeSet::new();
         done(log.write(&queue("q").create_or_get()));
         for (number, step) in steps {
-            let (one, was_bound) = (numbered(number), !model.is_empty());
+            let one = numbered(number);
+            let was_bound = !model.is_empty();
             let table = vec![one.arguments.clone()];
             let (write, has_changed, removed, added) = match step {
                 0 => (one.put(), model.insert(one.clone()), vec![], table),
                 1 => (one.put_in_leaf(), model.insert(one.clone()), vec![], table),
                 _ => (one.delete(), model.remove(&one), table, vec![]),
             };
-            let (outcome, tree, is_bound) = (done(log.write(&write)), log.machine.tree(), !model.is_empty());
+            let outcome = done(log.write(&write));
+            let tree = log.machine.tree();
+            let is_bound = !model.is_empty();
             assert!(step > 1 || Binding::is_new(outcome.reply.as_ref().unwrap()) == has_changed);
             let expected = has_changed.then(|| BindingChange { of: one.node(), removed, added, was_bound, is_bound });
             assert_eq!(Vec::from_iter(binding_changes(&outcome.changes)), Vec::from_iter(expected));

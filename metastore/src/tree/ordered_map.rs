@@ -236,9 +236,11 @@ mod tests {
         fn it_behaves_like_an_ordered_map_and_a_clone_never_changes(
             steps in proptest::collection::vec((0u8..80, proptest::bool::ANY), 0..240)
         ) {
-            let (mut map, mut model) = (OrderedMap::default(), BTreeMap::new());
+            let mut map = OrderedMap::default();
+            let mut model = BTreeMap::new();
             for (i, (key, insert)) in steps.into_iter().enumerate() {
-                let (before, was) = (map.clone(), model.clone());
+                let before = map.clone();
+                let was = model.clone();
                 if insert {
                     assert_eq!(map.insert(key, i), model.insert(key, i));
                 } else {

@@ -79,7 +79,9 @@ pub fn resolver_info(state: &NodeState) -> Outcome {
     let order = read("/etc/nsswitch.conf");
     let servers = read(SERVERS);
     let hosts = read(HOSTS);
-    let (order, servers, search) = (words(&order, "hosts:"), words(&servers, "nameserver"), words(&servers, "search"));
+    let order = words(&order, "hosts:");
+    let search = words(&servers, "search");
+    let servers = words(&servers, "nameserver");
     let hosts: Vec<String> = hosts.lines().map(bare).filter(|line| !line.is_empty()).map(str::to_owned).collect();
     let lines = [
         format!("Lookup order: {}", order.join(", ")),

@@ -227,11 +227,13 @@ mod tests {
         fn entries_come_out_as_they_went_in(
             steps in proptest::collection::vec(proptest::option::weighted(0.7, any::<(u64, u64, u32, u32, u8, bool)>()), 0..800)
         ) {
-            let (mut packed, mut model) = (Packed::default(), VecDeque::new());
+            let mut packed = Packed::default();
+            let mut model = VecDeque::new();
             for step in steps {
                 match step {
                     Some((position, expires_at_ms, body_size, delivery_count, priority, redelivered)) => {
-                        let (head_size, durable) = (body_size.swap_bytes(), position % 2 == 0);
+                        let head_size = body_size.swap_bytes();
+                        let durable = position % 2 == 0;
                         let entry =
                             Entry { position, expires_at_ms, head_size, body_size, delivery_count, priority, durable, redelivered };
                         packed.push(entry);

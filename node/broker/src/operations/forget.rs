@@ -288,7 +288,9 @@ impl NodeRemoval {
 
     /// Logs a queue that was deleted with its only node, which cannot count its messages any more.
     pub fn log_lost_queue(queue: &Queue) {
-        let (queue, vhost, user) = (&*queue.name, &*queue.vhost, super::Actor::Operator.name());
+        let vhost = &*queue.vhost;
+        let queue = &*queue.name;
+        let user = super::Actor::Operator.name();
         tracing::warn!(queue, vhost, user, "queue deleted with its node, and may have had messages");
     }
 

@@ -68,7 +68,8 @@ impl QueueHosts {
             tracing::debug!(queue = %queue.name, vhost = %queue.vhost, "skipping replica: it belongs to a previous incarnation of this node");
             return;
         }
-        let (me, joined) = (me.uid, me.joined);
+        let joined = me.joined;
+        let me = me.uid;
 
         // Initial members begin with the same list, whenever they start. A member that joins knows that it has no vote
         // yet; for the rest, the log and the leader's snapshot correct what it believes.

@@ -212,7 +212,9 @@ mod tests {
     proptest! {
         #[test]
         fn it_holds_what_a_map_would(steps in steps()) {
-            let (mut waiting, mut map, mut next) = (Outstanding::default(), BTreeMap::new(), 1);
+            let mut waiting = Outstanding::default();
+            let mut map = BTreeMap::new();
+            let mut next = 1;
             for step in steps {
                 match step {
                     Step::Push => {

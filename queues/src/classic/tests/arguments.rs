@@ -178,7 +178,8 @@ proptest! {
         let mut h = Host::new(Config { consumer_timeout_ms: Some(20), ..config });
         let mut stored = Vec::new();
         for (step, node, n) in steps {
-            let (id, ids) = (consumer(node, "c"), (0..n).collect());
+            let id = consumer(node, "c");
+            let ids = (0..n).collect();
             match step {
                 0 => _ = h.attach(plain(&id, n as u32 % 3)),
                 1 => _ = h.act(|m, now, fx| m.cancel(now, &id.into(), fx)),

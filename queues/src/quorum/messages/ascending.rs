@@ -113,7 +113,9 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn it_behaves_like_a_b_tree(ops in proptest::collection::vec((0u8..6, 0u32..12), 0..400)) {
-            let (mut map, mut model, mut top) = (AscendingMap::default(), BTreeMap::new(), 12);
+            let mut map = AscendingMap::default();
+            let mut model = BTreeMap::new();
+            let mut top = 12;
             for (value, (op, distance)) in ops.into_iter().enumerate() {
                 top += u32::from(op < 2);
                 let key = if op < 2 { top } else { top - distance };

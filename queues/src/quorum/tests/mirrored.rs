@@ -188,7 +188,8 @@ proptest! {
         overflow in prop::sample::select(vec![classic::Overflow::DropHead, classic::Overflow::RejectPublish]),
     ) {
         let config = classic::Config { max_priority, max_length, overflow, ..classic::Config::default() };
-        let (mut moved, mut plain) = (Subject::new(config.clone()), Subject::new(config));
+        let mut moved = Subject::new(config.clone());
+        let mut plain = Subject::new(config);
         for step in steps.into_iter().chain([Step::Get; 50]) {
             let expected = if matches!(step, Step::HandOver) { None } else { plain.take(step) };
             prop_assert_eq!(moved.take(step), expected);

@@ -246,7 +246,8 @@ proptest! {
                 restored.queue = Queue::decode_state(&state).unwrap();
                 assert_eq!(restored.queue.digest(), straight.queue.digest());
                 assert_eq!(restored.queue.live(), straight.queue.live());
-                let (mut a, mut b) = (Effects::new(), Effects::new());
+                let mut a = Effects::new();
+                let mut b = Effects::new();
                 straight.queue.become_leader(&mut a);
                 restored.queue.become_leader(&mut b);
                 let effects = |fx: Effects| without_lazy_timers(fx.iter().cloned().collect());

@@ -168,7 +168,8 @@ mod tests {
         let responses = Responses::default();
         let stalled = responses.add();
         let advancing = responses.add();
-        let (since, later) = (*stalled.lock(), Instant::now() + Duration::from_secs(1));
+        let since = *stalled.lock();
+        let later = Instant::now() + Duration::from_secs(1);
         *advancing.lock() = later;
         assert_eq!(responses.oldest(), Some(since));
         drop(stalled);

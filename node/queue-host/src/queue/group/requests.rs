@@ -16,7 +16,8 @@ impl QuorumMachine {
     /// Confirms publishes before they are committed. It is a planted defect that tests must detect.
     pub(super) fn confirm_appended(&self, staged: &[Staged], cx: &GroupCx<'_>) {
         for Staged { session, first_seq, count } in staged.iter().filter(|staged| staged.count > 0) {
-            let (first_seq, last_seq) = (*first_seq, first_seq + count - 1);
+            let first_seq = *first_seq;
+            let last_seq = first_seq + count - 1;
             let outcome = EnqueueOutcome::Enqueued;
             self.confirm(*session, cx, QueueEvent::Enqueued { first_seq, last_seq, outcome });
         }
