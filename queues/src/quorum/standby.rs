@@ -24,6 +24,9 @@ impl Queue {
             }
         }
 
+        // No client could use the queue since the primary was lost, so `x-expires` counts from now.
+        self.last_active_ms = self.last_active_ms.max(meta.ts_ms);
+
         // No message is to blame, so none comes closer to its delivery limit or waits for a retry.
         let is_new = self.begin(meta);
         debug_assert!(is_new);

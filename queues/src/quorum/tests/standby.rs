@@ -66,3 +66,13 @@ fn a_promotion_ends_sessions_and_fails_no_delivery() {
     let counts: Vec<_> = m.queue.peek().map(|message| (message.acquired_count, message.delivery_count)).collect();
     assert_eq!(counts, [(1, 0); 3]);
 }
+
+#[test]
+fn an_unused_queue_has_its_whole_time_after_a_promotion() {
+    let m = &mut Member::with(MV5, Config { expires_ms: Some(1_000), ..Config::default() });
+    m.apply(Command::Renew);
+    m.ts_ms += 5_000;
+
+    promote(m, 0);
+    assert_eq!(m.queue.expires_at(), Some(m.ts_ms + 1_000));
+}
