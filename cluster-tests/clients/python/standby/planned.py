@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import os
 import signal
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 import paho.mqtt.client as mqtt
@@ -26,6 +27,20 @@ def test_it_is_refused_while_messages_are_not_covered(east: Region, west: Region
     assert eventually(lambda: not west.status()["uncovered_queues"], WAIT), west.status()
     west.run("standby", "promote", "--planned", "--own-url", west.url(login="dr:wrong"), status=UNAVAILABLE, says="--own-url")
     assert east.depth("dead") == 3, "no client was closed"
+
+
+def test_it_is_refused_while_dead_letters_are_not_covered(east: Region, west: Region) -> None:
+    east.declare("full", "quorum", max_length=1, overflow="reject-publish")
+    route = {"dead_letter_exchange": "", "dead_letter_routing_key": "full", "dead_letter_strategy": "at-least-once"}
+    east.publish(east.declare("deleted", "quorum", message_ttl=0, overflow="reject-publish", **route), ["letter"] * 200)
+    assert eventually(lambda: east.depth("full") and not east.depth("deleted"), WAIT)
+    east.channel.queue_delete("deleted")
+    west.run("standby", "promote", "--planned", status=UNAVAILABLE, says="a deleted queue has yet to pass on")
+
+    # Once the letters are gone, the command gets as far as its next check.
+    east.channel.queue_delete("full")
+    command = west.command("standby", "promote", "--planned", "--own-url", west.url(login="dr:wrong"))
+    assert eventually(lambda: b"--own-url" in subprocess.run(command, capture_output=True, check=False).stderr, WAIT)
 
 
 def test_the_primary_is_not_stopped_while_a_queue_has_no_leader(east: Region, west: Region) -> None:

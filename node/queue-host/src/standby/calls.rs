@@ -8,18 +8,27 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::{DecodeError, Message};
 use warren_cluster::peer_calls::{Callers, PeerCalls};
-use warren_proto::ids::NodeId;
+use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::transport::{CallTarget, Replies};
 
 use crate::queue::hosts::QueueHosts;
 
 pub(super) const READ_UPDATES: &str = "standby/read";
 pub(super) const APPEND_STEPS: &str = "standby/append";
+const COUNT_OUTBOXES: &str = "standby/outboxes";
 
 /// Long enough for the largest message.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a call looks whether its node has fallen silent, which must not hold up the queues of the others.
 const LIVENESS_POLL: Duration = Duration::from_millis(200);
+
+/// The outboxes that one node drains.
+#[derive(Message)]
+struct Outboxes {
+    /// By group, without empty ones.
+    #[prost(btree_map = "fixed64, uint64", tag = "1")]
+    messages: BTreeMap<u64, u64>,
+}
 
 /// Serves the calls of other nodes.
 pub fn register_calls(hosts: &Arc<QueueHosts>, calls: &PeerCalls) {
@@ -28,6 +37,9 @@ pub fn register_calls(hosts: &Arc<QueueHosts>, calls: &PeerCalls) {
     });
     calls.register(APPEND_STEPS, Callers::Nodes, Arc::downgrade(hosts), |hosts, request, replies| {
         reply(hosts, APPEND_STEPS, request, replies)
+    });
+    calls.register(COUNT_OUTBOXES, Callers::Nodes, Arc::downgrade(hosts), |hosts, request, replies| {
+        reply(hosts, COUNT_OUTBOXES, request, replies)
     });
 }
 
@@ -41,6 +53,10 @@ async fn reply(hosts: Arc<QueueHosts>, method: &'static str, request: Bytes, rep
 async fn serve(hosts: &Arc<QueueHosts>, method: &str, request: Bytes) -> Result<Bytes, DecodeError> {
     let reply = match method {
         READ_UPDATES => hosts.read_updates(Message::decode(request)?).await.encode_to_vec(),
+        COUNT_OUTBOXES => {
+            let backlogs = hosts.groups.dead_letters.backlogs().into_iter();
+            Outboxes { messages: backlogs.map(|(group, messages)| (group.0, messages)).collect() }.encode_to_vec()
+        }
         _ => hosts.append_steps(Message::decode(request)?).await.encode_to_vec(),
     };
     Ok(reply.into())
@@ -65,6 +81,14 @@ async fn call(hosts: &Arc<QueueHosts>, node: NodeId, method: &str, request: Byte
 }
 
 impl QueueHosts {
+    /// The outboxes that have messages, on all running nodes, and how many. Their queues may be deleted.
+    #[warren_env::boxed]
+    pub async fn outbox_backlogs(self: &Arc<Self>) -> Vec<(GroupId, u64)> {
+        let requests = self.cluster_nodes().into_iter().map(|node| (node, Bytes::new())).collect();
+        let replies = self.call_nodes::<Outboxes>(COUNT_OUTBOXES, requests).await;
+        replies.into_values().flat_map(|reply| reply.messages).map(|(group, count)| (GroupId(group), count)).collect()
+    }
+
     pub(super) fn cluster_nodes(&self) -> Vec<NodeId> {
         self.metadata.projections().peek().nodes().map(|node| node.id).collect()
     }

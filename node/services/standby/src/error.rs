@@ -82,6 +82,8 @@ pub enum Error {
     Uncovered { vhost: String, queue: String, messages: u64 },
     #[error("queue '{queue}' in vhost '{vhost}' is not replicated, and its node does not say whether it is empty")]
     UncoveredUnavailable { vhost: String, queue: String },
+    #[error("a deleted queue has yet to pass on {messages} dead letters, which would be lost: try again later")]
+    DeletedQueueDrains { messages: u64 },
     #[error("waiting for clients to close")]
     ClientsRemain,
     #[error("the standby is behind, so the primary was not stopped; see `warren standby status`")]

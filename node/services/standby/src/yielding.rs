@@ -28,6 +28,17 @@ pub async fn check_covered(broker: &Broker, scope: &Scope) -> Result {
         let checks: Vec<_> = queues.iter().map(|queue| check_empty(broker, queue)).collect();
         try_join_all(checks).await?;
     }
+
+    // Messages go from a queue to its outbox, so that is looked at second. The queue's length leaves them out.
+    for (group, messages) in broker.queue_hosts().outbox_backlogs().await {
+        let Some(queue) = broker.metadata().queue_of_group(group) else {
+            return Err(Error::DeletedQueueDrains { messages });
+        };
+        let vhost = queue.vhost.to_string();
+        if !queue.is_replicated() && scope.vhosts.contains(&vhost) {
+            return Err(Error::Uncovered { vhost, queue: queue.name.to_string(), messages });
+        }
+    }
     Ok(())
 }
 
