@@ -82,6 +82,13 @@ def test_the_primary_does_not_wait_for_a_paused_standby(east: Region, west: Regi
     west.catch_up()
 
 
+def test_a_disk_alarm_pauses_the_copy(west: Region) -> None:
+    west.run("ctl", "set_disk_free_limit", 2**60)
+    assert eventually(lambda: "disk alarm" in str(west.status()["error"]), WAIT), west.status()
+    west.run("ctl", "set_disk_free_limit", "50MB")
+    west.catch_up()
+
+
 def test_secrets_are_stored_encrypted(west: Region) -> None:
     assert SECRET in json.dumps(west.definitions())
     files = [Path(west.nodes[0]["log"]), *Path(west.nodes[0]["data"]).rglob("*")]

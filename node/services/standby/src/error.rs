@@ -31,6 +31,8 @@ pub enum Error {
     #[error("{address} refuses: {reason}")]
     Refused { address: String, reason: String },
 
+    #[error("a disk alarm of this cluster has paused the copy: add disk space, or lower disk_free_limit")]
+    DiskAlarm,
     #[error("the node is still starting")]
     NotStarted,
     #[error("a warm standby needs the feature flag khepri_db")]

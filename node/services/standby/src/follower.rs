@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message;
+use warren_broker::alarms::Resource;
 use warren_broker::events::Attributed;
 use warren_broker::{Broker, clock};
 use warren_metastore::records::{Claim, QueueBehind, Standby};
@@ -77,6 +78,11 @@ pub async fn run(broker: &Arc<Broker>, began: &Standby) -> Result {
 
 impl Follower<'_> {
     async fn round(&mut self) -> Result {
+        // The primary's publishers know nothing of this cluster's alarms, and a full disk would end its nodes.
+        if self.broker.alarms().now().contains(Resource::Disk) {
+            return Err(Error::DiskAlarm);
+        }
+
         let standby = state::read(self.broker)?;
         // Both calls carry the revision, so that a primary that was set back does not take the queues with it.
         let revision = standby.revision.max(self.image.revision().unwrap_or_default());
