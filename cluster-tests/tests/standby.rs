@@ -54,6 +54,10 @@ impl Region {
     }
 }
 
+fn copy_directory(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+}
+
 #[test]
 fn two_clusters_follow_each_other_through_planned_and_unplanned_promotions() {
     let files = TempDir::new().unwrap();
@@ -78,8 +82,20 @@ fn two_clusters_follow_each_other_through_planned_and_unplanned_promotions() {
     }
     pass(&east, &west, "unplanned:after_the_crash");
 
+    let snapshot = files.path().join("snapshot");
+    west.cluster.kill_all();
+    copy_directory(&west.cluster[0].data_dir(), &snapshot);
+    west.cluster.start_all();
+    pass(&east, &west, "unplanned:after_a_snapshot");
+
     west.cluster.kill_all();
     west.cluster[0].wipe();
     west.cluster.start_all();
     pass(&east, &west, "unplanned:wiped");
+
+    west.cluster.kill_all();
+    west.cluster[0].wipe();
+    copy_directory(&snapshot, &west.cluster[0].data_dir());
+    west.cluster.start_all();
+    pass(&east, &west, "unplanned:set_back");
 }

@@ -70,11 +70,24 @@ def test_the_old_primary_follows_after_the_crash(east: Region, west: Region) -> 
     east.catch_up()
 
 
+def test_only_messages_change_after_a_snapshot(east: Region, west: Region) -> None:
+    west.publish("work", ["since"])
+    # Each catch-up takes a reading of the metadata, and the primary raises its revision for one reading a second.
+    for _ in range(4):
+        east.catch_up()
+        time.sleep(1)
+
+
 def test_a_wiped_primary_is_not_followed(east: Region, west: Region) -> None:
     users = [user for user in east.definitions()["users"] if user["name"] == "dr"]
     west.http("POST", "definitions", 204, json.dumps({"users": users}))
     assert eventually(lambda: "wiped" in str(east.status()["error"]), WAIT), east.status()
     east.run("standby", "follow", west.url(), status=UNAVAILABLE, says="wiped")
 
+
+def test_a_primary_that_was_set_back_is_not_followed(east: Region, west: Region) -> None:
+    east.await_state("halted")
+    east.run("standby", "follow", west.url(), status=UNAVAILABLE, says="set back")
+
     assert "Nothing is missing up to" in east.run("standby", "promote")
-    assert east.bodies("work") == ["east"]
+    assert east.bodies("work") == ["east", "since"]

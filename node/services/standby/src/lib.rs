@@ -15,6 +15,7 @@
 mod error;
 mod follow;
 mod follower;
+mod heartbeat;
 mod link;
 mod metadata;
 mod primary;

@@ -9,7 +9,7 @@ use warren_metastore::records::StandbyRole;
 
 use crate::error::{Error, Result};
 use crate::protocol::{Call, Description, Reply, Request, VERSION};
-use crate::{metadata, state, yielding};
+use crate::{heartbeat, metadata, state, yielding};
 
 /// Replies to what a [`Link`](crate::Link) has carried. The caller has checked that it comes from an administrator.
 #[warren_env::boxed]
@@ -53,7 +53,10 @@ async fn handle(broker: &Arc<Broker>, request: Bytes) -> Result<Bytes> {
             Ok(description.encode_to_vec().into())
         }
         _ if own.role() == StandbyRole::Following => Err(Error::Chained),
-        Call::ReadMetadata(request) => metadata::export(broker, request).await,
+        Call::ReadMetadata(request) => {
+            heartbeat::beat(broker).await;
+            metadata::export(broker, request).await
+        }
         Call::ReadQueues(request) => Ok(broker.queue_hosts().serve_standby(request).await?),
         Call::CheckCovered(scope) => yielding::check_covered(broker, &scope).await.map(|()| Bytes::new()),
         Call::Yield(request) => yielding::begin(broker, &request).await.map(|()| Bytes::new()),
