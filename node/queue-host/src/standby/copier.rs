@@ -17,6 +17,9 @@ use super::sink::Leaders;
 use super::wire::{Action, Round, Status, Statuses, Step, Update, Updates};
 use crate::queue::hosts::QueueHosts;
 
+/// Ranges of missing entries in one request. All that a thousand queues lack can exceed the primary's limit for a body.
+const REQUEST_SPANS: usize = 32 << 10;
+
 /// The link to the primary.
 pub trait Upstream: Send + Sync {
     /// Takes a request to [`QueueHosts::serve_standby`] on any of its nodes. Ends in bounded time.
@@ -170,6 +173,7 @@ impl Copier {
         let mut copies: Vec<Status> = leaders.values().map(|(_, copy)| copy.clone()).collect();
         // The primary serves them in this order until its reply is full, so those that are furthest behind go first.
         copies.sort_by_key(|copy| self.trackers.get(&GroupId(copy.group)).map(|tracker| tracker.as_of_ms));
+        limit_spans(&mut copies);
         Statuses { copies }.encode_to_vec().into()
     }
 
@@ -258,4 +262,32 @@ fn is_under_way(before: &Status, leaders: &Leaders, updates: &BTreeMap<GroupId, 
         let has_moved = copy.position != before.position || copy.transfer != before.transfer;
         has_moved && (update.lag_bytes > 0 || copy.transfer.is_some())
     })
+}
+
+/// Leaves the ranges to the first copies, since the reply has no room for the bodies of the others anyway.
+fn limit_spans(copies: &mut [Status]) {
+    let mut left = REQUEST_SPANS;
+    for transfer in copies.iter_mut().filter_map(|copy| copy.transfer.as_mut()) {
+        // Each keeps one, in case the first have no leader on the primary.
+        transfer.missing.truncate(left.max(1));
+        left = left.saturating_sub(transfer.missing.len());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::wire::{Span, TransferStatus};
+    use super::*;
+
+    #[test]
+    fn a_request_stays_small_however_scattered_the_missing_entries_are() {
+        let missing = vec![Span { first: 1 << 30, last: 1 << 30 }; 2048];
+        let transfer = TransferStatus { missing, missing_count: 2048, ..TransferStatus::default() };
+        let mut copies = vec![Status { transfer: Some(transfer), ..Status::default() }; 1000];
+        limit_spans(&mut copies);
+
+        let spans = |copy: &Status| copy.transfer.as_ref().map(|transfer| transfer.missing.len());
+        assert_eq!((spans(&copies[0]), spans(&copies[999])), (Some(2048), Some(1)));
+        assert!(Statuses { copies }.encoded_len() < 1 << 20);
+    }
 }
