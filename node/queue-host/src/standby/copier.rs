@@ -74,6 +74,8 @@ pub struct Progress {
 #[derive(Default)]
 struct Tracker {
     as_of_ms: u64,
+    /// A time at which the queue did not exist yet, or 0.
+    absent_ms: u64,
     lag_bytes: u64,
     /// An index that the primary had reached at a time, and the copy has not. A busy queue's copy may never be level
     /// with the latest one.
@@ -81,6 +83,12 @@ struct Tracker {
 }
 
 impl Tracker {
+    /// Whether the copy has had the queue's state of `time_ms`, which it has reached. It has not had those that a transfer
+    /// has skipped, and one without a leader may have skipped some.
+    fn has_seen(&self, copy: Option<&Status>, time_ms: u64) -> bool {
+        time_ms <= self.absent_ms || copy.is_some_and(|copy| copy.fallback_ms.is_none_or(|until_ms| until_ms < time_ms))
+    }
+
     /// `update` replies to a request of `asked_ms`, and has led to `copy`.
     fn advance(&mut self, copy: &Status, update: &Update, asked_ms: u64) -> CopyState {
         let head = update.head.position;
@@ -227,7 +235,7 @@ impl Copier {
         let mut queues = Vec::with_capacity(groups.len());
         for &group in groups {
             // A queue had nothing before it existed. Without this, a steady flow of new ones would stop the complete time.
-            let new = Tracker { as_of_ms: self.listed_ms, ..Tracker::default() };
+            let new = Tracker { as_of_ms: self.listed_ms, absent_ms: self.listed_ms, ..Tracker::default() };
             let mut tracker = earlier.remove(&group).unwrap_or(new);
             let state = match (leaders.get(&group), updates.get(&group)) {
                 (None, _) => CopyState::NoLocalLeader,
@@ -243,13 +251,8 @@ impl Copier {
     fn advance_complete_time(&mut self, queues: &[QueueProgress], leaders: &Leaders, metadata_as_of_ms: u64) {
         let reached_ms = queues.iter().map(|queue| queue.as_of_ms).fold(metadata_as_of_ms, u64::min);
 
-        // A copy has not seen the states that a transfer has skipped. One without a leader may have skipped some.
-        let has_seen = |queue: &QueueProgress| {
-            leaders
-                .get(&queue.group)
-                .is_some_and(|(_, copy)| copy.fallback_ms.is_none_or(|until_ms| until_ms < reached_ms))
-        };
-        if queues.iter().all(has_seen) {
+        let copy = |group: &GroupId| leaders.get(group).map(|(_, copy)| copy);
+        if self.trackers.iter().all(|(group, tracker)| tracker.has_seen(copy(group), reached_ms)) {
             self.complete_ms = self.complete_ms.max(reached_ms);
         }
     }
@@ -278,6 +281,12 @@ fn limit_spans(copies: &mut [Status]) {
 mod tests {
     use super::super::wire::{Span, TransferStatus};
     use super::*;
+
+    #[test]
+    fn a_new_copy_without_a_leader_holds_up_only_the_time_since_its_queue_exists() {
+        let tracker = Tracker { absent_ms: 100, ..Tracker::default() };
+        assert_eq!([100, 101].map(|time_ms| tracker.has_seen(None, time_ms)), [true, false]);
+    }
 
     #[test]
     fn a_request_stays_small_however_scattered_the_missing_entries_are() {
