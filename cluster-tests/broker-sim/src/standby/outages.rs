@@ -1,16 +1,17 @@
 //! A fixed story: the standby is promoted when dead letters have left its copy of their source, and are not in that of
-//! their target. The clocks of the sites differ by an hour.
+//! their target, and the primary has deleted the source. The clocks of the sites differ by an hour.
 
 use std::rc::Rc;
 
 use warren_metastore::records::QueueKind;
+use warren_proto::amqp091::QueueDelete;
 
 use super::clients::{self, Publisher};
 use super::flows::Flow;
 use super::link::Condition;
 use super::sites::{CLOCK_TOLERANCE_MS, Sites};
-use crate::clients::Queue;
 use crate::clients::receiver::{Mode, Receiver, Settlement};
+use crate::clients::{Queue, connect, short};
 use crate::faults::{Fault, Order};
 use crate::node;
 use crate::system::now;
@@ -57,6 +58,8 @@ pub fn run(sites: &mut Sites, has_outage: bool) -> Option<usize> {
     sites.await_equal_states(&["source", "backlog", "history"])?;
     let copied = sites.wan.bytes - copied;
     assert!(copied < 5 * BACKLOG_LENGTH, "catching up on two messages took {copied} bytes");
+    sites.play(sites.primary, delete_source())?;
+    sites.pass(2_000)?;
 
     sites.wan.set(Condition::Cut);
     sites.boot()?;
@@ -123,6 +126,11 @@ async fn reject_all() -> Attempt {
         }
     }
     receiver.exchange(TICK).await.map(drop)
+}
+
+async fn delete_source() -> Attempt {
+    connect(0).await?.call(QueueDelete { queue: short("source"), ..Default::default() }).await?;
+    Ok(())
 }
 
 async fn first_delivery(queue: &str) -> Attempt<u64> {

@@ -49,7 +49,7 @@ def test_definitions_and_their_changes_are_copied(east: Region, west: Region) ->
     contents.fill(east)
     east.channel.exchange_declare("fleeting", "headers", durable=True, auto_delete=True)
     for name in ("doomed", "reborn"):
-        east.publish(east.declare(name, "quorum"), ["old"])
+        east.publish(east.declare(name, "quorum", dead_letter_exchange=""), ["old"])
         east.channel.queue_bind(name, "fleeting", arguments={"name": name})
     west.run("standby", "follow", east.url(0), east.url(1))
     west.catch_up()

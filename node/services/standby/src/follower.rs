@@ -1,13 +1,16 @@
 //! Follows the primary in rounds. Each reads its metadata and its queues at once, so that it takes one round trip.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message;
 use warren_broker::alarms::Resource;
 use warren_broker::events::Attributed;
+use warren_broker::moves::queue_config;
 use warren_broker::{Broker, clock};
 use warren_metastore::records::{Claim, QueueBehind, Standby};
+use warren_proto::ids::GroupId;
 use warren_queue_host::standby::{Copier, CopyState, Progress};
 
 use crate::error::{Error, Result};
@@ -42,6 +45,8 @@ struct Follower<'a> {
     pending_ms: Option<u64>,
     /// When the last reading was requested that the local metadata has whole.
     applied_ms: u64,
+    /// The copies of queues that the primary has deleted, and when the first reading without each was requested.
+    obsolete: BTreeMap<GroupId, u64>,
     progress: Option<Progress>,
 }
 
@@ -57,6 +62,7 @@ pub async fn run(broker: &Arc<Broker>, began: &Standby) -> Result {
         primary_vhosts: began.other_vhosts.clone(),
         pending_ms: None,
         applied_ms: 0,
+        obsolete: BTreeMap::new(),
         progress: None,
     };
 
@@ -89,7 +95,8 @@ impl Follower<'_> {
         self.metadata_link.revision = revision;
         self.queue_link.revision = revision;
 
-        let groups = state::groups(self.broker);
+        let mut groups = state::groups(self.broker);
+        groups.retain(|group| !self.obsolete.contains_key(group));
         let request = ReadMetadata { scope: state::scope(self.broker, &standby), since: self.image.revision() };
         let requested_ms = clock::now_ms();
         let (reading, progress) = futures_util::future::join(
@@ -138,19 +145,32 @@ impl Follower<'_> {
     /// Makes the local metadata equal to the image, or leaves that pending.
     async fn apply(&mut self, requested_ms: u64) -> Result {
         let revision = self.image.revision().unwrap_or_default();
+        let reached_ms = self.progress.as_ref().map_or(0, |progress| progress.complete_ms);
+        let complete_ms = state::read(self.broker)?.complete_ms.max(reached_ms);
         for _ in 0..MAX_PASSES {
-            let plan = self.image.plan(self.broker).await?;
+            // A queue's copy may hold the only trace of its last dead letters, until the complete time reaches its deletion.
+            let broker = self.broker;
+            let obsolete = &self.obsolete;
+            let keeps = |group: GroupId| match obsolete.get(&group) {
+                Some(deleted_ms) => complete_ms < *deleted_ms,
+                None => complete_ms > 0 && has_dead_letter_exchange(broker, group),
+            };
+            let plan = self.image.plan(broker, &keeps).await?;
+
+            // The other copies pass the deletion first. The complete time then skips the queue's last states, which were
+            // not copied, and a copy whose name is needed can go.
+            let has_new_deletion = plan.obsolete.iter().any(|group| !obsolete.contains_key(group));
+            if has_new_deletion && complete_ms > 0 && !self.queues_have_reached(requested_ms) {
+                self.pending_ms = Some(requested_ms);
+                return Ok(());
+            }
+            let deleted_ms = |group: &GroupId| obsolete.get(group).copied().unwrap_or(requested_ms);
+            self.obsolete = plan.obsolete.iter().map(|group| (*group, deleted_ms(group))).collect();
+
             if plan.commands.is_empty() {
                 self.applied_ms = requested_ms;
                 return Ok(());
             }
-            // A queue's copy may hold the only trace of its last dead letters, until their targets' copies have them.
-            if plan.deletes_copy && state::read(self.broker)?.complete_ms > 0 && !self.queues_have_reached(requested_ms)
-            {
-                self.pending_ms = Some(requested_ms);
-                return Ok(());
-            }
-
             for ops in plan.commands {
                 state::advance(self.broker, self.began, &|standby| {
                     // Another node has led meanwhile, and has written a later reading.
@@ -158,6 +178,8 @@ impl Follower<'_> {
                         return Err(Error::Superseded);
                     }
                     standby.revision = revision;
+                    // The deletion of a kept copy counts on this time.
+                    standby.complete_ms = standby.complete_ms.max(complete_ms);
                     Ok(ops.clone())
                 })
                 .await?;
@@ -218,6 +240,11 @@ impl Follower<'_> {
         .await?;
         Ok(())
     }
+}
+
+fn has_dead_letter_exchange(broker: &Broker, group: GroupId) -> bool {
+    let view = broker.metadata().projections().load();
+    view.queue_of_group(group).is_some_and(|queue| queue_config(broker, queue).dead_letter.is_some())
 }
 
 async fn read_metadata(link: &Remote, request: Option<ReadMetadata>) -> Result<Option<Reading>> {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use warren_broker::Broker;
 use warren_metastore::records::{Claim, Exchange, Portable, Queue, Record, Standby, User, Vhost};
 use warren_metastore::tree::{Comparison, Component, Condition, Guard, Node, Op, Path, Payload, Tree};
+use warren_proto::ids::GroupId;
 
 use super::translate::{Translated, translate};
 use crate::error::Result;
@@ -36,8 +37,8 @@ pub struct Image {
 pub struct Plan {
     /// To be applied in order.
     pub commands: Vec<Vec<Op>>,
-    /// Whether a replicated queue is deleted.
-    pub deletes_copy: bool,
+    /// The replicated queues that the primary no longer has, whether the commands delete them or not.
+    pub obsolete: Vec<GroupId>,
 }
 
 /// The order of writes: a record comes after those that it needs.
@@ -116,14 +117,15 @@ impl Image {
         self.compared = tree.clone();
     }
 
-    /// Compares the local tree with the records.
-    pub async fn plan(&mut self, broker: &Broker) -> Result<Plan> {
+    /// Compares the local tree with the records. An obsolete queue stays if `keeps` says so, unless another needs its name.
+    pub async fn plan(&mut self, broker: &Broker, keeps: &(dyn Fn(GroupId) -> bool + Sync)) -> Result<Plan> {
         let tree = broker.metadata().tree();
         self.note_local_changes(&tree);
 
         let mut steps = BTreeMap::new();
         let mut replaced = BTreeSet::new();
-        let mut deletes_copy = false;
+        let mut obsolete = Vec::new();
+        let mut kept = Vec::new();
         for path in &self.dirty {
             tokio::task::consume_budget().await;
             let Some(claim) = Claim::covering(path.components()) else { continue };
@@ -135,7 +137,7 @@ impl Image {
                     let wanted = translate(broker, &tree, path, &record.payload, self.clock_offset_ms)?;
                     if wanted.replaces {
                         replaced.insert(path.clone());
-                        deletes_copy |= local.is_some_and(is_replicated_queue);
+                        obsolete.extend(local.and_then(replicated_group));
                     }
                     if local != Some(&wanted.payload) || !is_claimed {
                         let mut step = write(&tree, path, record, wanted);
@@ -144,8 +146,13 @@ impl Image {
                     }
                 }
                 None if is_claimed && local.is_some_and(|local| !is_configured_exchange(local)) => {
-                    deletes_copy |= local.is_some_and(is_replicated_queue);
-                    steps.insert(path.clone(), delete(path, claim));
+                    let group = local.and_then(replicated_group);
+                    obsolete.extend(group);
+                    if group.is_some_and(keeps) {
+                        kept.push(path.clone());
+                    } else {
+                        steps.insert(path.clone(), delete(path, claim));
+                    }
                 }
                 Some(_) | None => {}
             }
@@ -154,8 +161,8 @@ impl Image {
         self.rebind(&tree, &replaced, &mut steps);
         self.order_bindings(&mut steps);
         // A path stays dirty until it is seen to be equal, since a write can fail or be skipped by its guard.
-        self.dirty = steps.keys().cloned().collect();
-        Ok(Plan { commands: into_commands(steps.into_values().collect()), deletes_copy })
+        self.dirty = steps.keys().cloned().chain(kept).collect();
+        Ok(Plan { commands: into_commands(steps.into_values().collect()), obsolete })
     }
 
     /// Writes the bindings of replaced queues and exchanges again at once, lest a promotion find them unbound.
@@ -184,8 +191,8 @@ impl Image {
     }
 }
 
-fn is_replicated_queue(payload: &Payload) -> bool {
-    Queue::decode(payload).is_ok_and(|queue| queue.is_replicated())
+fn replicated_group(payload: &Payload) -> Option<GroupId> {
+    Queue::decode(payload).ok().filter(Queue::is_replicated).map(|queue| queue.group)
 }
 
 /// The exchanges for events and logs come from each cluster's own configuration.
