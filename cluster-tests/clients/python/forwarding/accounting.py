@@ -215,7 +215,9 @@ def test_a_repeated_cutover_remembers_what_the_target_dropped(home: Site, peer: 
     peer.fill("q", 5)
     peer.channel.connection.close()
     with planned(home, peer) as cutover:
-        for more, status in [([], 75), ([], 75), (["--accept", "drain", "--accept", "verify"], 0)]:
+        assert "could expire sooner" in home.warren(*cutover, "--attempts", "1", status=75)
+        assert len(peer.export("q")) == 5
+        for more, status in [(["--accept", "definitions"], 75), ([], 75), (["--accept", "drain", "--accept", "verify"], 0)]:
             assert "may have dropped 5 messages" in home.warren(*cutover, *more, status=status)
 
 

@@ -433,6 +433,7 @@ impl Cutover<'_, '_> {
             all_queues: true,
             // The transformations may have changed them.
             allow_different_queues: true,
+            compares_lifetimes: !self.options.accept.contains(&Step::Definitions),
             pace: self.options.pace.clone(),
             ..Default::default()
         }

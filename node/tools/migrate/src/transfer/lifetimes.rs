@@ -17,7 +17,7 @@ use crate::error::Error;
 impl Transfer<'_, '_> {
     /// Has a target with exact puts compare its queue `to` with the source's.
     pub(super) fn ask_for_lifetimes(&self, to: &Name, queue: &Queue, target: &mut Amqp) -> Result<(), Unfit> {
-        if self.options.queues_may_differ() {
+        if self.options.lifetimes_may_differ() {
             return Ok(());
         }
 
@@ -32,7 +32,7 @@ impl Transfer<'_, '_> {
 
     /// The same with what another target's HTTP API has shown.
     pub(super) fn look_up_lifetimes(&self, queue: &Queue, found: &Settings) -> Result<(), Unfit> {
-        if self.options.queues_may_differ() {
+        if self.options.lifetimes_may_differ() {
             return Ok(());
         }
 

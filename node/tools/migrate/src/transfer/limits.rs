@@ -36,7 +36,10 @@ pub enum Unfit {
     NoRoute(String),
     #[error("it dead-letters by a policy, which the target may lack: give --target-api, or --allow-different-queues")]
     UnknownRoute,
-    #[error("they could expire sooner in the target, where {0}: change that policy, or give --allow-different-queues")]
+    #[error(
+        "they could expire sooner in the target, where {0}: change that policy, or give --allow-different-queues \
+         (in a cutover, --accept definitions)"
+    )]
     ShorterLife(String),
     #[error("they would exceed the target queue's limit of {0} bytes, which would drop messages")]
     Bytes(u64),

@@ -113,6 +113,9 @@ pub struct Options {
     /// not shrink is failing: a link holds what the target cannot take.
     #[arg(skip)]
     pub is_cutover: bool,
+    /// Times to live are compared although the queues may differ otherwise.
+    #[arg(skip)]
+    pub compares_lifetimes: bool,
     /// The certificates for a source whose AMQP address is not given.
     #[arg(skip)]
     pub source_ca_file: Option<String>,
@@ -156,6 +159,10 @@ impl Options {
 
     pub fn queues_may_differ(&self) -> bool {
         self.allow_different_queues || self.target_queue.is_some()
+    }
+
+    pub fn lifetimes_may_differ(&self) -> bool {
+        self.queues_may_differ() && !self.compares_lifetimes
     }
 
     /// Where a queue's messages go.
