@@ -92,9 +92,12 @@ def test_a_queue_without_a_majority_stalls_only_its_own_links(case):
     slow, fast = raw.sender(case.queue("slow", queue_type="quorum")), raw.sender(case.queue())
     manage, receiver = Pair(raw), raw.receiver("/queues/q", 1000)
     equal(raw.publish(slow).kind, "accepted")
-    doomed = case.raw(2)
+    doomed, patient = case.raw(2), case.raw()
     os.kill(case.nodes[2]["pid"], signal.SIGKILL)
     becomes(lambda: doomed.read(1), b"")
+    stalled = patient.attach(True, "/queues/slow")
+    patient.echo()
+    patient.socket.settimeout(90)
     raw.flow(handle=raw.attach(True, "/queues/slow"), credit=10)
     for number in range(169):
         raw.transfer(slow, settled=number % 2 == 0)
@@ -108,3 +111,4 @@ def test_a_queue_without_a_majority_stalls_only_its_own_links(case):
     for _ in range(100):
         raw.transfer(slow)
     equal(raw.condition("detach", handle=slow), "link:transfer-limit-exceeded")
+    assert "slow" in patient.expect("detach", handle=stalled).error.description
