@@ -277,13 +277,14 @@ def test_a_restore_counts_what_its_queues_have_in_the_end(home: Site, peer: Site
     peer.channel.basic_publish("", "slow", bytes(3_000_000), pika.BasicProperties(delivery_mode=2))
     peer.tool("backup", "create", tmp_path / "backup")
 
-    home.queue("q")
+    home.fill("q", 5)
     words = ["backup", "-n", home.node["name"], "restore", tmp_path / "backup", "--vhost", home.vhost, "--rate", "1"]
-    # Overflow explains nothing in a queue without a limit.
-    with subprocess.Popen([*home.node["warren"], *words, "--allow-overflow"], stderr=subprocess.PIPE, text=True) as run:
-        home.await_depth("q", 5)
+    # Overflow explains nothing in a queue without a limit, and its older messages hide nothing.
+    with subprocess.Popen([*home.node["warren"], *words, "--allow-overflow", "--append"], stderr=subprocess.PIPE, text=True) as run:
+        home.await_depth("q", 10)
         run.send_signal(signal.SIGSTOP)
         home.channel.queue_purge("q")
+        home.fill("q", 5)
         run.send_signal(signal.SIGCONT)
         said = run.communicate()[1]
     assert run.returncode == 1 and "found 6, arrived 1, left behind 0, missing 5" in said, said

@@ -188,6 +188,9 @@ pub struct Position {
 /// The state of a queue that is being filled, and where its restore goes on.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub struct Start {
+    /// An earlier run has begun to restore it.
+    #[serde(default)]
+    pub has_begun: bool,
     /// The pages that it was given before.
     pub pages: u64,
     /// The messages that it has now, if it was given any.

@@ -25,6 +25,7 @@ impl Node {
         let stats = self.broker.queue_stats(target, QUEUE_TIMEOUT).await.ok();
         let config = queue_config(&self.broker, target);
         Start {
+            has_begun: false,
             pages: 0,
             depth: stats.as_ref().map(|stats| stats.messages()),
             has_consumers: stats.is_some_and(|stats| stats.consumer_count() > 0),

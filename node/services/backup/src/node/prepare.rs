@@ -107,7 +107,7 @@ impl Node {
                 let target = self.target(&queue).await?;
                 start = Start { pages: start.pages, ..self.state_of(&target).await };
             }
-            starts.push(start);
+            starts.push(Start { has_begun: progress.is_some(), ..start });
             if progress.is_some() || entry.file.pages == 0 && !entry.paused {
                 continue;
             }

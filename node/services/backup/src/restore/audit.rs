@@ -9,15 +9,35 @@ use crate::format::page::Item;
 use crate::protocol::{Operation, Start, retry};
 use crate::{QueueName, Result};
 
+/// A queue that this run has given messages.
+pub(super) struct Filled {
+    pub entry: QueueEntry,
+    /// How many messages of the backup it should have.
+    pub expected: u64,
+    /// The messages that it had before those, which must not hide a shortfall.
+    pub older: u64,
+}
+
 impl Restore<'_> {
+    /// What a queue has before its first page, as far as that is known and should stay.
+    pub(super) fn count_older(&self, entry: &QueueEntry, from: Start) -> u64 {
+        // An interrupted run may have left a part of its page, which would then count twice.
+        if !self.options.append || from.has_begun {
+            return 0;
+        }
+        let state = self.link.count(&entry.into()).ok().flatten();
+        state.filter(|state| state.message_ttl_ms.is_none()).and_then(|state| state.depth).unwrap_or(0)
+    }
+
     pub(super) fn audit(&self) -> Result<()> {
         let filled = std::mem::take(&mut *self.filled.lock());
         for some in filled.chunks(QUEUES_PER_REQUEST) {
             // For a queue whose restore has begun, this only asks.
-            let queues: Vec<QueueEntry> = some.iter().map(|(entry, _)| entry.clone()).collect();
+            let queues: Vec<QueueEntry> = some.iter().map(|filled| filled.entry.clone()).collect();
             let ask = || self.link.ask(Operation::Begin { backup: self.backup, again: false, queues: queues.clone() });
-            for ((entry, expected), state) in some.iter().zip(retry(ask)?.starts) {
-                self.explain(entry, *expected, state)?;
+            for (filled, state) in some.iter().zip(retry(ask)?.starts) {
+                let depth = state.depth.map(|depth| depth.saturating_sub(filled.older));
+                self.explain(&filled.entry, filled.expected, Start { depth, ..state })?;
             }
         }
         Ok(())
@@ -42,9 +62,12 @@ impl Restore<'_> {
         });
 
         if short > expired && rule.is_none() {
+            // A purge would also take what the queue had before.
+            let remedy =
+                if self.options.append { "--again appends all of them anew" } else { "purge it and use --again" };
             self.progress.warn(format!(
                 "{queue} has {depth} of the {expected} messages that were restored: unless the others were consumed, \
-                 purge it and use --again"
+                 {remedy}"
             ));
         }
         Ok(())

@@ -86,8 +86,8 @@ struct Restore<'a> {
     has_warren_0_4: bool,
     declared_limits: BTreeMap<[String; 2], Limits>,
     started: Instant,
-    /// The queues that this run gave messages, with the depths that they should have.
-    filled: Mutex<Vec<(QueueEntry, u64)>>,
+    /// The queues that this run gave messages.
+    filled: Mutex<Vec<audit::Filled>>,
     /// That of the first queue that could not be filled.
     failure: Mutex<Option<Error>>,
 }
@@ -211,7 +211,9 @@ impl Restore<'_> {
 
     fn fill(&self, entry: &QueueEntry, from: Start) -> Result<()> {
         let mut given = Given::default();
+        let mut older = 0;
         if from.pages < entry.file.pages {
+            older = self.count_older(entry, from);
             self.put_pages(entry, from.pages, &mut given)
                 .inspect_err(|_| self.progress.account(|b| b.arrive(given.before)))?;
         } else if from.pages > 0 {
@@ -228,7 +230,8 @@ impl Restore<'_> {
         }
         if from.pages < entry.file.pages && !entry.is_stream() {
             let kept = from.depth.unwrap_or(0).min(given.before);
-            self.filled.lock().push((entry.clone(), kept + entry.messages.saturating_sub(given.before)));
+            let expected = kept + entry.messages.saturating_sub(given.before);
+            self.filled.lock().push(audit::Filled { entry: entry.clone(), expected, older });
         }
         self.progress.update(|status| status.queues_done += 1);
         Ok(())
