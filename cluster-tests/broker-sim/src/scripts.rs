@@ -57,6 +57,8 @@ pub enum Script {
     ChainOfRelays,
     /// A removal that was meant for a mirrored queue takes no member from the quorum queue that it has become
     LateRemovalOfMirror,
+    /// A replica that had no room for a message catches up as soon as its disk has some
+    DiskFullBriefly,
 }
 
 impl Script {
@@ -79,6 +81,7 @@ impl Script {
             Script::ConfirmLostWithHome => confirm_lost_with_home(&world).await,
             Script::ChainOfRelays => chain_of_relays(&world).await,
             Script::LateRemovalOfMirror => late_removal_of_mirror(&world).await,
+            Script::DiskFullBriefly => disk_full_briefly(&world).await,
         };
         if let Err(error) = result {
             violation!("{self:?}: {error}");
@@ -328,6 +331,26 @@ async fn late_removal_of_mirror(world: &World) -> Attempt {
     let remove = world.operate(0, |broker| async move { broker.replicas().delete_member(&classic, &name(FAR)).await });
     assert!(remove.await.is_err());
     assert_eq!(broker.metadata().queue("/", QUEUE).map(|queue| queue.members.len()), Some(3));
+    Ok(())
+}
+
+async fn disk_full_briefly(world: &World) -> Attempt {
+    let (mut near, _far) = set_up().await?;
+    near.call(ConfirmSelect::default()).await?;
+    let group = world.group_at(0, QUEUE).ok_or("the queue is missing")?;
+    let applied = |node: usize| {
+        let (broker, _) = world.nodes[node].borrow().broker()?;
+        broker.queues().status(group).map(|status| status.applied)
+    };
+
+    world.order.set(Some(Order { fault: Fault::FullDisk, node: FAR, lasts_ms: 1_500 }));
+    publish_confirmed(&mut near, &vec![0; 32 << 10]).await?;
+    sleep(Duration::from_secs(1)).await;
+    let published = applied(0);
+    assert!(applied(FAR).is_some() && applied(FAR) < published, "the replica runs, and stays behind");
+
+    sleep(Duration::from_secs(2)).await;
+    assert!(applied(FAR) >= published, "the replica has caught up");
     Ok(())
 }
 

@@ -128,6 +128,11 @@ fn a_late_removal_of_a_mirror_spares_the_quorum_queue() {
     passes("run 1 --script late-removal-of-mirror");
 }
 
+#[test]
+fn a_replica_catches_up_as_soon_as_its_full_disk_has_room() {
+    passes("run 1 --script disk-full-briefly");
+}
+
 /// The first of `seeds` that fails with a defect, and the line that says why.
 fn first_failure(defect: &str, seeds: &str) -> Option<(u64, String)> {
     let output = simulate(&format!("sweep {seeds} --jobs 1 --max-failures 1 --defect {defect}")).err()?;

@@ -10,11 +10,19 @@ use super::shared::Shared;
 use crate::machine::StateMachine;
 use crate::meter::Meter;
 
-/// For so long after a dropped append the later ones are dropped too. Rejecting them would make the leader resend at
-/// once.
+/// For so long after a dropped append the later ones are dropped too, unless there is room for it by then. Rejecting
+/// them would make the leader resend at once.
 const RETRY_TICKS: u64 = 50;
 /// An allowance for the pieces of snapshots that are being staged, which the backlog does not count.
 const STAGING_BYTES: usize = 8 << 20;
+
+/// An append that the disk had no room for.
+#[derive(Clone, Copy)]
+pub(crate) struct DroppedAppend {
+    bytes: usize,
+    /// The tick from which later appends are judged by their own size again.
+    retry_at: u64,
+}
 
 impl<M: StateMachine> Driver<M> {
     /// Gives it the count of the bytes that wait for the disk.
@@ -30,13 +38,19 @@ impl<M: StateMachine> Group<M> {
         let size = |entries: &[RaftEntry]| entries.iter().map(|entry| entry.data.len()).sum::<usize>();
 
         if message.kind() == RaftMessageKind::RaftAppend {
-            if shared.tick >= self.drops_appends_until && !fits(size(&message.entries), 0) {
-                if self.drops_appends_until == 0 {
-                    tracing::warn!(group = self.id.0, "disk nearly full; replica stays behind until there is space");
-                }
-                self.drops_appends_until = shared.tick + RETRY_TICKS;
+            if self.dropped_append.is_some_and(|dropped| shared.tick < dropped.retry_at && !fits(dropped.bytes, 0)) {
+                return true;
             }
-            return shared.tick < self.drops_appends_until;
+            let bytes = size(&message.entries);
+            if fits(bytes, 0) {
+                return false;
+            }
+
+            let earlier = self.dropped_append.replace(DroppedAppend { bytes, retry_at: shared.tick + RETRY_TICKS });
+            if earlier.is_none() {
+                tracing::warn!(group = self.id.0, "disk nearly full; replica stays behind until there is space");
+            }
+            return true;
         }
 
         // A snapshot that fits is welcome at any time: that of a drained queue frees the disk.

@@ -16,6 +16,7 @@ use super::catch_up::Followers;
 use super::change::PendingChange;
 use super::commit_latency::CommitLatency;
 use super::election::Election;
+use super::full_disk::DroppedAppend;
 use super::hibernation::Sleep;
 use super::log::GroupLog;
 use super::output::{Event, Outgoing, StopReason};
@@ -105,8 +106,8 @@ pub(crate) struct Group<M: StateMachine> {
     pub tail_kept: usize,
     /// The tick of the last append.
     pub last_append: u64,
-    /// The tick from which it takes appends again, after one that the disk had no room for.
-    pub drops_appends_until: u64,
+    /// The last append that the disk had no room for.
+    pub dropped_append: Option<DroppedAppend>,
     /// It was forced to be the only member, and no snapshot records that yet.
     pub alone: bool,
     /// The machine was told that the group stopped.
@@ -174,7 +175,7 @@ impl<M: StateMachine> Group<M> {
             commit_mark: CommitMark::default(),
             tail_kept: 0,
             last_append: shared.tick,
-            drops_appends_until: 0,
+            dropped_append: None,
             alone: false,
             stopped: false,
             dirty: false,
