@@ -31,6 +31,8 @@ const MAX_NAMED: usize = 20;
 const CLOCK_TOLERANCE_MS: i64 = 1000;
 /// A deletion can take records along that are still wanted, so a reading may need several passes.
 const MAX_PASSES: usize = 4;
+/// With so many copies of deleted queues, no further ones are kept. They pile up while the complete time stands still.
+const MAX_KEPT: usize = 1000;
 
 struct Follower<'a> {
     broker: &'a Broker,
@@ -153,7 +155,7 @@ impl Follower<'_> {
             let obsolete = &self.obsolete;
             let keeps = |group: GroupId| match obsolete.get(&group) {
                 Some(deleted_ms) => complete_ms < *deleted_ms,
-                None => complete_ms > 0 && has_dead_letter_exchange(broker, group),
+                None => complete_ms > 0 && obsolete.len() < MAX_KEPT && has_dead_letter_exchange(broker, group),
             };
             let plan = self.image.plan(broker, &keeps).await?;
 
