@@ -213,12 +213,18 @@ def test_a_cutover_follows_the_definitions(home: Site, peer: Site) -> None:
 def test_a_repeated_cutover_remembers_what_the_target_dropped(home: Site, peer: Site) -> None:
     home.policy("^q$", message_ttl=0)
     peer.fill("q", 5)
+    peer.fill("purged", 3)
     peer.channel.connection.close()
     with planned(home, peer) as cutover:
         assert "could expire sooner" in home.warren(*cutover, "--attempts", "1", status=75)
         assert len(peer.export("q")) == 5
-        for more, status in [(["--accept", "definitions"], 75), ([], 75), (["--accept", "drain", "--accept", "verify"], 0)]:
-            assert "may have dropped 5 messages" in home.warren(*cutover, *more, status=status)
+        for more in [["--accept", "definitions"], []]:
+            assert "may have dropped 5 messages" in home.warren(*cutover, *more, status=75)
+
+        home.channel.queue_purge("purged")
+        until(lambda: home.api("GET", f"queues/{home.v}/purged")["messages"] == 0)
+        said = home.warren(*cutover, "--accept", "drain", "--accept", "verify")
+        assert "the source had 3, the target received 0" in said, said
 
 
 @alone

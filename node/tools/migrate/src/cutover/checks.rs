@@ -26,6 +26,13 @@ pub fn is_client(connection: &Value) -> bool {
     !name.contains(NAME) && name != CONNECTION_NAME
 }
 
+/// Whether a listed queue has neither clients nor settings by which messages are meant to leave it.
+fn keeps_everything(queue: &Value) -> bool {
+    let uses = [&queue["consumers"], &queue["message_stats"]["deliver_get"]];
+    uses.iter().all(|count| count.as_u64().unwrap_or(0) == 0)
+        && ["message-ttl", "dead-letter-exchange"].iter().all(|key| setting(queue, key).is_none())
+}
+
 impl Cutover<'_, '_> {
     pub(super) fn check(&mut self, step: Step) -> Result<Vec<String>> {
         let link = |link: &Value| {
@@ -109,8 +116,14 @@ impl Cutover<'_, '_> {
 
     fn arrived(&self, targets: &BTreeMap<Name, Value>, count: &Count) -> u64 {
         let (depth, published) = self.at_target(targets, &count.queue);
+        let growth = depth.saturating_sub(count.target_depth);
+        // The counter also has what a purge or the restart of the queue's node has dropped since.
+        if targets.get(&self.counterpart(&count.queue)).is_some_and(keeps_everything) {
+            return growth;
+        }
+
         // Consumers lower the depth, and a node's restart the counter.
-        depth.saturating_sub(count.target_depth).max(published.saturating_sub(count.target_published))
+        growth.max(published.saturating_sub(count.target_published))
     }
 
     /// What became of the messages that were ready in the source when the drain began.
