@@ -154,7 +154,8 @@ impl RocksStore {
             let logged =
                 index.runs.iter().filter(here).flat_map(|run| index.alive_within(run.first.max(first), run.last));
             let staged = index.staging.iter().flat_map(|staging| &staging.runs).filter(here);
-            let key = |index| keys::entries_from(number, group, index);
+            // In files with shortened index keys, the bare prefix stands for the block before the entry.
+            let key = |index| [keys::entries_from(number, group, index), vec![0]].concat();
             bounds.extend(
                 logged.chain(staged.map(|run| run.first..=run.last)).map(|r| (key(*r.start()), key(r.end() + 1))),
             );

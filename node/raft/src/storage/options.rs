@@ -80,8 +80,9 @@ pub(super) fn families(config: &StoreConfig) -> Result<Vec<ColumnFamilyDescripto
     let mut log = Options::default();
     log.set_block_based_table_factory(&log_table);
     // A block ends before a value that would overfill it, so that a small message is never read with a large one.
+    // A shortened index key would make the size of a range miss its last block, which may be a whole large entry.
     let mut log = log
-        .get_options_from_string("block_based_table_factory={block_size_deviation=99}")
+        .get_options_from_string("block_based_table_factory={block_size_deviation=99;index_shortening=kNoShortening}")
         .map_err(|e| StoreError::Write(e.to_string()))?;
 
     log.set_arena_block_size(ARENA_STEP);
