@@ -50,6 +50,8 @@ struct Follower<'a> {
     /// The copies of queues that the primary has deleted, and when the first reading without each was requested.
     obsolete: BTreeMap<GroupId, u64>,
     progress: Option<Progress>,
+    /// When all of the progress was last stored.
+    stored_ms: u64,
 }
 
 /// Runs until it is cancelled or superseded.
@@ -66,6 +68,7 @@ pub async fn run(broker: &Arc<Broker>, began: &Standby) -> Result {
         applied_ms: 0,
         obsolete: BTreeMap::new(),
         progress: None,
+        stored_ms: 0,
     };
 
     loop {
@@ -180,8 +183,9 @@ impl Follower<'_> {
                         return Err(Error::Superseded);
                     }
                     standby.revision = revision;
-                    // The deletion of a kept copy counts on this time.
+                    // The deletion of a kept copy counts on this time. The lag is its distance from the measurement.
                     standby.complete_ms = standby.complete_ms.max(complete_ms);
+                    standby.measured_ms = clock::now_ms();
                     Ok(ops.clone())
                 })
                 .await?;
@@ -208,9 +212,10 @@ impl Follower<'_> {
                 Some(error) => tracing::warn!(error, "failed to follow the primary"),
                 None => tracing::info!("following the primary again"),
             }
-        } else if stored.switchover.is_none() && now_ms.abs_diff(stored.measured_ms) < STORE_INTERVAL_MS {
+        } else if stored.switchover.is_none() && now_ms.abs_diff(self.stored_ms) < STORE_INTERVAL_MS {
             return Ok(());
         }
+        self.stored_ms = now_ms;
 
         let other_vhosts: Vec<String> = self
             .primary_vhosts
