@@ -21,6 +21,7 @@ use warren_raft::runtime::HostConfig;
 
 use super::{DATA, HOSTS, PEER_PORT, name};
 use crate::plan::Plan;
+use crate::workloads::Workload;
 
 const TOTAL_MEMORY: u64 = 1 << 30;
 pub const DISK_FREE_LIMIT: u64 = 50_000_000;
@@ -101,7 +102,8 @@ pub fn config(node: usize, plan: &Plan) -> NodeConfig {
         reconciliation: Default::default(),
         consumer_timeout_ms: Some(30 * 60 * 1000),
         consumer_disconnected_timeout_ms: plan.consumer_disconnected_timeout_ms,
-        dead_letter_prefetch: 32,
+        // A small window makes an outbox take longer to drain than its queue takes to be deleted.
+        dead_letter_prefetch: if plan.workloads.contains(&Workload::Teardown) { 8 } else { 32 },
         // The default of three minutes would only make runs longer.
         dead_letter_retry: Duration::from_secs(5),
         quorum_size: 3,

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use warren_client::amqp091::Event;
 use warren_proto::amqp091::{BasicConsume, BasicNack, QueueDelete};
+use warren_queue_features::{Kind, Overflow};
 
 use crate::clients::{Queue, connect, sender, short};
 use crate::drawn::{Chain, DrawnQueue, PolicyChanges};
@@ -16,13 +17,20 @@ use crate::system::now;
 use crate::trace::note;
 use crate::world::{Attempt, Phase, TICK, World};
 
-/// More than a queue passes on at once.
+/// Many times what a queue with `at-least-once` passes on at once.
 const MESSAGES: usize = 100;
 const DELIVERY_TIMEOUT_MS: u64 = 3_000;
 
 pub async fn start(world: &Rc<World>, name: &str) {
+    // Other sources send a whole round in one batch, and seldom still have letters when they are deleted.
+    let at_least_once = !world.one_in(3);
+    let mut drawn = DrawnQueue::draw(world, &format!("{name}-source"), at_least_once.then_some(Kind::Quorum));
+    if at_least_once {
+        drawn.features.at_least_once = true;
+        drawn.features.overflow = Overflow::RejectPublish;
+    }
+
     // Its one consumer has to get all messages of a round at once.
-    let mut drawn = DrawnQueue::draw(world, &format!("{name}-source"), None);
     drawn.may_have_limits = false;
     drawn.features.single_active = false;
     drawn.features.messages.groups = false;
