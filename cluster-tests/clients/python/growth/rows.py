@@ -29,6 +29,9 @@ AMQP10_HEARTBEAT = struct.pack(">IBBH", 8, 2, 0, 0)
 LARGE = 64 << 10
 # Updates of retained messages may write so many times their payloads.
 MAX_WRITE_RATIO = 5
+# The metadata takes a snapshot in every third or fourth round of updates, which costs almost as much as a round.
+# The ratio is taken over several snapshots, so that it hardly depends on where the first one falls.
+UPDATE_ROUNDS = 12
 
 
 def padded(padding: str) -> dict[str, str]:
@@ -317,9 +320,9 @@ def retained(node: Node, count: int, _: str) -> Steps:
     reader.disconnect()
     yield "search"
     written = node.field("io", "write_bytes")
-    for _ in range(4):
+    for _ in range(UPDATE_ROUNDS):
         retain(client, range(count), 200)
-    ratio = (node.field("io", "write_bytes") - written) / (4 * count * 200)
+    ratio = (node.field("io", "write_bytes") - written) / (UPDATE_ROUNDS * count * 200)
     report(f"updates of {count} retained messages wrote {ratio:.1f} times their payloads")
     # Beside a few megabytes, the space that the log fills in advance would count for too much.
     assert ratio <= MAX_WRITE_RATIO or count < 10_000
