@@ -143,6 +143,16 @@ module.exports = {
     }
   },
 
+  async 'an import shows the shortfall that its final count has found'(ui) {
+    const json = { messages: 2, expired: 0, warnings: ['the queue has 1 of 2 messages'] };
+    await ui.page.route(/\/import\?/, (route) => route.fulfill({ json }), { times: 1 });
+    await ui.open('queues', '/', 'orders');
+    await ui.openMenu();
+    await ui.click('Import');
+    await ui.dialog.getByLabel('File').setInputFiles({ name: 'two.jsonl', mimeType: 'text/plain', buffer: Buffer.from('{}') });
+    await ui.submit(json.warnings[0]);
+  },
+
   async 'a standby shows its lag and what it does not cover'(ui) {
     await ui.open('standby');
     await ui.sees('This cluster is not a standby.');
