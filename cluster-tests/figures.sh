@@ -49,7 +49,7 @@ bench 1 rabbit1 amqp091-idle amqp10-idle mqtt-idle fill-quorum fill-classic shov
 drill() {
   local results=$BENCH_RESULTS/$1/drill
   mkdir -p "$results"
-  if timeout --foreground 900 "$here/drill.sh" "$2" --backlog-mb $((20 * BENCH_SCALE)) 2>"$results/stderr" | tee "$results/1.jsonl"; then
+  if timeout --foreground 1800 "$here/drill.sh" "$2" --backlog-mb $((20 * BENCH_SCALE)) 2>"$results/stderr" | tee "$results/1.jsonl"; then
     touch "$results/finished"
   fi
 }
