@@ -11,7 +11,7 @@ from typing import Any
 from http_api.case import Api
 from scenario import eventually
 
-from drill.nodes import NODES, TIMEOUT, DrillFailed, Node
+from drill.nodes import NODES, TIMEOUT, DrillFailed, Node, RabbitNode
 from drill.traffic import Traffic
 
 MB = 1_000_000
@@ -77,8 +77,14 @@ class Drill:
         survivor.run("ctl", "forget_cluster_node", node.name)
 
         def has_grown() -> bool:
-            # The command succeeds even if it fails for some queues.
-            survivor.run("queues", "grow", node.name, "all")
+            try:
+                survivor.run("queues", "grow", node.name, "all")
+            except DrillFailed:
+                # RabbitMQ's command gives up when a busy queue is slow to reply, and its operator would repeat it.
+                if not isinstance(survivor, RabbitNode):
+                    raise
+
+            # The command can succeed although it has failed for some queues.
             return all(len(members(survivor, traffic.queue)) == NODES for traffic in self.traffic)
 
         began = time.monotonic()
