@@ -116,11 +116,26 @@ fn a_detached_node_has_its_own_session_and_logs_to_a_file() {
     assert!(first_command.status.success(), "{first_command:?}");
     node.ctl_ok(&["await_startup"]);
     assert_eq!(getsid(Some(pid)).unwrap(), pid);
-    assert!(fs::read_to_string(node.data_dir().join("log/w1@localhost.log")).unwrap().contains("started TCP listener"));
+    let log = node.data_dir().join("log/w1@localhost.log");
+    wait_for("the log file", LIMIT, || fs::read_to_string(&log).ok()?.contains("started TCP listener").then_some(()));
 
     let second = start();
     assert!(second.status.code() == Some(78) && String::from_utf8_lossy(&second.stderr).contains("in use"));
     node.ctl_ok(&["stop_app"]);
     node.ctl_ok(&["start_app"]);
     node.ctl_ok(&["shutdown"]);
+}
+
+#[test]
+fn a_node_is_ready_on_every_port_once_its_amqp_port_is_open() {
+    let mut cluster = Setup::new().http().lay_out(1);
+    cluster[0].start();
+
+    // Without a pause, so as to arrive between two steps of the start.
+    while TcpStream::connect(("127.0.0.1", cluster[0].amqp_port())).is_err() {
+        assert_eq!(cluster[0].exited(), None);
+    }
+
+    TcpStream::connect(("127.0.0.1", cluster.http_port(0))).expect("the HTTP port is open");
+    cluster[0].ctl_ok(&["check_running"]);
 }

@@ -44,6 +44,17 @@ impl Service {
     fn is_enabled(&self, plugins: Plugins) -> bool {
         self.plugin.is_none_or(|plugin| plugins.contains(plugin))
     }
+
+    fn is_amqp(&self) -> bool {
+        matches!(self.protocol, "amqp" | "amqp/ssl")
+    }
+
+    fn ports(&self) -> impl Iterator<Item = u16> {
+        self.addresses.iter().filter_map(|listen| match listen {
+            Listen::Tcp { port, .. } => Some(*port),
+            Listen::Unix(_) => None,
+        })
+    }
 }
 
 /// The client listeners of a node.
@@ -96,7 +107,15 @@ impl ClientListeners {
         self.optional.push(protocol);
     }
 
-    /// Opens them unless they are. All are bound before the first one serves.
+    /// Opens them for the first time.
+    pub fn start(&mut self) -> Result<(), ListenError> {
+        let plugins = *self.plugins.borrow();
+        self.open_missing(plugins)?;
+        *self.turn.get_mut() = true;
+        Ok(())
+    }
+
+    /// Opens them again unless they are open.
     pub async fn open(&self) -> Result<(), ListenError> {
         let mut serving = self.turn.lock().await;
         let plugins = *self.plugins.borrow();
@@ -105,14 +124,17 @@ impl ClientListeners {
         Ok(())
     }
 
-    /// Opens the listeners of the core and of `plugins` that are not open.
+    /// Opens the listeners of the core and of `plugins` that are not open. All are bound before the first one serves.
     fn open_missing(&self, plugins: Plugins) -> Result<(), ListenError> {
         let listening = self.listening();
         let is_missing = |service: &&Service| {
             service.is_enabled(plugins) && !listening.iter().any(|open| open.protocol == service.protocol)
         };
+        let mut missing: Vec<(usize, &Service)> = self.services.iter().filter(is_missing).enumerate().collect();
+        missing.sort_by_key(|(_, service)| self.bind_order(service));
+
         let mut bound = Vec::new();
-        for service in self.services.iter().filter(is_missing) {
+        for (position, service) in missing {
             for listen in &service.addresses {
                 let listener = match bind(listen, &service.options) {
                     Err(error) if self.optional.contains(&service.protocol) => {
@@ -123,11 +145,14 @@ impl ClientListeners {
                 };
                 let address =
                     listener.local_addr().map_err(|error| ListenError::Unusable(listen.to_string(), error))?;
-                bound.push((service, address, listener));
+                bound.push((position, service, address, listener));
             }
         }
+
+        // Listings and the log keep the order of `services`.
+        bound.sort_by_key(|(position, ..)| *position);
         let mut open = self.open.lock();
-        for (Service { protocol, purpose, options, handler, .. }, address, listener) in bound {
+        for (_, Service { protocol, purpose, options, handler, .. }, address, listener) in bound {
             tracing::info!(%address, "listening for {purpose}");
             // Testcontainers waits for RabbitMQ's words, with the address in place.
             match *protocol {
@@ -139,6 +164,18 @@ impl ClientListeners {
             open.push((listening, listener.serve(handler.clone())));
         }
         Ok(())
+    }
+
+    /// Probes and scripts take an open AMQP port for a node that is ready, so the other ports open before it.
+    fn bind_order(&self, service: &Service) -> u8 {
+        let mut amqp_ports = self.services.iter().filter(|other| other.is_amqp()).flat_map(Service::ports);
+        match service.protocol {
+            "amqp/ssl" => 1,
+            "amqp" => 2,
+            // An optional protocol must not take its default port away from AMQP.
+            _ if amqp_ports.any(|amqp| service.ports().any(|port| port == amqp)) => 3,
+            _ => 0,
+        }
     }
 
     /// Closes those that carry messages: no client can connect once this returns. Connections stay.

@@ -346,7 +346,7 @@ impl Server {
         if !matches!(result, Ok(Transition::Restart(_))) {
             notify::tell("STOPPING=1");
         }
-        state.set_ready(false);
+        state.clear_ready();
         state.set_phase("stopping");
         history.begin_shutdown().await;
         if let Some(registration) = registration {
@@ -434,10 +434,7 @@ impl Server {
         let amqp091 = amqp091_settings(settings, broker);
         let mut listeners = ClientListeners::new(settings, &amqp091, broker);
         crate::http::add_listeners(&mut listeners, state, broker, &Vec::new);
-        let listeners = Arc::new(listeners);
-        listeners.open().await?;
-        state.set_clients(Arc::clone(&listeners));
-        state.set_ready(true);
+        let listeners = state.open_clients(listeners)?;
         notify::tell("READY=1\nSTATUS=running");
         tracing::info!(node = %self.configuration.node, "started");
         // Testcontainers and many scripts wait for these words.

@@ -1,7 +1,6 @@
 //! The state of the process from its start: the boot phase, the listeners, and the broker once there is one.
 
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -17,7 +16,7 @@ use warren_management::{App, Code, Error, Listening, Process, ProcessFuture, Pro
 use warren_raft::transport::Transport;
 
 use crate::config::Configuration;
-use crate::listeners::ClientListeners;
+use crate::listeners::{ClientListeners, ListenError};
 use crate::logging::LogFile;
 use crate::{allocator, data_dir, frontends, memory};
 
@@ -44,7 +43,8 @@ pub struct NodeState {
     broker: OnceLock<Arc<Broker>>,
     /// The way to other nodes while there is no broker.
     transport: OnceLock<Transport>,
-    ready: AtomicBool,
+    /// Locked while the client listeners first open: whoever has reached one of them must find the node ready.
+    ready: Mutex<bool>,
     listeners: Mutex<Vec<Listening>>,
     clients: OnceLock<Arc<ClientListeners>>,
     transition: Mutex<Option<Transition>>,
@@ -71,7 +71,7 @@ impl NodeState {
             phase: Mutex::new("starting".to_owned()),
             broker: OnceLock::new(),
             transport: OnceLock::new(),
-            ready: AtomicBool::new(false),
+            ready: Mutex::new(false),
             listeners: Mutex::new(Vec::new()),
             clients: OnceLock::new(),
             transition: Mutex::new(None),
@@ -104,21 +104,29 @@ impl NodeState {
         self.listeners.lock().push(listener);
     }
 
-    /// The listeners for clients are there.
-    pub fn set_clients(&self, clients: Arc<ClientListeners>) {
-        let _ = self.clients.set(clients);
+    /// Opens the listeners for clients, and with that becomes ready.
+    pub fn open_clients(&self, mut clients: ClientListeners) -> Result<&Arc<ClientListeners>, ListenError> {
+        let mut ready = self.ready.lock();
+        clients.start()?;
+        *ready = true;
+        Ok(self.clients.get_or_init(|| Arc::new(clients)))
+    }
+
+    fn opened_clients(&self) -> Option<&Arc<ClientListeners>> {
+        let _not_opening = self.ready.lock();
+        self.clients.get()
     }
 
     /// The listeners for clients, once the node is up.
     pub fn clients(&self) -> Result<&Arc<ClientListeners>, Error> {
         self.broker()?;
         let starting = || Error::new(Code::Unavailable, "the node has no client listeners yet");
-        self.clients.get().ok_or_else(starting)
+        self.opened_clients().ok_or_else(starting)
     }
 
-    /// Clients can connect, or cannot any more.
-    pub fn set_ready(&self, ready: bool) {
-        self.ready.store(ready, Ordering::Release);
+    /// Clients cannot connect any more.
+    pub fn clear_ready(&self) {
+        *self.ready.lock() = false;
     }
 
     /// Waits for a request to exit or restart.
@@ -168,7 +176,7 @@ impl Process for NodeState {
     }
 
     fn is_ready(&self) -> bool {
-        self.ready.load(Ordering::Acquire)
+        *self.ready.lock()
     }
 
     fn phase(&self) -> String {
@@ -197,7 +205,7 @@ impl Process for NodeState {
 
     fn listeners(&self) -> Vec<Listening> {
         let mut open = self.listeners.lock().clone();
-        open.extend(self.clients.get().map(|clients| clients.listening()).unwrap_or_default());
+        open.extend(self.opened_clients().map(|clients| clients.listening()).unwrap_or_default());
         open
     }
 
