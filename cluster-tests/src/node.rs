@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use crate::disk::{DiskFault, FaultyDisk};
-use crate::process::wait_stopped;
+use crate::process::{wait_log_written, wait_stopped};
 
 /// How to end a node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -196,6 +196,9 @@ impl Node {
 
     /// What the node has printed so far, in all its lives.
     pub fn log(&self) -> String {
+        if let Some(pid) = self.pid() {
+            wait_log_written(pid);
+        }
         fs::read(self.log_path()).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
     }
 

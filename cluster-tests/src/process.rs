@@ -36,18 +36,36 @@ fn status_megabytes(pid: u32, field: &str) -> f64 {
 /// threads has taken the signal. Threads that wait for a disk stop when it responds.
 pub fn wait_stopped(pid: u32) {
     const LIMIT: Duration = Duration::from_secs(60);
-    let state = |stat: String| stat.rsplit_once(") ").and_then(|(_, rest)| rest.chars().next());
     let deadline = Instant::now() + LIMIT;
     loop {
-        let threads = fs::read_dir(format!("/proc/{pid}/task")).expect("the process is there");
-        let stats = threads.flatten().flat_map(|thread| fs::read_to_string(thread.path().join("stat")));
-        let states: Vec<char> = stats.filter_map(state).collect();
+        let states = thread_states(pid, "");
         if states.contains(&'T') && states.iter().all(|state| matches!(state, 'T' | 'D')) {
             return;
         }
         assert!(Instant::now() < deadline, "process {pid} does not stop: its threads are {states:?}");
         std::thread::sleep(Duration::from_micros(200));
     }
+}
+
+/// Waits until a node has written what it has logged so far. Threads of their own write the lines, and on a busy
+/// machine a reply can overtake the line that was logged before it.
+pub fn wait_log_written(pid: u32) {
+    // A node that logs without end, or to a frozen disk, is read as it is.
+    let deadline = Instant::now() + Duration::from_secs(2);
+    let is_writing = || thread_states(pid, "log-").iter().any(|state| matches!(state, 'R' | 'D'));
+    while is_writing() && Instant::now() < deadline {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
+/// The states of the threads whose names begin with `prefix`, in the letters of `ps`.
+fn thread_states(pid: u32, prefix: &str) -> Vec<char> {
+    let state = |stat: String| {
+        let (name, rest) = stat.split_once('(')?.1.rsplit_once(") ")?;
+        rest.chars().next().filter(|_| name.starts_with(prefix))
+    };
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    threads.flat_map(|thread| fs::read_to_string(thread.path().join("stat"))).filter_map(state).collect()
 }
 
 /// The most memory that the process has had resident, in MiB.
