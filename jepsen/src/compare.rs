@@ -4,9 +4,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
+use warren_jepsen::analysis::TestInfo;
 use warren_jepsen::check::outcome::Validity;
 use warren_jepsen::cluster::Program;
-use warren_jepsen::judge::TestInfo;
 use warren_jepsen::options::Options;
 use warren_jepsen::report::Impact;
 use warren_jepsen::run::{self, Made};

@@ -1,15 +1,15 @@
 //! Whether a workload did what it is for. A run in which it did not is inconclusive, however clean its history is.
 
 use crate::check::faults::Faults;
-use crate::check::outcome::Outcome;
+use crate::check::outcome::CheckResult;
 use crate::history::{Kind, Record};
 
 /// `maxlen` cannot occur: at-least-once dead-lettering needs a source that refuses publishes at its limit.
 const DEATH_REASONS: [&str; 3] = ["rejected", "expired", "delivery_limit"];
 
 /// A dead letter of each reason was delivered.
-pub(crate) fn death_reasons(records: &[&Record]) -> Outcome {
-    let mut outcome = Outcome::new();
+pub(crate) fn death_reasons(records: &[&Record]) -> CheckResult {
+    let mut outcome = CheckResult::new();
     for reason in DEATH_REASONS {
         let deaths = records.iter().filter_map(|record| record.value["deaths"].as_array()).flatten();
         let count = deaths.filter(|death| death["reason"] == reason).count();
@@ -22,12 +22,12 @@ pub(crate) fn death_reasons(records: &[&Record]) -> Outcome {
 }
 
 /// A member change succeeded. The one that the workload always makes on the healed cluster does not count.
-pub(crate) fn member_changes(records: &[&Record], faults: &Faults) -> Outcome {
+pub(crate) fn member_changes(records: &[&Record], faults: &Faults) -> CheckResult {
     let healed = faults.phase("heal").unwrap_or(u64::MAX);
     let changes = records.iter().filter(|record| record.f == "member" && record.kind == Kind::Ok);
     let count = changes.filter(|record| record.time < healed).count();
 
-    let mut outcome = Outcome::new();
+    let mut outcome = CheckResult::new();
     outcome.tell("changes", count);
     if count == 0 {
         outcome.unsure("no member change succeeded while clients worked");

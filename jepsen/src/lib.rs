@@ -14,20 +14,20 @@
 //! | [`host`] | networks, disks and processes that can be broken |
 //! | [`nemesis`] | faults from a seeded schedule |
 //! | [`run`], [`sets`] | the phases of a run, and sets of runs |
-//! | [`judge`] | the verdict of a run |
+//! | [`analysis`] | the verdict of a run |
 //! | [`report`] | what is left of a run for people to read |
 //! | [`self_test`] | whether the checkers find what is wrong |
 //! | [`random`] | one stream of random numbers for each part of a run, from one seed |
 
 pub use warren_check as check;
 
+pub mod analysis;
 pub mod client;
 pub mod cluster;
 pub mod context;
 mod coverage;
 pub mod history;
 pub mod host;
-pub mod judge;
 pub mod nemesis;
 pub mod options;
 pub mod random;

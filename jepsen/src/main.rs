@@ -9,9 +9,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use warren_jepsen::analysis::Results;
 use warren_jepsen::check::outcome::Validity;
 use warren_jepsen::host::{doctor, runs, userns};
-use warren_jepsen::judge::Results;
 use warren_jepsen::options::{NetKind, Options};
 use warren_jepsen::run::{self, Failure};
 use warren_jepsen::sets::{self, Part, Set};
@@ -198,7 +198,7 @@ async fn carry_out(command: Command) -> u8 {
             test_all::run(&runs, jobs).await
         }
         Command::Job { options, retry_seed } => test_all::job(*options, retry_seed).await,
-        Command::Check { directory, checker } => judge_again(&directory, checker.as_deref()),
+        Command::Check { directory, checker } => check_again(&directory, checker.as_deref()),
         Command::Replay { directory, bin } => replay(directory, bin).await,
         Command::List => {
             list();
@@ -283,7 +283,7 @@ fn worse(a: u8, b: u8) -> u8 {
     if rank(b) > rank(a) { b } else { a }
 }
 
-fn judge_again(directory: &std::path::Path, checker: Option<&str>) -> u8 {
+fn check_again(directory: &std::path::Path, checker: Option<&str>) -> u8 {
     let (results, options) = match (report::write(directory), run::options_of(directory)) {
         (Ok(results), Ok(options)) => (results, options),
         (Err(error), _) | (_, Err(error)) => {

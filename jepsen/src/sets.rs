@@ -279,8 +279,8 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
+    use crate::analysis::{TestInfo, analyse};
     use crate::check::outcome::Validity;
-    use crate::judge::{TestInfo, judge};
     use crate::{nemesis, workload};
 
     #[test]
@@ -330,7 +330,7 @@ mod tests {
         let controls: Vec<_> = expected.iter().filter(|run| run.expect.verdict != Validity::Valid).collect();
         assert_eq!(controls.len(), 10);
         for options in controls {
-            let results = judge(&TestInfo::new(options, Value::Null, Value::Null), &[], &[]);
+            let results = analyse(&TestInfo::new(options, Value::Null, Value::Null), &[], &[]);
             assert!(!options.expect.by.is_empty(), "{}", options.title());
             for name in &options.expect.by {
                 assert!(results.verdict_of(name).is_some(), "nothing called {name} judges {}", options.title());

@@ -330,7 +330,7 @@ async fn faults_that_overlap_are_together_in_force_and_a_second_one_takes_anothe
 async fn operators_faults_are_carried_out_and_members_change_one_at_a_time() {
     let ground = Ground::lay_out("--nodes 3 --nemesis member --recovery-limit 90").await;
     let order = vec![2, 1, 0];
-    let wish = |change| Fault::Member { wishes: vec![change], order: vec![3, 2, 4, 1, 0] };
+    let member = |change| Fault::Member { candidates: vec![change], order: vec![3, 2, 4, 1, 0] };
     let effects = ground
         .carry_out(vec![
             ("transfer", 6, Fault::Transfer { order: order.clone() }),
@@ -338,11 +338,11 @@ async fn operators_faults_are_carried_out_and_members_change_one_at_a_time() {
             ("flag", 2, Fault::Flags { order: order.clone() }),
             // These end as soon as they are done.
             ("rolling-restart", 300, Fault::Rolling { order }),
-            ("join", 300, wish(Change::Join)),
-            ("remove", 300, wish(Change::Remove)),
-            ("add", 300, wish(Change::Add)),
-            ("forget", 300, wish(Change::Forget)),
-            ("forget-again", 5, wish(Change::Forget)),
+            ("join", 300, member(Change::Join)),
+            ("remove", 300, member(Change::Remove)),
+            ("add", 300, member(Change::Add)),
+            ("forget", 300, member(Change::Forget)),
+            ("forget-again", 5, member(Change::Forget)),
         ])
         .await;
     for (id, effect) in &effects {

@@ -26,7 +26,7 @@ struct Inner {
     recent: VecDeque<Recent>,
     /// What is durable without the recent writes.
     base: BTreeMap<GroupId, Stored>,
-    /// What members had that are lost. Nobody reads it but the judge.
+    /// What members had that are lost. Nobody reads it but the oracle.
     lost: BTreeMap<MemberUid, Stored>,
 }
 

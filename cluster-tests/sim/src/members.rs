@@ -84,7 +84,7 @@ impl World {
                 self.directory.lose(group, node, self.next_member);
             }
             if let Some(old) = old {
-                self.judge.lock().lost(old);
+                self.oracle.lock().lost(old);
             }
         }
         self.nodes[node].disk.wipe();
@@ -99,7 +99,7 @@ impl World {
             if !here.contains(&node) {
                 return true;
             }
-            let newest = self.judge.lock().newest_membership(group);
+            let newest = self.oracle.lock().newest_membership(group);
             let knows = |other: &usize| self.nodes[*other].disk.membership(group) == newest;
             let settled = self.directory.has_lost(group) || here.iter().filter(|n| **n != node).all(knows);
             let impaired = self.impaired(group, Some(node));
@@ -111,7 +111,7 @@ impl World {
     fn impaired(&self, group: GroupId, but: Option<usize>) -> usize {
         let lacks = |node: &usize| {
             let uid = self.directory.uid(group, *node);
-            Some(*node) != but && uid.is_some_and(|uid| self.judge.lock().lacks(*node, group, uid))
+            Some(*node) != but && uid.is_some_and(|uid| self.oracle.lock().lacks(*node, group, uid))
         };
         self.directory.nodes(group).iter().filter(|node| lacks(node)).count()
     }

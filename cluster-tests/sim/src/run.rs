@@ -357,12 +357,12 @@ impl World {
                 }
             }
         }
-        self.judge.lock().check_registers();
+        self.oracle.lock().check_registers();
     }
 
     fn report(&self, seed: u64) -> Report {
-        let mut judge = self.judge.lock();
-        let registers = judge.registers();
+        let mut oracle = self.oracle.lock();
+        let registers = oracle.registers();
         let register_calls = registers.len();
         let register_unknown = registers.unknown;
         let mut stats = RunStats {
@@ -391,6 +391,6 @@ impl World {
             stats.snapshots += self.nodes.iter().filter(has).count() as u64;
         }
         let digest = mix(&[self.journal.digest(), stats.requests, stats.events]);
-        Report { seed, wrong: judge.verdict().map(str::to_owned), digest, stats }
+        Report { seed, wrong: oracle.verdict().map(str::to_owned), digest, stats }
     }
 }

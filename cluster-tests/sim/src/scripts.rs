@@ -156,7 +156,7 @@ fn lying_disk(world: &mut World) {
 
     // The crash forgets a random number of writes, which may hold no entry.
     let rest = world.nodes[VICTIM].disk.could_forget();
-    world.judge.lock().forget(VICTIM, rest);
+    world.oracle.lock().forget(VICTIM, rest);
     world.heal();
 }
 

@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 use bytes::{Buf, BufMut};
 use warren_proto::ids::{MachineVersion, NodeId, Reference};
 
-use crate::judge::Finding;
+use crate::oracle::Finding;
 use crate::random::{digest_many, mix};
 
 /// The newest machine version. The versions differ only in what they add to [`Shelf::digest`].
@@ -137,7 +137,7 @@ pub struct Value {
 
 /// What applying a command left behind.
 #[derive(Debug, Default)]
-pub struct Outcome {
+pub struct Freed {
     /// Values that are no longer on the shelf.
     pub removed: Vec<Value>,
     /// Log bytes that a snapshot could free now, and could not before.
@@ -162,7 +162,7 @@ impl Shelf {
         ts_ms: u64,
         version: MachineVersion,
         command: Command,
-    ) -> Result<Outcome, Finding> {
+    ) -> Result<Freed, Finding> {
         self.history = mix(&[self.history, reference.0, ts_ms, version.0.into()]);
         let request = match command {
             Command::Request(request) => request,
@@ -174,14 +174,14 @@ impl Shelf {
         let Request { client, seq, op, .. } = request;
         let progress = self.clients.entry(client).or_default();
         if seq != progress.next {
-            return Ok(Outcome { removed: Vec::new(), freed: COMMAND_BYTES + request.body_bytes() });
+            return Ok(Freed { removed: Vec::new(), freed: COMMAND_BYTES + request.body_bytes() });
         }
         *progress = progress.after(op);
         match op {
             Op::Put { bytes, ttl_ms } => {
                 let expires_ms = if ttl_ms == 0 { u64::MAX } else { ts_ms + ttl_ms };
                 self.values.insert((client, seq), Value { client, seq, reference, bytes, expires_ms });
-                Ok(Outcome::default())
+                Ok(Freed::default())
             }
             Op::Release(put) => match self.values.remove(&(client, put)) {
                 Some(value) => Ok(removal(vec![value])),
@@ -242,7 +242,7 @@ impl Shelf {
     }
 }
 
-fn removal(removed: Vec<Value>) -> Outcome {
+fn removal(removed: Vec<Value>) -> Freed {
     let freed = COMMAND_BYTES + removed.iter().map(|value| COMMAND_BYTES + value.bytes).sum::<u64>();
-    Outcome { removed, freed }
+    Freed { removed, freed }
 }

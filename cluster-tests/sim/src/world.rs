@@ -15,12 +15,12 @@ use crate::crash_points::{CrashPoints, Point};
 use crate::directory::Directory;
 use crate::installs::{InstallMessage, Installs, stages};
 use crate::journal::Journal;
-use crate::judge::{Judge, SharedJudge};
 use crate::liveness::{SLOW_DISK, Service};
 use crate::member::{Desk, Member, Said};
 use crate::message::{Envelope, ShelfReply};
 use crate::network::{Arrivals, Network, Packet};
 use crate::node::{Node, Process};
+use crate::oracle::{Oracle, SharedOracle};
 use crate::plan::{Defect, Plan, node_id};
 use crate::random::Random;
 use crate::shelf;
@@ -119,7 +119,7 @@ pub struct World {
     /// Until when each node stays dead that lost its disk.
     pub(crate) away_until_us: Vec<u64>,
     pub(crate) clients: Vec<ClientSlot>,
-    pub(crate) judge: SharedJudge,
+    pub(crate) oracle: SharedOracle,
     pub(crate) journal: Journal,
     pub(crate) directory: Directory,
     /// Number of the newest member of any group.
@@ -161,7 +161,7 @@ impl World {
             left_dead: Vec::new(),
             away_until_us: vec![0; plan.nodes],
             clients: Vec::new(),
-            judge: Arc::new(Mutex::new(Judge::new(disks, looks_inside))),
+            oracle: Arc::new(Mutex::new(Oracle::new(disks, looks_inside))),
             journal: Journal::new(trace),
             directory: Directory::new(&plan.groups, plan.nodes),
             next_member: plan.nodes as u64,
@@ -233,12 +233,12 @@ impl World {
     }
 
     pub(crate) fn wrong(&self, what: impl FnOnce() -> String) {
-        self.judge.lock().wrong(what);
+        self.oracle.lock().wrong(what);
     }
 
     /// What was wrong first.
     pub fn verdict(&self) -> Option<String> {
-        self.judge.lock().verdict().map(str::to_owned)
+        self.oracle.lock().verdict().map(str::to_owned)
     }
 
     fn life(&self, node: usize) -> u64 {
@@ -267,7 +267,7 @@ impl World {
     /// Lets time pass, unless something is wrong already.
     pub fn run_until(&mut self, until_us: u64) {
         while let Some(Reverse(due)) = self.queue.peek() {
-            if due.at_us > until_us || self.judge.lock().verdict().is_some() {
+            if due.at_us > until_us || self.oracle.lock().verdict().is_some() {
                 break;
             }
             let Some(Reverse(due)) = self.queue.pop() else { break };
@@ -390,7 +390,7 @@ impl World {
         let mut turn = Turn {
             now_us: self.now_us,
             node: self.nodes[node].id,
-            judge: &self.judge,
+            oracle: &self.oracle,
             finishing: self.finishing,
             out: &mut out,
         };
@@ -487,7 +487,7 @@ impl World {
             me,
             disk: self.nodes[node].disk.clone(),
             out: process.out.clone(),
-            judge: self.judge.clone(),
+            oracle: self.oracle.clone(),
             max_version: if self.is_old(node) { MachineVersion(1) } else { shelf::LATEST },
             compare_every: self.plan.compare_every,
             defect: self.plan.defect,
@@ -575,13 +575,13 @@ impl World {
         let planned = self.plan.groups.iter().any(|g| self.directory.has_plans(g.group));
         if could > 0 && !planned {
             let most = self.lies.between(1, could as u64) as usize;
-            let forgotten = self.judge.lock().forget(node, most);
+            let forgotten = self.oracle.lock().forget(node, most);
             self.lies_told += u64::from(forgotten > 0);
             self.journal.note(self.now_us, &[25, node as u64, forgotten as u64], || {
                 format!("node {node}'s disk forgets {forgotten} of {could} writes, {most} were drawn")
             });
         }
-        self.judge.lock().died(node);
+        self.oracle.lock().died(node);
     }
 
     /// A member has found out that its disk lied. Often its leader dies then, so that votes are asked for.
@@ -591,7 +591,7 @@ impl World {
             format!("node {node} finds that it lost entries {last_index}..{commit} of group {group}")
         });
         let Some(status) = self.status(node, group) else { return };
-        self.judge.lock().found_loss(node, group, status.me, commit, status.term);
+        self.oracle.lock().found_loss(node, group, status.me, commit, status.term);
         let leader = status.leader.and_then(|leader| self.index_of(leader));
         if let Some(leader) = leader.filter(|leader| *leader != node)
             && self.lies.chance(500)
@@ -700,7 +700,7 @@ impl World {
         let node = self.chance.index(self.nodes.len());
         let group = self.chance.index(self.plan.groups.len());
         let group = self.plan.groups[group].group;
-        let least = self.judge.lock().acknowledged_index(group);
+        let least = self.oracle.lock().acknowledged_index(group);
         let life = self.life(node);
         if !self.finishing {
             let pause = self.chance.between(50_000, 500_000);
@@ -712,7 +712,7 @@ impl World {
             && driver.status(group).is_some()
         {
             let registers = (group == GroupId::METADATA && self.plan.register_clients > 0)
-                .then(|| Reading::begin(self.judge.lock().registers(), self.now_us));
+                .then(|| Reading::begin(self.oracle.lock().registers(), self.now_us));
             driver.read_index(group, ctx);
             self.reads.insert(ctx, PendingRead { group, registers, node, life, least });
             if self.plan.defect == Defect::UnfencedReads {
@@ -732,7 +732,7 @@ impl World {
         if let Some(reading) = read.registers
             && let Some(tree) = self.nodes[node].member(GroupId::METADATA).and_then(Member::tree)
         {
-            reading.end(&tree.tree(), self.judge.lock().registers(), self.now_us);
+            reading.end(&tree.tree(), self.oracle.lock().registers(), self.now_us);
         }
         let applied = self.status(node, read.group).map_or(0, |s| s.applied);
         if (index < read.least || applied < index) && self.plan.defect != Defect::UnfencedReads {
@@ -756,7 +756,7 @@ impl World {
             .max_by_key(|(_, s)| s.term)
     }
 
-    /// Collects what a driver wants done until it wants nothing more, and has the judge look at it.
+    /// Collects what a driver wants done until it wants nothing more, and has the oracle look at it.
     pub(crate) fn settle(&mut self, node: usize) {
         let mut out = std::mem::take(&mut self.output);
         loop {
@@ -773,7 +773,7 @@ impl World {
                 break;
             }
             for outgoing in out.messages.drain(..) {
-                self.judge.lock().sent(node, &outgoing.message);
+                self.oracle.lock().sent(node, &outgoing.message);
                 self.send(node, outgoing.to, Envelope::Raft(outgoing.lane, Box::new(outgoing.message)));
             }
             for work in out.work.drain(..) {
@@ -783,10 +783,10 @@ impl World {
             for event in out.events.drain(..) {
                 self.event(node, event);
             }
-            // Before clients hear of what was applied: the judge needs to know with which members it was committed.
+            // Before clients hear of what was applied: the oracle needs to know with which members it was committed.
             for group in &out.touched {
                 if let Some(status) = self.status(node, *group) {
-                    self.judge.lock().status(node, life, &status);
+                    self.oracle.lock().status(node, life, &status);
                 }
             }
             if self.dies_before_saying(node, &out.touched) {
@@ -880,7 +880,7 @@ impl World {
                         Client::Shelf(_) => false,
                     });
                     if replied == Some(true) {
-                        self.judge.lock().acknowledged(GroupId::METADATA, index);
+                        self.oracle.lock().acknowledged(GroupId::METADATA, index);
                     }
                 }
             }

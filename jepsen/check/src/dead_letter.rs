@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value as Json;
 
-use super::outcome::Outcome;
+use super::outcome::CheckResult;
 use super::queue_records::parse;
 use super::spans::{number, text};
 use super::{Value, total_queue::Loss};
@@ -15,7 +15,7 @@ pub const DELIVERY_LIMIT: usize = 3;
 
 /// What became of a message.
 #[derive(Debug, Default)]
-struct Fate {
+struct MessageTrace {
     asked_at: u64,
     confirmed: bool,
     refused: bool,
@@ -38,14 +38,14 @@ pub enum Strategy {
 
 /// Every confirmed message is delivered by the queue that it was published to or by one for dead letters, as far as
 /// that is promised, and what a dead letter tells of itself is right.
-pub fn check(records: &[&Record], strategy: Strategy) -> Outcome {
-    let mut outcome = Outcome::new();
+pub fn check(records: &[&Record], strategy: Strategy) -> CheckResult {
+    let mut outcome = CheckResult::new();
     let sources: BTreeSet<u64> = records
         .iter()
         .filter(|record| record.f == "enqueue")
         .filter_map(|record| number(&record.value, "queue"))
         .collect();
-    let mut fates: BTreeMap<Value, Fate> = BTreeMap::new();
+    let mut traces: BTreeMap<Value, MessageTrace> = BTreeMap::new();
     // When consumers of the sources ended.
     let mut ends = Vec::new();
     for record in records.iter().filter(|record| record.is_client()) {
@@ -54,40 +54,40 @@ pub fn check(records: &[&Record], strategy: Strategy) -> Outcome {
             ends.push(record.index);
         }
         let Some(value) = parse(text(&record.value, "value")) else { continue };
-        let known = fates.contains_key(&value);
+        let known = traces.contains_key(&value);
         if !known && record.f == "dequeue" {
             outcome.add("unexpected", 1);
             outcome.wrong(format!("message {value} is delivered and was never published"), record.index);
             continue;
         }
-        let fate = fates.entry(value).or_default();
-        take(record, sources.contains(&queue), fate);
+        let trace = traces.entry(value).or_default();
+        take(record, sources.contains(&queue), trace);
         if record.f == "dequeue" && record.kind == Kind::Ok && !sources.contains(&queue) {
-            let ended = ends.len() - ends.partition_point(|end| *end < fate.asked_at);
-            death(record, value, fate, ended, &mut outcome);
+            let ended = ends.len() - ends.partition_point(|end| *end < trace.asked_at);
+            death(record, value, trace, ended, &mut outcome);
         }
     }
-    judge(&fates, strategy, &mut outcome);
+    check_traces(&traces, strategy, &mut outcome);
     depth(records, &mut outcome);
     outcome
 }
 
-fn take(record: &Record, is_source: bool, fate: &mut Fate) {
+fn take(record: &Record, is_source: bool, trace: &mut MessageTrace) {
     match (record.f.as_str(), record.kind) {
-        ("enqueue", Kind::Invoke) => fate.asked_at = record.index,
-        ("enqueue", Kind::Ok) => fate.confirmed = true,
-        ("enqueue", Kind::Fail) => fate.refused = true,
-        ("dequeue", Kind::Ok) if is_source => fate.at_source += 1,
-        ("dequeue", Kind::Ok) => fate.at_target += 1,
-        ("reject", _) if is_source => fate.rejected = true,
-        ("ack", _) if is_source => fate.settled = true,
+        ("enqueue", Kind::Invoke) => trace.asked_at = record.index,
+        ("enqueue", Kind::Ok) => trace.confirmed = true,
+        ("enqueue", Kind::Fail) => trace.refused = true,
+        ("dequeue", Kind::Ok) if is_source => trace.at_source += 1,
+        ("dequeue", Kind::Ok) => trace.at_target += 1,
+        ("reject", _) if is_source => trace.rejected = true,
+        ("ack", _) if is_source => trace.settled = true,
         _ => {}
     }
 }
 
 /// A dead letter left its queue once, for a reason that there was. Each of the consumers that have `ended` since it was
 /// published may have given it back without reading it.
-fn death(record: &Record, value: Value, fate: &Fate, ended: usize, outcome: &mut Outcome) {
+fn death(record: &Record, value: Value, trace: &MessageTrace, ended: usize, outcome: &mut CheckResult) {
     let deaths: Vec<&Json> = record.value["deaths"].as_array().into_iter().flatten().collect();
     if deaths.is_empty() {
         outcome.add("without-death", 1);
@@ -105,8 +105,8 @@ fn death(record: &Record, value: Value, fate: &Fate, ended: usize, outcome: &mut
             );
         }
         let there_was = match reason {
-            "rejected" => fate.rejected,
-            "delivery_limit" | "delivery-limit" => fate.at_source > 0 || ended > DELIVERY_LIMIT,
+            "rejected" => trace.rejected,
+            "delivery_limit" | "delivery-limit" => trace.at_source > 0 || ended > DELIVERY_LIMIT,
             "maxlen" => false,
             _ => true,
         };
@@ -120,33 +120,33 @@ fn death(record: &Record, value: Value, fate: &Fate, ended: usize, outcome: &mut
     }
 }
 
-fn judge(fates: &BTreeMap<Value, Fate>, strategy: Strategy, outcome: &mut Outcome) {
+fn check_traces(traces: &BTreeMap<Value, MessageTrace>, strategy: Strategy, outcome: &mut CheckResult) {
     let mut last: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
-    for (value, _) in fates.iter().filter(|(_, fate)| fate.at_source + fate.at_target > 0) {
+    for (value, _) in traces.iter().filter(|(_, trace)| trace.at_source + trace.at_target > 0) {
         let ends = last.entry(value.process.0).or_insert((value.counter, value.counter));
         ends.1 = value.counter;
     }
-    for (value, fate) in fates {
-        let found = fate.at_source + fate.at_target > 0;
-        if fate.refused && found {
+    for (value, trace) in traces {
+        let found = trace.at_source + trace.at_target > 0;
+        if trace.refused && found {
             outcome.add("aborted", 1);
-            outcome.wrong(format!("message {value} is delivered and was refused"), fate.asked_at);
+            outcome.wrong(format!("message {value} is delivered and was refused"), trace.asked_at);
         }
-        let settled = fate.at_target > 0 || fate.settled;
-        if fate.confirmed && !settled {
+        let settled = trace.at_target > 0 || trace.settled;
+        if trace.confirmed && !settled {
             outcome.add("lost", 1);
             if strategy == Strategy::AtLeastOnce {
                 let place = place(*value, &last);
                 let seen = if found { "was seen in its queue and left it for nowhere" } else { "is in neither queue" };
                 let what = format!("message {value} {seen} ({})", format!("{place:?}").to_lowercase());
-                outcome.wrong(what, fate.asked_at);
+                outcome.wrong(what, trace.asked_at);
             }
         }
         outcome.add("attempts", 1);
-        outcome.add("oks", u64::from(fate.confirmed));
-        outcome.add("settled-in-source", u64::from(fate.settled));
-        outcome.add("in-target", u64::from(fate.at_target > 0));
-        outcome.add("in-both", u64::from(fate.at_target > 0 && fate.settled));
+        outcome.add("oks", u64::from(trace.confirmed));
+        outcome.add("settled-in-source", u64::from(trace.settled));
+        outcome.add("in-target", u64::from(trace.at_target > 0));
+        outcome.add("in-both", u64::from(trace.at_target > 0 && trace.settled));
     }
     if outcome.count("oks") == 0 {
         outcome.unsure("no publish was confirmed");
@@ -163,7 +163,7 @@ fn place(value: Value, ends: &BTreeMap<u64, (u64, u64)>) -> Loss {
     }
 }
 
-fn depth(records: &[&Record], outcome: &mut Outcome) {
+fn depth(records: &[&Record], outcome: &mut CheckResult) {
     let mut told = false;
     for record in records.iter().filter(|record| record.f == "drain" && record.kind == Kind::Ok) {
         told = true;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::faults::{Fault, Faults};
-use super::outcome::Outcome;
+use super::outcome::CheckResult;
 use super::spans::{Span, number, spans, texts};
 use crate::record::{Kind, Record};
 
@@ -11,8 +11,8 @@ use crate::record::{Kind, Record};
 type Last<'a> = BTreeMap<u64, (&'a Record, BTreeSet<&'a str>)>;
 
 /// Whether flags were enabled as they must be.
-pub fn check(records: &[&Record], faults: &Faults) -> Outcome {
-    let mut outcome = Outcome::new();
+pub fn check(records: &[&Record], faults: &Faults) -> CheckResult {
+    let mut outcome = CheckResult::new();
     let calls = spans(records, &["enable"]);
     let looks: Vec<Span<'_>> = spans(records, &["flags"]).into_iter().filter(Span::is_ok).collect();
     never_back(&looks, &mut outcome);
@@ -43,7 +43,7 @@ fn node_of(span: &Span<'_>) -> Option<u64> {
 }
 
 /// On one node a flag that was seen enabled is not seen otherwise by somebody who asks later.
-fn never_back(looks: &[Span<'_>], outcome: &mut Outcome) {
+fn never_back(looks: &[Span<'_>], outcome: &mut CheckResult) {
     let mut seen: BTreeMap<(u64, &str), &Span<'_>> = BTreeMap::new();
     for look in looks {
         let Some(node) = node_of(look) else { continue };
@@ -73,7 +73,7 @@ fn last<'a>(looks: &[Span<'a>]) -> Last<'a> {
     told.filter_map(of).collect()
 }
 
-fn agree(last: &Last<'_>, outcome: &mut Outcome) {
+fn agree(last: &Last<'_>, outcome: &mut CheckResult) {
     let Some((first, (_, flags))) = last.first_key_value() else { return };
     for (node, (record, others)) in last {
         let differing: Vec<&&str> = flags.symmetric_difference(others).take(3).collect();
@@ -104,7 +104,7 @@ fn cuts_off(fault: &Fault) -> bool {
 }
 
 /// A call that begins and ends while a node is cut off must not be what enables a flag.
-fn while_cut_off(call: &Span<'_>, calls: &[Span<'_>], looks: &[Span<'_>], faults: &Faults, outcome: &mut Outcome) {
+fn while_cut_off(call: &Span<'_>, calls: &[Span<'_>], looks: &[Span<'_>], faults: &Faults, outcome: &mut CheckResult) {
     let flag = call.text("flag");
     let begin = call.asked.time;
     let end = call.last().time;

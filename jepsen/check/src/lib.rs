@@ -13,7 +13,7 @@
 //! | [`single_active`] | one consumer at a time is served |
 //! | [`linearizable`] | every call takes effect at one moment between its beginning and its end; [`registers`] is what calls may change |
 //!
-//! Those of the second judge recorded histories, and tell counts and examples as an [`Outcome`].
+//! Those of the second judge recorded histories, and tell counts and examples as a [`CheckResult`].
 //!
 //! | checker | what must hold |
 //! |---|---|
@@ -71,7 +71,7 @@ mod verdict;
 
 pub use faults::{Fault, Faults};
 pub use history::{Consumer, Event, Operation, Process, Queue, Reason, Value};
-pub use outcome::{Example, Outcome, Validity};
+pub use outcome::{CheckResult, Example, Validity};
 pub use verdict::Verdict;
 
 #[cfg(test)]

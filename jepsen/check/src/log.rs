@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::outcome::Outcome;
+use crate::outcome::CheckResult;
 use crate::record::{Kind, Record};
 
 fn entries(record: &Record) -> Vec<(u64, &str)> {
@@ -12,8 +12,8 @@ fn entries(record: &Record) -> Vec<(u64, &str)> {
 }
 
 /// Judges the records `enqueue`, `poll` and `replay`.
-pub fn check(records: &[&Record]) -> Outcome {
-    let mut outcome = Outcome::new();
+pub fn check(records: &[&Record]) -> CheckResult {
+    let mut outcome = CheckResult::new();
     let mut sent = BTreeSet::<&str>::new();
     let mut owed = BTreeSet::<&str>::new();
     let mut values = BTreeMap::new();
@@ -62,7 +62,7 @@ mod tests {
     use crate::Validity;
     use crate::record::Actor;
 
-    fn judged(polled: Value, replayed: Value) -> Validity {
+    fn verdict_for(polled: Value, replayed: Value) -> Validity {
         let record = |kind, f, value| Record::new(Actor::Process(1), kind, f, value);
         let history = [
             record(Kind::Invoke, "enqueue", json!({"value": "a"})),
@@ -76,12 +76,12 @@ mod tests {
 
     #[test]
     fn divergence_loss_duplicates_gaps_and_inventions_are_found() {
-        assert_eq!(judged(json!([[1, "b"]]), json!([[0, "a"], [1, "b"]])), Validity::Valid);
-        assert_eq!(judged(json!([[0, "b"]]), json!([[0, "a"], [1, "b"]])), Validity::Invalid);
-        assert_eq!(judged(json!([[1, "b"]]), json!([[0, "a"]])), Validity::Invalid);
-        assert_eq!(judged(json!([]), json!([[0, "b"]])), Validity::Invalid);
+        assert_eq!(verdict_for(json!([[1, "b"]]), json!([[0, "a"], [1, "b"]])), Validity::Valid);
+        assert_eq!(verdict_for(json!([[0, "b"]]), json!([[0, "a"], [1, "b"]])), Validity::Invalid);
+        assert_eq!(verdict_for(json!([[1, "b"]]), json!([[0, "a"]])), Validity::Invalid);
+        assert_eq!(verdict_for(json!([]), json!([[0, "b"]])), Validity::Invalid);
         for second in [json!([1, "a"]), json!([2, "b"]), json!([1, "c"])] {
-            assert_eq!(judged(json!([]), json!([[0, "a"], second])), Validity::Invalid);
+            assert_eq!(verdict_for(json!([]), json!([[0, "a"], second])), Validity::Invalid);
         }
     }
 }

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::outcome::Outcome;
+use super::outcome::CheckResult;
 use super::spans::{spans, text};
 use crate::record::{Kind, Record};
 
 /// Whether every group ends with the members that it is to have.
-pub fn check(records: &[&Record]) -> Outcome {
-    let mut outcome = Outcome::new();
+pub fn check(records: &[&Record]) -> CheckResult {
+    let mut outcome = CheckResult::new();
     for span in spans(records, &["member"]) {
         let what = span.text("what");
         outcome.add(&format!("{what}-attempts"), 1);

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::outcome::Outcome;
+use crate::outcome::CheckResult;
 use crate::record::Record;
 use crate::spans::spans;
 
@@ -10,8 +10,8 @@ use crate::spans::spans;
 pub const PRELOADED: usize = 2000;
 
 /// Checks the final `store` read of each node.
-pub fn check(records: &[&Record]) -> Outcome {
-    let mut outcome = Outcome::new();
+pub fn check(records: &[&Record]) -> CheckResult {
+    let mut outcome = CheckResult::new();
     outcome.tell("failed-attempts", spans(records, &["enable"]).iter().filter(|call| !call.is_ok()).count());
     let reads = spans(records, &["store"]);
     if reads.is_empty() || reads.iter().any(|read| !read.is_ok()) {
@@ -31,7 +31,7 @@ mod tests {
     use super::*;
     use crate::outcome::Validity;
 
-    fn judge(store: &str, flag: &str, objects: usize) -> Validity {
+    fn verdict_for(store: &str, flag: &str, objects: usize) -> Validity {
         let value = json!({"store": store, "flag": flag, "objects": objects});
         let record = |index: u64, kind: &str| -> Record {
             let fields =
@@ -43,10 +43,10 @@ mod tests {
 
     #[test]
     fn a_node_that_stayed_behind_or_lost_an_object_is_found() {
-        assert_eq!(judge("raft", "enabled", PRELOADED), Validity::Valid);
-        assert_eq!(judge("legacy", "enabled", PRELOADED), Validity::Invalid);
-        assert_eq!(judge("raft", "disabled", PRELOADED), Validity::Invalid);
-        assert_eq!(judge("raft", "enabled", PRELOADED - 1), Validity::Invalid);
+        assert_eq!(verdict_for("raft", "enabled", PRELOADED), Validity::Valid);
+        assert_eq!(verdict_for("legacy", "enabled", PRELOADED), Validity::Invalid);
+        assert_eq!(verdict_for("raft", "disabled", PRELOADED), Validity::Invalid);
+        assert_eq!(verdict_for("raft", "enabled", PRELOADED - 1), Validity::Invalid);
         assert_eq!(check(&[]).valid, Validity::Unknown);
     }
 }

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use crate::outcome::Outcome;
+use crate::outcome::CheckResult;
 use crate::record::Record;
 
 /// Checks the records `publish`, `acknowledged` and `receive`, whose values have `message` and `qos`, and `drained`.
-pub fn check(records: &[&Record]) -> Outcome {
-    let mut outcome = Outcome::new();
+pub fn check(records: &[&Record]) -> CheckResult {
+    let mut outcome = CheckResult::new();
     let all = |f: &'static str| {
         records.iter().filter(move |record| record.f == f).map(|record| (record.value["message"].to_string(), record))
     };

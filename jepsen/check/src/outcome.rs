@@ -68,7 +68,7 @@ pub struct Example {
 
 /// A checker's result.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-pub struct Outcome {
+pub struct CheckResult {
     /// The verdict.
     pub valid: Validity,
     /// Why too little was seen.
@@ -85,7 +85,7 @@ pub struct Outcome {
     pub examples: Vec<Example>,
 }
 
-impl Outcome {
+impl CheckResult {
     /// Nothing is wrong so far.
     pub fn new() -> Self {
         Self::default()
@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn an_outcome_is_read_as_it_was_written() {
-        let mut outcome = Outcome::new();
+        let mut outcome = CheckResult::new();
         outcome.add("lost", 2);
         outcome.add("lost", 1);
         outcome.unsure("little was seen");
@@ -168,7 +168,7 @@ mod tests {
         outcome.unsure("little was seen");
         let written = serde_json::to_value(&outcome).unwrap();
         assert_eq!((&written["valid"], &written["lost"]), (&json!(false), &json!(3)));
-        assert_eq!(serde_json::from_value::<Outcome>(written).unwrap(), outcome);
+        assert_eq!(serde_json::from_value::<CheckResult>(written).unwrap(), outcome);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::outcome::Outcome;
+use super::outcome::CheckResult;
 use super::spans::text;
 use crate::record::{Kind, Record};
 
@@ -24,8 +24,8 @@ struct Owned {
 }
 
 /// Whether queues lived as long as their owners, and served them.
-pub fn check(records: &[&Record]) -> Outcome {
-    let mut outcome = Outcome::new();
+pub fn check(records: &[&Record]) -> CheckResult {
+    let mut outcome = CheckResult::new();
     let mut queues: BTreeMap<&str, Owned> = BTreeMap::new();
     let last_ns = records.last().map_or(0, |record| record.time);
     for record in records.iter().filter(|record| record.kind != Kind::Invoke) {
@@ -53,7 +53,7 @@ pub fn check(records: &[&Record]) -> Outcome {
     outcome
 }
 
-fn exists(name: &str, queue: &mut Owned, record: &Record, outcome: &mut Outcome) {
+fn exists(name: &str, queue: &mut Owned, record: &Record, outcome: &mut CheckResult) {
     outcome.add("looks", 1);
     let over = [queue.ended_ns, queue.told_ns].into_iter().flatten().min();
     let found = record.value["found"] == true;
@@ -70,7 +70,7 @@ fn exists(name: &str, queue: &mut Owned, record: &Record, outcome: &mut Outcome)
     }
 }
 
-fn was_told(name: &str, queue: &Owned, last_ns: u64, outcome: &mut Outcome) {
+fn was_told(name: &str, queue: &Owned, last_ns: u64, outcome: &mut CheckResult) {
     let Some((missed_ns, at)) = queue.missing else { return };
     outcome.add("vanished", 1);
     let limit = missed_ns.saturating_add(TOLD_NS + SLACK_NS);

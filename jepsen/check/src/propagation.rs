@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::faults::Faults;
-use super::outcome::Outcome;
+use super::outcome::CheckResult;
 use super::run_rules::is_settled;
 use super::spans::{Span, spans};
 use crate::record::Record;
@@ -16,8 +16,8 @@ use crate::record::Record;
 pub const PROPAGATION_NS: u64 = 2_000_000_000;
 
 /// Whether each node routes by the last confirmed change, wherever no fault explains that it does not.
-pub fn check(nodes: usize, records: &[&Record], faults: &Faults) -> Outcome {
-    let mut outcome = Outcome::new();
+pub fn check(nodes: usize, records: &[&Record], faults: &Faults) -> CheckResult {
+    let mut outcome = CheckResult::new();
     let mut changes: BTreeMap<&str, Vec<Span<'_>>> = BTreeMap::new();
     for change in spans(records, &["bind", "unbind"]) {
         changes.entry(change.text("key")).or_default().push(change);

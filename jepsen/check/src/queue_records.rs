@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::faults::Faults;
 use super::history::{Consumer, Event, Operation, Process, Queue, Value};
 use super::order::Order;
-use super::outcome::{Outcome, quantiles_ms};
+use super::outcome::{CheckResult, quantiles_ms};
 use super::redelivery::Redelivery;
 use super::single_active::{SingleActive, ends_when_they_may_have_been};
 use super::spans::{number, text};
@@ -107,8 +107,8 @@ fn nameless(record: &&&Record) -> bool {
 }
 
 /// What goes in comes out: nothing is lost, nothing comes from nowhere, and in the end the queues are empty.
-pub fn total_queue(records: &[&Record], faults: &Faults) -> Outcome {
-    let mut outcome = Outcome::new();
+pub fn total_queue(records: &[&Record], faults: &Faults) -> CheckResult {
+    let mut outcome = CheckResult::new();
     for record in records.iter().filter(nameless) {
         outcome.add("unexpected", 1);
         outcome.wrong("a delivery has no identity", record.index);
@@ -130,7 +130,7 @@ fn is_publish(operation: &Operation) -> bool {
     matches!(operation.event, Event::Publish { .. })
 }
 
-fn one_queue(queue: u64, steps: &[Step], emptied: bool, outcome: &mut Outcome) {
+fn one_queue(queue: u64, steps: &[Step], emptied: bool, outcome: &mut CheckResult) {
     let mut checker = TotalQueue::new(Until::Delivered);
     let mut settled: BTreeSet<Value> = BTreeSet::new();
     for step in steps {
@@ -164,7 +164,7 @@ fn one_queue(queue: u64, steps: &[Step], emptied: bool, outcome: &mut Outcome) {
     }
 }
 
-fn tell(outcome: &mut Outcome, counts: &Counts) {
+fn tell(outcome: &mut CheckResult, counts: &Counts) {
     let explained = counts.duplicated - counts.after_proven_settle.min(counts.duplicated);
     for (name, count) in [
         ("attempts", counts.attempts),
@@ -198,7 +198,7 @@ fn places(steps: &[Step]) -> BTreeMap<Value, u64> {
 
 /// Messages that reached consumers which never settled, and are nowhere: an empty queue has lost them. Queues whose
 /// consumers settle nothing at all have consumers that need not.
-fn abandoned(queue: u64, steps: &[Step], settled: &BTreeSet<Value>, outcome: &mut Outcome) {
+fn abandoned(queue: u64, steps: &[Step], settled: &BTreeSet<Value>, outcome: &mut CheckResult) {
     if settled.is_empty() {
         return;
     }
@@ -223,7 +223,7 @@ fn abandoned(queue: u64, steps: &[Step], settled: &BTreeSet<Value>, outcome: &mu
 }
 
 /// Looks at the depths that nodes told at the end; returns the queues that were empty everywhere.
-fn depths(records: &[&Record], outcome: &mut Outcome) -> BTreeSet<u64> {
+fn depths(records: &[&Record], outcome: &mut CheckResult) -> BTreeSet<u64> {
     let mut told = BTreeSet::new();
     let mut left = BTreeSet::new();
     let last: BTreeMap<_, _> = records
@@ -263,9 +263,9 @@ fn confirm_latencies(records: &[&Record]) -> Vec<u64> {
 }
 
 /// First deliveries keep each publisher's order.
-pub fn order(records: &[&Record], faults: &Faults) -> Outcome {
+pub fn order(records: &[&Record], faults: &Faults) -> CheckResult {
     let exempt = unconfirmed(records);
-    let mut outcome = Outcome::new();
+    let mut outcome = CheckResult::new();
     for (queue, steps) in steps(records, faults) {
         let mut checker = Order::new();
         for step in &steps {
@@ -290,7 +290,7 @@ fn unconfirmed(records: &[&Record]) -> BTreeSet<Value> {
     records.iter().filter(info).filter_map(|record| parse(text(&record.value, "value"))).collect()
 }
 
-pub(super) fn tell_new<V: ToString>(queue: u64, known: u64, now: (&[V], u64), at: u64, outcome: &mut Outcome) {
+pub(super) fn tell_new<V: ToString>(queue: u64, known: u64, now: (&[V], u64), at: u64, outcome: &mut CheckResult) {
     if now.1 > known {
         let what = now.0.get(known as usize).map_or_else(|| "and more".to_owned(), ToString::to_string);
         outcome.wrong(format!("queue {queue}: {what}"), at);
@@ -298,8 +298,8 @@ pub(super) fn tell_new<V: ToString>(queue: u64, known: u64, now: (&[V], u64), at
 }
 
 /// A delivery says whether it is the first.
-pub fn redelivery(records: &[&Record], faults: &Faults) -> Outcome {
-    let mut outcome = Outcome::new();
+pub fn redelivery(records: &[&Record], faults: &Faults) -> CheckResult {
+    let mut outcome = CheckResult::new();
     for (queue, steps) in steps(records, faults) {
         let mut checker = Redelivery::new();
         for step in &steps {
@@ -318,8 +318,8 @@ pub fn redelivery(records: &[&Record], faults: &Faults) -> Outcome {
 }
 
 /// One consumer at a time is served.
-pub fn single_active(records: &[&Record], faults: &Faults) -> Outcome {
-    let mut outcome = Outcome::new();
+pub fn single_active(records: &[&Record], faults: &Faults) -> CheckResult {
+    let mut outcome = CheckResult::new();
     let mut overlap_ns = 0;
     for (queue, mut steps) in steps(records, faults) {
         let mut checker = SingleActive::new();

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::outcome::Outcome;
+use super::outcome::CheckResult;
 use super::spans::texts;
 use crate::record::{Kind, Record};
 
@@ -16,8 +16,8 @@ fn is_built_in(exchange: &str) -> bool {
 /// Whether every export is of one moment. An auto-delete exchange is bound once, so that without a binding it should be
 /// gone; one that was just declared is not bound yet, so it counts from the reply to its binding on. An export is a
 /// local read, so that holds only on the node that gave the reply.
-pub fn check(records: &[&Record]) -> Outcome {
-    let mut outcome = Outcome::new();
+pub fn check(records: &[&Record]) -> CheckResult {
+    let mut outcome = CheckResult::new();
     let mut auto_delete = BTreeSet::new();
     let mut bound = BTreeSet::new();
     for record in records.iter().filter(|record| record.kind == Kind::Ok) {
@@ -49,7 +49,7 @@ fn export(
     records: &[&Record],
     auto_delete: &BTreeSet<&str>,
     bound: &BTreeSet<(&str, Option<usize>, u64)>,
-    outcome: &mut Outcome,
+    outcome: &mut CheckResult,
 ) {
     outcome.add("exports", 1);
     let exchanges: BTreeSet<&str> = texts(&record.value, "exchanges").into_iter().collect();

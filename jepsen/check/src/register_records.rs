@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::linearizable::{Limits, Model, Timed, explain};
-use super::outcome::Outcome;
+use super::outcome::CheckResult;
 use super::spans::{Span, number, spans};
 use super::verdict::Verdict;
 use crate::record::{Actor, Kind, Record};
@@ -100,13 +100,13 @@ fn is_local(span: &Span<'_>) -> bool {
 }
 
 /// Whether each key is linearizable. Reads that are to tell only what a node has do not count.
-pub fn linearizable(records: &[&Record]) -> Outcome {
+pub fn linearizable(records: &[&Record]) -> CheckResult {
     linearizable_within(records, KEY_LIMIT)
 }
 
 /// The same with another limit for each key.
-pub fn linearizable_within(records: &[&Record], limit: Duration) -> Outcome {
-    let mut outcome = Outcome::new();
+pub fn linearizable_within(records: &[&Record], limit: Duration) -> CheckResult {
+    let mut outcome = CheckResult::new();
     let mut keys: BTreeMap<&str, Vec<Span<'_>>> = BTreeMap::new();
     let all = spans(records, &["read", "write", "cas"]);
     for span in all.into_iter().filter(|span| span.may_be() && !is_local(span)) {
@@ -124,7 +124,7 @@ pub fn linearizable_within(records: &[&Record], limit: Duration) -> Outcome {
     outcome
 }
 
-fn one_key<'a>(key: &str, spans: &[Span<'a>], limit: Duration, outcome: &mut Outcome) -> usize {
+fn one_key<'a>(key: &str, spans: &[Span<'a>], limit: Duration, outcome: &mut CheckResult) -> usize {
     let timed = |span: &Span<'a>| {
         let replied = span.is_ok().then(|| span.end());
         Some((*span, Timed { called: span.begin(), replied, call: call(span)? }))
@@ -180,8 +180,8 @@ fn shown(span: &Span<'_>) -> String {
 
 /// What must hold of reads that tell what a node has: nothing older than what the same process read there before, and
 /// its own write where it was acknowledged. How old they are otherwise is measured.
-pub fn local(records: &[&Record]) -> Outcome {
-    let mut outcome = Outcome::new();
+pub fn local(records: &[&Record]) -> CheckResult {
+    let mut outcome = CheckResult::new();
     let all = spans(records, &["read", "write", "cas"]);
     let mut read: BTreeMap<(Actor, &str, usize), u64> = BTreeMap::new();
     let mut wrote: BTreeMap<(Actor, &str, usize), u64> = BTreeMap::new();

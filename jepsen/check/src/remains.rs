@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::outcome::Outcome;
+use super::outcome::CheckResult;
 use super::spans::{number, text, texts};
 use crate::record::Record;
 
@@ -23,8 +23,8 @@ fn nodes(history: &[Record]) -> impl Iterator<Item = &Record> {
 }
 
 /// Whether nodes gave back what clients had cost them.
-pub fn leaks(history: &[Record]) -> Outcome {
-    let mut outcome = Outcome::new();
+pub fn leaks(history: &[Record]) -> CheckResult {
+    let mut outcome = CheckResult::new();
     let limits = [("resident_bytes", MOST_RESIDENT_BYTES), ("disk_bytes", MOST_DISK_BYTES), ("connections", 0)];
     for record in nodes(history) {
         let node = number(&record.value, "node").unwrap_or(0) + 1;
@@ -58,8 +58,8 @@ struct Member<'a> {
 
 /// Whether every group belongs to a queue, no two to the same, no member works that was removed from its group, and no
 /// queue has two workers for its dead letters.
-pub fn groups(history: &[Record]) -> Outcome {
-    let mut outcome = Outcome::new();
+pub fn groups(history: &[Record]) -> CheckResult {
+    let mut outcome = CheckResult::new();
     let all: Vec<Member<'_>> = nodes(history).flat_map(members).collect();
     let mut named: BTreeMap<&str, BTreeSet<u64>> = BTreeMap::new();
     for Member { at, node, group, row } in &all {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::faults::{Fault, Faults};
-use super::outcome::Outcome;
+use super::outcome::CheckResult;
 use super::spans::{number, text};
 use crate::record::{Kind, Record};
 
@@ -14,8 +14,8 @@ const SECOND_NS: u64 = 1_000_000_000;
 const ELECTION_NS: u64 = 12 * SECOND_NS;
 
 /// Whether the healed cluster was well again in time.
-pub fn recovery(history: &[Record]) -> Outcome {
-    let mut outcome = Outcome::new();
+pub fn recovery(history: &[Record]) -> CheckResult {
+    let mut outcome = CheckResult::new();
     let gate = history.iter().rev().find(|record| record.f == "gate" && !record.is_client());
     match gate {
         None => outcome.unsure("the run ended before the recovery gate"),
@@ -37,7 +37,7 @@ pub fn recovery(history: &[Record]) -> Outcome {
 }
 
 /// Members of a group that passed the gate with different states.
-fn digests(gate: &Record, outcome: &mut Outcome) {
+fn digests(gate: &Record, outcome: &mut CheckResult) {
     for (group, nodes) in gate.value["digests"].as_object().into_iter().flatten() {
         let different: BTreeSet<String> =
             nodes.as_object().into_iter().flatten().map(|(_, digest)| digest.to_string()).collect();
@@ -49,8 +49,8 @@ fn digests(gate: &Record, outcome: &mut Outcome) {
 }
 
 /// Whether each fault that was asked for happened, and did what it was to do.
-pub fn nemesis_effect(asked: &[String], history: &[Record], faults: &Faults) -> Outcome {
-    let mut outcome = Outcome::new();
+pub fn nemesis_effect(asked: &[String], history: &[Record], faults: &Faults) -> CheckResult {
+    let mut outcome = CheckResult::new();
     for name in asked.iter().filter(|name| *name != "none" && *name != "all") {
         // What follows a colon says which nodes it is aimed at.
         let nemesis = name.split(':').next().unwrap_or(name);
@@ -90,8 +90,8 @@ pub struct LogLine {
 }
 
 /// Whether no node panicked. Where something is to go wrong this is only told.
-pub fn logs(lines: &[LogLine], is_control: bool) -> Outcome {
-    let mut outcome = Outcome::new();
+pub fn logs(lines: &[LogLine], is_control: bool) -> CheckResult {
+    let mut outcome = CheckResult::new();
     outcome.tell("lines", lines.len());
     for line in lines.iter().filter(|_| !is_control) {
         outcome.wrong(format!("{}: {}", line.node, line.text), None);
@@ -100,8 +100,8 @@ pub fn logs(lines: &[LogLine], is_control: bool) -> Outcome {
 }
 
 /// How long what took, and how much was done.
-pub fn duration(history: &[Record], faults: &Faults) -> Outcome {
-    let mut outcome = Outcome::new();
+pub fn duration(history: &[Record], faults: &Faults) -> CheckResult {
+    let mut outcome = CheckResult::new();
     outcome.tell("seconds", faults.last_ns as f64 / SECOND_NS as f64);
     outcome.tell("records", history.len());
     for kind in [Kind::Ok, Kind::Fail, Kind::Info] {
@@ -119,8 +119,8 @@ pub fn duration(history: &[Record], faults: &Faults) -> Outcome {
 
 /// Whether in every second somebody could publish, other than shortly after a fault began or ended, and while too few
 /// nodes work. Where that leaves no second after the first fault, nobody knows.
-pub fn availability(nodes: usize, records: &[&Record], faults: &Faults) -> Outcome {
-    let mut outcome = Outcome::new();
+pub fn availability(nodes: usize, records: &[&Record], faults: &Faults) -> CheckResult {
+    let mut outcome = CheckResult::new();
     let oks: Vec<u64> = records
         .iter()
         .filter(|record| record.f == "enqueue" && record.kind == Kind::Ok)
@@ -164,8 +164,8 @@ pub fn availability(nodes: usize, records: &[&Record], faults: &Faults) -> Outco
 
 /// Whether each queue confirms publishes again within a limit, while faults whose names begin so are there: with one
 /// node at a time away, a new leader serves. Silence that another fault explains is passed over.
-pub fn served_within(limit: Duration, nemesis: &str, records: &[&Record], faults: &Faults) -> Outcome {
-    let mut outcome = Outcome::new();
+pub fn served_within(limit: Duration, nemesis: &str, records: &[&Record], faults: &Faults) -> CheckResult {
+    let mut outcome = CheckResult::new();
     let mut queues: BTreeMap<u64, Vec<&Record>> = BTreeMap::new();
     for record in records.iter().filter(|record| record.f == "enqueue" && record.kind == Kind::Ok) {
         queues.entry(number(&record.value, "queue").unwrap_or(0)).or_default().push(record);

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::faults::{Departure, Faults};
-use super::outcome::{Outcome, quantiles_ms};
+use super::outcome::{CheckResult, quantiles_ms};
 use super::spans::{Span, number, spans, text, texts};
 use crate::record::{Kind, Record};
 
@@ -37,8 +37,8 @@ enum Must {
 type Listed<'a> = (&'a Record, BTreeSet<&'a str>);
 
 /// Whether the lists at the end agree with the replies, and with each other.
-pub fn check(records: &[&Record], faults: &Faults) -> Outcome {
-    let mut outcome = Outcome::new();
+pub fn check(records: &[&Record], faults: &Faults) -> CheckResult {
+    let mut outcome = CheckResult::new();
     let mut objects: BTreeMap<Object<'_>, Vec<Span<'_>>> = BTreeMap::new();
     for span in spans(records, &["declare", "delete"]) {
         objects.entry((span.text("kind"), span.text("name"))).or_default().push(span);
@@ -72,7 +72,7 @@ fn one_node(
     must: Must,
     (node, found): (u64, bool),
     at: u64,
-    outcome: &mut Outcome,
+    outcome: &mut CheckResult,
 ) {
     let tried = all.iter().any(|span| span.asked.f == "declare" && span.may_be());
     let (count, what) = match (must, found) {
@@ -132,7 +132,7 @@ fn final_lists<'a>(records: &[&'a Record]) -> BTreeMap<&'a str, BTreeMap<u64, Li
     lists
 }
 
-fn differences(lists: &BTreeMap<&str, BTreeMap<u64, Listed<'_>>>, outcome: &mut Outcome) {
+fn differences(lists: &BTreeMap<&str, BTreeMap<u64, Listed<'_>>>, outcome: &mut CheckResult) {
     for (kind, of_kind) in lists {
         let Some((first, (_, names))) = of_kind.first_key_value() else { continue };
         for (node, (record, others)) in of_kind.iter().skip(1) {
@@ -153,7 +153,7 @@ fn differences(lists: &BTreeMap<&str, BTreeMap<u64, Listed<'_>>>, outcome: &mut 
 
 /// How long after its declare got a reply an object that nobody deleted was still missing somewhere, from lists of the
 /// time of the run.
-fn stale(records: &[&Record], objects: &BTreeMap<Object<'_>, Vec<Span<'_>>>, outcome: &mut Outcome) {
+fn stale(records: &[&Record], objects: &BTreeMap<Object<'_>, Vec<Span<'_>>>, outcome: &mut CheckResult) {
     let mut missing: BTreeMap<(Object<'_>, u64), u64> = BTreeMap::new();
     let known: Vec<(Object<'_>, &Record)> =
         objects.iter().filter_map(|(object, all)| Some((*object, declared(all)?))).collect();

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use super::outcome::Outcome;
+use super::outcome::CheckResult;
 use super::spans::{number, text};
 use crate::record::{Kind, Record};
 
 /// Checks a history in which clients publish to queue 0, and a shovel moves its messages to queue 1.
-pub fn check(records: &[&Record]) -> Outcome {
-    let mut outcome = Outcome::new();
+pub fn check(records: &[&Record]) -> CheckResult {
+    let mut outcome = CheckResult::new();
     let mut deliveries = BTreeMap::<&str, u64>::new();
     let mut confirmed = Vec::new();
     for record in records.iter().filter(|record| record.is_client()) {

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::faults::{Fault, Faults};
 use super::history::{Consumer, Event, Value};
 use super::order::Order;
-use super::outcome::{Outcome, quantiles_ms};
+use super::outcome::{CheckResult, quantiles_ms};
 use super::queue_records::{Step, steps, tell_new};
 use super::single_active::AFTERMATH_NS;
 use super::spans::{number, text};
@@ -23,8 +23,8 @@ const GAP_NS: u64 = 5_000_000_000;
 const TAKEOVER_NS: u64 = 1_000_000_000;
 
 /// First deliveries of all consumers together keep each publisher's order.
-pub fn order_of_all(records: &[&Record], faults: &Faults) -> Outcome {
-    let mut outcome = Outcome::new();
+pub fn order_of_all(records: &[&Record], faults: &Faults) -> CheckResult {
+    let mut outcome = CheckResult::new();
     let info: BTreeSet<&str> = records
         .iter()
         .filter(|record| record.f == "enqueue" && record.kind == Kind::Info)
@@ -83,8 +83,8 @@ struct Known {
 
 /// A queue with messages and a consumer goes on, soon after the end of the consumer before, and when all is well again
 /// the consumer with the highest priority is served.
-pub fn liveness(records: &[&Record], faults: &Faults) -> Outcome {
-    let mut outcome = Outcome::new();
+pub fn liveness(records: &[&Record], faults: &Faults) -> CheckResult {
+    let mut outcome = CheckResult::new();
     let mut queues: BTreeMap<u64, Known> = BTreeMap::new();
     let mut gaps = Vec::new();
     let well_since = faults.phase("final").unwrap_or(u64::MAX);
@@ -239,8 +239,8 @@ struct TakenBack {
 
 /// Whoever is replaced because its node seems lost may still settle what it holds, and that changes nothing: the queue
 /// has taken all of it back, and delivers it again.
-pub fn late_settlements(records: &[&Record]) -> Outcome {
-    let mut outcome = Outcome::new();
+pub fn late_settlements(records: &[&Record]) -> CheckResult {
+    let mut outcome = CheckResult::new();
     let mut queues: BTreeMap<u64, TakenBack> = BTreeMap::new();
     for record in records.iter().filter(|record| record.is_client()) {
         let of = &record.value;

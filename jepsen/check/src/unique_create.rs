@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::outcome::Outcome;
+use super::outcome::CheckResult;
 use super::spans::{Span, spans};
 use crate::record::{Kind, Record};
 
@@ -10,8 +10,8 @@ use crate::record::{Kind, Record};
 const TOLD: [&str; 2] = ["406", "409"];
 
 /// Whether in each life of a name one set of arguments won.
-pub fn check(records: &[&Record]) -> Outcome {
-    let mut outcome = Outcome::new();
+pub fn check(records: &[&Record]) -> CheckResult {
+    let mut outcome = CheckResult::new();
     let mut names: BTreeMap<&str, Vec<Span<'_>>> = BTreeMap::new();
     for span in spans(records, &["create", "destroy"]) {
         names.entry(span.text("name")).or_default().push(span);
@@ -25,7 +25,7 @@ pub fn check(records: &[&Record]) -> Outcome {
     outcome
 }
 
-fn one_name(name: &str, all: &[Span<'_>], outcome: &mut Outcome) {
+fn one_name(name: &str, all: &[Span<'_>], outcome: &mut CheckResult) {
     let destroys: Vec<&Span<'_>> = all.iter().filter(|span| span.asked.f == "destroy" && span.may_be()).collect();
     let mut lives: BTreeMap<String, Vec<&Span<'_>>> = BTreeMap::new();
     for span in all.iter().filter(|span| span.asked.f == "create") {
@@ -58,7 +58,7 @@ fn parted(one: &Span<'_>, other: &Span<'_>, destroys: &[&Span<'_>]) -> bool {
     destroys.iter().any(|destroy| destroy.begin() < end && destroy.end() > begin)
 }
 
-fn losers(name: &str, creates: &[&Span<'_>], outcome: &mut Outcome) {
+fn losers(name: &str, creates: &[&Span<'_>], outcome: &mut CheckResult) {
     for span in creates.iter().filter(|span| span.kind() == Kind::Fail) {
         outcome.add("losers", 1);
         let error = span.last().error.as_deref().unwrap_or("");

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::outcome::Outcome;
+use crate::outcome::CheckResult;
 use crate::record::Record;
 
 /// The `f` of a record that holds a [`Step`].
@@ -46,8 +46,8 @@ impl Step {
 }
 
 /// Judges the steps of a history.
-pub fn check(history: &[Record]) -> Outcome {
-    let mut outcome = Outcome::new();
+pub fn check(history: &[Record]) -> CheckResult {
+    let mut outcome = CheckResult::new();
     let mut stages = Vec::new();
     for record in history.iter().filter(|record| record.f == WORD) {
         match Step::deserialize(&record.value) {
@@ -70,7 +70,7 @@ mod tests {
     use crate::Validity;
     use crate::record::{Actor, Kind};
 
-    fn judged(mixed: Option<&str>, upgraded: Option<&str>) -> Validity {
+    fn verdict_for(mixed: Option<&str>, upgraded: Option<&str>) -> Validity {
         let history = [("mixed", mixed), ("upgraded", upgraded)].map(|(stage, error)| {
             let step = json!({"stage": stage, "node": 0, "what": "Stream", "error": error});
             Record::new(Actor::Nemesis, Kind::Info, WORD, step)
@@ -80,10 +80,10 @@ mod tests {
 
     #[test]
     fn a_feature_must_be_refused_clearly_and_accepted_later() {
-        assert_eq!(judged(Some(FLAG), None), Validity::Valid);
-        assert_eq!(judged(None, None), Validity::Invalid);
-        assert_eq!(judged(Some("internal error"), None), Validity::Invalid);
-        assert_eq!(judged(Some(FLAG), Some(FLAG)), Validity::Invalid);
+        assert_eq!(verdict_for(Some(FLAG), None), Validity::Valid);
+        assert_eq!(verdict_for(None, None), Validity::Invalid);
+        assert_eq!(verdict_for(Some("internal error"), None), Validity::Invalid);
+        assert_eq!(verdict_for(Some(FLAG), Some(FLAG)), Validity::Invalid);
         assert_eq!(check(&[]).valid, Validity::Unknown);
     }
 }

@@ -53,7 +53,7 @@ pub enum SessionError {
 
 /// What became of a publish.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outcome {
+pub enum PublishResult {
     /// It is confirmed.
     Confirmed,
     /// It certainly did not happen.
@@ -220,16 +220,16 @@ impl Session {
 }
 
 /// Waits for what becomes of a publish.
-pub async fn outcome(confirm: PublisherConfirm, nack: Nack, limit: Duration) -> Outcome {
+pub async fn outcome(confirm: PublisherConfirm, nack: Nack, limit: Duration) -> PublishResult {
     match limited(limit, "confirm", confirm).await {
-        Ok(Confirmation::Ack(None)) => Outcome::Confirmed,
+        Ok(Confirmation::Ack(None)) => PublishResult::Confirmed,
         Ok(Confirmation::Ack(Some(back)) | Confirmation::Nack(Some(back))) => {
-            Outcome::Refused(format!("returned: {} {}", back.reply_code, back.reply_text))
+            PublishResult::Refused(format!("returned: {} {}", back.reply_code, back.reply_text))
         }
-        Ok(Confirmation::Nack(None)) if nack == Nack::Refuses => Outcome::Refused("nack".to_owned()),
-        Ok(Confirmation::Nack(None)) => Outcome::Unknown("nack".to_owned()),
-        Ok(Confirmation::NotRequested) => Outcome::Unknown("no confirms on this channel".to_owned()),
-        Err(error) => Outcome::Unknown(error.to_string()),
+        Ok(Confirmation::Nack(None)) if nack == Nack::Refuses => PublishResult::Refused("nack".to_owned()),
+        Ok(Confirmation::Nack(None)) => PublishResult::Unknown("nack".to_owned()),
+        Ok(Confirmation::NotRequested) => PublishResult::Unknown("no confirms on this channel".to_owned()),
+        Err(error) => PublishResult::Unknown(error.to_string()),
     }
 }
 

@@ -110,7 +110,7 @@ pub(super) fn fault(name: &str, aim: Option<&Aim>, number: usize, options: &Opti
             Fault::Packets { target, shape: draw.shape() }
         }
         "slow-net" => Fault::Bandwidth { target: draw.target(&[Aim::One, Aim::Leader]), bits: SLOW_BITS },
-        "member" => Fault::Member { wishes: draw.wishes(), order: draw.order_of(options.nodes + super::SPARE) },
+        "member" => Fault::Member { candidates: draw.candidates(), order: draw.order_of(options.nodes + super::SPARE) },
         "wipe" => Fault::Wipe { target: draw.target(&[Aim::One]) },
         "leader-transfer" if draw.random.random_bool(0.5) => Fault::Transfer { order: draw.order() },
         "leader-transfer" => Fault::Drain { target: draw.target(&[Aim::Leader, Aim::MetaLeader]) },
@@ -303,9 +303,9 @@ impl Draw<'_> {
         }
     }
 
-    fn wishes(&mut self) -> Vec<Change> {
-        let mut wishes = vec![Change::Join, Change::Forget, Change::Add, Change::Remove];
-        wishes.shuffle(self.random);
-        wishes
+    fn candidates(&mut self) -> Vec<Change> {
+        let mut candidates = vec![Change::Join, Change::Forget, Change::Add, Change::Remove];
+        candidates.shuffle(self.random);
+        candidates
     }
 }

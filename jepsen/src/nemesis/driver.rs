@@ -149,7 +149,7 @@ async fn act(action: &mut Action) -> Result<(), Stop> {
             disk::disk(action, target, What::Slow(Duration::from_millis(*by_ms))).await
         }
         Fault::DiskFailure { target } => disk::disk(action, target, What::Failure).await,
-        Fault::Member { wishes, order } => member::member(action, wishes, order).await,
+        Fault::Member { candidates, order } => member::member(action, candidates, order).await,
         Fault::Wipe { target } => process::wipe(action, target).await,
         Fault::Transfer { order } => service::transfer(action, order).await,
         Fault::Drain { target } => service::drain(action, target).await,

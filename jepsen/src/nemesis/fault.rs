@@ -232,7 +232,8 @@ pub enum Fault {
     /// Members of the cluster or of the queue under test change.
     Member {
         /// The first of these that is possible when it begins.
-        wishes: Vec<Change>,
+        #[serde(rename = "wishes")] // As in stored plans.
+        candidates: Vec<Change>,
         /// The nodes in order of preference.
         order: Vec<NodeIndex>,
     },

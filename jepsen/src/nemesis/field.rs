@@ -21,7 +21,7 @@ use crate::workload::{self, METADATA};
 /// Longest time that a leader is looked for when a fault is meant for one.
 const LEADER_LIMIT: Duration = Duration::from_secs(5);
 /// The same for a fault that goes on without one.
-const WISHED_LEADER_LIMIT: Duration = Duration::from_secs(1);
+const PREFERRED_LEADER_LIMIT: Duration = Duration::from_secs(1);
 /// Pause between two looks.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A cut that was made or lifted may take so long until every probe agrees.
@@ -133,7 +133,7 @@ impl Field {
         let nodes = match &target.aim {
             Aim::Leader | Aim::MetaLeader if target.exact => vec![self.leader(&target.aim).await?],
             Aim::Leader | Aim::MetaLeader => {
-                let leader = self.leader_within(&target.aim, WISHED_LEADER_LIMIT).await.ok();
+                let leader = self.leader_within(&target.aim, PREFERRED_LEADER_LIMIT).await.ok();
                 leader.into_iter().chain(members.iter().copied().filter(|node| Some(*node) != leader)).collect()
             }
             Aim::Nodes(nodes) => nodes.clone(),

@@ -34,8 +34,8 @@ struct Possible {
     node: NodeIndex,
 }
 
-/// The first wish that is possible: `members` of the cluster, `copies` of the queue, `nodes` in order of preference.
-fn choose(wishes: &[Change], nodes: &[NodeIndex], members: &[NodeIndex], copies: &[NodeIndex]) -> Option<Possible> {
+/// The first change that is possible: `members` of the cluster, `copies` of the queue, `nodes` in order of preference.
+fn choose(candidates: &[Change], nodes: &[NodeIndex], members: &[NodeIndex], copies: &[NodeIndex]) -> Option<Possible> {
     let first = |fits: &dyn Fn(&NodeIndex) -> bool| nodes.iter().copied().find(|node| fits(node));
     let node_for = |change: Change| match change {
         Change::Join => first(&|node| !members.contains(node)),
@@ -44,7 +44,7 @@ fn choose(wishes: &[Change], nodes: &[NodeIndex], members: &[NodeIndex], copies:
         Change::Remove if copies.len() > FEWEST => first(&|node| copies.contains(node)),
         Change::Forget | Change::Remove => None,
     };
-    wishes.iter().find_map(|change| Some(Possible { change: *change, node: node_for(*change)? }))
+    candidates.iter().find_map(|change| Some(Possible { change: *change, node: node_for(*change)? }))
 }
 
 /// The queue under test as its leader sees it.
@@ -60,7 +60,7 @@ async fn copies(field: &Field) -> Vec<NodeIndex> {
     members.iter().filter_map(|name| field.context.cluster.index_of(name)).collect()
 }
 
-pub(super) async fn member(action: &mut Action, wishes: &[Change], order: &[NodeIndex]) -> Result<(), Stop> {
+pub(super) async fn member(action: &mut Action, candidates: &[Change], order: &[NodeIndex]) -> Result<(), Stop> {
     let field = action.field.clone();
     let mut membership = field.membership.lock().await;
     let possible = match membership.leaving {
@@ -68,10 +68,10 @@ pub(super) async fn member(action: &mut Action, wishes: &[Change], order: &[Node
         None => {
             let known: Vec<_> =
                 order.iter().copied().filter(|node| *node < field.context.cluster.nodes.len()).collect();
-            let mut wishes = wishes.to_vec();
+            let mut candidates = candidates.to_vec();
             // The metadata has a member on every node.
-            wishes.retain(|wish| field.queue().is_some() || matches!(wish, Change::Join | Change::Forget));
-            choose(&wishes, &known, &field.context.cluster.members(), &copies(&field).await)
+            candidates.retain(|change| field.queue().is_some() || matches!(change, Change::Join | Change::Forget));
+            choose(&candidates, &known, &field.context.cluster.members(), &copies(&field).await)
         }
     };
     let Some(Possible { change, node }) = possible else {
@@ -216,10 +216,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_wish_that_is_possible_is_chosen_and_nothing_gets_too_small() {
+    fn the_first_change_that_is_possible_is_chosen_and_nothing_gets_too_small() {
         let order = [4, 2, 0, 1, 3];
-        let chosen = |wish, members: &[usize], copies: &[usize]| {
-            choose(&[wish], &order, members, copies).map(|possible| possible.node)
+        let chosen = |change, members: &[usize], copies: &[usize]| {
+            choose(&[change], &order, members, copies).map(|possible| possible.node)
         };
         assert_eq!(chosen(Change::Join, &[0, 1, 2], &[]), Some(4));
         assert_eq!(chosen(Change::Join, &[0, 1, 2, 3, 4], &[]), None);
@@ -228,7 +228,7 @@ mod tests {
         assert_eq!(chosen(Change::Add, &[0, 1, 2, 3], &[0, 1, 2]), Some(3));
         assert_eq!(chosen(Change::Remove, &[0, 1, 2, 3], &[0, 1, 2]), None);
         assert_eq!(chosen(Change::Remove, &[0, 1, 2, 3], &[0, 1, 2, 3]), Some(2));
-        let wishes = [Change::Forget, Change::Remove, Change::Join];
-        assert_eq!(choose(&wishes, &order, &[0, 1, 2], &[0]), Some(Possible { change: Change::Join, node: 4 }));
+        let candidates = [Change::Forget, Change::Remove, Change::Join];
+        assert_eq!(choose(&candidates, &order, &[0, 1, 2], &[0]), Some(Possible { change: Change::Join, node: 4 }));
     }
 }

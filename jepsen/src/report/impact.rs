@@ -3,10 +3,10 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
+use crate::analysis::Results;
 use crate::check::faults::Faults;
 use crate::check::spans::{number, text};
 use crate::history::{Kind, Record};
-use crate::judge::Results;
 
 /// Figures that mean the same for any broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

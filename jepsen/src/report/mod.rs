@@ -19,10 +19,10 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
+use crate::analysis::{self, Results, TestInfo};
 use crate::check::faults::Faults;
 use crate::check::outcome::MOST_SHOWN;
 use crate::history::{self, Record};
-use crate::judge::{self, Results, TestInfo};
 
 pub use impact::Impact;
 
@@ -39,8 +39,8 @@ struct Run<'a> {
 pub fn write(directory: &Path) -> io::Result<Results> {
     let test = TestInfo::read(directory)?;
     let history = history::read(&directory.join("history.jsonl"))?;
-    let logs = judge::alarms(directory)?;
-    let results = judge::judge(&test, &history, &logs);
+    let logs = analysis::alarms(directory)?;
+    let results = analysis::analyse(&test, &history, &logs);
     let faults = Faults::of(&history);
     let run = Run { test: &test, history: &history, faults: &faults, results: &results };
     write_results(directory, &results)?;

@@ -8,7 +8,7 @@ use super::plots::Drawn;
 use super::svg::colours;
 use super::{Run, escape};
 use crate::check::faults::Fault;
-use crate::check::outcome::{MOST_SHOWN, Outcome, Validity};
+use crate::check::outcome::{CheckResult, MOST_SHOWN, Validity};
 
 /// Examples that are seen without unfolding.
 const MOST_OPEN: usize = 6;
@@ -89,7 +89,7 @@ fn head(run: &Run<'_>, page: &mut String) {
     );
 }
 
-fn checker(name: &str, outcome: &Outcome, page: &mut String) {
+fn checker(name: &str, outcome: &CheckResult, page: &mut String) {
     let _ = write!(
         page,
         "<tr><td>{}</td><td><span class=\"badge {v}\">{v}</span></td><td><div class=\"counts\">",

@@ -18,12 +18,12 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use crate::analysis::{Results, Skipped, TestInfo};
 use crate::cluster::tls::require_peer_tls;
 use crate::cluster::{Cluster, Program, Settings, is_program};
 use crate::context::Context;
 use crate::history::Recorder;
 use crate::host::{self, Host, doctor};
-use crate::judge::{Results, Skipped, TestInfo};
 use crate::nemesis::{self, Driver};
 use crate::options::{Options, OptionsError};
 use crate::random::Streams;

@@ -1,8 +1,8 @@
 //! Takes out of a run what its program cannot do, and names it.
 
 use super::Failure;
+use crate::analysis::Skipped;
 use crate::cluster::Program;
-use crate::judge::Skipped;
 use crate::options::Options;
 
 const NEEDS_TEST_BUILD: &str = "needs a build of Warren with test features";

@@ -9,7 +9,7 @@ use std::{fs, io};
 
 use serde_json::{Map, Value};
 
-use crate::judge::Skipped;
+use crate::analysis::Skipped;
 
 /// Prefixes of the keys that shape queues, replication, limits and timeouts.
 const KEY_PREFIXES: &str = "amqp10. channel_ classic_queue. cluster_exchange_limit cluster_partition_handling \

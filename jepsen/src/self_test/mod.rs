@@ -1,4 +1,4 @@
-//! The judge judged: recorded histories that are in order, and the same with one thing wrong, each of which one
+//! Tests the checkers: recorded histories that are in order, and the same with one thing wrong, each of which one
 //! checker, by its name, has to find.
 
 mod book;
@@ -9,9 +9,9 @@ use std::fmt;
 
 use clap::Parser;
 
+use crate::analysis::{Results, TestInfo, analyse};
 use crate::check::outcome::Validity;
 use crate::history::Record;
-use crate::judge::{Results, TestInfo, judge};
 use crate::options::Options;
 
 /// Histories that are in order.
@@ -66,10 +66,10 @@ struct Defaults {
     options: Options,
 }
 
-fn judged(workload: &str, history: &[Record]) -> Results {
+fn results_for(workload: &str, history: &[Record]) -> Results {
     let mut options = Defaults::parse_from(["self-test"]).options;
     options.workload = vec![workload.to_owned()];
-    judge(&TestInfo::new(&options, serde_json::Value::Null, serde_json::Value::Null), history, &[])
+    analyse(&TestInfo::new(&options, serde_json::Value::Null, serde_json::Value::Null), history, &[])
 }
 
 /// Judges all of them.
@@ -78,7 +78,7 @@ pub fn run() -> Report {
     let mut report =
         Report { clean: (0, cases.len()), caught: (0, MUTATED), failures: Vec::new(), mutations: Vec::new() };
     for case in &cases {
-        let results = judged(case.workload, &case.history);
+        let results = results_for(case.workload, &case.history);
         if results.valid == Validity::Valid {
             report.clean.0 += 1;
         } else {
@@ -108,7 +108,7 @@ fn one_mutation(number: usize, cases: &[Case], report: &mut Report) {
     let Some((case, history)) = mutated else {
         return report.failures.push(Failure(format!("{name}: there was nothing to change")));
     };
-    let results = judged(case.workload, &history);
+    let results = results_for(case.workload, &history);
     if results.verdict_of(mutation.checker) == Some(Validity::Invalid) {
         report.caught.0 += 1;
         report.mutations.push((format!("{}: {name}", case.workload), mutation.checker.to_owned()));

@@ -15,7 +15,7 @@ use warren_proto::amqp10::{Accepted, DeliveryState, Encode, Encoded, Header, Rel
 use super::drain::{self, How};
 use super::queues::{self, Place, Receiver, Scribe};
 use super::{Broken, OperationError, Workload};
-use crate::client::amqp::Outcome;
+use crate::client::amqp::PublishResult;
 use crate::context::Context;
 
 const NAME: &str = "amqp10";
@@ -68,8 +68,10 @@ impl Workload for Amqp10 {
         Box::pin(async move {
             let mut client = connect(context, node, Role::Sender).await?;
             match publish(context, &Scribe::new(context, NAME, node), &mut client, 0).await {
-                Outcome::Confirmed => Ok(()),
-                Outcome::Refused(outcome) | Outcome::Unknown(outcome) => Err(OperationError::Unsuccessful { outcome }),
+                PublishResult::Confirmed => Ok(()),
+                PublishResult::Refused(outcome) | PublishResult::Unknown(outcome) => {
+                    Err(OperationError::Unsuccessful { outcome })
+                }
             }
         })
     }
@@ -93,13 +95,13 @@ async fn produce(context: &Context, scribe: &Scribe, client: &mut Client, until:
     let mut counter = 0;
     while Instant::now() < until
         && context.pace(random).await
-        && publish(context, scribe, client, counter).await == Outcome::Confirmed
+        && publish(context, scribe, client, counter).await == PublishResult::Confirmed
     {
         counter += 1;
     }
 }
 
-async fn publish(context: &Context, scribe: &Scribe, client: &mut Client, counter: u64) -> Outcome {
+async fn publish(context: &Context, scribe: &Scribe, client: &mut Client, counter: u64) -> PublishResult {
     let value = format!("{}-{counter}", scribe.process);
     let message = Encoded::with(|out| {
         Header { durable: Some(true), ..Header::default() }.encode(out);
@@ -108,14 +110,14 @@ async fn publish(context: &Context, scribe: &Scribe, client: &mut Client, counte
     });
     scribe.enqueue(0, &value);
     let outcome = match timeout(context.options.confirm_timeout(), transfer(client, &message.into_bytes())).await {
-        Ok(result) => result.unwrap_or_else(|error| Outcome::Unknown(error.to_string())),
-        Err(_) => Outcome::Unknown("no outcome in time".to_owned()),
+        Ok(result) => result.unwrap_or_else(|error| PublishResult::Unknown(error.to_string())),
+        Err(_) => PublishResult::Unknown("no outcome in time".to_owned()),
     };
     scribe.enqueued(0, &value, &outcome);
     outcome
 }
 
-async fn transfer(client: &mut Client, message: &[u8]) -> io::Result<Outcome> {
+async fn transfer(client: &mut Client, message: &[u8]) -> io::Result<PublishResult> {
     while !client.can_send(0, message.len()) {
         client.exchange(POLL, |_| {}).await?;
     }
@@ -124,9 +126,9 @@ async fn transfer(client: &mut Client, message: &[u8]) -> io::Result<Outcome> {
         let mut outcome = None;
         let on_event = |event: Event<'_>| {
             outcome = Some(match event {
-                Event::Outcome(.., DeliveryState::Accepted) => Outcome::Confirmed,
-                Event::Outcome(.., DeliveryState::Released) => Outcome::Refused("released".to_owned()),
-                other => Outcome::Unknown(format!("{other:?}")),
+                Event::Outcome(.., DeliveryState::Accepted) => PublishResult::Confirmed,
+                Event::Outcome(.., DeliveryState::Released) => PublishResult::Refused("released".to_owned()),
+                other => PublishResult::Unknown(format!("{other:?}")),
             });
         };
         client.exchange(POLL, on_event).await?;

@@ -10,7 +10,7 @@ use super::drain::{How, drain};
 use super::publisher::Publisher;
 use super::queues::{self, Scribe};
 use super::{Broken, OperationError, Workload};
-use crate::client::amqp::{self, Nack, Outcome, Session};
+use crate::client::amqp::{self, Nack, PublishResult, Session};
 use crate::context::Context;
 use crate::options::Options;
 
@@ -58,7 +58,7 @@ async fn publish(session: &Session, scribe: &Scribe, counters: Range<usize>) -> 
     for (value, confirm) in unconfirmed {
         let outcome = amqp::outcome(confirm, Nack::SaysNothing, CONFIRM_LIMIT).await;
         scribe.enqueued(0, &value, &outcome);
-        if outcome != Outcome::Confirmed {
+        if outcome != PublishResult::Confirmed {
             return Err(OperationError::Unconfirmed { queue, node: 0 });
         }
     }

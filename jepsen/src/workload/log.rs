@@ -13,7 +13,7 @@ use serde_json::json;
 use super::publisher::Publisher;
 use super::queues::{self, Place, Scribe};
 use super::{Broken, OperationError, Workload};
-use crate::client::amqp::{self, Nack, Outcome, Session, Settlement};
+use crate::client::amqp::{self, Nack, PublishResult, Session, Settlement};
 use crate::client::stream::{self, Producer, STREAM_PORT};
 use crate::context::Context;
 use crate::options::Options;
@@ -74,10 +74,10 @@ async fn produce(context: &Arc<Context>, node: usize, count: u64) -> bool {
         let value = format!("{}-{id}", scribe.process);
         scribe.enqueue(0, &value);
         if let Err(error) = producer.publish(id, &value, context.options.confirm_timeout()).await {
-            scribe.enqueued(0, &value, &Outcome::Unknown(error.to_string()));
+            scribe.enqueued(0, &value, &PublishResult::Unknown(error.to_string()));
             return false;
         }
-        scribe.enqueued(0, &value, &Outcome::Confirmed);
+        scribe.enqueued(0, &value, &PublishResult::Confirmed);
     }
     true
 }

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::OperationError;
 use super::queues::{self, Place, Scribe};
-use crate::client::amqp::{self, Nack, Outcome, Session};
+use crate::client::amqp::{self, Nack, PublishResult, Session};
 use crate::context::Context;
 
 /// A publisher moves to another node after so many messages, on average, though nothing is wrong.
@@ -131,10 +131,10 @@ impl Publisher {
             Ok(confirm) => Some(async move {
                 let outcome = amqp::outcome(confirm, self.nack, limit).await;
                 scribe.enqueued(queue, &value, &outcome);
-                !matches!(outcome, Outcome::Unknown(_))
+                !matches!(outcome, PublishResult::Unknown(_))
             }),
             Err(error) => {
-                scribe.enqueued(queue, &value, &Outcome::Unknown(error.to_string()));
+                scribe.enqueued(queue, &value, &PublishResult::Unknown(error.to_string()));
                 None
             }
         }

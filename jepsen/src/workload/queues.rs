@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::Broken;
-use crate::client::amqp::{self, Outcome, Session, SessionError, Settlement};
+use crate::client::amqp::{self, PublishResult, Session, SessionError, Settlement};
 use crate::context::Context;
 use crate::history::{Actor, Kind, Record, Settle};
 use crate::host::NodeIndex;
@@ -141,11 +141,11 @@ impl Scribe {
     }
 
     /// What became of it.
-    pub fn enqueued(&self, queue: usize, value: &str, outcome: &Outcome) {
+    pub fn enqueued(&self, queue: usize, value: &str, outcome: &PublishResult) {
         let (kind, error) = match outcome {
-            Outcome::Confirmed => (Kind::Ok, None),
-            Outcome::Refused(error) => (Kind::Fail, Some(error.clone())),
-            Outcome::Unknown(error) => (Kind::Info, Some(error.clone())),
+            PublishResult::Confirmed => (Kind::Ok, None),
+            PublishResult::Refused(error) => (Kind::Fail, Some(error.clone())),
+            PublishResult::Unknown(error) => (Kind::Info, Some(error.clone())),
         };
         let record = self.record(kind, "enqueue", json!({"queue": queue, "value": value}));
         self.add(Record { error, ..record });

@@ -10,7 +10,7 @@ use warren_management::wire::Request;
 use warren_management::{Code, Error, Result};
 use warren_metastore::records::{Permission, TopicPermission};
 
-use super::response::{Outcome, done, reply, text};
+use super::response::{CommandResult, done, reply, text};
 use super::{OPERATOR, invalid, item_timeout, unavailable};
 
 pub fn password(request: &Request) -> Result<Password<'_>> {
@@ -54,7 +54,7 @@ pub fn topic_permission(request: &Request) -> Result<TopicPermission> {
 }
 
 /// The command line counts as a loopback client.
-pub async fn authenticate(broker: &Broker, request: &Request) -> Outcome {
+pub async fn authenticate(broker: &Broker, request: &Request) -> CommandResult {
     let name = request.text("user")?;
     let refused = |error| Error::new(Code::AccessRefused, format!("failed to authenticate user \"{name}\"\n{error}"));
     broker.access().authenticate(name, request.text("password")?.as_bytes(), Client::local()).await.map_err(refused)?;
@@ -65,13 +65,13 @@ fn chains(broker: &Broker) -> impl Iterator<Item = &Chain> {
     std::iter::once(&broker.config().auth_backends).chain(&broker.config().http_auth_backends)
 }
 
-pub fn clear_auth_cache(broker: &Broker) -> Outcome {
+pub fn clear_auth_cache(broker: &Broker) -> CommandResult {
     chains(broker).for_each(Chain::clear_cache);
     tracing::info!("authentication cache cleared");
     done()
 }
 
-pub fn add_signing_key(broker: &Broker, request: &Request) -> Outcome {
+pub fn add_signing_key(broker: &Broker, request: &Request) -> CommandResult {
     let id = request.text("name")?;
     let key = request.text("key")?;
     let mut added = false;
@@ -94,22 +94,22 @@ pub fn vhost_settings(request: &Request) -> Result<VhostChange> {
     })
 }
 
-pub async fn set_vhost_tags(broker: &Broker, request: &Request) -> Outcome {
+pub async fn set_vhost_tags(broker: &Broker, request: &Request) -> CommandResult {
     let change = VhostChange { tags: Some(tags(request)), ..VhostChange::default() };
     reply(broker.accounts().update_vhost(OPERATOR, request.text("name")?, &change).await)
 }
 
-pub async fn protect_vhost(broker: &Broker, request: &Request, protected: bool) -> Outcome {
+pub async fn protect_vhost(broker: &Broker, request: &Request, protected: bool) -> CommandResult {
     let change = VhostChange { protected_from_deletion: Some(protected), ..VhostChange::default() };
     reply(broker.accounts().update_vhost(OPERATOR, request.text("name")?, &change).await)
 }
 
-pub async fn trace_vhost(broker: &Broker, request: &Request, tracing: bool) -> Outcome {
+pub async fn trace_vhost(broker: &Broker, request: &Request, tracing: bool) -> CommandResult {
     let change = VhostChange { tracing: Some(tracing), ..VhostChange::default() };
     reply(broker.accounts().update_vhost(OPERATOR, &request.vhost, &change).await)
 }
 
-pub async fn reconcile_vhosts(broker: &Broker, request: &Request) -> Outcome {
+pub async fn reconcile_vhosts(broker: &Broker, request: &Request) -> CommandResult {
     let Reconciled { nodes, vhosts } = vhosts::reconcile(broker, item_timeout(request)).await?;
     text(format!("{nodes} nodes serve all {vhosts} virtual hosts"))
 }

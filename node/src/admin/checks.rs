@@ -8,7 +8,7 @@ use warren_management::queues::Selector;
 use warren_management::wire::{DOCUMENT, Request};
 use warren_management::{Process, listener_health};
 
-use super::response::{Outcome, Response, done, text, value};
+use super::response::{CommandResult, Response, done, text, value};
 use super::state::NodeState;
 use super::{invalid, unavailable};
 
@@ -16,7 +16,7 @@ use super::{invalid, unavailable};
 const MAX_NAMED: usize = 20;
 
 /// `check_health`.
-pub async fn findings(state: &NodeState, request: &Request) -> Outcome {
+pub async fn findings(state: &NodeState, request: &Request) -> CommandResult {
     let threshold = if request.flag("critical") { Severity::Critical } else { Severity::Warning };
     let node = request.flag("local").then(|| state.configuration.node.as_str());
     let mut findings = Health::survey(state).await?.findings();
@@ -29,7 +29,7 @@ pub async fn findings(state: &NodeState, request: &Request) -> Outcome {
     Ok(Response::Failed(json!({"findings": findings}), unavailable(paragraphs.join("\n\n"))))
 }
 
-pub fn running(state: &NodeState) -> Outcome {
+pub fn running(state: &NodeState) -> CommandResult {
     if state.is_ready() {
         return done();
     }
@@ -38,7 +38,7 @@ pub fn running(state: &NodeState) -> Outcome {
     Err(unavailable(why))
 }
 
-pub fn certificate_expiration(state: &NodeState, request: &Request) -> Outcome {
+pub fn certificate_expiration(state: &NodeState, request: &Request) -> CommandResult {
     let count = request.text("within")?;
     let unit = request.text("unit")?;
     let expiring = listener_health::expiring_certificates(state, listener_health::period(count, unit)?);
@@ -52,7 +52,7 @@ pub fn certificate_expiration(state: &NodeState, request: &Request) -> Outcome {
     Ok(Response::Failed(json!({"expired": expiring}), unavailable(why)))
 }
 
-pub fn port_listener(state: &NodeState, request: &Request) -> Outcome {
+pub fn port_listener(state: &NodeState, request: &Request) -> CommandResult {
     let wanted = request.text("port")?;
     let Ok(port) = wanted.parse::<u16>() else {
         return Err(invalid(format!("`{wanted}` is not a port")));
@@ -73,7 +73,7 @@ pub fn port_listener(state: &NodeState, request: &Request) -> Outcome {
     Ok(Response::Failed(details, unavailable(why)))
 }
 
-pub fn protocol_listener(state: &NodeState, request: &Request) -> Outcome {
+pub fn protocol_listener(state: &NodeState, request: &Request) -> CommandResult {
     let wanted = health::canonical_protocol(state, request.text("protocol")?);
     let node = state.configuration.node.as_str();
     let listeners = listeners(state);
@@ -91,7 +91,7 @@ pub fn protocol_listener(state: &NodeState, request: &Request) -> Outcome {
 }
 
 /// `has_reached_target_cluster_size`: whether the cluster has the nodes that the configuration hints at.
-pub fn has_reached_target_cluster_size(broker: &Broker) -> Outcome {
+pub fn has_reached_target_cluster_size(broker: &Broker) -> CommandResult {
     let size = health::ClusterSize::of(broker);
     let nodes = size.members;
     let target = size.target;
@@ -104,12 +104,12 @@ pub fn has_reached_target_cluster_size(broker: &Broker) -> Outcome {
 }
 
 /// `check_if_metadata_store_is_initialized`: a node has no broker before its metadata store is initialised.
-pub fn metadata_is_initialized(broker: &Broker) -> Outcome {
+pub fn metadata_is_initialized(broker: &Broker) -> CommandResult {
     text(format!("Metadata store on node {} has completed its initialisation", broker.name()))
 }
 
 /// `check_if_metadata_store_is_initialized_with_data`: there is a virtual host.
-pub fn metadata_has_data(broker: &Broker) -> Outcome {
+pub fn metadata_has_data(broker: &Broker) -> CommandResult {
     if health::metadata_has_data(broker) {
         return text(format!("Metadata store on node {} is initialised and has data", broker.name()));
     }
@@ -118,14 +118,14 @@ pub fn metadata_has_data(broker: &Broker) -> Outcome {
 }
 
 /// `check_metadata_leader`: changes of the metadata reach this node.
-pub fn metadata_leader(broker: &Broker) -> Outcome {
+pub fn metadata_leader(broker: &Broker) -> CommandResult {
     if broker.metadata().reaches_leader() {
         return text(format!("Changes of the metadata reach node {}", broker.name()));
     }
     Err(unavailable(format!("On node {}, {}", broker.name(), health::NO_METADATA_LEADER)))
 }
 
-pub fn virtual_hosts(state: &NodeState) -> Outcome {
+pub fn virtual_hosts(state: &NodeState) -> CommandResult {
     let node = &state.configuration.node;
     let down = health::vhosts_down(state)?;
     if state.is_ready() && down.is_empty() {
@@ -134,7 +134,7 @@ pub fn virtual_hosts(state: &NodeState) -> Outcome {
     Err(unavailable(format!("Some virtual hosts on node {node} are down:\n{}", down.join("\n"))))
 }
 
-pub async fn quorum_critical(state: &NodeState) -> Outcome {
+pub async fn quorum_critical(state: &NodeState) -> CommandResult {
     let broker = state.broker()?;
     let node = broker.name();
     text(match health::quorum_critical(state).await? {
@@ -156,7 +156,7 @@ pub async fn quorum_critical(state: &NodeState) -> Outcome {
 }
 
 /// One poll of `await_online_quorum_plus_one`.
-pub async fn quorum_plus_one(state: &NodeState) -> Outcome {
+pub async fn quorum_plus_one(state: &NodeState) -> CommandResult {
     let groups = health::at_minimum_quorum(state).await?;
     value(json!({"waits_for": names(&groups), "warnings": unreplicated(state.broker()?)}))
 }
@@ -173,11 +173,11 @@ fn unreplicated(broker: &Broker) -> Vec<String> {
 }
 
 /// One poll of `await_online_synchronized_mirror`.
-pub async fn synchronized_mirror(state: &NodeState) -> Outcome {
+pub async fn synchronized_mirror(state: &NodeState) -> CommandResult {
     value(json!({"waits_for": names(&health::mirror_sync_critical(state).await?)}))
 }
 
-pub async fn mirror_sync_critical(state: &NodeState) -> Outcome {
+pub async fn mirror_sync_critical(state: &NodeState) -> CommandResult {
     let node = state.broker()?.name();
     let queues = health::mirror_sync_critical(state).await?;
     if queues.is_empty() {
@@ -187,7 +187,7 @@ pub async fn mirror_sync_critical(state: &NodeState) -> Outcome {
     Ok(Response::Failed(json!({"queues": queues}), unavailable(why)))
 }
 
-pub async fn leaders(state: &NodeState, request: &Request) -> Outcome {
+pub async fn leaders(state: &NodeState, request: &Request) -> CommandResult {
     let broker = state.broker()?;
     let selector = Selector::new(None, request.optional("pattern"))?;
     let vhost = (!request.flag("across-all-vhosts")).then_some(request.vhost.as_str());
@@ -198,7 +198,7 @@ pub async fn leaders(state: &NodeState, request: &Request) -> Outcome {
     Err(unavailable(format!("Quorum queues without an elected leader:\n{}", names(&queues).join("\n"))))
 }
 
-pub fn initial_sync(broker: &Broker) -> Outcome {
+pub fn initial_sync(broker: &Broker) -> CommandResult {
     let node = broker.name();
     let queues = health::syncing_replicas(broker);
     if queues.is_empty() {

@@ -8,13 +8,13 @@ use warren_management::forget::{self, LastReplica};
 use warren_management::wire::Request;
 use warren_management::{App, Code, Error, Process, Progress, Result, definitions, lifecycle};
 
-use super::response::{Outcome, Response, done, reply, rows_with_warnings, text, value};
+use super::response::{CommandResult, Response, done, reply, rows_with_warnings, text, value};
 use super::state::{NodeState, address};
 use super::{OPERATOR, invalid, operation_timeout};
 use crate::boot_definitions::hash;
 use crate::config::settings::{NodeName, PEER_PORT};
 
-pub async fn join(state: &NodeState, request: &Request) -> Outcome {
+pub async fn join(state: &NodeState, request: &Request) -> CommandResult {
     let member = parse_peer(state, request.text("member")?)?;
     match lifecycle::join_cluster(state, OPERATOR, &member, state.configuration.settings.metadata.timeout).await? {
         Some(expected) => value(expected),
@@ -45,7 +45,7 @@ fn parse_peer(state: &NodeState, text: &str) -> Result<Peer> {
     Ok(Peer { name: name.to_string(), address })
 }
 
-pub async fn forget(state: &NodeState, request: &Request, progress: &Progress) -> Outcome {
+pub async fn forget(state: &NodeState, request: &Request, progress: &Progress) -> CommandResult {
     let broker = state.broker()?;
     let name = NodeName::parse(request.text("member")?, state.configuration.node.host())
         .map_err(|error| invalid(error.to_string()))?;
@@ -58,7 +58,7 @@ pub async fn forget(state: &NodeState, request: &Request, progress: &Progress) -
 }
 
 /// Begins or prolongs this node's vote for its own removal.
-pub fn vote(state: &NodeState, request: &Request) -> Outcome {
+pub fn vote(state: &NodeState, request: &Request) -> CommandResult {
     let cluster = state.identity.cluster.as_ref().map(|cluster| cluster.id);
     if state.app != App::Stopped || cluster != Some(request.integer("cluster")?) || !state.identity.has_databases {
         return Err(Error::new(Code::WrongState, "this node is not a member whose app is stopped"));
@@ -68,7 +68,7 @@ pub fn vote(state: &NodeState, request: &Request) -> Outcome {
 }
 
 /// `discover_peers`: the nodes that a blank node with this configuration would ask.
-pub async fn discover_peers(state: &NodeState) -> Outcome {
+pub async fn discover_peers(state: &NodeState) -> CommandResult {
     let settings = &state.configuration.settings;
     let failed = |error| Error::new(Code::Unavailable, format!("peer discovery failed: {error}"));
     let names: Vec<String> = match crate::peer_lookup::look_up(state).await.map_err(failed)? {
@@ -96,14 +96,14 @@ pub fn flags(request: &Request) -> Result<Selection<'_>> {
 }
 
 /// `enable_feature_flag --dry-run`.
-pub async fn plan_flags(state: &NodeState, request: &Request) -> Outcome {
+pub async fn plan_flags(state: &NodeState, request: &Request) -> CommandResult {
     let broker = state.broker()?;
     let selection = flags(request)?;
     let steps = feature_flags::plan(broker, selection).await?;
     rows_with_warnings(steps, feature_flags::planned_warnings(broker, selection).await)
 }
 
-pub async fn import_definitions(state: &NodeState, request: &Request, progress: &Progress) -> Outcome {
+pub async fn import_definitions(state: &NodeState, request: &Request, progress: &Progress) -> CommandResult {
     let text = request.text("document")?.to_owned();
     let skip = request.flag("skip-if-unchanged");
     let algorithm = state.configuration.settings.definitions.hash;

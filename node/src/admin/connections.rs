@@ -7,29 +7,29 @@ use warren_management::Listing;
 use warren_management::connections::{self, Filter};
 use warren_management::wire::Request;
 
-use super::response::{Outcome, listing, reply};
+use super::response::{CommandResult, listing, reply};
 use super::{OPERATOR, item_timeout};
 use crate::frontends::{self, ConnectionListing};
 
 /// The connections of the protocols that have no listing of their own.
-pub async fn list(broker: &Broker, timeout: Duration) -> Outcome {
+pub async fn list(broker: &Broker, timeout: Duration) -> CommandResult {
     let mut all = connections::list(broker, timeout).await;
     all.items.retain(|connection| !frontends::listings().any(|own| own.covers(connection)));
     listing(all, "nodes")
 }
 
 /// The connections of one protocol, with its columns.
-pub async fn list_protocol(broker: &Broker, own: &ConnectionListing, timeout: Duration) -> Outcome {
+pub async fn list_protocol(broker: &Broker, own: &ConnectionListing, timeout: Duration) -> CommandResult {
     let Listing { items, unresponsive } = connections::list(broker, timeout).await;
     let items = items.into_iter().filter(|connection| own.covers(connection)).map(own.row).collect();
     listing(Listing { items, unresponsive }, "nodes")
 }
 
-pub async fn close(broker: &Broker, request: &Request) -> Outcome {
+pub async fn close(broker: &Broker, request: &Request) -> CommandResult {
     reply(connections::close(broker, OPERATOR, &request.text("pid")?.parse()?, request.text("reason")?).await)
 }
 
-pub async fn close_all(broker: &Broker, request: &Request) -> Outcome {
+pub async fn close_all(broker: &Broker, request: &Request) -> CommandResult {
     let filter = Filter { vhost: (!request.flag("global")).then_some(request.vhost.as_str()), user: None };
     let reason = request.text("reason")?;
     let limit = request.number::<usize>("limit")?.filter(|limit| *limit > 0);
@@ -43,7 +43,7 @@ pub async fn close_all(broker: &Broker, request: &Request) -> Outcome {
     reply(connections::close_gradually(broker, OPERATOR, filter, reason, limit, delay, item_timeout(request)).await)
 }
 
-pub async fn close_all_of_user(broker: &Broker, request: &Request) -> Outcome {
+pub async fn close_all_of_user(broker: &Broker, request: &Request) -> CommandResult {
     let filter = Filter { vhost: None, user: Some(request.text("user")?) };
     let reason = CloseReason::Operator(request.text("reason")?.to_owned());
     reply(connections::close_all(broker, OPERATOR, filter, &reason).await)

@@ -18,7 +18,7 @@ use warren_management::{
 use warren_proto::ids::GroupId;
 use warren_queue_jobs::{self as jobs, Spec};
 
-use super::response::{Outcome, Response, done, listing, reply, rows, rows_with_json_text, text, value};
+use super::response::{CommandResult, Response, done, listing, reply, rows, rows_with_json_text, text, value};
 use super::state::NodeState;
 use super::{
     OPERATOR, access, checks, cluster, connections, environment, host, item_timeout, log, metadata, node,
@@ -26,7 +26,7 @@ use super::{
 };
 
 /// Runs a command. Those matched here also work while the node boots or its app is stopped.
-pub async fn run(state: &NodeState, command: &str, request: &Request, progress: &Progress) -> Outcome {
+pub async fn run(state: &NodeState, command: &str, request: &Request, progress: &Progress) -> CommandResult {
     match command {
         "ping" => done(),
         "stop" => node::stop(state),
@@ -66,7 +66,7 @@ pub async fn run(state: &NodeState, command: &str, request: &Request, progress: 
 }
 
 /// Runs a command that needs a running broker, by offering it to each group of commands in turn.
-async fn run_on_broker(state: &NodeState, command: &str, request: &Request, progress: &Progress) -> Outcome {
+async fn run_on_broker(state: &NodeState, command: &str, request: &Request, progress: &Progress) -> CommandResult {
     let broker = state.broker()?;
     let timeout = item_timeout(request);
     let call = Call { state, broker, command, request, progress, vhost: &request.vhost, timeout };

@@ -4,13 +4,13 @@ use serde_json::{Value, json};
 use warren_broker::alarms::{DiskLimit, MemoryLimit};
 use warren_management::wire::Row;
 
-use super::response::{Outcome, Response, row};
+use super::response::{CommandResult, Response, row};
 use super::state::NodeState;
 use crate::config::Configuration;
 use crate::config::settings::{LeaderLocator, LogFormat, LogOutput, QueueType, Settings};
 
 /// `environment`: what the configuration came to, without secrets.
-pub fn environment(state: &NodeState) -> Outcome {
+pub fn environment(state: &NodeState) -> CommandResult {
     Ok(Response::Value(effective(&state.configuration)))
 }
 

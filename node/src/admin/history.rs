@@ -7,7 +7,7 @@ use warren_management::history::{self, Filter};
 use warren_management::wire::Request;
 
 use super::OPERATOR;
-use super::response::{Outcome, Response, rows_with_warnings};
+use super::response::{CommandResult, Response, rows_with_warnings};
 use super::state::NodeState;
 
 /// Recorded commands that work in a virtual host.
@@ -25,7 +25,7 @@ const ARGUMENTS: &str = "id level limit member name pid queue queue-pattern reas
     type user value vhost-pattern vhosts discard planned";
 
 /// The latest entries, oldest first as in a log.
-pub async fn list(broker: &Broker, request: &Request) -> Outcome {
+pub async fn list(broker: &Broker, request: &Request) -> CommandResult {
     // `--node` and `--vhost` are options of all commands, and always have a value.
     let filter = Filter::parse(|name| match name {
         "node" => request.optional("on-node"),
@@ -39,7 +39,7 @@ pub async fn list(broker: &Broker, request: &Request) -> Outcome {
 }
 
 /// Records a command that has ended, if it is one of those above.
-pub fn record(state: &NodeState, command: &str, request: &Request, outcome: &Outcome) {
+pub fn record(state: &NodeState, command: &str, request: &Request, outcome: &CommandResult) {
     let is_among = |commands: &str| commands.split_whitespace().any(|known| known == command);
     // A request without a node's name was forwarded by a peer, which knows the user and records it.
     if request.node.is_empty() || !(is_among(IN_VHOST) || is_among(GLOBAL)) {

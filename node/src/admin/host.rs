@@ -4,7 +4,7 @@ use serde_json::json;
 use warren_management::wire::{DOCUMENT, Request};
 use warren_management::{Code, Error};
 
-use super::response::{Outcome, Response, done, text};
+use super::response::{CommandResult, Response, done, text};
 use super::state::NodeState;
 use crate::config::keys::log_level;
 use crate::logging;
@@ -13,7 +13,7 @@ use crate::logging;
 const SECRET: &[&str] = &["COOKIE", "PASS", "SECRET", "TOKEN"];
 
 /// `set_log_level`: until the next start.
-pub fn set_log_level(request: &Request) -> Outcome {
+pub fn set_log_level(request: &Request) -> CommandResult {
     let word = request.text("level")?;
     let unknown = |_| {
         let known = "debug, info, warning, error, critical, none";
@@ -26,7 +26,7 @@ pub fn set_log_level(request: &Request) -> Outcome {
 }
 
 /// `log_location`: of the first log, or of all.
-pub fn log_location(state: &NodeState, request: &Request) -> Outcome {
+pub fn log_location(state: &NodeState, request: &Request) -> CommandResult {
     let mut places = state.log_files();
     if state.configuration.settings.log.console.enabled {
         places.push("<stdout>".to_owned());
@@ -45,7 +45,7 @@ pub fn log_location(state: &NodeState, request: &Request) -> Outcome {
 }
 
 /// `resolve_hostname`.
-pub async fn resolve_hostname(request: &Request) -> Outcome {
+pub async fn resolve_hostname(request: &Request) -> CommandResult {
     let host = request.text("hostname")?;
     let family = match request.optional("address-family").unwrap_or_default() {
         "" => None,
@@ -71,7 +71,7 @@ pub async fn resolve_hostname(request: &Request) -> Outcome {
 }
 
 /// `resolver_info`: how names of hosts are looked up on this machine.
-pub fn resolver_info(state: &NodeState) -> Outcome {
+pub fn resolver_info(state: &NodeState) -> CommandResult {
     const HOSTS: &str = "/etc/hosts";
     const SERVERS: &str = "/etc/resolv.conf";
     // What cannot be read says nothing.
@@ -115,7 +115,7 @@ fn words<'t>(text: &'t str, keyword: &str) -> Vec<&'t str> {
 }
 
 /// `os_env`: without secrets.
-pub fn os_env() -> Outcome {
+pub fn os_env() -> CommandResult {
     let mut lines: Vec<String> = Vec::new();
     for (name, value) in std::env::vars_os() {
         let name = name.to_string_lossy();
@@ -130,6 +130,6 @@ pub fn os_env() -> Outcome {
 }
 
 /// `command_line_arguments`: as the process was started. Secrets are not given on its command line.
-pub fn command_line_arguments() -> Outcome {
+pub fn command_line_arguments() -> CommandResult {
     text(std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect::<Vec<_>>().join("\n"))
 }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use warren_management::wire::{LINE, POLL_TIMEOUT, Request, Row};
 use warren_management::{Code, Error};
 
-use super::response::{Outcome, Response, done, row};
+use super::response::{CommandResult, Response, done, row};
 use super::state::NodeState;
 use crate::logging::LogFile;
 
@@ -36,7 +36,7 @@ fn failed(error: io::Error) -> Error {
 }
 
 /// `rotate_logs`: opens the log file by its name, after somebody has moved the old one away.
-pub async fn reopen(state: &NodeState) -> Outcome {
+pub async fn reopen(state: &NodeState) -> CommandResult {
     let file = state.log_file.clone();
     let reopened = warren_env::blocking::spawn(move || crate::logging::reopen(file.as_ref()));
     reopened.await.map_err(Error::internal)?.map_err(failed)?;
@@ -44,7 +44,7 @@ pub async fn reopen(state: &NodeState) -> Outcome {
 }
 
 /// `log_tail`: the last lines.
-pub async fn tail(state: &NodeState, request: &Request) -> Outcome {
+pub async fn tail(state: &NodeState, request: &Request) -> CommandResult {
     let path = file(state)?.path().to_owned();
     let count = request.number("number")?.unwrap_or(0);
     let read = warren_env::blocking::spawn(move || last_lines(&path, count));
@@ -81,7 +81,7 @@ struct Place {
 
 /// `log_tail_stream`: what was logged since the place that the last reply named. The first reply names where the log
 /// ends now.
-pub async fn follow(state: &NodeState, request: &Request) -> Outcome {
+pub async fn follow(state: &NodeState, request: &Request) -> CommandResult {
     let path = file(state)?.path().to_owned();
     let from = request.args.get("from").filter(|from| !from.is_null());
     let from: Option<Place> =

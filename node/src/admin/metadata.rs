@@ -13,7 +13,7 @@ use warren_metastore::subscription::Event;
 use warren_metastore::tree::{Component, Node, Path, Pattern, Step, Symbol, Tree};
 use warren_proto::ids::Reference;
 
-use super::response::{Outcome, Response, row};
+use super::response::{CommandResult, Response, row};
 
 /// Lines of one reply, at most.
 const MAX_LINES: usize = 200_000;
@@ -21,7 +21,7 @@ const MAX_LINES: usize = 200_000;
 type Lines = Result<Vec<String>, Error>;
 
 /// `metadata get|list|tree|export|watch [path]`.
-pub async fn show(broker: &Broker, request: &Request) -> Outcome {
+pub async fn show(broker: &Broker, request: &Request) -> CommandResult {
     let action = request.text("action")?.to_owned();
     let text = request.optional("path").unwrap_or_default().to_owned();
     if action == "watch" {
@@ -43,7 +43,7 @@ pub async fn show(broker: &Broker, request: &Request) -> Outcome {
 }
 
 /// What has changed since the command that the last reply named, and the command up to which that is all.
-async fn changes(broker: &Broker, text: &str, request: &Request) -> Outcome {
+async fn changes(broker: &Broker, text: &str, request: &Request) -> CommandResult {
     let pattern = if text.is_empty() { pattern("/**")? } else { pattern(text)? };
     let from = request.args.get("from").and_then(Value::as_u64).map(Reference);
     let timeout = Duration::from_millis(request.timeout_ms / 2);

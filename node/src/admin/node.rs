@@ -10,21 +10,21 @@ use warren_management::node::{self, ListenerInfo, NOT_APPLICABLE};
 use warren_management::wire::{DOCUMENT, Request};
 use warren_management::{App, Process, lifecycle};
 
-use super::response::{Outcome, Response, reply, row, text, to_row};
+use super::response::{CommandResult, Response, reply, row, text, to_row};
 use super::state::NodeState;
 use super::{OPERATOR, invalid};
 use crate::config::value;
 use crate::process_status;
 
 /// Replies with the process id and its start time, so that the caller can wait for the exit.
-pub fn stop(state: &NodeState) -> Outcome {
+pub fn stop(state: &NodeState) -> CommandResult {
     lifecycle::stop(state, OPERATOR)?;
     let start_time = process_status::start_time(rustix::process::getpid());
     Ok(Response::Value(json!({"pid": std::process::id(), "start_time": start_time})))
 }
 
 /// `is_running`.
-pub fn is_running(state: &NodeState) -> Outcome {
+pub fn is_running(state: &NodeState) -> CommandResult {
     let node = &state.configuration.node;
     let running = state.is_ready();
     let words = if running { "is fully booted and running" } else { "is not running or is still booting" };
@@ -38,7 +38,7 @@ pub fn is_running(state: &NodeState) -> Outcome {
 }
 
 /// `is_booting`.
-pub fn is_booting(state: &NodeState) -> Outcome {
+pub fn is_booting(state: &NodeState) -> CommandResult {
     let node = &state.configuration.node;
     if state.is_ready() || state.app == App::Stopped {
         text(format!("Node {node} is not booting"))
@@ -48,7 +48,7 @@ pub fn is_booting(state: &NodeState) -> Outcome {
 }
 
 /// `listeners`.
-pub fn listeners(state: &NodeState) -> Outcome {
+pub fn listeners(state: &NodeState) -> CommandResult {
     let node = state.configuration.node.as_str();
     let listeners = node::listeners(state);
     let line = |listener: &ListenerInfo| {
@@ -61,7 +61,7 @@ pub fn listeners(state: &NodeState) -> Outcome {
 }
 
 /// The node's status, with the remaining keys that scripts expect of rabbitmqctl.
-pub async fn status(state: &NodeState) -> Outcome {
+pub async fn status(state: &NodeState) -> CommandResult {
     let mut status = to_row(node::status(state).await)?;
     status.extend(row([
         ("memory", json!({"strategy": "rss", "total": {"rss": state.resident_memory()}})),
@@ -83,13 +83,13 @@ pub async fn status(state: &NodeState) -> Outcome {
 }
 
 /// `erlang_cookie_hash`: the digest that RabbitMQ shows for a cookie equal to the cluster secret.
-pub fn secret_hash(broker: &Broker) -> Outcome {
+pub fn secret_hash(broker: &Broker) -> CommandResult {
     let hash = STANDARD.encode(Md5::digest(&broker.config().secret));
     Ok(Response::Value(json!({"text": hash, DOCUMENT: {"result": "ok", "value": hash}})))
 }
 
 /// `set_vm_memory_high_watermark`: a fraction of the memory, or `absolute` and a size.
-pub fn set_memory_limit(broker: &Broker, request: &Request) -> Outcome {
+pub fn set_memory_limit(broker: &Broker, request: &Request) -> CommandResult {
     let limit = match request.text("limit")? {
         "absolute" => value::bytes(request.text("value")?).map(MemoryLimit::Absolute),
         fraction => value::number(fraction, 1.0).map(MemoryLimit::Relative),
@@ -98,7 +98,7 @@ pub fn set_memory_limit(broker: &Broker, request: &Request) -> Outcome {
 }
 
 /// `set_disk_free_limit`: a size, or `mem_relative` and how many times the memory.
-pub async fn set_disk_limit(broker: &Broker, request: &Request) -> Outcome {
+pub async fn set_disk_limit(broker: &Broker, request: &Request) -> CommandResult {
     let limit = match request.text("limit")? {
         "mem_relative" => value::number(request.text("value")?, f64::MAX).map(DiskLimit::OfMemory),
         size => value::bytes(size).map(DiskLimit::Absolute),

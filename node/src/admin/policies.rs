@@ -8,10 +8,10 @@ use warren_management::policies::{self, PolicyInfo};
 use warren_management::wire::Request;
 use warren_management::{access, vhosts};
 
-use super::response::{Outcome, done, reply, rows_with_document, rows_with_json_text};
+use super::response::{CommandResult, done, reply, rows_with_document, rows_with_json_text};
 use super::{OPERATOR, invalid};
 
-pub async fn set(broker: &Broker, request: &Request, kind: Kind) -> Outcome {
+pub async fn set(broker: &Broker, request: &Request, kind: Kind) -> CommandResult {
     let spec = PolicySpec {
         vhost: request.vhost.clone(),
         name: request.text("name")?.to_owned(),
@@ -24,7 +24,7 @@ pub async fn set(broker: &Broker, request: &Request, kind: Kind) -> Outcome {
 }
 
 /// `list_policies_that_match`.
-pub fn matching(broker: &Broker, request: &Request) -> Outcome {
+pub fn matching(broker: &Broker, request: &Request) -> CommandResult {
     let name = request.text("object")?;
     let matching = match request.text("object-type")? {
         "queue" => policies::matching_queue(broker, &request.vhost, name)?,
@@ -41,7 +41,7 @@ pub fn matching(broker: &Broker, request: &Request) -> Outcome {
     rows_with_document(matching, document)
 }
 
-pub async fn set_vhost_limits(broker: &Broker, request: &Request) -> Outcome {
+pub async fn set_vhost_limits(broker: &Broker, request: &Request) -> CommandResult {
     reply(
         broker
             .parameters()
@@ -51,7 +51,7 @@ pub async fn set_vhost_limits(broker: &Broker, request: &Request) -> Outcome {
 }
 
 /// Clearing limits that are not set succeeds.
-pub async fn clear_vhost_limits(broker: &Broker, request: &Request) -> Outcome {
+pub async fn clear_vhost_limits(broker: &Broker, request: &Request) -> CommandResult {
     match broker.parameters().clear_parameter(OPERATOR, &request.vhost, VHOST_LIMITS, LIMITS).await {
         Err(SetError::NotFound) => done(),
         result => reply(result),
@@ -59,7 +59,7 @@ pub async fn clear_vhost_limits(broker: &Broker, request: &Request) -> Outcome {
 }
 
 /// The limits of one virtual host, or of all that have any.
-pub fn list_vhost_limits(broker: &Broker, request: &Request) -> Outcome {
+pub fn list_vhost_limits(broker: &Broker, request: &Request) -> CommandResult {
     let vhosts = match request.optional("of") {
         Some(name) => vec![vhosts::get(broker, name)?],
         None => vhosts::list(broker)?,
@@ -69,7 +69,7 @@ pub fn list_vhost_limits(broker: &Broker, request: &Request) -> Outcome {
 }
 
 /// The limits of one user, or of all that have any.
-pub fn list_user_limits(broker: &Broker, request: &Request) -> Outcome {
+pub fn list_user_limits(broker: &Broker, request: &Request) -> CommandResult {
     let users = match request.optional("of") {
         Some(name) => vec![access::user(broker, name)?],
         None => access::users(broker)?,

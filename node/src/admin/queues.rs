@@ -17,13 +17,13 @@ use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::NodeId;
 
-use super::response::{Outcome, listing, rows, rows_with_document, value};
+use super::response::{CommandResult, listing, rows, rows_with_document, value};
 use super::{OPERATOR, ZONE_COLUMN, context, invalid, item_timeout, operation_timeout, unavailable};
 
 /// Bytes of a payload that `peek` shows.
 const PEEK_BYTES: usize = 64;
 
-pub async fn list(broker: &Arc<Broker>, request: &Request) -> Outcome {
+pub async fn list(broker: &Arc<Broker>, request: &Request) -> CommandResult {
     let flags = [("local", Filter::Local), ("online", Filter::Online), ("offline", Filter::Offline)];
     let filters: Vec<Filter> = flags.iter().filter(|(flag, _)| request.flag(flag)).map(|(_, filter)| *filter).collect();
     let live = request.wants("state") || request.columns.iter().any(|column| QueueCounts::has_column(column));
@@ -35,7 +35,7 @@ pub async fn list(broker: &Arc<Broker>, request: &Request) -> Outcome {
     listing(found, "queues")
 }
 
-pub async fn attention(process: &dyn Process, request: &Request) -> Outcome {
+pub async fn attention(process: &dyn Process, request: &Request) -> CommandResult {
     let thresholds = Thresholds::parse(|name| request.number(&name.replace('_', "-")))?;
     let global = request.flag("global");
     if !global {
@@ -46,7 +46,7 @@ pub async fn attention(process: &dyn Process, request: &Request) -> Outcome {
 }
 
 /// The members of a queue, with their zones if it is spread over any.
-pub async fn quorum_status(broker: &Broker, queue: &QueueTarget, timeout: Duration) -> Outcome {
+pub async fn quorum_status(broker: &Broker, queue: &QueueTarget, timeout: Duration) -> CommandResult {
     let zones = broker.replicas().zones(queue);
     let members = groups::quorum_status(broker, queue, timeout).await?.into_iter().map(|member| {
         let mut row = json!(member);
@@ -58,13 +58,13 @@ pub async fn quorum_status(broker: &Broker, queue: &QueueTarget, timeout: Durati
     rows(members)
 }
 
-pub async fn purge(broker: &Broker, request: &Request) -> Outcome {
+pub async fn purge(broker: &Broker, request: &Request) -> CommandResult {
     let messages = broker.topology().purge_queue_as(OPERATOR, &request.vhost, request.text("queue")?).await?;
     value(json!({"messages": messages}))
 }
 
 /// One ready message, under the keys that rabbitmq-queues gives its parts. The first has position 1.
-pub async fn peek(broker: &Broker, request: &Request) -> Outcome {
+pub async fn peek(broker: &Broker, request: &Request) -> CommandResult {
     let offset = request.number::<usize>("position")?.and_then(|position| position.checked_sub(1));
     let offset = offset.ok_or_else(|| invalid("position value must be a positive integer"))?;
     let rendering = Rendering { base64: false, truncate: PEEK_BYTES };
@@ -84,7 +84,7 @@ pub async fn peek(broker: &Broker, request: &Request) -> Outcome {
     rows_with_document(parts.iter().map(|(key, value)| json!({"keys": key, "values": value})), document)
 }
 
-pub async fn delete(broker: &Broker, request: &Request) -> Outcome {
+pub async fn delete(broker: &Broker, request: &Request) -> CommandResult {
     let conditions = DeleteConditions { if_empty: request.flag("if-empty"), if_unused: request.flag("if-unused") };
     let name = request.text("queue")?;
     let messages =
@@ -97,7 +97,7 @@ pub async fn convert(broker: &Broker, queue: &QueueTarget, request: &Request) ->
     queues::convert_to_quorum(broker, OPERATOR, queue, operation_timeout(request)).await
 }
 
-pub async fn plan_conversion(broker: &Broker, queue: &QueueTarget, request: &Request) -> Outcome {
+pub async fn plan_conversion(broker: &Broker, queue: &QueueTarget, request: &Request) -> CommandResult {
     check_new_type(request)?;
     let warnings = queues::conversion_warnings(broker, queue).await?;
     value(json!({"warnings": warnings}))
@@ -110,14 +110,14 @@ fn check_new_type(request: &Request) -> Result<()> {
     Ok(())
 }
 
-pub async fn grow(broker: &Arc<Broker>, request: &Request, progress: &Progress) -> Outcome {
+pub async fn grow(broker: &Arc<Broker>, request: &Request, progress: &Progress) -> CommandResult {
     let node = request.text("member")?;
     let strategy = strategy(request)?;
     let role = role(request)?;
     outcomes(request, bulk(broker, request, progress)?.grow(node, strategy, role).await?)
 }
 
-pub async fn grow_to_count(broker: &Arc<Broker>, request: &Request, progress: &Progress) -> Outcome {
+pub async fn grow_to_count(broker: &Arc<Broker>, request: &Request, progress: &Progress) -> CommandResult {
     let strategy = strategy(request)?;
     let role = role(request)?;
     let count = request.number::<usize>("count")?.filter(|count| *count > 0);
@@ -125,11 +125,11 @@ pub async fn grow_to_count(broker: &Arc<Broker>, request: &Request, progress: &P
     outcomes(request, bulk(broker, request, progress)?.grow_to_count(count, strategy, role).await)
 }
 
-pub async fn shrink(broker: &Arc<Broker>, request: &Request, progress: &Progress) -> Outcome {
+pub async fn shrink(broker: &Arc<Broker>, request: &Request, progress: &Progress) -> CommandResult {
     outcomes(request, bulk(broker, request, progress)?.shrink(request.text("member")?).await)
 }
 
-pub async fn force_shrink(broker: &Arc<Broker>, request: &Request, progress: &Progress) -> Outcome {
+pub async fn force_shrink(broker: &Arc<Broker>, request: &Request, progress: &Progress) -> CommandResult {
     if !request.flag("i-accept-data-loss") {
         return Err(invalid(
             "messages that only the other replicas hold will be lost, and those replicas are deleted if their nodes \
@@ -139,11 +139,16 @@ pub async fn force_shrink(broker: &Arc<Broker>, request: &Request, progress: &Pr
     outcomes(request, bulk(broker, request, progress)?.force_shrink().await)
 }
 
-pub async fn force_checkpoint(broker: &Arc<Broker>, request: &Request, progress: &Progress) -> Outcome {
+pub async fn force_checkpoint(broker: &Arc<Broker>, request: &Request, progress: &Progress) -> CommandResult {
     outcomes(request, bulk(broker, request, progress)?.force_snapshot().await)
 }
 
-pub async fn rebalance(broker: &Arc<Broker>, request: &Request, queue_type: &str, progress: &Progress) -> Outcome {
+pub async fn rebalance(
+    broker: &Arc<Broker>,
+    request: &Request,
+    queue_type: &str,
+    progress: &Progress,
+) -> CommandResult {
     match queue_type {
         "all" | "classic" | "quorum" | "stream" => rows(
             rebalance::rebalance(broker, OPERATOR, &selector(request)?, operation_timeout(request), progress).await?,
@@ -153,7 +158,7 @@ pub async fn rebalance(broker: &Arc<Broker>, request: &Request, queue_type: &str
     }
 }
 
-pub async fn versions(broker: &Broker, request: &Request) -> Outcome {
+pub async fn versions(broker: &Broker, request: &Request) -> CommandResult {
     rows(groups::versions(broker, &selector(request)?).await.into_iter().map(|replica| {
         let mut row = json!(replica);
         row["effective"] = replica.effective.map_or("".into(), Value::from);
@@ -190,6 +195,6 @@ fn bulk<'a>(broker: &'a Arc<Broker>, request: &Request, progress: &'a Progress) 
     Bulk::new(broker, OPERATOR, &selector(request)?, progress)
 }
 
-fn outcomes(request: &Request, outcomes: Vec<QueueOutcome>) -> Outcome {
+fn outcomes(request: &Request, outcomes: Vec<QueueOutcome>) -> CommandResult {
     rows(outcomes.into_iter().filter(|outcome| outcome.result.is_err() || !request.flag("errors-only")))
 }

@@ -11,7 +11,7 @@ use warren_raft::transport::Replies;
 const ROWS_PER_REPLY: usize = 500;
 
 /// The result of a command.
-pub type Outcome = Result<Response>;
+pub type CommandResult = Result<Response>;
 
 /// What a command sends, before it is split into replies.
 pub enum Response {
@@ -75,42 +75,42 @@ async fn send_rows(replies: &Replies, rows: Vec<Row>) -> Result<()> {
 }
 
 /// Success with nothing to show.
-pub fn done() -> Outcome {
+pub fn done() -> CommandResult {
     Ok(Response::Value(Value::Null))
 }
 
 /// The value or the error of an operation.
-pub fn reply(result: Result<impl Serialize, impl Into<Error>>) -> Outcome {
+pub fn reply(result: Result<impl Serialize, impl Into<Error>>) -> CommandResult {
     value(result.map_err(Into::into)?)
 }
 
 /// A view as a single value.
-pub fn value(view: impl Serialize) -> Outcome {
+pub fn value(view: impl Serialize) -> CommandResult {
     serde_json::to_value(view).map(Response::Value).map_err(Error::internal)
 }
 
 /// A text for people.
-pub fn text(text: impl Into<String>) -> Outcome {
+pub fn text(text: impl Into<String>) -> CommandResult {
     Ok(Response::Value(json!({"text": text.into()})))
 }
 
 /// Views as rows.
-pub fn rows(views: impl IntoIterator<Item = impl Serialize>) -> Outcome {
+pub fn rows(views: impl IntoIterator<Item = impl Serialize>) -> CommandResult {
     to_rows(views).map(Response::Rows)
 }
 
 /// Views as rows, with warnings.
-pub fn rows_with_warnings(views: impl IntoIterator<Item = impl Serialize>, warnings: Vec<String>) -> Outcome {
+pub fn rows_with_warnings(views: impl IntoIterator<Item = impl Serialize>, warnings: Vec<String>) -> CommandResult {
     Ok(Response::Warned(to_rows(views)?, warnings))
 }
 
 /// Views as rows, and the JSON document that programs get instead.
-pub fn rows_with_document(views: impl IntoIterator<Item = impl Serialize>, document: Value) -> Outcome {
+pub fn rows_with_document(views: impl IntoIterator<Item = impl Serialize>, document: Value) -> CommandResult {
     Ok(Response::Documented(to_rows(views)?, document))
 }
 
 /// Views as rows, with one column as JSON text, which is what scripts expect of rabbitmqctl.
-pub fn rows_with_json_text(views: impl IntoIterator<Item = impl Serialize>, column: &str) -> Outcome {
+pub fn rows_with_json_text(views: impl IntoIterator<Item = impl Serialize>, column: &str) -> CommandResult {
     let mut rows = to_rows(views)?;
     for cell in rows.iter_mut().filter_map(|row| row.get_mut(column)) {
         *cell = Value::String(cell.to_string());
@@ -119,7 +119,7 @@ pub fn rows_with_json_text(views: impl IntoIterator<Item = impl Serialize>, colu
 }
 
 /// A listing gathered from `sources` (nodes or queues). It ends with an error if some of them timed out.
-pub fn listing(Listing { items, unresponsive }: Listing<impl Serialize>, sources: &str) -> Outcome {
+pub fn listing(Listing { items, unresponsive }: Listing<impl Serialize>, sources: &str) -> CommandResult {
     if unresponsive.is_empty() {
         return rows(items);
     }

@@ -6,27 +6,27 @@ use warren_management::wire::{Request, Row};
 use warren_shovel::{Status, control};
 
 use super::OPERATOR;
-use super::response::{Outcome, reply, rows};
+use super::response::{CommandResult, reply, rows};
 
-pub async fn shovel_status(broker: &Broker, request: &Request) -> Outcome {
+pub async fn shovel_status(broker: &Broker, request: &Request) -> CommandResult {
     rows(control::shovels(broker).await?.iter().map(|status| row(status, request)))
 }
 
-pub async fn federation_status(broker: &Broker, request: &Request) -> Outcome {
+pub async fn federation_status(broker: &Broker, request: &Request) -> CommandResult {
     let links = control::links(broker).await?;
     rows(links.iter().filter(|link| link.is_down() || !request.flag("only-down")).map(|status| row(status, request)))
 }
 
-pub async fn restart_shovel(broker: &Broker, request: &Request) -> Outcome {
+pub async fn restart_shovel(broker: &Broker, request: &Request) -> CommandResult {
     let shovel = control::shovel(broker, &request.vhost, request.text("name")?).await?;
     reply(control::restart(broker, OPERATOR, &shovel).await)
 }
 
-pub async fn delete_shovel(broker: &Broker, request: &Request) -> Outcome {
+pub async fn delete_shovel(broker: &Broker, request: &Request) -> CommandResult {
     reply(control::delete_shovel(broker, OPERATOR, &request.vhost, request.text("name")?, request.flag("force")).await)
 }
 
-pub async fn restart_link(broker: &Broker, request: &Request) -> Outcome {
+pub async fn restart_link(broker: &Broker, request: &Request) -> CommandResult {
     reply(control::restart(broker, OPERATOR, &control::link(broker, request.text("id")?).await?).await)
 }
 

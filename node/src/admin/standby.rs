@@ -7,14 +7,14 @@ use warren_management::standby::{self, State, Status};
 use warren_management::wire::{DOCUMENT, Request};
 use warren_standby::Follow;
 
-use super::response::{Outcome, value};
+use super::response::{CommandResult, value};
 use super::state::NodeState;
 use super::{OPERATOR, invalid, operation_timeout};
 
 const COVER_QUEUES: &str = r#"  To copy their messages, give them a mirroring policy on the primary, or convert them to quorum queues:
     warren ctl set_policy -p VHOST mirrored PATTERN '{"ha-mode":"all"}' --apply-to classic_queues"#;
 
-pub async fn follow(broker: &Broker, request: &Request) -> Outcome {
+pub async fn follow(broker: &Broker, request: &Request) -> CommandResult {
     let mut urls = vec![request.text("url")?.to_owned()];
     urls.extend(request.list("more-urls"));
     let wanted = Follow { urls, vhosts: request.list("vhosts"), discard: request.flag("discard") };
@@ -22,7 +22,7 @@ pub async fn follow(broker: &Broker, request: &Request) -> Outcome {
     value(json!({"warnings": warnings}))
 }
 
-pub async fn promote(state: &NodeState, request: &Request) -> Outcome {
+pub async fn promote(state: &NodeState, request: &Request) -> CommandResult {
     let broker = state.broker()?;
     let is_planned = request.flag("planned");
     let own_url = request.optional("own-url").map(str::to_owned);
@@ -51,7 +51,7 @@ pub async fn promote(state: &NodeState, request: &Request) -> Outcome {
     value(json!({"text": text, "warnings": promotion.warnings, DOCUMENT: promotion.to_json()}))
 }
 
-pub fn status(broker: &Broker) -> Outcome {
+pub fn status(broker: &Broker) -> CommandResult {
     let status = standby::status(broker)?;
     let mut lines = vec![format!("State: {}", <&str>::from(status.lag.state))];
     if status.lag.state == State::Primary {

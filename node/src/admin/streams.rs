@@ -9,17 +9,17 @@ use warren_management::wire::Request;
 use warren_management::{Listing, Result, connections, members};
 use warren_proto::table::FieldTable;
 
-use super::response::{Outcome, done, listing, reply, rows};
+use super::response::{CommandResult, done, listing, reply, rows};
 use super::{OPERATOR, context, invalid, item_timeout, unavailable};
 
 const DEFAULT_PARTITIONS: usize = 3;
 
-pub async fn status(broker: &Broker, request: &Request) -> Outcome {
+pub async fn status(broker: &Broker, request: &Request) -> CommandResult {
     let stream = broker.topology().stream(&request.vhost, request.text("queue")?).await?;
     rows(streams::status(broker, &stream).await)
 }
 
-pub async fn restart(broker: &Broker, request: &Request) -> Outcome {
+pub async fn restart(broker: &Broker, request: &Request) -> CommandResult {
     let stream = broker.topology().stream(&request.vhost, request.text("queue")?).await?;
     let replicas = streams::status(broker, &stream).await;
     let best = replicas.iter().filter(|replica| replica.role == "replica").min_by_key(|replica| replica.missing_bytes);
@@ -28,12 +28,12 @@ pub async fn restart(broker: &Broker, request: &Request) -> Outcome {
     reply(members::transfer_leadership(broker, OPERATOR, &stream, node).await)
 }
 
-pub async fn lost(broker: &Broker, request: &Request) -> Outcome {
+pub async fn lost(broker: &Broker, request: &Request) -> CommandResult {
     let stream = broker.topology().stream(&request.vhost, request.text("queue")?).await?;
     rows(broker.router().streams().lost_segments(&stream).await.0)
 }
 
-pub async fn discard_lost(broker: &Broker, request: &Request) -> Outcome {
+pub async fn discard_lost(broker: &Broker, request: &Request) -> CommandResult {
     let stream = broker.topology().stream(&request.vhost, request.text("queue")?).await?;
     let (lost, certain) = broker.router().streams().lost_segments(&stream).await;
     if !certain && !request.flag("force") {
@@ -49,7 +49,7 @@ pub async fn discard_lost(broker: &Broker, request: &Request) -> Outcome {
     rows(lost)
 }
 
-pub async fn tracking(broker: &Broker, request: &Request) -> Outcome {
+pub async fn tracking(broker: &Broker, request: &Request) -> CommandResult {
     let stream = broker.topology().stream(&request.vhost, request.text("queue")?).await?;
     let tracking = streams::tracking(broker, &stream).await?;
     rows([("offset", tracking.offsets), ("writer", tracking.writers)].into_iter().flat_map(|(kind, table)| {
@@ -57,19 +57,19 @@ pub async fn tracking(broker: &Broker, request: &Request) -> Outcome {
     }))
 }
 
-pub async fn reset_offset(broker: &Broker, request: &Request) -> Outcome {
+pub async fn reset_offset(broker: &Broker, request: &Request) -> CommandResult {
     let stream = broker.topology().stream(&request.vhost, request.text("stream")?).await?;
     reply(streams::reset_offset(broker, OPERATOR, &stream, request.text("reference")?).await)
 }
 
-pub async fn connections(broker: &Broker, request: &Request) -> Outcome {
+pub async fn connections(broker: &Broker, request: &Request) -> CommandResult {
     let Listing { items, unresponsive } = connections::list(broker, item_timeout(request)).await;
     let mut items: Vec<_> = items.iter().map(|item| json!(item)).filter(|row| row["protocol"] == "stream").collect();
     items.iter_mut().for_each(|row| row["conn_name"] = row["name"].clone());
     listing(Listing { items, unresponsive }, "nodes")
 }
 
-pub async fn clients(broker: &Broker, request: &Request, side: Side) -> Outcome {
+pub async fn clients(broker: &Broker, request: &Request, side: Side) -> CommandResult {
     let (mut items, unresponsive) = streams::clients(broker, side).await;
     items.retain(|client| client.info.vhost == request.vhost);
     listing(Listing { items, unresponsive }, "nodes")
@@ -91,7 +91,7 @@ fn arguments(request: &Request) -> Result<FieldTable> {
     Ok(table)
 }
 
-pub async fn add_super(broker: &Broker, request: &Request) -> Outcome {
+pub async fn add_super(broker: &Broker, request: &Request) -> CommandResult {
     let name = request.text("name")?;
     let keys = request.non_empty("binding-keys");
     let count = request.number::<usize>("partitions")?;
@@ -105,6 +105,6 @@ pub async fn add_super(broker: &Broker, request: &Request) -> Outcome {
     }
 }
 
-pub async fn delete_super(broker: &Broker, request: &Request) -> Outcome {
+pub async fn delete_super(broker: &Broker, request: &Request) -> CommandResult {
     reply(broker.topology().super_stream_delete(&context(request), request.text("name")?).await)
 }

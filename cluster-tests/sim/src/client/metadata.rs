@@ -10,9 +10,9 @@ use warren_metastore::tree::{Component, Op, OpResult, Path, Tree};
 use warren_proto::ids::{GroupId, NodeId};
 
 use super::{Next, Turn};
-use crate::judge::Finding;
 use crate::member::MetaResult;
 use crate::message::Ask;
+use crate::oracle::Finding;
 use crate::random::Random;
 
 /// Pause before a request without a reply is sent again.
@@ -212,10 +212,10 @@ impl MetadataClient {
         self.caught_up = true;
         if !right {
             let vhost = self.vhost.clone();
-            turn.judge.lock().wrong(|| format!("metadata of {vhost}: {:?} was answered {response:?}", open.act));
+            turn.oracle.lock().wrong(|| format!("metadata of {vhost}: {:?} was answered {response:?}", open.act));
         }
         if let Err(what) = self.compare(tree) {
-            turn.judge.lock().wrong(|| format!("metadata after {:?}: {what}", open.act));
+            turn.oracle.lock().wrong(|| format!("metadata after {:?}: {what}", open.act));
         }
         true
     }

@@ -10,8 +10,8 @@ pub use metadata::MetadataClient;
 pub use registers::{Reading, RegisterClient};
 pub use shelf::ShelfClient;
 
-use crate::judge::SharedJudge;
 use crate::message::Ask;
+use crate::oracle::SharedOracle;
 
 /// What a client may use while it has its turn.
 pub struct Turn<'a> {
@@ -19,8 +19,8 @@ pub struct Turn<'a> {
     pub now_us: u64,
     /// The node that it is connected to.
     pub node: NodeId,
-    /// The judge.
-    pub judge: &'a SharedJudge,
+    /// The oracle.
+    pub oracle: &'a SharedOracle,
     /// Whether the faults are over: finish what is open, begin nothing.
     pub finishing: bool,
     /// What it sends: to the node, for the group's leader.

@@ -12,9 +12,9 @@ use warren_metastore::tree::{
 use warren_proto::ids::{GroupId, NodeId};
 
 use super::{Next, Turn};
-use crate::judge::RegisterBook;
 use crate::member::MetaResult;
 use crate::message::Ask;
+use crate::oracle::RegisterBook;
 use crate::random::Random;
 
 /// Keys that one history is about.
@@ -96,10 +96,10 @@ impl RegisterClient {
     /// Sends its request again, or makes the next one.
     pub fn step(&mut self, tree: &Tree, leader: Option<NodeId>, now_ms: u64, turn: &mut Turn<'_>) -> Next {
         if let Some(open) = self.open.take_if(|open| open.sent > 1 && self.random.chance(ABANDONED_PER_MILLE)) {
-            turn.judge.lock().registers().open(open.epoch, open.called_us, open.access);
+            turn.oracle.lock().registers().open(open.epoch, open.called_us, open.access);
         }
         if self.open.is_none() && !turn.finishing {
-            let epoch = turn.judge.lock().registers().epoch();
+            let epoch = turn.oracle.lock().registers().epoch();
             self.begin(tree, epoch, now_ms, turn.now_us);
         }
         if let Some(open) = &mut self.open
@@ -165,10 +165,10 @@ impl RegisterClient {
             (Access::All(parts), Ok(reply)) => fill(parts, &reply.results),
             (_, Err(_)) => false,
         };
-        let mut judge = turn.judge.lock();
+        let mut oracle = turn.oracle.lock();
         match fits {
-            true => judge.registers().replied(open.epoch, open.called_us, turn.now_us, open.access),
-            false => judge.wrong(|| format!("registers: {:?} was answered {response:?}", open.access)),
+            true => oracle.registers().replied(open.epoch, open.called_us, turn.now_us, open.access),
+            false => oracle.wrong(|| format!("registers: {:?} was answered {response:?}", open.access)),
         }
         true
     }

@@ -7,8 +7,8 @@ use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::machine::Refusal;
 
 use super::{Next, Turn};
-use crate::judge::Finding;
 use crate::message::{Ask, ShelfReply};
+use crate::oracle::Finding;
 use crate::plan::{GroupPlan, Workload};
 use crate::random::Random;
 use crate::shelf::{Op, Progress, Request, Shelf};
@@ -164,10 +164,10 @@ impl ShelfClient {
         self.heard_us = turn.now_us;
         let repeats = match reply {
             ShelfReply::Applied { index, progress, skipped } => {
-                let mut judge = turn.judge.lock();
-                judge.acknowledged(self.group, index);
+                let mut oracle = turn.oracle.lock();
+                oracle.acknowledged(self.group, index);
                 if let Err(what) = self.advance(index, progress) {
-                    judge.wrong(|| format!("group {}: {what}", self.group));
+                    oracle.wrong(|| format!("group {}: {what}", self.group));
                 }
                 skipped
             }

@@ -15,8 +15,8 @@ pub use shelf::ShelfMember;
 pub use tree::{MetaResult, TreeMember};
 
 use crate::disk::SimDisk;
-use crate::judge::{Finding, SharedJudge};
 use crate::message::{Ask, ShelfReply};
+use crate::oracle::{Finding, SharedOracle};
 use crate::plan::Defect;
 use crate::random::{digest_many, mix};
 use crate::shelf::Shelf;
@@ -58,7 +58,7 @@ pub struct Desk {
     /// What is said.
     pub out: Arc<Mutex<Vec<Said>>>,
     /// Who watches.
-    pub judge: SharedJudge,
+    pub oracle: SharedOracle,
     /// The highest version of the shelf that this process supports.
     pub max_version: MachineVersion,
     /// Applied states are compared at multiples of this index.
@@ -70,13 +70,13 @@ pub struct Desk {
 impl Desk {
     /// Reports what must not be.
     pub fn wrong(&self, what: impl FnOnce() -> String) {
-        self.judge.lock().wrong(what);
+        self.oracle.lock().wrong(what);
     }
 
-    /// Tells the judge of an entry that is about to be applied; returns whether it is the first member to do so.
+    /// Tells the oracle of an entry that is about to be applied; returns whether it is the first member to do so.
     fn applying(&self, group: GroupId, entry: &Applied) -> bool {
         let commands = entry.batch.iter().fold(entry.batch.ts_ms(), |h, c| mix(&[h, digest_many(&c)]));
-        self.judge.lock().applying(self.node, group, entry.index, entry.term, commands)
+        self.oracle.lock().applying(self.node, group, entry.index, entry.term, commands)
     }
 }
 

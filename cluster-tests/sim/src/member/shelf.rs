@@ -8,8 +8,8 @@ use warren_proto::ids::{MachineVersion, NodeId, Reference};
 use warren_raft::machine::{Applied, GroupCx, MachineSnapshot, Refusal, RestoreError, Role, StateMachine};
 
 use super::{Desk, Said};
-use crate::judge::Finding;
 use crate::message::{Ask, ShelfReply};
+use crate::oracle::Finding;
 use crate::plan::Defect;
 use crate::shelf::{Command, Shelf, Value};
 
@@ -137,7 +137,7 @@ impl StateMachine for ShelfMember {
             Err(what) => return self.desk.wrong(|| format!("group {} at {index} on node {here}: {what}", cx.group)),
         };
         if index.is_multiple_of(self.desk.compare_every) {
-            self.desk.judge.lock().state(here, cx.group, index, self.shelf.digest());
+            self.desk.oracle.lock().state(here, cx.group, index, self.shelf.digest());
         }
         if !entry.live {
             return;
@@ -194,7 +194,7 @@ impl StateMachine for ShelfMember {
     fn restore(&mut self, state: &[u8], index: u64, _: MachineVersion, cx: &GroupCx<'_>) -> Result<(), RestoreError> {
         self.shelf = Shelf::decode(state).ok_or_else(|| RestoreError::new("not a shelf"))?;
         self.reclaimable = 0;
-        self.desk.judge.lock().state(self.desk.node, cx.group, index, self.shelf.digest());
+        self.desk.oracle.lock().state(self.desk.node, cx.group, index, self.shelf.digest());
         Ok(())
     }
 

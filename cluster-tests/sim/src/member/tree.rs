@@ -11,8 +11,8 @@ use warren_proto::ids::{GroupId, MachineVersion, Reference};
 use warren_raft::machine::{Applied, Frozen, GroupCx, MachineSnapshot, Refusal, RestoreError, State, StateMachine};
 
 use super::{Desk, Said};
-use crate::judge::Finding;
 use crate::message::Ask;
+use crate::oracle::Finding;
 use crate::plan::Defect;
 use crate::random::digest_many;
 
@@ -66,7 +66,7 @@ impl TreeMember {
             if std::mem::take(&mut self.changed) {
                 self.check_projections(index);
             }
-            self.desk.judge.lock().state(self.desk.node, GroupId::METADATA, index, self.digest());
+            self.desk.oracle.lock().state(self.desk.node, GroupId::METADATA, index, self.digest());
         }
     }
 }
@@ -148,7 +148,7 @@ impl StateMachine for TreeMember {
         }
         self.check_projections(index);
         self.reclaimable = 0;
-        self.desk.judge.lock().state(self.desk.node, cx.group, index, self.digest());
+        self.desk.oracle.lock().state(self.desk.node, cx.group, index, self.digest());
         Ok(())
     }
 

@@ -1,4 +1,4 @@
-//! Defects put in on purpose: a check that finds nothing proves nothing. Each is looked for twice: by a judge that
+//! Defects put in on purpose: a check that finds nothing proves nothing. Each is looked for twice: by an oracle that
 //! compares what nodes do with their disks, and by one that sees only what comes of it.
 
 use warren_sim::plan::{Defect, Profile};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::graph::{Edge, Graph};
 use super::{Part, Txn, tail};
-use crate::outcome::Outcome;
+use crate::outcome::CheckResult;
 use crate::record::Kind;
 
 /// The order of each list, from its longest read, and who added what.
@@ -16,7 +16,7 @@ pub(super) struct Lists<'a> {
 
 impl<'a> Lists<'a> {
     /// Of all transactions; what is wrong with single reads is told.
-    pub fn of(txns: &[Txn<'a>], outcome: &mut Outcome) -> Self {
+    pub fn of(txns: &[Txn<'a>], outcome: &mut CheckResult) -> Self {
         let writers = writers(txns, outcome);
         let mut orders: BTreeMap<&'a str, Vec<u64>> = BTreeMap::new();
         for txn in txns.iter().filter(|txn| txn.span.is_ok()) {
@@ -45,7 +45,7 @@ impl<'a> Lists<'a> {
         self.seen.contains(&txn)
     }
 
-    fn one_read(&self, txns: &[Txn<'a>], txn: &Txn<'a>, key: &'a str, found: &[u64], outcome: &mut Outcome) {
+    fn one_read(&self, txns: &[Txn<'a>], txn: &Txn<'a>, key: &'a str, found: &[u64], outcome: &mut CheckResult) {
         let mut wrong = |name: &str, what: String| {
             outcome.add(name, 1);
             outcome.wrong(format!("{name}: {what}"), txn.at());
@@ -79,7 +79,7 @@ impl<'a> Lists<'a> {
     }
 
     /// What a failed transaction added must not have something behind it that counts.
-    fn dirty_updates(&self, txns: &[Txn<'a>], outcome: &mut Outcome) {
+    fn dirty_updates(&self, txns: &[Txn<'a>], outcome: &mut CheckResult) {
         for (key, order) in &self.orders {
             let kind = |value: &u64| self.writers.get(&(*key, *value)).map(|writer| txns[*writer].span.kind());
             let Some(failed) = order.iter().position(|value| kind(value) == Some(Kind::Fail)) else { continue };
@@ -139,7 +139,7 @@ impl<'a> Lists<'a> {
     }
 }
 
-fn writers<'a>(txns: &[Txn<'a>], outcome: &mut Outcome) -> BTreeMap<(&'a str, u64), usize> {
+fn writers<'a>(txns: &[Txn<'a>], outcome: &mut CheckResult) -> BTreeMap<(&'a str, u64), usize> {
     let mut writers = BTreeMap::new();
     for (at, txn) in txns.iter().enumerate() {
         for part in &txn.parts {
@@ -181,7 +181,7 @@ fn external_reads<'t, 'a>(txn: &'t Txn<'a>) -> Vec<(&'a str, &'t [u64])> {
 }
 
 /// A transaction sees what it read and added itself.
-fn internal(txn: &Txn<'_>, outcome: &mut Outcome) {
+fn internal(txn: &Txn<'_>, outcome: &mut CheckResult) {
     let mut known: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     let mut added: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     for part in &txn.parts {

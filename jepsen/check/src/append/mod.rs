@@ -11,7 +11,7 @@ mod lists;
 
 use serde_json::Value;
 
-use super::outcome::Outcome;
+use super::outcome::CheckResult;
 use super::spans::{Span, spans, text};
 use crate::record::Record;
 use graph::{Edge, Found, Graph};
@@ -68,8 +68,8 @@ fn parts<'a>(span: &Span<'a>) -> Vec<Part<'a>> {
 }
 
 /// Whether the transactions are strictly serializable.
-pub fn check(records: &[&Record]) -> Outcome {
-    let mut outcome = Outcome::new();
+pub fn check(records: &[&Record]) -> CheckResult {
+    let mut outcome = CheckResult::new();
     let txns: Vec<Txn<'_>> =
         spans(records, &["txn"]).into_iter().map(|span| Txn { parts: parts(&span), span }).collect();
     outcome.tell("txns", txns.len());

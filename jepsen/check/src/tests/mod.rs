@@ -1,4 +1,4 @@
-//! The judge judged: histories that are in order, and others that are not.
+//! Tests the checkers: histories that are in order, and others that are not.
 
 mod linearizable;
 mod mutations;

@@ -6,7 +6,7 @@ use serde_json::{Value as Json, json};
 
 use crate::dead_letter::Strategy;
 use crate::faults::Faults;
-use crate::outcome::{Outcome, Validity};
+use crate::outcome::{CheckResult, Validity};
 use crate::record::{Actor, Kind, Record};
 use crate::run_rules::{LogLine, availability, logs, nemesis_effect, recovery, served_within};
 use crate::{dead_letter, queue_records, single_active_rules};
@@ -48,7 +48,7 @@ fn drained() -> Vec<(Kind, &'static str, Json)> {
     vec![(Kind::Ok, "drain", depth)]
 }
 
-fn total(records: Vec<(Kind, &str, Json)>) -> Outcome {
+fn total(records: Vec<(Kind, &str, Json)>) -> CheckResult {
     let history = told(&records);
     queue_records::total_queue(&refs(&history), &Faults::of(&history))
 }
@@ -100,24 +100,24 @@ fn a_dead_letter_arrives_once_for_a_reason_that_there_was() {
         ]
     };
     let rejected = vec![(Kind::Ok, "dequeue", message(1)), (Kind::Ok, "reject", message(1))];
-    let judged = |parts: Vec<Vec<(Kind, &'static str, Json)>>| {
+    let verdict_for = |parts: Vec<Vec<(Kind, &'static str, Json)>>| {
         let history = told(&[enqueued(1), parts.concat(), drained()].concat());
         dead_letter::check(&refs(&history), Strategy::AtLeastOnce)
     };
-    assert_eq!(judged(vec![rejected.clone(), dead("rejected", 1)]).valid, Validity::Valid);
-    assert_eq!(judged(vec![dead("expired", 1)]).valid, Validity::Valid);
-    assert_eq!(judged(vec![dead("rejected", 1)]).count("wrong-reason"), 1);
-    assert_eq!(judged(vec![dead("expired", 2)]).count("wrong-count"), 1);
-    assert_eq!(judged(vec![rejected]).count("lost"), 1);
-    assert_eq!(judged(vec![]).count("lost"), 1);
+    assert_eq!(verdict_for(vec![rejected.clone(), dead("rejected", 1)]).valid, Validity::Valid);
+    assert_eq!(verdict_for(vec![dead("expired", 1)]).valid, Validity::Valid);
+    assert_eq!(verdict_for(vec![dead("rejected", 1)]).count("wrong-reason"), 1);
+    assert_eq!(verdict_for(vec![dead("expired", 2)]).count("wrong-count"), 1);
+    assert_eq!(verdict_for(vec![rejected]).count("lost"), 1);
+    assert_eq!(verdict_for(vec![]).count("lost"), 1);
 
     // One of two messages arrived: only a queue that keeps its dead promises more.
     let history = told(&[enqueued(1), enqueued(2), dead("expired", 1), drained()].concat());
-    let judged_by = |strategy| dead_letter::check(&refs(&history), strategy);
-    assert_eq!(judged_by(Strategy::AtLeastOnce).valid, Validity::Invalid);
-    let once = judged_by(Strategy::AtMostOnce);
+    let verdict_with = |strategy| dead_letter::check(&refs(&history), strategy);
+    assert_eq!(verdict_with(Strategy::AtLeastOnce).valid, Validity::Invalid);
+    let once = verdict_with(Strategy::AtMostOnce);
     assert_eq!((once.valid, once.count("lost")), (Validity::Valid, 1));
-    assert_eq!(judged(vec![consumed(1)]).valid, Validity::Unknown);
+    assert_eq!(verdict_for(vec![consumed(1)]).valid, Validity::Unknown);
 }
 
 /// A consumer of queue 0 that is there, with some more that is known of it.
@@ -142,7 +142,7 @@ fn idle(seconds: usize) -> Vec<(u64, Kind, &'static str, Json)> {
     vec![(1, Kind::Ok, "nothing", json!({})); seconds]
 }
 
-fn lively(parts: &[&[(u64, Kind, &'static str, Json)]]) -> Outcome {
+fn lively(parts: &[&[(u64, Kind, &'static str, Json)]]) -> CheckResult {
     let history = told_by(&parts.concat());
     single_active_rules::liveness(&refs(&history), &Faults::of(&history))
 }
@@ -196,38 +196,38 @@ fn when_all_is_well_the_consumer_with_the_highest_priority_is_served() {
 
 #[test]
 fn what_a_replaced_consumer_settles_is_delivered_again() {
-    let judged = |parts: &[&[(u64, Kind, &'static str, Json)]]| {
+    let verdict_for = |parts: &[&[(u64, Kind, &'static str, Json)]]| {
         single_active_rules::late_settlements(&refs(&told_by(&parts.concat())))
     };
     let first = [does(5, "dequeue", 1, 0), does(5, "dequeue", 2, 0)];
     // The queue gives the first message to another consumer: it has taken both back.
     let replaced = [does(6, "dequeue", 1, 1), does(5, "ack", 2, 0)];
-    let lost = judged(&[&first, &replaced]);
+    let lost = verdict_for(&[&first, &replaced]);
     assert_eq!((lost.valid, lost.count("replaced"), lost.count("late-answers")), (Validity::Invalid, 1, 1));
-    assert_eq!(judged(&[&first, &replaced, &[does(6, "dequeue", 2, 1)]]).valid, Validity::Valid);
+    assert_eq!(verdict_for(&[&first, &replaced, &[does(6, "dequeue", 2, 1)]]).valid, Validity::Valid);
     // A delivery that was on its way to the replaced one says nothing.
     let on_its_way = [does(6, "dequeue", 2, 1), does(5, "dequeue", 2, 0), does(6, "ack", 2, 1)];
-    assert_eq!(judged(&[&first[..1], &on_its_way]).count("replaced"), 0);
+    assert_eq!(verdict_for(&[&first[..1], &on_its_way]).count("replaced"), 0);
     // One that was cancelled keeps what it holds, and one that must settle in time loses only what it holds too long.
     let cancelled = [does(5, "end", 0, 0), does(6, "dequeue", 1, 1), does(5, "ack", 2, 0)];
-    assert_eq!(judged(&[&first, &cancelled]).valid, Validity::Valid);
-    assert_eq!(judged(&[&[consumer(5, json!({"timeout_ms": 9}))], &first, &replaced]).valid, Validity::Valid);
+    assert_eq!(verdict_for(&[&first, &cancelled]).valid, Validity::Valid);
+    assert_eq!(verdict_for(&[&[consumer(5, json!({"timeout_ms": 9}))], &first, &replaced]).valid, Validity::Valid);
 }
 
 #[test]
 fn order_holds_over_all_consumers_of_one_after_the_other() {
     let second = |n| vec![(Kind::Ok, "dequeue", json!({"queue": 0, "value": format!("1-{n}"), "consumer": 6}))];
-    let judged = |parts: Vec<Vec<(Kind, &'static str, Json)>>| {
+    let verdict_for = |parts: Vec<Vec<(Kind, &'static str, Json)>>| {
         let history = told(&[enqueued(1), enqueued(2), parts.concat()].concat());
         single_active_rules::order_of_all(&refs(&history), &Faults::of(&history)).valid
     };
-    assert_eq!(judged(vec![consumed(1), second(2)]), Validity::Valid);
-    assert_eq!(judged(vec![consumed(2), second(1)]), Validity::Invalid);
+    assert_eq!(verdict_for(vec![consumed(1), second(2)]), Validity::Valid);
+    assert_eq!(verdict_for(vec![consumed(2), second(1)]), Validity::Invalid);
 }
 
 #[test]
 fn a_consumer_may_hear_of_its_end_a_moment_after_the_next_one_is_served() {
-    let judged = |late_ns: u64| {
+    let verdict_for = |late_ns: u64| {
         let second = json!({"queue": 0, "value": "1-2", "consumer": 6});
         let end = json!({"queue": 0, "consumer": 5});
         let served = vec![(Kind::Ok, "dequeue", message(1)), (Kind::Ok, "dequeue", second), (Kind::Ok, "end", end)];
@@ -235,7 +235,7 @@ fn a_consumer_may_hear_of_its_end_a_moment_after_the_next_one_is_served() {
         history[6].time = history[5].time + late_ns;
         queue_records::single_active(&refs(&history), &Faults::of(&history)).valid
     };
-    assert_eq!((judged(200_000_000), judged(900_000_000)), (Validity::Valid, Validity::Invalid));
+    assert_eq!((verdict_for(200_000_000), verdict_for(900_000_000)), (Validity::Valid, Validity::Invalid));
 }
 
 fn fault(effective: bool) -> [(u64, Kind, &'static str, Json); 2] {
@@ -245,20 +245,26 @@ fn fault(effective: bool) -> [(u64, Kind, &'static str, Json); 2] {
 
 #[test]
 fn a_fault_without_effect_or_that_never_came_makes_a_run_unknown() {
-    let judged =
+    let verdict_for =
         |asked: &str, history: &[Record]| nemesis_effect(&[asked.to_owned()], history, &Faults::of(history)).valid;
-    assert_eq!(judged("kill", &told_by(&fault(true))), Validity::Valid);
-    assert_eq!(judged("kill:leader", &told_by(&fault(true))), Validity::Valid);
-    assert_eq!(judged("kill", &told_by(&fault(false))), Validity::Unknown);
-    assert_eq!((judged("pause", &told_by(&fault(true))), judged("none", &[])), (Validity::Unknown, Validity::Valid));
+    assert_eq!(verdict_for("kill", &told_by(&fault(true))), Validity::Valid);
+    assert_eq!(verdict_for("kill:leader", &told_by(&fault(true))), Validity::Valid);
+    assert_eq!(verdict_for("kill", &told_by(&fault(false))), Validity::Unknown);
+    assert_eq!(
+        (verdict_for("pause", &told_by(&fault(true))), verdict_for("none", &[])),
+        (Validity::Unknown, Validity::Valid)
+    );
 }
 
 #[test]
 fn a_gate_that_was_not_passed_and_states_that_differ_are_found() {
-    let judged = |value| recovery(&told_by(&[(99, Kind::Info, "gate", value)])).valid;
-    assert_eq!(judged(json!({"passed": true, "seconds": 2, "digests": {"q": {"0": "a", "1": "a"}}})), Validity::Valid);
-    assert_eq!(judged(json!({"passed": true, "digests": {"q": {"0": "a", "1": "b"}}})), Validity::Invalid);
-    assert_eq!(judged(json!({"passed": false, "why": "no leader"})), Validity::Invalid);
+    let verdict_for = |value| recovery(&told_by(&[(99, Kind::Info, "gate", value)])).valid;
+    assert_eq!(
+        verdict_for(json!({"passed": true, "seconds": 2, "digests": {"q": {"0": "a", "1": "a"}}})),
+        Validity::Valid
+    );
+    assert_eq!(verdict_for(json!({"passed": true, "digests": {"q": {"0": "a", "1": "b"}}})), Validity::Invalid);
+    assert_eq!(verdict_for(json!({"passed": false, "why": "no leader"})), Validity::Invalid);
     assert_eq!(recovery(&[]).valid, Validity::Unknown);
 }
 
@@ -272,16 +278,16 @@ fn a_panic_is_found_except_in_a_negative_control() {
 fn seconds_without_a_confirm_are_excused_shortly_after_a_fault_alone() {
     let ok = |n| enqueued(n).into_iter().map(|(kind, f, value)| (1, kind, f, value)).collect::<Vec<_>>();
     let last = ok(90).split_off(1);
-    let judged = |parts: Vec<Vec<(u64, Kind, &str, Json)>>| {
+    let verdict_for = |parts: Vec<Vec<(u64, Kind, &str, Json)>>| {
         let history = told_by(&parts.concat());
         availability(3, &refs(&history), &Faults::of(&history))
     };
     let steady = (1..20).flat_map(|n| ok(n).split_off(1)).collect::<Vec<_>>();
     let steady = [vec![(1, Kind::Invoke, "enqueue", message(1))], steady].concat();
-    assert_eq!(judged(vec![steady.clone(), last.clone()]).count("unavailable-seconds"), 0);
-    assert_eq!(judged(vec![steady.clone(), idle(5), last.clone()]).valid, Validity::Invalid);
+    assert_eq!(verdict_for(vec![steady.clone(), last.clone()]).count("unavailable-seconds"), 0);
+    assert_eq!(verdict_for(vec![steady.clone(), idle(5), last.clone()]).valid, Validity::Invalid);
     let broken = |idle_s, after: &[(u64, Kind, &'static str, Json)]| {
-        judged(vec![steady.clone(), fault(true).to_vec(), idle(idle_s), after.to_vec()]).valid
+        verdict_for(vec![steady.clone(), fault(true).to_vec(), idle(idle_s), after.to_vec()]).valid
     };
     assert_eq!(broken(20, &last), Validity::Invalid);
     // Nothing but excused seconds says nothing.
@@ -291,7 +297,7 @@ fn seconds_without_a_confirm_are_excused_shortly_after_a_fault_alone() {
 
 #[test]
 fn no_shape_of_partition_excuses_publishers_of_several_queues() {
-    let judged = |queues: u64, cut: Json| {
+    let verdict_for = |queues: u64, cut: Json| {
         let publish = |kind, n: u64| (1, kind, "enqueue", json!({"queue": n % queues, "value": n}));
         let partition = |f| vec![(99, Kind::Info, f, json!({"id": "partition-0", "cut": cut}))];
         let begun = vec![publish(Kind::Invoke, 0), publish(Kind::Ok, 0)];
@@ -311,7 +317,7 @@ fn no_shape_of_partition_excuses_publishers_of_several_queues() {
     let isolated = json!([[0, 2], [2, 0], [1, 2], [2, 1]]);
     let deaf = json!([[0, 2], [1, 2]]);
     assert_eq!(
-        [judged(1, bridge.clone()), judged(2, bridge), judged(2, isolated), judged(2, deaf)],
+        [verdict_for(1, bridge.clone()), verdict_for(2, bridge), verdict_for(2, isolated), verdict_for(2, deaf)],
         [Validity::Invalid; 4]
     );
 }
@@ -319,7 +325,7 @@ fn no_shape_of_partition_excuses_publishers_of_several_queues() {
 #[test]
 fn a_connected_node_that_routes_by_old_bindings_is_found() {
     // Node 2 is asked `wait` seconds after a change that node 0 confirmed.
-    let judged = |cut: &Json, change: &'static str, wait, routed: bool| {
+    let verdict_for = |cut: &Json, change: &'static str, wait, routed: bool| {
         let key = json!({"key": "k"});
         let parts = [
             vec![(99, Kind::Info, "partition-start", json!({"id": "partition-0", "cut": cut}))],
@@ -334,16 +340,22 @@ fn a_connected_node_that_routes_by_old_bindings_is_found() {
     };
     let bridge = json!([[0, 2], [2, 0]]);
     let isolated = json!([[0, 2], [1, 2]]);
-    assert_eq!([judged(&bridge, "bind", 2, true), judged(&bridge, "unbind", 2, false)], [Validity::Valid; 2]);
-    assert_eq!([judged(&bridge, "bind", 2, false), judged(&bridge, "unbind", 2, true)], [Validity::Invalid; 2]);
-    assert_eq!([judged(&isolated, "bind", 2, false), judged(&bridge, "bind", 0, false)], [Validity::Unknown; 2]);
+    assert_eq!([verdict_for(&bridge, "bind", 2, true), verdict_for(&bridge, "unbind", 2, false)], [Validity::Valid; 2]);
+    assert_eq!(
+        [verdict_for(&bridge, "bind", 2, false), verdict_for(&bridge, "unbind", 2, true)],
+        [Validity::Invalid; 2]
+    );
+    assert_eq!(
+        [verdict_for(&isolated, "bind", 2, false), verdict_for(&bridge, "bind", 0, false)],
+        [Validity::Unknown; 2]
+    );
 }
 
 #[test]
 fn a_queue_that_is_not_served_again_in_time_while_nodes_restart_is_found() {
     let restart = |kind: &'static str| (99, Kind::Info, kind, json!({"id": "rolling-restart-0", "targets": [0, 1, 2]}));
     let ok = |n| vec![(1, Kind::Ok, "enqueue", message(n))];
-    let judged = |parts: Vec<Vec<(u64, Kind, &str, Json)>>| {
+    let verdict_for = |parts: Vec<Vec<(u64, Kind, &str, Json)>>| {
         let history = told_by(&parts.concat());
         let limit = Duration::from_secs(10);
         served_within(limit, "rolling", &refs(&history), &Faults::of(&history)).valid
@@ -351,7 +363,7 @@ fn a_queue_that_is_not_served_again_in_time_while_nodes_restart_is_found() {
     let start = vec![restart("rolling-restart-start")];
     let stop = vec![restart("rolling-restart-stop")];
     let parts = |idle_s| vec![ok(1), start.clone(), idle(6), ok(2), idle(idle_s), ok(3), stop.clone(), idle(20), ok(4)];
-    assert_eq!((judged(parts(6)), judged(parts(12))), (Validity::Valid, Validity::Invalid));
+    assert_eq!((verdict_for(parts(6)), verdict_for(parts(12))), (Validity::Valid, Validity::Invalid));
     let excused = vec![ok(1), start.clone(), fault(true).to_vec(), idle(12), ok(2), stop.clone()];
-    assert_eq!((judged(excused), judged(vec![start, stop])), (Validity::Valid, Validity::Unknown));
+    assert_eq!((verdict_for(excused), verdict_for(vec![start, stop])), (Validity::Valid, Validity::Unknown));
 }

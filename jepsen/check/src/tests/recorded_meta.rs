@@ -6,7 +6,7 @@ use serde_json::{Value as Json, json};
 
 use super::recorded::{refs, told, told_by};
 use crate::faults::Faults;
-use crate::outcome::{Outcome, Validity};
+use crate::outcome::{CheckResult, Validity};
 use crate::record::{Kind, Record};
 use crate::{append, flags, membership, ownership, references, register_records, set_full, unique_create};
 
@@ -23,13 +23,13 @@ fn read(key: &str, list: &[u64]) -> Json {
     json!({"read": list, "key": key})
 }
 
-fn one_by_one(txns: &[Json]) -> Outcome {
+fn one_by_one(txns: &[Json]) -> CheckResult {
     let history = told(&txns.iter().flat_map(|ops| txn(ops.clone())).collect::<Vec<_>>());
     append::check(&refs(&history))
 }
 
 /// All at the same time, each by another process: only what they saw orders them.
-fn at_once(txns: &[Json]) -> Outcome {
+fn at_once(txns: &[Json]) -> CheckResult {
     let of = |kind| (1..).zip(txns).map(move |(process, ops)| (process, kind, "txn", json!({"ops": ops})));
     let history = told_by(&of(Kind::Invoke).chain(of(Kind::Ok)).collect::<Vec<_>>());
     append::check(&refs(&history))
@@ -106,13 +106,13 @@ fn a_stale_read_breaks_only_real_time_and_a_process_its_own_order() {
     let one = |process, ops: &Json| {
         [(process, Kind::Invoke, "txn", json!({"ops": ops})), (process, Kind::Ok, "txn", json!({"ops": ops}))]
     };
-    let judged = |processes: [u64; 3]| {
+    let verdict_for = |processes: [u64; 3]| {
         let history =
             told_by(&processes.iter().zip(&stale).flat_map(|(process, ops)| one(*process, ops)).collect::<Vec<_>>());
         append::check(&refs(&history))
     };
-    assert_eq!(judged([1, 2, 3]).count("G-single-realtime"), 1);
-    assert_eq!(judged([1, 1, 3]).count("G-single-process"), 1);
+    assert_eq!(verdict_for([1, 2, 3]).count("G-single-realtime"), 1);
+    assert_eq!(verdict_for([1, 1, 3]).count("G-single-process"), 1);
     assert_eq!(at_once(&stale).valid, Validity::Valid);
 }
 
@@ -131,7 +131,7 @@ fn listed(node: u64, names: &[&str]) -> (Kind, &'static str, Json) {
     (Kind::Ok, "list", json!({"node": node, "kind": "queue", "names": names, "final": true}))
 }
 
-fn objects(records: &[(Kind, &'static str, Json)], names: [&[&str]; 2]) -> Outcome {
+fn objects(records: &[(Kind, &'static str, Json)], names: [&[&str]; 2]) -> CheckResult {
     let history = told(&[records, &[listed(0, names[0]), listed(1, names[1])]].concat());
     set_full::check(&refs(&history), &Faults::of(&history))
 }
@@ -156,28 +156,28 @@ fn a_classic_queue_goes_with_the_node_that_it_lives_on_and_no_other_queue_does()
         [(on, Kind::Invoke, "declare", value.clone()), (on, Kind::Ok, "declare", value)]
     };
     let forget = |f| (99, Kind::Info, f, json!({"node": 2}));
-    let judged = |before: &[(u64, Kind, &'static str, Json)], names: &[&str]| {
+    let verdict_for = |before: &[(u64, Kind, &'static str, Json)], names: &[&str]| {
         let lists = [0, 1].map(|node| (node, listed(node, names))).map(|(by, (kind, f, value))| (by, kind, f, value));
         let history = told_by(&[before, &lists].concat());
         set_full::check(&refs(&history), &Faults::of(&history))
     };
     let gone = [forget("forgetting"), forget("forgetting"), forget("forgotten")];
     let there = |home, queue_type| [&declare(home, queue_type)[..], &gone].concat();
-    assert_eq!(judged(&there(2, "classic"), &[]).valid, Validity::Valid);
-    assert_eq!(judged(&there(2, "classic"), &["a"]).count("resurrected"), 2);
-    assert_eq!(judged(&there(1, "classic"), &[]).count("lost"), 2);
-    assert_eq!(judged(&there(2, "quorum"), &[]).count("lost"), 2);
+    assert_eq!(verdict_for(&there(2, "classic"), &[]).valid, Validity::Valid);
+    assert_eq!(verdict_for(&there(2, "classic"), &["a"]).count("resurrected"), 2);
+    assert_eq!(verdict_for(&there(1, "classic"), &[]).count("lost"), 2);
+    assert_eq!(verdict_for(&there(2, "quorum"), &[]).count("lost"), 2);
     // It may have been declared while the node left, or the cluster may not have heard that it is to leave.
     let [asked, replied] = declare(2, "classic");
     let during = [asked, gone[0].clone(), replied.clone(), gone[2].clone()];
     let pending = [&declare(2, "classic")[..], &gone[..1]].concat();
     for unclear in [&during[..], &pending] {
-        assert_eq!([&[][..], &["a"]].map(|names| judged(unclear, names).valid), [Validity::Valid; 2]);
+        assert_eq!([&[][..], &["a"]].map(|names| verdict_for(unclear, names).valid), [Validity::Valid; 2]);
     }
     // The node came back, empty.
     let again = [&gone[..], &declare(2, "classic")].concat();
-    assert_eq!(judged(&again, &["a"]).valid, Validity::Valid);
-    assert_eq!(judged(&again, &[]).count("lost"), 2);
+    assert_eq!(verdict_for(&again, &["a"]).valid, Validity::Valid);
+    assert_eq!(verdict_for(&again, &[]).count("lost"), 2);
 }
 
 #[test]
@@ -198,20 +198,20 @@ fn one_set_of_arguments_wins_in_each_life_and_losers_are_told() {
         let end = Record { error: error.map(str::to_owned), ..told(&[(kind, "create", value.clone())]).remove(0) };
         [told(&[(Kind::Invoke, "create", value)]).remove(0), end]
     };
-    let judged = |all: Vec<[Record; 2]>| {
+    let verdict_for = |all: Vec<[Record; 2]>| {
         let mut history = all.concat();
         (0..).zip(&mut history).for_each(|(index, record)| record.index = index);
         unique_create::check(&refs(&history))
     };
     let won = |arguments| create(Kind::Ok, arguments, None);
     let lost = |error| create(Kind::Fail, "b", Some(error));
-    assert_eq!(judged(vec![won("a"), won("a"), lost("406")]).valid, Validity::Valid);
-    assert_eq!(judged(vec![won("a"), won("b")]).count("two-winners"), 1);
-    assert_eq!(judged(vec![won("a"), lost("541")]).count("not-told"), 1);
-    assert_eq!(judged(vec![lost("406")]).count("lost-to-nobody"), 1);
+    assert_eq!(verdict_for(vec![won("a"), won("a"), lost("406")]).valid, Validity::Valid);
+    assert_eq!(verdict_for(vec![won("a"), won("b")]).count("two-winners"), 1);
+    assert_eq!(verdict_for(vec![won("a"), lost("541")]).count("not-told"), 1);
+    assert_eq!(verdict_for(vec![lost("406")]).count("lost-to-nobody"), 1);
     let destroy = told(&[(Kind::Invoke, "destroy", json!({"name": "n"})), (Kind::Ok, "destroy", json!({"name": "n"}))]);
     let destroy: [Record; 2] = destroy.try_into().unwrap();
-    assert_eq!(judged(vec![won("a"), destroy, won("b")]).valid, Validity::Valid);
+    assert_eq!(verdict_for(vec![won("a"), destroy, won("b")]).valid, Validity::Valid);
 }
 
 #[test]
@@ -231,16 +231,19 @@ fn a_queue_lives_as_long_as_its_owner_or_the_owner_is_told() {
     let of = json!({"name": "e", "node": 0});
     let seen = |found| (Kind::Ok, "exists", json!({"name": "e", "node": 0, "found": found}));
     let idle = |seconds| vec![(Kind::Ok, "nothing", json!({"name": "other"})); seconds];
-    let judged = |parts: Vec<Vec<(Kind, &'static str, Json)>>| {
+    let verdict_for = |parts: Vec<Vec<(Kind, &'static str, Json)>>| {
         let own = vec![(Kind::Ok, "own", of.clone())];
         ownership::check(&refs(&told(&[own, parts.concat()].concat())))
     };
     let event = |f| vec![(Kind::Ok, f, of.clone())];
-    assert_eq!(judged(vec![vec![seen(true)], event("owner_end"), idle(61), vec![seen(false)]]).valid, Validity::Valid);
-    assert_eq!(judged(vec![event("owner_end"), idle(61), vec![seen(true)]]).count("stays"), 1);
-    assert_eq!(judged(vec![vec![seen(false)], idle(20), event("gone")]).valid, Validity::Valid);
-    assert_eq!(judged(vec![vec![seen(false)], idle(40), event("gone")]).valid, Validity::Invalid);
-    assert_eq!(judged(vec![vec![seen(false)], event("owner_end")]).valid, Validity::Invalid);
+    assert_eq!(
+        verdict_for(vec![vec![seen(true)], event("owner_end"), idle(61), vec![seen(false)]]).valid,
+        Validity::Valid
+    );
+    assert_eq!(verdict_for(vec![event("owner_end"), idle(61), vec![seen(true)]]).count("stays"), 1);
+    assert_eq!(verdict_for(vec![vec![seen(false)], idle(20), event("gone")]).valid, Validity::Valid);
+    assert_eq!(verdict_for(vec![vec![seen(false)], idle(40), event("gone")]).valid, Validity::Invalid);
+    assert_eq!(verdict_for(vec![vec![seen(false)], event("owner_end")]).valid, Validity::Invalid);
 }
 
 #[test]
@@ -249,15 +252,15 @@ fn flags_stay_enabled_everywhere_and_wait_for_nodes_that_are_away() {
         |enabled: &[&str], last: bool| (1, Kind::Ok, "flags", json!({"node": 1, "enabled": enabled, "final": last}));
     let enable = |kind| (2, kind, "enable", json!({"flag": "f"}));
     let fault = |f| (99, Kind::Info, f, json!({"id": "0", "targets": [0], "effective": true}));
-    let judged = |records: &[(u64, Kind, &str, Json)]| {
+    let verdict_for = |records: &[(u64, Kind, &str, Json)]| {
         let history = told_by(records);
         flags::check(&refs(&history), &Faults::of(&history))
     };
     let asked = enable(Kind::Invoke);
     let ok = enable(Kind::Ok);
-    assert_eq!(judged(&[asked.clone(), ok.clone(), look(&["f"], true)]).valid, Validity::Valid);
-    assert_eq!(judged(&[asked.clone(), ok.clone(), look(&[], true)]).count("lost"), 1);
-    assert_eq!(judged(&[asked.clone(), ok.clone(), look(&["f"], false), look(&[], false)]).count("disabled"), 1);
+    assert_eq!(verdict_for(&[asked.clone(), ok.clone(), look(&["f"], true)]).valid, Validity::Valid);
+    assert_eq!(verdict_for(&[asked.clone(), ok.clone(), look(&[], true)]).count("lost"), 1);
+    assert_eq!(verdict_for(&[asked.clone(), ok.clone(), look(&["f"], false), look(&[], false)]).count("disabled"), 1);
     let cut = [
         fault("partition-halves-start"),
         asked.clone(),
@@ -265,18 +268,18 @@ fn flags_stay_enabled_everywhere_and_wait_for_nodes_that_are_away() {
         fault("partition-halves-stop"),
         look(&["f"], true),
     ];
-    assert_eq!(judged(&cut).count("while-cut-off"), 1);
+    assert_eq!(verdict_for(&cut).count("while-cut-off"), 1);
     let before = [look(&["f"], false), cut[0].clone(), asked, ok, cut[3].clone(), look(&["f"], true)];
-    assert_eq!(judged(&before).valid, Validity::Valid);
+    assert_eq!(verdict_for(&before).valid, Validity::Valid);
 }
 
 #[test]
 fn groups_end_with_the_members_that_were_asked_for() {
-    let judged = |members: Json| {
+    let verdict_for = |members: Json| {
         let value = json!({"queue": "q", "members": members, "desired": ["a", "b"], "final": true});
         membership::check(&refs(&told(&[(Kind::Ok, "members", value)]))).valid
     };
-    assert_eq!((judged(json!(["b", "a"])), judged(json!(["a"]))), (Validity::Valid, Validity::Invalid));
+    assert_eq!((verdict_for(json!(["b", "a"])), verdict_for(json!(["a"]))), (Validity::Valid, Validity::Invalid));
     assert_eq!(membership::check(&[]).valid, Validity::Unknown);
 }
 
@@ -297,14 +300,14 @@ fn a_write_without_a_reply_may_be_found_later_under_a_version_that_nobody_was_to
         write(2, Kind::Invoke, 6, None),
         write(2, Kind::Info, 6, None),
     ];
-    let judged = |reads: &[[(u64, Kind, &'static str, Json); 2]]| {
+    let verdict_for = |reads: &[[(u64, Kind, &'static str, Json); 2]]| {
         let history = told_by(&[&begin[..], &reads.concat()].concat());
         register_records::linearizable(&refs(&history))
     };
-    assert_eq!(judged(&[found(5, 10, false), found(6, 12, false), found(6, 12, false)]).valid, Validity::Valid);
-    assert_eq!(judged(&[found(6, 9, false)]).valid, Validity::Invalid);
-    assert_eq!(judged(&[found(6, 12, false), found(6, 13, false)]).valid, Validity::Invalid);
-    let back = judged(&[found(6, 12, false), found(5, 10, false)]);
+    assert_eq!(verdict_for(&[found(5, 10, false), found(6, 12, false), found(6, 12, false)]).valid, Validity::Valid);
+    assert_eq!(verdict_for(&[found(6, 9, false)]).valid, Validity::Invalid);
+    assert_eq!(verdict_for(&[found(6, 12, false), found(6, 13, false)]).valid, Validity::Invalid);
+    let back = verdict_for(&[found(6, 12, false), found(5, 10, false)]);
     assert!(back.examples[0].what.contains("the longest order: ["), "{back:?}");
 }
 
@@ -317,13 +320,13 @@ fn a_condition_holds_for_the_version_that_it_names_alone() {
             (2, Kind::Ok, "cas", of(json!(done), json!(if done { 20 } else { 10 }))),
         ]
     };
-    let judged = |swap: [(u64, Kind, &'static str, Json); 2]| {
+    let verdict_for = |swap: [(u64, Kind, &'static str, Json); 2]| {
         let history =
             told_by(&[&[write(1, Kind::Invoke, 5, None), write(1, Kind::Ok, 5, Some(10))][..], &swap].concat());
         register_records::linearizable(&refs(&history)).valid
     };
-    assert_eq!([judged(swap(10, true)), judged(swap(9, false))], [Validity::Valid; 2]);
-    assert_eq!([judged(swap(9, true)), judged(swap(10, false))], [Validity::Invalid; 2]);
+    assert_eq!([verdict_for(swap(10, true)), verdict_for(swap(9, false))], [Validity::Valid; 2]);
+    assert_eq!([verdict_for(swap(9, true)), verdict_for(swap(10, false))], [Validity::Invalid; 2]);
 }
 
 #[test]
@@ -337,12 +340,12 @@ fn a_search_that_takes_too_long_makes_its_key_unknown() {
 
 #[test]
 fn local_reads_do_not_go_back_and_show_what_their_node_acknowledged() {
-    let judged = |records: &[(u64, Kind, &str, Json)]| register_records::local(&refs(&told_by(records)));
+    let verdict_for = |records: &[(u64, Kind, &str, Json)]| register_records::local(&refs(&told_by(records)));
     let wrote = [write(1, Kind::Invoke, 5, None), write(1, Kind::Ok, 5, Some(10))];
-    assert_eq!(judged(&[found(4, 8, true), found(5, 10, true)].concat()).valid, Validity::Valid);
-    assert_eq!(judged(&[found(5, 10, true), found(4, 8, true)].concat()).valid, Validity::Invalid);
-    assert_eq!(judged(&[&wrote[..], &found(4, 8, true)].concat()).valid, Validity::Invalid);
+    assert_eq!(verdict_for(&[found(4, 8, true), found(5, 10, true)].concat()).valid, Validity::Valid);
+    assert_eq!(verdict_for(&[found(5, 10, true), found(4, 8, true)].concat()).valid, Validity::Invalid);
+    assert_eq!(verdict_for(&[&wrote[..], &found(4, 8, true)].concat()).valid, Validity::Invalid);
     let other = [write(2, Kind::Invoke, 5, None), write(2, Kind::Ok, 5, Some(10))];
-    let stale = judged(&[&other[..], &found(4, 8, true)].concat());
+    let stale = verdict_for(&[&other[..], &found(4, 8, true)].concat());
     assert_eq!((stale.valid, stale.count("stale-reads")), (Validity::Valid, 1));
 }

@@ -249,7 +249,13 @@ impl Boot {
         flags.set_transport(&transport);
 
         let calls = Arc::new(PeerCalls::new(admin));
-        calls.reserve(&[formation::JOIN, removal::STANDING, members::ORDER, visibility::APPLIED, limits::USED]);
+        calls.reserve(&[
+            formation::JOIN,
+            removal::MEMBERSHIP_STATUS,
+            members::ORDER,
+            visibility::APPLIED,
+            limits::USED,
+        ]);
         flags.register_calls(&calls);
         let hello = HelloService::register(&identity, Arc::clone(&flags), &calls);
         let cluster = identity.cluster.as_ref().map(|cluster| cluster.id);

@@ -8,7 +8,7 @@ use warren_raft::transport::Transport;
 use super::formation::{JOIN, Peer};
 use super::hello::HelloService;
 use super::identity_file::Cluster;
-use super::removal::STANDING;
+use super::removal::MEMBERSHIP_STATUS;
 use crate::metadata::Metadata;
 use crate::peer_calls::{Callers, PeerCalls, reply_json};
 
@@ -33,13 +33,13 @@ pub struct LocalMember {
 }
 
 impl LocalMember {
-    /// Advertises the cluster, and registers [`JOIN`] and [`STANDING`].
+    /// Advertises the cluster, and registers [`JOIN`] and [`MEMBERSHIP_STATUS`].
     pub fn register_calls(self: &Arc<Self>, calls: &PeerCalls) {
         self.hello.joined(self.cluster.clone(), self.metadata.clone());
         calls.register(JOIN, Callers::Any, Arc::downgrade(self), |member, payload, replies| async move {
             member.handle_join(&payload, &replies).await;
         });
-        calls.register(STANDING, Callers::Any, Arc::downgrade(self), |member, payload, replies| async move {
+        calls.register(MEMBERSHIP_STATUS, Callers::Any, Arc::downgrade(self), |member, payload, replies| async move {
             match member.membership_status(&payload).await {
                 Ok(status) => reply_json(&status, &replies).await,
                 Err(reason) => replies.fail("unknown", reason.to_string()).await,

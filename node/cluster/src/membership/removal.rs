@@ -21,7 +21,7 @@ use super::formation::Peer;
 use crate::abandon::{EXIT_NEEDS_OPERATOR, abandon};
 
 /// Method of the transport's calls that [`MembershipStatus`] replies to.
-pub const STANDING: &str = "cluster.standing";
+pub const MEMBERSHIP_STATUS: &str = "cluster.standing";
 
 /// The interval between checks for a leader. The peers are asked after two checks in a row without one.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -59,7 +59,7 @@ pub(super) async fn ask(
     transport: &Transport,
 ) -> Result<Option<MembershipStatus>, CallError> {
     let target = CallTarget::Address(peer.address.clone());
-    let reply = transport.call(target, STANDING, payload, CALL_TIMEOUT).await?.one().await?;
+    let reply = transport.call(target, MEMBERSHIP_STATUS, payload, CALL_TIMEOUT).await?.one().await?;
     Ok(serde_json::from_slice(&reply).ok())
 }
 

@@ -20,7 +20,7 @@ use crate::log_store::{CommandsRead, Entry, GroupRecord, HardState, Membership, 
 const ATTEMPTS: usize = 8;
 
 /// What became of one attempt to read.
-pub(super) enum Outcome<T> {
+pub(super) enum ReadAttempt<T> {
     Done(T),
     /// A key that the index names is not there.
     Missing(u64),
@@ -32,7 +32,7 @@ impl RocksStore {
     pub(super) fn by_index<T: Default>(
         &self,
         group: GroupId,
-        attempt: impl Fn(&Index) -> Result<Outcome<T>, StoreError>,
+        attempt: impl Fn(&Index) -> Result<ReadAttempt<T>, StoreError>,
     ) -> Result<T, StoreError> {
         let Some(mut index) = self.index(group) else {
             return Ok(T::default());
@@ -41,8 +41,8 @@ impl RocksStore {
         let mut misses = Vec::new();
         for _ in 0..ATTEMPTS {
             let missing = match attempt(&index)? {
-                Outcome::Done(result) => return Ok(result),
-                Outcome::Missing(missing) => missing,
+                ReadAttempt::Done(result) => return Ok(result),
+                ReadAttempt::Missing(missing) => missing,
             };
             misses.push(missing);
 
@@ -75,7 +75,7 @@ impl RocksStore {
 
             while let Some(next) = Some(out.last().map_or(from, |e| e.index + 1)).filter(|n| *n < to) {
                 let Some(run) = index.run_of(next) else {
-                    return Ok(Outcome::Missing(next));
+                    return Ok(ReadAttempt::Missing(next));
                 };
 
                 let last = run.last.min(to - 1);
@@ -92,16 +92,16 @@ impl RocksStore {
 
                 // The scan skips missing entries, so look for a gap in the middle and at the end.
                 if let Some(gap) = out[before..].iter().zip(next..).find(|(e, i)| e.index != *i) {
-                    return Ok(Outcome::Missing(gap.1));
+                    return Ok(ReadAttempt::Missing(gap.1));
                 }
                 if full {
                     break;
                 }
                 if out.last().is_none_or(|e| e.index < last) {
-                    return Ok(Outcome::Missing(out.last().map_or(next, |e| e.index + 1)));
+                    return Ok(ReadAttempt::Missing(out.last().map_or(next, |e| e.index + 1)));
                 }
             }
-            Ok(Outcome::Done(out))
+            Ok(ReadAttempt::Done(out))
         })
     }
 
@@ -178,10 +178,10 @@ impl RocksStore {
                     out[at] = self.load_entry(&key, &value)?;
                 }
                 if out[at].is_none() {
-                    return Ok(Outcome::Missing(key.index));
+                    return Ok(ReadAttempt::Missing(key.index));
                 }
             }
-            Ok(Outcome::Done(out))
+            Ok(ReadAttempt::Done(out))
         })?;
 
         // A group that is not here has no entries.
@@ -196,11 +196,11 @@ impl RocksStore {
     ) -> Result<Option<CommandsRead>, StoreError> {
         let options = ReadOptions::default();
         self.by_index(group, |index| {
-            let Some(run) = index.run_of(at).filter(|_| index.is_alive(at)) else { return Ok(Outcome::Done(None)) };
+            let Some(run) = index.run_of(at).filter(|_| index.is_alive(at)) else { return Ok(ReadAttempt::Done(None)) };
             let key = EntryKey { segment: run.segment, group, index: at, term: run.term, staged: run.staged };
             let value =
                 self.db.get_pinned_cf_opt(self.family(keys::LOG)?, key.encode(&mut [0; ENTRY_KEY + 8]), &options);
-            let Some(value) = value.map_err(read_error)? else { return Ok(Outcome::Missing(at)) };
+            let Some(value) = value.map_err(read_error)? else { return Ok(ReadAttempt::Missing(at)) };
 
             let read = if pages::is_head(&value) {
                 READS.add_bytes(value.len());
@@ -209,7 +209,7 @@ impl RocksStore {
                 PageReader::new(&value, &mut fetch)?.commands(positions)?.map(CommandsRead::Selected)
             } else if let Some(pointer) = shared::Pointer::parse(&value) {
                 let Some(mut reader) = shared::Reader::open(&self.path, &key, pointer)? else {
-                    return Ok(Outcome::Missing(at));
+                    return Ok(ReadAttempt::Missing(at));
                 };
                 let commands = reader.commands(positions)?;
                 READS.add_bytes(reader.bytes_read);
@@ -219,7 +219,7 @@ impl RocksStore {
                     .inspect(|entry| READS.add_bytes(entry.data.len()))
                     .map(CommandsRead::Whole)
             };
-            Ok(if read.is_some() { Outcome::Done(read) } else { Outcome::Missing(at) })
+            Ok(if read.is_some() { ReadAttempt::Done(read) } else { ReadAttempt::Missing(at) })
         })
     }
 

@@ -79,22 +79,22 @@ mod tests {
     proptest! {
         #[test]
         fn each_tag_is_resolved_once_and_no_unresolved_tag_is_covered(
-            fates in prop::collection::vec(0u8..4, 1..60),
+            states in prop::collection::vec(0u8..4, 1..60),
         ) {
             // 0 resolved before, 1 acked now, 2 nacked now, 3 unresolved
-            let tags = |fate| (1..).zip(&fates).filter(move |(_, f)| **f == fate).map(|(t, _)| t);
+            let tags = |state| (1..).zip(&states).filter(move |(_, f)| **f == state).map(|(t, _)| t);
             let (acks, nacks): (Vec<u64>, Vec<u64>) = (tags(1).collect(), tags(2).collect());
-            let lowest = tags(3).next().unwrap_or(fates.len() as u64 + 1);
+            let lowest = tags(3).next().unwrap_or(states.len() as u64 + 1);
             let mut outstanding: BTreeMap<u64, u8> =
-                (1..).zip(fates.iter().copied()).filter(|(_, f)| *f != 0).collect();
+                (1..).zip(states.iter().copied()).filter(|(_, f)| *f != 0).collect();
             for (tag, multiple, ack) in frames(&acks, &nacks, lowest) {
                 let covered: Vec<u64> = match multiple {
                     true => outstanding.range(..=tag).map(|(t, _)| *t).collect(),
                     false => vec![tag],
                 };
                 for tag in covered {
-                    let fate = outstanding.remove(&tag);
-                    prop_assert_eq!(fate, Some(if ack { 1 } else { 2 }));
+                    let state = outstanding.remove(&tag);
+                    prop_assert_eq!(state, Some(if ack { 1 } else { 2 }));
                 }
             }
             prop_assert!(outstanding.values().all(|f| *f == 3));

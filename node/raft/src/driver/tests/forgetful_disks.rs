@@ -173,9 +173,9 @@ fn an_honest_member_that_restarts_is_compared_once_and_learns_what_is_committed(
     c.wait_equal();
     c.run(2_000);
     let id = c.nodes[follower].id;
-    let doubts = |m: &RaftMessage| m.kind() == RaftMessageKind::RaftHeartbeatResponse && m.reject;
-    let doubts = c.sent.iter().filter(|(from, _, _, m)| *from == id && doubts(m)).count();
-    assert!((1..=3).contains(&doubts), "{doubts}");
+    let is_rejection = |m: &RaftMessage| m.kind() == RaftMessageKind::RaftHeartbeatResponse && m.reject;
+    let rejections = c.sent.iter().filter(|(from, _, _, m)| *from == id && is_rejection(m)).count();
+    assert!((1..=3).contains(&rejections), "{rejections}");
     assert_eq!((lost_writes(&c, follower), c.leader()), (None, Some(leader)));
 }
 

@@ -266,7 +266,7 @@ fn an_entry_that_stays_missing_while_its_group_is_busy_is_corruption() {
     let store = with_log(&dir);
     let outcome = store.by_index(G, |index| {
         append(&store, G, vec![entry(index.last() + 1, 1, 10)]);
-        Ok(read::Outcome::<()>::Missing(1))
+        Ok(read::ReadAttempt::<()>::Missing(1))
     });
     assert!(matches!(outcome, Err(StoreError::Corrupt(_))));
 }

@@ -51,14 +51,14 @@ impl Options {
         let source = Api::source(&self.source, self.destination.target.timeout)?;
         let mut follower = Follower::new(&self.transform, self.destination.on_conflict, self.state.as_deref())?;
         // A warning is printed when it appears, not at every poll.
-        let mut standing = HashSet::new();
+        let mut printed = HashSet::new();
         let mut started = false;
         let mut outage = None;
         loop {
             let mut report = Report::default();
             report.progress = Progress::new(self.destination.progress);
             let result = self.poll(&source, &mut follower, target, console, &mut report);
-            for warning in report.warnings.iter().filter(|warning| !standing.contains(*warning)) {
+            for warning in report.warnings.iter().filter(|warning| !printed.contains(*warning)) {
                 console.note(&format!("Warning: {warning}"));
             }
             match result {
@@ -67,7 +67,8 @@ impl Options {
                         report.summary().iter().for_each(|line| console.note(line));
                         console.note(&format!("Following {}", source.url));
                     }
-                    (started, standing) = (true, report.warnings.into_iter().collect());
+                    started = true;
+                    printed = report.warnings.into_iter().collect();
                 }
                 Err(error) if started && is_outage(&error) => {
                     let message = format!("Warning: {error}; retrying");

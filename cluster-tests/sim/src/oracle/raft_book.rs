@@ -92,7 +92,7 @@ impl RaftBook {
         }
     }
 
-    /// See [`Judge::newest_membership`](super::Judge::newest_membership).
+    /// See [`Oracle::newest_membership`](super::Oracle::newest_membership).
     pub fn newest_membership(&self) -> Option<u64> {
         self.memberships.back().filter(|m| m.outgoing.is_empty()).map(|m| m.index)
     }

@@ -1,4 +1,4 @@
-//! What must hold, whatever happens. The judge sees every node, every disk and every client at once.
+//! What must hold, whatever happens. The oracle sees every node, every disk and every client at once.
 
 mod finding;
 mod raft_book;
@@ -19,8 +19,8 @@ pub use register_book::RegisterBook;
 
 use crate::disk::{Forgetting, Held, SimDisk};
 
-/// The judge, as members of all nodes hold it.
-pub type SharedJudge = Arc<Mutex<Judge>>;
+/// The oracle, as members of all nodes hold it.
+pub type SharedOracle = Arc<Mutex<Oracle>>;
 
 /// A node's disk and its name.
 pub type Disks = Vec<(NodeId, Arc<SimDisk>)>;
@@ -38,7 +38,7 @@ struct Gap {
 
 /// Keeps the books of one run.
 #[derive(Default)]
-pub struct Judge {
+pub struct Oracle {
     wrong: Option<String>,
     disks: Disks,
     groups: BTreeMap<GroupId, RaftBook>,
@@ -51,10 +51,10 @@ pub struct Judge {
     looks_inside: bool,
 }
 
-impl Judge {
-    /// A judge over these disks, which looks at them or only at what comes of it all.
+impl Oracle {
+    /// An oracle over these disks, which looks at them or only at what comes of it all.
     pub fn new(disks: Disks, looks_inside: bool) -> Self {
-        Judge { disks, looks_inside, ..Judge::default() }
+        Oracle { disks, looks_inside, ..Oracle::default() }
     }
 
     /// Something that must not be. The first one counts.

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::check::dead_letter::Strategy;
 use crate::check::faults::Faults;
-use crate::check::outcome::{Outcome, Validity};
+use crate::check::outcome::{CheckResult, Validity};
 use crate::check::run_rules::LogLine;
 use crate::check::{
     append, dead_letter, flags, membership, migration, ownership, propagation, queue_records, references,
@@ -86,14 +86,14 @@ pub struct Results {
     /// The worst of them.
     pub valid: Validity,
     /// Each by its name: a workload's with that before it, `queue/total-queue`.
-    pub checkers: BTreeMap<String, Outcome>,
+    pub checkers: BTreeMap<String, CheckResult>,
     /// What the verdict does not cover.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub skipped: Skipped,
 }
 
 impl Results {
-    fn add(&mut self, name: impl Into<String>, outcome: Outcome) {
+    fn add(&mut self, name: impl Into<String>, outcome: CheckResult) {
         let name: String = name.into();
         if !self.skipped.contains_key(&format!("checker {name}")) {
             self.valid = self.valid.max(outcome.valid);
@@ -123,7 +123,7 @@ impl Results {
     }
 
     /// The checkers of a name, with or without that of a workload, or of a workload.
-    pub fn named<'a>(&'a self, name: &'a str) -> impl Iterator<Item = (&'a str, &'a Outcome)> {
+    pub fn named<'a>(&'a self, name: &'a str) -> impl Iterator<Item = (&'a str, &'a CheckResult)> {
         let is_it = move |full: &str| full == name || full.split('/').any(|part| part == name);
         self.checkers.iter().filter(move |(full, _)| is_it(full)).map(|(full, outcome)| (full.as_str(), outcome))
     }
@@ -185,7 +185,7 @@ impl fmt::Display for Results {
 }
 
 /// Judges a run.
-pub fn judge(test: &TestInfo, history: &[Record], logs: &[LogLine]) -> Results {
+pub fn analyse(test: &TestInfo, history: &[Record], logs: &[LogLine]) -> Results {
     let faults = Faults::of(history);
     let mut results = Results { skipped: test.skipped.clone(), ..Results::default() };
     results.add("recovery", run_rules::recovery(history));
@@ -208,8 +208,13 @@ pub fn judge(test: &TestInfo, history: &[Record], logs: &[LogLine]) -> Results {
     results
 }
 
-fn of_workload(workload: &str, test: &TestInfo, records: &[&Record], faults: &Faults) -> Vec<(&'static str, Outcome)> {
-    let queue = |with: Vec<(&'static str, Outcome)>| {
+fn of_workload(
+    workload: &str,
+    test: &TestInfo,
+    records: &[&Record],
+    faults: &Faults,
+) -> Vec<(&'static str, CheckResult)> {
+    let queue = |with: Vec<(&'static str, CheckResult)>| {
         let mut all = vec![
             ("total-queue", queue_records::total_queue(records, faults)),
             ("availability", run_rules::availability(test.options.nodes, records, faults)),
@@ -266,12 +271,12 @@ fn of_workload(workload: &str, test: &TestInfo, records: &[&Record], faults: &Fa
         "members" => {
             vec![("membership", membership::check(records)), ("coverage", coverage::member_changes(records, faults))]
         }
-        _ => vec![("checker", unjudged(workload))],
+        _ => vec![("checker", without_checker(workload))],
     }
 }
 
 /// Writes are linearizable however reads are made; reads that are local have rules of their own.
-fn registers(records: &[&Record]) -> Vec<(&'static str, Outcome)> {
+fn registers(records: &[&Record]) -> Vec<(&'static str, CheckResult)> {
     let mut all = vec![("linearizable", register_records::linearizable(records))];
     if records.iter().any(|record| record.value["local"] == true) {
         all.push(("register-local", register_records::local(records)));
@@ -279,8 +284,8 @@ fn registers(records: &[&Record]) -> Vec<(&'static str, Outcome)> {
     all
 }
 
-fn unjudged(workload: &str) -> Outcome {
-    let mut outcome = Outcome::new();
+fn without_checker(workload: &str) -> CheckResult {
+    let mut outcome = CheckResult::new();
     outcome.unsure(format!("nothing judges the workload {workload}"));
     outcome
 }
@@ -324,11 +329,11 @@ mod tests {
 
     #[test]
     fn a_control_is_found_out_by_the_checker_that_it_names() {
-        let mut lost = Outcome::new();
+        let mut lost = CheckResult::new();
         lost.wrong("a message is lost", 1);
         let mut results = Results::default();
         results.add("queue/total-queue", lost);
-        results.add("recovery", Outcome::new());
+        results.add("recovery", CheckResult::new());
         let expected = |text: &str| results.is_as_expected(&text.parse().unwrap());
         assert!(expected("invalid") && expected("invalid:total-queue") && expected("invalid:recovery,total-queue"));
         assert!(!expected("invalid:recovery") && !expected("invalid:no-such") && !expected("valid"));
