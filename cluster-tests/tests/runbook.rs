@@ -69,7 +69,8 @@ fn the_runbook_is_followed_command_by_command() {
     for block in &blocks {
         let script = ports.iter().fold(block.clone(), |text, (from, to)| text.replace(from, to));
         // What is started outlives its shell, and must not hold its output.
-        let (out, log) = (directory.path().join("out"), fs::File::create(directory.path().join("out")).unwrap());
+        let out = directory.path().join("out");
+        let log = fs::File::create(&out).unwrap();
         let status = Command::new("sh")
             .args(["-e", "-x", "-c", &script])
             .current_dir(directory.path())

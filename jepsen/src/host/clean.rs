@@ -116,7 +116,8 @@ pub fn mounts_with_devices(run: RunId) -> io::Result<Vec<(String, PathBuf)>> {
     let mut mounts = Vec::new();
     for line in fs::read_to_string("/proc/self/mounts")?.lines() {
         let mut words = line.split(' ');
-        let (device, Some(at)) = (words.next().unwrap_or_default(), words.next()) else { continue };
+        let device = words.next().unwrap_or_default();
+        let Some(at) = words.next() else { continue };
         if Path::new(at).starts_with(&directory) && Path::new(at) != directory {
             mounts.push((device.trim_start_matches("/dev/").to_owned(), PathBuf::from(at)));
         }

@@ -145,7 +145,8 @@ fn change(space: &Arc<File>, now: &Rules, wanted: &Rules) -> io::Result<()> {
         None => command.args(["qdisc", "del", "dev", "eth0", "root"]),
         Some(rate) => {
             // What may go at once: 4 ms of it, and at least one frame.
-            let (rate, burst) = (rate.max(8_000), (rate / 8 / 250).max(2_000));
+            let burst = (rate / 8 / 250).max(2_000);
+            let rate = rate.max(8_000);
             command.args(["qdisc", "replace", "dev", "eth0", "root", "tbf", "latency", "800ms"]);
             command.args(["rate", &format!("{rate}bit"), "burst", &burst.to_string()])
         }

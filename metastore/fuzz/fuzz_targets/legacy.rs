@@ -20,7 +20,8 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     let row = || Some(Row { key: field(&mut rest)?, value: Some(field(&mut rest)?).filter(|value| !value.is_empty()) });
     let rows: Vec<Row> = std::iter::from_fn(row).collect();
     let _ = rows.first().map(Row::table);
-    let (mut tables, mut copy) = (Tables::default(), Tables::default());
+    let mut tables = Tables::default();
+    let mut copy = Tables::default();
     if tables.load(&rows).is_err() {
         return;
     }

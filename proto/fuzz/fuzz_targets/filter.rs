@@ -9,7 +9,8 @@ use warren_proto::table::TableRef;
 
 fuzz_target!(|data: &[u8]| {
     let mut parts = data.splitn(2, |byte| *byte == b'\n');
-    let (mut filter, message) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+    let mut filter = parts.next().unwrap_or_default();
+    let message = parts.next().unwrap_or_default();
     if let Ok(Ok(selector)) = str::from_utf8(filter).map(Selector::parse) {
         selector.matches(|name| TableRef::new(message).get(name));
     }

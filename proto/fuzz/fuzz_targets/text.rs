@@ -10,7 +10,8 @@ use warren_proto::stream::{OffsetSpec, parse_age};
 libfuzzer_sys::fuzz_target!(|text: &str| {
     let _ = (Address::parse(text), OffsetSpec::parse(text, 1 << 40), parse_age(text), parse_expiration(text));
     let (filter, name) = text.split_once(' ').unwrap_or((text, text));
-    let (pattern, key) = (Translation::Sparkplug.key(filter), Translation::Sparkplug.key(name));
+    let pattern = Translation::Sparkplug.key(filter);
+    let key = Translation::Sparkplug.key(name);
     assert!(!Translation::Sparkplug.topic(name).contains(['+', '#', '\0']));
     if topic::is_filter(filter) && topic::is_name(name) && topic::matches(&pattern, key.as_bytes()) {
         assert!(topic::routes(&pattern, key.as_bytes()));

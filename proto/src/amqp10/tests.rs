@@ -139,7 +139,8 @@ proptest! {
     fn serial_numbers_follow_rfc_1982(start: u32, steps in 0..=i32::MAX, granted in 0..=i32::MAX) {
         macro_rules! check {
             ($($serial:ident),*) => {$(
-                let (first, later) = ($serial(start), $serial(start).plus(steps as u32));
+                let first = $serial(start);
+                let later = $serial(start).plus(steps as u32);
                 prop_assert_eq!(u64::from(later.0), (u64::from(start) + steps as u64) % (1 << 32));
                 prop_assert_eq!((later.since(first), first.since(later)), (steps, -steps));
                 prop_assert_eq!(later.remaining(first, granted as u32), (granted - steps).max(0) as u32);

@@ -44,9 +44,11 @@ fn keys_translate_to_valid_topics() {
 proptest! {
     #[test]
     fn a_publish_is_complete_with_its_last_byte(topic in "[a-zé/]{1,80}", len in 0..20_000_usize, version in 0..3_usize) {
-        let (payload, version) = (vec![7; len], VERSIONS[version]);
+        let payload = vec![7; len];
+        let version = VERSIONS[version];
         let publish = Publish { qos: Qos::One, packet_id: 9, topic: &topic, payload: &payload, ..Publish::default() };
-        let (mut whole, mut input) = (BytesMut::new(), BytesMut::new());
+        let mut whole = BytesMut::new();
+        let mut input = BytesMut::new();
         write::publish_head(&mut whole, version, &publish);
         whole.extend_from_slice(&payload);
         prop_assert_eq!(whole.len(), write::publish_size(version, &publish));

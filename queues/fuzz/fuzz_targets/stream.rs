@@ -13,7 +13,8 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     let [length, rest @ ..] = data else { return };
     let (state, mut rest) = rest.split_at(usize::from(*length).min(rest.len()));
     let mut stream = Stream::decode(state).unwrap_or_default();
-    let (mut batch, mut now_ms) = (BatchBuilder::new(VERSION), 0);
+    let mut batch = BatchBuilder::new(VERSION);
+    let mut now_ms = 0;
     // Each command: the time after it, its length and its bytes. Without a pause the log entry goes on.
     while let [pause, length, more @ ..] = rest {
         let command;

@@ -70,7 +70,8 @@ impl Call {
     }
 
     pub(crate) async fn check_vhost(&self) -> Result<()> {
-        let (Some(vhost), metadata) = (self.optional_param("vhost"), self.broker.metadata()) else { return Ok(()) };
+        let Some(vhost) = self.optional_param("vhost") else { return Ok(()) };
+        let metadata = self.broker.metadata();
         metadata.find(|| metadata.vhost(vhost)).await.ok_or_else(|| match self.head.method.as_str() {
             "PUT" | "POST" => ApiError::new(StatusCode::NOT_FOUND, "not_found", "vhost_not_found"),
             _ => ApiError::not_found(),

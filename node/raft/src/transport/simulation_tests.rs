@@ -65,7 +65,8 @@ fn run_until(network: &Network, nodes: &[&Node], done: impl Fn() -> bool) {
 
 fn pair() -> (Network, Node, Node) {
     let network = Network::default();
-    let (a, b) = (Node::start(&network, "a", 1, "b"), Node::start(&network, "b", 2, "a"));
+    let a = Node::start(&network, "a", 1, "b");
+    let b = Node::start(&network, "b", 2, "a");
     network.set_delay(a.ip, b.ip, 5 * STEP);
     network.set_delay(b.ip, a.ip, 2 * STEP);
     run_until(&network, &[&a, &b], || a.sees(&b) && b.sees(&a));

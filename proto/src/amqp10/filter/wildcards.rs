@@ -87,7 +87,8 @@ mod tests {
             pattern in "[aü%_!]{0,6}",
             texts in prop::collection::vec("[aü%]{0,5}", 50),
         ) {
-            let (wildcards, regex) = (Wildcards::parse(&pattern, Some('!')), Pattern::like(&pattern, Some('!')));
+            let wildcards = Wildcards::parse(&pattern, Some('!'));
+            let regex = Pattern::like(&pattern, Some('!'));
             for text in texts {
                 let expected = regex.as_ref().map(|regex| regex.matches(text.as_bytes()));
                 prop_assert_eq!(wildcards.as_ref().map(|wildcards| wildcards.matches(&text)), expected);

@@ -83,7 +83,8 @@ mod tests {
         ) {
             // 0 resolved before, 1 acked now, 2 nacked now, 3 unresolved
             let tags = |state| (1..).zip(&states).filter(move |(_, f)| **f == state).map(|(t, _)| t);
-            let (acks, nacks): (Vec<u64>, Vec<u64>) = (tags(1).collect(), tags(2).collect());
+            let acks: Vec<u64> = tags(1).collect();
+            let nacks: Vec<u64> = tags(2).collect();
             let lowest = tags(3).next().unwrap_or(states.len() as u64 + 1);
             let mut outstanding: BTreeMap<u64, u8> =
                 (1..).zip(states.iter().copied()).filter(|(_, f)| *f != 0).collect();

@@ -181,7 +181,8 @@ mod tests {
 
     #[test]
     fn generated_tags_differ() {
-        let (a, b) = (generated_tag().expect("a tag"), generated_tag().expect("a tag"));
+        let a = generated_tag().expect("a tag");
+        let b = generated_tag().expect("a tag");
         assert!(a.starts_with("amq.ctag-"));
         assert_ne!(a, b);
         assert_eq!(a.len(), "amq.ctag-".len() + 22);

@@ -49,7 +49,8 @@ fn destination(call: &Call) -> Option<(DestinationKind, &str)> {
 
 /// The bindings of a virtual host with the source and destination in the path.
 fn selected(call: &Call, metadata: &View, name: &str) -> Result<Vec<Binding>> {
-    let (Some(vhost), tree) = (metadata.vhost(name), metadata.tree()) else { return Ok(Vec::new()) };
+    let Some(vhost) = metadata.vhost(name) else { return Ok(Vec::new()) };
+    let tree = metadata.tree();
     let mut queues: Vec<_> = match destination(call) {
         _ if !call.selects("source", "") => Vec::new(),
         Some((DestinationKind::Exchange, _)) => Vec::new(),

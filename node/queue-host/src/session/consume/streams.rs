@@ -72,7 +72,8 @@ impl Session {
     pub(in crate::session) fn feed_reported(&mut self, group: GroupId, tag: &Bytes, out: &mut Vec<Output>) {
         let Some(number) = self.subscription(group, tag) else { return };
         let consumer = &mut self.consumers[number as usize];
-        let (Some(feed), tag) = (&mut consumer.feed, consumer.tag.clone()) else { return };
+        let Some(feed) = &mut consumer.feed else { return };
+        let tag = consumer.tag.clone();
         match feed.reports.try_recv() {
             Ok(Report::Attached) => out.push(Output::Credit { tag, event: CreditEvent::Attached }),
             Ok(Report::State { grant: reported, available }) => feed.demand.send_modify(|demand| {

@@ -71,7 +71,9 @@ impl Evidence<'_> {
     }
 
     fn growing(&self) -> Option<String> {
-        let ([from, ..], now, window) = (self.ready_history, self.stats.ready, u64::from(self.thresholds.growing_for));
+        let [from, ..] = self.ready_history;
+        let now = self.stats.ready;
+        let window = u64::from(self.thresholds.growing_for);
         let waits = self.oldest.is_none_or(|age| age.seconds >= window / GROWTH_WAIT_DIVISOR);
         (waits && now > from && self.ready_history.is_sorted_by(|before, after| before < after))
             .then(|| format!("Ready messages rose from {from} to {now} in {}.", duration(window)))
