@@ -14,7 +14,7 @@ const GLOBAL_OPTIONS: &str = "Global options:
   -s, --silent             Prints neither";
 
 /// A command's name, arguments and options.
-pub fn synopsis(command: &Command) -> String {
+fn synopsis(command: &Command) -> String {
     let mut line = command.name.to_owned();
     for parameter in command.parameters {
         let name = parameter.trim_end_matches(['?', '*', '<']);
@@ -49,6 +49,9 @@ pub fn command(tool: Tool, command: &Command) -> String {
     }
     text.push_str("\n\n");
     text.push_str(GLOBAL_OPTIONS);
+    let timeout = command.timeout.map_or_else(|| "none".to_owned(), |seconds| format!("{seconds} s"));
+    text.push_str(&format!("\n\nDefault timeout: {timeout}"));
+
     if command.is_listed(tool) {
         text.push_str("\n\nExample:\n  ");
         text.push_str(&example(tool, command));
@@ -218,16 +221,18 @@ mod tests {
         let usage = "Usage: warren ctl [--node <node>] [--timeout <seconds>] [--quiet] [--silent] log_tail \
                      [--number <value>]\n\nPrints the last lines of the log file.";
         let options = "Options:\n  --number <value>  Number of lines (default: 10)";
+        let example = "Example:\n  warren ctl log_tail --number 50";
         assert_eq!(brief(commands::find(Tool::Ctl, "log_tail").unwrap()), usage);
         assert_eq!(
             help_of(Tool::Ctl, "log_tail"),
-            format!("{usage}\n\n{options}\n\n{GLOBAL_OPTIONS}\n\nExample:\n  warren ctl log_tail --number 50")
+            format!("{usage}\n\n{options}\n\n{GLOBAL_OPTIONS}\n\nDefault timeout: 60 s\n\n{example}")
         );
     }
 
     #[test]
     fn a_command_without_arguments_is_its_own_example() {
-        let end = format!("responds.\n\n{GLOBAL_OPTIONS}\n\nExample:\n  warren diagnostics ping");
+        let end =
+            format!("responds.\n\n{GLOBAL_OPTIONS}\n\nDefault timeout: 60 s\n\nExample:\n  warren diagnostics ping");
         assert!(help_of(Tool::Diagnostics, "ping").ends_with(&end));
     }
 
