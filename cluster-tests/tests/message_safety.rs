@@ -165,18 +165,6 @@ fn a_classic_queue_keeps_dead_letters_until_a_target_without_a_majority_has_them
     });
     cluster[0].stop(Stop::Kill);
     cluster.start_all();
-    wait_ready(&cluster[0], "work", 5);
-
-    runtime.block_on(async {
-        let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
-        cluster[1].suspend();
-        cluster[2].suspend();
-        while let Some(message) = channel.basic_get("work".into(), Default::default()).await.unwrap() {
-            message.delivery.acker.reject(Default::default()).await.unwrap();
-        }
-        cluster[1].resume();
-        cluster[2].resume();
-    });
     wait_ready(&cluster[0], "dead", 5);
     wait_for("the source to let go", SOON, || {
         let rows = cluster[0].ctl_rows(&["list_queues", "name", "messages"])?;

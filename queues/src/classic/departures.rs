@@ -1,6 +1,7 @@
 //! Messages that have left the queue, until the host has dealt with them.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 use super::config::Config;
 use super::deduplication::Deduplicator;
@@ -10,6 +11,15 @@ use super::messages::Tally;
 use super::state::Machine;
 use crate::msg_ids::MsgIds;
 use crate::quorum::DeadReason;
+
+/// Durable messages that became dead letters one after the other.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DeadRun {
+    /// Why each of them left the queue.
+    pub reason: DeadReason,
+    /// Their [positions](Entry::position).
+    pub positions: Range<u64>,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Departures {
@@ -22,6 +32,8 @@ pub(super) struct Departures {
     tally: Tally,
     /// The reasons of `dead`, in runs.
     reasons: VecDeque<(DeadReason, u64)>,
+    /// See [`Machine::new_dead_letters`].
+    new_dead: Vec<DeadRun>,
 }
 
 impl Departures {
@@ -49,6 +61,16 @@ impl Departures {
             return;
         }
 
+        if entry.durable {
+            match self.new_dead.last_mut() {
+                Some(run) if run.reason == reason && run.positions.end == entry.position => run.positions.end += 1,
+                _ => self.new_dead.push(DeadRun { reason, positions: entry.position..entry.position + 1 }),
+            }
+        }
+        self.push_dead(reason, entry);
+    }
+
+    fn push_dead(&mut self, reason: DeadReason, entry: Entry) {
         self.tally.count(1, &entry);
         self.dead.push(entry);
         match self.reasons.back_mut() {
@@ -61,7 +83,35 @@ impl Departures {
 impl Machine {
     /// The positions that were acknowledged, purged or dropped since the last call.
     pub fn take_removed(&mut self) -> MsgIds {
+        self.departures.new_dead = Vec::new();
         std::mem::take(&mut self.departures.removed)
+    }
+
+    /// The durable messages that have become dead letters since the last [`take_removed`](Self::take_removed), in
+    /// order. A host that stores them can [restore](Self::restore_dead_letters) them after a restart.
+    pub fn new_dead_letters(&self) -> &[DeadRun] {
+        &self.departures.new_dead
+    }
+
+    /// Turns messages that were just [restored](Self::restore) back into dead letters, in the order of `runs`. Returns
+    /// how many it has found of each run.
+    pub fn restore_dead_letters(&mut self, runs: &[DeadRun]) -> Vec<u64> {
+        let entries = self.messages.delete(&runs.iter().flat_map(|run| run.positions.clone()).collect());
+        let mut entries: BTreeMap<u64, Entry> = entries.into_iter().map(|entry| (entry.position, entry)).collect();
+
+        let mut counts = Vec::with_capacity(runs.len());
+        for DeadRun { reason, positions } in runs {
+            let mut count = 0;
+            for entry in positions.clone().filter_map(|position| entries.remove(&position)) {
+                self.departures.push_dead(*reason, entry);
+                count += 1;
+            }
+            counts.push(count);
+
+            // A run can outlast its messages, and must not name later ones.
+            self.next_position = self.next_position.max(positions.end);
+        }
+        counts
     }
 
     /// The messages that wait to be dead-lettered, and the bytes of their bodies.

@@ -43,6 +43,7 @@ mod time;
 pub use command::{Attach, Command};
 pub use config::{Config, ConsumerTimeout, Overflow};
 pub use consumer::UNSENT_WINDOW;
+pub use departures::DeadRun;
 pub use effects::{Delivered, Effect, Effects};
 pub use entry::Entry;
 pub use event::{Assigned, Event, Events};

@@ -115,6 +115,7 @@ pub(super) fn start_hosts(
     let context = classic::Context {
         me,
         store: classic_store,
+        journal: classic::JournalWriter::default(),
         sessions: Arc::clone(sessions),
         queue_transport: Arc::clone(&queue_transport),
         metadata: metadata.clone(),

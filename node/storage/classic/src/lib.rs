@@ -42,7 +42,7 @@ pub use reader::Reader;
 pub use record::NewMessage;
 pub use recovery::Recovered;
 pub use salvage::Salvage;
-pub use store::{Store, StoreConfig, StoreStats};
+pub use store::{JOURNAL, Store, StoreConfig, StoreStats};
 pub use sync::Synced;
 pub use traffic::DiskTraffic;
 

@@ -12,6 +12,7 @@ use warren_queues::classic::Entry;
 use crate::error::{Result, at};
 use crate::record::{self, BODY_HEADER, BodyId, OpenBlock, Summary};
 use crate::segment::{FRAME_HEADER, MAGIC, unframe};
+use crate::store::JOURNAL;
 use crate::{directory, removals};
 
 #[derive(Clone, Copy)]
@@ -76,7 +77,7 @@ impl Salvage {
 
     /// The queues that have messages.
     pub fn queues(&self) -> Vec<GroupId> {
-        self.blocks.keys().copied().collect()
+        self.blocks.keys().copied().filter(|queue| *queue != JOURNAL).collect()
     }
 
     /// Hands over a queue's messages in the order of publishing. The content is `None` where its body is in no file.

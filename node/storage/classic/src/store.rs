@@ -22,6 +22,10 @@ use crate::recovery::{self, Recovered};
 use crate::segment::Location;
 use crate::traffic::DiskTraffic;
 
+/// The queue in which the host records dead letters. No real queue has this id, and its records are neither counted nor
+/// salvaged as messages.
+pub const JOURNAL: GroupId = GroupId(0);
+
 /// Content bytes of a block, unless one message has more. Reading a message reads its whole block.
 const BLOCK_BYTES: usize = 32 << 10;
 /// A body of this size is a record of its own, which queues share.
@@ -207,15 +211,11 @@ impl Store {
         self.shared.state.lock().index.traffic.by_queue.remove(&queue);
     }
 
-    /// Like [`Self::delete_queue`], but keeps the queue's segments in the directory `quarantine` for seven days.
-    /// Returns their number, or `None` if they cannot be kept: then nothing is deleted.
+    /// Keeps the segments of a queue that is about to be deleted in the directory `quarantine`, for seven days. Returns
+    /// their number, or `None` if they cannot be kept.
     pub fn quarantine_queue(&self, queue: GroupId) -> Option<usize> {
         let segments = self.shared.state.lock().index.segments_of(queue);
-        if !segments.iter().all(|segment| self.shared.directory.quarantine(*segment)) {
-            return None;
-        }
-        self.delete_queue(queue);
-        Some(segments.len())
+        segments.iter().all(|segment| self.shared.directory.quarantine(*segment)).then_some(segments.len())
     }
 
     /// Where quarantined segments are. It exists only once there has been one.

@@ -3,6 +3,8 @@
 use rustc_hash::FxHashMap;
 use warren_proto::ids::GroupId;
 
+use crate::store::JOURNAL;
+
 /// Messages moved since the store was opened. The copies of compaction do not count.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DiskTraffic {
@@ -21,6 +23,9 @@ pub(crate) struct Traffic {
 
 impl Traffic {
     pub fn add(&mut self, queue: GroupId, more: DiskTraffic) {
+        if queue == JOURNAL {
+            return;
+        }
         for sum in [&mut self.total, self.by_queue.entry(queue).or_default()] {
             sum.reads += more.reads;
             sum.writes += more.writes;

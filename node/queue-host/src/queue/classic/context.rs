@@ -9,6 +9,7 @@ use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::metadata::Metadata;
 use warren_proto::ids::{GroupId, NodeId};
 
+use super::journal::JournalWriter;
 use crate::dead_letter::DeadLetters;
 use crate::queue::group::GateTotals;
 use crate::queue::queue_transport::QueueTransport;
@@ -20,6 +21,8 @@ pub struct Context {
     pub me: NodeId,
     /// Holds the messages of all of them.
     pub store: Store,
+    /// Records in the store which of those are dead letters.
+    pub journal: JournalWriter,
     /// This node's sessions.
     pub sessions: Arc<Sessions>,
     /// The way to sessions.

@@ -49,6 +49,7 @@ impl ClassicHost {
     pub fn has(&self, group: GroupId) -> bool {
         let queues = self.queues.read();
         queues.running.contains_key(&group)
+            || queues.journals.contains_key(&group)
             || queues.recovered.get(&group).is_some_and(|machine| machine.overview().messages > 0)
     }
 
@@ -105,12 +106,16 @@ impl ClassicHost {
         let running = queues.running.remove(&group);
         let _staged = queues.recovered.remove(&group);
         queues.purges.remove(&group);
+        if let Some(mut journal) = queues.journals.remove(&group) {
+            journal.clear(&self.cx.store);
+        }
         drop(queues);
 
         if let Some(queue) = running {
             let mut state = queue.state.lock();
             state.phase = Phase::Closed;
             queue.close_outbox(&mut state);
+            state.drop_outbox(&self.cx.store);
         }
         self.cx.store.delete_queue(group);
     }

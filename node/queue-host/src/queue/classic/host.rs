@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxHashMap;
-use warren_classic_store::{Recovered, Store, StoreConfig, StoreError, StoreStats};
+use warren_classic_store::{JOURNAL, Recovered, Store, StoreConfig, StoreError, StoreStats};
 use warren_cluster::clock::now_ms;
 use warren_cluster::policy;
 use warren_env::random;
@@ -17,12 +17,19 @@ use warren_queues::PauseEpoch;
 use warren_queues::classic::{Assigned, Config, Machine};
 
 use super::context::Context;
+use super::journal::{Journal, Replay};
 use super::queue::{ClassicQueue, State};
 use crate::queue::inspect::PEEK_BYTES;
 use crate::queue::protocol::{Delivery, QueueEvent, QueueStats, Room, ToQueue};
 
-/// Queues as the store has them, by group.
-pub type Machines = FxHashMap<GroupId, Machine>;
+/// Queues as the store has them.
+#[derive(Default)]
+pub struct Machines {
+    by_group: FxHashMap<GroupId, Machine>,
+    journals: FxHashMap<GroupId, Journal>,
+    /// The position of the journal's next record.
+    journal_end: u64,
+}
 
 /// Opens the store and rebuilds its queues. Blocks.
 pub fn recover(
@@ -31,10 +38,22 @@ pub fn recover(
     on_failure: impl FnOnce(StoreError) + Send + 'static,
 ) -> Result<(Store, Machines), StoreError> {
     let mut machines = Machines::default();
+    let mut records: Vec<u64> = Vec::new();
     let restore = |Recovered { queue, entries, next_position }: Recovered<'_>| {
-        machines.entry(queue).or_insert_with(new_machine).restore(entries, next_position);
+        if queue == JOURNAL {
+            records.extend(entries.map(|entry| entry.position));
+            machines.journal_end = next_position;
+        } else {
+            machines.by_group.entry(queue).or_insert_with(new_machine).restore(entries, next_position);
+        }
     };
-    Ok((Store::open(path, config, restore, on_failure)?, machines))
+    let store = Store::open(path, config, restore, on_failure)?;
+
+    for (group, replay) in Replay::read(&store, &records)? {
+        let journal = replay.apply(&store, machines.by_group.entry(group).or_insert_with(new_machine));
+        machines.journals.extend(journal.map(|journal| (group, journal)));
+    }
+    Ok((store, machines))
 }
 
 fn new_machine() -> Machine {
@@ -48,7 +67,9 @@ pub(super) struct Queues {
     serving: bool,
     pub running: FxHashMap<GroupId, Arc<ClassicQueue>>,
     /// Queues from the store that have not started, since the metadata has yet to say what they are.
-    pub recovered: Machines,
+    pub recovered: FxHashMap<GroupId, Machine>,
+    /// The journals of the recovered queues that have dead letters.
+    pub journals: FxHashMap<GroupId, Journal>,
     /// The recent purges of recovered queues that a Raft group is handing over.
     pub purges: FxHashMap<GroupId, warren_queues::RecentPurges>,
 }
@@ -63,8 +84,10 @@ pub struct ClassicHost {
 
 impl ClassicHost {
     /// Takes over the queues that the store has recovered.
-    pub fn new(cx: Context, recovered: Machines) -> Self {
-        let queues = RwLock::new(Queues { recovered, ..Queues::default() });
+    pub fn new(cx: Context, machines: Machines) -> Self {
+        let Machines { by_group: recovered, journals, journal_end } = machines;
+        *cx.journal.next_position.lock() = journal_end;
+        let queues = RwLock::new(Queues { recovered, journals, ..Queues::default() });
         ClassicHost { cx: Arc::new(cx), queues, gone: Mutex::default() }
     }
 
@@ -107,6 +130,9 @@ impl ClassicHost {
         machine.set_pause(PauseEpoch(record.pause().epoch));
 
         let queue = ClassicQueue::new(Arc::clone(&self.cx), record, machine);
+        if let Some(journal) = queues.journals.remove(&group) {
+            queue.state.lock().restore_outbox(journal);
+        }
         queue.state.lock().purges = queues.purges.remove(&group).unwrap_or_default();
         queue.configure_deduplication(&mut queue.state.lock(), &queue.record);
         queues.running.insert(group, Arc::clone(&queue));
@@ -145,20 +171,32 @@ impl ClassicHost {
         policy::classic_config(&arguments, &policy::merged(&policies))
     }
 
-    /// The queue was deleted: tells its sessions and deletes its messages.
+    /// The queue was deleted: tells its sessions and deletes its messages. Its dead letters are still passed on.
     pub(crate) fn stop(&self, group: GroupId) {
         let mut queues = self.queues.write();
+        // Passing on needs current metadata, so during boot the letters wait for `quarantine_unknown`.
+        if !queues.serving
+            && queues.journals.contains_key(&group)
+            && let Some(machine) = queues.recovered.get_mut(&group)
+        {
+            machine.purge();
+            return self.cx.store.remove(group, &machine.take_removed());
+        }
+
         let running = queues.running.remove(&group);
         let recovered = queues.recovered.remove(&group);
+        let journal = queues.journals.remove(&group);
         drop(queues);
-        if let Some(queue) = running {
-            queue.delete();
-        } else if recovered.is_some() {
-            self.cx.store.delete_queue(group);
+
+        match (running, recovered, journal) {
+            (Some(queue), ..) => queue.delete(),
+            (None, Some(machine), Some(journal)) => self.drain_deleted(group, machine, journal),
+            (None, Some(_), None) => self.cx.store.delete_queue(group),
+            (None, None, _) => {}
         }
     }
 
-    /// Stops the queues that the metadata lacks although their deletion was not seen. Their messages are quarantined.
+    /// Stops the queues that the metadata lacks. Their messages are quarantined, unless only dead letters are left.
     pub fn quarantine_unknown(&self) {
         let is_unknown = |group: &GroupId| !self.cx.metadata.has_queue(*group);
         let unknown: Vec<GroupId> = {
@@ -167,12 +205,21 @@ impl ClassicHost {
         };
 
         for group in unknown {
-            let Some(segments) = self.cx.store.quarantine_queue(group) else { continue };
-            if segments > 0 {
-                tracing::warn!(%group, segments, "quarantined the messages of a classic queue that no longer exists");
+            if !self.only_drains(group) {
+                let Some(segments) = self.cx.store.quarantine_queue(group) else { continue };
+                if segments > 0 {
+                    tracing::warn!(%group, segments, "quarantined the messages of a classic queue that no longer exists");
+                }
             }
             self.stop(group);
         }
+    }
+
+    /// Whether all that is recovered of a queue is dead letters that can be passed on.
+    fn only_drains(&self, group: GroupId) -> bool {
+        let queues = self.queues.read();
+        queues.journals.get(&group).and_then(Journal::header).is_some_and(|header| self.has_vhost(header))
+            && queues.recovered.get(&group).is_some_and(|machine| machine.overview().messages == 0)
     }
 
     /// Where the store keeps files that it could not read.

@@ -1,20 +1,24 @@
 //! A classic queue as the source of an [outbox's worker](crate::outbox).
 //!
-//! A dead letter stays in the store until its targets have replied. The outbox itself is in memory, so after a restart
-//! the message is back in the queue.
+//! A dead letter stays in the store until its targets have replied. The outbox itself is in memory. A start rebuilds
+//! it from the [journal](super::journal), and routes its letters again.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
+use warren_classic_store::Store;
 use warren_env::time::Instant;
-use warren_proto::ids::{GroupId, SessionRef};
+use warren_metastore::records::{Queue, QueueKind, Stored};
+use warren_proto::ids::{GroupId, Reference, SessionRef};
 use warren_queues::classic::{Entry, Machine};
-use warren_queues::outbox::{Letter, Outbox, SourceName};
+use warren_queues::outbox::{Address, Letter, Outbox, SourceName};
 use warren_raft::meter::Charge;
 
 use super::ClassicHost;
+use super::journal::{Header, Journal};
 use super::queue::{ClassicQueue, Phase, State};
 use crate::outbox::{Call, Source, SourceConfig, Strategy, WorkerHandle, WorkerSpec};
 use crate::queue::protocol::{Body, QueueEvent};
@@ -32,6 +36,7 @@ const HANDOFF_WAIT: Duration = Duration::from_millis(100);
 #[derive(Default)]
 pub(super) struct Outbound {
     pub outbox: Outbox,
+    journal: Journal,
     /// The outbox in the node's account, as of the worker's last call.
     charge: Option<Charge>,
     worker: WorkerHandle,
@@ -59,6 +64,20 @@ impl State {
     pub fn letters(&self) -> impl Iterator<Item = &Letter> {
         self.outbound.iter().flat_map(|outbound| outbound.outbox.stored())
     }
+
+    /// Takes over the journal of the dead letters that the machine was recovered with.
+    pub fn restore_outbox(&mut self, journal: Journal) {
+        let outbound = self.outbound.get_or_insert_default();
+        outbound.outbox.set_address(journal.header().map(Header::dead_letter).as_ref());
+        outbound.journal = journal;
+    }
+
+    /// Ends the worker, and removes what is left of the journal.
+    pub fn drop_outbox(&mut self, store: &Store) {
+        if let Some(mut outbound) = self.outbound.take() {
+            outbound.journal.clear(store);
+        }
+    }
 }
 
 impl ClassicHost {
@@ -67,9 +86,78 @@ impl ClassicHost {
         let queue: Arc<dyn Source> = self.get(group)?;
         Some(queue)
     }
+
+    /// Passes on the recovered dead letters of a deleted queue, and then removes it from the store.
+    pub(super) fn drain_deleted(&self, group: GroupId, machine: Machine, mut journal: Journal) {
+        let Some(header) = journal.header().filter(|header| self.has_vhost(header)) else {
+            self.cx.store.delete_queue(group);
+            return journal.clear(&self.cx.store);
+        };
+
+        let record = Queue {
+            vhost: header.vhost.as_str().into(),
+            name: header.queue.as_str().into(),
+            kind: QueueKind::Classic,
+            durable: true,
+            group,
+            home: self.cx.me,
+            ..Queue::default()
+        };
+        let record = Stored { record, create_revision: Reference::default(), mod_revision: Reference::default() };
+        ClassicQueue::new(Arc::clone(&self.cx), Arc::new(record), machine).update(|state, _| {
+            state.phase = Phase::Deleted;
+            state.restore_outbox(journal);
+        });
+    }
+
+    /// The targets go with their virtual host, and a new one of that name must get nothing.
+    pub(super) fn has_vhost(&self, header: &Header) -> bool {
+        self.cx.metadata.vhost(&header.vhost).is_some_and(|vhost| vhost.create_revision.0 == header.vhost_revision)
+    }
 }
 
 impl ClassicQueue {
+    /// Enters new dead letters in the journal, and a new address of those that wait.
+    pub(super) fn record_deaths(self: &Arc<Self>, state: &mut State) {
+        let runs = state.machine.new_dead_letters();
+        let has_records = state.outbound.as_ref().is_some_and(|outbound| outbound.journal.header().is_some());
+        // Until the flag is enabled the node may be rolled back to a release that takes the records for messages.
+        if !has_records && (runs.is_empty() || !self.cx.flags.has_warren_0_4()) {
+            return;
+        }
+
+        let Outbound { outbox, journal, .. } = &mut **state.outbound.get_or_insert_default();
+        outbox.set_address(state.machine.config().dead_letter.as_ref());
+        let Address { exchange, routing_key } = outbox.address();
+        let is_new = journal.header().is_none_or(|last| last.exchange != *exchange || last.routing_key != *routing_key);
+        if !is_new && runs.is_empty() {
+            return;
+        }
+
+        let header = is_new.then(|| Header {
+            vhost: self.record.vhost.to_string(),
+            vhost_revision: self.cx.metadata.vhost(&self.record.vhost).map_or(0, |vhost| vhost.create_revision.0),
+            queue: self.record.name.to_string(),
+            exchange: exchange.clone(),
+            routing_key: routing_key.clone(),
+        });
+        journal.append(&self.cx.journal, &self.cx.store, self.record.group, header, runs);
+
+        self.unwritten_deaths.fetch_add(1, Ordering::Relaxed);
+        let queue = Arc::clone(self);
+        self.cx.store.after_writes(move || _ = queue.unwritten_deaths.fetch_sub(1, Ordering::Release));
+    }
+
+    /// Sends a reply once earlier deaths are written. A deletion may follow it, and would take the messages that a
+    /// crash has put back into the queue.
+    pub(super) fn send_behind_journal(self: &Arc<Self>, session: SessionRef, event: QueueEvent) {
+        if self.unwritten_deaths.load(Ordering::Acquire) == 0 {
+            return self.send(session, event);
+        }
+        let queue = Arc::clone(self);
+        self.cx.store.after_writes(move || queue.send(session, event));
+    }
+
     /// Starts or wakes the worker for whatever is owed. The worker keeps a deleted queue, and so its content, alive.
     pub(super) fn ensure_worker(self: &Arc<Self>, state: &mut State) {
         let (waiting, _) = state.machine.dead_letters();
@@ -81,7 +169,7 @@ impl ClassicQueue {
                 .get_or_insert_with(|| Handoff { deadline: Instant::now() + HANDOFF_WAIT, replies: Vec::new() });
         }
         if state.phase == Phase::Deleted && state.dead_letters().0 == 0 {
-            state.outbound = None;
+            state.drop_outbox(&self.cx.store);
         }
 
         let Some(Outbound { outbox, worker, .. }) = state.outbound.as_deref_mut() else { return };
@@ -98,7 +186,8 @@ impl ClassicQueue {
     /// The queue is deleted or stops. What a backup has retained must not come back with a restart.
     pub(super) fn close_outbox(&self, state: &mut State) {
         let Some(outbound) = &mut state.outbound else { return };
-        self.remove_letters(&outbound.outbox.end_leases());
+        let retained = outbound.outbox.end_leases();
+        self.remove_letters(&mut outbound.journal, &retained);
         if state.phase == Phase::Closed { outbound.worker.stop() } else { outbound.worker.wake() }
     }
 
@@ -127,9 +216,10 @@ impl ClassicQueue {
         });
     }
 
-    fn remove_letters(&self, letters: &[Letter]) {
+    fn remove_letters(&self, journal: &mut Journal, letters: &[Letter]) {
         if !letters.is_empty() {
             self.cx.store.remove(self.record.group, &letters.iter().map(|letter| letter.position).collect());
+            journal.release(&self.cx.store, letters);
         }
     }
 }
@@ -137,8 +227,8 @@ impl ClassicQueue {
 impl Source for ClassicQueue {
     fn call(self: Arc<Self>, call: Call) {
         self.update(|state, _| {
-            let Outbound { outbox, charge, worker, .. } = &mut **state.outbound.get_or_insert_default();
-            self.remove_letters(&outbox.apply(&call.steps));
+            let Outbound { outbox, journal, charge, worker, .. } = &mut **state.outbound.get_or_insert_default();
+            self.remove_letters(journal, &outbox.apply(&call.steps));
 
             // A letter can overtake the letters for a stalled target only once it is in the outbox, so the outbox is
             // filled as far as the memory budget allows.

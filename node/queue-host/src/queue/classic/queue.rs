@@ -89,12 +89,20 @@ pub(super) struct ClassicQueue {
     pub state: Mutex<State>,
     /// Requests whose confirms wait for the store. Later confirms must not overtake them.
     pub awaiting_writes: AtomicUsize,
+    /// Appends to the journal that are not written yet.
+    pub unwritten_deaths: AtomicUsize,
 }
 
 impl ClassicQueue {
     pub fn new(cx: Arc<Context>, record: Arc<Stored<Queue>>, machine: Machine) -> Arc<Self> {
         let state = Mutex::new(State { machine, ..State::default() });
-        Arc::new(ClassicQueue { cx, record, state, awaiting_writes: AtomicUsize::new(0) })
+        Arc::new(ClassicQueue {
+            cx,
+            record,
+            state,
+            awaiting_writes: AtomicUsize::new(0),
+            unwritten_deaths: AtomicUsize::new(0),
+        })
     }
 
     /// Changes the state at the current time, and does what follows.
@@ -148,7 +156,7 @@ impl ClassicQueue {
             let _ = self.cx.abandoned.send(self.record.group);
         }
 
-        self.remove_content(state);
+        self.store_departures(state);
         self.ensure_worker(state);
         self.arm_timer(state, now_ms);
         self.charge_keys(state);
@@ -182,8 +190,9 @@ impl ClassicQueue {
         }
     }
 
-    /// Removes the messages that have left the machine from the store.
-    pub fn remove_content(&self, state: &mut State) {
+    /// Tells the store which messages have left the machine, for good or as dead letters.
+    pub fn store_departures(self: &Arc<Self>, state: &mut State) {
+        self.record_deaths(state);
         let removed = state.machine.take_removed();
         if !removed.is_empty() {
             self.cx.store.remove(self.record.group, &removed);
@@ -247,7 +256,7 @@ impl ClassicQueue {
         if let (count @ 1.., _) = state.dead_letters() {
             let queue = &*self.record.name;
             let vhost = &*self.record.vhost;
-            tracing::warn!(queue, vhost, count, "stopping with pending dead letters; persistent ones are requeued");
+            tracing::warn!(queue, vhost, count, "stopping with pending dead letters; persistent ones are kept");
         }
         state.letters().map(|letter| letter.position).chain(state.machine.delivered_positions()).collect()
     }
@@ -255,8 +264,11 @@ impl ClassicQueue {
 
 impl Drop for ClassicQueue {
     fn drop(&mut self) {
-        if self.state.get_mut().phase == Phase::Deleted {
+        let state = self.state.get_mut();
+        // A worker that ends with its node has not given up, and leaves its letters to the next start.
+        if state.phase == Phase::Deleted && (state.dead_letters().0 == 0 || self.cx.dead_letters.is_running()) {
             self.cx.store.delete_queue(self.record.group);
+            state.drop_outbox(&self.cx.store);
         }
     }
 }

@@ -56,7 +56,8 @@ impl ClassicQueue {
                     if !renew {
                         (stats.in_memory, stats.memory_bytes) = self.cx.store.in_memory(self.record.group);
                     }
-                    self.send(session, QueueEvent::Stats { correlation, stats: Box::new(stats) });
+                    let event = QueueEvent::Stats { correlation, stats: Box::new(stats) };
+                    if renew { self.send(session, event) } else { self.send_behind_journal(session, event) }
                 }
                 QueueItem::Redeliver { tag, from_msg_id } => {
                     self.redeliver(&state.machine, ConsumerId { session, tag }, from_msg_id);
@@ -72,7 +73,7 @@ impl ClassicQueue {
         let reply = match response {
             Response::Purged { count: count @ 1.. } if self.record.durable => {
                 // Purged messages must not come back with a crash.
-                self.remove_content(state);
+                self.store_departures(state);
                 let queue = Arc::clone(self);
                 let reply = QueueReply::Purged { count };
                 let send = move || queue.send(session, QueueEvent::Replied { correlation, reply });
