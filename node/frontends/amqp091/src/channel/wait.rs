@@ -26,8 +26,8 @@ pub struct Wait {
 }
 
 enum Reason {
-    /// The method must not overtake earlier publishes and settlements.
-    Order { barrier: Barrier, queue: ShortStr, method: Method },
+    /// The method must not overtake earlier publishes and settlements. With `may_overtake`, it does after its timeout.
+    Order { barrier: Barrier, queue: ShortStr, method: Method, may_overtake: bool },
     /// `basic.cancel-ok` is due once the queue has removed the consumer.
     Cancel { barrier: Barrier, cancel: BasicCancel },
     /// `tx.commit-ok` is due once the queues have applied the transaction.
@@ -39,8 +39,7 @@ impl Wait {
     /// the connection. It does so early, so that the queue has time to reply once its node is back.
     fn outlast_pause(&mut self, context: &Context) {
         let now = Instant::now();
-        if let Reason::Order { queue, method, .. } = &self.reason
-            && !is_teardown(method)
+        if let Reason::Order { queue, may_overtake: false, .. } = &self.reason
             && now + QUEUE_TIMEOUT / 2 >= self.deadline
             && let Some(target) = context.broker.metadata().queue_target(&context.caller.vhost, queue)
             && !target.is_replicated()
@@ -59,8 +58,10 @@ impl Channel {
         let barrier = target.map(|target| self.session.barrier(target.group));
         match barrier.map(|barrier| if matches!(method, Method::BasicGet(_)) { barrier.for_get() } else { barrier }) {
             Some(barrier) if !self.session.has_passed(barrier) => {
-                let timeout = if is_teardown(&method) { TEARDOWN_TIMEOUT } else { QUEUE_TIMEOUT };
-                self.park(Reason::Order { barrier, queue, method }, timeout)
+                // A deletion that overtook a rejection would take a message that is owed to the dead-letter exchange.
+                let may_overtake = is_teardown(&method) && !self.session.awaits_rejection(barrier);
+                let timeout = if may_overtake { TEARDOWN_TIMEOUT } else { QUEUE_TIMEOUT };
+                self.park(Reason::Order { barrier, queue, method, may_overtake }, timeout)
             }
             _ => Step::Slow(method),
         }
@@ -129,7 +130,7 @@ impl Channel {
 
         // The wait is over, either because the queues have caught up or because its time has run out.
         match wait.reason {
-            Reason::Order { method, .. } if ready || is_teardown(&method) => Ok(Step::Slow(method)),
+            Reason::Order { method, may_overtake, .. } if ready || may_overtake => Ok(Step::Slow(method)),
             Reason::Order { method, queue, .. } => {
                 let vhost = &context.caller.vhost;
                 let text = format!("queue '{queue}' in vhost '{vhost}' has no leader: the operation timed out");

@@ -58,6 +58,12 @@ impl Session {
         !self.has_backlog_for(barrier.group) && !self.streams.get(&barrier.group).is_some_and(is_waiting)
     }
 
+    /// Whether the barrier's queue has yet to apply a rejection.
+    pub fn awaits_rejection(&self, barrier: Barrier) -> bool {
+        let stream = self.streams.get(&barrier.group);
+        stream.is_some_and(|stream| stream.pending().commands.iter().any(|command| command.is_rejection()))
+    }
+
     /// A point behind all settlements so far, for [`has_settled`](Self::has_settled).
     pub fn checkpoint(&mut self) -> Checkpoint {
         let busy = self.streams.select(|stream| !stream.pending().is_empty());

@@ -30,6 +30,11 @@ impl PendingCommand {
         matches!(self.request, QueueRequest::Settle { settlement: Settlement::Ack, .. } | QueueRequest::Sent { .. })
     }
 
+    /// Whether it makes dead letters, if its queue has an exchange for them.
+    pub fn is_rejection(&self) -> bool {
+        matches!(self.request, QueueRequest::Settle { settlement: Settlement::Discard { .. }, .. })
+    }
+
     pub(super) fn is_settlement(&self) -> bool {
         matches!(self.request, QueueRequest::Settle { .. } | QueueRequest::Modify { .. })
     }
