@@ -78,6 +78,21 @@ def test_a_repeated_qos_2_publish_is_routed_once(case: Case) -> None:
     equal(observer.payloads(2), ["first", "second"])
 
 
+def test_a_qos_2_message_arrives_however_many_overtake_it(case: Case) -> None:
+    subscriber, publisher, count = case.session("c"), case.session("p"), 300
+    subscriber.subscribe("t", options=2)
+    subscriber.disconnect()
+    for number in range(1, count + 1):
+        publisher.publish("t" if number in (1, count) else "other", b"%d" % number, 2, number)
+    equal([int.from_bytes(publisher.expect(PUBREC), "big") for _ in range(count)], list(range(1, count + 1)))
+    # It holds the first message, as a replaced connection can.
+    held, _, _ = case.channel.basic_get("mqtt-subscription-cqos1")
+    subscriber = case.session("c", 2)
+    equal(subscriber.message().payload, b"%d" % count)
+    case.channel.basic_nack(held.delivery_tag)
+    equal(subscriber.message().payload, b"1")
+
+
 def test_a_session_moves_between_nodes_a_hundred_times(case: Case) -> None:
     raw = case.session("c", 0)
     raw.subscribe("t")

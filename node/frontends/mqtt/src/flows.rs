@@ -16,6 +16,8 @@ use bytes::{Buf, BufMut, Bytes};
 use warren_proto::ids::GroupId;
 use warren_proto::mqtt::{Ack, Qos, Reason, Violation};
 
+use crate::sent::{Sent, WINDOW};
+
 /// Bytes of [copies](Flows::keep_copy) in flight, beyond which the next message that needs one waits. They are written
 /// with each change of the session's record.
 const COPY_WINDOW_BYTES: usize = 64 << 10;
@@ -23,8 +25,6 @@ const COPY_WINDOW_BYTES: usize = 64 << 10;
 const MAX_COPY_BYTES: usize = 320 << 10;
 /// A record whose flows alone take more than this has no room for copies in a metadata payload.
 const MAX_BYTES_BEFORE_COPIES: usize = 512 << 10;
-/// Publishers whose latest QoS 2 message a subscriber remembers.
-const REMEMBERED_ORIGINS: usize = 1024;
 /// Flows in each direction, at most. It keeps a session record within the size of a metadata payload.
 const MAX_FLOWS: usize = 30_000;
 /// Rejections that a session remembers, for the same reason. Beyond them a resend goes to all its queues.
@@ -91,26 +91,6 @@ pub struct Resumed {
     pub dup: bool,
 }
 
-/// The messages of one origin that were sent. One that its queue first rejected can arrive behind later ones.
-#[derive(Debug, Clone, Copy)]
-struct Seen {
-    newest: Identity,
-    /// Bit n stands for the sequence number n below the newest. Anything older counts as sent.
-    window: u128,
-}
-
-impl Seen {
-    /// Returns whether it was there already.
-    fn insert(&mut self, sequence: u64) -> bool {
-        let shifted = |bits: u128, by: u64| bits.unbounded_shl(u32::try_from(by).unwrap_or(u32::MAX));
-        self.window = shifted(self.window, sequence.saturating_sub(self.newest.sequence));
-        self.newest.sequence = self.newest.sequence.max(sequence);
-        let before = self.window;
-        self.window |= shifted(1, self.newest.sequence - sequence);
-        self.window == before
-    }
-}
-
 #[derive(Debug, Default)]
 pub struct Flows {
     /// A change must be saved before its effects are visible.
@@ -126,11 +106,16 @@ pub struct Flows {
     suspended: VecDeque<Outbound>,
     /// The expiry and the stored form of messages that await PUBREC, by packet identifier.
     copies: BTreeMap<u16, (u64, Bytes)>,
-    /// Least recent origin first.
-    seen: VecDeque<Seen>,
+    sent: Sent,
 }
 
 impl Flows {
+    /// Begins a new origin if the next QoS 2 publish would push one of the last `unconfirmed` out of the window in
+    /// which subscribers recognise a resend.
+    pub fn limit_origin(&mut self, unconfirmed: usize) {
+        self.last_identity.take_if(|last| last.sequence.min(unconfirmed as u64) >= WINDOW);
+    }
+
     /// Registers a QoS 2 PUBLISH.
     pub fn arrive(&mut self, packet_id: u16) -> Result<Arrival, Violation> {
         Ok(match self.inbound.get_mut(&packet_id) {
@@ -325,15 +310,8 @@ impl Flows {
     }
 
     /// Notes that a QoS 2 message is being sent. Returns whether it was sent before.
-    pub fn note_sent(&mut self, identity: Identity) -> bool {
-        let at = self.seen.iter().rposition(|seen| seen.newest.origin == identity.origin);
-        let mut seen = at.and_then(|at| self.seen.remove(at)).unwrap_or(Seen { newest: identity, window: 0 });
-        let repeated = seen.insert(identity.sequence);
-        if self.seen.len() >= REMEMBERED_ORIGINS {
-            self.seen.pop_front();
-        }
-        self.seen.push_back(seen);
-        repeated
+    pub fn note_sent(&mut self, identity: Identity, prefetch: u16) -> bool {
+        self.sent.insert(identity, prefetch)
     }
 
     /// Applies a PUBACK, PUBREC or PUBCOMP. Returns `None` for an unknown identifier, and otherwise the delivery tag to
@@ -388,11 +366,7 @@ impl Flows {
             out.put_u8(flow.awaits as u8 | if flow.shared { SHARED_BIT } else { 0 });
             out.put_u64(fingerprint);
         }
-        out.put_u16(self.seen.len() as u16);
-        for seen in &self.seen {
-            put_identity(&mut out, &seen.newest);
-            out.put_u128(seen.window);
-        }
+        self.sent.encode(&mut out);
         for (packet_id, queue) in &self.rejections {
             out.put_u16(*packet_id);
             out.put_u64(queue.0);
@@ -439,9 +413,7 @@ impl Flows {
                 sent: true,
             });
         }
-        for _ in 0..bytes.try_get_u16().ok()? {
-            flows.seen.push_back(Seen { newest: identity(&mut bytes)?, window: bytes.try_get_u128().ok()? });
-        }
+        flows.sent = Sent::decode(&mut bytes)?;
         while bytes.has_remaining() {
             if let packet_id @ 1.. = bytes.try_get_u16().ok()? {
                 flows.rejections.insert((packet_id, GroupId(bytes.try_get_u64().ok()?)));
@@ -473,23 +445,22 @@ mod tests {
     fn an_interrupted_publish_is_a_duplicate_only_if_it_had_reached_the_subscriber() {
         let mut publisher = Flows::default();
         let mut subscriber = Flows::default();
-        assert!(!subscriber.note_sent(identity_of(&mut publisher, 1)));
+        assert!(!subscriber.note_sent(identity_of(&mut publisher, 1), 1));
         identity_of(&mut publisher, 2);
         let mut publisher = reconnected(&publisher);
         let mut subscriber = reconnected(&subscriber);
         // Some clients send new messages before they resend old ones.
-        let duplicates = [3, 1, 2].map(|packet_id| subscriber.note_sent(identity_of(&mut publisher, packet_id)));
+        let duplicates = [3, 1, 2].map(|packet_id| subscriber.note_sent(identity_of(&mut publisher, packet_id), 1));
         assert_eq!(duplicates, [false, true, false]);
     }
 
     #[test]
-    fn a_message_that_was_overtaken_is_sent_once() {
+    fn unfinished_publishes_stay_within_the_window_of_their_origin() {
         let mut flows = Flows::default();
-        let duplicates = [2, 1, 1, 2, 500, 2].map(|sequence| {
-            flows = reconnected(&flows);
-            flows.note_sent(Identity { origin: 7, sequence })
-        });
-        assert_eq!(duplicates, [false, false, true, true, false, true]);
+        for packet_id in 1..1000 {
+            flows.limit_origin(usize::from(packet_id - 1));
+            assert_eq!(identity_of(&mut flows, packet_id).sequence, u64::from(packet_id - 1) % WINDOW + 1);
+        }
     }
 
     #[test]

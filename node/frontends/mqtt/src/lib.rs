@@ -18,6 +18,7 @@ mod majority;
 mod metrics;
 mod overtaking;
 mod retained;
+mod sent;
 mod service;
 mod sessions;
 mod settings;

@@ -53,6 +53,11 @@ impl Acks {
         self.owed.len()
     }
 
+    /// How many of the publishes have QoS 2.
+    pub fn qos2(&self) -> usize {
+        self.owed.len() - self.qos1
+    }
+
     /// The first outcome of a publish counts.
     pub fn resolve(&mut self, token: Token, outcome: Reason) {
         if let Some(owed) = token.checked_sub(self.first).and_then(|at| self.owed.get_mut(at as usize)) {

@@ -308,7 +308,7 @@ impl Connection {
             return (self.drop_duplicate(), false);
         }
         let identity = Identity { origin: attributes.origin, sequence: attributes.sequence };
-        if publish.qos == Qos::Two && self.flows.note_sent(identity) {
+        if publish.qos == Qos::Two && self.flows.note_sent(identity, self.window) {
             return (self.drop_duplicate(), false);
         }
         publish.dup = own && delivery.redelivered && publish.qos == Qos::One;

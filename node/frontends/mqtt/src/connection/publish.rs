@@ -135,6 +135,11 @@ impl Connection {
 
     /// `None` for a resend that must not be routed.
     fn begin_flow(&mut self, publish: &Publish<'_>) -> Result<Option<MqttAttributes>, Violation> {
+        // Input pauses before this is needed, except for the last packets of a client that is gone or replaced.
+        if self.expiry > 0 {
+            self.flows.limit_origin(self.acks.qos2());
+        }
+
         let plain = MqttAttributes { qos: publish.qos, retain: publish.retain, ..MqttAttributes::default() };
         let attributes = match publish.qos {
             Qos::Zero => return Ok(Some(plain)),

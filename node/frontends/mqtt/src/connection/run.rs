@@ -17,6 +17,7 @@ use super::Connection;
 use super::pacing::Pacing;
 use super::queues::queue_deleted;
 use crate::fault::{End, Fault};
+use crate::sent::WINDOW;
 use crate::transport::write_or_mute;
 
 /// Queue events in one batch, at most, so that reading is not starved.
@@ -57,7 +58,7 @@ impl Connection {
             let mailbox = &self.mailbox;
             let wake = tokio::select! {
                 () = std::future::ready(()), if self.pacing.is_waiting() && reading => Wake::Read,
-                ready = transport.readable(reading), if !(self.pacing.has_just_paused() && self.session.is_saturated()) => ready.map(|()| Wake::Read).map_err(End::Lost)?,
+                ready = transport.readable(reading), if !(self.pacing.has_just_paused() && self.is_saturated()) => ready.map(|()| Wake::Read).map_err(End::Lost)?,
                 ready = transport.writable(), if writing => ready.map(|()| Wake::Flush).map_err(End::Lost)?,
                 Some(event) = self.events.recv() => self.handle_events(event).map(|()| Wake::Flush)?,
                 exists = poll_fn(|cx| mailbox.as_ref().map_or(Poll::Pending, |open| open.messages.poll(cx, stalled))) => {
@@ -96,7 +97,7 @@ impl Connection {
             self.transport.last_read = tokio::time::Instant::now();
             let result = self.pacing.resume();
             // Only a hangup ends the wait of a session that is still saturated.
-            if self.session.is_saturated() {
+            if self.is_saturated() {
                 self.pacing = Pacing::Ending;
             }
             result
@@ -106,6 +107,16 @@ impl Connection {
         Violation { reason: Reason::KEEP_ALIVE_TIMEOUT, text: "keep alive timeout" }.unless(!self.is_silent())?;
         self.handle_input().await?;
         self.pacing.defer(result).map_err(End::Lost)
+    }
+
+    /// Whether the next publish should wait for the queues.
+    fn is_saturated(&self) -> bool {
+        self.session.is_saturated() || self.is_resend_window_full()
+    }
+
+    /// Whether the client could resend as many QoS 2 publishes as subscribers remember of one origin.
+    fn is_resend_window_full(&self) -> bool {
+        self.expiry > 0 && self.acks.qos2() as u64 >= WINDOW
     }
 
     /// Handles the packets that were read, until the session can take no more publishes.
@@ -118,7 +129,7 @@ impl Connection {
                         Box::pin(self.ensure_holding_queue()).await?;
                     }
                     self.publish(&publish, &frame.body)?;
-                    if (self.session.is_saturated() || self.staged.is_full()) && self.pacing.pause() {
+                    if (self.is_saturated() || self.staged.is_full()) && self.pacing.pause() {
                         break;
                     }
                     if self.staged.is_overfull() {
@@ -239,7 +250,7 @@ impl Connection {
         let hold = match self.has_published {
             true if alarm => Hold::Alarm,
             true if self.session.is_blocked() || self.acks.count() >= MAX_UNCONFIRMED => Hold::Queues,
-            _ if !admitted => Hold::Queues,
+            _ if !admitted || self.is_resend_window_full() => Hold::Queues,
             _ => Hold::Nothing,
         };
         self.registration.shared.connection().set_hold(hold);
