@@ -68,7 +68,10 @@ fn costs_stay_bounded_at_scale() {
 #[test]
 fn quorum_sessions_survive_the_loss_of_nodes() {
     let mut nodes = Nodes::start(3, "mqtt.durable_queue_type = quorum\nmetadata_store.default_timeout = 6s");
-    nodes.pass("shares:skips_members,shares:qos_2,shares:stores_nothing,faults:before_restart", &Value::Null);
+    nodes.pass(
+        "shares:skips_members,shares:qos_2,shares:is_transient,shares:its_backlog,faults:before_restart",
+        &Value::Null,
+    );
     nodes.cluster.kill_all();
     nodes.cluster.start_all();
     nodes.pass("faults:after_restart", &Value::Null);

@@ -4,6 +4,7 @@ import json
 import queue
 import socket
 import ssl
+import subprocess
 from typing import Any
 
 import amqp10.case
@@ -113,6 +114,10 @@ class Case(amqp10.case.Case):
 
     def rows(self, *command: str) -> Any:
         return json.loads(self.ctl(*command, "--formatter", "json"))
+
+    def control_queue(self, action: str, name: str) -> None:
+        command = ["queues" if word == "ctl" else word for word in self.nodes[0]["ctl"]]
+        subprocess.run([*command, action, "-p", self.vhost, name], check=True)
 
     def queues(self, column: str = "type") -> dict[str, Any]:
         return {row["name"]: row[column] for row in self.rows("list_queues", "-p", self.vhost, "name", column)}

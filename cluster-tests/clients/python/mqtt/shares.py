@@ -4,6 +4,7 @@ from mqtt.case import Case, becomes, equal
 from mqtt.raw import PUBACK, PUBCOMP, PUBREC, PUBREL, Message, Raw, packet, text
 
 GROUP, QUEUE = "$share/g/t", "mqtt-shared-g/t"
+DROPPED = 'rabbitmq_global_messages_dead_lettered_maxlen_total{queue_type="rabbit_classic_queue"'
 
 
 def test_members_of_a_shared_subscription_split_its_messages(case: Case) -> None:
@@ -150,7 +151,7 @@ def test_a_member_whose_queue_is_full_holds_up_no_other(case: Case) -> None:
     other.ping()
 
 
-def test_a_qos_0_group_stores_nothing_until_a_member_needs_that(case: Case) -> None:
+def test_a_qos_0_group_is_transient_until_a_member_needs_more(case: Case) -> None:
     first, second, publisher = case.raw(node=0), case.raw(node=2), case.paho()
     for member in [first, second]:
         member.subscribe(GROUP, options=0)
@@ -165,18 +166,37 @@ def test_a_qos_0_group_stores_nothing_until_a_member_needs_that(case: Case) -> N
     first.closed(0x98)
 
 
-def test_a_revoked_member_does_not_follow_its_group_to_a_new_queue(case: Case) -> None:
+def test_a_revoked_member_gets_nothing_from_a_group_that_has_become_durable(case: Case) -> None:
     case.ctl("add_user", "revoked", "guest")
     case.permit("revoked")
     member = case.raw(user=f"{case.vhost}:revoked")
     member.subscribe(GROUP, options=0)
     case.permit("revoked", read="^$")
     case.raw().subscribe(GROUP)
+    case.paho().publish("t")
     member.closed(0x87)
 
 
+def test_a_qos_0_group_keeps_its_backlog_when_it_becomes_durable(case: Case) -> None:
+    case.ctl("set_policy", "-p", case.vhost, "--apply-to", "quorum_queues", "long", "^mqtt-", '{"max-length": 9999}')
+    member, publisher = case.raw(node=0), case.raw()
+    member.subscribe(GROUP, options=0)
+    case.control_queue("pause", QUEUE)
+    sent = [b"%d" % number for number in range(100)]
+    for payload in sent:
+        publisher.publish("t", payload, int(payload == sent[-1]))
+    publisher.expect(PUBACK)
+    joiner = case.session("joiner", 2)
+    equal(joiner.subscribe(GROUP, "own"), [1, 1])
+    joiner.disconnect()
+    becomes(lambda: len(set(case.queues().values())), 1)
+    assert case.queues("durable")[QUEUE] and "x-max-length" not in str(case.queues("arguments"))
+    case.control_queue("resume", QUEUE)
+    equal([member.message().payload for _ in sent], sent)
+
+
 def test_a_qos_0_group_that_does_not_read_keeps_the_newest_messages(case: Case) -> None:
-    stalled, publisher = case.raw(), case.raw()
+    stalled, publisher, before = case.raw(), case.raw(), case.metric(DROPPED)
     stalled.subscribe(GROUP, options=0)
     for number in range(2000):
         publisher.publish("t", number.to_bytes(2, "big") + bytes(40_000))
@@ -185,3 +205,4 @@ def test_a_qos_0_group_that_does_not_read_keeps_the_newest_messages(case: Case) 
     assert case.queues("message_bytes_ready")[QUEUE] <= 32 << 20
     received = list(iter(lambda: stalled.message().payload[:4], b"last"))
     assert received == sorted(received) and len(received) < 2000 and received[-1][:2] == (1999).to_bytes(2, "big")
+    becomes(lambda: len(received) + case.metric(DROPPED) - before, 2000)

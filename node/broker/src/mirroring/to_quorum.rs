@@ -5,7 +5,7 @@ use std::time::Duration;
 use warren_cluster::metadata::WriteError;
 use warren_cluster::policy;
 use warren_env::time::Instant;
-use warren_metastore::records::{Conversion, Queue, QueueKind, Stored};
+use warren_metastore::records::{Conversion, MqttShare, Queue, QueueKind, Stored};
 use warren_proto::ids::GroupId;
 use warren_proto::table::{FieldTable, FieldValue};
 use warren_queues::classic::Overflow;
@@ -144,7 +144,9 @@ impl Replicas {
     /// The last step. A policy may have changed since the request, and then the queue stays classic.
     pub(super) async fn become_quorum(&self, stored: &Stored<Queue>) -> Result<(), StepError> {
         let mut queue = stored.with_conversion(Conversion::default());
-        let checked = self.check_obstacles(stored);
+        // `mqtt.durable_queue_type` decides the type of a shared subscription's queue, whatever policies then apply.
+        let is_shared = queue.name.starts_with(MqttShare::QUEUE_PREFIX);
+        let checked = if is_shared { Ok(()) } else { self.check_obstacles(stored) };
         if checked.is_ok() {
             let mut arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
             DROPPED.into_iter().for_each(|name| drop(arguments.remove(name)));

@@ -1,17 +1,20 @@
 //! Membership in shared subscriptions (section 4.8.2). The members of a group compete as consumers of one queue.
 //!
-//! A group whose members all have QoS 0 and no persistent session stores nothing: its queue is transient, and drops the
-//! oldest messages. The first other member replaces that queue with a durable one, and the rest attach to it anew.
+//! A group whose members all have QoS 0 and no persistent session has a transient queue, which drops the oldest
+//! messages. The first other member makes that queue durable in place, so its messages and consumers stay.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use tokio::time::Instant;
 use warren_broker::BrokerError;
 use warren_broker::access::Permission;
 use warren_broker::queue_rpc::mailbox;
 use warren_metastore::machine::Write;
 use warren_metastore::projections::QueueTarget;
-use warren_metastore::records::{MqttShare, QueueKind};
+use warren_metastore::records::{Conversion, MqttShare, Queue, QueueKind};
 use warren_proto::mqtt::{Qos, Reason, SubscriptionOptions};
+use warren_proto::table::FieldTable;
 
 use super::Connection;
 use super::queues::{Lifetime, queue_deleted};
@@ -26,6 +29,19 @@ const MAX_SHARES: usize = 256;
 const MAX_BUFFERED: i64 = 100_000;
 /// Times that a member tries to attach, while others may replace the queue.
 const ATTACH_ATTEMPTS: usize = 4;
+/// How long a member waits for the group's queue to get its replicas, and how often it looks.
+const CONVERSION_TIMEOUT: Duration = Duration::from_secs(30);
+const CONVERSION_POLL: Duration = Duration::from_millis(20);
+
+/// The record of a transient group's queue once it is durable, without its limits and on its way to the type `kind`.
+fn durable(queue: &Queue, kind: QueueKind) -> Queue {
+    let mut arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
+    for name in ["x-max-length", "x-max-length-bytes", "x-overflow"] {
+        arguments.remove(name);
+    }
+    let conversion = Conversion { to_quorum: kind == QueueKind::Quorum, ..queue.conversion() };
+    Queue { durable: true, arguments: arguments.to_bytes()[..].into(), ..queue.with_conversion(conversion) }
+}
 
 impl Connection {
     pub(super) fn shares(&self) -> &[MqttShare] {
@@ -53,9 +69,6 @@ impl Connection {
         if options.qos == Qos::Two && self.expiry > 0 {
             // For handovers.
             self.require_session_queue(SessionQueue::Qos1, changes)?;
-        }
-        if self.session.consumed().any(|(tag, queue)| *tag == share.queue && self.must_replace(queue, &share)) {
-            self.detach(&share.queue);
         }
         let Some(stored) = &mut self.record else { return Ok(Reason::UNSPECIFIED_ERROR) };
         changes.writes.extend([writes, share.join(&self.caller.vhost, &self.client_id)]);
@@ -85,7 +98,7 @@ impl Connection {
     }
 
     /// A transient queue holds nothing that would be worth waiting for its node.
-    fn must_replace(&self, queue: &QueueTarget, share: &MqttShare) -> bool {
+    fn must_change(&self, queue: &QueueTarget, share: &MqttShare) -> bool {
         !queue.durable && (self.needs_storage(share) || self.mqtt.broker.home_is_lost(queue))
     }
 
@@ -93,7 +106,7 @@ impl Connection {
         self.mqtt.broker.metadata().queue_target(&self.caller.vhost, &share.queue)
     }
 
-    /// Gives the group a bound queue that suits this member, if the client may.
+    /// Gives the group a bound queue unless it has one, if the client may.
     fn declare_group(&self, share: &MqttShare) -> Result<Write, Fault> {
         let settings = &self.mqtt.settings;
         let name = share.queue.clone();
@@ -106,18 +119,17 @@ impl Connection {
                 self.plan_queue(name, QueueKind::Classic, lifetime)?
             }
         };
-        let declare =
-            self.mqtt.broker.topology().within_queue_limit(&queue, queue.create_if_absent()).and(binding.put());
-        Ok(match self.queue_of(share).filter(|queue| self.must_replace(queue, share)) {
-            Some(replaced) => sessions::delete_queue(&replaced).and(declare),
-            None => declare,
-        })
+        Ok(self.mqtt.broker.topology().within_queue_limit(&queue, queue.create_if_absent()).and(binding.put()))
     }
 
-    /// Consumes the queues of the session's shared subscriptions, where it does not yet.
+    /// Consumes the queues of the session's shared subscriptions, where it does not yet, once they suit this member.
     pub(super) async fn attach_shares(&mut self) -> Result<(), Fault> {
-        let detached = self.shares().iter().filter(|share| !self.session.has_consumer(share.queue.as_bytes()));
-        for share in detached.cloned().collect::<Vec<_>>() {
+        let is_due = |share: &&MqttShare| {
+            !self.session.has_consumer(share.queue.as_bytes())
+                || self.queue_of(share).is_some_and(|queue| self.must_change(&queue, share))
+                || self.lacks_replicas(share)
+        };
+        for share in self.shares().iter().filter(is_due).cloned().collect::<Vec<_>>() {
             self.attach_share(&share).await?;
         }
         Ok(())
@@ -127,11 +139,14 @@ impl Connection {
         self.check_queue(Permission::Read, &share.queue)?;
         for _ in 0..ATTACH_ATTEMPTS {
             let queue = self.queue_of(share).ok_or_else(queue_deleted)?;
-            if self.must_replace(&queue, share) {
-                // Another member declared it first.
-                let declare = self.declare_group(share)?;
-                self.write(vec![declare]).await?;
+            if self.must_change(&queue, share) {
+                self.change_queue(&queue, share).await?;
                 continue;
+            }
+
+            self.await_replicas(share).await?;
+            if self.session.has_consumer(share.queue.as_bytes()) {
+                return Ok(());
             }
             match self.attach(&share.queue).await {
                 Err(BrokerError::NotFound(_)) if !queue.durable => self.catch_up().await?,
@@ -139,6 +154,54 @@ impl Connection {
             }
         }
         Err(queue_deleted())
+    }
+
+    /// Makes a transient queue durable, or replaces one that cannot be. Also succeeds if another member came first.
+    async fn change_queue(&mut self, queue: &Arc<QueueTarget>, share: &MqttShare) -> Result<(), Fault> {
+        let broker = Arc::clone(&self.mqtt.broker);
+        let stored = queue.record();
+        if stored.durable {
+            return Ok(());
+        }
+
+        let can_convert = broker.feature_flags().has_warren_0_4() && !broker.metadata().is_legacy();
+        let is_lasting = !broker.home_is_lost(queue) && !stored.auto_delete && stored.exclusive_owner.is_none();
+        let writes = if can_convert && is_lasting {
+            vec![durable(&stored, self.mqtt.settings.durable_queue_type).update(stored.mod_revision)]
+        } else {
+            self.detach(&share.queue);
+            // The update fails the command if the queue has become durable without this node knowing.
+            let unchanged = can_convert.then(|| stored.update(stored.mod_revision));
+            unchanged.into_iter().chain([sessions::delete_queue(queue), self.declare_group(share)?]).collect()
+        };
+
+        let Err(fault) = self.write(writes).await else { return Ok(()) };
+        self.catch_up().await?;
+        let has_changed = self.queue_of(share).is_none_or(|now| now.record().mod_revision != stored.mod_revision);
+        if has_changed && fault.reason != Reason::SESSION_TAKEN_OVER { Ok(()) } else { Err(fault) }
+    }
+
+    /// Whether this member is promised a quorum queue, and the group's queue may still confirm on one node alone.
+    fn lacks_replicas(&self, share: &MqttShare) -> bool {
+        // A conversion cannot end while too few nodes run. Each of them then gets a replica, so this one can tell.
+        let has_voters = |queue: &QueueTarget| {
+            self.mqtt.broker.queues().status(queue.group).is_some_and(|status| status.membership.voters().count() > 1)
+        };
+        self.mqtt.settings.durable_queue_type == QueueKind::Quorum
+            && self.needs_storage(share)
+            && self.queue_of(share).is_some_and(|queue| queue.record().conversion().to_quorum && !has_voters(&queue))
+    }
+
+    async fn await_replicas(&mut self, share: &MqttShare) -> Result<(), Fault> {
+        let deadline = Instant::now() + CONVERSION_TIMEOUT;
+        while self.lacks_replicas(share) {
+            if Instant::now() >= deadline {
+                let text = format!("queue '{}' is not replicated yet", share.queue);
+                return Err(Fault::new(Reason::IMPLEMENTATION_SPECIFIC_ERROR, text));
+            }
+            tokio::time::sleep(CONVERSION_POLL).await;
+        }
+        Ok(())
     }
 
     /// Attaches to the queues that have replaced those of cancelled consumers. Fails if one was deleted instead.

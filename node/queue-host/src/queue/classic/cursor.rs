@@ -41,7 +41,7 @@ impl ClassicSource {
         let queue = self.0.upgrade()?;
         let mut count = None;
         queue.update(|state, _| count = (state.phase == Phase::Running).then(|| state.machine.delete(selection)));
-        if count? > 0 && queue.record.durable {
+        if count? > 0 && queue.is_durable() {
             let (done, written) = tokio::sync::oneshot::channel();
             queue.cx.store.after_removals(move || _ = done.send(()));
             written.await.ok()?;

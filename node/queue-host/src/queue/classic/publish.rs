@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use smallvec::SmallVec;
 use warren_classic_store::NewMessage;
+use warren_metastore::records::MqttShare;
 use warren_proto::ids::SessionRef;
 use warren_proto::message::head_is_durable;
 use warren_queues::Origin;
@@ -20,6 +21,12 @@ use crate::queue::put::Mark;
 type OutcomeRuns = SmallVec<[(u64, u64, EnqueueOutcome); 1]>;
 
 impl ClassicQueue {
+    /// Whether persistent messages must outlast a restart. The queue of an MQTT shared subscription can become durable
+    /// while it holds them, and before this node learns of that.
+    pub(super) fn is_durable(&self) -> bool {
+        self.record.durable || self.record.name.starts_with(MqttShare::QUEUE_PREFIX)
+    }
+
     /// Takes messages with consecutive sequence numbers from `first` on.
     pub(super) fn publish(
         self: &Arc<Self>,
@@ -30,7 +37,7 @@ impl ClassicQueue {
         may_repeat: bool,
     ) {
         // Until the flag is enabled the node may be rolled back to a release that does not read the store.
-        let durable_queue = self.record.durable && self.cx.flags.has_warren_0_2();
+        let durable_queue = self.is_durable() && self.cx.flags.has_warren_0_2();
         // Older nodes do not mark the messages that they restore, which would be dropped as duplicates.
         let deduplicates = state.machine.deduplication().is_some() && self.cx.flags.has_warren_0_4();
         let counts_before = state.machine.gate_counts();

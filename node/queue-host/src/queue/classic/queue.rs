@@ -118,7 +118,7 @@ impl ClassicQueue {
     /// Advances the machine and carries out what it asks for.
     pub fn follow_up(self: &Arc<Self>, state: &mut State, now_ms: u64) {
         // A durable queue outlives its retirement if the node restarts before the record is deleted.
-        if state.phase == Phase::Deleted || state.phase == Phase::Retired && !self.record.durable {
+        if state.phase == Phase::Deleted || state.phase == Phase::Retired && !self.is_durable() {
             state.discarded += state.machine.purge();
         }
         if state.phase != Phase::Frozen {

@@ -71,7 +71,7 @@ impl ClassicQueue {
 
     fn reply(self: &Arc<Self>, state: &mut State, session: SessionRef, correlation: u64, response: Response) {
         let reply = match response {
-            Response::Purged { count: count @ 1.. } if self.record.durable => {
+            Response::Purged { count: count @ 1.. } if self.is_durable() => {
                 // Purged messages must not come back with a crash.
                 self.store_departures(state);
                 let queue = Arc::clone(self);
