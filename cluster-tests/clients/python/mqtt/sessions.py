@@ -93,6 +93,19 @@ def test_a_qos_2_message_arrives_however_many_overtake_it(case: Case) -> None:
     equal(subscriber.message().payload, b"1")
 
 
+def test_qos_0_drops_only_the_redeliveries_that_must_not_arrive_twice(case: Case) -> None:
+    dropped, queue = "warren_mqtt_redeliveries_dropped_total", "mqtt-subscription-cqos0"
+    subscriber, publisher, before = case.session("c"), case.paho(), case.metric(dropped)
+    subscriber.subscribe("t", options=0)
+    subscriber.disconnect()
+    for qos in [0, 2, 1]:
+        publisher.publish("t", str(qos), qos)
+    tags = [case.channel.basic_get(queue)[0].delivery_tag for _ in range(3)]
+    case.channel.basic_nack(tags[-1], multiple=True)
+    equal(case.session("c").message().payload, b"1")
+    equal(case.metric(dropped) - before, 2)
+
+
 def test_a_session_moves_between_nodes_a_hundred_times(case: Case) -> None:
     raw = case.session("c", 0)
     raw.subscribe("t")

@@ -26,6 +26,11 @@ pub fn metrics(broker: &Broker) -> Vec<MetricFamily> {
         ("warren_mqtt_connections", "MQTT connections here.", stats.connections.load(Relaxed)),
         ("warren_mqtt_inflight_qos2", "Unfinished QoS 2 flows here.", stats.qos2_flows.load(Relaxed)),
         ("warren_mqtt_takeovers_total", "MQTT connections replaced by newer ones.", stats.takeovers.load(Relaxed)),
+        (
+            "warren_mqtt_redeliveries_dropped_total",
+            "Redelivered messages that QoS 0 did not allow to send.",
+            stats.dropped_redeliveries.load(Relaxed),
+        ),
         ("warren_mqtt_sessions", "Stored MQTT sessions in the cluster.", sessions),
         ("warren_mqtt_shared_groups", "Shared subscriptions in the cluster.", shares),
         ("warren_mqtt_retained_messages", "Retained messages in the cluster.", messages),

@@ -27,6 +27,8 @@ pub struct MqttStats {
     pub qos2_flows: AtomicU64,
     /// Connections that lost their client identifier to a newer one.
     pub takeovers: AtomicU64,
+    /// Redelivered messages that were not sent with QoS 0, because the client may have had them.
+    pub dropped_redeliveries: AtomicU64,
     violations: [AtomicU64; VIOLATIONS.len()],
 }
 

@@ -1,6 +1,7 @@
 //! Sends messages to the client and settles them.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use twox_hash::XxHash64;
@@ -18,6 +19,7 @@ use super::Connection;
 use super::assignments::shared_fingerprint;
 use crate::encoder::{Template, Unsendable};
 use crate::flows::Identity;
+use crate::stats::MqttStats;
 use crate::subscriptions::{SessionQueue, Subscription};
 
 /// Bytes of unsent output at which deliveries pause.
@@ -195,9 +197,7 @@ impl Connection {
         let (outcome, wanted) = assigned.unwrap_or_else(|| match (publish.qos, delivery) {
             (_, None) => (SendStatus::Done, true),
             (Qos::Zero, Some(delivery)) => {
-                // Another member may have returned it unsent, and only its publisher's QoS 0 rules out a duplicate.
-                let may_repeat = matches!(source, Source::Shared(_)) && prepared.template.attributes.qos != Qos::Zero;
-                (SendStatus::Done, may_repeat || !delivery.redelivered)
+                (SendStatus::Done, !delivery.redelivered || self.admit_repeat(source, prepared.template.attributes.qos))
             }
             _ if self.is_window_full() => (SendStatus::Blocked, false),
             (_, Some(delivery)) => self.begin_delivery(&mut publish, &prepared, delivery),
@@ -218,6 +218,21 @@ impl Connection {
         }
         self.last_delivery = Some(prepared);
         Ok(outcome)
+    }
+
+    /// Whether to send a redelivered message with QoS 0. It may never have been sent, so it is dropped only if the QoS
+    /// of its publisher rules out a duplicate (section 3.8.4).
+    fn admit_repeat(&self, source: Source, published: Qos) -> bool {
+        let admitted = match published {
+            Qos::Zero => false,
+            Qos::One => true,
+            // Another member may have returned it unsent.
+            Qos::Two => matches!(source, Source::Shared(_)),
+        };
+        if !admitted {
+            self.mqtt.broker.stats().totals::<MqttStats>().dropped_redeliveries.fetch_add(1, Relaxed);
+        }
+        admitted
     }
 
     /// When a message expires, if the session has to keep a copy of it from its PUBLISH until its PUBREC.
