@@ -81,7 +81,7 @@ fn quorum_sessions_survive_the_loss_of_nodes() {
 fn frozen_nodes_lose_and_overwrite_nothing() {
     // Only a quorum queue's disconnected timeout takes messages from a client that stays connected.
     for (queue_type, modules) in
-        [("classic", "stalls:pause,stalls:replaced,stalls:majority"), ("quorum", "stalls:qos_2")]
+        [("classic", "stalls:pause,stalls:replaced,stalls:majority,stalls:wills"), ("quorum", "stalls:qos_2")]
     {
         let lines = format!("mqtt.durable_queue_type = {queue_type}\nconsumer_disconnected_timeout = 1000");
         Nodes::start(3, &lines).pass(modules, &Value::Null);

@@ -102,3 +102,27 @@ def test_clean_clients_work_without_a_majority(case: Case) -> None:
     equal(clients[0].subscribe("other", options=0), [0])
     becomes(lambda: [name for name in case.queues() if "other" in name or name.endswith("qos1")], [])
     equal(case.session("persistent", 0).present, False)
+
+
+def test_a_crash_loses_only_the_wills_of_open_connections(case: Case) -> None:
+    """It kills a node, so it comes last."""
+    observers = {qos: case.paho() for qos in [1, 2]}
+    for qos, observer in observers.items():
+        observer.subscribe("will/+", qos)
+    case.raw(node=2).subscribe("will/delayed")
+    case.raw("connected", 0, will={})
+    sessions = case.metric("warren_mqtt_sessions")
+    delayed = case.session("delayed", 0, expiry=1, will={"WillDelayInterval": 1}, will_qos=2)
+    # The will stays stored while its node waits for the frozen subscriber's queue.
+    with frozen(case, 2):
+        delayed.close()
+        equal([observer.payloads(1) for observer in observers.values()], [["delayed"]] * 2)
+        os.kill(case.nodes[0]["pid"], signal.SIGKILL)
+    # The session ends once another node has published the will.
+    deadline = time.monotonic() + 90
+    while case.metric("warren_mqtt_sessions") > sessions:
+        assert time.monotonic() < deadline, "the will is still stored"
+        time.sleep(1)
+    case.paho().publish("will/end", "end")
+    assert list(iter(lambda: observers[1].get().payload, b"end")) in ([], [b"delayed"])
+    equal(observers[2].payloads(1), ["end"])
