@@ -47,6 +47,7 @@ const MQTT_ASSIGNMENTS: &str = "mqtt_assignments";
 const MQTT_RETAINED: &str = "mqtt_retained";
 const RESTORES: &str = "restores";
 const STANDBY: &str = "standby";
+const STANDBY_HEARTBEATS: &str = "standby_heartbeats";
 const MQTT_TAKEOVERS: &str = "mqtt_takeovers";
 
 /// Components of runtime parameters that are records of their own.
@@ -191,6 +192,10 @@ pub(crate) fn standby() -> Path {
     // Built once, because it is looked up for each new connection.
     static PATH: LazyLock<Path> = LazyLock::new(|| path([word(ROOT), word(STANDBY)]));
     PATH.clone()
+}
+
+pub(crate) fn standby_heartbeat(cluster: u64) -> Path {
+    path([word(ROOT), word(STANDBY_HEARTBEATS), Component::name(cluster.to_be_bytes())])
 }
 
 /// A standby's claims mirror the paths of the objects that they are for.

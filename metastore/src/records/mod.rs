@@ -28,6 +28,7 @@ mod portable;
 mod queue;
 mod restore;
 mod standby;
+mod standby_heartbeat;
 mod stored;
 #[cfg(test)]
 mod tests;
@@ -62,6 +63,7 @@ pub use portable::Portable;
 pub use queue::{Member, Queue, QueueKind, SessionOwner};
 pub use restore::RestoreProgress;
 pub use standby::{Claim, QueueBehind, Standby, StandbyRole, Switchover};
+pub use standby_heartbeat::StandbyHeartbeat;
 pub use stored::{CreateOrGet, Invalid, Record, Stored, Unknown};
 pub use topic_permission::TopicPermission;
 pub use user::{HashingAlgorithm, User};

@@ -79,6 +79,9 @@ pub struct Standby {
     /// The first of the primary's virtual hosts that are not followed.
     #[prost(string, repeated, tag = "16")]
     pub other_vhosts: Vec<String>,
+    /// The latest [heartbeat](super::StandbyHeartbeat) that the primary has reported, by the primary's clock.
+    #[prost(uint64, tag = "17")]
+    pub heartbeat_ms: u64,
 }
 
 /// A planned promotion. Both clusters store it, and the standby's record decides its outcome.
@@ -118,7 +121,7 @@ impl Record for Standby {
     }
 
     fn decode(payload: &Payload) -> Result<Self, Invalid> {
-        Ok(stored::decode::<Self, Self>(payload, 16)?.0)
+        Ok(stored::decode::<Self, Self>(payload, 17)?.0)
     }
 }
 

@@ -68,14 +68,17 @@ def test_the_old_primary_follows_after_the_crash(east: Region, west: Region) -> 
     assert json.loads(west.http("POST", "standby/promote", 200, '{"planned": true}'))["planned"]
     assert (west.bodies("work"), west.bodies("plain")) == (["east"], [])
     east.catch_up()
+    # The snapshot that is taken next keeps the standby out.
+    west.run("ctl", "set_user_tags", "dr")
 
 
 def test_only_messages_change_after_a_snapshot(east: Region, west: Region) -> None:
+    west.run("ctl", "set_user_tags", "dr", "administrator")
     west.publish("work", ["since"])
-    # Each catch-up takes a reading of the metadata, and the primary raises its revision for one reading a second.
-    for _ in range(4):
+    # The primary renews its heartbeat for the first request that comes a second after the last renewal.
+    time.sleep(1)
+    for _ in range(3):
         east.catch_up()
-        time.sleep(1)
 
 
 def test_a_wiped_primary_is_not_followed(east: Region, west: Region) -> None:
@@ -86,6 +89,13 @@ def test_a_wiped_primary_is_not_followed(east: Region, west: Region) -> None:
 
 
 def test_a_primary_that_was_set_back_is_not_followed(east: Region, west: Region) -> None:
+    # The standby cannot log in until the primary's log is longer than it ever was.
+    for count in range(500):
+        west.http("PUT", f"global-parameters/filler-{count}", 201, '{"value": 1}')
+    west.publish("work", ["another", "history"])
+    assert east.status()["state"] == "disconnected"
+    west.run("ctl", "set_user_tags", "dr", "administrator")
+
     east.await_state("halted")
     east.run("standby", "follow", west.url(), status=UNAVAILABLE, says="set back")
 

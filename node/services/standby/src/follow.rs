@@ -101,7 +101,9 @@ fn begin(broker: &Broker, standby: &mut Standby, wanted: &Follow, primary: &Desc
     }
 
     let revision = if resumes { standby.revision } else { 0 };
-    *standby = Standby { revision, ..state::next_epoch(standby, StandbyRole::Following, primary.cluster, all) };
+    let heartbeat_ms = if resumes { standby.heartbeat_ms } else { 0 };
+    *standby =
+        Standby { revision, heartbeat_ms, ..state::next_epoch(standby, StandbyRole::Following, primary.cluster, all) };
     Ok(ops)
 }
 

@@ -95,10 +95,12 @@ impl Follower<'_> {
         }
 
         let standby = state::read(self.broker)?;
-        // Both calls carry the revision, so that a primary that was set back does not take the queues with it.
+        // Both calls carry the revision and the heartbeat, so that a primary that was set back changes nothing here.
         let revision = standby.revision.max(self.image.revision().unwrap_or_default());
         self.metadata_link.revision = revision;
         self.queue_link.revision = revision;
+        self.queue_link.raise_heartbeat(self.metadata_link.heartbeat_ms().max(standby.heartbeat_ms));
+        self.metadata_link.raise_heartbeat(self.queue_link.heartbeat_ms());
 
         let mut groups = state::groups(self.broker);
         groups.retain(|group| !self.obsolete.contains_key(group));
@@ -226,6 +228,7 @@ impl Follower<'_> {
             .collect();
         let progress = &self.progress;
         let image = &self.image;
+        let heartbeat_ms = self.queue_link.heartbeat_ms();
         state::advance(broker, self.began, &|standby| {
             if let Some(progress) = progress {
                 standby.complete_ms = standby.complete_ms.max(progress.complete_ms);
@@ -234,6 +237,7 @@ impl Follower<'_> {
             }
             standby.measured_ms = now_ms;
             standby.revision = standby.revision.max(image.revision().unwrap_or_default());
+            standby.heartbeat_ms = standby.heartbeat_ms.max(heartbeat_ms);
             standby.clock_offset_ms = image.clock_offset_ms();
             standby.other_vhosts.clone_from(&other_vhosts);
             standby.error.clone_from(&text);

@@ -1,36 +1,35 @@
-//! Makes the revision of a followed cluster's metadata rise with time.
+//! Shows a standby that its primary was set back, for example to a snapshot of its disks.
 //!
-//! A standby knows by that revision whether its primary was set back, for example to a snapshot of its disks. Messages do
-//! not move it, so the standby of a cluster with unchanged definitions would give up all that it alone still has.
+//! The primary stores when it last served each standby, and the standby sends the latest such time with each call. Only a
+//! call that passes this check renews it. A restored primary therefore stays behind, whatever else it does meanwhile.
 
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use warren_broker::Broker;
-use warren_env::time::Instant;
-use warren_metastore::machine::Write;
+use warren_broker::{Broker, clock};
+use warren_metastore::records::StandbyHeartbeat;
 
-const INTERVAL: Duration = Duration::from_secs(1);
+use crate::error::Result;
 
-/// When this node last raised the revision.
-#[derive(Default)]
-struct LastBeat(Mutex<Option<Instant>>);
+/// Each heartbeat is a write of the metadata. A restore that goes back by less can escape the check.
+const INTERVAL_MS: u64 = 1000;
 
-impl LastBeat {
-    fn renew_if_due(&self) -> bool {
-        let mut last = self.0.lock();
-        let is_due = last.is_none_or(|at| at.elapsed() >= INTERVAL);
-        if is_due {
-            *last = Some(Instant::now());
-        }
-        is_due
-    }
+/// The heartbeat of a standby as this node knows it, or 0.
+pub fn last_ms(broker: &Broker, standby: u64) -> Result<u64> {
+    Ok(StandbyHeartbeat::get(&broker.metadata().tree(), standby)?.map_or(0, |last| last.at_ms))
 }
 
-/// Commits an empty write, at most once in each interval.
-pub async fn beat(broker: &Broker) {
-    if broker.service::<LastBeat>().renew_if_due() {
-        // The next one makes up for a failure.
-        let _ = broker.metadata().write_within(Write::new(Vec::new()), INTERVAL).await;
+/// Renews it, if that is due.
+pub async fn beat(broker: &Broker, standby: u64) {
+    let Ok(last) = StandbyHeartbeat::get(&broker.metadata().tree(), standby) else { return };
+    let last_ms = last.as_ref().map_or(0, |last| last.at_ms);
+    let now_ms = clock::now_ms();
+    if now_ms.abs_diff(last_ms) < INTERVAL_MS {
+        return;
     }
+
+    // Neither a clock that steps back nor a late write may lower it, which would halt the standby.
+    let next = StandbyHeartbeat { at_ms: now_ms.max(last_ms + 1) };
+    let write = next.replace(standby, last.map(|last| last.mod_revision));
+    // The next one makes up for a failure.
+    let _ = broker.metadata().write_within(write, Duration::from_millis(INTERVAL_MS)).await;
 }

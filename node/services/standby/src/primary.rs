@@ -15,16 +15,16 @@ use crate::{heartbeat, metadata, state, yielding};
 #[warren_env::boxed]
 pub async fn serve(broker: &Arc<Broker>, request: Bytes) -> Bytes {
     let reply = match handle(broker, request).await {
-        Ok(body) => Reply { body, ..Reply::default() },
+        Ok(reply) => reply,
         Err(error) => {
             let went_back = matches!(error, Error::PrimaryLostData);
-            Reply { body: Bytes::new(), refusal: Some(error.to_string()), went_back }
+            Reply { refusal: Some(error.to_string()), went_back, ..Reply::default() }
         }
     };
     reply.encode_to_vec().into()
 }
 
-async fn handle(broker: &Arc<Broker>, request: Bytes) -> Result<Bytes> {
+async fn handle(broker: &Arc<Broker>, request: Bytes) -> Result<Reply> {
     let request = Request::decode(request)?;
     let call = request.call.ok_or(Error::Malformed)?;
     if request.version < VERSION {
@@ -36,14 +36,22 @@ async fn handle(broker: &Arc<Broker>, request: Bytes) -> Result<Bytes> {
     state::check_supported(broker)?;
 
     // Queues serve without a metadata majority, so they are copied without one too.
-    let is_behind = || broker.metadata().projections().peek().applied().0 < request.revision;
-    if is_behind() || !matches!(call, Call::ReadQueues(_)) {
+    let is_behind = || -> Result<bool> {
+        let revision = broker.metadata().projections().peek().applied().0;
+        Ok(revision < request.revision || heartbeat::last_ms(broker, request.caller)? < request.heartbeat_ms)
+    };
+    if is_behind()? || !matches!(call, Call::ReadQueues(_)) {
         state::fence(broker).await?;
     }
-    if is_behind() {
+    if is_behind()? {
         return Err(Error::PrimaryLostData);
     }
 
+    let body = dispatch(broker, call, request.caller).await?;
+    Ok(Reply { body, heartbeat_ms: heartbeat::last_ms(broker, request.caller)?, ..Reply::default() })
+}
+
+async fn dispatch(broker: &Arc<Broker>, call: Call, caller: u64) -> Result<Bytes> {
     let own = state::read(broker)?;
     match call {
         Call::Describe(()) => {
@@ -53,11 +61,13 @@ async fn handle(broker: &Arc<Broker>, request: Bytes) -> Result<Bytes> {
             Ok(description.encode_to_vec().into())
         }
         _ if own.role() == StandbyRole::Following => Err(Error::Chained),
-        Call::ReadMetadata(request) => {
-            heartbeat::beat(broker).await;
-            metadata::export(broker, request).await
+        Call::ReadMetadata(request) => metadata::export(broker, request).await,
+        Call::ReadQueues(request) => {
+            let updates = broker.queue_hosts().serve_standby(request).await?;
+            // It comes second, so that a disk image with this heartbeat also has these messages.
+            heartbeat::beat(broker, caller).await;
+            Ok(updates)
         }
-        Call::ReadQueues(request) => Ok(broker.queue_hosts().serve_standby(request).await?),
         Call::CheckCovered(scope) => yielding::check_covered(broker, &scope).await.map(|()| Bytes::new()),
         Call::Yield(request) => yielding::begin(broker, &request).await.map(|()| Bytes::new()),
     }

@@ -20,6 +20,12 @@ pub struct Request {
     pub revision: u64,
     #[prost(oneof = "Call", tags = "4, 5, 6, 7, 8")]
     pub call: Option<Call>,
+    /// The caller's cluster id.
+    #[prost(fixed64, tag = "14")]
+    pub caller: u64,
+    /// The latest [`Reply::heartbeat_ms`] that the caller has had from the cluster.
+    #[prost(uint64, tag = "15")]
+    pub heartbeat_ms: u64,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
@@ -82,9 +88,12 @@ pub struct Reply {
     /// Why the call failed.
     #[prost(string, optional, tag = "2")]
     pub refusal: Option<String>,
-    /// The cluster's metadata is older than the request's revision.
+    /// The cluster's metadata is older than the request's revision or heartbeat.
     #[prost(bool, tag = "3")]
     pub went_back: bool,
+    /// The caller's [heartbeat](crate::heartbeat) after a call that succeeded.
+    #[prost(uint64, tag = "4")]
+    pub heartbeat_ms: u64,
 }
 
 /// A cluster's state at some moment during the call.

@@ -3,7 +3,7 @@
 mod http;
 mod urls;
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -43,6 +43,9 @@ pub(crate) struct Remote {
     cluster: Option<u64>,
     /// Calls fail if the cluster's metadata is older than this.
     pub revision: u64,
+    /// They also fail if its heartbeat for this cluster is older than this. Replies raise it.
+    heartbeat_ms: AtomicU64,
+    own_cluster: u64,
 }
 
 impl Remote {
@@ -50,13 +53,28 @@ impl Remote {
         let dialer = service::dialer(broker)?;
         let links = urls.texts().iter().map(|url| dialer.link(url)).collect::<Result<Vec<_>>>()?;
         let links = urls.addresses().into_iter().zip(links).collect();
-        Ok(Remote { links, current: AtomicUsize::new(0), cluster, revision: 0 })
+        Ok(Remote {
+            links,
+            current: AtomicUsize::new(0),
+            cluster,
+            revision: 0,
+            heartbeat_ms: AtomicU64::new(0),
+            own_cluster: broker.cluster().id,
+        })
     }
 
     /// The cluster that the record names.
     pub fn of(broker: &Broker, standby: &Standby) -> Result<Self> {
         let remote = Remote::new(broker, &Urls::unseal(broker, standby)?, Some(standby.cluster))?;
-        Ok(Remote { revision: standby.revision, ..remote })
+        Ok(Remote { revision: standby.revision, heartbeat_ms: AtomicU64::new(standby.heartbeat_ms), ..remote })
+    }
+
+    pub fn heartbeat_ms(&self) -> u64 {
+        self.heartbeat_ms.load(Ordering::Relaxed)
+    }
+
+    pub fn raise_heartbeat(&self, heartbeat_ms: u64) {
+        self.heartbeat_ms.fetch_max(heartbeat_ms, Ordering::Relaxed);
     }
 
     pub async fn describe(&self) -> Result<Description> {
@@ -65,7 +83,14 @@ impl Remote {
 
     /// Tries each link once. A node that refuses may merely be cut off from its cluster.
     pub async fn call(&self, call: Call) -> Result<Bytes> {
-        let request = Request { version: VERSION, cluster: self.cluster, revision: self.revision, call: Some(call) };
+        let request = Request {
+            version: VERSION,
+            cluster: self.cluster,
+            revision: self.revision,
+            call: Some(call),
+            caller: self.own_cluster,
+            heartbeat_ms: self.heartbeat_ms(),
+        };
         let request = Bytes::from(request.encode_to_vec());
 
         let first = self.current.load(Ordering::Relaxed);
@@ -90,6 +115,7 @@ impl Remote {
         let reply = link.call(request).await.map_err(|cause| Error::Unreachable { address: address.clone(), cause })?;
 
         let reply = Reply::decode(reply)?;
+        self.raise_heartbeat(reply.heartbeat_ms);
         match reply.refusal {
             None => Ok(reply.body),
             Some(_) if reply.went_back => Err(Error::PrimaryLostData),
