@@ -89,6 +89,17 @@ def test_a_disk_alarm_pauses_the_copy(west: Region) -> None:
     west.catch_up()
 
 
+def test_a_memory_alarm_pauses_the_copy(east: Region, west: Region) -> None:
+    west.run("ctl", "set_vm_memory_high_watermark", 0)
+    assert eventually(lambda: "memory alarm" in str(west.status()["error"]), WAIT), west.status()
+    east.declare("during-the-alarm", "quorum")
+    west.http("GET", "queues/%2F/during-the-alarm", 404)
+
+    west.run("ctl", "set_vm_memory_high_watermark", 0.6)
+    west.catch_up()
+    west.http("GET", "queues/%2F/during-the-alarm")
+
+
 def test_secrets_are_stored_encrypted(west: Region) -> None:
     assert SECRET in json.dumps(west.definitions())
     files = [Path(west.nodes[0]["log"]), *Path(west.nodes[0]["data"]).rglob("*")]

@@ -33,6 +33,8 @@ pub enum Error {
 
     #[error("a disk alarm of this cluster has paused the copy: add disk space, or lower disk_free_limit")]
     DiskAlarm,
+    #[error("a memory alarm of this cluster has paused the copy: add memory, or raise vm_memory_high_watermark")]
+    MemoryAlarm,
     #[error("the node is still starting")]
     NotStarted,
     #[error("a warm standby needs the feature flag khepri_db")]

@@ -89,9 +89,12 @@ pub async fn run(broker: &Arc<Broker>, began: &Standby) -> Result {
 
 impl Follower<'_> {
     async fn round(&mut self) -> Result {
-        // The primary's publishers know nothing of this cluster's alarms, and a full disk would end its nodes.
+        // The primary's publishers know nothing of this cluster's alarms, and would fill its disks or its memory.
         if self.broker.alarms().now().contains(Resource::Disk) {
             return Err(Error::DiskAlarm);
+        }
+        if self.broker.alarms().now().contains(Resource::Memory) {
+            return Err(Error::MemoryAlarm);
         }
 
         let standby = state::read(self.broker)?;
