@@ -3,7 +3,7 @@
 
 use std::rc::Rc;
 
-use warren_metastore::records::QueueKind;
+use warren_metastore::records::{QueueKind, Standby};
 use warren_proto::amqp091::QueueDelete;
 
 use super::clients::{self, Publisher};
@@ -55,6 +55,10 @@ pub fn run(sites: &mut Sites, has_outage: bool) -> Option<usize> {
     }
     sites.pass(if has_outage { OUTAGE_MS } else { 2_000 })?;
     sites.wan.set(Condition::Sound);
+    if has_outage {
+        let lag = first_lag_bytes(sites)?;
+        assert!(lag.abs_diff(2 * BACKLOG_LENGTH) < BACKLOG_LENGTH / 10, "two messages make a lag of {lag} bytes");
+    }
     sites.await_equal_states(&["source", "backlog", "history"])?;
     let copied = sites.wan.bytes - copied;
     assert!(copied < 5 * BACKLOG_LENGTH, "catching up on two messages took {copied} bytes");
@@ -106,6 +110,16 @@ async fn publish(flow: Rc<Flow>, count: usize, length: usize) -> Attempt {
         publisher.burst(&flow, 1, length).await?;
     }
     Ok(())
+}
+
+/// What the standby says that it lacks, once it has reached the primary again.
+fn first_lag_bytes(sites: &mut Sites) -> Option<usize> {
+    let world = sites.world(sites.standby());
+    sites.until(|_| {
+        let (broker, _) = world.nodes.iter().find_map(|node| node.borrow().broker()).ok_or("the standby is down")?;
+        let standby = Standby::active(&broker.metadata().tree()).ok_or("no cluster is a standby")?.record;
+        if standby.lag_bytes > 0 { Ok(standby.lag_bytes as usize) } else { Err("the standby shows no lag".into()) }
+    })
 }
 
 fn stop_copy_of_target(standby: &World) {

@@ -10,6 +10,7 @@ use warren_proto::peer::StreamSegment;
 use warren_queues::outbox::SettledEnvelopes;
 use warren_raft::machine::{Applied, GroupCx, StateMachine};
 
+use super::Backlog;
 use crate::queue::group::GroupRequest;
 use crate::queue::machine::MemberRequest;
 use crate::queue::protocol::ToQueue;
@@ -55,6 +56,9 @@ pub trait Content: StateMachine<Request = GroupRequest> {
 
     /// Bytes of the messages that it holds.
     fn backlog_bytes(&self) -> u64;
+
+    /// Where those bytes are. It visits each message of a queue.
+    fn backlog(&self) -> Backlog;
 
     fn image(&self) -> Image;
 

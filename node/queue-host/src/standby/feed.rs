@@ -25,8 +25,6 @@ impl Allowance {
 
 /// Written by a group's shard, which never waits for more than a reader's look at it.
 pub(super) struct Feed {
-    /// Bytes of the queue's messages when the feed began.
-    pub backlog_bytes: u64,
     tail: Mutex<Tail>,
 }
 
@@ -37,6 +35,8 @@ struct Tail {
     /// Consecutive, up to `end`.
     entries: VecDeque<(Succession, Batch)>,
     charge: Charge,
+    /// Bytes of the entries that were dropped for lack of room, and that the copy still lacks.
+    dropped: u64,
 }
 
 fn cost(batch: &Batch) -> usize {
@@ -44,6 +44,11 @@ fn cost(batch: &Batch) -> usize {
 }
 
 impl Tail {
+    fn overflow(&mut self) {
+        self.dropped += self.charge.bytes() as u64;
+        self.trim(u64::MAX);
+    }
+
     fn trim(&mut self, last: u64) {
         while let Some((_, batch)) = self.entries.pop_front_if(|(entry, _)| entry.head.position.index <= last) {
             self.charge.set(self.charge.bytes() - cost(&batch));
@@ -55,9 +60,15 @@ impl Tail {
 }
 
 impl Feed {
-    pub fn new(head: Head, backlog_bytes: u64, meter: &Meter) -> Self {
-        let tail = Tail { head: Some(head), end: head.position, entries: VecDeque::new(), charge: meter.charge(0) };
-        Feed { backlog_bytes, tail: Mutex::new(tail) }
+    pub fn new(head: Head, meter: &Meter) -> Self {
+        let tail = Tail {
+            head: Some(head),
+            end: head.position,
+            entries: VecDeque::new(),
+            charge: meter.charge(0),
+            dropped: 0,
+        };
+        Feed { tail: Mutex::new(tail) }
     }
 
     /// `None` once the feed is closed.
@@ -81,20 +92,44 @@ impl Feed {
         tail.head = Some(entry.head);
         tail.end = entry.head.position;
         if tail.charge.is_spent() {
-            return tail.trim(u64::MAX);
+            tail.dropped += cost(&batch) as u64;
+            return tail.overflow();
         }
         tail.charge.set(tail.charge.bytes() + cost(&batch));
         tail.entries.push_back((entry, batch));
     }
 
-    /// Drops the entries up to this index.
-    pub fn trim(&self, last: u64) {
-        self.tail.lock().trim(last);
+    /// Drops all entries to make room. They still count as lag.
+    pub fn overflow(&self) {
+        self.tail.lock().overflow();
+    }
+
+    pub fn has_overflowed(&self) -> bool {
+        self.tail.lock().dropped > 0
+    }
+
+    /// Bytes of the entries since the last [`restart`](Self::restart), kept or not.
+    pub fn lag_bytes(&self) -> u64 {
+        let tail = self.tail.lock();
+        tail.dropped + tail.charge.bytes() as u64
+    }
+
+    /// A transfer makes up for dropped entries, and it sends no more than the queue still holds.
+    pub fn limit_lag(&self, backlog_bytes: u64) {
+        let tail = &mut *self.tail.lock();
+        tail.dropped = tail.dropped.min(backlog_bytes.saturating_sub(tail.charge.bytes() as u64));
+    }
+
+    /// Forgets the entries up to this index, which a transfer covers.
+    pub fn restart(&self, last: u64) {
+        let mut tail = self.tail.lock();
+        tail.trim(last);
+        tail.dropped = 0;
     }
 
     pub fn close(&self) {
         self.tail.lock().head = None;
-        self.trim(u64::MAX);
+        self.restart(u64::MAX);
     }
 
     /// The steps that follow `position`, and the bytes that are left behind them. Drops the entries up to it. `None` if
@@ -106,6 +141,7 @@ impl Feed {
             return None;
         }
         tail.trim(position.index);
+        tail.dropped = 0;
 
         let mut left = tail.charge.bytes();
         let mut taken = Vec::new();
@@ -146,7 +182,7 @@ mod tests {
         let at = |index| Head { position: Position { index, mark: 7 }, ..Head::default() };
         let batch = Batch::parse(BatchBuilder::new(MachineVersion(1)).finish(7)).unwrap();
         let meter = Meter::new(3 * cost(&batch));
-        let feed = Feed::new(at(0), 0, &meter);
+        let feed = Feed::new(at(0), &meter);
         let push =
             |index: u64| feed.push(Succession { previous: at(index - 1).position, head: at(index) }, batch.clone());
         let read = |position| feed.read(position, &mut Allowance(usize::MAX)).map(|(steps, _)| steps.len());
@@ -156,6 +192,10 @@ mod tests {
         assert_eq!([1, 1, 0, 4].map(|index| read(at(index).position)), [Some(2), Some(2), None, None]);
 
         (4..=6).for_each(push);
+        let each = cost(&batch) as u64;
+        assert_eq!(feed.lag_bytes(), 5 * each, "dropped entries count");
+        feed.limit_lag(2 * each);
+        assert_eq!(feed.lag_bytes(), 2 * each, "unless their messages were consumed");
         assert_eq!([1, 5, 6].map(|index| read(at(index).position)), [None, Some(1), Some(0)]);
         assert_eq!(meter.used(), 0);
     }

@@ -106,7 +106,15 @@ impl<M: Content> Member<M> {
 
     pub(super) fn copy_status(&self) -> (Status, Vec<(u64, Location)>) {
         let (status, probes) = self.copy.as_ref().map(|copy| copy.status(&self.machine)).unwrap_or_default();
-        (Status { position: self.head.position, ..status }, probes)
+        let missing = status.transfer.as_ref().and_then(|transfer| transfer.missing.first());
+        let lacks_from = match (self.machine.extent(), missing) {
+            (Some(extent), _) => extent.next_offset,
+            (None, Some(span)) => span.first,
+            // The index of a new copy is not one of the primary's.
+            (None, None) if self.machine.backlog_bytes() == 0 => 0,
+            (None, None) => self.head.position.index + 1,
+        };
+        (Status { position: self.head.position, lacks_from, ..status }, probes)
     }
 
     /// A feed of the entries from now on. `None` if there is nothing to copy from.
@@ -115,16 +123,16 @@ impl<M: Content> Member<M> {
             return None;
         }
         let meter = self.context.standby.subscriptions.meter(self.context.sessions.budget());
-        let feed = Arc::new(Feed::new(self.head, self.machine.backlog_bytes(), meter));
+        let feed = Arc::new(Feed::new(self.head, meter));
         let mut feeds = self.feeds.borrow_mut();
         feeds.retain(|feed| feed.strong_count() > 0);
         feeds.push(Arc::downgrade(&feed));
         Some(feed)
     }
 
-    /// The state for a transfer, and the bytes of its messages.
-    pub(super) fn offer(&self) -> Option<(Head, Image, u64)> {
-        self.machine.is_source().then(|| (self.head, self.machine.image(), self.machine.backlog_bytes()))
+    /// The state for a transfer.
+    pub(super) fn offer(&self) -> Option<(Head, Image)> {
+        self.machine.is_source().then(|| (self.head, self.machine.image()))
     }
 
     fn each_feed(&mut self, visit: impl Fn(&Feed)) {

@@ -22,6 +22,7 @@
 //! - the state that a transfer has replaced, if letters left the queue in between. A promotion goes back to this
 //!   *fallback*, since nothing says where those letters are.
 
+mod backlog;
 mod calls;
 mod content;
 mod copier;
@@ -37,6 +38,7 @@ mod wire;
 
 use warren_proto::ids::GroupId;
 
+pub(crate) use backlog::Backlog;
 pub use calls::register_calls;
 pub(crate) use content::{Comparison, Content, Image};
 pub use copier::{Copier, CopyState, Progress, QueueProgress, Upstream};

@@ -18,7 +18,7 @@ use super::calls::READ_UPDATES;
 use super::feed::{Allowance, Feed};
 use super::transfer::Offer;
 use super::wire::{Head, Status, Statuses, Update, Updates};
-use super::{Image, StandbyContext, StandbyError};
+use super::{Backlog, Content, Image, StandbyContext, StandbyError};
 use crate::budget::Budget;
 use crate::queue::hosts::QueueHosts;
 use crate::queue::machine::GroupMachine;
@@ -43,7 +43,21 @@ pub(super) struct Subscriptions {
 struct Subscription {
     feed: Arc<Feed>,
     offer: Mutex<Option<Arc<Offer>>>,
+    /// What the queue held when the feed was restarted. `None` while the feed reaches the copy.
+    backlog: Mutex<Option<Backlog>>,
     used_at: Mutex<Instant>,
+}
+
+impl Subscription {
+    /// What is left for a copy that the feed does not reach.
+    fn lag_bytes(&self, lacks_from: u64) -> u64 {
+        self.backlog.lock().as_ref().map_or(0, |backlog| backlog.bytes_from(lacks_from)) + self.feed.lag_bytes()
+    }
+
+    fn restart(&self, (index, backlog): (u64, Backlog)) {
+        self.feed.restart(index);
+        *self.backlog.lock() = Some(backlog);
+    }
 }
 
 impl Subscriptions {
@@ -60,7 +74,7 @@ impl Subscriptions {
         if self.meter.get().is_some_and(|meter| meter.used() > meter.limit() / 4 * 3)
             && let Some(longest) = self.all.lock().values().max_by_key(|subscription| subscription.feed.bytes())
         {
-            longest.feed.trim(u64::MAX);
+            longest.feed.overflow();
         }
     }
 }
@@ -127,6 +141,7 @@ impl QueueHosts {
             }
         }
         self.subscribe(&led).await;
+        self.limit_lags(&led).await;
 
         let mut for_feeds = Allowance(REPLY_BYTES);
         let mut for_transfers = Allowance(REPLY_BYTES);
@@ -154,8 +169,28 @@ impl QueueHosts {
         let groups: Vec<GroupId> = epochs.keys().copied().collect();
         for (group, feed) in self.quorum.inspect(&groups, open_feed).await {
             let Some(feed) = feed else { continue };
-            let subscription = Subscription { feed, offer: Mutex::default(), used_at: Mutex::new(Instant::now()) };
+            let subscription = Subscription {
+                feed,
+                offer: Mutex::default(),
+                backlog: Mutex::default(),
+                used_at: Mutex::new(Instant::now()),
+            };
             subscriptions.all.lock().insert((epochs[&group], group.0), Arc::new(subscription));
+        }
+    }
+
+    /// Takes what was consumed meanwhile off the lag of feeds that have overflowed.
+    async fn limit_lags(&self, led: &[(Status, GroupStatus)]) {
+        let mut overflowed = BTreeMap::new();
+        for (copy, member) in led {
+            if let Some(found) = self.groups.standby.subscriptions.get(copy).filter(|found| found.feed.has_overflowed())
+            {
+                overflowed.insert(member.group, found);
+            }
+        }
+        let groups: Vec<GroupId> = overflowed.keys().copied().collect();
+        for (group, bytes) in self.quorum.inspect(&groups, backlog_bytes).await {
+            overflowed[&group].feed.limit_lag(bytes);
         }
     }
 
@@ -169,30 +204,38 @@ impl QueueHosts {
         *subscription.used_at.lock() = Instant::now();
         let feed = &subscription.feed;
         let head = feed.head()?;
-        let mut update = Update { group: copy.group, head, lag_bytes: feed.backlog_bytes, ..Update::default() };
-        if head.version > copy.version {
-            return Some(update);
-        }
-        if let Some((steps, lag_bytes)) = feed.read(copy.position, for_feeds) {
+        let mut update = Update { group: copy.group, head, ..Update::default() };
+
+        // A copy that needs an upgrade learns only its lag.
+        let is_supported = head.version <= copy.version;
+        let mut nothing = Allowance(0);
+        let allowance = if is_supported { &mut *for_feeds } else { &mut nothing };
+        if let Some((steps, lag_bytes)) = feed.read(copy.position, allowance) {
             subscription.offer.lock().take();
-            return Some(Update { steps, is_fed: true, lag_bytes, ..update });
+            subscription.backlog.lock().take();
+            return Some(Update { steps, is_fed: is_supported, lag_bytes, ..update });
         }
 
         // The feed may have overflowed during a transfer. The next one then has only the bodies since to send.
-        let offer = subscription.offer.lock().take().filter(|offer| offer.head.position != copy.position);
+        let mut offer = subscription.offer.lock().take().filter(|offer| offer.head.position != copy.position);
         let group = GroupId(copy.group);
-        let offer = match offer {
-            Some(offer) => offer,
-            None if for_transfers.is_spent() => return Some(update),
-            None => Arc::new(Offer::new(group, self.quorum.inspect(&[group], offer_state).await.pop()?.1?)),
-        };
-        feed.trim(offer.head.position.index);
+        let is_measured = subscription.backlog.lock().is_some();
+        if offer.is_none() && is_supported && !for_transfers.is_spent() {
+            let both = |machine: &GroupMachine| (offer_state(machine), measure(machine));
+            let (state, measured) = self.quorum.inspect(&[group], both).await.pop()?.1;
+            offer = Some(Arc::new(Offer::new(group, state?)));
+            subscription.restart(measured);
+        } else if !is_measured {
+            subscription.restart(self.quorum.inspect(&[group], measure).await.pop()?.1);
+        }
+        update.lag_bytes = subscription.lag_bytes(copy.lacks_from);
+        let Some(offer) = offer.filter(|_| is_supported) else { return Some(update) };
 
         let instalment = offer.next(self, copy.transfer.as_ref(), Allowance(for_transfers.0)).await;
         let Some(instalment) = instalment else { return Some(update) };
         instalment.steps.iter().for_each(|step| for_transfers.spend(step.encoded_len()));
         update.steps = instalment.steps;
-        update.lag_bytes = instalment.lag_bytes + feed.bytes() as u64;
+        update.lag_bytes = subscription.lag_bytes(instalment.lacks_from.unwrap_or(copy.lacks_from));
         if instalment.is_last
             && let Some((steps, lag_bytes)) = feed.read(offer.head.position, for_feeds)
         {
@@ -213,7 +256,22 @@ fn open_feed(machine: &GroupMachine) -> Option<Arc<Feed>> {
     }
 }
 
-fn offer_state(machine: &GroupMachine) -> Option<(Head, Image, u64)> {
+fn backlog_bytes(machine: &GroupMachine) -> u64 {
+    match machine {
+        GroupMachine::Quorum(member) => member.backlog_bytes(),
+        GroupMachine::Stream(member) => member.backlog_bytes(),
+    }
+}
+
+/// The last applied index, and the backlog up to it.
+fn measure(machine: &GroupMachine) -> (u64, Backlog) {
+    match machine {
+        GroupMachine::Quorum(member) => (member.applied_index(), member.backlog()),
+        GroupMachine::Stream(member) => (member.applied_index(), member.backlog()),
+    }
+}
+
+fn offer_state(machine: &GroupMachine) -> Option<(Head, Image)> {
     match machine {
         GroupMachine::Quorum(member) => member.offer(),
         GroupMachine::Stream(member) => member.offer(),

@@ -27,16 +27,14 @@ pub(super) struct Offer {
     state: Mutex<Option<Bytes>>,
     state_len: u64,
     image: Image,
-    /// Of all its messages.
-    bytes: u64,
 }
 
 /// What a round adds to a transfer.
 #[derive(Default)]
 pub(super) struct Instalment {
     pub steps: Vec<Step>,
-    /// An estimate of what is left.
-    pub lag_bytes: u64,
+    /// The first index or offset that the copy lacks after them, if they change that.
+    pub lacks_from: Option<u64>,
     /// Whether the last step installs the state.
     pub is_last: bool,
 }
@@ -50,10 +48,10 @@ impl QueueHosts {
 }
 
 impl Offer {
-    pub fn new(group: GroupId, (head, mut image, bytes): (Head, Image, u64)) -> Self {
+    pub fn new(group: GroupId, (head, mut image): (Head, Image)) -> Self {
         let state = std::mem::take(&mut image.state);
         let state_len = state.len() as u64;
-        Offer { id: warren_env::random::id(), group, head, state: Mutex::new(Some(state)), state_len, image, bytes }
+        Offer { id: warren_env::random::id(), group, head, state: Mutex::new(Some(state)), state_len, image }
     }
 
     fn step(&self, action: Action) -> Step {
@@ -82,6 +80,7 @@ impl Offer {
             }
         };
         if instalment.is_last {
+            instalment.lacks_from = Some(u64::MAX);
             instalment.steps.push(self.step(Action::Install(self.head)));
         }
         Some(instalment)
@@ -97,7 +96,7 @@ impl Offer {
             allowance.spend(end - offset);
             offset = end;
         }
-        Some(Instalment { steps, lag_bytes: self.bytes, is_last: false })
+        Some(Instalment { steps, lacks_from: None, is_last: false })
     }
 
     /// Blocks.
@@ -105,6 +104,7 @@ impl Offer {
         let read = |index| hosts.read_entry(self.group, index, hosts.groups.standby.maps.locate(self.group, index)?);
         let mut steps = Vec::new();
         let mut left = status.missing_count;
+        let mut lacks_from = None;
 
         // Unless the newest probe matches, the copy lacks more than it knows.
         let shared = status.probes.iter().find(|probe| read(probe.index).is_some_and(|(own, _)| own == **probe));
@@ -119,19 +119,18 @@ impl Offer {
             }
             let (position, batch) = read(index)?;
             allowance.spend(batch.as_bytes().len());
+            lacks_from = Some(index + 1);
             left = left.saturating_sub(1);
             steps.push(Step { batch: data_of(batch), ..self.step(Action::Body(position)) });
         }
 
-        let entries: u64 = self.image.entries.iter().map(|range| range.end() - range.start() + 1).sum();
-        let lag_bytes = self.bytes.div_ceil(entries.max(1)).saturating_mul(left);
-        Some(Instalment { steps, lag_bytes, is_last: is_verified && left == 0 })
+        Some(Instalment { steps, lacks_from, is_last: is_verified && left == 0 })
     }
 
     async fn chunks(&self, hosts: &QueueHosts, extent: StreamSegment, mut allowance: Allowance) -> Option<Instalment> {
         if !self.continues(hosts, extent).await? {
             let steps = vec![self.step(Action::Clear(extent))];
-            return Some(Instalment { steps, lag_bytes: self.bytes, is_last: false });
+            return Some(Instalment { steps, lacks_from: Some(0), is_last: false });
         }
 
         let mut instalment = Instalment { is_last: true, ..Instalment::default() };
@@ -150,10 +149,10 @@ impl Offer {
                 allowance.spend(stored.len());
                 instalment.steps.push(self.step(Action::Chunks(ChunkRun { segment: segment.first_offset, stored })));
                 cursor = read.next;
+                instalment.lacks_from = Some(cursor.offset);
             }
             if cursor.offset < segment.next_offset {
                 instalment.is_last = false;
-                instalment.lag_bytes += segment.bytes.saturating_sub(cursor.position.unwrap_or(0));
             }
         }
         Some(instalment)

@@ -223,6 +223,9 @@ pub(super) struct Status {
     /// The same for its fallback.
     #[prost(uint64, optional, tag = "9")]
     pub fallback_ms: Option<u64>,
+    /// The first index, or offset of a stream, whose messages it lacks. Only the lag depends on it.
+    #[prost(uint64, tag = "15")]
+    pub lacks_from: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -266,7 +269,7 @@ pub(super) struct Update {
     /// Whether the feed reaches back to the copy, which proves that they have one history.
     #[prost(bool, tag = "4")]
     pub is_fed: bool,
-    /// What is left after these steps. During a transfer it is an estimate.
+    /// What is left after these steps.
     #[prost(uint64, tag = "5")]
     pub lag_bytes: u64,
 }

@@ -9,7 +9,7 @@ use warren_raft::machine::{Applied, GroupCx};
 use super::{MIN_MESSAGE_OVERHEAD, QuorumMachine};
 use crate::queue::machine::MemberRequest;
 use crate::queue::protocol::ToQueue;
-use crate::standby::{Comparison, Content, Image};
+use crate::standby::{Backlog, Comparison, Content, Image};
 
 impl Content for QuorumMachine {
     // A mirrored queue marks the messages of earlier leaders as redelivered.
@@ -35,6 +35,11 @@ impl Content for QuorumMachine {
 
     fn backlog_bytes(&self) -> u64 {
         self.log_usage().0
+    }
+
+    fn backlog(&self) -> Backlog {
+        let parts = self.queue.live_messages().map(|(at, size)| (at.index()..at.index() + 1, u64::from(size)));
+        Backlog::new(parts, self.backlog_bytes())
     }
 
     fn image(&self) -> Image {

@@ -11,7 +11,7 @@ use warren_raft::machine::{Applied, GroupCx, StateMachine};
 
 use super::StreamMachine;
 use crate::queue::protocol::ToQueue;
-use crate::standby::{Comparison, Content, Image};
+use crate::standby::{Backlog, Comparison, Content, Image};
 
 impl Content for StreamMachine {
     const COMPARES_TERMS: bool = false;
@@ -22,6 +22,12 @@ impl Content for StreamMachine {
 
     fn backlog_bytes(&self) -> u64 {
         self.stream.extent().bytes
+    }
+
+    fn backlog(&self) -> Backlog {
+        let segments = self.stream.segments();
+        let parts = segments.iter().map(|segment| (segment.first_offset..segment.next_offset, segment.bytes));
+        Backlog::new(parts, self.backlog_bytes())
     }
 
     fn image(&self) -> Image {
