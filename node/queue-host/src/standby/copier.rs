@@ -10,11 +10,13 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use prost::Message;
 use warren_cluster::clock::now_ms;
+use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
 
 use super::StandbyError;
 use super::sink::Leaders;
-use super::wire::{Action, Round, Status, Statuses, Step, Update, Updates};
+use super::window::Window;
+use super::wire::{Action, Fetch, Round, Status, Step, Update, Updates};
 use crate::queue::hosts::QueueHosts;
 
 /// Ranges of missing entries in one request. All that a thousand queues lack can exceed the primary's limit for a body.
@@ -119,6 +121,7 @@ impl Tracker {
 pub struct Copier {
     hosts: Arc<QueueHosts>,
     epoch: u64,
+    window: Window,
     trackers: BTreeMap<GroupId, Tracker>,
     complete_ms: u64,
     shift_ms: i64,
@@ -129,7 +132,15 @@ pub struct Copier {
 impl Copier {
     /// `epoch` is above 0, and rises each time that this cluster begins to follow.
     pub fn new(hosts: Arc<QueueHosts>, epoch: u64) -> Self {
-        Copier { hosts, epoch, trackers: BTreeMap::new(), complete_ms: 0, shift_ms: 0, listed_ms: 0 }
+        Copier {
+            hosts,
+            epoch,
+            window: Window::default(),
+            trackers: BTreeMap::new(),
+            complete_ms: 0,
+            shift_ms: 0,
+            listed_ms: 0,
+        }
     }
 
     /// The primary's cluster time minus this cluster's, as of the last round.
@@ -154,6 +165,9 @@ impl Copier {
         let mut leaders = self.hosts.set_role(groups, round, true).await;
 
         let request = self.request(&leaders);
+        // After a failure the window starts small again.
+        let window = std::mem::take(&mut self.window);
+        let began = Instant::now();
         let asked_ms = now_ms();
         let reply = Updates::decode(upstream.read(request).await.map_err(StandbyError::Link)?)?;
         self.measure_shift(asked_ms, reply.now_ms);
@@ -167,6 +181,7 @@ impl Copier {
         let copied_bytes = steps.values().flatten().map(|step| step.encoded_len() as u64).sum();
         let before: Vec<Status> = steps.keys().filter_map(|group| Some(leaders.get(group)?.1.clone())).collect();
         self.hosts.append_to_copies(&mut leaders, round, steps).await;
+        self.window = window.next(copied_bytes, began.elapsed());
         leaders.retain(|_, (_, copy)| copy.is_copy && copy.epoch == round.epoch);
 
         let queues = self.track(groups, &leaders, &updates, asked_ms);
@@ -182,7 +197,7 @@ impl Copier {
         // The primary serves them in this order until its reply is full, so those that are furthest behind go first.
         copies.sort_by_key(|copy| self.trackers.get(&GroupId(copy.group)).map(|tracker| tracker.as_of_ms));
         limit_spans(&mut copies);
-        Statuses { copies }.encode_to_vec().into()
+        Fetch { copies, window_bytes: self.window.0, room_bytes: self.hosts.reply_room_bytes() }.encode_to_vec().into()
     }
 
     /// The primary read its clock between the request and now. The estimate changes only if that refutes it, and then
@@ -297,6 +312,6 @@ mod tests {
 
         let spans = |copy: &Status| copy.transfer.as_ref().map(|transfer| transfer.missing.len());
         assert_eq!((spans(&copies[0]), spans(&copies[999])), (Some(2048), Some(1)));
-        assert!(Statuses { copies }.encoded_len() < 1 << 20);
+        assert!(Fetch { copies, ..Fetch::default() }.encoded_len() < 1 << 20);
     }
 }

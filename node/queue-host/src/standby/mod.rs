@@ -34,6 +34,7 @@ mod reader;
 mod sink;
 mod source;
 mod transfer;
+mod window;
 mod wire;
 
 use warren_proto::ids::GroupId;

@@ -17,14 +17,13 @@ use warren_raft::meter::Meter;
 use super::calls::READ_UPDATES;
 use super::feed::{Allowance, Feed};
 use super::transfer::Offer;
-use super::wire::{Head, Status, Statuses, Update, Updates};
+use super::window::Window;
+use super::wire::{Fetch, Head, Status, Update, Updates};
 use super::{Backlog, Content, Image, StandbyContext, StandbyError};
 use crate::budget::Budget;
 use crate::queue::hosts::QueueHosts;
 use crate::queue::machine::GroupMachine;
 
-/// What one node adds to a reply from its feeds, and as much again for transfers, so that neither starves the other.
-const REPLY_BYTES: usize = 4 << 20;
 /// The feeds of a node take an eighth of the memory watermark, up to this.
 const MAX_FEED_BYTES: usize = 256 << 20;
 /// Nothing is kept for a standby that has not asked for so long.
@@ -113,7 +112,7 @@ impl QueueHosts {
     /// Replies to what a standby's [`Copier`](super::Copier) has sent, on any node of the primary.
     #[warren_env::boxed]
     pub async fn serve_standby(self: &Arc<Self>, request: Bytes) -> Result<Bytes, StandbyError> {
-        Statuses::decode(request.clone())?;
+        Fetch::decode(request.clone())?;
         let requests = self.cluster_nodes().into_iter().map(|node| (node, request.clone())).collect();
         let mut replies: BTreeMap<NodeId, NodeUpdates> = self.call_nodes(READ_UPDATES, requests).await;
         let led: Vec<LeaderUpdate> = replies.values_mut().flat_map(|reply| std::mem::take(&mut reply.led)).collect();
@@ -130,7 +129,7 @@ impl QueueHosts {
     }
 
     /// This node's part of that. Copies are served in the order of the request.
-    pub(super) async fn read_updates(self: &Arc<Self>, request: Statuses) -> NodeUpdates {
+    pub(super) async fn read_updates(self: &Arc<Self>, request: Fetch) -> NodeUpdates {
         let mut reply = NodeUpdates::default();
         let mut led: Vec<(Status, GroupStatus)> = Vec::new();
         for copy in request.copies {
@@ -143,8 +142,10 @@ impl QueueHosts {
         self.subscribe(&led).await;
         self.limit_lags(&led).await;
 
-        let mut for_feeds = Allowance(REPLY_BYTES);
-        let mut for_transfers = Allowance(REPLY_BYTES);
+        let room_bytes = request.room_bytes.min(self.reply_room_bytes());
+        let bytes = Window(request.window_bytes).within(room_bytes, self.cluster_nodes().len());
+        let mut for_feeds = Allowance(bytes);
+        let mut for_transfers = Allowance(bytes);
         for (copy, member) in led {
             if let Some(update) = self.update_for(&copy, &mut for_feeds, &mut for_transfers).await {
                 let voters = member.membership.voters().map(|voter| voter.node.0).collect();
@@ -153,6 +154,12 @@ impl QueueHosts {
         }
         self.groups.standby.subscriptions.make_room();
         reply
+    }
+
+    /// The largest reply that this node sends or asks for: a sixteenth of the memory watermark. It is held several
+    /// times on its way into the log, and must not set off the alarm by itself.
+    pub(super) fn reply_room_bytes(&self) -> u64 {
+        self.groups.sessions.budget().exports.limit() as u64 / 2
     }
 
     /// Opens the feeds that these copies lack.

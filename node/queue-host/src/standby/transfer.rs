@@ -70,6 +70,10 @@ impl Offer {
             return self.state_parts(status.received as usize, allowance);
         }
         self.state.lock().take();
+        // Thousands of queues may wait their turn, and each would take a trip to another thread for nothing.
+        if allowance.is_spent() && status.missing_count > 0 {
+            return Some(Instalment::default());
+        }
 
         let mut instalment = match status.extent {
             Some(extent) => self.chunks(hosts, extent, allowance).await?,

@@ -167,7 +167,7 @@ impl Record {
         if !self.step.batch.is_empty() {
             let batch = Batch::parse(std::mem::take(&mut self.step.batch)).ok()?;
             ts_ms = batch.ts_ms().saturating_add_signed(self.round.shift_ms.saturating_neg()).min(now_ms);
-            push_all(&mut builder, batch.iter());
+            push_all(&mut builder, batch.iter(), batch.as_bytes().len() + 1 + self.encoded_len());
         }
 
         let pushed = builder.push(MachineVersion(0), |out| {
@@ -187,14 +187,18 @@ impl Record {
 /// The commands in front of an entry's record, under the time stamp `ts_ms`.
 pub(super) fn without_record(entry: &Batch, ts_ms: u64) -> Option<Batch> {
     let mut builder = BatchBuilder::new(MachineVersion(0));
-    push_all(&mut builder, entry.iter().take(entry.len().checked_sub(1)?));
+    push_all(&mut builder, entry.iter().take(entry.len().checked_sub(1)?), entry.as_bytes().len());
     Batch::parse(builder.finish(ts_ms)).ok()
 }
 
-fn push_all(builder: &mut BatchBuilder, commands: impl Iterator<Item = Bytes>) {
+/// Reserves `capacity` first, since a buffer that grows would copy the bodies again.
+fn push_all(builder: &mut BatchBuilder, commands: impl Iterator<Item = Bytes>, mut capacity: usize) {
     for command in commands {
         // Every builder takes the lowest version.
-        let _ = builder.push(MachineVersion(0), |out| out.put_slice(&command));
+        let _ = builder.push(MachineVersion(0), |out| {
+            out.reserve(std::mem::take(&mut capacity));
+            out.put_slice(&command);
+        });
     }
 }
 
@@ -249,7 +253,20 @@ pub(super) struct TransferStatus {
     pub extent: Option<StreamSegment>,
 }
 
-/// The request to the primary, and the reply of a standby's node.
+/// The request to the primary.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Fetch {
+    #[prost(message, repeated, tag = "1")]
+    pub copies: Vec<Status>,
+    /// The standby's [window](super::window::Window).
+    #[prost(uint64, tag = "2")]
+    pub window_bytes: u64,
+    /// The memory that it has for the whole reply.
+    #[prost(uint64, tag = "3")]
+    pub room_bytes: u64,
+}
+
+/// The reply of a standby's node.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Statuses {
     #[prost(message, repeated, tag = "1")]

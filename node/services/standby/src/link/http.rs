@@ -6,7 +6,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt as _, Full};
-use hyper::body::Incoming;
+use hyper::body::{Body as _, Incoming};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::{Request, StatusCode, header};
 use hyper_util::rt::TokioIo;
@@ -154,7 +154,7 @@ impl HttpLink {
 }
 
 async fn read_body(mut body: Incoming) -> Result<Bytes, LinkError> {
-    let mut bytes = BytesMut::new();
+    let mut bytes = BytesMut::with_capacity(body.size_hint().lower().min(MAX_REPLY as u64) as usize);
     while let Some(frame) = timeout(IDLE_TIMEOUT, body.frame()).await.map_err(|_| HttpError::Timeout)? {
         let data = frame?.into_data().unwrap_or_default();
         if bytes.len() + data.len() > MAX_REPLY {
