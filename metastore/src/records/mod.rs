@@ -27,6 +27,7 @@ mod policy;
 mod portable;
 mod queue;
 mod restore;
+mod seal;
 mod standby;
 mod standby_heartbeat;
 mod stored;

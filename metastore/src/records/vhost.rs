@@ -151,6 +151,12 @@ impl Vhost {
         ]);
         Op::Delete(Pattern::from(layout::vhosts()).join([Step::Where(target)])).into()
     }
+
+    /// Like [`delete`](Self::delete), but deletes nothing if the vhost has a queue.
+    pub fn delete_if_empty(name: &str, mod_revision: Reference) -> Write {
+        let has_queues = Guard::Test(layout::queues(name), Condition::ChildListLength(Comparison::Ge, 1));
+        Op::If(has_queues, Vec::new(), Self::delete(name, mod_revision).ops().to_vec()).into()
+    }
 }
 
 /// "The vhost exists", not merely as a placeholder.

@@ -85,7 +85,11 @@ pub async fn peek(broker: &Broker, request: &Request) -> CommandResult {
 }
 
 pub async fn delete(broker: &Broker, request: &Request) -> CommandResult {
-    let conditions = DeleteConditions { if_empty: request.flag("if-empty"), if_unused: request.flag("if-unused") };
+    let conditions = DeleteConditions {
+        if_empty: request.flag("if-empty"),
+        counts_all: false,
+        if_unused: request.flag("if-unused"),
+    };
     let name = request.text("queue")?;
     let messages =
         broker.topology().delete_queue_as(OPERATOR, &request.vhost, name, conditions, item_timeout(request)).await?;

@@ -21,6 +21,7 @@ pub mod reconcile;
 mod replay;
 pub mod reply_address;
 pub mod rules;
+mod seal;
 mod standby;
 pub mod stream;
 mod stream_history;

@@ -2,7 +2,7 @@
 //!
 //! They are deleted at once if the metadata has a majority. Otherwise they drop their messages, and a periodic scan
 //! retries. The scan goes by the stored records, so it also finds a queue whose declaration timed out and was committed
-//! later.
+//! later. It also lifts the [seals](super::seal) of deletions that were interrupted.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Weak};
@@ -16,6 +16,7 @@ use warren_proto::ids::GroupId;
 use warren_queue_host::error::BrokerError;
 
 use super::members::AT_ONCE;
+use super::seal::Seals;
 use crate::operations::Topology;
 
 /// Interval between scans.
@@ -34,6 +35,7 @@ pub(crate) async fn run(
 ) {
     let mut pause = if dead.is_empty() { POLL_INTERVAL } else { PAUSE };
     let mut look_at = Instant::now() + pause;
+    let mut seals = Seals::new();
     loop {
         let mut new = Vec::new();
         tokio::select! {
@@ -52,7 +54,10 @@ pub(crate) async fn run(
                 .end_those_that(|node| super::forget::has_left(&topology.metadata, &topology.queue_transport, node));
             topology.classic.drop_evicted_consumers();
 
-            let orphans = topology.orphans(&dead);
+            let queues = topology.metadata.queues();
+            seals = topology.lift_stale_seals(&queues, &seals).await;
+
+            let orphans = topology.orphans(queues, &dead);
             let failed = match orphans.is_empty() {
                 true => HashSet::new(),
                 // Without a majority, one failed read is much quicker than a timed-out write for each queue.
@@ -112,9 +117,8 @@ impl Topology {
         })
     }
 
-    fn orphans(&self, dead: &HashSet<GroupId>) -> Vec<Arc<Stored<Queue>>> {
-        let all = self.metadata.queues().into_iter();
-        all.filter(|queue| self.lost_its_owner(queue) || dead.contains(&queue.group)).collect()
+    fn orphans(&self, queues: Vec<Arc<Stored<Queue>>>, dead: &HashSet<GroupId>) -> Vec<Arc<Stored<Queue>>> {
+        queues.into_iter().filter(|queue| self.lost_its_owner(queue) || dead.contains(&queue.group)).collect()
     }
 
     /// Returns the queues that could not be deleted.

@@ -386,17 +386,25 @@ impl Topology {
             }
             Err(error) => return Err(error),
         };
-        if if_unused && !stats.consumers.is_empty() {
-            return Err(
-                Precondition::InUse { kind: "queue", name: name.to_string(), vhost: cx.vhost.to_string() }.into()
-            );
-        }
-        if if_empty && stats.ready > 0 {
-            return Err(Precondition::NotEmpty { queue: name.to_string(), vhost: cx.vhost.to_string() }.into());
-        }
+        let check = |stats: &QueueStats| -> Result<(), BrokerError> {
+            if if_unused && !stats.consumers.is_empty() {
+                return Err(
+                    Precondition::InUse { kind: "queue", name: name.to_string(), vhost: cx.vhost.to_string() }.into()
+                );
+            }
+            if if_empty && stats.ready > 0 {
+                return Err(Precondition::NotEmpty { queue: name.to_string(), vhost: cx.vhost.to_string() }.into());
+            }
+            Ok(())
+        };
+        check(&stats)?;
 
         recheck_unprotected(&self.metadata, &queue, stats.messages()).await?;
-        self.delete_queue(&queue).by(&cx.user.name).await?;
+        if if_empty {
+            self.delete_queue_if::<BrokerError>(&target, STATS_TIMEOUT, &check).by(&cx.user.name).await?;
+        } else {
+            self.delete_queue(&queue).by(&cx.user.name).await?;
+        }
         Ok(stats.ready)
     }
 

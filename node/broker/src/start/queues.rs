@@ -50,6 +50,7 @@ pub(super) fn start_hosts(
 
     // Each callback owns a handle of its own.
     let deleted = metadata.clone();
+    let sealed = metadata.clone();
     let configured = metadata.clone();
     let nodes = metadata.clone();
     let featured = metadata.clone();
@@ -72,6 +73,7 @@ pub(super) fn start_hosts(
         }),
         has_warren_0_3: Box::new(move || flags.has_warren_0_3()),
         is_deleted: Box::new(move |group| deleted.is_queue_deleted(group)),
+        is_sealed: Box::new(move |group| sealed.is_queue_sealed(group)),
         dead_letters: Arc::new(DeadLetters::new(Handle::current())),
         unused,
         configuration: Box::new(move |group| configured.quorum_config(group)),

@@ -1,15 +1,16 @@
 //! Metadata traffic between nodes, outside Raft: forwarded commands and applied indexes.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
-use warren_proto::ids::{GroupId, NodeId};
+use warren_proto::ids::{GroupId, NodeId, Reference};
 use warren_proto::peer;
 use warren_raft::transport::{Lane, Transport};
 
-use super::Metadata;
-use super::visibility::{APPLIED, VISIBILITY_TIMEOUT};
+use super::visibility::{APPLIED, VISIBILITY_TIMEOUT, query_applied};
+use super::{Metadata, RETRY, WriteError};
 use crate::peer_calls::{Callers, PeerCalls, reply_not_ready};
 
 impl Metadata {
@@ -40,6 +41,36 @@ impl Metadata {
     /// Whether a node is reachable. This one always is.
     pub fn is_up(&self, node: NodeId) -> bool {
         node == self.shared.node || self.transport.get().is_some_and(|transport| transport.is_up(node))
+    }
+
+    /// Waits until each of `nodes` is unreachable or has applied `revision`, which this node has. Returns those that
+    /// have applied it.
+    #[warren_env::boxed]
+    pub async fn await_revision(
+        &self,
+        nodes: Vec<NodeId>,
+        revision: Reference,
+        timeout: Duration,
+    ) -> Result<Vec<NodeId>, WriteError> {
+        let transport = self.transport.get().ok_or(WriteError::Timeout)?;
+        let index = revision.index().saturating_sub(self.shared.gate.attempt.borrow().base());
+
+        let wait = async {
+            let mut informed = Vec::new();
+            for node in nodes {
+                while self.is_up(node) {
+                    // A write to the legacy store returns only when all running nodes have it.
+                    let is_known = node == self.shared.node || self.is_legacy();
+                    if is_known || query_applied(transport, node, index).await >= Some(index) {
+                        informed.push(node);
+                        break;
+                    }
+                    tokio::time::sleep(RETRY).await;
+                }
+            }
+            informed
+        };
+        tokio::time::timeout(timeout, wait).await.map_err(|_| WriteError::Timeout)
     }
 
     /// Registers [`APPLIED`], which replies with the applied index once that has reached the requested one, or on

@@ -50,6 +50,11 @@ impl Metadata {
         self.projections().peek().queue_of_group(group).is_some()
     }
 
+    /// Whether the group's queue is [sealed](Queue::is_sealed).
+    pub fn is_queue_sealed(&self, group: GroupId) -> bool {
+        self.queue_of_group(group).is_some_and(|queue| queue.is_sealed())
+    }
+
     /// Whether the group's queue is known to be gone. During boot, its record may merely not be replayed yet.
     pub fn is_queue_deleted(&self, group: GroupId) -> bool {
         self.shared.current.load(Ordering::Acquire) && !self.has_queue(group)

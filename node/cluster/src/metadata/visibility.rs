@@ -161,16 +161,20 @@ async fn ask(node: NodeId, transport: Transport, applied: Arc<watch::Sender<u64>
             Err(_) => return,
         };
 
-        let reply = async {
-            let question = Bytes::copy_from_slice(&index.to_be_bytes());
-            transport.call(CallTarget::Node(node), APPLIED, question, 2 * VISIBILITY_TIMEOUT).await?.one().await
-        };
-        let told = reply.await.ok().and_then(|bytes| Some(u64::from_be_bytes(bytes.as_ref().try_into().ok()?)));
-        match told {
+        match query_applied(&transport, node, index).await {
             Some(told) => {
                 raise(&applied, told);
             }
             None => tokio::time::sleep(PAUSE).await,
         }
     }
+}
+
+/// A node's applied index, once that has reached `index` or the node has waited for [`VISIBILITY_TIMEOUT`].
+pub(super) async fn query_applied(transport: &Transport, node: NodeId, index: u64) -> Option<u64> {
+    let reply = async {
+        let question = Bytes::copy_from_slice(&index.to_be_bytes());
+        transport.call(CallTarget::Node(node), APPLIED, question, 2 * VISIBILITY_TIMEOUT).await?.one().await
+    };
+    reply.await.ok().and_then(|bytes| Some(u64::from_be_bytes(bytes.as_ref().try_into().ok()?)))
 }

@@ -93,6 +93,8 @@ pub struct GroupContext {
     pub has_warren_0_3: Box<dyn Fn() -> bool + Send + Sync>,
     /// Whether the metadata says that this group's queue is gone.
     pub is_deleted: Box<dyn Fn(GroupId) -> bool + Send + Sync>,
+    /// Whether the metadata says that this group's queue is sealed for a conditional deletion.
+    pub is_sealed: Box<dyn Fn(GroupId) -> bool + Send + Sync>,
     /// The way of dead messages.
     pub dead_letters: Arc<DeadLetters>,
     /// Takes the groups whose queues have expired and are to be deleted, each with the time of that decision.
@@ -304,6 +306,9 @@ impl StateMachine for QuorumMachine {
 
         match request {
             request if !self.serves() => self.refuse(request, Refusal::Busy, cx),
+            GroupRequest::Session(to) if to.publishes_or_subscribes() && (self.context.is_sealed)(cx.group) => {
+                self.refuse(GroupRequest::Session(to), Refusal::Busy, cx);
+            }
             GroupRequest::Session(to) if !self.sequencer.admit(&to, cx.now_ms) => {
                 self.refuse(GroupRequest::Session(to), Refusal::Busy, cx);
             }

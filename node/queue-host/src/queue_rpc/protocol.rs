@@ -31,6 +31,17 @@ impl ToQueue {
     pub fn new(group: GroupId, from: SessionRef, items: Vec<QueueItem>) -> Self {
         ToQueue { group, from, items, position: None }
     }
+
+    /// Whether it has anything that a sealed queue must refuse.
+    pub(crate) fn publishes_or_subscribes(&self) -> bool {
+        self.items.iter().any(|item| match item {
+            QueueItem::Publishes { .. } | QueueItem::Command { request: QueueRequest::Attach { .. }, .. } => true,
+            QueueItem::Command { request: QueueRequest::Stream(operation), .. } => {
+                matches!(**operation, warren_queues::stream::Operation::Subscribe(_))
+            }
+            _ => false,
+        })
+    }
 }
 
 /// The place of a request among those of one session to one queue.

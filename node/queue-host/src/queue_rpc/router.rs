@@ -223,6 +223,33 @@ impl QueueRouter {
         }
     }
 
+    /// Stats that cover every request which the queue took before this call, with the leader that gave them. `None` if
+    /// the leader changed meanwhile.
+    #[warren_env::boxed]
+    pub async fn linearizable_stats(
+        &self,
+        target: &QueueTarget,
+        timeout: Duration,
+    ) -> Result<Option<(NodeId, QueueStats)>, BrokerError> {
+        let from = self.nobody();
+        // The barrier is the end of a session that never existed, which every queue type passes through its log.
+        let session = SessionRef { id: u64::MAX, ..from };
+        let barrier = |correlation| QueueItem::Command { correlation, request: QueueRequest::SessionGone { session } };
+        let passed = self.ask_queue(from, target, &[], timeout, barrier).await?;
+        if matches!(passed.event, QueueEvent::Replied { reply: QueueReply::Unsupported, .. }) {
+            return Ok(None);
+        }
+
+        let stat = |correlation| QueueItem::Stat { correlation, renew: false };
+        let ToSession { leader, term, event, .. } = self.ask_queue(from, target, &[], timeout, stat).await?;
+        match event {
+            QueueEvent::Stats { stats, .. } if leader == passed.leader && term == passed.term => {
+                Ok(Some((leader, *stats)))
+            }
+            _ => Ok(None),
+        }
+    }
+
     /// The leader that replies for a queue.
     #[warren_env::boxed]
     pub async fn responsive_leader(&self, target: &QueueTarget, timeout: Duration) -> Option<NodeId> {

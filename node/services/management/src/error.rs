@@ -138,6 +138,7 @@ impl From<AdminError> for Error {
             AdminError::NoSuchQueue { .. } => Code::NotFound,
             AdminError::VhostLimit { .. } | AdminError::Contended(_) => Code::Unavailable,
             AdminError::VhostProtected(_)
+            | AdminError::VhostNotEmpty
             | AdminError::UserProtected
             | AdminError::NotPausable { .. }
             | AdminError::QueueNotEmpty { .. }

@@ -1,6 +1,5 @@
 //! Deletions for `warren migrate`. It decides from exported definitions, so these refuse to destroy what an export does
-//! not show: messages, consumers and exclusive queues. Each check comes just before its deletion; the two are not
-//! atomic.
+//! not show: messages, consumers and exclusive queues.
 
 use std::time::Duration;
 
@@ -30,12 +29,18 @@ pub async fn queue(broker: &Broker, actor: &Actor, vhost: &str, name: &str, time
     let queue = broker.topology().existing_queue(vhost, name)?;
     let stats = broker.queue_stats(&queue, timeout).await;
     let stats = stats.map_err(|error| Error::new(Code::Invalid, format!("its state is unknown: {error}")))?;
-    if stats.ready + stats.unacknowledged + stats.delayed + stats.dead > 0 {
+    if stats.messages() > 0 {
         return Err(Error::new(Code::Invalid, "it has messages"));
     }
     broker
         .topology()
-        .delete_queue_as(actor, vhost, name, DeleteConditions { if_empty: true, if_unused: true }, timeout)
+        .delete_queue_as(
+            actor,
+            vhost,
+            name,
+            DeleteConditions { if_empty: true, counts_all: true, if_unused: true },
+            timeout,
+        )
         .await?;
     Ok(())
 }
@@ -89,9 +94,6 @@ pub async fn binding(broker: &Broker, actor: &Actor, vhost: &str, fields: Value)
 /// Deletes a virtual host that has no queues.
 #[warren_env::boxed]
 pub async fn vhost(broker: &Broker, actor: &Actor, name: &str) -> Result<()> {
-    actor.require_administrator()?;
-    if broker.metadata().projections().load().vhost(name).is_some_and(|vhost| vhost.queue_count() > 0) {
-        return Err(Error::new(Code::Invalid, "it has queues"));
-    }
-    vhosts::delete(broker, actor, name).await
+    broker.accounts().delete_vhost(actor, name, true).await?;
+    vhosts::close_connections(broker, actor, name).await
 }

@@ -89,7 +89,12 @@ fn info(broker: &Broker, vhost: &Vhost) -> VhostInfo {
 /// Deletes a virtual host and closes its connections on all nodes.
 #[warren_env::boxed]
 pub async fn delete(broker: &Broker, actor: &Actor, name: &str) -> Result<()> {
-    broker.accounts().delete_vhost(actor, name).await?;
+    broker.accounts().delete_vhost(actor, name, false).await?;
+    close_connections(broker, actor, name).await
+}
+
+/// Closes the connections to a virtual host that was deleted.
+pub(crate) async fn close_connections(broker: &Broker, actor: &Actor, name: &str) -> Result<()> {
     let reason = CloseReason::VhostDeleted(name.to_owned());
     connections::close_all(broker, actor, Filter { vhost: Some(name), user: None }, &reason).await.map(drop)
 }

@@ -42,6 +42,8 @@ pub enum AdminError {
     VhostLimit { name: String, limit: usize },
     #[error("Cannot delete this virtual host: '{0}' is protected from deletion")]
     VhostProtected(String),
+    #[error("it has queues")]
+    VhostNotEmpty,
     #[error("Queue '{name}' in vhost '{vhost}' does not exist")]
     NoSuchQueue { vhost: String, name: String },
     #[error("Queue '{name}' in vhost '{vhost}' is not empty")]

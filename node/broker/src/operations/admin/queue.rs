@@ -17,6 +17,8 @@ use crate::operations::{Actor, Topology};
 pub struct DeleteConditions {
     /// It has no ready or scheduled messages.
     pub if_empty: bool,
+    /// For `if_empty`, messages in every other state count too, such as unacknowledged ones.
+    pub counts_all: bool,
     /// It has no consumers.
     pub if_unused: bool,
 }
@@ -67,15 +69,24 @@ impl Topology {
                 QueueStats::default()
             }
         };
-        if conditions.if_empty && stats.ready + stats.gates.scheduled > 0 {
-            return Err(AdminError::QueueNotEmpty { vhost: vhost.to_owned(), name: name.to_owned() });
-        }
-        if conditions.if_unused && !stats.consumers.is_empty() {
-            return Err(AdminError::QueueInUse { vhost: vhost.to_owned(), name: name.to_owned() });
-        }
+        let check = |stats: &QueueStats| -> Result<(), AdminError> {
+            let messages = if conditions.counts_all { stats.messages() } else { stats.ready };
+            if conditions.if_empty && messages + stats.gates.scheduled > 0 {
+                return Err(AdminError::QueueNotEmpty { vhost: vhost.to_owned(), name: name.to_owned() });
+            }
+            if conditions.if_unused && !stats.consumers.is_empty() {
+                return Err(AdminError::QueueInUse { vhost: vhost.to_owned(), name: name.to_owned() });
+            }
+            Ok(())
+        };
+        check(&stats)?;
 
         super::recheck_unprotected(&self.metadata, &queue.record(), stats.messages()).await?;
-        self.delete_queue(&queue.record()).by(actor.name()).await?;
+        if conditions.if_empty {
+            self.delete_queue_if::<AdminError>(&queue, timeout, &check).by(actor.name()).await?;
+        } else {
+            self.delete_queue(&queue.record()).by(actor.name()).await?;
+        }
         tracing::info!(%actor, queue = name, vhost, messages = stats.ready, "queue deleted");
         Ok(stats.ready)
     }

@@ -100,9 +100,10 @@ impl Accounts {
         Err(AdminError::Contended(name.to_owned()))
     }
 
-    /// Deletes a virtual host with everything in it. The caller closes its connections.
+    /// Deletes a virtual host with everything in it, or with `if_empty` only one without queues. The caller closes its
+    /// connections.
     #[warren_env::boxed]
-    pub async fn delete_vhost(&self, actor: &Actor, name: &str) -> Result<(), AdminError> {
+    pub async fn delete_vhost(&self, actor: &Actor, name: &str, if_empty: bool) -> Result<(), AdminError> {
         actor.require_administrator()?;
 
         // The delete is conditional on the revision: a concurrent change may have enabled protection.
@@ -112,10 +113,14 @@ impl Accounts {
                 return Err(AdminError::VhostProtected(name.to_owned()));
             }
             for queue in self.metadata.queues().iter().filter(|queue| *queue.vhost == *name) {
+                if if_empty {
+                    return Err(AdminError::VhostNotEmpty);
+                }
                 super::check_unprotected(&self.metadata, queue)?;
             }
 
-            if self.metadata.write(Vhost::delete(name, stored.mod_revision)).by(actor.name()).await?.changed() {
+            let delete = if if_empty { Vhost::delete_if_empty } else { Vhost::delete };
+            if self.metadata.write(delete(name, stored.mod_revision)).by(actor.name()).await?.changed() {
                 tracing::info!(%actor, vhost = name, "vhost deleted");
                 return Ok(());
             }

@@ -19,6 +19,11 @@ impl ClassicQueue {
         if state.phase >= Phase::Deleted || state.phase == Phase::Frozen || state.awaits_keys() {
             return Err(to);
         }
+        // Checked under the lock, so that no publish slips in behind the count of a sealed queue.
+        if to.publishes_or_subscribes() && self.cx.metadata.is_queue_sealed(to.group) {
+            return Err(to);
+        }
+
         let now_ms = now_ms();
         let session = to.from;
         if !state.sequencer.admit(&to, now_ms) {

@@ -110,6 +110,9 @@ impl StateMachine for StreamMachine {
             self.configure(out, cx);
         }
         match request {
+            GroupRequest::Session(to) if to.publishes_or_subscribes() && (self.context.is_sealed)(cx.group) => {
+                self.refuse(GroupRequest::Session(to), Refusal::Busy, cx);
+            }
             GroupRequest::Session(to) if self.leader.sequencer.admit(&to, cx.now_ms) => self.take(to, out, cx),
             GroupRequest::Session(to) => self.refuse(GroupRequest::Session(to), Refusal::Busy, cx),
             GroupRequest::Configure => self.configure(out, cx),

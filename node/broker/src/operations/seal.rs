@@ -1,0 +1,110 @@
+//! Deletes a queue only if it is empty, with no gap between the check and the deletion.
+//!
+//! The queue has the messages and the metadata has its record, so no single write can do both. Instead:
+//!
+//! 1. The record is *sealed*. A sealed queue takes no publishes and no new consumers, and their sessions retry.
+//! 2. The queue's nodes confirm that they have the seal. The queue then applies all that it has taken, and is counted.
+//! 3. The record is deleted if it is unchanged. If the queue has to stay, it is unsealed.
+//!
+//! Unsealing changes the record, so any node may do it at any time, and safety depends on no clock.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use warren_cluster::metadata::WriteError;
+use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::{Queue, QueueKind, Stored};
+use warren_metastore::tree::MetaError;
+use warren_proto::ids::{GroupId, NodeId, Reference};
+use warren_queue_host::error::{BrokerError, Unavailable};
+use warren_queue_host::queue::protocol::QueueStats;
+
+use super::rules::ATTEMPTS;
+use super::{Topology, write_failed};
+
+const OPERATION: &str = "deleting queue";
+
+/// The revision of each sealed queue's record.
+pub(super) type Seals = HashMap<GroupId, Reference>;
+
+impl Topology {
+    /// Deletes a queue unless `check` refuses its final state. The caller has checked permissions, and has applied
+    /// `check` once, so that a queue in use is not held up.
+    pub(super) async fn delete_queue_if<E: From<BrokerError>>(
+        &self,
+        target: &QueueTarget,
+        timeout: Duration,
+        check: &(dyn Fn(&QueueStats) -> Result<(), E> + Sync),
+    ) -> Result<(), E> {
+        // Older nodes ignore a seal, and a QoS 0 queue promises nothing.
+        if !self.flags.has_warren_0_4() || target.kind == QueueKind::MqttQos0 {
+            return self.delete_queue(&target.record()).await.map_err(E::from);
+        }
+
+        let result = self.seal_and_delete(target, timeout, check).await;
+        // Somebody else may have deleted it meanwhile.
+        let Some(record) = self.metadata.queue_of_group(target.group) else { return Ok(()) };
+        if result.is_err() && record.is_sealed() {
+            // If this fails, `lift_stale_seals` does it.
+            let _ = self.set_seal(&record, false).await;
+        }
+        result
+    }
+
+    async fn seal_and_delete<E: From<BrokerError>>(
+        &self,
+        target: &QueueTarget,
+        timeout: Duration,
+        check: &(dyn Fn(&QueueStats) -> Result<(), E> + Sync),
+    ) -> Result<(), E> {
+        let failed = |error| write_failed(error, OPERATION, &target.name);
+        for _ in 0..ATTEMPTS {
+            let Some(record) = self.metadata.queue_of_group(target.group) else { return Ok(()) };
+            if !record.is_sealed() {
+                self.set_seal(&record, true).await.map_err(failed)?;
+                continue;
+            }
+
+            let mut nodes: Vec<NodeId> = record.members.iter().map(|member| member.node).collect();
+            nodes.extend(target.sole_node());
+            let informed = self.metadata.await_revision(nodes, record.mod_revision, timeout).await.map_err(failed)?;
+            let counted = self.router.linearizable_stats(target, timeout).await?;
+            let Some((_, stats)) = counted.filter(|(leader, _)| informed.contains(leader)) else { continue };
+            check(&stats)?;
+
+            self.metadata.attribute_legacy_deletion(target.group);
+            if self.metadata.write(record.delete_if_unchanged(record.mod_revision)).await.map_err(failed)?.changed() {
+                return Ok(());
+            }
+        }
+
+        let cause = "it is being modified concurrently".to_owned();
+        let error = Unavailable::WriteFailed { operation: OPERATION, object: target.name.to_string(), cause };
+        Err(E::from(BrokerError::from(error)))
+    }
+
+    /// Does nothing if the record has changed.
+    async fn set_seal(&self, record: &Stored<Queue>, is_sealed: bool) -> Result<(), WriteError> {
+        match self.metadata.write(record.with_seal(is_sealed).update(record.mod_revision)).await {
+            Err(WriteError::Refused(MetaError::MismatchingNode { .. } | MetaError::NodeNotFound { .. })) => Ok(()),
+            result => result.map(drop),
+        }
+    }
+
+    /// Lifts the seals that the `previous` scan saw too, since their deletions were cancelled or ended with their
+    /// nodes. Returns those for the next scan.
+    pub(super) async fn lift_stale_seals(&self, queues: &[Arc<Stored<Queue>>], previous: &Seals) -> Seals {
+        let mut seals = Seals::new();
+        for queue in queues {
+            if !queue.is_sealed() {
+                continue;
+            }
+            seals.insert(queue.group, queue.mod_revision);
+            if previous.get(&queue.group) == Some(&queue.mod_revision) && self.metadata.has_majority() {
+                let _ = self.set_seal(queue, false).await;
+            }
+        }
+        seals
+    }
+}
