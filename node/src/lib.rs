@@ -23,6 +23,7 @@ mod app;
 mod boot_definitions;
 mod boot_error;
 mod cli;
+mod closed_stdout;
 mod config;
 mod data_dir;
 mod detach;

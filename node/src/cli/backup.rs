@@ -82,6 +82,10 @@ impl Link for Remote {
         self.signalled.get().is_some()
     }
 
+    fn is_stdout_closed(&self) -> bool {
+        crate::closed_stdout::was_closed()
+    }
+
     fn call(&self, mut request: Request) -> Result<Reply, Error> {
         request.node = Some(self.target.node.to_string());
         let call = async { self.target.start(METHOD, request.encode(), TIMEOUT).await?.one().await };

@@ -50,6 +50,13 @@ def test_an_export_shows_one_moment(site: Site, kind: str) -> None:
     assert export.returncode == 0
 
 
+def test_an_export_needs_a_standard_output(site: Site) -> None:
+    site.publish(site.declare("unheard", "classic"), ["m"])
+    for redirection, status in {">&-": REFUSED, "<&- >&-": REFUSED, "1</dev/null": REFUSED, ">/dev/full": REFUSED, "1<>/dev/null": 0}.items():
+        command = ["sh", "-c", f'exec "$@" {redirection}', "sh", *site.command("messages", "export", "unheard")]
+        assert subprocess.run(command, check=False).returncode == status, redirection
+
+
 def test_lines_may_be_written_by_hand(site: Site) -> None:
     queue, file = site.declare("typed", "quorum"), site.files / "typed.jsonl"
     for line, reason in BAD_LINES.items():

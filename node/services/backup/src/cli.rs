@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, IsTerminal, Seek, Write};
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -144,10 +145,11 @@ impl Command for Messages {
     fn run(&self, link: &dyn Link, progress: &Progress) -> Result<&'static str> {
         match self {
             Messages::Export { queue, file } => {
-                write_to(file, progress, &|out| crate::export(link, &queue.name(), out, progress)).map(|()| "Exported")
+                write_to(link, file, progress, &|out| crate::export(link, &queue.name(), out, progress))
+                    .map(|()| "Exported")
             }
             Messages::Salvage { path, file, options } => {
-                write_to(file, progress, &|out| crate::salvage(path, options, out, progress)).map(|()| "Salvaged")
+                write_to(link, file, progress, &|out| crate::salvage(path, options, out, progress)).map(|()| "Salvaged")
             }
             Messages::Import { queue, file, options } if file == Path::new("-") => {
                 crate::import(link, &queue.name(), &mut io::stdin().lock(), options, progress).map(|()| "Imported")
@@ -165,9 +167,19 @@ impl Command for Messages {
     }
 }
 
-fn write_to(path: &Path, progress: &Progress, write: &dyn Fn(&mut dyn Write) -> Result<()>) -> Result<()> {
+fn write_to(
+    link: &dyn Link,
+    path: &Path,
+    progress: &Progress,
+    write: &dyn Fn(&mut dyn Write) -> Result<()>,
+) -> Result<()> {
     if path == Path::new("-") {
-        return write(&mut BufWriter::with_capacity(BUFFER_BYTES, io::stdout().lock()));
+        if link.is_stdout_closed() {
+            return Err(Error::Output(io::Error::other("standard output is closed")));
+        }
+        // `Stdout` would report success for a descriptor that is not open for writing.
+        let stdout = File::from(io::stdout().as_fd().try_clone_to_owned().map_err(Error::Output)?);
+        return write(&mut BufWriter::with_capacity(BUFFER_BYTES, stdout));
     }
     write_whole(path, write).inspect_err(|_| {
         progress.account(|balance| balance.left_behind += std::mem::take(&mut balance.arrived));

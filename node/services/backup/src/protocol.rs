@@ -334,6 +334,11 @@ pub trait Link: Sync {
     fn is_interrupted(&self) -> bool {
         false
     }
+
+    /// Whether the tool's process was started without a standard output.
+    fn is_stdout_closed(&self) -> bool {
+        false
+    }
 }
 
 impl dyn Link + '_ {
