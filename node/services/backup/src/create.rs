@@ -1,12 +1,15 @@
 //! Copies a running cluster into a directory.
 //!
 //! The backup is a *consistent cut*. From one moment on, every queue keeps what it passes on, and shovels and jobs
-//! remove nothing. Only then are the queues opened. Whichever queue had a message at that moment therefore lists it,
-//! unless a client has taken it. The bulk is read afterwards, in turns of a page.
+//! remove nothing. Only then are the queues listed and opened. Whichever queue had a message at that moment therefore
+//! lists it, unless a client has taken it. The bulk is read afterwards, in turns of a page.
 
-use std::collections::{BTreeMap, VecDeque};
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{Seek, Write};
 use std::num::NonZeroU32;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -19,10 +22,12 @@ use crate::format::manifest::{self, CHECKSUM, DEFINITIONS, FORMAT, MANIFEST, Man
 use crate::format::pages::Summary;
 use crate::leases::{OutboxLeases, holding};
 use crate::protocol::{Cursor, Hold, Operation, Purpose, retry};
-use crate::{Error, Link, Progress, QueueName, Result};
+use crate::{Error, Link, Progress, QueueName, Reply, Result};
 
 /// Pages under way at a time, so that the node reads while the tool writes and syncs.
 const CONCURRENT_PAGES: usize = 4;
+/// Readings of the catalog, of which each but the last has shown a new queue that needs a lease.
+const CATALOG_ATTEMPTS: usize = 16;
 /// A file is synced in steps of this size. One long sync at its end would stall a node that shares the disk.
 const SYNC_BYTES: u64 = 16 << 20;
 /// Room that a backup leaves on its disk, since a node whose disk is full exits.
@@ -57,7 +62,7 @@ pub fn create(link: &dyn Link, directory: &Path, options: &CreateOptions, progre
             ..Manifest::default()
         };
         let backup = Backup { link, directory, options, progress };
-        backup.write(definitions, &mut manifest).inspect_err(|_| {
+        backup.write(&definitions, &mut manifest).inspect_err(|_| {
             let others = [CHECKSUM, MANIFEST, RECORDS, DEFINITIONS].map(str::to_owned);
             for name in manifest.queues.iter().map(QueueEntry::file_name).chain(others) {
                 let _ = fs::remove_file(directory.join(name));
@@ -83,13 +88,9 @@ struct Backup<'a> {
 }
 
 impl Backup<'_> {
-    fn write(&self, definitions: File, manifest: &mut Manifest) -> Result<()> {
-        self.copy_metadata(definitions, manifest)?;
-        self.progress.begin("copying", manifest.queues.len(), self.options.rate);
-        (1..).zip(&mut manifest.queues).for_each(|(number, entry)| entry.number = number);
-        let copies: Vec<QueueCopy> =
-            manifest.queues.iter().map(|entry| QueueCopy::new(self.directory, entry)).collect();
-        let copied = self.copy_queues(manifest, &copies);
+    fn write(&self, definitions: &File, manifest: &mut Manifest) -> Result<()> {
+        let mut copies = Vec::new();
+        let copied = self.copy_all(definitions, manifest, &mut copies);
         for copy in copies {
             let scan = copy.scan.into_inner();
             scan.cursor.into_iter().for_each(|cursor| drop(self.link.ask(Operation::Close(cursor))));
@@ -101,6 +102,8 @@ impl Backup<'_> {
             });
         }
         copied?;
+
+        definitions.sync_all().map_err(at(&self.directory.join(DEFINITIONS)))?;
         manifest.warnings.iter().for_each(|warning| self.progress.warn(warning.clone()));
         manifest.finished = now();
         let text = serde_json::to_vec_pretty(manifest).map_err(warren_management::Error::internal)?;
@@ -108,13 +111,18 @@ impl Backup<'_> {
         self.write_durably(CHECKSUM, manifest::checksum(&text).as_bytes())
     }
 
-    fn copy_metadata(&self, mut definitions: File, manifest: &mut Manifest) -> Result<()> {
+    /// Reads the catalog, in place of any earlier reading.
+    fn copy_metadata(&self, mut definitions: &File, manifest: &mut Manifest) -> Result<()> {
         let path = self.directory.join(DEFINITIONS);
         let mut records = PageFile::new(self.directory.join(RECORDS));
+        definitions.set_len(0).and_then(|()| definitions.rewind()).map_err(at(&path))?;
+        let _ = fs::remove_file(&records.path);
+        manifest.definitions_crc32c = 0;
+        manifest.queues.clear();
+        manifest.warnings.clear();
+
         self.link.scan(Operation::Catalog, &mut |reply| {
-            if reply.stale && !self.options.skip_unavailable {
-                return Err(Error::Unavailable(Error::StaleMetadata.into()));
-            }
+            self.check_current(&reply)?;
             manifest.warnings.extend(reply.stale.then(|| Error::StaleMetadata.to_string()));
             definitions.write_all(reply.definitions.as_bytes()).map_err(at(&path))?;
             manifest.definitions_crc32c =
@@ -123,10 +131,35 @@ impl Backup<'_> {
             records.append(&reply.page).map(drop)
         })?;
         manifest.records = records.finish()?;
-        definitions.sync_all().map_err(at(&path))
+        Ok(())
     }
 
-    fn copy_queues(&self, manifest: &mut Manifest, copies: &[QueueCopy]) -> Result<()> {
+    fn check_current(&self, catalog: &Reply) -> Result<()> {
+        if catalog.stale && !self.options.skip_unavailable {
+            return Err(Error::Unavailable(Error::StaleMetadata.into()));
+        }
+        Ok(())
+    }
+
+    /// The queues that pass messages on now.
+    fn sources(&self) -> Result<BTreeSet<QueueName>> {
+        let mut sources = BTreeSet::new();
+        self.link.scan(Operation::Queues, &mut |reply| {
+            sources.extend(reply.queues.iter().filter(|entry| entry.passes_on).map(QueueName::from));
+            self.check_current(&reply)
+        })?;
+        Ok(sources)
+    }
+
+    fn plan_copies(&self, manifest: &mut Manifest) -> Vec<QueueCopy> {
+        self.progress.begin("copying", manifest.queues.len(), self.options.rate);
+        (1..).zip(&mut manifest.queues).for_each(|(number, entry)| entry.number = number);
+        manifest.queues.iter().map(|entry| QueueCopy::new(self.directory, entry)).collect()
+    }
+
+    /// Fills `copies`, whose scans the caller closes, also after an error.
+    fn copy_all(&self, definitions: &File, manifest: &mut Manifest, copies: &mut Vec<QueueCopy>) -> Result<()> {
+        let hold = Hold::Moves(manifest.id);
         let has_leases = self.link.ask(Operation::Survey)?.has_warren_0_4;
 
         // A hold can lapse, and there is none without the flag. So the moves are also counted around the openings.
@@ -135,30 +168,32 @@ impl Backup<'_> {
         let mut open_all = || -> Result<()> {
             moves_before = self.moves();
             if has_leases {
-                self.cut(manifest, copies)?;
+                self.cut(definitions, manifest, copies)?;
             } else {
+                self.copy_metadata(definitions, manifest)?;
+                *copies = self.plan_copies(manifest);
                 copies.iter().try_for_each(|copy| self.open(copy))?;
             }
             moves_after = self.moves();
             Ok(())
         };
         if has_leases {
-            holding(self.link, Hold::Moves(manifest.id), open_all)?;
+            holding(self.link, hold, open_all)?;
         } else {
             open_all()?;
         }
         self.copy_in_turns(copies)?;
 
         let mut has_reopened = false;
-        for (entry, copy) in manifest.queues.iter_mut().zip(copies) {
+        for (entry, copy) in manifest.queues.iter_mut().zip(copies.iter()) {
             let was_complete = copy.scan.lock().is_complete;
             self.finish(entry, copy)?;
 
             let scan = copy.scan.lock();
             has_reopened |= scan.is_complete && !was_complete;
-            if has_leases && entry.passes_on && scan.is_complete && !scan.is_in_cut {
+            if has_leases && entry.passes_on && entry.skipped.is_none() && !scan.is_in_cut {
                 manifest.warnings.push(format!(
-                    "{} was interrupted or has a machine version below 5, so what it passed on meanwhile may be missing",
+                    "{} was interrupted, declared, changed or deleted, or has a machine version below 5, so what it passed on meanwhile may be missing",
                     copy.queue
                 ));
             }
@@ -167,7 +202,7 @@ impl Backup<'_> {
             moves_after = self.moves();
         }
 
-        let may_have_moved = copies.len() > 1 && (moves_before.is_none() || moves_before != moves_after);
+        let may_have_moved = moves_before != moves_after || (moves_before.is_none() && copies.len() > 1);
         if !has_leases && (may_have_moved || manifest.queues.iter().any(|entry| entry.passes_on)) {
             let warning =
                 "until warren_0.4.0 is enabled, a backup can miss messages that move between queues meanwhile";
@@ -184,13 +219,31 @@ impl Backup<'_> {
         self.link.ask(Operation::Moves).ok()?.moves
     }
 
-    fn cut(&self, manifest: &Manifest, copies: &[QueueCopy]) -> Result<()> {
-        let mut leases = OutboxLeases::take(self.link, manifest.id, &manifest.queues);
-        for (entry, copy) in manifest.queues.iter().zip(copies) {
+    /// Lists and opens all queues while those that pass messages on are leased.
+    fn cut(&self, definitions: &File, manifest: &mut Manifest, copies: &mut Vec<QueueCopy>) -> Result<()> {
+        // The catalog must be newer than every lease. Otherwise a message could leave a queue before its lease, for one
+        // that was declared after the catalog. A source that is still new at the last attempt gets a warning.
+        let mut leases = OutboxLeases::new(self.link, manifest.id);
+        for _ in 0..CATALOG_ATTEMPTS {
+            leases.take(self.sources()?);
+            self.copy_metadata(definitions, manifest)?;
+            if leases.cover(&manifest.queues) {
+                break;
+            }
+        }
+
+        *copies = self.plan_copies(manifest);
+        for copy in copies.iter() {
             self.open(copy)?;
             // From here on its scan keeps the messages.
-            copy.scan.lock().is_in_cut = leases.end(entry.number);
+            copy.scan.lock().is_in_cut = leases.end(&copy.queue);
             leases.renew_if_due();
+        }
+
+        // A policy may have given a dead-letter exchange to a queue that had no lease.
+        let sources = self.sources()?;
+        for (entry, copy) in manifest.queues.iter_mut().zip(copies.iter()) {
+            entry.passes_on |= sources.contains(&copy.queue);
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! What a tool asks the cluster to keep still. All of it lapses by itself, so a tool that is killed leaves nothing
 //! behind.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
@@ -42,23 +42,31 @@ pub fn holding(link: &dyn Link, hold: Hold, work: impl FnOnce() -> Result<()>) -
 pub struct OutboxLeases<'a> {
     link: &'a dyn Link,
     backup: u64,
-    /// Those without a break so far, by the number of their queue.
-    held: BTreeMap<usize, QueueName>,
+    /// The queues that were asked for a lease. One that is unavailable is not waited for twice.
+    asked: BTreeSet<QueueName>,
+    /// Those whose lease has had no break so far.
+    held: BTreeSet<QueueName>,
     renewed: Instant,
 }
 
 impl<'a> OutboxLeases<'a> {
-    /// Leases every queue that passes messages on, and can be reached.
-    pub fn take(link: &'a dyn Link, backup: u64, queues: &[QueueEntry]) -> Self {
-        let mut leases = OutboxLeases { link, backup, held: BTreeMap::new(), renewed: Instant::now() };
-        for entry in queues.iter().filter(|entry| entry.passes_on) {
-            let queue = QueueName::from(entry);
-            if leases.set(&queue, LEASE_TTL_MS).is_ok() {
-                leases.held.insert(entry.number, queue);
+    pub fn new(link: &'a dyn Link, backup: u64) -> Self {
+        OutboxLeases { link, backup, asked: BTreeSet::new(), held: BTreeSet::new(), renewed: Instant::now() }
+    }
+
+    /// Leases those of the queues that are new to it, and can be reached.
+    pub fn take(&mut self, queues: BTreeSet<QueueName>) {
+        for queue in queues {
+            if self.asked.insert(queue.clone()) && self.set(&queue, LEASE_TTL_MS).is_ok() {
+                self.held.insert(queue);
             }
-            leases.renew_if_due();
+            self.renew_if_due();
         }
-        leases
+    }
+
+    /// Whether each of the queues that passes messages on was asked for a lease.
+    pub fn cover(&self, queues: &[QueueEntry]) -> bool {
+        queues.iter().all(|entry| !entry.passes_on || self.asked.contains(&QueueName::from(entry)))
     }
 
     pub fn renew_if_due(&mut self) {
@@ -67,14 +75,14 @@ impl<'a> OutboxLeases<'a> {
         }
         let mut held = std::mem::take(&mut self.held);
         // After an error the lease may still hold, and its end will tell.
-        held.retain(|_, queue| self.set(queue, LEASE_TTL_MS).unwrap_or(true));
+        held.retain(|queue| self.set(queue, LEASE_TTL_MS).unwrap_or(true));
         self.held = held;
         self.renewed = Instant::now();
     }
 
     /// Ends a queue's lease, and returns whether it had one all the time.
-    pub fn end(&mut self, number: usize) -> bool {
-        self.held.remove(&number).is_some_and(|queue| self.set(&queue, 0).unwrap_or(false))
+    pub fn end(&mut self, queue: &QueueName) -> bool {
+        self.held.remove(queue) && self.set(queue, 0).unwrap_or(false)
     }
 
     fn set(&self, queue: &QueueName, ttl_ms: u32) -> Result<bool> {
@@ -84,7 +92,7 @@ impl<'a> OutboxLeases<'a> {
 
 impl Drop for OutboxLeases<'_> {
     fn drop(&mut self) {
-        for queue in self.held.values() {
+        for queue in &self.held {
             let _ = self.set(queue, 0);
         }
     }

@@ -24,7 +24,7 @@ const ATTEMPTS: usize = 3;
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Names a queue or stream.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct QueueName {
     /// Its virtual host.
     pub vhost: String,
@@ -160,6 +160,8 @@ pub enum Operation {
         messages: u64,
     },
     // The following ones need `warren_0.4.0`.
+    /// Opens a scan of the catalog's queues alone.
+    Queues,
     /// Begins or renews a hold on every node, or ends it with a `ttl_ms` of 0.
     Hold {
         hold: Hold,

@@ -21,18 +21,30 @@ const QUEUES_PER_REPLY: usize = 2048;
 /// The catalog's replies. `None` marks their end, which a reader that failed never reaches.
 pub type Replies = mpsc::Receiver<Result<Option<Reply>>>;
 
+/// How much of the metadata is read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    All,
+    Queues,
+}
+
 /// Starts to read what this node has applied now.
-pub fn read(broker: Arc<Broker>) -> Result<Replies> {
+pub fn read(broker: Arc<Broker>, scope: Scope) -> Result<Replies> {
     let (replies, receiver) = mpsc::channel(1);
     let read = move || {
         let view = broker.metadata().projections().load();
         let send = |reply| replies.blocking_send(Ok(Some(reply))).is_ok();
         let piece = |definitions| send(Reply { definitions, ..Reply::default() });
-        let exported = export(&view, broker.parameters().uri_cipher(), piece);
+        let exported = match scope {
+            Scope::All => export(&view, broker.parameters().uri_cipher(), piece),
+            Scope::Queues => Ok(()),
+        };
         for some in queues(&broker, &view).chunks(QUEUES_PER_REPLY) {
             send(Reply { queues: some.to_vec(), ..Reply::default() });
         }
-        records(&view, &|page| _ = send(Reply { page: page.encode_to_vec().into(), ..Reply::default() }));
+        if scope == Scope::All {
+            records(&view, &|page| _ = send(Reply { page: page.encode_to_vec().into(), ..Reply::default() }));
+        }
         let _ = replies.blocking_send(exported.map(|()| None).map_err(NodeError::internal));
     };
     warren_env::blocking::thread("backup-catalog", read).map_err(NodeError::internal)?;

@@ -125,7 +125,8 @@ impl Node {
     async fn carry_out(&self, Request { operation, page, forwarded, .. }: Request) -> Result<Reply> {
         let decoded = |page: Bytes| Page::decode(page).map_err(NodeError::internal);
         match operation {
-            Operation::Catalog => return self.open_catalog().await,
+            Operation::Catalog => return self.open_catalog(catalog::Scope::All).await,
+            Operation::Queues => return self.open_catalog(catalog::Scope::Queues).await,
             Operation::Scan { queue, purpose, only_open } => return self.open_scan(&queue, purpose, only_open).await,
             Operation::Take(queue, take) => return self.take_here(&queue, take).await,
             Operation::Lease { queue, backup, ttl_ms } => return self.lease(&queue, backup, ttl_ms).await,

@@ -61,11 +61,11 @@ impl Scans {
 }
 
 impl Node {
-    pub(super) async fn open_catalog(&self) -> Result<Reply> {
+    pub(super) async fn open_catalog(&self, scope: catalog::Scope) -> Result<Reply> {
         // Without a majority, what this node knows is the best that can still be saved.
         let is_current = self.broker.metadata().has_majority() && self.fence().await.is_ok();
         let charge = self.admit(Purpose::Backup)?;
-        let source = Source::Catalog(catalog::read(Arc::clone(&self.broker))?);
+        let source = Source::Catalog(catalog::read(Arc::clone(&self.broker), scope)?);
         Ok(Reply { stale: !is_current, ..self.advance(Open { source, charge }).await? })
     }
 

@@ -1,0 +1,94 @@
+//! Backups of a model cluster, whose one message is dead-lettered into a new queue between any two requests.
+
+use super::*;
+use crate::{Archive, Request};
+
+struct ModelQueue {
+    is_leased: bool,
+    /// It has the message, or retains it under its lease.
+    lists_message: bool,
+}
+
+struct Model {
+    /// Each is named by its index, and the last one has the message.
+    queues: Vec<ModelQueue>,
+    requests: usize,
+    /// The requests before which the message moves.
+    moves_at: Vec<usize>,
+    /// The request from which on the queues have a dead-letter exchange.
+    policy_at: usize,
+}
+
+impl Model {
+    fn queue(&mut self, queue: &QueueName) -> &mut ModelQueue {
+        &mut self.queues[queue.name.parse::<usize>().unwrap()]
+    }
+
+    fn serve(&mut self, operation: Operation) -> Reply {
+        self.requests += 1;
+        if self.moves_at.contains(&self.requests) {
+            let source = self.queues.last_mut().unwrap();
+            source.lists_message = source.is_leased;
+            self.queues.push(ModelQueue { is_leased: false, lists_message: true });
+        }
+
+        let mut reply = Reply { has_warren_0_4: true, moves: Some(BTreeMap::new()), ..Reply::default() };
+        match operation {
+            Operation::Catalog | Operation::Queues => {
+                let passes_on = self.requests >= self.policy_at;
+                let entry = |index: usize| QueueEntry { name: index.to_string(), passes_on, ..QueueEntry::default() };
+                reply.queues = (0..self.queues.len()).map(entry).collect();
+                reply.definitions = "{}".to_owned();
+            }
+            Operation::Lease { queue, ttl_ms, .. } => {
+                reply.unbroken = std::mem::replace(&mut self.queue(&queue).is_leased, ttl_ms > 0);
+            }
+            Operation::Scan { queue, .. } => reply.messages = self.queue(&queue).lists_message.into(),
+            _ => {}
+        }
+        reply
+    }
+}
+
+impl Link for Mutex<Model> {
+    fn call(&self, request: Request) -> Result<Reply, warren_management::Error> {
+        Ok(self.lock().serve(request.operation))
+    }
+}
+
+/// Returns whether the backup has the message, and whether it warned.
+fn back_up(moves_at: Vec<usize>, policy_at: usize) -> (bool, bool) {
+    let queues = vec![ModelQueue { is_leased: false, lists_message: true }];
+    let model = Mutex::new(Model { queues, requests: 0, moves_at, policy_at });
+    let directory = tempfile::tempdir().unwrap();
+    let progress = Progress::default();
+    create(&model, directory.path(), &CreateOptions::default(), &progress).unwrap();
+
+    assert!(model.lock().queues.iter().all(|queue| !queue.is_leased));
+    assert_eq!(fs::read(directory.path().join(DEFINITIONS)).unwrap(), b"{}");
+    Archive::open(directory.path()).unwrap().verify(&Progress::default()).unwrap();
+    let status = progress.status();
+    (status.messages > 0, !status.warnings.is_empty())
+}
+
+#[test]
+fn a_message_that_moves_into_new_queues_is_in_the_backup() {
+    for first in 1..12 {
+        for second in first..first + 4 {
+            assert_eq!(back_up(vec![first, second], 0), (true, false), "moves at {first} and {second}");
+        }
+    }
+}
+
+#[test]
+fn a_backup_warns_if_a_new_policy_makes_it_miss_a_message() {
+    for at in 1..12 {
+        assert_ne!(back_up(vec![at], at), (false, false), "the policy comes at {at}");
+    }
+}
+
+#[test]
+fn a_backup_warns_if_new_sources_never_stop_coming() {
+    let (_, has_warned) = back_up((1..1000).collect(), 0);
+    assert!(has_warned);
+}
