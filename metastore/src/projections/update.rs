@@ -212,10 +212,17 @@ impl View {
         });
         vhost.queues.insert(name.as_bytes().into(), target.clone());
         if let Some(old) = old {
-            self.groups.remove(&old.group);
+            self.remove_group_of(&old);
             rest.retargeted.push((vhost_name, name));
         }
         self.groups.insert(target.group, target);
+    }
+
+    /// Keeps a group that the same command has given another name, as a warm standby does.
+    fn remove_group_of(&mut self, queue: &QueueTarget) {
+        if self.groups.get(&queue.group).is_some_and(|current| current.name == queue.name) {
+            self.groups.remove(&queue.group);
+        }
     }
 
     fn finish(&mut self, rest: Rest, tree: &Tree) {
@@ -237,7 +244,7 @@ impl View {
             if let Some(vhost) = self.vhosts.get_mut(&*vhost_name).map(Arc::make_mut)
                 && let Some(queue) = vhost.queues.remove(name.as_bytes())
             {
-                self.groups.remove(&queue.group);
+                self.remove_group_of(&queue);
             }
         }
         for vhost in rest.policed {
