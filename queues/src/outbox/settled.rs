@@ -103,7 +103,8 @@ impl Outbox {
                 self.next_id += 1;
                 self.bytes += u64::from(letter.size);
             }
-            self.routed.entry(id).or_insert(Routed { letter, envelopes: 0, was_settled: true }).envelopes += 1;
+            // The standby may lack the queue that took the letter, which then has to be routed again.
+            self.routed.entry(id).or_insert(Routed { letter, envelopes: 0, was_settled: false }).envelopes += 1;
             slot.insert(Slot { id, epoch });
         }
         debug_assert!(self.is_consistent());

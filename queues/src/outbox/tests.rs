@@ -198,3 +198,17 @@ proptest! {
         assert!(network.outbox.is_empty());
     }
 }
+
+#[test]
+fn a_reinstated_letter_is_routed_again_if_its_target_does_not_exist() {
+    let mut outbox = filled(1);
+    apply(&mut outbox, route(0, &[A]));
+    let seqs = outbox.envelopes(A, 0).map(|envelope| envelope.seq).collect();
+    let mut settled = SettledEnvelopes::default();
+    settled.keep(&outbox, &[Step::Settle { target: A, seqs }], 0);
+    assert_eq!(settle_all(&mut outbox, A), [0]);
+
+    outbox.reinstate(settled);
+    apply(&mut outbox, Step::Redirect { epoch: EPOCH, target: A, successor: None });
+    assert_eq!(outbox.unrouted(0).count(), 1);
+}
