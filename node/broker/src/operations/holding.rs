@@ -141,7 +141,10 @@ impl Topology {
     /// Fails for a holding queue that its exchange needs. MQTT's can be deleted, since it is created on demand.
     pub(super) fn check_deletable(&self, queue: &Queue) -> Result<(), BrokerError> {
         match queue.holds_for().and_then(|name| self.metadata.exchange(&queue.vhost, name)) {
-            Some(exchange) if exchange.hold().is_some() => check_not_holding(queue),
+            // A promoted standby can have a second one under another name, which gets no messages.
+            Some(exchange) if exchange.hold().is_some_and(|hold| hold.queue_name(&exchange.name) == *queue.name) => {
+                check_not_holding(queue)
+            }
             _ => Ok(()),
         }
     }
