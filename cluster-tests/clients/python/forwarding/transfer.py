@@ -212,3 +212,21 @@ def test_no_queue_slips_between_two_pages(home: Site, peer: Site) -> None:
     with proxy(peer, delete_one) as source:
         home.warren(*command(home, peer, "--all-queues", "--queue-pattern", "^orders$", source=source))
     home.expect("orders", range(5))
+
+
+def test_dead_letters_with_their_own_keys_need_each_binding(home: Site, peer: Site) -> None:
+    for site in (home, peer):
+        site.channel.exchange_declare("dead", "direct", durable=True)
+        site.queue("parked")
+        site.channel.queue_bind("parked", "dead", "other")
+    peer.channel.queue_bind("parked", "dead", "q")
+    peer.channel.queue_declare("tap", exclusive=True)
+    peer.channel.queue_bind("tap", "dead", "tapped")
+    peer.fill("q", 1, x_dead_letter_exchange="dead")
+    until(lambda: peer.api("GET", f"queues/{peer.v}/q").get("messages") == 1)
+
+    words = command(home, peer, "--all-queues", "--queue-pattern", "^q$")
+    assert "no binding with the key 'q'" in home.warren(*words, "--once", status=75)
+    home.channel.queue_bind("parked", "dead", "q")
+    home.warren(*words)
+    home.expect("q", range(1))

@@ -68,9 +68,11 @@ impl Channel {
 
         if let Some(queue) = declare.arguments.get("dead-letters-of").and_then(FieldValue::as_str) {
             let route = self.publisher.route_put(queue).map_err(from_broker)?;
-            let keys = declare.arguments.get("binding-keys").and_then(FieldValue::as_array).unwrap_or_default();
-            let keys: Vec<&str> = keys.iter().filter_map(FieldValue::as_str).collect();
-            check_dead_letter_route(broker, &route.queues[0], &keys)
+            let [any_of, all_of] = ["binding-keys", "required-keys"].map(|argument| {
+                let keys = declare.arguments.get(argument).and_then(FieldValue::as_array).unwrap_or_default();
+                keys.iter().filter_map(FieldValue::as_str).collect::<Vec<&str>>()
+            });
+            check_dead_letter_route(broker, &route.queues[0], &any_of, &all_of)
                 .map_err(|missing| ProtocolError::new(ReplyCode::PreconditionFailed, missing.to_string()))?;
         }
 

@@ -22,6 +22,13 @@ use crate::error::{Error, Result};
 /// Binding keys that one question to the target names. They must fit into a frame.
 const MAX_KEYS: usize = 100;
 
+/// Fails unless the target's dead-letter exchange has a binding with each of these keys.
+type KeyCheck<'a> = dyn FnMut(&[String]) -> Result<(), Unfit> + 'a;
+
+fn keys_of(bindings: &[Value]) -> Vec<String> {
+    bindings.iter().map(|binding| text(binding, "routing_key").to_owned()).collect()
+}
+
 fn bindings_from(api: &Api, vhost: &str, exchange: &str) -> Result<Vec<Value>> {
     let found = api.find(&path(&["exchanges", vhost, exchange, "bindings", "source"]))?;
     let mut bindings = found.and_then(|list| list.as_array().cloned()).unwrap_or_default();
@@ -39,7 +46,7 @@ fn route(api: &Api, vhost: &str, exchange: &str, key: Option<&str>) -> Result<Op
 
     let Some(definition) = api.find(&path(&["exchanges", vhost, exchange]))? else { return Ok(None) };
     let bindings = bindings_from(api, vhost, exchange)?;
-    let bound = bindings.iter().map(|binding| text(binding, "routing_key").to_owned());
+    let bound = keys_of(&bindings).into_iter();
     let keys: Vec<String> = match (text(&definition, "type"), key) {
         ("direct", Some(key)) => bound.filter(|bound| bound == key).collect(),
         ("topic", Some(key)) => bound.filter(|pattern| topic_matches(pattern, key)).collect(),
@@ -82,15 +89,51 @@ impl Transfer<'_, '_> {
     pub(super) fn ask_for_route(&self, name: &Name, queue: &Queue, target: &mut Amqp) -> Result<(), Unfit> {
         let Some(keys) = self.required_route(&name.0, queue)? else { return Ok(()) };
         let (vhost, counterpart) = self.options.target_of(name);
-        let keys = FieldValue::Array(keys.iter().take(MAX_KEYS).map(|key| FieldValue::text(key.as_str())).collect());
-        let question = FieldTable::new().with("dead-letters-of", counterpart.as_str()).with("binding-keys", keys);
+        let mut ask = |argument: &'static str, keys: &[String]| -> Result<(), Unfit> {
+            let keys =
+                FieldValue::Array(keys.iter().take(MAX_KEYS).map(|key| FieldValue::text(key.as_str())).collect());
+            let question = FieldTable::new().with("dead-letters-of", counterpart.as_str()).with(argument, keys);
 
-        match target.with(&vhost, |channel| channel.call(passive(EXACT_PUTS, question))) {
-            Err(Error::Amqp { source: ChannelClosed(406, reason), .. }) => {
-                Err(Unfit::NoRoute(reason.trim_start_matches("PRECONDITION_FAILED - ").to_owned()))
+            match target.with(&vhost, |channel| channel.call(passive(EXACT_PUTS, question))) {
+                Err(Error::Amqp { source: ChannelClosed(406, reason), .. }) => {
+                    Err(Unfit::NoRoute(reason.trim_start_matches("PRECONDITION_FAILED - ").to_owned()))
+                }
+                answer => Ok(answer.map(drop)?),
             }
-            answer => Ok(answer.map(drop)?),
+        };
+
+        ask("binding-keys", &keys)?;
+        self.check_own_keys(&name.0, queue, &mut |keys| {
+            keys.chunks(MAX_KEYS).try_for_each(|some| ask("required-keys", some))
+        })
+    }
+
+    /// Dead letters that keep their own routing keys may take any binding of a direct or topic exchange, so `check` has
+    /// to find the key of each in the target.
+    fn check_own_keys(&self, vhost: &str, queue: &Queue, check: &mut KeyCheck<'_>) -> Result<(), Unfit> {
+        let exchange = queue.dead_letter_exchange.as_deref().unwrap_or_default();
+        if exchange.is_empty() || queue.dead_letter_key.is_some() {
+            return Ok(());
         }
+        let definition = self.api.find(&path(&["exchanges", vhost, exchange]))?.unwrap_or_default();
+        let kind =
+            if queue.is_holding { text(&definition["arguments"], "x-delayed-type") } else { text(&definition, "type") };
+        if !matches!(kind, "direct" | "topic") {
+            return Ok(());
+        }
+
+        let mut bindings = bindings_from(self.api, vhost, exchange)?;
+        if check(&keys_of(&bindings)).is_ok() {
+            return Ok(());
+        }
+
+        // Exclusive queues stay with their clients. Listing them is costly, so it waits until a key is missing.
+        let queues = self.api.find(&path(&["queues", vhost]))?.unwrap_or_default();
+        for found in queues.as_array().into_iter().flatten().filter(|found| Skip::of(found) == Some(Skip::Exclusive)) {
+            bindings
+                .retain(|binding| binding["destination_type"] != "queue" || binding["destination"] != found["name"]);
+        }
+        check(&keys_of(&bindings))
     }
 
     /// The same through another target's HTTP API.
@@ -102,10 +145,18 @@ impl Transfer<'_, '_> {
             return Err(Unfit::NoRoute("the queue has no dead-letter exchange".into()));
         };
         let key = found.values("dead-letter-routing-key").find_map(Value::as_str);
-        match route(api, &self.options.target_of(name).0, exchange, key)? {
-            Some(_) => Ok(()),
-            None => Err(Unfit::NoRoute(format!("exchange '{exchange}' leads to no queue for them"))),
+        let vhost = self.options.target_of(name).0;
+        if route(api, &vhost, exchange, key)?.is_none() {
+            return Err(Unfit::NoRoute(format!("exchange '{exchange}' leads to no queue for them")));
         }
+
+        self.check_own_keys(&name.0, queue, &mut |keys| {
+            let bound = keys_of(&bindings_from(api, &vhost, exchange)?);
+            match keys.iter().find(|key| !bound.contains(key)) {
+                Some(key) => Err(Unfit::NoRoute(format!("exchange '{exchange}' has no binding with the key '{key}'"))),
+                None => Ok(()),
+            }
+        })
     }
 
     /// Creates the exchanges and queues behind a source queue that the target lacks.
