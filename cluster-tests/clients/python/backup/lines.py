@@ -92,3 +92,18 @@ def test_nothing_is_dropped_silently(site: Site) -> None:
     site.run("messages", "import", ring, given=twins, status=REFUSED, says="--allow-overflow")
     assert site.depth(ring) == 0
     site.run("messages", "import", ring, "--allow-overflow", given=twins)
+
+
+def test_a_queue_is_not_restored_without_its_dead_letter_route(site: Site) -> None:
+    site.declare("parked", "classic")
+    site.publish(site.declare("retries", "classic", dead_letter_exchange="", dead_letter_routing_key="parked"), ["m"])
+    site.run("backup", "create", site.files / "routed")
+    for queue in ["retries", "parked"]:
+        site.channel.queue_delete(queue)
+
+    restore = ["backup", "restore", site.files / "routed", "--queue", "retries"]
+    site.run(*restore, status=REFUSED, says="dead letters would be lost")
+    assert site.depth("retries") == 0
+    site.declare("parked", "classic")
+    site.run(*restore)
+    assert site.depth("retries") == 1

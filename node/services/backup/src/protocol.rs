@@ -162,6 +162,8 @@ pub enum Operation {
     // The following ones need `warren_0.4.0`.
     /// Opens a scan of the catalog's queues alone.
     Queues,
+    /// Fails if the queue's dead letters would have no route.
+    CheckRoute(QueueName),
     /// Begins or renews a hold on every node, or ends it with a `ttl_ms` of 0.
     Hold {
         hold: Hold,

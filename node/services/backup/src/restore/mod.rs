@@ -135,6 +135,7 @@ impl Restore<'_> {
         // A stream must get nothing else before its own messages, so it is bound only afterwards.
         self.fill_all(work.extract_if(.., |(queue, _)| queue.is_stream()).collect())?;
         self.define(&steps.bindings)?;
+        self.check_route(queues)?;
         // What a holding queue releases belongs behind the messages that its targets had.
         self.fill_all(work.extract_if(.., |(queue, _)| queue.holds_for.is_none()).collect())?;
         self.fill_all(work)?;
@@ -147,6 +148,15 @@ impl Restore<'_> {
         // Before the links, which take messages.
         self.audit()?;
         self.failure.lock().take().map_or_else(|| self.define(&steps.links), Err)
+    }
+
+    /// A queue that is restored alone comes without its policies and its dead-letter route.
+    fn check_route(&self, queues: &[QueueEntry]) -> Result<()> {
+        if self.options.queue.is_none() || self.options.drill || !self.has_warren_0_4 {
+            return Ok(());
+        }
+        let mut sources = queues.iter().filter(|entry| entry.passes_on && entry.messages > 0);
+        sources.try_for_each(|entry| self.link.ask(Operation::CheckRoute(entry.into())).map(drop))
     }
 
     fn select(&self) -> Result<(Definitions, Vec<QueueEntry>)> {
