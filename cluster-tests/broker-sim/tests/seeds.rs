@@ -50,6 +50,13 @@ fn a_standby_keeps_dead_letters_until_its_copy_of_their_target_has_them() {
 }
 
 #[test]
+fn a_standby_has_the_messages_that_left_deleted_queues_and_exchanges() {
+    for story in ["2 --standby sources-deleted", "1 --standby sources-replaced", "1 --standby sources-draining"] {
+        passes(&format!("run {story}"));
+    }
+}
+
+#[test]
 fn a_seed_gives_the_same_trace_in_two_processes() {
     passes("sweep --from 61 --count 2 --jobs 1 --twice");
 }

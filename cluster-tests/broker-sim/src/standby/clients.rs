@@ -29,14 +29,19 @@ impl Publisher {
 
     /// Publishes messages, and waits for their outcomes.
     pub async fn burst(&mut self, flow: &Flow, count: u64, length: usize) -> Attempt {
+        self.burst_to(&flow.exchange, flow, count, length).await
+    }
+
+    /// The same through another exchange. Any but the default one is delayed.
+    pub async fn burst_to(&mut self, exchange: &str, flow: &Flow, count: u64, length: usize) -> Attempt {
         let mut pending = BTreeMap::new();
         for _ in 0..count {
             let (id, body) = flow.send(length);
             let mut properties = flow.features.properties(id as u64);
-            if !flow.exchange.is_empty() {
+            if !exchange.is_empty() {
                 properties.headers.get_or_insert_default().set("x-delay", id as i64 % 4 * 1_500);
             }
-            publish_with(&mut self.client, &flow.exchange, &flow.queues[0], &body, &properties);
+            publish_with(&mut self.client, exchange, &flow.queues[0], &body, &properties);
             self.published += 1;
             pending.insert(self.published, id);
         }

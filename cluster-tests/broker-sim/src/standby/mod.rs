@@ -5,6 +5,7 @@
 //! own accounts.
 
 mod clients;
+mod deletions;
 mod flows;
 pub mod link;
 mod outages;
@@ -24,6 +25,12 @@ pub enum Story {
     TargetBehind,
     /// The same during an outage that outlasts the primary's log, after which no backlog is copied again
     LongOutage,
+    /// Queues and exchanges are deleted and redeclared while the copy of their target is down; even seeds cut the link
+    SourcesDeleted,
+    /// The same, but the standby catches up before its promotion
+    SourcesReplaced,
+    /// They are deleted while their letters wait for a full target
+    SourcesDraining,
 }
 
 pub fn run(seed: u64, story: Story) -> Stats {
@@ -32,6 +39,9 @@ pub fn run(seed: u64, story: Story) -> Stats {
     let confirmed = sites.boot().and_then(|()| match story {
         Story::Switches => switches::run(&mut sites),
         Story::TargetBehind | Story::LongOutage => outages::run(&mut sites, story == Story::LongOutage),
+        Story::SourcesDeleted | Story::SourcesReplaced | Story::SourcesDraining => {
+            deletions::run(&mut sites, story, seed.is_multiple_of(2))
+        }
     });
 
     let stats = Stats { faults: sites.fault_count(), confirmed: confirmed.unwrap_or(0), ..Stats::default() };

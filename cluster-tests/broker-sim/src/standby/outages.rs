@@ -17,7 +17,7 @@ use crate::node;
 use crate::system::now;
 use crate::world::{Attempt, TICK, World};
 
-const LETTERS: u64 = 50;
+pub const LETTERS: u64 = 50;
 /// More than one reply of the primary takes.
 const BACKLOG_MESSAGES: usize = 60;
 const BACKLOG_LENGTH: usize = 100_000;
@@ -122,7 +122,7 @@ fn first_lag_bytes(sites: &mut Sites) -> Option<usize> {
     })
 }
 
-fn stop_copy_of_target(standby: &World) {
+pub fn stop_copy_of_target(standby: &World) {
     let (broker, _) = standby.nodes[0].borrow().broker().expect("the standby runs");
     let target = broker.metadata().queue("/", "target").expect("the standby has it");
     assert_eq!(target.members.len(), 1);
@@ -130,7 +130,7 @@ fn stop_copy_of_target(standby: &World) {
     standby.order.set(Some(Order { fault: Fault::Kill, node, lasts_ms: 10 * OUTAGE_MS }));
 }
 
-async fn reject_all() -> Attempt {
+pub async fn reject_all() -> Attempt {
     let mut receiver = Receiver::open(0, "source", Mode::Consume, 100, 0).await?;
     let mut rejected = 0;
     while rejected < LETTERS {
@@ -142,7 +142,7 @@ async fn reject_all() -> Attempt {
     receiver.exchange(TICK).await.map(drop)
 }
 
-async fn delete_source() -> Attempt {
+pub async fn delete_source() -> Attempt {
     connect(0).await?.call(QueueDelete { queue: short("source"), ..Default::default() }).await?;
     Ok(())
 }

@@ -67,7 +67,8 @@ def test_definitions_and_their_changes_are_copied(east: Region, west: Region) ->
     shovel = {"src-uri": "amqp://", "src-queue": east.declare("from", "quorum"), "dest-uri": "amqp://", "dest-queue": east.declare("to", "quorum")}
     east.run("ctl", "set_parameter", "shovel", "move", json.dumps(shovel))
     west.catch_up()
-    assert west.definitions() == east.definitions()
+    # Deletions follow the complete time, and may take several commands.
+    assert eventually(lambda: west.definitions() == east.definitions(), WAIT)
     assert "green" in west.http("GET", "global-parameters/colour")
     assert west.http("GET", "cluster-name") != east.http("GET", "cluster-name")
 

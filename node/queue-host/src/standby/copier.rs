@@ -1,4 +1,4 @@
-//! Runs the rounds of a standby, and works out the time up to which it lacks nothing.
+//! Runs the rounds of a standby, and works out the time up to which each copy lacks nothing.
 //!
 //! All times are taken here, before a request or after its reply, so none depends on the primary's clock.
 
@@ -50,6 +50,8 @@ pub struct QueueProgress {
     pub group: GroupId,
     /// It has all that the queue had committed before this cluster time of the standby; 0 if there is none yet.
     pub as_of_ms: u64,
+    /// When the last transfer ended that has skipped letters, while the copy keeps its state from before.
+    pub fallback_ms: Option<u64>,
     /// What it lacked when the primary last said so.
     pub lag_bytes: u64,
     /// As of the last round.
@@ -59,9 +61,6 @@ pub struct QueueProgress {
 /// The outcome of a round.
 #[derive(Debug, Clone, Default)]
 pub struct Progress {
-    /// The cluster time before which nothing is missing, not even between queues; 0 if there is none yet. It holds for
-    /// a promotion once it is stored.
-    pub complete_ms: u64,
     /// Of all queues.
     pub lag_bytes: u64,
     /// What this round has brought for them.
@@ -76,8 +75,6 @@ pub struct Progress {
 #[derive(Default)]
 struct Tracker {
     as_of_ms: u64,
-    /// A time at which the queue did not exist yet, or 0.
-    absent_ms: u64,
     lag_bytes: u64,
     /// An index that the primary had reached at a time, and the copy has not. A busy queue's copy may never be level
     /// with the latest one.
@@ -85,12 +82,6 @@ struct Tracker {
 }
 
 impl Tracker {
-    /// Whether the copy has had the queue's state of `time_ms`, which it has reached. It has not had those that a transfer
-    /// has skipped, and one without a leader may have skipped some.
-    fn has_seen(&self, copy: Option<&Status>, time_ms: u64) -> bool {
-        time_ms <= self.absent_ms || copy.is_some_and(|copy| copy.fallback_ms.is_none_or(|until_ms| until_ms < time_ms))
-    }
-
     /// `update` replies to a request of `asked_ms`, and has led to `copy`.
     fn advance(&mut self, copy: &Status, update: &Update, asked_ms: u64) -> CopyState {
         let head = update.head.position;
@@ -125,22 +116,12 @@ pub struct Copier {
     trackers: BTreeMap<GroupId, Tracker>,
     complete_ms: u64,
     shift_ms: i64,
-    /// When the primary had no other queues than those with trackers.
-    listed_ms: u64,
 }
 
 impl Copier {
     /// `epoch` is above 0, and rises each time that this cluster begins to follow.
     pub fn new(hosts: Arc<QueueHosts>, epoch: u64) -> Self {
-        Copier {
-            hosts,
-            epoch,
-            window: Window::default(),
-            trackers: BTreeMap::new(),
-            complete_ms: 0,
-            shift_ms: 0,
-            listed_ms: 0,
-        }
+        Copier { hosts, epoch, window: Window::default(), trackers: BTreeMap::new(), complete_ms: 0, shift_ms: 0 }
     }
 
     /// The primary's cluster time minus this cluster's, as of the last round.
@@ -150,18 +131,18 @@ impl Copier {
 
     /// Fetches and applies what the copies lack, up to a bound. It demotes those of `groups` that are no copies yet.
     ///
-    /// `groups` has all queues that the primary had at `metadata_as_of_ms`. `stored_complete_ms` is the
-    /// [`Progress::complete_ms`] that a promotion would use now.
+    /// `complete_ms` is the complete time that the caller is about to store, and `stored_complete_ms` the one that a
+    /// promotion would use now.
     #[warren_env::boxed]
     pub async fn round(
         &mut self,
         upstream: &dyn Upstream,
         groups: &[GroupId],
-        metadata_as_of_ms: u64,
+        complete_ms: u64,
         stored_complete_ms: u64,
     ) -> Result<Progress, StandbyError> {
         let mut round = Round { epoch: self.epoch, complete_ms: stored_complete_ms, ..Round::default() };
-        self.complete_ms = self.complete_ms.max(stored_complete_ms);
+        self.complete_ms = complete_ms.max(stored_complete_ms);
         let mut leaders = self.hosts.set_role(groups, round, true).await;
 
         let request = self.request(&leaders);
@@ -185,11 +166,9 @@ impl Copier {
         leaders.retain(|_, (_, copy)| copy.is_copy && copy.epoch == round.epoch);
 
         let queues = self.track(groups, &leaders, &updates, asked_ms);
-        self.listed_ms = metadata_as_of_ms;
-        self.advance_complete_time(&queues, &leaders, metadata_as_of_ms);
         let lag_bytes = queues.iter().map(|queue| queue.lag_bytes).sum();
         let has_more = before.iter().any(|before| is_under_way(before, &leaders, &updates));
-        Ok(Progress { complete_ms: self.complete_ms, lag_bytes, copied_bytes, has_more, queues })
+        Ok(Progress { lag_bytes, copied_bytes, has_more, queues })
     }
 
     fn request(&self, leaders: &Leaders) -> Bytes {
@@ -249,27 +228,23 @@ impl Copier {
         let mut earlier = std::mem::take(&mut self.trackers);
         let mut queues = Vec::with_capacity(groups.len());
         for &group in groups {
-            // A queue had nothing before it existed. Without this, a steady flow of new ones would stop the complete time.
-            let new = Tracker { as_of_ms: self.listed_ms, absent_ms: self.listed_ms, ..Tracker::default() };
-            let mut tracker = earlier.remove(&group).unwrap_or(new);
+            let mut tracker = earlier.remove(&group).unwrap_or_default();
             let state = match (leaders.get(&group), updates.get(&group)) {
                 (None, _) => CopyState::NoLocalLeader,
                 (Some(_), None) => CopyState::NoPrimaryLeader,
                 (Some((_, copy)), Some(update)) => tracker.advance(copy, update, asked_ms),
             };
-            queues.push(QueueProgress { group, as_of_ms: tracker.as_of_ms, lag_bytes: tracker.lag_bytes, state });
+            let fallback_ms = leaders.get(&group).and_then(|(_, copy)| copy.fallback_ms);
+            queues.push(QueueProgress {
+                group,
+                as_of_ms: tracker.as_of_ms,
+                fallback_ms,
+                lag_bytes: tracker.lag_bytes,
+                state,
+            });
             self.trackers.insert(group, tracker);
         }
         queues
-    }
-
-    fn advance_complete_time(&mut self, queues: &[QueueProgress], leaders: &Leaders, metadata_as_of_ms: u64) {
-        let reached_ms = queues.iter().map(|queue| queue.as_of_ms).fold(metadata_as_of_ms, u64::min);
-
-        let copy = |group: &GroupId| leaders.get(group).map(|(_, copy)| copy);
-        if self.trackers.iter().all(|(group, tracker)| tracker.has_seen(copy(group), reached_ms)) {
-            self.complete_ms = self.complete_ms.max(reached_ms);
-        }
     }
 }
 
@@ -296,12 +271,6 @@ fn limit_spans(copies: &mut [Status]) {
 mod tests {
     use super::super::wire::{Span, TransferStatus};
     use super::*;
-
-    #[test]
-    fn a_new_copy_without_a_leader_holds_up_only_the_time_since_its_queue_exists() {
-        let tracker = Tracker { absent_ms: 100, ..Tracker::default() };
-        assert_eq!([100, 101].map(|time_ms| tracker.has_seen(None, time_ms)), [true, false]);
-    }
 
     #[test]
     fn a_request_stays_small_however_scattered_the_missing_entries_are() {

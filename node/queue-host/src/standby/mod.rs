@@ -27,6 +27,7 @@ mod calls;
 mod content;
 mod copier;
 mod copy;
+mod drains;
 mod feed;
 mod index_map;
 mod member;

@@ -44,7 +44,7 @@ pub(super) type Leaders = BTreeMap<GroupId, (NodeId, Status)>;
 
 impl QueueHosts {
     /// Makes the copies of `epoch` queues of this cluster. `complete_ms` is the stored [complete
-    /// time](super::Progress::complete_ms), and the same in each attempt. Repeatable.
+    /// time](super#messages-between-queues), and the same in each attempt. Repeatable.
     #[warren_env::boxed]
     pub async fn promote_queues(
         self: &Arc<Self>,

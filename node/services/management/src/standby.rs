@@ -128,7 +128,7 @@ pub struct Behind {
     /// Which.
     #[serde(flatten)]
     pub queue: QueueName,
-    /// `catching_up`, `no_leader`, `no_leader_on_primary` or `needs_upgrade`.
+    /// `catching_up`, `no_leader`, `no_leader_on_primary`, `deleted_on_primary` or `needs_upgrade`.
     pub state: String,
     /// What it lacks.
     pub lag_bytes: u64,

@@ -1,6 +1,6 @@
 //! Follows the primary in rounds. Each reads its metadata and its queues at once, so that it takes one round trip.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,13 +10,15 @@ use warren_broker::events::Attributed;
 use warren_broker::moves::queue_config;
 use warren_broker::{Broker, clock};
 use warren_metastore::records::{Claim, QueueBehind, Standby};
-use warren_proto::ids::GroupId;
+use warren_metastore::tree::Op;
+use warren_proto::ids::{GroupId, Reference};
 use warren_queue_host::standby::{Copier, CopyState, Progress};
 
+use crate::checkpoint::{Checkpoint, CheckpointState, Original};
 use crate::error::{Error, Result};
 use crate::follow::has_own_data;
 use crate::link::{Remote, Urls};
-use crate::metadata::Image;
+use crate::metadata::{Image, Plan};
 use crate::protocol::{Call, ReadMetadata, Reading};
 use crate::state::{self, POLL_INTERVAL};
 
@@ -31,8 +33,6 @@ const MAX_NAMED: usize = 20;
 const CLOCK_TOLERANCE_MS: i64 = 1000;
 /// A deletion can take records along that are still wanted, so a reading may need several passes.
 const MAX_PASSES: usize = 4;
-/// With so many copies of deleted queues, no further ones are kept. They pile up while the complete time stands still.
-const MAX_KEPT: usize = 1000;
 
 struct Follower<'a> {
     broker: &'a Broker,
@@ -43,12 +43,13 @@ struct Follower<'a> {
     copier: Copier,
     image: Image,
     primary_vhosts: Vec<String>,
-    /// When the reading was requested that the image has and the local metadata still lacks.
-    pending_ms: Option<u64>,
-    /// When the last reading was requested that the local metadata has whole.
-    applied_ms: u64,
-    /// The copies of queues that the primary has deleted, and when the first reading without each was requested.
-    obsolete: BTreeMap<GroupId, u64>,
+    checkpoint: Option<Checkpoint>,
+    /// The time of the last checkpoint that was reached. It may not be stored yet.
+    complete_ms: u64,
+    /// A local revision that had all records of that time. `None` until the next reading is applied.
+    complete_revision: Option<Reference>,
+    /// The copies of queues that the primary has deleted.
+    obsolete: BTreeSet<GroupId>,
     progress: Option<Progress>,
     /// When all of the progress was last stored.
     stored_ms: u64,
@@ -64,9 +65,10 @@ pub async fn run(broker: &Arc<Broker>, began: &Standby) -> Result {
         copier: Copier::new(Arc::clone(broker.queue_hosts()), began.epoch),
         image: Image::new(began.clock_offset_ms),
         primary_vhosts: began.other_vhosts.clone(),
-        pending_ms: None,
-        applied_ms: 0,
-        obsolete: BTreeMap::new(),
+        checkpoint: None,
+        complete_ms: 0,
+        complete_revision: Some(Reference(0)),
+        obsolete: BTreeSet::new(),
         progress: None,
         stored_ms: 0,
     };
@@ -105,30 +107,42 @@ impl Follower<'_> {
         self.queue_link.raise_heartbeat(self.metadata_link.heartbeat_ms().max(standby.heartbeat_ms));
         self.metadata_link.raise_heartbeat(self.queue_link.heartbeat_ms());
 
-        let mut groups = state::groups(self.broker);
-        groups.retain(|group| !self.obsolete.contains_key(group));
+        // An earlier leader has reached that time.
+        if standby.complete_ms > self.complete_ms {
+            self.set_complete(standby.complete_ms);
+        }
+
+        let groups = state::groups(self.broker);
         let request = ReadMetadata { scope: state::scope(self.broker, &standby), since: self.image.revision() };
         let requested_ms = clock::now_ms();
         let (reading, progress) = futures_util::future::join(
-            read_metadata(&self.metadata_link, self.pending_ms.is_none().then_some(request)),
-            self.copier.round(&self.queue_link, &groups, self.applied_ms, standby.complete_ms),
+            read_metadata(&self.metadata_link, request),
+            self.copier.round(&self.queue_link, &groups, self.complete_ms, standby.complete_ms),
         )
         .await;
         let copied = progress.map(|progress| self.progress = Some(progress));
 
-        if let Some(reading) = reading? {
-            let offset_ms = clock_offset(self.image.clock_offset_ms(), requested_ms, clock::now_ms(), reading.now_ms);
-            self.image.set_clock_offset(offset_ms);
-            self.image.load(&reading)?;
-            self.primary_vhosts = reading.vhosts;
-            self.pending_ms = Some(requested_ms);
-        }
-
-        // After a failure the next round reads again: the primary may have mended the cause, or may have lost its data.
-        let Some(pending_ms) = self.pending_ms.take() else { return Ok(copied?) };
+        let (reading, received_ms) = reading?;
+        let offset_ms = clock_offset(self.image.clock_offset_ms(), requested_ms, received_ms, reading.now_ms);
+        self.image.set_clock_offset(offset_ms);
+        self.image.load(&reading)?;
+        self.primary_vhosts = reading.vhosts;
         copied?;
+
         self.claim_new_vhosts(&standby).await?;
-        self.apply(pending_ms).by(COPYING_USER).await
+        self.advance_checkpoint().by(COPYING_USER).await?;
+        let Plan { deferred, obsolete, .. } = self.apply().by(COPYING_USER).await?;
+        let revision = self.broker.metadata().projections().load().applied();
+        self.complete_revision.get_or_insert(revision);
+        self.obsolete = obsolete;
+
+        if self.checkpoint.is_none() && !reading.is_draining {
+            let groups =
+                state::groups(self.broker).into_iter().filter(|group| !self.obsolete.contains(group)).collect();
+            self.checkpoint =
+                Some(Checkpoint { requested_ms, received_ms, due_ms: received_ms, groups, revision, deferred });
+        }
+        Ok(())
     }
 
     /// A planned promotion has agreed on its virtual hosts, so none is added during one.
@@ -152,58 +166,73 @@ impl Follower<'_> {
         Ok(())
     }
 
-    /// Makes the local metadata equal to the image, or leaves that pending.
-    async fn apply(&mut self, requested_ms: u64) -> Result {
-        let revision = self.image.revision().unwrap_or_default();
-        let reached_ms = self.progress.as_ref().map_or(0, |progress| progress.complete_ms);
-        let complete_ms = state::read(self.broker)?.complete_ms.max(reached_ms);
+    /// Once the copies have reached the checkpoint, takes its time and applies its deferred commands.
+    async fn advance_checkpoint(&mut self) -> Result {
+        let Some(progress) = &self.progress else { return Ok(()) };
+        let Some(mut checkpoint) = self.checkpoint.take() else { return Ok(()) };
+
+        let state = checkpoint.advance(&progress.queues, &|group| self.original(group), clock::now_ms());
+        match state {
+            CheckpointState::Pending => self.checkpoint = Some(checkpoint),
+            CheckpointState::Missed => {}
+            CheckpointState::Reached => {
+                self.set_complete(checkpoint.requested_ms);
+                self.write(checkpoint.deferred).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn original(&self, group: GroupId) -> Original {
+        if !self.obsolete.contains(&group) {
+            Original::Exists
+        } else if has_dead_letter_exchange(self.broker, group) {
+            Original::DeletedSource
+        } else {
+            Original::Deleted
+        }
+    }
+
+    fn set_complete(&mut self, time_ms: u64) {
+        self.complete_ms = self.complete_ms.max(time_ms);
+        self.complete_revision = None;
+        self.checkpoint = None;
+    }
+
+    /// Makes the local metadata equal to the image, except for what the returned plan defers.
+    async fn apply(&mut self) -> Result<Plan> {
+        // What is younger goes at once, so deleted queues do not pile up while the complete time stands still.
+        let revision = self.checkpoint.as_ref().map(|checkpoint| checkpoint.revision).or(self.complete_revision);
+        let needed_until = revision.unwrap_or(Reference(u64::MAX));
+
         for _ in 0..MAX_PASSES {
-            // A queue's copy may hold the only trace of its last dead letters, until the complete time reaches its deletion.
-            let broker = self.broker;
-            let obsolete = &self.obsolete;
-            let keeps = |group: GroupId| match obsolete.get(&group) {
-                Some(deleted_ms) => complete_ms < *deleted_ms,
-                None => complete_ms > 0 && obsolete.len() < MAX_KEPT && has_dead_letter_exchange(broker, group),
-            };
-            let plan = self.image.plan(broker, &keeps).await?;
-
-            // The other copies pass the deletion first. The complete time then skips the queue's last states, which were
-            // not copied, and a copy whose name is needed can go.
-            let has_new_deletion = plan.obsolete.iter().any(|group| !obsolete.contains_key(group));
-            if has_new_deletion && complete_ms > 0 && !self.queues_have_reached(requested_ms) {
-                self.pending_ms = Some(requested_ms);
-                return Ok(());
-            }
-            let deleted_ms = |group: &GroupId| obsolete.get(group).copied().unwrap_or(requested_ms);
-            self.obsolete = plan.obsolete.iter().map(|group| (*group, deleted_ms(group))).collect();
-
+            let plan = self.image.plan(self.broker, needed_until).await?;
             if plan.commands.is_empty() {
-                self.applied_ms = requested_ms;
-                return Ok(());
+                return Ok(plan);
             }
-            for ops in plan.commands {
-                state::advance(self.broker, self.began, &|standby| {
-                    // Another node has led meanwhile, and has written a later reading.
-                    if standby.revision > revision {
-                        return Err(Error::Superseded);
-                    }
-                    standby.revision = revision;
-                    // The deletion of a kept copy counts on this time. The lag is its distance from the measurement.
-                    standby.complete_ms = standby.complete_ms.max(complete_ms);
-                    standby.measured_ms = clock::now_ms();
-                    Ok(ops.clone())
-                })
-                .await?;
-            }
+            self.write(plan.commands).await?;
         }
         Err(Error::NotConverged)
     }
 
-    fn queues_have_reached(&self, time_ms: u64) -> bool {
-        let mut queues = self.progress.iter().flat_map(|progress| &progress.queues);
-        queues.all(|queue| {
-            !matches!(queue.state, CopyState::Following | CopyState::CatchingUp) || queue.as_of_ms > time_ms
-        })
+    async fn write(&mut self, commands: Vec<Vec<Op>>) -> Result {
+        let revision = self.image.revision().unwrap_or_default();
+        let complete_ms = self.complete_ms;
+        for ops in commands {
+            state::advance(self.broker, self.began, &|standby| {
+                // Another node has led meanwhile, and has written a later reading.
+                if standby.revision > revision || standby.complete_ms > complete_ms {
+                    return Err(Error::Superseded);
+                }
+                standby.revision = revision;
+                // Deferred commands count on this time. The lag is its distance from the measurement.
+                standby.complete_ms = complete_ms;
+                standby.measured_ms = clock::now_ms();
+                Ok(ops.clone())
+            })
+            .await?;
+        }
+        Ok(())
     }
 
     /// Stores the progress if that is due, and calls off a planned promotion whose command has died.
@@ -230,14 +259,16 @@ impl Follower<'_> {
             .cloned()
             .collect();
         let progress = &self.progress;
+        let obsolete = &self.obsolete;
+        let complete_ms = self.complete_ms;
         let image = &self.image;
         let heartbeat_ms = self.queue_link.heartbeat_ms();
         state::advance(broker, self.began, &|standby| {
             if let Some(progress) = progress {
-                standby.complete_ms = standby.complete_ms.max(progress.complete_ms);
                 standby.lag_bytes = progress.lag_bytes;
-                standby.behind = behind(progress);
+                standby.behind = behind(progress, obsolete);
             }
+            standby.complete_ms = standby.complete_ms.max(complete_ms);
             standby.measured_ms = now_ms;
             standby.revision = standby.revision.max(image.revision().unwrap_or_default());
             standby.heartbeat_ms = standby.heartbeat_ms.max(heartbeat_ms);
@@ -261,9 +292,10 @@ fn has_dead_letter_exchange(broker: &Broker, group: GroupId) -> bool {
     view.queue_of_group(group).is_some_and(|queue| queue_config(broker, queue).dead_letter.is_some())
 }
 
-async fn read_metadata(link: &Remote, request: Option<ReadMetadata>) -> Result<Option<Reading>> {
-    let Some(request) = request else { return Ok(None) };
-    Ok(Some(Reading::decode(link.call(Call::ReadMetadata(request)).await?)?))
+/// Also returns when the reading arrived.
+async fn read_metadata(link: &Remote, request: ReadMetadata) -> Result<(Reading, u64)> {
+    let reply = link.call(Call::ReadMetadata(request)).await?;
+    Ok((Reading::decode(reply)?, clock::now_ms()))
 }
 
 /// The known offset, unless the primary's time, read between `sent_ms` and `received_ms`, rules it out.
@@ -274,9 +306,14 @@ fn clock_offset(known_ms: i64, sent_ms: u64, received_ms: u64, primary_ms: u64) 
     if possible.contains(&known_ms) { known_ms } else { least.midpoint(most) }
 }
 
-fn behind(progress: &Progress) -> Vec<QueueBehind> {
-    let queues = progress.queues.iter().filter_map(|queue| {
+fn behind(progress: &Progress, obsolete: &BTreeSet<GroupId>) -> Vec<QueueBehind> {
+    // Deleted queues come last, since they mostly wait for the others.
+    let mut queues: Vec<_> = progress.queues.iter().collect();
+    queues.sort_by_key(|queue| obsolete.contains(&queue.group));
+
+    let queues = queues.into_iter().filter_map(|queue| {
         let state = match queue.state {
+            _ if obsolete.contains(&queue.group) => "deleted_on_primary",
             CopyState::Following => return None,
             CopyState::CatchingUp => "catching_up",
             CopyState::NoLocalLeader => "no_leader",

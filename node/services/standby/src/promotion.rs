@@ -10,6 +10,7 @@ use warren_management::standby::timestamp;
 use warren_metastore::records::{Standby, StandbyRole};
 
 use crate::error::{Error, Result};
+use crate::metadata::interim_suffix;
 use crate::state::{self, POLL_INTERVAL};
 
 /// How long a command waits for a promotion that it has committed.
@@ -82,8 +83,23 @@ pub(crate) async fn await_completion(broker: &Broker, committed: &Standby) -> Re
     }
 
     let is_planned = committed.switchover.is_some();
-    let warnings = if is_planned { Vec::new() } else { vec![NOT_FENCED.to_owned()] };
+    let mut warnings = if is_planned { Vec::new() } else { vec![NOT_FENCED.to_owned()] };
+    warnings.extend(interim_names_warning(broker));
     Ok(Promotion { complete_ms: committed.complete_ms, is_planned, warnings })
+}
+
+/// No client knows of a queue that was promoted under its interim name.
+fn interim_names_warning(broker: &Broker) -> Option<String> {
+    let view = broker.metadata().projections().load();
+    let queues: Vec<_> = view.queues().filter(|queue| queue.name.ends_with(&interim_suffix(queue.group))).collect();
+    let first = queues.iter().min_by_key(|queue| queue.group)?;
+    Some(format!(
+        "queues that the primary had declared anew are here under other names ({} in all), such as '{}' in vhost '{}': \
+         move their messages, then delete them",
+        queues.len(),
+        first.name,
+        first.vhost
+    ))
 }
 
 /// Promotes every queue, and only then opens the virtual hosts. It may be repeated.

@@ -126,4 +126,7 @@ pub struct Reading {
     /// The primary's cluster time.
     #[prost(uint64, tag = "5")]
     pub now_ms: u64,
+    /// Letters may be in a queue that these records no longer have.
+    #[prost(bool, tag = "15")]
+    pub is_draining: bool,
 }

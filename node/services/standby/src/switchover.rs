@@ -122,6 +122,9 @@ async fn prepare(broker: &Broker, began: &Standby, primary: &Remote, id: u64, ow
 
     // Clients may have filled an unreplicated queue since the first check.
     primary.call(Call::CheckCovered(scope)).await?;
+    catch_up(broker).await?;
+
+    // By the next checkpoint all deferred deletions are applied, and no copy keeps a letter that it would send again.
     catch_up(broker).await
 }
 

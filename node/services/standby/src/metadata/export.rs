@@ -64,7 +64,11 @@ pub async fn export(broker: &Broker, request: ReadMetadata) -> Result<Bytes> {
         now_ms: clock::now_ms(),
         ..Reading::default()
     };
-    if request.since == Some(reading.revision) {
+    let followed = if request.scope.all { &reading.vhosts } else { &request.scope.vhosts };
+    reading.is_draining = broker.queue_hosts().has_draining_queues(&view, followed).await;
+
+    // After a restart, that revision may be of another history.
+    if base.is_some() && request.since == Some(reading.revision) {
         return Ok(reading.encode_to_vec().into());
     }
 

@@ -5,7 +5,10 @@
 
 mod export;
 mod image;
+mod plan;
 mod translate;
 
 pub use export::{Exports, export, vhost_names};
 pub use image::Image;
+pub use plan::Plan;
+pub use translate::interim_suffix;

@@ -4,37 +4,73 @@ use bytes::Bytes;
 use serde_json::Value;
 use warren_broker::Broker;
 use warren_broker::uri_cipher::UriCipher;
+use warren_metastore::projections::View;
 use warren_metastore::records::{
     Claim, Conversion, Exchange, GlobalParameter, MqttSession, Parameter, Portable, Queue, Record, Stored,
 };
-use warren_metastore::tree::{Node, Path, Payload, Tree};
+use warren_metastore::tree::{Component, Node, Path, Payload, Tree};
+use warren_proto::ids::GroupId;
 use warren_proto::message::Message;
 
 use crate::error::Result;
+
+/// Bytes of a queue's name, at most.
+const MAX_NAME: usize = 255;
 
 /// The record that the standby should have.
 pub struct Translated {
     pub payload: Payload,
     /// The standby has another object of that name, which must be deleted first.
     pub replaces: bool,
+    /// The standby has this queue under another name, at this path.
+    pub moves_from: Option<Path>,
+}
+
+impl Translated {
+    /// The place and the record of a replicated queue while its predecessor keeps `path`.
+    pub fn interim(&self, path: &Path) -> Option<(Path, Translated)> {
+        let queue = Queue::decode(&self.payload).ok().filter(Queue::is_replicated)?;
+        let suffix = interim_suffix(queue.group);
+        let name = format!("{}{suffix}", &queue.name[..queue.name.floor_char_boundary(MAX_NAME - suffix.len())]);
+
+        let path = sibling(path, &name)?;
+        let moves_from = self.moves_from.clone().filter(|from| *from != path);
+        let payload = Queue { name: name.into(), ..queue }.encode();
+        Some((path, Translated { payload, replaces: false, moves_from }))
+    }
+}
+
+/// The end of a queue's [interim](Translated::interim) name.
+pub fn interim_suffix(group: GroupId) -> String {
+    format!(".redeclared-{:016x}", group.0)
+}
+
+fn sibling(path: &Path, name: &str) -> Option<Path> {
+    Some(path.parent()?.child(Component::name(name)))
 }
 
 pub fn translate(
     broker: &Broker,
-    tree: &Tree,
+    view: &View,
     path: &Path,
     original: &Payload,
     clock_offset_ms: i64,
 ) -> Result<Translated> {
+    let tree = view.tree();
     let local = tree.node(path).and_then(Node::payload);
     let mut replaces = false;
+    let mut moves_from = None;
 
     let payload = match original.kind {
         Queue::KIND => {
             let original = Queue::decode(original)?;
-            let kept =
-                Queue::get(tree, &original.vhost, &original.name)?.filter(|own| is_copy_of(tree, own, &original));
-            replaces = local.is_some() && kept.is_none();
+            let copy =
+                view.queue_of_group(original.group).filter(|own| own.is_replicated() && original.is_replicated());
+            let name = copy.map_or(&original.name, |own| &own.name);
+            let kept = Queue::get(tree, &original.vhost, name)?.filter(|own| is_copy_of(tree, own, &original));
+            moves_from = kept.as_ref().filter(|own| own.name != original.name).and_then(|own| sibling(path, &own.name));
+            replaces = local.is_some() && (kept.is_none() || moves_from.is_some());
+
             let placed = kept.map_or_else(|| broker.place_copy(&original), |own| own.record);
             with_placement(original, placed).encode()
         }
@@ -56,7 +92,7 @@ pub fn translate(
         }
         _ => original.clone(),
     };
-    Ok(Translated { payload, replaces })
+    Ok(Translated { payload, replaces, moves_from })
 }
 
 /// A replicated queue is known by its group. The copy of any other is an empty queue with the same definition.
