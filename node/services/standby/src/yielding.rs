@@ -68,7 +68,7 @@ pub async fn begin(broker: &Broker, request: &Yield) -> Result {
     let urls = Urls::parse(&request.urls)?;
     let described = async { Remote::new(broker, &urls, Some(request.cluster))?.describe().await };
     let standby = described.await.map_err(|error| Error::NoWayBack(Box::new(error)))?;
-    if Outcome::of(&standby, request.switchover) != Outcome::Undecided {
+    if SwitchoverState::of(&standby, request.switchover) != SwitchoverState::Undecided {
         return Err(Error::Superseded);
     }
 
@@ -91,7 +91,7 @@ pub async fn begin(broker: &Broker, request: &Yield) -> Result {
 
 /// What the standby has made of a switchover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Outcome {
+enum SwitchoverState {
     /// Also while the standby completes its promotion, since it cannot be followed yet.
     Undecided,
     Committed,
@@ -100,14 +100,16 @@ enum Outcome {
     Overtaken,
 }
 
-impl Outcome {
+impl SwitchoverState {
     fn of(standby: &Description, id: u64) -> Self {
         let is_stored = standby.switchover.as_ref().is_some_and(|switchover| switchover.id == id);
         match (standby.role(), is_stored) {
-            (StandbyRole::Following | StandbyRole::Promoting, true) => Outcome::Undecided,
-            (StandbyRole::Promoted, true) => Outcome::Committed,
-            (StandbyRole::Following, false) => Outcome::Aborted,
-            (StandbyRole::Promoting | StandbyRole::Promoted, false) | (StandbyRole::Yielding, _) => Outcome::Overtaken,
+            (StandbyRole::Following | StandbyRole::Promoting, true) => SwitchoverState::Undecided,
+            (StandbyRole::Promoted, true) => SwitchoverState::Committed,
+            (StandbyRole::Following, false) => SwitchoverState::Aborted,
+            (StandbyRole::Promoting | StandbyRole::Promoted, false) | (StandbyRole::Yielding, _) => {
+                SwitchoverState::Overtaken
+            }
         }
     }
 }
@@ -118,13 +120,13 @@ pub async fn run(broker: &Broker, began: &Standby) -> Result {
     let Switchover { id, mut is_frozen, .. } = began.switchover.clone().unwrap_or_default();
 
     let is_committed = loop {
-        let outcome = Outcome::of(&standby.describe().await?, id);
+        let outcome = SwitchoverState::of(&standby.describe().await?, id);
         match outcome {
-            Outcome::Committed => break true,
-            Outcome::Aborted => break false,
-            Outcome::Overtaken => return Err(Error::Overtaken),
-            Outcome::Undecided if is_frozen => tokio::time::sleep(POLL_INTERVAL).await,
-            Outcome::Undecided => {
+            SwitchoverState::Committed => break true,
+            SwitchoverState::Aborted => break false,
+            SwitchoverState::Overtaken => return Err(Error::Overtaken),
+            SwitchoverState::Undecided if is_frozen => tokio::time::sleep(POLL_INTERVAL).await,
+            SwitchoverState::Undecided => {
                 freeze(broker, began, id).await?;
                 is_frozen = true;
             }
@@ -182,15 +184,15 @@ mod tests {
     fn the_primary_serves_again_only_while_the_standby_follows_and_follows_only_after_its_own_switchover() {
         let outcome = |role: StandbyRole, stored: Option<u64>| {
             let switchover = stored.map(|id| Switchover { id, ..Switchover::default() });
-            Outcome::of(&Description { role: role.into(), switchover, ..Description::default() }, 7)
+            SwitchoverState::of(&Description { role: role.into(), switchover, ..Description::default() }, 7)
         };
-        assert_eq!(outcome(StandbyRole::Following, Some(7)), Outcome::Undecided);
-        assert_eq!(outcome(StandbyRole::Promoting, Some(7)), Outcome::Undecided);
-        assert_eq!(outcome(StandbyRole::Promoted, Some(7)), Outcome::Committed);
+        assert_eq!(outcome(StandbyRole::Following, Some(7)), SwitchoverState::Undecided);
+        assert_eq!(outcome(StandbyRole::Promoting, Some(7)), SwitchoverState::Undecided);
+        assert_eq!(outcome(StandbyRole::Promoted, Some(7)), SwitchoverState::Committed);
         for other in [None, Some(8)] {
-            assert_eq!(outcome(StandbyRole::Following, other), Outcome::Aborted);
-            assert_eq!(outcome(StandbyRole::Promoting, other), Outcome::Overtaken);
-            assert_eq!(outcome(StandbyRole::Promoted, other), Outcome::Overtaken);
+            assert_eq!(outcome(StandbyRole::Following, other), SwitchoverState::Aborted);
+            assert_eq!(outcome(StandbyRole::Promoting, other), SwitchoverState::Overtaken);
+            assert_eq!(outcome(StandbyRole::Promoted, other), SwitchoverState::Overtaken);
         }
     }
 }
