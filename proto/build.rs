@@ -6,7 +6,13 @@ use std::{env, fs};
 
 /// Fields that were added to a message after its struct was released. They would break the struct literals of other
 /// programs, so only the types in `peer::current` have them.
-const LATER_FIELDS: &[(&str, &str)] = &[("ToQueue", "position"), ("ConsumerInfo", "exclusive")];
+const LATER_FIELDS: &[(&str, &str)] = &[
+    ("ToQueue", "position"),
+    ("ConsumerInfo", "exclusive"),
+    ("Stats", "purge"),
+    ("Stats", "process"),
+    ("Stats", "boot"),
+];
 
 /// The messages of [`LATER_FIELDS`], and all that contain one of them.
 const EXTENDED_MESSAGES: &[&str] = &["BrokerFrame", "BrokerMessage", "ToQueue", "ToSession", "Stats", "ConsumerInfo"];

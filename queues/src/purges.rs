@@ -26,6 +26,11 @@ impl RecentPurges {
         self.0.iter().find(|purge| purge.id == id).map(|purge| purge.count)
     }
 
+    /// The id of the latest purge. Only a later one makes the queue forget it.
+    pub fn latest(&self) -> Option<u64> {
+        self.0.back().map(|purge| purge.id)
+    }
+
     /// Remembers a purge that dropped `count` messages, and forgets old ones.
     pub fn record(&mut self, id: u64, count: u64, now_ms: u64) {
         self.0.retain(|purge| now_ms.saturating_sub(purge.at_ms) < RETENTION_MS);

@@ -459,6 +459,11 @@ impl Queue {
         }
     }
 
+    /// See [`RecentPurges::latest`].
+    pub fn latest_purge(&self) -> Option<u64> {
+        self.purges.latest()
+    }
+
     fn purge_once(&mut self, meta: &Meta, id: u64, fx: &mut Effects) -> u64 {
         self.purges.get(id).unwrap_or_else(|| {
             let count = self.purge(meta, fx);

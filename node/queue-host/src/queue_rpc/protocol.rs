@@ -11,7 +11,7 @@ use warren_raft::machine::EntryReader;
 
 pub(crate) use super::body::load;
 pub use super::body::{Body, BodySource, load_bodies};
-pub use super::stats::{ConsumerStats, QueueStats};
+pub use super::stats::{ConsumerStats, Continuity, QueueStats};
 
 /// Everything that one session sends one queue at once: what one read of the client's socket gave it.
 #[derive(Debug)]

@@ -1,5 +1,7 @@
 //! What a queue reports of its messages and consumers.
 
+use std::sync::LazyLock;
+
 use bytes::Bytes;
 use warren_proto::ids::SessionRef;
 use warren_queues::quorum::ConsumerStatus;
@@ -53,6 +55,33 @@ pub struct QueueStats {
     pub in_memory: u64,
     /// Bytes that they take there; for a quorum queue, those of its references to messages.
     pub memory_bytes: u64,
+    /// Streams, mailboxes and nodes before 0.4.0 have none.
+    pub continuity: Option<Continuity>,
+}
+
+/// The ids that change when a queue may have lost messages all at once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Continuity {
+    /// Of its latest purge. A queue that is not replicated forgets it in a restart.
+    pub purge: Option<u64>,
+    /// Of its leader's process.
+    pub process: u64,
+    /// Of the boot of that machine, if the system tells it.
+    pub boot: Option<u64>,
+}
+
+impl Continuity {
+    /// That of a queue which is led on this machine.
+    pub(crate) fn here(purge: Option<u64>, process: u64) -> Self {
+        static BOOT: LazyLock<Option<u64>> = LazyLock::new(read_boot_id);
+        Continuity { purge, process, boot: *BOOT }
+    }
+}
+
+#[allow(clippy::disallowed_methods, reason = "it is read once, and no node decides anything by it")]
+fn read_boot_id() -> Option<u64> {
+    let uuid = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    u64::from_str_radix(uuid.replace('-', "").get(..16)?, 16).ok()
 }
 
 impl QueueStats {

@@ -6,8 +6,8 @@ use warren_proto::peer::current as peer;
 use warren_queues::{CreditState, MsgIds, PauseEpoch, Run};
 
 use super::protocol::{
-    Attributes, Body, ConsumerStats, ConsumerStatus, Delivery, EnqueueOutcome, Modification, Position, QueueEvent,
-    QueueItem, QueueReply, QueueRequest, QueueStats, QueuedMessage, Settlement, ToQueue, ToSession,
+    Attributes, Body, ConsumerStats, ConsumerStatus, Continuity, Delivery, EnqueueOutcome, Modification, Position,
+    QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats, QueuedMessage, Settlement, ToQueue, ToSession,
 };
 
 /// A message of a peer that this binary does not understand. It is dropped and logged; the sender's resend rules apply.
@@ -243,6 +243,9 @@ fn encode_stats(correlation: u64, stats: QueueStats) -> peer::Stats {
         deduplication_keys: stats.gates.keys,
         duplicates: stats.gates.duplicates,
         evicted_keys: stats.gates.evictions,
+        purge: stats.continuity.and_then(|ids| ids.purge),
+        process: stats.continuity.map(|ids| ids.process),
+        boot: stats.continuity.and_then(|ids| ids.boot),
         consumer_infos: stats
             .consumers
             .into_iter()
@@ -288,6 +291,7 @@ fn decode_stats(s: peer::Stats) -> Result<QueueStats, WireError> {
         delayed_retry: None,
         in_memory: s.in_memory,
         memory_bytes: s.memory_bytes,
+        continuity: s.process.map(|process| Continuity { purge: s.purge, process, boot: s.boot }),
         gates: warren_queues::quorum::GateCounts {
             scheduled: s.scheduled,
             groups: s.groups,

@@ -10,7 +10,7 @@ use warren_queues::{ConsumerId, ConsumerKey, ConsumerMeta, Origin};
 
 use super::queue::{ClassicQueue, Phase, State};
 use super::stats::{counts, stats};
-use crate::queue::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest, Settlement, ToQueue};
+use crate::queue::protocol::{Continuity, QueueEvent, QueueItem, QueueReply, QueueRequest, Settlement, ToQueue};
 
 impl ClassicQueue {
     /// Carries out a request item by item, or returns it if the queue has stopped or the request is out of order.
@@ -60,6 +60,8 @@ impl ClassicQueue {
                     }
                     if !renew {
                         (stats.in_memory, stats.memory_bytes) = self.cx.store.in_memory(self.record.group);
+                        stats.continuity =
+                            Some(Continuity::here(state.purges.latest(), self.cx.sessions.incarnation()));
                     }
                     let event = QueueEvent::Stats { correlation, stats: Box::new(stats) };
                     if renew { self.send(session, event) } else { self.send_behind_journal(session, event) }

@@ -8,7 +8,7 @@ use warren_queues::quorum::Mode;
 use super::QuorumMachine;
 use crate::queue::inspect::PEEK_BYTES;
 use crate::queue::pins::PinnedRanges;
-use crate::queue::protocol::{Body, ConsumerStats, Delivery, QueueStats, Room};
+use crate::queue::protocol::{Body, ConsumerStats, Continuity, Delivery, QueueStats, Room};
 
 impl QuorumMachine {
     /// Up to `count` messages from `offset` on: the ready ones, and then those that wait.
@@ -75,6 +75,7 @@ impl QuorumMachine {
             transient: 0,
             transient_bytes: 0,
             in_memory: 0,
+            continuity: Some(Continuity::here(self.queue.latest_purge(), self.context.sessions.incarnation())),
             memory_bytes: self.queue.memory_bytes(),
             consumers: self
                 .queue
