@@ -45,6 +45,7 @@ const MQTT_SESSIONS: &str = "mqtt_sessions";
 const MQTT_SHARES: &str = "mqtt_shares";
 const MQTT_ASSIGNMENTS: &str = "mqtt_assignments";
 const MQTT_RETAINED: &str = "mqtt_retained";
+const MARKS: &str = "marks";
 const RESTORES: &str = "restores";
 const STANDBY: &str = "standby";
 const STANDBY_HEARTBEATS: &str = "standby_heartbeats";
@@ -151,6 +152,10 @@ pub(crate) fn operator_policy(vhost: &str, name: &str) -> Path {
 /// Whether policies or operator policies lie at this component of a vhost's runtime parameters.
 pub(crate) fn holds_policies(component: &Component) -> bool {
     matches!(text(component), Some(POLICY | OPERATOR_POLICY))
+}
+
+pub(crate) fn mark(vhost: &str, queue: &str, tool: &str) -> Path {
+    self::vhost(vhost).child(word(MARKS)).child(Component::name(tool)).child(Component::name(queue))
 }
 
 pub(crate) fn restore(vhost: &str, queue: &str) -> Path {

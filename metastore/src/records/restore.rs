@@ -5,7 +5,7 @@ use prost::Message;
 use super::layout;
 use super::stored::{self, Invalid, Record, Unknown};
 use crate::machine::Write;
-use crate::tree::{AbortCode, Comparison, Condition, Guard, Op, Payload, Tree, Watch};
+use crate::tree::{AbortCode, Comparison, Condition, Guard, Op, Path, Payload, Tree, Watch};
 
 /// The progress of the latest restore into a queue. It is deleted with the queue.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
@@ -63,10 +63,14 @@ impl RestoreProgress {
     }
 
     fn set(&self, vhost: &str, queue: &str) -> Op {
-        let path = layout::restore(vhost, queue);
-        let queue = layout::queue(vhost, queue);
-        let keep_while = Some(vec![Watch { pattern: queue.clone().into(), condition: Condition::HasPayload(true) }]);
-        let put = Op::Put { path, condition: Condition::always(), payload: Some(Record::encode(self)), keep_while };
-        Op::If(Guard::Exists(queue.into()), vec![put], vec![Op::Abort(AbortCode::NoSuchDestination)])
+        put_beside_queue(vhost, queue, layout::restore(vhost, queue), Record::encode(self))
     }
+}
+
+/// Sets a record that is deleted with its queue.
+pub(super) fn put_beside_queue(vhost: &str, queue: &str, path: Path, payload: Payload) -> Op {
+    let queue = layout::queue(vhost, queue);
+    let keep_while = Some(vec![Watch { pattern: queue.clone().into(), condition: Condition::HasPayload(true) }]);
+    let put = Op::Put { path, condition: Condition::always(), payload: Some(payload), keep_while };
+    Op::If(Guard::Exists(queue.into()), vec![put], vec![Op::Abort(AbortCode::NoSuchDestination)])
 }

@@ -11,7 +11,7 @@ import pika
 
 from .moves import login, planned, transfer
 from .site import Site, alone, until
-from .transfer import command
+from .transfer import command, proxy
 
 HOUR = 3_600_000
 
@@ -81,6 +81,52 @@ def test_a_transfer_counts_what_the_target_has_in_the_end(home: Site, peer: Site
     peer.policy("^q$", message_ttl=HOUR)
     peer.fill("q", 7)
     assert "lacks 7 " in transfer(home, peer, "--allow-different-queues", "--once", status=75)
+
+
+def test_other_clients_neither_hide_a_loss_from_a_repeated_transfer_nor_look_like_one(home: Site, peer: Site) -> None:
+    for name in ["purged", "replaced", "polled"]:
+        peer.fill(name, 5)
+    peer.queue("delayed", x_queue_type="quorum")
+    peer.api("POST", f"queues/{peer.v}/delayed/import", {"payload": "0", "due_at": int(time.time() * 1000) + HOUR})
+    assert "found 16, arrived 16" in transfer(home, peer, "--once", status=75)
+
+    home.channel.queue_delete("replaced")
+    for name in ["purged", "delayed"]:
+        home.channel.queue_purge(name)
+    for name in ["purged", "replaced"]:
+        home.fill(name, 9)
+        home.channel.basic_consume(name, lambda *_: None)
+    assert home.channel.basic_get("polled", auto_ack=True)[0]
+
+    said = transfer(home, peer, status=1)
+    assert (said.count("was purged"), said.count("was deleted")) == (2, 1) and "unverified 11" in said, said
+    assert peer.vhost not in json.dumps(peer.api("GET", "global-parameters"))
+
+
+@alone
+def test_a_killed_cutover_remembers_what_it_has_moved(home: Site, peer: Site) -> None:
+    peer.fill("q", 5)
+    peer.channel.connection.close()
+    takes = []
+
+    def kill_once_the_source_has_let_go(_: str, path: str) -> bool:
+        if path.endswith("/take"):
+            takes.append(path)
+            if len(takes) == 2:
+                run.kill()
+                return False
+        return True
+
+    with proxy(peer, kill_once_the_source_has_let_go) as source:
+        peer.url = f"http://{source}"
+        with planned(home, peer) as cutover:
+            run = subprocess.Popen(home.node["warren"] + cutover)
+            assert run.wait() == -signal.SIGKILL
+            assert home.channel.queue_purge("q").method.message_count == 5
+            home.fill("q", 9)
+            said = home.warren(*cutover, status=75)
+            assert "may have dropped 5 messages" in said and "was purged" in said, said
+            assert "found 5, arrived 0" in home.warren(*cutover, "--accept", "drain", "--accept", "verify")
 
 
 def test_a_binding_keeps_its_types_in_a_transfer_and_in_definitions(home: Site, peer: Site) -> None:
@@ -276,8 +322,8 @@ def test_a_restore_brings_back_every_state(home: Site, peer: Site, tmp_path: Pat
 
 @alone
 def test_a_restore_counts_what_its_queues_have_in_the_end(home: Site, peer: Site, tmp_path: Path) -> None:
-    """A purge stands for the restart of a node with transient messages."""
     peer.fill("q", 5)
+    peer.fill("log", 2, x_queue_type="stream")
     peer.queue("slow")
     peer.channel.confirm_delivery()
     peer.channel.basic_publish("", "slow", bytes(3_000_000), pika.BasicProperties(delivery_mode=2))
@@ -285,15 +331,18 @@ def test_a_restore_counts_what_its_queues_have_in_the_end(home: Site, peer: Site
 
     home.fill("q", 5)
     words = ["backup", "-n", home.node["name"], "restore", tmp_path / "backup", "--vhost", home.vhost, "--rate", "1"]
-    # Overflow explains nothing in a queue without a limit, and its older messages hide nothing.
+    # Neither older messages nor a client's hide anything.
     with subprocess.Popen([*home.node["warren"], *words, "--allow-overflow", "--append"], stderr=subprocess.PIPE, text=True) as run:
         home.await_depth("q", 10)
         run.send_signal(signal.SIGSTOP)
         home.channel.queue_purge("q")
-        home.fill("q", 5)
+        home.fill("q", 10)
+        home.channel.queue_delete("log")
+        home.fill("log", 2, x_queue_type="stream")
         run.send_signal(signal.SIGCONT)
         said = run.communicate()[1]
-    assert run.returncode == 1 and "found 6, arrived 1, left behind 0, missing 5" in said, said
+    assert run.returncode == 1 and "found 8, arrived 1, left behind 0, unverified 7" in said, said
+    assert "was purged" in home.warren(*map(str, words), "--append", "--queue", "q", status=1)
 
 
 @alone
@@ -328,7 +377,6 @@ def test_an_import_or_export_that_keeps_nothing_is_no_success(home: Site, tmp_pa
 
 
 def test_an_import_counts_what_its_queue_has_in_the_end(home: Site, tmp_path: Path) -> None:
-    """A purge stands for the restart of a node with transient messages."""
     home.queue("q")
     lines = [json.dumps({"payload": f"{number:<1100000}", "properties": {"delivery_mode": 1}}) + "\n" for number in range(3)]
     words = ["messages", "-n", home.node["name"], "import", "q", "-p", home.vhost]
@@ -336,11 +384,12 @@ def test_an_import_counts_what_its_queue_has_in_the_end(home: Site, tmp_path: Pa
         run.stdin.write("".join(lines))
         home.await_depth("q", 2)
         home.channel.queue_purge("q")
+        home.fill("q", 5)
         said = run.communicate()[1]
-    assert run.returncode == 1 and "found 3, arrived 1, left behind 0, missing 2" in said, said
+    assert run.returncode == 1 and "found 3, arrived 0, left behind 0, unverified 3" in said, said
 
     (tmp_path / "all").write_text("".join(lines))
-    assert "had 1 of the 3 messages" in home.warren(*words, str(tmp_path / "all"), "--resume", status=1)
+    assert "was purged" in home.warren(*words, str(tmp_path / "all"), "--resume", status=1)
 
 
 def test_an_interrupted_import_says_where_to_go_on(home: Site, tmp_path: Path) -> None:

@@ -104,7 +104,7 @@ def test_it_may_be_killed_after_every_change(home: Site, peer: Site) -> None:
         words = command(home, peer, "--progress", "none", source=source)
         while (process := subprocess.Popen(home.node["warren"] + words)).wait() < 0:
             assert peer.parameters("federation-upstream") or saved(peer, upstreams)
-    assert (process.returncode, len(seen)) == (0, 4)
+    assert (process.returncode, len(seen)) == (0, 8)
     home.expect("f1", range(100))
     home.expect("f2", range(100))
     assert_restored(peer, upstreams)

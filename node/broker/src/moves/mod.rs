@@ -1,11 +1,13 @@
 //! What all tools that move or restore messages share inside a node.
 
 mod hold;
+mod mark;
 mod message;
 mod room;
 mod route;
 
 pub use hold::MoveHold;
+pub use mark::queue_mark;
 pub use message::{Moved, is_deliverable};
 pub use room::{Room, queue_config};
 pub use route::{MissingRoute, check_dead_letter_route};

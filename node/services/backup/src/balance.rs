@@ -14,6 +14,8 @@ pub struct Balance {
     pub arrived: u64,
     /// Those that are only in the source, since the run stopped before them.
     pub left_behind: u64,
+    /// Those that the target has confirmed, and may have lost since.
+    pub unverified: u64,
     /// Those that have left the target again, by the rule that explains it.
     pub removed: BTreeMap<&'static str, u64>,
 }
@@ -40,9 +42,16 @@ impl Balance {
         }
     }
 
+    /// Notes that messages which had arrived may be lost. Those of an earlier import are found only now.
+    pub(crate) fn unverify(&mut self, count: u64) {
+        self.found = self.found.saturating_add(count.saturating_sub(self.arrived));
+        self.arrived = self.arrived.saturating_sub(count);
+        self.unverified = self.unverified.saturating_add(count);
+    }
+
     /// Messages of which nothing is known.
     pub fn missing(&self) -> u64 {
-        [self.arrived, self.left_behind]
+        [self.arrived, self.left_behind, self.unverified]
             .iter()
             .chain(self.removed.values())
             .fold(self.found, |rest, n| rest.saturating_sub(*n))
@@ -52,6 +61,9 @@ impl Balance {
 impl fmt::Display for Balance {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "found {}, arrived {}, left behind {}", self.found, self.arrived, self.left_behind)?;
+        if self.unverified > 0 {
+            write!(f, ", unverified {}", self.unverified)?;
+        }
         for (rule, count) in &self.removed {
             write!(f, ", removed {count} by {rule}")?;
         }
@@ -64,6 +76,3 @@ impl fmt::Display for Balance {
 
 pub(crate) const TIME_TO_LIVE: &str = "their time to live";
 pub(crate) const LENGTH_LIMIT: &str = "a length limit";
-
-/// By how much the clocks of the tool and the cluster may differ.
-pub(crate) const CLOCK_SKEW_MS: u64 = 2_000;

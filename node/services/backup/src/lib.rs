@@ -21,13 +21,13 @@ mod error;
 mod format;
 #[doc(hidden)]
 pub mod fuzzing;
-mod import_audit;
 pub mod jobs;
 mod leases;
 mod messages;
 mod node;
 mod progress;
 mod protocol;
+mod receipts;
 mod restore;
 mod salvage;
 

@@ -3,12 +3,13 @@
 use std::io::{self, BufRead, Write};
 
 use prost::Message as _;
+use warren_client::Receipt;
 
 use crate::balance::{LENGTH_LIMIT, TIME_TO_LIVE};
 use crate::format::line::{self, Line};
 use crate::format::page::{ITEM_BYTES, PAGE_BYTES, Page};
-use crate::import_audit::ImportAudit;
-use crate::protocol::{Admission, Operation, Position, Purpose};
+use crate::protocol::{Admission, Marking, Operation, Position, Purpose, Tool};
+use crate::receipts::Filled;
 use crate::{Error, Link, Progress, QueueName, Result};
 
 /// How to import.
@@ -119,7 +120,7 @@ pub fn import(
     let admission =
         Admission { restart_ttl: options.restart_ttl, allow_overflow: options.allow_overflow, source_limits: None };
     let send = |page: Page, end: Position| -> Result<()> {
-        let operation = Operation::Import { queue: queue.clone(), admission, end: Some(end), only_count: false };
+        let operation = Operation::Import { queue: queue.clone(), admission, end: Some(end), mark: None };
         progress.account(|balance| balance.find((page.messages.len() as u64).saturating_sub(balance.left_behind)));
         let reply = link.send(&operation, &page.encode_to_vec().into(), progress)?;
         progress.account(|balance| {
@@ -130,7 +131,8 @@ pub fn import(
     };
 
     let imported = link.logged("import", queue, progress, &mut || {
-        let mut audit = ImportAudit::begin(link, queue, options)?;
+        let receipt = open_receipt(link, queue, skip, progress)?;
+        let mut has_transient = false;
         let mut page = Page::default();
         let mut bytes = 0;
         let mut number = 0;
@@ -144,12 +146,10 @@ pub fn import(
                 return Err(Error::OtherInput { messages: skip });
             }
 
+            has_transient = has_transient || line::is_transient(&item);
             if read.messages > skip {
                 bytes += item.content.len() + ITEM_BYTES;
-                audit.add(&item);
                 page.messages.push(item);
-            } else {
-                audit.skip(&item);
             }
             if bytes >= PAGE_BYTES {
                 bytes = 0;
@@ -168,13 +168,34 @@ pub fn import(
             progress.warn("the input has no messages".to_owned());
         }
         send(page, read)?;
-        audit.finish(progress);
-        Ok(())
+
+        let Some(mut receipt) = receipt else { return Ok(()) };
+        let arrived = progress.status().balance.arrived;
+        receipt.confirmed += arrived;
+        Filled { queue: queue.clone(), receipt, arrived }.check(link, progress, || Ok(has_transient))
     });
     imported.map_err(|cause| match progress.status().messages {
         0 => cause,
         confirmed => Error::PartlyImported { imported: skip + confirmed, cause: cause.into() },
     })
+}
+
+/// An import that goes on also answers for the `skip` messages of the run before it.
+fn open_receipt(link: &dyn Link, queue: &QueueName, skip: u64, progress: &Progress) -> Result<Option<Receipt>> {
+    if skip > 0
+        && let Some(before) = link.mark(queue, Marking::Earlier(Tool::Import))?
+    {
+        return Ok(Some(Receipt { before, confirmed: skip, ..Receipt::default() }));
+    }
+
+    let before = link.mark(queue, Marking::Begin(Tool::Import))?;
+    if skip > 0 {
+        let text = format!("{queue} knows of no earlier import, so it may lack the {skip} messages that are left out");
+        // The option is also a way to leave out lines. But a crash may have taken this queue along with the first run.
+        let may_be_lost = before.is_some_and(|mark| !mark.is_replicated && mark.depth < skip);
+        if may_be_lost { progress.warn(text) } else { progress.notify(text) }
+    }
+    Ok(before.map(|before| Receipt { before, ..Receipt::default() }))
 }
 
 fn last_import(link: &dyn Link, queue: &QueueName, progress: &Progress) -> Result<Position> {

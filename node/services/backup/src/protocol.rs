@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use warren_broker::meter::Charge;
 use warren_management::{Code, Error as NodeError};
+use warren_metastore::records::QueueMark;
 use warren_raft::transport::CallError;
 
-use crate::balance::LENGTH_LIMIT;
 use crate::format::manifest::{Limits, QueueEntry};
 use crate::{Progress, Result, Take};
 
@@ -146,9 +146,8 @@ pub enum Operation {
         admission: Admission,
         /// Where the input stands after this page. Warren 0.3 neither sends nor reads it.
         end: Option<Position>,
-        /// Asks only for the queue's state. Warren 0.3 takes this for an empty page, and tells nothing.
-        #[serde(default)]
-        only_count: bool,
+        /// Asks only for the queue's mark. Warren 0.3 takes this for an empty page, and tells nothing.
+        mark: Option<Marking>,
     },
     /// Asks how far the latest import into the queue through this node has come. It is never forwarded.
     LastImport(QueueName),
@@ -189,36 +188,39 @@ pub struct Position {
     pub crc32c: u32,
 }
 
-/// The state of a queue that is being filled, and where its restore goes on.
+/// Where a queue's restore goes on.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub struct Start {
-    /// An earlier run has begun to restore it.
-    #[serde(default)]
-    pub has_begun: bool,
     /// The pages that it was given before.
     pub pages: u64,
     /// The messages that it has now, if it was given any.
     pub depth: Option<u64>,
-    #[serde(default)]
-    pub has_consumers: bool,
-    pub message_ttl_ms: Option<u64>,
-    /// It is known to have no length limit.
-    #[serde(default)]
-    pub is_unlimited: bool,
-    /// It holds the messages of an exchange.
-    #[serde(default)]
-    pub is_holding: bool,
 }
 
-impl Start {
-    /// What explains that the queue lacks messages which have not expired.
-    pub(crate) fn removal_rule(&self, allow_overflow: bool) -> Option<&'static str> {
-        let rules = [
-            (self.is_holding, "their exchange, which routed them"),
-            (self.has_consumers, "consumers"),
-            (allow_overflow && !self.is_unlimited, LENGTH_LIMIT),
-        ];
-        rules.into_iter().find_map(|(applies, rule)| applies.then_some(rule))
+/// Which mark of a queue a tool asks for.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub enum Marking {
+    Current,
+    /// The current one, which the cluster stores for a repeated run.
+    Begin(Tool),
+    /// The stored one.
+    Earlier(Tool),
+}
+
+/// A queue has a stored mark for each of these.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub enum Tool {
+    Restore,
+    Import,
+}
+
+impl Tool {
+    /// Its name in the metadata.
+    pub fn name(self) -> &'static str {
+        match self {
+            Tool::Restore => "restore",
+            Tool::Import => "import",
+        }
     }
 }
 
@@ -264,6 +266,7 @@ pub struct Reply {
     pub(crate) moves: Option<BTreeMap<String, u64>>,
     /// How far the latest import has come.
     pub(crate) imported: Option<Position>,
+    pub(crate) mark: Option<QueueMark>,
     pub(crate) definitions: String,
     pub(crate) queues: Vec<QueueEntry>,
     pub(crate) starts: Vec<Start>,
@@ -350,10 +353,11 @@ impl dyn Link + '_ {
         Ok(self.call(Request::new(operation, Bytes::new()))?)
     }
 
-    /// The state of a queue. `None` if its type or the node's release has no count that follows its puts.
-    pub(crate) fn count(&self, queue: &QueueName) -> Result<Option<Start>> {
+    /// `None` if none is stored, or the release of a node has no marks.
+    pub(crate) fn mark(&self, queue: &QueueName, which: Marking) -> Result<Option<QueueMark>> {
         let admission = Admission::default();
-        Ok(self.ask(Operation::Import { queue: queue.clone(), admission, end: None, only_count: true })?.starts.pop())
+        Ok(retry(|| self.ask(Operation::Import { queue: queue.clone(), admission, end: None, mark: Some(which) }))?
+            .mark)
     }
 
     /// Sends a page, and waits out resource alarms as a publisher does.

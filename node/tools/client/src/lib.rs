@@ -4,17 +4,19 @@
 //! socket, so one read or write serves many messages. Only a shared [`amqp091::Connection`] has a task.
 //!
 //! Start at the `Client` of a protocol: [`amqp091::Client`], [`amqp10::Client`], [`mqtt::Client`], [`stomp::Client`] or
-//! [`stream::Client`].
+//! [`stream::Client`]. A [`Receipt`] tells the tools whether a queue has kept what it confirmed.
 
 pub mod amqp091;
 pub mod amqp10;
 pub mod mqtt;
+mod receipt;
 mod redact;
 pub mod stomp;
 pub mod stream;
 mod uri;
 mod wire;
 
+pub use receipt::{Loss, Receipt};
 pub use redact::{redact, redact_unchecked, redact_uri};
 pub use uri::{AMBIGUOUS_URI, Given, Tls, Uri, UriError};
 

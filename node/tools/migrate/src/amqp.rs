@@ -50,7 +50,7 @@ impl Channel {
     }
 
     /// `None` if a passive declare finds nothing.
-    fn declare(&mut self, declare: QueueDeclare) -> Result<Option<QueueDeclareOk>, amqp091::Error> {
+    pub fn declare(&mut self, declare: QueueDeclare) -> Result<Option<QueueDeclareOk>, amqp091::Error> {
         let passive = declare.passive;
         match self.call(declare) {
             Ok(Method::QueueDeclareOk(reply)) => Ok(Some(reply)),

@@ -1,13 +1,15 @@
 //! Puts: publishes that go to one queue and keep the address that they had in another broker.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
 use warren_broker::PublishOptions;
-use warren_broker::moves::{Moved, Put, check_dead_letter_route, is_deliverable, queue_config};
+use warren_broker::moves::{Moved, Put, check_dead_letter_route, is_deliverable, queue_config, queue_mark};
 use warren_broker::publisher::adopt_deaths;
 use warren_metastore::records::Hold;
 use warren_proto::amqp091::{
     ExchangeDeclare, ExchangeDeclareOk, FieldValue, Original, PUT_EXCHANGE, PropertiesRef, ProtocolError, PutTerms,
-    ReplyCode,
+    QueueDeclare, QueueDeclareOk, ReplyCode, ShortStr,
 };
 use warren_proto::message::Message;
 
@@ -83,6 +85,22 @@ impl Channel {
             check_lifetime(declare, "expires", config.expires_ms)?;
         }
         Ok(reply)
+    }
+
+    /// Tells the mark of the queue that the argument `mark-of` names, in place of a queue's name.
+    pub(super) async fn read_mark(
+        &mut self,
+        declare: &QueueDeclare,
+        context: &Context,
+    ) -> Result<QueueDeclareOk, ProtocolError> {
+        let name = declare.arguments.get("mark-of").and_then(FieldValue::as_str).unwrap_or_default();
+        let route = self.publisher.route_put(name).map_err(from_broker)?;
+
+        // An unavailable queue closes only the channel.
+        let refusal = |text: String| ProtocolError::new(ReplyCode::PreconditionFailed, text);
+        let mark = queue_mark(&context.broker, &route.queues[0]).await.map_err(|error| refusal(error.to_string()))?;
+        let mark = mark.ok_or_else(|| refusal("the queue has no mark".to_owned()))?;
+        Ok(QueueDeclareOk { queue: ShortStr::truncated(&STANDARD.encode(mark.to_bytes())), ..Default::default() })
     }
 
     /// Replies to a passive declare of the exchange of puts.

@@ -37,6 +37,9 @@ impl Channel {
             Method::ExchangeDelete(delete) => exchange_delete(delete, context).await,
             Method::ExchangeBind(bind) => exchange_bind(bind, context).await,
             Method::ExchangeUnbind(unbind) => exchange_unbind(unbind, context).await,
+            Method::QueueDeclare(declare) if declare.passive && &*declare.queue == EXACT_PUTS => {
+                Ok(reply(declare.nowait, self.read_mark(&declare, context).await?))
+            }
             Method::QueueDeclare(declare) => self.queue_declare(declare, context).await,
             Method::QueueBind(bind) => self.queue_bind(bind, context).await,
             Method::QueueUnbind(unbind) => self.queue_unbind(unbind, context).await,

@@ -1,10 +1,10 @@
 //! The node's side: authorises a request, and carries it out or passes it on to the queue's leader.
 
 mod catalog;
-mod count;
 mod exports;
 mod imports;
 mod leases;
+mod marks;
 mod prepare;
 mod publish;
 mod put;
@@ -137,7 +137,7 @@ impl Node {
             Operation::Define => return self.define(page).await,
             Operation::Begin { backup, queues, again } => return self.begin(backup, &queues, again).await,
             Operation::Put(put) => return self.put(&put, decoded(page)?).await,
-            Operation::Import { queue, only_count: true, .. } => return self.count(&queue).await,
+            Operation::Import { queue, mark: Some(which), .. } => return self.mark(&queue, which).await,
             Operation::Import { queue, admission, end, .. } => {
                 return self.import(&queue, decoded(page)?, admission, end).await;
             }

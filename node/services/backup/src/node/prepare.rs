@@ -105,9 +105,9 @@ impl Node {
             let mut start = Start { pages: progress.map_or(0, |progress| progress.pages), ..Start::default() };
             if start.pages > 0 && !entry.is_stream() {
                 let target = self.target(&queue).await?;
-                start = Start { pages: start.pages, ..self.state_of(&target).await };
+                start.depth = self.broker.queue_stats(&target, QUEUE_TIMEOUT).await.ok().map(|stats| stats.messages());
             }
-            starts.push(Start { has_begun: progress.is_some(), ..start });
+            starts.push(start);
             if progress.is_some() || entry.file.pages == 0 && !entry.paused {
                 continue;
             }

@@ -17,7 +17,7 @@ use crate::definitions::{Definitions, Key, Kind, diff};
 use crate::error::{Error, Result};
 use crate::report::Report;
 use crate::sync::{self, OnConflict, digest};
-use crate::transfer::SAVED;
+use crate::transfer::{ACCOUNTS, SAVED};
 
 /// The digests of a setting; `None` where a cluster lacks it.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
@@ -82,7 +82,10 @@ fn is_setting(key: &Key) -> bool {
     }
     let fields = key.fields();
     let name = text(&fields, "name");
-    let is_own = name == CLUSTER_ID || name.starts_with(SAVED) || key.kind == Kind::Policy && name.starts_with(NAME);
+    let is_own = name == CLUSTER_ID
+        || name.starts_with(SAVED)
+        || name.starts_with(ACCOUNTS)
+        || key.kind == Kind::Policy && name.starts_with(NAME);
     !is_own && !matches!(text(&fields, "component"), SHOVEL | UPSTREAM)
 }
 

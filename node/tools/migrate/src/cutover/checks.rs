@@ -26,13 +26,6 @@ pub fn is_client(connection: &Value) -> bool {
     !name.contains(NAME) && name != CONNECTION_NAME
 }
 
-/// Whether a listed queue has neither clients nor settings by which messages are meant to leave it.
-fn keeps_everything(queue: &Value) -> bool {
-    let uses = [&queue["consumers"], &queue["message_stats"]["deliver_get"]];
-    uses.iter().all(|count| count.as_u64().unwrap_or(0) == 0)
-        && ["message-ttl", "dead-letter-exchange"].iter().all(|key| setting(queue, key).is_none())
-}
-
 impl Cutover<'_, '_> {
     pub(super) fn check(&mut self, step: Step) -> Result<Vec<String>> {
         let link = |link: &Value| {
@@ -114,26 +107,34 @@ impl Cutover<'_, '_> {
         (depth(queue).unwrap_or(0), queue["message_stats"]["publish"].as_u64().unwrap_or(0))
     }
 
-    fn arrived(&self, targets: &BTreeMap<Name, Value>, count: &Count) -> u64 {
-        let (depth, published) = self.at_target(targets, &count.queue);
-        let growth = depth.saturating_sub(count.target_depth);
-        // The counter also has what a purge or the restart of the queue's node has dropped since.
-        if targets.get(&self.counterpart(&count.queue)).is_some_and(keeps_everything) {
-            return growth;
-        }
+    /// Each drained queue, with the messages that its counterpart has got from it and is not known to have lost.
+    fn arrivals(&self) -> Result<Vec<(&Count, u64)>> {
+        let targets = by_name(&self.target.api)?;
+        let links = self.forwarded()?;
+        let accounts: BTreeMap<_, _> = self.state.drained.iter().map(|account| (&account.source, account)).collect();
+        let arrived = |count: &Count| {
+            // Consumers lower the depth, and a node's restart the counter.
+            let (depth, published) = self.at_target(&targets, &count.queue);
+            let received =
+                depth.saturating_sub(count.target_depth).max(published.saturating_sub(count.target_published));
+            // Warren 0.3 has begun this drain.
+            let Some(account) = accounts.get(&count.queue) else { return received };
 
-        // Consumers lower the depth, and a node's restart the counter.
-        growth.max(published.saturating_sub(count.target_published))
+            // Clients raise both, so they stand only for what a killed run could not count.
+            let forwarded = links.get(&self.counterpart(&count.queue)).copied().unwrap_or(0);
+            let counted = account.moved + forwarded.checked_sub(count.forwarded).unwrap_or(forwarded);
+            received.clamp(counted, counted + account.uncounted).saturating_sub(account.unverified)
+        };
+        Ok(self.state.counts.iter().flatten().map(|count| (count, arrived(count))).collect())
     }
 
     /// What became of the messages that were ready in the source when the drain began.
     pub(super) fn balance(&self) -> Result<String> {
         let sources = by_name(&self.source.api)?;
-        let targets = by_name(&self.target.api)?;
         let [mut found, mut arrived, mut left, mut expired] = [0_u64; 4];
-        for count in self.state.counts.iter().flatten() {
+        for (count, received) in self.arrivals()? {
             let source = sources.get(&count.queue).unwrap_or(&Value::Null);
-            let short = count.ready.saturating_sub(self.arrived(&targets, count));
+            let short = count.ready.saturating_sub(received);
             let stays = depth(source).unwrap_or(0).min(short);
             found += count.ready;
             arrived += count.ready - short;
@@ -150,9 +151,7 @@ impl Cutover<'_, '_> {
     /// For each drained queue, whether at least its messages arrived, and a line with the counts.
     pub(super) fn compare(&self) -> Result<Vec<(bool, String)>> {
         let sources = by_name(&self.source.api)?;
-        let targets = by_name(&self.target.api)?;
-        let compare = |count: &Count| {
-            let arrived = self.arrived(&targets, count);
+        let compare = |(count, arrived): (&Count, u64)| {
             let line =
                 format!("queue {}: the source had {}, the target received {arrived}", show(&count.queue), count.ready);
             match sources.get(&count.queue) {
@@ -168,7 +167,7 @@ impl Cutover<'_, '_> {
                 None => (false, format!("{line}; the source's queue has disappeared")),
             }
         };
-        Ok(self.state.counts.iter().flatten().map(compare).collect())
+        Ok(self.arrivals()?.into_iter().map(compare).collect())
     }
 
     fn shortfalls(&self) -> Result<Vec<String>> {

@@ -9,7 +9,7 @@ use super::plan::{Count, Loss};
 use super::{Cutover, Step};
 use crate::api::{Name, text};
 use crate::error::Result;
-use crate::transfer::show;
+use crate::transfer::{Account, check_all, show};
 
 impl Cutover<'_, '_> {
     /// Looks at the source if its queues may have links, and the drain has not counted them.
@@ -71,7 +71,7 @@ impl Cutover<'_, '_> {
     }
 
     /// How many messages each link has brought, by the target's queue.
-    fn forwarded(&self) -> Result<BTreeMap<Name, u64>> {
+    pub(super) fn forwarded(&self) -> Result<BTreeMap<Name, u64>> {
         let mut forwarded = BTreeMap::new();
         for link in self.links()? {
             let queue = (text(&link, "vhost").to_owned(), text(&link, "queue").to_owned());
@@ -84,10 +84,25 @@ impl Cutover<'_, '_> {
         self.state.losses.push(Loss { line, accepted: false });
     }
 
-    /// Keeps what a transfer could not verify. A repeat would find the queues drained, and nothing amiss.
-    pub(super) fn note_unverified(&mut self, cluster: &str, count: u64) {
-        if count > 0 {
-            self.lose(format!("the {cluster} may have dropped {count} messages that it confirmed"));
+    /// Checks that the target has kept what the drain gave it. Returns a line for each queue that could not be asked.
+    pub(super) fn audit(&mut self) -> Vec<String> {
+        self.state.drained.iter_mut().for_each(Account::resume);
+        let unchecked = check_all(self.state.drained.iter_mut(), &mut self.target.amqp, Some(&self.target.api));
+        self.target.amqp.disconnect();
+        self.note_unverified();
+        unchecked
+    }
+
+    /// Lists what the transfers could not verify among the losses, once.
+    pub(super) fn note_unverified(&mut self) {
+        for (cluster, accounts) in [("target", &mut self.state.drained), ("source", &mut self.state.returned)] {
+            for account in accounts.iter_mut().filter(|account| account.unverified > account.reported) {
+                let count = account.unverified - account.reported;
+                account.reported = account.unverified;
+                let line =
+                    format!("the {cluster} may have dropped {count} messages that it confirmed: {}", account.finding());
+                self.state.losses.push(Loss { line, accepted: false });
+            }
         }
     }
 

@@ -16,7 +16,7 @@ use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
-use warren_client::Uri;
+use warren_client::{Receipt, Uri};
 
 use crate::api::{Name, SHOVEL, UPSTREAM, name_of, parameter, text};
 use crate::cli::{Console, TargetOptions, seconds, take_cluster_id};
@@ -25,10 +25,10 @@ use crate::error::{Error, Result, Status};
 use crate::http_target::HttpTarget;
 use crate::report::Report;
 use crate::sync::{Follower, OnConflict};
-use crate::transfer::{self, Pace, Transfer, pause, show};
-use crate::{Target, file, http};
+use crate::transfer::{self, Account, Journal, Pace, Transfer, pause, show};
+use crate::{Target, http};
 use changes::Direction;
-use plan::{Cluster, Plan, State};
+use plan::{Cluster, Count, Plan, State};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -134,7 +134,7 @@ struct Cutover<'a, 'c> {
 
 impl Cutover<'_, '_> {
     fn save(&self) -> Result<()> {
-        file::write(&self.options.file("state"), |out| Ok(serde_json::to_writer(out, &self.state)?))
+        self.state.save(&self.options.file("state"))
     }
 
     fn reach(&mut self, done: usize, begun: bool) -> Result<()> {
@@ -199,6 +199,8 @@ impl Cutover<'_, '_> {
                 self.compare()?.iter().for_each(|(_, line)| self.console.print(&format!("  {line}")));
                 let balance = self.balance()?;
                 self.console.print(&format!("  {balance}"));
+                // From here on, the messages are like any others of the target.
+                self.state.drained.iter_mut().for_each(|account| account.receipt = Receipt::default());
             }
             if step >= Step::Drain {
                 self.state.accepted.insert(step.name(), problems);
@@ -300,6 +302,7 @@ impl Cutover<'_, '_> {
             Step::Verify => {
                 let mut problems = self.copy_streams()?;
                 problems.retain(|line| !self.state.accepted.values().flatten().any(|accepted| accepted == line));
+                problems.extend(self.audit());
                 return Ok(problems);
             }
             Step::Drain => return self.drain(),
@@ -339,6 +342,8 @@ impl Cutover<'_, '_> {
             Step::Drain => {
                 Transfer::new(&self.source.api, &self.transfer(self.state.vhosts.clone()), self.stop, self.console)
                     .restore()?;
+                self.audit().into_iter().for_each(|line| self.lose(line));
+                self.state.drained.clear();
                 self.state.counts = None;
                 self.state.accepted.clear();
             }
@@ -367,15 +372,22 @@ impl Cutover<'_, '_> {
         self.state.backlogs.clear();
         let vhosts = self.state.vhosts.iter().map(|(old, new)| (new.clone(), old.clone())).collect();
         let options = transfer::Options { is_cutover: true, ..self.transfer(vhosts) };
+        let earlier = self.state.returned.clone();
+        let path = self.options.file("state");
+        let mut save = |accounts| {
+            self.state.returned = accounts;
+            self.state.save(&path)
+        };
         let mut transfer = Transfer::new(&self.target.api, &options, self.stop, self.console);
+        transfer.journal = Journal::Cutover(&mut save);
+        transfer.resume(earlier);
         transfer.target_api = Some(self.source.api.clone());
         let moved = transfer.run(Some(self.target.amqp.clone()), &mut self.source.amqp);
-        let unverified = transfer.unverified();
         // A repeated transfer would not know of them.
         for (name, count) in transfer.into_vanished() {
             self.lose(format!("queue {} has disappeared from the target with {count} messages", show(&name)));
         }
-        self.note_unverified("source", unverified);
+        self.note_unverified();
         let has_losses = self.has_losses(Step::Federation)?;
         let is_moved = match moved {
             Err(error @ Error::GaveUp(_)) => {
@@ -389,6 +401,8 @@ impl Cutover<'_, '_> {
         let is_complete = (is_moved && streams.is_empty()) || self.options.accept.contains(&Step::Federation);
         if !is_complete {
             self.console.note("Not everything is back in the source. Resolve this, or add --accept federation.");
+        } else {
+            self.state.returned.clear();
         }
         Ok(is_complete && !has_losses)
     }
@@ -454,24 +468,36 @@ impl Cutover<'_, '_> {
     fn drain(&mut self) -> Result<Vec<String>> {
         if self.state.counts.is_none() {
             self.look(true)?;
+            let account = |count: &Count| Account::new(&count.queue, &self.counterpart(&count.queue));
+            self.state.drained = self.state.backlogs.iter().map(account).collect();
             self.state.counts = Some(std::mem::take(&mut self.state.backlogs));
             self.save()?;
         }
         let options = transfer::Options { is_cutover: true, ..self.transfer(self.state.vhosts.clone()) };
         let from = Some(self.source.amqp.clone());
+        let earlier = self.state.drained.clone();
+        let path = self.options.file("state");
+        let mut save = |accounts| {
+            self.state.drained = accounts;
+            self.state.save(&path)
+        };
         let mut transfer = Transfer::new(&self.source.api, &options, self.stop, self.console);
+        transfer.journal = Journal::Cutover(&mut save);
+        transfer.resume(earlier);
         transfer.target_api = Some(self.target.api.clone());
         let drained = transfer.run(from, &mut self.target.amqp);
-        let unverified = transfer.unverified();
         // The target counts them as published, though they did not arrive.
         let rejected = transfer.into_rejected();
         for count in self.state.counts.iter_mut().flatten() {
             count.target_published += rejected.get(&count.queue).unwrap_or(&0);
         }
-        self.note_unverified("target", unverified);
+        self.note_unverified();
         self.save()?;
         self.target.amqp.disconnect();
         let problem = match drained {
+            Ok(_) if self.state.drained.iter().any(|account| account.is_unchecked) => {
+                Some("queues of the target could not be checked".to_owned())
+            }
             Ok(Status::Ok | Status::Warnings) => None,
             Ok(_) => Some("queues were skipped or have disappeared".to_owned()),
             Err(error @ Error::GaveUp(_)) => Some(error.to_string()),

@@ -17,6 +17,7 @@ use crate::definitions::Key;
 use crate::error::{Error, Result};
 use crate::file;
 use crate::http::{self, Flags};
+use crate::transfer::Account;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -104,6 +105,12 @@ pub struct State {
     pub backlogs: Vec<Count>,
     /// Those that had any when it began.
     pub counts: Option<Vec<Count>>,
+    /// What the drain has given the target's queues.
+    #[serde(default)]
+    pub drained: Vec<Account>,
+    /// What an unfinished undo has given the source's.
+    #[serde(default)]
+    pub returned: Vec<Account>,
     #[serde(default)]
     pub losses: Vec<Loss>,
     /// By `VHOST/NAME`, as in an API path.
@@ -112,6 +119,12 @@ pub struct State {
     /// What was accepted as staying in the source, by step.
     #[serde(default)]
     pub accepted: BTreeMap<String, Vec<String>>,
+}
+
+impl State {
+    pub fn save(&self, path: &Path) -> Result<()> {
+        file::write(path, |out| Ok(serde_json::to_writer(out, self)?))
+    }
 }
 
 /// Messages that disappeared, with their queue or after their move.

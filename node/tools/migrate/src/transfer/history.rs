@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::mover::Outcome;
+use super::account::Account;
+use super::mover::TurnStats;
 use super::snapshot::Snapshot;
 use crate::api::Name;
 
@@ -57,10 +58,6 @@ pub struct History {
     pub forwarded: u64,
     /// Those of them that a client of the source may have got too.
     raced: u64,
-    /// Those of them that the target may have dropped unseen.
-    pub unverified: u64,
-    /// Further ones that the target's queues lacked at the end.
-    pub lacking: u64,
     /// The queues that disappeared, if only for a while, and the messages that went with them.
     pub vanished: BTreeMap<Name, u64>,
     /// By source queue, the publishes that its counterpart rejected.
@@ -112,10 +109,9 @@ impl History {
         }
     }
 
-    pub fn record_turn(&mut self, name: &Name, outcome: Outcome) {
+    pub fn record_turn(&mut self, name: &Name, outcome: TurnStats) {
         self.forwarded += outcome.moved;
         self.raced += outcome.raced;
-        self.unverified += outcome.unverified;
         *self.rejected.entry(name.clone()).or_default() += outcome.rejected;
         let trend = self.queues.entry(name.clone()).or_default();
         let expected = trend.left.saturating_sub(outcome.moved);
@@ -137,8 +133,8 @@ impl History {
             .is_none_or(|trend| trend.empty_since.zip(self.read_at).is_some_and(|(since, at)| at - since >= settle))
     }
 
-    /// What became of the messages that this run has seen.
-    pub fn balance(&self) -> String {
+    /// What became of the messages that this run has seen, and of those of earlier runs that are in doubt.
+    pub fn balance(&self, accounts: &BTreeMap<Name, Account>) -> String {
         let mut left = 0;
         let mut removed = 0;
         for (name, trend) in &self.queues {
@@ -149,10 +145,12 @@ impl History {
         }
 
         let missing: u64 = self.vanished.values().sum();
-        let found = self.forwarded + left + removed + missing;
-        let unverified = self.unverified + self.lacking;
+        let unverified: u64 = accounts.values().map(Account::in_doubt).sum();
+        let earlier: u64 = accounts.values().map(|account| account.in_doubt().min(account.earlier)).sum();
+        let arrived = (self.forwarded + earlier).saturating_sub(unverified);
+        let found = arrived + unverified + left + removed + missing;
         let parts = [
-            Some(format!("Balance: found {found}, arrived {}, left behind {left}", self.forwarded - unverified)),
+            Some(format!("Balance: found {found}, arrived {arrived}, left behind {left}")),
             (unverified > 0).then(|| format!("unverified {unverified}")),
             (removed > 0).then(|| format!("removed {removed} in the source by consumers, expiry or a purge")),
             (missing > 0).then(|| format!("missing {missing}")),

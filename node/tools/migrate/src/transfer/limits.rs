@@ -47,6 +47,8 @@ pub enum Unfit {
     Holding,
     #[error("they are dead letters that wait in its outbox for a queue of the source")]
     Outbox,
+    #[error("the target queue was deleted: repeat the command")]
+    Deleted,
 }
 
 /// A queue's arguments, and the definitions of its policies.

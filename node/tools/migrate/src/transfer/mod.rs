@@ -3,12 +3,14 @@
 //! A federated queue's upstreams are disabled first, or it could refill for ever. All that a new run needs is in the
 //! source cluster: each round reads it, and gives some queues a turn with the `mover`.
 
-mod audit;
+mod account;
 mod dead_letters;
 mod destination;
 mod history;
+mod journal;
 mod lifetimes;
 mod limits;
+mod marks;
 mod mover;
 mod options;
 mod report;
@@ -30,10 +32,12 @@ use crate::amqp::Amqp;
 use crate::api::{Api, Name, SHOVEL, name_of, parameter, text};
 use crate::cli::Console;
 use crate::error::{Error, Result, Status};
+pub use account::{Account, check_all};
 pub use destination::{has_exact_puts, has_puts};
 use history::{History, Trend};
+pub use journal::{ACCOUNTS, Journal};
 use limits::{Precautions, Unfit};
-use mover::{Mover, Outcome};
+use mover::{Mover, TurnStats};
 use options::Format;
 pub use options::{Options, Pace, TransferCommand};
 use report::Round;
@@ -63,7 +67,8 @@ pub struct Transfer<'a, 'c> {
     /// The target's queues that were checked, and their depths then.
     target_depths: BTreeMap<Name, u64>,
     /// By queue of the target.
-    expected: BTreeMap<Name, audit::Expected>,
+    accounts: BTreeMap<Name, Account>,
+    pub journal: Journal<'a>,
     /// Whether the source may be left with disabled upstreams.
     under_way: bool,
     warned_of_changes: bool,
@@ -82,7 +87,8 @@ impl<'a, 'c> Transfer<'a, 'c> {
             has_exact_puts: None,
             carried: BTreeSet::new(),
             target_depths: BTreeMap::new(),
-            expected: BTreeMap::new(),
+            accounts: BTreeMap::new(),
+            journal: Journal::Source,
             under_way: false,
             warned_of_changes: false,
         }
@@ -96,6 +102,10 @@ impl<'a, 'c> Transfer<'a, 'c> {
         {
             return Err(Error::usage("--vhost", format!("the source has no virtual host {missing:?}")));
         }
+        if matches!(self.journal, Journal::Source) && !self.options.dry_run {
+            self.resume(self.stored_accounts()?);
+        }
+
         let outcome = self.rounds(source, target);
         // The next run will not know of them.
         if outcome.as_ref().is_err_and(|error| !matches!(error, Error::GaveUp(_))) {
@@ -103,18 +113,13 @@ impl<'a, 'c> Transfer<'a, 'c> {
         }
         // A run that has drained its queues says it in its summary.
         if matches!(outcome, Err(_) | Ok(Status::Unfinished)) && self.history.rounds > 0 && !self.options.dry_run {
-            self.console.note(&self.history.balance());
+            self.console.note(&self.history.balance(&self.accounts));
         }
         if self.under_way && !self.options.dry_run {
             self.console
                 .note("Federation stays disabled. Repeat the command to go on, or run `warren transfer restore`.");
         }
         outcome
-    }
-
-    /// How many messages the target has confirmed and may have dropped.
-    pub fn unverified(&self) -> u64 {
-        self.history.unverified + self.history.lacking
     }
 
     /// The queues that disappeared during the run, and the messages that went with them.
@@ -152,19 +157,20 @@ impl<'a, 'c> Transfer<'a, 'c> {
             }
             if snapshot.queues.keys().all(|name| self.history.is_drained(name, pace.settle)) {
                 // Before the upstreams return, which may take messages from the target.
-                self.audit(target);
+                self.audit(target)?;
                 self.clean_up(&snapshot)?;
                 self.summarise(target);
-                return Ok(self.unaccounted(&snapshot));
+                let status = self.unaccounted(&snapshot);
+                return self.close_accounts().map(|()| status);
             }
             stuck = if self.is_stuck(&snapshot) { stuck + 1 } else { 0 };
             if stuck >= pace.attempts || pace.deadline.is_some_and(|deadline| started.elapsed() >= deadline) {
-                self.audit(target);
+                self.audit(target)?;
                 self.unaccounted(&snapshot);
                 return Err(Error::GaveUp(snapshot.remaining()));
             }
             if self.options.once && snapshot.queues.values().any(|queue| queue.messages != Some(0)) {
-                self.audit(target);
+                self.audit(target)?;
                 self.unaccounted(&snapshot);
                 return Ok(Status::Unfinished);
             }
@@ -245,12 +251,16 @@ impl<'a, 'c> Transfer<'a, 'c> {
         target: &mut Amqp,
     ) -> Result<Vec<Name>> {
         // Definitions change during a long run, so they are compared anew in each round.
-        let checks: Vec<Result<Precautions, Unfit>> =
-            active.iter().map(|name| self.precautions(name, &snapshot.queues[name], target)).collect();
-        for name in active {
-            self.observe(&self.options.target_of(name), target);
-        }
+        let check = |name: &Name| {
+            let queue = &snapshot.queues[name];
+            self.precautions(name, queue, target)
+                .and_then(|found| self.open_account(name, queue, target).map(|()| found))
+        };
+        let checks: Vec<Result<Precautions, Unfit>> = active.iter().map(check).collect();
         target.disconnect();
+        let opened = self.accounts.values().filter(|account| account.pending > 0);
+        let opened: Vec<Name> = opened.map(|account| account.target.clone()).collect();
+        self.save_accounts(&opened)?;
 
         let options = self.options;
         let stop = self.stop;
@@ -263,10 +273,10 @@ impl<'a, 'c> Transfer<'a, 'c> {
                 signalled.is_ok() && (options.once || started.elapsed() < options.pace.interval.max(MIN_ROUND))
             };
             let queue = &snapshot.queues[name];
-            let deadline = queue.message_ttl_ms.map(|ttl_ms| audit::now_ms().saturating_add(ttl_ms));
+            let deadline = queue.message_ttl_ms.map(|ttl_ms| marks::now_ms().saturating_add(ttl_ms));
             let outcome = match check {
                 Ok(precautions) => mover.drain(name, queue, &options.target_of(name), precautions, &mut go_on),
-                Err(unfit) => Outcome { problem: Some(unfit.to_string()), ..Outcome::default() },
+                Err(unfit) => TurnStats { problem: Some(unfit.to_string()), ..TurnStats::default() },
             };
             if outcome.without_puts && !std::mem::replace(&mut self.warned_of_changes, true) {
                 self.console.note(
@@ -275,13 +285,18 @@ impl<'a, 'c> Transfer<'a, 'c> {
                 );
             }
             emptied.extend((outcome.moved > 0 && outcome.left == Some(0)).then(|| name.clone()));
-            if !queue.is_holding {
-                self.expected.entry(options.target_of(name)).or_default().arrivals.merge(outcome.arrivals, deadline);
+            if let Some(account) = self.accounts.get_mut(&options.target_of(name)) {
+                account.record(&outcome, deadline);
             }
             self.history.record_turn(name, outcome);
-            std::mem::replace(&mut signalled, Ok(()))?;
+            if signalled.is_err() {
+                break;
+            }
         }
-        Ok(emptied)
+
+        self.accounts.values_mut().for_each(|account| account.pending = 0);
+        self.save_accounts(&opened)?;
+        signalled.map(|()| emptied)
     }
 
     fn disable(&mut self, snapshot: &Snapshot) -> Result<()> {
@@ -392,7 +407,7 @@ impl<'a, 'c> Transfer<'a, 'c> {
             format!("{count}, of which {} may be duplicates", (count - forwarded as i64).max(0))
         });
         self.console.note(&format!(
-            "Drained {total} messages in this run, none left; forwarded {forwarded}; the target's queues grew by {growth}. {}", self.history.balance()
+            "Drained {total} messages in this run, none left; forwarded {forwarded}; the target's queues grew by {growth}. {}", self.history.balance(&self.accounts)
         ));
     }
 
@@ -414,17 +429,9 @@ impl<'a, 'c> Transfer<'a, 'c> {
             }
         }
 
-        let unverified = self.history.unverified;
-        if unverified > 0 {
-            let cause =
-                if self.target_api.is_some() { "as duplicates" } else { "by a policy, which --target-api would show" };
-            self.console
-                .note(&format!("Warning: the target confirmed {unverified} messages that it may have dropped {cause}"));
-        }
-
         if !snapshot.skipped.is_empty() || !self.history.vanished.is_empty() {
             Status::Failed
-        } else if self.unverified() > 0 {
+        } else if self.accounts.values().any(|account| account.in_doubt() > account.reported) {
             Status::Warnings
         } else {
             Status::Ok

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 
 use warren_client::amqp091::Error::ChannelClosed;
 
-use super::audit::Arrivals;
 use super::destination::Destination;
 use super::limits::Precautions;
 use super::snapshot::Queue;
@@ -22,14 +21,15 @@ const MAX_WAITING_BYTES: usize = 256 << 20;
 
 /// What one turn at a queue did.
 #[derive(Default)]
-pub struct Outcome {
+pub struct TurnStats {
     pub moved: u64,
     /// Those of them that had left the source by their confirm, so that a client may have got them too.
     pub raced: u64,
     /// Those of them that the target may have dropped unseen.
     pub unverified: u64,
-    /// Those of the rest that have no due time, and so should be ready in the target.
-    pub arrivals: Arrivals,
+    /// The rest, by the second since 1970 in which they expire at the earliest. Empty for a target with exact puts.
+    pub deadlines: BTreeMap<u64, u64>,
+    pub has_transient: bool,
     /// Publishes that the target queue rejected.
     pub rejected: u64,
     /// The messages that are still ready or held by this command, if the queue could be asked.
@@ -108,8 +108,8 @@ impl Mover {
         to: &Name,
         precautions: Precautions,
         go_on: &mut dyn FnMut() -> bool,
-    ) -> Outcome {
-        let mut outcome = Outcome::default();
+    ) -> TurnStats {
+        let mut outcome = TurnStats::default();
         self.close_idle_sessions(Some(&name.0));
         let session = match self.sessions.remove(&name.0) {
             Some(session) => Ok(session),
@@ -119,7 +119,7 @@ impl Mover {
         };
         let mut session = match session {
             Ok(session) => session,
-            Err(error) => return Outcome { problem: Some(error.to_string()), ..outcome },
+            Err(error) => return TurnStats { problem: Some(error.to_string()), ..outcome },
         };
         let mut held = session.held.remove(&name.1).unwrap_or_default();
         let moved = self.destination(&to.0).and_then(|mut destination| {
@@ -148,7 +148,7 @@ impl Mover {
         });
         outcome.problem = match moved {
             // All that it held is back in the queues.
-            Err(failure @ Failure::Source(_)) => return Outcome { problem: Some(failure.to_string()), ..outcome },
+            Err(failure @ Failure::Source(_)) => return TurnStats { problem: Some(failure.to_string()), ..outcome },
             Err(failure) => Some(failure.to_string()),
             Ok(()) => held.problem().or(outcome.problem.take()),
         };

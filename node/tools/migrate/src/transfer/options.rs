@@ -157,6 +157,10 @@ impl Options {
         self.vhost.is_empty() || self.vhost.iter().any(|name| name == vhost)
     }
 
+    pub fn matches(&self, queue: &str) -> bool {
+        self.queue_pattern.as_ref().is_none_or(|pattern| pattern.is_match(queue).unwrap_or(false))
+    }
+
     pub fn queues_may_differ(&self) -> bool {
         self.allow_different_queues || self.target_queue.is_some()
     }
@@ -203,7 +207,7 @@ impl TransferCommand {
                 transfer.run(source, &mut Amqp::new(&target, "--target")?)
             }
             Action::Status => transfer.status().map(|()| Status::Ok),
-            Action::Restore => transfer.restore().map(|()| Status::Ok),
+            Action::Restore => transfer.restore().and_then(|()| transfer.abandon_accounts()).map(|()| Status::Ok),
         }
     }
 

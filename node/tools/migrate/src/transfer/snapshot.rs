@@ -91,7 +91,7 @@ pub fn setting<'a>(queue: &'a Value, key: &str) -> Option<&'a Value> {
 }
 
 /// A limit of a queue, for which the lower of argument and policy applies.
-fn least(queue: &Value, key: &str) -> Option<u64> {
+pub fn least(queue: &Value, key: &str) -> Option<u64> {
     let values = [&queue["arguments"][format!("x-{key}")], &queue["effective_policy_definition"][key]];
     values.into_iter().filter_map(Value::as_u64).min()
 }
@@ -190,7 +190,7 @@ fn in_scope(queue: &Value, options: &Options) -> bool {
         && (options.all_queues || may_be_federated)
         && !(options.is_cutover && Skip::of(queue) == Some(Skip::Stream))
         && queue["arguments"].get("x-internal-purpose").is_none()
-        && options.queue_pattern.as_ref().is_none_or(|pattern| pattern.is_match(text(queue, "name")).unwrap_or(false))
+        && options.matches(text(queue, "name"))
 }
 
 fn selects(policy: &Value, (vhost, upstream): &Name, parameters: &[Value]) -> bool {

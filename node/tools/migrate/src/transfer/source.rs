@@ -6,7 +6,7 @@ use bytes::Bytes;
 use warren_client::amqp091::{Error, Event};
 use warren_proto::amqp091::{
     BasicAck, BasicCancel, BasicConsume, BasicDeliver, BasicGet, BasicNack, BasicQos, Content, FieldTable, Method,
-    PutTerms, ShortStr,
+    PropertiesRef, PutTerms, ShortStr,
 };
 
 use crate::amqp::{Channel, REPLY_TIMEOUT};
@@ -25,6 +25,7 @@ pub struct Delivery {
     /// Empty if `terms` has its head.
     pub properties: Bytes,
     pub body: Bytes,
+    pub is_persistent: bool,
     /// What only a take tells.
     pub terms: PutTerms,
 }
@@ -35,6 +36,7 @@ impl From<Content<BasicDeliver>> for Delivery {
             tag: method.delivery_tag,
             exchange: method.exchange.to_string(),
             routing_key: method.routing_key.as_bytes().to_vec(),
+            is_persistent: PropertiesRef::locate(&properties).is_ok_and(|located| located.is_persistent()),
             properties,
             body,
             terms: PutTerms::default(),

@@ -78,6 +78,7 @@ impl Taken {
         let head = is_exact.then(|| message.head().clone());
         Some(Delivery {
             tag,
+            is_persistent: message.is_persistent(),
             exchange: message.exchange().to_owned(),
             routing_key: message.routing_key().to_vec(),
             properties: properties.freeze(),

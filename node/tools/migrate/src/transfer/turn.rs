@@ -7,10 +7,10 @@ use warren_client::amqp091::Error::{self, ChannelClosed};
 use warren_proto::amqp091::{PropertiesRef, QueueDeclareOk};
 use warren_proto::message::directives::{DELIVERY_DELAY, DELIVERY_TIME};
 
-use super::audit::now_ms;
 use super::destination::{Destination, Obstacle, Outgoing, Route};
 use super::limits::Precautions;
-use super::mover::Outcome;
+use super::marks::now_ms;
+use super::mover::TurnStats;
 use super::snapshot::Queue;
 use super::source::{Delivery, Source};
 use super::take::Take;
@@ -100,7 +100,7 @@ pub struct Turn<'a> {
     pub precautions: Precautions,
     pub held: &'a mut Held,
     pub findings: &'a mut Findings,
-    pub outcome: &'a mut Outcome,
+    pub outcome: &'a mut TurnStats,
     /// The tags of the confirmed messages that the source has not been told of.
     pub moved: Vec<u64>,
 }
@@ -293,10 +293,9 @@ impl Turn<'_> {
         };
         if self.precautions.needs_proof && !has_grown {
             self.outcome.unverified += count;
-        } else {
-            let moved = self.held.waiting.iter().zip(&confirmed).filter(|(_, confirmed)| **confirmed);
-            for (delivery, _) in moved.filter(|(delivery, _)| !is_delayed(delivery)) {
-                self.outcome.arrivals.add(1, deadline(delivery, sent_at));
+        } else if !self.destination.is_exact {
+            for (delivery, _) in self.held.waiting.iter().zip(&confirmed).filter(|(_, confirmed)| **confirmed) {
+                *self.outcome.deadlines.entry(deadline(delivery, sent_at).unwrap_or(u64::MAX) / 1000).or_default() += 1;
             }
         }
 
@@ -306,6 +305,7 @@ impl Turn<'_> {
             if is_moved {
                 self.moved.push(delivery.tag);
                 self.outcome.moved += 1;
+                self.outcome.has_transient |= !delivery.is_persistent;
             }
             !is_moved
         });

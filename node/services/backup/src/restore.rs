@@ -1,20 +1,21 @@
 //! Fills a cluster from a backup. Every step can be repeated, and all state is in the cluster.
 
-mod audit;
-
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::path::Path;
-use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde_json::Value;
+use warren_client::Receipt;
+use warren_metastore::records::QueueMark;
 
 use crate::definitions::Definitions;
+use crate::format::line;
 use crate::format::manifest::{Limits, QueueEntry, RECORDS};
 use crate::leases::holding;
-use crate::protocol::{Admission, Hold, Operation, Put, SourceLimits, Start, retry};
+use crate::protocol::{Admission, Hold, Marking, Operation, Put, SourceLimits, Start, Tool, retry};
+use crate::receipts::Filled;
 use crate::{Archive, Error, Link, Progress, QueueName, Result};
 
 /// Queues that are filled at a time.
@@ -69,7 +70,6 @@ pub fn restore(link: &dyn Link, directory: &Path, options: &RestoreOptions, prog
             progress,
             has_warren_0_4: link.ask(Operation::Survey)?.has_warren_0_4,
             declared_limits: BTreeMap::new(),
-            started: Instant::now(),
             filled: Mutex::default(),
             failure: Mutex::default(),
         };
@@ -85,9 +85,8 @@ struct Restore<'a> {
     progress: &'a Progress,
     has_warren_0_4: bool,
     declared_limits: BTreeMap<[String; 2], Limits>,
-    started: Instant,
-    /// The queues that this run gave messages.
-    filled: Mutex<Vec<audit::Filled>>,
+    /// The queues that have got all their messages, from this run or an earlier one.
+    filled: Mutex<Vec<(QueueEntry, Filled)>>,
     /// That of the first queue that could not be filled.
     failure: Mutex<Option<Error>>,
 }
@@ -146,7 +145,10 @@ impl Restore<'_> {
             })?;
         }
         // Before the links, which take messages.
-        self.audit()?;
+        let filled = std::mem::take(&mut *self.filled.lock());
+        for (entry, queue) in filled {
+            queue.check(link, progress, || self.has_transient(&entry))?;
+        }
         self.failure.lock().take().map_or_else(|| self.define(&steps.links), Err)
     }
 
@@ -221,9 +223,9 @@ impl Restore<'_> {
 
     fn fill(&self, entry: &QueueEntry, from: Start) -> Result<()> {
         let mut given = Given::default();
-        let mut older = 0;
+        let queue = QueueName::from(entry);
+        let before = if entry.messages > 0 { self.first_mark(&queue, from)? } else { None };
         if from.pages < entry.file.pages {
-            older = self.count_older(entry, from);
             self.put_pages(entry, from.pages, &mut given)
                 .inspect_err(|_| self.progress.account(|b| b.arrive(given.before)))?;
         } else if from.pages > 0 {
@@ -233,18 +235,45 @@ impl Restore<'_> {
         // The others came with an earlier run, or with one beside this.
         self.progress.account(|balance| balance.arrive(entry.messages.saturating_sub(given.now)));
 
+        let mut arrived = entry.messages;
         if let Some(depth) = from.depth.filter(|depth| *depth < given.before) {
-            let queue = QueueName::from(entry);
+            arrived = arrived.saturating_sub(given.before - depth);
             self.progress.account(|balance| balance.remove(given.before - depth, None));
             self.progress.warn(format!("{queue} had {depth} of the {} messages that were restored before: unless the others were consumed, purge it and use --again", given.before));
         }
-        if from.pages < entry.file.pages && !entry.is_stream() {
-            let kept = from.depth.unwrap_or(0).min(given.before);
-            let expected = kept + entry.messages.saturating_sub(given.before);
-            self.filled.lock().push(audit::Filled { entry: entry.clone(), expected, older });
+        if let Some(before) = before {
+            let receipt = Receipt { before, confirmed: arrived, ..Receipt::default() };
+            self.filled.lock().push((entry.clone(), Filled { queue, receipt, arrived }));
         }
         self.progress.update(|status| status.queues_done += 1);
         Ok(())
+    }
+
+    /// A queue's mark from before its first page, whichever run gave it that.
+    fn first_mark(&self, queue: &QueueName, from: Start) -> Result<Option<QueueMark>> {
+        let mark = match from.pages {
+            0 => self.link.mark(queue, Marking::Begin(Tool::Restore))?,
+            _ => match self.link.mark(queue, Marking::Earlier(Tool::Restore))? {
+                None => {
+                    self.progress
+                        .notify(format!("{queue} has no mark of the earlier run, whose messages are only counted"));
+                    self.link.mark(queue, Marking::Current)?
+                }
+                earlier => earlier,
+            },
+        };
+        // Without `append`, all that it had then was a part of an interrupted page.
+        Ok(mark.map(|mark| QueueMark { depth: if self.options.append { mark.depth } else { 0 }, ..mark }))
+    }
+
+    fn has_transient(&self, entry: &QueueEntry) -> Result<bool> {
+        let file = entry.file_name();
+        let mut found = false;
+        self.archive.read(&file, entry.file, &mut |_, page| {
+            found = found || self.archive.decode(&file, page)?.messages.iter().any(line::is_transient);
+            Ok(())
+        })?;
+        Ok(found)
     }
 
     fn put_pages(&self, entry: &QueueEntry, first: u64, given: &mut Given) -> Result<()> {

@@ -1,0 +1,54 @@
+//! Enters the result of a queue's [`Receipt`] in the balance of a restore or an import.
+
+use warren_client::Receipt;
+use warren_management::Code;
+
+use crate::protocol::Marking;
+use crate::{Link, Progress, QueueName, Result};
+
+const CLIENTS_OR_RULES: &str = "consumers or the queue's own rules";
+
+/// A queue that a tool has filled.
+pub struct Filled {
+    pub queue: QueueName,
+    pub receipt: Receipt,
+    /// Those of the confirmed messages that the balance has as arrived.
+    pub arrived: u64,
+}
+
+impl Filled {
+    /// Warns if the queue may have lost messages. `has_transient` is asked only after a restart, as it may read a file.
+    pub fn check(
+        self,
+        link: &dyn Link,
+        progress: &Progress,
+        has_transient: impl FnOnce() -> Result<bool>,
+    ) -> Result<()> {
+        let Filled { queue, mut receipt, arrived } = self;
+        let warn = |count: u64, finding: String| {
+            progress.account(|balance| balance.unverify(count));
+            progress.warn(format!("{queue} {finding}, so it may have lost {count} messages that it confirmed"));
+        };
+
+        let after = match link.mark(&queue, Marking::Current) {
+            Ok(Some(mark)) => Some(mark),
+            Err(error) if error.code() == Code::NotFound => None,
+            Ok(None) | Err(_) => {
+                warn(receipt.given(), "could not be checked at the end".to_owned());
+                return Ok(());
+            }
+        };
+        if after.is_some_and(|after| receipt.spans_restart(&after)) {
+            receipt.has_transient = has_transient()?;
+        }
+
+        match receipt.check(after.as_ref(), 0) {
+            Ok(()) => {
+                let gone = arrived.saturating_sub(after.map_or(0, |after| after.depth));
+                progress.account(|balance| balance.remove(gone, Some(CLIENTS_OR_RULES)));
+            }
+            Err(loss) => warn(receipt.unverified(loss), loss.to_string()),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,164 @@
+//! The final check of every tool that puts messages into a queue: has the queue kept what it confirmed?
+//!
+//! A depth cannot show that while other clients use the queue. But apart from its clients and its own rules, only three
+//! events take a confirmed message: a deletion of the queue, a purge, and a restart of its only node. Each changes the
+//! queue's [`QueueMark`]. So a tool reads the mark before its first message, stores it where a repeated run finds it,
+//! and compares at its end. Where a broker tells neither deletions nor purges, its counts have to add up too.
+
+use serde::{Deserialize, Serialize};
+use warren_metastore::records::QueueMark;
+
+/// By how much two estimates of one start may differ. They come from an uptime that is sampled now and then.
+const START_TOLERANCE_MS: u64 = 60_000;
+
+/// What a queue was given since a mark.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub struct Receipt {
+    /// Read before the first message was sent.
+    pub before: QueueMark,
+    /// Messages that the queue has confirmed.
+    pub confirmed: u64,
+    /// Further ones that it may have confirmed to a run that was killed.
+    pub uncounted: u64,
+    /// Whether any of the confirmed ones is not persistent.
+    pub has_transient: bool,
+}
+
+/// Why a queue may have lost messages. The text follows the queue's name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "each variant's text says what it is")]
+pub enum Loss {
+    #[error("was deleted")]
+    Deleted,
+    #[error("was purged")]
+    Purged,
+    #[error("is not replicated, and its node has restarted")]
+    Restarted,
+    #[error("lacks {0} messages under a lower time to live or length limit than they had")]
+    Limited(u64),
+    #[error("lacks {0} messages that neither its deliveries nor their deadlines explain")]
+    Short(u64),
+}
+
+impl Receipt {
+    /// Compares with the queue's mark at the end, which is `None` if the queue is gone. `expired` messages are known to
+    /// be past their deadlines; that matters only for a mark without an identity.
+    pub fn check(&self, after: Option<&QueueMark>, expired: u64) -> Result<(), Loss> {
+        if self.given() == 0 {
+            return Ok(());
+        }
+        let before = &self.before;
+        let after = after.filter(|after| after.queue == before.queue).ok_or(Loss::Deleted)?;
+        if after.purge.is_some() && after.purge != before.purge {
+            return Err(Loss::Purged);
+        }
+
+        let expected = before.depth.saturating_add(self.confirmed);
+        if self.spans_restart(after) {
+            // The system keeps what a process has written. But the queue has forgotten its purges, and may have met
+            // corrupt files, so it must also have just what it would have if nobody else had used it.
+            let is_written = !self.has_transient && self.uncounted == 0 && after.boot.is_some();
+            let is_kept = is_written && after.boot == before.boot && after.depth == expected;
+            return if is_kept { Ok(()) } else { Err(Loss::Restarted) };
+        }
+
+        // Its owner's rules may remove messages, but the tool has checked only those that they had before.
+        let short = expected.saturating_sub(after.depth).min(self.confirmed);
+        if short > 0 && has_lower_limit(before, after) && !before.has_consumers && !after.has_consumers {
+            return Err(Loss::Limited(short));
+        }
+        if after.queue.is_some() { Ok(()) } else { self.check_counts(after, expired) }
+    }
+
+    fn check_counts(&self, after: &QueueMark, expired: u64) -> Result<(), Loss> {
+        let before = &self.before;
+        let published = match after.published.checked_sub(before.published) {
+            // The counters start again with the queue, and with a node.
+            None if after.process == before.process => return Err(Loss::Deleted),
+            published => published.unwrap_or(0).clamp(self.confirmed, self.given()),
+        };
+
+        let delivered = after.delivered.saturating_sub(before.delivered);
+        let explained = after.depth.saturating_add(delivered).saturating_add(expired);
+        match before.depth.saturating_add(published).saturating_sub(explained).min(published) {
+            0 => Ok(()),
+            short => Err(Loss::Short(short)),
+        }
+    }
+
+    /// Whether the messages may have been on one node alone when that restarted.
+    pub fn spans_restart(&self, after: &QueueMark) -> bool {
+        let before = &self.before;
+        let is_other =
+            after.process != before.process || after.started_ms.abs_diff(before.started_ms) > START_TOLERANCE_MS;
+        is_other && !(before.is_replicated && after.is_replicated)
+    }
+
+    /// The messages that the queue has got, at most.
+    pub fn given(&self) -> u64 {
+        self.confirmed.saturating_add(self.uncounted)
+    }
+
+    /// How many of them a loss may have taken.
+    pub fn unverified(&self, loss: Loss) -> u64 {
+        match loss {
+            Loss::Deleted | Loss::Purged | Loss::Restarted => self.given(),
+            Loss::Limited(count) | Loss::Short(count) => count,
+        }
+    }
+}
+
+fn has_lower_limit(before: &QueueMark, after: &QueueMark) -> bool {
+    let limits = |mark: &QueueMark| {
+        [mark.message_ttl_ms, mark.max_length, mark.max_length_bytes].map(|limit| limit.unwrap_or(u64::MAX))
+    };
+    limits(after).into_iter().zip(limits(before)).any(|(after, before)| after < before)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Ten messages behind five older ones.
+    fn receipt(queue: Option<u64>) -> Receipt {
+        let before = QueueMark { queue, boot: queue, depth: 5, published: 5, ..QueueMark::default() };
+        Receipt { before, confirmed: 10, ..Receipt::default() }
+    }
+
+    #[test]
+    fn other_clients_neither_hide_a_loss_nor_look_like_one() {
+        let receipt = Receipt { has_transient: true, ..receipt(Some(1)) };
+        for depth in [0, 15, 100] {
+            let after = QueueMark { depth, ..receipt.before };
+            assert_eq!(receipt.check(Some(&after), 0), Ok(()));
+            assert_eq!(receipt.check(Some(&QueueMark { queue: Some(2), ..after }), 0), Err(Loss::Deleted));
+            assert_eq!(receipt.check(Some(&QueueMark { purge: Some(2), ..after }), 0), Err(Loss::Purged));
+            assert_eq!(receipt.check(Some(&QueueMark { process: 2, ..after }), 0), Err(Loss::Restarted));
+        }
+        assert_eq!(receipt.check(None, 0), Err(Loss::Deleted));
+    }
+
+    #[test]
+    fn a_restart_passes_only_if_it_cannot_have_cost_a_message() {
+        let mut receipt = receipt(Some(1));
+        let after = QueueMark { process: 2, depth: 15, ..receipt.before };
+        assert_eq!(receipt.check(Some(&after), 0), Ok(()));
+        assert_eq!(receipt.check(Some(&QueueMark { boot: Some(2), ..after }), 0), Err(Loss::Restarted));
+        assert_eq!(receipt.check(Some(&QueueMark { depth: 16, ..after }), 0), Err(Loss::Restarted));
+        assert_eq!(Receipt { uncounted: 1, ..receipt }.check(Some(&after), 0), Err(Loss::Restarted));
+
+        receipt.before.is_replicated = true;
+        assert_eq!(receipt.check(Some(&QueueMark { process: 2, boot: Some(2), ..receipt.before }), 0), Ok(()));
+    }
+
+    #[test]
+    fn without_an_identity_each_delivery_or_deadline_explains_one_message() {
+        let receipt = receipt(None);
+        let after = QueueMark { depth: 8, delivered: 4, published: 18, has_consumers: true, ..receipt.before };
+        assert_eq!(receipt.check(Some(&after), 3), Ok(()));
+        assert_eq!(receipt.check(Some(&after), 1), Err(Loss::Short(2)));
+        assert_eq!(Receipt { uncounted: 9, ..receipt }.check(Some(&after), 3), Err(Loss::Short(3)));
+        assert_eq!(receipt.check(Some(&QueueMark { published: 0, ..after }), 3), Err(Loss::Deleted));
+        assert_eq!(receipt.check(Some(&QueueMark { started_ms: 100_000, ..after }), 3), Err(Loss::Restarted));
+    }
+}

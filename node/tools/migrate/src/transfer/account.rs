@@ -1,0 +1,144 @@
+//! What one queue of the target was given, over all runs of a transfer, and whether it has kept that.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+use warren_client::{Loss, Receipt};
+use warren_metastore::records::QueueMark;
+
+use super::marks::{self, now_ms};
+use super::mover::TurnStats;
+use super::report::show;
+use super::snapshot::Queue;
+use crate::amqp::Amqp;
+use crate::api::{Api, Name};
+use crate::error::Result;
+
+/// How long a target's statistics may lag. RabbitMQ's channels report every five seconds, and so does its collector.
+const STATS_TIMEOUT: Duration = Duration::from_secs(15);
+const STATS_POLL: Duration = Duration::from_millis(500);
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Account {
+    pub target: Name,
+    /// The first queue that was moved there.
+    pub source: Name,
+    /// For the messages of which no loss is known.
+    pub receipt: Receipt,
+    /// All that it has confirmed, as far as they were counted.
+    pub moved: u64,
+    /// Further ones that killed runs may have moved.
+    pub uncounted: u64,
+    /// Those of both that it may have lost.
+    pub unverified: u64,
+    /// The latest cause of that. Without one, a batch could not be watched.
+    pub loss: Option<Loss>,
+    /// The unverified ones that a cutover has listed among its losses.
+    pub reported: u64,
+    /// What the current round is about to move. It is stored beforehand, since the command can be killed.
+    pub pending: u64,
+    /// What earlier runs have moved, at most.
+    #[serde(skip)]
+    pub earlier: u64,
+    /// The latest check got no answer.
+    #[serde(skip)]
+    pub is_unchecked: bool,
+    /// How many messages expire in each second since 1970, for a target whose counts have to add up.
+    #[serde(skip)]
+    deadlines: BTreeMap<u64, u64>,
+    /// Those whose deadlines had passed at the latest check.
+    expired: u64,
+}
+
+impl Account {
+    pub fn new(source: &Name, target: &Name) -> Self {
+        Account { source: source.clone(), target: target.clone(), ..Account::default() }
+    }
+
+    /// Takes it over from an earlier run.
+    pub fn resume(&mut self) {
+        let pending = std::mem::take(&mut self.pending);
+        self.uncounted += pending;
+        self.receipt.uncounted += pending;
+        self.earlier = self.moved + self.uncounted;
+    }
+
+    /// Begins a new receipt, for the messages of this source.
+    pub fn open(&mut self, mut before: QueueMark, source: &Queue) {
+        // All that the queue has now is gone by then.
+        let older = before.message_ttl_ms.map(|ttl_ms| (now_ms().saturating_add(ttl_ms) / 1000, before.depth));
+        self.deadlines = older.into_iter().collect();
+        self.expired = 0;
+        if !source.is_holding {
+            before.message_ttl_ms = source.message_ttl_ms;
+        }
+        self.receipt = Receipt { before, ..Receipt::default() };
+    }
+
+    /// `deadline` is the earliest that the queue's time to live gives the turn's messages.
+    pub fn record(&mut self, turn: &TurnStats, deadline: Option<u64>) {
+        self.moved += turn.moved;
+        self.unverified += turn.unverified;
+        self.receipt.confirmed += turn.moved - turn.unverified;
+        self.receipt.has_transient |= turn.has_transient;
+        for (second, count) in &turn.deadlines {
+            *self.deadlines.entry(deadline.map_or(*second, |at| (at / 1000).min(*second))).or_default() += count;
+        }
+    }
+
+    fn check(&mut self, target: &mut Amqp, api: Option<&Api>, deadline: Instant) -> Result<()> {
+        let mut after = marks::read(target, api, &self.target)?;
+        self.expired += self.deadlines.extract_if(..=now_ms() / 1000, |_, _| true).map(|(_, count)| count).sum::<u64>();
+
+        while let Err(loss) = self.receipt.check(after.as_ref(), self.expired) {
+            if !matches!(loss, Loss::Short(_)) || api.is_none() || Instant::now() >= deadline {
+                self.unverified += self.receipt.unverified(loss);
+                self.loss = Some(loss);
+                self.receipt = Receipt::default();
+                break;
+            }
+
+            // The count of deliveries has to catch up with this depth. It never would with one that goes on falling.
+            std::thread::sleep(STATS_POLL);
+            let depth = after.map_or(0, |mark| mark.depth);
+            after =
+                marks::read(target, api, &self.target)?.map(|mark| QueueMark { depth: mark.depth.max(depth), ..mark });
+        }
+        Ok(())
+    }
+
+    /// The messages that are not shown to have stayed.
+    pub fn in_doubt(&self) -> u64 {
+        self.unverified + if self.is_unchecked { self.receipt.given() } else { 0 }
+    }
+
+    /// Names the queue, and why messages are unverified.
+    pub fn finding(&self) -> String {
+        let unwatched = "may drop duplicates, or have a policy that only --target-api would show";
+        format!("queue {} {}", show(&self.target), self.loss.map_or(unwatched.to_owned(), |loss| loss.to_string()))
+    }
+}
+
+/// Compares the open receipts with their queues. Returns a line for each queue that could not be asked.
+pub fn check_all<'a>(
+    accounts: impl Iterator<Item = &'a mut Account>,
+    target: &mut Amqp,
+    api: Option<&Api>,
+) -> Vec<String> {
+    // The node of an idle connection may have restarted.
+    target.disconnect();
+    let mut deadline = Instant::now() + STATS_TIMEOUT;
+    let mut unchecked = Vec::new();
+    for account in accounts.filter(|account| account.receipt.given() > 0) {
+        let checked = account.check(target, api, deadline);
+        account.is_unchecked = checked.is_err();
+        match checked {
+            Err(error) => unchecked.push(format!("queue {} could not be checked: {error}", show(&account.target))),
+            // Queues that have lost messages share one wait.
+            Ok(()) if account.receipt.given() > 0 => deadline = Instant::now() + STATS_TIMEOUT,
+            Ok(()) => {}
+        }
+    }
+    unchecked
+}

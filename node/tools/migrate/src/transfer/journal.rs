@@ -1,0 +1,121 @@
+//! Keeps a transfer's accounts where a repeated run finds them: in global parameters of the source, or in the state of
+//! a cutover.
+
+use sha2::{Digest, Sha256};
+
+use super::account::{Account, check_all};
+use super::limits::Unfit;
+use super::snapshot::Queue;
+use super::{Transfer, marks};
+use crate::amqp::Amqp;
+use crate::api::{Name, path, text};
+use crate::error::Result;
+
+/// What the names of the parameters begin with.
+pub const ACCOUNTS: &str = "warren-transfer-account.";
+
+pub enum Journal<'a> {
+    Source,
+    /// Stores all accounts.
+    Cutover(&'a mut dyn FnMut(Vec<Account>) -> Result<()>),
+    /// The source takes no parameters, as without a majority. That must not keep its messages there.
+    Unavailable,
+}
+
+fn parameter_of((vhost, name): &Name) -> String {
+    let digest = bytes::Bytes::from_owner(Sha256::digest(path(&[vhost, name])));
+    path(&["global-parameters", &format!("{ACCOUNTS}{:x}", digest.slice(..16))])
+}
+
+impl Transfer<'_, '_> {
+    /// Goes on with the accounts of earlier runs.
+    pub fn resume(&mut self, accounts: Vec<Account>) {
+        for mut account in accounts {
+            account.resume();
+            self.accounts.insert(account.target.clone(), account);
+        }
+    }
+
+    /// Those of the selected queues that the source has.
+    pub(super) fn stored_accounts(&self) -> Result<Vec<Account>> {
+        let parameters = self.api.list("global-parameters")?;
+        let ours = parameters.iter().filter(|parameter| text(parameter, "name").starts_with(ACCOUNTS));
+        let accounts = ours.filter_map(|parameter| serde_json::from_str::<Account>(text(parameter, "value")).ok());
+        Ok(accounts
+            .filter(|Account { source, .. }| self.options.covers(&source.0) && self.options.matches(&source.1))
+            .collect())
+    }
+
+    /// Prepares the account for a queue's turn. It must be saved before the turn begins.
+    pub(super) fn open_account(&mut self, name: &Name, queue: &Queue, target: &mut Amqp) -> Result<(), Unfit> {
+        let to = self.options.target_of(name);
+        let account = self.accounts.entry(to.clone()).or_insert_with(|| Account::new(name, &to));
+        if account.receipt.given() == 0 {
+            account.open(marks::read(target, self.target_api.as_ref(), &to)?.ok_or(Unfit::Deleted)?, queue);
+        }
+        account.pending += queue.messages.unwrap_or(0);
+        Ok(())
+    }
+
+    /// Stores the accounts of these target queues.
+    pub(super) fn save_accounts(&mut self, changed: &[Name]) -> Result<()> {
+        match &mut self.journal {
+            Journal::Cutover(save) => save(self.accounts.values().cloned().collect())?,
+            Journal::Source => {
+                // As text, since brokers differ in what they make of large numbers and nulls.
+                let saved = changed.iter().try_for_each(|name| match self.accounts.get(name) {
+                    Some(account) if account.moved + account.uncounted + account.pending > 0 => {
+                        self.api.set(&parameter_of(name), &serde_json::json!(account).to_string().into())
+                    }
+                    _ => self.api.delete(&parameter_of(name)),
+                });
+                if let Err(error) = saved {
+                    self.console.note(&format!("Warning: a repeated run cannot check what this one moves: {error}"));
+                    self.journal = Journal::Unavailable;
+                }
+            }
+            Journal::Unavailable => {}
+        }
+        Ok(())
+    }
+
+    /// Checks all receipts, and warns of each queue that may have lost messages.
+    pub(super) fn audit(&mut self, target: &mut Amqp) -> Result<()> {
+        let names: Vec<Name> = self.accounts.keys().cloned().collect();
+        if let Some((vhost, _)) = names.first() {
+            // A run that has moved nothing has not looked for the target's API yet. A failure shows in the check.
+            let _ = self.is_exact(vhost, target);
+        }
+        for line in check_all(self.accounts.values_mut(), target, self.target_api.as_ref()) {
+            self.console.note(&format!("Warning: the target's {line}; repeat the command"));
+        }
+
+        let mut changed = Vec::new();
+        for account in self.accounts.values().filter(|account| account.unverified > account.reported) {
+            let finding = account.finding();
+            let count = account.unverified;
+            self.console.note(&format!(
+                "Warning: the target's {finding}, so it may have lost {count} messages that it confirmed"
+            ));
+            changed.push(account.target.clone());
+        }
+        self.save_accounts(&changed)
+    }
+
+    /// Deletes from the source the accounts whose results have been printed.
+    pub(super) fn close_accounts(&mut self) -> Result<()> {
+        if matches!(self.journal, Journal::Cutover(_)) {
+            return Ok(());
+        }
+        let closed = self.accounts.extract_if(.., |_, account| !account.is_unchecked);
+        let closed: Vec<Name> = closed.map(|(name, _)| name).collect();
+        self.save_accounts(&closed)
+    }
+
+    pub(super) fn abandon_accounts(&self) -> Result<()> {
+        if self.options.dry_run {
+            return Ok(());
+        }
+        self.stored_accounts()?.iter().try_for_each(|account| self.api.delete(&parameter_of(&account.target)))
+    }
+}
