@@ -18,7 +18,7 @@ use crate::clients::single_active::Candidates;
 use crate::clients::{Queue, connect, mqtt, short};
 use crate::faults::{Fault, Order};
 use crate::health::Needs;
-use crate::ledger::{Arrival, Held, Ledger, Outcome, Promises, Stage, Subscription};
+use crate::ledger::{Arrival, Held, Ledger, Promises, PublishResult, Stage, Subscription};
 use crate::node::ip;
 use crate::system::now;
 use crate::trace::violation;
@@ -289,7 +289,7 @@ impl Story {
         let (id, body) = self.ledger.send(0, 0);
         publisher.publish(&Publish { qos: Qos::Two, topic: QUEUE, packet_id: 1, payload: &body, ..Publish::default() });
         publisher.reply(kind::PUBREC).await?;
-        self.ledger.resolve(id, Outcome::Confirmed);
+        self.ledger.resolve(id, PublishResult::Confirmed);
 
         // The session's queue takes its delivery back when it restarts. The subscriber's node sleeps through that,
         // since it would disconnect a client whose queue's node is gone.

@@ -81,7 +81,7 @@ impl Sweep {
         };
         std::thread::scope(|scope| {
             for _ in 0..jobs {
-                scope.spawn(|| std::iter::from_fn(next_seed).for_each(|seed| self.judge(seed, &totals)));
+                scope.spawn(|| std::iter::from_fn(next_seed).for_each(|seed| self.check_seed(seed, &totals)));
             }
         });
         if self.list {
@@ -99,7 +99,7 @@ impl Sweep {
         if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }
 
-    fn judge(&self, seed: u64, totals: &Mutex<Totals>) {
+    fn check_seed(&self, seed: u64, totals: &Mutex<Totals>) {
         let plan = format!("{:?}", Plan::draw(seed, &mut Rng::with_seed(seed))).replace(": ", "=");
         if !self.with.iter().all(|wanted| plan.contains(wanted)) {
             totals.lock().skipped += 1;

@@ -8,7 +8,7 @@ use warren_client::amqp091::Event;
 use warren_proto::amqp091::{ConfirmSelect, Properties, RawPublish};
 
 use super::connect;
-use crate::ledger::{Ledger, Outcome};
+use crate::ledger::{Ledger, PublishResult};
 use crate::node::HOSTS;
 use crate::trace::note;
 use crate::world::{Attempt, World};
@@ -71,7 +71,7 @@ impl Bursts {
                     };
                     let first = if multiple { 0 } else { tag };
                     for (_, id) in pending.extract_if(first..=tag, |_, _| true).filter(|_| accepted) {
-                        ledger.resolve(id, Outcome::Confirmed);
+                        ledger.resolve(id, PublishResult::Confirmed);
                         if !world.one_in(4) {
                             burst.remove(&id);
                         }

@@ -14,7 +14,7 @@ use warren_proto::mqtt::{
 };
 
 use super::uri;
-use crate::ledger::{Ledger, Outcome, Subscription};
+use crate::ledger::{Ledger, PublishResult, Subscription};
 use crate::node::{HOSTS, MQTT_PORT};
 use crate::system::now;
 use crate::trace::{note, violation};
@@ -289,7 +289,7 @@ impl Session {
             let Packet::Ack { kind, packet_id, reason } = frame.packet(VERSION)? else { return Err("no reply".into()) };
             progress_at = now();
             if let Some(Some((id, _))) = flows.open.remove(&packet_id) {
-                ledger.resolve(id, if reason.is_error() { Outcome::Refused } else { Outcome::Confirmed });
+                ledger.resolve(id, if reason.is_error() { PublishResult::Refused } else { PublishResult::Confirmed });
             }
             if kind == Ack::Pubrec && !reason.is_error() {
                 flows.open.insert(packet_id, None);

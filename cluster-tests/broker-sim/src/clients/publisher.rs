@@ -7,7 +7,7 @@ use super::Queue;
 pub use super::sender::publish;
 use super::sender::{Mode, Sender};
 use crate::faults::Fault;
-use crate::ledger::{Ledger, Outcome};
+use crate::ledger::{Ledger, PublishResult};
 use crate::node::HOSTS;
 use crate::system::now;
 use crate::trace::{note, violation};
@@ -132,8 +132,8 @@ impl Publisher {
             for (id, outcome) in outcomes {
                 ledger.resolve(id, outcome);
                 let is_unexplained = needs.is_some_and(|needs| world.was_calm(node, needs, ledger.sent_at(id)))
-                    && !(queue.is_bounded && outcome == Outcome::Refused);
-                if is_unexplained && outcome != Outcome::Confirmed && mode != Mode::Transactions {
+                    && !(queue.is_bounded && outcome == PublishResult::Refused);
+                if is_unexplained && outcome != PublishResult::Confirmed && mode != Mode::Transactions {
                     violation!("{}#{id} is {outcome:?}, though {} is stable", ledger.name, HOSTS[node]);
                 }
             }

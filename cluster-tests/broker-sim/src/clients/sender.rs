@@ -9,7 +9,7 @@ use warren_proto::amqp10::{DeliveryState, Encode, Header, Role, Sections};
 use warren_proto::amqp091::{ConfirmSelect, Properties, RawPublish, TxCommit, TxRollback, TxSelect};
 
 use super::{connect, uri};
-use crate::ledger::{Ledger, Outcome};
+use crate::ledger::{Ledger, PublishResult};
 use crate::node::{AMQP_PORT, STOMP_PORT};
 use crate::world::{Attempt, World};
 
@@ -113,11 +113,16 @@ impl Sender {
     }
 
     /// Writes, and waits up to `wait` for outcomes. A transaction is ended, however long that takes.
-    pub async fn exchange(&mut self, world: &World, ledger: &Ledger, wait: Duration) -> Attempt<Vec<(u64, Outcome)>> {
+    pub async fn exchange(
+        &mut self,
+        world: &World,
+        ledger: &Ledger,
+        wait: Duration,
+    ) -> Attempt<Vec<(u64, PublishResult)>> {
         let is_pending = !self.pending.is_empty();
         let mut outcomes = Vec::new();
         let pending = &mut self.pending;
-        let mut resolve = |outcomes: &mut Vec<_>, first: u64, last: u64, outcome: Outcome| {
+        let mut resolve = |outcomes: &mut Vec<_>, first: u64, last: u64, outcome: PublishResult| {
             outcomes.extend(pending.extract_if(first..=last, |_, _| true).map(|(_, id)| (id, outcome)));
         };
         match &mut self.wire {
@@ -125,9 +130,9 @@ impl Sender {
                 let on_event = |event: amqp10::Event<'_>| {
                     let amqp10::Event::Outcome(first, last, state) = event else { return };
                     let outcome = match state {
-                        DeliveryState::Accepted => Outcome::Confirmed,
-                        DeliveryState::Released => Outcome::Returned,
-                        _ => Outcome::Refused,
+                        DeliveryState::Accepted => PublishResult::Confirmed,
+                        DeliveryState::Released => PublishResult::Returned,
+                        _ => PublishResult::Refused,
                     };
                     resolve(&mut outcomes, first.0.into(), last.0.into(), outcome);
                 };
@@ -137,7 +142,7 @@ impl Sender {
                 tokio::time::timeout(wait, client.exchange()).await.unwrap_or(Ok(()))?;
                 while let Some(frame) = client.frame()? {
                     let number = frame.headers().number("receipt-id")?.ok_or("a frame that is no receipt")?;
-                    resolve(&mut outcomes, number, number, Outcome::Confirmed);
+                    resolve(&mut outcomes, number, number, PublishResult::Confirmed);
                 }
             }
             Wire::Transactions(client) if is_pending => {
@@ -149,19 +154,24 @@ impl Sender {
                 };
                 for event in client.events().drain(..) {
                     let amqp091::Event::Returned(body) = event else { return Err("an unexpected event".into()) };
-                    outcomes.extend(ledger.identify(&body).map(|id| (id, Outcome::Returned)));
+                    outcomes.extend(ledger.identify(&body).map(|id| (id, PublishResult::Returned)));
                 }
-                resolve(&mut outcomes, 0, u64::MAX, if commits { Outcome::Confirmed } else { Outcome::Returned });
+                resolve(
+                    &mut outcomes,
+                    0,
+                    u64::MAX,
+                    if commits { PublishResult::Confirmed } else { PublishResult::Returned },
+                );
             }
             Wire::Confirms(client) | Wire::Transactions(client) => {
                 tokio::time::timeout(wait, client.exchange()).await.unwrap_or(Ok(()))?;
                 for event in client.events().drain(..) {
                     match event {
                         amqp091::Event::Returned(body) => {
-                            outcomes.extend(ledger.identify(&body).map(|id| (id, Outcome::Returned)));
+                            outcomes.extend(ledger.identify(&body).map(|id| (id, PublishResult::Returned)));
                         }
                         amqp091::Event::Confirm { tag, multiple, accepted } => {
-                            let outcome = if accepted { Outcome::Confirmed } else { Outcome::Refused };
+                            let outcome = if accepted { PublishResult::Confirmed } else { PublishResult::Refused };
                             resolve(&mut outcomes, if multiple { 0 } else { tag - 1 }, tag - 1, outcome);
                         }
                         amqp091::Event::Delivery(_) | amqp091::Event::Cancelled => {

@@ -80,17 +80,17 @@ impl History<'_> {
     fn check_repeat(&self, message: &Message, delivery: &Delivery, earlier: &[&Delivery]) {
         let stage = self.consumer(delivery).stage;
         let mut furthest = stage;
-        let mut standing = Vec::new();
+        let mut remaining = Vec::new();
         for other in earlier {
             let is_rejected = matches!(other.settled, Some((Settlement::Reject, at)) if at <= delivery.at);
             let is_passed_on = is_rejected && self.consumer(other).stage < stage;
             furthest = furthest.max(self.consumer(other).stage);
             if !is_passed_on && !self.may_be_returned(other, delivery.at) {
-                standing.push(*other);
+                remaining.push(*other);
             }
         }
 
-        if let Some(other) = standing.get(message.copies - 1)
+        if let Some(other) = remaining.get(message.copies - 1)
             && !self.may_be_stale(delivery)
             && !self.may_be_copied(message, furthest, delivery.at)
         {

@@ -31,7 +31,7 @@ pub use subscription::{Held, Subscription};
 const HEAD_BYTES: usize = 200;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
+pub enum PublishResult {
     Confirmed,
     Refused,
     /// It had no route, or its transaction was rolled back.
@@ -55,7 +55,7 @@ struct Message {
     /// Its publisher's node, and the queue that this knew then.
     route: Option<(usize, Option<GroupId>)>,
     /// The broker's reply, and when it came.
-    outcome: Option<(Outcome, u64)>,
+    outcome: Option<(PublishResult, u64)>,
     /// Indexes into the ledger's deliveries.
     deliveries: Vec<usize>,
     /// How many of it its publisher may have put into the queue.
@@ -129,14 +129,14 @@ impl Ledger {
         self.entries.borrow().messages[id as usize].sent_at
     }
 
-    pub fn resolve(&self, id: u64, outcome: Outcome) {
+    pub fn resolve(&self, id: u64, outcome: PublishResult) {
         note!("{}#{id} {outcome:?}", self.name);
         let entries = &mut *self.entries.borrow_mut();
         let message = &mut entries.messages[id as usize];
         // The confirm of a returned message follows its return.
         if message.outcome.is_none() {
             message.outcome = Some((outcome, now()));
-            entries.confirm_times.extend((outcome == Outcome::Confirmed).then(now));
+            entries.confirm_times.extend((outcome == PublishResult::Confirmed).then(now));
         }
         self.check_refusal(id, message);
     }
@@ -165,15 +165,15 @@ impl Ledger {
     pub fn predecessors(&self, id: u64) -> Vec<u64> {
         let messages = &self.entries.borrow().messages;
         let Message { publisher, sent_at, .. } = messages[id as usize];
-        let is_before = |other: &Message| matches!(other.outcome, Some((Outcome::Confirmed, at)) if at < sent_at || other.publisher == publisher);
+        let is_before = |other: &Message| matches!(other.outcome, Some((PublishResult::Confirmed, at)) if at < sent_at || other.publisher == publisher);
         (0..id).filter(|other| is_before(&messages[*other as usize])).collect()
     }
 
     fn check_refusal(&self, id: u64, message: &Message) {
         let must_be_absent = match message.outcome {
-            Some((Outcome::Refused, _)) => self.promises.refusal_is_final,
-            Some((Outcome::Returned, _)) => self.is_never_deleted(),
-            Some((Outcome::Confirmed, _)) | None => false,
+            Some((PublishResult::Refused, _)) => self.promises.refusal_is_final,
+            Some((PublishResult::Returned, _)) => self.is_never_deleted(),
+            Some((PublishResult::Confirmed, _)) | None => false,
         };
         if must_be_absent && !message.deliveries.is_empty() {
             violation!("{}#{id} was refused, and delivered", self.name);
@@ -235,7 +235,7 @@ impl Ledger {
         let history = History { world, health: &health, ledger: self, entries: &entries };
 
         let is_missing = |message: &Message| {
-            !message.is_consumed && matches!(message.outcome, Some((Outcome::Confirmed, at)) if at < before)
+            !message.is_consumed && matches!(message.outcome, Some((PublishResult::Confirmed, at)) if at < before)
         };
         let missing = (0..).zip(&entries.messages).filter(|(_, message)| is_missing(message));
         missing.map(|(id, message)| (id, history.excuse(id, message))).collect()

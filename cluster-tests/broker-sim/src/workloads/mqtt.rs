@@ -7,7 +7,7 @@ use warren_proto::mqtt::{Packet, Publish, Qos, Will, kind};
 
 use crate::clients::mqtt::{Connection, Session, VERSION};
 use crate::health::Needs;
-use crate::ledger::{Ledger, Outcome, Promises, Stage};
+use crate::ledger::{Ledger, Promises, PublishResult, Stage};
 use crate::node::HOSTS;
 use crate::system::now;
 use crate::trace::{note, violation};
@@ -38,7 +38,8 @@ pub async fn start_sessions(world: &Rc<World>, topic: &str) {
 
 /// A will is published if its connection breaks, and never after a DISCONNECT.
 pub async fn start_wills(world: &Rc<World>, topic: &str) {
-    let (world, ledger) = (Rc::clone(world), subscribe(world, topic, Qos::One).await);
+    let ledger = subscribe(world, topic, Qos::One).await;
+    let world = Rc::clone(world);
     Rc::clone(&world).spawn_duty(async move {
         while world.is_publishing() {
             let node = world.any_node();
@@ -56,8 +57,8 @@ pub async fn start_wills(world: &Rc<World>, topic: &str) {
             let connection = world.expect("connecting with a will", node, Some(NEEDS), open).await;
             world.sleep(20..500).await;
             let outcome = match connection {
-                Ok(connection) if world.one_in(3) => connection.disconnect().await.map(|()| Outcome::Returned),
-                other => other.map(|_| Outcome::Confirmed),
+                Ok(connection) if world.one_in(3) => connection.disconnect().await.map(|()| PublishResult::Returned),
+                other => other.map(|_| PublishResult::Confirmed),
             };
             world.sleep(500..600).await;
             // A node that crashes loses its clients' wills, and a connection that breaks may lose its DISCONNECT.

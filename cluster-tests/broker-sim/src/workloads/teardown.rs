@@ -10,7 +10,7 @@ use warren_queue_features::{Kind, Overflow};
 use crate::clients::{Queue, connect, sender, short};
 use crate::drawn::{Chain, DrawnQueue, PolicyChanges};
 use crate::health::Needs;
-use crate::ledger::{Arrival, Ledger, Outcome, Promises, Stage};
+use crate::ledger::{Arrival, Ledger, Promises, PublishResult, Stage};
 use crate::node::HOSTS;
 use crate::placements;
 use crate::system::now;
@@ -72,7 +72,7 @@ async fn round(world: &World, source: &Queue, ledger: &Ledger) {
     // They are owed only while their target is available. That none comes twice holds in any case.
     world.sleep(1_000..1_001).await;
     if began >= world.upgraded_at.get() && !world.health.borrow().was_disturbed(began, now()) {
-        rejected.into_iter().for_each(|id| ledger.resolve(id, Outcome::Confirmed));
+        rejected.into_iter().for_each(|id| ledger.resolve(id, PublishResult::Confirmed));
     }
 }
 
