@@ -2,17 +2,12 @@
 
 use std::collections::VecDeque;
 
-use rustc_hash::FxHashMap;
 use warren_proto::ids::Reference;
 use warren_queues::MsgIds;
 use warren_queues::stream::Operation;
 
 use crate::budget::shrink;
 use crate::queue_rpc::protocol::{QueueRequest, Settlement};
-
-/// Commands without a reply from which on acknowledgements are grouped by consumer, as in RabbitMQ's quorum queues.
-/// Their order decides which consumer gets the next message, so it is kept while that is cheap.
-pub(super) const REGROUP_ACKS_FROM: usize = 32;
 
 /// A command to which its queue has not replied.
 #[derive(Debug)]
@@ -25,7 +20,7 @@ pub(in crate::session) struct PendingCommand {
 }
 
 impl PendingCommand {
-    /// Whether it only gives a consumer room for more. Such commands make no message ready, and may pass each other.
+    /// Whether it only gives a consumer room for more. Such commands make no message ready, so a get may repeat them.
     pub fn commutes(&self) -> bool {
         matches!(self.request, QueueRequest::Settle { settlement: Settlement::Ack, .. } | QueueRequest::Sent { .. })
     }
@@ -47,11 +42,8 @@ pub(in crate::session) struct Commands {
     last_number: u64,
     /// Commands up to this number are in flight.
     sent: u64,
-    /// Commands up to this number must not change: they were sent once, or something follows them that nothing may
-    /// pass.
+    /// Commands up to this number must not change, since a copy of them was sent.
     sealed: u64,
-    /// The number of each consumer's latest acknowledgement, once it is not the last command.
-    earlier_acks: FxHashMap<Reference, u64>,
 }
 
 impl Commands {
@@ -76,53 +68,24 @@ impl Commands {
             self.list.retain(|earlier| !matches!(&earlier.request, QueueRequest::Attach { tag: of, .. } if of == tag));
         }
 
-        // Earlier commands stay open for more ids only within a run that commutes and has no publish in it.
-        let command = PendingCommand { number: self.last_number + 1, place, request };
-        match self.list.back().filter(|last| last.number > self.sealed) {
-            Some(last) if last.place == place && last.commutes() && command.commutes() => {
-                if let QueueRequest::Settle { key, .. } = last.request {
-                    self.earlier_acks.insert(key, last.number);
-                }
-            }
-            _ => self.sealed = self.last_number,
-        }
-
-        self.last_number = command.number;
-        self.list.push_back(command);
+        self.last_number += 1;
+        self.list.push_back(PendingCommand { number: self.last_number, place, request });
         self.last_number
     }
 
-    /// Adds a settlement to a command like it where that keeps the order, and otherwise appends one.
+    /// Adds a settlement to the last command if that is like it, and otherwise appends one. It joins no earlier command:
+    /// even the order of two consumers' acknowledgements decides which of them gets the next message.
     #[inline]
     pub(super) fn settle(&mut self, place: u64, key: Reference, settlement: Settlement, msg_id: u64) {
-        if let Some(ids) = self.open_run(self.last_number, place, key, settlement) {
-            return ids.push(msg_id);
-        }
-        // Consumers of one session take turns, and would otherwise need a command for each message.
-        if self.list.len() >= REGROUP_ACKS_FROM
-            && let Some(&number) = self.earlier_acks.get(&key)
-            && let Some(ids) = self.open_run(number, place, key, settlement)
+        if let Some(last) = self.list.back_mut()
+            && last.number > self.sealed
+            && last.place == place
+            && let QueueRequest::Settle { key: of, settlement: kind, ids } = &mut last.request
+            && (*of, *kind) == (key, settlement)
         {
             return ids.push(msg_id);
         }
         self.push(place, QueueRequest::Settle { key, settlement, ids: MsgIds::from_iter([msg_id]) });
-    }
-
-    /// The ids of a command, if this settlement may join them.
-    #[inline]
-    fn open_run(&mut self, number: u64, place: u64, key: Reference, settlement: Settlement) -> Option<&mut MsgIds> {
-        if number <= self.sealed {
-            return None;
-        }
-        // Unsealed commands were never sent, so none of them is missing.
-        let command = self.list.iter_mut().nth_back((self.last_number - number) as usize)?;
-        debug_assert_eq!(command.number, number);
-        match &mut command.request {
-            QueueRequest::Settle { key: of, settlement: kind, ids } if (*of, *kind) == (key, settlement) => {
-                (command.place == place).then_some(ids)
-            }
-            _ => None,
-        }
     }
 
     pub(super) fn has_in_flight(&self) -> bool {
@@ -137,9 +100,6 @@ impl Commands {
     pub(super) fn mark_sent(&mut self, number: u64) {
         self.sent = number;
         self.sealed = self.sealed.max(number);
-        if self.sealed == self.last_number {
-            self.earlier_acks = FxHashMap::default();
-        }
     }
 
     /// Has all commands sent again.

@@ -5,7 +5,6 @@ use warren_queues::stream::Operation;
 
 use super::*;
 use crate::session::ordered::buffer::{PUBLISH_OVERHEAD, REQUEST_BYTES, REQUESTS_SOFT_LIMIT};
-use crate::session::ordered::commands::REGROUP_ACKS_FROM;
 use crate::session::ordered::limit::PROBE_INTERVAL;
 
 #[test]
@@ -27,7 +26,7 @@ fn operations_keep_their_order_and_share_one_request() {
 }
 
 #[test]
-fn acks_of_consumers_that_take_turns_are_joined_once_many_wait_but_pass_no_requeue() {
+fn acks_of_consumers_that_take_turns_keep_their_order_however_many_wait() {
     let mut c = Client::quorum();
     for id in 0..20 {
         c.ack(id);
@@ -39,8 +38,8 @@ fn acks_of_consumers_that_take_turns_are_joined_once_many_wait_but_pass_no_reque
     c.ack(20);
     c.flush();
 
-    let in_turns: String = (0..REGROUP_ACKS_FROM / 2 - 1).map(|id| format!("ack {id}, ack {}, ", 100 + id)).collect();
-    assert_eq!(c.sent(), format!("A: {in_turns}ack 15-19, ack 115-119, nack 29, nack 129, nack 28 27, ack 20"));
+    let in_turns: String = (0..20).map(|id| format!("ack {id}, ack {}, ", 100 + id)).collect();
+    assert_eq!(c.sent(), format!("A: {in_turns}nack 29, nack 129, nack 28 27, ack 20"));
 }
 
 #[test]
