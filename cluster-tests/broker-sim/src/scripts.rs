@@ -14,13 +14,13 @@ use warren_client::amqp091::{Client, Event};
 use warren_metastore::records::QueueKind;
 use warren_proto::amqp091::{
     BasicAck, BasicConsume, BasicDeliver, BasicGet, BasicQos, BasicReject, ConfirmSelect, Content, FieldTable, Method,
-    Properties, PropertiesRef, QueueDeclare, RawPublish,
+    Properties, PropertiesRef, QueueDeclare, QueueDelete, RawPublish,
 };
 use warren_proto::mqtt::{Packet, Qos};
 
 use crate::clients::{Queue, connect_without_heartbeats as connect, mqtt, publisher, short};
 use crate::faults::{Fault, Order};
-use crate::node::{ip, name};
+use crate::node::{Status, ip, name};
 use crate::system::now;
 use crate::trace::violation;
 use crate::world::{Attempt, PROGRESS_BOUND_MS, World};
@@ -59,6 +59,10 @@ pub enum Script {
     LateRemovalOfMirror,
     /// A replica that had no room for a message catches up as soon as its disk has some
     DiskFullBriefly,
+    /// A deleted classic queue passes on its dead letters after a stop or crash of its node, and then leaves the store
+    DeletedSourceRestarts,
+    /// A deletion waits for its channel's rejections while the queue's node is paused
+    DeletionBehindRejections,
 }
 
 impl Script {
@@ -82,6 +86,8 @@ impl Script {
             Script::ChainOfRelays => chain_of_relays(&world).await,
             Script::LateRemovalOfMirror => late_removal_of_mirror(&world).await,
             Script::DiskFullBriefly => disk_full_briefly(&world).await,
+            Script::DeletedSourceRestarts => deleted_source_restarts(&world).await,
+            Script::DeletionBehindRejections => deletion_behind_rejections(&world).await,
         };
         if let Err(error) = result {
             violation!("{self:?}: {error}");
@@ -273,6 +279,89 @@ async fn dead_letters_to_qos_0(world: &World) -> Attempt {
     }
     received.sort_unstable();
     assert_eq!(received, Vec::from_iter(0..MESSAGES));
+    Ok(())
+}
+
+fn source() -> Queue {
+    Queue::new("source", QueueKind::Classic, 1)
+        .with("x-dead-letter-exchange", "")
+        .with("x-dead-letter-routing-key", QUEUE)
+}
+
+/// Returns a client of node 1 that holds five of the six messages of [`source`]. Each body is its delivery tag.
+async fn hold_messages_of_source() -> Attempt<Client> {
+    source().declare_at(0).await?;
+    let mut client = connect(1).await?;
+    (1..=6_u8).for_each(|tag| publisher::publish(&mut client, "", "source", &Bytes::from(vec![tag])));
+    for _ in 0..5 {
+        client.call(BasicGet { queue: short("source"), ..Default::default() }).await?;
+        delivery(&mut client).await?;
+    }
+    Ok(client)
+}
+
+async fn replace_source(client: &mut Client) -> Attempt {
+    client.call(QueueDelete { queue: short("source"), ..Default::default() }).await?;
+    source().declare(client).await
+}
+
+async fn deleted_source_restarts(world: &World) -> Attempt {
+    const REJECTED: [u8; 3] = [4, 1, 2];
+    Queue::new(QUEUE, QueueKind::Quorum, 1).declare_at(FAR).await?;
+    let becomes = |node: usize, status: Status| async move {
+        while world.nodes[node].borrow().status() != status {
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+
+    for (fault, is_deleted_first) in [(Fault::Stop, true), (Fault::Kill, true), (Fault::Kill, false)] {
+        let mut client = hold_messages_of_source().await?;
+        world.order.set(Some(Order { fault: Fault::Kill, node: FAR, lasts_ms: 15_000 }));
+        becomes(FAR, Status::Down).await;
+        REJECTED.iter().for_each(|tag| client.send(BasicReject { delivery_tag: u64::from(*tag), requeue: false }));
+        source().declare(&mut client).await?;
+        if is_deleted_first {
+            replace_source(&mut client).await?;
+        }
+
+        world.order.set(Some(Order { fault, node: 0, lasts_ms: 22_000 }));
+        becomes(FAR, Status::Ready).await;
+        assert_eq!(ready(&mut client).await?, 0, "the source has the only copies");
+        if !is_deleted_first {
+            replace_source(&mut client).await?;
+        }
+        becomes(0, Status::Ready).await;
+        sleep(Duration::from_millis(PROGRESS_BOUND_MS)).await;
+
+        for tag in REJECTED {
+            let letter = get(&mut client).await?;
+            let headers = PropertiesRef::parse(&letter.properties).ok().and_then(|properties| properties.headers());
+            let header = |name| headers.and_then(|headers| headers.get(name)?.as_long_str());
+            assert_eq!(letter.body[..], [tag]);
+            assert_eq!(header("x-first-death-queue"), Some(&b"source"[..]));
+            assert_eq!(header("x-first-death-reason"), Some(&b"rejected"[..]));
+            client.send(BasicAck { delivery_tag: letter.method.delivery_tag, multiple: false });
+        }
+        assert_eq!(ready(&mut client).await?, 0, "the other messages went with their queue");
+
+        let (home, _) = world.nodes[0].borrow().broker().ok_or("the home is down")?;
+        assert_eq!(home.classic().store_stats().live_bytes, 0);
+        client.call(QueueDelete { queue: short("source"), if_empty: true, ..Default::default() }).await?;
+    }
+    Ok(())
+}
+
+async fn deletion_behind_rejections(world: &World) -> Attempt {
+    Queue::new(QUEUE, QueueKind::Quorum, 3).declare_at(FAR).await?;
+    let mut client = hold_messages_of_source().await?;
+    world.order.set(Some(Order { fault: Fault::Pause, node: 0, lasts_ms: 20_000 }));
+    // Until the home is suspected, so that the rejection waits on the client's node.
+    sleep(Duration::from_secs(2)).await;
+
+    client.send(BasicReject { delivery_tag: 1, requeue: false });
+    replace_source(&mut client).await?;
+    sleep(Duration::from_millis(PROGRESS_BOUND_MS)).await;
+    assert_eq!(ready(&mut client).await?, 1);
     Ok(())
 }
 

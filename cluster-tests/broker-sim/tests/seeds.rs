@@ -140,6 +140,16 @@ fn a_replica_catches_up_as_soon_as_its_full_disk_has_room() {
     passes("run 1 --script disk-full-briefly");
 }
 
+#[test]
+fn a_deleted_classic_queue_passes_on_its_dead_letters_after_a_restart() {
+    passes("run 1 --script deleted-source-restarts");
+}
+
+#[test]
+fn a_deletion_waits_for_its_channels_rejections() {
+    passes("run 1 --script deletion-behind-rejections");
+}
+
 /// The first of `seeds` that fails with a defect, and the line that says why.
 fn first_failure(defect: &str, seeds: &str) -> Option<(u64, String)> {
     let output = simulate(&format!("sweep {seeds} --jobs 1 --max-failures 1 --defect {defect}")).err()?;
