@@ -14,6 +14,7 @@ mod defects;
 mod drawn;
 mod faults;
 mod health;
+mod interruptions;
 mod ledger;
 mod node;
 mod placements;

@@ -6,10 +6,11 @@ use std::hash::Hasher;
 use std::io;
 
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::prelude::*;
 use twox_hash::XxHash64;
 use warren_env::simulation::Exit;
 
-use crate::system;
+use crate::{interruptions, system};
 
 #[derive(Default)]
 struct Trace {
@@ -47,8 +48,9 @@ pub(crate) use {note, violation};
 /// Begins to collect this thread's logs and panics. `filter` chooses the log lines, and so changes the hash.
 pub fn start(prints: bool, filter: &str) {
     TRACE.with_borrow_mut(|trace| trace.prints = prints);
-    let logs = tracing_subscriber::fmt().without_time().with_ansi(false).with_target(false);
-    logs.with_env_filter(EnvFilter::new(filter)).with_writer(|| LogLines).init();
+    let logs = tracing_subscriber::fmt::layer().without_time().with_ansi(false).with_target(false);
+    let logs = logs.with_writer(|| LogLines).with_filter(EnvFilter::new(filter));
+    tracing_subscriber::registry().with(logs).with(interruptions::layer()).init();
     std::panic::set_hook(Box::new(|panic| match panic.payload().downcast_ref::<Exit>() {
         Some(Exit(status)) => EXIT.set(Some(*status)),
         // A real process would be gone by now.

@@ -57,7 +57,8 @@ impl History<'_> {
         let is_new_copy = || match self.consumer(delivery).stage {
             // What a node sends again to a queue that has restarted is marked.
             0 => self.may_be_rerouted(message, delivery.at),
-            stage => self.may_be_copied(message, stage, delivery.at),
+            // A requeued message that dies and is redriven is new again. `check_repeat` still applies.
+            stage => self.ledger.promises.can_go_back() || self.may_be_copied(message, stage, delivery.at),
         };
         if unmarked_before >= message.copies && !is_new_copy() {
             violation!("{} came for the first time again", self.describe(delivery));
@@ -100,7 +101,7 @@ impl History<'_> {
         }
     }
 
-    /// The mark of a restart or a failover is no reason to be late. Only a requeue is.
+    /// The mark of a restart or a failover is no reason to be late. Only a requeue or a new route is.
     fn check_order<'a>(&self, message: &Message, delivery: &'a Delivery, newest: &mut Newest<'a>) {
         let id = delivery.message;
         let messages = &self.ledger.promises.messages;
@@ -111,7 +112,7 @@ impl History<'_> {
         };
         // One that a power loss took may have been sent again, behind later ones that it spared.
         let may_be_late = || self.may_be_returned_unseen(message, 0, delivery.at) || !message.exposures.is_empty();
-        if delivery.redelivered && may_be_late() {
+        if delivery.redelivered && may_be_late() || self.may_be_rerouted(message, delivery.at) {
             return;
         }
 

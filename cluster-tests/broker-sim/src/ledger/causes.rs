@@ -4,6 +4,7 @@ use super::subscription::{Consumer, Delivery};
 use super::{Arrival, Entries, Ledger, Message};
 use crate::clients::receiver::Settlement;
 use crate::health::{Health, NEVER};
+use crate::interruptions::{job_was_interrupted, shovel_reconnected};
 use crate::world::World;
 
 /// A consumer notices within this time that the broker has closed its connection.
@@ -71,14 +72,18 @@ impl History<'_> {
 
     /// Whether the broker may have made a second copy on a message's way into a stage, by the time `by`.
     pub fn may_be_copied(&self, message: &Message, stage: usize, by: u64) -> bool {
-        let was_disturbed = self.health.was_disturbed(message.sent_at, by);
-        let by_step = |step: usize| match self.ledger.promises.stages[step].arrival {
+        let stages = &self.ledger.promises.stages;
+        let by_step = |step: usize| match stages[step].arrival {
             Arrival::Published => self.may_be_rerouted(message, by),
-            Arrival::DeadLettered | Arrival::Retried => was_disturbed && message.sent_at < self.world.upgraded_at.get(),
-            Arrival::Shovelled => was_disturbed,
-            Arrival::Moved => true,
+            // The guarantees do not apply before the upgrade. Even then, a sound cluster makes no copies.
+            Arrival::DeadLettered | Arrival::Retried => {
+                message.sent_at < self.world.upgraded_at.get() && self.health.was_disturbed(message.sent_at, by)
+            }
+            Arrival::Shovelled => shovel_reconnected(&self.ledger.name, message.sent_at, by),
+            Arrival::Moved => stages.iter().any(|stage| job_was_interrupted(&stage.queue, message.sent_at, by)),
         };
-        (0..=stage).any(|step| by_step(step) || self.home_was_gone(step, NEVER, message.sent_at, by))
+        let furthest = if self.ledger.promises.can_go_back() { stages.len() - 1 } else { stage };
+        (0..=furthest).any(|step| by_step(step) || self.home_was_gone(step, NEVER, message.sent_at, by))
     }
 
     /// A publish that a deleted queue had not confirmed is routed again, though that queue may have delivered it.

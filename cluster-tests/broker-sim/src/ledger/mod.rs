@@ -46,6 +46,16 @@ struct Exposure {
     at: u64,
 }
 
+/// A client has rejected a message, and has then deleted the first queue on the same channel.
+#[derive(Debug, Clone, Copy)]
+pub struct Rejection {
+    /// The client's node.
+    pub node: usize,
+    pub rejected_at: u64,
+    /// When the deletion was confirmed.
+    pub deleted_at: u64,
+}
+
 #[derive(Debug, Default)]
 struct Message {
     /// The channel that published it.
@@ -61,6 +71,7 @@ struct Message {
     /// How many of it its publisher may have put into the queue.
     copies: usize,
     exposures: Vec<Exposure>,
+    rejection: Option<Rejection>,
     is_consumed: bool,
 }
 
@@ -139,6 +150,12 @@ impl Ledger {
             entries.confirm_times.extend((outcome == PublishResult::Confirmed).then(now));
         }
         self.check_refusal(id, message);
+    }
+
+    /// From now on the message is owed to the second queue.
+    pub fn reject(&self, id: u64, rejection: Rejection) {
+        self.entries.borrow_mut().messages[id as usize].rejection = Some(rejection);
+        self.resolve(id, PublishResult::Confirmed);
     }
 
     /// The number of the message with this body.

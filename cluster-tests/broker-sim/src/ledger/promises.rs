@@ -102,6 +102,11 @@ impl Promises {
         }
     }
 
+    /// Whether jobs take messages back to earlier stages.
+    pub fn can_go_back(&self) -> bool {
+        self.stages.iter().any(|stage| stage.arrival == Arrival::Moved)
+    }
+
     pub fn of_queue(queue: &Queue) -> Self {
         Promises::new(vec![Stage::new(queue, Arrival::Published)])
     }

@@ -20,6 +20,7 @@ use warren_raft::storage::simulation::{Databases, Usage};
 use crate::faults::Fault;
 use crate::plan::Plan;
 use crate::process::Process;
+use crate::system::now;
 use crate::trace::{EXIT, note, violation};
 use crate::world::CLIENTS_IP;
 use config::{DISK_FREE_LIMIT, MemoryPressure};
@@ -83,6 +84,9 @@ struct Running {
     server: JoinHandle<()>,
     control: Arc<Control>,
     is_stopping: bool,
+    /// The dead letters that it had counted as refused at the last look, and the time of that look.
+    refused: u64,
+    looked_at: u64,
 }
 
 #[derive(Default)]
@@ -96,6 +100,8 @@ pub struct Node {
     clock_offset_ms: i64,
     running: Option<Running>,
     pub is_paused: bool,
+    /// The spans of time in which it has dropped dead letters as refused: one step each, or a boot.
+    pub drops: Vec<(u64, u64)>,
 }
 
 impl Node {
@@ -135,7 +141,7 @@ impl Node {
         let config = config::config(self.number, plan);
         let control = Arc::<Control>::default();
         let server = process.handle().spawn(server::serve(config, plan.mqtt_queue_type, Arc::clone(&control)));
-        self.running = Some(Running { process, server, control, is_stopping: false });
+        self.running = Some(Running { process, server, control, is_stopping: false, refused: 0, looked_at: now() });
     }
 
     pub fn step(&mut self, ms: u64, network: &Network) {
@@ -152,6 +158,18 @@ impl Node {
         } else if server.is_finished() {
             self.kill(Unsynced::Kept);
         }
+        self.note_drops();
+    }
+
+    fn note_drops(&mut self) {
+        let Some(((broker, _), running)) = self.broker().zip(self.running.as_mut()) else { return };
+        let counts = broker.dead_letters().drops().counts();
+        let refused: u64 = counts.filter(|(cause, _)| *cause == "refused").map(|(_, count)| count).sum();
+        if refused > running.refused {
+            self.drops.push((running.looked_at, now()));
+        }
+        running.refused = refused;
+        running.looked_at = now();
     }
 
     /// Asks for an orderly stop, as SIGTERM does.

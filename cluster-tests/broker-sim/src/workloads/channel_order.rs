@@ -59,7 +59,8 @@ impl Worker<'_> {
     async fn session(&self) -> Attempt {
         let Worker { world, queue, home, node, .. } = self;
         note!("{} is declared at {} and used at {}", queue.name, HOSTS[*home], HOSTS[*node]);
-        let began = now();
+        // When the last get that found its job was sent. No earlier fault explains a later miss.
+        let mut sound_at = now();
         queue.declare_at(*home).await?;
         let mut client = connect(*node).await?;
         queue.declare(&mut client).await?;
@@ -75,9 +76,10 @@ impl Worker<'_> {
                 self.publish(&mut client, job);
             }
             note!("{} asks for job {job} after {settlement:?}", queue.name);
+            let asked_at = now();
             let got = self.get(&mut client, publishes).await?;
             let Some((_, delivery_tag)) = got.filter(|(got, _)| *got == job) else {
-                if !self.was_given_up(began) {
+                if !self.was_given_up(sound_at) {
                     violation!(
                         "{} is out of order: after {settlement:?}, a get for job {job} found {got:?}",
                         queue.name
@@ -85,6 +87,7 @@ impl Worker<'_> {
                 }
                 break;
             };
+            sound_at = asked_at;
 
             world.sleep(if world.is_rush() { 0..5 } else { 0..300 }).await;
             settlement = world.pick(&[Settlement::Ack, Settlement::Ack, Settlement::Reject, Settlement::Requeue]);

@@ -66,8 +66,7 @@ pub async fn start_redeclared(world: &Rc<World>, name: &str) {
     let mut promises = chain.set_up(world, Arrival::Published).await;
     promises.removals.push(Loss::Deletion);
     promises.removals.extend((members < world.plan.nodes).then_some(Loss::CutOff));
-    // A publish that the old queue never confirmed is routed again, and later ones may overtake it.
-    let ledger = Ledger::open(world, name, Promises { keeps_order: false, refusal_is_final: false, ..promises });
+    let ledger = Ledger::open(world, name, Promises { refusal_is_final: false, ..promises });
 
     publisher::spawn(world, &chain.first(), &ledger);
     chain.start_consumers(world, &ledger);
