@@ -129,6 +129,22 @@ def test_a_killed_cutover_remembers_what_it_has_moved(home: Site, peer: Site) ->
             assert "found 5, arrived 0" in home.warren(*cutover, "--accept", "drain", "--accept", "verify")
 
 
+@alone
+def test_a_cutover_checks_what_a_link_brought_during_the_drain(home: Site, peer: Site) -> None:
+    """The shorter time to live keeps the transfer from the queue."""
+    home.policy("^q$", message_ttl=HOUR)
+    peer.fill("q", 5)
+    peer.channel.connection.close()
+    with planned(home, peer) as cutover:
+        assert "could expire sooner" in home.warren(*cutover, "--deadline", "0.1", status=75)
+        home.channel.basic_consume("q", lambda *_: None)
+        until(lambda: home.links(1)[0]["forwarded"] == 5)
+        home.channel.close()
+        home.api("DELETE", f"queues/{home.v}/q/contents")
+        assert "may have dropped 5 messages" in home.warren(*cutover, status=75)
+        home.warren(*cutover, "--accept", "drain", "--accept", "verify")
+
+
 def test_a_binding_keeps_its_types_in_a_transfer_and_in_definitions(home: Site, peer: Site) -> None:
     # The client writes the number with 32 bits.
     binding = ["work", "failed", "", {"tenant": 7}]

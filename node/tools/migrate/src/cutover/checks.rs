@@ -121,8 +121,7 @@ impl Cutover<'_, '_> {
             let Some(account) = accounts.get(&count.queue) else { return received };
 
             // Clients raise both, so they stand only for what a killed run could not count.
-            let forwarded = links.get(&self.counterpart(&count.queue)).copied().unwrap_or(0);
-            let counted = account.moved + forwarded.checked_sub(count.forwarded).unwrap_or(forwarded);
+            let counted = account.moved + count.brought(links.get(&account.target));
             received.clamp(counted, counted + account.uncounted).saturating_sub(account.unverified)
         };
         Ok(self.state.counts.iter().flatten().map(|count| (count, arrived(count))).collect())

@@ -9,7 +9,7 @@ use super::plan::{Count, Loss};
 use super::{Cutover, Step};
 use crate::api::{Name, text};
 use crate::error::Result;
-use crate::transfer::{Account, check_all, show};
+use crate::transfer::{Account, check_all, read_mark, show};
 
 impl Cutover<'_, '_> {
     /// Looks at the source if its queues may have links, and the drain has not counted them.
@@ -52,10 +52,8 @@ impl Cutover<'_, '_> {
         }
         self.source.amqp.disconnect();
         for before in std::mem::replace(&mut self.state.backlogs, backlogs) {
-            // Not by the target's queue, to which clients publish too. A link counts from zero after its node's
-            // restart.
-            let forwarded = links.get(&self.counterpart(&before.queue)).copied().unwrap_or(0);
-            let arrived = forwarded.checked_sub(before.forwarded).unwrap_or(forwarded);
+            // Not by the target's queue, to which clients publish too.
+            let arrived = before.brought(links.get(&self.counterpart(&before.queue)));
             if unconfirmed.contains(&before.queue) {
                 self.state.backlogs.push(before);
             } else if !sources.contains_key(&before.queue) && arrived < before.ready {
@@ -82,6 +80,30 @@ impl Cutover<'_, '_> {
 
     pub(super) fn lose(&mut self, line: String) {
         self.state.losses.push(Loss { line, accepted: false });
+    }
+
+    /// Gives each backlog an account before the drain, since a link may bring all of it before the transfer does.
+    pub(super) fn open_accounts(&mut self) {
+        let mut accounts = Vec::new();
+        for count in &self.state.backlogs {
+            let mut account = Account::new(&count.queue, &self.counterpart(&count.queue));
+            // The transfer names a queue that cannot be asked, and asks again before it moves anything.
+            let mark = read_mark(&mut self.target.amqp, Some(&self.target.api), &account.target);
+            account.receipt.before = mark.ok().flatten().unwrap_or_default();
+            accounts.push(account);
+        }
+        self.state.drained = accounts;
+    }
+
+    /// Enters in the accounts what the links have brought since the drain began.
+    pub(super) fn record_links(&mut self) -> Result<()> {
+        let links = self.forwarded()?;
+        let counts: BTreeMap<_, _> = self.state.counts.iter().flatten().map(|count| (&count.queue, count)).collect();
+        for account in &mut self.state.drained {
+            let brought = counts.get(&account.source).map_or(0, |count| count.brought(links.get(&account.target)));
+            account.record_link(brought);
+        }
+        Ok(())
     }
 
     /// Checks that the target has kept what the drain gave it. Returns a line for each queue that could not be asked.

@@ -25,10 +25,10 @@ use crate::error::{Error, Result, Status};
 use crate::http_target::HttpTarget;
 use crate::report::Report;
 use crate::sync::{Follower, OnConflict};
-use crate::transfer::{self, Account, Journal, Pace, Transfer, pause, show};
+use crate::transfer::{self, Journal, Pace, Transfer, pause, show};
 use crate::{Target, http};
 use changes::Direction;
-use plan::{Cluster, Count, Plan, State};
+use plan::{Cluster, Plan, State};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -302,6 +302,7 @@ impl Cutover<'_, '_> {
             Step::Verify => {
                 let mut problems = self.copy_streams()?;
                 problems.retain(|line| !self.state.accepted.values().flatten().any(|accepted| accepted == line));
+                self.record_links()?;
                 problems.extend(self.audit());
                 return Ok(problems);
             }
@@ -468,13 +469,13 @@ impl Cutover<'_, '_> {
     fn drain(&mut self) -> Result<Vec<String>> {
         if self.state.counts.is_none() {
             self.look(true)?;
-            let account = |count: &Count| Account::new(&count.queue, &self.counterpart(&count.queue));
-            self.state.drained = self.state.backlogs.iter().map(account).collect();
+            self.open_accounts();
             self.state.counts = Some(std::mem::take(&mut self.state.backlogs));
             self.save()?;
         }
         let options = transfer::Options { is_cutover: true, ..self.transfer(self.state.vhosts.clone()) };
         let from = Some(self.source.amqp.clone());
+        self.record_links()?;
         let earlier = self.state.drained.clone();
         let path = self.options.file("state");
         let mut save = |accounts| {

@@ -146,6 +146,13 @@ pub struct Count {
     pub forwarded: u64,
 }
 
+impl Count {
+    /// What the link has brought since, given its count now. That starts again with the link's node.
+    pub fn brought(&self, forwarded: Option<&u64>) -> u64 {
+        forwarded.map_or(0, |now| now.checked_sub(self.forwarded).unwrap_or(*now))
+    }
+}
+
 /// The parser's message is left out: it quotes the input, which has passwords.
 pub fn read<T: DeserializeOwned>(path: &Path) -> Result<T> {
     serde_json::from_slice(&file::read(path, file::LARGE)?).map_err(|error| Error::Plan {

@@ -36,6 +36,8 @@ pub struct Account {
     pub loss: Option<Loss>,
     /// The unverified ones that a cutover has listed among its losses.
     pub reported: u64,
+    /// What a cutover's link has brought beside the transfer, as far as the receipt has it.
+    linked: u64,
     /// What the current round is about to move. It is stored beforehand, since the command can be killed.
     pub pending: u64,
     /// What earlier runs have moved, at most.
@@ -85,6 +87,13 @@ impl Account {
         for (second, count) in &turn.deadlines {
             *self.deadlines.entry(deadline.map_or(*second, |at| (at / 1000).min(*second))).or_default() += count;
         }
+    }
+
+    /// Enters the total that the queue's link has brought. It does not tell whether those were persistent.
+    pub fn record_link(&mut self, total: u64) {
+        let new = total.saturating_sub(std::mem::replace(&mut self.linked, total));
+        self.receipt.confirmed += new;
+        self.receipt.has_transient |= new > 0;
     }
 
     fn check(&mut self, target: &mut Amqp, api: Option<&Api>, deadline: Instant) -> Result<()> {
