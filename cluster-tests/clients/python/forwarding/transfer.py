@@ -79,7 +79,7 @@ def proxy(site: Site, may_answer: Callable[[str, str], bool]) -> Iterator[str]:
                 self.end_headers()
                 self.wfile.write(b"" if reply is None else json.dumps(reply).encode())
 
-        do_GET = do_PUT = do_DELETE = relay
+        do_GET = do_POST = do_PUT = do_DELETE = relay
 
     with HTTPServer((HOST, 0), Proxy) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
@@ -94,7 +94,7 @@ def test_it_may_be_killed_after_every_change(home: Site, peer: Site) -> None:
     seen = set()
 
     def kill_at_a_new_change(method: str, path: str) -> bool:
-        if method == "GET" or (method, path) in seen:
+        if method in ("GET", "POST") or (method, path) in seen:
             return True
         seen.add((method, path))
         process.kill()
