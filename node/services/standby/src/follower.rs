@@ -7,20 +7,20 @@ use std::time::Duration;
 use prost::Message;
 use warren_broker::alarms::Resource;
 use warren_broker::events::Attributed;
-use warren_broker::moves::queue_config;
 use warren_broker::{Broker, clock};
 use warren_metastore::records::{Claim, QueueBehind, Standby};
 use warren_metastore::tree::Op;
 use warren_proto::ids::{GroupId, Reference};
 use warren_queue_host::standby::{Copier, CopyState, Progress};
 
-use crate::checkpoint::{Checkpoint, CheckpointState, Original};
+use crate::checkpoint::{Checkpoint, CheckpointState, Deleted};
 use crate::error::{Error, Result};
 use crate::follow::has_own_data;
 use crate::link::{Remote, Urls};
 use crate::metadata::{Image, Plan};
 use crate::protocol::{Call, ReadMetadata, Reading};
 use crate::state::{self, POLL_INTERVAL};
+use crate::targets::possible_targets;
 
 /// The author of copied changes in the log and the history.
 const COPYING_USER: &str = "warren-standby";
@@ -48,8 +48,9 @@ struct Follower<'a> {
     complete_ms: u64,
     /// A local revision that had all records of that time. `None` until the next reading is applied.
     complete_revision: Option<Reference>,
-    /// The copies of queues that the primary has deleted.
-    obsolete: BTreeSet<GroupId>,
+    deleted: Deleted,
+    /// When the last round failed.
+    failed_ms: u64,
     progress: Option<Progress>,
     /// When all of the progress was last stored.
     stored_ms: u64,
@@ -68,7 +69,8 @@ pub async fn run(broker: &Arc<Broker>, began: &Standby) -> Result {
         checkpoint: None,
         complete_ms: 0,
         complete_revision: Some(Reference(0)),
-        obsolete: BTreeSet::new(),
+        deleted: Deleted::default(),
+        failed_ms: 0,
         progress: None,
         stored_ms: 0,
     };
@@ -82,6 +84,7 @@ pub async fn run(broker: &Arc<Broker>, began: &Standby) -> Result {
         follower.store(error.as_ref()).await?;
 
         if error.is_some() {
+            follower.failed_ms = clock::now_ms();
             tokio::time::sleep(RETRY_INTERVAL).await;
         } else if !follower.progress.as_ref().is_some_and(|progress| progress.has_more) {
             next_round.await;
@@ -134,14 +137,13 @@ impl Follower<'_> {
         let Plan { deferred, obsolete, .. } = self.apply().by(COPYING_USER).await?;
         let revision = self.broker.metadata().projections().load().applied();
         self.complete_revision.get_or_insert(revision);
-        self.obsolete = obsolete;
 
         if self.checkpoint.is_none() && !reading.is_draining {
-            let groups =
-                state::groups(self.broker).into_iter().filter(|group| !self.obsolete.contains(group)).collect();
-            self.checkpoint =
-                Some(Checkpoint { requested_ms, received_ms, due_ms: received_ms, groups, revision, deferred });
+            let groups = state::groups(self.broker).into_iter().filter(|group| !obsolete.contains(group));
+            let due_ms = groups.map(|group| (group, received_ms)).collect();
+            self.checkpoint = Some(Checkpoint { requested_ms, due_ms, all_due_ms: 0, revision, deferred });
         }
+        self.deleted = Deleted { groups: obsolete, drained_ms: (!reading.is_draining).then_some(received_ms) };
         Ok(())
     }
 
@@ -171,7 +173,11 @@ impl Follower<'_> {
         let Some(progress) = &self.progress else { return Ok(()) };
         let Some(mut checkpoint) = self.checkpoint.take() else { return Ok(()) };
 
-        let state = checkpoint.advance(&progress.queues, &|group| self.original(group), clock::now_ms());
+        // Routes may have come and gone while no readings arrived.
+        let has_seen_routes = self.failed_ms < checkpoint.requested_ms;
+        let state = checkpoint.advance(&progress.queues, &self.deleted, &|group| {
+            possible_targets(self.broker, group).filter(|_| has_seen_routes)
+        });
         match state {
             CheckpointState::Pending => self.checkpoint = Some(checkpoint),
             CheckpointState::Missed => {}
@@ -181,16 +187,6 @@ impl Follower<'_> {
             }
         }
         Ok(())
-    }
-
-    fn original(&self, group: GroupId) -> Original {
-        if !self.obsolete.contains(&group) {
-            Original::Exists
-        } else if has_dead_letter_exchange(self.broker, group) {
-            Original::DeletedSource
-        } else {
-            Original::Deleted
-        }
     }
 
     fn set_complete(&mut self, time_ms: u64) {
@@ -259,7 +255,7 @@ impl Follower<'_> {
             .cloned()
             .collect();
         let progress = &self.progress;
-        let obsolete = &self.obsolete;
+        let obsolete = &self.deleted.groups;
         let complete_ms = self.complete_ms;
         let image = &self.image;
         let heartbeat_ms = self.queue_link.heartbeat_ms();
@@ -285,11 +281,6 @@ impl Follower<'_> {
         .await?;
         Ok(())
     }
-}
-
-fn has_dead_letter_exchange(broker: &Broker, group: GroupId) -> bool {
-    let view = broker.metadata().projections().load();
-    view.queue_of_group(group).is_some_and(|queue| queue_config(broker, queue).dead_letter.is_some())
 }
 
 /// Also returns when the reading arrived.

@@ -25,6 +25,7 @@ mod protocol;
 mod service;
 mod state;
 mod switchover;
+mod targets;
 mod yielding;
 
 pub use error::Error;
