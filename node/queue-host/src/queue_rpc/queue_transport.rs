@@ -51,7 +51,7 @@ const MAX_RETAINED: usize = 16 << 20;
 enum Outgoing {
     Queue(ToQueue),
     Session(ToSession),
-    Node(peer::broker_message::Kind),
+    Node(Box<peer::broker_message::Kind>),
 }
 
 /// Where requests for queues of this node go.
@@ -257,7 +257,7 @@ impl QueueTransport {
     }
 
     pub(super) fn to_node(&self, node: NodeId, message: peer::broker_message::Kind) {
-        self.forward(node, Outgoing::Node(message));
+        self.forward(node, Outgoing::Node(Box::new(message)));
     }
 
     /// A frame of broker traffic from a peer.
@@ -379,7 +379,7 @@ impl QueueTransport {
         if put_on_lane(&self.transport, node, frame.encode_to_vec().into(), is_retained) {
             return None;
         }
-        frame.messages.pop()?.kind.map(Outgoing::Node)
+        frame.messages.pop()?.kind.map(Box::new).map(Outgoing::Node)
     }
 }
 
@@ -411,10 +411,12 @@ impl Outgoing {
     fn is_retained(&self) -> bool {
         match self {
             Outgoing::Session(to) => to.group == NO_QUEUE,
-            // A message to a session that was encoded, and then found its lane full.
-            Outgoing::Node(peer::broker_message::Kind::ToSession(to)) => to.group == NO_QUEUE.0,
-            Outgoing::Node(peer::broker_message::Kind::Mail(_)) => true,
-            Outgoing::Queue(_) | Outgoing::Node(_) => false,
+            Outgoing::Node(kind) => match &**kind {
+                // A message to a session that was encoded, and then found its lane full.
+                peer::broker_message::Kind::ToSession(to) => to.group == NO_QUEUE.0,
+                other => matches!(other, peer::broker_message::Kind::Mail(_)),
+            },
+            Outgoing::Queue(_) => false,
         }
     }
 
@@ -429,8 +431,11 @@ impl Outgoing {
     fn body_bytes(&self) -> usize {
         match self {
             Outgoing::Session(to) => to.event.body_bytes(),
-            Outgoing::Node(peer::broker_message::Kind::Mail(mail)) => mail.encoded_len(),
-            Outgoing::Queue(_) | Outgoing::Node(_) => 0,
+            Outgoing::Node(kind) => match &**kind {
+                peer::broker_message::Kind::Mail(mail) => mail.encoded_len(),
+                _ => 0,
+            },
+            Outgoing::Queue(_) => 0,
         }
     }
 }
@@ -585,7 +590,7 @@ fn encode(outgoing: Outgoing) -> peer::BrokerMessage {
     let kind = match outgoing {
         Outgoing::Queue(to) => Kind::ToQueue(wire::encode_to_queue(to)),
         Outgoing::Session(to) => Kind::ToSession(wire::encode_to_session(to)),
-        Outgoing::Node(kind) => kind,
+        Outgoing::Node(kind) => *kind,
     };
     peer::BrokerMessage { kind: Some(kind) }
 }
