@@ -22,7 +22,14 @@ def test_a_promotion_is_interrupted(east: Region, west: Region) -> None:
     west.channel.basic_ack(get_within(west.channel, "work", WAIT)[0].delivery_tag)
     assert get_within(west.channel, "work", WAIT)
     west.declare("single", "quorum", quorum_initial_group_size=1)
+
+    # A queue that is still mirrored at the crash would keep its messages, and stand in the way of the next planned promotion.
     west.run("ctl", "clear_policy", "all")
+    rows = west.rows("list_queues", "name", "type", "policy", "messages")
+    plain = {row["name"] for row in rows if row["type"] == "classic" and not row["policy"] and row["messages"] != 0}
+    assert "paused" in plain, rows
+    assert eventually(lambda: plain <= {queue["name"] for queue in east.status()["uncovered_queues"]}, WAIT), plain
+
     west.publish(west.declare("plain", "classic"), ["not covered"])
     confirmed_at = time.time()
     east.catch_up()
