@@ -155,6 +155,15 @@ impl Health {
         })
     }
 
+    /// Like [`was_gone`](Self::was_gone) for a node that was heard at `from`, so that no earlier silence counts.
+    pub fn became_gone(&self, node: usize, timeout_ms: u64, from: u64, to: u64) -> bool {
+        let earliest = from + timeout_ms - CONTACT_MS;
+        self.had(&[Incident::Down], Some(node), from, to)
+            || earliest <= to
+                && self.had(&[Incident::Paused, Incident::BadLink], Some(node), from, to)
+                && self.was_gone(node, timeout_ms, earliest, to)
+    }
+
     /// Whether one of `incidents` struck `node`, or any node, in the time `from..=to`.
     pub fn had(&self, incidents: &[Incident], node: Option<usize>, from: u64, to: u64) -> bool {
         self.incidents.iter().any(|(incident, struck, begin, end)| {

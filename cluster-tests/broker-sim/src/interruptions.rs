@@ -11,18 +11,29 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Context, Layer};
 use tracing_subscriber::registry::LookupSpan;
 
+use crate::node::HOSTS;
 use crate::system::now;
+use crate::trace::SOURCE;
 
 thread_local! {
-    /// By shovel, when it connected or disconnected after its first start.
-    static SHOVELS: RefCell<BTreeMap<String, Vec<u64>>> = RefCell::default();
+    /// By shovel, when and on which host it connected or disconnected.
+    static SHOVELS: RefCell<BTreeMap<String, Vec<(u64, &'static str)>>> = RefCell::default();
     /// By id, the queue and the start of each job that has not ended with all its copies confirmed.
     static JOBS: RefCell<BTreeMap<String, (String, u64)>> = RefCell::default();
 }
 
 /// Whether this shovel lost or renewed its connections in the time `from..=to`.
 pub fn shovel_reconnected(name: &str, from: u64, to: u64) -> bool {
-    SHOVELS.with_borrow(|shovels| shovels.get(name).into_iter().flatten().any(|at| (from..=to).contains(at)))
+    SHOVELS
+        .with_borrow(|shovels| shovels.get(name).into_iter().flatten().skip(1).any(|(at, _)| (from..=to).contains(at)))
+}
+
+/// The nodes that have run this shovel by the time `by`.
+pub fn shovel_nodes(name: &str, by: u64) -> Vec<usize> {
+    SHOVELS.with_borrow(|shovels| {
+        let events = shovels.get(name).into_iter().flatten().filter(|(at, _)| *at <= by);
+        events.filter_map(|(_, host)| HOSTS.iter().position(|known| known == host)).collect()
+    })
 }
 
 /// Whether a job that began on this queue in the time `from..=to` was interrupted. An earlier one takes no later message.
@@ -49,7 +60,7 @@ impl<S: Subscriber> Layer<S> for Recorder {
 
         match text("message").as_str() {
             "forwarding started" | "forwarding failed" | "forwarding stopped" => SHOVELS.with_borrow_mut(|shovels| {
-                shovels.entry(quoted("worker")).and_modify(|times| times.push(now())).or_default();
+                shovels.entry(quoted("worker")).or_default().push((now(), SOURCE.get()));
             }),
             "queue job started" => JOBS.with_borrow_mut(|jobs| _ = jobs.insert(text("id"), (quoted("queue"), now()))),
             // A job also skips a batch whose confirms it has given up on.

@@ -4,7 +4,7 @@ use super::subscription::{Consumer, Delivery};
 use super::{Arrival, Entries, Ledger, Message};
 use crate::clients::receiver::Settlement;
 use crate::health::{Health, NEVER};
-use crate::interruptions::{job_was_interrupted, shovel_reconnected};
+use crate::interruptions::{job_was_interrupted, shovel_nodes, shovel_reconnected};
 use crate::world::World;
 
 /// A consumer notices within this time that the broker has closed its connection.
@@ -79,11 +79,24 @@ impl History<'_> {
             Arrival::DeadLettered | Arrival::Retried => {
                 message.sent_at < self.world.upgraded_at.get() && self.health.was_disturbed(message.sent_at, by)
             }
-            Arrival::Shovelled => shovel_reconnected(&self.ledger.name, message.sent_at, by),
+            Arrival::Shovelled(node) => self.may_be_shovelled_again(step, node, message.sent_at, by),
             Arrival::Moved => stages.iter().any(|stage| job_was_interrupted(&stage.queue, message.sent_at, by)),
         };
         let furthest = if self.ledger.promises.can_go_back() { stages.len() - 1 } else { stage };
         (0..=furthest).any(|step| by_step(step) || self.home_was_gone(step, NEVER, message.sent_at, by))
+    }
+
+    /// A shovel is also a consumer, to which its source may deliver again, and a publisher, which resends what a gone
+    /// target has not confirmed.
+    fn may_be_shovelled_again(&self, target: usize, source_node: Option<usize>, from: u64, to: u64) -> bool {
+        let plan = &self.world.plan;
+        let source = target - 1;
+        let timeout_ms = plan.consumer_timeout_ms(self.world.placements.was_replicated(self.queue(source)));
+        let nodes = source_node.map_or_else(|| shovel_nodes(&self.ledger.name, to), |node| vec![node]);
+
+        shovel_reconnected(&self.ledger.name, from, to)
+            || nodes.into_iter().any(|node| self.health.was_gone(node, timeout_ms, from, to))
+            || (source..=target).any(|stage| self.home_was_gone(stage, plan.net_ticktime_ms, from, to))
     }
 
     /// A publish that a deleted queue had not confirmed is routed again, though that queue may have delivered it.

@@ -56,8 +56,9 @@ impl History<'_> {
     fn was_taken_back(&self, message: &Message, Rejection { node, deleted_at, .. }: Rejection) -> bool {
         let plan = &self.world.plan;
         let timeout_ms = plan.consumer_timeout_ms(self.world.placements.was_replicated(self.queue(0)));
-        self.health.was_gone(node, timeout_ms, message.sent_at, deleted_at)
-            || self.home_was_gone(0, plan.net_ticktime_ms, message.sent_at, deleted_at)
+        let became_gone = |node, timeout_ms| self.health.became_gone(node, timeout_ms, message.sent_at, deleted_at);
+        let homes = self.world.placements.homes(self.queue(0), message.sent_at, deleted_at);
+        became_gone(node, timeout_ms) || homes.into_iter().any(|home| became_gone(home, plan.net_ticktime_ms))
     }
 
     fn was_unsynced(&self, Rejection { rejected_at, deleted_at, .. }: Rejection) -> bool {

@@ -14,7 +14,8 @@ pub enum Arrival {
     DeadLettered,
     /// As dead letters with it, or from an exchange's holding queue.
     Retried,
-    Shovelled,
+    /// By a shovel that consumes through this node, or else inside its own.
+    Shovelled(Option<usize>),
     /// By jobs that an operator interrupts, and that also take messages back to earlier stages.
     Moved,
 }

@@ -37,16 +37,17 @@ pub async fn start_shovel(world: &Rc<World>, name: &str) {
     let mut source = DrawnQueue::draw(world, &format!("{name}-source"), None);
     let mut targets = Chain::draw(world, &format!("{name}-target"), None);
     let mut stages = vec![Stage::new(&source.set_up(world).await, Arrival::Published)];
-    stages.extend(targets.set_up(world, Arrival::Shovelled).await.stages);
+    let [source_node, target_node] = [(); 2].map(|()| world.one_in(2).then(|| world.any_node()));
+    stages.extend(targets.set_up(world, Arrival::Shovelled(source_node)).await.stages);
     let target = targets.first();
 
-    let uri = || match world.one_in(2) {
-        true => "amqp://".to_owned(),
-        false => format!("amqp://guest:guest@{}?heartbeat=5", HOSTS[world.any_node()]),
+    let uri = |node: Option<usize>| match node {
+        None => "amqp://".to_owned(),
+        Some(node) => format!("amqp://guest:guest@{}?heartbeat=5", HOSTS[node]),
     };
     let definition = json!({
-        "src-uri": uri(), "src-queue": source.name, "src-prefetch-count": world.pick(&[5, 100]),
-        "dest-uri": uri(), "dest-queue": target.name, "reconnect-delay": 1,
+        "src-uri": uri(source_node), "src-queue": source.name, "src-prefetch-count": world.pick(&[5, 100]),
+        "dest-uri": uri(target_node), "dest-queue": target.name, "reconnect-delay": 1,
     });
     let shovel = name.to_owned();
     let set = world.operate(world.any_node(), |broker| async move {
