@@ -2,11 +2,10 @@
 
 use warren_client::Receipt;
 use warren_management::Code;
+use warren_metastore::records::QueueMark;
 
 use crate::protocol::Marking;
 use crate::{Link, Progress, QueueName, Result};
-
-const CLIENTS_OR_RULES: &str = "consumers or the queue's own rules";
 
 /// A queue that a tool has filled.
 pub struct Filled {
@@ -45,10 +44,19 @@ impl Filled {
         match receipt.check(after.as_ref(), 0) {
             Ok(()) => {
                 let gone = arrived.saturating_sub(after.map_or(0, |after| after.depth));
-                progress.account(|balance| balance.remove(gone, Some(CLIENTS_OR_RULES)));
+                progress.account(|balance| balance.remove(gone, after.as_ref().map(removal_rules)));
             }
             Err(loss) => warn(receipt.unverified(loss), loss.to_string()),
         }
         Ok(())
+    }
+}
+
+/// What can have removed messages from a queue that has lost none. A client that polls is never ruled out.
+fn removal_rules(mark: &QueueMark) -> &'static str {
+    match (mark.message_ttl_ms, mark.max_length.or(mark.max_length_bytes)) {
+        (Some(_), None) => "the queue's message-ttl or consumers",
+        (_, Some(_)) => "the queue's length limit, expiry or consumers",
+        (None, None) => "consumers, expiry or retention",
     }
 }

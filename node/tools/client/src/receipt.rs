@@ -64,7 +64,7 @@ impl Receipt {
 
         // Its owner's rules may remove messages, but the tool has checked only those that they had before.
         let short = expected.saturating_sub(after.depth).min(self.confirmed);
-        if short > 0 && has_lower_limit(before, after) && !before.has_consumers && !after.has_consumers {
+        if short > 0 && has_lower_limit(before, after) {
             return Err(Loss::Limited(short));
         }
         if after.queue.is_some() { Ok(()) } else { self.check_counts(after, expired) }
@@ -109,10 +109,13 @@ impl Receipt {
 }
 
 fn has_lower_limit(before: &QueueMark, after: &QueueMark) -> bool {
-    let limits = |mark: &QueueMark| {
-        [mark.message_ttl_ms, mark.max_length, mark.max_length_bytes].map(|limit| limit.unwrap_or(u64::MAX))
-    };
-    limits(after).into_iter().zip(limits(before)).any(|(after, before)| after < before)
+    let is_lower =
+        |limit: fn(&QueueMark) -> Option<u64>| limit(after).unwrap_or(u64::MAX) < limit(before).unwrap_or(u64::MAX);
+    // An operator can allow a shorter time to live than the source has, also in a queue that is in use.
+    let is_consumed = before.has_consumers || after.has_consumers;
+    is_lower(|mark| mark.max_length)
+        || is_lower(|mark| mark.max_length_bytes)
+        || (!is_consumed && is_lower(|mark| mark.message_ttl_ms))
 }
 
 #[cfg(test)]
@@ -136,6 +139,13 @@ mod tests {
             assert_eq!(receipt.check(Some(&QueueMark { process: 2, ..after }), 0), Err(Loss::Restarted));
         }
         assert_eq!(receipt.check(None, 0), Err(Loss::Deleted));
+    }
+
+    #[test]
+    fn a_consumer_does_not_excuse_a_lowered_length_limit() {
+        let receipt = receipt(Some(1));
+        let after = QueueMark { depth: 7, max_length: Some(7), has_consumers: true, ..receipt.before };
+        assert_eq!(receipt.check(Some(&after), 0), Err(Loss::Limited(8)));
     }
 
     #[test]
