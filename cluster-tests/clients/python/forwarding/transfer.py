@@ -230,3 +230,20 @@ def test_dead_letters_with_their_own_keys_need_each_binding(home: Site, peer: Si
     home.channel.queue_bind("parked", "dead", "q")
     home.warren(*words)
     home.expect("q", range(1))
+
+
+def test_a_route_through_an_alternate_exchange_is_required(home: Site, peer: Site) -> None:
+    for site in (home, peer):
+        site.channel.exchange_declare("dead", "direct", durable=True, arguments={"alternate-exchange": "rest"})
+        site.channel.exchange_declare("rest", "fanout", durable=True, arguments={"alternate-exchange": "dead"})
+        site.queue("parked")
+        site.channel.queue_bind("parked", "dead", "other")
+    peer.channel.queue_bind("parked", "rest")
+    peer.fill("q", 1, x_dead_letter_exchange="dead", x_dead_letter_routing_key="failed")
+    until(lambda: peer.api("GET", f"queues/{peer.v}/q").get("messages") == 1)
+
+    words = command(home, peer, "--all-queues", "--queue-pattern", "^q$")
+    assert "has no binding for them" in home.warren(*words, "--once", status=75)
+    home.channel.queue_bind("parked", "rest")
+    home.warren(*words)
+    home.expect("q", range(1))

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use warren_metastore::projections::QueueTarget;
-use warren_metastore::records::Binding;
+use warren_metastore::records::{Binding, ExchangeKind};
+use warren_proto::mqtt::topic;
 
 use super::queue_config;
 use crate::Broker;
@@ -24,8 +25,8 @@ pub enum MissingRoute {
     Key { exchange: String, key: String },
 }
 
-/// Fails unless the dead-letter exchange has a binding with one of `binding_keys`, or any binding if none is given. It
-/// also needs a binding with each of `required_keys`.
+/// Fails unless the dead-letter exchange or an alternate of it has a binding for the dead letters, with one of
+/// `binding_keys` if any are given. The exchange itself also needs a binding with each of `required_keys`.
 pub fn check_dead_letter_route(
     broker: &Broker,
     queue: &QueueTarget,
@@ -38,20 +39,40 @@ pub fn check_dead_letter_route(
         return missing.map_or(Ok(()), |name| Err(MissingRoute::Queue(name)));
     }
 
-    if broker.metadata().exchange(&queue.vhost, &to.exchange).is_none() {
+    let view = broker.metadata().projections().load();
+    let Some(first) = view.exchange(&queue.vhost, &to.exchange) else {
         return Err(MissingRoute::Exchange(to.exchange));
-    }
-    let limit = if binding_keys.is_empty() && required_keys.is_empty() { 1 } else { usize::MAX };
-    let bindings = Binding::first_from(&broker.metadata().tree(), &queue.vhost, &to.exchange, limit);
+    };
+    let needs_keys = to.routing_key.is_some() || !binding_keys.is_empty() || !required_keys.is_empty();
+    let limit = if needs_keys { usize::MAX } else { 1 };
+    let bindings_from = |exchange: &str| Binding::first_from(view.tree(), &queue.vhost, exchange, limit);
+
+    let bindings = bindings_from(&to.exchange);
     let bound: BTreeSet<&[u8]> = bindings.iter().map(|binding| &*binding.key).collect();
     if let Some(key) = required_keys.iter().find(|key| !bound.contains(key.as_bytes())) {
         return Err(MissingRoute::Key { exchange: to.exchange, key: (*key).to_owned() });
     }
 
     let is_wanted = |key: &[u8]| binding_keys.is_empty() || binding_keys.iter().any(|wanted| wanted.as_bytes() == key);
-    if bindings.iter().any(|binding| is_wanted(&binding.key)) {
-        Ok(())
-    } else {
-        Err(MissingRoute::Binding(to.exchange))
+    let mut seen = BTreeSet::new();
+    let mut next = Some(first);
+    // Alternate exchanges can form a cycle.
+    while let Some(exchange) = next.filter(|exchange| seen.insert(exchange.record().name.clone())) {
+        let record = exchange.record();
+        let takes = |key: &[u8]| is_wanted(key) && may_match(&record.kind, key, to.routing_key.as_deref());
+        if bindings_from(&record.name).iter().any(|binding| takes(&binding.key)) {
+            return Ok(());
+        }
+        next = exchange.alternate_exchange().and_then(|name| view.exchange(&queue.vhost, name));
+    }
+    Err(MissingRoute::Binding(to.exchange))
+}
+
+/// False only if the keys rule the binding out. Without a `routing_key`, each dead letter keeps its own.
+fn may_match(kind: &ExchangeKind, binding_key: &[u8], routing_key: Option<&str>) -> bool {
+    match (kind, routing_key) {
+        (ExchangeKind::Direct, Some(key)) => binding_key == key.as_bytes(),
+        (ExchangeKind::Topic, Some(key)) => topic::routes(&String::from_utf8_lossy(binding_key), key.as_bytes()),
+        _ => true,
     }
 }

@@ -3,6 +3,8 @@
 //! What the target lacks of a dead-letter route altogether is created. Its existing exchanges and its policies are the
 //! operator's, so a route that they break only stops the queue.
 
+use std::collections::BTreeSet;
+
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::Value;
 use warren_client::amqp091::Error::ChannelClosed;
@@ -44,15 +46,39 @@ fn route(api: &Api, vhost: &str, exchange: &str, key: Option<&str>) -> Result<Op
         return Ok(api.find(&path(&["queues", vhost, queue]))?.map(|_| Vec::new()));
     }
 
-    let Some(definition) = api.find(&path(&["exchanges", vhost, exchange]))? else { return Ok(None) };
-    let bindings = bindings_from(api, vhost, exchange)?;
-    let bound = keys_of(&bindings).into_iter();
-    let keys: Vec<String> = match (text(&definition, "type"), key) {
+    let mut seen = BTreeSet::new();
+    let mut next = Some(exchange.to_owned());
+    // Alternate exchanges can form a cycle.
+    while let Some(exchange) = next.filter(|exchange| seen.insert(exchange.clone())) {
+        let Some(definition) = api.find(&path(&["exchanges", vhost, &exchange]))? else { break };
+        if let Some(keys) = matching_keys(&definition, &bindings_from(api, vhost, &exchange)?, key) {
+            return Ok(Some(keys));
+        }
+        next = alternate_of(api, vhost, &definition)?;
+    }
+    Ok(None)
+}
+
+/// An exchange's alternate exchange, by its arguments or else by its policy.
+fn alternate_of(api: &Api, vhost: &str, exchange: &Value) -> Result<Option<String>> {
+    let named = |table: &Value| table["alternate-exchange"].as_str().filter(|name| !name.is_empty()).map(str::to_owned);
+    let own = named(&exchange["arguments"]);
+    let policy = text(exchange, "policy");
+    if own.is_some() || policy.is_empty() {
+        return Ok(own);
+    }
+    Ok(api.find(&path(&["policies", vhost, policy]))?.and_then(|policy| named(&policy["definition"])))
+}
+
+/// The [`route`] through an exchange's own bindings.
+fn matching_keys(exchange: &Value, bindings: &[Value], key: Option<&str>) -> Option<Vec<String>> {
+    let bound = keys_of(bindings).into_iter();
+    let keys: Vec<String> = match (text(exchange, "type"), key) {
         ("direct", Some(key)) => bound.filter(|bound| bound == key).collect(),
         ("topic", Some(key)) => bound.filter(|pattern| topic_matches(pattern, key)).collect(),
-        _ => return Ok((!bindings.is_empty()).then(Vec::new)),
+        _ => return (!bindings.is_empty()).then(Vec::new),
     };
-    Ok(Some(keys).filter(|keys| !keys.is_empty()))
+    Some(keys).filter(|keys| !keys.is_empty())
 }
 
 fn topic_matches(pattern: &str, key: &str) -> bool {
