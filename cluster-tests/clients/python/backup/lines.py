@@ -107,3 +107,18 @@ def test_a_queue_is_not_restored_without_its_dead_letter_route(site: Site) -> No
     site.declare("parked", "classic")
     site.run(*restore)
     assert site.depth("retries") == 1
+
+
+def test_a_backup_accounts_for_the_outbox_of_a_deleted_queue(site: Site) -> None:
+    full = site.declare("no-room", "classic", max_length=1, overflow="reject-publish")
+    site.publish(full, ["first"])
+    route = {"dead_letter_exchange": "", "dead_letter_routing_key": full, "dead_letter_strategy": "at-least-once"}
+    source = site.declare("deleted", "quorum", overflow="reject-publish", **route)
+    site.publish(source, ["owed"])
+    site.channel.basic_reject(site.channel.basic_get(source)[0].delivery_tag, requeue=False)
+    site.channel.queue_delete(source)
+    site.run("backup", "create", site.files / "draining", status=1, says="still had messages to pass on")
+
+    site.channel.queue_purge(full)
+    site.await_depth(full, 1)
+    site.run("backup", "create", site.files / "drained")

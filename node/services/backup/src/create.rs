@@ -13,6 +13,7 @@ use std::io::{Seek, Write};
 use std::num::NonZeroU32;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use warren_management::Code;
@@ -26,8 +27,9 @@ use crate::{Error, Link, Progress, QueueName, Reply, Result};
 
 /// Pages under way at a time, so that the node reads while the tool writes and syncs.
 const CONCURRENT_PAGES: usize = 4;
-/// Readings of the catalog, of which each but the last has shown a new queue that needs a lease.
+/// Readings of the catalog. Each but the last has found a new queue that needs a lease, or a deleted one that drains.
 const CATALOG_ATTEMPTS: usize = 16;
+const DRAIN_PAUSE: Duration = Duration::from_secs(1);
 /// A file is synced in steps of this size. One long sync at its end would stall a node that shares the disk.
 const SYNC_BYTES: u64 = 16 << 20;
 /// Room that a backup leaves on its disk, since a node whose disk is full exits.
@@ -227,7 +229,12 @@ impl Backup<'_> {
         for _ in 0..CATALOG_ATTEMPTS {
             leases.take(self.sources()?);
             self.copy_metadata(definitions, manifest)?;
-            if leases.cover(&manifest.queues) {
+            if self.link.ask(Operation::Drains)?.is_draining {
+                // Its messages are in no queue of the catalog yet. The next reading clears the warning.
+                let warning = "a deleted queue or exchange still had messages to pass on, which may be missing";
+                manifest.warnings.push(warning.to_owned());
+                std::thread::sleep(DRAIN_PAUSE);
+            } else if leases.cover(&manifest.queues) {
                 break;
             }
         }

@@ -163,6 +163,8 @@ pub enum Operation {
     Queues,
     /// Fails if the queue's dead letters would have no route.
     CheckRoute(QueueName),
+    /// Asks whether a queue that this node knows to be deleted still passes messages on.
+    Drains,
     /// Begins or renews a hold on every node, or ends it with a `ttl_ms` of 0.
     Hold {
         hold: Hold,
@@ -264,6 +266,10 @@ pub struct Reply {
     pub(crate) stale: bool,
     /// How often shovels and jobs have moved messages, for each node on which they have. Warren 0.3 cannot tell.
     pub(crate) moves: Option<BTreeMap<String, u64>>,
+    /// The groups whose outboxes the node is emptying.
+    pub(crate) outboxes: Vec<u64>,
+    /// A deleted queue still passes messages on.
+    pub(crate) is_draining: bool,
     /// How far the latest import has come.
     pub(crate) imported: Option<Position>,
     pub(crate) mark: Option<QueueMark>,

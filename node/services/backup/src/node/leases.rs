@@ -7,7 +7,7 @@ use bytes::Bytes;
 use warren_broker::moves::{MoveHold, queue_config};
 use warren_broker::node::QUEUE_TIMEOUT;
 use warren_management::Result;
-use warren_proto::ids::NodeId;
+use warren_proto::ids::{GroupId, NodeId};
 
 use super::Node;
 use crate::protocol::{Hold, Operation};
@@ -46,6 +46,28 @@ impl Node {
     /// it answers only one of a backup's two questions.
     pub(super) async fn cluster_moves(&self) -> Option<BTreeMap<String, u64>> {
         let mut moves = self.own_moves();
+        for survey in self.survey_peers().await {
+            moves.extend(survey.moves?);
+        }
+        Some(moves)
+    }
+
+    /// Whether a deleted queue still passes messages on. It has no name to lease or scan it by.
+    pub(super) async fn is_draining(&self) -> Result<bool> {
+        let Reply { mut outboxes, vhosts, .. } = self.survey()?;
+        outboxes.extend(self.survey_peers().await.into_iter().flat_map(|survey| survey.outboxes));
+        if outboxes.into_iter().any(|group| !self.broker.metadata().has_queue(GroupId(group))) {
+            return Ok(true);
+        }
+
+        // Between two leaders, no node is emptying a replicated outbox.
+        let view = self.broker.metadata().projections().load();
+        Ok(self.broker.queue_hosts().has_draining_queues(&view, &vhosts).await)
+    }
+
+    /// The surveys of the peers that answer.
+    async fn survey_peers(&self) -> Vec<Reply> {
+        let mut surveys = Vec::new();
         for peer in self.broker.peers() {
             let node = NodeId::of_name(&peer.name);
             if node == self.broker.me() || !self.is_up(node) {
@@ -53,10 +75,10 @@ impl Node {
             }
             let survey = self.forward(node, Request::new(Operation::Survey, Bytes::new()));
             if let Ok(Ok(reply)) = tokio::time::timeout(QUEUE_TIMEOUT, survey).await {
-                moves.extend(reply.moves?);
+                surveys.push(reply);
             }
         }
-        Some(moves)
+        surveys
     }
 
     pub(super) async fn lease(&self, queue: &QueueName, backup: u64, ttl_ms: u32) -> Result<Reply> {
