@@ -122,3 +122,14 @@ def test_a_backup_accounts_for_the_outbox_of_a_deleted_queue(site: Site) -> None
     site.channel.queue_purge(full)
     site.await_depth(full, 1)
     site.run("backup", "create", site.files / "drained")
+
+
+@pytest.mark.parametrize(("kind", "rule"), [("classic", "message_ttl"), ("stream", "max_length_bytes")])
+def test_a_restore_names_a_queue_that_keeps_less_than_it_did(site: Site, kind: str, rule: str) -> None:
+    queue = site.declare(f"lower-{kind}", kind)
+    site.publish(queue, ["m"])
+    site.run("backup", "create", site.files / queue)
+    site.channel.queue_delete(queue)
+
+    site.declare(queue, kind, **{rule: 1})
+    site.run("backup", "restore", site.files / queue, "--queue", queue, status=1, says="lower message-ttl or retention")

@@ -163,6 +163,8 @@ pub enum Operation {
     Queues,
     /// Fails if the queue's dead letters would have no route.
     CheckRoute(QueueName),
+    /// Gives a notice for each queue that removes messages sooner than it did at the backup.
+    CompareRetention(Vec<QueueEntry>),
     /// Asks whether a queue that this node knows to be deleted still passes messages on.
     Drains,
     /// Begins or renews a hold on every node, or ends it with a `ttl_ms` of 0.

@@ -124,6 +124,8 @@ impl Restore<'_> {
         for queue in steps.own_queues {
             link.ask(Operation::Declare(queue))?;
         }
+        self.compare_retention(queues)?;
+
         // All queues are noted before any is filled: a repeat must not refuse one for the dead letters of another.
         let mut work = Vec::new();
         for some in queues.chunks(QUEUES_PER_REQUEST) {
@@ -150,6 +152,18 @@ impl Restore<'_> {
             queue.check(link, progress, || self.has_transient(&entry))?;
         }
         self.failure.lock().take().map_or_else(|| self.define(&steps.links), Err)
+    }
+
+    /// A queue that exists already keeps its arguments, and the cluster may have policies that the backup lacks.
+    fn compare_retention(&self, queues: &[QueueEntry]) -> Result<()> {
+        if !self.has_warren_0_4 {
+            return Ok(());
+        }
+        for some in queues.chunks(QUEUES_PER_REQUEST) {
+            let notices = self.link.ask(Operation::CompareRetention(some.to_vec()))?.notices;
+            notices.into_iter().for_each(|notice| self.progress.warn(notice));
+        }
+        Ok(())
     }
 
     /// A queue that is restored alone comes without its policies and its dead-letter route.

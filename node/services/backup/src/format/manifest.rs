@@ -46,6 +46,8 @@ pub struct QueueEntry {
     pub passes_on: bool,
     /// Those of its arguments and policies together. The same goes for this.
     pub limits: Option<Limits>,
+    /// Likewise.
+    pub retention: Option<Retention>,
     /// Why its messages are missing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub skipped: Option<String>,
@@ -66,9 +68,26 @@ pub struct Limits {
 impl Limits {
     /// Whether neither is below that of `other`.
     pub fn cover(self, other: Limits) -> bool {
-        let covers = |own: Option<u64>, other: Option<u64>| own.unwrap_or(u64::MAX) >= other.unwrap_or(u64::MAX);
         covers(self.messages, other.messages) && covers(self.bytes, other.bytes)
     }
+}
+
+/// When a queue removes messages that it has accepted: by its `message-ttl`, or by a stream's age and size.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Retention {
+    pub age_ms: Option<u64>,
+    pub bytes: Option<u64>,
+}
+
+impl Retention {
+    /// Whether it keeps all that `other` keeps.
+    pub fn covers(self, other: Retention) -> bool {
+        covers(self.age_ms, other.age_ms) && covers(self.bytes, other.bytes)
+    }
+}
+
+fn covers(own: Option<u64>, other: Option<u64>) -> bool {
+    own.unwrap_or(u64::MAX) >= other.unwrap_or(u64::MAX)
 }
 
 impl QueueEntry {

@@ -9,11 +9,11 @@ use warren_broker::definitions::export::export;
 use warren_broker::moves::queue_config;
 use warren_broker::{Broker, clock};
 use warren_management::{Error as NodeError, Result};
-use warren_metastore::projections::View;
+use warren_metastore::projections::{QueueTarget, View};
 use warren_metastore::records::{MqttRetained, MqttSession, QueueKind};
 
 use crate::Reply;
-use crate::format::manifest::{Limits, QueueEntry};
+use crate::format::manifest::{Limits, QueueEntry, Retention};
 use crate::format::page::{ITEM_BYTES, PAGE_BYTES, Page, Retained};
 
 const QUEUES_PER_REPLY: usize = 2048;
@@ -68,6 +68,7 @@ fn queues(broker: &Broker, view: &View) -> Vec<QueueEntry> {
             paused: queue.pause().is_paused(),
             passes_on: config.dead_letter.is_some() && queue.kind != QueueKind::Stream,
             limits: Some(Limits { messages: config.max_length, bytes: config.max_length_bytes }),
+            retention: retention(broker, target),
             ..QueueEntry::default()
         });
     }
@@ -75,6 +76,15 @@ fn queues(broker: &Broker, view: &View) -> Vec<QueueEntry> {
         (entry.is_stream(), entry.holds_for.is_none(), !entry.passes_on, entry.vhost.clone(), entry.name.clone())
     });
     entries
+}
+
+/// By a queue's arguments and policies together.
+pub fn retention(broker: &Broker, queue: &QueueTarget) -> Option<Retention> {
+    if queue.kind != QueueKind::Stream {
+        return Some(Retention { age_ms: queue_config(broker, queue).message_ttl_ms, bytes: None });
+    }
+    let config = broker.metadata().stream_config(queue.group)?;
+    Some(Retention { age_ms: config.max_age_ms, bytes: config.max_bytes })
 }
 
 fn records(view: &View, send: &dyn Fn(Page)) {

@@ -145,6 +145,7 @@ impl Node {
             Operation::LastImport(queue) => return self.last_import(&queue).await,
             Operation::Close(cursor) => self.close_scan(cursor.id),
             Operation::Check { backup, queues, append, again } => self.check(backup, &queues, append, again).await?,
+            Operation::CompareRetention(queues) => return Ok(self.compare_retention(&queues)),
             Operation::CheckRoute(queue) => self.check_route(&queue).await?,
             Operation::Declare(definition) => self.declare(&definition).await?,
             Operation::Hold { hold, ttl_ms } => self.hold(hold, ttl_ms, forwarded).await,

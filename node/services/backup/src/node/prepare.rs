@@ -66,6 +66,20 @@ impl Node {
         Ok(())
     }
 
+    pub(super) fn compare_retention(&self, queues: &[QueueEntry]) -> Reply {
+        let notice = |entry: &QueueEntry| {
+            let queue = QueueName::from(entry);
+            let target = self.broker.metadata().queue_target(&queue.vhost, &queue.name)?;
+            let keeps_less = !super::catalog::retention(&self.broker, &target)?.covers(entry.retention?);
+            keeps_less
+                .then(|| format!("{queue} has a lower message-ttl or retention than it had, and may remove messages"))
+        };
+        Reply {
+            notices: queues.iter().filter(|entry| entry.messages > 0).filter_map(notice).collect(),
+            ..Reply::default()
+        }
+    }
+
     pub(super) async fn define(&self, text: Bytes) -> Result<Reply> {
         let parsed = warren_env::blocking::spawn(move || Document::parse(&text)).await.map_err(NodeError::internal)?;
         let document = parsed.map_err(NodeError::internal)?;
