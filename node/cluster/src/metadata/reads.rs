@@ -50,9 +50,9 @@ impl Metadata {
         self.projections().peek().queue_of_group(group).is_some()
     }
 
-    /// Whether the group's queue is [sealed](Queue::is_sealed).
+    /// Whether the group's queue is [sealed](Queue::is_sealed), or gone: a request can outlast the seal in a mailbox.
     pub fn is_queue_sealed(&self, group: GroupId) -> bool {
-        self.queue_of_group(group).is_some_and(|queue| queue.is_sealed())
+        self.queue_of_group(group).map_or_else(|| self.is_queue_deleted(group), |queue| queue.is_sealed())
     }
 
     /// Whether the group's queue is known to be gone. During boot, its record may merely not be replayed yet.
