@@ -112,7 +112,7 @@ fn with_placement(original: Queue, placed: Queue) -> Queue {
     let Queue { group, home, members, leader, machine_version, founders, .. } = placed;
     let queue = Queue { group, home, members, leader, machine_version, founders, ..original };
 
-    let mut queue = queue.with_conversion(Conversion::default());
+    let mut queue = queue.with_conversion(Conversion::default()).with_seal(false);
     queue.set_preferred_leader(preferred_leader);
     queue
 }
