@@ -122,6 +122,19 @@ impl Connection {
         Ok(self.mqtt.broker.topology().within_queue_limit(&queue, queue.create_if_absent()).and(binding.put()))
     }
 
+    /// Makes the existing queues of a persistent session's shared subscriptions durable. This precedes storing them,
+    /// since a session that is resumed with a transient queue counts as lost.
+    pub(super) async fn make_shares_durable(&mut self) -> Result<(), Fault> {
+        let shares = if self.expiry > 0 { self.shares().to_vec() } else { Vec::new() };
+        for share in shares {
+            if let Some(queue) = self.queue_of(&share).filter(|queue| !queue.durable) {
+                self.check_queue(Permission::Read, &share.queue)?;
+                self.change_queue(&queue, &share).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Consumes the queues of the session's shared subscriptions, where it does not yet, once they suit this member.
     pub(super) async fn attach_shares(&mut self) -> Result<(), Fault> {
         let is_due = |share: &&MqttShare| {

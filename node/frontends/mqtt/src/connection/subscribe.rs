@@ -179,8 +179,9 @@ impl Connection {
             return Ok(());
         }
         (self.last_publish, self.last_delivery) = (None, None);
-        writes.extend(self.save_record());
         // After a failure the record here may be ahead of the stored one, and must not be saved.
+        self.make_shares_durable().await.inspect_err(|_| self.record = None)?;
+        writes.extend(self.save_record());
         self.write(writes).await.inspect_err(|_| self.record = None)?;
         for name in queues {
             self.attach(&name).await?;
