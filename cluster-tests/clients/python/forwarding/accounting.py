@@ -342,7 +342,9 @@ def test_a_restore_counts_what_its_queues_have_in_the_end(home: Site, peer: Site
     peer.fill("log", 2, x_queue_type="stream")
     peer.queue("slow")
     peer.channel.confirm_delivery()
-    peer.channel.basic_publish("", "slow", bytes(3_000_000), pika.BasicProperties(delivery_mode=2))
+    # Each keeps the restore from its final check for three seconds.
+    for _ in range(3):
+        peer.channel.basic_publish("", "slow", bytes(3_000_000), pika.BasicProperties(delivery_mode=2))
     peer.tool("backup", "create", tmp_path / "backup")
 
     home.fill("q", 5)
@@ -357,7 +359,7 @@ def test_a_restore_counts_what_its_queues_have_in_the_end(home: Site, peer: Site
         home.fill("log", 2, x_queue_type="stream")
         run.send_signal(signal.SIGCONT)
         said = run.communicate()[1]
-    assert run.returncode == 1 and "found 8, arrived 1, left behind 0, unverified 7" in said, said
+    assert run.returncode == 1 and "found 10, arrived 3, left behind 0, unverified 7" in said, said
     assert "was purged" in home.warren(*map(str, words), "--append", "--queue", "q", status=1)
 
 
