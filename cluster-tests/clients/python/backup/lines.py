@@ -120,8 +120,6 @@ def test_a_backup_accounts_for_the_outbox_of_a_deleted_queue(site: Site) -> None
     site.run("backup", "create", site.files / "draining", status=1, says="still had messages to pass on")
 
     site.channel.queue_purge(full)
-    # A new route ends the outbox's backoff, which by now could outlast the minute that a deleted queue gets.
-    site.channel.queue_bind(full, "amq.direct")
     site.await_depth(full, 1)
     site.run("backup", "create", site.files / "drained")
 

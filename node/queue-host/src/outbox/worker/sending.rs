@@ -157,6 +157,8 @@ impl Worker {
         match (self.outbox.config.strategy, cause) {
             (Strategy::AtMostOnce, Cause::Full) => None,
             (Strategy::AtMostOnce, Cause::Unavailable) if is_lost() => None,
+            // A deleted queue would give up during a long pause, although its target has room by then.
+            _ if self.outbox.config.is_deleted => Some(MIN_BACKOFF),
             (Strategy::AtLeastOnce, Cause::Full) => Some(self.cx.router.settings.dead_letter_retry),
             _ => Some(MIN_BACKOFF),
         }
