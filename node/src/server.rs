@@ -5,43 +5,36 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use clap::Args;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use warren_amqp091::AnonymousLogin;
-use warren_broker::alarms::{AlarmSettings, reserve};
-use warren_broker::feature_flags::first_start::Forced;
-use warren_broker::feature_flags::{FeatureFlags, FlagSettings};
+use warren_broker::alarms::reserve;
+use warren_broker::feature_flags::FeatureFlags;
 use warren_broker::membership::contacts::contacts;
 use warren_broker::membership::discovery::Discovery;
 use warren_broker::membership::formation::Peer;
 use warren_broker::membership::identity_file::NodeIdentity;
 use warren_broker::membership::reset_or_join;
-use warren_broker::metadata::WriteLimits;
 use warren_broker::start::StartError;
-use warren_broker::{Broker, FaultInjection, Limits, NodeConfig};
+use warren_broker::{Broker, FaultInjection, NodeConfig};
 use warren_management::history::Recorder;
 use warren_management::{App, Listening, Process, Transition};
-use warren_metastore::records::{Cluster, QueueKind};
-use warren_proto::amqp091::{FieldTable, FieldValue, Tuning};
-use warren_proto::ids::{MachineVersion, NodeId};
+use warren_proto::ids::NodeId;
 use warren_raft::transport::{Introduction, Suspicion, Transport, TransportConfig};
 
 use crate::admin::Admin;
-use crate::admin::state::{NodeState, address};
+use crate::admin::state::NodeState;
 use crate::app;
 use crate::boot_definitions::Definitions;
 use crate::boot_error::BootError;
+use crate::config::components::{amqp091_settings, node_config, peer};
 use crate::config::environment::{self, Environment};
-use crate::config::settings::{Mechanism, QueueType, Settings};
 use crate::config::{self, Configuration, Overrides};
 use crate::data_dir::{self, DataDir};
 use crate::detach;
 use crate::exit::Exit;
 use crate::first_boot;
-use crate::listeners::{ClientListeners, any_address};
+use crate::listeners::ClientListeners;
 use crate::logging::{self, LogFile};
-use crate::memory;
 use crate::notify;
 use crate::peer_lookup;
 
@@ -77,7 +70,7 @@ pub struct Options {
     faults: Switches,
 }
 
-/// Promises to break, in a node that is tested.
+/// Switches that break a guarantee on purpose, to show that the checkers notice.
 #[cfg(feature = "unsafe-test")]
 #[derive(Args, Clone, Copy, Debug)]
 struct Switches {
@@ -131,12 +124,14 @@ pub fn run(options: Options) -> Exit {
             return Exit::Config;
         }
     };
+
     if options.detached || options.background {
         detach::log_to_file(&mut configuration.settings.log);
     }
     if options.background {
         detach::leave_session();
     }
+
     let exit = match Server::prepare(configuration, faults) {
         Ok(server) if options.detached => server.detach(),
         Ok(server) => server.run(),
@@ -240,9 +235,11 @@ impl Server {
                 return Exit::Software;
             }
         };
+
         let outcome = runtime.block_on(self.serve());
         // Tasks that ignore the stop do not hold the process.
         runtime.shutdown_timeout(Duration::from_millis(500));
+
         let exit = match outcome {
             Ok(Transition::Exit) => Exit::Ok,
             Ok(Transition::Restart(app)) => {
@@ -263,17 +260,19 @@ impl Server {
         exit
     }
 
-    /// Serves until it is told to end, or to begin anew.
+    /// Boots the node, serves until it is told to exit or restart, and shuts it down.
     async fn serve(&self) -> Result<Transition, BootError> {
         let mut signals = Signals::new()?;
         let mut hangup = listen(SignalKind::hangup())?;
         let settings = &self.configuration.settings;
-        // Read before there is anything that a mistake in them could leave behind.
+
+        // Definitions are read first, so that an invalid file stops the boot before the node has any state.
         let definitions = Definitions::read(&settings.definitions)?;
-        let mut node_config = self.node_config();
+        let mut node_config = node_config(&self.configuration, &self.data.node, &self.secret, self.faults);
         reset_or_join::begin(&node_config.data, &node_config.queues_data, &node_config.streams_data)?;
         let identity = NodeIdentity::load_or_create(&node_config.data, &node_config.name)?;
-        // What the node would have without its data: all that a node whose app is stopped says.
+
+        // The flags of a node without data. A node whose app is stopped reports only these.
         let blank_flags = FeatureFlags::open(
             &node_config.name,
             &node_config.data,
@@ -293,6 +292,7 @@ impl Server {
             data = %self.data.node.display(),
             "starting"
         );
+
         let purpose = "inter-node and CLI tool communication";
         let tls = settings.tls.peers.as_ref().map(|tls| tls.acceptor().clone());
         state.add_listener(Listening { tls, ..Listening::new(node_config.peer_listen, "clustering", purpose) });
@@ -301,12 +301,14 @@ impl Server {
                 node_config.peers.push(contact);
             }
         }
+
         if state.app == App::Stopped {
             return self.serve_operators(&state, node_config, &mut signals, &mut hangup).await;
         }
         if state.identity.cluster.is_none() {
             first_boot::check(&self.configuration)?;
         }
+
         let progress = {
             let state = Arc::clone(&state);
             Arc::new(move |phase: &str| {
@@ -324,6 +326,7 @@ impl Server {
             transition = state.requested() => return Ok(transition),
         };
         node_config.peers.extend(found);
+
         let broker = tokio::select! {
             started = Broker::start(node_config, Arc::new(Admin(Arc::clone(&state))), progress) => started?,
             () = signals.stop() => {
@@ -338,11 +341,13 @@ impl Server {
         if let Some(registration) = &registration {
             registration.set_member();
         }
+
         let result = match self.import(definitions, &state, &broker, &mut signals).await {
             Ok(None) => self.serve_clients(&state, &broker, &mut signals, &mut hangup).await,
             Ok(Some(transition)) => Ok(transition),
             Err(refused) => Err(refused),
         };
+
         if !matches!(result, Ok(Transition::Restart(_))) {
             notify::tell("STOPPING=1");
         }
@@ -435,10 +440,12 @@ impl Server {
         let mut listeners = ClientListeners::new(settings, &amqp091, broker);
         crate::http::add_listeners(&mut listeners, state, broker, &Vec::new);
         let listeners = state.open_clients(listeners)?;
+
         notify::tell("READY=1\nSTATUS=running");
         tracing::info!(node = %self.configuration.node, "started");
         // Testcontainers and many scripts wait for these words.
         tracing::info!("Server startup complete; {} plugins started.", broker.plugins().names().len());
+
         let tasks = warren_broker::Tasks::default();
         if settings.queues.leader_return {
             let delay = settings.queues.leader_return_delay;
@@ -455,6 +462,7 @@ impl Server {
                 _ = hangup.recv() => self.reopen_log(),
             }
         };
+
         drop(maintenance);
         tasks.shutdown().await;
         tracing::info!("stopping");
@@ -489,8 +497,10 @@ impl Server {
         .map_err(StartError::from)?;
         state.set_transport(transport.clone());
         transport.on_call(Arc::new(Admin(Arc::clone(state))));
+
         notify::tell("READY=1\nSTATUS=its app is stopped");
         tracing::info!(node = %self.configuration.node, "app stopped, serving admin commands only");
+
         let mut voting = Box::pin(crate::leaving::vote_when_asked(state, config, &transport));
         let transition = loop {
             tokio::select! {
@@ -512,107 +522,6 @@ impl Server {
             }
         });
     }
-
-    fn node_config(&self) -> NodeConfig {
-        let Configuration { node, settings, .. } = &self.configuration;
-        let peers = settings.cluster.seeds.iter().map(peer);
-        let queues_data = settings.queues_dir(node, &self.data.node);
-        NodeConfig {
-            name: node.to_string(),
-            plugins: settings.plugins,
-            data: self.data.node.clone(),
-            queues_data,
-            streams_data: settings.streams_dir(node, &self.data.node),
-            peer_listen: SocketAddr::new(settings.peer.ip.unwrap_or_else(any_address), settings.peer.port),
-            peer_address: address(node.host(), settings.peer.port),
-            secret: Bytes::copy_from_slice(self.secret.as_bytes()),
-            previous_secret: self.configuration.previous_secret.clone().map(Bytes::from),
-            peer_tls: settings.tls.peers.clone(),
-            peers: peers.collect(),
-            discovery: settings.discovery(),
-            cluster_name: settings.cluster.name.clone(),
-            cluster_tags: settings.cluster.tags.clone(),
-            node_tags: settings.cluster.node_tags.clone(),
-            metadata_limits: WriteLimits {
-                timeout: settings.metadata.timeout,
-                fail_fast_after: settings.metadata.fail_fast_after,
-            },
-            legacy: settings.metadata.legacy,
-            leader_wait: settings.metadata.leader_wait_timeout,
-            visibility_wait: settings.metadata.visibility_wait,
-            voter_replacement: settings.metadata.voter_replacement,
-            metadata_snapshot_interval: settings.metadata.snapshot_interval,
-            disk_stall: settings.disk_stall,
-            net_ticktime: settings.net_ticktime,
-            discovery_pause: settings.cluster.retry_interval,
-            leader_locator: settings.queues.leader_locator,
-            limits: Limits {
-                vhosts: count(settings.limits.vhosts),
-                queues: count(settings.limits.queues),
-                exchanges: count(settings.limits.exchanges),
-            },
-            parameter_limits: settings.limits.parameters.clone(),
-            max_global_parameter_size: settings.limits.global_parameter_size,
-            disabled_queue_types: settings.limits.disabled_queue_types.clone(),
-            machine_version: MachineVersion(settings.queues.machine_version),
-            flags: FlagSettings {
-                // Checked when it was read.
-                forced: settings.flags.forced.as_deref().and_then(|text| Forced::parse(text).ok()).unwrap_or_default(),
-                permits: settings.flags.permits.clone(),
-                definitions: settings.flags.test_definitions.clone(),
-                version: settings.flags.test_product_version.clone(),
-                recreate: self.configuration.recreate_flags.clone(),
-            },
-            reconciliation: settings.queues.reconciliation.clone(),
-            consumer_timeout_ms: u64::try_from(settings.queues.consumer_timeout.as_millis()).ok(),
-            consumer_disconnected_timeout_ms: u64::try_from(settings.queues.consumer_disconnected_timeout.as_millis())
-                .unwrap_or(u64::MAX),
-            classic_fsync: settings.queues.classic_fsync,
-            dead_letter_prefetch: u32::try_from(settings.queues.dead_letter_prefetch).unwrap_or(u32::MAX),
-            dead_letter_retry: settings.queues.dead_letter_retry,
-            member_placement_tag: settings.queues.member_placement_tag.clone(),
-            relaxed_redeclaration: settings.queues.relaxed_redeclaration,
-            default_priority_mode: settings.queues.default_priority_mode,
-            quorum_size: u32::try_from(settings.queues.initial_cluster_size).unwrap_or(u32::MAX),
-            default_queue_type: match settings.queues.default_type {
-                QueueType::Classic => QueueKind::Classic,
-                QueueType::Quorum => QueueKind::Quorum,
-                QueueType::Stream => QueueKind::Stream,
-            },
-            loads_definitions: !settings.definitions.paths.is_empty(),
-            target_cluster_size: usize::try_from(settings.cluster.target_size_hint).unwrap_or(usize::MAX),
-            default_vhost: settings.defaults.vhost.clone(),
-            default_user: settings.defaults.user.clone(),
-            default_pass: settings.defaults.pass.clone(),
-            passwords: settings.passwords.clone(),
-            default_user_tags: settings.defaults.tags.clone(),
-            default_permissions: settings.defaults.permissions.clone(),
-            vhost_defaults: settings.defaults.new_vhosts.clone(),
-            statistics: settings.statistics,
-            interceptors: settings.interceptors,
-            event_vhost: settings.event_vhost.clone().unwrap_or_else(|| settings.defaults.vhost.clone()),
-            auth_backends: settings.auth.backends.clone(),
-            http_auth_backends: settings.auth.http_backends.clone(),
-            track_login_sources: settings.auth.track_sources,
-            loopback_users: settings.auth.loopback_users.clone(),
-            shards: 0,
-            max_connections: count(settings.limits.max_connections),
-            alarms: AlarmSettings {
-                memory: settings.alarms.memory,
-                memory_interval: settings.alarms.memory_interval,
-                total_memory: settings.alarms.total_memory,
-                budget: settings.alarms.budget,
-                memory_used: memory::used(settings.alarms.strategy),
-                trim_memory: memory::trim,
-                disk: settings.alarms.disk,
-            },
-            faults: self.faults,
-        }
-    }
-}
-
-fn peer(seed: &config::settings::Seed) -> Peer {
-    Peer { name: seed.node.to_string(), address: address(seed.node.host(), seed.port) }
 }
 
 /// Reports the settings without effect, on standard error if the log would hide them.
@@ -626,49 +535,6 @@ fn report_ignored(configuration: &Configuration) {
         } else {
             complain!("Warning: {warning}");
         }
-    }
-}
-
-/// A limit as a number of things in memory.
-fn count(limit: Option<u64>) -> Option<usize> {
-    limit.map(|most| usize::try_from(most).unwrap_or(usize::MAX))
-}
-
-fn amqp091_settings(settings: &Settings, broker: &Broker) -> warren_amqp091::Settings {
-    let mechanisms = settings.auth.mechanisms.iter().map(|mechanism| match mechanism {
-        Mechanism::Plain => warren_amqp091::Mechanism::Plain,
-        Mechanism::AmqPlain => warren_amqp091::Mechanism::AmqPlain,
-        Mechanism::Anonymous => warren_amqp091::Mechanism::Anonymous,
-        Mechanism::External => warren_amqp091::Mechanism::External,
-    });
-    let mut server_properties = FieldTable::new();
-    for (name, value) in &settings.handshake.server_properties {
-        server_properties.set(name, FieldValue::text(value));
-    }
-    let cluster_name = Cluster::name(&broker.metadata().tree()).ok().flatten().unwrap_or_default();
-    warren_amqp091::Settings {
-        tuning: Tuning {
-            channel_max: settings.handshake.channel_max,
-            frame_max: settings.handshake.frame_max,
-            heartbeat: u16::try_from(settings.handshake.heartbeat.as_secs()).unwrap_or(u16::MAX),
-        },
-        initial_frame_max: settings.handshake.initial_frame_max,
-        handshake_timeout: settings.handshake.handshake_timeout,
-        max_message_size: settings.limits.max_message_size,
-        max_transaction_size: usize::try_from(settings.limits.max_transaction_size).unwrap_or(usize::MAX),
-        max_transaction_messages: count(settings.limits.max_transaction_messages).unwrap_or(usize::MAX),
-        consumer_max_per_channel: settings
-            .limits
-            .consumers_of_channel
-            .map(|most| u32::try_from(most).unwrap_or(u32::MAX)),
-        max_connections: count(settings.limits.max_connections),
-        auth_failure_delay: settings.handshake.auth_failure_delay,
-        channel_max_per_node: count(settings.limits.channels_of_node),
-        mechanisms: mechanisms.collect(),
-        login_from: settings.tls.login_from,
-        anonymous: settings.auth.anonymous.clone().map(|(user, password)| AnonymousLogin { user, password }),
-        server_properties,
-        cluster_name,
     }
 }
 

@@ -5,6 +5,7 @@
 //! is accepted with one warning; an unknown key is an error.
 
 mod auth;
+pub mod components;
 mod discovery;
 mod encrypted;
 mod env_file;
