@@ -1,6 +1,7 @@
 //! What producers of all protocols share: their schedule, confirm window and reconnects.
 
 mod amqp091;
+mod drain;
 mod window;
 
 use std::sync::Arc;
@@ -10,12 +11,11 @@ use std::time::Duration;
 use crate::measure::{Latencies, Run};
 use crate::publication::Bodies;
 use crate::{Protocol, Uri, amqp10, stomp, stream};
+use drain::Drain;
 use window::Window;
 
 /// How often an idle producer looks whether the run is over.
 pub const IDLE: Duration = Duration::from_millis(50);
-/// How long confirms are awaited after the last publish.
-pub const DRAIN: u64 = 10_000_000_000;
 /// Wait before a broken connection is opened again.
 const REDIAL: Duration = Duration::from_millis(250);
 
@@ -56,7 +56,7 @@ pub async fn produce(protocol: Protocol, plan: ProducerPlan, bodies: Arc<Bodies>
         reported: 0,
         start,
         now: start,
-        drain_until: None,
+        drain: None,
         latencies: Latencies::new(),
     };
     for uri in plan.uris.iter().cycle() {
@@ -102,19 +102,23 @@ pub struct Producer<'a> {
     /// When the current round began.
     now: u64,
     /// Set once nothing more is to be published.
-    drain_until: Option<u64>,
+    drain: Option<Drain>,
     latencies: Latencies,
 }
 
 impl Producer<'_> {
-    /// Begins a round of writing and reading. False once all is written and confirmed, or has been awaited long enough.
+    /// Begins a round of writing and reading. False once all is written and confirmed, or confirms have stopped.
     pub fn next_round(&mut self, has_output: bool) -> bool {
         self.now = self.run.clock.now();
         if !self.run.stop_publishing.load(Relaxed) && self.plan.messages != Some(self.sent) {
             return true;
         }
-        let deadline = *self.drain_until.get_or_insert(self.now + DRAIN);
-        (has_output || self.window.open() > 0) && self.now < deadline
+
+        // The confirms of all producers count, because a busy broker can serve one connection long before another.
+        let totals = &self.run.totals;
+        let settled = totals.confirmed.load(Relaxed) + totals.nacked.load(Relaxed);
+        let drain = self.drain.get_or_insert(Drain::new(self.now, settled));
+        (has_output || self.window.open() > 0) && drain.continues(self.now, settled)
     }
 
     fn due(&self) -> u64 {
@@ -126,7 +130,7 @@ impl Producer<'_> {
     pub fn next_message(&mut self) -> Option<(u64, u64)> {
         let due = self.due();
         let confirms = self.plan.window > 0;
-        let finished = self.drain_until.is_some() || self.plan.messages == Some(self.sent);
+        let finished = self.drain.is_some() || self.plan.messages == Some(self.sent);
         if finished || due > self.now || (confirms && self.window.room(self.plan.window) == 0) {
             return None;
         }
