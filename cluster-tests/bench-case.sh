@@ -59,7 +59,7 @@ options_of() {
 
 # counting_syncs COMMAND...: also prints the broker's syncs, where Linux's perf may trace system calls
 counting_syncs() {
-  if [ -z "$pids" ] || ! perf stat -e syscalls:sys_enter_fsync -a true >/dev/null 2>&1; then
+  if [[ -z $pids || ${BENCH_SYNCS:-1} = 0 ]] || ! perf stat -e syscalls:sys_enter_fsync -a true >/dev/null 2>&1; then
     "$@"
     return
   fi

@@ -16,6 +16,8 @@ trap 'exit 130' INT TERM
 rabbitmq=$(BENCH_RABBITMQ_DATA=$BENCH_RESULTS "$here/rabbitmq.sh" version rabbit1)
 export BENCH_SECONDS=${BENCH_SECONDS:-3} BENCH_ROUNDS=${BENCH_ROUNDS:-3} BENCH_WARMUP=1 BENCH_SCALE=${BENCH_SCALE:-100}
 export BENCH_TIMEOUT=${BENCH_TIMEOUT:-120} BENCH_DEADLINE=$((EPOCHSECONDS + ${FIGURES_SECONDS:-2650}))
+# No figure shows the syncs, and tracing them slows both brokers down.
+export BENCH_SYNCS=0
 
 mkdir -p "$BENCH_RESULTS"
 cat >"$BENCH_RESULTS/run.txt" <<END
