@@ -104,6 +104,37 @@ failover() {
   wait $!
 }
 
+# rate NAME BYTES COMMAND...: prints the bytes per second of a command that moves that many
+rate() {
+  # Earlier writes must not take the disk's time.
+  sync --file-system "$BENCH_WARREN_DIR"
+  local began=$EPOCHREALTIME
+  "${@:3}" >&2
+  awk "BEGIN { printf \"{\\\"$1\\\": %.0f}\\n\", $2 / ($EPOCHREALTIME - $began) }"
+}
+
+# Rates count the bodies alone. bench.sh removes BENCH_WARREN_DIR with the nodes.
+backup() {
+  local messages bytes type
+  local copy=$BENCH_WARREN_DIR/backup
+  local node=(--data-dir "$BENCH_WARREN_DIR/data" --node "b1@${BENCH_PEER_HOST:-localhost}")
+  messages=$(scaled 1000000)
+  bytes=$((2 * messages * 1024))
+
+  rate disk "$bytes" dd if=/dev/zero of="$copy" bs=1M count="$bytes" iflag=count_bytes conv=fsync status=none
+  rm "$copy"
+
+  for type in classic quorum; do
+    "$warren" perf amqp091 --json --quiet --uri "$first" --no-consume --queue "$type" --queue-type "$type" --size 1024 \
+      --messages "$messages" | grep -E "\"confirmed\":${messages}[,}]" >&2
+  done
+  rate create "$bytes" "$warren" backup create "$copy" "${node[@]}"
+  rate verify "$bytes" "$warren" backup verify "$copy"
+
+  for type in classic quorum; do "$warren" ctl "${node[@]}" delete_queue "$type" >&2; done
+  rate restore "$bytes" "$warren" backup restore "$copy" "${node[@]}"
+}
+
 case $case in
   idle) memory ;;
   limit) "$warren" perf limit --json --duration "$seconds" --directory "${TMPDIR:-/tmp}" ;;
@@ -123,6 +154,7 @@ case $case in
   declare-classic) "$warren" perf declarations --json --uri "$first" --queue-type classic --queues "$(scaled 500)" ;;
   declare-quorum) "$warren" perf declarations --json --uri "$first" --queue-type quorum --queues "$(scaled 100)" ;;
   failover) failover ;;
+  backup) backup ;;
   shovel)
     "$here/shovel-bench.sh" "$warren" "${first%/*}" "http://guest:guest@127.0.0.1:$(port 4)" "$(scaled 200000)" |
       awk '{ printf "{\"%s\": %d}\n", $1, $2 }' ;;

@@ -16,7 +16,7 @@ peers=${PEERS_SH:-$here/rabbitmq.sh}
 peer=""
 up=false
 status=0
-export BENCH_RABBITMQ_DATA=$work
+export BENCH_RABBITMQ_DATA=$work BENCH_WARREN_DIR=$work/warren
 mkdir -p "$results"
 # Idle connections need descriptors, here and in the brokers.
 [ "$(ulimit -Sn)" -ge 16384 ] || ulimit -Sn 16384
@@ -28,7 +28,7 @@ stop() {
     kill -KILL "$pid" 2>/dev/null || continue
     tail --pid="$pid" -s 0.05 -f /dev/null
   done
-  rm -rf "$work/warren"
+  rm -rf "$BENCH_WARREN_DIR"
   peer="" running=() up=false
 }
 trap 'jobs -p | xargs -r kill 2>/dev/null || true; stop; rm -rf "$work"' EXIT
@@ -36,7 +36,7 @@ trap 'exit 130' INT TERM
 
 # warren_nodes COUNT: nodes on ports of their own, data in the work folder; sets $uris, $tls_uris and $pids
 warren_nodes() {
-  local count=$1 folder=$work/warren host=${BENCH_PEER_HOST:-localhost} i j
+  local count=$1 folder=$BENCH_WARREN_DIR host=${BENCH_PEER_HOST:-localhost} i j
   mkdir -p "$folder/data"
   (umask 077 && echo "bench-$RANDOM$RANDOM" >"$folder/data/.erlang.cookie")
   openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout "$folder/key.pem" -out "$folder/cert.pem" \
@@ -116,6 +116,7 @@ start() {
 applies() {
   case $1:$2 in
     *:limit) [[ $1 = warren3 ]] ;;
+    *:backup) [[ $1 = warren* ]] ;;
     external:mqtt-*) [ -n "${BENCH_MQTT:-}" ] ;;
     external:native-*) [ -n "${BENCH_STREAM_URL:-}" ] ;;
     external:*idle | external:fill-* | external:http-* | external:shovel | external:stomp-* | external:failover | external:tls) false ;;
@@ -126,8 +127,8 @@ applies() {
   esac
 }
 
-# These need other plugins, or measure growth, which memory that other cases have freed would hide.
-has_own_broker() { [[ $1 = *-idle || $1 = fill-* || $1 = http-* || $1 = shovel ]]; }
+# These need other plugins or an empty broker, or measure growth, which memory that other cases have freed would hide.
+has_own_broker() { [[ $1 = *-idle || $1 = fill-* || $1 = http-* || $1 = shovel || $1 = backup ]]; }
 
 # run_case BROKER CASE
 run_case() {
@@ -166,7 +167,7 @@ measure() {
     if run_rounds "$1" "$case" "$directory" 2>"$directory/stderr"; then touch "$directory/finished"; fi
     python3 -B "$here/figures/summary.py" "$directory" && continue
     status=1
-    cp "$work"/warren/*.log "$work"/rabbit*/*/*.log "$directory" 2>/dev/null || true
+    cp "$BENCH_WARREN_DIR"/*.log "$work"/rabbit*/*/*.log "$directory" 2>/dev/null || true
     stop
   done
   stop

@@ -45,7 +45,7 @@ bench 1 rabbit1 idle mqtt-qos0 mqtt-qos1 classic-small classic-large classic-4k 
   native-small native-replay native-large stomp-small stomp-classic-small
 # RabbitMQ needs minutes to declare that many quorum queues.
 bench 3 "" http-quorum
-bench 1 rabbit1 amqp091-idle amqp10-idle mqtt-idle fill-quorum fill-classic shovel http-classic
+bench 1 rabbit1 amqp091-idle amqp10-idle mqtt-idle fill-quorum fill-classic shovel http-classic backup
 
 # drill NAME BROKER: leaves its result as bench.sh does. It has a time limit of its own.
 drill() {

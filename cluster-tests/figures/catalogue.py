@@ -117,6 +117,10 @@ OTHER = {
         Figure("shovel, local", 1, "shovel", "local", "/s"),
         Figure("replay over the stream protocol, 12 B", 1, "native-replay", unit="/s"),
     ],
+    "Backup and restore of 2 GB": [
+        *(Figure(f"`warren backup {step}`", 1, "backup", step, " MB/s", 1e-6, compared=False) for step in ("create", "verify", "restore")),
+        Figure("the disk's sequential writes, by `dd`", 1, "backup", "disk", " MB/s", 1e-6, compared=False),
+    ],
     "HTTP API with 10,000 queues": many_queues(1, "classic", compared=True) + many_queues(3, "quorum", compared=False),
 }
 
