@@ -1,7 +1,7 @@
 #!/bin/bash
 # Measures every figure of docs/performance.md beside RabbitMQ, then rewrites that page, its chart and the README's table.
 #   figures.sh PATH/TO/warren [RESULTS]
-# RESULTS is a new directory for the raw results, by default under bench-results/. FIGURES_SECONDS (2650) bounds all but the drill.
+# RESULTS is a new directory for the raw results, by default under bench-results/. FIGURES_SECONDS (5400) bounds the whole run.
 # Exits with status 1 if a figure is missing; the others are written all the same.
 set -euo pipefail
 [[ $# = [12] && -x $1 ]] || { sed -n 2,5p "$0" >&2; exit 64; }
@@ -15,9 +15,10 @@ trap 'exit 130' INT TERM
 "$here/setup.sh" clients figures
 rabbitmq=$(BENCH_RABBITMQ_DATA=$BENCH_RESULTS "$here/rabbitmq.sh" version rabbit1)
 export BENCH_SECONDS=${BENCH_SECONDS:-3} BENCH_ROUNDS=${BENCH_ROUNDS:-3} BENCH_WARMUP=1 BENCH_SCALE=${BENCH_SCALE:-100}
-export BENCH_TIMEOUT=${BENCH_TIMEOUT:-120} BENCH_DEADLINE=$((EPOCHSECONDS + ${FIGURES_SECONDS:-2650}))
+export BENCH_TIMEOUT=${BENCH_TIMEOUT:-300} BENCH_DEADLINE=$((EPOCHSECONDS + ${FIGURES_SECONDS:-5400}))
 # No figure shows the syncs, and tracing them slows both brokers down.
 export BENCH_SYNCS=0
+drill_mb=${FIGURES_DRILL_MB:-2000}
 
 mkdir -p "$BENCH_RESULTS"
 cat >"$BENCH_RESULTS/run.txt" <<END
@@ -30,6 +31,7 @@ system=$(sed -n 's/^PRETTY_NAME="\(.*\)"/\1/p' /etc/os-release)
 seconds=$BENCH_SECONDS
 rounds=$BENCH_ROUNDS
 scale=$BENCH_SCALE
+drill_mb=$drill_mb
 END
 
 # bench WARREN_NODES RABBITMQ CASE...: the last step reports the failures
@@ -47,13 +49,17 @@ bench 1 rabbit1 idle mqtt-qos0 mqtt-qos1 classic-small classic-large classic-4k 
 bench 3 "" http-quorum
 bench 1 rabbit1 amqp091-idle amqp10-idle mqtt-idle fill-quorum fill-classic shovel http-classic backup
 
-# drill NAME BROKER: leaves its result as bench.sh does. It has a time limit of its own.
+# drill NAME BROKER: leaves its result as bench.sh does
 drill() {
-  local results=$BENCH_RESULTS/$1/drill
+  local results=$BENCH_RESULTS/$1/drill left=$((BENCH_DEADLINE - EPOCHSECONDS))
   mkdir -p "$results"
-  if timeout --foreground 1800 "$here/drill.sh" "$2" --backlog-mb $((20 * BENCH_SCALE)) 2>"$results/stderr" | tee "$results/1.jsonl"; then
+  if ((left <= 0)); then
+    echo "no time left" >"$results/stderr"
+  elif timeout --foreground "$left" "$here/drill.sh" "$2" --backlog-mb $((drill_mb * BENCH_SCALE / 100)) 2>"$results/stderr" |
+    tee "$results/1.jsonl"; then
     touch "$results/finished"
   fi
+  echo "figures.sh: $SECONDS s so far"
 }
 drill warren3 "$warren"
 drill rabbit3 rabbitmq

@@ -81,6 +81,7 @@ THROUGHPUT = {
 
 IDLE = Figure("memory of an idle node", 1, "idle", "resident_bytes", " MB", 1e-6)
 
+# A title may name facts of run.txt.
 OTHER = {
     "Consumers beside a publisher at full speed": [
         Figure("consumed of what is published: classic queue, 4 KiB", 1, "classic-4k", "consumed_share", " %", 100),
@@ -104,7 +105,7 @@ OTHER = {
             for phase in ("declared", "bound", "deleted")
         ),
     ],
-    "A rolling restart and a replaced node, with a backlog of 2 GB": [
+    "A rolling restart and a replaced node, with a backlog of {drill_mb} MB": [
         Figure("time until all replicas are current", 3, "drill", "until_current_seconds", " s"),
         Figure("written by all nodes", 3, "drill", "written_bytes", " MB", 1e-6),
         Figure("peak of a node's disk use", 3, "drill", "peak_disk_bytes", " MB", 1e-6),

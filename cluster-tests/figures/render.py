@@ -79,7 +79,7 @@ def page(run: Run) -> str:
     parts += ["## The machine's limit", LIMIT_NOTE, table(["", "limit", "Warren", "RabbitMQ"], rows)]
     for title, figures in OTHER.items():
         rows = [[figure.label, f"`{figure.case}`", str(figure.nodes), *cells(run, figure)] for figure in figures]
-        parts += [f"## {title}", table(["measurement", "case", "nodes", "Warren", "RabbitMQ"], rows)]
+        parts += [f"## {title.format_map(run.facts)}", table(["measurement", "case", "nodes", "Warren", "RabbitMQ"], rows)]
     return "\n\n".join(parts)
 
 
