@@ -64,5 +64,25 @@ drill() {
 drill warren3 "$warren"
 drill rabbit3 rabbitmq
 
+# One failure should not cost the whole run, so each case without a result gets a second attempt. The page names them.
+for directory in "$BENCH_RESULTS"/{warren,rabbit}[13]/*; do
+  ((EPOCHSECONDS < BENCH_DEADLINE)) || break
+  python3 -B "$here/figures/summary.py" "$directory" >/dev/null && continue
+  broker=$(basename "$(dirname "$directory")")
+  case=$(basename "$directory")
+  echo "figures.sh: repeating $broker/$case"
+  mkdir -p "$BENCH_RESULTS/failed/$broker"
+  mv "$directory" "$BENCH_RESULTS/failed/$broker/"
+
+  # A replay needs a stream to read.
+  [ "$case" != native-replay ] || case="native-small $case"
+  case $broker:$case in
+    warren3:drill) drill warren3 "$warren" ;;
+    rabbit3:drill) drill rabbit3 rabbitmq ;;
+    warren*) bench "${broker#warren}" "" "$case" ;;
+    *) bench "" "$broker" "$case" ;;
+  esac
+done
+
 echo "figures.sh: raw results are in $BENCH_RESULTS"
 "${WARREN_TOOLS:-$HOME/.cache/warren-tools}/figures/bin/python" -B "$here/figures/render.py" "$BENCH_RESULTS"

@@ -70,6 +70,8 @@ def page(run: Run) -> str:
     parts = [INTRODUCTION.format_map(run.facts)]
     if run.facts["scale"] != "100":
         parts.append(f"**A trial run, with {run.facts['scale']} % of the stated queues, connections and backlogs.**")
+    if run.repeated:
+        parts.append(f"These cases failed at first, and were repeated with new nodes: {', '.join(f'`{name}`' for name in run.repeated)}.")
     parts += [f"![Bar chart of the throughput tables below]({CHART})", "## Throughput and latency"]
     parts.append(THROUGHPUT_NOTE.format_map(run.facts))
     for title, figures in THROUGHPUT.items():

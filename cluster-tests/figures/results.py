@@ -76,6 +76,8 @@ class Run:
         self.directory = directory
         self.facts = dict(line.split("=", 1) for line in (directory / "run.txt").read_text().splitlines())
         self.failures: dict[str, str] = {}
+        # The cases whose first attempt failed.
+        self.repeated = sorted(f"{path.parent.name}/{path.name}" for path in directory.glob("failed/*/*"))
 
     def get(self, broker: str, nodes: int, case: str, key: str, *, required: bool = True) -> float | None:
         name = f"{broker}{nodes}/{case}"
