@@ -76,7 +76,8 @@ impl ManagementDraft {
     /// Loads the certificates into `settings`.
     pub(super) fn finish(self, settings: &mut Management, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) {
         let endpoint = if self.listener_has_tls { &mut settings.ssl } else { &mut settings.tcp };
-        (endpoint.ip, endpoint.port) = (endpoint.ip.or(self.listener.ip), endpoint.port.or(self.listener.port));
+        endpoint.ip = endpoint.ip.or(self.listener.ip);
+        endpoint.port = endpoint.port.or(self.listener.port);
         endpoint.max_connections = endpoint.max_connections.into_iter().chain(self.listener.max_connections).min();
         if settings.ssl.is_requested() || self.listener_has_tls {
             match TlsAcceptor::new(&self.tls.unwrap_or_default()) {

@@ -107,7 +107,8 @@ impl Consumer {
         if let Window::Unsent(unsent) = &mut self.window {
             *unsent = unsent.saturating_add(1);
         } else if let Window::Credit { credit, delivery_count } = &mut self.window {
-            (*credit, *delivery_count) = (credit.saturating_sub(1), delivery_count.wrapping_add(1));
+            *credit = credit.saturating_sub(1);
+            *delivery_count = delivery_count.wrapping_add(1);
         }
         Assigned { msg_id: self.held.push(Held { entry, since_ms: now_ms }), entry }
     }

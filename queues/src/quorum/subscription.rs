@@ -61,7 +61,8 @@ impl Queue {
         let was_attached = consumer.attached();
 
         consumer.kind = Kind::Subscription;
-        (consumer.granted, consumer.drain) = (0, false);
+        consumer.granted = 0;
+        consumer.drain = false;
         if consumer.mode != attach.mode {
             consumer.delivery_count = attach.mode.initial_delivery_count();
             consumer.unsent = None;
@@ -143,7 +144,8 @@ impl Queue {
 
         consumer.lifecycle = Lifecycle::Cancelled;
         consumer.waiting = false;
-        (consumer.granted, consumer.drain) = (0, false);
+        consumer.granted = 0;
+        consumer.drain = false;
         consumer.timed_out.clear();
 
         let key = consumer.common.key;

@@ -171,7 +171,8 @@ impl Stream {
             Operation::QueryOffset(reference) => reply.value = self.offsets.get(reference),
             Operation::QuerySequence(reference) => reply.value = self.sequences.get(reference),
             Operation::QueryStatus(true) => {
-                (reply.offsets, reply.sequences) = (self.offsets.rows(), self.sequences.rows());
+                reply.offsets = self.offsets.rows();
+                reply.sequences = self.sequences.rows();
                 reply.consumers = self.consumers().to_vec();
             }
             Operation::QueryActivity(tag)

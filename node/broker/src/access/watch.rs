@@ -55,7 +55,8 @@ impl Watch {
         }
         let permission = view.permission(vhost, &user.name).filter(|_| matches!(user.authority, Authority::Internal));
         let changed = permission.map(Arc::as_ptr) != self.permission.as_ref().map(Arc::as_ptr);
-        (self.generation, self.permission) = (view.generation(), permission.cloned());
+        self.generation = view.generation();
+        self.permission = permission.cloned();
         Ok(refreshed || changed)
     }
 

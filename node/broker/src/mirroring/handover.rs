@@ -55,7 +55,8 @@ impl Replicas {
         // The handover is noted in the queue's record before anything is copied.
         let mut queue =
             stored.with_conversion(Conversion { handover: Some(direction), percent: 0, ..stored.conversion() });
-        (queue.home, queue.leader) = (self.me, Some(self.me));
+        queue.home = self.me;
+        queue.leader = Some(self.me);
         if direction == Handover::ToLog {
             let uid = MemberUid(warren_env::random::id());
             let node_incarnation = Incarnation(self.incarnation);
@@ -180,7 +181,9 @@ impl Replicas {
         let (Some(stored), Some(in_log)) = (self.unconcluded(group), in_log) else { return Ok(()) };
         let mut queue = stored.with_conversion(Conversion { handover: None, percent: 0, ..stored.conversion() });
         if !in_log {
-            (queue.members, queue.founders, queue.leader) = (Vec::new(), Vec::new(), None);
+            queue.members = Vec::new();
+            queue.founders = Vec::new();
+            queue.leader = None;
         }
         match self.metadata.write(queue.update(stored.mod_revision)).await {
             // A report of progress came in between. The next step concludes again.
@@ -250,7 +253,8 @@ async fn catch_up(
             }
             percent.fetch_max(((total - copier.backlog.messages()) * 99 / total) as u8, Ordering::Relaxed);
         }
-        (before, copied) = (chunks - 1, total);
+        before = chunks - 1;
+        copied = total;
     }
 }
 

@@ -151,7 +151,8 @@ impl Replicas {
             let mut arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
             DROPPED.into_iter().for_each(|name| drop(arguments.remove(name)));
             arguments.set("x-queue-type", FieldValue::text(QueueKind::Quorum.name()));
-            (queue.kind, queue.arguments) = (QueueKind::Quorum, bare(&arguments));
+            queue.kind = QueueKind::Quorum;
+            queue.arguments = bare(&arguments);
         }
 
         self.metadata.write(queue.update(stored.mod_revision)).await?;

@@ -43,7 +43,8 @@ impl VhostDefaults {
     pub fn create(&self, mut vhost: Vhost) -> Write {
         let limits = self.limits.iter().find(|limits| matches(&limits.vhosts, &vhost));
         if let Some(limits) = limits {
-            (vhost.max_connections, vhost.max_queues) = (limits.max_connections, limits.max_queues);
+            vhost.max_connections = limits.max_connections;
+            vhost.max_queues = limits.max_queues;
         }
 
         let mut write = vhost.create(None);

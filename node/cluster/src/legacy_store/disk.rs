@@ -130,7 +130,8 @@ impl Disk {
 
     /// Closes the database for good and moves it aside.
     pub fn retire(&mut self) -> io::Result<()> {
-        (self.db, self.retired) = (None, true);
+        self.db = None;
+        self.retired = true;
         existed(fs::rename(self.data.join(ACTIVE), self.data.join(MIGRATED))).map(drop)
     }
 }

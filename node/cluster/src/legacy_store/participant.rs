@@ -27,7 +27,8 @@ impl LegacyStore {
             }
             Call::Tables(()) => {
                 let (header, tables) = self.read(|state| (state.header.clone(), state.replica.tables().clone())).await;
-                (response.header, response.rows) = (header, self.offload(move || tables.rows()).await);
+                response.header = header;
+                response.rows = self.offload(move || tables.rows()).await;
             }
             Call::Staged(staged) => {
                 self.wait_until_staged(staged).await;

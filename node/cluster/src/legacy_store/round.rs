@@ -109,7 +109,8 @@ impl<'s> Round<'s> {
         }
 
         let own = self.locked.get_mut(&store.name)?;
-        (own.header, own.loaded) = (store.read(|state| state.header.clone()).await, true);
+        own.header = store.read(|state| state.header.clone()).await;
+        own.loaded = true;
         Some(())
     }
 

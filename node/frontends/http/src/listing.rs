@@ -83,7 +83,8 @@ impl<'a> Listing<'a> {
         if self.reverse {
             order.reverse();
         }
-        (self.total, self.filtered) = (names.len(), order.len());
+        self.total = names.len();
+        self.filtered = order.len();
         match self.page.map(|page| (page, order.chunks(self.page_size).nth(page - 1))) {
             None | Some((1, None)) => Ok(order),
             Some((_, Some(items))) => Ok(items.to_vec()),

@@ -35,7 +35,8 @@ impl Handle {
     /// Updates the listing after these offsets were delivered.
     fn list(&self, delivered: std::ops::Range<u64>) {
         if let ClientRole::Consumer { active, credits, consumed, offset, .. } = &mut self.listed.lock().role {
-            (*active, *credits) = (self.active, self.credit.available_permits() as u64);
+            *active = self.active;
+            *credits = self.credit.available_permits() as u64;
             *consumed += delivered.end - delivered.start;
             *offset = delivered.end.checked_sub(1).unwrap_or(*offset);
         }
@@ -220,7 +221,8 @@ impl Connection {
                 self.recorder.flush();
             }
             Event::Update { active, reply } => {
-                (handle.active, handle.updated) = (active, Some(reply));
+                handle.active = active;
+                handle.updated = Some(reply);
                 handle.list(0..0);
                 self.wire.send(FrameWriter::new(key::CONSUMER_UPDATE).u32(serial).u8(id).u8(active.into()));
             }

@@ -66,7 +66,9 @@ impl State {
         let Some((batch, count)) = self.batches.front_mut() else { return };
         let len = batch.iter().next().filter(|_| *count > 1).map_or(batch.0.len(), |first| PREFIX + first.len());
         batch.0.advance(len);
-        (self.messages, self.bytes, *count) = (self.messages - 1, self.bytes - len, *count - 1);
+        self.messages -= 1;
+        self.bytes -= len;
+        *count -= 1;
         if *count == 0 {
             self.batches.pop_front();
         }

@@ -24,7 +24,8 @@ impl Ranges {
         match self.0.iter_mut().find(|(u, ..)| *u == uid) {
             Some(known) if (known.1, known.2) == (min, max) => false,
             Some(known) => {
-                (known.1, known.2) = (min, max);
+                known.1 = min;
+                known.2 = max;
                 true
             }
             None => {

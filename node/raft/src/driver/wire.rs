@@ -167,7 +167,9 @@ pub(crate) fn split_append(message: &mut RaftMessage, max_bytes: usize) -> Optio
     let rest = message.entries.split_off(count);
     let first = message.clone();
     let last = &first.entries[count - 1];
-    (message.index, message.log_term, message.entries) = (last.index, last.term, rest);
+    message.index = last.index;
+    message.log_term = last.term;
+    message.entries = rest;
     Some(first)
 }
 

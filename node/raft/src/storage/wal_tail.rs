@@ -320,7 +320,8 @@ mod tests {
                 (false, true) => LAST,
             };
             put(out, kind, part);
-            (payload, first) = (rest, false);
+            payload = rest;
+            first = false;
             if payload.is_empty() {
                 return;
             }

@@ -276,7 +276,8 @@ impl Messages {
         let bytes = gates.bytes();
         let held = BTreeSet::from_iter(held);
 
-        (gates.scheduled, gates.scheduled_bytes) = (BTreeSet::new(), 0);
+        gates.scheduled = BTreeSet::new();
+        gates.scheduled_bytes = 0;
         gates.scheduled_index = LazyIndex::default();
         gates.groups.purge(|head| held.contains(head));
 

@@ -162,6 +162,7 @@ fn put_keys<'a>(out: &mut Vec<u8>, list: impl Iterator<Item = (Reference, u64, &
         put_zigzag(out, reference.0.wrapping_sub(last) as i64);
         put_zigzag(out, until_ms.wrapping_sub(last_ms) as i64);
         out.extend_from_slice(key);
-        (last, last_ms) = (reference.0, until_ms);
+        last = reference.0;
+        last_ms = until_ms;
     }
 }

@@ -228,7 +228,8 @@ impl Lanes {
 
     /// Drops all messages.
     pub fn clear(&mut self) {
-        (self.lanes, self.len) = (Vec::new(), 0);
+        self.lanes = Vec::new();
+        self.len = 0;
     }
 
     fn first(&self) -> Option<usize> {

@@ -29,7 +29,8 @@ impl Run<'_> {
                         .ok_or_else(|| Rejection::HashingAlgorithm { name: name.to_owned() })?,
                     None => HashingAlgorithm::of_hash(&hash).unwrap_or(HashingAlgorithm::Sha256),
                 };
-                (user.password_hash, user.hashing_algorithm) = (hash, algorithm);
+                user.password_hash = hash;
+                user.hashing_algorithm = algorithm;
             }
             (None, Some(password)) if !password.is_empty() => {
                 self.broker.config.passwords.set(&mut user, password)?;
@@ -51,13 +52,15 @@ impl Run<'_> {
         if of.limits.is_null() {
             // A document without limits keeps the user's current ones.
             if let Some(known) = self.broker.metadata.user(&of.name) {
-                (user.max_connections, user.max_channels) = (known.max_connections, known.max_channels);
+                user.max_connections = known.max_connections;
+                user.max_channels = known.max_channels;
             }
         } else if !is_nothing(&of.limits) {
             let limits =
                 limits("limits", &of.limits, &["max-connections", "max-channels"]).map_err(Rejection::Setting)?;
             let limit = |key: &str| limits.get(key).and_then(Value::as_i64);
-            (user.max_connections, user.max_channels) = (limit("max-connections"), limit("max-channels"));
+            user.max_connections = limit("max-connections");
+            user.max_channels = limit("max-channels");
         }
 
         let bytes = user.name.len() + user.password_hash.len() + 100;

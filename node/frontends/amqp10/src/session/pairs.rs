@@ -86,7 +86,8 @@ impl Session {
         self.pairs.retain_mut(|pair| {
             pair.request_link.take_if(|link| *link == handle);
             if pair.response_link.take_if(|link| *link == handle).is_some() {
-                (pair.orphans, pair.flow) = (pair.requests.len(), None);
+                pair.orphans = pair.requests.len();
+                pair.flow = None;
             }
             pair.request_link.or(pair.response_link).is_some()
         });
@@ -130,7 +131,8 @@ impl Session {
     pub(super) fn pace_requests(&mut self, at: usize) {
         let pair = &self.pairs[at];
         if let Some(Link::Incoming(link)) = pair.request_link.and_then(|handle| self.links.get_mut(&handle)) {
-            (link.unconfirmed, link.paused) = (pair.requests.len() as u32, self.windows.is_backlogged());
+            link.unconfirmed = pair.requests.len() as u32;
+            link.paused = self.windows.is_backlogged();
             link.note_if_low(&mut self.low_on_credit);
         }
     }

@@ -161,7 +161,8 @@ impl Windows {
 
     pub fn set_closed(&mut self, closed: bool, io: &mut Io) {
         if self.closed != closed {
-            (self.closed, self.incoming) = (closed, self.size);
+            self.closed = closed;
+            self.incoming = self.size;
             self.write_flow(None, io);
         }
     }

@@ -121,7 +121,8 @@ impl Transport {
     /// Changes the sizes of the reads to come.
     #[inline]
     pub fn set_options(&mut self, options: &'static TransportOptions) {
-        (self.options, self.read_size) = (options, self.read_size.min(options.max_read));
+        self.options = options;
+        self.read_size = self.read_size.min(options.max_read);
     }
 
     /// How the bytes are wrapped now.
@@ -330,7 +331,8 @@ impl Transport {
             match written {
                 Ok(len) => {
                     self.traffic.wrote(len);
-                    (total, self.stalled_since) = (total + len, None);
+                    total += len;
+                    self.stalled_since = None;
                     if self.is_between_fragments() {
                         break;
                     }

@@ -178,7 +178,8 @@ impl WebSocket {
             (OpCode::Data(Data::Text), _) if !self.accepts_text => return Err(CloseCode::Unsupported),
             (OpCode::Data(Data::Binary | Data::Text), false) | (OpCode::Data(Data::Continue), true) => {
                 self.input.advance(start);
-                (self.unread, self.fragmented) = (len, !header.is_final);
+                self.unread = len;
+                self.fragmented = !header.is_final;
                 if header.rsv1 {
                     self.inflater = Some(Inflater::new());
                 }
@@ -249,7 +250,8 @@ impl WebSocket {
         let (len, kind) = marked.unwrap_or((output.len(), MessageKind::Binary));
         header.opcode = OpCode::Data(if kind == MessageKind::Text { Data::Text } else { Data::Binary });
         if len >= MIN_COMPRESSED && self.deflate.is_some_and(Deflate::may_compress) {
-            (header.rsv1, self.uncompressed) = (true, len);
+            header.rsv1 = true;
+            self.uncompressed = len;
             return self.compress_fragment(header, output);
         }
         self.unwritten = len;

@@ -172,7 +172,9 @@ impl Connection {
             return (SendStatus::Blocked, false);
         }
         if let Some(resumed) = self.flows.resume(fingerprint, Some(delivery.delivery_tag)) {
-            (publish.packet_id, publish.qos, publish.dup) = (resumed.packet_id, resumed.qos, resumed.dup);
+            publish.packet_id = resumed.packet_id;
+            publish.qos = resumed.qos;
+            publish.dup = resumed.dup;
             return (SendStatus::InFlight, true);
         }
         if delivery.tag != SessionQueue::Qos1.consumer_tag()

@@ -177,7 +177,8 @@ impl Connection {
             let record = stored.require_created(stored.create_revision).and(sessions::delete_record(stored));
             return queues.map(sessions::delete_queue).chain([record]).collect();
         }
-        (stored.record.expiry, stored.record.disconnected_ms) = (self.expiry, Some(now_ms()));
+        stored.record.expiry = self.expiry;
+        stored.record.disconnected_ms = Some(now_ms());
         self.save_record().into_iter().chain(sessions::change_expiry(&self.queues, self.expiry)).collect()
     }
 }

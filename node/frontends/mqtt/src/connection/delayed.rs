@@ -61,7 +61,8 @@ impl Connection {
         route.queues = [queue.ok_or_else(deleted)?].into_iter().collect();
         route.history.exchanges.clear();
         // Routing it again would deliver it at once.
-        (route.repeatable, route.narrowed) = (false, true);
+        route.repeatable = false;
+        route.narrowed = true;
         *message = message.with_annotation(annotations::DELAY, FieldValue::I64(i64::from(seconds) * 1000));
         Ok(())
     }

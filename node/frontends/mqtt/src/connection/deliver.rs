@@ -295,7 +295,9 @@ impl Connection {
             XxHash64::oneshot(seed, &publish.payload[..publish.payload.len().min(FINGERPRINTED_BYTES)])
         });
         if let Some(resumed) = fingerprint.and_then(|fingerprint| self.flows.resume(fingerprint, tag)) {
-            (publish.packet_id, publish.qos, publish.dup) = (resumed.packet_id, resumed.qos, resumed.dup);
+            publish.packet_id = resumed.packet_id;
+            publish.qos = resumed.qos;
+            publish.dup = resumed.dup;
             return (SendStatus::InFlight, true);
         }
         if publish.qos == Qos::Two

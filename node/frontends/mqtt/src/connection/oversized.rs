@@ -75,7 +75,8 @@ impl Connection {
             let Ok(stats) = self.mqtt.broker.queue_stats(&queue, LISTING_TIMEOUT).await else {
                 // The other queues go first next time.
                 held.extend(batch);
-                (self.oversized, self.pause) = (held, Duration::ZERO);
+                self.oversized = held;
+                self.pause = Duration::ZERO;
                 return;
             };
             let limit = largest_limit(&stats.consumers);

@@ -105,7 +105,8 @@ impl Connection {
         let lacking = if route.repeatable { self.flows.rejected_by(publish.packet_id) } else { Vec::new() };
         if !lacking.is_empty() {
             route.queues.retain(|queue| lacking.binary_search(&queue.group).is_ok());
-            (route.repeatable, route.narrowed) = (false, true);
+            route.repeatable = false;
+            route.narrowed = true;
         }
         !lacking.is_empty()
     }

@@ -178,7 +178,8 @@ impl Connection {
         if writes.is_empty() {
             return Ok(());
         }
-        (self.last_publish, self.last_delivery) = (None, None);
+        self.last_publish = None;
+        self.last_delivery = None;
         // After a failure the record here may be ahead of the stored one, and must not be saved.
         self.make_shares_durable().await.inspect_err(|_| self.record = None)?;
         writes.extend(self.save_record());

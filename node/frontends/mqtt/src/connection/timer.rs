@@ -73,7 +73,8 @@ impl Connection {
         }
         let expects_change = self.session.needs_tick() || self.deferred.is_some();
         self.pause = if expects_change { (self.pause * 4).min(CONSUMER_TICK) } else { IDLE_TICK };
-        (self.last_publish, self.last_delivery) = (None, None);
+        self.last_publish = None;
+        self.last_delivery = None;
         self.transport.shrink();
         self.backlog.shrink_to_fit();
         self.acks.shrink();

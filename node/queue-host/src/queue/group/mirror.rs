@@ -143,7 +143,8 @@ impl QuorumMachine {
                 match command(from, request.clone()) {
                     Command::Attach(attach) => Some(Operation::Mirroring(Mirroring::AttachExclusive(attach))),
                     Command::Modify(mut modify) => {
-                        (modify.deliver_at_ms, modify.annotations) = (None, Vec::new());
+                        modify.deliver_at_ms = None;
+                        modify.annotations = Vec::new();
                         Some(Operation::Command(Command::Modify(modify)))
                     }
                     _ => None,

@@ -103,7 +103,8 @@ impl Session {
             // A prefetch update reached a queue that had forgotten the consumer, and made a new one.
             let number = self.replace_consumer(number);
             let consumer = &mut self.consumers[number as usize];
-            (consumer.handle.key, consumer.next_msg_id) = (key, 0);
+            consumer.handle.key = key;
+            consumer.next_msg_id = 0;
             consumer.request_missed(self.me, leader, &mut self.requests);
             return;
         }
