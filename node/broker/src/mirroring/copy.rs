@@ -56,14 +56,13 @@ impl<'a> Copier<'a> {
     pub fn new(queue: &'a Queue, direction: Handover, classic: &'a Arc<ClassicHost>, member: SoleMember<'a>) -> Self {
         // The store's files and waiting deliveries may still name positions of the queue's earlier times there.
         let next_position = now_ms().saturating_mul(POSITIONS_PER_MS);
-        let (backlog, copies) = Default::default();
         Copier {
             queue,
             direction,
             classic,
             member,
-            backlog,
-            copies,
+            backlog: Default::default(),
+            copies: Default::default(),
             copied: 0,
             has_keys: false,
             next_position,

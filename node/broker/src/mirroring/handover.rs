@@ -30,13 +30,15 @@ use crate::operations::members::Replicas;
 const FINAL_CHUNKS: u64 = 2;
 /// How long publishers are held back at a time once they outrun the copy. It doubles with each round that gains too
 /// little.
-const THROTTLE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(1280));
+const MIN_THROTTLE: Duration = Duration::from_millis(20);
+const MAX_THROTTLE: Duration = Duration::from_millis(1280);
 /// The longest time between two such freezes. A session that the queue does not know yet retries within it.
 const BREATHER: Duration = Duration::from_millis(200);
 /// How long a frozen queue waits for its dead letters. Their way may lead back to it.
 const DEAD_LETTER_TIMEOUT: Duration = Duration::from_millis(250);
-/// Freezes that may end like that before the copy is given up, and the pause between them.
-const DEAD_LETTER_RETRIES: (u32, Duration) = (20, Duration::from_secs(1));
+/// How often that wait may time out before the copy is given up.
+const DEAD_LETTER_ATTEMPTS: u32 = 20;
+const DEAD_LETTER_RETRY_DELAY: Duration = Duration::from_secs(1);
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(2);
 const RETRY: Duration = Duration::from_millis(100);
@@ -117,7 +119,7 @@ impl Replicas {
             blocking(&self.classic, move |host| host.discard(group)).await?;
         }
         let mut copier = Copier::new(queue, direction, &self.classic, member);
-        for _ in 0..DEAD_LETTER_RETRIES.0 {
+        for _ in 0..DEAD_LETTER_ATTEMPTS {
             catch_up(&mut copier, memory, percent, || self.check_wanted(group, direction)).await?;
             let frozen_at = Instant::now();
             if freeze_and_drain(&copier).await? {
@@ -128,7 +130,7 @@ impl Replicas {
                 return Ok((copier.prepare().await?, frozen_at));
             }
             copier.resume().await?;
-            sleep(DEAD_LETTER_RETRIES.1).await;
+            sleep(DEAD_LETTER_RETRY_DELAY).await;
         }
         Err(StepError::DeadLetters)
     }
@@ -239,7 +241,7 @@ async fn catch_up(
         let chunks = copier.chunks_left();
         let total = copied + copier.backlog.messages();
         if chunks > before - before / 4 {
-            throttle = (throttle * 2).clamp(THROTTLE.0, THROTTLE.1);
+            throttle = (throttle * 2).clamp(MIN_THROTTLE, MAX_THROTTLE);
         }
         if chunks <= FINAL_CHUNKS {
             return Ok(());

@@ -27,8 +27,10 @@ const BYTES_PER_COPY: u64 = 48;
 const BYTES_PER_DELIVERED: u64 = 200;
 /// A deduplication key is in the successor, and takes about 24 bytes in its encoded state.
 const BYTES_PER_KEY: u64 = Deduplication::KEY_BYTES + 24;
-/// The classic store's index has a record of about 100 bytes for each 4 KiB at most, and for each message at most.
-const STORE_RECORD: (u64, u64) = (100, 4096);
+/// The approximate size of a record in the classic store's index. There is at most one for each message.
+const INDEX_RECORD_BYTES: u64 = 100;
+/// Small messages share a record, so there is also at most one for this many bytes of messages.
+const PAYLOAD_PER_INDEX_RECORD: u64 = 4096;
 /// How often a conversion that waits for memory checks that it is still wanted.
 const WAIT_POLL: Duration = Duration::from_millis(250);
 
@@ -76,7 +78,7 @@ impl Extent {
     pub fn memory(self, direction: Handover) -> usize {
         let store_index = match direction {
             Handover::ToLog => 0,
-            Handover::ToStore => self.messages.min(self.bytes / STORE_RECORD.1) * STORE_RECORD.0,
+            Handover::ToStore => self.messages.min(self.bytes / PAYLOAD_PER_INDEX_RECORD) * INDEX_RECORD_BYTES,
         };
         let indexes = self.messages * BYTES_PER_COPY
             + self.delivered * BYTES_PER_DELIVERED

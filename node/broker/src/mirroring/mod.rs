@@ -36,7 +36,8 @@ const AT_ONCE: usize = 4;
 /// Interval between scans of all queues, which notice new nodes and new leaders.
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 /// After a failed step, a queue backs off for ten times as long as its steps have taken, within these bounds.
-const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+const MIN_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
 /// After this time a queue that waits for a member to catch up leaves its turn to others.
 const TURN: Duration = Duration::from_secs(600);
 const CATCH_UP_POLL: Duration = Duration::from_millis(20);
@@ -181,14 +182,14 @@ impl Replicas {
             };
 
             if matches!(outcome, Err(StepError::Queued)) {
-                return Some(Instant::now() + BACKOFF.0);
+                return Some(Instant::now() + MIN_BACKOFF);
             }
             if let Err(error) = outcome
                 && !matches!(error, StepError::Superseded)
                 && self.metadata.has_queue(group)
             {
                 tracing::warn!(queue = %queue.name, vhost = %queue.vhost, %error, "failed to convert queue, will retry");
-                return Some(Instant::now() + (started.elapsed() * 10).clamp(BACKOFF.0, BACKOFF.1));
+                return Some(Instant::now() + (started.elapsed() * 10).clamp(MIN_BACKOFF, MAX_BACKOFF));
             }
         }
     }

@@ -60,8 +60,14 @@ struct Waiting {
 impl Visibility {
     /// Must be called inside the runtime that will make the calls to other nodes.
     pub fn new(transport: Transport, wait: Duration) -> Self {
-        let (applied, peers, waiting) = Default::default();
-        Visibility { transport, runtime: Handle::current(), wait, applied, peers, waiting }
+        Visibility {
+            transport,
+            runtime: Handle::current(),
+            wait,
+            applied: Default::default(),
+            peers: Default::default(),
+            waiting: Default::default(),
+        }
     }
 
     /// This node has applied the log up to `index`.

@@ -42,7 +42,8 @@ pub async fn execute(cx: &Context, request: &[u8]) -> Result<Bytes, Fault> {
 
 /// Takes sections in any order, and no body as null: RabbitMQ's Python client sends the body first, proton omits it.
 fn sections(mut message: &[u8]) -> Result<(Properties<'_>, Value<'_>), DecodeError> {
-    let (mut properties, mut body) = Default::default();
+    let mut properties = Properties::default();
+    let mut body = Value::default();
     while !message.is_empty() {
         let section = Value::read(&mut message)?;
         match section.described() {

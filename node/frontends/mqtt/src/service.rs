@@ -40,18 +40,17 @@ impl Mqtt {
     pub fn start(broker: Arc<Broker>, settings: Settings) -> Arc<Self> {
         let limits = [settings.max_connections, settings.websocket.max_connections];
         let [connections, websockets] = limits.map(Slots::new);
-        let (quotas, outage, warnings, closing, expiring, tasks) = Default::default();
         let mqtt = Arc::new(Mqtt {
             broker,
             settings,
-            quotas,
-            outage,
-            warnings,
-            closing,
-            expiring,
+            quotas: Default::default(),
+            outage: Default::default(),
+            warnings: Default::default(),
+            closing: Default::default(),
+            expiring: Default::default(),
             connections,
             websockets,
-            tasks,
+            tasks: Default::default(),
         });
         mqtt.tasks.spawn("mqtt sweeper", Arc::downgrade(&mqtt), sweeper::run);
         mqtt

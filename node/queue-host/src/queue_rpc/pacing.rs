@@ -80,8 +80,13 @@ fn has_backlog(Depth { ready, held, held_bytes }: Depth) -> bool {
 
 impl Pacing {
     pub(super) fn new(me: NodeId) -> Self {
-        let (is_active, paced) = Default::default();
-        Pacing { me, queues: Mutex::default(), is_active, paced, outlet: OnceLock::new() }
+        Pacing {
+            me,
+            queues: Mutex::default(),
+            is_active: Default::default(),
+            paced: Default::default(),
+            outlet: OnceLock::new(),
+        }
     }
 
     pub(super) fn paced(&self) -> u64 {

@@ -10,9 +10,15 @@ use super::wire;
 use crate::log_store::{Entry, EntryKind};
 use crate::machine::{Role, StateMachine};
 
-/// What members said in this term that they support.
+/// The machine versions that each member has reported in this term.
 #[derive(Default)]
-pub(crate) struct Ranges(Vec<(u64, u16, u16)>);
+pub(crate) struct Ranges(Vec<MemberRange>);
+
+struct MemberRange {
+    uid: u64,
+    min: u16,
+    max: u16,
+}
 
 impl Ranges {
     pub fn clear(&mut self) {
@@ -21,22 +27,23 @@ impl Ranges {
 
     /// Records a member's range, and returns whether it has changed.
     fn note(&mut self, uid: u64, min: u16, max: u16) -> bool {
-        match self.0.iter_mut().find(|(u, ..)| *u == uid) {
-            Some(known) if (known.1, known.2) == (min, max) => false,
+        match self.0.iter_mut().find(|known| known.uid == uid) {
+            Some(known) if (known.min, known.max) == (min, max) => false,
             Some(known) => {
-                known.1 = min;
-                known.2 = max;
+                known.min = min;
+                known.max = max;
                 true
             }
             None => {
-                self.0.push((uid, min, max));
+                self.0.push(MemberRange { uid, min, max });
                 true
             }
         }
     }
 
+    /// The lowest and highest version that a member supports, if it has reported them.
     pub fn of(&self, uid: MemberUid) -> Option<(u16, u16)> {
-        self.0.iter().find(|(u, ..)| *u == uid.0).map(|(_, min, max)| (*min, *max))
+        self.0.iter().find(|known| known.uid == uid.0).map(|known| (known.min, known.max))
     }
 }
 
