@@ -25,7 +25,7 @@ pub(super) struct Gate {
     pub attempt: watch::Sender<Attempt>,
     /// The digest of the legacy tables while the projections show them. The lock orders the switch against their
     /// updates.
-    shown: Mutex<Option<u64>>,
+    legacy_digest: Mutex<Option<u64>>,
 }
 
 /// A write for the legacy store.
@@ -46,10 +46,10 @@ impl LegacyWrite {
 }
 
 impl Shared {
-    /// Shows the Raft member's tree from the commit point on.
+    /// Switches the projections to the Raft member's tree, at the migration's commit point.
     pub(super) fn switch(&self, attempt: &Attempt, machine: &Machine) {
-        let mut shown = self.gate.shown.lock();
-        if shown.take() == attempt.switch.map(|switch| switch.digest) {
+        let mut legacy_digest = self.gate.legacy_digest.lock();
+        if legacy_digest.take() == attempt.switch.map(|switch| switch.digest) {
             // Equal trees need no comparison, which would prolong the freeze.
             self.publish(machine.applied(), Changes::default(), machine.tree(), None);
         } else {
@@ -58,11 +58,11 @@ impl Shared {
         self.gate.attempt.send_replace(attempt.clone());
     }
 
-    /// Shows a snapshot of the Raft group, unless the legacy store still holds the metadata.
+    /// Loads a snapshot of the Raft group into the projections, unless the legacy store still holds the metadata.
     pub(super) fn restore(&self, attempt: &Attempt, machine: &Machine) {
-        let mut shown = self.gate.shown.lock();
-        if shown.is_none() || attempt.switch.is_some() {
-            let absent = if shown.take().is_some() { Absent::Unknown } else { Absent::Deleted };
+        let mut legacy_digest = self.gate.legacy_digest.lock();
+        if legacy_digest.is_none() || attempt.switch.is_some() {
+            let absent = if legacy_digest.take().is_some() { Absent::Unknown } else { Absent::Deleted };
             self.install(machine.tree(), machine.applied(), absent);
         }
         self.gate.attempt.send_replace(attempt.clone());
@@ -96,10 +96,10 @@ impl Metadata {
 
     /// Publishes a batch of the legacy store and returns its replies; none after the switch.
     pub(crate) fn publish_legacy(&self, committed: Committed, digest: u64) -> Vec<MetaResult> {
-        let mut shown = self.shared.gate.shown.lock();
+        let mut legacy_digest = self.shared.gate.legacy_digest.lock();
         let mut replies = Vec::new();
         if self.is_legacy() {
-            *shown = Some(digest);
+            *legacy_digest = Some(digest);
             for (revision, outcome, tree) in committed.commands {
                 self.report_legacy(&outcome.changes);
                 self.shared.publish(revision, outcome.changes, tree, None);
@@ -111,9 +111,9 @@ impl Metadata {
 
     /// Publishes freshly loaded legacy tables.
     pub(crate) fn reload_legacy(&self, replica: &Replica) {
-        let mut shown = self.shared.gate.shown.lock();
+        let mut legacy_digest = self.shared.gate.legacy_digest.lock();
         if self.is_legacy() {
-            *shown = Some(replica.tables().digest());
+            *legacy_digest = Some(replica.tables().digest());
             self.shared.install(replica.tables().tree().clone(), replica.position().revision(), Absent::Unknown);
         }
     }

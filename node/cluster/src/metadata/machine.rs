@@ -116,8 +116,8 @@ impl StateMachine for MetaMachine {
         if !finished.is_empty() {
             // Read under the lock, so that a later report of progress finds the replies that are held back here.
             let mut pending = self.shared.pending.lock();
-            let shown = self.shared.shown();
-            finished.into_iter().for_each(|(seq, reply)| pending.done(seq, reply, entry.index, shown));
+            let visible = self.shared.visible_index();
+            finished.into_iter().for_each(|(seq, reply)| pending.done(seq, reply, entry.index, visible));
         }
     }
 

@@ -125,8 +125,8 @@ pub struct WriteLimits {
 
 impl Shared {
     /// The index that all other running nodes are known to have applied; `u64::MAX` if replies do not wait for them.
-    fn shown(&self) -> u64 {
-        self.visibility.get().map_or(u64::MAX, |visibility| visibility.shown(self.others().into_iter()))
+    fn visible_index(&self) -> u64 {
+        self.visibility.get().map_or(u64::MAX, |visibility| visibility.min_applied(self.others().into_iter()))
     }
 
     /// The nodes of the cluster besides this one.
@@ -137,8 +137,8 @@ impl Shared {
     /// Sends the replies that waited for other nodes to apply their writes.
     fn reply_to_visible(&self) {
         if self.pending.lock().holds_back() {
-            let shown = self.shown();
-            self.pending.lock().shown(shown);
+            let visible = self.visible_index();
+            self.pending.lock().release_up_to(visible);
         }
     }
 
@@ -151,9 +151,9 @@ impl Shared {
     }
 
     /// On the leader: notes that `node` forwarded a command, and so needs to hear when the others have applied it.
-    pub(crate) fn waits(&self, node: NodeId) {
+    pub(crate) fn note_writer(&self, node: NodeId) {
         if let Some(visibility) = self.visibility.get() {
-            visibility.waits(node);
+            visibility.note_writer(node);
         }
     }
 
@@ -465,7 +465,8 @@ impl Metadata {
     }
 }
 
-/// Whether a warm standby has copied the write from its primary. Only such a write ends by storing the standby's record.
+/// Whether a warm standby has copied the write from its primary. Only such a write ends by storing the standby's
+/// record.
 fn is_copied(write: &Write) -> bool {
     matches!(write.ops().last(), Some(Op::Put { payload: Some(payload), .. }) if payload.kind == Standby::KIND)
 }

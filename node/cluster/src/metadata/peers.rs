@@ -26,7 +26,7 @@ impl Metadata {
     /// Hands a command to the local member. A full mailbox drops it, and the writer retries.
     pub fn accept_command(&self, from: NodeId, command: Bytes) {
         if from != self.shared.node {
-            self.shared.waits(from);
+            self.shared.note_writer(from);
         }
         if let Some(host) = self.host.get() {
             let _ = host.send(GroupId::METADATA, command);

@@ -10,7 +10,8 @@ use warren_metastore::tree::MetaError;
 
 use crate::events::{INTERNAL_USER, acting_user};
 
-/// Twice the writes that a node has in flight, so that at least half of these were abandoned.
+/// The size at which abandoned writes are pruned. It is twice the limit on writes in flight, so a pass removes at least
+/// half of the entries.
 const PRUNE_AT: usize = 1024;
 
 /// The reply to a write.
@@ -56,10 +57,10 @@ impl Pending {
     }
 
     /// Takes the reply of a write that was applied at `index`. A success is held back if other nodes have only applied
-    /// up to `shown`.
-    pub fn done(&mut self, seq: u64, reply: MetaResult, index: u64, shown: u64) {
+    /// up to `visible`.
+    pub fn done(&mut self, seq: u64, reply: MetaResult, index: u64, visible: u64) {
         let Some(writing) = self.writes.get_mut(&seq) else { return };
-        if reply.is_ok() && !writing.skips_wait && index > shown {
+        if reply.is_ok() && !writing.skips_wait && index > visible {
             writing.done = Some(reply);
             debug_assert!(self.held_back.back().is_none_or(|(last, _)| *last <= index), "entries apply in log order");
             self.held_back.push_back((index, seq));
@@ -75,7 +76,7 @@ impl Pending {
     }
 
     /// Sends the held replies up to `index`, which the other nodes have now applied.
-    pub fn shown(&mut self, index: u64) {
+    pub fn release_up_to(&mut self, index: u64) {
         while let Some((_, seq)) = self.held_back.pop_front_if(|(held, _)| *held <= index) {
             if let Some(Writing { reply, done: Some(done), .. }) = self.writes.remove(&seq) {
                 let _ = reply.send(done);
@@ -121,9 +122,9 @@ mod tests {
         let mut replied = |n: usize| all[n - 1].try_recv().is_ok();
         assert!(replied(1) && !replied(2) && !replied(4));
         assert!(replied(3), "a refusal concerns nobody else");
-        pending.shown(12);
+        pending.release_up_to(12);
         assert!(replied(2) && !replied(4) && pending.holds_back());
-        pending.shown(13);
+        pending.release_up_to(13);
         assert!(replied(4) && !pending.holds_back() && !pending.waits());
     }
 
@@ -138,7 +139,7 @@ mod tests {
         assert_eq!(pending.stop_waiting(2), None);
         pending.done(2, reply(), 11, 0);
         assert!(late.try_recv().is_ok());
-        pending.shown(20);
+        pending.release_up_to(20);
         assert!(!pending.holds_back() && !pending.waits());
     }
 }

@@ -21,7 +21,7 @@ use warren_raft::transport::{CallTarget, Transport};
 
 use super::peers::send_one;
 
-/// Method of the transport's calls by which a node is asked to say when it has applied an index.
+/// The peer call that returns once a node has applied a given index.
 pub const APPLIED: &str = "metadata.applied";
 
 /// How long a node waits for the requested index before it replies with the one that it has.
@@ -86,18 +86,18 @@ impl Visibility {
     }
 
     /// On the leader: notes that `node` forwarded a command.
-    pub fn waits(&self, node: NodeId) {
+    pub fn note_writer(&self, node: NodeId) {
         let since = Instant::now();
         let mut waiting = self.waiting.lock();
         waiting.entry(node).or_insert(Waiting { since, told: 0 }).since = since;
     }
 
-    /// Reports to each such node the index that all other running nodes have applied.
+    /// Reports to each recent writer the index that all other running nodes have applied.
     fn tell_waiting(&self, others: &[NodeId]) {
         let mut waiting = self.waiting.lock();
         waiting.retain(|_, node| node.since.elapsed() <= WRITER_IDLE_TIMEOUT);
         for (node, known) in waiting.iter_mut() {
-            let applied = self.shown(others.iter().copied().filter(|other| other != node));
+            let applied = self.min_applied(others.iter().copied().filter(|other| other != node));
             let applied = applied.min(self.applied.load(Ordering::Acquire));
             if applied > known.told && send_one(&self.transport, *node, Kind::MetadataApplied(applied)) {
                 known.told = applied;
@@ -121,6 +121,8 @@ impl Visibility {
         let others = nodes.filter(|node| self.transport.is_up(*node));
         let behind: Vec<Arc<Peer>> =
             others.map(|node| self.peer(node)).filter(|peer| *peer.applied.borrow() < index).collect();
+
+        // All are asked before the first reply is awaited, so that the calls overlap.
         for peer in &behind {
             raise(&peer.wanted, index);
         }
@@ -132,8 +134,8 @@ impl Visibility {
         }
     }
 
-    /// The index up to which those of these nodes that are up have applied the log, as far as is known here.
-    pub fn shown(&self, nodes: impl Iterator<Item = NodeId>) -> u64 {
+    /// The lowest known applied index among the `nodes` that are up; `u64::MAX` if none is.
+    pub fn min_applied(&self, nodes: impl Iterator<Item = NodeId>) -> u64 {
         let up = nodes.filter(|node| self.transport.is_up(*node));
         up.map(|node| *self.peer(node).applied.borrow()).min().unwrap_or(u64::MAX)
     }
