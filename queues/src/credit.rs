@@ -1,6 +1,6 @@
 //! Link credit (AMQP 1.0, section 2.6.7), as all queue types report it.
 
-/// Where a consumer that grants credit stands.
+/// The flow state of a consumer that grants credit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CreditState {
     /// The message id of its next delivery.

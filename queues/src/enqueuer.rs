@@ -16,11 +16,11 @@ pub struct Origin {
 /// The first sequence number of every enqueuer.
 pub(crate) const FIRST_SEQ: u64 = 1;
 
-/// One session's place in its own sequence.
+/// The queue's state for one publishing session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Enqueuer {
     pub next_seq: u64,
-    /// Whether it has been told to stop.
+    /// Whether it has been told to stop publishing because the queue is full.
     pub blocked: bool,
 }
 
@@ -29,7 +29,7 @@ pub(crate) struct Enqueuer {
 pub(crate) enum Admission {
     /// The one that was expected: it is now counted.
     Next,
-    /// Seen before: owed a confirm, nothing else.
+    /// A resend. It is confirmed again, but not enqueued.
     Duplicate,
     /// Something before it is missing: the session keeps it and resends in order.
     Ahead { expected: u64 },

@@ -19,13 +19,13 @@ use warren_raft::transport::{CallTarget, Replies};
 use crate::node::Broker;
 
 const EVICTED: &str = "queues/evicted";
-/// For that call, and for the read that proves a majority. Both are tried again.
+/// Timeout of the `EVICTED` call and of the metadata fence before an eviction. Both are retried.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const CLOSE_TEXT: &str =
     "this node was unreachable for too long, and the connection has lost a queue or its deliveries";
 
-/// The clients to close, each as the start of its process and its id there.
+/// The clients to close, each as the incarnation of its node's process and its id in that process.
 #[derive(Serialize, Deserialize)]
 struct Notice {
     sessions: Vec<(u64, u64)>,
@@ -51,7 +51,7 @@ pub(crate) async fn run(broker: Weak<Broker>) {
 }
 
 impl Broker {
-    /// Takes over what the previous process had yet to tell, and returns the content of its file.
+    /// Loads the losses that had not been reported when this node stopped, and returns them as they were saved.
     fn load_losses(&self) -> BTreeMap<NodeId, Losses> {
         let saved = file::load(&self.config.data).unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to read evictions");
@@ -80,12 +80,15 @@ impl Broker {
     async fn evict_gone_nodes(&self) {
         let evictions = self.queue_transport.evictions();
         let asked_at = Instant::now();
+
+        // The fence proves that this node is with the majority, and is not itself the one that was cut off.
         if !evictions.has_candidates() || self.metadata.fence(TIMEOUT).await.is_err() {
             return;
         }
 
         for node in evictions.evict(asked_at, Instant::now()) {
-            // Every node notes them, since the one that gives a queue away may be down when its owner returns.
+            // Every node records the exclusive queues, since the node that gives a queue away may be down when its
+            // owner returns.
             let owned =
                 self.metadata.queues().into_iter().filter_map(|queue| Some((queue.group, queue.exclusive_owner?)));
             let exclusive = owned.filter(|(_, owner)| owner.node == node).collect();
@@ -94,7 +97,7 @@ impl Broker {
         }
     }
 
-    /// Returns whether all have been told.
+    /// Reports their losses to evicted nodes that are back. Returns `false` if a report has to be retried.
     async fn tell_returned_nodes(&self) -> bool {
         let evictions = self.queue_transport.evictions();
         let mut all_told = true;

@@ -1,4 +1,4 @@
-//! An account for long tasks that know roughly what they will take, and can begin again: the conversions of queues.
+//! A memory budget for long tasks that can estimate their need and can be restarted, such as queue conversions.
 //!
 //! Tasks are admitted in the order in which they ask, so small ones cannot keep a large one waiting for ever. One that
 //! needs more than the limit runs alone. Only the oldest may grow beyond the limit, so one task always gets to its end.
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use warren_raft::meter::{Charge, Meter};
 
-/// The account.
+/// The budget that these tasks share, and the order in which they were admitted.
 #[derive(Debug)]
 pub struct Reservations {
     meter: Meter,
@@ -93,8 +93,8 @@ impl Reservation<'_> {
         self.charge.bytes()
     }
 
-    /// Reserves at least `bytes` in all. After `false` the task has to end: tasks that waited here would wait for each
-    /// other.
+    /// Reserves at least `bytes` in all. On `false` the task has to end and release what it has, since two tasks that
+    /// waited to grow would deadlock.
     #[must_use]
     pub fn grow_to(&mut self, bytes: usize) -> bool {
         let more = bytes.saturating_sub(self.bytes());

@@ -22,7 +22,7 @@ pub enum Role {
     Leader,
 }
 
-/// Why a request came back without having been appended, or without its fate being known.
+/// Why a request came back without having been appended, or without its result being known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
     /// This member does not lead. The leader that it knows of, if any. Nothing was appended.

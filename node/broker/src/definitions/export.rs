@@ -238,6 +238,7 @@ fn parameters<S: FnMut(String) -> bool>(
                 });
                 out.item(&ParameterOut { vhost, component: OPERATOR_POLICY, name: &policy.name, value })?;
             }
+
             for p in &Parameter::list(tree, vhost)? {
                 out.item(&ParameterOut {
                     vhost,

@@ -26,15 +26,15 @@ use super::copy::{Copier, blocking, sync_store};
 use super::member::SoleMember;
 use crate::operations::members::Replicas;
 
-/// So much is copied in the last freeze.
+/// The copy has caught up when at most this many chunks are left. They are copied in the last freeze.
 const FINAL_CHUNKS: u64 = 2;
 /// How long publishers are held back at a time once they outrun the copy. It doubles with each round that gains too
 /// little.
 const MIN_THROTTLE: Duration = Duration::from_millis(20);
 const MAX_THROTTLE: Duration = Duration::from_millis(1280);
 /// The longest time between two such freezes. A session that the queue does not know yet retries within it.
-const BREATHER: Duration = Duration::from_millis(200);
-/// How long a frozen queue waits for its dead letters. Their way may lead back to it.
+const MAX_FREEZE_GAP: Duration = Duration::from_millis(200);
+/// How long a frozen queue waits for its dead letters. They may be routed back to it, and then cannot leave.
 const DEAD_LETTER_TIMEOUT: Duration = Duration::from_millis(250);
 /// How often that wait may time out before the copy is given up.
 const DEAD_LETTER_ATTEMPTS: u32 = 20;
@@ -115,12 +115,14 @@ impl Replicas {
         while !member.leads() && started.elapsed() < ELECTION_TIMEOUT && self.metadata.has_queue(group) {
             sleep(POLL).await;
         }
+
         if direction == Handover::ToStore {
             blocking(&self.classic, move |host| host.discard(group)).await?;
         }
         let mut copier = Copier::new(queue, direction, &self.classic, member);
         for _ in 0..DEAD_LETTER_ATTEMPTS {
             catch_up(&mut copier, memory, percent, || self.check_wanted(group, direction)).await?;
+
             let frozen_at = Instant::now();
             if freeze_and_drain(&copier).await? {
                 copier.scan(memory).await?;
@@ -129,6 +131,8 @@ impl Replicas {
                 }
                 return Ok((copier.prepare().await?, frozen_at));
             }
+
+            // The dead letters may be waiting for this very queue, so it serves again before the next attempt.
             copier.resume().await?;
             sleep(DEAD_LETTER_RETRY_DELAY).await;
         }
@@ -235,17 +239,21 @@ async fn catch_up(
     let mut before = u64::MAX;
     let mut throttle = Duration::ZERO;
     let mut copied = 0;
+
     loop {
         copier.sync().await?;
         copier.scan(memory).await?;
         let chunks = copier.chunks_left();
         let total = copied + copier.backlog.messages();
+
+        // A round that shrank the backlog by less than a quarter means that publishers outrun the copy.
         if chunks > before - before / 4 {
             throttle = (throttle * 2).clamp(MIN_THROTTLE, MAX_THROTTLE);
         }
         if chunks <= FINAL_CHUNKS {
             return Ok(());
         }
+
         while copier.chunks_left() > 0 {
             check()?;
             if throttle.is_zero() {
@@ -267,6 +275,7 @@ async fn copy_frozen(copier: &mut Copier<'_>, memory: &mut Reservation<'_>, time
     while copier.chunks_left() > 0 && Instant::now() < until {
         copier.copy_chunk().await?;
     }
+
     // The remaining time goes to messages that have arrived since the last scan. If too many are left after that, the
     // queue resumes, and the next round copies them.
     if copier.chunks_left() == 0 {
@@ -279,8 +288,9 @@ async fn copy_frozen(copier: &mut Copier<'_>, memory: &mut Reservation<'_>, time
         }
         copier.backlog = Default::default();
     }
+
     copier.resume().await?;
-    sleep((time / 4).min(BREATHER)).await;
+    sleep((time / 4).min(MAX_FREEZE_GAP)).await;
     Ok(false)
 }
 

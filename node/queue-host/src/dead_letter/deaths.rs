@@ -227,6 +227,7 @@ fn record(
             original_expiration: expiration.map(|text| FieldValue::text(text.as_str())),
         },
     };
+
     deaths.insert(0, death);
 }
 

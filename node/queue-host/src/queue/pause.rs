@@ -1,4 +1,4 @@
-//! Notices that this process stood still, as a suspended virtual machine does.
+//! Detects that this process was paused, for example in a suspended virtual machine.
 //!
 //! Meanwhile the other nodes may have deleted its queues and declared them again. A queue with one member needs
 //! nobody's agreement to confirm a publish, so it must not take any until the metadata has caught up.
@@ -11,15 +11,16 @@ use warren_cluster::metadata::Metadata;
 use warren_env::time::Instant;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// The silence after which peers may take this node for down.
+/// The silence after which peers may suspect this node.
 const PAUSE: Duration = Duration::from_millis(500);
-/// After that, queues go on with the metadata that there is: they must work without a majority.
+/// How long queues wait for fresh metadata after a pause. They then use the local copy, since they must work without a
+/// majority.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// When this process last knew that it had missed nothing by standing still.
+/// A timestamp that a task renews regularly. A stale one means that the process was paused.
 pub struct PauseDetector {
     start: Instant,
-    /// Since `start`.
+    /// The last renewal, in ms since `start`.
     checked_ms: AtomicU64,
 }
 
@@ -30,7 +31,7 @@ impl Default for PauseDetector {
 }
 
 impl PauseDetector {
-    /// Whether there was a pause that the metadata has not made up for. True from the moment that the process resumes.
+    /// Whether the metadata may still be stale after a pause. True from the moment that the process resumes.
     pub fn is_catching_up(&self, now: Instant) -> bool {
         now.saturating_duration_since(self.start)
             > Duration::from_millis(self.checked_ms.load(Ordering::Acquire)) + PAUSE

@@ -205,6 +205,7 @@ impl Sessions {
             }
             return;
         }
+
         match &to.event {
             QueueEvent::Replied { correlation, .. } | QueueEvent::Stats { correlation, .. } if *correlation >= CALL => {
                 let correlation = *correlation;

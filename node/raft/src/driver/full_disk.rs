@@ -10,8 +10,8 @@ use super::shared::Shared;
 use crate::machine::StateMachine;
 use crate::meter::Meter;
 
-/// For so long after a dropped append the later ones are dropped too, unless there is room for it by then. Rejecting
-/// them would make the leader resend at once.
+/// For this many ticks after a dropped append, later ones are dropped too, unless there is room for it by then.
+/// Rejecting them would make the leader resend at once.
 const RETRY_TICKS: u64 = 50;
 /// An allowance for the pieces of snapshots that are being staged, which the backlog does not count.
 const STAGING_BYTES: usize = 8 << 20;
@@ -20,12 +20,12 @@ const STAGING_BYTES: usize = 8 << 20;
 #[derive(Clone, Copy)]
 pub(crate) struct DroppedAppend {
     bytes: usize,
-    /// The tick from which later appends are judged by their own size again.
+    /// The tick from which later appends are accepted again if they themselves fit.
     retry_at: u64,
 }
 
 impl<M: StateMachine> Driver<M> {
-    /// Gives it the count of the bytes that wait for the disk.
+    /// Sets the meter of bytes that are queued for the disk. They count as used space.
     pub fn set_backlog(&mut self, backlog: Meter) {
         self.shared.backlog = backlog;
     }

@@ -21,7 +21,7 @@ use super::shared::Shared;
 use crate::log_store::MemberRole;
 use crate::machine::{Role, StateMachine};
 
-/// Whether a member sleeps, and what its group is about to do about it.
+/// A member's hibernation state, with its open request to sleep if it leads.
 #[derive(Default)]
 pub(crate) struct Sleep {
     pub asleep: bool,
@@ -29,7 +29,7 @@ pub(crate) struct Sleep {
     pub listed: bool,
     /// When the driver looks at its machine's timer, while it sleeps.
     pub timer_ms: Option<u64>,
-    /// Tick of what last kept it awake.
+    /// The tick of its last activity.
     active_at: u64,
     asked: Option<HibernateRequest>,
 }
@@ -62,7 +62,7 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    /// A message arrived while the member slept.
+    /// Wakes a sleeping member for any message but an idle heartbeat.
     pub fn wake_for(&mut self, message: &RaftMessage, shared: &mut Shared) {
         if !self.sleep.asleep || self.is_idle_heartbeat(message) {
             return;
@@ -115,7 +115,7 @@ impl<M: StateMachine> Group<M> {
         self.send(to, message, 0, shared);
     }
 
-    /// A message about sleeping.
+    /// Handles a request to sleep, the response to one, or a request to wake.
     pub fn on_sleep_message(&mut self, message: &RaftMessage, shared: &mut Shared) {
         match message.kind() {
             RaftMessageKind::RaftHibernate => self.on_hibernate_request(message, shared),
@@ -135,7 +135,7 @@ impl<M: StateMachine> Group<M> {
             && message.term == raft.term
             && message.from_uid == raft.leader_id
             && self.node_of(message.from_uid).is_some_and(|node| !shared.down.contains(&node));
-        // No reply is a no: the leader asks again.
+        // A follower refuses by not replying, and the leader asks again later.
         if of_leader && self.has_nothing_to_do() && message.commit == self.last_index() {
             self.fall_asleep();
             self.send_plain(message.from_uid, RaftMessageKind::RaftHibernateResponse, shared);
@@ -225,7 +225,7 @@ impl<M: StateMachine> Group<M> {
         let members = &self.state.membership.members;
         let settled = |uid: MemberUid, role: MemberRole| {
             let has_all = raft.prs().get(uid.0).is_some_and(|p| p.matched == self.last_index());
-            // A learner that is to vote, and a version to be raised, come first.
+            // The leader stays awake until it has promoted the member and knows its machine versions.
             has_all && !matches!(role, MemberRole::Promotable { .. }) && self.ranges.of(uid).is_some()
         };
         quiet

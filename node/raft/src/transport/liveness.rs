@@ -1,5 +1,5 @@
-//! Which peers are alive: beats arrive every 100 ms on the control lane, and silence is judged by how regular they
-//! were.
+//! The failure detector. Heartbeats arrive every 100 ms on the control lane, and a peer whose recent heartbeats were
+//! irregular may be silent for longer before it is suspected.
 //!
 //! This is the only place that decides a peer's [`PeerStatus`].
 
@@ -15,7 +15,7 @@ pub const BEAT_INTERVAL: Duration = Duration::from_millis(100);
 const BROKEN_GRACE: Duration = Duration::from_millis(250);
 /// How long a refused dial shows that nobody listens. A peer that is away is dialled at least twice as often.
 const REFUSAL_LIFETIME: Duration = Duration::from_secs(1);
-/// Share of the remembered largest gap that each regular beat takes away: an old hiccup is forgotten in seconds.
+/// The factor by which each heartbeat shrinks the remembered largest gap, so that one delay is forgotten in seconds.
 const GAP_DECAY: f64 = 0.98;
 
 /// What this node knows of a peer.

@@ -45,13 +45,15 @@ impl Store {
 
 impl Drop for Hold {
     fn drop(&mut self) {
+        // The lock is released between batches, so that a large hold does not stall the other queues.
         while self.shared.state.lock().index.release_some(self.queue, self.number) {}
         self.shared.work.notify_one();
     }
 }
 
 impl Index {
-    /// If the block is held, notes that `bits` are removed and returns all such bits of it.
+    /// Postpones the removal of the messages `bits` from the block that begins at `first`. Returns all postponed
+    /// removals of that block, or `None` if no hold covers it.
     #[inline]
     pub fn postpone(&mut self, queue: GroupId, first: u64, bits: u64) -> Option<u64> {
         let newest = self.held.get_mut(&queue)?.values_mut().rfind(|hold| first < hold.end)?;
@@ -59,7 +61,7 @@ impl Index {
         self.postponed(queue, first)
     }
 
-    /// The messages of a block that only holds keep.
+    /// The bits of the messages in a block that were removed, and stay readable only for a hold.
     pub fn postponed(&self, queue: GroupId, first: u64) -> Option<u64> {
         self.held.get(&queue)?.values().filter_map(|hold| hold.removed.get(&first).copied()).reduce(|a, b| a | b)
     }

@@ -16,7 +16,8 @@ use crate::error::{Result, at};
 const ENTRY_BYTES: usize = 16;
 const CHECKED_BYTES: usize = 12;
 
-/// Says that at most the messages in `live` are left of the block at `offset`.
+/// The bitmap `live` of the messages that remain in the block at `offset`. The bitmaps of one block are intersected on
+/// loading, so their order in the file does not matter.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Removal {
     pub segment: SegmentId,

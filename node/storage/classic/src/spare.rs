@@ -14,7 +14,8 @@ use crate::segment::ActiveSegment;
 const LIFETIME: Duration = Duration::from_secs(1);
 
 pub(crate) struct Spare {
-    /// The last segment of earlier processes. Their files may have hard links in a copy of the stopped node.
+    /// The last segment that existed at startup. Files up to it are never reused, since they may have hard links in a
+    /// copy of the stopped node.
     inherited: SegmentId,
     exists: bool,
     /// When [`release`](Self::release) is due.

@@ -1,4 +1,6 @@
-//! Repairs a marked segment front to back, one read at a time, and rebuilds its index on the way.
+//! Repairs a segment front to back, one read at a time, and rebuilds its index on the way.
+//!
+//! A corrupt or incomplete segment is *marked* by a file beside it, so that its repair is taken up after a restart.
 
 use std::io;
 

@@ -10,8 +10,9 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use warren_env::time::Instant;
 
-/// How long after the departure such methods still wait. Those of available queues end as if the client were there: an
-/// error closes the channel, and an auto-delete queue has had its consumer.
+/// How long a method that only serves its client may go on after the client has left. That lets it finish on an
+/// available queue, with its usual side effects: an error closes the channel, and an auto-delete queue has had its
+/// consumer.
 const GRACE: Duration = Duration::from_secs(1);
 /// How long a consume that begins after that may take. An available queue replies sooner.
 const LATE_GRACE: Duration = Duration::from_millis(250);

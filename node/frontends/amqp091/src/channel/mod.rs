@@ -148,7 +148,7 @@ impl Channel {
         self.assembly.received()
     }
 
-    /// Takes a frame.
+    /// Handles one frame: dispatches a method, or adds content to the publish that is being assembled.
     pub fn frame(
         &mut self,
         frame: Frame,

@@ -27,7 +27,7 @@ pub struct Pending {
 }
 
 impl Channel {
-    /// Takes the method of a publish.
+    /// Handles the method frame of a publish whose content frames follow separately.
     pub(super) fn begin_publish(&mut self, payload: Bytes) -> Result<(), ProtocolError> {
         let repeats = self.check_method(&payload)?;
         self.assembly.begin(Pending { payload, repeats }, BasicPublish::IDS);
@@ -111,7 +111,8 @@ impl Channel {
         let mut keys: SmallVec<[&[u8]; 4]> = SmallVec::from_slice(&[publish.routing_key]);
         let has_bcc = more_keys(properties, headers, &mut keys)?;
         let watched = WatchedHeaders::new(&properties);
-        // An HTTP or LDAP backend withdraws a topic only when it is asked again.
+        // Reusing a route skips the check of topic permissions, and an HTTP or LDAP backend reveals a revoked
+        // permission only when it is asked again.
         let may_share = headers.is_none() || keys.len() == 1 && self.publisher.notices_revocations();
 
         // A publish that differs from the cached one only in properties that routing did not read takes the same route.

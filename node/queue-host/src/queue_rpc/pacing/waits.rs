@@ -1,8 +1,8 @@
 //! The two places where a consumer that has credit waits for the broker: for its messages to be read from disk, and for
 //! its acknowledgements to pass the log behind publishes.
 //!
-//! Each is judged by its share of the time. A slow consumer waits there too, but only briefly between its own long
-//! pauses.
+//! A queue is reported to [`Pacing`], which slows its publishers, if either wait takes a quarter of the time. A slow
+//! consumer waits there too, but only briefly between its own long pauses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,9 +17,10 @@ use crate::queue_rpc::read_ahead::ReadAhead;
 
 /// Waits are added up for at least this long.
 pub(super) const WINDOW: Duration = Duration::from_millis(50);
-/// Waits that take up one part in this many of a window are reported.
+/// Waits are reported if they add up to `1 / PARTS` of a window.
 const PARTS: u32 = 4;
-/// Acknowledgements behind fewer small publishes wait for the disk and the network, which pacing cannot spare them.
+/// An acknowledgement's wait counts only if this many small publishes were ahead of it. With fewer, the wait is the
+/// latency of disk and network, which pacing cannot shorten.
 const MIN_LOAD: u64 = 256;
 /// So many bytes cost about as much as another small message.
 const BYTES_PER_MESSAGE: usize = 4096;
@@ -92,7 +93,7 @@ impl ReadWaits {
         self.current.is_some()
     }
 
-    /// No delivery is left, or the receiver takes no more.
+    /// Ends the current wait, because no delivery is left or the receiver takes no more.
     pub fn end(&mut self) {
         let Some((read, since)) = self.current.take() else { return };
         let now = Instant::now();
@@ -143,7 +144,8 @@ impl AckWaits {
         let Some(acks) = acks.filter(|acks| self.load - acks.load >= MIN_LOAD && has_backlog(depth)) else {
             return false;
         };
-        // Consumers work on meanwhile with the rest of their credit.
+
+        // The wait is weighted by the share of the credit that it held up: consumers go on working with the rest.
         let now = Instant::now();
         let share = acks.count.min(depth.held) as f64 / depth.held as f64;
         let wait = now.duration_since(acks.since).mul_f64(share);
