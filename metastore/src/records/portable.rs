@@ -64,7 +64,8 @@ impl Portable {
         Ok((path, Some(Portable { payload, watches, create_revision: node.create_revision })))
     }
 
-    /// For the path of a binding: the part that all bindings between its two ends share, and the path of its destination.
+    /// For the path of a binding: the part that all bindings between its two ends share, and the path of its
+    /// destination.
     pub fn binding_ends(path: &[Component]) -> Option<(&[Component], Path)> {
         let Place::Binding { vhost, to_queue, destination, .. } = Place::of(path)? else { return None };
         let locate = if to_queue { super::layout::queue } else { super::layout::exchange };

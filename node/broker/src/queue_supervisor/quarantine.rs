@@ -78,8 +78,8 @@ impl Replicas {
                 continue;
             }
 
-            // After a restart, its deletion may be among the changes that wait, or in the part of its log that it has yet to
-            // apply. Its outbox then needs it.
+            // After a restart, its deletion may be among the changes that wait, or in the part of its log that it has
+            // yet to apply. Its outbox then needs it.
             let is_overdue = settled && due.contains(&group);
             if is_overdue || !self.hosts.may_owe_messages(group).await {
                 tracing::warn!(%group, "stopping replica that belongs to no queue");

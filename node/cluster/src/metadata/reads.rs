@@ -131,7 +131,8 @@ impl Metadata {
         self.shared.queue_defaults.consumer_disconnected_timeout_ms
     }
 
-    /// Whether the virtual host is a warm standby's copy, or is about to become one. It then changes only with the primary's.
+    /// Whether the virtual host is a warm standby's copy, or is about to become one. It then changes only with the
+    /// primary's.
     pub fn is_standby_vhost(&self, vhost: &str) -> bool {
         Claim::Vhost(vhost).exists(self.projections().peek().tree())
     }

@@ -33,8 +33,8 @@ pub struct TransportConfig {
     pub tls: Option<PeerTls>,
     /// When a silent peer is suspected, and when it is gone.
     pub suspicion: Suspicion,
-    /// Bytes that a peer may have on their way to this node on one connection. They take memory here only while a lane is
-    /// [throttled](super::Transport::throttle).
+    /// Bytes that a peer may have on their way to this node on one connection. They take memory here only while a lane
+    /// is [throttled](super::Transport::throttle).
     pub receive_window: u32,
     /// Decides at each handshake whether two nodes are compatible. Without one, all are.
     pub introduction: Option<Arc<dyn Introduction>>,

@@ -282,8 +282,8 @@ impl Transport {
         self.inflow.admit(intake, assembling + if parsing { self.input.len() } else { 0 })
     }
 
-    /// Replaces [`admit_input`](Self::admit_input), with the answer no, while the `assembling` bytes are known to be for
-    /// a paused queue.
+    /// Replaces [`admit_input`](Self::admit_input), with the answer no, while the `assembling` bytes are known to be
+    /// for a paused queue.
     pub fn pause_input(&mut self, intake: &Arc<Intake>, assembling: usize) {
         self.inflow.pause(intake, assembling);
     }
