@@ -65,6 +65,7 @@ impl Template {
         if topic.is_empty() || topic.len() > usize::from(u16::MAX) {
             return Err(Unsendable::Unfit);
         }
+
         let mut properties = Vec::new();
         let mut retain = attributes.replayed;
         if version == Version::V5 {
@@ -73,6 +74,7 @@ impl Template {
                 .into_iter()
                 .for_each(|seconds| properties::put(&mut properties, id::MESSAGE_EXPIRY, Value::Long(seconds)));
         }
+
         let mut routing = routing.peekable();
         let mut granted = routing.peek().is_none().then_some(default_qos);
         for subscription in routing.filter(|subscription| topic::matches(&subscription.pattern, message.routing_key()))
@@ -84,6 +86,7 @@ impl Template {
                 .into_iter()
                 .for_each(|number| properties::put(&mut properties, id::SUBSCRIPTION_ID, Value::Varint(number)));
         }
+
         let qos = granted.ok_or(Unsendable::Unmatched)?.min(attributes.qos);
         Ok(Template { attributes, qos, retain, topic, properties })
     }

@@ -353,6 +353,7 @@ impl Flows {
         let put_identity = |out: &mut Vec<u8>, identity: &Identity| {
             [identity.origin, identity.sequence].iter().for_each(|n| out.put_u64(*n))
         };
+
         let mut out = self.last_packet_id.to_be_bytes().to_vec();
         out.put_u16(self.inbound.len() as u16);
         for (packet_id, (identity, stage)) in &self.inbound {
@@ -360,17 +361,20 @@ impl Flows {
             put_identity(&mut out, identity);
             out.put_u8((*stage == Inbound::Received).into());
         }
+
         out.put_u16(resumable.clone().count() as u16);
         for (flow, fingerprint) in resumable {
             out.put_u16(flow.packet_id);
             out.put_u8(flow.awaits as u8 | if flow.shared { SHARED_BIT } else { 0 });
             out.put_u64(fingerprint);
         }
+
         self.sent.encode(&mut out);
         for (packet_id, queue) in &self.rejections {
             out.put_u16(*packet_id);
             out.put_u64(queue.0);
         }
+
         if out.len() > MAX_BYTES_BEFORE_COPIES {
             return out;
         }
@@ -390,6 +394,7 @@ impl Flows {
         let identity = |bytes: &mut &[u8]| {
             Some(Identity { origin: bytes.try_get_u64().ok()?, sequence: bytes.try_get_u64().ok()? })
         };
+
         let mut flows = Flows { last_packet_id: bytes.try_get_u16().ok()?, ..Flows::default() };
         for _ in 0..bytes.try_get_u16().ok()? {
             let packet_id = bytes.try_get_u16().ok()?;
@@ -397,6 +402,7 @@ impl Flows {
             let stage = if bytes.try_get_u8().ok()? == 0 { Inbound::Interrupted } else { Inbound::Received };
             flows.inbound.insert(packet_id, (identity, stage));
         }
+
         for _ in 0..bytes.try_get_u16().ok()? {
             let packet_id = bytes.try_get_u16().ok()?;
             let byte = bytes.try_get_u8().ok()?;
@@ -413,6 +419,7 @@ impl Flows {
                 sent: true,
             });
         }
+
         flows.sent = Sent::decode(&mut bytes)?;
         while bytes.has_remaining() {
             if let packet_id @ 1.. = bytes.try_get_u16().ok()? {

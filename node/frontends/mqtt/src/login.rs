@@ -94,6 +94,7 @@ impl Mqtt {
         if self.broker.metadata().vhost(&vhost).is_none() {
             return Err(bad(format!("vhost '{vhost}' not found")));
         }
+
         let client = Client { client_id: Some(client_id.to_string()), vhost: Some(vhost.to_string()), ..peer.client() };
         let external = peer.certificate().zip(self.settings.certificate_login);
         let certificate_name = external.and_then(|(certificate, from)| certificate.login_name(from));
@@ -109,6 +110,7 @@ impl Mqtt {
             }
             _ => return Err(bad("the user name or the password is missing".into())),
         };
+
         let anonymous = self.settings.anonymous.as_ref().map(|(name, _)| name.as_str());
         let claimed = name.or(certificate_name.as_deref()).or(anonymous);
         // Whatever the password, so that the code does not confirm a guess.
@@ -116,6 +118,7 @@ impl Mqtt {
             !peer.loopback && self.broker.config().loopback_users.iter().any(|user| Some(user.as_str()) == claimed);
         let reason = if barred { Reason::NOT_AUTHORIZED } else { Reason::BAD_USER_NAME_OR_PASSWORD };
         let user = user.map_err(|error| Fault::new(reason, error))?;
+
         self.broker
             .access()
             .check_vhost_login(&user, &vhost)

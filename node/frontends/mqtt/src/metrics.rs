@@ -22,6 +22,7 @@ pub fn metrics(broker: &Broker) -> Vec<MetricFamily> {
         messages += vhost_view.retained().messages as u64;
         bytes += vhost_view.retained().bytes as u64;
     }
+
     let totals = [
         ("warren_mqtt_connections", "MQTT connections here.", stats.connections.load(Relaxed)),
         ("warren_mqtt_inflight_qos2", "Unfinished QoS 2 flows here.", stats.qos2_flows.load(Relaxed)),
@@ -36,6 +37,7 @@ pub fn metrics(broker: &Broker) -> Vec<MetricFamily> {
         ("warren_mqtt_retained_messages", "Retained messages in the cluster.", messages),
         ("warren_mqtt_retained_bytes", "Size of the retained messages in the cluster.", bytes),
     ];
+
     let mut families = Vec::from(totals.map(|(name, help, value)| MetricFamily::single(name, help, value)));
     let violations = stats.violations().map(|(reason, count)| (format!("{{code=\"{:#x}\"}}", reason.0), count));
     families.push(MetricFamily {

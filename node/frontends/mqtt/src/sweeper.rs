@@ -44,9 +44,11 @@ pub async fn run(mqtt: Weak<Mqtt>) {
             watched = tokio::time::timeout(INTERVAL, mqtt.majority_returns()).await.is_err();
             continue;
         }
+
         let leads =
             nodes.iter().map(|node| node.id).find(|node| broker.queue_transport().is_up(*node)) == Some(broker.me());
         mqtt.tidy(mqtt.sweep_takeovers(&broker.metadata().tree(), leads)).await;
+
         let is_lost = |node| !broker.metadata().has_node(node) || broker.queue_transport().is_evicted(node);
         // Sessions that wait for their turn are not to be handled twice.
         let needs_work = |record: &Stored<MqttSession>| match (record.disconnected_ms, sessions::owner(record)) {
@@ -55,6 +57,7 @@ pub async fn run(mqtt: Weak<Mqtt>) {
             (None, owner) if owner.node == broker.me() => !mqtt.closing.is_busy() && !broker.sessions().contains(owner),
             (None, owner) => leads && is_lost(owner.node),
         };
+
         let vhosts: Vec<Arc<str>> =
             broker.metadata().projections().peek().vhosts().map(|vhost| vhost.name.clone()).collect();
         for vhost in vhosts.into_iter().filter(|vhost| !broker.metadata().is_standby_vhost(vhost)) {

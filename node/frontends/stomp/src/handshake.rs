@@ -86,11 +86,13 @@ impl Stomp {
         if implicit_connect && !settings.implicit_connect {
             return Err(Fault::NotConnected.into());
         }
+
         let version = Version::negotiate(connect.headers().text("accept-version")?.unwrap_or("1.0"))
             .ok_or(Fault::VersionMismatch)?;
         let headers = connect.headers_in(version);
         socket.heartbeats = heartbeats(headers.text("heart-beat")?.unwrap_or("0,0"))?;
         let vhost = headers.text("host")?.unwrap_or(&settings.default_vhost);
+
         let (user, mechanism) = self.log_in(&headers, vhost, transport).await?;
         let slots = (framing == Framing::WebSocket).then_some(&self.websockets);
         let admission = warren_connection::admit(&self.broker, &user, vhost, settings.max_connections, slots).await;
@@ -98,6 +100,7 @@ impl Stomp {
             Refusal::VhostAccess(_) => Fault::VhostRefused { vhost: vhost.to_owned() },
             limit => Fault::NotAdmitted(limit),
         })?;
+
         let info = ConnectionInfo {
             client_properties: FieldTable::new().with("product", "STOMP client").to_bytes(),
             heartbeat: (socket.heartbeats.receive / 1000).try_into().unwrap_or(u16::MAX),
@@ -143,6 +146,7 @@ impl Stomp {
             Some((name, password)) => (Some(name.as_str()), Some(password.as_bytes())),
             None => (headers.text("login")?, headers.get("passcode")),
         };
+
         let client = Client { vhost: Some(vhost.to_owned()), ..peer.client() };
         // A browser presents its certificate for any page that opens a WebSocket.
         let by_certificate = login.is_none() && transport.framing() == Framing::Stream;
@@ -157,6 +161,7 @@ impl Stomp {
                 (name.to_owned(), "PLAIN", access.authenticate(name, password.unwrap_or_default(), client).await)
             }
         };
+
         if let Err(error) = &user {
             tracing::warn!(peer = %peer.address, reason = error.to_string(), "STOMP login failed");
         }

@@ -136,12 +136,14 @@ impl Connection {
             self.session.flush();
             self.write_confirms();
             self.recorder.flush();
+
             let intake = &self.cx.broker.sessions().budget().intake;
             let admitted = self.wire.transport.admit_input(intake, 0, self.held.is_none());
             self.wire
                 .transport
                 .check_progress(admitted)
                 .map_err(|why| End::Refused(Code::InternalError, why.to_string()))?;
+
             self.subscriptions.release_written(self.wire.transport.output.len());
             let delivers = self.wire.transport.output.len() < DELIVERY_BACKLOG;
             let tick = ticked + if self.session.needs_tick() { BUSY_TICK } else { IDLE_TICK };
@@ -194,6 +196,7 @@ impl Connection {
         self.session.flush();
         let response = FrameWriter::response(key, correlation);
         let mut end = None;
+
         let outcome = match call {
             Call::DeclarePublisher { publisher, reference, stream } => {
                 self.declare_publisher(publisher, reference, &stream).await
@@ -224,6 +227,7 @@ impl Connection {
                 return Ok(());
             }
         };
+
         self.wire.send(response.code(outcome.err().unwrap_or(Code::Ok)));
         end.map_or(Ok(()), Err)
     }

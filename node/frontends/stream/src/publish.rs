@@ -113,6 +113,7 @@ impl Connection {
                 Code::PublisherDoesNotExist,
             ));
         };
+
         let settings = &self.cx.settings;
         let mut ids = Vec::new();
         let mut invalid = entries;
@@ -123,6 +124,7 @@ impl Connection {
             ids.push(published.id);
             invalid = entries;
         }
+
         let refused: Vec<u64> = invalid.map(|entry| entry.id).collect();
         let valid = body.len() - invalid.rest.len();
         body.truncate(valid);
@@ -130,6 +132,7 @@ impl Connection {
         if !refused.is_empty() {
             self.wire.send(publish_error(id, refused, Code::PreconditionFailed));
         }
+
         let count = ids.len() as u64;
         let head = frame_head(&publisher.reference, filtered);
         let message = QueuedMessage { head, body, ..QueuedMessage::default() };

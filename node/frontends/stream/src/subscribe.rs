@@ -130,6 +130,7 @@ impl Connection {
         let room = cx.broker.sessions().budget().check_room_beyond_allowance("a subscription", all.by_id.len());
         room.map_err(|_| Code::PreconditionFailed)?;
         let consumer = consumer(cx, id, stream, &properties)?;
+
         all.last_serial = all.last_serial.wrapping_add(1);
         let serial = all.last_serial;
         let active = consumer.group.is_empty();
@@ -148,6 +149,7 @@ impl Connection {
         };
         let task = tokio::spawn(subscription.run(correlation, Registration::new(&cx.broker, &target, consumer)))
             .abort_handle();
+
         let role = ClientRole::Consumer {
             subscription_id: id,
             properties,

@@ -28,11 +28,13 @@ impl Running {
             self.has_hung_up = true;
             let _ = self.handle_frames().await;
         }
+
         self.sessions.drain().filter_map(|(_, session)| session).for_each(|session| session.end(&mut self.io));
         let _ = timeout(TEARDOWN_TIMEOUT, std::mem::take(&mut self.io.operations).count()).await;
         self.registration.unlist().await;
         // Before the client is told, since it may reconnect at once.
         self.claim = None;
+
         let peer = self.cx.connection.info.peer;
         let fault = match end {
             End::Lost(error) => return tracing::info!(%peer, %error, "connection lost"),
@@ -43,12 +45,14 @@ impl Running {
             Some(fault) => fault.log(peer, "connection closed with an error"),
             None => tracing::info!(%peer, "connection closed"),
         }
+
         self.io.oversized = None;
         self.io.send(0, &Close { error: fault.as_ref().map(Fault::error) });
         let transport = &mut self.io.transport;
         if timeout(CLOSE_TIMEOUT, transport.flush()).await.is_err() {
             return transport.abort();
         }
+
         self.registration.release_drain();
         if fault.is_some() {
             await_close(transport, self.cx.settings.max_frame_size).await;

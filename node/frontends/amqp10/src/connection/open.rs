@@ -77,10 +77,12 @@ async fn negotiate(
     let (Performative::Open(open), _) = Performative::decode(&frame)? else {
         return Err(Fault::new(condition::ILLEGAL_STATE, "the first frame must be open").into());
     };
+
     let vhost = open.hostname.and_then(|name| name.strip_prefix("vhost:")).unwrap_or(&settings.default_vhost);
     // Older nodes can neither read these messages nor take credit.
     broker.feature_flags().require_warren_0_2("AMQP 1.0").map_err(|e| Fault::new(condition::PRECONDITION_FAILED, e))?;
     let admission = admit(broker, &login.user, vhost, settings.max_connections, None).await.map_err(not_admitted)?;
+
     let frame_max = open.max_frame_size.unwrap_or(u32::MAX);
     if frame_max < MIN_MAX_FRAME_SIZE {
         let text = format!("max-frame-size {frame_max} is below the minimum of {MIN_MAX_FRAME_SIZE}");
@@ -90,6 +92,7 @@ async fn negotiate(
         let text = format!("idle-time-out {ms} ms is below the minimum of {MIN_IDLE_TIMEOUT} ms");
         return Err(Fault::new(condition::NOT_ALLOWED, text).into());
     }
+
     let properties = open.properties.to_table(Unrepresentable::Skip).unwrap_or_default();
     warren_broker::field_json::check_depth(&properties)
         .map_err(|error| Fault::invalid(format!("invalid connection properties: {error}")))?;
@@ -106,6 +109,7 @@ async fn negotiate(
         heartbeat: settings.heartbeat,
         ..transport.connection_info(protocol, &login.user.name, vhost, login.mechanism)
     };
+
     let idle_timeout = open.idle_time_out.filter(|ms| *ms > 0).map(|ms| Duration::from_millis(ms.into()));
     let claim = claim_container(&open, vhost, broker).await?;
     Ok(Opened { login, info, idle_timeout, admission, claim })

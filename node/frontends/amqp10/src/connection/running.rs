@@ -69,6 +69,7 @@ impl Running {
         let (registration, sender, events) = admission.register(&broker, info);
         let connection = Arc::clone(registration.connection());
         let vhost = connection.info.vhost.as_str().into();
+
         let cx = Context {
             broker,
             settings,
@@ -80,6 +81,7 @@ impl Running {
             browsing: Default::default(),
             refused_token: Default::default(),
         };
+
         Running {
             registration,
             claim,
@@ -100,13 +102,16 @@ impl Running {
         let mut timer = std::pin::pin!(tokio::time::sleep(TICK));
         let mut alarms = self.cx.broker.alarms().changes();
         self.alarm = !alarms.borrow_and_update().is_empty();
+
         // The client may have sent frames behind its `open`.
         self.handle_frames().await?;
+
         loop {
             self.check_access()?;
             self.flush()?;
             let resumes = self.can_resume();
             let reading = self.apply_back_pressure();
+
             let due = self.next_tick();
             self.io
                 .transport
@@ -115,6 +120,7 @@ impl Running {
             if due < timer.deadline() {
                 timer.as_mut().reset(due);
             }
+
             // Socket readiness does not yield to other tasks by itself.
             self.io.transport.cooperate().await;
             let transport = &self.io.transport;

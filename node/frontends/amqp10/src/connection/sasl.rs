@@ -76,6 +76,7 @@ async fn login(
     let refused = |text| BrokerError::from(Refusal::Sasl { reason: text });
     let mechanism = offered.iter().find(|mechanism| mechanism.name() == init.mechanism.0);
     let mechanism = mechanism.ok_or_else(|| refused("the mechanism is not offered"))?;
+
     let user = match mechanism {
         Mechanism::Plain => {
             let credentials = PlainResponse::parse(init.initial_response.unwrap_or_default().0);

@@ -65,10 +65,12 @@ impl Session {
         if self.links.contains_key(&handle) {
             return Err(Fault::new(condition::HANDLE_IN_USE, format!("handle {handle} is in use")));
         }
+
         self.last_serial = self.last_serial.wrapping_add(1);
         let id = LinkId { handle, serial: self.last_serial };
         let request = Encoded::new(attach);
         self.links.insert(handle, Link::Attaching(Box::new(Attaching { id, request: request.clone(), grant: None })));
+
         if self.operations > self.cx.settings.tuning.max_links {
             return self.fail(
                 handle,
@@ -81,12 +83,14 @@ impl Session {
         {
             return self.fail(handle, Fault::new(condition::RESOURCE_LIMIT_EXCEEDED, error), io);
         }
+
         if let Some(node) = self.join_pair(attach) {
             return self.resolved(id, node.map(Terminus::from), io);
         }
         if let Err(fault) = check_supported(attach) {
             return self.fail(handle, fault, io);
         }
+
         let cx = Arc::clone(&self.cx);
         let session = self.id();
         let mut resolving = async move { terminus::resolve(&cx, &decoded(&request)).await }.boxed();
@@ -135,6 +139,7 @@ impl Session {
         let target = Encoded::new(target);
         let offered =
             if let Destination::Queue(queue) = &destination { target_capabilities(queue) } else { Encoded::default() };
+
         let reply = Attach {
             offered_capabilities: offered.value(),
             rcv_settle_mode: ReceiverSettleMode::First,
@@ -144,6 +149,7 @@ impl Session {
         };
         io.check_fits(&reply)?;
         io.send(self.channel, &reply);
+
         Ok(Link::Incoming(Box::new(Incoming::new(
             id,
             attach,

@@ -198,6 +198,7 @@ impl Incoming {
         if transfer.aborted {
             return Ok(None);
         }
+
         delivery.settled |= transfer.settled == Some(true);
         if transfer.rcv_settle_mode == Some(ReceiverSettleMode::Second) && !delivery.settled {
             return Err(Fault::unsupported("rcv-settle-mode second"));
@@ -207,6 +208,7 @@ impl Incoming {
             let text = format!("the message is larger than the maximum of {limit} bytes");
             return Err(Fault::new(condition::MESSAGE_SIZE_EXCEEDED, text));
         }
+
         if partial.is_none() && !transfer.more {
             return self.check_mode(delivery).map(|()| Some((delivery, payload)));
         }

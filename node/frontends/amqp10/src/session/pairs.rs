@@ -171,17 +171,20 @@ impl Session {
                 return request_link.or(response_link).map_or(Ok(()), |handle| self.fail(handle, fault, io));
             }
         };
+
         self.execute_next(at, io);
         if self.pairs[at].orphans > 0 {
             self.pairs[at].orphans -= 1;
             return Ok(());
         }
+
         let Some(handle) = response_link else { return Ok(()) };
         let Some(Link::Outgoing(link)) = self.links.get_mut(&handle) else { return Ok(()) };
         match link.admit(response.len(), None) {
             Ok(envelope) => self.windows.send(envelope, &[], response, &mut self.queues, io),
             Err(fault) => return self.fail(handle, fault, io),
         }
+
         if let Some(flow) = &mut self.pairs[at].flow {
             flow.behind -= 1;
         }

@@ -77,6 +77,7 @@ fn route(
         let checked = publisher.check_user_id(user);
         checked.map_err(|error| Fault::new(condition::UNAUTHORIZED_ACCESS, error))?;
     }
+
     let address;
     let (exchange, key) = match to {
         Destination::Queue(queue) => ("", &*queue.name),
@@ -92,6 +93,7 @@ fn route(
         }
     };
     let keys = routing_keys(key, sections)?;
+
     if arena.capacity() < MAX_CACHED_PREFIX {
         arena.reserve(ARENA);
     }

@@ -32,6 +32,7 @@ impl Session {
             Some(DeliveryState::Modified(m)) if !m.message_annotations.is_empty() => Some(modification(&m)?),
             _ => None,
         };
+
         let unsettled = &mut self.windows.unsettled;
         let numbers =
             numbers(disposition.first, disposition.last.unwrap_or(disposition.first), unsettled.next_number());
@@ -51,6 +52,7 @@ impl Session {
         if let Some(modification) = modification {
             self.queues.modify(&modified, &modification);
         }
+
         if !disposition.settled {
             io.send(self.channel, &Disposition { role: Role::Sender, settled: true, ..*disposition });
         }

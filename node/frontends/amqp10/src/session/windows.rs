@@ -288,6 +288,7 @@ impl Windows {
                 settled: Some(settled),
                 ..Transfer::default()
             };
+
             let remaining = prefix.remaining() + body.len();
             let fits =
                 write_transfer(io.transport.output.buffer(), self.channel, &transfer, remaining, self.max_frame_size);

@@ -342,6 +342,7 @@ impl Transport {
                 Err(error) => (self.muted, self.stalled_since, failure) = (true, None, Some(error)),
             }
         }
+
         if total > 0 {
             self.last_write = Instant::now();
         }

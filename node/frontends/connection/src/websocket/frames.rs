@@ -169,11 +169,13 @@ impl WebSocket {
         };
         let start = cursor.position() as usize;
         let len = usize::try_from(len).ok().filter(|len| *len <= self.max_frame_size).ok_or(CloseCode::Size)?;
+
         // paho-mqtt does not mask its pongs. Their payload is discarded anyway.
         let mask = header.mask.or((header.opcode == OpCode::Control(Control::Pong)).then_some([0; 4]));
         let compressible = self.deflate.is_some() && matches!(header.opcode, OpCode::Data(Data::Binary | Data::Text));
         let reserved = (header.rsv1 && !compressible) || header.rsv2 || header.rsv3;
         self.mask = mask.filter(|_| !reserved).ok_or(CloseCode::Protocol)?;
+
         match (header.opcode, self.fragmented) {
             (OpCode::Data(Data::Text), _) if !self.accepts_text => return Err(CloseCode::Unsupported),
             (OpCode::Data(Data::Binary | Data::Text), false) | (OpCode::Data(Data::Continue), true) => {

@@ -68,6 +68,7 @@ async fn serve_streams(
         .initial_connection_window_size(STREAM_WINDOW * MAX_STREAMS)
         .handshake::<_, Bytes>(socket);
     let mut connection = timeout_at(deadline, handshake).await?.map_err(io::Error::other)?;
+
     let mut tasks = FuturesUnordered::new();
     // For each task, whether its client has logged in.
     let mut logins: Vec<Arc<AtomicBool>> = Vec::new();
@@ -85,12 +86,14 @@ async fn serve_streams(
             () = sleep_until(deadline), if tasks.is_empty() => break,
         };
         let Some((request, mut respond)) = accepted.transpose().map_err(io::Error::other)? else { return Ok(()) };
+
         // A task can outlive its stream, and costs as much as that of a socket.
         let admitted = has_room(&logins, Instant::now() >= deadline) && is_listening();
         let Some(permit) = ConnectionLimit::clients().try_acquire().filter(|_| admitted) else {
             respond.send_reset(h2::Reason::REFUSED_STREAM);
             continue;
         };
+
         let logged_in = Arc::new(AtomicBool::new(false));
         if let Some(serving) = open(request, respond, &peer, &logged_in, endpoint, options).map(serve_stream) {
             let task = tokio::spawn(async move {
@@ -101,6 +104,7 @@ async fn serve_streams(
             tasks.push(task.map(move |_| logged_in));
         }
     }
+
     connection.abrupt_shutdown(h2::Reason::NO_ERROR);
     timeout(options.close_timeout, poll_fn(|cx| connection.poll_closed(cx))).await?.map_err(io::Error::other)
 }

@@ -55,6 +55,7 @@ pub(super) fn accept(
     {
         return Err(StatusCode::FORBIDDEN);
     }
+
     let chosen = offers(request, header::SEC_WEBSOCKET_PROTOCOL)
         .find_map(|offered| subprotocols.iter().copied().find(|name| *name == offered));
     let mut response = response.filter(|_| chosen.is_some() || !requires_subprotocol).ok_or(StatusCode::BAD_REQUEST)?;
@@ -64,12 +65,14 @@ pub(super) fn accept(
     if let Some(policy) = settings.hsts.as_ref().and_then(|policy| HeaderValue::from_str(policy).ok()) {
         response.headers_mut().insert(header::STRICT_TRANSPORT_SECURITY, policy);
     }
+
     let deflate =
         offers(request, header::SEC_WEBSOCKET_EXTENSIONS).find_map(Deflate::accept).filter(|_| settings.compress);
     if let Some(deflate) = deflate {
         let value = HeaderValue::from_str(&deflate.response()).map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)?;
         response.headers_mut().insert(header::SEC_WEBSOCKET_EXTENSIONS, value);
     }
+
     let mut websocket = Box::new(WebSocket::new(settings.max_frame_size, deflate));
     websocket.accepts_text = accepts_text;
     websocket.is_remote = foreign_pages_are_remote

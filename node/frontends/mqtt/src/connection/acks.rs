@@ -100,6 +100,7 @@ impl Connection {
             let unroutable = resolved.unroutable.iter().filter_map(|message| message.token);
             unroutable.for_each(|token| self.acks.resolve(token, Reason::NO_MATCHING_SUBSCRIBERS));
         }
+
         while let Some((Owed { packet_id, qos, .. }, outcome)) = self.acks.pop() {
             let rejecting = if outcome.is_error() { self.acks.take_rejections() } else { Vec::new() };
             // MQTT 3 has no negative acknowledgement. Without any, the client keeps the message and resends it.

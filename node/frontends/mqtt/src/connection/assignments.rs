@@ -107,6 +107,7 @@ impl Connection {
         if delivery.tag != **queue {
             return fits.then(|| self.continue_flow(publish, fingerprint, delivery));
         }
+
         let assignment = MqttAssignment::new(&self.caller.vhost, queue, origin, sequence);
         let tree = self.mqtt.broker.metadata().tree();
         let outcome = match assignment.member(&tree) {
@@ -123,6 +124,7 @@ impl Connection {
             None if delivery.redelivered => return Some((self.request(delivery, None), false)),
             None => return None,
         };
+
         if !matches!(outcome.0, SendStatus::Blocked) {
             self.assignments.get_or_insert_default().held.push((delivery.delivery_tag, assignment));
         }

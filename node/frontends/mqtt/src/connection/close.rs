@@ -131,6 +131,7 @@ impl Connection {
         let Connection { mqtt, session, transport, record, client_id, mut claim, registration, assignments, .. } =
             *self;
         let closed = session.close();
+
         let releasing = async move {
             // Sweeps find what a session without a record leaves behind.
             let saves = record.is_some() || (!writes.is_empty() && mqtt.broker.metadata().has_majority());
@@ -162,6 +163,7 @@ impl Connection {
                 }
             }
         };
+
         tokio::join!(releasing, meanwhile(transport)).1
     }
 

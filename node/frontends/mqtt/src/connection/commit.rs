@@ -97,6 +97,7 @@ impl Connection {
                 return Err(fault);
             }
         }
+
         let retains = !staged.retained.is_empty();
         let retained = self.retain(staged.retained).await;
         // Whatever became of the write, a successor may have published newer values while it was awaited.
@@ -118,6 +119,7 @@ impl Connection {
                 .into_iter()
                 .for_each(|token| self.acks.resolve(token, Reason::IMPLEMENTATION_SPECIFIC_ERROR));
         }
+
         for (route, message, options) in staged.publishes {
             let route = self.refresh(route, &message);
             self.session.submit(&route, message, options)?;

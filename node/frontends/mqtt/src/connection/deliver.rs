@@ -183,6 +183,7 @@ impl Connection {
                     (&body[..], prepared, &body)
                 }
             };
+
         let mut publish = prepared.template.publish(payload);
         let copy_expiry = self.copy_expiry(&prepared);
         let assigned = prepared.share.as_ref().zip(delivery).and_then(|(queue, delivery)| {
@@ -194,6 +195,7 @@ impl Connection {
         if assigned.is_none() && !self.encoder.fits(&publish) {
             return Err(Unsendable::TooLarge(write::publish_size(self.version, &publish)));
         }
+
         let (outcome, wanted) = assigned.unwrap_or_else(|| match (publish.qos, delivery) {
             (_, None) => (SendStatus::Done, true),
             (Qos::Zero, Some(delivery)) => {
@@ -216,6 +218,7 @@ impl Connection {
             }
             self.encoder.write(&publish, buffer, &mut self.transport.output);
         }
+
         self.last_delivery = Some(prepared);
         Ok(outcome)
     }
@@ -255,6 +258,7 @@ impl Connection {
         })?;
         let reusable = matches!(message.content(), Content::Amqp091(_)) && message.received_at_ms().is_none();
         let message = message.into_amqp091();
+
         let settings = &self.mqtt.settings;
         let of_share = |share| {
             let share = Subscription::of_share(share, settings.translation);
@@ -272,6 +276,7 @@ impl Connection {
                 (Template::new(&message, routing, queue.default_qos(), self.version, settings)?, None)
             }
         };
+
         let share = share.filter(|_| template.attributes.qos == Qos::Two).map(Arc::from);
         let head = reusable.then(|| message.head()[..].into());
         Ok((

@@ -109,6 +109,7 @@ async fn accept(mqtt: Arc<Mqtt>, transport: Transport, connect: &Connect<'_>) ->
             }
         }
     };
+
     let peer = transport.peer_addr();
     tracing::info!(%peer, client_id = connect.client_id, reason = fault.text, "MQTT connection refused");
     let properties = fault.properties(max_packet_size(connect));
@@ -196,12 +197,14 @@ impl Connection {
         let keep_alive = keep_alive(connect, settings);
         let (registration, sender, events) = admission.register(broker, info(&transport, connect, &login, keep_alive));
         let connection = registration.connection();
+
         let mut session = Session::open(broker.router(), sender);
         session.report_as(connection, 0);
         session.count_as(protocol(connect.version), &login.vhost);
         if connect.version != Version::V5 {
             session.report_all_failures();
         }
+
         let short = |id| connect.properties.number(id).map(|number| number as u16);
         let max_aliases = short(id::TOPIC_ALIAS_MAXIMUM).unwrap_or(0).min(settings.topic_alias_maximum);
         let window = short(id::RECEIVE_MAXIMUM).unwrap_or(u16::MAX).min(settings.prefetch);
@@ -212,6 +215,7 @@ impl Connection {
             unconfirmed: 0.into(),
             unacknowledged: 0.into(),
         });
+
         Box::new(Connection {
             transport,
             version: connect.version,

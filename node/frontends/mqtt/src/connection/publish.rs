@@ -60,6 +60,7 @@ impl Connection {
         let publish = &Publish { topic: retain_only.unwrap_or(topic), ..*publish };
         let Some(attributes) = self.begin_flow(publish)? else { return Ok(()) };
         let attributes = delayed::identify(publish, seconds, attributes);
+
         let payload = buffer.slice_ref(publish.payload);
         let mut prepared = match self.prepare(publish, attributes, &payload) {
             Ok(prepared) => prepared,
@@ -69,6 +70,7 @@ impl Connection {
                 return Ok(());
             }
         };
+
         if retain_only.is_some() {
             prepared.route.queues.clear();
             prepared.route.history.exchanges.clear();
@@ -78,6 +80,7 @@ impl Connection {
         if seconds > 0 {
             self.delay(seconds, &mut prepared.message, &mut prepared.route)?;
         }
+
         let token = self.acks.owe(publish, None);
         let partial = publish.qos == Qos::Two && self.narrow_resend(publish, &mut prepared.route);
         if publish.retain && !partial && self.mqtt.settings.retain {
@@ -89,6 +92,7 @@ impl Connection {
             attributes: prepared.queue_attributes,
         };
         self.submit(&prepared.route, message, PublishOptions { token, mandatory: token.is_some() })?;
+
         // The head of a message that expires has the time of its arrival.
         self.last_publish =
             Some(prepared).filter(|prepared| !publish.retain && prepared.queue_attributes.ttl_ms.is_none());

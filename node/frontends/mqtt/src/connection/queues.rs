@@ -85,6 +85,7 @@ impl Connection {
                 .check_queue_limit(&self.caller.vhost, &name)
                 .map_err(|error| Fault::new(Reason::QUOTA_EXCEEDED, error))?;
         }
+
         let mut arguments = FieldTable::new();
         if kind == QueueKind::Quorum {
             arguments.push("x-queue-type", kind.name());
@@ -97,6 +98,7 @@ impl Connection {
                 arguments.push("x-overflow", "drop-head");
             }
         }
+
         let spec = QueueSpec {
             name,
             passive: false,

@@ -93,6 +93,7 @@ impl Connection {
         let template = Template::new(message, [subscription].into_iter(), Qos::Zero, self.version, &self.mqtt.settings);
         let Ok(template) = template else { return true };
         let mut publish = Publish { retain: true, ..template.publish(message.body()) };
+
         if let (Qos::One | Qos::Two, 1.., [_, Some(queue)]) = (publish.qos, self.expiry, &self.queues) {
             // Through the session's queue, which redelivers it until it is acknowledged.
             if self.session.is_blocked() {
@@ -112,6 +113,7 @@ impl Connection {
             self.queued_replays.get_or_insert_default().enqueued(publish.topic, publish.payload, limit);
             return true;
         }
+
         if !self.has_room() || (publish.qos != Qos::Zero && self.is_window_full()) {
             return false;
         }

@@ -34,6 +34,7 @@ impl Mqtt {
         for queue in own.chain(self.shared_queues(&record)) {
             self.broker.access().check(user, vhost, permission, Resource::Queue(&queue.name))?;
         }
+
         // Any new connection cancels a delayed will. That takes the right to publish it, or RabbitMQ's to delete its
         // queue.
         if record.will_due_ms.is_some()

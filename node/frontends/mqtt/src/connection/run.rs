@@ -40,8 +40,10 @@ impl Connection {
     pub(super) async fn work(&mut self) -> Result<Infallible, End> {
         let mut timer = std::pin::pin!(tokio::time::sleep_until(self.next_tick()));
         let mut alarms = self.mqtt.broker.alarms().changes();
+
         // The client may have sent packets behind its CONNECT.
         self.handle_input().await?;
+
         loop {
             let throttled = self.flush().await?;
             let reading = self.apply_back_pressure(!alarms.borrow_and_update().is_empty());
@@ -50,6 +52,7 @@ impl Connection {
             if due < timer.deadline() {
                 timer.as_mut().reset(due);
             }
+
             // Socket readiness does not yield to other tasks by itself.
             self.transport.cooperate().await;
             let writing = throttled || self.transport.has_output();
@@ -69,6 +72,7 @@ impl Connection {
                 () = transport.intake_retry() => Wake::Flush,
                 () = &mut timer => Wake::Tick,
             };
+
             if !reading {
                 // The client's silence is not its fault.
                 self.transport.last_read = tokio::time::Instant::now();

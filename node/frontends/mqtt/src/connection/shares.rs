@@ -65,11 +65,13 @@ impl Connection {
         if joined.is_none() && self.shares().len() >= MAX_SHARES {
             return Ok(Reason::QUOTA_EXCEEDED);
         }
+
         let writes = self.declare_group(&share)?;
         if options.qos == Qos::Two && self.expiry > 0 {
             // For handovers.
             self.require_session_queue(SessionQueue::Qos1, changes)?;
         }
+
         let Some(stored) = &mut self.record else { return Ok(Reason::UNSPECIFIED_ERROR) };
         changes.writes.extend([writes, share.join(&self.caller.vhost, &self.client_id)]);
         match joined {

@@ -106,6 +106,7 @@ impl Connection {
         if filter.starts_with(topic::SHARE) {
             return self.join_share(filter, options, id, changes);
         }
+
         let options = SubscriptionOptions { qos: options.qos.min(self.mqtt.settings.max_qos), ..options };
         let new = Subscription { pattern: self.mqtt.settings.translation.key(filter).into(), options, id };
         let binding = self.binding(&new, new.queue().name(&self.client_id), new.arguments())?;
@@ -119,6 +120,7 @@ impl Connection {
             changes.writes.extend(replaced.map(|old| old.delete()));
             self.subscriptions.insert(new.clone(), binding.arguments);
         }
+
         if self.mqtt.settings.retain
             && matches!((options.retain_handling, is_new), (RetainHandling::Always, _) | (RetainHandling::IfNew, true))
         {

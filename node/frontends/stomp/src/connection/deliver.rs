@@ -38,10 +38,12 @@ impl Connection {
         if let AckMode::Client { unsettled } = &mut subscription.ack {
             unsettled.push_back(delivery_tag);
         }
+
         let Scratch { properties: block, text, .. } = &mut self.scratch;
         let failed = (delivery_count > 0).then_some(delivery_count.into());
         block.clear();
         message.write_delivered_properties(DeliveryCounts { acquired: acquired_count.into(), failed }, block);
+
         self.socket.send("MESSAGE", message.body(), |frame| {
             if let Some(id) = &subscription.id {
                 frame.header("subscription", &**id);

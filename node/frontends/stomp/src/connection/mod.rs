@@ -90,9 +90,11 @@ impl Connection {
         let (registration, sender, events) = admission.register(broker, info);
         let listed = registration.connection();
         listed.set_protocol_state(state.clone());
+
         let mut session = Session::open(broker.router(), sender);
         session.report_as(listed, 0);
         session.count_as(Protocol::Stomp, &vhost);
+
         Box::new(Connection {
             socket,
             state,

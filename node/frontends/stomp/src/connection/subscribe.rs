@@ -49,6 +49,7 @@ impl Connection {
         let ack = AckMode::of(headers)?;
         let table = arguments::consumer(headers)?;
         self.prefetch = headers.number("prefetch-count")?.unwrap_or(self.prefetch);
+
         let (queue, created) = match &destination {
             Destination::ExistingQueue(name) => (name.to_string(), false),
             // After an UNSUBSCRIBE, an auto-delete queue may be about to go. Only a declare finds out.
@@ -63,6 +64,7 @@ impl Connection {
                 (declared.name, declared.created)
             }
         };
+
         let topic = if let Destination::Topic(key) = &destination { Some(Box::from(&**key)) } else { None };
         let subscription = Subscription { id: id.map(Box::from), ack, queue: queue.clone(), topic };
         let started = match self.bind(&destination, &queue).await {
@@ -77,6 +79,7 @@ impl Connection {
             }
         }
         started?;
+
         self.add_receipt(headers);
         self.catch_up(None)
     }
