@@ -263,6 +263,11 @@ impl Outbox {
         removed.into_iter().map(|queued| queued.frame).collect()
     }
 
+    /// Drops the waiting frames that are not retained.
+    pub(crate) fn drop_unretained(&self) {
+        self.remove(&mut self.state.lock(), |queued| queued.on_break == OnBreak::Drop);
+    }
+
     /// The listener accepted the stream.
     pub(crate) fn opened(&self) {
         let mut state = self.state.lock();

@@ -127,6 +127,15 @@ impl Inner {
     /// Logs and announces a change of status.
     fn changed(&self, node: NodeId, change: Change) {
         let name = self.remote(node).map_or_else(|| self.name_of(node), |remote| remote.name.clone());
+
+        // A request that waits for a redial could reach the peer's next process, which cannot tell a resend from a new
+        // publish. Its sender decides whether to repeat it when the peer is up again.
+        if matches!(change, Change::Suspected | Change::Gone(_))
+            && let Some(remote) = self.remote(node)
+        {
+            remote.lanes[Lane::Queue.number()].drop_unretained();
+        }
+
         match change {
             Change::Up(incarnation) => {
                 info!(peer = %name, node = node.0, incarnation, "peer is up");

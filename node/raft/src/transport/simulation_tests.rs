@@ -143,6 +143,29 @@ fn what_waits_for_a_peer_that_is_away_is_bounded_and_given_up() {
 }
 
 #[test]
+fn a_queue_request_that_waits_for_a_redial_is_dropped_once_its_peer_is_suspected() {
+    let (network, a, b) = pair();
+    let peer = b.transport.me();
+    let lane = a.transport.inner.remote(peer).unwrap().lanes[Lane::Queue.number()].clone();
+    run_until(&network, &[&a, &b], || lane.is_open());
+
+    network.cut(a.ip, b.ip);
+    network.cut(b.ip, a.ip);
+    network.reset(a.ip, b.ip);
+    run_until(&network, &[&a, &b], || !lane.is_open());
+    a.run(async {
+        assert!(a.transport.send(peer, Lane::Queue, frame(1_u64.to_le_bytes().to_vec())).is_ok());
+        assert!(a.transport.send_retained(peer, 2_u64.to_le_bytes().to_vec().into()));
+    });
+    run_until(&network, &[&a, &b], || !a.sees(&b));
+
+    network.heal(a.ip, b.ip);
+    network.heal(b.ip, a.ip);
+    run_until(&network, &[&a, &b], || lane.waiting() == 0);
+    assert_eq!(*b.received.lock(), [2]);
+}
+
+#[test]
 fn windows_follow_the_round_trip_of_a_link_that_carries_data() {
     let (network, a, b) = pair();
     for (one_way, scales) in [(50, 16..=16), (10, 4..=6), (1, 1..=2)] {
