@@ -241,9 +241,8 @@ fn of_workload(
             ("liveness", single_active_rules::liveness(records, faults)),
             ("late-answers", single_active_rules::late_settlements(records)),
         ]),
-        // A classic queue is unavailable while its node is down, and may deliver acknowledged or resent messages again
-        // after a crash.
         "log" => vec![("offsets", crate::check::log::check(records))],
+        // A classic queue is unavailable while its node is down, and a crash may bring acknowledged messages back.
         "classic" | "classic-fsync" | "backlog" => vec![("total-queue", queue_records::total_queue(records, faults))],
         "shovel" => vec![("shovel", crate::check::shovel::check(records))],
         "dead-letter" => vec![

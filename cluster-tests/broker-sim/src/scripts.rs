@@ -51,7 +51,7 @@ pub enum Script {
     ConsumerComesFirst,
     /// Reading a backlog out of order, keeping a third of it and catching up cost what the guarantees allow
     SparseBacklog,
-    /// A publish whose confirm is lost in a crash of its classic queue's home is rejected, or enqueued again and marked
+    /// A publish whose confirm is lost in a crash of its classic queue's home is rejected, and not sent again
     ConfirmLostWithHome,
     /// The ends of a chain of five nodes reach each other as soon as a stable cluster has to serve
     ChainOfRelays,
@@ -377,11 +377,10 @@ async fn confirm_lost_with_home(world: &World) -> Attempt {
         sleep(Duration::from_millis(200)).await;
         world.network.reset(ip(0), ip(FAR));
         world.order.set(Some(Order { fault: Fault::Kill, node: 0, lasts_ms: 100 }));
-        // A channel that finds the home gone rejects the publish. One that finds it back already sends it again.
-        let copies = if confirmed(&mut far).await.is_ok() { 2 } else { 1 };
+        assert!(confirmed(&mut far).await.is_err(), "only a second copy could be confirmed");
         sleep(Duration::from_millis(PROGRESS_BOUND_MS)).await;
         publish_confirmed(&mut far, b"new").await?;
-        for (body, redelivered) in std::iter::repeat_n((body, true), copies).chain([("new", false)]) {
+        for (body, redelivered) in [(body, true), ("new", false)] {
             let got = get(&mut far).await?;
             assert_eq!((&got.body[..], got.method.redelivered), (body.as_bytes(), redelivered));
             far.send(BasicAck { delivery_tag: got.method.delivery_tag, multiple: false });

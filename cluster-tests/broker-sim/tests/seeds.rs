@@ -116,7 +116,7 @@ fn a_publisher_makes_way_for_a_fast_consumer_and_not_for_a_slow_one() {
 }
 
 #[test]
-fn a_publish_that_a_restarted_classic_queue_may_have_had_is_marked() {
+fn a_publish_that_a_restarted_classic_queue_may_have_had_is_rejected() {
     passes("run 1 --script confirm-lost-with-home");
 }
 

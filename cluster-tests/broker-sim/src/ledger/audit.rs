@@ -10,6 +10,7 @@ use super::causes::History;
 use super::promises::Ownership;
 use super::subscription::Delivery;
 use crate::clients::receiver::Settlement;
+use crate::health::NEVER;
 use crate::node::HOSTS;
 use crate::trace::violation;
 
@@ -55,7 +56,6 @@ impl History<'_> {
     /// Each copy is delivered without the mark once.
     fn check_unmarked(&self, message: &Message, delivery: &Delivery, unmarked_before: usize) {
         let is_new_copy = || match self.consumer(delivery).stage {
-            // What a node sends again to a queue that has restarted is marked.
             0 => self.may_be_rerouted(message, delivery.at),
             // A requeued message that dies and is redriven is new again. `check_repeat` still applies.
             stage => self.ledger.promises.can_go_back() || self.may_be_copied(message, stage, delivery.at),
@@ -71,6 +71,7 @@ impl History<'_> {
         let has_cause = stage > 0 && self.consumer(delivery).sees_deaths_as_marks
             || self.may_be_returned_unseen(message, stage, delivery.at)
             || self.may_be_copied(message, stage, delivery.at)
+            || self.home_was_gone(stage, NEVER, message.sent_at, delivery.at)
             || self.world.placements.mirror_failed_over(self.queue(stage), message.sent_at, delivery.at);
         if !has_cause {
             violation!("{} is marked as redelivered without a cause", self.describe(delivery));

@@ -39,7 +39,7 @@ use consume::unacked::UnackedDeliveries;
 use driver::table::StreamTable;
 use flow::overdraft::Overdraft;
 use flow::window::SharedWindow;
-use ordered::OrderedStream;
+use ordered::{InDoubt, OrderedStream};
 use publish::confirms::{Confirms, Token};
 use registry::EventSender;
 use transaction::Transaction;
@@ -71,6 +71,8 @@ pub struct Session {
     routed_at: u64,
     /// A queue without a leader rejects no publish.
     waits_for_leaders: bool,
+    /// See [`resend_after_restarts`](Self::resend_after_restarts).
+    in_doubt: InDoubt,
     /// The last sequence number given out; `None` outside confirm mode.
     last_token: Option<Token>,
     transaction: Option<Box<Transaction>>,
@@ -109,6 +111,7 @@ impl Session {
             stranded: None,
             routed_at: 0,
             waits_for_leaders: false,
+            in_doubt: InDoubt::Refuse,
             last_token: None,
             transaction: None,
             unacked: UnackedDeliveries::default(),

@@ -91,6 +91,7 @@ impl Worker {
         let mut session = Session::open(&cx.router, events);
         session.select_confirms();
         session.wait_for_leaders();
+        session.resend_after_restarts();
 
         Worker {
             registration: cx.node.workers.register(cx.group),

@@ -46,6 +46,7 @@ impl Session {
             let limit = if self.router.may_refuse_publishes(target) { Limit::Unknown } else { Limit::Absent };
 
             let mut stream = OrderedStream::new(Arc::clone(target), self.me, limit);
+            stream.set_in_doubt(self.in_doubt);
             if self.waits_for_leaders {
                 stream.wait_for_leader();
             }

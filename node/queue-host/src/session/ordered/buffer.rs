@@ -153,6 +153,11 @@ impl SendBuffer {
         self.cursor
     }
 
+    /// The index of the first publish that was never sent.
+    pub(super) fn high_water(&self) -> u64 {
+        self.high_water
+    }
+
     /// The index that the next new publish gets.
     pub(super) fn end(&self) -> u64 {
         self.head + self.publishes.len() as u64
@@ -302,6 +307,12 @@ impl SendBuffer {
         self.check_invariants();
     }
 
+    /// Like [`Self::complete_publishes`], for the publishes below an index.
+    pub(super) fn remove_below(&mut self, index: u64, each: impl FnMut(Option<u64>)) {
+        debug_assert!((self.head..=self.high_water).contains(&index));
+        self.complete_publishes(self.seq_of(index) - 1, each);
+    }
+
     /// Removes the publishes that were never sent, from an index on. Later ones take their sequence numbers.
     pub(super) fn truncate(&mut self, from: u64) -> VecDeque<PendingPublish> {
         let end = from.clamp(self.high_water, self.end());
@@ -326,11 +337,16 @@ impl SendBuffer {
         std::mem::take(&mut self.publishes).into_iter().map(move |publish| (sent.next(), publish))
     }
 
-    /// The queue may have taken some publishes before it forgot their sequence: those that were sent twice, and those
-    /// before `first_refused`.
-    pub(super) fn mark_in_doubt(&mut self, first_refused: u64) {
+    /// The index below which the queue may have taken publishes before it forgot their sequence: those that were sent
+    /// twice, and those before the sequence number `first_refused`.
+    pub(super) fn possibly_taken_below(&self, first_refused: u64) -> u64 {
         let unanswered = self.head.saturating_add(first_refused.saturating_sub(self.head_seq()));
-        self.in_doubt_below = self.in_doubt_below.max(self.resent_below).max(unanswered.min(self.high_water));
+        unanswered.min(self.high_water).max(self.resent_below)
+    }
+
+    /// Has the publishes below an index sent as possible repeats.
+    pub(super) fn mark_in_doubt(&mut self, below: u64) {
+        self.in_doubt_below = self.in_doubt_below.max(below);
     }
 
     /// Gives the oldest publish the first sequence number.

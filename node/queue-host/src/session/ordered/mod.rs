@@ -14,7 +14,7 @@
 //! oldest. Two rules at the queue make that safe:
 //!
 //! - **Nothing takes effect twice.** The machine drops a publish whose sequence number it has seen, and commands are
-//!   idempotent.
+//!   idempotent. An unreplicated queue forgets those numbers in a [`restart`].
 //! - **Nothing passes a gap.** The [`Sequencer`](crate::queue_rpc::sequencer::Sequencer) refuses a request unless it
 //!   accepted the one before. A node before 0.4.0 has none, so a loss on the way to it keeps only publishes in order,
 //!   and needs the precaution in [`legacy`].
@@ -26,6 +26,7 @@ mod legacy;
 mod limit;
 mod recovery;
 mod replies;
+mod restart;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -44,6 +45,8 @@ use leader::Leader;
 use legacy::Pipelining;
 pub(super) use limit::Limit;
 use recovery::Recovery;
+pub(super) use restart::InDoubt;
+use restart::Recipient;
 
 /// What a stream has to know of the cluster. Every answer is this node's belief, and may be out of date.
 pub(super) trait ClusterView {
@@ -111,6 +114,9 @@ pub(super) struct OrderedStream {
     limit: Limit,
     pipelining: Pipelining,
     recovery: Recovery,
+    /// `None` unless a classic queue on another node was sent publishes of this sequence.
+    recipient: Option<Recipient>,
+    in_doubt: InDoubt,
 }
 
 impl OrderedStream {
@@ -127,6 +133,8 @@ impl OrderedStream {
             limit,
             pipelining: Pipelining::Always,
             recovery: Recovery::default(),
+            recipient: None,
+            in_doubt: InDoubt::Refuse,
         }
     }
 
@@ -230,8 +238,13 @@ impl OrderedStream {
             self.hold(now);
             return None;
         };
+        // The next timeout ends the sequence. A session's owner looks for refusals then, but not after each flush.
+        if self.has_queue_restarted(cluster) {
+            self.hold(now);
+            return None;
+        }
         self.follow(leader, events);
-        self.detect_restart(leader, cluster);
+        self.note_recipient(leader, cluster);
 
         // With nothing in flight, a request begins at the oldest operation without a reply. It then depends on no
         // earlier request, so the queue may take it after any gap.
@@ -259,7 +272,7 @@ impl OrderedStream {
     pub fn renew(&mut self, enqueuer: SessionRef) {
         self.enqueuer = enqueuer;
         self.buffer.restart_sequence();
-        self.recovery.sequence_sent_to = None;
+        self.recipient = None;
     }
 
     /// Takes back the publishes to a deleted queue, with the sequence numbers of those that it may still confirm.

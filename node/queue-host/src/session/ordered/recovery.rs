@@ -1,7 +1,7 @@
 //! When a stream sends again, and when it gives up.
 //!
-//! It gives up on publishes in two cases only: the queue's only node is gone, or a replicated queue has no majority and
-//! certainly has none of them. Silence alone is never a reason.
+//! It gives up on publishes in two cases only: the queue's only node is gone or has [restarted](super::restart), or a
+//! replicated queue has no majority and certainly has none of them. Silence alone is never a reason.
 
 use std::time::Duration;
 
@@ -38,8 +38,6 @@ const STALL: Duration = Duration::from_secs(2);
 pub(super) struct Recovery {
     /// `None` once publishes wait for a leader however long that takes.
     first_contact: Option<FirstContact>,
-    /// The [process](ClusterView::start_of) that last got the start of the sequence.
-    pub sequence_sent_to: Option<u64>,
     last_early_resend: Option<Instant>,
     /// The next pause after a refusal for want of a leader.
     backoff: Duration,
@@ -56,12 +54,7 @@ struct FirstContact {
 
 impl Default for Recovery {
     fn default() -> Self {
-        Recovery {
-            first_contact: Some(FirstContact::default()),
-            sequence_sent_to: None,
-            last_early_resend: None,
-            backoff: RETRY_AFTER,
-        }
+        Recovery { first_contact: Some(FirstContact::default()), last_early_resend: None, backoff: RETRY_AFTER }
     }
 }
 
@@ -107,6 +100,9 @@ impl OrderedStream {
     pub fn handle_timeout(&mut self, now: Instant, cluster: &dyn ClusterView, events: &mut Events) {
         let Some(due) = self.poll_timeout().filter(|due| *due <= now) else { return };
 
+        if self.has_queue_restarted(cluster) {
+            self.break_sequence(self.buffer.high_water(), events);
+        }
         self.check_first_contact(due, now, cluster, events);
         if self.limit.probe_at().is_some_and(|at| at <= now) {
             self.probe_limit(now, events);
@@ -152,19 +148,6 @@ impl OrderedStream {
             self.rewind(events);
         } else {
             self.back_off(now + RETRY_AFTER);
-        }
-    }
-
-    /// An unreplicated queue forgets its publishers when it restarts. It then refuses the middle of a sequence, but
-    /// takes the start of one a second time, so only the stream can tell that those publishes may repeat.
-    pub(super) fn detect_restart(&mut self, node: NodeId, cluster: &dyn ClusterView) {
-        if self.buffer.head_seq() == FIRST_SEQ
-            && self.buffer.publishes() > 0
-            && !self.target.is_replicated()
-            && let Some(start) = cluster.start_of(node)
-            && self.recovery.sequence_sent_to.replace(start).is_some_and(|earlier| earlier != start)
-        {
-            self.buffer.mark_in_doubt(u64::MAX);
         }
     }
 
@@ -222,7 +205,7 @@ impl OrderedStream {
         }
     }
 
-    /// Keeps all operations here because no node can be reached, and looks for one again soon.
+    /// Keeps all operations here because they cannot be sent now, and tries again soon.
     pub(super) fn hold(&mut self, now: Instant) {
         self.buffer.rewind();
         self.state = State::Backoff { until: now + RETRY_AFTER };

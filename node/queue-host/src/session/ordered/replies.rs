@@ -104,11 +104,9 @@ impl OrderedStream {
                 self.buffer
                     .complete_publishes(last, |confirm| events.push(Event::Refused { confirm, cause: Cause::Full }));
             }
-            // The queue has restarted, or took this node for gone.
+            // The queue has restarted, or this node was removed from the cluster.
             EnqueueOutcome::UnknownEnqueuer if head > FIRST_SEQ => {
-                self.buffer.mark_in_doubt(first);
-                events.push(Event::SequenceBroken);
-                self.rewind(events);
+                self.break_sequence(self.buffer.possibly_taken_below(first), events);
             }
             // An earlier request is lost. If that began the sequence, a resend may be making it known just now, and the
             // same messages under a new identity would be enqueued twice.

@@ -19,7 +19,7 @@ use self::confirms::{Cause, Resolved, Token, UNREPORTED, Unroutable};
 use self::fanout::Backlog;
 use self::reroute::Addressing;
 use super::Session;
-use super::ordered::PendingPublish;
+use super::ordered::{InDoubt, PendingPublish};
 use crate::error::BrokerError;
 use crate::queue::put::is_put;
 use crate::queue_rpc::protocol::QueuedMessage;
@@ -50,6 +50,12 @@ impl Session {
     /// on to. Call it before the session uses a queue.
     pub fn wait_for_leaders(&mut self) {
         self.waits_for_leaders = true;
+    }
+
+    /// Sends again, marked as redelivered, what an unreplicated queue had not confirmed when it restarted. Later
+    /// messages would overtake a retry that followed a rejection. Call it before the session uses a queue.
+    pub fn resend_after_restarts(&mut self) {
+        self.in_doubt = InDoubt::Resend;
     }
 
     /// Whether the session is in confirm mode.

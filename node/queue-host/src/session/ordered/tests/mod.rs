@@ -3,6 +3,7 @@
 mod lossy_link;
 mod order;
 mod recovery;
+mod restart;
 
 use std::time::Duration;
 

@@ -152,33 +152,3 @@ fn a_lost_first_request_is_resent_under_the_same_identity() {
     assert_eq!(c.sent(), "A: publish 1; A: publish 2; A: publish 1-2");
     assert_eq!(c.stream.enqueuer(), SESSION);
 }
-
-#[test]
-fn only_what_a_queue_may_have_taken_before_it_forgot_the_enqueuer_may_repeat() {
-    for (is_resent, expected) in [(false, "A: repeat 1-2, publish 3"), (true, "A: repeat 1-3")] {
-        let mut c = Client::new(QueueKind::Classic, Limit::Absent);
-        [1, 2, 1].into_iter().for_each(|count| c.send(count));
-        c.enqueued(1, 1, EnqueueOutcome::Enqueued);
-        if is_resent {
-            c.wait(RESEND_AFTER);
-        }
-        c.sent();
-        c.view.restarts += 1;
-        c.enqueued(4, 4, EnqueueOutcome::UnknownEnqueuer);
-        assert_eq!(c.sent(), expected);
-    }
-}
-
-#[test]
-fn a_first_publish_may_repeat_after_a_restart_but_not_after_a_pause() {
-    for (restarts, expected) in [(0, "A: publish 1-2"), (1, "A: repeat 1, publish 2")] {
-        let mut c = Client::new(QueueKind::Classic, Limit::Absent);
-        c.send(1);
-        c.sent();
-        c.view.suspected = Some(A);
-        c.send(1);
-        c.view.restarts = restarts;
-        c.resume();
-        assert_eq!(c.sent(), expected);
-    }
-}

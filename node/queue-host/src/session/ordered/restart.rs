@@ -1,0 +1,73 @@
+//! What a stream does when its queue has forgotten its sequence, as an unreplicated queue does when it restarts.
+//!
+//! The publishes that were sent and have no reply are then *in doubt*: the queue may have stored them, and would not
+//! recognise a resend. They are refused. The publishes behind them begin a new sequence.
+//!
+//! Such a queue rejects the middle of a sequence, but takes the start of one a second time. So the stream does not
+//! wait to be told, and notes which process it sends to.
+
+use warren_metastore::records::QueueKind;
+use warren_proto::ids::NodeId;
+
+use super::{ClusterView, Event, Events, OrderedStream};
+use crate::session::confirms::Cause;
+
+/// What becomes of the publishes in doubt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::session) enum InDoubt {
+    /// The publisher decides whether to risk a second copy.
+    Refuse,
+    /// They keep their place, and are marked as redelivered.
+    Resend,
+}
+
+/// The process that got the last publishes of the current sequence.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Recipient {
+    node: NodeId,
+    /// See [`ClusterView::start_of`].
+    start: u64,
+    /// Whether the queue was replicated at that time.
+    was_replicated: bool,
+}
+
+impl OrderedStream {
+    /// Replaces the default, which is [`InDoubt::Refuse`].
+    pub fn set_in_doubt(&mut self, in_doubt: InDoubt) {
+        self.in_doubt = in_doubt;
+    }
+
+    /// Notes the process that the next request goes to. A mirrored queue counts too, since it may lose its mirrors.
+    pub(super) fn note_recipient(&mut self, node: NodeId, cluster: &dyn ClusterView) {
+        if self.target.kind != QueueKind::Classic || !self.buffer.has_unsent_publishes() {
+            return;
+        }
+
+        // The first start stays, or a restart just after the check in `has_queue_restarted` would go unnoticed.
+        let was_replicated = self.target.is_replicated();
+        if was_replicated || self.recipient.is_none_or(|last| last.node != node || last.was_replicated) {
+            self.recipient = cluster.start_of(node).map(|start| Recipient { node, start, was_replicated });
+        }
+    }
+
+    /// Whether there are publishes whose sequence may have ended with the process that knew it.
+    pub(super) fn has_queue_restarted(&self, cluster: &dyn ClusterView) -> bool {
+        let Some(Recipient { node, start, was_replicated }) = self.recipient else { return false };
+        let is_in_log = was_replicated && self.target.is_replicated();
+        self.buffer.publishes() > 0 && !is_in_log && cluster.start_of(node).is_some_and(|current| current != start)
+    }
+
+    /// Ends a sequence that the queue has forgotten. The publishes below the index `in_doubt_below` are in doubt.
+    pub(super) fn break_sequence(&mut self, in_doubt_below: u64, events: &mut Events) {
+        self.rewind(events);
+
+        match self.in_doubt {
+            InDoubt::Refuse => {
+                let refuse = |confirm| events.push(Event::Refused { confirm, cause: Cause::Unavailable });
+                self.buffer.remove_below(in_doubt_below, refuse);
+            }
+            InDoubt::Resend => self.buffer.mark_in_doubt(in_doubt_below),
+        }
+        events.push(Event::SequenceBroken);
+    }
+}
