@@ -57,6 +57,8 @@ pub struct Plan {
     pub segment_bytes: Option<usize>,
     pub net_ticktime_ms: u64,
     pub consumer_disconnected_timeout_ms: u64,
+    /// The longest pause before an outbox tries a full target again.
+    pub dead_letter_retry_ms: u64,
     pub metadata_snapshot_interval: u64,
     pub mqtt_queue_type: QueueKind,
 }
@@ -87,6 +89,7 @@ impl Plan {
             segment_bytes: None,
             net_ticktime_ms: DEFAULT_TIMEOUT_MS,
             consumer_disconnected_timeout_ms: DEFAULT_TIMEOUT_MS,
+            dead_letter_retry_ms: 180_000,
             mqtt_queue_type: QueueKind::Classic,
             ..Plan::draw_mixed(rng, Workload::Quorum)
         }
@@ -171,6 +174,8 @@ impl Plan {
             segment_bytes: pick(rng, &[None, Some(4 << 10), Some(32 << 10)]),
             net_ticktime_ms: pick(rng, &[3_000, 8_000, DEFAULT_TIMEOUT_MS]),
             consumer_disconnected_timeout_ms: pick(rng, &[1_000, 5_000, DEFAULT_TIMEOUT_MS]),
+            // The default of three minutes would only make runs longer.
+            dead_letter_retry_ms: 5_000,
             metadata_snapshot_interval: pick(rng, &[20, 500, 50_000]),
             mqtt_queue_type: if is_replicated { QueueKind::Quorum } else { QueueKind::Classic },
         }

@@ -63,6 +63,8 @@ pub enum Script {
     DeletedSourceRestarts,
     /// A deletion waits for its channel's rejections while the queue's node is paused
     DeletionBehindRejections,
+    /// A deleted queue's dead letter reaches a full target that makes room shortly before the queue would give up
+    DeletedSourceAwaitsRoom,
 }
 
 impl Script {
@@ -88,6 +90,7 @@ impl Script {
             Script::DiskFullBriefly => disk_full_briefly(&world).await,
             Script::DeletedSourceRestarts => deleted_source_restarts(&world).await,
             Script::DeletionBehindRejections => deletion_behind_rejections(&world).await,
+            Script::DeletedSourceAwaitsRoom => deleted_source_awaits_room().await,
         };
         if let Err(error) = result {
             violation!("{self:?}: {error}");
@@ -362,6 +365,32 @@ async fn deletion_behind_rejections(world: &World) -> Attempt {
     replace_source(&mut client).await?;
     sleep(Duration::from_millis(PROGRESS_BOUND_MS)).await;
     assert_eq!(ready(&mut client).await?, 1);
+    Ok(())
+}
+
+async fn deleted_source_awaits_room() -> Attempt {
+    let target = Queue::new(QUEUE, QueueKind::Classic, 1).with("x-max-length", 1_i64);
+    target.with("x-overflow", "reject-publish").declare_at(FAR).await?;
+    let source = Queue::new("source", QueueKind::Quorum, 3)
+        .with("x-dead-letter-exchange", "")
+        .with("x-dead-letter-routing-key", QUEUE)
+        .with("x-dead-letter-strategy", "at-least-once")
+        .with("x-overflow", "reject-publish")
+        .with("x-message-ttl", 0_i64);
+    source.declare_at(0).await?;
+
+    let mut client = connect(1).await?;
+    for body in ["fits", "waits"] {
+        publisher::publish(&mut client, "", "source", &Bytes::from(body));
+        assert_eq!(ready(&mut client).await?, 1);
+    }
+    client.call(QueueDelete { queue: short("source"), ..Default::default() }).await?;
+
+    // A pause that doubled would by now last beyond the minute that a deleted queue has.
+    sleep(Duration::from_secs(45)).await;
+    assert_eq!(get(&mut client).await?.body[..], *b"fits");
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(get(&mut client).await?.body[..], *b"waits");
     Ok(())
 }
 

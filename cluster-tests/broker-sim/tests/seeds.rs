@@ -146,6 +146,11 @@ fn a_deleted_classic_queue_passes_on_its_dead_letters_after_a_restart() {
 }
 
 #[test]
+fn a_deleted_queue_keeps_trying_a_full_target() {
+    passes("run 1 --script deleted-source-awaits-room");
+}
+
+#[test]
 fn a_deletion_waits_for_its_channels_rejections() {
     passes("run 1 --script deletion-behind-rejections");
 }

@@ -104,8 +104,7 @@ pub fn config(node: usize, plan: &Plan) -> NodeConfig {
         consumer_disconnected_timeout_ms: plan.consumer_disconnected_timeout_ms,
         // A small window makes an outbox take longer to drain than its queue takes to be deleted.
         dead_letter_prefetch: if plan.workloads.contains(&Workload::Teardown) { 8 } else { 32 },
-        // The default of three minutes would only make runs longer.
-        dead_letter_retry: Duration::from_secs(5),
+        dead_letter_retry: Duration::from_millis(plan.dead_letter_retry_ms),
         quorum_size: 3,
         classic_fsync: plan.classic_fsync,
         default_queue_type: QueueKind::Classic,
