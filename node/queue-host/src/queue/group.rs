@@ -290,8 +290,8 @@ impl StateMachine for QuorumMachine {
     }
 
     fn drain_for_upgrade(&mut self) -> bool {
-        // Mirroring begins with one member, and a policy may ask for more at any time. A version never falls, so the queue
-        // waits for every node that could become a mirror.
+        // Mirroring begins with one member, and a policy may ask for more at any time. A version never falls, so the
+        // queue waits for every node that could become a mirror.
         if self.kind() == QueueKind::Classic && !(self.context.all_nodes_support)(*self.context.supported.end()) {
             return false;
         }

@@ -73,8 +73,8 @@ impl Commands {
         self.last_number
     }
 
-    /// Adds a settlement to the last command if that is like it, and otherwise appends one. It joins no earlier command:
-    /// even the order of two consumers' acknowledgements decides which of them gets the next message.
+    /// Adds a settlement to the last command if that is like it, and otherwise appends one. It joins no earlier
+    /// command: even the order of two consumers' acknowledgements decides which of them gets the next message.
     #[inline]
     pub(super) fn settle(&mut self, place: u64, key: Reference, settlement: Settlement, msg_id: u64) {
         if let Some(last) = self.list.back_mut()
