@@ -12,6 +12,7 @@ const LATER_FIELDS: &[(&str, &str)] = &[
     ("Stats", "purge"),
     ("Stats", "process"),
     ("Stats", "boot"),
+    ("Stats", "drops"),
 ];
 
 /// The messages of [`LATER_FIELDS`], and all that contain one of them.

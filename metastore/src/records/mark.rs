@@ -53,6 +53,29 @@ pub struct QueueMark {
     /// Likewise when its node started, in ms since 1970. In a container, `process` can be the same after a restart.
     #[prost(uint64, tag = "13")]
     pub started_ms: u64,
+    /// `None` if the queue does not count them.
+    #[prost(message, optional, tag = "14")]
+    pub drops: Option<DropCounts>,
+    /// In the stored mark of an import: the checksum of its first message, which tells it from other imports.
+    #[prost(fixed32, optional, tag = "15")]
+    pub input: Option<u32>,
+}
+
+/// What a queue's limits have removed so far. A queue that is not replicated counts from the start of its node.
+#[derive(Clone, Copy, PartialEq, Eq, Message, Serialize, Deserialize)]
+pub struct DropCounts {
+    /// Messages that a length limit has pushed out.
+    #[prost(uint64, tag = "1")]
+    pub evicted: u64,
+    /// Messages whose time to live has passed.
+    #[prost(uint64, tag = "2")]
+    pub expired: u64,
+    /// How often a length limit was raised or cleared.
+    #[prost(uint64, tag = "3")]
+    pub length_raises: u64,
+    /// The same for the queue's time to live.
+    #[prost(uint64, tag = "4")]
+    pub ttl_raises: u64,
 }
 
 impl Record for QueueMark {
@@ -64,7 +87,7 @@ impl Record for QueueMark {
     }
 
     fn decode(payload: &Payload) -> Result<Self, Invalid> {
-        Ok(stored::decode::<Self, Self>(payload, 13)?.0)
+        Ok(stored::decode::<Self, Self>(payload, 15)?.0)
     }
 }
 
@@ -79,7 +102,7 @@ impl QueueMark {
         put_beside_queue(vhost, queue, layout::mark(vhost, queue, tool), Record::encode(self)).into()
     }
 
-    /// As a protobuf message, of at most 128 bytes.
+    /// As a protobuf message, of at most 168 bytes.
     pub fn to_bytes(self) -> Vec<u8> {
         self.encode_to_vec()
     }

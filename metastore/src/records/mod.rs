@@ -52,7 +52,7 @@ pub use hold::Hold;
 pub(crate) use layout::{Place, SCHEMA_WORDS};
 pub use legacy::{Legacy, LegacyKey, LegacyTable};
 pub use maintenance::{MaintenanceStatus, NodeMaintenance};
-pub use mark::QueueMark;
+pub use mark::{DropCounts, QueueMark};
 pub use mqtt_assignment::MqttAssignment;
 pub use mqtt_retained::{MqttRetained, RetainedUsage};
 pub use mqtt_session::{MqttSession, MqttShare};

@@ -38,6 +38,7 @@ impl Machine {
             && self.exceeds_allowance()
             && let Some(entry) = self.messages.pop()
         {
+            self.drops.count_eviction();
             self.departures.dead_letter(&self.config, DeadReason::MaxLen, entry, fx);
             self.expire(now_ms, fx);
         }

@@ -12,6 +12,7 @@ use super::messages::Messages;
 use super::publish::Rejections;
 use crate::consumer::ConsumerKey;
 use crate::consumers::Consumers;
+use crate::drops::Drops;
 use crate::outbox::Receipts;
 use crate::pause::PauseEpoch;
 use crate::put::Allowance;
@@ -28,6 +29,7 @@ pub struct Machine {
     pub(super) next_position: u64,
     pub(super) arrivals: super::backlog::Arrivals,
     pub(super) departures: Departures,
+    pub(crate) drops: Drops,
     pub(super) sessions: Sessions,
     pub(super) rejections: BTreeMap<SessionRef, Rejections>,
     pub(super) receipts: Receipts,
@@ -70,8 +72,16 @@ impl Machine {
         if (config.max_length, config.max_length_bytes) != (self.config.max_length, self.config.max_length_bytes) {
             self.allowance = Allowance::default();
         }
+
+        let limits = |config: &Config| [config.max_length, config.max_length_bytes, config.message_ttl_ms];
+        self.drops.count_raises(limits(&self.config), limits(&config));
         self.config = config;
         self.next_deadline_ms = 0;
+    }
+
+    /// What its limits have removed.
+    pub fn drops(&self) -> Drops {
+        self.drops
     }
 
     /// Drops all ready messages, and returns how many.

@@ -33,6 +33,7 @@ impl Machine {
 
     pub(super) fn expire_if(&mut self, expired: impl Fn(&Entry) -> bool, fx: &mut Events) {
         while let Some(entry) = self.messages.pop_if(&expired) {
+            self.drops.count_expiry();
             self.departures.dead_letter(&self.config, DeadReason::Expired, entry, fx);
         }
     }

@@ -164,6 +164,7 @@ impl Queue {
             last_active_ms: self.last_active_ms,
         };
         let mut machine = classic::Machine::take_over((config, next_position), self.ready_entries(), clients, copies)?;
+        machine.drops = self.drops;
 
         if let Some((rules, gates)) = self.features().deduplication.zip(self.messages.gates()) {
             machine.inherit_keys(rules, gates.keys.renumbered(|id| copies.new_id(id)));

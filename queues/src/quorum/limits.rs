@@ -4,6 +4,7 @@ use super::config::Overflow;
 use super::effects::{DeadReason, Effect, Effects};
 use super::state::{Meta, Queue};
 use crate::defect::{Defect, broken};
+use crate::drops::Drops;
 
 /// The length at which blocked publishers resume: four fifths of the limit.
 fn resume_threshold(limit: u64) -> u64 {
@@ -64,6 +65,7 @@ impl Queue {
                 break;
             };
             *budget -= 1;
+            self.count_drop(Drops::count_eviction);
             self.dead_letter(DeadReason::MaxLen, message, fx);
             self.expire(meta, budget, fx);
         }

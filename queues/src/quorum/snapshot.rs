@@ -21,6 +21,8 @@
 //! Format 7 is that of a queue that puts have taken beyond its limits, or that has refused some: its allowance in
 //! messages and bytes and the refused puts, followed by a whole state of another format.
 //!
+//! Format 8 is that of a queue with [`Drops`]: the four counts, followed by a whole state of a lower format.
+//!
 //! Format 5 is that of a queue that is or was mirrored: its rules, custody, base of consumer keys, exclusive consumer,
 //! whether it has had a consumer, and rejected publishes, followed by a whole state of another format. A message
 //! outside the lanes has its priority above the 32 bits of its size.
@@ -44,6 +46,7 @@ use super::version::MV1;
 use crate::checked_out::CheckedOut;
 use crate::consumer::ConsumerKey;
 use crate::consumers::{ConsumerCommon, Consumers};
+use crate::drops::Drops;
 use crate::enqueuer::Enqueuer;
 use crate::purges::RecentPurges;
 use crate::sessions::{Session, Sessions};
@@ -54,6 +57,7 @@ const FORMAT_MV3: u8 = 3;
 const FORMAT_MV4: u8 = 4;
 const FORMAT_MIRRORED: u8 = 5;
 const FORMAT_PUTS: u8 = 7;
+const FORMAT_DROPS: u8 = 8;
 
 /// Message ids stay below this, so that counting on from a decoded one cannot overflow.
 const MAX_MSG_ID: u64 = 1 << 62;
@@ -62,6 +66,10 @@ impl Queue {
     /// The state without bodies.
     pub fn encode_state(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(256 + 4 * self.messages.ready() as usize);
+        if self.drops != Drops::default() {
+            out.put_u8(FORMAT_DROPS);
+            self.drops.encode(&mut out);
+        }
         if !self.puts.is_empty() {
             out.put_u8(FORMAT_PUTS);
             self.puts.encode(&mut out);
@@ -148,7 +156,11 @@ impl Queue {
         let mut r = Reader::shifted(&bytes, shift_ms);
 
         // The optional prefixes, outermost first.
-        let puts = match state.first() {
+        let drops = match state.first() {
+            Some(&FORMAT_DROPS) => r.u8().and_then(|_| Drops::decode(&mut r))?,
+            _ => Drops::default(),
+        };
+        let puts = match state.get(r.position()) {
             Some(&FORMAT_PUTS) => r.u8().and_then(|_| Puts::decode(&mut r))?,
             _ => Puts::default(),
         };
@@ -260,6 +272,7 @@ impl Queue {
             expired,
             puts,
             purges,
+            drops,
             mirror,
             armed_expiry: None,
             armed_deadline: None,

@@ -18,6 +18,7 @@ use super::put::Puts;
 use super::version::{MV1, MV2, MV3, MV4, MV5};
 use crate::consumer::ConsumerKey;
 use crate::consumers::Consumers;
+use crate::drops::Drops;
 use crate::outbox::{Outbox, Receipts, SourceName};
 use crate::purges::RecentPurges;
 use crate::sessions::Sessions;
@@ -73,6 +74,7 @@ pub struct Queue {
     pub(super) expired: bool,
     pub(super) puts: Puts,
     pub(super) purges: RecentPurges,
+    pub(super) drops: Drops,
     pub(super) mirror: Option<Box<Mirror>>,
     /// Not state: when the timers of expiry and of consumers' deadlines go off; not later than they have to.
     pub(super) armed_expiry: Option<u64>,
@@ -100,6 +102,7 @@ impl Queue {
             expired: false,
             puts: Puts::default(),
             purges: RecentPurges::default(),
+            drops: Drops::default(),
             mirror: None,
             armed_expiry: None,
             armed_deadline: None,
@@ -464,6 +467,23 @@ impl Queue {
         self.purges.latest()
     }
 
+    /// What its limits have removed since version 5.
+    pub fn drops(&self) -> Drops {
+        self.drops
+    }
+
+    /// Counts on from the totals of a classic queue. Members that lack version 5 cannot read such a state.
+    pub fn with_drops(self, drops: Drops) -> Self {
+        Queue { drops, ..self }
+    }
+
+    /// The states of earlier versions are frozen, so they count nothing.
+    pub(super) fn count_drop(&mut self, count: impl FnOnce(&mut Drops)) {
+        if self.version >= MV5 {
+            count(&mut self.drops);
+        }
+    }
+
     fn purge_once(&mut self, meta: &Meta, id: u64, fx: &mut Effects) -> u64 {
         self.purges.get(id).unwrap_or_else(|| {
             let count = self.purge(meta, fx);
@@ -492,6 +512,10 @@ impl Queue {
         }
         if (config.max_length, config.max_length_bytes) != (self.config.max_length, self.config.max_length_bytes) {
             self.puts.allowance = Default::default();
+        }
+        if meta.version >= MV5 {
+            let limits = |config: &Config| [config.max_length, config.max_length_bytes, config.message_ttl_ms];
+            self.drops.count_raises(limits(&self.config), limits(&config));
         }
 
         // A single active consumer is fixed when the queue is declared.

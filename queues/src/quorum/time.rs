@@ -7,6 +7,7 @@ use super::messages::When;
 use super::state::{Meta, Queue};
 use super::version::MV2;
 use crate::consumer::ConsumerKey;
+use crate::drops::Drops;
 use crate::msg_ids::MsgIds;
 
 impl Queue {
@@ -43,6 +44,7 @@ impl Queue {
         let message = self.messages.take_due(until)?;
         if message.expiry.is_past(meta.ts_ms) && *budget > 0 {
             *budget -= 1;
+            self.count_drop(Drops::count_expiry);
             self.dead_letter(DeadReason::Expired, message, fx);
             return Some(false);
         }
@@ -56,6 +58,7 @@ impl Queue {
                 self.messages.take_expired(meta.ts_ms).or_else(|| self.messages.take_expired_blocked())
         {
             *budget -= 1;
+            self.count_drop(Drops::count_expiry);
             self.dead_letter(DeadReason::Expired, message, fx);
         }
     }

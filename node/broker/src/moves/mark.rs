@@ -1,7 +1,8 @@
 //! Reads the mark by which a tool finds out whether a queue has lost what it confirmed.
 
 use warren_metastore::projections::QueueTarget;
-use warren_metastore::records::{QueueKind, QueueMark};
+use warren_metastore::records::{DropCounts, QueueKind, QueueMark};
+use warren_queues::Drops;
 
 use super::queue_config;
 use crate::node::QUEUE_TIMEOUT;
@@ -28,9 +29,14 @@ pub async fn queue_mark(broker: &Broker, queue: &QueueTarget) -> Result<Option<Q
         purge: ids.purge,
         process: ids.process,
         boot: ids.boot,
+        drops: broker.feature_flags().has_warren_0_4().then(|| drop_counts(ids.drops)),
         message_ttl_ms: config.message_ttl_ms,
         max_length: config.max_length,
         max_length_bytes: config.max_length_bytes,
         ..mark
     }))
+}
+
+fn drop_counts(Drops { evicted, expired, length_raises, ttl_raises }: Drops) -> DropCounts {
+    DropCounts { evicted, expired, length_raises, ttl_raises }
 }

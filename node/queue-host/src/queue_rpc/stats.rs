@@ -4,6 +4,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use warren_proto::ids::SessionRef;
+use warren_queues::Drops;
 use warren_queues::quorum::ConsumerStatus;
 
 /// A queue's stats as its leader knows them.
@@ -59,7 +60,7 @@ pub struct QueueStats {
     pub continuity: Option<Continuity>,
 }
 
-/// The ids that change when a queue may have lost messages all at once.
+/// The ids and counts that change when a queue loses messages other than to its consumers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Continuity {
     /// Of its latest purge. A queue that is not replicated forgets it in a restart.
@@ -68,13 +69,15 @@ pub struct Continuity {
     pub process: u64,
     /// Of the boot of that machine, if the system tells it.
     pub boot: Option<u64>,
+    /// A replicated queue counts from machine version 5.
+    pub drops: Drops,
 }
 
 impl Continuity {
     /// That of a queue which is led on this machine.
-    pub(crate) fn here(purge: Option<u64>, process: u64) -> Self {
+    pub(crate) fn here(purge: Option<u64>, drops: Drops, process: u64) -> Self {
         static BOOT: LazyLock<Option<u64>> = LazyLock::new(read_boot_id);
-        Continuity { purge, process, boot: *BOOT }
+        Continuity { purge, process, boot: *BOOT, drops }
     }
 }
 

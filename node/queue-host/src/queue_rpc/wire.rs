@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};
-use warren_proto::peer::current as peer;
-use warren_queues::{CreditState, MsgIds, PauseEpoch, Run};
+use warren_proto::peer::{QueueDrops, current as peer};
+use warren_queues::{CreditState, Drops, MsgIds, PauseEpoch, Run};
 
 use super::protocol::{
     Attributes, Body, ConsumerStats, ConsumerStatus, Continuity, Delivery, EnqueueOutcome, Modification, Position,
@@ -246,6 +246,7 @@ fn encode_stats(correlation: u64, stats: QueueStats) -> peer::Stats {
         purge: stats.continuity.and_then(|ids| ids.purge),
         process: stats.continuity.map(|ids| ids.process),
         boot: stats.continuity.and_then(|ids| ids.boot),
+        drops: stats.continuity.map(|ids| encode_drops(ids.drops)),
         consumer_infos: stats
             .consumers
             .into_iter()
@@ -262,6 +263,14 @@ fn encode_stats(correlation: u64, stats: QueueStats) -> peer::Stats {
             })
             .collect(),
     }
+}
+
+fn encode_drops(Drops { evicted, expired, length_raises, ttl_raises }: Drops) -> QueueDrops {
+    QueueDrops { evicted, expired, length_raises, ttl_raises }
+}
+
+fn decode_drops(QueueDrops { evicted, expired, length_raises, ttl_raises }: QueueDrops) -> Drops {
+    Drops { evicted, expired, length_raises, ttl_raises }
 }
 
 fn decode_stats(s: peer::Stats) -> Result<QueueStats, WireError> {
@@ -291,7 +300,12 @@ fn decode_stats(s: peer::Stats) -> Result<QueueStats, WireError> {
         delayed_retry: None,
         in_memory: s.in_memory,
         memory_bytes: s.memory_bytes,
-        continuity: s.process.map(|process| Continuity { purge: s.purge, process, boot: s.boot }),
+        continuity: s.process.map(|process| Continuity {
+            purge: s.purge,
+            process,
+            boot: s.boot,
+            drops: decode_drops(s.drops.unwrap_or_default()),
+        }),
         gates: warren_queues::quorum::GateCounts {
             scheduled: s.scheduled,
             groups: s.groups,

@@ -82,3 +82,18 @@ fn a_put_is_no_duplicate_and_keeps_out_later_ones() {
 fn version_4_has_no_puts() {
     assert_eq!(put(&mut Member::new(MV4), None, Put::WithinLimit), Reply::Unsupported);
 }
+
+#[test]
+fn limits_that_came_and_went_show_in_a_snapshot_from_version_5() {
+    let counted = crate::Drops { evicted: 2, expired: 1, length_raises: 1, ttl_raises: 1 };
+    for (version, expected) in [(MV4, crate::Drops::default()), (MV5, counted)] {
+        let mut m = Member::new(version);
+        m.apply(Command::UpdateConfig(Config { max_length: Some(1), message_ttl_ms: Some(500), ..Config::default() }));
+        m.publish(3);
+        m.ts_ms += 500;
+        m.apply(Command::Timeout(TimerKey::ExpireMessages));
+        m.apply(Command::UpdateConfig(Config::default()));
+
+        assert_eq!(Queue::decode_state(&m.queue.encode_state()).unwrap().drops(), expected);
+    }
+}

@@ -4,7 +4,7 @@ use warren_classic_store::{Store, StoreError};
 use warren_proto::ids::GroupId;
 use warren_queues::classic::{Machine, Overview};
 use warren_queues::handover::{Backlog, Copies, NotCopied};
-use warren_queues::{RecentPurges, quorum};
+use warren_queues::{Drops, RecentPurges, quorum};
 
 use super::ClassicHost;
 use super::queue::Phase;
@@ -67,7 +67,10 @@ impl ClassicHost {
     pub fn export(&self, group: GroupId, copies: &mut Copies) -> Option<Result<quorum::Queue, NotCopied>> {
         let queue = self.get(group)?;
         let state = Some(queue.state.lock()).filter(|state| state.phase == Phase::Frozen)?;
-        Some(quorum::Queue::from_classic(&state.machine, queue.record.auto_delete, state.purges.clone(), copies))
+        let mirrored =
+            quorum::Queue::from_classic(&state.machine, queue.record.auto_delete, state.purges.clone(), copies);
+        let drops = if self.cx.flags.has_warren_0_4() { state.machine.drops() } else { Drops::default() };
+        Some(mirrored.map(|mirrored| mirrored.with_drops(drops)))
     }
 
     /// Keeps the successor of a mirrored queue as if the store had recovered it, until it is resumed or discarded.

@@ -60,8 +60,11 @@ impl ClassicQueue {
                     }
                     if !renew {
                         (stats.in_memory, stats.memory_bytes) = self.cx.store.in_memory(self.record.group);
-                        stats.continuity =
-                            Some(Continuity::here(state.purges.latest(), self.cx.sessions.incarnation()));
+                        stats.continuity = Some(Continuity::here(
+                            state.purges.latest(),
+                            state.machine.drops(),
+                            self.cx.sessions.incarnation(),
+                        ));
                     }
                     let event = QueueEvent::Stats { correlation, stats: Box::new(stats) };
                     if renew { self.send(session, event) } else { self.send_behind_journal(session, event) }

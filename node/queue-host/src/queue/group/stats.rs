@@ -75,7 +75,11 @@ impl QuorumMachine {
             transient: 0,
             transient_bytes: 0,
             in_memory: 0,
-            continuity: Some(Continuity::here(self.queue.latest_purge(), self.context.sessions.incarnation())),
+            continuity: Some(Continuity::here(
+                self.queue.latest_purge(),
+                self.queue.drops(),
+                self.context.sessions.incarnation(),
+            )),
             memory_bytes: self.queue.memory_bytes(),
             consumers: self
                 .queue
