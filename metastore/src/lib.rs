@@ -36,6 +36,7 @@ pub mod machine;
 pub mod migration;
 pub mod pcre;
 pub mod projections;
+pub mod reachability;
 pub mod records;
 pub mod subscription;
 pub mod tree;

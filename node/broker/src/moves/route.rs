@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use warren_metastore::projections::QueueTarget;
-use warren_metastore::records::{Binding, ExchangeKind};
-use warren_proto::mqtt::topic;
+use warren_metastore::reachability::{Hop, find_route};
+use warren_metastore::records::Binding;
 
 use super::queue_config;
 use crate::Broker;
@@ -40,39 +40,29 @@ pub fn check_dead_letter_route(
     }
 
     let view = broker.metadata().projections().load();
-    let Some(first) = view.exchange(&queue.vhost, &to.exchange) else {
+    if view.exchange(&queue.vhost, &to.exchange).is_none() {
         return Err(MissingRoute::Exchange(to.exchange));
-    };
+    }
     let needs_keys = to.routing_key.is_some() || !binding_keys.is_empty() || !required_keys.is_empty();
     let limit = if needs_keys { usize::MAX } else { 1 };
-    let bindings_from = |exchange: &str| Binding::first_from(view.tree(), &queue.vhost, exchange, limit);
 
-    let bindings = bindings_from(&to.exchange);
-    let bound: BTreeSet<&[u8]> = bindings.iter().map(|binding| &*binding.key).collect();
-    if let Some(key) = required_keys.iter().find(|key| !bound.contains(key.as_bytes())) {
-        return Err(MissingRoute::Key { exchange: to.exchange, key: (*key).to_owned() });
-    }
-
-    let is_wanted = |key: &[u8]| binding_keys.is_empty() || binding_keys.iter().any(|wanted| wanted.as_bytes() == key);
-    let mut seen = BTreeSet::new();
-    let mut next = Some(first);
-    // Alternate exchanges can form a cycle.
-    while let Some(exchange) = next.filter(|exchange| seen.insert(exchange.record().name.clone())) {
-        let record = exchange.record();
-        let takes = |key: &[u8]| is_wanted(key) && may_match(&record.kind, key, to.routing_key.as_deref());
-        if bindings_from(&record.name).iter().any(|binding| takes(&binding.key)) {
-            return Ok(());
+    let route = find_route(&to.exchange, to.routing_key.as_deref(), |name| {
+        let Some(exchange) = view.exchange(&queue.vhost, name) else { return Ok(None) };
+        let bindings = Binding::first_from(view.tree(), &queue.vhost, name, limit);
+        let mut keys: BTreeSet<String> =
+            bindings.iter().map(|binding| String::from_utf8_lossy(&binding.key).into_owned()).collect();
+        if name == to.exchange
+            && let Some(key) = required_keys.iter().find(|key| !keys.contains(**key))
+        {
+            return Err(MissingRoute::Key { exchange: name.to_owned(), key: (*key).to_owned() });
         }
-        next = exchange.alternate_exchange().and_then(|name| view.exchange(&queue.vhost, name));
-    }
-    Err(MissingRoute::Binding(to.exchange))
-}
 
-/// False only if the keys rule the binding out. Without a `routing_key`, each dead letter keeps its own.
-fn may_match(kind: &ExchangeKind, binding_key: &[u8], routing_key: Option<&str>) -> bool {
-    match (kind, routing_key) {
-        (ExchangeKind::Direct, Some(key)) => binding_key == key.as_bytes(),
-        (ExchangeKind::Topic, Some(key)) => topic::routes(&String::from_utf8_lossy(binding_key), key.as_bytes()),
-        _ => true,
-    }
+        keys.retain(|key| binding_keys.is_empty() || binding_keys.contains(&key.as_str()));
+        Ok(Some(Hop {
+            kind: exchange.record().kind.name().to_owned(),
+            keys: keys.into_iter().collect(),
+            alternate: exchange.alternate_exchange().map(ToString::to_string),
+        }))
+    })?;
+    route.map(drop).ok_or(MissingRoute::Binding(to.exchange))
 }

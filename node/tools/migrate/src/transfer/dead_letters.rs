@@ -3,11 +3,10 @@
 //! What the target lacks of a dead-letter route altogether is created. Its existing exchanges and its policies are the
 //! operator's, so a route that they break only stops the queue.
 
-use std::collections::BTreeSet;
-
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::Value;
 use warren_client::amqp091::Error::ChannelClosed;
+use warren_metastore::reachability::{Hop, find_route};
 use warren_proto::amqp091::{
     EXACT_PUTS, ExchangeBind, ExchangeDeclare, FieldTable, FieldValue, Method, QueueBind, ShortStr,
 };
@@ -46,17 +45,14 @@ fn route(api: &Api, vhost: &str, exchange: &str, key: Option<&str>) -> Result<Op
         return Ok(api.find(&path(&["queues", vhost, queue]))?.map(|_| Vec::new()));
     }
 
-    let mut seen = BTreeSet::new();
-    let mut next = Some(exchange.to_owned());
-    // Alternate exchanges can form a cycle.
-    while let Some(exchange) = next.filter(|exchange| seen.insert(exchange.clone())) {
-        let Some(definition) = api.find(&path(&["exchanges", vhost, &exchange]))? else { break };
-        if let Some(keys) = matching_keys(&definition, &bindings_from(api, vhost, &exchange)?, key) {
-            return Ok(Some(keys));
-        }
-        next = alternate_of(api, vhost, &definition)?;
-    }
-    Ok(None)
+    find_route(exchange, key, |name| -> Result<Option<Hop>> {
+        let Some(definition) = api.find(&path(&["exchanges", vhost, name]))? else { return Ok(None) };
+        Ok(Some(Hop {
+            kind: text(&definition, "type").to_owned(),
+            keys: keys_of(&bindings_from(api, vhost, name)?),
+            alternate: alternate_of(api, vhost, &definition)?,
+        }))
+    })
 }
 
 /// An exchange's alternate exchange, by its arguments or else by its policy.
@@ -68,31 +64,6 @@ fn alternate_of(api: &Api, vhost: &str, exchange: &Value) -> Result<Option<Strin
         return Ok(own);
     }
     Ok(api.find(&path(&["policies", vhost, policy]))?.and_then(|policy| named(&policy["definition"])))
-}
-
-/// The [`route`] through an exchange's own bindings.
-fn matching_keys(exchange: &Value, bindings: &[Value], key: Option<&str>) -> Option<Vec<String>> {
-    let bound = keys_of(bindings).into_iter();
-    let keys: Vec<String> = match (text(exchange, "type"), key) {
-        ("direct", Some(key)) => bound.filter(|bound| bound == key).collect(),
-        ("topic", Some(key)) => bound.filter(|pattern| topic_matches(pattern, key)).collect(),
-        _ => return (!bindings.is_empty()).then(Vec::new),
-    };
-    Some(keys).filter(|keys| !keys.is_empty())
-}
-
-fn topic_matches(pattern: &str, key: &str) -> bool {
-    let words: Vec<&str> = key.split('.').collect();
-    // The numbers of words that the pattern so far can stand for, ascending.
-    let mut matched = vec![0];
-    for part in pattern.split('.') {
-        let fits = |at: &usize| words.get(*at).is_some_and(|word| part == "*" || part == *word);
-        matched = match (part, matched.first().copied()) {
-            ("#", Some(fewest)) => (fewest..=words.len()).collect(),
-            _ => matched.into_iter().filter(fits).map(|at| at + 1).collect(),
-        };
-    }
-    matched.contains(&words.len())
 }
 
 /// A passive declare. With the exchange of exact puts, its arguments are a question to Warren.
@@ -272,17 +243,5 @@ impl Transfer<'_, '_> {
             target.with(&self.options.target_of(from).0, |channel| channel.call(bind))?;
         }
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_topic_pattern_matches_by_words() {
-        let matched = ["a.b", "a.*", "#", "a.#.b", "#.b.#", "a", "*", "a.b.*", "b.#"]
-            .map(|pattern| topic_matches(pattern, "a.b"));
-        assert_eq!(matched, [true, true, true, true, true, false, false, false, false]);
     }
 }
