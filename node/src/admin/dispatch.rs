@@ -399,7 +399,9 @@ impl Call<'_> {
 
         let outcome = match command {
             "prune_queue" => reply(management::prune::queue(broker, OPERATOR, vhost, arg("name")?, timeout).await),
-            "prune_exchange" => reply(management::prune::exchange(broker, OPERATOR, vhost, arg("name")?).await),
+            "prune_exchange" => {
+                reply(management::prune::exchange(broker, OPERATOR, vhost, arg("name")?, timeout).await)
+            }
             "prune_binding" => reply(management::prune::binding(broker, OPERATOR, vhost, json!(request.args)).await),
             "prune_vhost" => reply(management::prune::vhost(broker, OPERATOR, arg("name")?).await),
             _ => return Ok(None),

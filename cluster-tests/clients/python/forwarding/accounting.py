@@ -206,6 +206,18 @@ def test_what_no_consumer_gets_yet_moves_with_its_times(home: Site, peer: Site) 
     assert [binding["destination"] for binding in home.api("GET", f"exchanges/{home.v}/later/bindings/source")] == ["q"]
 
 
+def test_an_exchange_is_pruned_only_without_delayed_messages(home: Site) -> None:
+    home.channel.confirm_delivery()
+    home.channel.exchange_declare("later", "x-delayed-message", durable=True, arguments={"x-delayed-type": "fanout"})
+    home.channel.basic_publish("later", "", b"0", pika.BasicProperties(headers={"x-delay": HOUR}))
+    prune = ["POST", f"prune/{home.v}/exchange", {"name": "later"}]
+    assert home.request(*prune)[0] == 400
+
+    assert home.channel.queue_purge("amq.delayed.later").method.message_count == 1
+    home.api(*prune)
+    assert home.request("GET", f"exchanges/{home.v}/later")[0] == 404
+
+
 def test_a_take_deletes_only_what_an_administrator_has_read(peer: Site) -> None:
     peer.fill("q", 3)
     peer.queue("other")

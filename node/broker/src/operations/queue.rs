@@ -27,6 +27,7 @@ use warren_queues::quorum::Config;
 
 use super::admin::{check_unprotected, recheck_unprotected};
 use super::arguments::{self, Named};
+use super::seal::Deletion;
 use super::{Actor, Context, clean_name, write_failed};
 use crate::access::{Permission, Resource};
 use crate::node::QUEUE_TIMEOUT;
@@ -401,7 +402,9 @@ impl Topology {
 
         recheck_unprotected(&self.metadata, &queue, stats.messages()).await?;
         if if_empty {
-            self.delete_queue_if::<BrokerError>(&target, STATS_TIMEOUT, &check).by(&cx.user.name).await?;
+            self.delete_queue_if::<BrokerError>(&target, Deletion::IfEmpty, STATS_TIMEOUT, &check)
+                .by(&cx.user.name)
+                .await?;
         } else {
             self.delete_queue(&queue).by(&cx.user.name).await?;
         }

@@ -28,12 +28,25 @@ const OPERATION: &str = "deleting queue";
 /// The revision of each sealed queue's record.
 pub(super) type Seals = HashMap<GroupId, Reference>;
 
+/// What a conditional deletion is for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Deletion<'a> {
+    /// A client's `if-empty`, which has to work with a majority of the replicas.
+    IfEmpty,
+    /// A tool's, which needs the seal on every replica. One without it could return, be elected and confirm a publish
+    /// between the count and the deletion.
+    Prune,
+    /// The same for a holding queue, which goes with this exchange.
+    PruneExchange(&'a str),
+}
+
 impl Topology {
     /// Deletes a queue unless `check` refuses its final state. The caller has checked permissions, and has applied
     /// `check` once, so that a queue in use is not held up.
     pub(super) async fn delete_queue_if<E: From<BrokerError>>(
         &self,
         target: &QueueTarget,
+        deletion: Deletion<'_>,
         timeout: Duration,
         check: &(dyn Fn(&QueueStats) -> Result<(), E> + Sync),
     ) -> Result<(), E> {
@@ -42,7 +55,7 @@ impl Topology {
             return self.delete_queue(&target.record()).await.map_err(E::from);
         }
 
-        let result = self.seal_and_delete(target, timeout, check).await;
+        let result = self.seal_and_delete(target, deletion, timeout, check).await;
         // Somebody else may have deleted it meanwhile.
         let Some(record) = self.metadata.queue_of_group(target.group) else { return Ok(()) };
         if result.is_err() && record.is_sealed() {
@@ -55,10 +68,20 @@ impl Topology {
     async fn seal_and_delete<E: From<BrokerError>>(
         &self,
         target: &QueueTarget,
+        deletion: Deletion<'_>,
         timeout: Duration,
         check: &(dyn Fn(&QueueStats) -> Result<(), E> + Sync),
     ) -> Result<(), E> {
         let failed = |error| write_failed(error, OPERATION, &target.name);
+        let unavailable = |cause: &str| {
+            let object = target.name.to_string();
+            E::from(BrokerError::from(Unavailable::WriteFailed {
+                operation: OPERATION,
+                object,
+                cause: cause.to_owned(),
+            }))
+        };
+
         for _ in 0..ATTEMPTS {
             let Some(record) = self.metadata.queue_of_group(target.group) else { return Ok(()) };
             if !record.is_sealed() {
@@ -68,20 +91,27 @@ impl Topology {
 
             let mut nodes: Vec<NodeId> = record.members.iter().map(|member| member.node).collect();
             nodes.extend(target.sole_node());
+            let replicas = nodes.len();
             let informed = self.metadata.await_revision(nodes, record.mod_revision, timeout).await.map_err(failed)?;
+            if deletion != Deletion::IfEmpty && informed.len() < replicas {
+                return Err(unavailable("a replica is unreachable"));
+            }
+
             let counted = self.router.linearizable_stats(target, timeout).await?;
             let Some((_, stats)) = counted.filter(|(leader, _)| informed.contains(leader)) else { continue };
             check(&stats)?;
 
+            let write = match deletion {
+                Deletion::IfEmpty | Deletion::Prune => record.delete_if_unchanged(record.mod_revision),
+                Deletion::PruneExchange(name) => record.delete_exchange_if_unchanged(name, record.mod_revision),
+            };
             self.metadata.attribute_legacy_deletion(target.group);
-            if self.metadata.write(record.delete_if_unchanged(record.mod_revision)).await.map_err(failed)?.changed() {
+            if self.metadata.write(write).await.map_err(failed)?.changed() {
                 return Ok(());
             }
         }
 
-        let cause = "it is being modified concurrently".to_owned();
-        let error = Unavailable::WriteFailed { operation: OPERATION, object: target.name.to_string(), cause };
-        Err(E::from(BrokerError::from(error)))
+        Err(unavailable("it is being modified concurrently"))
     }
 
     /// Does nothing if the record has changed.

@@ -8,7 +8,8 @@ use serde_json::Value;
 use warren_broker::events::Attributed;
 use warren_broker::operations::admin::DeleteConditions;
 use warren_broker::{Broker, field_json};
-use warren_metastore::records::{Binding, DeleteExchange, DestinationKind, Exchange};
+use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::{Binding, DeleteExchange, DestinationKind, Exchange, Hold};
 
 use crate::{Actor, Code, Error, Result, vhosts};
 
@@ -27,11 +28,7 @@ struct ExportedBinding {
 pub async fn queue(broker: &Broker, actor: &Actor, vhost: &str, name: &str, timeout: Duration) -> Result<()> {
     actor.require_administrator()?;
     let queue = broker.topology().existing_queue(vhost, name)?;
-    let stats = broker.queue_stats(&queue, timeout).await;
-    let stats = stats.map_err(|error| Error::new(Code::Invalid, format!("its state is unknown: {error}")))?;
-    if stats.messages() > 0 {
-        return Err(Error::new(Code::Invalid, "it has messages"));
-    }
+    require_empty(broker, &queue, timeout).await?;
     broker
         .topology()
         .delete_queue_as(
@@ -45,16 +42,24 @@ pub async fn queue(broker: &Broker, actor: &Actor, vhost: &str, name: &str, time
     Ok(())
 }
 
-/// Deletes an exchange and its bindings, unless one leads to an exclusive queue.
-pub async fn exchange(broker: &Broker, actor: &Actor, vhost: &str, name: &str) -> Result<()> {
+async fn require_empty(broker: &Broker, queue: &QueueTarget, timeout: Duration) -> Result<()> {
+    let stats = broker.queue_stats(queue, timeout).await;
+    let stats = stats.map_err(|error| Error::new(Code::Invalid, format!("its state is unknown: {error}")))?;
+    if stats.messages() > 0 {
+        return Err(Error::new(Code::Invalid, "it has messages"));
+    }
+    Ok(())
+}
+
+/// Deletes an exchange and its bindings, unless it holds messages or is bound to an exclusive queue.
+#[warren_env::boxed]
+pub async fn exchange(broker: &Broker, actor: &Actor, vhost: &str, name: &str, timeout: Duration) -> Result<()> {
     actor.require_administrator()?;
     if name.is_empty() || name.starts_with("amq.") {
         return Err(Error::new(Code::Invalid, "it is built in"));
     }
     let metadata = broker.metadata();
-    if Exchange::get(&metadata.tree(), vhost, name)?.is_none() {
-        return Ok(());
-    }
+    let Some(exchange) = Exchange::get(&metadata.tree(), vhost, name)? else { return Ok(()) };
     let is_exclusive = |binding: &Binding| {
         binding.destination_kind == DestinationKind::Queue
             && metadata.queue(vhost, &binding.destination).is_some_and(|queue| queue.exclusive_owner.is_some())
@@ -62,7 +67,17 @@ pub async fn exchange(broker: &Broker, actor: &Actor, vhost: &str, name: &str) -
     if Binding::list_from(&metadata.tree(), vhost, name)?.iter().any(is_exclusive) {
         return Err(Error::new(Code::Invalid, "an exclusive queue is bound to it"));
     }
-    metadata.write(Exchange::delete(vhost, name, DeleteExchange::Always)).by(actor.name()).await?;
+
+    // MQTT's exchange can have delayed messages whatever its type.
+    let holding = metadata.queue_target(vhost, &exchange.hold().unwrap_or(Hold::Delay).queue_name(name));
+    if let Some(queue) = &holding {
+        require_empty(broker, queue, timeout).await?;
+    }
+    if let Some(queue) = holding.filter(|_| broker.feature_flags().has_warren_0_4()) {
+        broker.topology().delete_exchange_if_empty(name, &queue, timeout).by(actor.name()).await?;
+    } else {
+        metadata.write(Exchange::delete(vhost, name, DeleteExchange::Always)).by(actor.name()).await?;
+    }
     tracing::info!(%actor, exchange = name, vhost, "exchange deleted");
     Ok(())
 }

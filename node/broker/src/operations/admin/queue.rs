@@ -10,6 +10,7 @@ use warren_queue_host::queue::protocol::QueueStats;
 use super::AdminError;
 use crate::access::{Permission, Resource};
 use crate::operations::queue::locked;
+use crate::operations::seal::Deletion;
 use crate::operations::{Actor, Topology};
 
 /// What must hold for a queue to be deleted.
@@ -83,12 +84,29 @@ impl Topology {
 
         super::recheck_unprotected(&self.metadata, &queue.record(), stats.messages()).await?;
         if conditions.if_empty {
-            self.delete_queue_if::<AdminError>(&queue, timeout, &check).by(actor.name()).await?;
+            let deletion = if conditions.counts_all { Deletion::Prune } else { Deletion::IfEmpty };
+            self.delete_queue_if::<AdminError>(&queue, deletion, timeout, &check).by(actor.name()).await?;
         } else {
             self.delete_queue(&queue.record()).by(actor.name()).await?;
         }
         tracing::info!(%actor, queue = name, vhost, messages = stats.ready, "queue deleted");
         Ok(stats.ready)
+    }
+
+    /// Deletes an exchange unless its holding `queue` has messages. The caller has checked permissions and
+    /// `warren_0.4.0`.
+    #[warren_env::boxed]
+    pub async fn delete_exchange_if_empty(
+        &self,
+        exchange: &str,
+        queue: &QueueTarget,
+        timeout: Duration,
+    ) -> Result<(), AdminError> {
+        let check = |stats: &QueueStats| match stats.messages() + stats.gates.scheduled {
+            0 => Ok(()),
+            _ => Err(AdminError::QueueNotEmpty { vhost: queue.vhost.to_string(), name: queue.name.to_string() }),
+        };
+        self.delete_queue_if::<AdminError>(queue, Deletion::PruneExchange(exchange), timeout, &check).await
     }
 
     /// Looks up a queue on which the actor has a permission.

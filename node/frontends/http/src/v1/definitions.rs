@@ -160,7 +160,7 @@ async fn prune(call: Call) -> Result {
     match call.param("kind") {
         "vhost" => prune::vhost(broker, actor, vhost).await?,
         "queue" => prune::queue(broker, actor, vhost, body.text("name")?, QUEUE_TIMEOUT).await?,
-        "exchange" => prune::exchange(broker, actor, vhost, body.text("name")?).await?,
+        "exchange" => prune::exchange(broker, actor, vhost, body.text("name")?, QUEUE_TIMEOUT).await?,
         "binding" => prune::binding(broker, actor, vhost, body.0.into()).await?,
         _ => return Err(ApiError::bad_request("kind must be one of vhost, queue, exchange, binding")),
     }
