@@ -516,6 +516,14 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_queue_without_a_record_is_sealed_once_the_metadata_is_current() {
+        let metadata = unconnected();
+        assert!(!metadata.is_queue_sealed(GroupId(9)), "its record may not be replayed yet");
+        metadata.shared.current.store(true, Ordering::Release);
+        assert!(metadata.is_queue_sealed(GroupId(9)));
+    }
+
+    #[tokio::test]
     async fn without_a_group_a_fence_times_out() {
         let metadata = unconnected();
         let limit = Duration::from_millis(20);

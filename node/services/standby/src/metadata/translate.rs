@@ -154,3 +154,15 @@ fn rebase_retained(payload: &Payload, offset_ms: i64) -> Option<Payload> {
     let message = message.with_received_at(message.received_at_ms()?.saturating_add_signed(offset_ms));
     Some(Payload { bytes: [&message.head()[..], message.body()].concat().into(), ..*payload })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_copy_of_a_sealed_queue_is_not_sealed() {
+        let original = Queue::default().with_seal(true);
+        assert!(original.is_sealed());
+        assert!(!with_placement(original, Queue::default()).is_sealed());
+    }
+}
