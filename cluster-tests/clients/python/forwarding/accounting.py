@@ -103,6 +103,23 @@ def test_other_clients_neither_hide_a_loss_from_a_repeated_transfer_nor_look_lik
     assert peer.vhost not in json.dumps(peer.api("GET", "global-parameters"))
 
 
+def test_a_limit_that_came_and_went_gives_no_success(home: Site, peer: Site) -> None:
+    for kind in ["classic", "quorum"]:
+        peer.fill(kind, 5, x_queue_type=kind)
+    peer.fill("ring", 3, x_max_length=3)
+    transfer(home, peer, "--once", status=75)
+
+    home.channel.confirm_delivery()
+    home.publish("ring")
+    home.policy("^(classic|quorum)$", "brief", max_length=2)
+    for kind in ["classic", "quorum"]:
+        home.await_depth(kind, 2)
+    home.api("DELETE", f"policies/{home.v}/brief")
+
+    said = transfer(home, peer, status=1)
+    assert said.count("lacks 3 ") == 2 and "unverified 6; the target has since removed 1 by a length limit" in said, said
+
+
 @alone
 def test_a_killed_cutover_remembers_what_it_has_moved(home: Site, peer: Site) -> None:
     peer.fill("q", 5)

@@ -4,6 +4,7 @@ use warren_client::Receipt;
 use warren_management::Code;
 use warren_metastore::records::QueueMark;
 
+use crate::balance::{LENGTH_LIMIT, TIME_TO_LIVE};
 use crate::protocol::Marking;
 use crate::{Link, Progress, QueueName, Result};
 
@@ -43,8 +44,16 @@ impl Filled {
 
         match receipt.check(after.as_ref(), 0) {
             Ok(()) => {
-                let gone = arrived.saturating_sub(after.map_or(0, |after| after.depth));
-                progress.account(|balance| balance.remove(gone, after.as_ref().map(removal_rules)));
+                let Some(after) = after else { return Ok(()) };
+                let gone = arrived.saturating_sub(after.depth);
+                let removed = receipt.removed(&after);
+                let evicted = removed.evicted.min(gone);
+                let expired = removed.expired.min(gone - evicted);
+                progress.account(|balance| {
+                    balance.remove(evicted, Some(LENGTH_LIMIT));
+                    balance.remove(expired, Some(TIME_TO_LIVE));
+                    balance.remove(gone - evicted - expired, Some(uncounted_rules(&after)));
+                });
             }
             Err(loss) => warn(receipt.unverified(loss), loss.to_string()),
         }
@@ -52,9 +61,10 @@ impl Filled {
     }
 }
 
-/// What can have removed messages from a queue that has lost none. A client that polls is never ruled out.
-fn removal_rules(mark: &QueueMark) -> &'static str {
+/// What else can have removed messages from a queue that has lost none. A client that polls is never ruled out.
+fn uncounted_rules(mark: &QueueMark) -> &'static str {
     match (mark.message_ttl_ms, mark.max_length.or(mark.max_length_bytes)) {
+        _ if mark.drops.is_some() => "consumers",
         (Some(_), None) => "the queue's message-ttl or consumers",
         (_, Some(_)) => "the queue's length limit, expiry or consumers",
         (None, None) => "consumers, expiry or retention",

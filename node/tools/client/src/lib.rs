@@ -16,7 +16,7 @@ pub mod stream;
 mod uri;
 mod wire;
 
-pub use receipt::{Loss, Receipt};
+pub use receipt::{Loss, Receipt, Removed};
 pub use redact::{redact, redact_unchecked, redact_uri};
 pub use uri::{AMBIGUOUS_URI, Given, Tls, Uri, UriError};
 

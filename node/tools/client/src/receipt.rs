@@ -4,6 +4,9 @@
 //! events take a confirmed message: a deletion of the queue, a purge, and a restart of its only node. Each changes the
 //! queue's [`QueueMark`]. So a tool reads the mark before its first message, stores it where a repeated run finds it,
 //! and compares at its end. Where a broker tells neither deletions nor purges, its counts have to add up too.
+//!
+//! The mark also counts what the queue's limits remove. That is [`Removed`] by its owner's rule if the limit stayed as
+//! the tool found it, and a [`Loss`] otherwise.
 
 use serde::{Deserialize, Serialize};
 use warren_metastore::records::QueueMark;
@@ -34,10 +37,27 @@ pub enum Loss {
     Purged,
     #[error("is not replicated, and its node has restarted")]
     Restarted,
-    #[error("lacks {0} messages under a lower time to live or length limit than they had")]
+    #[error("lacks {0} messages under another time to live or length limit than they had")]
     Limited(u64),
     #[error("lacks {0} messages that neither its deliveries nor their deadlines explain")]
     Short(u64),
+}
+
+/// Messages that a queue's limits have removed since a mark. Other publishers' messages can be among them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Removed {
+    /// By a length limit.
+    pub evicted: u64,
+    /// By their own or the queue's time to live.
+    pub expired: u64,
+}
+
+impl std::ops::Add for Removed {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Removed { evicted: self.evicted + other.evicted, expired: self.expired + other.expired }
+    }
 }
 
 impl Receipt {
@@ -63,11 +83,44 @@ impl Receipt {
         }
 
         // Its owner's rules may remove messages, but the tool has checked only those that they had before.
-        let short = expected.saturating_sub(after.depth).min(self.confirmed);
-        if short > 0 && has_lower_limit(before, after) {
-            return Err(Loss::Limited(short));
+        let limited = self.removed_by_changed_limits(after);
+        if limited > 0 {
+            return Err(Loss::Limited(limited));
         }
         if after.queue.is_some() { Ok(()) } else { self.check_counts(after, expired) }
+    }
+
+    /// Each count is at most what the queue was given.
+    pub fn removed(&self, after: &QueueMark) -> Removed {
+        let Some((old, new)) = self.before.drops.zip(after.drops) else { return Removed::default() };
+        Removed {
+            evicted: new.evicted.saturating_sub(old.evicted).min(self.given()),
+            expired: new.expired.saturating_sub(old.expired).min(self.given()),
+        }
+    }
+
+    fn removed_by_changed_limits(&self, after: &QueueMark) -> u64 {
+        let before = &self.before;
+        let is_lower =
+            |limit: fn(&QueueMark) -> Option<u64>| limit(after).unwrap_or(u64::MAX) < limit(before).unwrap_or(u64::MAX);
+        let has_lower_length = is_lower(|mark| mark.max_length) || is_lower(|mark| mark.max_length_bytes);
+        let has_lower_ttl = is_lower(|mark| mark.message_ttl_ms);
+
+        let Some((old, new)) = before.drops.zip(after.drops) else {
+            // Only the depth tells. An operator can allow a shorter time to live also in a queue that is in use.
+            let is_consumed = before.has_consumers || after.has_consumers;
+            let short = before.depth.saturating_add(self.confirmed).saturating_sub(after.depth).min(self.confirmed);
+            return if has_lower_length || (has_lower_ttl && !is_consumed) { short } else { 0 };
+        };
+
+        // A limit that was lower in between is either lower still, or was raised. The queue hears of a raise a moment
+        // after the metadata, but an eviction from a queue that had no limit needs no such proof.
+        let was_unlimited = before.max_length.or(before.max_length_bytes).is_none();
+        let has_other_length = was_unlimited || has_lower_length || new.length_raises != old.length_raises;
+        let Removed { evicted, expired } = self.removed(after);
+        let evicted = if has_other_length { evicted } else { 0 };
+        let expired = if has_lower_ttl || new.ttl_raises != old.ttl_raises { expired } else { 0 };
+        evicted.saturating_add(expired).min(self.given())
     }
 
     fn check_counts(&self, after: &QueueMark, expired: u64) -> Result<(), Loss> {
@@ -108,18 +161,10 @@ impl Receipt {
     }
 }
 
-fn has_lower_limit(before: &QueueMark, after: &QueueMark) -> bool {
-    let is_lower =
-        |limit: fn(&QueueMark) -> Option<u64>| limit(after).unwrap_or(u64::MAX) < limit(before).unwrap_or(u64::MAX);
-    // An operator can allow a shorter time to live than the source has, also in a queue that is in use.
-    let is_consumed = before.has_consumers || after.has_consumers;
-    is_lower(|mark| mark.max_length)
-        || is_lower(|mark| mark.max_length_bytes)
-        || (!is_consumed && is_lower(|mark| mark.message_ttl_ms))
-}
-
 #[cfg(test)]
 mod tests {
+    use warren_metastore::records::DropCounts;
+
     use super::*;
 
     /// Ten messages behind five older ones.
@@ -146,6 +191,23 @@ mod tests {
         let receipt = receipt(Some(1));
         let after = QueueMark { depth: 7, max_length: Some(7), has_consumers: true, ..receipt.before };
         assert_eq!(receipt.check(Some(&after), 0), Err(Loss::Limited(8)));
+    }
+
+    #[test]
+    fn drops_are_a_loss_only_under_a_limit_that_has_changed() {
+        let mut receipt = receipt(Some(1));
+        let old = DropCounts { evicted: 1, expired: 1, length_raises: 1, ttl_raises: 1 };
+        receipt.before.drops = Some(old);
+        receipt.before.max_length = Some(15);
+        let after = |drops| QueueMark { drops: Some(drops), has_consumers: true, ..receipt.before };
+        let check = |drops| receipt.check(Some(&after(drops)), 0);
+
+        let new = DropCounts { evicted: 4, expired: 3, ..old };
+        assert_eq!(check(new), Ok(()));
+        assert_eq!(receipt.removed(&after(new)), Removed { evicted: 3, expired: 2 });
+        assert_eq!(check(DropCounts { length_raises: 2, ..new }), Err(Loss::Limited(3)));
+        assert_eq!(check(DropCounts { ttl_raises: 2, ..new }), Err(Loss::Limited(2)));
+        assert_eq!(check(DropCounts { length_raises: 2, ttl_raises: 2, ..old }), Ok(()));
     }
 
     #[test]

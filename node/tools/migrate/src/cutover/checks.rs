@@ -13,7 +13,7 @@ use crate::definitions::diff;
 use crate::error::Result;
 use crate::report::Report;
 use crate::sync;
-use crate::transfer::{Skip, depth, setting, show};
+use crate::transfer::{Skip, depth, describe_removals, setting, show};
 
 pub fn by_name(api: &Api) -> Result<BTreeMap<Name, Value>> {
     let queues = api.queues()?.into_iter().filter(|queue| Skip::of(queue).is_none());
@@ -142,8 +142,10 @@ impl Cutover<'_, '_> {
         }
 
         let missing = found - arrived - left - expired;
+        let removals = describe_removals(self.state.drained.iter().map(|account| account.removed));
         Ok(format!(
-            "Balance: found {found}, arrived {arrived}, left behind {left}, removed {expired} by message-ttl, missing {missing}"
+            "Balance: found {found}, arrived {arrived}, left behind {left}, removed {expired} by message-ttl, \
+             missing {missing}{removals}"
         ))
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
-use warren_client::{Loss, Receipt};
+use warren_client::{Loss, Receipt, Removed};
 use warren_metastore::records::QueueMark;
 
 use super::marks::{self, now_ms};
@@ -34,6 +34,9 @@ pub struct Account {
     pub unverified: u64,
     /// The latest cause of that. Without one, a batch could not be watched.
     pub loss: Option<Loss>,
+    /// What the queue's own limits had removed at the latest check.
+    #[serde(default)]
+    pub removed: Removed,
     /// The unverified ones that a cutover has listed among its losses.
     pub reported: u64,
     /// What a cutover's link has brought beside the transfer, as far as the receipt has it.
@@ -114,6 +117,7 @@ impl Account {
             after =
                 marks::read(target, api, &self.target)?.map(|mark| QueueMark { depth: mark.depth.max(depth), ..mark });
         }
+        self.removed = after.map(|after| self.receipt.removed(&after)).unwrap_or_default();
         Ok(())
     }
 
@@ -127,6 +131,15 @@ impl Account {
         let unwatched = "may drop duplicates, or have a policy that only --target-api would show";
         format!("queue {} {}", show(&self.target), self.loss.map_or(unwatched.to_owned(), |loss| loss.to_string()))
     }
+}
+
+/// The end of a balance: what the target's own limits have removed of the messages that arrived.
+pub fn describe_removals(removals: impl Iterator<Item = Removed>) -> String {
+    let Removed { evicted, expired } = removals.fold(Removed::default(), |sum, removed| sum + removed);
+    if evicted + expired == 0 {
+        return String::new();
+    }
+    format!("; the target has since removed {evicted} by a length limit and {expired} by their time to live")
 }
 
 /// Compares the open receipts with their queues. Returns a line for each queue that could not be asked.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::account::Account;
+use super::account::{Account, describe_removals};
 use super::mover::TurnStats;
 use super::snapshot::Snapshot;
 use crate::api::Name;
@@ -156,7 +156,8 @@ impl History {
             (missing > 0).then(|| format!("missing {missing}")),
             (self.raced > 0).then(|| format!("{} may have been consumed in the source too", self.raced)),
         ];
-        parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+        let removals = describe_removals(accounts.values().map(|account| account.removed));
+        parts.into_iter().flatten().collect::<Vec<_>>().join(", ") + removals.as_str()
     }
 
     /// The sum of each queue's largest depth.

@@ -32,7 +32,7 @@ use crate::amqp::Amqp;
 use crate::api::{Api, Name, SHOVEL, name_of, parameter, text};
 use crate::cli::Console;
 use crate::error::{Error, Result, Status};
-pub use account::{Account, check_all};
+pub use account::{Account, check_all, describe_removals};
 pub use destination::{has_exact_puts, has_puts};
 use history::{History, Trend};
 pub use journal::{ACCOUNTS, Journal};
