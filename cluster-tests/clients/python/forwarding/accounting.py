@@ -8,6 +8,7 @@ import time
 from pathlib import Path
 
 import pika
+import pytest
 
 from .moves import login, planned, transfer
 from .site import Site, alone, until
@@ -101,6 +102,21 @@ def test_other_clients_neither_hide_a_loss_from_a_repeated_transfer_nor_look_lik
     said = transfer(home, peer, status=1)
     assert (said.count("was purged"), said.count("was deleted")) == (2, 1) and "unverified 11" in said, said
     assert peer.vhost not in json.dumps(peer.api("GET", "global-parameters"))
+
+
+def test_a_purge_does_not_hide_from_a_user_who_is_no_administrator(home: Site, peer: Site) -> None:
+    channel = login(home, "modest")
+    peer.fill("q", 5)
+    words = command(home, peer, "--all-queues", target=home.address.replace("guest:guest", "modest:modest"))
+    home.warren(*words, "--once", status=75)
+    home.channel.queue_purge("q")
+    home.fill("q", 9)
+    assert "was purged" in home.warren(*words, status=1)
+
+    home.api("PUT", f"permissions/{home.v}/modest", dict.fromkeys(["configure", "write", "read"], "^amq"))
+    with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="403"):
+        channel.queue_declare("amq.warren.put.exact", passive=True, arguments={"mark-of": "q"})
+    channel.connection.close()
 
 
 def test_a_limit_that_came_and_went_gives_no_success(home: Site, peer: Site) -> None:

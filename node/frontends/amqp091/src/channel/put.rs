@@ -5,11 +5,12 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
 use warren_broker::PublishOptions;
 use warren_broker::moves::{Moved, Put, check_dead_letter_route, is_deliverable, queue_config, queue_mark};
+use warren_broker::operations::QueueSpec;
 use warren_broker::publisher::adopt_deaths;
 use warren_metastore::records::Hold;
 use warren_proto::amqp091::{
-    ExchangeDeclare, ExchangeDeclareOk, FieldValue, Original, PUT_EXCHANGE, PropertiesRef, ProtocolError, PutTerms,
-    QueueDeclare, QueueDeclareOk, ReplyCode, ShortStr,
+    ExchangeDeclare, ExchangeDeclareOk, FieldTable, FieldValue, Original, PUT_EXCHANGE, PropertiesRef, ProtocolError,
+    PutTerms, QueueDeclare, QueueDeclareOk, ReplyCode, ShortStr,
 };
 use warren_proto::message::Message;
 
@@ -87,18 +88,37 @@ impl Channel {
         Ok(reply)
     }
 
-    /// Tells the mark of the queue that the argument `mark-of` names, in place of a queue's name.
+    /// Tells the mark of the queue that the argument `mark-of` names, in place of a queue's name. It is for users who
+    /// may put messages there, or declare it passively.
     pub(super) async fn read_mark(
         &mut self,
         declare: &QueueDeclare,
         context: &Context,
     ) -> Result<QueueDeclareOk, ProtocolError> {
         let name = declare.arguments.get("mark-of").and_then(FieldValue::as_str).unwrap_or_default();
-        let route = self.publisher.route_put(name).map_err(from_broker)?;
+        let Context { broker, caller, .. } = context;
+        if self.publisher.route_put(name).is_err() {
+            let spec = QueueSpec {
+                name: name.to_owned(),
+                passive: true,
+                durable: false,
+                exclusive: false,
+                auto_delete: false,
+                nowait: true,
+                arguments: FieldTable::new(),
+            };
+            broker.topology().queue_declare_waiting(caller, spec).await.map_err(from_broker)?;
+        }
+
+        // Without the flag, the reply is that of a release which has no marks.
+        let queue =
+            broker.metadata().queue_target(&caller.vhost, name).filter(|_| broker.feature_flags().has_warren_0_4());
+        let queue =
+            queue.ok_or_else(|| ProtocolError::new(ReplyCode::NotFound, format!("no mark of queue '{name}'")))?;
 
         // An unavailable queue closes only the channel.
         let refusal = |text: String| ProtocolError::new(ReplyCode::PreconditionFailed, text);
-        let mark = queue_mark(&context.broker, &route.queues[0]).await.map_err(|error| refusal(error.to_string()))?;
+        let mark = queue_mark(broker, &queue).await.map_err(|error| refusal(error.to_string()))?;
         let mark = mark.ok_or_else(|| refusal("the queue has no mark".to_owned()))?;
         Ok(QueueDeclareOk { queue: ShortStr::truncated(&STANDARD.encode(mark.to_bytes())), ..Default::default() })
     }

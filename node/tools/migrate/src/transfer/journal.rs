@@ -51,7 +51,13 @@ impl Transfer<'_, '_> {
         let to = self.options.target_of(name);
         let account = self.accounts.entry(to.clone()).or_insert_with(|| Account::new(name, &to));
         if account.receipt.given() == 0 {
-            account.open(marks::read(target, self.target_api.as_ref(), &to)?.ok_or(Unfit::Deleted)?, queue);
+            let mut before = marks::read(target, self.target_api.as_ref(), &to)?.ok_or(Unfit::Deleted)?;
+            // Unlike a put, a publish can push a message out, so no length limit excuses an eviction.
+            if self.has_exact_puts == Some(false) {
+                before.max_length = None;
+                before.max_length_bytes = None;
+            }
+            account.open(before, queue);
         }
         account.pending += queue.messages.unwrap_or(0);
         Ok(())

@@ -8,7 +8,6 @@ use warren_client::amqp091;
 use warren_metastore::records::QueueMark;
 use warren_proto::amqp091::{EXACT_PUTS, FieldTable, QueueDeclare, ShortStr};
 
-use super::destination::has_exact_puts;
 use super::snapshot::least;
 use crate::amqp::{Amqp, Channel};
 use crate::api::{Api, Name, path, text};
@@ -21,8 +20,8 @@ pub fn now_ms() -> u64 {
 
 /// `None` if the queue does not exist.
 pub fn read(target: &mut Amqp, api: Option<&Api>, (vhost, name): &Name) -> Result<Option<QueueMark>> {
-    if target.with(vhost, has_exact_puts)? {
-        return target.with(vhost, |channel| ask(channel, name));
+    if let Some(mark) = target.with(vhost, |channel| ask(channel, name))? {
+        return Ok(Some(mark));
     }
 
     let Some(counts) = target.with(vhost, |channel| channel.count(name))? else { return Ok(None) };
@@ -50,11 +49,21 @@ pub fn read(target: &mut Amqp, api: Option<&Api>, (vhost, name): &Name) -> Resul
     }))
 }
 
-fn ask(channel: &mut Channel, name: &str) -> Result<Option<QueueMark>, amqp091::Error> {
+/// `None` if the broker tells no mark, or lacks the queue.
+pub fn ask(channel: &mut Channel, name: &str) -> Result<Option<QueueMark>, amqp091::Error> {
+    if channel.client.server_properties().get("warren_version").is_none() {
+        return Ok(None);
+    }
+
     let arguments = FieldTable::new().with("mark-of", name);
     let question =
         QueueDeclare { queue: ShortStr::truncated(EXACT_PUTS), passive: true, arguments, ..Default::default() };
-    let Some(reply) = channel.declare(question)? else { return Ok(None) };
+    let reply = match channel.declare(question) {
+        // Warren 0.3 takes it for a queue, on which the user may have no rights.
+        Ok(None) | Err(amqp091::Error::ChannelClosed(403, _)) => return Ok(None),
+        Ok(Some(reply)) => reply,
+        Err(error) => return Err(error),
+    };
     let mark = STANDARD.decode(reply.queue.as_bytes()).ok().and_then(|bytes| QueueMark::from_bytes(&bytes));
     mark.map(Some).ok_or(amqp091::Error::Unexpected)
 }
