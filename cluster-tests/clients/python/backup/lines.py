@@ -67,7 +67,7 @@ def test_lines_may_be_written_by_hand(site: Site) -> None:
     assert site.depth(queue) == 0
 
     text = '\ufeff{"payload": "skipped"}\r\n\r\n{"payload": "ü", "properties": {"headers": {"n": 1}}}'
-    site.run("messages", "import", queue, "--skip", 1, given=text)
+    site.run("messages", "import", queue, "--skip", 1, given=text, status=1, says="no earlier import")
     (line,) = site.export(queue)
     assert (line["routing_key"], line["properties"]) == (queue, {"delivery_mode": 2, "headers": {"n": 1}})
     site.run("messages", "import", queue, given=json.dumps(line | {"routing_key": "new"}), status=REFUSED, says="remove head")

@@ -471,6 +471,22 @@ def test_an_interrupted_import_says_where_to_go_on(home: Site, tmp_path: Path) -
     home.expect("q", range(5))
 
 
+def test_an_import_does_not_go_on_with_success_in_a_replaced_queue(home: Site, tmp_path: Path) -> None:
+    for name, bodies in {"begun": "ab", "all": "abc", "other": "xyz", "alike": "ax"}.items():
+        (tmp_path / name).write_text("".join(json.dumps({"payload": body}) + "\n" for body in bodies))
+    words = ["messages", "import", "q", "-p", home.vhost]
+    home.queue("q", x_queue_type="quorum")
+    home.tool(*words, tmp_path / "begun")
+    home.channel.queue_delete("q")
+    home.queue("q", x_queue_type="quorum")
+
+    # Another import's mark and messages hide nothing either.
+    for earlier in [None, "other", "alike"]:
+        if earlier:
+            home.tool(*words, tmp_path / earlier)
+        assert "found 3, arrived 1, left behind 0, unverified 2" in home.tool(*words, tmp_path / "all", "--skip", 2, status=1)
+
+
 def test_a_killed_import_is_resumed(home: Site, tmp_path: Path) -> None:
     home.queue("q")
     lines = [json.dumps({"payload": f"{number:<1100000}"}) + "\n" for number in range(5)]

@@ -111,6 +111,9 @@ pub fn import(
 ) -> Result<()> {
     let resumed = options.resume.then(|| last_import(link, queue, progress)).transpose()?;
     let skip = resumed.map_or(options.skip, |position| position.messages);
+    // Inputs that begin alike share a mark. The position tells them apart, if this node still knows it.
+    let last = (options.skip > 0).then(|| link.ask(Operation::LastImport(queue.clone())));
+    let mut unmatched = last.and_then(|reply| reply.ok()?.imported);
 
     // Those that `check_lines` has counted. The length of a pipe is not known.
     let checked = progress.status().messages;
@@ -131,7 +134,7 @@ pub fn import(
     };
 
     let imported = link.logged("import", queue, progress, &mut || {
-        let receipt = open_receipt(link, queue, skip, progress)?;
+        let mut receipt = None;
         let mut has_transient = false;
         let mut page = Page::default();
         let mut bytes = 0;
@@ -144,6 +147,10 @@ pub fn import(
             read.crc32c = crc32c::crc32c_append(read.crc32c, &item.content);
             if resumed.is_some_and(|resumed| resumed.messages == read.messages && resumed != read) {
                 return Err(Error::OtherInput { messages: skip });
+            }
+            unmatched.take_if(|last| *last == read && last.messages >= skip);
+            if read.messages == 1 {
+                receipt = open_receipt(link, queue, Tool::Import(read.crc32c), skip, progress)?;
             }
 
             has_transient = has_transient || line::is_transient(&item);
@@ -170,6 +177,9 @@ pub fn import(
         send(page, read)?;
 
         let Some(mut receipt) = receipt else { return Ok(()) };
+        if unmatched.is_some() && receipt.confirmed > 0 {
+            warn_of_skipped(queue, std::mem::take(&mut receipt.confirmed), progress);
+        }
         let arrived = progress.status().balance.arrived;
         receipt.confirmed += arrived;
         Filled { queue: queue.clone(), receipt, arrived }.check(link, progress, || Ok(has_transient))
@@ -181,21 +191,38 @@ pub fn import(
 }
 
 /// An import that goes on also answers for the `skip` messages of the run before it.
-fn open_receipt(link: &dyn Link, queue: &QueueName, skip: u64, progress: &Progress) -> Result<Option<Receipt>> {
-    if skip > 0
-        && let Some(before) = link.mark(queue, Marking::Earlier(Tool::Import))?
-    {
-        return Ok(Some(Receipt { before, confirmed: skip, ..Receipt::default() }));
+fn open_receipt(
+    link: &dyn Link,
+    queue: &QueueName,
+    tool: Tool,
+    skip: u64,
+    progress: &Progress,
+) -> Result<Option<Receipt>> {
+    let new_receipt = |before| Receipt { before, ..Receipt::default() };
+    if skip == 0 {
+        return Ok(link.mark(queue, Marking::Begin(tool))?.map(new_receipt));
+    }
+    if let Some(before) = link.mark(queue, Marking::Earlier(tool))? {
+        return Ok(Some(Receipt { confirmed: skip, ..new_receipt(before) }));
     }
 
-    let before = link.mark(queue, Marking::Begin(Tool::Import))?;
-    if skip > 0 {
-        let text = format!("{queue} knows of no earlier import, so it may lack the {skip} messages that are left out");
-        // The option is also a way to leave out lines. But a crash may have taken this queue along with the first run.
-        let may_be_lost = before.is_some_and(|mark| !mark.is_replicated && mark.depth < skip);
-        if may_be_lost { progress.warn(text) } else { progress.notify(text) }
+    // This mark is not stored, or a further run would take it to cover the skipped messages.
+    let before = link.mark(queue, Marking::Current)?;
+    // A cluster without the flag stores no marks, so there the depth has to do.
+    if link.ask(Operation::Survey)?.has_warren_0_4 || before.is_some_and(|mark| mark.depth < skip) {
+        warn_of_skipped(queue, skip, progress);
     }
-    Ok(before.map(|before| Receipt { before, ..Receipt::default() }))
+    Ok(before.map(new_receipt))
+}
+
+fn warn_of_skipped(queue: &QueueName, skip: u64, progress: &Progress) {
+    progress.account(|balance| {
+        balance.found = balance.found.saturating_add(skip);
+        balance.unverified = balance.unverified.saturating_add(skip);
+    });
+    progress.warn(format!(
+        "{queue} knows of no earlier import of this input, so it may lack the {skip} messages that are left out"
+    ));
 }
 
 fn last_import(link: &dyn Link, queue: &QueueName, progress: &Progress) -> Result<Position> {

@@ -215,7 +215,8 @@ pub enum Marking {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub enum Tool {
     Restore,
-    Import,
+    /// With the checksum of its first message.
+    Import(u32),
 }
 
 impl Tool {
@@ -223,7 +224,15 @@ impl Tool {
     pub fn name(self) -> &'static str {
         match self {
             Tool::Restore => "restore",
-            Tool::Import => "import",
+            Tool::Import(_) => "import",
+        }
+    }
+
+    /// See [`QueueMark::input`].
+    pub fn input(self) -> Option<u32> {
+        match self {
+            Tool::Restore => None,
+            Tool::Import(checksum) => Some(checksum),
         }
     }
 }

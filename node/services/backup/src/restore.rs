@@ -269,8 +269,12 @@ impl Restore<'_> {
             0 => self.link.mark(queue, Marking::Begin(Tool::Restore))?,
             _ => match self.link.mark(queue, Marking::Earlier(Tool::Restore))? {
                 None => {
-                    self.progress
-                        .notify(format!("{queue} has no mark of the earlier run, whose messages are only counted"));
+                    let text = format!("{queue} has no mark of the earlier run, whose messages are only counted");
+                    if self.has_warren_0_4 {
+                        self.progress.warn(text);
+                    } else {
+                        self.progress.notify(text);
+                    }
                     self.link.mark(queue, Marking::Current)?
                 }
                 earlier => earlier,
