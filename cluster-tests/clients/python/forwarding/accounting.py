@@ -178,6 +178,36 @@ def test_a_cutover_checks_what_a_link_brought_during_the_drain(home: Site, peer:
         home.warren(*cutover, "--accept", "drain", "--accept", "verify")
 
 
+@alone
+def test_a_cutover_checks_what_the_links_brought_before_the_drain(home: Site, peer: Site) -> None:
+    names = ["purged", "replaced", "limited", "consumed", "late"]
+    for name in names:
+        peer.fill(name, 5)
+    peer.channel.connection.close()
+    with planned(home, peer) as cutover:
+        home.warren(*cutover, "--until", "federation")
+        with home.channel.connection.channel() as channel:
+            for name in names:
+                channel.basic_consume(name, lambda *_: None, auto_ack=name == "consumed")
+            until(lambda: all(link["forwarded"] == 5 for link in home.links(len(names))))
+        for name in ["purged", "limited", "late"]:
+            home.await_depth(name, 5)
+
+        home.channel.queue_purge("purged")
+        home.channel.queue_delete("replaced")
+        home.queue("replaced")
+        home.policy("^limited$", "brief", max_length=2)
+        home.await_depth("limited", 2)
+        home.api("DELETE", f"policies/{home.v}/brief")
+        said = home.warren(*cutover, status=75)
+        assert said.count("may have dropped") == 3 and all(why in said for why in ["was purged", "was deleted", "lacks 3 "]), said
+
+        home.warren(*cutover, "--accept", "consumers", "--until", "drain")
+        home.channel.queue_purge("late")
+        assert "may have dropped 5 messages" in home.warren(*cutover, status=75)
+        home.warren(*cutover, "--accept", "verify")
+
+
 def test_a_binding_keeps_its_types_in_a_transfer_and_in_definitions(home: Site, peer: Site) -> None:
     # The client writes the number with 32 bits.
     binding = ["work", "failed", "", {"tenant": 7}]

@@ -142,7 +142,8 @@ impl Cutover<'_, '_> {
         }
 
         let missing = found - arrived - left - expired;
-        let removals = describe_removals(self.state.drained.iter().map(|account| account.removed));
+        let removals =
+            describe_removals(self.state.drained.iter().map(|account| account.removed).chain([self.state.removed]));
         Ok(format!(
             "Balance: found {found}, arrived {arrived}, left behind {left}, removed {expired} by message-ttl, \
              missing {missing}{removals}"

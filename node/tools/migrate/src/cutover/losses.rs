@@ -65,6 +65,12 @@ impl Cutover<'_, '_> {
                 ));
             }
         }
+
+        // Until there are links, the receipts only begin anew.
+        if self.state.federated.is_empty() {
+            self.state.linked.clear();
+        }
+        self.check_link_receipts(&sources, &links);
         Ok(())
     }
 
@@ -83,9 +89,19 @@ impl Cutover<'_, '_> {
     }
 
     /// Gives each backlog an account before the drain, since a link may bring all of it before the transfer does.
+    /// A queue that may still have messages of its link keeps their receipt.
     pub(super) fn open_accounts(&mut self) {
         let mut accounts = Vec::new();
-        for count in &self.state.backlogs {
+        for link in std::mem::take(&mut self.state.linked) {
+            if link.receipt.given() > 0 && !link.is_auto_delete {
+                let mut account = Account::new(&link.source, &self.counterpart(&link.source));
+                account.receipt = link.receipt;
+                accounts.push(account);
+            }
+        }
+
+        let opened: BTreeSet<Name> = accounts.iter().map(|account| account.source.clone()).collect();
+        for count in self.state.backlogs.iter().filter(|count| !opened.contains(&count.queue)) {
             let mut account = Account::new(&count.queue, &self.counterpart(&count.queue));
             // The transfer names a queue that cannot be asked, and asks again before it moves anything.
             let mark = read_mark(&mut self.target.amqp, Some(&self.target.api), &account.target);

@@ -4,6 +4,7 @@
 mod changes;
 mod checks;
 mod federation;
+mod link_receipts;
 mod losses;
 mod plan;
 mod preflight;
@@ -16,7 +17,7 @@ use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
-use warren_client::{Receipt, Uri};
+use warren_client::{Receipt, Removed, Uri};
 
 use crate::api::{Name, SHOVEL, UPSTREAM, name_of, parameter, text};
 use crate::cli::{Console, TargetOptions, seconds, take_cluster_id};
@@ -158,10 +159,14 @@ impl Cutover<'_, '_> {
         let last = self.options.until.unwrap_or(Step::Cleanup);
         self.watch()?;
         let first = self.state.done;
-        if (Step::Federation as usize..=Step::Cleanup as usize).contains(&first)
-            && self.definitions_differ(Direction::Forward)?
-        {
-            return Ok(Status::Unfinished);
+        if (Step::Federation as usize..=Step::Cleanup as usize).contains(&first) {
+            let differ = self.definitions_differ(Direction::Forward)?;
+            // The queues that were just carried need their marks before the run ends.
+            self.watch()?;
+            self.save()?;
+            if differ {
+                return Ok(Status::Unfinished);
+            }
         }
         // Until the drain, which does it anyway, each run brings the streams up to date.
         if (Step::Consumers as usize..Step::Drain as usize).contains(&self.state.done) {
@@ -353,7 +358,10 @@ impl Cutover<'_, '_> {
             }
             // From this step on, the target's queues may hold messages.
             Step::Federation => return self.move_back(),
-            Step::Definitions => self.sync(&Definitions::new(), self.options.on_conflict, Report::default())?,
+            Step::Definitions => {
+                self.state.linked.clear();
+                self.sync(&Definitions::new(), self.options.on_conflict, Report::default())?;
+            }
         }
         Ok(true)
     }
@@ -371,6 +379,8 @@ impl Cutover<'_, '_> {
 
         self.unfederate()?;
         self.state.backlogs.clear();
+        self.state.linked.clear();
+        self.state.removed = Removed::default();
         let vhosts = self.state.vhosts.iter().map(|(old, new)| (new.clone(), old.clone())).collect();
         let options = transfer::Options { is_cutover: true, ..self.transfer(vhosts) };
         let earlier = self.state.returned.clone();

@@ -7,9 +7,10 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use warren_client::Uri;
+use warren_client::{Removed, Uri};
 
 use super::changes::Digests;
+use super::link_receipts::LinkReceipt;
 use super::streams::Progress;
 use crate::amqp::Amqp;
 use crate::api::{Api, Name, TIMEOUT};
@@ -105,6 +106,12 @@ pub struct State {
     pub backlogs: Vec<Count>,
     /// Those that had any when it began.
     pub counts: Option<Vec<Count>>,
+    /// What the links have given the target's queues, until the drain begins.
+    #[serde(default)]
+    pub linked: Vec<LinkReceipt>,
+    /// What the target's own limits had removed of that.
+    #[serde(default)]
+    pub removed: Removed,
     /// What the drain has given the target's queues.
     #[serde(default)]
     pub drained: Vec<Account>,

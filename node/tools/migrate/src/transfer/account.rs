@@ -66,7 +66,8 @@ impl Account {
         let pending = std::mem::take(&mut self.pending);
         self.uncounted += pending;
         self.receipt.uncounted += pending;
-        self.earlier = self.moved + self.uncounted;
+        // The receipt also has what a link has brought.
+        self.earlier = (self.moved + self.uncounted).max(self.unverified + self.receipt.given());
     }
 
     /// Begins a new receipt, for the messages of this source.

@@ -37,7 +37,7 @@ pub use destination::{has_exact_puts, has_puts};
 use history::{History, Trend};
 pub use journal::{ACCOUNTS, Journal};
 use limits::{Precautions, Unfit};
-pub use marks::read as read_mark;
+pub use marks::{ask as ask_for_mark, read as read_mark};
 use mover::{Mover, TurnStats};
 use options::Format;
 pub use options::{Options, Pace, TransferCommand};
