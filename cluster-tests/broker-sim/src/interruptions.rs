@@ -36,7 +36,8 @@ pub fn shovel_nodes(name: &str, by: u64) -> Vec<usize> {
     })
 }
 
-/// Whether a job that began on this queue in the time `from..=to` was interrupted. An earlier one takes no later message.
+/// Whether a job that began on this queue in the time `from..=to` was interrupted. An earlier one takes no later
+/// message.
 pub fn job_was_interrupted(queue: &str, from: u64, to: u64) -> bool {
     JOBS.with_borrow(|jobs| jobs.values().any(|(source, began)| source == queue && (from..=to).contains(began)))
 }
