@@ -9,7 +9,7 @@
 //! | [`MV2`] | 32 lanes of priority, the highest first. Returned messages may be delayed, consumers time out, a purge takes delayed and dead messages as well. The delivery limit compares failed *deliveries*; a rejected and requeued message counts as failed; a consumer that is cut off keeps its messages for [`Config::consumer_disconnected_timeout_ms`], then they are returned as not failed. A new time after which an unused queue expires counts from when it was set. |
 //! | [`MV3`] | [`PriorityMode::Fair`] gives the two lanes of version 1. A declare renews the queue's expiry, and expiring is a command after which the queue takes no consumers. A purge with an id is applied once. The dead-letter worker can change its prefetch. |
 //! | [`MV4`] | A publish may have a [`Handling`]: a time before which it is not ready, a deduplication key, a message group. [`Features`] switch on deduplication, and the forwarding of ready messages. [`ClassicRules`] make it a mirrored classic queue. Deliveries can be paused, and waiting messages deleted by their references. |
-//! | [`MV5`] | Dead letters of either strategy, and forwarded messages, wait in the [outbox](crate::outbox), which outlasts a change of the configuration and the queue's deletion. A [`Stamped`] publish is taken once. A mirrored classic queue deduplicates. A message can be [put](crate::Put). When it becomes a quorum queue, its backlog is served first, and earlier failures do not count for the delivery limit. A message expires while its group blocks it. The queue counts its [drops](crate::Drops). |
+//! | [`MV5`] | Dead letters of either strategy, and forwarded messages, wait in the [outbox](crate::outbox), which outlasts a change of the configuration and the queue's deletion. A [`Stamped`] publish is taken once. A mirrored classic queue deduplicates. A message can be [put](crate::Put). When it becomes a quorum queue, its backlog is served first, and earlier failures do not count for the delivery limit. A message expires while its group blocks it. The queue knows its [last move](Queue::last_move). The queue counts its [drops](crate::Drops). |
 //!
 //! What a released version does is frozen: a fix that changes state is a new version.
 
@@ -33,6 +33,7 @@ mod limits;
 mod live;
 mod messages;
 mod mirror;
+mod moved;
 mod operator;
 mod outbox;
 mod outcome;
@@ -56,6 +57,7 @@ pub use handling::{Deduplication, Features, Handling, Key, Operation};
 pub use messages::Annotations;
 pub(crate) use messages::Keys;
 pub use mirror::{ClassicRules, Custody, Mirroring};
+pub use moved::{MOVER_ARGUMENT, MovedMessages};
 pub use outbox::Stamped;
 pub use overview::{ConsumerInfo, ConsumerStatus, GateCounts, Overview};
 pub use state::{Meta, Queue};

@@ -13,6 +13,7 @@ use crate::msg_ids::MsgIds;
 
 impl Queue {
     pub(super) fn settle(&mut self, meta: &Meta, consumer: &ConsumerRef, ids: &MsgIds, fx: &mut Effects) -> Reply {
+        self.note_acknowledged(meta, consumer, ids);
         self.settle_with(meta, consumer, ids, DeadReason::Rejected, fx, |messages, message| {
             messages.release(&message);
             None

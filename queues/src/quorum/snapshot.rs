@@ -23,6 +23,9 @@
 //!
 //! Format 8 is that of a queue with [`Drops`]: the four counts, followed by a whole state of a lower format.
 //!
+//! Format 9 is that of a queue from which messages were moved: the last such command, followed by a whole state of a
+//! lower format.
+//!
 //! Format 5 is that of a queue that is or was mirrored: its rules, custody, base of consumer keys, exclusive consumer,
 //! whether it has had a consumer, and rejected publishes, followed by a whole state of another format. A message
 //! outside the lanes has its priority above the 32 bits of its size.
@@ -39,6 +42,7 @@ use super::dlx::{Dead, Dlx, Worker};
 use super::effects::DeadReason;
 use super::messages::{Annotations, Gates, Lanes, MAX_PRIORITY, Message, Messages, PackedFifo, When};
 use super::mirror::Mirror;
+use super::moved::Moves;
 use super::outbox::codec::SnapshotPrefix;
 use super::put::Puts;
 use super::state::Queue;
@@ -58,6 +62,7 @@ const FORMAT_MV4: u8 = 4;
 const FORMAT_MIRRORED: u8 = 5;
 const FORMAT_PUTS: u8 = 7;
 const FORMAT_DROPS: u8 = 8;
+const FORMAT_MOVES: u8 = 9;
 
 /// Message ids stay below this, so that counting on from a decoded one cannot overflow.
 const MAX_MSG_ID: u64 = 1 << 62;
@@ -66,6 +71,10 @@ impl Queue {
     /// The state without bodies.
     pub fn encode_state(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(256 + 4 * self.messages.ready() as usize);
+        if let Some(last) = self.moves.last {
+            out.put_u8(FORMAT_MOVES);
+            put_varint(&mut out, last.0);
+        }
         if self.drops != Drops::default() {
             out.put_u8(FORMAT_DROPS);
             self.drops.encode(&mut out);
@@ -156,7 +165,11 @@ impl Queue {
         let mut r = Reader::shifted(&bytes, shift_ms);
 
         // The optional prefixes, outermost first.
-        let drops = match state.first() {
+        let last_move = match state.first() {
+            Some(&FORMAT_MOVES) => Some(Reference(r.u8().and_then(|_| r.varint())?)),
+            _ => None,
+        };
+        let drops = match state.get(r.position()) {
             Some(&FORMAT_DROPS) => r.u8().and_then(|_| Drops::decode(&mut r))?,
             _ => Drops::default(),
         };
@@ -270,6 +283,7 @@ impl Queue {
             receipts,
             closed,
             expired,
+            moves: Moves { last: last_move, recorded: None },
             puts,
             purges,
             drops,
@@ -393,7 +407,7 @@ fn admitted(r: &mut Reader<'_>, bytes: &Bytes, messages: &mut Messages) -> Resul
     Ok(())
 }
 
-fn put_message(out: &mut Vec<u8>, last: &mut u64, message: &Message) {
+pub(super) fn put_message(out: &mut Vec<u8>, last: &mut u64, message: &Message) {
     put_zigzag(out, message.reference.0.wrapping_sub(*last) as i64);
     *last = message.reference.0;
     put_varint(out, u64::from(message.priority()) << 32 | u64::from(message.size));
@@ -412,7 +426,7 @@ fn put_message(out: &mut Vec<u8>, last: &mut u64, message: &Message) {
     }
 }
 
-fn message(r: &mut Reader<'_>, bytes: &Bytes, last: &mut u64) -> Result<Message, DecodeError> {
+pub(super) fn message(r: &mut Reader<'_>, bytes: &Bytes, last: &mut u64) -> Result<Message, DecodeError> {
     *last = last.wrapping_add(r.zigzag()? as u64);
     let size = r.varint()?;
     let priority = u8::try_from(size >> 32).map_err(|_| DecodeError::Value("size"))?;

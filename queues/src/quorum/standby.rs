@@ -5,13 +5,15 @@ use warren_proto::ids::Reference;
 use super::command::Command;
 use super::effects::Effects;
 use super::messages::ReturnRule;
+use super::moved::MovedMessages;
 use super::state::{Meta, Queue};
 use crate::outbox::SettledEnvelopes;
 
 impl Queue {
-    /// Owes the `settled` envelopes again, adds `shift_ms` to all deadlines, and ends all sessions. It takes the place
-    /// of two commands, at `meta` and after it. A leader calls [`become_leader`](Self::become_leader) next.
-    pub fn promote(&mut self, meta: &Meta, settled: SettledEnvelopes, shift_ms: i64) {
+    /// Owes the `settled` envelopes again, requeues the `moved` messages, adds `shift_ms` to all deadlines, and ends all
+    /// sessions. It takes the place of two commands, at `meta` and after it. A leader calls
+    /// [`become_leader`](Self::become_leader) next.
+    pub fn promote(&mut self, meta: &Meta, settled: SettledEnvelopes, moved: MovedMessages, shift_ms: i64) {
         // Leases belong to backups of the other cluster.
         drop(self.outbox.end_leases());
         self.outbox.reinstate(settled);
@@ -32,9 +34,16 @@ impl Queue {
         debug_assert!(is_new);
         let mut fx = Effects::new();
         let rule = ReturnRule { retry: None, ..self.return_rule(meta, false) };
+        let has_moved = moved.oldest_ms().is_some();
+        self.requeue_moved(moved, &rule, shift_ms);
         let keys: Vec<_> = self.consumers.iter().map(|consumer| consumer.common.key).collect();
         for key in keys {
             self.return_all(key, &rule, &mut fx);
+        }
+
+        // Later messages may have taken the room of the moved ones, and a length limit must drop neither.
+        if has_moved {
+            self.puts.allowance = self.needed_allowance();
         }
 
         let mut nodes: Vec<_> = self.sessions().map(|(session, _)| session.node).collect();

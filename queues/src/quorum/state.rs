@@ -14,6 +14,7 @@ use super::effects::{Effect, Effects, TimerKey};
 use super::handling::{Features, Operation};
 use super::messages::{Compare, Messages, ReturnRule};
 use super::mirror::Mirror;
+use super::moved::Moves;
 use super::put::Puts;
 use super::version::{MV1, MV2, MV3, MV4, MV5};
 use crate::consumer::ConsumerKey;
@@ -72,6 +73,7 @@ pub struct Queue {
     pub(super) closed: Option<Box<SourceName>>,
     /// Unused for too long, and waiting to be deleted.
     pub(super) expired: bool,
+    pub(super) moves: Moves,
     pub(super) puts: Puts,
     pub(super) purges: RecentPurges,
     pub(super) drops: Drops,
@@ -100,6 +102,7 @@ impl Queue {
             receipts: Receipts::default(),
             closed: None,
             expired: false,
+            moves: Moves::default(),
             puts: Puts::default(),
             purges: RecentPurges::default(),
             drops: Drops::default(),
@@ -301,6 +304,7 @@ impl Queue {
             }
             Operation::Delete(selection) => self.apply_mv4(meta, fx, |queue, _| {
                 queue.messages.reclaimed(OUTCOME_BYTES);
+                queue.note_deleted(meta, &selection);
                 Reply::Purged { count: queue.messages.delete(&selection) }
             }),
             Operation::Pause(pause) => self.apply_mv4(meta, fx, |queue, _| {

@@ -12,3 +12,4 @@ pub use message::{Moved, is_deliverable};
 pub use room::{Room, queue_config};
 pub use route::{MissingRoute, check_dead_letter_route};
 pub use warren_queues::Put;
+pub use warren_queues::quorum::MOVER_ARGUMENT;

@@ -7,10 +7,9 @@ use bytes::Bytes;
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{MachineVersion, Reference};
 use warren_proto::peer::StreamSegment;
-use warren_queues::outbox::SettledEnvelopes;
 use warren_raft::machine::{Applied, GroupCx, StateMachine};
 
-use super::Backlog;
+use super::{Backlog, Kept};
 use crate::queue::group::GroupRequest;
 use crate::queue::machine::MemberRequest;
 use crate::queue::protocol::ToQueue;
@@ -32,8 +31,8 @@ pub struct Image {
 pub struct Comparison {
     /// The entries that it needs, ascending. With each, whether the copy has all of these messages.
     pub entries: Vec<(u64, bool)>,
-    /// Whether letters may have left the outbox between the two.
-    pub skips_letters: bool,
+    /// Whether messages may have left for other queues between the two.
+    pub skips_departures: bool,
     /// The offset that a stream has to reach.
     pub next_offset: Option<u64>,
 }
@@ -69,10 +68,12 @@ pub trait Content: StateMachine<Request = GroupRequest> {
     fn install(&mut self, state: &[u8], version: MachineVersion, cx: &GroupCx<'_>);
 
     /// Ends the primary's sessions and adds `shift_ms` to all times, in place of applying `entry`.
-    fn promote(&mut self, entry: &Applied, settled: SettledEnvelopes, shift_ms: i64);
+    fn promote(&mut self, entry: &Applied, kept: Kept, shift_ms: i64);
 
-    /// Keeps the envelopes that `entry` is about to settle.
-    fn keep_settled(&self, _entry: &Applied, _settled: &mut SettledEnvelopes, _at_ms: u64) {}
+    /// Applies an entry of the primary, and keeps what it passes on to other queues.
+    fn apply_copied(&mut self, entry: Applied, _kept: &mut Kept, _at_ms: u64, cx: &GroupCx<'_>) {
+        self.apply(entry, cx);
+    }
 
     /// What [`StateMachine::live_commands`] lists, with the sizes.
     fn live_references(&self) -> impl Iterator<Item = (Reference, u64)> {

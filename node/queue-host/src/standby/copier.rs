@@ -50,7 +50,7 @@ pub struct QueueProgress {
     pub group: GroupId,
     /// It has all that the queue had committed before this cluster time of the standby; 0 if there is none yet.
     pub as_of_ms: u64,
-    /// When the last transfer ended that has skipped letters, while the copy keeps its state from before.
+    /// When the last transfer ended that has skipped departures, while the copy keeps its state from before.
     pub fallback_ms: Option<u64>,
     /// What it lacked when the primary last said so.
     pub lag_bytes: u64,

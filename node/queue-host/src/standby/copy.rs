@@ -6,12 +6,13 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use prost::Message;
 use warren_proto::ids::Reference;
-use warren_queues::outbox::SettledEnvelopes;
+use warren_queues::quorum::MovedMessages;
 use warren_raft::live_commands::LiveCommands;
 use warren_raft::machine::{Applied, GroupCx, RestoreError};
 
 use super::content::Content;
 use super::index_map::{IndexMap, Location, merge};
+use super::kept::Kept;
 use super::reader::SharedMap;
 use super::wire::{
     Action, Head, Position, Record, Round, STEP_BYTES, Span, StatePart, Status, Succession, TAG, TransferStatus,
@@ -29,7 +30,7 @@ const REPLACED_BYTES: u64 = 1 << 40;
 pub(super) struct CopyLog {
     state: State,
     pub map: SharedMap,
-    settled: SettledEnvelopes,
+    kept: Kept,
     /// Log bytes that the next snapshot frees, beside those that the machine counts.
     pub reclaimable: u64,
 }
@@ -80,12 +81,12 @@ struct Transfer {
     #[prost(message, repeated, tag = "6")]
     missing: Vec<Span>,
     #[prost(bool, tag = "7")]
-    skips_letters: bool,
+    skips_departures: bool,
     #[prost(uint64, optional, tag = "8")]
     next_offset: Option<u64>,
 }
 
-/// The last state that a copy has reached without skipping a letter.
+/// The last state that a copy has reached without skipping a departure.
 #[derive(Clone, PartialEq, Message)]
 struct Fallback {
     #[prost(bytes = "bytes", tag = "1")]
@@ -99,9 +100,11 @@ struct Fallback {
     settled: Vec<u8>,
     #[prost(sint64, tag = "5")]
     shift_ms: i64,
-    /// When the last transfer ended that has skipped letters since.
+    /// When the last transfer ended that has skipped departures since.
     #[prost(uint64, tag = "6")]
     until_ms: u64,
+    #[prost(bytes = "vec", tag = "7")]
+    moved: Vec<u8>,
 }
 
 /// Stands in front of the machine's state in a snapshot.
@@ -115,6 +118,8 @@ struct SnapshotPrefix {
     map: IndexMap,
     #[prost(bytes = "vec", tag = "4")]
     settled: Vec<u8>,
+    #[prost(bytes = "vec", tag = "5")]
+    moved: Vec<u8>,
 }
 
 /// The member that a record is applied to.
@@ -129,7 +134,7 @@ impl CopyLog {
     pub fn new() -> Self {
         let map = SharedMap::default();
         map.write().open(1, 1);
-        CopyLog { state: State::default(), map, settled: SettledEnvelopes::default(), reclaimable: 0 }
+        CopyLog { state: State::default(), map, kept: Kept::default(), reclaimable: 0 }
     }
 
     pub fn is_copy(&self) -> bool {
@@ -214,8 +219,13 @@ impl CopyLog {
             *target.head = fallback.head;
             *self.map.write() = fallback.entries;
             self.state.shift_ms = fallback.shift_ms;
-            self.settled = SettledEnvelopes::decode(&fallback.settled).expect("the group encoded them");
-            self.settled.release(round.complete_ms);
+            self.kept = Kept::decode(&fallback.settled, &fallback.moved).expect("the group encoded them");
+            self.kept.release(round.complete_ms);
+        }
+
+        // After a planned promotion, each moved message is in its target.
+        if !round.is_unplanned {
+            self.kept.moved = MovedMessages::default();
         }
 
         // The machine counts on from the primary's last entry.
@@ -227,7 +237,7 @@ impl CopyLog {
 
         let entry = Applied { index, term: target.head.term, ..entry };
         let shift_ms = std::mem::take(&mut self.state.shift_ms).saturating_neg();
-        target.machine.promote(&entry, std::mem::take(&mut self.settled), shift_ms);
+        target.machine.promote(&entry, std::mem::take(&mut self.kept), shift_ms);
     }
 
     fn head_at(&self, entry: &Applied) -> Head {
@@ -239,7 +249,7 @@ impl CopyLog {
     fn release(&mut self, complete_ms: u64) {
         let complete_ms =
             if warren_raft::failpoint::is_set("defect.forget_passed_on") { u64::MAX } else { complete_ms };
-        self.reclaimable += self.settled.release(complete_ms);
+        self.reclaimable += self.kept.release(complete_ms);
         if self.state.fallback.take_if(|fallback| fallback.until_ms < complete_ms).is_some() {
             self.reclaimable = REPLACED_BYTES;
         }
@@ -262,8 +272,7 @@ impl CopyLog {
         // An empty entry stands for a change of role, which the primary's machine has not seen either.
         if !batch.is_empty() {
             let original = Applied { index, term: head.term, version, batch, live: false };
-            target.machine.keep_settled(&original, &mut self.settled, self.state.fetched_ms);
-            target.machine.apply(original, target.cx);
+            target.machine.apply_copied(original, &mut self.kept, self.state.fetched_ms, target.cx);
         }
     }
 
@@ -297,7 +306,7 @@ impl CopyLog {
         transfer.set_missing(missing);
         transfer.has_state = true;
         transfer.is_verified = transfer.entries == IndexMap::default();
-        transfer.skips_letters = comparison.skips_letters;
+        transfer.skips_departures = comparison.skips_departures;
         transfer.next_offset = comparison.next_offset;
     }
 
@@ -306,10 +315,10 @@ impl CopyLog {
         let is_whole = |new: &mut Transfer| new.is_verified && new.missing.is_empty() && new.next_offset <= reached;
         let Some(transfer) = self.state.transfer.take_if(is_whole) else { return };
 
-        if transfer.skips_letters || self.settled.oldest_ms().is_some() {
+        if transfer.skips_departures || self.kept.oldest_ms().is_some() {
             let fallback = self.state.fallback.take().unwrap_or_else(|| self.as_fallback(&target));
             self.state.fallback = Some(Fallback { until_ms: self.state.fetched_ms, ..fallback });
-            self.settled = SettledEnvelopes::default();
+            self.kept = Kept::default();
         }
 
         target.machine.install(&transfer.state, head.machine_version(), target.cx);
@@ -321,26 +330,22 @@ impl CopyLog {
 
     fn as_fallback<M: Content>(&self, target: &Target<'_, M>) -> Fallback {
         let image = target.machine.image();
-        let needed = merge(image.entries.into_iter().chain(self.settled_entries().map(|index| index..=index)));
+        let needed = merge(image.entries.into_iter().chain(self.kept.entries().map(|index| index..=index)));
         let map = self.map.read();
         let mut entries = IndexMap::default();
         for (index, location) in needed.into_iter().flatten().filter_map(|index| Some((index, map.get(index)?))) {
             entries.insert(index, location);
         }
 
-        let settled = self.settled.encode();
         Fallback {
             state: image.state,
             head: *target.head,
             entries,
-            settled,
+            settled: self.kept.settled.encode(),
+            moved: self.kept.moved.encode(),
             shift_ms: self.state.shift_ms,
             until_ms: 0,
         }
-    }
-
-    fn settled_entries(&self) -> impl Iterator<Item = u64> {
-        self.settled.letters().map(|letter| Reference(letter.position).index())
     }
 
     /// Its status, and the entries whose positions are yet to be read for the probes.
@@ -355,7 +360,7 @@ impl CopyLog {
             extent: machine.extent(),
         });
         let fallback_ms = self.state.fallback.as_ref().map(|fallback| fallback.until_ms);
-        let keeps_ms = fallback_ms.or(self.settled.oldest_ms());
+        let keeps_ms = fallback_ms.or(self.kept.oldest_ms());
 
         let status = Status { epoch, is_copy, transfer, fetched_ms, keeps_ms, fallback_ms, ..Status::default() };
         (status, self.state.transfer.as_ref().map(Transfer::probes).unwrap_or_default())
@@ -365,7 +370,7 @@ impl CopyLog {
     pub fn live(&mut self, of_machine: Vec<RangeInclusive<u64>>) -> Vec<RangeInclusive<u64>> {
         let mut map = self.map.write();
         let mut live = Vec::new();
-        for range in of_machine.into_iter().chain(self.settled_entries().map(|index| index..=index)) {
+        for range in of_machine.into_iter().chain(self.kept.entries().map(|index| index..=index)) {
             live.extend(map.translate(range));
         }
         live.extend(self.state.transfer.iter().flat_map(|transfer| transfer.entries.translate_all()));
@@ -381,7 +386,7 @@ impl CopyLog {
         if self.state.transfer.is_some() || self.state.fallback.is_some() {
             return LiveCommands::default();
         }
-        let whole: BTreeSet<u64> = self.settled_entries().collect();
+        let whole: BTreeSet<u64> = self.kept.entries().collect();
         let map = self.map.read();
         LiveCommands::new(machine.live_references().filter_map(|(reference, size)| {
             let location = map.get(reference.index()).filter(|_| !whole.contains(&reference.index()))?;
@@ -392,7 +397,13 @@ impl CopyLog {
     /// What a snapshot begins with.
     pub fn encode(&self, head: Head) -> Vec<u8> {
         let map = self.map.read().clone();
-        let prefix = SnapshotPrefix { state: self.state.clone(), head, map, settled: self.settled.encode() };
+        let prefix = SnapshotPrefix {
+            state: self.state.clone(),
+            head,
+            map,
+            settled: self.kept.settled.encode(),
+            moved: self.kept.moved.encode(),
+        };
         [vec![TAG], prefix.encode_length_delimited_to_vec()].concat()
     }
 
@@ -401,9 +412,9 @@ impl CopyLog {
         let Some((&TAG, rest)) = snapshot.split_first() else { return Ok(None) };
         *snapshot = rest;
         let prefix = SnapshotPrefix::decode_length_delimited(snapshot).map_err(RestoreError::new)?;
-        let settled = SettledEnvelopes::decode(&prefix.settled).map_err(RestoreError::new)?;
+        let kept = Kept::decode(&prefix.settled, &prefix.moved)?;
         let map = SharedMap::new(prefix.map.into());
-        Ok(Some((CopyLog { state: prefix.state, map, settled, reclaimable: 0 }, prefix.head)))
+        Ok(Some((CopyLog { state: prefix.state, map, kept, reclaimable: 0 }, prefix.head)))
     }
 }
 
@@ -418,7 +429,8 @@ impl Transfer {
             merge(ranges).iter().rev().map(|range| Span { first: *range.start(), last: *range.end() }).collect();
     }
 
-    /// The newest of the unverified entries, and ever fewer of the older ones. Histories differ at their ends, if at all.
+    /// The newest of the unverified entries, and ever fewer of the older ones. Histories differ at their ends, if at
+    /// all.
     fn probes(&self) -> Vec<(u64, Location)> {
         if self.is_verified || !self.has_state {
             return Vec::new();

@@ -14,13 +14,14 @@
 //!
 //! # Messages between queues
 //!
-//! Copies advance separately, so a dead letter could have left the copy of its source before it is in that of its
+//! Copies advance separately, so a message could have left the copy of its source before it is in that of its
 //! target. The *complete time* is one at which the standby has seen the state of every queue. Until that time passes
 //! them, a copy keeps:
 //!
 //! - the envelopes that its outbox has settled, which a promotion sends again;
-//! - the state that a transfer has replaced, if letters left the queue in between. A promotion goes back to this
-//!   *fallback*, since nothing says where those letters are.
+//! - the messages that shovels, links and jobs have removed, which a promotion requeues;
+//! - the state that a transfer has replaced, if either kind left the queue in between. A promotion goes back to this
+//!   *fallback*, since nothing says where those messages are.
 
 mod backlog;
 mod calls;
@@ -30,6 +31,7 @@ mod copy;
 mod drains;
 mod feed;
 mod index_map;
+mod kept;
 mod member;
 mod reader;
 mod sink;
@@ -44,6 +46,7 @@ pub(crate) use backlog::Backlog;
 pub use calls::register_calls;
 pub(crate) use content::{Comparison, Content, Image};
 pub use copier::{Copier, CopyState, Progress, QueueProgress, Upstream};
+pub(crate) use kept::Kept;
 pub use member::{AppendRecords, Member};
 pub(crate) use member::{is_marked, mark_as_copy};
 

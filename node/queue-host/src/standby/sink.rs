@@ -51,8 +51,10 @@ impl QueueHosts {
         groups: &[GroupId],
         epoch: u64,
         complete_ms: u64,
+        is_unplanned: bool,
     ) -> Result<(), StandbyError> {
-        all_changed(groups, &self.set_role(groups, Round { epoch, complete_ms, ..Round::default() }, false).await)
+        let round = Round { epoch, complete_ms, is_unplanned, ..Round::default() };
+        all_changed(groups, &self.set_role(groups, round, false).await)
     }
 
     /// Makes queues copies, which keep their messages and change only by a [`Copier`](super::Copier) of `epoch`. That

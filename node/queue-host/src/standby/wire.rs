@@ -18,7 +18,7 @@ pub(super) struct Position {
     /// As the machine counts.
     #[prost(uint64, tag = "1")]
     pub index: u64,
-    /// The time stamp that the entry was first written with. SourceConfig would not do: each cluster counts its own.
+    /// The time stamp that the entry was first written with. Terms would not do: each cluster counts its own.
     #[prost(uint64, tag = "2")]
     pub mark: u64,
 }
@@ -144,6 +144,9 @@ pub(super) struct Round {
     /// The primary's cluster time minus the standby's.
     #[prost(sint64, tag = "4")]
     pub shift_ms: i64,
+    /// For [`Action::Promote`]: the primary may have gone on after the complete time.
+    #[prost(bool, tag = "5")]
+    pub is_unplanned: bool,
 }
 
 /// A step in a copy's log. It is the last command of its entry, behind those of the primary's entry, which so keep

@@ -105,7 +105,9 @@ fn interim_names_warning(broker: &Broker) -> Option<String> {
 /// Promotes every queue, and only then opens the virtual hosts. It may be repeated.
 pub(crate) async fn complete(broker: &Broker, began: &Standby) -> Result {
     let groups = state::groups(broker);
-    broker.queue_hosts().promote_queues(&groups, began.epoch, began.complete_ms).await?;
+    // A primary that takes its own queues back has no complete time, and lacks nothing.
+    let is_unplanned = began.switchover.is_none() && began.complete_ms > 0;
+    broker.queue_hosts().promote_queues(&groups, began.epoch, began.complete_ms, is_unplanned).await?;
 
     // The credentials go. The switchover stays, since the old primary may ask for its outcome at any later time.
     state::advance(broker, began, &|standby| {

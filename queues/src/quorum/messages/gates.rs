@@ -90,7 +90,7 @@ impl Gates {
         self.scheduled_index.remove(pending.reference);
     }
 
-    fn scheduled_index(&self) -> &Index<u64> {
+    pub(super) fn scheduled_index(&self) -> &Index<u64> {
         let all = self.scheduled.iter().map(|pending| (pending.reference, pending.not_before_ms));
         self.scheduled_index.get_or_build(self.scheduled.len(), all)
     }
@@ -240,6 +240,14 @@ impl Messages {
             // The group's next message goes behind all ready messages, so groups take turns however long one of them
             // is.
             None => self.admit(self.lanes.lane_of(next.priority), position, next.message()),
+        }
+    }
+
+    /// Takes back a message that has left the queue: the caller holds it from here on.
+    pub fn hold_again(&mut self, message: &Message, group: Option<u64>) {
+        self.restore_held(message);
+        if let Some((gates, group)) = self.gates.as_mut().zip(group) {
+            gates.groups.add_head(message.reference, group);
         }
     }
 

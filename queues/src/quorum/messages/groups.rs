@@ -177,6 +177,12 @@ impl Groups {
         self.index.get_or_build(self.heads.len() + self.blocked as usize, all)
     }
 
+    /// A blocked message, with its group.
+    pub fn find_blocked(&self, reference: Reference) -> Option<(u64, &Pending)> {
+        let id = *self.index().get(reference)?;
+        Some((id, self.by_id.get(&id)?.backlog.find_ascending(reference)?))
+    }
+
     /// Offers the blocked messages to a page.
     pub fn fill(&self, page: &mut Page<Message>) {
         let read = |reference, id: &u64| Some(self.message(self.by_id.get(id)?.backlog.find_ascending(reference)?));
@@ -209,7 +215,8 @@ impl Groups {
         heads.iter().filter(|(head, _)| stays(head)).for_each(|(head, id)| self.add_head(*head, *id));
     }
 
-    fn add_head(&mut self, head: Reference, id: u64) {
+    /// Counts a message among those of its group that are at large.
+    pub fn add_head(&mut self, head: Reference, id: u64) {
         self.heads.insert(head, id);
         self.by_id.entry(id).or_default().heads += 1;
     }

@@ -3,6 +3,8 @@
 //! The packed lanes are searched. All other messages are in no order of references, and are found through
 //! [indexes](super::lazy_index), so a call costs in proportion to its page or selection.
 
+use warren_proto::ids::Reference;
+
 use super::lazy_index::Index;
 use super::{Message, Messages, Pending};
 use crate::selection::{Page, Selection};
@@ -11,6 +13,11 @@ impl Messages {
     fn delayed_index(&self) -> &Index<u64> {
         self.delayed_index
             .get_or_build(self.delayed.len(), self.delayed.keys().map(|(at, reference)| (*reference, *at)))
+    }
+
+    /// When a message gets ready, if it waits only for its time.
+    pub fn due_at(&self, reference: Reference) -> Option<u64> {
+        self.delayed_index().get(reference).or_else(|| self.gates()?.scheduled_index().get(reference)).copied()
     }
 
     /// Offers the messages that nobody holds to a page.

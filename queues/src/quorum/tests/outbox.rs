@@ -181,7 +181,8 @@ fn a_promoted_copy_owes_again_what_it_has_kept() {
     settled.release(2);
 
     m.index += 1;
-    m.queue.promote(&m.meta(), crate::outbox::SettledEnvelopes::decode(&settled.encode()).unwrap(), 0);
+    let settled = crate::outbox::SettledEnvelopes::decode(&settled.encode()).unwrap();
+    m.queue.promote(&m.meta(), settled, MovedMessages::default(), 0);
     m.queue.check_invariants().unwrap();
     assert_eq!(owed(m), before.map(|envelopes| envelopes[1..].to_vec()));
 }

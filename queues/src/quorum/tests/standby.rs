@@ -1,5 +1,7 @@
 //! The promotion of a standby's copy.
 
+use warren_proto::table::FieldTable;
+
 use super::*;
 
 fn operate(m: &mut Member, operation: Operation) {
@@ -8,9 +10,13 @@ fn operate(m: &mut Member, operation: Operation) {
 }
 
 fn promote(m: &mut Member, shift_ms: i64) {
+    promote_with(m, &MovedMessages::default(), shift_ms);
+}
+
+fn promote_with(m: &mut Member, moved: &MovedMessages, shift_ms: i64) {
     m.index += 1;
     m.ts_ms = m.ts_ms.saturating_add_signed(shift_ms);
-    m.queue.promote(&m.meta(), Default::default(), shift_ms);
+    m.queue.promote(&m.meta(), Default::default(), MovedMessages::decode(&moved.encode()).unwrap(), shift_ms);
     m.queue.check_invariants().unwrap();
 }
 
@@ -75,4 +81,55 @@ fn an_unused_queue_has_its_whole_time_after_a_promotion() {
 
     promote(m, 0);
     assert_eq!(m.queue.expires_at(), Some(m.ts_ms + 1_000));
+}
+
+#[test]
+fn a_promotion_requeues_what_a_mover_has_acknowledged_lately_beyond_the_limit() {
+    let m = &mut Member::with(MV5, Config { max_length: Some(1), ..Config::default() });
+    let Command::Attach(mut attach) = attach(&consumer(2, "shovel"), 2, 0) else { unreachable!() };
+    attach.meta.args = FieldTable::new().with(MOVER_ARGUMENT, true).to_bytes();
+    let Reply::Attached { key: mover, .. } = m.apply(Command::Attach(attach)) else { unreachable!() };
+    m.publish(1);
+    let (_, early) = m.delivered().remove(0);
+    m.publish(1);
+    let (_, late) = m.delivered().remove(0);
+    m.publish(1);
+    let (application, consumed) = m.get("application");
+
+    let mut moved = MovedMessages::default();
+    for (at_ms, key, message) in [(1, mover, &early), (2, mover, &late), (2, application, &consumed)] {
+        m.queue.record_moves();
+        m.settle(key, [message.msg_id]);
+        m.queue.keep_moved(&mut moved, at_ms);
+    }
+    let restored = Queue::decode_state(&m.queue.encode_state()).unwrap();
+    assert_eq!(restored.last_move(), Some(Reference::new(m.index - 1, 0)));
+    m.publish(1);
+    let newest = m.meta().reference;
+
+    moved.release(2);
+    promote_with(m, &moved, 0);
+    assert_eq!(m.queue.peek().map(|message| message.reference).collect::<Vec<_>>(), [late.reference, newest]);
+}
+
+#[test]
+fn moved_messages_come_back_with_their_delays_and_groups() {
+    let waiting = |m: &Member| (m.queue.messages.waiting(), m.queue.messages.ready(), m.queue.messages.next_due());
+    let mut unmoved = with_deadlines(1_000_000);
+    let page = unmoved.queue.page(0..u64::MAX, 100);
+    promote(&mut unmoved, 600_000);
+
+    for subset in 0..1_u32 << page.len() {
+        let m = &mut with_deadlines(1_000_000);
+        let selected = page.iter().enumerate().filter(|(at, _)| subset & (1 << at) != 0);
+        let delete = Operation::Delete(selected.map(|(_, message)| message.reference.0).collect());
+        let mut moved = MovedMessages::default();
+        m.index += 1;
+        m.queue.record_moves();
+        m.queue.apply_operation(&m.meta(), delete, &mut m.fx);
+        m.queue.keep_moved(&mut moved, 1);
+
+        promote_with(m, &moved, 600_000);
+        assert_eq!(waiting(m), waiting(&unmoved), "{subset:b}");
+    }
 }

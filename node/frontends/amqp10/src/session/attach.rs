@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use warren_broker::ConsumerSpec;
+use warren_broker::moves::MOVER_ARGUMENT;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::amqp10::{
@@ -247,14 +248,22 @@ fn consumer_spec(attach: &Attach<'_>, settled: bool, user: &str) -> Result<Consu
         attach.properties.get(name).map(|value| value.as_int().filter(|n| *n >= min).ok_or_else(invalid)).transpose()
     };
     let priority = integer("rabbitmq:priority", i128::MIN)?.map(|n| n.clamp(i32::MIN.into(), i32::MAX.into()) as i32);
-    let arguments = priority.map(|priority| FieldTable::new().with("x-priority", i64::from(priority)));
+
+    let mut arguments = FieldTable::new();
+    if let Some(priority) = priority {
+        arguments.push("x-priority", i64::from(priority));
+    }
+    if attach.properties.get(MOVER_ARGUMENT).is_some() {
+        arguments.push(MOVER_ARGUMENT, true);
+    }
+
     Ok(ConsumerSpec {
         tag: consumer_tag(attach.handle),
         no_ack: settled,
         exclusive: false,
         prefetch: 0,
         priority: priority.unwrap_or(0),
-        arguments: arguments.unwrap_or_default().to_bytes(),
+        arguments: arguments.to_bytes(),
         user: user.to_owned(),
         timeout_ms: integer("rabbitmq:consumer-timeout", 0)?.map(|ms| ms as u64),
     })

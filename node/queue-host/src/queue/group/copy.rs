@@ -2,14 +2,13 @@
 
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{MachineVersion, Reference};
-use warren_queues::outbox::SettledEnvelopes;
 use warren_queues::quorum::{Decoder, Meta, Operation, Queue};
-use warren_raft::machine::{Applied, GroupCx};
+use warren_raft::machine::{Applied, GroupCx, StateMachine};
 
 use super::{MIN_MESSAGE_OVERHEAD, QuorumMachine};
 use crate::queue::machine::MemberRequest;
 use crate::queue::protocol::ToQueue;
-use crate::standby::{Backlog, Comparison, Content, Image};
+use crate::standby::{Backlog, Comparison, Content, Image, Kept};
 
 impl Content for QuorumMachine {
     // A mirrored queue marks the messages of earlier leaders as redelivered.
@@ -65,7 +64,8 @@ impl Content for QuorumMachine {
 
         let outbox = self.queue.outbox();
         let skips_letters = !outbox.is_empty() || outbox.next_id() != theirs.outbox().next_id();
-        Some(Comparison { entries, skips_letters, next_offset: None })
+        let skips_departures = skips_letters || self.queue.last_move() != theirs.last_move();
+        Some(Comparison { entries, skips_departures, next_offset: None })
     }
 
     fn install(&mut self, state: &[u8], version: MachineVersion, cx: &GroupCx<'_>) {
@@ -76,24 +76,27 @@ impl Content for QuorumMachine {
         self.pins = Default::default();
     }
 
-    fn promote(&mut self, entry: &Applied, settled: SettledEnvelopes, shift_ms: i64) {
+    fn promote(&mut self, entry: &Applied, kept: Kept, shift_ms: i64) {
         let reference = Reference::new(entry.index, 0);
         let meta = Meta { reference, term: entry.term, ts_ms: entry.batch.ts_ms(), version: entry.version };
-        self.queue.promote(&meta, settled, shift_ms);
+        self.queue.promote(&meta, kept.settled, kept.moved, shift_ms);
         self.version = entry.version;
     }
 
-    fn keep_settled(&self, entry: &Applied, settled: &mut SettledEnvelopes, at_ms: u64) {
+    fn apply_copied(&mut self, entry: Applied, kept: &mut Kept, at_ms: u64, cx: &GroupCx<'_>) {
         // An envelope is sent only once its route is committed, so no entry settles one that it has made.
-        if self.queue.outbox().targets().next().is_none() {
-            return;
-        }
-        let mut decoder = Decoder::new(entry.version);
-        for command in entry.batch.iter() {
-            if let Ok(Operation::Outbox(steps)) = decoder.decode_operation(command) {
-                settled.keep(self.queue.outbox(), &steps, at_ms);
+        if self.queue.outbox().targets().next().is_some() {
+            let mut decoder = Decoder::new(entry.version);
+            for command in entry.batch.iter() {
+                if let Ok(Operation::Outbox(steps)) = decoder.decode_operation(command) {
+                    kept.settled.keep(self.queue.outbox(), &steps, at_ms);
+                }
             }
         }
+
+        self.queue.record_moves();
+        self.apply(entry, cx);
+        self.queue.keep_moved(&mut kept.moved, at_ms);
     }
 
     fn live_references(&self) -> impl Iterator<Item = (Reference, u64)> {

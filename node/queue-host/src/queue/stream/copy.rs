@@ -5,13 +5,12 @@ use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::MachineVersion;
 use warren_proto::peer::StreamSegment;
 use warren_proto::stream::Chunk;
-use warren_queues::outbox::SettledEnvelopes;
 use warren_queues::stream::Stream;
 use warren_raft::machine::{Applied, GroupCx, StateMachine};
 
 use super::StreamMachine;
 use crate::queue::protocol::ToQueue;
-use crate::standby::{Backlog, Comparison, Content, Image};
+use crate::standby::{Backlog, Comparison, Content, Image, Kept};
 
 impl Content for StreamMachine {
     const COMPARES_TERMS: bool = false;
@@ -44,7 +43,7 @@ impl Content for StreamMachine {
         self.restore(state, 0, version, cx).expect("the state was decoded before");
     }
 
-    fn promote(&mut self, _: &Applied, _: SettledEnvelopes, shift_ms: i64) {
+    fn promote(&mut self, _: &Applied, _: Kept, shift_ms: i64) {
         self.stream.promote(shift_ms);
     }
 

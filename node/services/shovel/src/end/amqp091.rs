@@ -103,7 +103,7 @@ impl End for Remote {
             let consume = BasicConsume {
                 queue: short(subscription.queue),
                 consumer_tag: short(subscription.tag),
-                arguments: subscription.arguments.clone(),
+                arguments: subscription.marked_arguments(),
                 ..Default::default()
             };
             self.consumer = Some(consume.consumer_tag.clone());

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
+use warren_broker::moves::MOVER_ARGUMENT;
 use warren_client::Uri;
 use warren_client::amqp10::{self as client, Client, LinkSpec};
 use warren_proto::amqp10::{
@@ -98,6 +99,7 @@ impl End for Remote {
                 }
             });
             let properties = Encoded::map(|map| {
+                map.entry(Symbol(MOVER_ARGUMENT), Value::Bool(true));
                 if let Some(priority) = subscription.arguments.get("x-priority").and_then(|value| value.as_int()) {
                     map.entry(Symbol("rabbitmq:priority"), Value::Int(priority as i32));
                 }

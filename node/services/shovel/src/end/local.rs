@@ -291,7 +291,7 @@ impl End for Local {
                 exclusive: false,
                 prefetch: subscription.prefetch,
                 priority: number("x-priority").unwrap_or(0).clamp(i32::MIN.into(), i32::MAX.into()) as i32,
-                arguments: subscription.arguments.to_bytes(),
+                arguments: subscription.marked_arguments().to_bytes(),
                 user: self.caller.user.name.to_string(),
                 timeout_ms: number("x-consumer-timeout").and_then(|ms| ms.try_into().ok()),
             };

@@ -8,6 +8,7 @@ pub mod topology;
 use std::ops::RangeInclusive;
 
 use futures_util::future::BoxFuture;
+use warren_broker::moves::MOVER_ARGUMENT;
 use warren_client::Uri;
 use warren_proto::amqp091::{FieldTable, Method, QueueDeclareOk};
 use warren_proto::message::Message;
@@ -60,6 +61,15 @@ pub struct Subscription<'a> {
     pub tag: &'a str,
     pub prefetch: u16,
     pub arguments: &'a FieldTable,
+}
+
+impl Subscription<'_> {
+    /// Its arguments, and the one that has a standby of the source keep what is acknowledged.
+    fn marked_arguments(&self) -> FieldTable {
+        let mut arguments = self.arguments.clone();
+        arguments.set(MOVER_ARGUMENT, true);
+        arguments
+    }
 }
 
 /// What is published to.
