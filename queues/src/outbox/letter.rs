@@ -21,13 +21,23 @@ pub struct Letter {
     pub reason: DeadReason,
     /// What consumers noted on it.
     pub annotations: Option<Annotations>,
+    /// Its route may have been lost with a standby's primary, so it is not dropped for want of one.
+    pub awaits_route: bool,
 }
 
 impl Letter {
     /// The letter for a message of a quorum queue, without its deadline.
     pub fn new(reason: DeadReason, message: Delivered) -> Self {
         let Delivered { reference, size, delivery_count, annotations, .. } = message;
-        Letter { position: reference.0, size, delivery_count, expires_at_ms: None, reason, annotations }
+        Letter {
+            position: reference.0,
+            size,
+            delivery_count,
+            expires_at_ms: None,
+            reason,
+            annotations,
+            awaits_route: false,
+        }
     }
 
     /// Its form in an [`Inventory`](crate::Inventory).

@@ -88,6 +88,12 @@ impl SettledEnvelopes {
 }
 
 impl Outbox {
+    /// Sets [`Letter::awaits_route`] for all that is owed now.
+    pub(crate) fn await_routes(&mut self) {
+        let routed = self.routed.values_mut().map(|routed| &mut routed.letter);
+        routed.chain(self.unrouted.values_mut()).for_each(|letter| letter.awaits_route = true);
+    }
+
     /// Owes envelopes again that have left this outbox.
     pub(crate) fn reinstate(&mut self, settled: SettledEnvelopes) {
         debug_assert!(self.retained.is_empty(), "a letter would be in two places");

@@ -114,12 +114,15 @@ fn address(r: &mut Reader<'_>) -> Result<Address, DecodeError> {
     Ok(Address { exchange, routing_key })
 }
 
+/// Added to the byte of a letter's reason.
+const AWAITS_ROUTE: u8 = 0x80;
+
 pub(super) fn put_letter(out: &mut Vec<u8>, letter: &Letter) {
     put_varint(out, letter.position);
     put_varint(out, letter.size.into());
     put_varint(out, letter.delivery_count.into());
     put_varint(out, letter.expires_at_ms.map_or(0, NonZeroU64::get));
-    out.put_u8(letter.reason as u8);
+    out.put_u8(letter.reason as u8 | if letter.awaits_route { AWAITS_ROUTE } else { 0 });
 
     put_varint(out, letter.annotations.as_ref().map_or(0, |annotations| annotations.len() as u64));
     for (name, value) in letter.annotations.iter().flat_map(|annotations| annotations.iter()) {
@@ -133,7 +136,9 @@ pub(super) fn letter(r: &mut Reader<'_>, bytes: &[u8]) -> Result<Letter, DecodeE
     let size = r.u32("size")?;
     let delivery_count = r.u32("delivery count")?;
     let expires_at_ms = NonZeroU64::new(r.time()?);
-    let reason = *REASONS.get(usize::from(r.u8()?)).ok_or(DecodeError::Value("reason of death"))?;
+    let flagged = r.u8()?;
+    let awaits_route = flagged & AWAITS_ROUTE != 0;
+    let reason = *REASONS.get(usize::from(flagged & !AWAITS_ROUTE)).ok_or(DecodeError::Value("reason of death"))?;
 
     // Copied, because a slice would keep the whole snapshot in memory.
     let mut annotations = BTreeMap::new();
@@ -141,7 +146,7 @@ pub(super) fn letter(r: &mut Reader<'_>, bytes: &[u8]) -> Result<Letter, DecodeE
         annotations.insert(Bytes::copy_from_slice(&bytes[r.bytes()?]), Bytes::copy_from_slice(&bytes[r.bytes()?]));
     }
     let annotations = (!annotations.is_empty()).then(|| Annotations::new(annotations));
-    Ok(Letter { position, size, delivery_count, expires_at_ms, reason, annotations })
+    Ok(Letter { position, size, delivery_count, expires_at_ms, reason, annotations, awaits_route })
 }
 
 fn put_routed(out: &mut Vec<u8>, routed: &Routed) {

@@ -23,6 +23,7 @@ fn filled(count: u64) -> Outbox {
             expires_at_ms: None,
             reason: DeadReason::Rejected,
             annotations: None,
+            awaits_route: false,
         });
     }
     outbox

@@ -51,4 +51,10 @@ impl Queue {
         let next = Meta { reference: Reference(meta.reference.0 + 1), ..*meta };
         self.apply(&next, Command::PurgeNodes { nodes }, &mut fx);
     }
+
+    /// Follows an unplanned promotion. The letters that are owed may have had a route which the standby never saw, so
+    /// they wait for one, whatever their strategy.
+    pub fn await_routes(&mut self) {
+        self.outbox.await_routes();
+    }
 }

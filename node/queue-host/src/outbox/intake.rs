@@ -143,6 +143,7 @@ mod tests {
             expires_at_ms: None,
             reason: DeadReason::Expired,
             annotations: None,
+            awaits_route: false,
         };
         let span = intake.query();
         intake.receive((span.from..total).take(span.limit).map(|id| (id, letter.clone())).collect(), total);

@@ -232,6 +232,7 @@ mod tests {
             expires_at_ms: None,
             reason: DeadReason::Expired,
             annotations: None,
+            awaits_route: false,
         };
         seqs.for_each(|seq| lane.receive(Envelope { seq, epoch: Epoch(1), letter: letter.clone() }, Some(&())));
     }

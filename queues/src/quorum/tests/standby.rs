@@ -133,3 +133,15 @@ fn moved_messages_come_back_with_their_delays_and_groups() {
         assert_eq!(waiting(m), waiting(&unmoved), "{subset:b}");
     }
 }
+
+#[test]
+fn only_the_letters_that_a_promotion_finds_await_a_route() {
+    let m = &mut with_deadlines(1_000_000);
+    promote(m, 0);
+    m.queue.await_routes();
+    let (key, rejected) = m.get("rejects");
+    m.apply(Command::Discard { consumer: key.into(), ids: rejected.msg_id.into() });
+
+    let restored = Queue::decode_state(&m.queue.encode_state()).unwrap();
+    assert_eq!(restored.outbox().letters().map(|letter| letter.awaits_route).collect::<Vec<_>>(), [true, false]);
+}

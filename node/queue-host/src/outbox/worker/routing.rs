@@ -66,7 +66,9 @@ impl Worker {
         let mut route = self.route_of(&content);
 
         if let Err(cause) = route.queues {
-            if self.outbox.config.strategy == Strategy::AtLeastOnce && !self.outbox.config.is_deleted {
+            let may_be_lost = letter.awaits_route && matches!(cause, DropCause::NoExchange | DropCause::Unroutable);
+            let waits = may_be_lost || self.outbox.config.strategy == Strategy::AtLeastOnce;
+            if waits && !self.outbox.config.is_deleted {
                 self.warn_of_no_route(&content, cause);
                 return self.intake.park(id, Some(generation), Instant::now());
             }

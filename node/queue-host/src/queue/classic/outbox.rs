@@ -271,7 +271,15 @@ fn fill(outbox: &mut Outbox, machine: &mut Machine, mut room: usize) {
         room -= entries.len();
         for Entry { position, body_size: size, delivery_count, expires_at_ms, .. } in entries {
             let expires_at_ms = NonZeroU64::new(expires_at_ms).filter(|at| at.get() != Entry::NEVER);
-            outbox.push(Letter { position, size, delivery_count, expires_at_ms, reason, annotations: None });
+            outbox.push(Letter {
+                position,
+                size,
+                delivery_count,
+                expires_at_ms,
+                reason,
+                annotations: None,
+                awaits_route: false,
+            });
         }
     }
 }

@@ -83,6 +83,10 @@ impl Content for QuorumMachine {
         self.version = entry.version;
     }
 
+    fn await_routes(&mut self) {
+        self.queue.await_routes();
+    }
+
     fn apply_copied(&mut self, entry: Applied, kept: &mut Kept, at_ms: u64, cx: &GroupCx<'_>) {
         // An envelope is sent only once its route is committed, so no entry settles one that it has made.
         if self.queue.outbox().targets().next().is_some() {

@@ -279,6 +279,7 @@ mod tests {
                 expires_at_ms: None,
                 reason: DeadReason::Expired,
                 annotations: None,
+                awaits_route: false,
             });
         }
         assert!(legacy.apply(vec![route(0)], now));
