@@ -16,7 +16,8 @@ const NAMES: &str = "
     local_sees local_shovels local_stats metadata.applied metadata.legacy queues/deleters queues/order
     queues/evicted queues/stopping recent-history/fetch recent-history/push streams/clients streams/endpoints streams/holes
     streams/read streams/status
-    deduplication/evict standby/append standby/drains standby/outboxes standby/read queues/browse local_history
+    deduplication/evict standby/append standby/drains standby/outboxes standby/outflows standby/read queues/browse
+    local_history
 ";
 
 /// The text of the Rust files in a directory and below it.

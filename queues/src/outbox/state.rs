@@ -13,6 +13,9 @@ use crate::quorum::DeadLetter;
 /// From this length on, a run of keys spans several nodes of a tree.
 const LONG_RUN: u64 = 32;
 
+/// How many of its past targets an outbox remembers.
+const MAX_RECIPIENTS: usize = 16;
+
 /// A change to an outbox. Ids and numbers are never used twice, so a step that is repeated or late changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -71,6 +74,8 @@ pub struct Outbox {
     pub(super) bytes: u64,
     /// Not state: see [`passed_on`](Self::passed_on).
     pub(super) passed_on: u64,
+    /// Not state: the first targets since this value was created or decoded, and how many envelopes they were issued.
+    pub(super) recipients: BTreeMap<GroupId, u64>,
 }
 
 /// A letter with targets.
@@ -213,6 +218,10 @@ impl Outbox {
         backlog.next_seq += 1;
         self.issued += 1;
         debug_assert!(backlog.next_seq <= self.issued);
+
+        if self.recipients.len() < MAX_RECIPIENTS {
+            *self.recipients.entry(target).or_default() += 1;
+        }
     }
 
     /// Accounts for an envelope that has left its backlog.
@@ -293,6 +302,11 @@ impl Outbox {
     /// The queues that are owed an envelope.
     pub fn targets(&self) -> impl Iterator<Item = GroupId> {
         self.backlogs.keys().copied()
+    }
+
+    /// All queues that it has ever owed an envelope, unless they are too many or a snapshot has hidden some.
+    pub fn recipients(&self) -> Option<Vec<GroupId>> {
+        (self.recipients.values().sum::<u64>() == self.issued).then(|| self.recipients.keys().copied().collect())
     }
 
     /// The envelopes for a target, from the number `from` on.

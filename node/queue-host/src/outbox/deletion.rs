@@ -67,6 +67,7 @@ impl QueueHosts {
         if self.metadata.vhost(&queue.vhost).is_some() && self.may_owe_messages(queue.group).await {
             self.start_drain(queue.group, SourceName { vhost: queue.vhost.to_string(), queue: queue.name.to_string() });
         } else {
+            self.record_outflow(queue.group).await;
             self.remove_member(queue.group).await;
         }
     }
@@ -102,6 +103,7 @@ impl QueueHosts {
             // A node that stops leaves the member to its next start.
             let _turn = hosts.deletions().removing.lock().await;
             if !hosts.groups.dead_letters.is_stopping() {
+                hosts.record_outflow(group).await;
                 hosts.remove_member(group).await;
                 hosts.deletions().draining.lock().remove(&group);
             }

@@ -16,6 +16,7 @@ use crate::queue::hosts::QueueHosts;
 pub(super) const READ_UPDATES: &str = "standby/read";
 pub(super) const APPEND_STEPS: &str = "standby/append";
 pub(super) const LIST_DRAINS: &str = "standby/drains";
+pub(super) const LIST_OUTFLOWS: &str = "standby/outflows";
 const COUNT_OUTBOXES: &str = "standby/outboxes";
 
 /// Long enough for the largest message.
@@ -42,6 +43,9 @@ pub fn register_calls(hosts: &Arc<QueueHosts>, calls: &PeerCalls) {
     calls.register(LIST_DRAINS, Callers::Nodes, Arc::downgrade(hosts), |hosts, request, replies| {
         reply(hosts, LIST_DRAINS, request, replies)
     });
+    calls.register(LIST_OUTFLOWS, Callers::Nodes, Arc::downgrade(hosts), |hosts, request, replies| {
+        reply(hosts, LIST_OUTFLOWS, request, replies)
+    });
     calls.register(COUNT_OUTBOXES, Callers::Nodes, Arc::downgrade(hosts), |hosts, request, replies| {
         reply(hosts, COUNT_OUTBOXES, request, replies)
     });
@@ -58,6 +62,7 @@ async fn serve(hosts: &Arc<QueueHosts>, method: &str, request: Bytes) -> Result<
     let reply = match method {
         READ_UPDATES => hosts.read_updates(Message::decode(request)?).await.encode_to_vec(),
         LIST_DRAINS => hosts.list_drains(Message::decode(request)?).await.encode_to_vec(),
+        LIST_OUTFLOWS => hosts.list_outflows(Message::decode(request)?).await.encode_to_vec(),
         COUNT_OUTBOXES => {
             let backlogs = hosts.groups.dead_letters.backlogs().into_iter();
             Outboxes { messages: backlogs.map(|(group, messages)| (group.0, messages)).collect() }.encode_to_vec()

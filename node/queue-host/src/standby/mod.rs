@@ -33,6 +33,7 @@ mod feed;
 mod index_map;
 mod kept;
 mod member;
+mod outflows;
 mod reader;
 mod sink;
 mod source;
@@ -49,12 +50,14 @@ pub use copier::{Copier, CopyState, Progress, QueueProgress, Upstream};
 pub(crate) use kept::Kept;
 pub use member::{AppendRecords, Member};
 pub(crate) use member::{is_marked, mark_as_copy};
+pub use outflows::Outflow;
 
 /// What a node keeps in memory, as part of a primary or of a standby.
 #[derive(Default)]
 pub struct StandbyContext {
     maps: reader::IndexMaps,
     subscriptions: source::Subscriptions,
+    removed: outflows::RemovedMembers,
 }
 
 /// Why queues were not copied, promoted or demoted.

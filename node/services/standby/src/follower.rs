@@ -20,7 +20,6 @@ use crate::link::{Remote, Urls};
 use crate::metadata::{Image, Plan};
 use crate::protocol::{Call, ReadMetadata, Reading};
 use crate::state::{self, POLL_INTERVAL};
-use crate::targets::possible_targets;
 
 /// The author of copied changes in the log and the history.
 const COPYING_USER: &str = "warren-standby";
@@ -48,9 +47,8 @@ struct Follower<'a> {
     complete_ms: u64,
     /// A local revision that had all records of that time. `None` until the next reading is applied.
     complete_revision: Option<Reference>,
-    deleted: Deleted,
-    /// When the last round failed.
-    failed_ms: u64,
+    /// The copies of queues that the primary has deleted.
+    obsolete: BTreeSet<GroupId>,
     progress: Option<Progress>,
     /// When all of the progress was last stored.
     stored_ms: u64,
@@ -69,8 +67,7 @@ pub async fn run(broker: &Arc<Broker>, began: &Standby) -> Result {
         checkpoint: None,
         complete_ms: 0,
         complete_revision: Some(Reference(0)),
-        deleted: Deleted::default(),
-        failed_ms: 0,
+        obsolete: BTreeSet::new(),
         progress: None,
         stored_ms: 0,
     };
@@ -84,7 +81,6 @@ pub async fn run(broker: &Arc<Broker>, began: &Standby) -> Result {
         follower.store(error.as_ref()).await?;
 
         if error.is_some() {
-            follower.failed_ms = clock::now_ms();
             tokio::time::sleep(RETRY_INTERVAL).await;
         } else if !follower.progress.as_ref().is_some_and(|progress| progress.has_more) {
             next_round.await;
@@ -116,7 +112,12 @@ impl Follower<'_> {
         }
 
         let groups = state::groups(self.broker);
-        let request = ReadMetadata { scope: state::scope(self.broker, &standby), since: self.image.revision() };
+        let awaited = self.awaited_deletions();
+        let request = ReadMetadata {
+            scope: state::scope(self.broker, &standby),
+            since: self.image.revision(),
+            deleted: awaited.clone(),
+        };
         let requested_ms = clock::now_ms();
         let (reading, progress) = futures_util::future::join(
             read_metadata(&self.metadata_link, request),
@@ -132,8 +133,10 @@ impl Follower<'_> {
         self.primary_vhosts = reading.vhosts;
         copied?;
 
+        let outflows = awaited.iter().map(|group| (GroupId(*group), reading.outflows.get(group).cloned())).collect();
+        let deleted = Deleted { outflows, received_ms };
         self.claim_new_vhosts(&standby).await?;
-        self.advance_checkpoint().by(COPYING_USER).await?;
+        self.advance_checkpoint(&deleted).by(COPYING_USER).await?;
         let Plan { deferred, obsolete, .. } = self.apply().by(COPYING_USER).await?;
         let revision = self.broker.metadata().projections().load().applied();
         self.complete_revision.get_or_insert(revision);
@@ -141,10 +144,16 @@ impl Follower<'_> {
         if self.checkpoint.is_none() && !reading.is_draining {
             let groups = state::groups(self.broker).into_iter().filter(|group| !obsolete.contains(group));
             let due_ms = groups.map(|group| (group, received_ms)).collect();
-            self.checkpoint = Some(Checkpoint { requested_ms, due_ms, all_due_ms: 0, revision, deferred });
+            self.checkpoint = Some(Checkpoint { requested_ms, due_ms, revision, deferred });
         }
-        self.deleted = Deleted { groups: obsolete, drained_ms: (!reading.is_draining).then_some(received_ms) };
+        self.obsolete = obsolete;
         Ok(())
+    }
+
+    /// The groups of the checkpoint's queues that the primary has deleted since.
+    fn awaited_deletions(&self) -> Vec<u64> {
+        let Some(checkpoint) = &self.checkpoint else { return Vec::new() };
+        self.obsolete.iter().filter(|group| checkpoint.due_ms.contains_key(group)).map(|group| group.0).collect()
     }
 
     /// A planned promotion has agreed on its virtual hosts, so none is added during one.
@@ -169,16 +178,11 @@ impl Follower<'_> {
     }
 
     /// Once the copies have reached the checkpoint, takes its time and applies its deferred commands.
-    async fn advance_checkpoint(&mut self) -> Result {
+    async fn advance_checkpoint(&mut self, deleted: &Deleted) -> Result {
         let Some(progress) = &self.progress else { return Ok(()) };
         let Some(mut checkpoint) = self.checkpoint.take() else { return Ok(()) };
 
-        // Routes may have come and gone while no readings arrived.
-        let has_seen_routes = self.failed_ms < checkpoint.requested_ms;
-        let state = checkpoint.advance(&progress.queues, &self.deleted, &|group| {
-            possible_targets(self.broker, group).filter(|_| has_seen_routes)
-        });
-        match state {
+        match checkpoint.advance(&progress.queues, deleted) {
             CheckpointState::Pending => self.checkpoint = Some(checkpoint),
             CheckpointState::Missed => {}
             CheckpointState::Reached => {
@@ -255,7 +259,7 @@ impl Follower<'_> {
             .cloned()
             .collect();
         let progress = &self.progress;
-        let obsolete = &self.deleted.groups;
+        let obsolete = &self.obsolete;
         let complete_ms = self.complete_ms;
         let image = &self.image;
         let heartbeat_ms = self.queue_link.heartbeat_ms();

@@ -25,7 +25,6 @@ mod protocol;
 mod service;
 mod state;
 mod switchover;
-mod targets;
 mod yielding;
 
 pub use error::Error;

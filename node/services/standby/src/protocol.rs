@@ -1,9 +1,12 @@
 //! The messages between two clusters. Every call may be repeated.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use prost::{Message, Oneof};
 use warren_metastore::legacy::Row;
 use warren_metastore::records::{StandbyRole, Switchover};
+use warren_queue_host::standby::Outflow;
 
 /// Rises with a release whose records an older standby would misread. A standby reads those of all earlier versions.
 pub const VERSION: u32 = 1;
@@ -65,6 +68,9 @@ pub struct ReadMetadata {
     /// The revision of the caller's last reading of this scope.
     #[prost(uint64, optional, tag = "2")]
     pub since: Option<u64>,
+    /// The groups of deleted queues whose outflows it wants.
+    #[prost(fixed64, repeated, tag = "3")]
+    pub deleted: Vec<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -126,6 +132,9 @@ pub struct Reading {
     /// The primary's cluster time.
     #[prost(uint64, tag = "5")]
     pub now_ms: u64,
+    /// Those of [`ReadMetadata::deleted`] that are known, by group.
+    #[prost(btree_map = "fixed64, message", tag = "6")]
+    pub outflows: BTreeMap<u64, Outflow>,
     /// Letters may be in a queue that these records no longer have.
     #[prost(bool, tag = "15")]
     pub is_draining: bool,

@@ -134,14 +134,15 @@ impl Queue {
         letters.iter().for_each(|letter| self.messages.refused(letter.size));
     }
 
-    /// Forgets all but the outbox, and the settings that say how to drain it.
+    /// Forgets all but what it has passed on, the outbox, and the settings that say how to drain that.
     pub(super) fn close(&mut self, name: SourceName) -> Reply {
         let empty = Queue::new(self.config.clone());
-        let Queue { applied, version, mut outbox, mirror, .. } = std::mem::replace(self, empty);
+        let Queue { applied, version, mut outbox, moves, mirror, .. } = std::mem::replace(self, empty);
 
         // Nobody can back up a deleted queue, and its whole log is about to go.
         drop(outbox.end_leases());
         self.outbox = outbox;
+        self.moves = moves;
         self.applied = applied;
         self.version = version;
         self.expired = true;

@@ -66,6 +66,7 @@ pub async fn export(broker: &Broker, request: ReadMetadata) -> Result<Bytes> {
     };
     let followed = if request.scope.all { &reading.vhosts } else { &request.scope.vhosts };
     reading.is_draining = broker.queue_hosts().has_draining_queues(&view, followed).await;
+    reading.outflows = broker.queue_hosts().outflows(&view, &request.deleted).await;
 
     // After a restart, that revision may be of another history.
     if base.is_some() && request.since == Some(reading.revision) {
