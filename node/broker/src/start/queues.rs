@@ -15,6 +15,7 @@ use warren_queue_host::queue::quarantine::Quarantine;
 use warren_queue_host::queue::queue_transport::QueueTransport;
 use warren_queue_host::queue_rpc::router::{ClientSettings, QueueRouter};
 use warren_queue_host::recent_history::RecentHistory;
+use warren_queue_host::standby::StandbyContext;
 use warren_queue_host::stats::Stats;
 use warren_queue_host::stream::Streams;
 use warren_queues::quorum::{LATEST, SUPPORTED};
@@ -87,7 +88,7 @@ pub(super) fn start_hosts(
         }),
         classic_rules: Box::new(move |group| mirrored.classic_rules(group)),
         totals: Arc::default(),
-        standby: Arc::default(),
+        standby: Arc::new(StandbyContext::open(&config.data, boot.identity.incarnation)),
         unreachable: Box::new(move |group, node| {
             if !nodes.has_node(node) {
                 noted.note(group, node);

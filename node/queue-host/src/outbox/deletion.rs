@@ -64,6 +64,7 @@ impl QueueHosts {
     /// Removes this node's member of a deleted queue: at once, or in the background if the queue may owe messages.
     #[warren_env::boxed]
     pub async fn retire_member(self: &Arc<Self>, queue: &Queue) {
+        self.save_placements();
         if self.metadata.vhost(&queue.vhost).is_some() && self.may_owe_messages(queue.group).await {
             self.start_drain(queue.group, SourceName { vhost: queue.vhost.to_string(), queue: queue.name.to_string() });
         } else {

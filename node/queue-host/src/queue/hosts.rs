@@ -248,6 +248,9 @@ impl Observer for QueueHosts {
             let _ = self.quorum.send(new.group, GroupRequest::Configure.into());
         }
 
+        if let Some(old) = delta.removed() {
+            self.note_placement(old);
+        }
         if let Some(old) = delta.removed().filter(|queue| queue.home == self.me) {
             match old.kind {
                 QueueKind::MqttQos0 => self.queue_transport.mailboxes().close(old.group),

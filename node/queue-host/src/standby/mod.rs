@@ -34,12 +34,16 @@ mod index_map;
 mod kept;
 mod member;
 mod outflows;
+mod placements;
 mod reader;
 mod sink;
 mod source;
 mod transfer;
 mod window;
 mod wire;
+
+use std::path::Path;
+use std::sync::Arc;
 
 use warren_proto::ids::GroupId;
 
@@ -52,12 +56,21 @@ pub use member::{AppendRecords, Member};
 pub(crate) use member::{is_marked, mark_as_copy};
 pub use outflows::Outflow;
 
-/// What a node keeps in memory, as part of a primary or of a standby.
+/// What a node keeps as part of a primary or of a standby.
 #[derive(Default)]
 pub struct StandbyContext {
     maps: reader::IndexMaps,
     subscriptions: source::Subscriptions,
     removed: outflows::RemovedMembers,
+    placements: Arc<placements::Placements>,
+}
+
+impl StandbyContext {
+    /// That of the node with this data directory and incarnation.
+    pub fn open(data: &Path, incarnation: u64) -> Self {
+        let placements = Arc::new(placements::Placements::open(data.join("deleted_placements"), incarnation));
+        StandbyContext { placements, ..StandbyContext::default() }
+    }
 }
 
 /// Why queues were not copied, promoted or demoted.

@@ -1,0 +1,130 @@
+//! Remembers on which nodes deleted queues were, since a node that is down cannot say that it still drains one.
+//!
+//! Every node sees each deletion in the metadata. It keeps only the latest one for each set of nodes, so the list stays
+//! short in a cluster that no standby ever asks.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use prost::Message;
+
+/// The least time between two writes of the file. After a crash, the metadata's log names the latest deletions again.
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The nodes of a deleted queue's members.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Placement {
+    /// Ascending.
+    #[prost(fixed64, repeated, tag = "1")]
+    pub nodes: Vec<u64>,
+    /// A revision of the metadata that no longer has the queue.
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+}
+
+/// The placements that may still hold letters.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Undrained {
+    #[prost(message, repeated, tag = "1")]
+    pub placements: Vec<Placement>,
+    /// All queues that were deleted up to this revision have drained.
+    #[prost(uint64, tag = "2")]
+    pub drained_revision: u64,
+    /// That of the node, since revisions mean nothing after a reset.
+    #[prost(fixed64, tag = "3")]
+    incarnation: u64,
+}
+
+/// This node's list, and its file.
+#[derive(Default)]
+pub(super) struct Placements {
+    undrained: Mutex<Undrained>,
+    path: Option<PathBuf>,
+    /// Whether a task waits to write the file.
+    is_queued: AtomicBool,
+    writing: tokio::sync::Mutex<()>,
+}
+
+impl Placements {
+    /// A missing or unreadable file counts as empty: the other nodes have the same list.
+    pub fn open(path: PathBuf, incarnation: u64) -> Self {
+        let stored = warren_files::read(&path).ok().and_then(|bytes| Undrained::decode(&bytes[..]).ok());
+        let stored = stored.filter(|stored| stored.incarnation == incarnation).unwrap_or_default();
+        let undrained = Mutex::new(Undrained { incarnation, ..stored });
+        Placements { undrained, path: Some(path), ..Placements::default() }
+    }
+
+    pub fn undrained(&self) -> Undrained {
+        self.undrained.lock().clone()
+    }
+
+    /// Notes a deletion in memory.
+    pub fn add(&self, mut nodes: Vec<u64>, revision: u64) {
+        nodes.sort_unstable();
+        let mut undrained = self.undrained.lock();
+        match undrained.placements.iter_mut().find(|known| known.nodes == nodes) {
+            // A replayed log names older deletions.
+            Some(known) => known.revision = known.revision.max(revision),
+            None => undrained.placements.push(Placement { nodes, revision }),
+        }
+    }
+
+    /// Forgets the deletions up to `revision`.
+    pub fn set_drained(self: &Arc<Self>, revision: u64) {
+        let mut undrained = self.undrained.lock();
+        let revision = undrained.drained_revision.max(revision);
+        undrained.drained_revision = revision;
+
+        let before = undrained.placements.len();
+        undrained.placements.retain(|placement| placement.revision > revision);
+        if undrained.placements.len() < before {
+            self.save_soon();
+        }
+    }
+
+    /// Writes the file in the background.
+    pub fn save_soon(self: &Arc<Self>) {
+        let Some(path) = self.path.clone() else { return };
+        if self.is_queued.swap(true, Ordering::SeqCst) {
+            return;
+        }
+
+        let placements = Arc::clone(self);
+        tokio::spawn(async move {
+            let _turn = placements.writing.lock().await;
+            // Cleared first, so that a change after the encoding gets a write of its own.
+            placements.is_queued.store(false, Ordering::SeqCst);
+            let content = placements.undrained().encode_to_vec();
+            if let Ok(Err(error)) = warren_env::blocking::spawn(move || warren_files::replace(&path, &content)).await {
+                tracing::warn!(%error, "failed to save the placements of deleted queues");
+            }
+            tokio::time::sleep(SAVE_INTERVAL).await;
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn undrained_placements_outlast_a_restart_but_not_a_reset() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("placements");
+        let placements = Arc::new(Placements::open(path.clone(), 1));
+        placements.add(vec![3], 10);
+        placements.add(vec![2, 1], 30);
+        placements.add(vec![1, 2], 15);
+        placements.set_drained(20);
+
+        // The write has its turn first.
+        tokio::task::yield_now().await;
+        let _turn = placements.writing.lock().await;
+        let reopened = |incarnation| Placements::open(path.clone(), incarnation).undrained().placements;
+        assert_eq!(reopened(1), [Placement { nodes: vec![1, 2], revision: 30 }]);
+        assert!(reopened(2).is_empty());
+    }
+}
