@@ -38,8 +38,12 @@ pub enum Defect {
     IgnoreHandling,
     /// A redrive or move deletes messages before their copies are confirmed
     DeleteUnconfirmed,
-    /// A standby's copy of a queue forgets dead letters as soon as the primary has passed them on
+    /// A standby's copy of a queue forgets dead letters and moved messages as soon as the primary has passed them on
     ForgetPassedOn,
+    /// A primary tells its standby nothing of a deleted queue's targets, or of its nodes that are down
+    ForgetDeleted,
+    /// A promoted standby drops the letters whose route it lacks
+    DropLostRoutes,
 }
 
 impl Defect {
@@ -61,6 +65,8 @@ impl Defect {
             Defect::DeleteUnconfirmed => set("defect.delete_unconfirmed"),
             Defect::UnstampedCopies => set("defect.unstamped_copies"),
             Defect::ForgetPassedOn => set("defect.forget_passed_on"),
+            Defect::ForgetDeleted => set("defect.forget_deleted"),
+            Defect::DropLostRoutes => set("defect.drop_lost_routes"),
             Defect::Unmarked => set("defect.unmarked"),
             Defect::SendRefused => set("defect.send_refused"),
             Defect::SettleDeadLetters => set("defect.settle_dead_letters"),

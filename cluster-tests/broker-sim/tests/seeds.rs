@@ -50,6 +50,36 @@ fn a_standby_keeps_dead_letters_until_its_copy_of_their_target_has_them() {
 }
 
 #[test]
+fn a_standby_keeps_moved_messages_until_its_copy_of_their_target_has_them() {
+    for story in ["1 --standby moves-behind", "2 --standby moves-behind", "1 --standby moves-planned"] {
+        passes(&format!("run {story}"));
+    }
+}
+
+#[test]
+fn a_standbys_time_holds_for_queues_and_routes_that_it_never_had() {
+    for story in ["route-lost", "target-unseen", "drain-hidden", "churn"] {
+        passes(&format!("run 1 --standby {story}"));
+    }
+    passes("run 2 --standby drain-hidden");
+}
+
+#[test]
+#[ignore = "each waits for its audit to time out: part of make test-full"]
+fn the_stories_of_moves_and_unseen_queues_find_their_defects() {
+    for story in [
+        "1 --standby moves-behind --defect forget-passed-on",
+        "2 --standby moves-behind --defect forget-passed-on",
+        "1 --standby route-lost --defect drop-lost-routes",
+        "1 --standby target-unseen --defect forget-deleted",
+        "1 --standby drain-hidden --defect forget-deleted",
+    ] {
+        let failure = simulate(&format!("run {story}")).unwrap_err();
+        assert!(failure.contains("confirmed messages are lost"), "{failure}");
+    }
+}
+
+#[test]
 fn a_standby_has_the_messages_that_left_deleted_queues_and_exchanges() {
     for story in ["2 --standby sources-deleted", "1 --standby sources-replaced", "1 --standby sources-draining"] {
         passes(&format!("run {story}"));

@@ -77,7 +77,7 @@ pub fn start(sites: &Sites, flow: &Rc<Flow>) {
     let mut jobs = vec![Job::Publish];
     if flow.is_stream {
         jobs.push(Job::Read);
-    } else {
+    } else if !flow.is_shovelled {
         // What the last queue keeps has to survive each promotion.
         let consumed = flow.queues.len() - usize::from(!world.one_in(3));
         jobs.extend((0..consumed).map(Job::Consume));

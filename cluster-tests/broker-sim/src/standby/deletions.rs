@@ -13,7 +13,7 @@ use super::Story;
 use super::clients::{self, Publisher};
 use super::flows::Flow;
 use super::link::Condition;
-use super::outages::{LETTERS, delete_source, reject_all, stop_copy_of_target};
+use super::outages::{LETTERS, delete_source, reject_all, stop_copy};
 use super::sites::Sites;
 use crate::clients::{Queue, connect, short};
 use crate::drawn::policy;
@@ -36,7 +36,7 @@ pub fn run(sites: &mut Sites, story: Story, has_outage: bool) -> Option<usize> {
     if story == Story::SourcesDraining {
         sites.play(primary, limit_target(sites.world(primary), 1))?;
     } else {
-        stop_copy_of_target(&sites.world(sites.standby()));
+        stop_copy(&sites.world(sites.standby()), "target");
     }
     if has_outage {
         sites.wan.set(Condition::Cut);
@@ -87,7 +87,7 @@ fn source() -> Queue {
         .with("x-overflow", "reject-publish")
 }
 
-async fn limit_target(world: Rc<World>, length: u64) -> Attempt {
+pub async fn limit_target(world: Rc<World>, length: u64) -> Attempt {
     policy::set(&world, "target", json!({"max-length": length, "overflow": "reject-publish"})).await
 }
 

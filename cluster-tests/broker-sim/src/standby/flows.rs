@@ -16,6 +16,8 @@ pub struct Flow {
     pub queues: Vec<String>,
     pub exchange: String,
     pub is_stream: bool,
+    /// A shovel takes the place of dead-lettering, and repeats messages whenever it reconnects.
+    pub is_shovelled: bool,
     pub features: Messages,
     /// By id.
     messages: RefCell<Vec<Message>>,
@@ -87,7 +89,8 @@ impl Flow {
 
     /// The last consumers have got a message, with no fault that could repeat it.
     pub fn find(&self, id: usize) {
-        if std::mem::replace(&mut self.messages.borrow_mut()[id].is_found, true) && id >= self.unique_from.get() {
+        let is_unique = !self.is_shovelled && id >= self.unique_from.get();
+        if std::mem::replace(&mut self.messages.borrow_mut()[id].is_found, true) && is_unique {
             violation!("{}#{id} is there twice", self.queues[0]);
         }
     }

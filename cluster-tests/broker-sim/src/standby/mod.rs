@@ -8,9 +8,11 @@ mod clients;
 mod deletions;
 mod flows;
 pub mod link;
+mod moves;
 mod outages;
 mod sites;
 mod switches;
+mod unseen;
 
 use clap::ValueEnum;
 use fastrand::Rng;
@@ -31,6 +33,18 @@ pub enum Story {
     SourcesReplaced,
     /// They are deleted while their letters wait for a full target
     SourcesDraining,
+    /// A job and shovels empty a queue while the copy of their target is down; even seeds cut the link
+    MovesBehind,
+    /// The same before a planned promotion
+    MovesPlanned,
+    /// Dead letters took a route that the standby lacks
+    RouteLost,
+    /// A source is deleted before its copy catches up, and its letters are in a newer queue
+    TargetUnseen,
+    /// The only node of a deleted queue fails while it drains; with even seeds it returns
+    DrainHidden,
+    /// Queues keep being deleted before their first copy
+    Churn,
 }
 
 pub fn run(seed: u64, story: Story) -> Stats {
@@ -42,6 +56,11 @@ pub fn run(seed: u64, story: Story) -> Stats {
         Story::SourcesDeleted | Story::SourcesReplaced | Story::SourcesDraining => {
             deletions::run(&mut sites, story, seed.is_multiple_of(2))
         }
+        Story::MovesBehind | Story::MovesPlanned => moves::run(&mut sites, story, seed.is_multiple_of(2)),
+        Story::RouteLost => unseen::route_lost(&mut sites),
+        Story::TargetUnseen => unseen::target_unseen(&mut sites),
+        Story::DrainHidden => unseen::drain_hidden(&mut sites, seed.is_multiple_of(2)),
+        Story::Churn => unseen::churn(&mut sites),
     });
 
     let stats = Stats { faults: sites.fault_count(), confirmed: confirmed.unwrap_or(0), ..Stats::default() };

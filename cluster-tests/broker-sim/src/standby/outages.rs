@@ -22,7 +22,7 @@ pub const LETTERS: u64 = 50;
 const BACKLOG_MESSAGES: usize = 60;
 const BACKLOG_LENGTH: usize = 100_000;
 /// Longer than the primary keeps anything for a silent standby.
-const OUTAGE_MS: u64 = 70_000;
+pub const OUTAGE_MS: u64 = 70_000;
 /// Longer than the story takes up to its promotion, without that outage.
 const DELAY_MS: u64 = 30_000;
 
@@ -44,7 +44,7 @@ pub fn run(sites: &mut Sites, has_outage: bool) -> Option<usize> {
     // Each copy learns that it need keep nothing of the time so far.
     sites.await_standby()?;
 
-    stop_copy_of_target(&sites.world(sites.standby()));
+    stop_copy(&sites.world(sites.standby()), "target");
     if has_outage {
         sites.wan.set(Condition::Cut);
     }
@@ -104,7 +104,7 @@ async fn set_up(world: Rc<World>, delay_ms: u64) -> Attempt<Flows> {
     Ok(Flows { letters, backlogs, delayed: Rc::new(delayed) })
 }
 
-async fn publish(flow: Rc<Flow>, count: usize, length: usize) -> Attempt {
+pub async fn publish(flow: Rc<Flow>, count: usize, length: usize) -> Attempt {
     let mut publisher = Publisher::open(0).await?;
     for _ in 0..count {
         publisher.burst(&flow, 1, length).await?;
@@ -122,12 +122,13 @@ fn first_lag_bytes(sites: &mut Sites) -> Option<usize> {
     })
 }
 
-pub fn stop_copy_of_target(standby: &World) {
-    let (broker, _) = standby.nodes[0].borrow().broker().expect("the standby runs");
-    let target = broker.metadata().queue("/", "target").expect("the standby has it");
-    assert_eq!(target.members.len(), 1);
-    let node = node::number(target.members[0].node).expect("a simulated node");
-    standby.order.set(Some(Order { fault: Fault::Kill, node, lasts_ms: 10 * OUTAGE_MS }));
+/// Kills the node of a queue's only member at a site.
+pub fn stop_copy(site: &World, name: &str) {
+    let (broker, _) = site.nodes[0].borrow().broker().expect("the site runs");
+    let queue = broker.metadata().queue("/", name).expect("the site has it");
+    assert_eq!(queue.members.len(), 1);
+    let node = node::number(queue.members[0].node).expect("a simulated node");
+    site.order.set(Some(Order { fault: Fault::Kill, node, lasts_ms: 10 * OUTAGE_MS }));
 }
 
 pub async fn reject_all() -> Attempt {

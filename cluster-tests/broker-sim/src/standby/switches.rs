@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use serde_json::json;
 use warren_metastore::records::QueueKind;
 use warren_proto::amqp091::{ExchangeDeclare, FieldTable, QueueBind};
 use warren_queue_features::{Features, Kind, Rules};
@@ -9,6 +10,7 @@ use warren_queue_features::{Features, Kind, Rules};
 use super::clients;
 use super::flows::Flow;
 use super::link::Condition;
+use super::moves::start_shovel;
 use super::sites::Sites;
 use crate::clients::{Queue, connect, short};
 use crate::drawn::{DrawnQueue, policy};
@@ -68,6 +70,7 @@ async fn set_up(world: Rc<World>) -> Attempt<Topology> {
     let mut topology = Topology::default();
     topology.add_chain(&world, &["orders", "retries", "failures"][..world.pick(&[2_usize, 3])]).await?;
     topology.add_chain(&world, &["jobs"]).await?;
+    topology.add_shovel(&world).await?;
 
     let segment_bytes = world.pick(&[5_000_i64, 500_000_000]);
     Queue::new("events", QueueKind::Stream, 3)
@@ -81,6 +84,23 @@ async fn set_up(world: Rc<World>) -> Attempt<Topology> {
 }
 
 impl Topology {
+    /// Its messages are delayed, so that some are confirmed well before they move.
+    async fn add_shovel(&mut self, world: &Rc<World>) -> Attempt {
+        let mut flow = Flow::new(&["inbox", "archive"]);
+        flow.is_shovelled = true;
+        flow.features.delay_ms = Some(2_000);
+        for name in &flow.queues {
+            Queue::new(name, QueueKind::Quorum, 3).set_up(world).await;
+        }
+        self.flows.push(Rc::new(flow));
+
+        let definition = json!({
+            "src-uri": "amqp://", "src-queue": "inbox", "dest-uri": "amqp://", "dest-queue": "archive",
+            "reconnect-delay": 1,
+        });
+        start_shovel(Rc::clone(world), "archiving", definition).await
+    }
+
     /// Declares replicated queues with drawn features, sometimes behind a delayed exchange.
     async fn add_chain(&mut self, world: &Rc<World>, names: &[&str]) -> Attempt {
         let mut flow = Flow::new(names);
