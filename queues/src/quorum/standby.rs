@@ -10,8 +10,8 @@ use super::state::{Meta, Queue};
 use crate::outbox::SettledEnvelopes;
 
 impl Queue {
-    /// Owes the `settled` envelopes again, requeues the `moved` messages, adds `shift_ms` to all deadlines, and ends all
-    /// sessions. It takes the place of two commands, at `meta` and after it. A leader calls
+    /// Owes the `settled` envelopes again, requeues the `moved` messages, adds `shift_ms` to all deadlines, and ends
+    /// all sessions. It takes the place of two commands, at `meta` and after it. A leader calls
     /// [`become_leader`](Self::become_leader) next.
     pub fn promote(&mut self, meta: &Meta, settled: SettledEnvelopes, moved: MovedMessages, shift_ms: i64) {
         // Leases belong to backups of the other cluster.

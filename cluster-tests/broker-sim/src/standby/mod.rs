@@ -1,8 +1,8 @@
 //! Runs with two clusters, of which one is the other's standby.
 //!
-//! Each [site](sites) has a network, faults and clients of its own, and both name their nodes alike. They share only the
-//! [`link`]. A message may be lost or repeated here in ways that a single cluster does not allow, so [`flows`] keep their
-//! own accounts.
+//! Each [site](sites) has a network, faults and clients of its own, and both name their nodes alike. They share only
+//! the [`link`]. A message may be lost or repeated here in ways that a single cluster does not allow, so [`flows`] keep
+//! their own accounts.
 
 mod clients;
 mod deletions;

@@ -267,7 +267,8 @@ impl Sites {
         Some(complete_at)
     }
 
-    /// Waits until the copy of each of these queues has had exactly the state of its original. No names mean all queues.
+    /// Waits until the copy of each of these queues has had exactly the state of its original. No names mean all
+    /// queues.
     pub fn await_equal_states(&mut self, names: &[&str]) -> Option<()> {
         let (broker, _) = self.world(self.primary).nodes[0].borrow().broker().expect("the primary runs");
         let mut differing = broker.metadata().queues();

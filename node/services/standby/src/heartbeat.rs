@@ -1,7 +1,7 @@
 //! Shows a standby that its primary was set back, for example to a snapshot of its disks.
 //!
-//! The primary stores when it last served each standby, and the standby sends the latest such time with each call. Only a
-//! call that passes this check renews it. A restored primary therefore stays behind, whatever else it does meanwhile.
+//! The primary stores when it last served each standby, and the standby sends the latest such time with each call. Only
+//! a call that passes this check renews it. A restored primary therefore stays behind, whatever else it does meanwhile.
 
 use std::time::Duration;
 

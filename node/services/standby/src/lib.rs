@@ -1,8 +1,8 @@
 //! A warm standby: a cluster that follows virtual hosts of another, until it is promoted.
 //!
-//! All state is one [record](warren_metastore::records::Standby) in the metadata. The commands [`follow`], [`promote`] and
-//! [`promote_planned`] change its role, and the [`Service`] on the metadata leader does what the role asks for. After a
-//! crash, the next leader therefore goes on from the record.
+//! All state is one [record](warren_metastore::records::Standby) in the metadata. The commands [`follow`], [`promote`]
+//! and [`promote_planned`] change its role, and the [`Service`] on the metadata leader does what the role asks for.
+//! After a crash, the next leader therefore goes on from the record.
 //!
 //! | role | work | ends with |
 //! |---|---|---|

@@ -1,4 +1,5 @@
-//! The URLs of another cluster's management listeners. They hold passwords, so they are stored encrypted and never shown.
+//! The URLs of another cluster's management listeners. They hold passwords, so they are stored encrypted and never
+//! shown.
 
 use serde_json::{Value, json};
 use url::{Position, Url};

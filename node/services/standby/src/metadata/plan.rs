@@ -1,8 +1,8 @@
 //! The commands that make the local tree equal to the primary's records.
 //!
 //! Those that would take away a queue or a route which a promotion needs are *deferred* to a
-//! [checkpoint](crate::checkpoint). A queue whose name is still taken is copied under an interim name meanwhile: letters
-//! may have gone to it, so the checkpoint needs its copy too.
+//! [checkpoint](crate::checkpoint). A queue whose name is still taken is copied under an interim name meanwhile:
+//! letters may have gone to it, so the checkpoint needs its copy too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,7 +42,8 @@ enum Stage {
     RenamedQueue,
     Queue,
     Binding,
-    /// Gets a later command than the first binding between the same ends, whose age makes it the weight of a hash exchange.
+    /// Gets a later command than the first binding between the same ends, whose age makes it the weight of a hash
+    /// exchange.
     FurtherBinding,
     /// Late, so that an auto-delete exchange has its new bindings before it loses the old.
     Deletion,
