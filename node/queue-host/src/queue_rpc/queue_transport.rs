@@ -54,6 +54,13 @@ enum Outgoing {
     Node(Box<peer::broker_message::Kind>),
 }
 
+/// A message in a forwarder.
+struct Addressed {
+    outgoing: Outgoing,
+    /// The peer's [process](Transport::start_of) when it was sent.
+    start: Option<u64>,
+}
+
 /// Where requests for queues of this node go.
 pub trait LocalQueues: Send + Sync + 'static {
     /// Hands a request to the queue on this node. What cannot be taken gets the reply `NotLeader`.
@@ -77,7 +84,7 @@ pub struct QueueTransport {
 
 /// The handle of the task that sends to one peer.
 struct Forwarder {
-    sender: mpsc::UnboundedSender<Outgoing>,
+    sender: mpsc::UnboundedSender<Addressed>,
     /// Body bytes of deliveries that wait.
     waiting: Arc<AtomicUsize>,
     /// The part of them that is in retained messages.
@@ -333,6 +340,7 @@ impl QueueTransport {
         }
 
         let Some(outgoing) = self.send_directly(node, outgoing) else { return };
+        let start = self.start_of(node);
         let mut forwarders = self.forwarders.lock();
         let forwarder = forwarders.entry(node).or_insert_with(|| {
             let (sender, receiver) = mpsc::unbounded_channel();
@@ -345,6 +353,7 @@ impl QueueTransport {
                 drops: self.drops(),
                 frame: peer::BrokerFrame::default(),
                 is_retained: false,
+                start,
                 bytes: 0,
             };
             let entries = Arc::clone(entries);
@@ -365,7 +374,7 @@ impl QueueTransport {
             forwarder.retained.fetch_add(outgoing.body_bytes(), Ordering::Relaxed);
         }
         forwarder.queued.fetch_add(1, Ordering::Relaxed);
-        let _ = forwarder.sender.send(outgoing);
+        let _ = forwarder.sender.send(Addressed { outgoing, start });
     }
 
     /// Puts a small message on the lane itself if nothing waits before it. Otherwise returns it.
@@ -442,7 +451,7 @@ impl Outgoing {
 
 /// The task of a [`Forwarder`].
 async fn forward(
-    mut waiting: mpsc::UnboundedReceiver<Outgoing>,
+    mut waiting: mpsc::UnboundedReceiver<Addressed>,
     mut backlog: Backlog,
     queued: Arc<AtomicUsize>,
     mut out: Outlet,
@@ -456,15 +465,15 @@ async fn forward(
         }
 
         backlog.messages.extend(drained.drain(..));
-        while let Some(outgoing) = backlog.messages.pop_front() {
+        while let Some(Addressed { outgoing, start }) = backlog.messages.pop_front() {
             let bytes = outgoing.body_bytes();
             if outgoing.is_retained() {
-                out.add(encode(outgoing), true).await;
+                out.add(encode(outgoing), true, start).await;
                 backlog.retained.fetch_sub(bytes, Ordering::Relaxed);
             } else if out.transport.is_up(out.node)
                 && let Some(outgoing) = backlog.load(outgoing).await
             {
-                out.add(encode(outgoing), false).await;
+                out.add(encode(outgoing), false, start).await;
             }
             backlog.bytes.fetch_sub(bytes, Ordering::Relaxed);
         }
@@ -477,7 +486,7 @@ async fn forward(
 
 /// What a forwarder has taken in one wake-up.
 struct Backlog {
-    messages: VecDeque<Outgoing>,
+    messages: VecDeque<Addressed>,
     /// [`Forwarder::waiting`].
     bytes: Arc<AtomicUsize>,
     /// [`Forwarder::retained`].
@@ -497,11 +506,11 @@ impl Backlog {
     }
 
     async fn read(&mut self, first: ToSession) -> Option<ToSession> {
-        let read = ReadAhead::new(first, self.messages.iter().map(Outgoing::event));
+        let read = ReadAhead::new(first, self.messages.iter().map(|later| later.outgoing.event()));
         self.waits.begin(&read);
         let Loaded { first, later } = read.start(Arc::clone(&self.entries), READ_AHEAD_BYTES).await.ok()?;
         for (place, messages) in later {
-            if let Some(Outgoing::Session(to)) = self.messages.get_mut(place) {
+            if let Some(Addressed { outgoing: Outgoing::Session(to), .. }) = self.messages.get_mut(place) {
                 self.bytes.fetch_add(read_ahead::fill(to, messages), Ordering::Relaxed);
             }
         }
@@ -517,14 +526,17 @@ struct Outlet {
     frame: peer::BrokerFrame,
     /// A frame has only retained messages, or none.
     is_retained: bool,
+    /// The process that all its messages are for.
+    start: Option<u64>,
     bytes: usize,
 }
 
 impl Outlet {
-    async fn add(&mut self, message: peer::BrokerMessage, is_retained: bool) {
-        if is_retained != self.is_retained {
+    async fn add(&mut self, message: peer::BrokerMessage, is_retained: bool, start: Option<u64>) {
+        if is_retained != self.is_retained || start != self.start {
             self.flush().await;
             self.is_retained = is_retained;
+            self.start = start;
         }
         self.bytes += message.encoded_len();
         self.frame.messages.push(message);
@@ -543,6 +555,8 @@ impl Outlet {
         // A full lane is waited for, unless the peer's status makes the frame pointless.
         loop {
             match (self.transport.status(self.node), self.is_retained) {
+                // It has restarted between two looks, and would take a resend for a new publish.
+                (PeerStatus::Reachable, false) if self.transport.start_of(self.node) != self.start => return,
                 (PeerStatus::Reachable, _) | (PeerStatus::Suspected, true) => {}
                 (PeerStatus::Gone, true) => return self.drops.count_frame(payload),
                 (PeerStatus::Suspected | PeerStatus::Gone, false) => return,
