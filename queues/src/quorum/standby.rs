@@ -18,12 +18,10 @@ impl Queue {
         drop(self.outbox.end_leases());
         self.outbox.reinstate(settled);
 
-        // Times are keys of ordered collections, all of which decoding builds anew.
-        if shift_ms != 0 {
-            match Queue::decode_shifted(&self.encode_state(), shift_ms) {
-                Ok(rebased) => *self = rebased,
-                Err(error) => debug_assert!(false, "a queue cannot read its own state: {error}"),
-            }
+        // Times are keys of ordered collections, and a tombstone would hide a message that comes back.
+        let has_moved = moved.oldest_ms().is_some();
+        if shift_ms != 0 || has_moved {
+            self.rebuild(shift_ms);
         }
 
         // No client could use the queue since the primary was lost, so `x-expires` counts from now.
@@ -34,8 +32,8 @@ impl Queue {
         debug_assert!(is_new);
         let mut fx = Effects::new();
         let rule = ReturnRule { retry: None, ..self.return_rule(meta, false) };
-        let has_moved = moved.oldest_ms().is_some();
         self.requeue_moved(moved, &rule, shift_ms);
+        let has_reordered = has_moved && self.messages.block_overtaking_heads(&rule);
         let keys: Vec<_> = self.consumers.iter().map(|consumer| consumer.common.key).collect();
         for key in keys {
             self.return_all(key, &rule, &mut fx);
@@ -50,6 +48,19 @@ impl Queue {
         nodes.dedup();
         let next = Meta { reference: Reference(meta.reference.0 + 1), ..*meta };
         self.apply(&next, Command::PurgeNodes { nodes }, &mut fx);
+
+        // Those heads have left tombstones where they will be again.
+        if has_reordered {
+            self.rebuild(0);
+        }
+    }
+
+    /// Builds all collections anew, with `shift_ms` added to their times.
+    fn rebuild(&mut self, shift_ms: i64) {
+        match Queue::decode_shifted(&self.encode_state(), shift_ms) {
+            Ok(rebuilt) => *self = rebuilt,
+            Err(error) => debug_assert!(false, "a queue cannot read its own state: {error}"),
+        }
     }
 
     /// Follows an unplanned promotion. The letters that are owed may have had a route which the standby never saw, so

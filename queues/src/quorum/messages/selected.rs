@@ -3,10 +3,12 @@
 //! The packed lanes are searched. All other messages are in no order of references, and are found through
 //! [indexes](super::lazy_index), so a call costs in proportion to its page or selection.
 
+use std::collections::BTreeMap;
+
 use warren_proto::ids::Reference;
 
 use super::lazy_index::Index;
-use super::{Message, Messages, Pending};
+use super::{Message, Messages, Pending, ReturnRule};
 use crate::selection::{Page, Selection};
 
 impl Messages {
@@ -37,6 +39,20 @@ impl Messages {
             return 0;
         }
 
+        let mut deleted = self.take_selected(selection);
+
+        // Groups go on only now, so that none advances to a selected message. They do so in the order of the log: where
+        // chunks end differs between a member that has restored a snapshot and one that has not.
+        deleted.sort_unstable_by_key(|message| message.reference);
+        for message in &deleted {
+            self.reclaim_message(message);
+            self.depart(message.reference);
+        }
+        deleted.len() as u64
+    }
+
+    /// Takes them out of their lists. They keep their keys, and the heads among them their groups.
+    fn take_selected(&mut self, selection: &Selection) -> Vec<Message> {
         let mut deleted = self.lanes.delete(selection);
         deleted.extend(self.returns.delete(selection));
         deleted.iter().for_each(|message| self.uncount_ready(message));
@@ -48,14 +64,28 @@ impl Messages {
         if let Some(gates) = &mut self.gates {
             deleted.extend(gates.delete(selection).iter().map(Pending::message));
         }
+        deleted
+    }
 
-        // Groups go on only now, so that none advances to a selected message. They do so in the order of the log: where
-        // chunks end differs between a member that has restored a snapshot and one that has not.
-        deleted.sort_unstable_by_key(|message| message.reference);
-        for message in &deleted {
-            self.reclaim_message(message);
-            self.depart(message.reference);
+    /// Requeues each waiting head behind the older messages that have come back to its group. Returns whether there was
+    /// any.
+    pub fn block_overtaking_heads(&mut self, rule: &ReturnRule) -> bool {
+        let Some(gates) = self.gates() else { return false };
+        let groups = gates.groups.iter();
+        let overtaken = groups.filter(|(head, _, backlog)| backlog.front().is_some_and(|next| next.reference < *head));
+        let due: BTreeMap<u64, Option<u64>> = overtaken.map(|(head, ..)| (head.0, self.due_at(head))).collect();
+        if due.is_empty() {
+            return false;
         }
-        deleted.len() as u64
+
+        let mut heads = self.take_selected(&due.keys().copied().collect());
+        heads.sort_unstable_by_key(|head| head.reference);
+        for head in heads {
+            let rule = ReturnRule { limit: None, deliver_at: due[&head.reference.0], ..*rule };
+            self.restore_held(&head);
+            let dead = self.requeue(head, &rule);
+            debug_assert!(dead.is_none());
+        }
+        true
     }
 }

@@ -122,13 +122,7 @@ fn moved_messages_come_back_with_their_delays_and_groups() {
     for subset in 0..1_u32 << page.len() {
         let m = &mut with_deadlines(1_000_000);
         let selected = page.iter().enumerate().filter(|(at, _)| subset & (1 << at) != 0);
-        let delete = Operation::Delete(selected.map(|(_, message)| message.reference.0).collect());
-        let mut moved = MovedMessages::default();
-        m.index += 1;
-        m.queue.record_moves();
-        m.queue.apply_operation(&m.meta(), delete, &mut m.fx);
-        m.queue.keep_moved(&mut moved, 1);
-
+        let moved = move_out(m, selected.map(|(_, message)| message.reference));
         promote_with(m, &moved, 600_000);
         assert_eq!(waiting(m), waiting(&unmoved), "{subset:b}");
     }
@@ -144,4 +138,35 @@ fn only_the_letters_that_a_promotion_finds_await_a_route() {
 
     let restored = Queue::decode_state(&m.queue.encode_state()).unwrap();
     assert_eq!(restored.outbox().letters().map(|letter| letter.awaits_route).collect::<Vec<_>>(), [true, false]);
+}
+
+/// Has a job delete messages, and returns what a copy keeps of that.
+fn move_out(m: &mut Member, references: impl Iterator<Item = Reference>) -> MovedMessages {
+    let mut moved = MovedMessages::default();
+    m.index += 1;
+    m.queue.record_moves();
+    m.queue.apply_operation(&m.meta(), Operation::Delete(references.map(|at| at.0).collect()), &mut m.fx);
+    m.queue.keep_moved(&mut moved, 1);
+    moved
+}
+
+#[test]
+fn a_group_is_in_order_again_whichever_of_its_messages_were_moved() {
+    for subset in 0..1_u32 << 6 {
+        let m = &mut Member::new(MV5);
+        let mut published = Vec::new();
+        for _ in 0..6 {
+            let Command::Enqueue(enqueue) = publish(None, 10) else { unreachable!() };
+            operate(m, Operation::Enqueue(enqueue, Handling { group: Some(1), ..Handling::default() }));
+            published.push(m.meta().reference);
+        }
+        let moved = move_out(m, (0..6_usize).filter(|at| subset & (1 << at) != 0).map(|at| published[at]));
+        promote_with(m, &moved, 0);
+
+        for reference in published {
+            let (key, message) = m.get("get");
+            assert_eq!(message.reference, reference, "{subset:b}");
+            m.settle(key, [message.msg_id]);
+        }
+    }
 }
