@@ -37,21 +37,28 @@ pub(super) struct Moved {
     message: Message,
     group: Option<u64>,
     not_before_ms: Option<u64>,
+    /// When it left, by the queue's clock.
+    left_ms: u64,
 }
 
 impl Moved {
-    fn new(messages: &Messages, message: Message) -> Self {
+    fn new(messages: &Messages, message: Message, left_ms: u64) -> Self {
         let group = messages.gates().and_then(|gates| gates.groups.of(message.reference));
-        Moved { message, group, not_before_ms: None }
+        Moved { message, group, not_before_ms: None, left_ms }
     }
 
     /// For a message that no consumer holds, and that may so be delayed or blocked.
-    fn waiting(messages: &Messages, message: Message) -> Self {
+    fn waiting(messages: &Messages, message: Message, left_ms: u64) -> Self {
         match messages.gates().and_then(|gates| gates.groups.find_blocked(message.reference)) {
-            Some((group, pending)) => {
-                Moved { message, group: Some(group), not_before_ms: Some(pending.not_before_ms).filter(|at| *at > 0) }
+            Some((group, pending)) => Moved {
+                message,
+                group: Some(group),
+                not_before_ms: Some(pending.not_before_ms).filter(|at| *at > 0),
+                left_ms,
+            },
+            None => {
+                Moved { not_before_ms: messages.due_at(message.reference), ..Moved::new(messages, message, left_ms) }
             }
-            None => Moved { not_before_ms: messages.due_at(message.reference), ..Moved::new(messages, message) },
         }
     }
 }
@@ -88,6 +95,7 @@ impl MovedMessages {
         for (at_ms, moved) in &self.0 {
             put_varint(&mut out, *at_ms);
             put_message(&mut out, &mut last, &moved.message);
+            put_varint(&mut out, moved.left_ms);
             put_option(&mut out, moved.not_before_ms);
             out.put_u8(moved.group.is_some().into());
             if let Some(group) = moved.group {
@@ -106,9 +114,10 @@ impl MovedMessages {
         while r.remaining() > 0 {
             let at_ms = r.varint()?;
             let message = message(&mut r, &bytes, &mut last)?;
+            let left_ms = r.varint()?;
             let not_before_ms = option(&mut r)?;
             let group = r.flag("group")?.then(|| r.u64_le()).transpose()?;
-            all.push_back((at_ms, Moved { message, group, not_before_ms }));
+            all.push_back((at_ms, Moved { message, group, not_before_ms, left_ms }));
         }
         Ok(MovedMessages(all))
     }
@@ -141,7 +150,7 @@ impl Queue {
         let Some(recorded) = &mut self.moves.recorded else { return };
         for run in ids.runs() {
             let held = consumer.held.iter_from(run.start).take_while(|(id, _)| *id - run.start < run.count);
-            recorded.extend(held.map(|(_, message)| Moved::new(&self.messages, message.clone())));
+            recorded.extend(held.map(|(_, message)| Moved::new(&self.messages, message.clone(), meta.ts_ms)));
         }
     }
 
@@ -157,10 +166,10 @@ impl Queue {
         let mut page = Page::new(selection.span(), usize::MAX);
         self.messages.fill(&mut page);
         let selected = page.into_messages().filter(|message| selection.contains(message.reference.0));
-        recorded.extend(selected.map(|message| Moved::waiting(&self.messages, message)));
+        recorded.extend(selected.map(|message| Moved::waiting(&self.messages, message, meta.ts_ms)));
     }
 
-    /// Puts messages back, as if their mover had returned them. Adds `shift_ms` to their times.
+    /// Puts messages back, as if their mover had returned them. Adds `shift_ms` to their delays.
     pub(super) fn requeue_moved(&mut self, moved: MovedMessages, rule: &ReturnRule, shift_ms: i64) {
         // One acknowledgement can name a message twice.
         let mut moved: Vec<Moved> = moved.0.into_iter().map(|(_, moved)| moved).collect();
@@ -168,8 +177,10 @@ impl Queue {
         moved.dedup_by_key(|moved| moved.message.reference);
 
         let shift = |at_ms: u64| at_ms.saturating_add_signed(shift_ms);
-        for Moved { mut message, group, not_before_ms } in moved {
-            message.expiry = When::from(message.expiry.get().map(shift));
+        for Moved { mut message, group, not_before_ms, left_ms } in moved {
+            // It may have lived on in its target, so the time since it left does not count.
+            let extend = |at_ms: u64| rule.now_ms.saturating_add(at_ms.saturating_sub(left_ms).max(1));
+            message.expiry = When::from(message.expiry.get().map(extend));
             self.messages.hold_again(&message, group);
 
             let rule = ReturnRule { limit: None, deliver_at: not_before_ms.map(shift), ..*rule };

@@ -170,3 +170,16 @@ fn a_group_is_in_order_again_whichever_of_its_messages_were_moved() {
         }
     }
 }
+
+#[test]
+fn a_moved_message_has_the_time_to_live_with_which_it_left() {
+    let m = &mut Member::with(MV5, Config { message_ttl_ms: Some(1_000), ..Config::default() });
+    m.publish(1);
+    let reference = m.meta().reference;
+    m.ts_ms += 300;
+    let moved = move_out(m, [reference].into_iter());
+
+    m.ts_ms += 60_000;
+    promote_with(m, &moved, 0);
+    assert_eq!(m.queue.messages.next_due(), Some(m.ts_ms + 700));
+}
