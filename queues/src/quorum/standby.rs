@@ -6,8 +6,9 @@ use super::command::Command;
 use super::effects::Effects;
 use super::messages::ReturnRule;
 use super::moved::MovedMessages;
+use super::outbox::MAX_UNCOUNTED_BYTES;
 use super::state::{Meta, Queue};
-use crate::outbox::SettledEnvelopes;
+use crate::outbox::{Outbox, SettledEnvelopes};
 
 impl Queue {
     /// Owes the `settled` envelopes again, requeues the `moved` messages, adds `shift_ms` to all deadlines, and ends
@@ -63,9 +64,18 @@ impl Queue {
         }
     }
 
-    /// Follows an unplanned promotion. The letters that are owed may have had a route which the standby never saw, so
-    /// they wait for one, whatever their strategy.
-    pub fn await_routes(&mut self) {
+    /// Follows an unplanned promotion at `meta`, in place of a third command. The letters that are owed may have had a
+    /// route which the standby never saw, so they wait for one, whatever their strategy.
+    pub fn await_routes(&mut self, meta: &Meta) {
+        // The primary may also have passed on all that is overdue, which can be more than one command takes.
+        let meta = Meta { reference: Reference(meta.reference.0 + 2), ..*meta };
+        if self.config.dead_letter.is_some() && self.begin(&meta) {
+            let room = (MAX_UNCOUNTED_BYTES / Outbox::LETTER_BYTES).saturating_sub(self.outbox.len());
+            let mut budget = if self.keeps_dead_letters() { usize::MAX } else { room as usize };
+            let mut fx = Effects::new();
+            self.pass_time(&meta, &mut budget, &mut fx);
+            self.arm_expiry(&mut fx);
+        }
         self.outbox.await_routes();
     }
 }

@@ -70,8 +70,8 @@ pub trait Content: StateMachine<Request = GroupRequest> {
     /// Ends the primary's sessions and adds `shift_ms` to all times, in place of applying `entry`.
     fn promote(&mut self, entry: &Applied, kept: Kept, shift_ms: i64);
 
-    /// Keeps the letters that are owed now from being dropped for want of a route.
-    fn await_routes(&mut self) {}
+    /// Keeps the letters that are owed or overdue from being dropped for want of a route.
+    fn await_routes(&mut self, _promotion: &Applied) {}
 
     /// Applies an entry of the primary, and keeps what it passes on to other queues.
     fn apply_copied(&mut self, entry: Applied, _kept: &mut Kept, _at_ms: u64, cx: &GroupCx<'_>) {

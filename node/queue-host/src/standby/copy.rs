@@ -239,7 +239,7 @@ impl CopyLog {
         let shift_ms = std::mem::take(&mut self.state.shift_ms).saturating_neg();
         target.machine.promote(&entry, std::mem::take(&mut self.kept), shift_ms);
         if round.is_unplanned && !warren_raft::failpoint::is_set("defect.drop_lost_routes") {
-            target.machine.await_routes();
+            target.machine.await_routes(&entry);
         }
     }
 

@@ -18,7 +18,7 @@ use crate::outbox::{Letter, Outbox, SourceName, Stamp, Step};
 
 /// Memory for the dead letters of an at-most-once quorum queue: about a million of them. They count for none of its
 /// limits, so nothing else bounds them while a target is unavailable.
-const MAX_UNCOUNTED_BYTES: u64 = 96 << 20;
+pub(super) const MAX_UNCOUNTED_BYTES: u64 = 96 << 20;
 /// Log bytes that a step frees when it is dead.
 const STEP_BYTES: u64 = 64;
 

@@ -132,7 +132,7 @@ fn moved_messages_come_back_with_their_delays_and_groups() {
 fn only_the_letters_that_a_promotion_finds_await_a_route() {
     let m = &mut with_deadlines(1_000_000);
     promote(m, 0);
-    m.queue.await_routes();
+    m.queue.await_routes(&m.meta());
     let (key, rejected) = m.get("rejects");
     m.apply(Command::Discard { consumer: key.into(), ids: rejected.msg_id.into() });
 
@@ -182,4 +182,18 @@ fn a_moved_message_has_the_time_to_live_with_which_it_left() {
     m.ts_ms += 60_000;
     promote_with(m, &moved, 0);
     assert_eq!(m.queue.messages.next_due(), Some(m.ts_ms + 700));
+}
+
+#[test]
+fn all_that_is_overdue_at_a_promotion_awaits_a_route() {
+    let config = Config { message_ttl_ms: Some(1_000), dead_letter: dead_letter(false), ..Config::default() };
+    let m = &mut Member::with(MV5, config);
+    let count = crate::quorum::dispatch::MAX_WORK + 10;
+    m.fill(count);
+    m.ts_ms += 1_000;
+
+    promote(m, 0);
+    m.queue.await_routes(&m.meta());
+    m.queue.check_invariants().unwrap();
+    assert_eq!(m.queue.outbox().letters().filter(|letter| letter.awaits_route).count(), count);
 }

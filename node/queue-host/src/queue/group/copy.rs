@@ -77,14 +77,12 @@ impl Content for QuorumMachine {
     }
 
     fn promote(&mut self, entry: &Applied, kept: Kept, shift_ms: i64) {
-        let reference = Reference::new(entry.index, 0);
-        let meta = Meta { reference, term: entry.term, ts_ms: entry.batch.ts_ms(), version: entry.version };
-        self.queue.promote(&meta, kept.settled, kept.moved, shift_ms);
+        self.queue.promote(&meta_of(entry), kept.settled, kept.moved, shift_ms);
         self.version = entry.version;
     }
 
-    fn await_routes(&mut self) {
-        self.queue.await_routes();
+    fn await_routes(&mut self, promotion: &Applied) {
+        self.queue.await_routes(&meta_of(promotion));
     }
 
     fn apply_copied(&mut self, entry: Applied, kept: &mut Kept, at_ms: u64, cx: &GroupCx<'_>) {
@@ -112,4 +110,10 @@ impl Content for QuorumMachine {
         });
         unpinned.map(|(reference, size)| (reference, u64::from(size) + MIN_MESSAGE_OVERHEAD))
     }
+}
+
+/// That of an entry's first command.
+fn meta_of(entry: &Applied) -> Meta {
+    let reference = Reference::new(entry.index, 0);
+    Meta { reference, term: entry.term, ts_ms: entry.batch.ts_ms(), version: entry.version }
 }
