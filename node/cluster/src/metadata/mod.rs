@@ -88,6 +88,8 @@ struct Shared {
     log_ms: AtomicU64,
     /// Since when this node knows of no leader of the group.
     leaderless: Mutex<Option<Instant>>,
+    /// Held from a change of the projections until the observers know of it.
+    publishing: Mutex<()>,
     observers: RwLock<Vec<Arc<dyn Observer>>>,
     /// Sent to whenever policies changed.
     policies: watch::Sender<()>,
@@ -179,6 +181,7 @@ impl Metadata {
                 replied: Mutex::default(),
                 log_ms: AtomicU64::new(0),
                 leaderless: Mutex::default(),
+                publishing: Mutex::default(),
                 observers: RwLock::default(),
                 policies: watch::Sender::new(()),
                 nodes: watch::Sender::new(()),
@@ -199,6 +202,11 @@ impl Metadata {
     /// Adds an observer of the changes that are applied from now on.
     pub fn observe(&self, observer: Arc<dyn Observer>) {
         self.shared.observers.write().push(observer);
+    }
+
+    /// Blocks until the observers know of all that the projections show, which is for one command at most.
+    pub fn sync_observers(&self) {
+        drop(self.shared.publishing.lock());
     }
 
     /// A machine for this node's member.

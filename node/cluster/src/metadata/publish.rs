@@ -48,6 +48,7 @@ impl Shared {
 
     /// Publishes one command; `tree` is the tree after it. `own` is its number if this process proposed it.
     pub(super) fn publish(&self, revision: Reference, changes: Changes, tree: Tree, own: Option<u64>) {
+        let _publishing = self.publishing.lock();
         self.project(&changes, tree, revision);
         self.notify(&changes, Absent::Deleted, own);
         self.followed.push(revision, changes);
@@ -55,6 +56,7 @@ impl Shared {
 
     /// Replaces the whole tree.
     pub(super) fn install(&self, tree: Tree, revision: Reference, absent: Absent) {
+        let _publishing = self.publishing.lock();
         let changes = tree.changes_since(self.projections.load().tree());
         self.projections.install(tree, revision);
         self.notify(&changes, absent, None);

@@ -72,6 +72,9 @@ impl QueueHosts {
     /// The same for any node, also one that is down. That is precise only if it is asked often, as by a standby.
     #[warren_env::boxed]
     pub async fn may_have_draining_queues(self: &Arc<Self>, view: &View, vhosts: &[String]) -> bool {
+        // `view` shows a deletion a moment before its placement is noted.
+        self.metadata.sync_observers();
+
         let survey = self.survey_drains(view).await;
         if survey.has_hidden_drains() && !warren_raft::failpoint::is_set("defect.forget_deleted") {
             return true;
