@@ -74,7 +74,7 @@ impl Session {
                 deadline = deadline.max(backlog.served_at() + LINGER);
             }
 
-            // Nobody is kept waiting for a node that is gone.
+            // The caller need not wait for queues whose node is gone, although the session goes on trying them.
             if self.stranded.is_none()
                 && self.backlog.is_none()
                 && self.streams.values().all(|stream| stream.pending().is_empty() || stream.is_home_lost())
@@ -90,7 +90,8 @@ impl Session {
                 },
                 _ = tick.tick() => {
                     self.tick(&mut Vec::new());
-                    // A suspected node is back or gone in bounded time, and only the latter excuses a loss.
+                    // Publishes may be dropped only once their queue's node is gone, so the session waits while it is
+                    // merely suspected. Suspicion ends in bounded time.
                     if self.waits_for_paused_queue() {
                         deadline = Instant::now() + LINGER;
                     }
@@ -121,7 +122,7 @@ impl Session {
 
     fn handle_while_closing(&mut self, event: SessionEvent) {
         match event {
-            // A delivery goes back with all the rest.
+            // Deliveries are ignored, because the queue requeues them when it learns that the session has ended.
             SessionEvent::Queue(ToSession { event: QueueEvent::Deliver { .. }, .. }) | SessionEvent::Close(_) => {}
             SessionEvent::Queue(to) => self.handle(to, &mut Vec::new()),
             SessionEvent::NodeUp(node) => self.node_up(node),
@@ -129,11 +130,12 @@ impl Session {
         }
     }
 
-    /// Tells the queues that have everything that the session ends, and adds them to `left`.
+    /// Sends `SessionGone` to each queue that has replied to all operations, and adds that queue to `left`.
     ///
-    /// It cannot simply follow in the stream: the queue forgets the sequence with it, and would take a resend for new.
+    /// The command must wait for those replies. It makes the queue forget the session's sequence numbers, so a publish
+    /// that was resent afterwards would be enqueued twice.
     fn leave_idle_queues(&mut self, left: &mut FxHashSet<GroupId>) {
-        // Any of them may yet get a message that is routed again.
+        // A publish to a deleted queue will be routed again, possibly to any of the session's other queues.
         if self.stranded.is_some() {
             return self.flush();
         }

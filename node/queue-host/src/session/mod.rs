@@ -61,7 +61,7 @@ pub struct Session {
     streams: StreamTable,
     /// Copies of messages, one for each queue, that were gathered since all were last sent.
     gathered: usize,
-    /// The rest of a burst to many queues.
+    /// Publishes to many queues that have not been handed to all of their streams yet.
     backlog: Option<Box<publish::fanout::Backlog>>,
     confirms: Confirms,
     mail: publish::mail::Mail,
@@ -69,7 +69,7 @@ pub struct Session {
     stranded: Option<Box<publish::reroute::Stranded>>,
     /// The generation of the newest route that a client's message took.
     routed_at: u64,
-    /// A queue without a leader rejects no publish.
+    /// See [`wait_for_leaders`](Self::wait_for_leaders).
     waits_for_leaders: bool,
     /// See [`resend_after_restarts`](Self::resend_after_restarts).
     in_doubt: InDoubt,
@@ -84,7 +84,7 @@ pub struct Session {
     window: SharedWindow,
     reporting: report::reporting::Reporting,
     recorder: Option<Box<crate::stats::Recorder>>,
-    /// Replaces the number of consumers in metrics by one or zero.
+    /// If set, metrics count the session as one consumer (`true`) or as none, however many it has.
     counted_consumers: Option<bool>,
     /// Consumers whose queues may be due for credit.
     credit_due: Vec<u32>,

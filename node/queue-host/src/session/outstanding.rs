@@ -11,9 +11,9 @@ const MAX_SPARSENESS: usize = 3;
 /// A ring up to this size does not shrink: it would grow again with the next batch.
 const KEPT_CAPACITY: usize = 1024;
 
-/// Numbers things from 1 on, and keeps each until it is taken. They are mostly taken in about that order, which costs
-/// one move into a ring and one out of it. A few that stay while thousands pass go to a map, so that memory follows
-/// what waits and not how long the oldest has.
+/// Numbers items from 1, and keeps each until it is taken. Most are taken roughly in order, so they are kept in a ring.
+/// Items that stay much longer move to a map, so that memory depends on the number of items and not on the age of the
+/// oldest.
 #[derive(Debug)]
 pub struct Outstanding<T> {
     /// Number of the first slot.

@@ -28,7 +28,7 @@ pub(super) struct Transaction {
     bytes: usize,
     max_bytes: usize,
     max_messages: usize,
-    /// With their delivery tags. Each replaces an unacknowledged delivery, which bounds them.
+    /// The buffered settlements with their delivery tags. Their number is bounded by the unacknowledged deliveries.
     pub settlements: Vec<(u64, Unacked, Settlement)>,
     /// The point behind the commit's settlements.
     settling: Checkpoint,

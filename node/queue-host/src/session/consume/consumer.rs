@@ -24,7 +24,7 @@ pub struct ConsumerSpec {
     pub arguments: Bytes,
     /// Who consumes, for listings.
     pub user: String,
-    /// How long it may hold a message, in ms, if it says so.
+    /// The consumer's own acknowledgement timeout in ms, if it has set one.
     pub timeout_ms: Option<u64>,
 }
 
@@ -58,7 +58,7 @@ pub(in crate::session) struct SessionConsumer {
     pub presettled: bool,
     /// A classic queue's consumer without a prefetch limit: the queue waits to hear what was sent.
     pub reports_sent: bool,
-    /// What was sent and its queue has not been told of.
+    /// The number of deliveries that were sent to the client and not yet reported to the queue.
     pub unreported: u32,
     /// Deliveries that the client has not settled. A cancelled consumer is forgotten once there are none.
     pub unsettled: usize,
@@ -74,9 +74,9 @@ pub(in crate::session) struct SessionConsumer {
     pub prefetch: u16,
     /// It gets nothing while the shared window is full, and its unacknowledged deliveries fill that window.
     pub shares_window: bool,
-    /// How it was subscribed; `None` for what holds a message of `basic.get`.
+    /// The request that subscribed the consumer, kept for reattaching. `None` for the holder of a `basic.get` message.
     pub attach: Option<Box<QueueRequest>>,
-    /// The command that subscribes it again, to which its queue has not replied.
+    /// The correlation of the attach command that awaits the queue's reply, if there is one.
     pub attaching: Option<u64>,
     /// Set if it grants credit instead of having a prefetch limit.
     pub credit: Option<Box<Credit>>,

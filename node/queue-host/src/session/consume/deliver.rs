@@ -96,7 +96,8 @@ impl Session {
             return;
         }
         if consumer.credit.is_some() && !again && key != consumer.handle.key {
-            // From before its queue restarted: the reply that subscribed it again has overtaken paused deliveries.
+            // These deliveries predate a restart of the queue. They were paused in the inbox, and the reply to the new
+            // attach overtook them.
             return;
         }
         if consumer.shares_window && key != consumer.handle.key && key != Reference::default() {
@@ -166,7 +167,7 @@ impl Session {
                 break;
             }
             if matches!(message.body, Body::Unreadable) {
-                // This node's member is about to go; the leader, or the next one, has the message.
+                // This node cannot read the body, so the session asks the leader for the message.
                 consumer.next_msg_id = message.msg_id;
                 consumer.request_missed(self.me, leader, &mut self.requests);
                 is_cut_short = true;
@@ -233,7 +234,7 @@ impl Session {
             feed.taken(consumer.next_msg_id);
         }
         if again && sent > 0 && !is_cut_short {
-            // One event does not hold everything.
+            // An answer is limited in size, so the session keeps asking until it gets an empty one.
             consumer.request_missed(self.me, leader, &mut self.requests);
         }
         if consumer.reports_sent {
@@ -269,7 +270,7 @@ impl Session {
         if again {
             self.requests.push((leader, redeliver(group, self.me, handle.tag, last.msg_id + 1)));
         } else if !stream.is_cancelling(&handle.tag) {
-            // A late copy of its attach came after its cancel.
+            // A late copy of the attach may have subscribed the consumer again after its cancel.
             stream.command(QueueRequest::Cancel { tag: handle.tag });
         }
     }

@@ -27,9 +27,9 @@ const SMALL_BATCH: usize = 16 << 10;
 /// What the session wants. Deliveries are numbered from 0.
 #[derive(Debug, Clone, Copy, Default)]
 pub(in crate::session) struct Demand {
-    /// Deliveries that it has taken.
+    /// The number of deliveries that the session has received.
     pub taken: u64,
-    /// Deliveries that it allows in all.
+    /// The total number of deliveries that the session allows, including those taken.
     pub limit: u64,
     /// Counts the times that a batch may have been dropped.
     pub losses: u64,

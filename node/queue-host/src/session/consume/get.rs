@@ -71,7 +71,7 @@ impl Session {
             stream.settle(key, Settlement::Ack, message.msg_id);
         }
 
-        // The message's holder is a consumer that is already cancelled, and so goes with the settlement.
+        // The message is held by a consumer that is already cancelled, so settling the message removes the consumer.
         let delivery = (!no_ack).then(|| {
             let consumer = self.consumers.insert(SessionConsumer {
                 group: target.group,
@@ -118,7 +118,8 @@ impl Session {
     /// stream to it then, so that the queue hears of the session's end and takes the message back.
     async fn dequeue(&mut self, target: &Arc<QueueTarget>, request: QueueRequest) -> Result<QueueReply, BrokerError> {
         let is_new = self.streams.get(&target.group).is_none();
-        // The get does not wait for these, and must not pass one that is lost.
+        // The get does not wait for replies to recent acknowledgements. It repeats them, so that it cannot overtake one
+        // that was lost.
         let acks = self.stream_to(target).repeat_acks(MAX_REPEATED_ACKS);
         let outcome = self.router.call_queue_waiting(self.me, target, &acks, request, self.waits_for_homes).await;
         if is_new {

@@ -27,7 +27,7 @@ impl Session {
             return self.send();
         }
 
-        // Asked for once somebody is known to lead.
+        // No leader is known, so a later tick sends the request.
         let resync = Resync { asked: Instant::now(), node: None, passed_over: true };
         self.consumers.update_live(group, |consumer| {
             consumer.resync.get_or_insert(resync);
@@ -39,7 +39,7 @@ impl Session {
         self.consumers.update_live(group, |consumer| consumer.request_missed(self.me, leader, &mut self.requests));
     }
 
-    /// A node has refused the question. The next tick asks again.
+    /// Notes that `node` has refused a request for missed deliveries. The next tick asks again.
     pub(in crate::session) fn resync_refused(&mut self, group: GroupId, node: NodeId) {
         self.consumers.update_live(group, |consumer| {
             if let Some(resync) = &mut consumer.resync {
@@ -58,7 +58,8 @@ impl Session {
             let Some(stream) = self.streams.get_mut(&consumer.group) else { continue };
             let is_overdue = now.duration_since(resync.asked) >= ASK_AFTER;
 
-            // A node before 0.3.0 that does not lead stays silent, so this node's member knows better.
+            // A node before 0.3.0 does not reply unless it leads. After a timeout, the session therefore asks the
+            // leader that this node's member follows.
             let known = is_overdue.then(|| self.router.known_leader(stream.target())).flatten();
             let known = known.filter(|node| self.router.queue_transport().is_up(*node));
             moved.extend(known.map(|leader| (consumer.group, leader)));

@@ -61,7 +61,7 @@ impl Session {
         let (number, request) = self.add_consumer(target, spec, None);
         let failure = match self.router.call_queue_waiting(self.me, target, &[], request, self.waits_for_homes).await {
             Ok((leader, QueueReply::Attached { key, .. })) => {
-                // The one to be asked if the first delivery is missed.
+                // The session must know which node to ask if it misses the first delivery.
                 if let Some(stream) = self.streams.get_mut(&target.group) {
                     stream.heard_from(leader);
                 }
@@ -261,7 +261,8 @@ impl Session {
         consumer.request_missed(self.me, leader, &mut self.requests);
     }
 
-    /// The queue took back what a consumer held too long. It ends here and at the queue; late settlements mean nothing.
+    /// Handles deliveries that the queue has requeued after the consumer timeout. The consumer is cancelled, unless it
+    /// grants credit to a quorum queue. Late settlements have no effect on the messages.
     pub(in crate::session) fn on_consumer_timeout(
         &mut self,
         group: GroupId,

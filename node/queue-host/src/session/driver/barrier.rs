@@ -17,7 +17,7 @@ pub struct Barrier {
     group: GroupId,
     /// The number of the last command before it.
     command: u64,
-    /// Acknowledgements before it that need no reply.
+    /// How many acknowledgements may still lack a reply when the barrier passes, because the caller repeats them.
     repeated_acks: usize,
 }
 
@@ -81,7 +81,7 @@ impl Session {
         self.unsettled(checkpoint).next().is_none()
     }
 
-    /// The streams whose queues have not.
+    /// The streams whose queues have yet to apply the settlements before `checkpoint`.
     pub(in crate::session) fn unsettled<'a>(
         &'a self,
         checkpoint: &'a Checkpoint,

@@ -67,7 +67,7 @@ impl Session {
         let mut events = Events::new();
         let to = stream.handle_event(to, now, &*self.router, &mut events);
         if has_many_queues {
-            // A few kilobytes would stay for each pair of a channel and a queue.
+            // Otherwise an empty buffer of a few kilobytes would remain for each pair of a channel and a queue.
             stream.release_memory();
         }
         self.act_on(group, events, now);

@@ -90,7 +90,7 @@ impl Session {
             }
         }
 
-        // Only now, when the stream has its new identity.
+        // Transmitting comes after the loop, because `SequenceBroken` must give the stream its new identity first.
         if is_unblocked {
             self.transmit(group, now);
         }

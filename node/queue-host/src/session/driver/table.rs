@@ -20,13 +20,13 @@ pub(in crate::session) struct Load {
     pub blocked: usize,
     /// Streams with publishes in flight, which wait for a reply, a refusal or a timeout.
     pub charged: usize,
-    /// With publishes that wait for their queue to be reachable.
+    /// Streams with publishes that wait for their queue to be reachable.
     pub holding: usize,
-    /// Waiting for a reply.
+    /// Streams with any operation that has no reply.
     pub busy: usize,
-    /// Refusing publishes for the time being.
+    /// Streams that refuse publishes for the time being.
     pub rejecting: usize,
-    /// Their publishes without a reply.
+    /// The number of publishes without a reply in all streams.
     pub publishes: usize,
 }
 
@@ -72,7 +72,7 @@ struct Slot {
 #[derive(Default)]
 struct Sums {
     counted: Load,
-    /// The streams that are not part of it.
+    /// The streams that were borrowed for a change, and are left out of `counted`.
     changing: Vec<GroupId>,
 }
 
@@ -135,7 +135,7 @@ impl StreamTable {
     }
 
     pub fn remove(&mut self, group: &GroupId) -> Option<OrderedStream> {
-        // Counted first, so that it is not listed as changing when a successor is.
+        // Recounting empties `changing`. A stale entry there would count a later stream to the same queue twice.
         self.recount();
         let stream = self.slots.remove(group)?.stream;
         self.sums.counted = self.sums.counted.combine(Load::of(&stream), |sum, part| sum - part);
@@ -165,7 +165,7 @@ impl StreamTable {
         self.sums.counted.publishes
     }
 
-    /// Whether one of those streams holds publishes back.
+    /// Whether a stream that has not changed since the last [`recount`](Self::recount) holds publishes back.
     pub fn is_holding(&self) -> bool {
         self.sums.counted.holding > 0
     }

@@ -157,7 +157,8 @@ impl Credit {
         matches!(self.request, Request::Replied { at, .. } if now >= at + DELIVERY_LAG)
     }
 
-    /// `from` holds no delivery that the session lacks: those it counted were requeued while the node was cut off.
+    /// Handles an empty answer from the node `from` to a request for missed deliveries. Those that its credit reply
+    /// counted were requeued while this node was cut off, so the consumer skips their ids.
     pub fn nothing_missed(&mut self, from: NodeId, next_msg_id: &mut u64) {
         self.stale = true;
         match self.request {

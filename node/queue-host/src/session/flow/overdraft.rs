@@ -17,7 +17,7 @@ pub(in crate::session) const RESERVE: usize = 2000;
 
 pub(in crate::session) struct Overdraft {
     charge: Charge,
-    /// Consumers from whose queues something is withheld.
+    /// The consumers whose credit or report of sent deliveries is being withheld from their queues.
     waiting: Vec<u32>,
     is_logged: bool,
 }

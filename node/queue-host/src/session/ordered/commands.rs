@@ -107,7 +107,7 @@ impl Commands {
         self.sent = 0;
     }
 
-    /// Removes a command that has its reply. Returns false if it had one before.
+    /// Removes the command that a reply answers. Returns false if that command is no longer pending.
     pub(super) fn complete(&mut self, number: u64) -> bool {
         let Ok(at) = self.list.binary_search_by_key(&number, |command| command.number) else { return false };
         let Some(command) = self.list.remove(at) else { return false };

@@ -13,9 +13,9 @@ use crate::queue_rpc::protocol::{EnqueueOutcome, NO_TERM, QueueEvent, QueueReply
 /// Where a stream sends its requests.
 #[derive(Debug, Default)]
 pub(super) struct Leader {
-    /// It may be a guess. All requests in flight went there.
+    /// The presumed leader. All requests in flight went to this node.
     pub node: Option<NodeId>,
-    /// The term of the last leader that named one.
+    /// The Raft term of the latest event from a leader that carried a term.
     term: u64,
     /// Rotates over the members while nobody knows the leader.
     next_member: usize,
@@ -103,7 +103,7 @@ impl OrderedStream {
         known.or_else(|| cluster.find_leader(&self.target, &mut self.leader.next_member).filter(is_up))
     }
 
-    /// Sends to `node` from now on. If that is news, it gets all that its predecessor left without a reply.
+    /// Sends to `node` from now on. If the leader has changed, all operations without a reply are sent again.
     pub fn follow(&mut self, node: NodeId, events: &mut Events) {
         let previous = self.leader();
         self.leader.node = Some(node);
@@ -141,7 +141,8 @@ impl OrderedStream {
             to = discount_stale(KnownLeader { leader, term: self.leader.term, corroborated }, to)?;
         }
 
-        // Its announcement may be lost, or it does not know this session yet.
+        // Any event that only a leader sends counts as its announcement. `LeaderChanged` may have been lost, or the new
+        // leader may not know this session yet.
         if claims_leadership(&to.event) {
             self.follow(to.leader, events);
             if to.term != NO_TERM {

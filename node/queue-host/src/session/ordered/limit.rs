@@ -20,11 +20,11 @@ pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 pub(in crate::session) enum Limit {
     /// The queue has no such limit so far. A policy may give it one.
     Absent,
-    /// It has one, and was not asked yet.
+    /// The queue has a limit, and has not been asked whether it has room.
     Unknown,
     /// The publishes from the index `held_from` on wait for the reply to a command.
     Asking { command: u64, held_from: u64 },
-    /// It has one, and has room.
+    /// The queue has a limit, and has room.
     Below,
     /// It is full, and is asked again at `probe_at`.
     Reached { probe_at: Instant },
@@ -72,7 +72,7 @@ impl OrderedStream {
         }
     }
 
-    /// Takes the reply to a question or a probe.
+    /// Handles the reply to a [`QueueRequest::Register`], which says whether the queue is full.
     pub(super) fn on_registered(&mut self, correlation: u64, is_full: bool, now: Instant, events: &mut Events) {
         if let Limit::Asking { command, held_from } = self.limit
             && command == correlation

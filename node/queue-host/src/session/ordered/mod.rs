@@ -233,12 +233,13 @@ impl OrderedStream {
             return None;
         }
 
-        // What is for a suspected node waits here, where it is bounded and holds up only this session.
+        // Operations for a suspected node stay in the stream's buffer, which is bounded and holds up only this session.
         let Some(leader) = self.guess_leader(cluster) else {
             self.hold(now);
             return None;
         };
-        // The next timeout ends the sequence. A session's owner looks for refusals then, but not after each flush.
+        // Ending the sequence after a restart can refuse publishes. That is left to the next timeout, because the
+        // session's owner collects refusals after a tick, but not after each flush.
         if self.has_queue_restarted(cluster) {
             self.hold(now);
             return None;

@@ -43,7 +43,7 @@ pub(super) struct Recovery {
     backoff: Duration,
 }
 
-/// The time until the queue first accepts something of this publisher.
+/// The state that is kept until the queue first accepts a publish or a registration from this publisher.
 #[derive(Debug, Default)]
 struct FirstContact {
     /// Since when the queue has had no majority, as far as the stream can tell.
@@ -248,7 +248,7 @@ impl OrderedStream {
         }
 
         let is_overdue = now >= *contact.waiting_since.get_or_insert(due) + FIRST_LEADER_TIMEOUT;
-        // A leader that has lost its majority does not refuse a question. It only never replies.
+        // A leader that has lost its majority does not refuse a `Register`, but leaves it unanswered.
         let is_leaderless =
             self.leader.node.is_none_or(|node| !cluster.is_up(node)) || matches!(self.limit, Limit::Asking { .. });
         if is_overdue && is_leaderless && contact.attempts == 0 {

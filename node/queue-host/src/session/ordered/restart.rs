@@ -43,7 +43,8 @@ impl OrderedStream {
             return;
         }
 
-        // The first start stays, or a restart just after the check in `has_queue_restarted` would go unnoticed.
+        // For an unreplicated queue, the start that was noted first is kept. Overwriting it would hide a restart that
+        // happened just after the check in `has_queue_restarted`.
         let was_replicated = self.target.is_replicated();
         if was_replicated || self.recipient.is_none_or(|last| last.node != node || last.was_replicated) {
             self.recipient = cluster.start_of(node).map(|start| Recipient { node, start, was_replicated });

@@ -23,11 +23,11 @@ pub(in crate::session) const WIDE: usize = 32;
 const DIRECT_COPIES: usize = 2048;
 /// Messages that a queue gets in one turn, and that fill the backlog.
 const BATCH: usize = 1024;
-/// Runs that fill it. Messages that alternate between routes need one for each copy.
+/// The number of runs at which the backlog is full. Messages that alternate between routes need a run for each copy.
 const MAX_RUNS: usize = 65_536;
-/// How long queues without a majority may hold all the room before the others pass them.
+/// How long stalled queues may use up the session's limit on pending publishes before other queues may exceed it.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Messages that each of the others then has on their way.
+/// The number of messages that each responsive queue may have in flight during such a stall.
 const STALLED_BATCH: usize = 16;
 
 /// What one queue has yet to get.
@@ -167,7 +167,8 @@ impl Session {
         self.backlog = Some(backlog).filter(|backlog| !backlog.turns.is_empty());
     }
 
-    /// Takes out all that is for deleted queues, so that it can precede a message for their successors.
+    /// Sets aside the publishes to deleted queues for rerouting, so that a newer message to a redeclared queue cannot
+    /// overtake them.
     pub(in crate::session) fn strand_deleted_shares(&mut self) {
         let Some(mut backlog) = self.backlog.take() else { return };
         for _ in 0..backlog.turns.len() {
@@ -180,7 +181,7 @@ impl Session {
         self.backlog = Some(backlog).filter(|backlog| !backlog.turns.is_empty());
     }
 
-    /// The turn of a deleted queue. What its stream holds is older, and goes first.
+    /// Sets aside up to `limit` publishes of the deleted queue whose turn it is, after the older ones in its stream.
     fn strand_share(&mut self, backlog: &mut Backlog, limit: usize) {
         self.strand_pending(backlog.turns[0]);
         backlog.serve_next(limit, |target, publish| self.strand(target, None, publish));

@@ -1,7 +1,7 @@
 //! Gathers a session's publishes to MQTT QoS 0 queues. Nothing is kept after a flush.
 //!
-//! Nobody replies to those or to direct replies. So their publisher is slowed down by what waits in the transport for
-//! the nodes that it sends to, and a paused node holds up no other publisher.
+//! Neither these publishes nor direct replies are confirmed. Their publisher is therefore slowed down by congestion on
+//! the links that it uses, so a paused node holds up only those who send to it.
 
 use std::sync::Arc;
 

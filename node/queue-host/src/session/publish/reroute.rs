@@ -43,7 +43,7 @@ struct StrandedPublish {
     /// Its enqueuer and sequence number, if the queue may have got it.
     sent_as: Option<(SessionRef, u64)>,
     publish: PendingPublish,
-    /// The running fence began after it was published.
+    /// Whether the running fence began after this publish, so that its result applies to the publish.
     fenced: bool,
 }
 
@@ -52,7 +52,7 @@ struct StrandedPublish {
 pub(in crate::session) struct Stranded {
     publishes: Vec<StrandedPublish>,
     bytes: usize,
-    /// Says whether this node has caught up.
+    /// The result of the running *fence*, which is a wait for this node's metadata to catch up. False if it failed.
     fence: Option<oneshot::Receiver<bool>>,
 }
 
@@ -150,7 +150,8 @@ impl Session {
         deleted.into_iter().for_each(|group| self.strand_pending(group));
     }
 
-    /// Takes a confirm that the news of its queue's deletion has overtaken. A consumer may have had the message.
+    /// Handles a confirm that arrives after the news of its queue's deletion. The publishes are not routed again,
+    /// because a consumer may already have received them.
     pub(in crate::session) fn confirm_stranded(
         &mut self,
         group: GroupId,
@@ -228,7 +229,7 @@ impl Session {
 
         let mailboxes = self.mail.add(&route, &publish.message);
         if let Some(number) = publish.confirm {
-            // First, so that the publish keeps waiting when the deleted queue is struck off.
+            // The new targets are added before the deleted one is removed, or the publish would be confirmed early.
             self.confirms.add_targets(number, (route.len() - mailboxes) as u32, mailboxes > 0);
             self.confirms.no_route(number, target.group, mandatory.then_some(&publish.message));
         }
