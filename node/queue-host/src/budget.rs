@@ -96,7 +96,7 @@ impl Part {
         }
     }
 
-    /// In the base, and in the surplus.
+    /// The part's weights in the first [`BASE_BYTES`] of the budget, and in the remainder.
     const fn weights(self) -> (usize, usize) {
         match self {
             Part::LogStore => (19, 31),

@@ -22,7 +22,7 @@ const INPUT_ALLOWANCE: usize = 2 * LARGE;
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// A connection that cannot lose its turn is closed after this long without such progress, while others wait.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often a waiting connection checks, per place in the queue and at the least.
+/// A waiting connection sleeps this long for each connection ahead of it, up to [`MAX_POLL`].
 const POLL_STEP: Duration = Duration::from_millis(2);
 const MAX_POLL: Duration = Duration::from_millis(200);
 
@@ -41,7 +41,7 @@ struct Turns {
     /// Tickets in ascending order. The first has the turn.
     queue: VecDeque<u64>,
     last_ticket: u64,
-    /// When the first last made progress, and the bytes that it held then.
+    /// When the connection that has the turn last made progress, and the bytes that it held then.
     progress: Option<(Instant, usize)>,
 }
 

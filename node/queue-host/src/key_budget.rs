@@ -1,5 +1,5 @@
-//! The node's account of deduplication keys. They outlive their messages, so consumers could not end an alarm that they
-//! caused.
+//! Bounds the memory of this node's deduplication keys. Keys outlive their messages, so draining queues could not clear
+//! a memory alarm that keys had caused.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

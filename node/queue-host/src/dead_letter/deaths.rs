@@ -174,7 +174,8 @@ fn handled_deaths(message: &Message) -> usize {
     count.and_then(|count| count.as_int()?.try_into().ok()).unwrap_or(0)
 }
 
-/// The newest come first, and what came before a rejection, or is among the last `handled`, is no part of a cycle.
+/// The queues that count towards a cycle: those of the deaths since the last rejection, except for the oldest `handled`
+/// deaths. `deaths` is ordered newest first.
 fn since_rejected(deaths: &[Death], handled: usize) -> Vec<Bytes> {
     let deaths = &deaths[..deaths.len().saturating_sub(handled)];
     deaths.iter().take_while(|death| *death.reason != *b"rejected").map(|death| death.queue.clone()).collect()

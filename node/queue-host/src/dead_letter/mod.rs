@@ -132,7 +132,7 @@ impl DeadLetters {
         self.stopping_for().is_some()
     }
 
-    /// For how long it has been.
+    /// For how long the node has been shutting down; `None` if it is not.
     pub(crate) fn stopping_for(&self) -> Option<Duration> {
         match *self.phase.borrow() {
             Phase::Stopping { since } => Some(since.elapsed()),
@@ -140,13 +140,13 @@ impl DeadLetters {
         }
     }
 
-    /// Stops those timers, and waits a bounded time for what has already left its queue.
+    /// Stops the timers that create dead letters, and waits a bounded time for those in flight to be confirmed.
     #[warren_env::boxed]
     pub async fn drain(&self) {
         let since = Instant::now();
         self.phase.send_replace(Phase::Stopping { since });
         loop {
-            // First, so that an expiry that is already in a log gets applied.
+            // The sleep comes before the check, so that an expiry that is already in a log gets applied.
             tokio::time::sleep(DRAIN_POLL).await;
             let queues = self.workers.busy();
             if queues == 0 {

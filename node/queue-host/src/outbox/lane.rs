@@ -110,7 +110,8 @@ impl<C: Clone> Lane<C> {
         debug_assert!(envelope.seq >= self.cursor);
         self.cursor = envelope.seq + 1;
 
-        // Content behind an envelope without it could take the memory that this one needs.
+        // Envelopes are sent in order. If an earlier one has yet to be read, keeping this content could use up the
+        // memory that the read needs.
         let content = content.filter(|_| self.keeps_up()).cloned();
         self.unsent.insert(envelope.seq, Item { envelope, content });
     }

@@ -68,7 +68,8 @@ pub(super) struct Quota {
     waiting: Option<Acquire>,
     /// The memory that it has got by waiting in line, until the next grant uses it.
     granted: Option<OwnedSemaphorePermit>,
-    /// Its previous grant came from a scarce pool. A reply to that one shows that its target is not the cause.
+    /// Whether the previous grant came from a scarce pool. If the queue asks again with nothing unconfirmed, its target
+    /// has replied, so it may take more.
     probed: bool,
 }
 
@@ -96,7 +97,7 @@ impl Quota {
             return None;
         }
 
-        // A scarce pool risks little on a queue until its target has shown that it replies.
+        // While memory is scarce, a queue gets only a small grant until its target has shown that it replies.
         let mut room = Room::new(match (scarce, self.probed) {
             (false, _) => LARGE,
             (true, true) => (available / 8).clamp(RESERVE, LARGE),

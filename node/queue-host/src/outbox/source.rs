@@ -28,12 +28,12 @@ pub(crate) trait Source: Send + Sync {
 /// What a refusal or a missing route means.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Strategy {
-    /// Either drops a dead letter.
+    /// A dead letter is dropped if its target refuses it or it has no route.
     #[default]
     AtMostOnce,
-    /// A dead letter outwaits both.
+    /// A dead letter is kept until it has a route and its targets accept it.
     AtLeastOnce,
-    /// A message that an exchange has held outwaits a refusal, and is dropped without a route.
+    /// A message that an exchange has held is retried after a refusal, and dropped if it has no route.
     Release(Hold),
 }
 

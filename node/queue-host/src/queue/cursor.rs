@@ -71,7 +71,8 @@ impl Cursor {
         (cursor.total, cursor.ahead.end) = match extent {
             Some(extent) => extent,
             None => {
-                // Shows that the group can delete before anything is copied, and has a new leader apply its whole log.
+                // An empty deletion checks that the group supports deleting before the caller copies any message. It
+                // also makes a new leader apply its whole log.
                 cursor.delete(Selection::default()).await?;
                 cursor.inspect(Queue::extent).await?
             }

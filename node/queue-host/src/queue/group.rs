@@ -95,7 +95,7 @@ pub struct GroupContext {
     pub is_deleted: Box<dyn Fn(GroupId) -> bool + Send + Sync>,
     /// Whether the metadata says that this group's queue is sealed for a conditional deletion.
     pub is_sealed: Box<dyn Fn(GroupId) -> bool + Send + Sync>,
-    /// The way of dead messages.
+    /// The node's shared state and counters for dead letters.
     pub dead_letters: Arc<DeadLetters>,
     /// Takes the groups whose queues have expired and are to be deleted, each with the time of that decision.
     pub unused: tokio::sync::mpsc::UnboundedSender<(GroupId, warren_env::time::Instant)>,
@@ -191,7 +191,7 @@ pub struct QuorumMachine {
     declared: handling::Declared,
     keys: KeyCharge,
     mirror: Option<Box<mirror::MirrorState>>,
-    /// As declared. The queue gets it through the log, since older members ignore the argument.
+    /// The declared priority mode. The queue gets it through the log, since older members ignore the argument.
     priority_mode: PriorityMode,
     force_snapshot: bool,
     /// Entries whose messages have left the queue, and are still to be read.
@@ -455,7 +455,7 @@ impl StateMachine for QuorumMachine {
         self.keys.set(cx.group, self.queue.gate_counts().keys);
 
         self.fx.clear();
-        // Handed out between the last entry applied here and the snapshot.
+        // This member has skipped the entries up to the snapshot, so its node's sessions may lack their deliveries.
         self.queue.redeliver(self.context.me, &mut self.fx);
         self.perform(None, cx);
         Ok(())

@@ -111,7 +111,8 @@ impl QueueHosts {
     /// Stops this node's member of a replicated queue and deletes its data.
     #[warren_env::boxed]
     pub async fn remove_member(&self, group: GroupId) {
-        // Segment files go first: after a crash in between, the group that is left leads to them.
+        // Segment files are deleted first. After a crash in between, the remaining group is found and removed again,
+        // whereas nothing would refer to leftover files.
         if let Err(error) = self.streams.delete(group).await {
             tracing::warn!(%group, %error, "failed to delete stream segments");
         }
@@ -151,7 +152,7 @@ impl QueueHosts {
         self.tell_mirrored_queues(node);
     }
 
-    /// Spares the other groups, which may be thousands in the middle of their elections.
+    /// Sends `NodeDown` to mirrored classic queues only. Thousands of other groups may be busy with elections.
     fn tell_mirrored_queues(&self, node: NodeId) {
         for group in self.quorum.groups() {
             if self.metadata.queue_of_group(group).is_some_and(|queue| queue.kind == QueueKind::Classic) {

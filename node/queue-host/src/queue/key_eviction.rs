@@ -24,7 +24,7 @@ use crate::key_budget::Eviction;
 const EVICT: &str = "deduplication/evict";
 /// Time for an eviction to be committed. A request that is repeated too early does no harm.
 const PAUSE: Duration = Duration::from_millis(50);
-/// When a request is repeated that has changed nothing, as for a queue without a leader.
+/// The delay before repeating a request that had no effect, as happens for a queue without a leader.
 const RETRY: Duration = Duration::from_secs(1);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 

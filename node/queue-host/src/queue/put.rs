@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use warren_queues::Put;
 
-/// No message format begins with either.
+/// The first byte of a mark. No message format begins with this byte or with [`MARK_OF_0_3`].
 const MARK: u8 = 0xee;
 const MARK_OF_0_3: u8 = 0xf0;
 

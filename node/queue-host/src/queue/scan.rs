@@ -134,7 +134,8 @@ impl Scan {
 
 impl Drop for Scan {
     fn drop(&mut self) {
-        // The queue counts what a snapshot kept for this scan as freed, so no other one would be due.
+        // A snapshot kept entries for this scan, but the queue counts them as freed. Without a forced snapshot they
+        // could stay on disk.
         if let Content::Log { pinned, host } = &mut self.content
             && pinned.take().is_some_and(|pinned| pinned.is_in_snapshot())
         {

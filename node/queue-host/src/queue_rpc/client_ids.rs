@@ -192,7 +192,7 @@ impl QueueTransport {
         }
     }
 
-    /// `None` ends the peer's task.
+    /// The claims to repeat to `node`. Returns `None` if no further round is due, which ends that peer's task.
     fn take_due_claims(&self, node: NodeId) -> Option<Vec<(Key, u64)>> {
         let mut ids = self.client_ids.lock();
         ids.repeats.remove(&node).filter(|due| *due)?;

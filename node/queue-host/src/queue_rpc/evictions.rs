@@ -27,7 +27,7 @@ pub struct Losses {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Stage {
-    /// A `consumer-disconnected-timeout` has passed, which by itself closes nobody.
+    /// The node is not gone, but a `consumer-disconnected-timeout` has passed. If it returns now, no client is closed.
     #[default]
     Suspected,
     GoneSince(Instant),

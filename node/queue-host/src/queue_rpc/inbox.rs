@@ -97,7 +97,7 @@ struct Inbox {
     bytes: usize,
     /// Charges `bytes` to the node's budget, once a session is registered.
     charge: Option<Charge>,
-    /// The node's, once a session is registered.
+    /// The node's pacing, to which waits for reads are reported. It is set when a session is registered.
     pacing: Option<Arc<Pacing>>,
     /// The connection's unsent output, which counts in the budget too.
     output: usize,
@@ -162,7 +162,8 @@ impl Inbox {
 
     /// Counts a delivery if there is room, and otherwise notes who has missed it.
     fn admit(&mut self, bytes: usize, session: SessionRef, group: GroupId) -> bool {
-        // What is behind a gap is of no use either.
+        // Once a delivery is dropped, later ones from that queue are dropped too, since the session needs them in
+        // order.
         if self.bytes >= INBOX_BYTES || self.missed.contains(&(session, group)) {
             // A direct reply cannot be asked for again, and the next one does not depend on it.
             self.missed.extend((group != NO_QUEUE).then_some((session, group)));
@@ -190,7 +191,7 @@ pub struct EventReceiver {
     loading: Option<(tokio::task::JoinHandle<Loaded>, usize)>,
     /// Events that were taken from the channel to be read ahead. They come after the deferred ones.
     ahead: VecDeque<SessionEvent>,
-    /// There from the first read on.
+    /// Measures how long deliveries wait for reads. It is created by the first read.
     waits: Option<Box<ReadWaits>>,
     deliveries_paused: bool,
     /// Events that were skipped during a pause. They still count against the inbox.
@@ -291,8 +292,9 @@ impl EventReceiver {
         Some(event)
     }
 
-    /// Keeps an event until deliveries resume. Beyond a reserve, bodies are dropped while the budget is spent: those
-    /// that other nodes send cannot be left on disk. Taking the reserve later makes their sessions ask again.
+    /// Keeps an event until deliveries resume. While the budget is spent, deliveries beyond a reserve are dropped,
+    /// since bodies from other nodes cannot be left on disk. Their sessions are told to ask again when the connection
+    /// takes the deliveries that were kept.
     fn defer(&mut self, event: SessionEvent) {
         let bytes = event.body_bytes();
         if let SessionEvent::Queue(to) = &event

@@ -52,7 +52,7 @@ struct State {
     stalled: bool,
     /// The messages have waited for the broker rather than the subscriber, and not all were taken since.
     held_back: bool,
-    /// `bytes` in the budget, if the last batch found the subscriber stalled.
+    /// Charges `bytes` to the node's budget if the subscriber was stalled when the last batch arrived.
     charge: Option<Charge>,
     deleted: bool,
     drops: crate::dead_letter::DropCount,

@@ -32,8 +32,8 @@ const MAX_BALANCE: i64 = 4096;
 const MAX_HOLD: Duration = Duration::from_millis(500);
 /// How long one report paces a queue. Consumers that are stuck report nothing, and publishers cannot help them.
 const LEASE: Duration = waits::WINDOW.saturating_mul(3);
-/// Consumers that together hold fewer messages and bytes than these are slow by their round trips, whatever publishers
-/// do.
+/// Consumers that together hold fewer messages and bytes than these are limited by their own round trips, so slowing
+/// publishers would not speed them up.
 const MIN_HELD: u64 = 32;
 const MIN_HELD_BYTES: u64 = 1 << 20;
 
@@ -50,7 +50,7 @@ pub(crate) struct Pacing {
     me: NodeId,
     /// Held confirms are sent under this lock, so that no later one overtakes them.
     queues: Mutex<FxHashMap<GroupId, Paced>>,
-    /// Whether there are any. While all consumers keep up, no event takes the lock.
+    /// Whether any queue is paced. While none is, events pass without taking the lock.
     is_active: AtomicBool,
     /// Publishes whose confirms were held.
     paced: AtomicU64,
@@ -59,11 +59,12 @@ pub(crate) struct Pacing {
 
 struct Paced {
     until: Instant,
-    /// As of its last delivery. Without a backlog, deliveries would wait for the publishers that wait for them.
+    /// Whether the queue had a backlog at its last delivery. Without one, no confirm is held: deliveries would wait for
+    /// publishes, which would in turn wait for deliveries.
     has_backlog: bool,
     /// Deliveries that no confirm has used up. A confirm of many publishes may overdraw it.
     balance: i64,
-    /// The sessions' limits on pending publishes bound them.
+    /// The held confirms, oldest first. The sessions' limits on pending publishes bound their number.
     held: VecDeque<Held>,
 }
 

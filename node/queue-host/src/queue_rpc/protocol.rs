@@ -307,7 +307,7 @@ impl QueuedMessage {
 /// Body bytes that one [`QueueEvent::Deliver`] carries, unless its first message alone has more.
 pub const DELIVERY_BYTES: usize = 128_000;
 
-/// Counts down the bytes that still fit. The first always does.
+/// A byte limit for a batch of messages. The first message always fits, so that a large one cannot block progress.
 #[derive(Debug)]
 pub struct Room {
     left: usize,
@@ -487,7 +487,8 @@ impl QueueEvent {
         }
     }
 
-    /// Whether a body could not be read: what is to go to another node must not go like this.
+    /// Whether a body could not be read. Such an event must not be sent to another node, which would decode the body as
+    /// [`Body::Gone`] and skip the message.
     pub fn is_unreadable(&self) -> bool {
         let unreadable = |message: &Delivery| matches!(message.body, Body::Unreadable);
         match self {

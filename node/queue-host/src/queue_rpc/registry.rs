@@ -209,7 +209,7 @@ impl Sessions {
         match &to.event {
             QueueEvent::Replied { correlation, .. } | QueueEvent::Stats { correlation, .. } if *correlation >= CALL => {
                 let correlation = *correlation;
-                // A reply that nobody waits for (any more) is the session's to look at: it may bring a message.
+                // A reply whose caller has given up goes to the session, since it may carry a message to requeue.
                 if let Some(to) = self.finish(correlation, to) {
                     self.forward(to);
                 }

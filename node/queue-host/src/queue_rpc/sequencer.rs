@@ -15,15 +15,16 @@ use super::protocol::{QueueItem, QueueRequest, ToQueue};
 
 /// Sessions that are remembered however long they have been silent.
 const MIN_SESSIONS: usize = 16;
-/// Of more, those are forgotten that were silent for this long. By then they have a reply, or have sent everything
-/// again.
+/// Beyond [`MIN_SESSIONS`], a sweep forgets the sessions that have been silent for this long. By then they have had a
+/// reply, or have sent everything again.
 const IDLE_MS: u64 = 10_000;
 
 /// The last request that a queue accepted from each session.
 #[derive(Debug, Default)]
 pub(crate) struct Sequencer {
     accepted: FxHashMap<SessionRef, Accepted>,
-    /// The sessions that the last sweep left. The next comes when they have doubled, so each costs constant time.
+    /// The number of sessions after the last sweep. The next sweep waits until that has doubled, which keeps the
+    /// amortised cost of a request constant.
     swept_to: usize,
 }
 

@@ -56,25 +56,25 @@ pub struct QueueStats {
     pub in_memory: u64,
     /// Bytes that they take there; for a quorum queue, those of its references to messages.
     pub memory_bytes: u64,
-    /// Streams, mailboxes and nodes before 0.4.0 have none.
+    /// Shows whether the queue may have lost messages. `None` for streams and mailboxes, and from nodes before 0.4.0.
     pub continuity: Option<Continuity>,
 }
 
 /// The ids and counts that change when a queue loses messages other than to its consumers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Continuity {
-    /// Of its latest purge. A queue that is not replicated forgets it in a restart.
+    /// The id of the queue's latest purge. An unreplicated queue forgets it in a restart.
     pub purge: Option<u64>,
-    /// Of its leader's process.
+    /// The id of the leader's process, which changes with each restart.
     pub process: u64,
-    /// Of the boot of that machine, if the system tells it.
+    /// The boot id of the leader's host, if its operating system provides one.
     pub boot: Option<u64>,
-    /// A replicated queue counts from machine version 5.
+    /// The messages dropped by length limits and expiry. A replicated queue counts them from machine version 5.
     pub drops: Drops,
 }
 
 impl Continuity {
-    /// That of a queue which is led on this machine.
+    /// The continuity of a queue whose leader is this node.
     pub(crate) fn here(purge: Option<u64>, drops: Drops, process: u64) -> Self {
         static BOOT: LazyLock<Option<u64>> = LazyLock::new(read_boot_id);
         Continuity { purge, process, boot: *BOOT, drops }

@@ -14,7 +14,7 @@ use super::router::QueueRouter;
 use crate::error::{BrokerError, Failure, Missing};
 use crate::stream::{Reader, Streams};
 
-/// How long a new consumer waits for a leader before a replica's word counts.
+/// How long a new consumer waits for the leader to report a stream's extent before it asks the replicas.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl QueueRouter {
@@ -63,8 +63,8 @@ impl QueueRouter {
     pub async fn stream_cursor(&self, target: &QueueTarget, offset: OffsetSpec) -> Result<StreamCursor, BrokerError> {
         let mut extent = self.stream_extent(target).await?;
         if matches!(offset, OffsetSpec::Offset(offset) if offset > extent.next_offset) {
-            // A follower or a former leader may only lack it, and to start at its end would repeat what the consumer
-            // has had elsewhere. This query goes through the log, so its reply is current.
+            // The extent may come from a follower or a former leader that lags, and starting at its end would repeat
+            // messages that the consumer has had. This query goes through the log, so its reply is current.
             let current = self.call_stream(self.nobody(), target, Operation::QueryOffset(String::new())).await?;
             extent = current.extent.unwrap_or(extent);
         }

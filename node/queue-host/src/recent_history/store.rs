@@ -84,7 +84,7 @@ impl History {
 
 #[derive(Default)]
 pub(super) struct Store {
-    /// None is empty.
+    /// A history is removed when its last entry is.
     histories: BTreeMap<Arc<Key>, History>,
     by_size: BTreeSet<(usize, Arc<Key>)>,
     usage: Usage,
@@ -105,7 +105,8 @@ impl Store {
         now_us.max(self.newest_us.saturating_add(1))
     }
 
-    /// Repeatable. The largest history makes room, so that a busy exchange cannot empty a quiet one.
+    /// Adds an entry, or replaces one with the same id. Beyond the limit, entries are evicted from the largest history,
+    /// so that a busy exchange cannot empty a quiet one.
     pub fn insert(&mut self, key: &Key, entry: Entry) {
         self.newest_us = self.newest_us.max(entry.id.time_us);
         if key.bytes() + entry.bytes() > self.usage.limit {

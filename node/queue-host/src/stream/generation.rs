@@ -28,7 +28,7 @@ impl Streams {
         fs::create_dir_all(&directory)?;
         warren_stream_store::Store::new(directory.clone()).delete_below(u64::MAX)?;
 
-        // No old file may come back after a crash that the new number survives.
+        // The deletions must be durable before the new number is, or a crash could leave old files under it.
         fs::sync_dir(&directory)?;
         fs::replace(&directory.join(FILE), generation.to_string().as_bytes())
     }

@@ -25,7 +25,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 const SMALL_READ: u64 = 64 << 10;
 /// How long a buffer is kept for a consumer that takes nothing.
 const KEEP_FOR: Duration = Duration::from_secs(1);
-/// How long what a reader has waited for is held while it reads its buffer again.
+/// How long [`Reader::wait_for`] may delay its result to read a released buffer again.
 const REFILL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a reader cannot go on.

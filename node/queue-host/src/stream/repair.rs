@@ -27,7 +27,7 @@ impl Streams {
         }
     }
 
-    /// Logs those replicas. The metadata has to be current.
+    /// Logs the replicas that lacked segments at boot. The metadata has to be current.
     pub fn report_incomplete(self: &Arc<Self>, host: &Host<GroupMachine>) {
         let incomplete = std::mem::take(&mut *self.incomplete_at_boot.lock());
         for (group, segments) in incomplete {

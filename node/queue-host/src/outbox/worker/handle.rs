@@ -18,7 +18,7 @@ pub(crate) struct WorkerSpec {
     pub totals: Arc<GateTotals>,
     pub source: Arc<dyn Source>,
     pub group: GroupId,
-    /// `None` leaves it to the metadata, which does not know a deleted queue.
+    /// The queue's name, or `None` to look it up in the metadata. A deleted queue must supply it.
     pub name: Option<SourceName>,
     /// Whether the outbox outlasts this process. Only then are envelopes ever repeated, and so need stamps.
     pub is_replicated: bool,

@@ -26,8 +26,8 @@ impl Worker {
             return false;
         }
 
-        // A held message follows the bindings of the time when it is due, and a route that lacks one looks like any
-        // other.
+        // A held message must follow the bindings that exist when it is due. A route from stale metadata could miss one
+        // without any sign, so the metadata has to catch up first.
         let is_release = matches!(self.outbox.config.strategy, Strategy::Release(_));
         if is_release && !self.fence.pass(self.cx.router.metadata()).await {
             if self.is_warning_due() {

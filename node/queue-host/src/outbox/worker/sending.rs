@@ -175,8 +175,8 @@ impl Worker {
             if has_changed {
                 lane.reset_backoff();
             }
-            // An exchange serves many applications, and one must not take the others' memory. Its session still bounds
-            // it.
+            // An exchange serves many applications, so a silent target must not hold the memory that other targets
+            // need. The session's window still bounds what was sent to that target.
             if lane.detect_silence(now) && is_release {
                 lane.drop_unconfirmed_contents();
             }

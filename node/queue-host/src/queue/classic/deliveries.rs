@@ -57,7 +57,7 @@ impl ClassicQueue {
         }
     }
 
-    /// Sends what a consumer holds again, as far as one event goes.
+    /// Resends a consumer's unsettled deliveries from `from_msg_id` on, as many as fit in one event.
     pub(super) fn redeliver(self: &Arc<Self>, machine: &Machine, id: ConsumerId, from_msg_id: u64) {
         let consumer = ConsumerRef::Id(id.clone());
         let key = Reference(machine.subscription(&consumer).map_or(0, |key| key.0));

@@ -80,7 +80,7 @@ impl ClassicHost {
         queues.purges.insert(group, purges);
     }
 
-    /// Serves a queue that was frozen, staged or recovered. Its Raft group must be known not to.
+    /// Serves a queue that was frozen, staged or recovered. The caller must know that no Raft group serves it.
     pub fn resume(&self, group: GroupId) {
         self.start_if(group, |_| true);
         let Some(queue) = self.get(group) else { return };

@@ -57,13 +57,13 @@ pub fn recover(
 }
 
 fn new_machine() -> Machine {
-    // Half of all consumer keys are left to count through.
+    // Consumer keys count up from a random start. Clearing the top bit leaves them room to grow without overflow.
     Machine::new(now_ms(), random::id() >> 1)
 }
 
 #[derive(Default)]
 pub(super) struct Queues {
-    /// From the end of boot to shutdown. Outside of that no queue runs, and sessions are told to retry.
+    /// True from the end of boot until shutdown. At other times no queue runs, and sessions are told to retry.
     serving: bool,
     pub running: FxHashMap<GroupId, Arc<ClassicQueue>>,
     /// Queues from the store that have not started, since the metadata has yet to say what they are.

@@ -110,7 +110,7 @@ impl ClassicHost {
         });
     }
 
-    /// The targets go with their virtual host, and a new one of that name must get nothing.
+    /// Whether the header's virtual host still exists. A later one of the same name must not get its dead letters.
     pub(super) fn has_vhost(&self, header: &Header) -> bool {
         self.cx.metadata.vhost(&header.vhost).is_some_and(|vhost| vhost.create_revision.0 == header.vhost_revision)
     }
@@ -148,8 +148,8 @@ impl ClassicQueue {
         self.cx.store.after_writes(move || _ = queue.unwritten_deaths.fetch_sub(1, Ordering::Release));
     }
 
-    /// Sends a reply once earlier deaths are written. A deletion may follow it, and would take the messages that a
-    /// crash has put back into the queue.
+    /// Sends a reply once the journal has recorded all earlier dead letters. The caller may go on to delete the queue.
+    /// After a crash, unrecorded dead letters would be ordinary messages again, and be deleted with it.
     pub(super) fn send_behind_journal(self: &Arc<Self>, session: SessionRef, event: QueueEvent) {
         if self.unwritten_deaths.load(Ordering::Acquire) == 0 {
             return self.send(session, event);

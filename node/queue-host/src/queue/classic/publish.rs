@@ -51,7 +51,7 @@ impl ClassicQueue {
             let handling = if has_key { deduplication::handling(head) } else { Default::default() };
 
             let origin = Some(Origin { seq, ..first });
-            // A message with a key stands in for its duplicates, which may be persistent.
+            // A message with a deduplication key is stored durably, since it may suppress persistent duplicates.
             let durable = durable_queue && (head_is_durable(head) || handling.key.is_some());
             let message = Content { head_size: head.len() as u32, body_size: body.len() as u32, durable };
             let publish =

@@ -33,7 +33,7 @@ pub(super) enum Phase {
     Frozen,
     /// Its record is about to be deleted; no declare or consumer revives it.
     Retired,
-    /// Only pending dead letters and deliveries keep it.
+    /// The queue is deleted, and stays in memory only for its pending dead letters and deliveries.
     Deleted,
     /// The node stops, or a Raft group has taken over.
     Closed,
@@ -63,7 +63,7 @@ impl State {
         self.phase = self.phase.max(Phase::Retired);
     }
 
-    /// Does what follows from the last operation, as far as the machine goes.
+    /// Advances the machine until it has no work left. The resulting events collect in `events`.
     pub fn advance(&mut self, now_ms: u64) {
         self.machine.advance(now_ms, &mut self.events);
         while self.machine.work_owed() {
@@ -248,7 +248,7 @@ impl ClassicQueue {
         }
     }
 
-    /// Freezes the queue, and returns the positions that consumers may have seen.
+    /// Closes the queue for shutdown, and returns the positions that consumers may have seen.
     pub fn close(&self) -> MsgIds {
         let mut state = self.state.lock();
         state.phase = Phase::Closed;

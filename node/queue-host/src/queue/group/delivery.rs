@@ -37,7 +37,8 @@ impl QuorumMachine {
         }
     }
 
-    /// Sends what a consumer holds from a message id on, as far as one event goes. Key 0 says that it is unknown.
+    /// Resends a consumer's unsettled deliveries from `from_msg_id` on, as many as fit in one event. Key 0 tells the
+    /// session that the consumer is unknown.
     pub(super) fn redeliver(&self, session: SessionRef, tag: Bytes, from_msg_id: u64, cx: &GroupCx<'_>) {
         let consumer = ConsumerRef::Id(ConsumerId { session, tag: tag.clone() });
         let key = self.queue.key_of(&consumer);

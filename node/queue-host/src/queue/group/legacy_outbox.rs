@@ -209,7 +209,7 @@ impl QuorumMachine {
 
     /// Answers also after this member has ceased to lead, since nobody else has the forgotten letters.
     pub(super) fn legacy_call(&mut self, mut call: Call, mut out: Option<&mut BatchBuilder>) {
-        // No settlement counts any more, so whatever this worker went on to send would arrive twice.
+        // Version 5 ignores this worker's settlements, so any further letter that it sent would arrive twice.
         if let Some(out) = out.as_deref_mut()
             && out.effective() >= MV5
             && self.legacy_checkout().is_some()

@@ -204,7 +204,7 @@ impl QuorumMachine {
         }
     }
 
-    /// Follows each entry, given by index and term.
+    /// Called with the index and term of each applied entry. Completes the handover step that the entry holds.
     pub(super) fn step_applied(&mut self, entry: (u64, u64), cx: &GroupCx<'_>) {
         if self.queue.custody() == Some(Custody::Released) {
             self.retire_log();
@@ -226,7 +226,7 @@ impl QuorumMachine {
         self.mirror.iter().for_each(|mirror| mirror.retired.store(true, Ordering::SeqCst));
     }
 
-    /// Ties bodies that are still in the log to this member.
+    /// Makes unread bodies load through a [`MemberLog`], which reports them as unreadable once this log is retired.
     pub(super) fn guard(&self, messages: &mut [Delivery], group: GroupId) {
         let (Some(mirror), QueueKind::Classic) = (&self.mirror, self.kind()) else { return };
         let transport = &self.context.queue_transport;

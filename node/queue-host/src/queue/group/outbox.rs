@@ -91,7 +91,7 @@ impl QuorumMachine {
         }
     }
 
-    /// Also while the queue is frozen, since a handover waits for the outbox to drain.
+    /// Appends a call's steps, even while the queue is frozen, since a handover waits for the outbox to drain.
     fn append_steps(&mut self, mut call: Call, out: &mut BatchBuilder) {
         if call.steps.is_empty() {
             return self.answer(call);
@@ -126,7 +126,8 @@ impl QuorumMachine {
         }
     }
 
-    /// Follows each entry, given by index and term.
+    /// Called with the index and term of each applied entry. Answers the calls whose steps it holds, and drops those
+    /// whose entry another leader has replaced.
     pub(super) fn outbox_applied(&mut self, entry: (u64, u64), cx: &GroupCx<'_>) {
         let decided: Vec<_> = self.outbox.proposed.extract_if(.., |((index, _), _)| *index <= entry.0).collect();
         for (_, call) in decided.into_iter().filter(|(proposed, _)| *proposed == entry) {

@@ -297,7 +297,7 @@ pub fn refuse(
             }
             // Its consumer takes no deliveries until a leader has replied.
             QueueItem::Redeliver { .. } => misdirected = !warren_raft::failpoint::is_set("defect.former_leader"),
-            // Said again with the queue's next ping.
+            // This needs no refusal, because the session's node repeats it in answer to the queue's next ping.
             QueueItem::Ended => {}
         }
     }

@@ -27,7 +27,8 @@ impl QuorumMachine {
         }
     }
 
-    /// The commands that remove the consumers of evicted nodes from a mirrored queue that would stay for their sake.
+    /// The commands that remove the consumers of evicted nodes from a mirrored queue, if those would prevent its
+    /// auto-deletion or expiry.
     fn evict_consumers(&self) -> Vec<Command> {
         let expires = self.queue.config().expires_ms.is_some();
         if !self.queue.classic_rules().is_some_and(|rules| rules.auto_delete || expires) {

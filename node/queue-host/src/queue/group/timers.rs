@@ -21,8 +21,8 @@ const PING_MS: u64 = 60_000;
 const EXPIRY_RETRY_MS: u64 = 200;
 
 impl QuorumMachine {
-    /// Any command lets messages expire. While the node boots or stops they are safer in the queue than on their way
-    /// out.
+    /// Whether ticks are suspended because the node is booting or stopping. Any command can expire messages, and their
+    /// dead letters could not be published now.
     fn is_paused(&self) -> bool {
         self.queue.config().dead_letter.is_some() && !self.context.dead_letters.is_running()
     }
@@ -162,7 +162,7 @@ impl QuorumMachine {
         }
 
         let undecided = out.effective() >= MV3 && !self.queue.is_expired();
-        // The time of a queue that has applied nothing begins with any command.
+        // A queue that has applied nothing has no time of last activity yet. Any command sets it.
         if undecided || self.queue.overview().last_active_ms == 0 {
             self.expiry_proposed_at = cx.now_ms;
             self.append(if undecided { &Command::Expire } else { &Command::Continue }, out);

@@ -59,7 +59,7 @@ impl StreamMachine {
             }
         }
 
-        // Kept so that it can be refused if the batch is.
+        // The request is kept so that its session can be told if the batch is refused.
         if out.len() > before {
             self.staged.push(to);
         }
