@@ -174,6 +174,7 @@ impl StreamTable {
     pub fn recount(&mut self) {
         for group in self.sums.changing.drain(..) {
             let Some(slot) = self.slots.get_mut(&group) else { continue };
+            debug_assert!(!slot.is_counted, "a stream is listed as changing twice");
             slot.is_counted = true;
             self.sums.counted = self.sums.counted.combine(Load::of(&slot.stream), |a, b| a + b);
 

@@ -103,6 +103,7 @@ impl Backlog {
 
     /// Gives `take` up to `limit` of the oldest publishes for the queue whose turn it is, and passes the turn on.
     fn serve_next(&mut self, limit: usize, mut take: impl FnMut(&Arc<QueueTarget>, PendingPublish)) {
+        debug_assert_eq!(self.turns.len(), self.shares.len(), "each share has exactly one turn");
         let Some(group) = self.turns.pop_front() else { return };
         let Some(Share { target, runs }) = self.shares.get_mut(&group) else { return };
         for position in runs.iter_mut().flatten().take(limit) {
