@@ -29,7 +29,7 @@ pub(crate) enum Effect {
     Members(Vec<MemberChange>),
     /// A membership entry that is not allowed, or not readable: ignored by every member alike.
     IgnoredChange,
-    /// No batch of a known format.
+    /// The entry is neither a readable batch nor a readable version.
     Undecodable,
     /// The entry raises the version beyond this binary. It is *not* applied.
     Blocked(MachineVersion),
@@ -44,7 +44,7 @@ impl<M: StateMachine> Applier<M> {
         self.machine.supported()
     }
 
-    /// Whether applying an entry is soon done.
+    /// Whether an entry is quick enough to be applied on any thread.
     pub fn is_brief(&self, entry: &Entry) -> bool {
         entry.kind == EntryKind::Commands && (entry.data.is_empty() || self.machine.is_brief(&entry.data))
     }
@@ -69,7 +69,7 @@ impl<M: StateMachine> Applier<M> {
                 }
                 None => Effect::Undecodable,
             },
-            // The member was made the only one of its group since.
+            // The entry predates a forced change that made this member the only one of its group.
             EntryKind::Membership if entry.index <= self.membership.index => Effect::IgnoredChange,
             EntryKind::Membership => {
                 let next =

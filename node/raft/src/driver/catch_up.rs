@@ -96,8 +96,8 @@ impl<M: StateMachine> Group<M> {
             return false;
         };
 
-        // A transfer earns as much log as it has moved. So a backlog of any size gets through a link that is faster
-        // than the queue's traffic, and no bound would help on a slower one.
+        // The bytes already transferred do not count against the bound. A backlog of any size then gets through a link
+        // that is faster than the queue's traffic, and no bound would help on a slower link.
         let reclaimable = self.state.machine.reclaimable_bytes().min(self.snapshots.log_bytes());
         let bytes = reclaimable.saturating_sub(transferred);
         let charge = self.followers.retained.get_or_insert_with(|| shared.catch_up.retained.charge(0));
@@ -109,7 +109,7 @@ impl<M: StateMachine> Group<M> {
             return true;
         }
 
-        // A small disk alone ends no transfer, or a new replica of a busy queue would never get its backlog.
+        // Low disk space alone does not abort transfers, or a new replica of a busy queue might never get its backlog.
         if exceeds_bound {
             self.abort_transfers(shared);
             self.followers.known.iter_mut().for_each(|follower| follower.transferred = 0);
@@ -118,14 +118,15 @@ impl<M: StateMachine> Group<M> {
         false
     }
 
-    /// A follower acknowledges its log up to `index`, which Raft has not seen yet.
+    /// Records that a follower has acknowledged its log up to `index`. Call it before Raft sees the response, since it
+    /// compares `index` with the previous matched index.
     pub fn note_progress(&mut self, uid: u64, index: u64, shared: &Shared) {
         if self.is_raft_leader() && self.raw.raft.prs().get(uid).is_some_and(|progress| progress.matched < index) {
             self.followers.entry(uid).progress_tick = Some(shared.tick);
         }
     }
 
-    /// Takes a postponed snapshot as soon as it may: the group might fall asleep before it next looks.
+    /// Retries a postponed snapshot on every tick, so that the log is released as soon as no follower needs it.
     pub fn tick_retention(&mut self, shared: &mut Shared) {
         if self.followers.retains_log() {
             self.maybe_snapshot(false, shared);
@@ -144,7 +145,7 @@ impl<M: StateMachine> Group<M> {
 
         let idle_ticks = follower.progress_tick.map_or(u64::MAX, |tick| shared.tick - tick);
         if follower.transferred > 0 {
-            // Its part of the snapshot outlasts a broken link, and is of no use for another snapshot.
+            // The follower keeps a partial snapshot while its link is broken, but can resume only that same snapshot.
             return idle_ticks <= KEPT_TICKS;
         }
         idle_ticks <= PROGRESS_TICKS && self.node_of(follower.uid).is_some_and(|node| !shared.down.contains(&node))

@@ -89,7 +89,7 @@ impl<M: StateMachine> Group<M> {
         self.maybe_raise_version();
     }
 
-    /// Leadership is gone with changes unapplied.
+    /// Fails the pending changes with an unknown outcome, because this member no longer leads.
     pub fn changes_lost(&mut self, shared: &mut Shared) {
         let group = self.id;
         shared.events.extend(self.changes.drain(..).map(|c| Event::Changed {

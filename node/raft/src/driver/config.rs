@@ -43,8 +43,8 @@ pub struct DriverConfig {
     /// Bytes of dead entries that a host's leaders keep for followers that catch up, beyond what those were sent in
     /// snapshots.
     pub max_retained_bytes: usize,
-    /// Bytes of entries that one message or one read for a snapshot transfer is cut off at, whatever Raft has merged
-    /// and however small earlier entries were.
+    /// The size in bytes at which an append is split and a read for a snapshot transfer ends. It is needed because Raft
+    /// merges appends, and because the size of a read is only estimated from earlier entries.
     pub max_piece_bytes: usize,
     /// Bytes of committed entries applied before other groups get their turn.
     pub max_apply_bytes: u64,
@@ -65,7 +65,7 @@ pub struct DriverConfig {
     /// Milliseconds between two snapshots of a group with a large state, at least; a small state waits as little as a
     /// fifth of it.
     pub snapshot_interval_ms: u64,
-    /// Reclaimable bytes from which a small state is written without that pause.
+    /// Reclaimable bytes from which a group with a small state ignores `snapshot_interval_ms`.
     pub snapshot_eager_bytes: u64,
     /// Entries applied after which a group with anything to reclaim is snapshot even below the byte threshold: bounds
     /// what a restart replays.
@@ -78,7 +78,7 @@ pub struct DriverConfig {
     pub snapshot_chunk_bytes: usize,
     /// Messages of a snapshot transfer on their way at once.
     pub snapshot_window: usize,
-    /// Bytes of snapshots that the driver's groups send in one tick, all together: queues have the network first.
+    /// Bytes of snapshots that all groups of the driver may send in one tick, which leaves bandwidth for live traffic.
     pub snapshot_tick_bytes: u64,
     /// Snapshot transfers that the driver's groups have under way at once.
     pub max_transfers: usize,

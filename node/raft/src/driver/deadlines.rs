@@ -32,7 +32,8 @@ impl<M: StateMachine> Driver<M> {
         let group = self.groups.get_mut(slot).and_then(Option::as_mut);
         let Some(group) = group.filter(|group| group.role == Role::Leader && group.stop.is_none()) else { return };
         let Some(at) = group.state.machine.deadline() else { return };
-        // Never now, or a machine that cannot be ticked, as during a transfer, would keep its shard spinning.
+        // The deadline is kept in the future. Otherwise a machine that cannot be ticked, as during a leadership
+        // transfer, would keep its shard spinning.
         let at = at.saturating_add_signed(-group.offset_ms).max(self.shared.now_ms + 1);
         if group.deadline_ms.is_none_or(|known| at < known) {
             if let Some(later) = group.deadline_ms.replace(at) {

@@ -104,8 +104,8 @@ impl<M: StateMachine> Group<M> {
         self.reseed_election_timeout(shared);
     }
 
-    /// How many voters whose nodes are up come before this one: in an order that differs from group to group, and is
-    /// the same on all, so that the first round has one candidate.
+    /// This member's place in the order in which the voters on live nodes campaign. The order differs between groups,
+    /// but all members of a group compute the same one, so the first round has a single candidate.
     fn rank(&self, shared: &Shared) -> usize {
         let place = |uid: MemberUid| mix(&[self.id.0, uid.0]);
         let own = place(self.me);
@@ -136,7 +136,7 @@ impl<M: StateMachine> Group<M> {
             && self.lost_writes.is_none()
             && self.installing.is_none()
             && !shared.stalled
-            // Raft asks this only where an election times out.
+            // Raft checks this when an election times out, but not in an explicit campaign.
             && raft.promotable()
             && (durable || !sole)
     }

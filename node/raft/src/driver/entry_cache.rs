@@ -65,7 +65,7 @@ impl Part {
             let Some((group, index, cost)) = self.order.pop_front() else { break };
             self.bytes -= cost;
             if let Some(Cached { entries, bytes, .. }) = self.groups.get_mut(&group) {
-                // None where the place is that of a member that was here before.
+                // This may remove nothing: the entry may have been released, or have belonged to a deleted member.
                 while let Some((_, _, cost)) = entries.pop_front_if(|(i, ..)| *i <= index) {
                     *bytes -= cost;
                     self.alive -= cost;
@@ -177,7 +177,7 @@ impl EntryCache {
         Ok(positions.iter().map(|position| detached_command(batch.as_ref()?, *position)).collect())
     }
 
-    /// Forgets a group that is deleted. Its places in the eviction order go as they come up.
+    /// Forgets a deleted group. Its items in the eviction order stay until they reach the front.
     pub(crate) fn remove(&self, group: GroupId) {
         let mut part = self.part(group).write();
         part.loaded.retain(|(of, ..)| *of != group);

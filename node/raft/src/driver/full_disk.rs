@@ -53,7 +53,7 @@ impl<M: StateMachine> Group<M> {
             return true;
         }
 
-        // A snapshot that fits is welcome at any time: that of a drained queue frees the disk.
+        // A snapshot that fits is accepted even while appends are dropped, since installing it may free disk space.
         match message.snapshot.as_ref().and_then(|snapshot| snapshot.step.as_ref()) {
             Some(Step::Offer(offer)) => !fits(offer.state_len as usize, 0),
             Some(Step::Entries(piece)) => !fits(size(&piece.entries), STAGING_BYTES),

@@ -307,7 +307,7 @@ impl<M: StateMachine> Group<M> {
         led
     }
 
-    /// The leader's node, if this follower sleeps although that is down.
+    /// Returns the leader's node if that node is down while this follower still hibernates.
     fn unreachable_leader(&self, shared: &Shared) -> Option<NodeId> {
         if !self.sleep.asleep || self.is_raft_leader() {
             return None;

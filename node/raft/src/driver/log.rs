@@ -213,7 +213,7 @@ impl GroupLog {
         self.tail_bytes
     }
 
-    /// A transfer to this member has to wait for others, which is no failure.
+    /// Delays a transfer to this member that has to wait for others, without increasing its backoff.
     pub(crate) fn hold_off(&mut self, uid: u64, ticks: u64) {
         self.back_off(uid, ticks, ticks);
         if let Some(entry) = self.backoff.iter_mut().find(|b| b.uid == uid) {
@@ -280,7 +280,7 @@ impl GroupLog {
 
         if let Some(quota) = quota {
             let bytes = entries.iter().map(|e| e.data.len()).sum();
-            // The first, because Raft may drop the others.
+            // The charge is attached to the first entry, because Raft may drop the later ones.
             quota.charge(&mut entries[0], bytes);
         }
         Ok(entries.into_iter().map(wire::entry_to_raft).collect())
@@ -334,7 +334,7 @@ impl Storage for GroupLog {
         }
 
         match self.read(low, high, max_size.into().unwrap_or(u64::MAX), quota) {
-            // A follower waits; the entries were readable when they were written, so the error is the disk's.
+            // Report the failed read as temporary, so that only this follower waits and the leader keeps running.
             Err(error) if context.can_async() => {
                 tracing::error!(group = self.group.0, low, high, %error, "cannot read entries for a follower");
                 Err(raft::Error::Store(StorageError::LogTemporarilyUnavailable))

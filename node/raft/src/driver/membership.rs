@@ -36,8 +36,8 @@ impl Membership {
         !self.outgoing.is_empty()
     }
 
-    /// What `change`, committed at `index`, makes of this membership; `None` where it is not allowed, which every
-    /// member decides alike and then ignores the entry.
+    /// Returns the membership after `change`, which was committed at `index`, or `None` if the change is invalid. The
+    /// result is deterministic, so all members ignore the same entries.
     pub fn changed(&self, change: &[MemberChange], index: u64) -> Option<Membership> {
         let mut next = self.clone();
         next.index = index;
@@ -157,7 +157,7 @@ pub(crate) fn encode_change(change: &[MemberChange]) -> Vec<u8> {
     RaftMembershipChange { ops }.encode_to_vec()
 }
 
-/// Reads a membership entry; `None` for bytes that are none.
+/// Decodes the data of a membership entry. Returns `None` if it is malformed.
 pub(crate) fn decode_change(data: &[u8]) -> Option<Vec<MemberChange>> {
     let change = RaftMembershipChange::decode(data).ok()?;
     change

@@ -95,8 +95,8 @@ impl<M: StateMachine> Driver<M> {
     /// A driver without groups.
     pub fn new(config: DriverConfig, store: Arc<dyn LogStore>, cache: Arc<EntryCache>) -> Self {
         let tail_keep = config.tail_bytes;
-        // Work for a transfer may end after another one has begun, from another node or another life of this one: their
-        // numbers differ.
+        // Transfer numbers start from the seed and the node id. A late result of one transfer then cannot be mistaken
+        // for that of another, which a different node or a restarted process has begun.
         let transfers = config::mix(&[config.seed, config.node.0, 0x7472_616e]) >> 1;
         Driver {
             shared: Shared {
@@ -169,7 +169,7 @@ impl<M: StateMachine> Driver<M> {
     /// Sets how far cluster time, which entries carry, is ahead of the node's time.
     pub fn set_cluster_offset(&mut self, offset_ms: i64) {
         if std::mem::replace(&mut self.shared.cluster_offset_ms, offset_ms) != offset_ms {
-            // Marked, so that the timers of sleeping groups are placed again.
+            // Every group is marked as having work, so that the next poll reschedules the timers of hibernating groups.
             self.each(|group, shared| {
                 group.follow_cluster_time(shared);
                 true

@@ -241,7 +241,7 @@ impl<M: StateMachine> Driver<M> {
     pub fn close_group(&mut self, group: GroupId) -> bool {
         self.with(group, |group, shared| {
             if group.is_raft_leader() {
-                // Followers that sleep would trust it for ever.
+                // Hibernating followers run no election timer, so they would never replace this leader.
                 group.wake_members(shared);
             }
         });
@@ -287,7 +287,8 @@ impl<M: StateMachine> Group<M> {
         self.stop_machine(shared);
     }
 
-    /// Tells the machine, once, that the group is over here, and returns what waits.
+    /// Fails all pending changes, reads and requests, and tells the machine that the group has stopped on this node.
+    /// Further calls do nothing.
     pub fn stop_machine(&mut self, shared: &mut Shared) {
         if std::mem::replace(&mut self.stopped, true) {
             return;
@@ -352,7 +353,8 @@ fn rebuild<M: StateMachine>(
         }
         let restored = state.machine.restore(&bytes, meta.index, meta.version, cx);
         restored.map_err(|e| OpenError::Machine(e.to_string()))?;
-        // Before the replay: the next start begins at this snapshot again, and so does a member that receives it.
+        // The live commands must be listed before the replay changes the state. The next start begins at this snapshot
+        // again, and so does a member that receives it.
         store.retain(group, state.machine.live_commands());
     }
 

@@ -79,7 +79,7 @@ pub enum Work {
         /// The transfer.
         transfer: u64,
     },
-    /// Read the first of these entries: reply with `WorkDone::Entries`.
+    /// Read a prefix of these entries, and reply with `WorkDone::Entries`.
     LoadEntries {
         /// The group.
         group: GroupId,
@@ -162,7 +162,7 @@ pub enum Event {
         /// The membership now.
         membership: Membership,
     },
-    /// A change asked for with this token was applied, or will not be known to be.
+    /// The membership change with this token was applied, was refused, or has an unknown outcome.
     Changed {
         /// The group.
         group: GroupId,

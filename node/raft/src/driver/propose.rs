@@ -41,7 +41,7 @@ impl<M: StateMachine> Group<M> {
         match (&self.stop, self.role) {
             (Some(StopReason::Faulted(_) | StopReason::BlockedOnVersion(_)), _) => Some(Refusal::Stopped),
             (None, Role::Follower) => Some(Refusal::NotLeader(self.leader)),
-            // Waits for the first entry of the term: a moment.
+            // A newly elected leader queues requests until the first entry of its term is applied.
             (None, Role::Elected | Role::Leader) => None,
         }
     }
@@ -51,7 +51,7 @@ impl<M: StateMachine> Group<M> {
         self.state.machine.refuse(request, why, &cx);
     }
 
-    /// Returns whatever waits.
+    /// Gives all queued requests back to the state machine as refused.
     pub fn refuse_waiting(&mut self, shared: &Shared) {
         let why = self.refusal().unwrap_or(Refusal::NotLeader(self.leader));
         for request in std::mem::take(&mut self.queue) {
@@ -102,8 +102,8 @@ impl<M: StateMachine> Group<M> {
         lingers
     }
 
-    /// How long deferrable requests wait. Among many busy groups an entry costs more than a sync, which all of them
-    /// share, and a client takes about as long to bring its next request as a commit does.
+    /// How long deferrable requests wait. Many busy groups share each sync, so the cost per entry dominates and a
+    /// longer wait pays. It follows the commit latency, which is about the time until a client's next request.
     fn linger_ms(&self, shared: &Shared) -> u64 {
         let least = shared.config.linger_ms;
         if shared.busy_groups < MANY_GROUPS {
@@ -170,7 +170,7 @@ impl<M: StateMachine> Group<M> {
         Some((index, term))
     }
 
-    /// The machine's own timer.
+    /// Ticks a ready leader's state machine if its timer is due, and proposes the resulting commands.
     pub fn tick_machine(&mut self, shared: &mut Shared) {
         if self.role != Role::Leader || self.stop.is_some() || self.raw.raft.lead_transferee.is_some() {
             return;
@@ -189,8 +189,8 @@ impl<M: StateMachine> Group<M> {
 }
 
 impl<M: StateMachine> Group<M> {
-    /// Nodes whose voters can apply the log and hold everything that was committed [`KEEPING_UP_MS`] ago, or since the
-    /// last time that was asked if that was longer ago. None at the beginning of a term.
+    /// The other nodes whose voters support the machine version and hold all that was committed at the previous mark.
+    /// Marks are at least [`KEEPING_UP_MS`] apart. The list is empty until the second mark of a term.
     fn keeping_up(&mut self, shared: &Shared) -> Vec<NodeId> {
         let mark = self.commit_mark;
         if mark.term != self.raw.raft.term || shared.now_ms >= mark.at_ms + KEEPING_UP_MS {
@@ -217,13 +217,13 @@ impl<M: StateMachine> Group<M> {
 pub struct CommitMark {
     term: u64,
     at_ms: u64,
-    /// Committed then.
+    /// The commit index at `at_ms`.
     commit: u64,
-    /// Committed at the mark before, in the same term.
+    /// The commit index at the previous mark, or `u64::MAX` if this is the first mark of the term.
     before: u64,
 }
 
-/// What a follower may lag behind.
+/// How far a follower may lag and still count as keeping up.
 const KEEPING_UP_MS: u64 = 1000;
 /// How often a leader's machine is ticked when it asks for nothing sooner.
 const MACHINE_TICK_MS: u64 = 1000;

@@ -107,11 +107,11 @@ impl<M: StateMachine> Group<M> {
 
         let blocked = matches!(self.stop, Some(StopReason::BlockedOnVersion(_)));
         match message.kind() {
-            // A leader may have joined after everything that this member knows; its term decides.
+            // The leader may be missing from this member's outdated membership, so only Raft's term check applies.
             RaftMessageKind::RaftAppend | RaftMessageKind::RaftHeartbeat | RaftMessageKind::RaftSnapshot => true,
             RaftMessageKind::RaftTimeoutNow => member.is_some() && !blocked && self.lost_writes.is_none(),
-            // So may a candidate, which may need this vote. But only a known member may force an election on a live
-            // leader, which a context asks for.
+            // A candidate may be missing from it too, and may need this vote. But only a known member may send a
+            // context, which marks a leadership transfer and overrides a live leader's lease.
             RaftMessageKind::RaftVote | RaftMessageKind::RaftPreVote => {
                 let able = message.supported.is_some_and(|range| self.may_lead(range));
                 let respects_leader = member.is_some() || message.context.is_empty();
@@ -211,7 +211,7 @@ impl<M: StateMachine> Group<M> {
 /// Ticks without an append after which a group's log is no longer kept in memory.
 const IDLE_TICKS: u64 = 50;
 
-/// Requests for votes in groups that this node does not have yet: its creation may be a moment behind another's.
+/// Vote requests for groups that do not exist here yet, because another node created its member slightly earlier.
 #[derive(Default)]
 pub(crate) struct EarlyVotes(FxHashMap<GroupId, (u64, Vec<(NodeId, RaftMessage)>)>);
 

@@ -47,7 +47,7 @@ pub(crate) struct Shared {
     pub events: Vec<Event>,
     /// Groups that have appended lately, counted every ten ticks.
     pub busy_groups: usize,
-    /// All groups, counted with those.
+    /// The number of all groups, also counted every ten ticks.
     pub groups: usize,
     /// Bytes of applied entries that a group keeps, for now.
     pub tail_keep: usize,
@@ -70,13 +70,13 @@ pub(crate) struct Shared {
     pub elections: usize,
     /// The node leaves leading to others while one of them can.
     pub abstains: bool,
-    /// Groups whose deferrable requests wait for company, and the time at which they stop waiting.
+    /// Groups whose deferrable requests wait to be batched with later ones, and the time at which they stop waiting.
     pub lingering: FxHashMap<GroupId, u64>,
     pub counters: Counters,
 }
 
 impl Shared {
-    /// Bytes of a snapshot are sent.
+    /// Deducts sent snapshot bytes from this tick's budget.
     pub fn spend(&mut self, bytes: usize) {
         self.transfer_budget = self.transfer_budget.saturating_sub(bytes as u64);
     }

@@ -18,7 +18,7 @@ use crate::machine::StateMachine;
 const SLOW_WRITE_MS: u64 = 100;
 /// A slow disk takes at least this many times as long as the majority.
 const SLOW_FACTOR: u64 = 10;
-/// It has to do so from one write to another this much later, with no quick one in between. One long sync is no reason.
+/// How long a disk must lag behind the majority, without a quick write, to count as slow. One long sync is not enough.
 const SUSTAINED_MS: u64 = 2_000;
 /// The disk is trusted again this long after its last slow write.
 const RECOVERY_MS: u64 = 30_000;

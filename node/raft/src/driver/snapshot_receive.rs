@@ -52,7 +52,7 @@ impl Receiving {
     }
 }
 
-/// Ticks after which half a snapshot is thrown away: more than the longest pause before another attempt.
+/// Ticks of silence after which a partial snapshot is discarded. This exceeds the sender's longest retry delay.
 pub(super) const KEPT_TICKS: u64 = 600;
 
 /// A complete snapshot on its way to the disk.
@@ -162,8 +162,8 @@ impl<M: StateMachine> Group<M> {
         self.ack(from, transfer, SnapshotAckStatus::SnapshotContinue, shared);
     }
 
-    /// The store drops what was staged for another snapshot with the first piece of this one. If those entries fill the
-    /// disk, no piece gets that far, so an empty one goes ahead.
+    /// Stages an empty piece if disk space is low. The store drops the entries staged for another snapshot when it gets
+    /// the first piece of this one. If they fill the disk, every real piece would be refused before that.
     fn drop_stale_staging(&mut self, shared: &mut Shared) {
         let Some(receiving) = self.receiving.as_mut().filter(|receiving| receiving.entries == 0) else { return };
         if shared.store.has_room_for(AMPLE_ROOM, 0) {
@@ -264,6 +264,7 @@ impl<M: StateMachine> Group<M> {
         let from = receiving.from;
         match done {
             WorkDone::Staged => {
+                debug_assert_eq!(receiving.staging as usize, receiving.arrived.len());
                 receiving.staging -= 1;
                 receiving.staged = receiving.arrived.pop_front().unwrap_or(receiving.entries);
                 self.ack(from, transfer, SnapshotAckStatus::SnapshotContinue, shared);
@@ -313,8 +314,8 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    /// Takes the entries up to `held` that this member has already let go off a snapshot's live ones. The leader may
-    /// have kept them for a reader of its own; the replicated state never needs an entry again.
+    /// Removes from a snapshot's live ranges the entries up to `held` that this member has already discarded. The
+    /// leader may have kept them for a local reader, but the replicated state never needs a discarded entry again.
     fn without_dead_entries(&self, mut meta: SnapshotMeta, held: u64) -> SnapshotMeta {
         for own in self.raw.store().snapshot_meta().into_iter().chain(self.snapshots.being_written()) {
             let dead = ranges::difference([1..=own.index.min(held)], &own.live);
@@ -372,7 +373,7 @@ impl<M: StateMachine> Group<M> {
         tracing::info!(group = self.id.0, index = meta.index, "snapshot installed");
     }
 
-    /// After Raft knows that the snapshot is durable.
+    /// Tells the sender that the snapshot is installed. Call it after Raft has been told that the snapshot is durable.
     pub fn acknowledge_install(&mut self, shared: &mut Shared) {
         if let Some(done) = self.installing.take_if(|i| i.restored) {
             self.raw.advance_apply_to(done.meta.index);

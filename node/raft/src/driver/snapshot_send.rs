@@ -93,7 +93,7 @@ impl<M: StateMachine> Group<M> {
         let crowded = shared.sending >= shared.config.max_transfers || meta.state_len.min(most / 2) > room;
         // A transfer to a node that is not reachable would only take a place from the others, and pin the log.
         if crowded || shared.down.contains(&node) {
-            // The pauses differ, so that not all come again in one tick.
+            // The delay varies by group and member, so that the retries do not all fall into one tick.
             let pause = CROWDED_PAUSE / 2 + (self.id.0 ^ uid) % CROWDED_PAUSE;
             self.raw.mut_store().hold_off(uid, pause);
             self.raw.report_snapshot(uid, SnapshotStatus::Failure);
@@ -169,7 +169,8 @@ impl<M: StateMachine> Group<M> {
                 send.progress_tick = shared.tick;
                 send.offer_probed = false;
                 while let Some(piece) = send.window.pop_front_if(|w| w.state <= ack.state && w.entries <= ack.entries) {
-                    // The state is loaded once the offer is accepted, so this was more than the offer.
+                    // The state is loaded only after the offer is accepted, so this acknowledges data and not the
+                    // offer.
                     if send.state.is_some() {
                         let follower = self.followers.entry(from);
                         follower.transferred += piece.charge.bytes() as u64;
@@ -192,13 +193,14 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    /// The store replied to a read for a transfer. Returns whether it was for one of these.
+    /// Handles the result of a read from the store. Returns false if `transfer` is not one that this member sends.
     pub fn loaded(&mut self, transfer: u64, done: &mut WorkDone, shared: &mut Shared) -> bool {
         let Some(at) = self.sending.iter().position(|s| s.transfer == transfer) else { return false };
         let send = &mut self.sending[at];
         send.loading = false;
         if matches!(done, WorkDone::Entries(entries) if entries.is_empty()) {
-            // No room: the next acknowledgement or tick asks again. A follower that owes nothing is not silent.
+            // The read quota was spent, so the next acknowledgement or tick retries. With nothing left to acknowledge,
+            // the wait must not count as a stall of the follower.
             if send.window.is_empty() {
                 send.progress_tick = shared.tick;
             }
@@ -241,7 +243,7 @@ impl<M: StateMachine> Group<M> {
                 return;
             }
             if shared.transfer_budget == 0 {
-                // Goes on with the next tick; it is not the follower's silence.
+                // The next tick renews the budget. The wait must not count as a stall of the follower.
                 send.progress_tick = shared.tick;
                 return;
             }
@@ -347,7 +349,7 @@ const PROBE_TICKS: u64 = 5;
 const TICKS_PER_MIB: u64 = 20;
 
 impl Sending {
-    /// The follower has some of it from an earlier attempt.
+    /// Skips the state and the entries that the follower has kept from an earlier attempt.
     fn resume(&mut self, ack: &SnapshotAck) {
         self.state_sent = ack.state.min(self.meta.state_len);
         self.entries_sent = ack.entries.min(self.entries_total);

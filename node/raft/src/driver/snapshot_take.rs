@@ -39,13 +39,14 @@ pub(crate) struct Snapshots {
     replayed: u64,
     /// Bytes of the newest snapshot's state.
     state_len: u64,
-    /// Whether the newest one was left to another thread, which may sync files for it.
+    /// Whether the newest snapshot was encoded on another thread, which may have to sync files for it.
     costly: bool,
-    /// The one that another thread encodes, with its number; what depends on its bytes is yet to come.
+    /// The number and metadata of the snapshot that is being encoded. Its length and checksum are not set yet.
     encoding: Option<(u64, SnapshotMeta)>,
-    /// Number of the write that holds it, while that is not durable.
+    /// The snapshot that is being written, with the number of its write.
     writing: Option<(u64, Arc<SnapshotMeta>)>,
-    /// What the one on its way to the disk needs. The store hears of it only once a restart cannot go back further.
+    /// The commands that the pending snapshot needs. The store gets them only once that snapshot is durable, because
+    /// until then a restart would begin at the previous snapshot, which may need others.
     live_commands: LiveCommands,
 }
 
@@ -68,23 +69,23 @@ impl Snapshots {
         new
     }
 
-    /// Bytes of entries applied since the newest one.
+    /// Bytes of entries applied since the newest snapshot.
     pub fn log_bytes(&self) -> u64 {
         self.replayed
     }
 
-    /// Whether one is on its way to the disk.
+    /// Whether a snapshot is being encoded or written.
     pub fn is_writing(&self) -> bool {
         self.encoding.is_some() || self.writing.is_some()
     }
 
-    /// The one that was handed to the disk and is not durable yet.
+    /// The snapshot that was handed to the disk and is not durable yet.
     pub fn being_written(&self) -> Option<&Arc<SnapshotMeta>> {
         self.writing.as_ref().map(|(_, meta)| meta)
     }
 
-    /// Milliseconds to the next snapshot, at least: as long as the state is large. A busy queue that is kept short is
-    /// written often, so that its entries are dead before the database writes them a second time.
+    /// The minimum interval between snapshots in ms, which grows with the size of the state. A busy but short queue
+    /// takes snapshots often, so that its entries are dead before a flush writes them a second time.
     fn pause(&self, config: &DriverConfig) -> u64 {
         let longest = config.snapshot_interval_ms;
         (longest / 5 + self.state_len / STATE_PER_MS).min(longest)
@@ -197,7 +198,7 @@ impl<M: StateMachine> Group<M> {
         self.snapshots.replayed += bytes as u64;
     }
 
-    /// Before an orderly stop: a snapshot that spares the next start more than it costs.
+    /// Takes a snapshot before an orderly stop, if the log to replay is long and at least as large as the state.
     pub fn snapshot_to_stop(&mut self, shared: &mut Shared) {
         let spared = self.snapshots.replayed;
         if spared >= shared.config.snapshot_stop_bytes && spared >= self.snapshots.state_len && self.can_snapshot() {

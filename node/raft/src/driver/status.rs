@@ -53,7 +53,7 @@ pub struct MemberStatus {
     pub uid: MemberUid,
     /// Where it lives.
     pub node: NodeId,
-    /// Its part.
+    /// Whether the member votes.
     pub role: MemberRole,
     /// Highest index it is known to have.
     pub matched: u64,

@@ -1,11 +1,11 @@
 //! The verified prefix of a member's log: a guard against disks that forget what they said was synced.
 //!
-//! A leader remembers what a member acknowledged, also across a restart of the member. Where the disk kept its word,
-//! the member has it. Where it did not, the member's log is shorter, or ends in entries that had been overwritten; Raft
-//! would panic over the first, and take the second for committed. So a member believes a heartbeat's commit index only
-//! as far as it has, in this process, matched its log with that leader's. Beyond that it says so in its response, and
-//! the leader, which then counts nothing as this member's any more, compares the logs anew. An honest member does so
-//! once after a restart within its leader's term.
+//! A leader remembers what a member acknowledged, even after that member restarts. If the member's disk lost synced
+//! writes, its log is shorter than that, or ends in entries that had been overwritten. Raft would panic in the first
+//! case, and commit the wrong entries in the second. So a member trusts a heartbeat's commit index only as far as this
+//! process has matched its log with that leader's. If the index is higher, the member flags its response, and the
+//! leader resets the member's matched index and probes its log again. With a healthy disk this happens once after a
+//! restart within the leader's term.
 //!
 //! A commit index beyond the end of the log proves that entries are lost: *lost writes*. Until a leader's log or
 //! snapshot has covered the gap, such a member neither votes nor stands, also after another restart.
@@ -130,7 +130,8 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    /// The commit index to be written: one that the log does not reach lets a restarted member know what it lost.
+    /// The commit index to persist. After lost writes it lies beyond the log, so the loss is still known after a
+    /// restart.
     pub fn commit_to_remember(&self) -> u64 {
         self.commit().max(self.lost_writes.unwrap_or(0))
     }

@@ -104,7 +104,7 @@ fn kind_from_wire(k: RaftMessageKind) -> Option<MessageType> {
 /// The lane of a message.
 pub(crate) fn lane(kind: RaftMessageKind) -> Lane {
     match kind {
-        // Behind the entries that the sleepers must have.
+        // A request to hibernate must not overtake the entries that the follower needs in order to agree.
         RaftMessageKind::RaftAppend | RaftMessageKind::RaftHibernate => Lane::Append,
         RaftMessageKind::RaftSnapshot => Lane::Bulk,
         RaftMessageKind::RaftUnspecified
@@ -126,8 +126,8 @@ pub(crate) fn lane(kind: RaftMessageKind) -> Lane {
 /// A message as it leaves; `None` for one that is for this member alone, or that no member would take.
 pub(crate) fn message_to_wire(group: GroupId, mut m: eraftpb::Message) -> Option<RaftMessage> {
     let kind = kind_to_wire(m.get_msg_type())?;
-    // raft-rs merges entries into an empty append of the same round without comparing their indexes. Raft makes up for
-    // the loss as for any other, and the receiver is spared a warning that suggests corruption.
+    // raft-rs merges entries into an empty append of the same round without comparing their indexes. Such an append is
+    // dropped here, because the receiver would report it as malformed. Raft recovers as from any lost message.
     if kind == RaftMessageKind::RaftAppend && m.entries.first().is_some_and(|first| first.index != m.index + 1) {
         return None;
     }
@@ -173,7 +173,7 @@ pub(crate) fn split_append(message: &mut RaftMessage, max_bytes: usize) -> Optio
     Some(first)
 }
 
-/// A message as Raft takes it; `None` where it is none that a member may send.
+/// Converts a received message for Raft. Returns `None` if it is malformed or of a kind that Raft does not handle.
 pub(crate) fn message_from_wire(m: RaftMessage) -> Option<eraftpb::Message> {
     let kind = kind_from_wire(RaftMessageKind::try_from(m.kind).ok()?)?;
     // Raft takes a message without a term for one of its own; only a forwarded read request has none.

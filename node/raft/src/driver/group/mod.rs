@@ -41,7 +41,7 @@ pub(crate) struct Group<M: StateMachine> {
     pub me: MemberUid,
     pub raw: RawNode<GroupLog>,
     pub state: Applier<M>,
-    /// As the machine was last told.
+    /// The role that was last reported to the state machine.
     pub role: Role,
     pub leader: Option<NodeId>,
     role_term: u64,
@@ -50,7 +50,8 @@ pub(crate) struct Group<M: StateMachine> {
     /// The log lost entries up to this index that were acknowledged.
     pub lost_writes: Option<u64>,
     pub verified: VerifiedPrefix,
-    /// Where to reply to a leader that the membership does not list yet, and a candidate.
+    /// The member id and node of the last leader that sent a message, and below of the last candidate. Replies need
+    /// them if the membership does not list the sender yet.
     contact: Option<(u64, NodeId)>,
     candidate: Option<(u64, NodeId)>,
 
@@ -228,8 +229,9 @@ impl<M: StateMachine> Group<M> {
         self.raw.raft.raft_log.committed
     }
 
-    /// The group's time in ms: cluster time, or later. The log's never goes back; where a leader's clock was ahead, it
-    /// goes on from there, so that nothing that is to happen later waits until other clocks have caught up.
+    /// The group's time in ms, which is cluster time or later. The log's time stamps never go back. If an earlier
+    /// leader's clock was ahead, time continues from its last stamp, so that timers need not wait for the other clocks
+    /// to catch up.
     pub fn now_ms(&self, shared: &Shared) -> u64 {
         shared.now_ms.saturating_add_signed(self.offset_ms)
     }
@@ -390,7 +392,7 @@ impl<M: StateMachine> Group<M> {
     /// The group stops here and keeps its log.
     pub fn fault(&mut self, reason: String, shared: &mut Shared) {
         if self.is_raft_leader() {
-            // Followers that sleep would trust it for ever.
+            // Hibernating followers run no election timer, so they would never replace this leader.
             self.wake_members(shared);
         }
 

@@ -23,7 +23,7 @@ impl<M: StateMachine> Group<M> {
     pub(super) fn handle_ready(&mut self, shared: &mut Shared) {
         let mut ready = self.raw.ready();
         let leads = self.is_raft_leader();
-        // Before the messages, which have to know the write that they wait for.
+        // Writes are gathered first, because each message needs the number of the write that it waits for.
         let wrote = self.gather_writes(&mut ready, shared);
         for state in ready.take_read_states() {
             self.reads.confirmed(state.index, &state.request_ctx);
@@ -96,7 +96,7 @@ impl<M: StateMachine> Group<M> {
         wrote.then_some(last)
     }
 
-    /// Writes a commit index beyond the log, beside the term and the vote that are written already.
+    /// Persists the commit index that marks lost writes, or clears that mark. The stored term and vote do not change.
     pub fn remember_commit(&mut self, shared: &mut Shared) {
         self.hard.commit = self.commit_to_remember();
         let written = shared.config.persisted(self.hard);
@@ -121,7 +121,7 @@ impl<M: StateMachine> Group<M> {
                 | MessageType::MsgTimeoutNow
                 | MessageType::MsgReadIndexResp
         );
-        // A leader's entries may travel while they are written here; but not before its own vote in this term is.
+        // A leader may send entries while it is still writing them, but only once its term and vote are durable.
         let mut after = if leads && promises_nothing { self.vote_write } else { self.last_write };
         let to = message.to;
         let Some(mut message) = wire::message_to_wire(self.id, message) else { return };
