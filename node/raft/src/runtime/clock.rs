@@ -73,7 +73,7 @@ pub fn wall_offset_ms() -> i64 {
     for _ in 0..READ_ATTEMPTS {
         let before = local_ms();
         offset_ms = wall_ms() as i64 - before as i64;
-        // A thread that was descheduled between the two would see a step.
+        // Retry if the thread was descheduled between the two readings, which would look like a step of the wall clock.
         if local_ms() - before <= 1 {
             break;
         }

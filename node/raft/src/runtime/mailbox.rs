@@ -90,12 +90,12 @@ impl<M: StateMachine> Shared<M> {
 struct Combiner<M: StateMachine> {
     /// Every thread that unlocks the core checks this list afterwards.
     pending: Mutex<Vec<Mail<M>>>,
-    /// A task will work on them soon.
+    /// Whether a task has been spawned to handle the pending mail.
     deferred: AtomicBool,
     core: SharedCore<M>,
 }
 
-/// Works when it is dropped, so that requests are not stranded by a runtime that shuts down.
+/// Handles the pending mail when it is dropped, so that requests are not stranded by a runtime that shuts down.
 struct DeferredWork<M: StateMachine>(Mailbox<M>);
 
 impl<M: StateMachine> Drop for DeferredWork<M> {
@@ -186,8 +186,9 @@ impl<M: StateMachine> Mailbox<M> {
         None
     }
 
-    /// Works once the runtime has run its other ready tasks and polled its sockets. Requests that arrive together then
-    /// share an entry and a sync, and so do the next ones of the clients that get a reply together.
+    /// Handles the pending mail once the runtime has run its other ready tasks and polled its sockets. Requests that
+    /// arrive together then share an entry and a sync. Their clients get replies together, so their next requests tend
+    /// to be batched too.
     fn defer_work(&self, combiner: &Combiner<M>, runtime: &Handle) {
         if !combiner.deferred.swap(true, Ordering::SeqCst) {
             let work = DeferredWork(self.clone());
@@ -233,7 +234,7 @@ impl<M: StateMachine> Mailbox<M> {
     }
 
     fn wake_thread(&self) {
-        // A full mailbox is being emptied: the shard looks at everything else in the same round.
+        // If the mailbox is full, the thread has a round ahead of it anyway and needs no wake-up.
         if !self.shared.is_woken.swap(true, Ordering::AcqRel) && self.post(|| self.mails.try_send(Mail::Wake)).is_err()
         {
             self.shared.is_woken.store(false, Ordering::Release);

@@ -274,8 +274,8 @@ impl<M: StateMachine> Host<M> {
         let shards = self.inner.mailboxes.len();
         let shard_for = |message: &RaftMessage| shard_of(GroupId(message.group), shards);
 
-        // A batch comes from one shard, so between nodes with as many shards it goes to one, and no message has to
-        // move.
+        // A batch comes from one shard of the sender. If both nodes have the same number of shards, it is also for one
+        // shard here, and need not be split.
         if let Some(shard) = batch.messages.first().map(shard_for)
             && batch.messages.iter().all(|message| shard_for(message) == shard)
         {

@@ -78,8 +78,8 @@ fn may_start_catch_up(message: &RaftMessage) -> bool {
     resumes || message.reject || message.snapshot.is_some()
 }
 
-/// Peer statuses on their way to a shard, in order. Unlike mail they always find room: groups that sleep have
-/// nothing else to learn of a dead leader by.
+/// Peer status changes that wait for a shard, in order. Unlike mail they are never refused, because a hibernating group
+/// has no other way to learn that its leader is dead.
 #[derive(Default)]
 pub(super) struct PeerStatuses(Mutex<Vec<(NodeId, bool)>>);
 
@@ -113,7 +113,7 @@ pub(super) struct Core<M: StateMachine> {
     pub held: VecDeque<PendingWrite>,
     /// Bytes that wait for the disk, of all shards.
     pub backlog: Meter,
-    /// Keeps this round's appends counted in `backlog` until their write is.
+    /// Keeps the appends received in this round counted in `backlog` until their write has a charge of its own.
     pub message_charges: Vec<Charge>,
     /// The number of the last batch that went to the writer.
     pub last_write: u64,

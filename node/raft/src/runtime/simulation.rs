@@ -99,7 +99,8 @@ impl<M: StateMachine> Steps<M> {
     }
 
     fn step_bulk(&mut self, now: Instant) -> Option<Instant> {
-        // Its reply would wait for room. A shard with mail is due at once, or when the writer has room.
+        // Skip the worker while a mailbox is full, since its reply would block the only thread. The full shard has a
+        // step due anyway, at once or when the writer has room.
         let bulk = self.bulk.as_mut().filter(|bulk| !bulk.shards.iter().any(Mailbox::is_full))?;
         let job = bulk.queue.try_recv().ok();
         if job.is_none() && now < bulk.next_maintenance {
@@ -135,7 +136,8 @@ struct Shard<M: StateMachine> {
 }
 
 impl<M: StateMachine> Shard<M> {
-    /// One turn of [`shard::run`](super::shard::run). Where that waits, this returns until when. `None`: it is to stop.
+    /// Runs one iteration of [`shard::run`](super::shard::run). Instead of waiting, it returns the time of the next
+    /// step, or `None` if the shard is to stop.
     fn step(&mut self, now: Instant) -> Option<Instant> {
         let mut locked = self.core.lock();
         let core = locked.as_mut()?;

@@ -163,7 +163,7 @@ impl Writer {
             }
         }
 
-        // Only after the shards were told, so that no confirm waits for it.
+        // Preallocation comes after the shards were notified, so that it does not delay this write's confirms.
         progress.step();
         store.make_room();
         progress.step();
