@@ -115,13 +115,14 @@ impl Blobs {
         std::mem::replace(unapplied, later).remove(&(index, term))
     }
 
-    /// Makes the entries durable that are worth it. That comes before their pointers are written, so a crash leaves at
-    /// most bytes that nothing points to.
+    /// Writes large entries to blob files, for the groups that have enough of them to justify a sync. This precedes the
+    /// write of their pointers, so a crash leaves at most bytes that nothing points to.
     pub fn write(&self, segment: u32, writes: &[Write], sync: bool) -> Result<Pointers, StoreError> {
         let mut pointers = Pointers::default();
         for (group, entries) in self.select(writes) {
             let path = self.path(segment, group);
-            // Without a descriptor to spare, the entries go to RocksDB. A fault of the disk shows there too.
+            // If the file cannot be opened, as when descriptors run out, the entries go to RocksDB. If the disk is at
+            // fault, that write fails too.
             let Ok(file) = File::options().append(true).create(true).open(&path) else { continue };
             self.files.lock().insert((segment, group));
 

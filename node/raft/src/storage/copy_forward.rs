@@ -56,7 +56,7 @@ impl RocksStore {
         }
 
         let mut disk: HashMap<u32, OnDisk> = HashMap::new();
-        // A crash during a flush leaves files with several segments, which go as a whole.
+        // A crash during a flush leaves files with several segments. Such a file is freed only by copying all of them.
         let mut in_sparse_file: Vec<u32> = Vec::new();
         for file in self.log_files()? {
             let Some((first, last)) = segments_of(&file) else { continue };

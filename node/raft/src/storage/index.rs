@@ -102,8 +102,8 @@ impl Index {
 
     /// The index before the first live entry that has to be received again when a snapshot is installed.
     ///
-    /// That is one that is missing, or without `keeps_staged` one that came with an earlier snapshot: Warren 0.3 finds
-    /// only those that were staged for the newest.
+    /// An entry has to be received again if it is missing. Without `keeps_staged`, so does an entry that came with an
+    /// earlier snapshot, because Warren 0.3 finds only the entries that were staged for the newest one.
     pub fn keepable_up_to(&self, keeps_staged: bool) -> u64 {
         let keepable = self.runs.iter().filter(|run| keeps_staged || run.staged == 0);
         let keepable: Ranges = keepable.map(|run| run.first..=run.last).collect();

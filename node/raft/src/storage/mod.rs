@@ -4,9 +4,9 @@
 //! its key. A segment is flushed as a whole when it closes, so its files overlap no other's; when nothing in it is
 //! alive they are dropped as files. What dies before its segment closes never reaches a table file. No entry is ever
 //! compacted level by level. The layout is described in `docs/storage-format.md`.
+//!
 //! A group's *floor* is the index of its newest snapshot. An entry is *alive* if it is above the floor or the snapshot
 //! still needs it, and *dead* otherwise. A *row* in `meta` lists what one closed segment holds of one group.
-//!
 //!
 //! - [`index`]: where each entry of a group is, in memory.
 //! - [`batch`]: one write of the driver as one RocksDB batch.
@@ -344,7 +344,7 @@ impl RocksStore {
             .write(appends)
             .map_err(|error| fail(writer, format!("{}: blob file: {error}", self.path.display())))?;
 
-        // A blob file ends with its segment, so this bounds its size.
+        // Counting these bytes towards the segment's size also bounds the blob files, which end with their segment.
         writer.unflushed += bytes as usize;
         self.space.take(bytes);
         Ok(())

@@ -160,7 +160,7 @@ impl RocksStore {
         while let Some((key, value)) = iterator.item() {
             let entry_key = EntryKey::parse(key).filter(|_| family == keys::LOG);
             match entry_key.zip(Pointer::parse(value)) {
-                // The blob file goes with the group, so the row gets the data.
+                // The blob file is deleted with the group, so the row must hold the data instead of the pointer.
                 Some((entry, pointer)) => match self.blobs.read(&entry, pointer) {
                     Ok(Some(data)) => out.add(family, key, &[&[value[0], value[1] & !IN_BLOB], &data[..]].concat())?,
                     Err(error @ StoreError::Read(_)) => return Err(io::Error::other(error)),

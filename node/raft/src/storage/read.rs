@@ -50,7 +50,8 @@ impl RocksStore {
             drop(self.writer.lock());
             match self.index(group) {
                 None => return Ok(T::default()),
-                // A busy group has a new index at each attempt, but no entry moves that often.
+                // A miss is corruption if the index has not changed. A busy group has a new index at each attempt, so
+                // missing the same entry every time counts too: no entry moves that often.
                 Some(now) if Arc::ptr_eq(&now, &index) || misses == [missing; ATTEMPTS] => {
                     return Err(corrupt(format_args!("group {group}: entry {missing} is missing")));
                 }

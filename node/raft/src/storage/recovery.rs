@@ -162,8 +162,8 @@ fn read_rows(
     Ok(stale)
 }
 
-/// Entries staged for a snapshot that was not installed are no part of the log. Those of an abandoned transfer are
-/// removed before any later snapshot is installed, so only a snapshot above the installed one can be such.
+/// Whether a run was appended, or staged for a snapshot that was installed. Comparing the indexes is enough, because
+/// installing a snapshot removes the entries of any transfer that was abandoned before it.
 fn is_in_log(index: &Index, run: &Run) -> bool {
     run.staged <= index.installed
 }

@@ -21,7 +21,7 @@ use crate::log_store::{Entry, EntryKind, StoreError};
 const FAMILIES: [&str; 3] = [keys::META, keys::SNAP, keys::LOG];
 /// Bytes of a row before its key.
 const ROW_HEADER: usize = 9;
-/// No key is longer: that of a part of a staged entry.
+/// The length of the longest key, which is that of a part of a staged entry.
 const MAX_KEY: usize = ENTRY_KEY + 12;
 
 enum Rows {

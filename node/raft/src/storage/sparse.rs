@@ -54,9 +54,9 @@ struct Estimate {
     /// The segment's alive entries and listed bytes when `whole_bytes` was computed.
     alive: u64,
     listed: u64,
-    /// For the entries that no list covers.
+    /// The bytes of the entries that no list of live commands covers, which are copied whole.
     whole_bytes: u64,
-    /// For the others.
+    /// The measured size of the other entries without their dead commands.
     pruned: Option<Measurement>,
 }
 

@@ -15,7 +15,8 @@ use super::values::{self, corrupt};
 use super::{RocksStore, Writer, read_error, shared};
 use crate::log_store::{Entry, EntryKind, StoreError};
 
-/// Larger entries are split. Smaller ones often die in the memtable, which these do not.
+/// Entries above this size are split. Smaller ones stay whole, because they often die in the memtable and are then
+/// never flushed, while the parts of a split entry always are.
 pub(super) const THRESHOLD: usize = 20 << 20;
 pub(super) const PART_BYTES: usize = 1 << 20;
 /// Bytes of parts after which a synced write ends.

@@ -96,8 +96,8 @@ impl RocksStore {
         let mut writer = self.writer.lock();
         self.check_failed(&mut writer)?;
 
-        // Files that earlier batches freed go after this one. Recovery cuts off a corrupt last batch, and would then
-        // miss the files that it had freed.
+        // Blob files that earlier batches freed are deleted only once this batch is durable. Recovery cuts off a
+        // corrupt last batch, and then needs the files that this last batch had freed.
         let dead_blobs = self.shared.catalog.lock().take_dead(writer.open);
 
         let full = writer.unflushed >= writer.segment_limit(&self.config, &self.space);
@@ -207,7 +207,7 @@ impl Batch<'_> {
         let mut pages = None;
         if let Some(pointer) = self.in_blobs.get(&(group, entry.index, entry.term)) {
             pointer.encode(entry, &mut self.value);
-            // A blob file ends with its segment, so this bounds its size.
+            // Counting these bytes towards the segment's size also bounds the blob file, which ends with its segment.
             self.writer.unflushed += entry.data.len();
         } else if let Some(pointer) = store.shared.place(&mut self.appends, key, entry) {
             pointer.encode(&mut self.value);
@@ -317,8 +317,8 @@ impl Batch<'_> {
         self.put_meta(GroupKey::Membership, group, &membership);
         self.batch.delete_cf(self.meta, keys::group(GroupKey::Tombstone, group));
 
-        // An earlier member had other commands under the same references, and may have listed them while it was
-        // deleted.
+        // A deleted member of this group may have listed its live commands while the deletion was under way. That list
+        // must not prune the new member's entries, which reuse the same indexes.
         store.liveness.forget(group);
         self.changed.insert(group, Some(Index::default()));
         Ok(())

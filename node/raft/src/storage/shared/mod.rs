@@ -29,7 +29,7 @@ pub(super) use catalog::{Blob, encode_list, parse_list};
 pub(super) use record::{Pointer, Reader};
 use worker::Worker;
 
-/// A file costs a write one more sync, which pays from this many times [`StoreConfig::min_blob_bytes`] on.
+/// Each file adds a sync to a write, so a write opens one per this many times [`StoreConfig::min_blob_bytes`].
 const ENTRIES_PER_SYNC: usize = 4;
 /// The least average size of a batch's commands. Below it the offset table would be a large part of the record, above
 /// all in a pruned batch, whose dead commands take no space in pages.
@@ -138,7 +138,8 @@ impl SharedBlobs {
         let worth = sizes.iter().sum::<usize>() / ENTRIES_PER_SYNC / self.min_entry_bytes;
         let stripes = worth.min(sizes.len()).min(self.writers.len() + 1) as u8;
 
-        // Without a descriptor to spare, the entries go to RocksDB. A fault of the disk shows there too.
+        // If no file can be opened, as when descriptors run out, the entries go to RocksDB. If the disk is at fault,
+        // that write fails too.
         let open = |stripe| {
             let path = path(&self.directory, segment, stripe);
             let file = File::options().write(true).create(true).truncate(false).open(path).ok()?;
@@ -182,7 +183,8 @@ impl SharedBlobs {
         Ok(())
     }
 
-    /// Starts deleting what [`Catalog::take_dead`] returned while every batch was durable and published.
+    /// Starts deleting the files that [`Catalog::take_dead`] returned. They must have been taken between two batches,
+    /// because the catalog is ahead of the disk while a batch is being filled.
     pub fn delete(&self, dead: Vec<(u32, u8)>) {
         if !dead.is_empty() {
             self.deleter
