@@ -38,7 +38,7 @@ pub enum Caller {
         node: NodeId,
         /// Its name.
         name: String,
-        /// Which life of its data directory it is in.
+        /// The incarnation of its data directory.
         incarnation: u64,
     },
     /// A command-line client over TCP that knows the secret.
@@ -123,7 +123,7 @@ impl Replies {
         let _ = self.to.send(Ok(CallReply { payload: Bytes::new(), last: true, error: None })).await;
     }
 
-    /// Waits until the caller is gone: for calls that follow something for as long as somebody looks.
+    /// Waits until the caller is gone. It is meant for calls that stream replies for as long as the caller listens.
     pub async fn closed(&self) {
         self.to.closed().await;
     }

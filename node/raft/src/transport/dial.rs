@@ -26,7 +26,7 @@ pub(super) const CONNECT_TIME: Duration = Duration::from_millis(600);
 /// For the challenge: two round trips.
 const HANDSHAKE_TIME: Duration = Duration::from_secs(1);
 const TLS_HANDSHAKE_TIME: Duration = Duration::from_secs(3);
-/// Replaces either for the command line. It dials only once, so it has to outlast a pause of the node.
+/// Replaces both handshake timeouts for the command line. It dials only once, so it has to outlast a pause of the node.
 pub(super) const CLIENT_HANDSHAKE_TIME: Duration = Duration::from_secs(10);
 
 /// Why a request was not sent: its connection had closed before.

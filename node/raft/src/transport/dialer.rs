@@ -26,8 +26,8 @@ use super::{INCOMPATIBLE_LOG, Inner, KEEPALIVE_INTERVAL, PeerEvent, QUIET_KEEPAL
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// The pause after an established lane broke. A process that died has closed its port by then.
 const QUICK_REDIAL: Duration = Duration::from_millis(15);
-/// The pause while that time has not passed for a control lane. The clean-up after a crash needs a refused dial and
-/// then the neighbours' word, so it starts asking early.
+/// The pause between redials during the first [`QUICK_REDIAL`] after a control lane broke. A crashed peer counts as
+/// gone only after a refused dial and a query to the other nodes, so the first dial comes early.
 const EARLY_REDIAL: Duration = Duration::from_millis(4);
 /// Together with the time that a dial may take, this keeps a redial within a second of a partition's end.
 const BACKOFF_MAX: Duration = Duration::from_millis(400);
@@ -54,8 +54,8 @@ pub(crate) struct RemotePeer {
     pub lanes: [Arc<Outbox>; 4],
     /// Cuts a backoff short.
     pub redial: Arc<Notify>,
-    /// Counts the times that the peer fell silent or did not reply. Lanes open then are given up: after a partition a
-    /// new connection is there sooner than TCP, which waits longer after each loss, gets anything through an old one.
+    /// Counts the times that the peer fell silent or did not reply. Each change closes the open lanes, because after a
+    /// partition a new connection works sooner than an old one, whose TCP retransmissions have backed off.
     pub silences: watch::Sender<u64>,
     /// Sequence of the last beat heard from the peer.
     pub heard: AtomicU64,
@@ -132,7 +132,7 @@ impl RemotePeer {
         let control = &self.lanes[Lane::Control.number()];
         if control.is_open() {
             self.round_trip.lock().on_beat_sent(sequence);
-            // A full lane is a heartbeat in itself.
+            // A full lane drops the heartbeat, which is harmless: the peer takes any frame as a sign of life.
             let heard = self.heard.load(Ordering::Relaxed);
             let _ =
                 control.push(Frame { kind: Some(frame::Kind::Beat(Beat { sequence, heard, notice })) }, OnBreak::Drop);
@@ -241,7 +241,7 @@ impl LaneDialer {
             }
 
             match ended {
-                // At once, before the peer takes the closed lane for this node's death.
+                // Reopen the lane at once, before the peer suspects this node because its control lane has closed.
                 Ok(Some(dialed)) => {
                     direct = Some(dialed);
                     continue;
@@ -317,8 +317,8 @@ impl LaneDialer {
         match error {
             // The peer has replied, and would say the same on any route.
             DialError::AuthenticationFailed(_) | DialError::Incompatible(_) => return Err(error),
-            // Reported before a relay is looked for, which keeps the failover after a crash quick. A firewall refuses
-            // too.
+            // The refusal is reported before the search for a relay, which keeps the failover after a crash quick. The
+            // search still follows, because the refusal may come from a firewall.
             DialError::Refused(_) => self.inner.refused(self.remote.node),
             DialError::Unreachable(_) => {}
         }
@@ -347,7 +347,7 @@ impl LaneDialer {
         true
     }
 
-    /// The control lane notices a dead path for all; the others' pings only end connections that nobody needs.
+    /// Dials with the short ping interval, since the control lane detects a dead path on behalf of all lanes.
     async fn dial_control(&self, relay: Option<NodeId>) -> Result<Dialed, DialError> {
         self.remote.dial(&self.inner, relay, KEEPALIVE_INTERVAL).await
     }

@@ -15,7 +15,8 @@ use warren_proto::peer::Hello;
 
 use super::{Incompatibility, Inner, Transport};
 
-/// How long and how often the old process has to beat beside the new one. Beats that were under way do not do both.
+/// For how long, and how many times, the old process must send heartbeats after the new one has appeared. Delayed
+/// heartbeats of a dead process may meet one of these bounds, but not both.
 const OVERLAP: Duration = Duration::from_secs(2);
 const OVERLAP_BEATS: u64 = 10;
 /// A process is remembered and reported for this long after its last attempt.

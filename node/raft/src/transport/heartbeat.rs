@@ -11,9 +11,9 @@ use warren_proto::peer::Beat;
 use super::liveness::{BEAT_INTERVAL, ProcessId};
 use super::{Inner, Transport};
 
-/// From this long after a node's last heartbeat, one from a peer triggers its next.
+/// Once this node's last heartbeat is this old, a heartbeat from a peer triggers the next one early.
 const FOLLOW_AFTER: Duration = Duration::from_millis(80);
-/// Added to the timer of a node that was triggered so, which lets the same peer be first again.
+/// Added to the interval after a peer has triggered a heartbeat, so that the same peer's timer fires first again.
 const FOLLOWER_BEAT_DELAY: Duration = Duration::from_millis(10);
 
 impl Transport {

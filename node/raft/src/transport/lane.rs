@@ -19,9 +19,9 @@ use super::receipt::Position;
 /// What travels together to a peer. Small things never wait behind big ones: each lane has its own connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Lane {
-    /// Heartbeats and votes.
+    /// Heartbeats, votes, read index requests and responses to appends.
     Control,
-    /// Raft appends and their replies.
+    /// Raft appends, and the requests to hibernate that must not overtake them.
     Append,
     /// Requests and events between sessions and queue leaders.
     Queue,
@@ -62,8 +62,8 @@ struct Bounds {
     bytes: usize,
 }
 
-/// How long frames are taken for a lane that has no stream: long enough for a redial, short enough that a peer which
-/// is gone pins nothing.
+/// How long a lane without a stream still accepts frames. It is long enough for a redial, and short enough that a dead
+/// peer does not hold on to memory.
 pub(crate) const REDIAL_HOLD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What may wait in a lane although the node's limit is reached: a snapshot must not shut out appends.

@@ -221,7 +221,7 @@ impl PeerService {
             return Err(Status::unauthenticated("wrong cluster secret"));
         }
 
-        // Before the introduction is read, which would make this node dial the duplicate.
+        // This check precedes `verify_handshake`, which would make this node dial the duplicate.
         self.inner.check_unique(&hello, connection.remote)?;
         if !hello.name.is_empty()
             && let Err(reason) = self.inner.identity.verify_handshake(&hello.name, &hello.version, &hello.introduction)

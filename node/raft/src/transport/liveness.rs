@@ -11,11 +11,12 @@ use super::duplicate::Incumbent;
 
 /// How often a heartbeat is sent.
 pub const BEAT_INTERVAL: Duration = Duration::from_millis(100);
-/// A peer whose control lane broke and did not come back for this long is down: its process died, or the path did.
+/// A peer is suspected once its control lane has been broken for this long.
 const BROKEN_GRACE: Duration = Duration::from_millis(250);
 /// How long a refused dial shows that nobody listens. A peer that is away is dialled at least twice as often.
 const REFUSAL_LIFETIME: Duration = Duration::from_secs(1);
-/// The factor by which each heartbeat shrinks the remembered largest gap, so that one delay is forgotten in seconds.
+/// The factor by which each received frame shrinks the remembered largest gap. With heartbeats alone, one delay is
+/// forgotten in seconds.
 const GAP_DECAY: f64 = 0.98;
 
 /// What this node knows of a peer.
@@ -94,7 +95,8 @@ enum Outbound {
     #[default]
     Open,
     BrokenSince(Instant),
-    /// For `net_ticktime`. The peer stays gone even if it is heard, or traffic would wait for it without end.
+    /// There has been no route for `net_ticktime`. The peer stays gone even if it is heard, or traffic would wait for
+    /// it without end.
     TimedOut,
 }
 
@@ -257,8 +259,8 @@ impl Detector {
         }
     }
 
-    /// A dial was refused. With its control lane broken as well, that is reason to suspect it, but a firewall refuses
-    /// too.
+    /// Records a refused dial. If the peer's control lane is broken too, the peer is suspected. It is not declared
+    /// gone, because the refusal may come from a firewall.
     pub(crate) fn refused(&mut self, now: Instant) -> Option<Change> {
         self.refused_at = Some(now);
         if self.control_lanes > 0 || self.broken_at.is_none() {
@@ -267,7 +269,7 @@ impl Detector {
         self.suspect()
     }
 
-    /// After a refused dial, no other node hears the peer. Unless this one has meanwhile, its process has ended.
+    /// Declares the peer gone because a dial was refused and no other node hears it, unless it is reachable again.
     pub(crate) fn unheard_by_others(&mut self) -> Vec<Change> {
         if self.is_up() || self.refused_at.is_none() {
             return Vec::new();

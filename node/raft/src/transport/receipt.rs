@@ -56,7 +56,7 @@ impl Receipts {
     }
 
     pub(super) fn answer_beat(&self, beat: u64) {
-        // A reply that still waits to be sent says as much.
+        // If the channel is full, the reply that waits in it already shows the dialer that it is heard.
         let _ = self.replies.try_send(Ok(LaneReceipt { delivered: 0, beat }));
     }
 

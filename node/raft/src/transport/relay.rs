@@ -51,7 +51,7 @@ const TICKET_TIMEOUT: Duration = Duration::from_secs(2);
 /// A younger direct route is not offered. When a node starts or a partition heals, the others connect within this time
 /// themselves. A relayed route rests on one that is old enough, so a chain of relays waits only once.
 const MIN_ROUTE_AGE: Duration = Duration::from_secs(1);
-/// HTTP/2 pings cross a live connection in both directions three times as often.
+/// A relayed connection is closed after this much silence, which is three of the longest HTTP/2 ping intervals.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The way that an open control lane takes to its peer. The other lanes and calls follow it.

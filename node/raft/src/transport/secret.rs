@@ -1,8 +1,8 @@
 //! Proof that a node knows the cluster's secret, without showing it.
 //!
-//! Each side sends 32 random bytes; each then sends HMAC-SHA256 of the secret over a label (which side it is) and
-//! everything both said, so that a proof fits one connection and one direction. The dialer proves first: a listener
-//! gives nothing that an unknown peer could test guesses against.
+//! Each side sends 32 random bytes, and then an HMAC-SHA256 keyed with the secret. The HMAC covers a label for the
+//! side, and the nonce, name, protocol version, incarnation and start of both, so a proof fits one connection and one
+//! direction. The dialer proves first, so a listener reveals nothing that a stranger could test guesses against.
 
 use bytes::Bytes;
 use hmac::{Hmac, KeyInit, Mac};

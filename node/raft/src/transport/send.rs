@@ -49,8 +49,8 @@ impl Transport {
             return Err(frame);
         }
 
-        // A shard sends one frame for all its groups. The frames of sessions come one by one, and share a write while
-        // they wait.
+        // A Raft frame already batches the messages of a whole shard, so a small one is written from this thread. The
+        // frames of sessions come one by one, and are left to the peer thread so that several share a write.
         let batched = matches!(frame.kind, Some(frame::Kind::Raft(_)));
         if batched && frame.encoded_len() <= INLINE_BYTES {
             return inline::run_woken(|| outbox.push(frame, on_break));

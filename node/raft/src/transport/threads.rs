@@ -42,7 +42,7 @@ impl Threads {
         Ok(Threads { runtimes, next: AtomicUsize::new(0), end })
     }
 
-    /// The one for heartbeats.
+    /// The runtime that sends heartbeats, dials the control lanes and accepts connections.
     pub(crate) fn first(&self) -> &Handle {
         &self.runtimes[0]
     }
@@ -51,7 +51,7 @@ impl Threads {
         &self.runtimes
     }
 
-    /// The one that keeps a lane to a peer.
+    /// The runtime that dials and drives this lane to `node`.
     pub(crate) fn of(&self, node: NodeId, lane: Lane) -> &Handle {
         let others = self.runtimes.len() - 1;
         if lane == Lane::Control || others == 0 {
@@ -60,7 +60,7 @@ impl Threads {
         &self.runtimes[1 + (node.0 as usize).wrapping_add(lane.number()) % others]
     }
 
-    /// The number of the one that gets the next accepted connection.
+    /// The index of the runtime that gets the next accepted connection, in round-robin order.
     pub(crate) fn next(&self) -> usize {
         self.next.fetch_add(1, Ordering::Relaxed) % self.runtimes.len()
     }
