@@ -5,7 +5,7 @@ use prost::encoding::{decode_varint, encode_varint};
 use warren_proto::batch::{Batch, BatchBuilder};
 use warren_proto::ids::{MachineVersion, Reference};
 
-/// Runs from one mark to the next, which a lookup decodes at worst.
+/// The number of runs between two marks. It bounds how many runs a lookup decodes before it reaches its entry.
 const RUNS_PER_MARK: usize = 64;
 
 /// A set of commands, with a lower bound of their sizes. An entry without a command in the set is to be kept whole.
@@ -37,7 +37,8 @@ struct Run {
 }
 
 impl LiveCommands {
-    /// The set of these commands and sizes. Empty unless they ascend strictly, since a lookup could then miss one.
+    /// Builds the set from commands and their sizes. If the commands do not ascend strictly, a lookup could miss one,
+    /// so the set is left empty, which keeps all entries whole.
     pub fn new(commands: impl Iterator<Item = (Reference, u64)>) -> Self {
         let mut commands = commands.peekable();
         let mut set = LiveCommands::default();

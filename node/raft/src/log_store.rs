@@ -79,7 +79,7 @@ pub struct Membership {
     pub learners_next: Vec<MemberUid>,
     /// Whether Raft leaves the joint configuration by itself.
     pub auto_leave: bool,
-    /// Index of the entry that made it so; 0 = as created.
+    /// The index of the entry that produced this membership, or 0 for the founding membership.
     pub index: u64,
 }
 
@@ -184,7 +184,7 @@ pub struct LogStoreStats {
 /// What the disk alarm and the reserve must allow for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DiskDemand {
-    /// Bytes that it will write even if it is given nothing more.
+    /// Bytes that the store still has to write for flushes and compactions, even if it gets no more entries.
     pub unwritten: u64,
     /// Bytes of messages in its files.
     pub stored: u64,
@@ -193,8 +193,8 @@ pub struct DiskDemand {
 /// Smaller entries never go to a [blob file](LogStore::want_blobs).
 pub const MIN_BLOB_BYTES: usize = 64 << 10;
 
-/// Where an entry's data is durable in a plain file. The bytes never change, and a hard link keeps them after the log
-/// lets go.
+/// The place of an entry's data in a durable blob file. The bytes never change, and a hard link keeps them after the
+/// log has deleted the file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BlobLocation {
     /// The file.
@@ -206,7 +206,7 @@ pub struct BlobLocation {
 /// What a store has read to find some commands of an entry.
 #[derive(Debug)]
 pub enum CommandsRead {
-    /// Just those, each in a buffer of its own. One that is not there is empty.
+    /// Only the requested commands, each in a buffer of its own. A missing command is empty.
     Selected(Vec<Bytes>),
     /// The entry is stored in one piece.
     Whole(Entry),
@@ -280,7 +280,8 @@ pub trait LogStore: Send + Sync + 'static {
     /// read those.
     fn want_blobs(&self, _group: GroupId, _wanted: bool) {}
 
-    /// Where an entry is, if this process wrote it to such a file. Asked once for each entry, in order. Does not block.
+    /// Takes the location of an entry, if this process wrote it to a blob file of its group. Call it once for each
+    /// entry, in log order. Does not block.
     fn take_blob(&self, _group: GroupId, _index: u64, _term: u64) -> Option<BlobLocation> {
         None
     }

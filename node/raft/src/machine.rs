@@ -105,7 +105,7 @@ pub struct Applied {
 pub enum State {
     /// Encoded.
     Encoded(Bytes),
-    /// A copy that cost little, and is encoded by another thread while the machine goes on.
+    /// A cheap copy of the state, which another thread encodes while the machine keeps applying entries.
     Frozen(Frozen),
 }
 
@@ -114,7 +114,7 @@ pub enum State {
 pub struct Frozen(Arc<dyn Fn() -> Bytes + Send + Sync>);
 
 impl Frozen {
-    /// State that `encode` encodes, the same each time.
+    /// Wraps an encoder, which must return the same bytes on every call.
     pub fn new(encode: impl Fn() -> Bytes + Send + Sync + 'static) -> Self {
         Frozen(Arc::new(encode))
     }
@@ -205,8 +205,8 @@ pub trait StateMachine: Send + 'static {
     /// A committed entry, in log order, each exactly once per life of the in-memory state, on every member.
     fn apply(&mut self, entry: Applied, cx: &GroupCx<'_>);
 
-    /// Whether [`apply`](Self::apply) is done with an entry's batch in so little time that any thread may do it, also
-    /// one that others wait for.
+    /// Whether [`apply`](Self::apply) handles this batch so quickly that it may run on any thread, including the log's
+    /// writer and the network threads.
     fn is_brief(&self, _batch: &Bytes) -> bool {
         false
     }
@@ -240,12 +240,12 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
-    /// The member on another node has applied the log up to there. A leader hears this of all members that reply to it,
-    /// soon after each commit.
+    /// Reports that the member on `node` has applied the log up to `index`. A leader learns this from the append
+    /// responses of its followers.
     fn applied_by(&mut self, _node: NodeId, _index: u64) {}
 
-    /// When the leader wants [`tick`](Self::tick) next at the latest, wall clock ms, also while its group sleeps;
-    /// `None` = nothing is owed.
+    /// The latest time at which the leader needs its next [`tick`](Self::tick), even if its group hibernates. It is in
+    /// the group's time, like [`GroupCx::now_ms`]. `None` means that no timer is pending.
     fn wake_at(&self) -> Option<u64> {
         None
     }
