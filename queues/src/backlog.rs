@@ -1,7 +1,7 @@
 //! The depth and the age of a queue's backlog.
 
-/// Messages of an unordered list that a search for the oldest looks at. The lists are nearly in order of arrival, and
-/// the queue does nothing else meanwhile.
+/// How many messages of a list a search for the oldest message examines. The limit is low because the lists are nearly
+/// in order of arrival, and the search blocks the queue.
 pub(crate) const SEARCH_DEPTH: usize = 256;
 
 /// How far a queue's consumers are behind.

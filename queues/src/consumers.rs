@@ -17,7 +17,7 @@ pub(crate) struct ConsumerCommon {
     pub priority: i32,
     /// Whether the service queue has it.
     in_service: bool,
-    /// Not state: its open delivery in the host's buffer.
+    /// The consumer's open delivery in the host's effect buffer. It is not part of the replicated state.
     pub slot: DeliverSlot,
 }
 
@@ -129,7 +129,8 @@ impl<C: Schedulable> Consumers<C> {
         common.in_service = can_receive;
     }
 
-    /// Changes a consumer's priority; with another one it loses its place in the service queue.
+    /// Changes a consumer's priority. If the priority differs, the consumer leaves the service queue until the caller
+    /// reschedules it.
     pub fn set_priority(&mut self, key: ConsumerKey, priority: i32) {
         let Some(common) = self.by_key.get_mut(&key).map(|consumer| consumer.common_mut()) else { return };
         if common.priority != priority && std::mem::take(&mut common.in_service) {

@@ -1,5 +1,5 @@
-//! Rules of the machine broken on purpose, so that the tests can be shown to see it. Only in tests, and with the
-//! feature `defects`, which is for tests of other crates.
+//! Injected defects, which show that the tests detect a broken rule. They can be switched on only in this crate's
+//! tests, or with the feature `defects` in the tests of other crates.
 
 /// A rule that is broken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub enum Defect {
     QuiescingServed,
     /// Publishers go on as soon as the queue is not over its limit.
     UnblockedEarly,
-    /// Delayed messages get ready in the order in which they were requeued.
+    /// Delayed messages become ready in the order of publishing instead of by their due time.
     LateCountsUp,
 }
 

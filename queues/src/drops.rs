@@ -5,7 +5,7 @@ use crate::wire::{DecodeError, Reader, put_varint};
 /// Totals since the queue was declared, or since an unreplicated queue's node started. Dead-lettered messages count.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Drops {
-    /// Messages that a length limit has pushed out. A rejected publish is none.
+    /// Messages that a length limit has evicted. Rejected publishes are not counted.
     pub evicted: u64,
     /// Messages whose own or whose queue's time to live has passed.
     pub expired: u64,

@@ -111,7 +111,8 @@ pub struct NotCopied {
 }
 
 impl Copies {
-    /// Notes a copy, with what only a classic queue has to know of it. Both ids must ascend from call to call.
+    /// Records that message `old` was copied to `new`. Only a classic queue needs `head_size` and `durable`. Both ids
+    /// must ascend from call to call.
     pub fn push(&mut self, old: u64, new: u64, head_size: u32, durable: bool) {
         debug_assert!(old >= self.next_id());
         if let Some(run) = self.runs.last_mut().filter(|run| u32::from(run.count) < u16::BITS)
@@ -145,7 +146,7 @@ impl Copies {
         Some(run.new + (id - run.old))
     }
 
-    /// A message as the new machine has it.
+    /// Marks a message's copy as used by the new machine, and returns the entry under its new id.
     pub(crate) fn claim(&mut self, entry: Entry) -> Result<Entry, NotCopied> {
         let id = entry.position;
         let position = self.new_id(id).ok_or(NotCopied { id })?;

@@ -13,7 +13,8 @@ pub enum Put {
     WithinLimit = 0,
     /// It is also refused if its session's previous message was, which it would overtake.
     AfterPrevious = 1,
-    /// It is kept in any case. A copy of a full queue needs that: what its consumers held did not count.
+    /// The message is stored even if the queue is full. A copy of a full queue needs this, because it includes the
+    /// unacknowledged messages, which did not count for the original's limit.
     BeyondLimit = 2,
     /// The limits treat it as a publish, because the operator asked for that.
     Overflowing = 3,

@@ -60,7 +60,7 @@ pub enum Reply<M> {
         /// What it still holds (cancel), or held (remove).
         num_checked_out: usize,
     },
-    /// There is no such consumer.
+    /// There is no such consumer, or the queue has expired. In reply to a publish or a put, the message was refused.
     NotFound,
     /// Refused: the queue has a single active consumer, which a dequeue must not bypass.
     SingleActive,

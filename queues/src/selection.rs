@@ -78,7 +78,7 @@ impl FromIterator<u64> for Selection {
 
 /// Collects the messages with the lowest ids of a range, from lists in any order.
 pub(crate) struct Page<T> {
-    /// Its end comes down once the page is full.
+    /// The ids that can still enter the page. The end is lowered whenever the page overflows.
     pub ids: Range<u64>,
     limit: usize,
     messages: BTreeMap<u64, T>,

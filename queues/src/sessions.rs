@@ -112,8 +112,8 @@ impl Sessions {
         self.entry(session, fx).enqueuer.get_or_insert_with(Enqueuer::new)
     }
 
-    /// Takes a publish's place in its session's sequence; `None` if the sequence is not known and this is not its
-    /// start.
+    /// Checks a publish's sequence number, and advances the sequence if it is the next one. Returns `None` if the
+    /// session has no enqueuer and this is not its first publish.
     pub fn admit<E: Carries>(&mut self, origin: Origin, fx: &mut Effects<E>) -> Option<Admission> {
         if let Some(enqueuer) = self.all.get_mut(&origin.session).and_then(|session| session.enqueuer.as_mut()) {
             return Some(enqueuer.admit(origin.seq));

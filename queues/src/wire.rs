@@ -80,7 +80,7 @@ impl<'a> Reader<'a> {
         Reader { data, at: 0, shift_ms }
     }
 
-    /// A point in time that was read, by the reader's clock. 0 stands for none, and stays.
+    /// Converts a stored time to the reader's clock. 0 means no time and is left unchanged.
     pub fn rebase(&self, time_ms: u64) -> u64 {
         if time_ms == 0 { 0 } else { time_ms.saturating_add_signed(self.shift_ms).max(1) }
     }

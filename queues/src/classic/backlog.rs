@@ -29,7 +29,8 @@ impl Arrivals {
 
     fn push(&mut self, mark: Mark) {
         if self.0.len() == MAX_MARKS {
-            // Joins the two spans that are shortest for their age.
+            // Removing a mark joins two spans. Choose the pair that is shortest relative to its age, which adds the
+            // least relative error.
             let error = |at: &usize| {
                 let start = self.0[at - 1].at_ms;
                 let end = self.0[at + 1].at_ms;

@@ -37,7 +37,8 @@ pub enum Overflow {
     RejectPublishDlx,
 }
 
-/// How long a consumer may hold a message, in ms. The queue's timeout ranks between the two.
+/// How long a consumer may hold a message, in ms. `own_ms` takes precedence, then the queue's timeout, and then
+/// `default_ms`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ConsumerTimeout {
     /// What the consumer asked for.

@@ -84,7 +84,7 @@ impl Consumer {
         }
     }
 
-    /// Its node cannot be reached: it is given nothing until it can.
+    /// Stops deliveries to the consumer while its node is unreachable, and resets its count of unsent deliveries.
     pub fn cut_off(&mut self) {
         self.cut_off = true;
         if let Window::Unsent(unsent) = &mut self.window {

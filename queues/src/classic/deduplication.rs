@@ -1,4 +1,4 @@
-//! Drops a publish whose key is known, by the rules of a quorum queue and with its table.
+//! Message deduplication for classic queues, with the same rules and key table as quorum queues.
 
 use warren_proto::ids::Reference;
 
@@ -15,7 +15,7 @@ pub(super) struct Deduplicator {
 }
 
 impl Deduplicator {
-    /// Returns whether the message is no duplicate, and then knows its key.
+    /// Records the message's key, if it has one. Returns false if the message is a duplicate.
     pub fn admit(&mut self, now_ms: u64, position: u64, handling: &Handling) -> bool {
         let Some(key) = handling.key else { return true };
         self.expire(now_ms);

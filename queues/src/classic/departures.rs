@@ -25,7 +25,7 @@ pub struct DeadRun {
 pub(super) struct Departures {
     /// Positions whose content is no longer needed.
     removed: MsgIds,
-    /// It is here because every message that leaves must free its key at once.
+    /// The deduplicator lives here because it must learn of every departure at once, to release that message's key.
     pub deduplicator: Option<Box<Deduplicator>>,
     /// To be dead-lettered, in order. They wait as cheaply as ready messages, so a slow target loses none.
     pub dead: Packed,
@@ -108,7 +108,7 @@ impl Machine {
             }
             counts.push(count);
 
-            // A run can outlast its messages, and must not name later ones.
+            // A stored run can outlast its messages, so new messages must not reuse its positions.
             self.next_position = self.next_position.max(positions.end);
         }
         counts

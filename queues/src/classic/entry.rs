@@ -207,7 +207,7 @@ impl Packed {
             }
 
             if was_last {
-                // The next push is packed against it.
+                // The next push is encoded relative to `back`, so `back` must be the last entry that remains.
                 let last = self.chunks.len().checked_sub(1).and_then(|at| self.entries_of(at).last());
                 self.back = last.or(self.front).unwrap_or_default();
             }

@@ -32,7 +32,7 @@ impl Machine {
         }
     }
 
-    /// `ready` is in the order of delivery.
+    /// Builds a machine from the messages and clients of a mirrored queue. `ready` is in the order of delivery.
     pub(crate) fn take_over(
         (config, next_position): (Config, u64),
         mut ready: impl Iterator<Item = Entry>,

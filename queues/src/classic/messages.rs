@@ -77,7 +77,8 @@ impl Messages {
         self.lanes.iter().map(|lane| lane.returned.len() as u64).sum()
     }
 
-    /// Counts positions, of which other priorities and deleted messages may have had some.
+    /// An upper bound on the ready messages up to each lane's last redelivered one. It is computed from ranges of
+    /// positions, which may include deleted messages and those of other priorities.
     pub fn up_to_last_marked(&self) -> u64 {
         let fresh = |lane: &Lane| lane.fresh.front().map_or(0, |first| lane.marked_end.saturating_sub(first.position));
         self.ready().min(self.returned() + self.lanes.iter().map(fresh).sum::<u64>())

@@ -147,7 +147,8 @@ impl Machine {
                 return Published::Duplicate;
             }
             let mut entry = Entry { redelivered, ..self.new_entry(now_ms, content, attributes) };
-            // A time to live of 0 allows one delivery, which a marked message would seem to have had.
+            // Dispatch expires a redelivered message 1 ms earlier than a fresh one. Compensate for that, so that a time
+            // to live of 0 still allows one delivery.
             entry.expires_at_ms = entry.expires_at_ms.max(now_ms.saturating_add(redelivered.into()));
             self.messages.enqueue(entry);
             return Published::Enqueued(entry);
@@ -179,7 +180,8 @@ impl Machine {
         }
 
         let outcome = match self.enqueue(now_ms, publish, fx) {
-            // If its source tried again, it would die again. So this queue takes it, and has the only copy.
+            // A nack would make the source retry, and each retry would be dead-lettered again. So this queue confirms
+            // the message, and must then store it as the only copy.
             Published::DeadLettered(entry) if self.config.dead_letter.is_some() => {
                 Published::Enqueued(Entry { durable: publish.content.durable, ..entry })
             }
@@ -191,7 +193,8 @@ impl Machine {
         outcome
     }
 
-    /// Takes a publish's place in its sequence. `None` if it is the next one, else its outcome.
+    /// Checks a publish's sequence number. Returns `None` and advances the sequence if the publish is the next one, and
+    /// otherwise its outcome.
     #[inline]
     pub(super) fn admit(&mut self, origin: Origin, fx: &mut Events) -> Option<Published> {
         match self.sessions.admit(origin, fx) {

@@ -1,4 +1,4 @@
-//! [Puts](Put).
+//! How a classic queue stores a message that is moved or restored: see [`Put`].
 
 use super::event::Events;
 use super::publish::{Publish, Published};
@@ -9,7 +9,7 @@ use crate::put::{Allowance, Put};
 impl Machine {
     /// Stores a message that is moved or restored, or returns `Rejected`.
     pub fn put(&mut self, now_ms: u64, mut publish: Publish, put: Put, fx: &mut Events) -> Published {
-        // A key that is new keeps out later duplicates, as it did in the message's source.
+        // A put is never dropped as a duplicate, so a known key is ignored. A new key is recorded as usual.
         if let Some(deduplicator) = &mut self.departures.deduplicator {
             publish.handling.key.take_if(|key| deduplicator.knows(now_ms, key));
         }
@@ -30,7 +30,7 @@ impl Machine {
             return Published::Rejected;
         }
 
-        // Its sequence and the limits are settled. In all else it is a publish.
+        // The sequence number and the limits were checked above, so the message is enqueued with the limits lifted.
         let max_length = self.config.max_length.take();
         let max_length_bytes = self.config.max_length_bytes.take();
         let outcome = self.enqueue(now_ms, publish, fx);

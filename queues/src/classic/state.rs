@@ -47,8 +47,8 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// An empty queue. Its consumers' keys count up from behind `last_key`: no earlier process may have used them, or
-    /// a late acknowledgement would settle another delivery.
+    /// Creates an empty queue whose consumer keys start at `last_key + 1`. No earlier process may have used those keys,
+    /// or a late acknowledgement would settle another delivery.
     pub fn new(now_ms: u64, last_key: u64) -> Self {
         Machine { last_active_ms: now_ms, last_key, ..Machine::default() }
     }

@@ -7,8 +7,8 @@ use bytes::BufMut;
 use super::stamp::{Epoch, Stamp};
 use crate::wire::{DecodeError, Reader, put_varint};
 
-/// Epochs that a target remembers, at about 150 bytes each. A repeat needs its receipt only until its source has a
-/// leader again, so the least recently used one goes first.
+/// The most epochs that a target remembers, at about 150 bytes each. A receipt is needed only until its source has a
+/// leader again and has resent, so the least recently used epoch is evicted first.
 pub(super) const MAX_EPOCHS: usize = 16_384;
 /// An epoch that was not used for a week makes way for a new one. No target learns when a source is deleted.
 pub(super) const MAX_AGE_MS: u64 = 7 * 24 * 3600 * 1000;

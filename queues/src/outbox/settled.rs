@@ -94,7 +94,7 @@ impl Outbox {
         routed.chain(self.unrouted.values_mut()).for_each(|letter| letter.awaits_route = true);
     }
 
-    /// Owes envelopes again that have left this outbox.
+    /// Puts settled envelopes back into the outbox under their old numbers, so that they are sent again.
     pub(crate) fn reinstate(&mut self, settled: SettledEnvelopes) {
         debug_assert!(self.retained.is_empty(), "a letter would be in two places");
 

@@ -4,7 +4,7 @@ use bytes::{BufMut, Bytes};
 
 use crate::wire::{DecodeError, Reader, put_varint};
 
-/// Begins a stamped head. No message format and no other prefix does.
+/// The first byte of a stamped head. No message format and no other prefix begins with it.
 const MARK: u8 = 0xef;
 /// The mark, the epoch and two variable-length integers.
 const MAX_BYTES: usize = 1 + 8 + 2 * 10;

@@ -65,14 +65,15 @@ pub struct Outbox {
     pub(super) routed: BTreeMap<u64, Routed>,
     /// None of them is empty.
     pub(super) backlogs: BTreeMap<GroupId, Backlog>,
-    /// Envelopes ever numbered. A new backlog counts on from here, and so from above any earlier one of its target.
+    /// The number of envelopes ever issued. A new backlog starts at this number, so it reuses no number of an earlier
+    /// backlog for the same target.
     pub(super) issued: u64,
-    /// When each ends, by its id.
+    /// The end of each lease in cluster ms, by lease id.
     pub(super) leases: BTreeMap<u64, u64>,
     pub(super) retained: Vec<Letter>,
     /// Not stored: bytes of the bodies in `unrouted` and `routed`.
     pub(super) bytes: u64,
-    /// Not state: see [`passed_on`](Self::passed_on).
+    /// See [`passed_on`](Self::passed_on). Snapshots do not store it.
     pub(super) passed_on: u64,
     /// Not state: the first targets since this value was created or decoded, and how many envelopes they were issued.
     pub(super) recipients: BTreeMap<GroupId, u64>,
@@ -338,7 +339,7 @@ impl Outbox {
     }
 }
 
-/// Removes those of `keys` that the map has. The work follows what is removed, however long a run is.
+/// Removes and returns the entries for `keys`. The cost depends on the entries removed, not on the length of a run.
 fn take<T>(map: &mut BTreeMap<u64, T>, keys: &MsgIds) -> Vec<(u64, T)> {
     let mut taken = Vec::new();
     for run in keys.runs() {

@@ -63,9 +63,9 @@ pub enum Command {
     },
     /// Requeued or rejected, and changed. Returns `Ok`; unknown ids and consumers are ignored.
     Modify(Box<Modify>),
-    /// Grants a consumer credit. Returns `Ok`, also for a consumer that is unknown or cancelled, or has a prefetch
-    /// count: these take none. Else a [`CreditReply`](super::CreditReply) follows the deliveries; that to a drain comes
-    /// with a later command where one apply cannot hand out all.
+    /// Grants a consumer credit, and always returns `Ok`. The grant is ignored if the consumer is unknown, is cancelled
+    /// or has a prefetch count. Otherwise a [`CreditReply`](super::CreditReply) follows the deliveries. If a drain
+    /// needs more deliveries than one apply may make, a later command sends its reply.
     Credit {
         /// The consumer.
         consumer: ConsumerRef,

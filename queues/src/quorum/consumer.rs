@@ -43,7 +43,7 @@ pub(super) struct Consumer {
     pub suspected: Option<u64>,
     /// How long it may hold a message, in ms.
     pub timeout_ms: Option<u64>,
-    /// Taken from it because it held them too long, and not settled yet: while there are any, it gets no more.
+    /// The ids of deliveries that timed out and were requeued. The consumer gets no messages until it has settled them.
     pub timed_out: BTreeSet<u64>,
     pub held: CheckedOut<Message>,
     /// Credit left, if it grants its own.
@@ -52,7 +52,8 @@ pub(super) struct Consumer {
     pub delivery_count: u32,
     /// Whether it asked to give up credit that it cannot use, and has not been told yet.
     pub drain: bool,
-    /// Without a prefetch limit at a mirrored queue: what it was given and its session has not written out.
+    /// The deliveries that the session has not written out yet. It is set only for a consumer of a mirrored queue that
+    /// has no prefetch limit.
     pub unsent: Option<u32>,
 }
 
@@ -71,7 +72,8 @@ impl Consumer {
         }
     }
 
-    /// The messages that count against its window. One that was requeued on its way is never reported as sent.
+    /// The messages that count against the consumer's window. `unsent` is capped at the number held, because a message
+    /// that is requeued in transit is never reported as sent.
     pub fn in_flight(&self) -> u32 {
         u32::try_from(self.held.len()).unwrap_or(u32::MAX).min(self.unsent.unwrap_or(u32::MAX))
     }

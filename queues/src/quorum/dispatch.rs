@@ -63,7 +63,7 @@ impl Queue {
         self.deliveries_owed() || self.drops_owed()
     }
 
-    /// Whether that work is for a consumer.
+    /// Whether a message could be delivered and a consumer could take it.
     pub fn deliveries_owed(&self) -> bool {
         self.deliverable() > 0 && !self.consumers.service().is_empty()
     }

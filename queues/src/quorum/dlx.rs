@@ -225,7 +225,8 @@ impl Queue {
         if self.classic_rules().is_some() { 0 } else { self.dlx.clear(&mut self.messages) }
     }
 
-    /// Dead messages are kept no longer, or from now on.
+    /// Starts or stops the dead-letter worker if the queue now differs in whether it keeps dead letters. `was` is
+    /// whether it kept them before.
     pub(super) fn dlx_switched(&mut self, was: bool, fx: &mut Effects) {
         let is = self.keeps_dead_letters();
         if was && !is {

@@ -196,7 +196,8 @@ impl Encoder {
         })?)
     }
 
-    /// Comes before [`source`](Self::source), after which the batch expects the publish.
+    /// Checks the version, and that the batch has room. Call it before [`source`](Self::source), which records the
+    /// publish's origin in the batch.
     fn check_version(&self, needed: MachineVersion, out: &BatchBuilder) -> Result<(), EncodeError> {
         if self.version < needed {
             return Err(UnsupportedVersion { effective: self.version, needed }.into());

@@ -66,7 +66,8 @@ impl Queue {
         }
     }
 
-    /// Takes a publish's place in its sequence. `None` if it is to be enqueued, else its reply.
+    /// Checks a publish's sequence number. Returns `None` and advances the sequence if the publish is to be enqueued,
+    /// and otherwise its reply.
     pub(super) fn admit(&mut self, origin: Origin, fx: &mut Effects) -> Option<Reply> {
         match self.sessions.admit(origin, fx) {
             None => Some(Reply::UnknownEnqueuer),

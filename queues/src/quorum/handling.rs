@@ -1,4 +1,5 @@
-//! What version 4 adds to the log. It stands beside [`Command`], whose variants and fields users match exhaustively.
+//! The operations that versions 4 and 5 add to the log. They are separate from [`Command`], because users of this crate
+//! match its variants and fields exhaustively.
 
 use bytes::BufMut;
 

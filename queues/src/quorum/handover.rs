@@ -34,7 +34,8 @@ impl Queue {
             Queue { applied, last_active_ms, purges, receipts, ..Queue::new(Config::mirrored(machine.config())) };
         queue.set_mirror(Mirror { custody: Custody::Imported, key_base: last_key, rejections, ..Mirror::new(rules) });
 
-        // Only a returned message can be marked as redelivered. All that is ahead of one returns too, to stay ahead.
+        // Lanes cannot store the redelivered flag, so a marked message joins the requeued ones. Those are served first,
+        // so all earlier messages of its priority join them too, to keep the order.
         let mut returned_below = [0; 256];
         for entry in machine.peek().filter(|entry| entry.redelivered) {
             returned_below[usize::from(entry.priority)] = entry.position + 1;
@@ -106,7 +107,8 @@ impl Queue {
         Ok(())
     }
 
-    /// Until now the queue held the copies as ordinary messages, which kept their log entries alive.
+    /// Replaces the queue's state with that of a converted classic queue. Until now the queue held the copied messages
+    /// as ordinary ones, which kept their log entries alive.
     pub(super) fn import(&mut self, meta: &Meta, state: &[u8]) -> Reply {
         let fits = |new: &Queue| self.mirror.is_none() && new.applied < meta.reference;
         let Some(new) = Queue::decode_state(state).ok().filter(fits) else { return Reply::Unsupported };
@@ -117,7 +119,7 @@ impl Queue {
             mirror.promotion = mirror.promotion_at(meta).map(|last| Promotion { at: Reference::default(), ..last });
         }
 
-        // A paused queue must not deliver in between.
+        // Keep the features, so that a paused queue stays paused across the import.
         if old.features() != Features::default() {
             self.messages.set_features(meta, old.features());
         }
@@ -220,7 +222,8 @@ fn message_of(entry: Entry) -> Message {
     Message { acquired_count: entry.redelivered.into(), ..fresh }.with_priority(entry.priority)
 }
 
-/// Only its content tells the size of its head, and whether it is durable.
+/// Converts a message to a classic entry. The head size and durability are left unset, because a quorum queue does not
+/// track them.
 fn entry_of(message: &Message) -> Entry {
     Entry {
         position: message.reference.0,

@@ -177,8 +177,8 @@ impl Queue {
         Ok(())
     }
 
-    /// A message is in one place, and was enqueued before now. What lies in the lanes is counted on the way: most
-    /// messages do, and to look at one takes time.
+    /// Checks that each message is in one place and is no newer than the last command. Returns the totals of the lanes,
+    /// which saves a second pass over most messages.
     fn check_single_place(&self) -> Result<Lanes, Violation> {
         let mut places: Vec<_> =
             self.scattered().map(|m| m.reference).chain(self.messages.gated_references()).collect();

@@ -30,7 +30,7 @@ impl Queue {
         self.blocks_publishers() && self.over_limit()
     }
 
-    /// A mirrored queue rejects each publish by itself instead.
+    /// Whether overflow is handled by blocking publishers. A mirrored queue rejects individual publishes instead.
     pub(super) fn blocks_publishers(&self) -> bool {
         self.config.overflow == Overflow::RejectPublish && self.classic_rules().is_none()
     }

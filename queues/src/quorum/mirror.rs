@@ -90,12 +90,12 @@ pub(super) struct Mirror {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Promotion {
     pub term: u64,
-    /// The leader of that term found the messages before this place in the log.
+    /// The first command of that term. Messages before it were published under an earlier leader.
     pub at: Reference,
 }
 
 impl ClassicRules {
-    /// What [`Config::mirrored`] cannot say of a classic queue.
+    /// Takes the settings of a classic queue that [`Config::mirrored`] cannot express.
     pub fn new(config: &classic::Config, auto_delete: bool) -> Self {
         let dead_letters_rejected = config.overflow == classic::Overflow::RejectPublishDlx;
         ClassicRules { max_priority: config.max_priority, dead_letters_rejected, auto_delete }

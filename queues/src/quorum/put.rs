@@ -1,4 +1,4 @@
-//! [Puts](Put), from version 5.
+//! How a quorum queue stores a message that is moved or restored, from version 5 on: see [`Put`].
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,8 @@ use crate::wire::{DecodeError, Reader, put_session, put_varint};
 #[derive(Debug, Default)]
 pub(super) struct Puts {
     pub allowance: Allowance,
-    /// A mirrored queue keeps these with its rejected publishes instead, so that they outlast a handover.
+    /// The sequence numbers of refused puts, by session. A mirrored queue keeps them with its rejected publishes
+    /// instead, so that they outlast a handover.
     pub refusals: BTreeMap<SessionRef, Rejections>,
 }
 
@@ -57,7 +58,7 @@ impl Queue {
         put: Put,
         fx: &mut Effects,
     ) -> Reply {
-        // A key that is new keeps out later duplicates, as it did in the message's source.
+        // A put is never dropped as a duplicate, so a known key is ignored. A new key is recorded as usual.
         let is_new = |key: &Key| self.messages.gates().is_none_or(|gates| !gates.keys.contains(key));
         let handling = Handling { key: handling.key.filter(is_new), ..handling };
         let handling = Some(&handling).filter(|handling| **handling != Handling::default());
@@ -70,7 +71,7 @@ impl Queue {
             return reply;
         }
 
-        // Its sequence and the limits are settled. In all else it is a publish.
+        // The sequence number and the limits were checked above, so the message is enqueued with the limits lifted.
         let max_length = self.config.max_length.take();
         let max_length_bytes = self.config.max_length_bytes.take();
         let reply = self.enqueue(meta, &Enqueue { origin: None, ..enqueue }, handling, fx);

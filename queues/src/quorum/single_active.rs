@@ -84,8 +84,7 @@ impl Queue {
         }
     }
 
-    /// The one that is served, or that has to be waited for. One that makes way only counts where nobody has taken
-    /// over.
+    /// The active consumer, or else a quiescing one whose deliveries must be settled before another takes over.
     pub(super) fn active(&self) -> Option<&Consumer> {
         let candidates = || self.consumers.iter().filter(|c| c.attached() && !c.waiting && c.timed_out.is_empty());
         candidates().find(|c| c.lifecycle == Lifecycle::Up).or_else(|| candidates().next())

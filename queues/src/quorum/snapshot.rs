@@ -314,7 +314,7 @@ fn put_known_session(out: &mut Vec<u8>, session: &warren_proto::ids::SessionRef,
     let blocked = state.enqueuer.is_some_and(|enqueuer| enqueuer.blocked);
     out.put_u8(u8::from(state.suspected) | u8::from(blocked) << 1);
     put_varint(out, u64::from(state.consumers));
-    // Sequence numbers start at 1.
+    // Sequence numbers start at 1, so 0 means that the session has no enqueuer.
     put_varint(out, state.enqueuer.map_or(0, |enqueuer| enqueuer.next_seq));
 }
 

@@ -78,12 +78,13 @@ pub struct Queue {
     pub(super) purges: RecentPurges,
     pub(super) drops: Drops,
     pub(super) mirror: Option<Box<Mirror>>,
-    /// Not state: when the timers of expiry and of consumers' deadlines go off; not later than they have to.
+    /// When the timers for message expiry and consumer timeouts fire, which may be early but is never late. Both are
+    /// recomputed when a snapshot is read.
     pub(super) armed_expiry: Option<u64>,
     pub(super) armed_deadline: Option<u64>,
-    /// Not state: the machine version of the command that is being applied.
+    /// The machine version of the command that is being applied. Snapshots do not store it.
     pub(super) version: MachineVersion,
-    /// Not state: commands that no binary could read.
+    /// The number of commands that this process could not decode. Snapshots do not store it.
     pub(super) undecodable: u64,
 }
 
@@ -294,7 +295,8 @@ impl Queue {
             Operation::Outbox(steps) if self.config.at_least_once() => {
                 self.apply_mv4(meta, fx, |queue, _| queue.apply_steps(&steps))
             }
-            // No time passes: a queue that is frozen for a handover drains its outbox, and must not fill it again.
+            // This skips `finish`, so nothing expires: a queue that is frozen for a handover drains its outbox, and
+            // must not fill it again.
             Operation::Outbox(steps) => {
                 if !self.begin(meta) {
                     return Reply::AlreadyApplied;
@@ -390,8 +392,8 @@ impl Queue {
         self.arm_expiry(fx);
     }
 
-    /// Decodes and applies one command of the entry that `decoder` reads. Bytes that are none at the group's version
-    /// change nothing and are counted.
+    /// Decodes and applies one command of the entry that `decoder` reads. A command that is invalid at the group's
+    /// version is counted and changes nothing else.
     pub fn apply_encoded(&mut self, meta: &Meta, decoder: &mut Decoder, command: Bytes, fx: &mut Effects) -> Reply {
         match decoder.decode_operation(command) {
             Ok(operation) => self.apply_operation(meta, operation, fx),
@@ -511,7 +513,7 @@ impl Queue {
         let rearm = config.consumer_disconnected_timeout_ms != self.config.consumer_disconnected_timeout_ms;
 
         if meta.version >= MV2 && config.expires_ms != self.config.expires_ms {
-            // A queue that was idle for long has the whole time from now on.
+            // A new expiry counts from now, so that a queue that has long been idle is not deleted at once.
             self.last_active_ms = self.last_active_ms.max(meta.ts_ms);
         }
         if (config.max_length, config.max_length_bytes) != (self.config.max_length, self.config.max_length_bytes) {

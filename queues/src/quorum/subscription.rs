@@ -110,7 +110,7 @@ impl Queue {
             };
         }
 
-        // Without budget, what is next may have expired.
+        // If the budget is used up, expiry may be incomplete and the next message may be expired, so none is taken.
         let next = if *budget > 0 && self.deliverable() > 0 { self.messages.take(meta.version) } else { None };
         let Some(mut message) = next else {
             return Reply::Empty;

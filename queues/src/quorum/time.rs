@@ -38,8 +38,8 @@ impl Queue {
         self.expire(meta, budget, fx);
     }
 
-    /// Makes the first delayed message ready, if its time has come by `until`; one that has expired dies instead, as
-    /// long as there is a budget, and else when its turn comes. Returns whether it is ready, `None` if there was none.
+    /// Makes the first delayed message ready if it is due by `until`. An expired one is dead-lettered instead; without
+    /// budget, that waits until it reaches the head. Returns whether it became ready, or `None` if none was due.
     fn ready_or_expired(&mut self, meta: &Meta, until: u64, budget: &mut usize, fx: &mut Effects) -> Option<bool> {
         let message = self.messages.take_due(until)?;
         if message.expiry.is_past(meta.ts_ms) && *budget > 0 {
@@ -148,8 +148,8 @@ impl Queue {
         Reply::Retried { count: moved }
     }
 
-    /// When the queue is to be deleted for want of use, ms: never while it has a consumer that is not cut off, be it a
-    /// cancelled one, or a dequeue, that still holds a message. A mirrored queue counts the attached ones.
+    /// When the queue expires for lack of use, in ms. Any reachable consumer prevents that, including a cancelled one
+    /// or a dequeue that still holds a message. In a mirrored queue, any attached consumer does.
     pub fn expires_at(&self) -> Option<u64> {
         let expires = self.config.expires_ms?;
         let is_classic = self.classic_rules().is_some();

@@ -10,12 +10,12 @@ const MAX_CHUNKS: u64 = 256_000;
 
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Segments {
-    /// Oldest first. Each has offsets, and the last is never deleted.
+    /// The segments, oldest first. Each spans at least one offset, and retention never deletes the last one.
     pub list: VecDeque<StreamSegment>,
     /// For each of them, the time of the log entry that wrote its last chunk. That chunk's timestamp is by the wall
     /// clock.
     pub written_ms: VecDeque<u64>,
-    /// All of them as one.
+    /// The offsets and totals of all segments together.
     pub extent: StreamSegment,
 }
 
@@ -71,7 +71,7 @@ impl Segments {
         let count = self.list.len();
         while self.list.len() > 1 {
             let oldest = self.list[0];
-            // A gap goes at once, and a segment if the others fill the limit without it.
+            // A gap is dropped at once. A segment is dropped if the remaining ones still reach the size limit.
             let surplus =
                 oldest.chunks == 0 || config.max_bytes.is_some_and(|max| self.extent.bytes - oldest.bytes >= max);
             if !surplus && self.expires_at(config).is_none_or(|at| at > now_ms) {

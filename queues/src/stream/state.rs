@@ -41,7 +41,7 @@ struct SnapshotExtension {
 pub enum Effect {
     /// Append a chunk.
     Write {
-        /// Its segment without it.
+        /// The chunk's segment as it was before the chunk was added.
         after: StreamSegment,
         /// The chunk.
         chunk: Chunk,
@@ -58,7 +58,7 @@ pub enum Effect {
         first_seq: u64,
         /// The last one.
         last_seq: u64,
-        /// If not, nothing was appended.
+        /// Whether the publishes followed the session's earlier ones without a gap. If not, none was appended.
         in_sequence: bool,
     },
     /// The reply to a command.
@@ -200,7 +200,7 @@ impl Stream {
         self.segments.list.iter().copied().collect()
     }
 
-    /// From when on any log entry deletes the oldest segment for its age, in the log's time.
+    /// The log time from which the oldest segment is too old. The next entry after that time deletes it.
     pub fn expires_at(&self) -> Option<u64> {
         self.segments.expires_at(&self.config)
     }

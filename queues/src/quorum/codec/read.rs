@@ -38,8 +38,8 @@ impl Decoder {
         Decoder { version, last: None }
     }
 
-    /// Reads the next command. A message's bytes share `bytes`' buffer. After an error, what follows can still be read,
-    /// but for publishes that go by the one that could not.
+    /// Reads the next command. A message shares the buffer of `bytes`. After an error, later commands can still be
+    /// read, except for publishes that derive their origin from the unreadable one.
     pub fn decode(&mut self, mut bytes: Bytes) -> Result<Command, DecodeError> {
         if bytes.first() != Some(&ENQUEUE) {
             return decode(self.version, bytes);
@@ -53,7 +53,7 @@ impl Decoder {
         read.map(Command::Enqueue)
     }
 
-    /// [`decode`](Self::decode) for all that a log can hold, which a log of version 4 needs.
+    /// Like [`decode`](Self::decode), but also reads the operations that versions 4 and later add.
     #[inline]
     pub fn decode_operation(&mut self, bytes: Bytes) -> Result<Operation, DecodeError> {
         match bytes.first().copied() {

@@ -85,7 +85,7 @@ impl<K: Ord + Copy, V> AscendingMap<K, V> {
             self.holes -= 1;
         }
 
-        // One entry that stays must not keep the holes of all that pass it.
+        // Compact the run, or one long-lived entry at the front would keep all the holes behind it.
         if self.holes > self.run.len() / 2 {
             self.run.retain(|(_, value)| value.is_some());
             self.holes = 0;

@@ -23,13 +23,13 @@ pub(in crate::quorum) struct Gates {
     /// Waiting only for their time.
     pub scheduled: BTreeSet<Pending>,
     pub scheduled_bytes: u64,
-    /// Not state: the time of each of those.
+    /// The due time of each scheduled message, by reference. Snapshots do not store it.
     scheduled_index: LazyIndex<u64>,
-    /// Not state: the time and place of the command that is being applied.
+    /// The time and reference of the command that is being applied. Snapshots do not store them.
     now_ms: u64,
     applying: Reference,
-    /// Not state: that command's version is below 5, where a blocked message expires only once its turn has come. After
-    /// a restore this is false, which at worst sets one timer in vain.
+    /// Whether that command's version is below 5, where a blocked message expires only once its turn has come.
+    /// Snapshots do not store this, so it is false after a restore, which at worst sets one needless timer.
     keeps_expired: bool,
 }
 
@@ -169,7 +169,7 @@ impl Messages {
         }
     }
 
-    /// Takes a new message as far as it can go now.
+    /// Passes a new message through the gates: it is dropped as a duplicate, blocked, scheduled or made ready.
     pub fn enqueue_gated(&mut self, meta: &Meta, pending: Pending, handling: &Handling) {
         let Pending { reference, size, carried, expiry, priority, not_before_ms } = pending;
         let gates = self.gates_or_insert(meta);

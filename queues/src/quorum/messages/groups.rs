@@ -1,5 +1,5 @@
-//! Message groups. Only the oldest message of a group, its *head*, is at large in the queue: scheduled, ready, held or
-//! requeued like any other. The rest are *blocked* here, so dispatch never has to skip a message.
+//! Message groups. Only the oldest message of a group, its *head*, is scheduled, ready, held or requeued like any other
+//! message. The rest are *blocked* here, so dispatch never has to skip a message.
 //!
 //! A consumer may be given *followers* together with a head. They count as heads while it holds them. Whichever of them
 //! it requeues is blocked again, so that no other consumer gets it while the first still works on the group.
@@ -37,9 +37,9 @@ pub(in crate::quorum) struct Groups {
     by_id: HashMap<u64, Group, foldhash::fast::RandomState>,
     /// The counts and annotations of those blocked messages that were delivered before.
     pub requeued: BTreeMap<Reference, Message>,
-    /// Not state: the group of each blocked message.
+    /// The group of each blocked message. Snapshots do not store it.
     index: LazyIndex<u64>,
-    /// Not state: the same for those that expire, by their time.
+    /// The group of each blocked message that can expire, by expiry time. It is rebuilt when a snapshot is read.
     expiring: BTreeMap<(u64, Reference), u64>,
     pub blocked: u64,
     pub blocked_bytes: u64,
@@ -89,7 +89,7 @@ impl Groups {
         self.blocked_bytes -= u64::from(pending.size);
     }
 
-    /// A message is no longer at large. If it was its group's last head, returns the next one.
+    /// Removes a message from the heads. If it was its group's last head, unblocks and returns the next message.
     pub fn depart(&mut self, reference: Reference) -> Option<Pending> {
         let id = self.heads.remove(&reference)?;
         let group = self.by_id.get_mut(&id)?;
@@ -215,7 +215,7 @@ impl Groups {
         heads.iter().filter(|(head, _)| stays(head)).for_each(|(head, id)| self.add_head(*head, *id));
     }
 
-    /// Counts a message among those of its group that are at large.
+    /// Adds a message to the heads of its group.
     pub fn add_head(&mut self, head: Reference, id: u64) {
         self.heads.insert(head, id);
         self.by_id.entry(id).or_default().heads += 1;

@@ -14,9 +14,9 @@ const SWEEP_MS: u64 = 5_000;
 pub(crate) struct Keys {
     /// The keys of both `queued` and `lingering`.
     known: KeySet,
-    /// Of messages in the queue, each with the end of its window.
+    /// The keys of messages in the queue, each with the end of its deduplication window.
     queued: AscendingMap<Reference, (u64, Key)>,
-    /// Of messages that have left, by the end of their window.
+    /// The keys of messages that have left, ordered by the end of their window.
     lingering: AscendingMap<(u64, Reference), Key>,
     pub duplicates: u64,
     pub evictions: u64,

@@ -1,7 +1,7 @@
 //! Finds messages by their references in a container that has another order.
 //!
-//! Only jobs need that, so the index is built at its first use, and dropped once keeping it up has cost more than
-//! building it again would. It is not state: members may differ in whether they have one.
+//! Only paging and deletion need that, so the index is built at its first use, and dropped once maintaining it has cost
+//! more than rebuilding it would. It is not replicated: members may differ in whether they have one.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;

@@ -52,7 +52,7 @@ pub(in crate::quorum) struct Extra {
     /// Failed deliveries in the queues that it came from.
     pub carried: u32,
     pub annotations: Annotations,
-    /// In a mirrored queue.
+    /// The message's priority in a mirrored queue; 0 in other queues.
     pub priority: u8,
 }
 
@@ -123,14 +123,14 @@ impl Message {
         }
     }
 
-    /// Adds a consumer's notes; of one name, the later counts.
+    /// Adds a consumer's annotations. A new value replaces an older one of the same name.
     pub fn annotate(&mut self, notes: &[(Bytes, Bytes)]) {
         if notes.is_empty() {
             return;
         }
         let all = Arc::make_mut(&mut self.extra.get_or_insert_default().annotations);
         for (name, value) in notes {
-            // Memory of their own: they are slices of a log entry.
+            // Copy the bytes, because a slice would keep the whole log entry in memory.
             all.insert(Bytes::copy_from_slice(name), Bytes::copy_from_slice(value));
         }
     }

@@ -107,15 +107,15 @@ pub(super) struct Messages {
     returns: IndexedFifo<Message>,
     /// Requeued and not ready before their time.
     delayed: BTreeMap<(u64, Reference), Message>,
-    /// Not state: the time of each of those.
+    /// The due time of each delayed message, by reference. Snapshots do not store it.
     delayed_index: LazyIndex<u64>,
     gates: Option<Box<Gates>>,
     totals: Totals,
-    /// Not state: how many in the lanes and returns have an expiry time.
+    /// How many messages in `lanes` and `returns` have an expiry time. It is recounted when a snapshot is read.
     expiring: u64,
-    /// Not state: what a snapshot could free since the last one.
+    /// An estimate of the log bytes that a new snapshot would free. Members may differ in it.
     reclaimable: u64,
-    /// Not state: the command that is being applied has left `returns` of a mirrored queue out of order.
+    /// Whether the current command has left `returns` of a mirrored queue out of order. It is false between commands.
     unsorted: bool,
 }
 

@@ -44,7 +44,7 @@ pub(in crate::quorum) fn put_steps(out: &mut BytesMut, steps: &[Step]) {
     steps.iter().for_each(|step| put_step(out, step));
 }
 
-/// Whether no member would read the step.
+/// Whether the step has more runs of ids than the decoder accepts.
 pub(in crate::quorum) fn is_too_long(step: &Step) -> bool {
     matches!(step, Step::Route { ids, .. } | Step::Settle { seqs: ids, .. } if ids.runs().len() > MsgIds::MAX_RUNS)
 }
