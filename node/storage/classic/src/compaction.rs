@@ -46,7 +46,7 @@ impl Compaction {
 
     /// Begins with a segment that is no longer written.
     pub fn begin(&mut self, shared: &Shared, segment: SegmentId) {
-        // A segment that is emptied disappears before then.
+        // Schedule a retry in case a record cannot be copied. An emptied segment is deleted before the retry is due.
         self.sparse.insert(segment, Instant::now() + RETRY);
         match Checkpoint::of(&shared.directory, segment) {
             Ok(checkpoint) => {

@@ -1,4 +1,4 @@
-//! What a start finds missing.
+//! Accounts for the messages that recovery finds missing.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ pub struct Corruption {
     pub returned: BTreeMap<GroupId, u64>,
     /// Something is gone, and nothing tells which queues had messages in it.
     pub unattributed: bool,
-    /// An orderly stop has counted each queue's messages.
+    /// Whether the numbers come from the message counts that an orderly stop saved.
     pub exact: bool,
 }
 

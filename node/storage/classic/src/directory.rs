@@ -119,7 +119,7 @@ impl Directory {
     }
 
     fn quarantine_link(&self, segment: SegmentId) -> io::Result<PathBuf> {
-        // The number alone may be used again after a restart.
+        // Segment numbers can be reused after a restart, so the name includes the inode number.
         let inode = fs::metadata(self.path(segment, Part::Records))?.ino;
         Ok(self.quarantine_path().join(format!("{segment:010}-{inode}.seg")))
     }

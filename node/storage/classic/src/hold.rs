@@ -73,10 +73,10 @@ impl Index {
         }
     }
 
-    /// Passes on some of a hold's removals, and ends it after the last. Returns whether to go on.
+    /// Releases one batch of a hold's postponed removals, and ends the hold after the last. Returns whether any remain.
     fn release_some(&mut self, queue: GroupId, number: u64) -> bool {
         let Some(older) = self.held.get_mut(&queue) else { return false };
-        // Set aside, so that only older holds can postpone these removals again.
+        // This hold and the newer ones are set aside, so that only older holds can postpone these removals again.
         let mut rest = older.split_off(&number);
         if let Some(mut own) = rest.remove(&number) {
             self.remove_bits(queue, std::iter::from_fn(|| own.removed.pop_first()).take(RELEASE_BLOCKS));

@@ -13,8 +13,8 @@ pub(crate) fn load(directory: &Directory) -> BTreeSet<SegmentId> {
     checkpoint::load(&directory.manifest()).unwrap_or_default()
 }
 
-/// Replaces the list: after a segment is created, and before one is deleted. It needs no sync, because a journal keeps
-/// these changes to one directory in order, and a list whose content a power loss took counts as empty.
+/// Replaces the list: after a segment is created, and before one is deleted. It needs no sync, because the file
+/// system's journal orders changes to one directory, and a list that a power loss has damaged counts as empty.
 pub(crate) fn save(directory: &Directory, segments: &BTreeSet<SegmentId>) -> Result<()> {
     let path = directory.manifest();
     let draft = path.with_extension("new");

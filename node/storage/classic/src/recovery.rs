@@ -55,8 +55,8 @@ pub(crate) fn recover(
         None => (checkpoint::load::<CleanShutdown>(&directory.clean_shutdown()), None),
     };
 
-    // A stop without counts was by a version that keeps no manifest: after a downgrade, one that is left is out of
-    // date.
+    // Only a release without a manifest stops without saving counts. After a downgrade to it, a leftover manifest is
+    // out of date and must be ignored.
     if clean.is_none() || counts.is_some() {
         for segment in manifest::load(directory) {
             if !warren_files::exists(directory.path(segment, Part::Records)) {

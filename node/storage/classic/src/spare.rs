@@ -46,7 +46,8 @@ impl Spare {
             return ActiveSegment::create(directory, segment);
         }
 
-        // Otherwise a power loss could bring the dead segment back, with the content of this one.
+        // Make the rename to the spare file durable before overwriting it. Otherwise a power loss could bring the dead
+        // segment back with the new one's content.
         directory.sync()?;
         let active = ActiveSegment::in_spare(directory, segment)?;
         let path = directory.path(segment, Part::Records);

@@ -40,7 +40,8 @@ pub struct StoreConfig {
     pub cache_bytes: usize,
     /// Size at which a segment is closed.
     pub segment_bytes: u32,
-    /// How long a segment may be less than half live. One that consumers are working through is gone by then.
+    /// How long a segment stays less than half live before it is compacted. The delay avoids copying a segment that
+    /// consumers are about to empty.
     pub compaction_delay: Duration,
 }
 
@@ -163,7 +164,8 @@ impl Store {
         wait
     }
 
-    /// Bodies are compared by content: each queue gets its own copy of a message that comes from another node.
+    /// Adds a body, or shares an equal one from the cache. Bodies are compared by content, because each queue gets its
+    /// own buffer for a message that comes from another node.
     fn add_body(&self, message: &NewMessage<'_>) -> BodyId {
         let body = message.body;
         let digest = (body.len() as u32, crc32c::crc32c(body));

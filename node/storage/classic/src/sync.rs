@@ -11,8 +11,8 @@ use crate::store::Store;
 pub struct Synced(BTreeMap<SegmentId, (u64, u64)>);
 
 impl Store {
-    /// Syncs the segments that have changed since `before`, whatever [`fsync`](crate::StoreConfig::fsync) says. It
-    /// belongs behind [`after_removals`](Self::after_removals). Blocks.
+    /// Syncs the segments that have changed since `before`, whatever [`fsync`](crate::StoreConfig::fsync) says. Wait
+    /// for [`after_removals`](Self::after_removals) first, so that the changes have been written. This call blocks.
     pub fn sync(&self, before: &Synced) -> Result<Synced> {
         let now: BTreeMap<_, _> = self
             .shared

@@ -122,7 +122,8 @@ impl Writer {
 
     /// Takes the work of the next [`step`](Self::step).
     pub fn take_round(&mut self, state: &mut State) -> Round {
-        // Writing a block that has lost messages makes a removal, so those who wait for removals wait one round more.
+        // Writing a block whose messages were partly removed produces a further removal record. So these callbacks wait
+        // one more round, in which that record is written.
         let after_removals = std::mem::replace(&mut self.after_removals, std::mem::take(&mut state.after_removals));
         let records = state.index.cache.take_writes();
         let collect = !after_removals.is_empty() || self.collect_at.is_some_and(|at| Instant::now() >= at);

@@ -1,7 +1,7 @@
 //! A node's way to the file system. The entry points are [`File`] and functions such as [`read_dir`] and [`rename`].
 //!
-//! What has a namesake in [`std::fs`] makes the same system calls, so a module imports this crate as `fs`. Methods of
-//! `Path` that look at the disk have functions here instead: [`exists`], [`is_dir`] and [`metadata()`].
+//! Functions and types mirror their namesakes in [`std::fs`], so a module can import this crate as `fs`. Methods of
+//! `Path` that access the disk have functions here instead: [`exists`], [`is_dir`] and [`metadata()`].
 //!
 //! Data survives a power loss once its file is synced, and a new, renamed or deleted name once its directory is.
 //! [`replace`] does both for a small file. [`quarantine`] decides how long unusable data is kept. A store reports its

@@ -73,7 +73,7 @@ impl Operations {
     }
 }
 
-/// A writer that adds to [`WRITES`]. It belongs below any buffer.
+/// A writer that adds to [`WRITES`]. Wrap the file itself, inside any buffer, so that real writes are counted.
 #[derive(Debug)]
 pub struct Counted<W>(pub W);
 

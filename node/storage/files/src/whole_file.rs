@@ -52,7 +52,7 @@ pub fn allocate(path: impl AsRef<Path>, len: u64) -> io::Result<()> {
     if len <= file.metadata()?.len() {
         return file.set_len(len);
     }
-    // From the start, because a copy of the file may be sparse.
+    // Allocate from offset 0, because the existing part may be sparse if the file was copied.
     match rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, len) {
         Err(rustix::io::Errno::OPNOTSUPP) => Err(io::ErrorKind::Unsupported.into()),
         outcome => Ok(outcome?),

@@ -14,7 +14,7 @@ use crate::stub::{self, Stub};
 
 /// The most bytes of one read, unless its only chunk is larger.
 pub const READ_BYTES: u64 = 1 << 20;
-/// Covers any chunk's header, which has its size.
+/// The smallest read. It covers any chunk's header, which gives the chunk's length.
 const MIN_READ_BYTES: u64 = 4096;
 
 /// Verified, consecutive chunks of one segment.

@@ -40,7 +40,7 @@ struct Links {
     /// The blob file that was linked last, and the link's number.
     newest: Option<(PathBuf, u64)>,
     unsynced: Vec<PathBuf>,
-    /// The log is on another file system, or this one has no hard links.
+    /// Whether linking has failed for good, as when the log is on another file system or hard links are unsupported.
     unsupported: bool,
 }
 
@@ -238,7 +238,7 @@ impl Store {
     /// The offsets that this replica spans, and the bytes that its repair still lacks.
     pub fn status(&self) -> StreamReplicaStatus {
         let state = self.state.lock();
-        // A segment counts until its repair is durable.
+        // A marked segment lacks at least one byte, so that the replica looks incomplete until the repair is durable.
         let missing = |verified: &StreamSegment| {
             Some(state.segment(verified.first_offset)?.bytes.saturating_sub(verified.bytes).max(1))
         };

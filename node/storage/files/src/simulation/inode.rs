@@ -93,7 +93,8 @@ impl Inode {
         }
     }
 
-    /// Goes back to the last sync, except for the first bytes that differ: `kept` chooses how many of them.
+    /// Simulates a torn write: reverts to the last sync, but keeps a prefix of the unsynced bytes, whose length `kept`
+    /// chooses. A directory keeps its changes if `keeps_names` is set.
     pub fn tear(&self, keeps_names: bool, kept: impl FnOnce(usize) -> usize) {
         match &self.content {
             Content::File(data) => {
