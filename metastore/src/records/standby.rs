@@ -1,7 +1,7 @@
 //! The state of a cluster that is, or was, a warm standby.
 //!
-//! Beneath the record lie its *claims*: one for each virtual host, user and global parameter that belongs to the primary.
-//! Everything else is the cluster's own, and following leaves it alone.
+//! Beneath the record lie its *claims*: one for each virtual host, user and global parameter that belongs to the
+//! primary. Everything else is the cluster's own, and following leaves it alone.
 
 use prost::Message;
 use warren_proto::ids::Reference;
@@ -161,7 +161,8 @@ impl Standby {
         claims.filter_map(|(name, _)| String::from_utf8(name.as_name()?.to_vec()).ok()).collect()
     }
 
-    /// Whether a write would change what is claimed. During a promotion it may delete, which removes a queue that is stuck.
+    /// Whether a write would change what is claimed. During a promotion it may delete, which removes a queue that is
+    /// stuck.
     pub fn forbids(tree: &Tree, write: &Write) -> bool {
         let Some(standby) = Self::active(tree) else { return false };
 
