@@ -10,7 +10,7 @@ use super::{Channel, Context};
 use crate::errors::from_broker;
 
 impl Channel {
-    /// Handles one of these methods, and returns its reply if it has one.
+    /// Handles a settlement, a recover, a qos or a change of mode, and returns its reply if it has one.
     pub(super) fn basic(&mut self, method: Method, context: &Context) -> Result<Option<Method>, ProtocolError> {
         match method {
             Method::BasicAck(ack) => self.settle(ack.delivery_tag, ack.multiple, Settlement::Ack),
@@ -60,7 +60,7 @@ impl Channel {
                 Ok((!select.nowait).then(|| ConfirmSelectOk::default().into()))
             }
 
-            // Clients still send these two, although there is nothing to do for them.
+            // Clients still send `channel.flow` and `access.request`, although there is nothing to do for them.
             Method::ChannelFlow(flow) if flow.active => Ok(Some(ChannelFlowOk { active: true }.into())),
             Method::ChannelFlow(_) => Err(ProtocolError::new(ReplyCode::NotImplemented, "active=false")),
             Method::AccessRequest(_) => Ok(Some(AccessRequestOk { ticket: 1 }.into())),

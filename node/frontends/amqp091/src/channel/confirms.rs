@@ -3,9 +3,9 @@
 use bytes::BytesMut;
 use warren_proto::amqp091::{BasicNack, write_ack};
 
-/// Writes the confirms for publishes that were resolved since the last time. `acks` and `nacks` ascend; every tag below
-/// `lowest_unresolved` was resolved now or before. What lies below every unresolved tag and below every tag of the
-/// other kind goes as one frame, the rest singly.
+/// Writes the confirms of newly resolved publishes. `acks` and `nacks` are sorted, and every tag below
+/// `lowest_unresolved` is resolved. Tags share one frame with `multiple` as long as that covers no unresolved tag and
+/// no unsent tag with the other outcome. Each remaining tag gets its own frame.
 pub fn write_confirms(out: &mut BytesMut, channel: u16, acks: &[u64], nacks: &[u64], lowest_unresolved: u64) {
     // A frame with `multiple` covers every lower tag, so it must stop short of any tag with another outcome.
     let first_nack = nacks.first().copied().unwrap_or(u64::MAX);

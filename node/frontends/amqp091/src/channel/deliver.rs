@@ -127,7 +127,7 @@ impl Channel {
         write_deliver(egress, deliver, content);
     }
 
-    /// Writes `basic.get-ok` with its message; `ready` are waiting behind it.
+    /// Writes `basic.get-ok` with its message. `ready` is the number of messages that remain in the queue.
     pub fn write_got(&self, delivered: &Delivered, ready: u64, context: &Context, egress: &mut Egress) {
         let counts = counts(delivered);
         let Some(message) = readable(delivered.container.clone(), delivered.delivery_tag, context) else {
@@ -162,7 +162,8 @@ fn timed_out(channel: u16, queue: &QueueTarget, count: u64) -> ProtocolError {
     ProtocolError::new(ReplyCode::PreconditionFailed, text)
 }
 
-/// The stored message. One that cannot be read stays unacknowledged, so it is not lost, and the log says so.
+/// Parses a stored message for delivery, and applies the outgoing interceptors. A message that cannot be parsed is
+/// logged and skipped. If its delivery needs an acknowledgement, it stays unacknowledged.
 #[inline]
 fn readable(container: Bytes, delivery_tag: u64, context: &Context) -> Option<Message> {
     match Message::parse(container) {

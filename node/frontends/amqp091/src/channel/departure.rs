@@ -14,7 +14,7 @@ use warren_env::time::Instant;
 /// available queue, with its usual side effects: an error closes the channel, and an auto-delete queue has had its
 /// consumer.
 const GRACE: Duration = Duration::from_secs(1);
-/// How long a consume that begins after that may take. An available queue replies sooner.
+/// The least time that a `basic.consume` gets, even after `GRACE` has passed. An available queue replies sooner.
 const LATE_GRACE: Duration = Duration::from_millis(250);
 
 /// Whether and when a connection's client left.
@@ -75,7 +75,7 @@ impl Departure {
 
     async fn left(&self) -> Instant {
         loop {
-            // Made before the check, so that an announcement in between wakes it.
+            // The future is created before the check, so that an announcement in between is not missed.
             let announced = self.announced.notified();
             if let Some(at) = self.at.get() {
                 return *at;

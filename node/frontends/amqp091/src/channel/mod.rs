@@ -308,7 +308,7 @@ impl Channel {
         });
     }
 
-    /// Whether something waits for a reply.
+    /// Whether the channel is parked, or its session waits for a queue's reply.
     pub fn is_waiting(&self) -> bool {
         self.wait.is_some() || self.session.is_waiting()
     }

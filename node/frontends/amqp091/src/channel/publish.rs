@@ -45,7 +45,7 @@ impl Channel {
         Ok(repeats)
     }
 
-    /// Takes a publish whose frames came together, with the checks that they would pass one by one.
+    /// Handles a publish whose frames arrived together. It applies the same checks as the frame-by-frame path.
     #[inline]
     pub fn publish_whole(
         &mut self,

@@ -102,8 +102,8 @@ impl PublishCache {
         Some((last, variant))
     }
 
-    /// Counts a miss and returns whether to cache that publish. Not every one is: publishers whose messages all differ
-    /// would pay for nothing.
+    /// Counts a miss and returns whether to cache that publish. Consecutive misses are only sampled, so that a
+    /// publisher whose messages all differ does not pay for copies that are never used.
     pub fn missed(&mut self) -> bool {
         self.misses = self.misses.wrapping_add(1);
         self.misses.is_power_of_two() || self.misses.is_multiple_of(SAMPLE_INTERVAL)

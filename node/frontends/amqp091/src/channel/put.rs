@@ -88,8 +88,8 @@ impl Channel {
         Ok(reply)
     }
 
-    /// Tells the mark of the queue that the argument `mark-of` names, in place of a queue's name. It is for users who
-    /// may put messages there, or declare it passively.
+    /// Returns the mark of the queue that the argument `mark-of` names, base64-encoded in the reply's queue name. The
+    /// user must be allowed to put messages into that queue, or to declare it passively.
     pub(super) async fn read_mark(
         &mut self,
         declare: &QueueDeclare,
@@ -130,7 +130,8 @@ impl Channel {
     }
 }
 
-/// Fails if a queue's limit is below the question's argument `key`, which without a number stands for no limit.
+/// Fails if the queue's `limit_ms` is shorter than the lifetime that the declare asks for in its argument `key`. A
+/// missing or invalid argument asks for an unlimited lifetime.
 fn check_lifetime(question: &ExchangeDeclare, key: &str, limit_ms: Option<u64>) -> Result<(), ProtocolError> {
     let wanted = question.arguments.get(key).and_then(FieldValue::as_int).and_then(|ms| u64::try_from(ms).ok());
     match limit_ms.filter(|ms| wanted.is_none_or(|wanted| *ms < wanted)) {
@@ -139,10 +140,10 @@ fn check_lifetime(question: &ExchangeDeclare, key: &str, limit_ms: Option<u64>) 
     }
 }
 
-/// The message that another Warren had stored in this form.
+/// Rebuilds a message from the head and body that another Warren broker stored. `None` if they are invalid.
 fn stored(head: &[u8], body: &[u8]) -> Option<Message> {
     let message = Message::parse([head, body].concat().into()).ok()?;
-    // Forwarded under its own exchange, a message of the exchange of puts would be a put.
+    // A message must not name the put exchange as its own: whoever forwarded it to that exchange would make a put.
     (message.meta_size() == head.len() && message.exchange() != PUT_EXCHANGE && is_deliverable(&message))
         .then_some(message)
 }

@@ -42,7 +42,8 @@ impl Channel {
         self.replies.as_ref().map(|replies| replies.name.as_str())
     }
 
-    /// Takes an event that came from no queue: the consumer's tag and the messages, if it is meant for it.
+    /// Returns the reply consumer's tag and the messages of a direct reply. `None` unless the event carries the secret
+    /// of this channel's reply address.
     pub(super) fn direct_replies(&self, event: QueueEvent) -> Option<(Bytes, Vec<Delivery>)> {
         match (event, &self.replies) {
             (QueueEvent::Deliver { tag, messages, .. }, Some(replies)) if replies.address.has_secret(&tag) => {

@@ -26,7 +26,8 @@ pub struct Wait {
 }
 
 enum Reason {
-    /// The method must not overtake earlier publishes and settlements. With `may_overtake`, it does after its timeout.
+    /// The method waits for earlier publishes and settlements. After its timeout it runs anyway if `may_overtake` is
+    /// set, and fails otherwise.
     Order { barrier: Barrier, queue: ShortStr, method: Method, may_overtake: bool },
     /// `basic.cancel-ok` is due once the queue has removed the consumer.
     Cancel { barrier: Barrier, cancel: BasicCancel },

@@ -5,7 +5,7 @@ use tokio::sync::watch;
 use warren_broker::alarms::{Alarms, Resource, Resources};
 use warren_proto::amqp091::{ConnectionBlocked, ShortStr};
 
-/// Lasts while the client is not read.
+/// The state of a connection whose socket is not read because of an alarm.
 pub struct Blocked {
     changes: watch::Receiver<Resources>,
 }
@@ -19,7 +19,7 @@ impl Blocked {
     /// Waits until no node has an alarm. Cancel safe.
     pub async fn over(&mut self) {
         if self.changes.wait_for(|short| short.is_empty()).await.is_err() {
-            // The broker is gone, and ends the connection in its own way.
+            // The broker is shutting down, and that will close the connection.
             std::future::pending::<()>().await;
         }
     }

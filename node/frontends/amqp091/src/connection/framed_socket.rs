@@ -36,8 +36,8 @@ pub const OPTIONS: TransportOptions = TransportOptions {
     close_timeout: Duration::from_secs(1),
 };
 
-/// A frame that a read cuts in two is copied to the next buffer, and each read is a request to its queues. With large
-/// bodies, larger reads save most of both.
+/// Options for larger reads. Each read costs a request to its queues, and a copy of the frame that it cuts in two. With
+/// large bodies, fewer reads save most of both costs.
 const LARGE_READS: TransportOptions = TransportOptions { max_read: 512 << 10, large_frame: 1 << 20, ..OPTIONS };
 
 /// A transport that reads and writes frames.
@@ -179,7 +179,7 @@ impl FramedSocket {
                 ready = self.transport.readable(can_read), if can_read || awaits_hangup => {
                     ready?;
                     if !can_read {
-                        // What the peer sent before it closed is not awaited any more.
+                        // The client hung up while an alarm blocked it, so its unread input is dropped.
                         return Err(FramedError::Eof);
                     }
                     if self.try_read()? {
@@ -296,8 +296,9 @@ impl FramedSocket {
         Ok(self.transport.flush().await?)
     }
 
-    /// Closes the socket in order. A client that asked to close goes first: some report an end of file as an error if
-    /// they see it while they still handle `connection.close-ok`. A WebSocket's close frame still needs its reply.
+    /// Closes the socket gracefully. A client that sent `connection.close` gets time to close its end first: some
+    /// clients report an error if they see an end of file while they handle `connection.close-ok`. A WebSocket's close
+    /// frame still needs its reply.
     pub async fn close(&mut self) {
         if self.client_closes
             && tokio::time::timeout(CLIENT_CLOSE_TIMEOUT, self.transport.discard_input()).await.is_ok()

@@ -184,7 +184,7 @@ async fn refuse(framed: &mut FramedSocket, error: &ProtocolError) -> Result<(), 
                     }
                 }
                 Ok(Ok(_)) => {}
-                // No reply can be recognised behind bytes that are no frame, so wait for the timeout.
+                // After a framing error no reply can be recognised, so wait for the timeout.
                 Ok(Err(_)) => std::future::pending().await,
                 Err(_) => return,
             }

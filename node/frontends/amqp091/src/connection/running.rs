@@ -111,15 +111,16 @@ pub struct Running {
     alarms: Resources,
     /// Whether publishes are held back, by an alarm or by back-pressure.
     holding: bool,
-    /// The reason for that which listings show.
+    /// Why publishes are held back, as last reported to the listings.
     hold: Hold,
     /// Set while the socket is not read because the client has published during an alarm.
     blocked: Option<Blocked>,
     /// The client understands `connection.blocked`.
     blocked_notify: bool,
-    /// Something happened since the last tick, or waits for a reply.
+    /// Whether a channel was used since the last tick or waits for a reply. The timer then runs every `TICK`.
     active: bool,
-    /// Something waited for messages at the last tick, or buffers are still to be freed.
+    /// Whether the timer must keep running, at growing intervals, because a channel needs ticks or buffers are still to
+    /// be freed.
     waiting: bool,
     /// The timer's current interval while nothing happens.
     pause: Duration,
@@ -330,7 +331,7 @@ impl Running {
         self.handled(number, step, is_saturated).map(|()| true)
     }
 
-    /// Follows each frame of an open channel. A saturated channel ends the batch early.
+    /// Acts on the result of a frame that an open channel has handled. A saturated channel ends the batch early.
     #[inline]
     fn handled(&mut self, number: u16, step: Result<Step, ProtocolError>, is_saturated: bool) -> Result<(), End> {
         self.active = true;

@@ -37,12 +37,12 @@ pub struct Done {
 enum Completion {
     /// The method has finished, and gives the channel back.
     Method { channel: Box<Channel>, reply: Result<MethodReply, ProtocolError> },
-    /// Its session has ended: since the client closed the channel, or because of an error.
+    /// The channel's session has ended, because the client closed the channel or because of `error`.
     Ended { error: Option<ProtocolError>, in_time: bool },
 }
 
 impl Done {
-    /// The channel, if it is there still.
+    /// The channel that a slow method gives back. `None` after a close.
     pub fn into_channel(self) -> Option<Channel> {
         match self.outcome {
             Completion::Method { channel, .. } => Some(*channel),
@@ -70,7 +70,7 @@ pub struct Busy {
 }
 
 impl Busy {
-    /// Keeps a frame for later. `backlog` is what waits for all busy channels.
+    /// Keeps a frame for later. `backlog` counts the bytes of frames that wait for all busy and parked channels.
     pub fn keep_frame(&mut self, frame: Frame, backlog: &mut usize) {
         if self.failed && method_of(&frame) != Some(ChannelClose::IDS) {
             return;
@@ -78,7 +78,7 @@ impl Busy {
         self.frames.push_back(detach(frame, backlog));
     }
 
-    /// Keeps an event for later. `bodies` are those that wait for all busy channels.
+    /// Keeps an event for later. `bodies` counts the bytes of message bodies that wait for all busy channels.
     pub fn keep_event(&mut self, to: ToSession, bodies: &mut usize) {
         let bytes = to.event.body_bytes();
         // After one dropped delivery, the queue's later ones would be out of order. A direct reply is never dropped,
@@ -121,7 +121,7 @@ fn size(frame: &Frame) -> usize {
 }
 
 impl Running {
-    /// Whether a frame has to wait for busy channels, and all that follow with it.
+    /// Whether a frame, and thus all input behind it, has to wait for busy or parked channels.
     pub(super) fn must_wait(&self, frame: &Frame) -> bool {
         match frame.channel {
             // `connection.close` waits until all earlier methods have taken effect.
@@ -135,7 +135,7 @@ impl Running {
 
     /// Starts a slow method, which makes its channel busy.
     pub(super) fn begin(&mut self, number: u16, method: Method) -> Result<(), End> {
-        // Whatever was gathered must not wait for the metadata or for a queue.
+        // Send the batch's requests and confirms now, so that they do not wait for the slow method.
         self.end_batch()?;
 
         let Some(Slot::Open(mut channel)) = self.channels.remove(&number) else { return Ok(()) };
@@ -145,7 +145,7 @@ impl Running {
 
         // Events must find the channel's slot while the operation owns the channel.
         self.sessions.extend(channel.session_ids().into_iter().map(|session| (session, number)));
-        // Its publishes wait in its slot, and no others need to.
+        // This channel's publishes now wait in its slot, so its back-pressure need not hold up the other channels.
         self.blocking.remove(&number);
         self.update_holding();
 

@@ -38,7 +38,7 @@ impl Running {
         self.framed.throttled = false;
         self.framed.transport.release_intake();
 
-        // In a task of its own: it must finish even if the socket breaks meanwhile.
+        // The sessions end in a task of their own, which finishes even if the socket breaks meanwhile.
         let mut ending = tokio::spawn(self.end_sessions());
         let end = match end {
             End::Lost(_) => end,
@@ -101,7 +101,7 @@ impl Running {
         // the framing intact.
         let unreadable = error.code == ReplyCode::FrameError && error.class_id == 0;
 
-        // Frames that were received before the error count for nothing, except a close among them.
+        // Held frames are discarded, but one of them may already end the close handshake.
         let mut held =
             self.held.take().into_iter().flat_map(|(first, rest)| std::iter::once(first).chain(rest.flatten()));
         if held.any(|frame| ends_handshake(&frame, &mut self.framed)) {

@@ -66,7 +66,7 @@ impl Running {
         // Behind held frames, unread bytes are read-ahead and not one large frame.
         let parsing = self.held.is_none() && self.late.is_empty();
         let budget = self.context.broker.sessions().budget();
-        // Input that has to wait counts in no budget, so it stays small.
+        // Held input is not charged to the memory budget, so reads are large only while nothing is likely to be held.
         self.framed.allow_large_reads(parsing && self.alarms.is_empty() && !budget.publishes.is_spent());
         let intake = &budget.intake;
 
@@ -86,7 +86,8 @@ impl Running {
         let progress = self.framed.transport.check_progress(reading);
         progress.map_err(|stalled| ProtocolError::new(ReplyCode::ResourceError, stalled.to_string()))?;
 
-        // Many channels that each hold part of a message could together wait for memory for ever. The newest gives way.
+        // Channels that each hold part of a message could wait for each other's memory for ever. Closing the channel
+        // with the newest incomplete message breaks that deadlock.
         if bodies as u64 > self.context.settings.max_message_size
             && intake.is_overdrawn()
             && let Some(newest) = self.assembling.pop()
@@ -154,7 +155,7 @@ impl Running {
     /// Handles frames as one batch, up to the first that must be held.
     fn frames(&mut self, mut frames: Frames) -> Result<(), End> {
         loop {
-            // Publishes write nothing before their batch ends.
+            // Publishes produce no output before their batch ends, so this loop need not check whether to flush.
             while self.whole_publish(&mut frames)? {}
 
             let Some(frame) = frames.next() else { break };
