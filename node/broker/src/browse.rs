@@ -25,7 +25,7 @@ const PAGE_BYTES: usize = 256 << 10;
 /// The position from which a reader continues.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Bookmark {
-    /// Ids mean something only on this node, and to this member of the queue.
+    /// The node that served the page. Message ids are valid only there, and only for the same `member` of the queue.
     node: u64,
     member: Option<u64>,
     next: u64,

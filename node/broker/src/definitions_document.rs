@@ -64,7 +64,7 @@ pub(super) struct Vhost {
     pub default_queue_type: Option<String>,
     pub protected_from_deletion: Option<bool>,
     pub tracing: Option<bool>,
-    /// What newer versions write instead.
+    /// The description, tags and other settings, as newer RabbitMQ versions nest them.
     pub metadata: Map<String, Value>,
     pub limits: Value,
 }
@@ -166,7 +166,7 @@ impl Document {
             return Err(Fault::Empty);
         }
 
-        // An array would be taken for the fields of the document in their order.
+        // Serde would accept an array too, and read its elements as the document's fields.
         if !text.trim_ascii_start().starts_with(b"{") {
             return Err(match serde_json::from_slice::<serde::de::IgnoredAny>(text) {
                 Ok(_) => Fault::NotAnObject,

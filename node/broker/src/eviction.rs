@@ -111,7 +111,8 @@ impl Broker {
     }
 
     async fn tell_of_losses(&self, node: NodeId, losses: &Losses) -> Option<()> {
-        // Losses from the file count as due at once, although their node may still be away.
+        // Losses that were loaded from the file are offered for reporting at once, although their node may still be
+        // down.
         if !self.queue_transport.is_up(node) {
             return None;
         }

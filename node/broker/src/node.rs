@@ -48,7 +48,8 @@ use warren_queue_host::queue_rpc::router::QueueRouter;
 use warren_queue_host::session::registry::Sessions;
 use warren_queue_host::stats::Stats;
 
-/// The components of a running node. Frontends and management reach them through it; they do not know it.
+/// The components of a running node. Frontends and management reach them through the broker, and no component refers
+/// back to it.
 pub struct Broker {
     pub(crate) config: Arc<NodeConfig>,
     pub(crate) plugins: tokio::sync::watch::Sender<Plugins>,

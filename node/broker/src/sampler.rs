@@ -16,7 +16,8 @@ use crate::node::Broker;
 
 /// A connection gets a meter once it has moved this many bytes, so that idle ones cost nothing.
 const METERED_BYTES: u64 = 4096;
-/// Or after this many reads and writes, which is more than a handshake, if they come faster than heartbeats.
+/// A connection also gets a meter after this many reads and writes, which is more than a handshake needs, if they come
+/// faster than heartbeats.
 const METERED_OPERATIONS: u64 = 12;
 const SECONDS_PER_OPERATION: u64 = 5;
 
@@ -66,7 +67,7 @@ fn sample(broker: &Broker, queues: &[(GroupId, QueueStats)], now_s: u64) {
         Subject::Exchange(vhost, name) => {
             view.vhost(vhost).is_some_and(|vhost| name.is_empty() || vhost.exchange(name).is_some())
         }
-        // Its recorder holds the meter.
+        // A session's meter is kept alive by the session's recorder instead.
         Subject::Session(_) => false,
         Subject::Connection(id) => broker.connections().contains(*id),
     });
@@ -107,7 +108,7 @@ impl Broker {
     }
 }
 
-/// Since Linux 6.2 the directory's size is the count, which saves listing every socket.
+/// Counts the open file descriptors. Since Linux 6.2 the directory's size is the count, which saves listing it.
 #[allow(clippy::disallowed_methods, reason = "the descriptors are those of the real process")]
 fn open_descriptors() -> u64 {
     const DIRECTORY: &str = "/proc/self/fd";
@@ -117,7 +118,7 @@ fn open_descriptors() -> u64 {
     }
 }
 
-/// Queues that are empty, or that another node leads now, go to zero.
+/// Updates the message counts of queues and virtual hosts. A queue that another node leads now counts as empty.
 fn set_depths(broker: &Broker, queues: &[(GroupId, QueueStats)]) {
     let view = broker.metadata().projections().load();
     let metered = broker.stats().meters().into_iter().filter(|(_, meter)| meter.get(Metric::Messages) > 0);

@@ -77,7 +77,7 @@ impl UriCipher {
         uris(&mut value.clone()).any(|uri| self.outdated(uri).is_some())
     }
 
-    /// The plain text of such a URI.
+    /// The plain text of a URI that is unencrypted or encrypted with the previous secret. `None` for any other URI.
     fn outdated(&self, uri: &Value) -> Option<Value> {
         if !uri.as_str().is_some_and(is_encrypted) {
             return Some(uri.clone());

@@ -6,7 +6,7 @@ use warren_cluster::metadata::Metadata;
 
 use super::Principal;
 
-/// What a login rested on in the internal database. Any node can check that it still does.
+/// The internal user and the tags on which a login depends. Any node can check that they still exist.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Account {
     name: String,

@@ -103,7 +103,8 @@ impl Access {
         Ok(Principal::new(login, client))
     }
 
-    /// Takes as long for a user that does not exist.
+    /// The tags of an internal user, unless the password is wrong. An unknown user's password is checked against a
+    /// decoy, so that timing does not reveal which users exist.
     fn internal_tags(&self, name: &str, password: Option<&[u8]>) -> Option<Vec<String>> {
         let user = self.metadata.user(name);
         let record = user.as_ref().map_or(&self.decoy_user, |user| &user.record);

@@ -65,7 +65,7 @@ fn message(line: LogLine, node: &str) -> Message {
     Message::new(&mut BytesMut::new(), LOG_EXCHANGE, line.level.as_bytes(), &properties.to_bytes(), line.text)
 }
 
-/// Creates the exchange whenever its virtual host appears, which counts as a change of policies.
+/// Creates the exchange whenever its virtual host appears. The watch on policies fires for a new virtual host too.
 async fn maintain(metadata: Metadata, vhost: Arc<str>) {
     let mut changes = metadata.policies_changed();
     loop {

@@ -43,7 +43,7 @@ struct VhostOut<'a> {
     tags: &'a [String],
     #[serde(skip_serializing_if = "Option::is_none")]
     default_queue_type: Option<&'a str>,
-    /// A list where there are none, as RabbitMQ writes it.
+    /// An object, or an empty list if there are no limits, as RabbitMQ writes it.
     limits: Value,
 }
 

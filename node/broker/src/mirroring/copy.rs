@@ -25,7 +25,7 @@ use super::memory::Extent;
 /// A chunk becomes one log entry, and reading one message later reads all of that.
 const CHUNK_BYTES: usize = 512 << 10;
 const CHUNK_MESSAGES: usize = 4096;
-/// Messages in one read. A mirrored queue does not know the size of their headers before it.
+/// Messages in one read. It is small because a mirrored queue learns the size of their headers only by reading them.
 const READ_MESSAGES: usize = 32;
 /// Bytes after which the store is synced, so that little is left for the sync that clients wait for.
 const SYNC_BYTES: usize = 16 << 20;
@@ -43,7 +43,7 @@ pub(super) struct Copier<'a> {
     /// What the last scan found, less what was copied since.
     pub backlog: Backlog,
     copies: Copies,
-    /// How many those are.
+    /// The number of messages copied so far.
     copied: u64,
     /// Whether the source had deduplication keys at the last scan.
     has_keys: bool,
@@ -54,7 +54,8 @@ pub(super) struct Copier<'a> {
 
 impl<'a> Copier<'a> {
     pub fn new(queue: &'a Queue, direction: Handover, classic: &'a Arc<ClassicHost>, member: SoleMember<'a>) -> Self {
-        // The store's files and waiting deliveries may still name positions of the queue's earlier times there.
+        // Positions start from the clock so that none is reused: files and pending deliveries may still refer to
+        // positions from when the queue was last in the classic store.
         let next_position = now_ms().saturating_mul(POSITIONS_PER_MS);
         Copier {
             queue,
@@ -190,7 +191,8 @@ impl<'a> Copier<'a> {
         if self.direction == Handover::ToLog {
             let export = move |host: &ClassicHost| {
                 let successor = host.export(group, &mut copies)?;
-                // They can be larger than the encoded state, which need not come on top of them.
+                // Free the table of copies before encoding, so that it and the encoded state are not in memory
+                // together.
                 drop(copies);
                 Some(successor.map(|successor| successor.encode_state()))
             };
@@ -235,7 +237,7 @@ fn read_chunk(
     }
 }
 
-/// A slice would keep its whole block in memory, however little of that is still in the queue.
+/// Copies a small message out of its block, since a slice would keep the whole block in memory.
 fn detached(head_size: u32, container: bytes::Bytes) -> Option<StoredMessage> {
     let is_small = container.len() < CHUNK_BYTES;
     StoredMessage::new(head_size, if is_small { bytes::Bytes::copy_from_slice(&container) } else { container })

@@ -63,7 +63,7 @@ impl Replicas {
             let uid = MemberUid(warren_env::random::id());
             let node_incarnation = Incarnation(self.incarnation);
             queue.members = vec![Member { uid, node: self.me, node_incarnation, joined: false }];
-            // At version 4 the queue would take a repeated envelope of an outbox again.
+            // Version 4 keeps no receipts, so the queue would enqueue a message twice if an outbox sent it again.
             let has_receipts = self.router.flags.has_warren_0_4()
                 && self.metadata.nodes().iter().all(|node| self.knows_version(node.id, MV5));
             queue.machine_version = if has_receipts { MV5.0 } else { MV4.0 };
@@ -76,12 +76,14 @@ impl Replicas {
             never = self.report_progress(queue.group, &percent) => match never {},
         };
 
-        // Without an import the store has the queue, whatever has become of the member.
+        // If preparing failed, no import was proposed. The classic store then still has the queue, and the member need
+        // not be asked.
         let unchanged = (prepared.is_err() && direction == Handover::ToLog).then_some(false);
         let outcome = async { self.commit(&queue, prepared?, started, memory.bytes()).await }.await;
         let in_log = outcome.as_ref().ok().copied().or(unchanged);
 
-        // Asking a member for the outcome has no time limit, and must not keep other conversions waiting.
+        // If the outcome is unknown, the reservation is released now: asking the member has no time limit, and must not
+        // keep other conversions waiting.
         let _memory = in_log.map(|_| memory);
         self.conclude_handover(queue.group, in_log).await?;
         if outcome? == (direction == Handover::ToLog) { Ok(()) } else { Err(StepError::Stopped) }
@@ -95,7 +97,7 @@ impl Replicas {
         if self.alarms.own().is_empty() { Ok(()) } else { Err(StepError::Alarm) }
     }
 
-    /// `None` if it was lost with this node's data directory.
+    /// The queue's only Raft member. `None` if it has none, or the member was lost with this node's data directory.
     pub(super) fn sole_member(&self, queue: &Queue) -> Option<SoleMember<'_>> {
         let member = queue.members.first().filter(|member| member.node_incarnation.0 == self.incarnation)?;
         Some(SoleMember { hosts: &self.hosts, group: queue.group, uid: member.uid })
@@ -202,8 +204,8 @@ impl Replicas {
         self.metadata.queue_of_group(group).filter(|queue| queue.conversion().handover.is_some())
     }
 
-    /// Asks for as long as it takes, since a guess could lose messages. `None` if the queue was deleted, or an earlier
-    /// conclusion has reached the record after all.
+    /// Asks the member whether the group has the queue, without a time limit, since a guess could lose messages. `None`
+    /// if the queue was deleted, or its record shows that the handover has been concluded meanwhile.
     async fn ask_for_custody(&self, group: GroupId) -> Option<bool> {
         let mut warn_at = Instant::now() + ELECTION_TIMEOUT;
         loop {
@@ -212,7 +214,7 @@ impl Replicas {
             if let Ok(in_log) = member.custody_after(HandoverStep::Resume).await {
                 return Some(in_log);
             }
-            // The store lacks at most the moment since an import, and the log cannot be read at all.
+            // The log cannot be read, so the classic store is the best copy. It lacks at most what followed the import.
             if self.quarantine.is_corrupted(group)
                 && queue.conversion().handover == Some(Handover::ToLog)
                 && self.classic.has(group)

@@ -19,9 +19,8 @@ use crate::operations::members::Replicas;
 const BUFFER_BYTES: u64 = 3 << 20;
 /// A message above the size of a chunk is in memory in each of those forms.
 const COPIES_OF_LARGEST: u64 = 3;
-/// For each message that is copied. The most is taken while the successor is built: up to 24 for the place of the copy,
-/// 8 in the member that holds the copies, and up to 14 in the successor. The encoded state takes the place of the
-/// first.
+/// Bytes for each copied message. The peak is reached while the successor is built: up to 24 in the table of copies, 8
+/// in the member that holds the copies, and up to 14 in the successor. The table is freed before the state is encoded.
 const BYTES_PER_COPY: u64 = 48;
 /// More for a message that is unacknowledged or was requeued, since neither machine packs all of those.
 const BYTES_PER_DELIVERED: u64 = 200;
@@ -101,7 +100,8 @@ impl Replicas {
         if let Some(reservation) = account.try_reserve(bytes) {
             return Ok(reservation);
         }
-        // More waiters would fill the turns in which this node also repairs replicas.
+        // Only one conversion waits for memory. More would occupy all the concurrency slots, which adding and removing
+        // replicas needs too.
         if account.is_awaited() {
             return Err(StepError::Queued);
         }

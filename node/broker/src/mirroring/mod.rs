@@ -58,7 +58,7 @@ pub enum Disabled {
 
 fn check_convertible(flags: &FeatureFlags, metadata: &Metadata) -> Result<(), Disabled> {
     use warren_cluster::feature_flags::catalogue::{KHEPRI_DB, WARREN_0_3};
-    // Legacy tables can diverge, and a record that went back in time would name the wrong side.
+    // Legacy tables can diverge, and an outdated record would be wrong about whether the store or the log has a queue.
     let missing = [(WARREN_0_3, !flags.has_warren_0_3()), (KHEPRI_DB, metadata.is_legacy())];
     missing.into_iter().find(|(_, is_missing)| *is_missing).map_or(Ok(()), |(flag, _)| Err(Disabled::Flag(flag)))
 }

@@ -71,7 +71,8 @@ impl Replicas {
         let wanted = self.wanted_mirrors(queue);
         let mirrors = wanted.clone().unwrap_or(Mirrors::Exactly(1));
 
-        // The best come first. Of equals the newer stays, so that an operator can move a replica by adding one.
+        // The members to keep sort first. On a tie the newer one stays, so that an operator can move a replica by
+        // adding one.
         let mut members: Vec<Member> = queue.members.iter().rev().copied().collect();
         members.sort_by_key(|member| (!mirrors.allows(member.node), member.node != self.me, !is_up(member.node)));
         let allowed = members.iter().filter(|member| mirrors.allows(member.node)).count();

@@ -18,7 +18,8 @@ use crate::operations::members::Replicas;
 /// Arguments that quorum queues refuse and that do not change what clients see. A highest priority above 0 is an
 /// obstacle.
 pub(super) const DROPPED: [&str; 4] = ["x-queue-mode", "x-queue-version", "x-queue-master-locator", "x-max-priority"];
-/// Keys for both types that the machines' configurations do not show.
+/// Policy keys that apply to both queue types, but are not part of a machine's configuration and so are compared
+/// separately.
 const POLICY_KEYS: [&str; 4] =
     ["federation-upstream", "federation-upstream-pattern", "federation-upstream-set", "protected-from-deletion"];
 const POLL: Duration = Duration::from_millis(50);

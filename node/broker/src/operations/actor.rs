@@ -42,7 +42,7 @@ impl Actor {
         }
     }
 
-    /// What long work on its behalf checks from time to time.
+    /// The account that a long-running job checks periodically, to notice that its user is gone. Operators have none.
     pub fn account(&self, metadata: &Metadata) -> Option<Account> {
         match self {
             Actor::Operator => None,

@@ -54,7 +54,7 @@ impl Topology {
 
         match self.metadata.write(self.put_binding(&binding)).by(&cx.user.name).await {
             Ok(reply) if Binding::is_new(&reply) && source.kind.is_recent_history() => {
-                // Boxed, or every connection's task would have room for a session.
+                // Boxed, since the future holds a whole session and would enlarge that of every bind.
                 Box::pin(self.replay_history(&source, &binding)).await;
                 Ok(())
             }
@@ -69,7 +69,7 @@ impl Topology {
 
     /// The write that adds a binding, in the newest format that every node reads.
     pub(crate) fn put_binding(&self, binding: &Binding) -> Write {
-        // An existing binding stays where it is: a move would copy the set that it leaves.
+        // An existing binding keeps its storage format: moving it to a leaf would copy the set that holds it.
         if self.flags.has_warren_0_3() && binding.exists(&self.metadata.tree()) == Ok(false) {
             binding.put_in_leaf()
         } else {

@@ -367,7 +367,7 @@ impl NodeRemoval {
             let name = self.queue_transport.name_of(node);
             tracing::info!(node = %name, queues = groups.len(), "closing sessions of a removed node");
             for group in groups {
-                // A member that is busy asks again.
+                // If the group's mailbox is full, the reply is dropped and the leader asks again.
                 let _ = self.queues.send(group, GroupRequest::NodesLeft(vec![node]).into());
             }
         }

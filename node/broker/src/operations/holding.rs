@@ -15,7 +15,7 @@ const CACHE_SIZE: &str = "x-cache-size";
 /// The arguments that a deduplicating exchange passes on to its queue.
 const WINDOW: [&str; 2] = [CACHE_SIZE, "x-cache-ttl"];
 
-/// RabbitMQ's plugin takes strings too, which is what its web UI sends by default.
+/// Reads a positive integer. RabbitMQ's plugin takes strings too, which is what its web UI sends by default.
 fn positive(value: &FieldValue) -> Option<i64> {
     value.as_int().or_else(|| value.as_str()?.parse().ok()).filter(|number| *number > 0)
 }
@@ -141,7 +141,8 @@ impl Topology {
     /// Fails for a holding queue that its exchange needs. MQTT's can be deleted, since it is created on demand.
     pub(super) fn check_deletable(&self, queue: &Queue) -> Result<(), BrokerError> {
         match queue.holds_for().and_then(|name| self.metadata.exchange(&queue.vhost, name)) {
-            // A promoted standby can have a second one under another name, which gets no messages.
+            // A promoted standby can have a second holding queue under another name. That one gets no messages, and may
+            // be deleted.
             Some(exchange) if exchange.hold().is_some_and(|hold| hold.queue_name(&exchange.name) == *queue.name) => {
                 check_not_holding(queue)
             }

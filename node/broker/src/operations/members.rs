@@ -89,7 +89,7 @@ pub enum MemberError {
     /// Only a queue that has lost its majority is reduced by force.
     #[error("the queue has a leader: use delete_member or shrink")]
     HasLeader,
-    /// It would stop at the queue's machine version.
+    /// The node's binary is too old for the queue's machine version, so a member on it would stop.
     #[error("node {0} does not support the queue's machine version: upgrade it first")]
     TooOld(String),
     /// The change was meant for a mirrored queue.
@@ -468,9 +468,9 @@ impl Replicas {
         }
     }
 
-    /// Adds a member on a running node. One that is there already is fine; one whose node has lost its data is
-    /// replaced. Resolves once the group has applied the change; it may still be catching up then. What cannot be
-    /// completed is undone.
+    /// Adds a member on a running node. Succeeds if the node has one already, and replaces one whose data is lost.
+    /// Returns once the group has applied the change, although the member may still be catching up. An addition that
+    /// fails is rolled back.
     #[warren_env::boxed]
     pub async fn add_member(&self, target: &QueueTarget, node: &str, part: InitialRole) -> Result<(), MemberError> {
         let node = self.running_node(node)?;
@@ -554,7 +554,7 @@ impl Replicas {
             return Err(MemberError::Stopped);
         }
 
-        // This node may be the one that is cut off. Then the others are not lost, and the record could not be written.
+        // The fence fails if this node is the one that is cut off, in which case the other members may still be alive.
         self.metadata.fence(REPLY_TIMEOUT).await?;
         if status.leader.is_some() || self.router.responsive_leader(target, LEADER_SEARCH_TIMEOUT).await.is_some() {
             return Err(MemberError::HasLeader);

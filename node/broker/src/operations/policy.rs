@@ -29,14 +29,14 @@ pub const OPERATOR_POLICY: &str = "operator_policy";
 pub const POLICY: &str = "policy";
 /// The component of a vhost's limits among the runtime parameters.
 pub const VHOST_LIMITS: &str = "vhost-limits";
-/// The name that its one parameter has.
+/// The name of the only parameter of the `vhost-limits` component.
 pub const LIMITS: &str = "limits";
 
 /// Limits of users and of vhosts.
 pub(super) const MAX_CONNECTIONS: &str = "max-connections";
 const MAX_CHANNELS: &str = "max-channels";
 pub(super) const MAX_QUEUES: &str = "max-queues";
-/// All limits of a user, where they are cleared.
+/// The name that stands for all of a user's limits in `clear_user_limits`.
 const ALL: &str = "all";
 
 /// A policy as it was requested, before validation.
@@ -416,7 +416,7 @@ pub(crate) fn checked_except(kind: Kind, spec: PolicySpec, kept: &[&str]) -> Res
         _ => {}
     }
 
-    // A definition with only such keys must not be refused as empty.
+    // A definition that has only keys from `kept` must not be refused as empty.
     let mut effective = spec.definition.clone();
     let only_kept = match &mut effective {
         Value::Object(keys) if !keys.is_empty() => {

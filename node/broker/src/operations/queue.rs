@@ -267,8 +267,8 @@ impl Topology {
         }
     }
 
-    /// How many queues the virtual host may have, by its own limit or by what the others leave of the cluster's, and
-    /// the error for one more.
+    /// The most queues that the virtual host may have, and the error for exceeding that. It is the lower of the virtual
+    /// host's own limit and the part of the cluster's limit that other virtual hosts have not used.
     fn queue_limit(&self, vhost: &str, name: &str) -> Option<(usize, BrokerError)> {
         let view = self.metadata.projections().peek();
         let own = view.vhost(vhost)?;

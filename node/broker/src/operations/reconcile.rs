@@ -216,7 +216,8 @@ impl Replicas {
 
         let nodes = self.metadata.nodes();
         let mut loads = self.members_by_node();
-        // Nothing announces a promotion. This is read first, so that one during the round is not missed.
+        // No event announces a promotion, so a pending one calls for another round. It is checked first, so that a
+        // promotion that completes during this round is not missed.
         let awaits_promotion = queues.iter().any(|queue| self.is_promoting(queue.group));
 
         let mut tried = 0;

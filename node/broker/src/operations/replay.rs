@@ -18,7 +18,7 @@ const REPLAY_TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_STALL: Duration = Duration::from_secs(5);
 /// Interval of retries while a queue owes a reply.
 const TICK: Duration = Duration::from_millis(100);
-/// Messages between two flushes, at which back-pressure shows.
+/// Messages that are published between two flushes. Back-pressure becomes visible only after a flush.
 const BATCH: usize = 128;
 
 impl Topology {
@@ -57,7 +57,7 @@ impl Topology {
             blocked_since = session.is_blocked().then(|| blocked_since.unwrap_or_else(Instant::now));
             let skips_blocked = binding.destination_kind == DestinationKind::Exchange
                 && blocked_since.is_some_and(|since| since.elapsed() >= MAX_STALL);
-            // An alarm holds up no bind, but a replay fills memory and disk as publishes do.
+            // Alarms do not block binds, but a replay fills memory and disk as publishes do, so it pauses during one.
             let is_alarmed = !self.replicas.alarms.now().is_empty();
             let may_publish = |session: &Session| !is_alarmed && (skips_blocked || !session.is_blocked());
 

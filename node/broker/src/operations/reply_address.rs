@@ -25,7 +25,7 @@ pub struct ReplyAddresses {
 }
 
 impl ReplyAddresses {
-    /// The direct reply-to address that a name stands for in a virtual host. That of another virtual host is none.
+    /// Decodes a direct reply-to address. `None` if the name is no address, or belongs to another virtual host.
     pub fn reply_address(&self, vhost: &str, name: &[u8]) -> Option<ReplyAddress> {
         // The addresses of nodes before 0.3.0 do not tell their virtual host.
         let may_be_older =

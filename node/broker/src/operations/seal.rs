@@ -33,10 +33,10 @@ pub(super) type Seals = HashMap<GroupId, Reference>;
 pub(super) enum Deletion<'a> {
     /// A client's `if-empty`, which has to work with a majority of the replicas.
     IfEmpty,
-    /// A tool's, which needs the seal on every replica. One without it could return, be elected and confirm a publish
-    /// between the count and the deletion.
+    /// A deletion by a tool, which needs the seal on every replica. A replica without the seal could return, be elected
+    /// and confirm a publish between the count and the deletion.
     Prune,
-    /// The same for a holding queue, which goes with this exchange.
+    /// Like `Prune`, for the holding queue of the named exchange. The exchange is deleted with it.
     PruneExchange(&'a str),
 }
 

@@ -18,8 +18,8 @@ use crate::operations::members::Replicas;
 const CATCH_UP_POLL: Duration = Duration::from_millis(200);
 
 impl Replicas {
-    /// Waits until a majority of the other replicas have all that the leaving one has. If it does not reply, one is
-    /// enough.
+    /// Waits until a majority of the other replicas have all messages of the leaving replica. If the leaving replica
+    /// does not reply, one complete replica is enough.
     pub(crate) async fn await_history(&self, target: &QueueTarget, leaving: NodeId) -> Result<(), MemberError> {
         let streams = self.router.streams();
         let deadline = Instant::now() + REMOVE_TIME;

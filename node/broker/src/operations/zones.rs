@@ -60,7 +60,8 @@ impl Zones {
         chosen
     }
 
-    /// A move, as (from, to), that makes the spread more even. The leader stays, since its zone has another member.
+    /// A move, as (from, to), that makes the spread more even. The leader never has to move, since a crowded zone
+    /// always has a follower too.
     fn next_move(&self, members: &[NodeId], leader: Option<NodeId>, candidates: &[NodeId]) -> Option<(NodeId, NodeId)> {
         let followers = members.iter().copied().filter(|node| Some(*node) != leader);
         let from = followers.max_by_key(|node| self.occupancy(*node, members))?;

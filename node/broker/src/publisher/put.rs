@@ -46,7 +46,7 @@ impl Publisher {
     pub fn put(&self, route: &Route, mut moved: Moved, put: Put) -> QueuedMessage {
         let target = &route.queues[0];
         let now_ms = warren_env::time::wall_ms();
-        // Any other queue's message has been delivered once, and so has waited for as long as its headers ask.
+        // Only a holding queue applies the delay in the headers. A message of any other queue has served it already.
         if Hold::of_queue(&target.name, target.kind).is_some() {
             moved = moved.with_asked_delay(target, now_ms);
         }
@@ -59,8 +59,8 @@ impl Publisher {
     }
 }
 
-/// Makes the death headers of a delivered message this broker's own record, which its next death continues. Those of
-/// an ordinary publish are dropped then.
+/// Turns the `x-death` headers of a moved message into this broker's own death history, so that dead-lettering
+/// continues it. Dead-lettering drops such headers if they came with an ordinary publish.
 pub fn adopt_deaths(message: Message) -> Result<Message, MalformedArguments> {
     if message.headers().is_none_or(|headers| headers.get(DEATHS).is_none()) {
         return Ok(message);
@@ -81,7 +81,7 @@ pub fn adopt_deaths(message: Message) -> Result<Message, MalformedArguments> {
     let mut records = FieldTable::from_iter(records);
     properties.headers = Some(FieldTable::from_iter(kept));
 
-    // A header has only the second of the first death, which stands for the last one too.
+    // An `x-death` entry has only the time of the first death, in seconds. It is used for the last death too.
     let time_ms = |death: &FieldValue| match death.as_table().and_then(|death| death.get("time")) {
         Some(FieldValue::Timestamp(seconds)) => i64::try_from(seconds.saturating_mul(1000)).unwrap_or(i64::MAX),
         _ => 0,
@@ -90,7 +90,8 @@ pub fn adopt_deaths(message: Message) -> Result<Message, MalformedArguments> {
     let times = deaths.iter().flat_map(|death| [time_ms(death); 2]).map(FieldValue::I64).collect();
     let handled = deaths.len() as i64;
     records.push(annotations::DEATH_TIMES, FieldValue::Array(times));
-    // An application may have published these headers again, which no delivery tells. A true cycle shows a round later.
+    // An application may have republished these headers, and a delivery does not show that. So these deaths do not
+    // count towards cycle detection, and a real cycle is found one round later.
     records.push(annotations::HANDLED_DEATHS, handled);
     Ok(dead(&properties.to_bytes()).with_annotations(&records))
 }

@@ -43,7 +43,7 @@ pub struct Changes(pub mpsc::UnboundedSender<QueueChange>);
 
 impl Observer for Changes {
     fn queue_changed(&self, delta: &Delta<Queue>) {
-        // Before or after: a classic queue gains and loses its members with a policy.
+        // Both the old and the new record count, since a classic queue gains and loses its members with a policy.
         let has_members = delta.old.iter().chain(&delta.new).any(|queue| !queue.members.is_empty());
         let send = |change: fn(GroupId) -> QueueChange, queue: Option<&Stored<Queue>>| {
             if let Some(queue) = queue.filter(|_| has_members) {

@@ -78,8 +78,8 @@ impl Replicas {
                 continue;
             }
 
-            // After a restart, its deletion may be among the changes that wait, or in the part of its log that it has
-            // yet to apply. Its outbox then needs it.
+            // After a restart, the queue's deletion may be among the pending changes, or in the part of the replica's
+            // log that is not applied yet. The replica then has to keep running to drain its outbox.
             let is_overdue = settled && due.contains(&group);
             if is_overdue || !self.hosts.may_owe_messages(group).await {
                 tracing::warn!(%group, "stopping replica that belongs to no queue");

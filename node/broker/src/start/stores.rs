@@ -67,7 +67,7 @@ pub(super) async fn open(
 fn sizes(budget: &Budget) -> (StoreConfig, StoreConfig) {
     let mut metadata = StoreConfig::metadata();
     let mut queues = StoreConfig::queues();
-    // Three memtables, and a sixth of one for the cache.
+    // The share is split into 19 parts: six for each of three memtables, and one for the block cache.
     queues.block_cache = budget.share(Part::LogStore) / 19;
     queues.segment_bytes = queues.segment_bytes.min(6 * queues.block_cache);
     queues.short_segment_bytes = (queues.segment_bytes / 4).max(24 << 20);
@@ -119,7 +119,7 @@ pub(super) fn disk_demand(stores: &[Arc<dyn LogStore>; 2], hosts: &Arc<QueueHost
     Box::new(move || {
         let Some(hosts) = hosts.upgrade() else { return DiskDemand::default() };
         let budget = hosts.groups.sessions.budget();
-        // Each is written to the write-ahead log, and again by a flush.
+        // Each publish is written to the write-ahead log, and again by a flush.
         let publishes = 2 * budget.publishes.used().max(budget.intake.used()) as u64;
         // Compaction copies from one segment at a time, which is less than half live.
         let classic = hosts.classic.store_stats();

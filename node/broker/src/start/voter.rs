@@ -46,7 +46,8 @@ impl LeavingVoter {
         let broker = &self.broker;
         membership::wait_for_metadata(broker).await?;
         broker.metadata.set_current();
-        // Otherwise policies would give it back the replicas that the removal takes. Its next boot clears the mark.
+        // Maintenance mode keeps policies from giving this node back the replicas that the removal takes away. The
+        // node's next boot ends the mode.
         broker.maintenance.begin_maintenance().await?;
 
         let dismissed = Arc::new(Notify::new());
@@ -70,7 +71,7 @@ impl LeavingVoter {
             for queue in self.broker.node_removal.queues_with_member(self.broker.me) {
                 self.broker.replicas.start_here(&queue.record()).await;
             }
-            // Where this node has the longer log, only it can win the election.
+            // Where this node has the longer log, only it can win the election. It then passes the leadership on.
             self.broker.maintenance.hand_over().await;
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -185,7 +185,8 @@ impl Run<'_> {
         Ok(Some((self.broker.topology.put_binding(&binding), bytes)))
     }
 
-    /// The [exact](exact_binding) forms where a binding has them. The fields that people read and edit outrank them.
+    /// A binding's key and arguments, in their [exact](exact_binding) forms if the document has them. If those
+    /// contradict `routing_key` or `arguments`, which people edit, the latter win.
     fn key_and_arguments(&self, of: &document::Binding) -> Result<(Vec<u8>, FieldTable), Rejection> {
         let key = of.warren_routing_key.as_ref().map(|exact| exact_binding::read_routing_key(exact, &of.routing_key));
         let arguments = of.warren_arguments.as_ref().map(|exact| exact_binding::read_arguments(exact, &of.arguments));

@@ -29,7 +29,7 @@ impl Topology {
         }
 
         let epoch = self.record_pause(actor, &queue, paused).await?;
-        // The queue follows its record in any case. The reply proves that it has.
+        // The queue would pick the change up from its record anyway. This call waits until it has taken effect.
         let applied = self.router.call_queue(self.router.nobody(), &queue, QueueRequest::Pause(epoch)).await;
         applied.map(drop).map_err(AdminError::PausePending)
     }

@@ -17,7 +17,7 @@ pub fn check_unprotected(metadata: &Metadata, queue: &Queue) -> Result<(), Broke
 /// Checks again right before a queue is deleted. If it has messages, this node first catches up with the policies.
 pub(crate) async fn recheck_unprotected(metadata: &Metadata, queue: &Queue, messages: u64) -> Result<(), BrokerError> {
     if messages > 0 && metadata.has_majority() {
-        // If there is no leader, the deletion says so.
+        // A failed fence is ignored: without a leader, the deletion itself fails and reports that.
         let _ = metadata.fence(FENCE_TIMEOUT).await;
     }
     check_unprotected(metadata, queue)

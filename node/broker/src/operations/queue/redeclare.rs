@@ -25,7 +25,7 @@ const NOWAIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// connection is torn down.
 const OWNER_GRACE: Duration = Duration::from_millis(500);
 const OWNER_POLL: Duration = Duration::from_millis(20);
-/// How long it then waits for the eviction of an owner's node that is gone, which may take an election.
+/// How long a declare waits for the eviction of an exclusive owner's node that is gone, which may take an election.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Topology {
@@ -55,7 +55,8 @@ impl Topology {
         }
     }
 
-    /// `None` if the queue was being deleted. Its record is gone then, and the caller starts over.
+    /// Declares an existing queue. Returns `None` if the queue was being deleted: its record is gone then, and the
+    /// caller starts over.
     pub(super) async fn redeclare(
         &self,
         cx: &Context,
@@ -71,8 +72,8 @@ impl Topology {
             let deadline = Instant::now() + grace;
             while !self.lost_its_owner(&existing) && !self.router.is_being_deleted(target).await {
                 if Instant::now() >= deadline {
-                    // A client that fails over asks for its queue again, and the node that would delete that may never
-                    // return.
+                    // A client that fails over declares its exclusive queue again. Its old node, which would delete the
+                    // old queue, may never return.
                     if spec.exclusive && self.take_from_evicted_owner(&existing).await? {
                         return Ok(None);
                     }
