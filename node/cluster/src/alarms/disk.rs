@@ -41,7 +41,7 @@ pub(super) struct Disks {
 /// The result of one check.
 pub(super) struct Reading {
     pub free: u64,
-    /// What is left of that once the node has written all that it must, and has its whole reserve.
+    /// The bytes that stay free once the node has flushed its pending writes and filled its reserve.
     pub spare: u64,
     has_reserve: bool,
 }

@@ -62,7 +62,8 @@ async fn watch_memory(alarms: Weak<Alarms>) {
     }
 }
 
-/// Keeps its pace during an alarm, which stops neither deliveries nor dead letters.
+/// Returns freed memory to the system, and watches for exhaustion. It does not slow down during an alarm, because
+/// deliveries and dead letters still allocate then.
 async fn trim_memory(alarms: Weak<Alarms>, exhaustion: Exhaustion, reserve: impl Fn() -> u64) {
     let mut watch = exhaustion::Watch::new(exhaustion);
     while let Some(alarms) = alarms.upgrade() {

@@ -21,7 +21,7 @@ const MAX_DRAIN_BYTES: u64 = 64 << 20;
 const BULK_MARGIN: u64 = 32 << 20;
 /// Sizes are multiples of this.
 const STEP: u64 = 1 << 20;
-/// The demand falls with each flush and rises again, which the file should not follow.
+/// The reserve shrinks only after its peak is this old, so that it does not follow the fall in demand at each flush.
 const SHRINK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Frees the reserve in `directory` if its disk has less free space than that, and returns whether it did. It must come

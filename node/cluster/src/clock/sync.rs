@@ -73,8 +73,8 @@ impl Offsets {
         own_ms.clamp(self.least_ms, self.most_ms)
     }
 
-    /// For a starting node whose time is wrong: the earliest time that fits, and by how much that may lag. As a leader,
-    /// the node releases delayed messages by the first and adds the second to new ones, so that none is early.
+    /// For a starting node whose time is wrong: the lowest offset that fits, and by how much that may lag. As a leader,
+    /// the node releases delayed messages by this offset and adds the lag to new delays, so that no message is early.
     fn correction_ms(self, own_ms: i64) -> Option<(i64, u64)> {
         (self.nearest_ms(own_ms).abs_diff(own_ms) > TOLERANCE_MS).then(|| (self.least_ms, self.lag_ms(self.least_ms)))
     }
@@ -158,7 +158,8 @@ impl ClusterClock {
         }
     }
 
-    /// The caller is starting, and may complete a majority before this node asks again. So its time counts at once.
+    /// Replies with this node's time. While that is provisional, the caller's time is applied first, because the caller
+    /// may complete a majority before this node asks again.
     fn reply(&self, theirs: Time) -> Time {
         let own = self.time();
         if theirs.cluster == own.cluster {

@@ -11,7 +11,8 @@ use crate::field_json;
 const MAX_WAITING_BYTES: usize = 4 << 20;
 /// Bytes of an entry's fields as JSON. Clients choose names and arguments, and must not choose the size of an entry.
 const MAX_FIELDS_BYTES: usize = 4 << 10;
-/// A clock that goes back by more than this was set, and is believed.
+/// A clock that goes back by more than this was set, so entries take the new time. After a smaller step, their times
+/// keep increasing.
 const CLOCK_STEP_US: u64 = 1_000_000;
 
 /// A part of the history with room of its own, so that frequent entries cannot displace rare ones.

@@ -108,7 +108,7 @@ impl Command<'_> {
         }
     }
 
-    /// The flags that a cluster is formed with are no change.
+    /// Records newly enabled flags in the history. Those that a cluster is formed with are left out.
     fn feature_flags(&self, delta: &Delta<FeatureFlags>) {
         let Some((old, new)) = delta.old.as_ref().zip(delta.new.as_ref()) else { return };
         for name in new.enabled.difference(&old.enabled) {

@@ -236,7 +236,7 @@ impl Controller {
     /// Enables flags one after the other on all nodes; the first failure ends it, and what was enabled before stays so.
     #[warren_env::boxed]
     pub async fn enable(&self, names: &[String]) -> Result<(), EnableError> {
-        // Checked before the wait for the lease too, so that the operator learns of it at once.
+        // Checked before the wait for the lease too, so that the operator learns of a stopped node at once.
         self.all_running(names).await?;
         let guard = self.acquire_lease(Need::All).await?;
         self.with_lease(&guard, self.enable_names(&guard, names)).await

@@ -119,7 +119,8 @@ pub fn initial(
         Forced::No => of(Stability::Stable).collect(),
         Forced::Only(only) => {
             known(only)?;
-            // A list that was written for RabbitMQ cannot name them, and without them classic queues are not durable.
+            // A list that was written for RabbitMQ cannot name Warren's own flags, and without those classic queues are
+            // not durable.
             let is_for_rabbitmq = !only.iter().any(|name| is_warrens(name));
             let implied = of(Stability::Stable).filter(|name| is_for_rabbitmq && is_warrens(name));
             implied.chain(only.iter().cloned()).collect()

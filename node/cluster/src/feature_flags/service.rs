@@ -435,8 +435,8 @@ impl FeatureFlags {
         if denied { Err(FeatureDenied { feature, explanation: self.message(feature.name()) }) } else { Ok(()) }
     }
 
-    /// Whether this node's configuration lets `ha-mode` policies mirror queues. The flag of that name cannot say it:
-    /// every cluster has it enabled for good.
+    /// Whether this node's configuration lets `ha-mode` policies mirror queues. The flag `classic_queue_mirroring`
+    /// cannot tell, because every cluster has it permanently enabled.
     pub fn permits_mirroring(&self) -> bool {
         self.permits.get(catalogue::features::CLASSIC_QUEUE_MIRRORING) != Some(&false)
     }

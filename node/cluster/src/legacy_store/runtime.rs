@@ -48,7 +48,7 @@ pub(super) struct NodeEnvironment {
 }
 
 impl NodeEnvironment {
-    /// A peer's call may arrive before its first heartbeat.
+    /// Restarts a peer's grace period. Its calls count too, since one may arrive before its first heartbeat.
     pub fn heard_from(&self, node: NodeId) {
         self.down_since.lock().remove(&node);
     }

@@ -27,8 +27,8 @@ use super::removal::{self, MembershipQuery};
 const ADDRESS: &str = "address";
 /// How long the peer port is open before a new node forms a cluster alone. A member redials every 500 ms at the latest.
 const LISTEN_TIME: Duration = Duration::from_millis(700);
-/// How long a known address may take to work once its node has called. One that does stays: it may lead through a
-/// proxy.
+/// How long a peer's known address gets to work after the peer has announced another. An address that works is kept,
+/// since it may lead through a proxy.
 const REDIAL_TIME: Duration = Duration::from_secs(2);
 /// Callers that are remembered; one that knows this node is enough.
 const MAX_CALLERS: usize = 16;
@@ -89,8 +89,8 @@ impl Callers {
         let payload = Bytes::from(serde_json::to_vec(&question).unwrap_or_default());
         match removal::ask(caller, payload, transport).await {
             Ok(Some(status)) => status.nodes.iter().any(|node| node.name == self.own.name),
-            // Without a majority the caller cannot be sure, but what it last knew is no reason to form a second
-            // cluster.
+            // Without a majority the caller cannot be sure. Its last known list of nodes is used, so that this node
+            // does not form a second cluster.
             Ok(None) | Err(_) => hello.nodes.contains(&self.own.name),
         }
     }
@@ -116,7 +116,7 @@ impl Introduction for Callers {
             self.has_announcements.notify_one();
         }
 
-        // Warren 0.2 does not say it. Nodes on different hosts mostly have the same port.
+        // Warren 0.2 announces no address, so it is guessed: nodes on different hosts usually have the same port.
         let guess = || Some(format!("{}:{}", name.split_once('@')?.1, self.own.address.rsplit_once(':')?.1));
         let mut heard = self.heard.lock();
         if let Some(address) = fields[ADDRESS].as_str().map(str::to_owned).or_else(guess)

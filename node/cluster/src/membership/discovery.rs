@@ -22,9 +22,9 @@ pub enum Discovery {
         /// The list does not shrink below this many nodes.
         target_size: usize,
     },
-    /// It holds nodes that may exist. Only the named one forms the cluster, alone, unless another has one.
+    /// The list holds nodes that may exist. Only the named seed forms the cluster, alone, unless a listed node has one.
     Seed(String),
-    /// A registry keeps it up to date, and chooses the node that forms the cluster, alone.
+    /// A registry keeps the list up to date, and chooses the node that forms the cluster, alone.
     Registry(watch::Receiver<Listing>),
 }
 

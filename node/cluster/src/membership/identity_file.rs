@@ -135,7 +135,7 @@ impl NodeIdentity {
     /// member.
     pub fn from_json(bytes: &[u8]) -> serde_json::Result<Self> {
         let identity: NodeIdentity = serde_json::from_slice(bytes)?;
-        // So that a field whose name is corrupted does not pass for an absent one.
+        // The round trip catches a corrupted field name, which would otherwise pass for an absent optional field.
         if serde_json::from_slice::<serde_json::Value>(bytes)? != serde_json::to_value(&identity)? {
             return Err(serde_json::Error::custom("unknown or missing fields"));
         }

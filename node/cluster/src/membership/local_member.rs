@@ -53,8 +53,8 @@ impl LocalMember {
         nodes.iter().map(|n| Peer { name: n.name.to_string(), address: n.address.clone() }).collect()
     }
 
-    /// Whether the transport has had a peer since boot. The address in its record must not replace that one: the peer
-    /// can correct its record only once a majority has found it.
+    /// Whether a peer is configured and the transport dials it. The address in the peer's record must not replace the
+    /// configured one: the peer can correct its record only once a majority has found it.
     pub fn dials_as_configured(&self, name: &str) -> bool {
         self.configured.iter().any(|peer| peer.name == name)
             && self.transport.peers().iter().any(|(_, known, _)| known == name)

@@ -27,7 +27,7 @@ pub struct Item {
     pub bytes: usize,
 }
 
-/// Writes as they are made.
+/// A lazy sequence of writes, so that only the batches in flight are in memory.
 pub(crate) type Items<'i> = Box<dyn Iterator<Item = Item> + Send + 'i>;
 
 /// The write of one object that was not carried out.
@@ -77,7 +77,7 @@ async fn write(metadata: &Metadata, batch: Vec<Item>) -> Result<usize, Refused> 
     Ok(objects)
 }
 
-/// Puts writes together.
+/// Groups writes into batches within `OBJECTS` and `BYTES`. A larger write gets a batch of its own.
 struct Batches<I: Iterator<Item = Item>> {
     items: std::iter::Peekable<I>,
 }

@@ -11,7 +11,7 @@ use warren_proto::ids::Reference;
 
 /// Changes are no longer kept once nobody has polled for this long.
 const FOLLOWER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Changes in one reply, about.
+/// The approximate limit on the changes in one reply.
 const AT_ONCE: usize = 1000;
 
 /// Recent changes, while somebody follows them.
@@ -71,7 +71,7 @@ impl Followed {
                 }
                 seen = Some(subscription.seen());
             }
-            // Looks once more when time is up.
+            // After a timeout, the loop checks once more and then returns.
             let _ = tokio::time::timeout_at(deadline, more).await;
         }
     }

@@ -16,11 +16,11 @@ use warren_raft::machine::{
 
 use super::Shared;
 
-/// Commands between snapshots (`metadata_store.khepri.snapshot_interval`), as reclaimable bytes.
+/// Bytes that each command counts as reclaimable beyond its length, so that small commands lead to snapshots too.
 const RECLAIMABLE_PER_COMMAND: u64 = 512;
-/// Replies that are remembered after their deadline are dropped this often.
+/// Interval at which the leader drops expired replies from the deduplication table.
 const DROP_DEDUPS_EVERY_MS: u64 = 10_000;
-/// How many of them one command drops.
+/// The most expired replies that one command drops.
 const DROP_DEDUPS_AT_ONCE: usize = 10_000;
 
 /// The largest batch that counts as quick to apply.

@@ -90,7 +90,7 @@ impl Metadata {
     }
 }
 
-/// Sends a message of its own, without waiting behind anything; false = the lane is full.
+/// Sends one message in a frame of its own, without batching. Returns `false` if the transport did not accept it.
 pub(super) fn send_one(transport: &Transport, node: NodeId, kind: peer::broker_message::Kind) -> bool {
     let frame = peer::BrokerFrame { messages: vec![peer::BrokerMessage { kind: Some(kind) }] };
     let payload = Bytes::from(frame.encode_to_vec());

@@ -38,7 +38,7 @@ impl Pending {
     /// Registers a write before it is sent, and returns the receiver of its reply.
     pub fn begin(&mut self, seq: u64) -> oneshot::Receiver<MetaResult> {
         if self.writes.len() >= PRUNE_AT {
-            // A caller that drops its write does not end it.
+            // A caller whose future was dropped never calls `end`, and leaves its entry behind.
             self.writes.retain(|_, writing| !writing.reply.is_closed());
         }
         let (reply, replied) = oneshot::channel();

@@ -50,7 +50,8 @@ impl Metadata {
         self.projections().peek().queue_of_group(group).is_some()
     }
 
-    /// Whether the group's queue is [sealed](Queue::is_sealed), or gone: a request can outlast the seal in a mailbox.
+    /// Whether the group's queue is [sealed](Queue::is_sealed) or deleted. Deletion counts because a request can wait
+    /// in a mailbox until the sealed record is gone.
     pub fn is_queue_sealed(&self, group: GroupId) -> bool {
         self.queue_of_group(group).map_or_else(|| self.is_queue_deleted(group), |queue| queue.is_sealed())
     }
@@ -72,8 +73,8 @@ impl Metadata {
         view.vhost(vhost).map(|vhost| vhost.policies().of_exchange(name)).unwrap_or_default()
     }
 
-    /// What a quorum queue's arguments and policies make together now; `None` where the queue is gone, or where this
-    /// node may know old policies only.
+    /// A quorum queue's effective configuration, from its arguments and policies. `None` if the queue is gone, or if
+    /// this node has not caught up and may know only old policies.
     pub fn quorum_config(&self, group: GroupId) -> Option<Config> {
         let (queue, arguments, policies) = self.queue_settings(group)?;
         if queue.kind == QueueKind::Classic {

@@ -12,8 +12,9 @@ use tokio::time::{Instant, timeout_at};
 /// Writes in flight in each of the two lanes.
 const LANE: usize = 256;
 
-/// A write runs in its caller's task if the direct lane has room, and otherwise queues in a task of its own. So a
-/// caller that stops polling, as a connection does whose client does not read, holds no place that others wait for.
+/// A write runs in its caller's task if the direct lane has room, and otherwise queues in a task of its own. A caller
+/// can stop polling, for example a connection whose client does not read. It then holds only a permit of the direct
+/// lane, for which nobody waits.
 pub(super) struct Window {
     direct: Semaphore,
     queued: Arc<Semaphore>,

@@ -51,7 +51,8 @@ pub fn quorum_config(arguments: &FieldTable, policies: &Definition, default: &Co
     let sources = Sources { arguments, policies };
     Config {
         delivery_limit: match sources.numbers("delivery-limit") {
-            // RabbitMQ never reaches a limit that is not a number. The default would drop messages that it keeps.
+            // RabbitMQ treats a limit that is not a number as no limit. The default would drop messages that RabbitMQ
+            // keeps.
             (None, None) if sources.argument("delivery-limit").is_some() => None,
             (None, None) => default.delivery_limit,
             (Some(argument), Some(policy)) => u32::try_from(delivery_limit(argument, policy)).ok(),

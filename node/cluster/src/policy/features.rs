@@ -39,7 +39,7 @@ pub fn quorum_features(arguments: &FieldTable, policies: &Definition) -> Feature
         sources.least(key).into_iter().chain(as_in_plugin).min()
     };
     let deduplication = is_on.then(|| Deduplication {
-        // An exchange's messages leave at once, so without a window it would know no key.
+        // An exchange's holding queue forwards messages at once, so without a window it would remember no key.
         ttl_ms: least("cache-ttl").unwrap_or(if forwards { u64::MAX } else { 0 }),
         max_keys: least("cache-size").filter(|size| *size > 0).unwrap_or(u64::MAX).min(MAX_DEDUPLICATION_KEYS),
     });
