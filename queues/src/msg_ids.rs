@@ -16,7 +16,7 @@ pub struct Run {
 pub struct MsgIds(SmallVec<[Run; 2]>);
 
 impl MsgIds {
-    /// Runs in one command, at most: a consumer can hold no more messages than a prefetch count can say.
+    /// The most runs that one command can carry. A sender splits a longer list.
     pub const MAX_RUNS: usize = 1 << 16;
 
     /// No ids.

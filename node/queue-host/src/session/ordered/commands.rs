@@ -73,8 +73,8 @@ impl Commands {
         self.last_number
     }
 
-    /// Adds a settlement to the last command if that is like it, and otherwise appends one. It joins no earlier
-    /// command: even the order of two consumers' acknowledgements decides which of them gets the next message.
+    /// Adds a settlement to the last command if that is like it and has room, and otherwise appends one. It joins no
+    /// earlier command: even the order of two consumers' acknowledgements decides which of them gets the next message.
     #[inline]
     pub(super) fn settle(&mut self, place: u64, key: Reference, settlement: Settlement, msg_id: u64) {
         if let Some(last) = self.list.back_mut()
@@ -82,6 +82,7 @@ impl Commands {
             && last.place == place
             && let QueueRequest::Settle { key: of, settlement: kind, ids } = &mut last.request
             && (*of, *kind) == (key, settlement)
+            && ids.runs().len() < MsgIds::MAX_RUNS
         {
             return ids.push(msg_id);
         }
@@ -144,4 +145,23 @@ fn offset_name(request: &QueueRequest) -> Option<&str> {
     let QueueRequest::Stream(operation) = request else { return None };
     let Operation::StoreOffset(offset) = &**operation else { return None };
     Some(&offset.reference)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scattered_settlements_are_split_into_commands_that_a_log_can_hold() {
+        let mut commands = Commands::default();
+        for index in 0..=MsgIds::MAX_RUNS as u64 {
+            commands.settle(0, Reference(1), Settlement::Ack, 2 * index);
+        }
+
+        let runs = commands.iter().map(|command| {
+            let QueueRequest::Settle { ids, .. } = &command.request else { panic!("{command:?}") };
+            ids.runs().len()
+        });
+        assert_eq!(runs.collect::<Vec<_>>(), [MsgIds::MAX_RUNS, 1]);
+    }
 }
