@@ -333,7 +333,13 @@ impl<M: StateMachine> Host<M> {
         if published.applied() >= index {
             return Ok(());
         }
-        match published.wait_applied(index).await {
+
+        // A removal since the lookup has already woken its waiters, and would never wake this one.
+        let applied = published.wait_applied(index);
+        if !self.inner.registry.get(group).is_some_and(|current| Arc::ptr_eq(&current, &published)) {
+            return Err(HostError::NoSuchGroup);
+        }
+        match applied.await {
             Ok(true) => Ok(()),
             Ok(false) | Err(_) => Err(HostError::NoSuchGroup),
         }
