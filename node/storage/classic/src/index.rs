@@ -73,11 +73,13 @@ struct Body {
     references: u32,
 }
 
-/// Bytes of a segment.
-#[derive(Debug, Clone, Copy, Default)]
+/// The total and live bytes of a segment.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
     pub total: u64,
     pub live: u64,
+    /// Counts the removals since the store was opened. One under a hold is written without changing `live`.
+    pub removals: u64,
 }
 
 #[derive(Default)]
@@ -272,6 +274,7 @@ impl Index {
         for &Location { segment, offset, .. } in originals.chain([&block.location]) {
             self.removals.pop_if(|last| (last.segment, last.offset) == (segment, offset));
             self.removals.push(Removal { segment, offset, live: block.live });
+            self.segments.entry(segment).and_modify(|usage| usage.removals += 1);
             self.has_garbage = true;
         }
     }

@@ -88,7 +88,7 @@ impl Found {
             self.corruption.shortened(directory, segment, old, bytes)
         })?;
         let left = removals::load(directory, segment)?;
-        self.index.segments.insert(segment, Usage { total: checkpoint.bytes.into(), live: 0 });
+        self.index.segments.insert(segment, Usage { total: checkpoint.bytes.into(), ..Usage::default() });
 
         for (location, summary) in checkpoint.records(segment) {
             match summary {

@@ -4,25 +4,19 @@ use std::collections::BTreeMap;
 
 use crate::directory::{self, Part, SegmentId};
 use crate::error::Result;
+use crate::index::Usage;
 use crate::store::Store;
 
-/// The total and live bytes of each segment at a caller's last sync. The default is before the first.
-#[derive(Debug, Default)]
-pub struct Synced(BTreeMap<SegmentId, (u64, u64)>);
+/// The usage of each segment at a caller's last sync. The default is before the first.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Synced(BTreeMap<SegmentId, Usage>);
 
 impl Store {
     /// Syncs the segments that have changed since `before`, whatever [`fsync`](crate::StoreConfig::fsync) says. Wait
     /// for [`after_removals`](Self::after_removals) first, so that the changes have been written. This call blocks.
     pub fn sync(&self, before: &Synced) -> Result<Synced> {
-        let now: BTreeMap<_, _> = self
-            .shared
-            .state
-            .lock()
-            .index
-            .segments
-            .iter()
-            .map(|(id, usage)| (*id, (usage.total, usage.live)))
-            .collect();
+        let now = self.shared.state.lock().index.segments.clone();
+
         // A segment that is gone by now was dead, or compaction has synced its copy.
         for (segment, _) in now.iter().filter(|(segment, usage)| before.0.get(segment) != Some(usage)) {
             directory::sync(&self.shared.directory.path(*segment, Part::Records))?;

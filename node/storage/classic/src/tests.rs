@@ -149,6 +149,19 @@ fn a_hold_keeps_removed_messages_readable_and_a_crash_does_not_bring_them_back()
     assert_eq!(fixture.restart().positions(), [299]);
 }
 
+#[test]
+fn a_removal_under_a_hold_counts_as_a_change_for_the_next_sync() {
+    let mut fixture = Fixture::new(small());
+    fixture.append(1, 3, 10, true);
+    let fixture = fixture.restart();
+    let _hold = fixture.store.hold(GroupId(1), 3);
+    let before = fixture.store.sync(&crate::Synced::default()).unwrap();
+    assert_eq!(fixture.store.sync(&before).unwrap(), before);
+
+    fixture.store.remove(GroupId(1), &(0..2).collect());
+    assert_ne!(fixture.store.sync(&before).unwrap(), before);
+}
+
 fn first(directory: &TempDir, extension: &str) -> PathBuf {
     directory.path().join(format!("0000000001.{extension}"))
 }
