@@ -111,6 +111,18 @@ fn queues_exchanges_channels_and_consumers_are_limited() {
         assert_eq!(code(other.create_channel().await), 530, "a fourth channel of the node");
         assert_eq!(code(consume("second").await), 530, "a second consumer of the channel");
     });
+
+    let import = |name: &str| {
+        let file = cluster.directory().join("exchanges.json");
+        let document = serde_json::json!({"exchanges": [{"vhost": "/", "name": name, "type": "fanout"}]});
+        std::fs::write(&file, document.to_string()).unwrap();
+        cluster[0].ctl(&["import_definitions", file.to_str().unwrap()])
+    };
+    assert!(import("eighth").status.success(), "it is there already");
+    assert!(import("amq.other").status.success(), "it is left out");
+    let refused = import("ninth");
+    assert_eq!(refused.status.code(), Some(69), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("limit of 8"), "{refused:?}");
 }
 
 #[test]

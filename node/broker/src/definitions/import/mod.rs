@@ -232,6 +232,7 @@ impl<'a> Run<'a> {
             self.count.add(1);
         }
         self.check_queue_limits(document)?;
+        self.check_exchange_limit(&document.exchanges)?;
 
         let what =
             |of: &document::Permission| format!("permissions of user '{}' in virtual host '{}'", of.user, of.vhost);

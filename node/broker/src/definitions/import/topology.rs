@@ -1,6 +1,7 @@
 //! Imports exchanges, queues and bindings. Existing ones stay unchanged, and unsupported ones are left out with a
 //! notice.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use warren_cluster::field_json;
@@ -8,7 +9,7 @@ use warren_metastore::records::{self, DestinationKind, ExchangeKind, QueueKind};
 use warren_proto::table::{FieldTable, FieldValue};
 use warren_queue_host::capabilities::Capabilities;
 
-use super::{Prepared, Rejection, Run, name, named_binding, vhost_of};
+use super::{ImportError, ImportFailure, Prepared, Rejection, Run, name, named_binding, vhost_of};
 use crate::definitions::unsupported::{is_foreign_exchange, queue_type};
 use crate::definitions::{document, exact_binding};
 use crate::operations::arguments::{self, Named};
@@ -18,10 +19,40 @@ use crate::operations::queue::check_quorum_flags;
 use crate::operations::rules::MAX_NAME;
 use crate::operations::{BindingSpec, QueueSpec};
 
+fn is_built_in(exchange: &document::Exchange) -> bool {
+    exchange.name.is_empty() || exchange.name.starts_with("amq.")
+}
+
 impl Run<'_> {
+    /// Refuses a document with more new exchanges than the cluster has room for, before the first one is declared.
+    pub(super) fn check_exchange_limit(&self, exchanges: &[document::Exchange]) -> Result<(), ImportError> {
+        let Some(limit) = self.broker.config.limits.exchanges else { return Ok(()) };
+        let metadata = &self.broker.metadata;
+
+        // Exchanges that exist or will be left out need no room.
+        let mut new = BTreeSet::new();
+        for of in exchanges {
+            let vhost = vhost_of(&of.vhost);
+            let kind = ExchangeKind::from_name(&of.kind);
+            let available = !is_foreign_exchange(&kind) && self.broker.topology.check_all_nodes_route(&kind).is_ok();
+            if available && !is_built_in(of) && metadata.exchange(vhost, &of.name).is_none() {
+                new.insert((vhost, &of.name));
+            }
+        }
+
+        let view = metadata.projections().load();
+        let existing: usize =
+            view.vhosts().filter_map(|vhost| view.vhost(&vhost.name)).map(|vhost| vhost.exchange_count()).sum();
+        if new.is_empty() || existing + new.len() <= limit {
+            return Ok(());
+        }
+        let why = format!("the exchanges of the definitions would exceed its limit of {limit}");
+        Err(ImportError { what: "the cluster".to_owned(), why, kind: ImportFailure::Rejected })
+    }
+
     pub(super) fn exchange(&self, of: &document::Exchange) -> Prepared {
         let vhost = vhost_of(&of.vhost);
-        if of.name.is_empty() || of.name.starts_with("amq.") {
+        if is_built_in(of) {
             self.notice(format!(
                 "exchange '{}' in virtual host '{vhost}' is left out: every virtual host has its own",
                 of.name
