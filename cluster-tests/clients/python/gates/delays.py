@@ -90,10 +90,13 @@ def test_a_holding_queue_belongs_to_its_exchange(case: Case) -> None:
         case.channel.exchange_delete(name)
     becomes(case.queues, {})
     with tempfile.NamedTemporaryFile("w", suffix=".json") as file:
-        json.dump({"exchanges": [{**exchange, "vhost": case.vhost} for exchange in exported["exchanges"]]}, file)
+        exchanges = [{**exchange, "vhost": case.vhost} for exchange in exported["exchanges"]]
+        bypass = {"vhost": case.vhost, "source": "amq.fanout", "destination": "amq.delayed.later", "destination_type": "queue", "routing_key": ""}
+        json.dump({"exchanges": exchanges, "bindings": [bypass]}, file)
         file.flush()
         case.ctl("import_definitions", file.name, node=0)
     becomes(lambda: len(case.queues()), 3)
+    equal(http(case, "definitions/{}")["bindings"], [])
     case.ctl("set_permissions", "-p", case.vhost, "guest", "", "", r"^amq\.", node=0)
     refused(case, 403, "exchange 'later'", BlockingChannel.queue_purge, "amq.delayed.later")
 

@@ -15,6 +15,7 @@ use crate::definitions::{document, exact_binding};
 use crate::operations::arguments::{self, Named};
 use crate::operations::binding::{binding, fits};
 use crate::operations::exchange::{bare, check_type};
+use crate::operations::holding::check_not_holding;
 use crate::operations::queue::check_quorum_flags;
 use crate::operations::rules::MAX_NAME;
 use crate::operations::{BindingSpec, QueueSpec};
@@ -192,6 +193,12 @@ impl Run<'_> {
         };
         if !leads_somewhere {
             return left_out("what it leads to does not exist");
+        }
+        if kind == DestinationKind::Queue
+            && let Some(queue) = metadata.queue(vhost, &of.destination)
+            && let Err(error) = check_not_holding(&queue)
+        {
+            return left_out(&error.to_string());
         }
 
         let (key, arguments) = self.key_and_arguments(of)?;
