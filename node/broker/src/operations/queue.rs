@@ -500,15 +500,36 @@ pub(crate) fn check_quorum_flags(spec: &QueueSpec, queue: Named<'_>) -> Result<(
 
 fn name_prefix(spec: &mut QueueSpec) -> Result<String, BrokerError> {
     let prefix = spec.arguments.remove("x-name-prefix");
-    let prefix = prefix.as_ref().and_then(FieldValue::as_str).unwrap_or_default();
+    let prefix = prefix.as_ref().and_then(FieldValue::as_str).map(clean_name).unwrap_or_default();
     if prefix.len() > 64 && spec.name.is_empty() {
         return Err(Precondition::NamePrefixTooLong.into());
     }
-    Ok(if prefix.is_empty() { "amq.gen".to_owned() } else { prefix.to_owned() })
+    Ok(if prefix.is_empty() { "amq.gen".to_owned() } else { prefix })
 }
 
 fn generated_name(prefix: &str) -> String {
     use base64::Engine as _;
     let bytes = [warren_env::random::id().to_le_bytes(), warren_env::random::id().to_le_bytes()].concat();
     format!("{prefix}-{}", base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{FieldTable, QueueSpec, name_prefix};
+
+    #[test]
+    fn a_name_prefix_loses_its_line_breaks() {
+        for (asked, expected) in [("re\rply\n", "reply"), ("\r\n", "amq.gen")] {
+            let mut spec = QueueSpec {
+                name: String::new(),
+                passive: false,
+                durable: false,
+                exclusive: true,
+                auto_delete: false,
+                nowait: false,
+                arguments: FieldTable::new().with("x-name-prefix", asked),
+            };
+            assert_eq!(name_prefix(&mut spec).unwrap(), expected);
+        }
+    }
 }
