@@ -7,8 +7,8 @@ use warren_broker::queue::protocol::{Body, QueueEvent, ToSession};
 use warren_broker::{Delivered, Output};
 use warren_metastore::projections::QueueTarget;
 use warren_proto::amqp091::{
-    BasicCancel, BasicGetOk, Egress, FrameSink, OutgoingContent, ProtocolError, RawDeliver, ReplyCode, ShortStr,
-    write_deliver, write_get_ok,
+    BasicCancel, BasicGet, BasicGetOk, Egress, FrameSink, OutgoingContent, ProtocolError, RawDeliver, ReplyCode,
+    ShortStr, write_deliver, write_get_ok,
 };
 use warren_proto::message::{DeliveryCounts, Message};
 
@@ -128,10 +128,19 @@ impl Channel {
     }
 
     /// Writes `basic.get-ok` with its message. `ready` is the number of messages that remain in the queue.
-    pub fn write_got(&self, delivered: &Delivered, ready: u64, context: &Context, egress: &mut Egress) {
+    ///
+    /// Fails if the message cannot be parsed, since the client is waiting for a reply.
+    pub fn write_got(
+        &self,
+        delivered: &Delivered,
+        ready: u64,
+        context: &Context,
+        egress: &mut Egress,
+    ) -> Result<(), ProtocolError> {
         let counts = counts(delivered);
         let Some(message) = readable(delivered.container.clone(), delivered.delivery_tag, context) else {
-            return;
+            let error = ProtocolError::new(ReplyCode::InternalError, "the stored message cannot be read");
+            return Err(error.in_method(BasicGet::IDS));
         };
 
         let method = BasicGetOk {
@@ -148,6 +157,7 @@ impl Channel {
             body: message.body(),
         };
         write_get_ok(egress, &method, content);
+        Ok(())
     }
 }
 

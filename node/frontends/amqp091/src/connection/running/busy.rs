@@ -226,8 +226,10 @@ impl Running {
             MethodReply::Silence => {}
             MethodReply::Method(method) => method.write_frame(number, egress.buffer()),
             MethodReply::Message(delivered, ready) => {
-                if let Some(Slot::Open(channel)) = self.channels.get(&number) {
-                    channel.write_got(&delivered, ready, &self.context, egress);
+                if let Some(Slot::Open(channel)) = self.channels.get(&number)
+                    && let Err(error) = channel.write_got(&delivered, ready, &self.context, egress)
+                {
+                    self.faulty.push((number, error));
                 }
             }
         }
