@@ -41,11 +41,16 @@ pub fn find_route<E>(
     Ok(None)
 }
 
+/// As in the router, an empty key or pattern has no words.
+fn split_words(text: &str) -> Vec<&str> {
+    if text.is_empty() { Vec::new() } else { text.split('.').collect() }
+}
+
 fn topic_matches(pattern: &str, key: &str) -> bool {
-    let words: Vec<&str> = key.split('.').collect();
+    let words = split_words(key);
     // The numbers of words that the pattern so far can stand for, ascending.
     let mut matched = vec![0];
-    for part in pattern.split('.') {
+    for part in split_words(pattern) {
         let fits = |at: &usize| words.get(*at).is_some_and(|word| part == "*" || part == *word);
         matched = match (part, matched.first().copied()) {
             ("#", Some(fewest)) => (fewest..=words.len()).collect(),
@@ -64,6 +69,7 @@ mod tests {
         let matched = ["a.b", "a.*", "#", "a.#.b", "#.b.#", "a", "*", "a.b.*", "b.#"]
             .map(|pattern| topic_matches(pattern, "a.b"));
         assert_eq!(matched, [true, true, true, true, true, false, false, false, false]);
+        assert_eq!(["", "#", "*"].map(|pattern| topic_matches(pattern, "")), [true, true, false]);
     }
 
     #[test]
