@@ -8,6 +8,7 @@ use prost::Message;
 use warren_metastore::projections::View;
 use warren_metastore::records::{Queue, QueueKind};
 use warren_proto::ids::{GroupId, NodeId};
+use warren_queues::quorum::MV5;
 
 use super::calls::LIST_DRAINS;
 use super::placements::Undrained;
@@ -150,9 +151,11 @@ impl QueueHosts {
         }
     }
 
-    /// Has what was noted outlast a restart.
+    /// Has what was noted outlast a restart. Deleted queues drain only from machine version 5 on.
     pub(crate) fn save_placements(&self) {
-        self.groups.standby.placements.save_soon();
+        if (self.groups.all_nodes_support)(MV5) {
+            self.groups.standby.placements.save_soon();
+        }
     }
 }
 
