@@ -32,6 +32,8 @@ const MAX_NAMED: usize = 20;
 const CLOCK_TOLERANCE_MS: i64 = 1000;
 /// A deletion can take records along that are still wanted, so a reading may need several passes.
 const MAX_PASSES: usize = 4;
+/// Interval between warnings while a deleted queue holds the complete time back.
+const DRAIN_WARNING_INTERVAL_MS: u64 = 60_000;
 
 struct Follower<'a> {
     broker: &'a Broker,
@@ -52,6 +54,8 @@ struct Follower<'a> {
     progress: Option<Progress>,
     /// When all of the progress was last stored.
     stored_ms: u64,
+    /// When the next warning of a drain is due. `None` while the primary has no drain.
+    drain_warning_ms: Option<u64>,
 }
 
 /// Runs until it is cancelled or superseded.
@@ -70,6 +74,7 @@ pub async fn run(broker: &Arc<Broker>, began: &Standby) -> Result {
         obsolete: BTreeSet::new(),
         progress: None,
         stored_ms: 0,
+        drain_warning_ms: None,
     };
 
     loop {
@@ -147,7 +152,20 @@ impl Follower<'_> {
             self.checkpoint = Some(Checkpoint { requested_ms, due_ms, revision, deferred });
         }
         self.obsolete = obsolete;
+        self.warn_of_long_drain(reading.is_draining, received_ms);
         Ok(())
+    }
+
+    /// The lag grows during a drain although every copy is current, so no queue in the status explains it.
+    fn warn_of_long_drain(&mut self, is_draining: bool, now_ms: u64) {
+        if self.drain_warning_ms.take_if(|due_ms| is_draining && *due_ms <= now_ms).is_some() {
+            tracing::warn!(
+                "standby waits for the outbox of a deleted queue; start or forget the primary's stopped nodes, and \
+                 check its dead-letter targets"
+            );
+        }
+        self.drain_warning_ms =
+            is_draining.then(|| self.drain_warning_ms.unwrap_or(now_ms + DRAIN_WARNING_INTERVAL_MS));
     }
 
     /// The groups of the checkpoint's queues that the primary has deleted since.
