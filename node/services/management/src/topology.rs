@@ -44,8 +44,8 @@ pub struct BindingInfo {
     pub arguments: Value,
 }
 
-/// The exchanges of a virtual host, including the default exchange.
-pub fn exchanges(broker: &Broker, vhost: &str) -> Result<Vec<ExchangeInfo>> {
+/// The exchanges of a virtual host, including the default exchange, without their arguments and counts.
+pub fn exchange_outlines(broker: &Broker, vhost: &str) -> Result<Vec<ExchangeInfo>> {
     broker.accounts().existing_vhost(vhost)?;
     let stored = Exchange::list(&broker.metadata().tree(), vhost)?;
     let default = stored.iter().all(|exchange| !exchange.name.is_empty()).then(|| ExchangeInfo {
@@ -54,7 +54,7 @@ pub fn exchanges(broker: &Broker, vhost: &str) -> Result<Vec<ExchangeInfo>> {
         durable: true,
         auto_delete: false,
         internal: false,
-        arguments: json!({}),
+        arguments: Value::Null,
         policy: None,
         holding_queue: None,
         messages_delayed: None,
@@ -65,7 +65,7 @@ pub fn exchanges(broker: &Broker, vhost: &str) -> Result<Vec<ExchangeInfo>> {
         durable: exchange.durable,
         auto_delete: exchange.auto_delete,
         internal: exchange.internal,
-        arguments: encoded(&exchange.arguments),
+        arguments: Value::Null,
         policy: broker.metadata().exchange_policies(vhost, &exchange.name).policy.map(|policy| policy.name.to_string()),
         // That of MQTT can have one whatever its type.
         holding_queue: Some(exchange.hold().unwrap_or(Hold::Delay).queue_name(&exchange.name))
@@ -75,11 +75,17 @@ pub fn exchanges(broker: &Broker, vhost: &str) -> Result<Vec<ExchangeInfo>> {
     Ok(default.into_iter().chain(declared).collect())
 }
 
-/// [`exchanges`] with their `messages_delayed`.
+/// The arguments of an exchange. The default exchange has none, and neither has one that was just deleted.
+pub fn exchange_arguments(broker: &Broker, vhost: &str, name: &str) -> Value {
+    broker.metadata().exchange(vhost, name).map_or_else(|| json!({}), |exchange| encoded(&exchange.arguments))
+}
+
+/// [`exchange_outlines`] with their `arguments` and `messages_delayed`.
 #[warren_env::boxed]
 pub async fn exchanges_with_counts(broker: &Broker, vhost: &str) -> Result<Vec<ExchangeInfo>> {
-    let mut all = exchanges(broker, vhost)?;
+    let mut all = exchange_outlines(broker, vhost)?;
     let counts = all.iter_mut().map(|exchange| async move {
+        exchange.arguments = exchange_arguments(broker, vhost, &exchange.name);
         if let Some(queue) = &exchange.holding_queue {
             exchange.messages_delayed = messages_delayed(broker, vhost, queue).await;
         }

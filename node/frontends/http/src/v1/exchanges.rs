@@ -8,6 +8,7 @@ use warren_management::topology;
 
 use super::flows;
 use crate::Role::Management;
+use crate::listing::Listing;
 use crate::rates::{self, Rates};
 use crate::reply::stored;
 use crate::{ApiError, Call, Result, Route, no_content};
@@ -38,7 +39,8 @@ pub async fn require(call: &Call, name: &str) -> Result<()> {
 
 fn declared(call: &Call, vhost: &str) -> Result<Vec<Value>> {
     let mut views = Vec::new();
-    for exchange in topology::exchanges(&call.broker, vhost)?.iter().filter(|one| call.selects("exchange", &one.name)) {
+    let outlines = topology::exchange_outlines(&call.broker, vhost)?;
+    for exchange in outlines.iter().filter(|one| call.selects("exchange", &one.name)) {
         let user = call.broker.metadata().exchange(vhost, &exchange.name).map(|record| record.user.to_string());
         let mut view = json!(exchange);
         view["vhost"] = vhost.into();
@@ -79,15 +81,27 @@ async fn views(call: &Call) -> Result<Vec<Value>> {
     Ok(views)
 }
 
+/// Completes one view at a time, since a copy of all arguments at once could exceed the node's memory.
+fn with_arguments(call: &Call, mut view: Value) -> Value {
+    let text = |field: &str| view[field].as_str().unwrap_or_default();
+    let arguments = topology::exchange_arguments(&call.broker, text("vhost"), text("name"));
+    view["arguments"] = arguments;
+    view
+}
+
 async fn list(call: Call) -> Result {
-    call.list(views(&call).await?)
+    let mut views = views(&call).await?;
+    let mut listing = Listing::parse(&call)?;
+    let names: Vec<&str> = views.iter().map(|view| view["name"].as_str().unwrap_or_default()).collect();
+    let page = listing.select(&names, &|at| with_arguments(&call, views[at].clone()))?;
+    listing.respond(&mut page.into_iter().map(|at| with_arguments(&call, views[at].take())))
 }
 
 async fn get(call: Call) -> Result {
     require(&call, call.param("exchange")).await?;
     let mut view = views(&call).await?.pop().ok_or_else(ApiError::not_found)?;
     flows::add(&call, &mut view, exchange_key(call.param("vhost"), call.param("exchange")), flows::OF_EXCHANGE).await?;
-    call.item(view)
+    call.item(with_arguments(&call, view))
 }
 
 async fn put(call: Call) -> Result {
