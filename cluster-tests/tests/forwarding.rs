@@ -111,6 +111,26 @@ fn a_tool_that_succeeds_has_accounted_for_every_message() {
     suite(&start("home", 1), describe(&start("peer", 1)), "accounting");
 }
 
+#[test]
+fn a_tool_for_files_accounts_for_every_message() {
+    suite(&start("home", 1), describe(&start("peer", 1)), "files");
+}
+
+#[test]
+fn a_backup_is_a_consistent_cut() {
+    suite(&start("home", 1), describe(&start("peer", 1)), "cuts");
+}
+
+#[test]
+fn a_move_accounts_for_what_remains() {
+    suite(&start("home", 1), describe(&start("peer", 1)), "remains");
+}
+
+#[test]
+fn a_move_accounts_for_its_sources() {
+    suite(&start("home", 1), describe(&start("peer", 1)), "sources");
+}
+
 fn table_as_json(table: &FieldTable) -> Value {
     let plain = |value: &FieldValue| match value {
         FieldValue::Bool(flag) => json!(flag),
