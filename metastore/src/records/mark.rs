@@ -9,8 +9,8 @@ use super::stored::{self, Invalid, Record, Unknown};
 use crate::machine::Write;
 use crate::tree::{Payload, Tree};
 
-/// What a tool reads of a queue before it puts messages there, and again at its end. Those of a restore and an import
-/// are stored for a repeated run, and are deleted with the queue.
+/// What a tool reads of a queue before it puts messages there, and again at its end. That of a restore is stored for a
+/// repeated run, and is deleted with the queue.
 #[derive(Clone, Copy, PartialEq, Eq, Message, Serialize, Deserialize)]
 #[serde(default)]
 pub struct QueueMark {
@@ -56,9 +56,7 @@ pub struct QueueMark {
     /// `None` if the queue does not count them.
     #[prost(message, optional, tag = "14")]
     pub drops: Option<DropCounts>,
-    /// In the stored mark of an import: the checksum of its first message, which tells it from other imports.
-    #[prost(fixed32, optional, tag = "15")]
-    pub input: Option<u32>,
+    // Tag 15 is reserved: stored marks may have a checksum there.
 }
 
 /// What a queue's limits have removed so far. A queue that is not replicated counts from the start of its node.
@@ -102,7 +100,7 @@ impl QueueMark {
         put_beside_queue(vhost, queue, layout::mark(vhost, queue, tool), Record::encode(self)).into()
     }
 
-    /// As a protobuf message, of at most 168 bytes.
+    /// As a protobuf message, of at most 163 bytes.
     pub fn to_bytes(self) -> Vec<u8> {
         self.encode_to_vec()
     }

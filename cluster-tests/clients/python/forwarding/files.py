@@ -171,7 +171,7 @@ def test_a_killed_import_is_resumed(home: Site, tmp_path: Path) -> None:
     for name, part in {"all": lines, "other": lines[1:], "short": lines[:1]}.items():
         (tmp_path / name).write_text("".join(part))
     words = ["import", "q", "-p", home.vhost]
-    assert "has imported nothing" in home.tool("messages", *words, tmp_path / "all", "--resume", status=65)
+    assert "no import into the queue" in home.tool("messages", *words, tmp_path / "all", "--resume", status=65)
 
     with subprocess.Popen([*home.node["warren"], "messages", "-n", home.node["name"], *words], stdin=subprocess.PIPE, text=True) as run:
         run.stdin.write("".join(lines[:3]))

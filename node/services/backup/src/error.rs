@@ -96,7 +96,7 @@ pub enum Error {
         "{cause}; the first {imported} messages are imported, and some later ones may be: --skip {imported} goes on"
     )]
     PartlyImported { imported: u64, cause: Box<Error> },
-    #[error("this node has imported nothing into the queue since it started: use the node of the first run, or --skip")]
+    #[error("no import into the queue is on record: start without --resume, or use --skip")]
     NothingToResume,
     #[error("the queue's latest import, which stopped after {messages} messages, had another input")]
     OtherInput { messages: u64 },

@@ -21,6 +21,7 @@ mod error;
 mod format;
 #[doc(hidden)]
 pub mod fuzzing;
+mod import;
 pub mod jobs;
 mod leases;
 mod messages;
@@ -35,7 +36,8 @@ pub use archive::Archive;
 pub use balance::Balance;
 pub use create::{CreateOptions, create};
 pub use error::{Error, Result};
-pub use messages::{ImportOptions, check_lines, export, import};
+pub use import::{ImportOptions, check_lines, import};
+pub use messages::export;
 pub use node::{Node, Take};
 pub use progress::{Progress, Status};
 pub use protocol::{Link, METHOD, QueueName, Reply, Request};

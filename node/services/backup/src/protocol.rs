@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use warren_broker::meter::Charge;
 use warren_management::{Code, Error as NodeError};
-use warren_metastore::records::QueueMark;
+use warren_metastore::records::{ImportProgress, QueueMark};
 use warren_raft::transport::CallError;
 
 use crate::format::manifest::{Limits, QueueEntry};
@@ -144,12 +144,12 @@ pub enum Operation {
     Import {
         queue: QueueName,
         admission: Admission,
-        /// Where the input stands after this page. Warren 0.3 neither sends nor reads it.
-        end: Option<Position>,
+        /// What to record once the queue has confirmed this page. Warren 0.3 neither sends nor reads it.
+        record: Option<Box<ImportProgress>>,
         /// Asks only for the queue's mark. Warren 0.3 takes this for an empty page, and tells nothing.
         mark: Option<Marking>,
     },
-    /// Asks how far the latest import into the queue through this node has come. It is never forwarded.
+    /// Asks how far the latest import into the queue has come. It is never forwarded.
     LastImport(QueueName),
     /// Has the node log a tool's start or end.
     Log {
@@ -183,15 +183,6 @@ pub enum Operation {
     Take(QueueName, Take),
 }
 
-/// A place in the input of an import.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Position {
-    /// The messages before it.
-    pub messages: u64,
-    /// Of their contents. It tells one input from another.
-    pub crc32c: u32,
-}
-
 /// Where a queue's restore goes on.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub struct Start {
@@ -205,36 +196,10 @@ pub struct Start {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub enum Marking {
     Current,
-    /// The current one, which the cluster stores for a repeated run.
-    Begin(Tool),
+    /// The current one, which the cluster stores for a repeated restore.
+    Begin,
     /// The stored one.
-    Earlier(Tool),
-}
-
-/// A queue has a stored mark for each of these.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub enum Tool {
-    Restore,
-    /// With the checksum of its first message.
-    Import(u32),
-}
-
-impl Tool {
-    /// Its name in the metadata.
-    pub fn name(self) -> &'static str {
-        match self {
-            Tool::Restore => "restore",
-            Tool::Import(_) => "import",
-        }
-    }
-
-    /// See [`QueueMark::input`].
-    pub fn input(self) -> Option<u32> {
-        match self {
-            Tool::Restore => None,
-            Tool::Import(checksum) => Some(checksum),
-        }
-    }
+    Earlier,
 }
 
 /// A request to a node.
@@ -282,7 +247,7 @@ pub struct Reply {
     /// A deleted queue still passes messages on.
     pub(crate) is_draining: bool,
     /// How far the latest import has come.
-    pub(crate) imported: Option<Position>,
+    pub(crate) imported: Option<ImportProgress>,
     pub(crate) mark: Option<QueueMark>,
     pub(crate) definitions: String,
     pub(crate) queues: Vec<QueueEntry>,
@@ -373,7 +338,7 @@ impl dyn Link + '_ {
     /// `None` if none is stored, or the release of a node has no marks.
     pub(crate) fn mark(&self, queue: &QueueName, which: Marking) -> Result<Option<QueueMark>> {
         let admission = Admission::default();
-        Ok(retry(|| self.ask(Operation::Import { queue: queue.clone(), admission, end: None, mark: Some(which) }))?
+        Ok(retry(|| self.ask(Operation::Import { queue: queue.clone(), admission, record: None, mark: Some(which) }))?
             .mark)
     }
 

@@ -14,7 +14,7 @@ use crate::definitions::Definitions;
 use crate::format::line;
 use crate::format::manifest::{Limits, QueueEntry, RECORDS};
 use crate::leases::holding;
-use crate::protocol::{Admission, Hold, Marking, Operation, Put, SourceLimits, Start, Tool, retry};
+use crate::protocol::{Admission, Hold, Marking, Operation, Put, SourceLimits, Start, retry};
 use crate::receipts::Filled;
 use crate::{Archive, Error, Link, Progress, QueueName, Result};
 
@@ -266,8 +266,8 @@ impl Restore<'_> {
     /// A queue's mark from before its first page, whichever run gave it that.
     fn first_mark(&self, queue: &QueueName, from: Start) -> Result<Option<QueueMark>> {
         let mark = match from.pages {
-            0 => self.link.mark(queue, Marking::Begin(Tool::Restore))?,
-            _ => match self.link.mark(queue, Marking::Earlier(Tool::Restore))? {
+            0 => self.link.mark(queue, Marking::Begin)?,
+            _ => match self.link.mark(queue, Marking::Earlier)? {
                 None => {
                     let text = format!("{queue} has no mark of the earlier run, whose messages are only counted");
                     if self.has_warren_0_4 {

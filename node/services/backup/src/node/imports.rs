@@ -1,34 +1,63 @@
-//! Remembers how far each queue's latest import has come, for a tool that was killed before it could say so.
+//! Records how far each queue's latest import has come, for the run that goes on with it.
+//!
+//! The record is in the metadata. An import needs neither `warren_0.4.0` nor a majority, so a record that cannot be
+//! stored stays in this node's memory instead.
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 use warren_management::Result;
+use warren_metastore::records::ImportProgress;
 use warren_proto::ids::GroupId;
 
 use super::Node;
-use crate::protocol::Position;
 use crate::{QueueName, Reply};
 
+/// Bounds the wait of a page that is sent before this node has noticed the loss of the majority.
+const STORE_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Locked while a page is published. The node finishes a page whose tool has gone, and a question must wait for that.
-type SharedPosition = Arc<tokio::sync::Mutex<Option<Position>>>;
+type Unstored = Arc<tokio::sync::Mutex<Option<ImportProgress>>>;
 
 #[derive(Default)]
-struct Imports(Mutex<HashMap<GroupId, SharedPosition>>);
+struct Imports(Mutex<HashMap<GroupId, Unstored>>);
 
 impl Node {
-    pub(super) async fn lock_import(&self, group: GroupId) -> OwnedMutexGuard<Option<Position>> {
-        self.import_position(group).lock_owned().await
+    pub(super) async fn lock_import(&self, group: GroupId) -> OwnedMutexGuard<Option<ImportProgress>> {
+        self.unstored_import(group).lock_owned().await
+    }
+
+    /// Returns the record if the metadata has not taken it.
+    pub(super) async fn store_import(&self, queue: &QueueName, record: ImportProgress) -> Option<ImportProgress> {
+        let record = ImportProgress { written_ms: warren_env::time::wall_ms(), ..record };
+        let metadata = self.broker.metadata();
+        if !self.broker.feature_flags().has_warren_0_4() || !metadata.has_majority() {
+            return Some(record);
+        }
+
+        let error = metadata.write_within(record.put(&queue.vhost, &queue.name), STORE_TIMEOUT).await.err()?;
+        tracing::warn!(%queue, %error, "failed to store import progress");
+        Some(record)
     }
 
     pub(super) async fn last_import(&self, queue: &QueueName) -> Result<Reply> {
+        let metadata = self.broker.metadata();
+        if metadata.has_majority() {
+            self.fence().await?;
+        }
+
         let group = self.target(queue).await?.group;
-        Ok(Reply { imported: *self.lock_import(group).await, ..Reply::default() })
+        let unstored = self.lock_import(group).await;
+        let stored = ImportProgress::get(&metadata.tree(), &queue.vhost, &queue.name)?;
+        // Another node may have stored a later one. Each record is true in itself, so a wrong clock hides no loss.
+        let imported = stored.into_iter().chain(*unstored).max_by_key(|record| record.written_ms);
+        Ok(Reply { imported, ..Reply::default() })
     }
 
-    fn import_position(&self, group: GroupId) -> SharedPosition {
+    fn unstored_import(&self, group: GroupId) -> Unstored {
         let imports = self.broker.service::<Imports>();
         let mut imports = imports.0.lock();
         // Deleted queues make room before the table grows.

@@ -1,4 +1,4 @@
-//! Reads the marks of queues for a tool, and stores those that a repeated run needs.
+//! Reads the marks of queues for a tool, and stores those that a repeated restore needs.
 
 use warren_broker::moves::queue_mark;
 use warren_management::Result;
@@ -8,22 +8,23 @@ use super::Node;
 use crate::protocol::Marking;
 use crate::{QueueName, Reply};
 
+/// The name of a restore's mark in the metadata.
+const TOOL: &str = "restore";
+
 impl Node {
     pub(super) async fn mark(&self, queue: &QueueName, which: Marking) -> Result<Reply> {
         let target = self.target(queue).await?;
         let metadata = self.broker.metadata();
         let mark = match which {
-            Marking::Earlier(tool) => QueueMark::get(&metadata.tree(), &queue.vhost, &queue.name, tool.name())?
-                .filter(|mark| mark.input == tool.input()),
-            Marking::Current | Marking::Begin(_) => queue_mark(&self.broker, &target).await?,
+            Marking::Earlier => QueueMark::get(&metadata.tree(), &queue.vhost, &queue.name, TOOL)?,
+            Marking::Current | Marking::Begin => queue_mark(&self.broker, &target).await?,
         };
 
-        if let (Marking::Begin(tool), Some(mark)) = (which, mark)
+        if let (Marking::Begin, Some(mark)) = (which, mark)
             && self.broker.feature_flags().has_warren_0_4()
         {
-            let mark = QueueMark { input: tool.input(), ..mark };
-            // An import needs no majority of the metadata. A repeated run says so if it finds no mark.
-            if let Err(error) = metadata.write(mark.put(&queue.vhost, &queue.name, tool.name())).await {
+            // A repeated run says so if it finds no mark.
+            if let Err(error) = metadata.write(mark.put(&queue.vhost, &queue.name, TOOL)).await {
                 tracing::warn!(%queue, %error, "failed to store queue mark");
             }
         }

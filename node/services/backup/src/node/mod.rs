@@ -139,8 +139,8 @@ impl Node {
             Operation::Begin { backup, queues, again } => return self.begin(backup, &queues, again).await,
             Operation::Put(put) => return self.put(&put, decoded(page)?).await,
             Operation::Import { queue, mark: Some(which), .. } => return self.mark(&queue, which).await,
-            Operation::Import { queue, admission, end, .. } => {
-                return self.import(&queue, decoded(page)?, admission, end).await;
+            Operation::Import { queue, admission, record, .. } => {
+                return self.import(&queue, decoded(page)?, admission, record.as_deref()).await;
             }
             Operation::LastImport(queue) => return self.last_import(&queue).await,
             Operation::Close(cursor) => self.close_scan(cursor.id),

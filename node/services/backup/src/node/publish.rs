@@ -9,7 +9,7 @@ use warren_broker::session::registry::Sessions;
 use warren_broker::{Attributes, QueuedMessage, Session, SessionEvent};
 use warren_management::Result;
 use warren_metastore::projections::QueueTarget;
-use warren_metastore::records::QueueKind;
+use warren_metastore::records::{ImportProgress, QueueKind};
 use warren_proto::message::Message;
 use warren_proto::table::TableRef;
 use warren_queues::classic::Overflow;
@@ -19,7 +19,7 @@ use super::Node;
 use crate::format::line;
 use crate::format::manifest::Limits;
 use crate::format::page::{Item, Page, State};
-use crate::protocol::{Admission, Position, SourceLimits};
+use crate::protocol::{Admission, SourceLimits};
 use crate::{Error, QueueName, Reply};
 
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(60);
@@ -34,7 +34,7 @@ impl Node {
         queue: &QueueName,
         page: Page,
         admission: Admission,
-        end: Option<Position>,
+        record: Option<&ImportProgress>,
     ) -> Result<Reply> {
         let target = self.target(queue).await?;
         let limit = self.max_message_size;
@@ -44,9 +44,11 @@ impl Node {
             return Err(Error::TooLarge { size, limit }.into());
         }
 
-        let mut position = self.lock_import(target.group).await;
+        let mut unstored = self.lock_import(target.group).await;
         let reply = self.publish_items(&target, &page.messages, admission).await?;
-        *position = end;
+        if let Some(record) = record {
+            *unstored = self.store_import(queue, *record).await;
+        }
         Ok(reply)
     }
 

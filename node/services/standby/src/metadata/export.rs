@@ -13,7 +13,7 @@ use warren_broker::{Broker, clock};
 use warren_env::time::Instant;
 use warren_metastore::legacy::Row;
 use warren_metastore::projections::View;
-use warren_metastore::records::{Claim, Portable, Queue, QueueMark, Record, RestoreProgress};
+use warren_metastore::records::{Claim, ImportProgress, Portable, Queue, QueueMark, Record, RestoreProgress};
 use warren_metastore::tree::{Component, Node, Payload, Tree};
 
 use super::translate::decrypted;
@@ -122,7 +122,7 @@ fn is_copied(tree: &Tree, path: &[Component], payload: &Payload) -> bool {
     }
     match Queue::decode(payload) {
         Ok(queue) => queue.exclusive_owner.is_none() && (queue.durable || queue.is_replicated()),
-        // A restore's count of pages could be ahead of its queue's copy, and a mark is of the primary's queue.
-        Err(_) => ![RestoreProgress::KIND, QueueMark::KIND].contains(&payload.kind),
+        // A tool's progress could be ahead of its queue's copy, and a mark is of the primary's queue.
+        Err(_) => ![RestoreProgress::KIND, ImportProgress::KIND, QueueMark::KIND].contains(&payload.kind),
     }
 }
