@@ -104,6 +104,12 @@ impl Api {
     /// field [`ONLY_OUTBOX`]. They would be lost with a source that is retired as empty.
     pub fn queues_with_outboxes(&self) -> Result<Vec<Value>> {
         let mut queues = self.queues()?;
+        // Those with `at-least-once` count in `messages`, in RabbitMQ too, though no client can read them.
+        for queue in &mut queues {
+            if queue["messages_dlx"].as_u64() > Some(0) && queue["messages_dlx"] == queue["messages"] {
+                queue[ONLY_OUTBOX] = true.into();
+            }
+        }
         if !queues.iter().any(is_of_warren) {
             return Ok(queues);
         }
