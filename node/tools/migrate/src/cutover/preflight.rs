@@ -12,16 +12,33 @@ use crate::definitions::normalize::EXACT_ARGUMENTS;
 use crate::error::Result;
 use crate::transfer::{Skip, has_puts, setting, show};
 
-/// Queues that one warning names. The rest are counted.
+/// Names that one line has. The rest are counted.
 const MAX_NAMES: usize = 20;
 const MAX_SIZE_PROPERTY: &str = "warren_max_message_size";
 
 /// A warning about the queues that a test selects, if there are any.
 fn about(queues: &[Value], selects: impl Fn(&Value) -> bool, warning: &str) -> Option<String> {
     let names: Vec<_> = queues.iter().filter(|queue| selects(queue)).map(|queue| show(&name_of(queue))).collect();
+    Some(format!("{warning}: {}", some_of(&names)?))
+}
+
+/// Lists the first names, if there are any.
+pub(super) fn some_of(names: &[String]) -> Option<String> {
     let more = names.len().checked_sub(MAX_NAMES).filter(|more| *more > 0).map(|more| format!(" and {more} more"));
     let listed = names[..names.len().min(MAX_NAMES)].join(", ");
-    (!names.is_empty()).then(|| format!("{warning}: {listed}{}", more.unwrap_or_default()))
+    (!names.is_empty()).then(|| format!("{listed}{}", more.unwrap_or_default()))
+}
+
+/// A line about a delayed exchange of a RabbitMQ with so many nodes, unless it is known to be empty.
+fn held_in(exchange: &Value, nodes: usize) -> Option<String> {
+    let name = show(&name_of(exchange));
+    match exchange["messages_delayed"].as_u64() {
+        // The plugin keeps a message on the node that took it, and counts only those of the node that replies.
+        Some(0) if nodes == 1 => None,
+        Some(0) => Some(format!("exchange {name} may have delayed messages on other nodes of the source")),
+        Some(count) => Some(format!("exchange {name} has {count} delayed messages in the source")),
+        None => Some(format!("exchange {name} may have delayed messages: the source does not count them")),
+    }
 }
 
 fn queue_warnings(queues: &[Value], from_rabbitmq: bool, max_size: u64) -> Vec<String> {
@@ -211,13 +228,29 @@ impl Cutover<'_, '_> {
         Ok(warnings)
     }
 
+    /// Names the exchanges with messages that no client can read. Warren keeps those in queues, which are drained.
+    pub(super) fn held_in_exchanges(&self) -> Result<Vec<String>> {
+        let api = &self.source.api;
+        if api.is_warren()? {
+            return Ok(Vec::new());
+        }
+
+        let mut exchanges = api.list("exchanges")?;
+        exchanges.retain(|exchange| exchange["type"] == "x-delayed-message");
+        let nodes = api.list("nodes")?.len();
+        Ok(exchanges.iter().filter_map(|exchange| held_in(exchange, nodes)).collect())
+    }
+
     /// Says which retained messages no client can find.
     pub(super) fn unlisted_retained(&self) -> Result<Option<String>> {
         let api = &self.source.api;
         let has_mqtt = ["mqtt", "mqtt/ssl", "http/web-mqtt", "https/web-mqtt"].map(|protocol| api.ports(protocol));
         let has_mqtt = has_mqtt.into_iter().collect::<Result<Vec<_>>>()?.iter().any(|ports| !ports.is_empty());
         Ok(match self.endpoints("mqtt")?.0 {
-            Some(_) if api.is_warren()? => None,
+            Some(_) if api.is_warren()? => api.find("metadata")?.is_none().then_some(
+                "Warren 0.3 does not list retained MQTT messages whose topics begin with $: only those are copied that \
+                 have an exact subscription or are in the plan's retained_topics",
+            ),
             Some(_) => Some(
                 "RabbitMQ does not list retained MQTT messages: only those are copied whose topics have an exact \
                  subscription or are in the plan's retained_topics",
@@ -235,6 +268,15 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_delayed_exchange_is_empty_only_if_its_only_node_says_so() {
+        let exchange = |count: Option<u64>| json!({"vhost": "/", "name": "later", "messages_delayed": count});
+        assert_eq!(held_in(&exchange(Some(0)), 1), None);
+        assert!(held_in(&exchange(Some(0)), 3).unwrap().contains("on other nodes"));
+        assert!(held_in(&exchange(Some(7)), 1).unwrap().contains("has 7 delayed messages"));
+        assert!(held_in(&exchange(None), 1).unwrap().contains("does not count"));
+    }
 
     #[test]
     fn a_warning_names_its_queues_up_to_a_limit() {
