@@ -11,6 +11,7 @@ use warren_client::{Removed, Uri};
 
 use super::changes::Digests;
 use super::link_receipts::LinkReceipt;
+use super::retained::Copies;
 use super::streams::Progress;
 use crate::amqp::Amqp;
 use crate::api::{Api, Name, TIMEOUT};
@@ -123,6 +124,8 @@ pub struct State {
     /// By `VHOST/NAME`, as in an API path.
     #[serde(default)]
     pub streams: BTreeMap<String, Progress>,
+    #[serde(default)]
+    pub retained: Copies,
     /// What was accepted as staying in the source, by step.
     #[serde(default)]
     pub accepted: BTreeMap<String, Vec<String>>,
