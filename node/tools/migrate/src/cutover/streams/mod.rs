@@ -4,27 +4,32 @@
 //! gives them the same ids, so the target drops them. Offsets differ where the source has trimmed its beginning or
 //! spent offsets on tracking, so a stored one is translated by counting messages.
 
+mod progress;
+mod retention;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use warren_client::Uri;
 use warren_client::stream::Client;
 use warren_proto::amqp10::{self, Sections};
 use warren_proto::stream::{Code, Entry, FrameWriter, key};
 
-use super::Cutover;
+use super::{Cutover, Step};
 use crate::amqp::{CONNECTION_NAME, REPLY_TIMEOUT};
 use crate::api::{Api, Name, name_of, path};
 use crate::error::Result;
 use crate::transfer::{Skip, depth, pause, show};
+pub use progress::Progress;
+use retention::Retention;
 
 /// The name under which the target remembers the publishing ids.
 const PUBLISHER: &str = "warren-cutover";
 const UNCOPIED: &str = "with whatever it had gained since it was last copied";
+const FIRST_OFFSET: &[u8] = b"first_chunk_id";
 const FROM_OFFSET: u16 = 4;
 const CREDIT: u16 = 4;
 /// Bytes of entries after which a frame is sent; half of the usual limit on frames.
@@ -34,24 +39,6 @@ const FRAME_ENTRIES: usize = 4096;
 /// How long the copy runs between two saves of its progress.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 const OFFSET_POLL: Duration = Duration::from_millis(20);
-
-/// How far a stream is copied.
-#[derive(Clone, Copy, Default, Serialize, Deserialize)]
-pub struct Progress {
-    /// The source's offset at which to go on.
-    next: u64,
-    copied: u64,
-    /// So many messages at the start of the target's stream are known to be copies, with no client's among them.
-    unmixed: u64,
-    /// The source's retention has removed messages between two passes.
-    overtaken: bool,
-    /// The first offset and the time of the last chunk that was read, by which the stream is recognised.
-    #[serde(default)]
-    last_chunk: Option<(u64, u64)>,
-    /// The source's stream was deleted and declared again between two passes.
-    #[serde(default)]
-    replaced: bool,
-}
 
 impl Progress {
     /// Whether a stream with chunks from the offset `first` to the offset `last` is another than the one read so far.
@@ -241,6 +228,10 @@ fn stored_offsets(api: &Api, (vhost, stream): &Name) -> Result<Option<BTreeMap<S
     Ok(api.find(&path(&["stream", vhost, stream, "tracking"]))?.map(offsets))
 }
 
+fn retention_of(api: &Api, (vhost, stream): &Name) -> Result<Retention> {
+    Ok(Retention::of(&api.find(&path(&["queues", vhost, stream]))?.unwrap_or_default()))
+}
+
 impl Cutover<'_, '_> {
     /// Copies what the streams have gained since the last pass. Returns what it could not copy.
     pub(super) fn copy_streams(&mut self) -> Result<Vec<String>> {
@@ -275,63 +266,68 @@ impl Cutover<'_, '_> {
         let id = path(&[&name.0, &name.1]);
         // Read first: the copy then covers every offset.
         let offsets = stored_offsets(&self.source.api, name).map_err(io::Error::other)?;
-        let mut progress = self.state.streams.get(&id).copied().unwrap_or_default();
+        let source_retention = retention_of(&self.source.api, name).map_err(io::Error::other)?;
+        let target_retention = retention_of(&self.target.api, &counterpart).map_err(io::Error::other)?;
         runtime.block_on(async {
             let mut source = End::open(source_uri, name).await?;
             let mut target = End::open(target_uri, &counterpart).await?;
             let stats = source.stats().await?;
             let sequence = target.query(key::QUERY_PUBLISHER_SEQUENCE, PUBLISHER).await?;
-            let first = stats.get(&b"first_chunk_id"[..]);
-            let last = stats.get(&b"committed_chunk_id"[..]);
-            if sequence < progress.copied {
-                // The target's stream was declared anew.
-                progress = Progress::default();
-            }
-            if let (Some(&first), Some(&last)) = (first, last)
-                && progress.is_of_another(source_uri, name, first, last).await?
-            {
-                progress = Progress { next: 0, copied: sequence, last_chunk: None, replaced: true, ..progress };
-            }
+            let first = stats.get(FIRST_OFFSET).copied().unwrap_or(0);
+            let last = stats.get(&b"committed_chunk_id"[..]).copied();
+
+            let mut progress = self.state.streams.get(&id).copied().unwrap_or_else(|| Progress::new(first, sequence));
+            let is_copy_replaced = sequence < progress.copied;
             // An empty one is not copied from its start yet: it may only be waiting for its replicas.
             let is_emptied = last.is_none() && progress.last_chunk.is_some();
-            if let Some(&first) = first.filter(|first| **first > progress.next) {
-                progress = Progress { next: first, copied: sequence, overtaken: progress.copied > 0, ..progress };
+            if let Some(last) = last
+                && progress.is_of_another(source_uri, name, first, last).await?
+            {
+                progress.follow_replacement();
+                progress.copied = sequence;
             }
+            if is_copy_replaced && !is_emptied {
+                progress.restart(first, sequence);
+            } else if first > progress.next {
+                progress.skip_to(first);
+                progress.copied = sequence;
+            }
+
+            let mut shorter = target_retention.shorter_than(source_retention);
+            if shorter.is_some() && self.options.accept.contains(&Step::Definitions) {
+                progress.accepted = Some(target_retention);
+            }
+            shorter.take_if(|_| progress.accepted == Some(target_retention));
+
             let before = progress.copied;
-            let mut saved_at = None::<Instant>;
-            if let Some(&last) = last.filter(|last| **last >= progress.next) {
-                let declare = |frame: FrameWriter| frame.u8(0).string(PUBLISHER).string(&counterpart.1);
-                target.client.call(key::DECLARE_PUBLISHER, Code::Ok, declare).await?;
-                source.subscribe(progress.next).await?;
-                while progress.next <= last {
-                    if saved_at.is_none_or(|at| at.elapsed() >= CHECKPOINT_INTERVAL) {
-                        self.checkpoint(&id, progress)?;
-                        saved_at = Some(Instant::now());
-                    }
-                    let mut chunks = Vec::new();
-                    let mut bytes = 0;
-                    while progress.next <= last && bytes < FRAME_BYTES {
-                        let chunk = source.next_chunk().await?;
-                        (progress.next, bytes) = (chunk.next_offset(), bytes + chunk.entries.len());
-                        progress.last_chunk = Some((chunk.first_offset, chunk.time));
-                        chunks.push(chunk);
-                    }
-                    progress.copied = target.append(&chunks, progress.copied).await?;
-                }
+            if let Some(last) = last.filter(|last| *last >= progress.next && shorter.is_none()) {
+                self.copy_chunks(&id, &mut source, &mut target, last, &mut progress).await?;
             }
             if target.length().await? <= progress.copied {
                 progress.unmixed = progress.copied;
             }
+            progress.trimmed = target.stats().await?.get(FIRST_OFFSET).map_or(0, |first| progress.copied.min(*first));
             self.checkpoint(&id, progress)?;
             if progress.copied > before {
                 self.console.print(&format!("  copied {} messages of stream {}", progress.copied - before, show(name)));
             }
-            let mut problems = Vec::from_iter(progress.overtaken.then(|| "retention overtook the copy".to_owned()));
+
+            let mut problems = progress.losses();
+            problems.extend(shorter.as_ref().map(|limit| {
+                format!(
+                    "it is not copied while the target keeps less: its {limit}; raise that or add --accept definitions"
+                )
+            }));
+            // Equal limits trim at different segment boundaries, so only a copy without any must be whole.
+            let is_unlimited = target_retention == Retention::default() && progress.accepted.is_none();
+            if is_unlimited && progress.trimmed > 0 && progress.copied - progress.trimmed < progress.next - first {
+                problems.push(format!("an earlier limit of the target has removed {} copies", progress.trimmed));
+            }
             problems.extend(
                 (progress.replaced || is_emptied).then(|| format!("it was deleted and declared again, {UNCOPIED}")),
             );
             match offsets {
-                Some(_) if is_emptied => {}
+                Some(_) if is_emptied || shorter.is_some() => {}
                 Some(offsets) => {
                     let positions = translate(End::open(source_uri, name).await?, &offsets, progress).await?;
                     problems.extend(self.store_offsets(&mut target, &counterpart, positions, progress).await?);
@@ -340,6 +336,52 @@ impl Cutover<'_, '_> {
             }
             Ok(problems)
         })
+    }
+
+    /// Copies up to and including the chunk at the offset `last`.
+    async fn copy_chunks(
+        &mut self,
+        id: &str,
+        source: &mut End,
+        target: &mut End,
+        last: u64,
+        progress: &mut Progress,
+    ) -> io::Result<()> {
+        let declare = |frame: FrameWriter| frame.u8(0).string(PUBLISHER).string(&target.stream);
+        target.client.call(key::DECLARE_PUBLISHER, Code::Ok, declare).await?;
+        source.subscribe(progress.next).await?;
+
+        let mut saved_at = None::<Instant>;
+        while progress.next <= last {
+            if saved_at.is_none_or(|at| at.elapsed() >= CHECKPOINT_INTERVAL) {
+                self.checkpoint(id, *progress)?;
+                saved_at = Some(Instant::now());
+            }
+
+            let mut chunks = Vec::new();
+            let mut bytes = 0;
+            while progress.next <= last && bytes < FRAME_BYTES {
+                let chunk = source.next_chunk().await?;
+                // A reader that retention overtakes goes on at the oldest chunk, and is not told.
+                progress.skip_to(chunk.first_offset);
+                progress.next = chunk.next_offset();
+                progress.last_chunk = Some((chunk.first_offset, chunk.time));
+                bytes += chunk.entries.len();
+                chunks.push(chunk);
+            }
+            progress.copied = target.append(&chunks, progress.copied).await?;
+        }
+        Ok(())
+    }
+
+    /// A line on the streams and retained messages that were copied so far, if there are any.
+    pub(super) fn copies_balance(&self) -> Option<String> {
+        let copied: u64 = self.state.streams.values().map(|progress| progress.copied).sum();
+        let trimmed: u64 = self.state.streams.values().map(|progress| progress.trimmed).sum();
+        let streams = (copied > 0)
+            .then(|| format!("{copied} messages of streams, of which the target's retention has removed {trimmed}"));
+        let parts: Vec<_> = streams.into_iter().chain(self.state.retained.balance()).collect();
+        (!parts.is_empty()).then(|| format!("Copies: {}", parts.join("; ")))
     }
 
     /// A line for each stream of the target with messages that are no copies. Nothing takes those to the source.

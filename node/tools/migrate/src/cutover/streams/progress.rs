@@ -1,0 +1,108 @@
+//! How far a stream is copied, and what its copy is known to lack.
+
+use serde::{Deserialize, Serialize};
+
+use super::retention::Retention;
+
+/// Kept in the cutover's state, so that a loss is named by every later pass too.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Progress {
+    /// The source's offset at which the copy begins.
+    start: u64,
+    /// The source's offset at which to go on.
+    pub next: u64,
+    pub copied: u64,
+    /// So many messages at the start of the target's stream are known to be copies, with no client's among them.
+    pub unmixed: u64,
+    /// The source's retention has removed messages before they were copied.
+    overtaken: bool,
+    /// The offsets that those had. Warren 0.3 did not count them.
+    skipped: u64,
+    /// The first offset and the time of the last chunk that was read, by which the stream is recognised.
+    pub last_chunk: Option<(u64, u64)>,
+    /// The source's stream was deleted and declared again between two passes.
+    pub replaced: bool,
+    /// Offsets that only the copy still had when it was deleted.
+    deleted: u64,
+    /// Copies that the target had before the first pass. It drops as many as repeats, whatever they contain.
+    inherited: u64,
+    /// Copies that the target's retention has removed.
+    pub trimmed: u64,
+    /// A shorter retention of the target that the operator has accepted.
+    pub accepted: Option<Retention>,
+}
+
+impl Progress {
+    /// For a source that begins at the offset `first`, and a target that has had `sequence` copies.
+    pub fn new(first: u64, sequence: u64) -> Self {
+        // Publishing ids repeat those of an earlier copy only if both count from the stream's very beginning.
+        let copied = if first == 0 { 0 } else { sequence };
+        Progress { start: first, next: first, copied, inherited: sequence, ..Progress::default() }
+    }
+
+    /// Begins again, because the target's stream was declared anew.
+    pub fn restart(&mut self, first: u64, sequence: u64) {
+        self.skip_to(first);
+        *self = Progress {
+            deleted: self.deleted + first.saturating_sub(self.start),
+            overtaken: self.overtaken,
+            skipped: self.skipped,
+            replaced: self.replaced,
+            accepted: self.accepted,
+            ..Progress::new(first, sequence)
+        };
+    }
+
+    /// Goes on at the beginning of a source that was declared anew.
+    pub fn follow_replacement(&mut self) {
+        *self = Progress { start: 0, next: 0, last_chunk: None, replaced: true, ..*self };
+    }
+
+    /// Notes that the source has nothing left to copy before this offset.
+    pub fn skip_to(&mut self, offset: u64) {
+        if offset > self.next {
+            self.overtaken = true;
+            self.skipped += offset - self.next;
+            self.next = offset;
+        }
+    }
+
+    /// The lines have counts, so that accepting one loss does not accept the next.
+    pub fn losses(&self) -> Vec<String> {
+        let Progress { skipped, deleted, inherited, .. } = *self;
+        let extent = if skipped > 0 { format!(" by up to {skipped} messages") } else { String::new() };
+        let lines = [
+            self.overtaken.then(|| format!("retention overtook the copy{extent}")),
+            (deleted > 0)
+                .then(|| format!("its copy was deleted with up to {deleted} messages that the source no longer has")),
+            (inherited > 0).then(|| {
+                format!("another cutover had copied {inherited} messages, so as many may be missing or repeated")
+            }),
+        ];
+        lines.into_iter().flatten().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_copy_keeps_the_losses_of_the_old_one() {
+        let mut progress = Progress::new(10, 0);
+        progress.skip_to(10);
+        progress.restart(10, 0);
+        assert_eq!(progress.losses(), [""; 0]);
+
+        progress.skip_to(15);
+        progress.restart(15, 0);
+        assert_eq!(progress.losses()[0], "retention overtook the copy by up to 5 messages");
+    }
+
+    #[test]
+    fn the_progress_of_an_earlier_release_is_read() {
+        let stored = r#"{"next": 9, "copied": 4, "unmixed": 4, "overtaken": true}"#;
+        assert_eq!(serde_json::from_str::<Progress>(stored).unwrap().losses(), ["retention overtook the copy"]);
+    }
+}
