@@ -123,7 +123,8 @@ fn a_backup_is_a_consistent_cut() {
 
 #[test]
 fn a_move_accounts_for_what_remains() {
-    suite(&start("home", 1), describe(&start("peer", 1)), "remains");
+    let (_peer, nodes, _ports) = start_with_all_protocols("peer", 1_000_000);
+    move_from(nodes, "remains");
 }
 
 #[test]
@@ -374,5 +375,5 @@ fn rabbitmq_3_13_is_moved_field_by_field() {
 #[test]
 #[ignore = "installs and runs RabbitMQ: part of make test-full"]
 fn rabbitmq_4_2_is_moved_field_by_field() {
-    move_from(RabbitMq::start("4.2.5", "rabbit1").describe(), "shop,moves");
+    move_from(RabbitMq::start("4.2.5", "rabbit1").describe(), "shop,moves,remains");
 }
