@@ -1,40 +1,111 @@
 //! Keeps shovels and jobs from taking messages out of queues that a backup has not opened yet.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use warren_env::time::Instant;
 
-/// A [service](crate::Broker::service) with the end of each backup's lease. While one lasts, a mover may publish copies
-/// but keeps their originals.
+/// A [service](crate::Broker::service) with the end of each backup's lease. While one lasts, a [`Mover`] may publish
+/// copies but keeps their originals.
 #[derive(Default)]
-pub struct MoveHold {
-    leases: Mutex<BTreeMap<u64, Instant>>,
-    moves: AtomicU64,
+pub struct MoveHold(Mutex<State>);
+
+/// Under one lock, so that a move which a lease has not stopped is counted before that lease begins.
+#[derive(Default)]
+struct State {
+    leases: BTreeMap<u64, Instant>,
+    moves: u64,
+    in_transit: usize,
 }
 
 impl MoveHold {
     /// Takes or renews a lease, or ends it with a `ttl` of zero.
     pub fn lease(&self, id: u64, ttl: Duration) {
-        self.leases.lock().insert(id, Instant::now() + ttl);
+        self.0.lock().leases.insert(id, Instant::now() + ttl);
     }
 
-    /// Whether any lease lasts.
-    pub fn is_held(&self) -> bool {
-        let mut leases = self.leases.lock();
-        leases.retain(|_, until| *until > Instant::now());
-        !leases.is_empty()
-    }
-
-    /// A mover calls this before it lets go of originals.
-    pub fn count_move(&self) {
-        self.moves.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// How often that has happened. A backup that sees no change knows that nothing has moved, lease or not.
+    /// How often movers have let go of messages. A backup that sees no change knows that none has, lease or not.
     pub fn moves(&self) -> u64 {
-        self.moves.load(Ordering::Relaxed)
+        self.0.lock().moves
+    }
+
+    /// The messages that may be in no queue: their originals are gone, and their copies unconfirmed. The number does
+    /// not grow during a lease.
+    pub fn in_transit(&self) -> usize {
+        self.0.lock().in_transit
+    }
+}
+
+/// One shovel, link or job, as the hold sees it.
+pub struct Mover {
+    hold: Arc<MoveHold>,
+    in_transit: usize,
+}
+
+impl Mover {
+    /// One with nothing in transit.
+    pub fn new(hold: Arc<MoveHold>) -> Self {
+        Mover { hold, in_transit: 0 }
+    }
+
+    /// Returns whether it may let go of a batch of originals now. If so, `unconfirmed` of them are in transit until
+    /// they have [arrived](Self::arrived).
+    pub fn try_release(&mut self, unconfirmed: usize) -> bool {
+        let mut state = self.hold.0.lock();
+        state.leases.retain(|_, until| *until > Instant::now());
+        if !state.leases.is_empty() {
+            return false;
+        }
+
+        state.moves += 1;
+        state.in_transit += unconfirmed;
+        self.in_transit += unconfirmed;
+        true
+    }
+
+    /// The destination has confirmed `count` messages that were in transit.
+    pub fn arrived(&mut self, count: usize) {
+        // A remote source that repeats a delivery tag makes its mover count too many.
+        let count = count.min(self.in_transit);
+        if count > 0 {
+            self.in_transit -= count;
+            self.hold.0.lock().in_transit -= count;
+        }
+    }
+}
+
+impl Drop for Mover {
+    fn drop(&mut self) {
+        // Its messages may yet arrive, so a backup that waits for them must see a move.
+        if self.in_transit > 0 {
+            let mut state = self.hold.0.lock();
+            state.moves += 1;
+            state.in_transit -= self.in_transit;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn during_a_lease_only_abandoned_messages_count_as_a_move() {
+        let hold = Arc::new(MoveHold::default());
+        let mut mover = Mover::new(Arc::clone(&hold));
+        assert!(mover.try_release(3));
+
+        hold.lease(1, Duration::from_secs(3600));
+        assert!(!mover.try_release(5));
+        mover.arrived(2);
+        assert_eq!((hold.moves(), hold.in_transit()), (1, 1));
+
+        drop(mover);
+        assert_eq!((hold.moves(), hold.in_transit()), (2, 0));
+
+        hold.lease(1, Duration::ZERO);
+        assert!(Mover::new(hold).try_release(0));
     }
 }

@@ -6,7 +6,7 @@ mod message;
 mod room;
 mod route;
 
-pub use hold::MoveHold;
+pub use hold::{MoveHold, Mover};
 pub use mark::queue_mark;
 pub use message::{Moved, is_deliverable};
 pub use room::{Room, queue_config};

@@ -1,8 +1,9 @@
 //! Copies a running cluster into a directory.
 //!
 //! The backup is a *consistent cut*. From one moment on, every queue keeps what it passes on, and shovels and jobs
-//! remove nothing. Only then are the queues listed and opened. Whichever queue had a message at that moment therefore
-//! lists it, unless a client has taken it. The bulk is read afterwards, in turns of a page.
+//! remove nothing. Once all that they had removed before has arrived, the queues are listed and opened. Whichever queue
+//! had a message at that moment therefore lists it, unless a client has taken it. The bulk is read afterwards, in turns
+//! of a page.
 
 #[cfg(test)]
 mod tests;
@@ -13,7 +14,7 @@ use std::io::{Seek, Write};
 use std::num::NonZeroU32;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use warren_management::Code;
@@ -30,6 +31,9 @@ const CONCURRENT_PAGES: usize = 4;
 /// Readings of the catalog. Each but the last has found a new queue that needs a lease, or a deleted one that drains.
 const CATALOG_ATTEMPTS: usize = 16;
 const DRAIN_PAUSE: Duration = Duration::from_secs(1);
+/// How long a backup waits for messages in transit. All shovels are held meanwhile, and one may be stuck for good.
+const TRANSIT_TIMEOUT: Duration = Duration::from_secs(5);
+const TRANSIT_POLL: Duration = Duration::from_millis(20);
 /// A file is synced in steps of this size. One long sync at its end would stall a node that shares the disk.
 const SYNC_BYTES: u64 = 16 << 20;
 /// Room that a backup leaves on its disk, since a node whose disk is full exits.
@@ -167,8 +171,11 @@ impl Backup<'_> {
         // A hold can lapse, and there is none without the flag. So the moves are also counted around the openings.
         let mut moves_before = None;
         let mut moves_after = None;
+        let mut has_settled = true;
         let mut open_all = || -> Result<()> {
-            moves_before = self.moves();
+            let start = self.link.ask(Operation::Moves).unwrap_or_default();
+            has_settled = start.in_transit == 0 || (has_leases && self.await_arrivals(&start)?);
+            moves_before = start.moves;
             if has_leases {
                 self.cut(definitions, manifest, copies)?;
             } else {
@@ -204,6 +211,10 @@ impl Backup<'_> {
             moves_after = self.moves();
         }
 
+        if !has_settled {
+            let warning = "a shovel or link with ack-mode on-publish or no-ack had taken messages that its destination had not confirmed, which may be missing";
+            manifest.warnings.push(warning.to_owned());
+        }
         let may_have_moved = moves_before != moves_after || (moves_before.is_none() && copies.len() > 1);
         if !has_leases && (may_have_moved || manifest.queues.iter().any(|entry| entry.passes_on)) {
             let warning =
@@ -219,6 +230,20 @@ impl Backup<'_> {
     /// How often shovels and jobs have moved messages on each node, if the cluster can tell.
     fn moves(&self) -> Option<BTreeMap<String, u64>> {
         self.link.ask(Operation::Moves).ok()?.moves
+    }
+
+    /// Waits for the messages that were in transit at the `start` of the hold. Returns whether all have arrived.
+    fn await_arrivals(&self, start: &Reply) -> Result<bool> {
+        let deadline = Instant::now() + TRANSIT_TIMEOUT;
+        while Instant::now() < deadline {
+            std::thread::sleep(TRANSIT_POLL);
+            let latest = self.link.ask(Operation::Moves)?;
+            // The counts differ if the node that has them did not answer.
+            if latest.in_transit == 0 && latest.moves == start.moves {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Lists and opens all queues while those that pass messages on are leased.

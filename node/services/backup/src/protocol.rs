@@ -242,6 +242,8 @@ pub struct Reply {
     pub(crate) stale: bool,
     /// How often shovels and jobs have moved messages, for each node on which they have. Warren 0.3 cannot tell.
     pub(crate) moves: Option<BTreeMap<String, u64>>,
+    /// The messages that shovels and links have acknowledged at their sources, and whose copies are unconfirmed.
+    pub(crate) in_transit: usize,
     /// The groups whose outboxes the node is emptying.
     pub(crate) outboxes: Vec<u64>,
     /// A deleted queue still passes messages on.

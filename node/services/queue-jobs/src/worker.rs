@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use warren_broker::Broker;
-use warren_broker::moves::{MoveHold, Moved, Put, Room};
+use warren_broker::moves::{Moved, Mover, Put, Room};
 use warren_broker::operations::admin::check_unprotected;
 use warren_broker::queue::cursor::Cursor;
 use warren_metastore::projections::QueueTarget;
@@ -232,11 +232,10 @@ impl Worker {
             self.count(copied, &skips);
 
             // A backup may have opened the targets before the copies arrived, and this queue not yet.
-            let hold = self.broker.service::<MoveHold>();
-            while hold.is_held() {
+            let mut mover = Mover::new(self.broker.service());
+            while !mover.try_release(0) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-            hold.count_move();
             let deleted = self.cursor.delete(confirmed.into_iter().collect()).await?;
             self.running.update(|job| job.possible_duplicates += copied - deleted);
         }

@@ -2,13 +2,17 @@
 //!
 //! A rejected message stays unacknowledged and is published again from here. Requeueing it would count towards the
 //! source's delivery limit, and a full destination would make the source drop messages.
+//!
+//! Nothing is acknowledged during a backup's [hold](warren_broker::moves::MoveHold), since the backup may have opened
+//! only the destination so far. That goes for every pump, because any host name may lead back to this cluster.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use warren_broker::meter::Charge;
+use warren_broker::moves::Mover;
 use warren_proto::message::Message;
 
 use crate::end::{Delivery, End, Event};
@@ -22,6 +26,8 @@ const MAX_HELD_BYTES: usize = 32 << 20;
 const RESERVE_BYTES: usize = 128 << 10;
 /// Pause in publishing after a rejection.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Interval between checks for the end of a backup's hold, while acknowledgements wait for it.
+const BACKUP_POLL: Duration = Duration::from_millis(100);
 /// How long a stopping pump waits for confirms, and a resuming one for the failed end to close.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -54,7 +60,11 @@ pub struct Pump {
     held_bytes: usize,
     /// The same in the node's budget, with the cost of keeping each message.
     charge: Charge,
+    /// Due to be sent. Only a backup keeps them here beyond a turn.
     acks: Vec<u64>,
+    /// The tags that this turn has published, if the mode acknowledges them before their confirms.
+    early_acks: Vec<u64>,
+    mover: Mover,
     retry_at: Option<Instant>,
     forwarded: u64,
     destination_failed: bool,
@@ -80,15 +90,17 @@ impl Pump {
             held_bytes: 0,
             charge: worker.broker.sessions().budget().forwarding.charge(0),
             acks: Vec::new(),
+            early_acks: Vec::new(),
+            mover: Mover::new(worker.broker.service()),
             retry_at: None,
             forwarded: 0,
             destination_failed: false,
         }
     }
 
-    /// Whether the whole quota is confirmed.
+    /// Whether the whole quota is confirmed and acknowledged.
     pub fn is_finished(&self) -> bool {
-        self.quota == Some(0) && self.pending.is_empty() && self.unconfirmed.is_empty()
+        self.quota == Some(0) && self.pending.is_empty() && self.unconfirmed.is_empty() && self.acks.is_empty()
     }
 
     pub fn progress(&self) -> Progress {
@@ -106,7 +118,8 @@ impl Pump {
             forwarded: self.forwarded,
             pending,
             unconfirmed,
-            remaining: self.quota.map(|quota| quota + pending + unconfirmed),
+            // After a reconnect, the source delivers again what a backup has kept unacknowledged.
+            remaining: self.quota.map(|quota| quota + pending + unconfirmed + self.acks.len() as u64),
         }
     }
 
@@ -134,13 +147,32 @@ impl Pump {
                 self.pending.make_contiguous().sort_by_key(|held| held.tag);
                 Ok(())
             }
+            () = await_backup(&self.acks) => Ok(()),
         };
         let handled = outcomes.into_iter().chain(deliveries).try_for_each(|event| self.handle(event));
         let outcome = waited.and(handled).and_then(|()| self.publish().inspect_err(|_| self.destination_failed = true));
+        self.send_acks();
+        outcome
+    }
+
+    /// Lets the source drop its messages, unless a backup forbids that.
+    fn send_acks(&mut self) {
+        if self.acks.is_empty() && self.early_acks.is_empty() {
+            return;
+        }
+        if !self.mover.try_release(self.early_acks.len()) {
+            // Their confirms will acknowledge them.
+            self.early_acks.clear();
+            return;
+        }
+
+        for tag in &self.early_acks {
+            self.unacknowledged.remove(tag);
+        }
+        self.acks.append(&mut self.early_acks);
         self.acks.sort_unstable();
         self.source.acknowledge(&self.acks, self.unacknowledged.first().copied().unwrap_or(u64::MAX));
         self.acks.clear();
-        outcome
     }
 
     /// Whether the last error was the destination's. The pump can then go on with another one.
@@ -155,8 +187,13 @@ impl Pump {
             self.limit_intake();
             self.source.flush()?;
             let mut deliveries = Vec::new();
-            self.source.wait(&mut deliveries).await?;
+            tokio::select! {
+                biased;
+                waited = self.source.wait(&mut deliveries) => waited?,
+                () = await_backup(&self.acks) => {}
+            }
             deliveries.into_iter().try_for_each(|event| self.handle(event))?;
+            self.send_acks();
         }
     }
 
@@ -173,11 +210,15 @@ impl Pump {
         match event {
             Event::Delivery(delivery) => self.take(delivery)?,
             Event::Confirmed(range) => {
+                let mut arrived = 0;
                 for held in self.resolve(range) {
                     self.held_bytes -= held.message.encoded_len();
                     self.forwarded += 1;
-                    self.acknowledge(held.tag);
+                    if !self.acknowledge(held.tag) {
+                        arrived += 1;
+                    }
                 }
+                self.mover.arrived(arrived);
             }
             Event::Rejected(range) => {
                 let rejected = self.resolve(range);
@@ -204,7 +245,7 @@ impl Pump {
                 self.held_bytes += message.encoded_len();
                 self.pending.push_back(Held { tag, message });
             }
-            None => self.acknowledge(tag),
+            None => _ = self.acknowledge(tag),
         }
         Ok(())
     }
@@ -215,32 +256,45 @@ impl Pump {
             && let Some(sequence) = self.destination.publish(&next.message)?
             && let Some(held) = self.pending.pop_front()
         {
-            if self.mode == AckMode::OnPublish {
-                self.acknowledge(held.tag);
+            if self.mode == AckMode::OnPublish && self.unacknowledged.contains(&held.tag) {
+                self.early_acks.push(held.tag);
             }
             self.unconfirmed.insert(sequence, held);
         }
         Ok(())
     }
 
-    fn acknowledge(&mut self, tag: u64) {
-        if self.unacknowledged.remove(&tag) {
+    /// Returns false if the delivery was acknowledged before.
+    fn acknowledge(&mut self, tag: u64) -> bool {
+        let is_due = self.unacknowledged.remove(&tag);
+        if is_due {
             self.acks.push(tag);
         }
+        is_due
     }
 
     /// Takes no more deliveries and awaits outstanding confirms, so that an orderly stop duplicates nothing.
     #[warren_env::boxed]
     pub async fn drain(&mut self) {
-        if self.destination_failed {
-            return;
-        }
-        self.quota = Some(0);
-        let _ =
-            timeout(STOP_TIMEOUT, async { while !self.unconfirmed.is_empty() && self.turn().await.is_ok() {} }).await;
+        let settle = async {
+            if !self.destination_failed {
+                self.quota = Some(0);
+                while !self.unconfirmed.is_empty() && self.turn().await.is_ok() {}
+            }
+            while !self.acks.is_empty() {
+                sleep(BACKUP_POLL).await;
+                self.send_acks();
+            }
+        };
+        let _ = timeout(STOP_TIMEOUT, settle).await;
     }
 
     pub async fn close(self, limit: Duration) {
         let _ = timeout(limit, futures_util::future::join(self.source.close(), self.destination.close())).await;
     }
+}
+
+/// Ends when it is time to try again to send `acks`, and never if there are none.
+async fn await_backup(acks: &[u64]) {
+    if acks.is_empty() { std::future::pending().await } else { sleep(BACKUP_POLL).await }
 }

@@ -1,6 +1,5 @@
 //! The node's side of a tool's [leases](crate::leases).
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,19 +36,24 @@ impl Node {
         }
     }
 
-    pub(super) fn own_moves(&self) -> BTreeMap<String, u64> {
-        let moves = self.broker.service::<MoveHold>().moves();
-        (moves > 0).then(|| (self.broker.name().to_owned(), moves)).into_iter().collect()
+    pub(super) fn own_moves(&self) -> Reply {
+        // In this order, a message that leaves in between shows in both this reply and the next count.
+        let hold = self.broker.service::<MoveHold>();
+        let count = hold.moves();
+        let moves = (count > 0).then(|| (self.broker.name().to_owned(), count)).into_iter().collect();
+        Reply { moves: Some(moves), in_transit: hold.in_transit(), ..Reply::default() }
     }
 
-    /// `None` if a node is too old to tell. One that does not answer is left out, so its moves show as a change if
-    /// it answers only one of a backup's two questions.
-    pub(super) async fn cluster_moves(&self) -> Option<BTreeMap<String, u64>> {
-        let mut moves = self.own_moves();
+    /// Has no counts if a node is too old to tell. One that does not answer is left out, so its moves show as a change
+    /// if it answers only one of a backup's two questions.
+    pub(super) async fn cluster_moves(&self) -> Reply {
+        let mut total = self.own_moves();
         for survey in self.survey_peers().await {
-            moves.extend(survey.moves?);
+            let Some(moves) = survey.moves else { return Reply::default() };
+            total.moves.get_or_insert_default().extend(moves);
+            total.in_transit += survey.in_transit;
         }
-        Some(moves)
+        total
     }
 
     /// Whether a deleted queue still passes messages on. It has no name to lease or scan it by.

@@ -134,7 +134,7 @@ impl Node {
             Operation::Read(cursor) => return self.read_scan(cursor.id).await,
             Operation::Survey => return self.survey(),
             Operation::Drains => return Ok(Reply { is_draining: self.is_draining().await?, ..Reply::default() }),
-            Operation::Moves => return Ok(Reply { moves: self.cluster_moves().await, ..Reply::default() }),
+            Operation::Moves => return Ok(self.cluster_moves().await),
             Operation::Define => return self.define(page).await,
             Operation::Begin { backup, queues, again } => return self.begin(backup, &queues, again).await,
             Operation::Put(put) => return self.put(&put, decoded(page)?).await,

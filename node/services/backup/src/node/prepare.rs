@@ -33,10 +33,9 @@ impl Node {
         Ok(Reply {
             users,
             has_warren_0_4,
-            moves: Some(self.own_moves()),
             outboxes: self.broker.dead_letters().backlogs().iter().map(|(group, _)| group.0).collect(),
             vhosts: view.vhosts().map(|vhost| vhost.name.to_string()).collect(),
-            ..Reply::default()
+            ..self.own_moves()
         })
     }
 

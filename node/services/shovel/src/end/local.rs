@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep_until};
 use warren_broker::access::{Client, Permission, Principal, Resource, Watch};
 use warren_broker::alarms::{Resource as Alarm, Resources};
 use warren_broker::error::Refusal;
-use warren_broker::moves::{MoveHold, Moved, Put};
+use warren_broker::moves::{Moved, Put};
 use warren_broker::operations::{BindingSpec, Context, ExchangeSpec, QueueSpec};
 use warren_broker::session::confirms::Cause;
 use warren_broker::session::registry::Sessions;
@@ -71,9 +71,6 @@ pub struct Local {
     /// The queue of [`Sink::Put`].
     put_into: Option<String>,
     published: u64,
-    hold: Arc<MoveHold>,
-    /// Confirms may be waiting for the end of that hold.
-    is_held: bool,
 }
 
 impl Local {
@@ -102,8 +99,6 @@ impl Local {
             mandatory: false,
             put_into: None,
             published: 0,
-            hold: broker.service(),
-            is_held: false,
             broker,
         })
     }
@@ -169,13 +164,7 @@ impl Local {
                 }
             }
         }
-        // A confirm lets the source drop its message, and a backup may have opened only the destination so far.
-        self.is_held = self.hold.is_held();
-        if self.is_held {
-            return Ok(());
-        }
         let Some(resolved) = self.session.take_confirms() else { return Ok(()) };
-        self.hold.count_move();
         if self.mandatory && resolved.failures.iter().any(|failure| failure.cause == Cause::Deleted) {
             return Err(Error::Unroutable);
         }
@@ -374,7 +363,7 @@ impl End for Local {
             tokio::select! {
                 Some(event) = self.receiver.recv() => self.handle(event),
                 Ok(()) = self.alarms.changed() => {}
-                () = sleep_until(self.next_tick), if self.is_held || self.session.needs_tick() || self.caller.user.is_revocable() => {
+                () = sleep_until(self.next_tick), if self.session.needs_tick() || self.caller.user.is_revocable() => {
                     self.next_tick = Instant::now() + TICK;
                     self.session.tick(&mut self.outputs);
                 }

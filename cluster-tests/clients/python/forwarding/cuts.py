@@ -1,0 +1,80 @@
+"""A backup has each message that a shovel moves meanwhile, or warns."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from .site import Site, alone, until
+
+COUNT = 50
+
+
+def back_up(site: Site, directory: Path) -> set[int]:
+    """The numbers in a backup that has not warned."""
+    site.tool("backup", "create", directory)
+    lines = site.tool("messages", "salvage", directory, "-p", site.vhost, "--quiet").splitlines()
+    return {int(json.loads(line)["payload"]) for line in lines}
+
+
+def await_round(site: Site, shovel: str) -> None:
+    """Waits for more moves than there are messages. With a small prefetch, that takes acknowledgements."""
+    before = site.shovel_status(shovel, state="running")["forwarded"]
+    until(lambda: site.shovel_status(shovel)["forwarded"] > before + COUNT)
+
+
+@alone
+@pytest.mark.parametrize(
+    ("ack_mode", "protocol"), [("on-publish", "local"), ("no-ack", "amqp091"), ("on-confirm", "amqp091"), ("on-confirm", "amqp10")]
+)
+def test_messages_that_circle_through_shovels_are_saved(home: Site, tmp_path: Path, ack_mode: str, protocol: str) -> None:
+    # Queues are opened in the order of their names, so these put time between the two ends.
+    home.queue(*(f"m{number}" for number in range(30)), "z")
+    home.fill("a", COUNT)
+    for source, target in ["az", "za"]:
+        destination = {
+            "local": {"dest_queue": target},
+            "amqp091": {"dest_uri": home.uri, "dest_queue": target},
+            "amqp10": {"dest_uri": f"{home.address}?hostname=vhost:{home.v}", "dest_address": f"/queues/{target}"},
+        }[protocol]
+        home.shovel(source, src_queue=source, src_prefetch_count=10, ack_mode=ack_mode, dest_protocol=protocol, **destination)
+
+    for name in "123":
+        await_round(home, "a")
+        assert back_up(home, tmp_path / name) == set(range(COUNT))
+
+    # The holds have neither lost nor repeated a message.
+    home.api("DELETE", f"parameters/shovel/{home.v}/z")
+    until(lambda: home.channel.queue_declare("z", passive=True).method.consumer_count == 0)
+    home.await_depth("z", COUNT)
+    assert sorted(int(line["payload"]) for line in home.export("z")) == list(range(COUNT))
+
+
+@alone
+def test_a_backup_warns_of_messages_that_only_a_shovel_has(home: Site, tmp_path: Path) -> None:
+    home.policy("^full$", max_length=1, overflow="reject-publish")
+    home.queue("full")
+    home.fill("q", 3)
+    home.shovel(src_queue="q", dest_queue="full", ack_mode="on-publish")
+    until(lambda: len(home.export("q")) < 2)
+    assert "ack-mode" in home.tool("backup", "create", tmp_path / "stuck", status=1)
+
+    # The shovel is between two attempts, and the backup waits for the next.
+    home.api("DELETE", f"policies/{home.v}/p")
+    assert back_up(home, tmp_path / "freed") == {0, 1, 2}
+
+
+@alone
+def test_shovels_to_and_from_another_broker_cause_no_warning(home: Site, peer: Site, tmp_path: Path) -> None:
+    peer.queue("full", x_max_length=1, x_overflow="reject-publish")
+    home.queue("stuck")
+    home.publish("stuck", range(COUNT, COUNT + 2))
+    home.shovel("stuck", src_queue="stuck", dest_uri=peer.uri, dest_queue="full")
+    peer.await_depth("full", 1)
+
+    peer.fill("q", COUNT)
+    home.shovel("in", src_uri=peer.uri, src_queue="q", dest_queue="q", src_prefetch_count=10)
+    home.shovel("out", src_queue="q", dest_uri=peer.uri, dest_queue="q", src_prefetch_count=10)
+    await_round(home, "out")
+    assert COUNT + 1 in back_up(home, tmp_path)
+    await_round(home, "out")
