@@ -56,6 +56,8 @@ def seen_by_clients(site: Site) -> dict[str, Any]:
 
 def test_a_cluster_is_backed_up_under_load(site: Site) -> None:
     contents.fill(site)
+    for queue in declare_on_second_node(site):
+        site.channel.queue_delete(queue)
     lines, load, backup = quiet_queues(site), Load(site), site.files / "backup"
     for name in ("held-classic", "held-quorum"):
         assert [line["state"] for line in lines["/", name]] == ["unacknowledged", "ready", "ready"]
@@ -78,14 +80,35 @@ def test_a_cluster_is_backed_up_under_load(site: Site) -> None:
     back_up_without_a_node(site)
 
 
+def declare_on_second_node(site: Site) -> list[str]:
+    """Queues with a dead-letter exchange that no other node has, named as a warning names their kinds."""
+    kinds = {"replicated queue": {"x-queue-type": "quorum", "x-quorum-initial-group-size": 1}, "classic queue": {"x-queue-type": "classic"}}
+    channel = site.connect(1)
+    for name, arguments in kinds.items():
+        channel.queue_declare(name, durable=True, arguments=arguments | {"x-dead-letter-exchange": "amq.fanout"})
+    channel.connection.close()
+    return list(kinds)
+
+
 def back_up_without_a_node(site: Site) -> None:
-    """The second node has only the classic queue of the virtual host `shop` to itself."""
+    """The second node has the classic queue of the virtual host `shop` to itself."""
+    lone_queues = declare_on_second_node(site)
+    for queue in ("quorum", "classic"):
+        site.channel.queue_delete(queue)
     os.kill(site.nodes[1]["pid"], signal.SIGKILL)
     degraded = site.files / "degraded"
     site.run("backup", "create", degraded, status=UNAVAILABLE, says="--skip-unavailable")
     assert not list(degraded.iterdir())
     site.run("backup", "create", degraded, "--skip-unavailable", status=1, says="lacks the messages of queue 'orders'")
     site.run("backup", "verify", degraded, status=1, says="lacks the messages of queue 'orders'")
+
+    # So far, each deleted queue was seen drained by the first backup, or had most of its nodes among those that run.
+    assert "to pass on" not in (degraded / "manifest.json").read_text()
+    for queue in lone_queues:
+        site.channel.queue_delete(queue)
+    site.run("backup", "create", site.files / "undrained", "--skip-unavailable", status=1)
+    for kind in lone_queues:
+        site.run("backup", "verify", site.files / "undrained", status=1, says=f"{site.nodes[1]['name']} is down, and a deleted {kind}")
 
 
 def test_everything_is_restored(site: Site) -> None:

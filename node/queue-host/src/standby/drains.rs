@@ -1,4 +1,5 @@
-//! Finds out whether deleted queues still pass letters on. Those are not copied until they have reached their targets.
+//! Finds out whether deleted queues still pass letters on. Neither a standby nor a backup has those until they have
+//! reached their targets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,9 +12,34 @@ use warren_proto::ids::{GroupId, NodeId};
 use warren_queues::quorum::MV5;
 
 use super::calls::LIST_DRAINS;
-use super::placements::Undrained;
+use super::placements::{Home, Undrained};
 use crate::queue::hosts::QueueHosts;
 use crate::queue::machine::GroupMachine;
+
+/// What deleted queues may still have to pass on.
+#[derive(Debug)]
+pub struct DrainReport {
+    /// Those that had a Raft group.
+    pub replicated: DrainState,
+    /// Classic queues without mirrors, of any virtual host. A standby does not cover them.
+    pub unreplicated: DrainState,
+}
+
+/// Where the deleted queues of one kind may have letters.
+#[derive(Debug, Default)]
+pub struct DrainState {
+    /// On a running node, so waiting can help.
+    pub is_draining: bool,
+    /// The nodes that did not reply, and had a queue which no survey has seen drained.
+    pub silent: BTreeSet<NodeId>,
+}
+
+impl DrainState {
+    /// Whether any node may, running or not.
+    pub fn may_have_letters(&self) -> bool {
+        self.is_draining || !self.silent.is_empty()
+    }
+}
 
 /// The replicated queues that exist. The caller names them, since the metadata of the other node may be older.
 #[derive(Message)]
@@ -23,6 +49,9 @@ pub(super) struct KnownGroups {
     /// The caller's [`Undrained::drained_revision`].
     #[prost(uint64, tag = "2")]
     drained_revision: u64,
+    /// The caller's [`Undrained::homes`].
+    #[prost(btree_map = "fixed64, message", tag = "3")]
+    homes: BTreeMap<u64, Home>,
 }
 
 /// A node's members of other groups, if their queues pass letters on.
@@ -32,6 +61,9 @@ pub(super) struct Drains {
     members: BTreeMap<u64, Drain>,
     #[prost(message, required, tag = "2")]
     undrained: Undrained,
+    /// A deleted unreplicated queue of the node still has letters.
+    #[prost(bool, tag = "3")]
+    has_unreplicated: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -50,49 +82,69 @@ struct Survey {
 }
 
 impl Survey {
-    /// Whether most members of a deleted queue are silent, and it was never seen drained. They go on when they return,
-    /// even if the others have given up.
-    fn has_hidden_drains(&self) -> bool {
+    /// The silent members of each deleted queue that was never seen drained, if they are most of its members. They go
+    /// on when they return, even if the others have given up.
+    fn silent_majorities(&self) -> BTreeSet<NodeId> {
         let lists = || self.replies.values().map(|reply| &reply.undrained);
         let drained_revision = lists().map(|list| list.drained_revision).max().unwrap_or(0);
-        lists().flat_map(|list| &list.placements).any(|placement| {
-            let silent = self.silent.iter().filter(|node| placement.nodes.contains(&node.0)).count();
-            placement.revision > drained_revision && silent > placement.nodes.len() / 2
-        })
+
+        let mut nodes = BTreeSet::new();
+        for placement in lists().flat_map(|list| &list.placements) {
+            let silent = || self.silent.iter().copied().filter(|node| placement.nodes.contains(&node.0));
+            if placement.revision > drained_revision && silent().count() > placement.nodes.len() / 2 {
+                nodes.extend(silent());
+            }
+        }
+        nodes
     }
 }
 
 impl QueueHosts {
-    /// Whether a running node may have a letter of these virtual hosts in a replicated queue that `view` no longer has.
+    /// Asks all nodes for letters of these virtual hosts in queues that `view` no longer has. A node that is down is
+    /// judged by the deletions since an earlier survey. The other nodes learn the result with the next one.
     #[warren_env::boxed]
-    pub async fn has_draining_queues(self: &Arc<Self>, view: &View, vhosts: &[String]) -> bool {
-        let survey = self.survey_drains(view).await;
-        self.shows_drains(&survey, view, Some(vhosts))
-    }
-
-    /// The same for any node, also one that is down. That is precise only if it is asked often, as by a standby.
-    #[warren_env::boxed]
-    pub async fn may_have_draining_queues(self: &Arc<Self>, view: &View, vhosts: &[String]) -> bool {
+    pub async fn find_drains(self: &Arc<Self>, view: &View, vhosts: &[String]) -> DrainReport {
         // `view` shows a deletion a moment before its placement is noted.
         self.metadata.sync_observers();
 
         let survey = self.survey_drains(view).await;
-        if survey.has_hidden_drains() && !warren_raft::failpoint::is_set("defect.forget_deleted") {
-            return true;
+        DrainReport {
+            replicated: self.replicated_drains(&survey, view, vhosts),
+            unreplicated: self.unreplicated_drains(&survey, view),
         }
-        if self.shows_drains(&survey, view, None) {
-            return self.shows_drains(&survey, view, Some(vhosts));
+    }
+
+    fn replicated_drains(&self, survey: &Survey, view: &View, vhosts: &[String]) -> DrainState {
+        let mut silent = survey.silent_majorities();
+        if !silent.is_empty() && warren_raft::failpoint::is_set("defect.forget_deleted") {
+            silent.clear();
         }
 
-        // The next survey tells the other nodes.
-        self.groups.standby.placements.set_drained(view.applied().0);
-        false
+        if silent.is_empty() && !self.shows_drains(survey, view, None) {
+            self.groups.standby.placements.set_drained(view.applied().0);
+            return DrainState::default();
+        }
+        DrainState { is_draining: self.shows_drains(survey, view, Some(vhosts)), silent }
+    }
+
+    fn unreplicated_drains(&self, survey: &Survey, view: &View) -> DrainState {
+        for (node, home) in survey.replies.values().flat_map(|reply| &reply.undrained.homes) {
+            self.note_home(*node, *home);
+        }
+
+        // A home that replies may also be booting, or have yet to apply a deletion.
+        let homes = self.groups.standby.placements.undrained().homes;
+        let may_drain = |node: &NodeId| homes.get(&node.0).is_some_and(|home| home.may_drain(view.applied().0));
+        DrainState {
+            is_draining: survey.replies.iter().any(|(node, reply)| reply.has_unreplicated || may_drain(node)),
+            silent: survey.silent.iter().copied().filter(may_drain).collect(),
+        }
     }
 
     async fn survey_drains(self: &Arc<Self>, view: &View) -> Survey {
         let groups = replicated_groups(view).into_iter().collect();
-        let drained_revision = self.groups.standby.placements.undrained().drained_revision;
-        let request = Bytes::from(KnownGroups { groups, drained_revision }.encode_to_vec());
+        let Undrained { drained_revision, homes, .. } = self.groups.standby.placements.undrained();
+        let request = Bytes::from(KnownGroups { groups, drained_revision, homes }.encode_to_vec());
 
         let nodes = self.cluster_nodes();
         let requests = nodes.iter().map(|node| (*node, request.clone())).collect();
@@ -126,6 +178,10 @@ impl QueueHosts {
     pub(super) async fn list_drains(&self, known: KnownGroups) -> Drains {
         let placements = &self.groups.standby.placements;
         placements.set_drained(known.drained_revision);
+        for (node, home) in known.homes {
+            self.note_home(node, home);
+        }
+        let has_unreplicated = self.check_own_home();
 
         let known = BTreeSet::from_iter(known.groups);
         let mut others = self.quorum.groups();
@@ -140,14 +196,39 @@ impl QueueHosts {
             };
         }
         members.retain(|group, drain| drain.is_finished || self.quorum.has_group(GroupId(*group)));
-        Drains { members, undrained: placements.undrained() }
+        Drains { members, undrained: placements.undrained(), has_unreplicated }
+    }
+
+    /// Returns whether a deleted unreplicated queue is known to have letters here, and notes it if none has.
+    fn check_own_home(&self) -> bool {
+        // In this order, the host has been told of every deletion up to the revision.
+        let drained_revision = self.metadata.projections().peek().applied().0;
+        self.metadata.sync_observers();
+        let Some(is_draining) = self.classic.has_draining_queues() else { return false };
+
+        if !is_draining {
+            self.note_home(self.me.0, Home { drained_revision, ..Home::default() });
+        }
+        is_draining
     }
 
     /// Called while a queue's deletion is applied, so that no survey sees the queue gone and nothing in its place.
     pub(crate) fn note_placement(&self, queue: &Queue) {
+        let revision = self.metadata.projections().peek().applied().0;
         if !queue.members.is_empty() && queue.kind != QueueKind::Stream {
             let nodes = queue.members.iter().map(|member| member.node.0).collect();
-            self.groups.standby.placements.add(nodes, self.metadata.projections().peek().applied().0);
+            self.groups.standby.placements.add(nodes, revision);
+        } else if queue.kind == QueueKind::Classic && queue.durable {
+            // Also without a dead-letter exchange, since letters outlast the policy that gave it one.
+            self.note_home(queue.home.0, Home { deleted_revision: revision, ..Home::default() });
+        }
+    }
+
+    fn note_home(&self, node: u64, news: Home) {
+        if self.groups.standby.placements.merge_home(node, news) {
+            // The metadata is applied on a thread outside the runtime.
+            let _runtime = self.groups.dead_letters.runtime.enter();
+            self.save_placements();
         }
     }
 

@@ -51,6 +51,7 @@ pub(crate) use backlog::Backlog;
 pub use calls::register_calls;
 pub(crate) use content::{Comparison, Content, Image};
 pub use copier::{Copier, CopyState, Progress, QueueProgress, Upstream};
+pub use drains::{DrainReport, DrainState};
 pub(crate) use kept::Kept;
 pub use member::{AppendRecords, Member};
 pub(crate) use member::{is_marked, mark_as_copy};

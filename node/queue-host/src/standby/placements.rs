@@ -1,8 +1,9 @@
 //! Remembers on which nodes deleted queues were, since a node that is down cannot say that it still drains one.
 //!
 //! Every node sees each deletion in the metadata. It keeps only the latest one for each set of nodes, so the list stays
-//! short in a cluster that no standby ever asks.
+//! short in a cluster that no standby or backup ever asks.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,17 +26,38 @@ pub(super) struct Placement {
     pub revision: u64,
 }
 
+/// The durable unreplicated queues that were deleted on one node. Only that node can say that they have drained.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct Home {
+    /// A revision of the metadata that no longer has the latest of them.
+    #[prost(uint64, tag = "1")]
+    pub deleted_revision: u64,
+    /// Those that were deleted up to this revision have drained.
+    #[prost(uint64, tag = "2")]
+    pub drained_revision: u64,
+}
+
+impl Home {
+    /// Whether a queue that was deleted up to `revision` may still have letters.
+    pub fn may_drain(self, revision: u64) -> bool {
+        self.drained_revision < self.deleted_revision.min(revision)
+    }
+}
+
 /// The placements that may still hold letters.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Undrained {
     #[prost(message, repeated, tag = "1")]
     pub placements: Vec<Placement>,
-    /// All queues that were deleted up to this revision have drained.
+    /// All replicated queues that were deleted up to this revision have drained.
     #[prost(uint64, tag = "2")]
     pub drained_revision: u64,
     /// That of the node, since revisions mean nothing after a reset.
     #[prost(fixed64, tag = "3")]
     incarnation: u64,
+    /// By node.
+    #[prost(btree_map = "fixed64, message", tag = "4")]
+    pub homes: BTreeMap<u64, Home>,
 }
 
 /// This node's list, and its file.
@@ -72,7 +94,18 @@ impl Placements {
         }
     }
 
-    /// Forgets the deletions up to `revision`.
+    /// Adds to what is known of a node, in memory. Returns whether that is worth a write: the drained revision of a
+    /// node without deletions moves with every survey.
+    pub fn merge_home(&self, node: u64, news: Home) -> bool {
+        let mut undrained = self.undrained.lock();
+        let home = undrained.homes.entry(node).or_default();
+        let before = *home;
+        home.deleted_revision = home.deleted_revision.max(news.deleted_revision);
+        home.drained_revision = home.drained_revision.max(news.drained_revision);
+        *home != before && (before.may_drain(u64::MAX) || home.may_drain(u64::MAX))
+    }
+
+    /// Forgets the deletions of replicated queues up to `revision`.
     pub fn set_drained(self: &Arc<Self>, revision: u64) {
         let mut undrained = self.undrained.lock();
         let revision = undrained.drained_revision.max(revision);
@@ -118,13 +151,31 @@ mod tests {
         placements.add(vec![3], 10);
         placements.add(vec![2, 1], 30);
         placements.add(vec![1, 2], 15);
+        let home = Home { deleted_revision: 10, drained_revision: 0 };
+        placements.merge_home(3, home);
         placements.set_drained(20);
 
         // The write has its turn first.
         tokio::task::yield_now().await;
         let _turn = placements.writing.lock().await;
-        let reopened = |incarnation| Placements::open(path.clone(), incarnation).undrained().placements;
-        assert_eq!(reopened(1), [Placement { nodes: vec![1, 2], revision: 30 }]);
-        assert!(reopened(2).is_empty());
+        let reopened = |incarnation| Placements::open(path.clone(), incarnation).undrained();
+        assert_eq!(reopened(1).placements, [Placement { nodes: vec![1, 2], revision: 30 }]);
+        assert_eq!(reopened(1).homes[&3], home, "drained replicated queues say nothing of a home");
+        assert!(reopened(2).placements.is_empty() && reopened(2).homes.is_empty());
+    }
+
+    #[test]
+    fn a_home_may_drain_until_it_has_reported_past_its_latest_deletion() {
+        let placements = Placements::default();
+        let merge = |deleted_revision, drained_revision| {
+            let is_saved = placements.merge_home(1, Home { deleted_revision, drained_revision });
+            (placements.undrained().homes[&1].may_drain(100), is_saved)
+        };
+        assert_eq!(merge(20, 0), (true, true));
+        assert_eq!(merge(0, 19), (true, true), "the home lags");
+        assert_eq!(merge(0, 20), (false, true));
+        assert_eq!(merge(0, 30), (false, false), "an idle survey");
+        assert_eq!(merge(25, 0), (false, false), "a replayed deletion");
+        assert_eq!(merge(31, 0), (true, true));
     }
 }

@@ -254,7 +254,11 @@ impl Backup<'_> {
         for _ in 0..CATALOG_ATTEMPTS {
             leases.take(self.sources()?);
             self.copy_metadata(definitions, manifest)?;
-            if self.link.ask(Operation::Drains)?.is_draining {
+
+            // A node that is down is not waited for.
+            let drains = self.link.ask(Operation::Drains)?;
+            manifest.warnings.extend(drains.notices);
+            if drains.is_draining {
                 // Its messages are in no queue of the catalog yet. The next reading clears the warning.
                 let warning = "a deleted queue or exchange still had messages to pass on, which may be missing";
                 manifest.warnings.push(warning.to_owned());

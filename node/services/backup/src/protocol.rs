@@ -165,7 +165,8 @@ pub enum Operation {
     CheckRoute(QueueName),
     /// Gives a notice for each queue that removes messages sooner than it did at the backup.
     CompareRetention(Vec<QueueEntry>),
-    /// Asks whether a queue that this node knows to be deleted still passes messages on.
+    /// Asks whether a queue that this node knows to be deleted still passes messages on. Gives a notice for each
+    /// node that is down and may have one.
     Drains,
     /// Begins or renews a hold on every node, or ends it with a `ttl_ms` of 0.
     Hold {
@@ -244,8 +245,6 @@ pub struct Reply {
     pub(crate) moves: Option<BTreeMap<String, u64>>,
     /// The messages that shovels and links have acknowledged at their sources, and whose copies are unconfirmed.
     pub(crate) in_transit: usize,
-    /// The groups whose outboxes the node is emptying.
-    pub(crate) outboxes: Vec<u64>,
     /// A deleted queue still passes messages on.
     pub(crate) is_draining: bool,
     /// How far the latest import has come.

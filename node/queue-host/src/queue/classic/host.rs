@@ -15,6 +15,7 @@ use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::table::FieldTable;
 use warren_queues::PauseEpoch;
 use warren_queues::classic::{Assigned, Config, Machine};
+use warren_raft::meter::Meter;
 
 use super::context::Context;
 use super::journal::{Journal, Replay};
@@ -80,6 +81,8 @@ pub struct ClassicHost {
     pub(super) queues: RwLock<Queues>,
     /// Peers that are gone, and whose sessions the queues may still know.
     gone: Mutex<BTreeSet<NodeId>>,
+    /// Counts the deleted queues that still have dead letters.
+    draining: Meter,
 }
 
 impl ClassicHost {
@@ -88,7 +91,7 @@ impl ClassicHost {
         let Machines { by_group: recovered, journals, journal_end } = machines;
         *cx.journal.next_position.lock() = journal_end;
         let queues = RwLock::new(Queues { recovered, journals, ..Queues::default() });
-        ClassicHost { cx: Arc::new(cx), queues, gone: Mutex::default() }
+        ClassicHost { cx: Arc::new(cx), queues, gone: Mutex::default(), draining: Meter::new(usize::MAX) }
     }
 
     /// Lets queues start. The metadata has to be current: they act on their policies at once. `retired`: transient
@@ -183,17 +186,26 @@ impl ClassicHost {
             return self.cx.store.remove(group, &machine.take_removed());
         }
 
+        // Under the lock, so that `has_draining_queues` sees either the journal or the count.
+        let draining = self.draining.charge(1);
         let running = queues.running.remove(&group);
         let recovered = queues.recovered.remove(&group);
         let journal = queues.journals.remove(&group);
         drop(queues);
 
         match (running, recovered, journal) {
-            (Some(queue), ..) => queue.delete(),
-            (None, Some(machine), Some(journal)) => self.drain_deleted(group, machine, journal),
+            (Some(queue), ..) => queue.delete(draining),
+            (None, Some(machine), Some(journal)) => self.drain_deleted(group, machine, journal, draining),
             (None, Some(_), None) => self.cx.store.delete_queue(group),
             (None, None, _) => {}
         }
+    }
+
+    /// Whether a deleted queue still has dead letters here. A node that boots or stops cannot tell.
+    pub(crate) fn has_draining_queues(&self) -> Option<bool> {
+        let queues = self.queues.read();
+        let is_deleted = |group: &GroupId| !self.cx.metadata.has_queue(*group);
+        queues.serving.then(|| self.draining.used() > 0 || queues.journals.keys().any(is_deleted))
     }
 
     /// Stops the queues that the metadata lacks. Their messages are quarantined, unless only dead letters are left.

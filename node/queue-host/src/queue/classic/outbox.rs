@@ -88,7 +88,7 @@ impl ClassicHost {
     }
 
     /// Passes on the recovered dead letters of a deleted queue, and then removes it from the store.
-    pub(super) fn drain_deleted(&self, group: GroupId, machine: Machine, mut journal: Journal) {
+    pub(super) fn drain_deleted(&self, group: GroupId, machine: Machine, mut journal: Journal, draining: Charge) {
         let Some(header) = journal.header().filter(|header| self.has_vhost(header)) else {
             self.cx.store.delete_queue(group);
             return journal.clear(&self.cx.store);
@@ -106,6 +106,7 @@ impl ClassicHost {
         let record = Stored { record, create_revision: Reference::default(), mod_revision: Reference::default() };
         ClassicQueue::new(Arc::clone(&self.cx), Arc::new(record), machine).update(|state, _| {
             state.phase = Phase::Deleted;
+            state.draining = Some(draining);
             state.restore_outbox(journal);
         });
     }
@@ -170,6 +171,7 @@ impl ClassicQueue {
         }
         if state.phase == Phase::Deleted && state.dead_letters().0 == 0 {
             state.drop_outbox(&self.cx.store);
+            state.draining = None;
         }
 
         let Some(Outbound { outbox, worker, .. }) = state.outbound.as_deref_mut() else { return };

@@ -13,6 +13,7 @@ use warren_metastore::records::{Queue, Stored};
 use warren_proto::ids::{Reference, SessionRef};
 use warren_queues::classic::{Event, Events, Machine};
 use warren_queues::{MsgIds, RecentPurges};
+use warren_raft::meter::Charge;
 
 use super::context::Context;
 use super::outbox::Outbound;
@@ -51,6 +52,8 @@ pub(super) struct State {
     /// Set while it reads the keys of the messages that it has started with.
     pub loading_keys_since: Option<Instant>,
     pub outbound: Option<Box<Outbound>>,
+    /// Counts a deleted queue at its host until it has no dead letters left.
+    pub draining: Option<Charge>,
     /// Messages that were dropped ahead of the deletion of its record.
     discarded: u64,
     timer: Option<Timer>,
@@ -229,9 +232,10 @@ impl ClassicQueue {
     }
 
     /// Tells the sessions that the queue is gone, and drops its ready messages.
-    pub fn delete(self: Arc<Self>) {
+    pub fn delete(self: Arc<Self>, draining: Charge) {
         let mut state = self.state.lock();
         state.phase = Phase::Deleted;
+        state.draining = Some(draining);
         self.close_outbox(&mut state);
 
         if !self.cx.metadata.has_queue(self.record.group) {

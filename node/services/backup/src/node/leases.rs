@@ -6,7 +6,7 @@ use bytes::Bytes;
 use warren_broker::moves::{MoveHold, queue_config};
 use warren_broker::node::QUEUE_TIMEOUT;
 use warren_management::Result;
-use warren_proto::ids::{GroupId, NodeId};
+use warren_proto::ids::NodeId;
 
 use super::Node;
 use crate::protocol::{Hold, Operation};
@@ -57,16 +57,30 @@ impl Node {
     }
 
     /// Whether a deleted queue still passes messages on. It has no name to lease or scan it by.
-    pub(super) async fn is_draining(&self) -> Result<bool> {
-        let Reply { mut outboxes, vhosts, .. } = self.survey()?;
-        outboxes.extend(self.survey_peers().await.into_iter().flat_map(|survey| survey.outboxes));
-        if outboxes.into_iter().any(|group| !self.broker.metadata().has_queue(GroupId(group))) {
-            return Ok(true);
-        }
-
-        // Between two leaders, no node is emptying a replicated outbox.
+    pub(super) async fn drains(&self) -> Reply {
         let view = self.broker.metadata().projections().load();
-        Ok(self.broker.queue_hosts().has_draining_queues(&view, &vhosts).await)
+        let vhosts: Vec<String> = view.vhosts().map(|vhost| vhost.name.to_string()).collect();
+
+        // A node that has yet to apply a deletion counts as draining, and amid queue churn one always would.
+        let nodes = view.nodes().map(|node| node.id).collect();
+        let _ = self.broker.metadata().await_revision(nodes, view.applied(), HOLD_TIMEOUT).await;
+        let report = self.broker.queue_hosts().find_drains(&view, &vhosts).await;
+        // A second survey tells the other nodes, since this one may be down at the next backup.
+        self.broker.queue_hosts().find_drains(&view, &vhosts).await;
+
+        let mut reply = Reply::default();
+        for (kind, state) in
+            [("replicated queue or exchange", report.replicated), ("classic queue", report.unreplicated)]
+        {
+            reply.is_draining |= state.is_draining;
+            for node in view.nodes().filter(|node| state.silent.contains(&node.id)) {
+                reply.notices.push(format!(
+                    "node {} is down, and a deleted {kind} may still have messages to pass on there, which would be missing",
+                    node.name
+                ));
+            }
+        }
+        reply
     }
 
     /// The surveys of the peers that answer.

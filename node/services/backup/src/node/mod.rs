@@ -133,7 +133,7 @@ impl Node {
             Operation::Lease { queue, backup, ttl_ms } => return self.lease(&queue, backup, ttl_ms).await,
             Operation::Read(cursor) => return self.read_scan(cursor.id).await,
             Operation::Survey => return self.survey(),
-            Operation::Drains => return Ok(Reply { is_draining: self.is_draining().await?, ..Reply::default() }),
+            Operation::Drains => return Ok(self.drains().await),
             Operation::Moves => return Ok(self.cluster_moves().await),
             Operation::Define => return self.define(page).await,
             Operation::Begin { backup, queues, again } => return self.begin(backup, &queues, again).await,

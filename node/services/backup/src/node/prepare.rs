@@ -33,7 +33,6 @@ impl Node {
         Ok(Reply {
             users,
             has_warren_0_4,
-            outboxes: self.broker.dead_letters().backlogs().iter().map(|(group, _)| group.0).collect(),
             vhosts: view.vhosts().map(|vhost| vhost.name.to_string()).collect(),
             ..self.own_moves()
         })

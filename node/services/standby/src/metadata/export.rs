@@ -65,7 +65,7 @@ pub async fn export(broker: &Broker, request: ReadMetadata) -> Result<Bytes> {
         ..Reading::default()
     };
     let followed = if request.scope.all { &reading.vhosts } else { &request.scope.vhosts };
-    reading.is_draining = broker.queue_hosts().may_have_draining_queues(&view, followed).await;
+    reading.is_draining = broker.queue_hosts().find_drains(&view, followed).await.replicated.may_have_letters();
     reading.outflows = broker.queue_hosts().outflows(&view, &request.deleted).await;
 
     // After a restart, that revision may be of another history.
