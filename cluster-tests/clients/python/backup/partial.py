@@ -70,3 +70,4 @@ def test_a_backup_before_the_next_flag_warns_only_if_messages_can_move(site: Sit
     site.declare("retries", "classic", dead_letter_exchange="amq.fanout")
     for action in ["create", "verify"]:
         site.run("backup", action, site.files / "moving", status=1, says="warren_0.4.0")
+    site.run("messages", "salvage", site.files / "moving", status=1, says="warren_0.4.0")

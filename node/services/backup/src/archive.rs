@@ -55,7 +55,7 @@ impl Archive {
     pub(crate) fn verify_queues(&self, queues: &[QueueEntry], progress: &Progress) -> Result<()> {
         progress.begin("verifying", queues.len(), None);
         self.definitions()?;
-        self.manifest.warnings.iter().for_each(|warning| progress.warn(warning.clone()));
+        self.warn_of_gaps(queues, progress);
         let verify = |name: &str, summary| {
             self.read(name, summary, &mut |_, page| {
                 progress.add(0, page.len())?;
@@ -66,13 +66,20 @@ impl Archive {
         for entry in queues {
             let queue = QueueName::from(entry);
             verify(&entry.file_name(), entry.file).map_err(|error| error.of(&queue))?;
-            if let Some(reason) = &entry.skipped {
-                progress.warn(format!("the backup lacks the messages of {queue}: {reason}"));
-            }
             progress.add(entry.messages, 0)?;
             progress.update(|status| status.queues_done += 1);
         }
         Ok(())
+    }
+
+    /// Repeats what the backup was known to lack when it was made, as a whole and of these queues.
+    pub(crate) fn warn_of_gaps(&self, queues: &[QueueEntry], progress: &Progress) {
+        self.manifest.warnings.iter().for_each(|warning| progress.warn(warning.clone()));
+        for entry in queues {
+            if let Some(reason) = &entry.skipped {
+                progress.warn(format!("the backup lacks the messages of {}: {reason}", QueueName::from(entry)));
+            }
+        }
     }
 
     pub(crate) fn definitions(&self) -> Result<serde_json::Map<String, serde_json::Value>> {

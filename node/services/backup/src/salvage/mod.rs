@@ -127,13 +127,16 @@ impl Salvage<'_> {
 
     fn backup(&mut self, archive: &Archive) -> Result<()> {
         self.choose_vhost(archive.manifest.queues.iter().map(QueueName::from).collect())?;
-        for entry in &archive.manifest.queues {
-            if self.select(entry.into()) {
-                let name = entry.file_name();
-                let read = archive
-                    .read(&name, entry.file, &mut |_, page| self.lines.write_page(&archive.decode(&name, page)?));
-                self.go_on(read)?;
-            }
+        let mut queues = archive.manifest.queues.clone();
+        queues.retain(|entry| self.select(entry.into()));
+        archive.warn_of_gaps(&queues, self.lines.progress);
+
+        for entry in &queues {
+            self.lines.queue = entry.into();
+            let name = entry.file_name();
+            let read =
+                archive.read(&name, entry.file, &mut |_, page| self.lines.write_page(&archive.decode(&name, page)?));
+            self.go_on(read)?;
         }
         Ok(())
     }
@@ -250,5 +253,40 @@ impl Salvage<'_> {
 
     fn warn(&self, warning: String) {
         self.lines.progress.warn(warning);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::manifest::{CHECKSUM, FORMAT, Manifest, QueueEntry, checksum};
+
+    fn warnings_of(manifest: &Manifest, vhost: Option<&str>) -> String {
+        let directory = tempfile::tempdir().unwrap();
+        let text = serde_json::to_vec(manifest).unwrap();
+        std::fs::write(directory.path().join(CHECKSUM), checksum(&text)).unwrap();
+        std::fs::write(directory.path().join(MANIFEST), text).unwrap();
+
+        let progress = Progress::default();
+        let options = SalvageOptions { vhost: vhost.map(str::to_owned), ..SalvageOptions::default() };
+        salvage(directory.path(), &options, &mut std::io::sink(), &progress).unwrap();
+        progress.status().warnings.concat()
+    }
+
+    #[test]
+    fn a_salvage_warns_of_what_its_backup_lacks() {
+        let mut manifest = Manifest { format: FORMAT, ..Manifest::default() };
+        assert_eq!(warnings_of(&manifest, None), "");
+
+        manifest.queues.push(QueueEntry {
+            vhost: "/".into(),
+            skipped: Some("no leader".into()),
+            ..QueueEntry::default()
+        });
+        assert!(warnings_of(&manifest, None).contains("no leader"));
+        assert!(!warnings_of(&manifest, Some("other")).contains("no leader"));
+
+        manifest.warnings.push("a lease broke".into());
+        assert!(warnings_of(&manifest, Some("other")).contains("a lease broke"));
     }
 }
