@@ -1,8 +1,14 @@
 //! Backups, and messages as files. The steps are in `clients/python/backup`.
 
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use warren_cluster_tests::{Claim, Cluster, Pytest, Setup, Stop, warren_binary};
+use warren_cluster_tests::{Claim, Cluster, Pytest, Setup, Stop, wait_for, warren_binary};
 
 /// A cluster with HTTP, and with MQTT and the stream protocol on a second claim's ports.
 struct Site {
@@ -63,6 +69,61 @@ fn a_restore_repeats_no_message_after_the_command_or_the_node_is_killed() {
     site.cluster[0].set_variable("FAILPOINTS", "");
     site.cluster.flush();
     site.pass(&files, "interrupted:finished,interrupted:killed");
+}
+
+fn replace_with_pipe(path: &Path) {
+    fs::remove_file(path).unwrap();
+    assert!(Command::new("mkfifo").arg(path).status().unwrap().success());
+}
+
+/// Kills and restarts the queue's node after two of its three pages. Pipes in place of its file hold the command there.
+fn assert_restore_reports_crash(cluster: &mut Cluster, backup: &Path) {
+    let mut files = fs::read_dir(backup).unwrap().map(Result::unwrap);
+    let path = files.find(|file| file.file_name().to_string_lossy().starts_with("queue-")).unwrap().path();
+    let content = fs::read(&path).unwrap();
+    let (start, rest) = content.split_at(content.len() * 5 / 6);
+    let mut restore = Command::new(warren_binary());
+    restore.args(["backup", "-n", cluster[1].name(), "--data-dir"]).arg(cluster[1].data_dir());
+    restore.arg("restore").arg(backup).stderr(Stdio::piped());
+
+    // The command opens the file to verify it, to send it, and to look for transient messages.
+    replace_with_pipe(&path);
+    let running = restore.spawn().unwrap();
+    let mut verified = File::create(&path).unwrap();
+    replace_with_pipe(&path);
+    verified.write_all(&content).unwrap();
+    drop(verified);
+    let mut sent = File::create(&path).unwrap();
+    fs::remove_file(&path).unwrap();
+    fs::write(&path, &content).unwrap();
+
+    sent.write_all(start).unwrap();
+    wait_for("two pages", Duration::from_secs(60), || {
+        let rows = cluster[1].ctl_rows(&["list_queues", "name", "messages"])?;
+        rows.contains(&json!({"name": "transient", "messages": 4})).then_some(())
+    });
+    cluster[0].stop(Stop::Kill);
+    cluster.restart(0);
+    sent.write_all(rest).unwrap();
+    drop(sent);
+
+    // The kill may also have failed the second page's request, so only the repeat is sure to reach the final check.
+    let interrupted = running.wait_with_output().unwrap();
+    assert!(matches!(interrupted.status.code(), Some(1 | 69 | 75)), "{interrupted:?}");
+    let repeated = restore.output().unwrap();
+    assert_eq!(repeated.status.code(), Some(1), "{repeated:?}");
+    assert!(String::from_utf8_lossy(&repeated.stderr).contains("its node has restarted"), "{repeated:?}");
+}
+
+#[test]
+fn a_killed_node_fails_a_restore_of_transient_messages_and_lets_imports_go_on() {
+    let files = TempDir::new().unwrap();
+    let mut site = Site::start(Setup::new(), 2);
+    site.pass(&files, "crashed:backed_up,crashed:begun");
+    assert_restore_reports_crash(&mut site.cluster, &files.path().join("backup"));
+    site.pass(&files, "crashed:any_node");
+    site.cluster[0].stop(Stop::Kill);
+    site.pass(&files, "crashed:no_majority");
 }
 
 #[test]

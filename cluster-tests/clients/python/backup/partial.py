@@ -71,3 +71,10 @@ def test_a_backup_before_the_next_flag_warns_only_if_messages_can_move(site: Sit
     for action in ["create", "verify"]:
         site.run("backup", action, site.files / "moving", status=1, says="warren_0.4.0")
     site.run("messages", "salvage", site.files / "moving", status=1, says="warren_0.4.0")
+
+
+def test_an_import_is_resumed_before_the_next_flag(site: Site) -> None:
+    words = ["messages", "import", site.declare("resumed", "classic")]
+    site.run(*words, given='{"payload": "a"}\n')
+    site.run(*words, "--resume", given='{"payload": "a"}\n' * 2, says="found 1, arrived 1")
+    site.run(*words, "--skip", 1, given='{"payload": "b"}\n', status=1, says="unverified 1")

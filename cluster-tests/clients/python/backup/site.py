@@ -35,13 +35,13 @@ class Site:
     def connect(self, node: int = 0, **options: Any) -> BlockingChannel:
         return self.scenario.connect(node, heartbeat=0, **options).channel()
 
-    def command(self, tool: str, *words: object) -> list[str]:
-        node = self.nodes[-1]
-        return [self.scenario.options.warren, tool, "-n", node["name"], "--data-dir", node["data"], *map(str, words)]
+    def command(self, tool: str, *words: object, node: int = -1) -> list[str]:
+        chosen = self.nodes[node]
+        return [self.scenario.options.warren, tool, "-n", chosen["name"], "--data-dir", chosen["data"], *map(str, words)]
 
-    def run(self, tool: str, *words: object, status: int = 0, says: str = "", given: str = "") -> str:
+    def run(self, tool: str, *words: object, status: int = 0, says: str = "", given: str = "", node: int = -1) -> str:
         """Returns standard output. Standard error must contain `says`."""
-        done = subprocess.run(self.command(tool, *words), input=given, capture_output=True, text=True, check=False)
+        done = subprocess.run(self.command(tool, *words, node=node), input=given, capture_output=True, text=True, check=False)
         assert done.returncode == status and says in done.stderr, (words, done.returncode, done.stderr)
         return done.stdout
 

@@ -186,6 +186,23 @@ def test_a_killed_import_is_resumed(home: Site, tmp_path: Path) -> None:
     home.expect("q", range(5))
 
 
+def test_an_import_that_is_killed_before_its_first_page_is_resumed_from_the_start(home: Site, tmp_path: Path) -> None:
+    home.queue("q")
+    lines = "".join(json.dumps({"payload": f"{number:<500000}"}) + "\n" for number in range(3))
+    (tmp_path / "all").write_text(lines)
+    words = ["messages", "-n", home.node["name"], "import", "q", "-p", home.vhost]
+    home.warren(*words, str(tmp_path / "all"))
+    home.channel.queue_purge("q")
+
+    with subprocess.Popen(home.node["warren"] + words, stdin=subprocess.PIPE, text=True) as run:
+        # This is less than a page and more than a pipe holds, so the command has begun to read.
+        run.stdin.write(lines)
+        run.stdin.flush()
+        run.kill()
+    assert "found 3, arrived 3" in home.warren(*words, str(tmp_path / "all"), "--resume")
+    home.expect("q", range(3))
+
+
 @alone
 def test_a_file_is_of_one_queue_and_has_its_name_only_when_whole(peer: Site, tmp_path: Path) -> None:
     with peer.sibling("-staging") as staging:
