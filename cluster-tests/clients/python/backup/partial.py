@@ -37,7 +37,8 @@ def test_parts_are_restored(site: Site) -> None:
     assert [line["payload"] for line in site.export("orders", "shop")] == ["order"]
 
     # An application has declared its queue again, with another type.
-    site.publish(site.declare("quorum", "classic"), ["new"])
+    route = {"dead_letter_exchange": "", "dead_letter_routing_key": "dead"}
+    site.publish(site.declare("quorum", "classic", **route), ["new"])
     site.run("backup", "restore", backup, "--queue", "quorum", "--append")
     site.publish("quorum", ["bound"], "amq.direct")
     saved = [line["payload"] for line in parse(site.run("messages", "salvage", backup, "--queue", "quorum"))]
@@ -51,7 +52,7 @@ def test_parts_are_restored(site: Site) -> None:
 
     # A queue that cannot take its messages holds up no other.
     site.channel.queue_delete("quorum")
-    site.declare("quorum", "quorum", max_length=1)
+    site.declare("quorum", "quorum", max_length=1, **route)
     site.run("backup", "restore", backup, status=REFUSED, says="length limit")
     assert (site.depth("quorum"), site.depth("classic")) == (0, len(saved))
 

@@ -60,6 +60,42 @@ def test_a_restore_brings_back_every_state(home: Site, peer: Site, tmp_path: Pat
 
 
 @alone
+def test_a_restore_fills_no_queue_that_has_lost_its_dead_letter_route(home: Site, peer: Site, tmp_path: Path) -> None:
+    peer.fill("dead", 1)
+    peer.channel.exchange_declare("failed", "direct", durable=True, arguments={"alternate-exchange": "amq.topic"})
+    peer.channel.queue_bind("dead", "amq.topic", "late.*")
+    peer.policy("^by-policy$", dead_letter_exchange="failed", dead_letter_routing_key="late.order")
+    peer.fill("by-policy", 1)
+    peer.fill("declared", 1, **dead_to("dead"))
+    peer.queue("empty", **dead_to("dead"))
+    peer.fill("never-routed", 1, x_dead_letter_exchange="failed", x_dead_letter_routing_key="unbound")
+    peer.tool("backup", "create", tmp_path / "backup")
+
+    restore = ["backup", "restore", tmp_path / "backup", "--vhost", home.vhost]
+    assert "as in the backup" in home.tool(*restore, "--queue", "never-routed")
+    assert "has no dead-letter exchange" in home.tool(*restore, "--queue", "by-policy", status=65)
+
+    home.queue("declared", "empty")
+    said = home.tool(*restore, status=65)
+    assert "found 4, arrived 3, left behind 1" in said and "'empty'" in said and home.depth("declared") == 0, said
+    assert home.tool(*restore, "--drill", status=1).count("has lost its dead-letter route") == 2
+    home.policy("^(declared|empty)$", "mended", dead_letter_exchange="", dead_letter_routing_key="dead")
+    assert "found 4, arrived 4" in home.tool(*restore)
+
+
+def test_an_import_names_a_missing_dead_letter_route_first(home: Site) -> None:
+    home.queue("plain")
+    home.queue("q", x_dead_letter_exchange="absent")
+    words = ["messages", "-n", home.node["name"], "import", "q", "-p", home.vhost]
+    with subprocess.Popen(home.node["warren"] + words, stdin=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as run:
+        until(run.stderr.readline, lambda line: "there is no exchange 'absent'" in line)
+        run.communicate('{"payload": "0"}')
+    assert (run.returncode, home.depth("q")) == (0, 1)
+    for queue, count in {"plain": 0, "q": 1}.items():
+        assert len(home.api("POST", f"queues/{home.v}/{queue}/import", {"payload": "1"})["notices"]) == count
+
+
+@alone
 def test_a_restore_counts_what_its_queues_have_in_the_end(home: Site, peer: Site, tmp_path: Path) -> None:
     peer.fill("q", 5)
     peer.fill("log", 2, x_queue_type="stream")

@@ -94,7 +94,7 @@ impl Definitions {
         }
     }
 
-    fn list(&self, section: &str) -> &[Value] {
+    pub fn list(&self, section: &str) -> &[Value] {
         self.0.get(section).and_then(Value::as_array).map_or(&[], Vec::as_slice)
     }
 

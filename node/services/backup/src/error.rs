@@ -43,7 +43,7 @@ pub enum Error {
     #[error("the backup has no virtual host '{0}'")]
     VhostNotInBackup(String),
     #[error("its dead letters would be lost: {0}. Set up their route, or use --drill")]
-    NoRoute(warren_broker::moves::MissingRoute),
+    NoRoute(String),
     #[error("{queue} already has {messages} messages: --append adds those of the backup behind them")]
     Occupied { queue: QueueName, messages: u64 },
     #[error(

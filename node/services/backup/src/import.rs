@@ -90,6 +90,7 @@ impl Import<'_> {
     fn run(&self, input: &mut dyn BufRead) -> Result<()> {
         let Import { link, queue, options, progress, skip, .. } = *self;
         let mark = link.mark(queue, Marking::Current)?;
+        self.announce_missing_route();
         let mut record = ImportProgress { mark, unverified: skip, ..ImportProgress::default() };
         if skip == 0 {
             // If this run is killed before its first page, `--resume` must not go on with the import before it.
@@ -130,6 +131,15 @@ impl Import<'_> {
         }
         self.send(&page, &record)?;
         self.check(&record, has_transient)
+    }
+
+    /// Lines do not tell whether their queue had a route, so a missing one is named but stops nothing.
+    fn announce_missing_route(&self) {
+        let check = Operation::CheckRoutes { queues: vec![self.queue.clone()], needs_exchange: false };
+        // Warren 0.3 does not know the question.
+        for (queue, reason) in self.link.ask(check).unwrap_or_default().missing_routes {
+            self.progress.notify(format!("{queue} has no dead-letter route: {reason}"));
+        }
     }
 
     /// Takes over the earlier run's mark, if the input is the same up to where that run stopped.

@@ -30,6 +30,7 @@ mod progress;
 mod protocol;
 mod receipts;
 mod restore;
+mod routes;
 mod salvage;
 
 pub use archive::Archive;

@@ -151,6 +151,12 @@ pub enum Operation {
     },
     /// Asks how far the latest import into the queue has come. It is never forwarded.
     LastImport(QueueName),
+    /// Asks which of the queues' dead letters would have no route. It is never forwarded, and Warren 0.3 refuses it.
+    CheckRoutes {
+        queues: Vec<QueueName>,
+        /// Whether a queue without a dead-letter exchange is among them.
+        needs_exchange: bool,
+    },
     /// Has the node log a tool's start or end.
     Log {
         action: String,
@@ -161,8 +167,6 @@ pub enum Operation {
     // The following ones need `warren_0.4.0`.
     /// Opens a scan of the catalog's queues alone.
     Queues,
-    /// Fails if the queue's dead letters would have no route.
-    CheckRoute(QueueName),
     /// Gives a notice for each queue that removes messages sooner than it did at the backup.
     CompareRetention(Vec<QueueEntry>),
     /// Asks whether a queue that this node knows to be deleted still passes messages on. Gives a notice for each
@@ -250,6 +254,8 @@ pub struct Reply {
     /// How far the latest import has come.
     pub(crate) imported: Option<ImportProgress>,
     pub(crate) mark: Option<QueueMark>,
+    /// Each with what its route lacks.
+    pub(crate) missing_routes: Vec<(QueueName, String)>,
     pub(crate) definitions: String,
     pub(crate) queues: Vec<QueueEntry>,
     pub(crate) starts: Vec<Start>,

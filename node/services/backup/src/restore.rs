@@ -16,6 +16,7 @@ use crate::format::manifest::{Limits, QueueEntry, RECORDS};
 use crate::leases::holding;
 use crate::protocol::{Admission, Hold, Marking, Operation, Put, SourceLimits, Start, retry};
 use crate::receipts::Filled;
+use crate::routes::Routes;
 use crate::{Archive, Error, Link, Progress, QueueName, Result};
 
 /// Queues that are filled at a time.
@@ -136,7 +137,7 @@ impl Restore<'_> {
         // A stream must get nothing else before its own messages, so it is bound only afterwards.
         self.fill_all(work.extract_if(.., |(queue, _)| queue.is_stream()).collect())?;
         self.define(&steps.bindings)?;
-        self.check_route(queues)?;
+        let mut work = self.keep_routed(work)?;
         // What a holding queue releases belongs behind the messages that its targets had.
         self.fill_all(work.extract_if(.., |(queue, _)| queue.holds_for.is_none()).collect())?;
         self.fill_all(work)?;
@@ -166,13 +167,48 @@ impl Restore<'_> {
         Ok(())
     }
 
-    /// A queue that is restored alone comes without its policies and its dead-letter route.
-    fn check_route(&self, queues: &[QueueEntry]) -> Result<()> {
-        if self.options.queue.is_none() || self.options.drill || !self.has_warren_0_4 {
-            return Ok(());
+    /// Leaves out the queues that have lost their dead-letter route. One that exists already keeps its arguments, one
+    /// that is restored alone comes without its policy and targets, and the cluster may have policies of its own.
+    fn keep_routed<'q>(&self, work: Vec<(&'q QueueEntry, Start)>) -> Result<Vec<(&'q QueueEntry, Start)>> {
+        let definitions = Definitions(self.archive.definitions()?);
+        let routes = Routes::new(&definitions);
+        let sources = work.iter().map(|(entry, _)| *entry).filter(|entry| routes.had_exchange(entry));
+        let mut missing = self.missing_routes(&sources.map(QueueName::from).collect::<Vec<_>>())?;
+
+        let mut kept = Vec::new();
+        for (entry, from) in work {
+            let queue = QueueName::from(entry);
+            let gets_messages = entry.messages > 0 && from.pages < entry.file.pages;
+            match missing.remove(&queue) {
+                None => {}
+                Some(reason) if !routes.had_route(entry) => {
+                    self.progress.notify(format!("{queue} has no dead-letter route, as in the backup: {reason}"));
+                }
+                Some(reason) if gets_messages && !self.options.drill => {
+                    self.go_on_after(Error::NoRoute(reason).of(&queue))?;
+                    continue;
+                }
+                Some(reason) => self.progress.warn(format!("{queue} has lost its dead-letter route: {reason}")),
+            }
+            kept.push((entry, from));
         }
-        let mut sources = queues.iter().filter(|entry| entry.passes_on && entry.messages > 0);
-        sources.try_for_each(|entry| self.link.ask(Operation::CheckRoute(entry.into())).map(drop))
+        Ok(kept)
+    }
+
+    fn missing_routes(&self, queues: &[QueueName]) -> Result<BTreeMap<QueueName, String>> {
+        let mut missing = BTreeMap::new();
+        for some in queues.chunks(QUEUES_PER_REQUEST) {
+            match self.link.ask(Operation::CheckRoutes { queues: some.to_vec(), needs_exchange: true }) {
+                Ok(reply) => missing.extend(reply.missing_routes),
+                Err(error) if self.has_warren_0_4 || error.is_transient() => return Err(error),
+                Err(_) => {
+                    self.progress
+                        .notify("dead-letter routes are not checked, since the node runs Warren 0.3".to_owned());
+                    break;
+                }
+            }
+        }
+        Ok(missing)
     }
 
     fn select(&self) -> Result<(Definitions, Vec<QueueEntry>)> {

@@ -146,6 +146,7 @@ async fn import(call: Call) -> Result {
         "expired": status.expired,
         "balance": status.balance,
         "warnings": status.warnings,
+        "notices": status.notices,
     }))
 }
 

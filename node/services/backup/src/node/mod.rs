@@ -8,6 +8,7 @@ mod marks;
 mod prepare;
 mod publish;
 mod put;
+mod routes;
 mod scans;
 mod take;
 
@@ -17,7 +18,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use warren_broker::moves::{MissingRoute, check_dead_letter_route, queue_config};
 use warren_broker::node::QUEUE_TIMEOUT;
 use warren_broker::operations::Context;
 use warren_broker::{Broker, Publisher};
@@ -146,7 +146,9 @@ impl Node {
             Operation::Close(cursor) => self.close_scan(cursor.id),
             Operation::Check { backup, queues, append, again } => self.check(backup, &queues, append, again).await?,
             Operation::CompareRetention(queues) => return Ok(self.compare_retention(&queues)),
-            Operation::CheckRoute(queue) => self.check_route(&queue).await?,
+            Operation::CheckRoutes { queues, needs_exchange } => {
+                return self.check_routes(queues, needs_exchange).await;
+            }
             Operation::Declare(definition) => self.declare(&definition).await?,
             Operation::Hold { hold, ttl_ms } => self.hold(hold, ttl_ms, forwarded).await,
             Operation::Renew(queues) => self.renew(&queues).await?,
@@ -161,16 +163,6 @@ impl Node {
             }
         }
         Ok(Reply::default())
-    }
-
-    async fn check_route(&self, queue: &QueueName) -> Result<()> {
-        let target = self.target(queue).await?;
-        match check_dead_letter_route(&self.broker, &target, &[], &[]) {
-            Ok(()) => Ok(()),
-            // An operator may declare a plain queue to restore into.
-            Err(MissingRoute::NotSet) if queue_config(&self.broker, &target).message_ttl_ms.is_none() => Ok(()),
-            Err(missing) => Err(Error::NoRoute(missing).of(queue).into()),
-        }
     }
 
     async fn forward(&self, node: NodeId, request: Request) -> Result<Reply> {
