@@ -17,7 +17,7 @@ use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
-use warren_client::{Receipt, Removed, Uri};
+use warren_client::{Loss, Receipt, Removed, Uri};
 
 use crate::api::{Name, SHOVEL, UPSTREAM, name_of, parameter, text};
 use crate::cli::{Console, TargetOptions, seconds, take_cluster_id};
@@ -26,7 +26,7 @@ use crate::error::{Error, Result, Status};
 use crate::http_target::HttpTarget;
 use crate::report::Report;
 use crate::sync::{Follower, OnConflict};
-use crate::transfer::{self, Journal, Pace, Transfer, pause, show};
+use crate::transfer::{self, Journal, Pace, Transfer, pause};
 use crate::{Target, http};
 use changes::Direction;
 use plan::{Cluster, Plan, State};
@@ -394,9 +394,8 @@ impl Cutover<'_, '_> {
         transfer.resume(earlier);
         transfer.target_api = Some(self.source.api.clone());
         let moved = transfer.run(Some(self.target.amqp.clone()), &mut self.source.amqp);
-        // A repeated transfer would not know of them.
-        for (name, count) in transfer.into_vanished() {
-            self.lose(format!("queue {} has disappeared from the target with {count} messages", show(&name)));
+        for loss in transfer.into_losses() {
+            self.lose(format!("the target's {}", loss.line));
         }
         self.note_unverified();
         let has_losses = self.has_losses(Step::Federation)?;
@@ -497,8 +496,17 @@ impl Cutover<'_, '_> {
         transfer.resume(earlier);
         transfer.target_api = Some(self.target.api.clone());
         let drained = transfer.run(from, &mut self.target.amqp);
+
+        let rejected = transfer.rejected().clone();
+        for loss in transfer.into_losses() {
+            // The next step names the shortfalls of the queues that were counted.
+            let is_counted = self.state.counts.iter().flatten().any(|count| count.queue == loss.queue);
+            if !(is_counted && matches!(loss.cause, Loss::Short(_))) {
+                self.lose(format!("the source's {}", loss.line));
+            }
+        }
+
         // The target counts them as published, though they did not arrive.
-        let rejected = transfer.into_rejected();
         for count in self.state.counts.iter_mut().flatten() {
             count.target_published += rejected.get(&count.queue).unwrap_or(&0);
         }

@@ -1,23 +1,19 @@
 //! What one queue of the target was given, over all runs of a transfer, and whether it has kept that.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 use warren_client::{Loss, Receipt, Removed};
 use warren_metastore::records::QueueMark;
 
-use super::marks::{self, now_ms};
+use super::marks::{self, STATS_POLL, STATS_TIMEOUT, now_ms};
 use super::mover::TurnStats;
 use super::report::show;
 use super::snapshot::Queue;
 use crate::amqp::Amqp;
 use crate::api::{Api, Name};
 use crate::error::Result;
-
-/// How long a target's statistics may lag. RabbitMQ's channels report every five seconds, and so does its collector.
-const STATS_TIMEOUT: Duration = Duration::from_secs(15);
-const STATS_POLL: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Account {

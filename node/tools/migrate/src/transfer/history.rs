@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::account::{Account, describe_removals};
+use super::account::Account;
+use super::backlog::Backlog;
+use super::balance::Balance;
+use super::departures::SourceLoss;
 use super::mover::TurnStats;
 use super::snapshot::Snapshot;
 use crate::api::Name;
@@ -21,13 +24,13 @@ pub struct Trend {
     pub problem: Option<String>,
     /// The messages that were left after its last turn, or before that the ready ones in the statistics.
     pub left: u64,
+    /// What it had before its first turn, raised by what turns have found since.
+    pub backlog: Option<Backlog>,
+    /// Messages that were moved since that was read.
+    pub taken: u64,
     messages: Option<u64>,
-    moved: u64,
     /// Since `messages` was read.
     moved_since_read: u64,
-    counters: [u64; 2],
-    /// Messages that its last turn neither moved nor found.
-    missed: u64,
     empty_since: Option<Instant>,
     failing_rounds: u32,
     stalled_rounds: u32,
@@ -60,6 +63,9 @@ pub struct History {
     raced: u64,
     /// The queues that disappeared, if only for a while, and the messages that went with them.
     pub vanished: BTreeMap<Name, u64>,
+    /// What has left the other queues without being moved, as far as their backlogs are closed.
+    pub departed: Balance,
+    pub losses: Vec<SourceLoss>,
     /// By source queue, the publishes that its counterpart rejected.
     pub rejected: BTreeMap<Name, u64>,
     read_at: Option<Instant>,
@@ -76,16 +82,6 @@ impl History {
         }
         for (name, queue) in &snapshot.queues {
             let trend = self.queues.entry(name.clone()).or_default();
-            // No API tells when a queue was declared, but its counters start again. They also do with its node, after
-            // which the messages are still there.
-            if let Some(messages) = queue.messages {
-                let before = std::mem::replace(&mut trend.counters, queue.counters);
-                let missing = std::mem::take(&mut trend.missed) + trend.left.saturating_sub(messages);
-                if missing > 0 && queue.counters.iter().zip(before).any(|(now, before)| *now < before) {
-                    *self.vanished.entry(name.clone()).or_default() += missing;
-                    trend.left = trend.left.min(messages);
-                }
-            }
             trend.rate =
                 trend.messages.zip(queue.messages).map_or(0.0, |(before, now)| (before as f64 - now as f64) / seconds);
             // The statistics lag, so they overrule the count of a turn only after they have shown the queue empty.
@@ -114,10 +110,11 @@ impl History {
         self.raced += outcome.raced;
         *self.rejected.entry(name.clone()).or_default() += outcome.rejected;
         let trend = self.queues.entry(name.clone()).or_default();
-        let expected = trend.left.saturating_sub(outcome.moved);
-        trend.left = outcome.left.unwrap_or(expected);
-        trend.missed = expected.saturating_sub(trend.left);
-        trend.moved += outcome.moved;
+        trend.left = outcome.left.unwrap_or(trend.left.saturating_sub(outcome.moved));
+        trend.taken += outcome.moved;
+        if let Some((backlog, left)) = trend.backlog.as_mut().zip(outcome.left) {
+            backlog.found = backlog.found.max(trend.taken + left);
+        }
         trend.moved_since_read += outcome.moved;
         (trend.last_turn, trend.problem) = (self.rounds, outcome.problem);
         if outcome.moved > 0 {
@@ -135,29 +132,21 @@ impl History {
 
     /// What became of the messages that this run has seen, and of those of earlier runs that are in doubt.
     pub fn balance(&self, accounts: &BTreeMap<Name, Account>) -> String {
-        let mut left = 0;
-        let mut removed = 0;
-        for (name, trend) in &self.queues {
-            let stays = trend.messages.map_or(trend.left, |messages| messages.saturating_sub(trend.moved_since_read));
-            let explained = trend.moved + stays + self.vanished.get(name).unwrap_or(&0);
-            left += stays;
-            removed += trend.initial.unwrap_or(0).saturating_sub(explained);
+        let mut balance = Balance { moved: self.forwarded, raced: self.raced, ..self.departed };
+        balance.missing += self.vanished.values().sum::<u64>();
+        for trend in self.queues.values() {
+            balance.left +=
+                trend.messages.map_or(trend.left, |messages| messages.saturating_sub(trend.moved_since_read));
         }
-
-        let missing: u64 = self.vanished.values().sum();
-        let unverified: u64 = accounts.values().map(Account::in_doubt).sum();
-        let earlier: u64 = accounts.values().map(|account| account.in_doubt().min(account.earlier)).sum();
-        let arrived = (self.forwarded + earlier).saturating_sub(unverified);
-        let found = arrived + unverified + left + removed + missing;
-        let parts = [
-            Some(format!("Balance: found {found}, arrived {arrived}, left behind {left}")),
-            (unverified > 0).then(|| format!("unverified {unverified}")),
-            (removed > 0).then(|| format!("removed {removed} in the source by consumers, expiry or a purge")),
-            (missing > 0).then(|| format!("missing {missing}")),
-            (self.raced > 0).then(|| format!("{} may have been consumed in the source too", self.raced)),
-        ];
-        let removals = describe_removals(accounts.values().map(|account| account.removed));
-        parts.into_iter().flatten().collect::<Vec<_>>().join(", ") + removals.as_str()
+        for account in accounts.values() {
+            balance += Balance {
+                moved: account.in_doubt().min(account.earlier),
+                unverified: account.in_doubt(),
+                removed_in_target: account.removed,
+                ..Balance::default()
+            };
+        }
+        format!("Balance: {balance}")
     }
 
     /// The sum of each queue's largest depth.

@@ -1,4 +1,6 @@
-//! Reads the mark of a target queue: from Warren itself, or else from what AMQP and the HTTP API tell.
+//! Reads the mark of a queue: from Warren itself, or else from what AMQP and the HTTP API tell.
+
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -12,6 +14,10 @@ use super::snapshot::least;
 use crate::amqp::{Amqp, Channel};
 use crate::api::{Api, Name, path, text};
 use crate::error::Result;
+
+/// How long a broker's statistics may lag. RabbitMQ's channels report every five seconds, and so does its collector.
+pub const STATS_TIMEOUT: Duration = Duration::from_secs(15);
+pub const STATS_POLL: Duration = Duration::from_millis(500);
 
 /// Milliseconds since 1970, as deadlines are given.
 pub fn now_ms() -> u64 {

@@ -4,7 +4,10 @@
 //! source cluster: each round reads it, and gives some queues a turn with the `mover`.
 
 mod account;
+mod backlog;
+mod balance;
 mod dead_letters;
+mod departures;
 mod destination;
 mod history;
 mod journal;
@@ -27,12 +30,16 @@ use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use warren_client::Loss;
 
 use crate::amqp::Amqp;
 use crate::api::{Api, Name, SHOVEL, name_of, parameter, text};
 use crate::cli::Console;
 use crate::error::{Error, Result, Status};
 pub use account::{Account, check_all, describe_removals};
+pub use backlog::Backlog;
+pub use balance::Balance;
+use departures::SourceLoss;
 pub use destination::{has_exact_puts, has_puts};
 use history::{History, Trend};
 pub use journal::{ACCOUNTS, Journal};
@@ -110,7 +117,7 @@ impl<'a, 'c> Transfer<'a, 'c> {
         let outcome = self.rounds(source, target);
         // The next run will not know of them.
         if outcome.as_ref().is_err_and(|error| !matches!(error, Error::GaveUp(_))) {
-            self.list_vanished();
+            self.list_losses();
         }
         // A run that has drained its queues says it in its summary.
         if matches!(outcome, Err(_) | Ok(Status::Unfinished)) && self.history.rounds > 0 && !self.options.dry_run {
@@ -123,14 +130,18 @@ impl<'a, 'c> Transfer<'a, 'c> {
         outcome
     }
 
-    /// The queues that disappeared during the run, and the messages that went with them.
-    pub fn into_vanished(self) -> BTreeMap<Name, u64> {
-        self.history.vanished
+    /// What the source has lost during the run. A repeated one would not know of it.
+    pub fn into_losses(self) -> Vec<SourceLoss> {
+        let vanished = self.history.vanished.into_iter().map(|(queue, count)| {
+            let line = format!("queue {} has disappeared with {count} messages", show(&queue));
+            SourceLoss { queue, cause: Loss::Deleted, line }
+        });
+        vanished.chain(self.history.losses).collect()
     }
 
     /// By source queue, the publishes that its counterpart rejected.
-    pub fn into_rejected(self) -> BTreeMap<Name, u64> {
-        self.history.rejected
+    pub fn rejected(&self) -> &BTreeMap<Name, u64> {
+        &self.history.rejected
     }
 
     fn rounds(&mut self, source: Option<Amqp>, target: &mut Amqp) -> Result<Status> {
@@ -156,29 +167,36 @@ impl<'a, 'c> Transfer<'a, 'c> {
             if self.options.dry_run {
                 return Ok(self.unaccounted(&snapshot));
             }
-            if snapshot.queues.keys().all(|name| self.history.is_drained(name, pace.settle)) {
+
+            stuck = if self.is_stuck(&snapshot) { stuck + 1 } else { 0 };
+            let is_drained = snapshot.queues.keys().all(|name| self.history.is_drained(name, pace.settle));
+            let gives_up =
+                stuck >= pace.attempts || pace.deadline.is_some_and(|deadline| started.elapsed() >= deadline);
+            let had_work = snapshot.queues.values().any(|queue| queue.messages != Some(0));
+            if is_drained || gives_up || (self.options.once && had_work) {
+                if let Some(mover) = &mut mover {
+                    self.close_backlogs(&snapshot, mover)?;
+                }
                 // Before the upstreams return, which may take messages from the target.
                 self.audit(target)?;
-                self.clean_up(&snapshot)?;
-                self.summarise(target);
-                let status = self.unaccounted(&snapshot);
-                return self.close_accounts().map(|()| status);
-            }
-            stuck = if self.is_stuck(&snapshot) { stuck + 1 } else { 0 };
-            if stuck >= pace.attempts || pace.deadline.is_some_and(|deadline| started.elapsed() >= deadline) {
-                self.audit(target)?;
+                if is_drained {
+                    return self.finish(&snapshot, target);
+                }
                 self.unaccounted(&snapshot);
-                return Err(Error::GaveUp(snapshot.remaining()));
+                return if gives_up { Err(Error::GaveUp(snapshot.remaining())) } else { Ok(Status::Unfinished) };
             }
-            if self.options.once && snapshot.queues.values().any(|queue| queue.messages != Some(0)) {
-                self.audit(target)?;
-                self.unaccounted(&snapshot);
-                return Ok(Status::Unfinished);
-            }
+
             let is_busy = self.history.forwarded > forwarded
                 && self.history.queues.values().any(|trend| trend.left > 0 && trend.problem.is_none());
             pause(self.stop, if is_busy { Duration::ZERO } else { pace.interval })?;
         }
+    }
+
+    fn finish(&mut self, snapshot: &Snapshot, target: &mut Amqp) -> Result<Status> {
+        self.clean_up(snapshot)?;
+        self.summarise(target);
+        let status = self.unaccounted(snapshot);
+        self.close_accounts().map(|()| status)
     }
 
     /// Not finding it is an error only if there are messages to move.
@@ -251,6 +269,10 @@ impl<'a, 'c> Transfer<'a, 'c> {
         mover: &mut Mover,
         target: &mut Amqp,
     ) -> Result<Vec<Name>> {
+        self.open_backlogs(snapshot, mover);
+        // The source may have room for only one connection.
+        mover.rest();
+
         // Definitions change during a long run, so they are compared anew in each round.
         let check = |name: &Name| {
             let queue = &snapshot.queues[name];
@@ -297,6 +319,8 @@ impl<'a, 'c> Transfer<'a, 'c> {
 
         self.accounts.values_mut().for_each(|account| account.pending = 0);
         self.save_accounts(&opened)?;
+        mover.rest();
+        self.close_emptied(snapshot, &emptied, mover)?;
         signalled.map(|()| emptied)
     }
 
@@ -412,9 +436,12 @@ impl<'a, 'c> Transfer<'a, 'c> {
         ));
     }
 
-    fn list_vanished(&mut self) {
+    fn list_losses(&mut self) {
         for (name, count) in &self.history.vanished {
             self.console.note(&format!("Queue {} disappeared with {count} messages that were not moved", show(name)));
+        }
+        for loss in &self.history.losses {
+            self.console.note(&format!("Warning: the source's {}", loss.line));
         }
     }
 
@@ -423,16 +450,18 @@ impl<'a, 'c> Transfer<'a, 'c> {
         for (name, skip) in &snapshot.skipped {
             self.console.note(&format!("Skipped queue {}: {}", show(name), skip.reason()));
         }
-        self.list_vanished();
+        self.list_losses();
         for (name, trend) in &self.history.queues {
             if let Some(problem) = &trend.problem {
                 self.console.note(&format!("Queue {} keeps {} messages: {problem}", show(name), trend.left));
             }
         }
 
-        if !snapshot.skipped.is_empty() || !self.history.vanished.is_empty() {
+        let losses = &self.history.losses;
+        let has_vanished = !self.history.vanished.is_empty() || losses.iter().any(|loss| loss.cause == Loss::Deleted);
+        if !snapshot.skipped.is_empty() || has_vanished {
             Status::Failed
-        } else if self.accounts.values().any(|account| account.in_doubt() > account.reported) {
+        } else if !losses.is_empty() || self.accounts.values().any(|account| account.in_doubt() > account.reported) {
             Status::Warnings
         } else {
             Status::Ok

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use warren_client::amqp091::Error::ChannelClosed;
 
+use super::backlog::Backlog;
 use super::destination::Destination;
 use super::limits::Precautions;
 use super::snapshot::Queue;
@@ -82,8 +83,17 @@ impl Mover {
 
     /// The messages of a source queue that are ready, or held by this command. Unlike the statistics, they do not lag.
     pub fn ready(&mut self, name: &Name) -> Option<u64> {
-        let held = self.sessions.get(&name.0).and_then(|session| session.held.get(&name.1)).map_or(0, Held::len);
-        Some(self.source.depth(name).ok()?? + held as u64)
+        Some(self.source.depth(name).ok()?? + self.held(name))
+    }
+
+    /// The deliveries of a source queue that this command has neither moved nor returned.
+    pub fn held(&self, name: &Name) -> u64 {
+        self.sessions.get(&name.0).and_then(|session| session.held.get(&name.1)).map_or(0, Held::len) as u64
+    }
+
+    /// `None` if the source queue is gone.
+    pub fn backlog(&mut self, name: &Name, queue: &Queue) -> crate::error::Result<Option<Backlog>> {
+        Backlog::read(&mut self.source, &self.api, name, queue)
     }
 
     /// Closes the connections that hold nothing.
