@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::federation::NAME;
-use super::plan::Count;
 use super::{Cutover, Step};
 use crate::amqp::CONNECTION_NAME;
 use crate::api::{Api, Name, SHOVEL, UPSTREAM, name_of, text};
@@ -13,7 +12,7 @@ use crate::definitions::diff;
 use crate::error::Result;
 use crate::report::Report;
 use crate::sync;
-use crate::transfer::{Skip, depth, describe_removals, setting, show};
+use crate::transfer::{Skip, depth, show};
 
 pub fn by_name(api: &Api) -> Result<BTreeMap<Name, Value>> {
     let queues = api.queues()?.into_iter().filter(|queue| Skip::of(queue).is_none());
@@ -101,78 +100,7 @@ impl Cutover<'_, '_> {
         Ok(left.iter().map(line).collect())
     }
 
-    /// The depth of a source queue's counterpart, and how many messages were published to it.
-    pub(super) fn at_target(&self, queues: &BTreeMap<Name, Value>, name: &Name) -> (u64, u64) {
-        let queue = queues.get(&self.counterpart(name)).unwrap_or(&Value::Null);
-        (depth(queue).unwrap_or(0), queue["message_stats"]["publish"].as_u64().unwrap_or(0))
-    }
-
-    /// Each drained queue, with the messages that its counterpart has got from it and is not known to have lost.
-    fn arrivals(&self) -> Result<Vec<(&Count, u64)>> {
-        let targets = by_name(&self.target.api)?;
-        let links = self.forwarded()?;
-        let accounts: BTreeMap<_, _> = self.state.drained.iter().map(|account| (&account.source, account)).collect();
-        let arrived = |count: &Count| {
-            // Consumers lower the depth, and a node's restart the counter.
-            let (depth, published) = self.at_target(&targets, &count.queue);
-            let received =
-                depth.saturating_sub(count.target_depth).max(published.saturating_sub(count.target_published));
-            // Warren 0.3 has begun this drain.
-            let Some(account) = accounts.get(&count.queue) else { return received };
-
-            // Clients raise both, so they stand only for what a killed run could not count.
-            let counted = account.moved + count.brought(links.get(&account.target));
-            received.clamp(counted, counted + account.uncounted).saturating_sub(account.unverified)
-        };
-        Ok(self.state.counts.iter().flatten().map(|count| (count, arrived(count))).collect())
-    }
-
-    /// What became of the messages that were ready in the source when the drain began.
-    pub(super) fn balance(&self) -> Result<String> {
-        let sources = by_name(&self.source.api)?;
-        let [mut found, mut arrived, mut left, mut expired] = [0_u64; 4];
-        for (count, received) in self.arrivals()? {
-            let source = sources.get(&count.queue).unwrap_or(&Value::Null);
-            let short = count.ready.saturating_sub(received);
-            let stays = depth(source).unwrap_or(0).min(short);
-            found += count.ready;
-            arrived += count.ready - short;
-            left += stays;
-            expired += setting(source, "message-ttl").map_or(0, |_| short - stays);
-        }
-
-        let missing = found - arrived - left - expired;
-        let removals =
-            describe_removals(self.state.drained.iter().map(|account| account.removed).chain([self.state.removed]));
-        Ok(format!(
-            "Balance: found {found}, arrived {arrived}, left behind {left}, removed {expired} by message-ttl, \
-             missing {missing}{removals}"
-        ))
-    }
-
-    /// For each drained queue, whether at least its messages arrived, and a line with the counts.
-    pub(super) fn compare(&self) -> Result<Vec<(bool, String)>> {
-        let sources = by_name(&self.source.api)?;
-        let compare = |(count, arrived): (&Count, u64)| {
-            let line =
-                format!("queue {}: the source had {}, the target received {arrived}", show(&count.queue), count.ready);
-            match sources.get(&count.queue) {
-                _ if arrived >= count.ready => (true, line),
-                Some(queue) if setting(queue, "message-ttl").is_some() => {
-                    (true, format!("{line}; the others are taken to have expired under its message-ttl"))
-                }
-                // No broker's API tells a purge from the expiry of single messages.
-                Some(queue) if setting(queue, "dead-letter-exchange").is_some() => {
-                    (false, format!("{line}; the others were removed, or dead-lettered in the source"))
-                }
-                Some(_) => (false, line),
-                None => (false, format!("{line}; the source's queue has disappeared")),
-            }
-        };
-        Ok(self.arrivals()?.into_iter().map(compare).collect())
-    }
-
     fn shortfalls(&self) -> Result<Vec<String>> {
-        Ok(self.compare()?.into_iter().filter_map(|(complete, line)| (!complete).then_some(line)).collect())
+        Ok(self.outcomes()?.into_iter().filter(|outcome| !outcome.is_complete).map(|outcome| outcome.line).collect())
     }
 }

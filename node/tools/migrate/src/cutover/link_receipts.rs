@@ -12,7 +12,8 @@ use warren_metastore::records::{DropCounts, QueueMark};
 
 use super::Cutover;
 use crate::api::Name;
-use crate::transfer::{ask_for_mark, show};
+use crate::error::Result;
+use crate::transfer::{Balance, ask_for_mark, show};
 
 /// What a queue's link has given its counterpart.
 #[derive(Serialize, Deserialize)]
@@ -25,7 +26,7 @@ pub struct LinkReceipt {
 }
 
 /// As of one look.
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
 struct Counters {
     /// By the link.
     forwarded: u64,
@@ -36,14 +37,13 @@ struct Counters {
 }
 
 impl LinkReceipt {
-    /// Clients may have declared the queue since the last look, so the receipt goes back to its declaration.
-    fn new(source: Name, is_auto_delete: bool, mark: QueueMark, counters: Counters) -> Self {
-        let before = QueueMark { purge: None, depth: 0, drops: Some(DropCounts::default()), ..mark };
-        let receipt = Receipt { before, confirmed: counters.forwarded, ..Receipt::default() };
-        LinkReceipt { source, receipt, is_auto_delete, counters }
+    /// Whether the receipt begins with a mark. It cannot while the target lacks the queue, or does not answer.
+    pub fn is_marked(&self) -> bool {
+        self.receipt.before.queue.is_some()
     }
 
-    fn record(&mut self, now: Counters) {
+    /// Returns what the link has counted since the last look.
+    fn record(&mut self, now: Counters) -> u64 {
         let last = std::mem::replace(&mut self.counters, now);
         let growth = |now: u64, last: u64| now.checked_sub(last).unwrap_or(now);
         let forwarded = growth(now.forwarded, last.forwarded);
@@ -54,6 +54,7 @@ impl LinkReceipt {
         self.receipt.uncounted += left.saturating_sub(forwarded);
         // It does not tell whether they were persistent.
         self.receipt.has_transient = self.receipt.given() > 0;
+        forwarded
     }
 
     /// Begins the next receipt.
@@ -67,12 +68,21 @@ impl LinkReceipt {
 
 impl Cutover<'_, '_> {
     /// Notes a loss for each queue of the target that may not have kept what its link brought. `links` has their counts
-    /// by the target's queue, and the backlogs must be those of this look.
-    pub(super) fn check_link_receipts(&mut self, sources: &BTreeMap<Name, Value>, links: &BTreeMap<Name, u64>) {
+    /// by the target's queue, and the backlogs must be those of this look. The last look is the drain's.
+    pub(super) fn check_link_receipts(
+        &mut self,
+        sources: &BTreeMap<Name, Value>,
+        targets: &BTreeMap<Name, Value>,
+        links: &BTreeMap<Name, u64>,
+        is_last: bool,
+    ) -> Result<()> {
+        // Until there are links, the receipts only begin anew.
+        let had_links = self.state.last_deletion.is_some() && !self.state.federated.is_empty();
+        let deletions = self.read_deletions()?;
         let ready: BTreeMap<Name, u64> =
             self.state.backlogs.iter().map(|count| (count.queue.clone(), count.ready)).collect();
         let mut known: BTreeMap<Name, LinkReceipt> =
-            self.state.linked.drain(..).map(|link| (link.source.clone(), link)).collect();
+            self.state.linked.drain(..).filter(|_| had_links).map(|link| (link.source.clone(), link)).collect();
         let names: BTreeSet<Name> = sources.keys().chain(known.keys()).cloned().collect();
 
         for name in names {
@@ -83,37 +93,75 @@ impl Cutover<'_, '_> {
                 delivered: queue["message_stats"]["deliver_get"].as_u64().unwrap_or(0),
                 ready: ready.get(&name).copied().unwrap_or(0),
             };
+            let mut link = known.remove(&name).unwrap_or_else(|| LinkReceipt {
+                source: name,
+                receipt: Receipt::default(),
+                is_auto_delete: queue["auto_delete"] == true,
+                // A queue that is new since the last look may have had a link all its life.
+                counters: if had_links { Counters::default() } else { counters },
+            });
+            let earlier = link.receipt.confirmed;
+            self.state.settled.moved += link.record(counters);
 
-            let mark = self.target.amqp.with(&to.0, |channel| ask_for_mark(channel, &to.1));
-            let mut link = match (known.remove(&name), &mark) {
-                (Some(link), _) => link,
-                (None, Ok(Some(mark))) => LinkReceipt::new(name, queue["auto_delete"] == true, *mark, counters),
-                (None, _) => continue,
-            };
-            link.record(counters);
-            match mark {
-                Ok(mark) => self.settle_link(link, mark),
-                // A later look checks it, or else the drain.
-                Err(_) => self.state.linked.push(link),
+            // What the present link has just counted went to the present queue. The rest needs an earlier one.
+            if !link.is_marked() {
+                let others = std::mem::take(&mut link.receipt.uncounted) + earlier;
+                if others > 0 && deletions.may_include(&to) {
+                    link.receipt.confirmed -= earlier;
+                    self.count_as_moved(others - earlier);
+                    self.lose_linked(&to, others, Loss::Deleted);
+                }
+            }
+
+            match self.target.amqp.with(&to.0, |channel| ask_for_mark(channel, &to.1)) {
+                Ok(mark) => self.settle_link(&mut link, mark, !queue.is_null()),
+                // The drain takes over only receipts with marks.
+                Err(error) if is_last && !link.is_marked() && link.receipt.given() > 0 => return Err(error),
+                Err(_) => {}
+            }
+            if !queue.is_null() || targets.contains_key(&to) {
+                self.state.linked.push(link);
             }
         }
         self.target.amqp.disconnect();
+        Ok(())
     }
 
-    /// Without a mark, the queue is gone.
-    fn settle_link(&mut self, mut link: LinkReceipt, mark: Option<QueueMark>) {
+    /// Without a mark, the queue is gone or the target has no marks.
+    fn settle_link(&mut self, link: &mut LinkReceipt, mark: Option<QueueMark>, is_in_source: bool) {
+        if !link.is_marked() {
+            // The receipt goes back to the queue's declaration.
+            let Some(mark) = mark else { return };
+            link.receipt.before = QueueMark { purge: None, depth: 0, drops: Some(DropCounts::default()), ..mark };
+        }
+
         if let Err(loss) = link.receipt.check(mark.as_ref(), 0) {
-            let count = std::mem::take(&mut link.receipt).unverified(loss);
-            if loss != Loss::Deleted || !link.is_auto_delete {
-                let queue = show(&self.counterpart(&link.source));
-                self.lose(format!("the target may have dropped {count} messages of a link: queue {queue} {loss}"));
+            let receipt = std::mem::take(&mut link.receipt);
+            // Such a queue's messages would have gone in the source too, unless it lives on there.
+            if loss != Loss::Deleted || !link.is_auto_delete || is_in_source {
+                let count = receipt.unverified(loss);
+                self.count_as_moved(count.saturating_sub(receipt.confirmed));
+                self.lose_linked(&self.counterpart(&link.source), count, loss);
             }
         }
 
-        if let Some(mark) = mark {
-            self.state.removed = self.state.removed + link.receipt.removed(&mark);
-            link.carry_over(mark);
-            self.state.linked.push(link);
+        match mark {
+            Some(mark) => {
+                self.state.settled += Balance { removed_in_target: link.receipt.removed(&mark), ..Balance::default() };
+                link.carry_over(mark);
+            }
+            None => link.receipt = Receipt::default(),
         }
+    }
+
+    /// Enters messages whose link has lost its count. Those of a backlog were taken to have gone to consumers.
+    fn count_as_moved(&mut self, count: u64) {
+        self.state.settled.moved += count;
+        self.state.settled.consumed = self.state.settled.consumed.saturating_sub(count);
+    }
+
+    fn lose_linked(&mut self, queue: &Name, count: u64, loss: Loss) {
+        self.state.settled.unverified += count;
+        self.lose(format!("the target may have dropped {count} messages of a link: queue {} {loss}", show(queue)));
     }
 }

@@ -1,15 +1,16 @@
-//! Notices source queues that disappear with a backlog while the cutover waits for its clients.
+//! Notices source queues that lose their backlogs while the cutover waits for its clients.
 //!
 //! From the drain on, its counts show that.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
 
 use super::checks::by_name;
 use super::plan::{Count, Loss};
 use super::{Cutover, Step};
 use crate::api::{Name, text};
 use crate::error::Result;
-use crate::transfer::{Account, check_all, read_mark, show};
+use crate::transfer::{Account, Backlog, Balance, Queue, STATS_TIMEOUT, check_all, read_mark, show};
 
 impl Cutover<'_, '_> {
     /// Looks at the source if its queues may have links, and the drain has not counted them.
@@ -18,60 +19,79 @@ impl Cutover<'_, '_> {
         if is_watched && self.state.counts.is_none() { self.look(false) } else { Ok(()) }
     }
 
-    /// Notes each source queue's backlog, and a loss for one that is gone before its last backlog has arrived. Unless
-    /// it must be `exact`, the statistics will do for a source that refuses to be asked.
+    /// Notes each source queue's backlog, and settles the last ones. Unless it must be `exact`, the statistics will do
+    /// for a source that refuses to be asked.
     ///
     /// The target is read first, so whatever is then ready in the source arrives afterwards.
     pub(super) fn look(&mut self, exact: bool) -> Result<()> {
         let links = self.forwarded()?;
         let targets = by_name(&self.target.api)?;
         let sources = by_name(&self.source.api)?;
-        let mut backlogs = Vec::new();
-        let mut unconfirmed = BTreeSet::new();
+
+        // `None` for a queue that is unavailable, or has just gone.
+        let mut found = BTreeMap::new();
         let mut is_refused = false;
         for (name, queue) in &sources {
-            let ready = match (!is_refused).then(|| self.source.amqp.depth(name)) {
-                Some(Ok(ready)) => ready,
+            let queue = Queue::read(queue);
+            let read = || Backlog::read(&mut self.source.amqp, &self.source.api, name, &queue);
+            let backlog = match (!is_refused).then(read) {
+                Some(Ok(backlog)) => backlog,
                 Some(Err(error)) if exact => return Err(error),
                 Some(Err(_)) | None => {
                     is_refused = true;
-                    queue["messages_ready"].as_u64()
+                    queue.messages.map(|_| Backlog::estimate(&queue))
                 }
             };
-            match ready {
-                Some(0) => {}
-                Some(ready) => {
-                    let (target_depth, target_published) = self.at_target(&targets, name);
-                    let forwarded = links.get(&self.counterpart(name)).copied().unwrap_or(0);
-                    backlogs.push(Count { queue: name.clone(), ready, target_depth, target_published, forwarded });
-                }
-                None => {
-                    unconfirmed.insert(name);
-                }
-            }
+            found.insert(name.clone(), backlog);
         }
         self.source.amqp.disconnect();
-        for before in std::mem::replace(&mut self.state.backlogs, backlogs) {
+
+        self.settle_backlogs(&found, &links)?;
+        for (queue, backlog) in found {
+            let Some(ready @ 1..) = backlog.map(|backlog| backlog.found) else { continue };
+            let (target_depth, target_published) = self.at_target(&targets, &queue);
+            let forwarded = links.get(&self.counterpart(&queue)).copied().unwrap_or(0);
+            self.state.backlogs.push(Count { queue, ready, target_depth, target_published, forwarded, backlog });
+        }
+        self.check_link_receipts(&sources, &targets, &links, exact)
+    }
+
+    /// Explains what has become of the last look's backlogs, and keeps those that were not `found` again.
+    fn settle_backlogs(&mut self, found: &BTreeMap<Name, Option<Backlog>>, links: &BTreeMap<Name, u64>) -> Result<()> {
+        let deadline = Instant::now() + STATS_TIMEOUT;
+        for count in std::mem::take(&mut self.state.backlogs) {
             // Not by the target's queue, to which clients publish too.
-            let arrived = before.brought(links.get(&self.counterpart(&before.queue)));
-            if unconfirmed.contains(&before.queue) {
-                self.state.backlogs.push(before);
-            } else if !sources.contains_key(&before.queue) && arrived < before.ready {
-                self.lose(format!(
-                    "queue {} has disappeared from the source: it had {} messages when last seen, and the target \
-                     received {arrived}",
-                    show(&before.queue),
-                    before.ready
-                ));
+            let arrived = count.brought(links.get(&self.counterpart(&count.queue)));
+            match (count.backlog, found.get(&count.queue)) {
+                (_, Some(None)) => self.state.backlogs.push(count),
+                (_, None) if arrived < count.ready => {
+                    self.state.settled.missing += count.ready - arrived;
+                    self.lose(format!(
+                        "queue {} has disappeared from the source: it had {} messages when last seen, and the target \
+                         received {arrived}",
+                        show(&count.queue),
+                        count.ready
+                    ));
+                }
+                (Some(before), Some(Some(now))) => {
+                    let departures = before.settle(*now, arrived, &self.source.api, &count.queue, deadline)?;
+                    self.state.settled += departures.balance;
+                    if let Some(loss) = departures.loss {
+                        self.lose(format!("the source's {}", before.describe(&count.queue, loss, arrived)));
+                    }
+                }
+                (_, None) | (None, _) => {}
             }
         }
-
-        // Until there are links, the receipts only begin anew.
-        if self.state.federated.is_empty() {
-            self.state.linked.clear();
-        }
-        self.check_link_receipts(&sources, &links);
         Ok(())
+    }
+
+    /// Has the next look begin anew.
+    pub(super) fn forget_looks(&mut self) {
+        self.state.backlogs.clear();
+        self.state.linked.clear();
+        self.state.last_deletion = None;
+        self.state.settled = Balance::default();
     }
 
     /// How many messages each link has brought, by the target's queue.
@@ -91,9 +111,11 @@ impl Cutover<'_, '_> {
     /// Gives each backlog an account before the drain, since a link may bring all of it before the transfer does.
     /// A queue that may still have messages of its link keeps their receipt.
     pub(super) fn open_accounts(&mut self) {
+        // After an undo of the drain, the receipts begin anew.
+        self.state.last_deletion = None;
         let mut accounts = Vec::new();
         for link in std::mem::take(&mut self.state.linked) {
-            if link.receipt.given() > 0 && !link.is_auto_delete {
+            if link.is_marked() && link.receipt.given() > 0 && !link.is_auto_delete {
                 let mut account = Account::new(&link.source, &self.counterpart(&link.source));
                 account.receipt = link.receipt;
                 accounts.push(account);

@@ -3,6 +3,8 @@
 
 mod changes;
 mod checks;
+mod counts;
+mod deletions;
 mod federation;
 mod link_receipts;
 mod losses;
@@ -17,7 +19,7 @@ use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
-use warren_client::{Loss, Receipt, Removed, Uri};
+use warren_client::{Loss, Receipt, Uri};
 
 use crate::api::{Name, SHOVEL, UPSTREAM, name_of, parameter, text};
 use crate::cli::{Console, TargetOptions, seconds, take_cluster_id};
@@ -26,7 +28,7 @@ use crate::error::{Error, Result, Status};
 use crate::http_target::HttpTarget;
 use crate::report::Report;
 use crate::sync::{Follower, OnConflict};
-use crate::transfer::{self, Journal, Pace, Transfer, pause};
+use crate::transfer::{self, Balance, Journal, Pace, Transfer, pause};
 use crate::{Target, http};
 use changes::Direction;
 use plan::{Cluster, Plan, State};
@@ -112,7 +114,13 @@ impl CutoverOptions {
         match self.undo {
             Some(step) => cutover.back_to(step),
             None if self.status => cutover.status().map(|()| Status::Ok),
-            None => cutover.forward(),
+            None => {
+                let outcome = cutover.forward();
+                if matches!(outcome, Ok(_) | Err(Error::Interrupted)) {
+                    cutover.print_balance();
+                }
+                outcome
+            }
         }
     }
 
@@ -157,11 +165,10 @@ impl Cutover<'_, '_> {
 
     fn forward(&mut self) -> Result<Status> {
         let last = self.options.until.unwrap_or(Step::Cleanup);
-        self.watch()?;
         let first = self.state.done;
         if (Step::Federation as usize..=Step::Cleanup as usize).contains(&first) {
             let differ = self.definitions_differ(Direction::Forward)?;
-            // The queues that were just carried need their marks before the run ends.
+            // Afterwards, so that the queues that were just carried get their marks.
             self.watch()?;
             self.save()?;
             if differ {
@@ -201,9 +208,7 @@ impl Cutover<'_, '_> {
                 return Ok(Status::Unfinished);
             }
             if step == Step::Verify {
-                self.compare()?.iter().for_each(|(_, line)| self.console.print(&format!("  {line}")));
-                let balance = self.balance()?;
-                self.console.print(&format!("  {balance}"));
+                self.outcomes()?.iter().for_each(|outcome| self.console.print(&format!("  {}", outcome.line)));
                 // From here on, the messages are like any others of the target.
                 self.state.drained.iter_mut().for_each(|account| account.receipt = Receipt::default());
             }
@@ -217,6 +222,17 @@ impl Cutover<'_, '_> {
             }
         }
         Ok(Status::Ok)
+    }
+
+    /// The steps have decided the status, so a failure here is no error.
+    fn print_balance(&mut self) {
+        if self.state.done < Step::Federation as usize {
+            return;
+        }
+        match self.balance() {
+            Ok(balance) => self.console.note(&format!("Balance of the cutover: {balance}")),
+            Err(error) => self.console.note(&format!("Warning: cannot draw the balance: {error}")),
+        }
     }
 
     /// The cutover is complete by now, so a failure here is no error.
@@ -349,6 +365,7 @@ impl Cutover<'_, '_> {
                 Transfer::new(&self.source.api, &self.transfer(self.state.vhosts.clone()), self.stop, self.console)
                     .restore()?;
                 self.audit().into_iter().for_each(|line| self.lose(line));
+                self.state.settled = Balance { left: 0, ..self.balance()? };
                 self.state.drained.clear();
                 self.state.counts = None;
                 self.state.accepted.clear();
@@ -359,7 +376,7 @@ impl Cutover<'_, '_> {
             // From this step on, the target's queues may hold messages.
             Step::Federation => return self.move_back(),
             Step::Definitions => {
-                self.state.linked.clear();
+                self.forget_looks();
                 self.sync(&Definitions::new(), self.options.on_conflict, Report::default())?;
             }
         }
@@ -378,9 +395,7 @@ impl Cutover<'_, '_> {
         }
 
         self.unfederate()?;
-        self.state.backlogs.clear();
-        self.state.linked.clear();
-        self.state.removed = Removed::default();
+        self.forget_looks();
         let vhosts = self.state.vhosts.iter().map(|(old, new)| (new.clone(), old.clone())).collect();
         let options = transfer::Options { is_cutover: true, ..self.transfer(vhosts) };
         let earlier = self.state.returned.clone();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use warren_client::{Removed, Uri};
+use warren_client::Uri;
 
 use super::changes::Digests;
 use super::link_receipts::LinkReceipt;
@@ -19,7 +19,7 @@ use crate::definitions::Key;
 use crate::error::{Error, Result};
 use crate::file;
 use crate::http::{self, Flags};
-use crate::transfer::Account;
+use crate::transfer::{Account, Backlog, Balance};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -110,9 +110,12 @@ pub struct State {
     /// What the links have given the target's queues, until the drain begins.
     #[serde(default)]
     pub linked: Vec<LinkReceipt>,
-    /// What the target's own limits had removed of that.
+    /// The time of the latest deletion of a queue that a look has found in the target. `None` before the first look.
     #[serde(default)]
-    pub removed: Removed,
+    pub last_deletion: Option<String>,
+    /// What became of messages before the drain.
+    #[serde(default)]
+    pub settled: Balance,
     /// What the drain has given the target's queues.
     #[serde(default)]
     pub drained: Vec<Account>,
@@ -154,6 +157,9 @@ pub struct Count {
     /// What the counterpart's link had brought.
     #[serde(default)]
     pub forwarded: u64,
+    /// `None` in the state of a cutover that Warren 0.3 has begun.
+    #[serde(default)]
+    pub backlog: Option<Backlog>,
 }
 
 impl Count {

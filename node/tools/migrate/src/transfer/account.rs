@@ -35,7 +35,10 @@ pub struct Account {
     pub removed: Removed,
     /// The unverified ones that a cutover has listed among its losses.
     pub reported: u64,
-    /// What a cutover's link has brought beside the transfer, as far as the receipt has it.
+    /// What a cutover's link has brought beside the transfer.
+    #[serde(default)]
+    pub brought: u64,
+    /// The same by the link's own count, which starts again with the link.
     linked: u64,
     /// What the current round is about to move. It is stored beforehand, since the command can be killed.
     pub pending: u64,
@@ -92,6 +95,7 @@ impl Account {
     /// Enters the total that the queue's link has brought. It does not tell whether those were persistent.
     pub fn record_link(&mut self, total: u64) {
         let new = total.saturating_sub(std::mem::replace(&mut self.linked, total));
+        self.brought += new;
         self.receipt.confirmed += new;
         self.receipt.has_transient |= new > 0;
     }
@@ -128,15 +132,6 @@ impl Account {
         let unwatched = "may drop duplicates, or have a policy that only --target-api would show";
         format!("queue {} {}", show(&self.target), self.loss.map_or(unwatched.to_owned(), |loss| loss.to_string()))
     }
-}
-
-/// The end of a balance: what the target's own limits have removed of the messages that arrived.
-pub fn describe_removals(removals: impl Iterator<Item = Removed>) -> String {
-    let Removed { evicted, expired } = removals.fold(Removed::default(), |sum, removed| sum + removed);
-    if evicted + expired == 0 {
-        return String::new();
-    }
-    format!("; the target has since removed {evicted} by a length limit and {expired} by their time to live")
 }
 
 /// Compares the open receipts with their queues. Returns a line for each queue that could not be asked.
