@@ -167,6 +167,7 @@ def test_a_cutover_checks_what_a_link_brought_during_the_drain(home: Site, peer:
     peer.fill("q", 5)
     peer.channel.connection.close()
     with planned(home, peer) as cutover:
+        home.warren(*cutover, "--until", "federation", "--accept", "definitions")
         assert "could expire sooner" in home.warren(*cutover, "--deadline", "0.1", status=75)
         home.channel.basic_consume("q", lambda *_: None)
         until(lambda: home.links(1)[0]["forwarded"] == 5)
@@ -351,6 +352,7 @@ def test_a_repeated_cutover_remembers_what_the_target_dropped(home: Site, peer: 
     peer.fill("purged", 3)
     peer.channel.connection.close()
     with planned(home, peer) as cutover:
+        home.warren(*cutover, "--until", "federation", "--accept", "definitions")
         assert "could expire sooner" in home.warren(*cutover, "--attempts", "1", status=75)
         assert len(peer.export("q")) == 5
         for more in [["--accept", "definitions"], []]:

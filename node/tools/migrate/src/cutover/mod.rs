@@ -6,6 +6,7 @@ mod checks;
 mod counts;
 mod deletions;
 mod federation;
+mod link_checks;
 mod link_receipts;
 mod losses;
 mod plan;
@@ -175,9 +176,16 @@ impl Cutover<'_, '_> {
                 return Ok(Status::Unfinished);
             }
         }
-        // Until the drain, which does it anyway, each run brings the streams up to date.
+        // Until the drain, which does both anyway, each run brings the streams up to date and checks the target's queues.
         if (Step::Consumers as usize..Step::Drain as usize).contains(&self.state.done) {
             self.refresh_streams()?;
+            let problems = self.unsafe_links()?;
+            if !problems.is_empty() {
+                problems.iter().for_each(|line| self.console.print(&format!("  {line}")));
+                self.console
+                    .note("Their links still run. Change these queues' policies, or go on with --accept definitions.");
+                return Ok(Status::Unfinished);
+            }
         }
         if self.state.done > last as usize && self.has_losses(last)? {
             return Ok(Status::Unfinished);
@@ -308,7 +316,7 @@ impl Cutover<'_, '_> {
                 self.accept_definitions()?;
             }
             Step::Federation => {
-                let problems = self.preflight()?;
+                let problems = [self.preflight()?, self.unsafe_links()?].concat();
                 if problems.is_empty() || self.options.accept.contains(&step) {
                     self.watch()?;
                     self.save()?;

@@ -113,6 +113,9 @@ pub struct State {
     /// The time of the latest deletion of a queue that a look has found in the target. `None` before the first look.
     #[serde(default)]
     pub last_deletion: Option<String>,
+    /// What the operator has accepted of queues that could lose their links' messages.
+    #[serde(default)]
+    pub accepted_links: BTreeSet<String>,
     /// What became of messages before the drain.
     #[serde(default)]
     pub settled: Balance,

@@ -146,6 +146,15 @@ impl Transfer<'_, '_> {
         })
     }
 
+    /// Why the target's queue could lose messages that a link brings.
+    pub fn link_problem(&mut self, name: &Name, queue: &Queue, target: &mut Amqp) -> Option<String> {
+        match self.precautions(name, queue, target).err()? {
+            Unfit::ShorterLife(cause) => Some(format!("its messages could expire sooner in the target, where {cause}")),
+            unfit @ (Unfit::NoRoute(_) | Unfit::Unchecked(_)) => Some(unfit.to_string()),
+            _ => None,
+        }
+    }
+
     /// Whether the target has exact puts. The first call looks for the HTTP API of one that has none.
     pub(super) fn is_exact(&mut self, vhost: &str, target: &mut Amqp) -> Result<bool> {
         if let Some(is_exact) = self.has_exact_puts {

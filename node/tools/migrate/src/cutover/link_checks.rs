@@ -1,0 +1,59 @@
+//! Checks for the links what the drain checks for itself: that each queue of the target has its source's dead-letter
+//! route, and lets no message expire sooner.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+
+use super::checks::by_name;
+use super::{Cutover, Step};
+use crate::error::Result;
+use crate::transfer::{self, Queue, Transfer, pause, show};
+
+impl Cutover<'_, '_> {
+    /// A line for each queue that could lose what its link brings. Those that were accepted once are left out.
+    pub(super) fn unsafe_links(&mut self) -> Result<Vec<String>> {
+        let mut lines = self.check_links()?;
+        if !lines.is_empty() {
+            // RabbitMQ shows a queue's new policy only after seconds.
+            pause(self.stop, self.options.pace.settle)?;
+            lines = self.check_links()?;
+        }
+
+        if self.options.accept.iter().any(|step| *step <= Step::Federation) {
+            lines.iter().for_each(|line| self.console.print(&format!("  {line}")));
+            self.state.accepted_links.append(&mut lines);
+            self.save()?;
+        }
+        Ok(Vec::from_iter(lines))
+    }
+
+    fn check_links(&mut self) -> Result<BTreeSet<String>> {
+        let targets = by_name(&self.target.api)?;
+        let options = transfer::Options {
+            is_cutover: true,
+            compares_lifetimes: true,
+            ..self.transfer(self.state.vhosts.clone())
+        };
+        let mut transfer = Transfer::new(&self.source.api, &options, self.stop, self.console);
+        transfer.target_api = Some(self.target.api.clone());
+
+        // Thousands of queues share a few settings, and a route takes several requests.
+        let mut findings: BTreeMap<String, Option<String>> = BTreeMap::new();
+        let mut lines = BTreeSet::new();
+        for (name, source) in by_name(&self.source.api)? {
+            let queue = Queue::read(&source);
+            let Some(target) = targets.get(&options.target_of(&name)).filter(|_| !queue.is_holding) else { continue };
+            let key = json!([name.0, settings(&source), settings(target)]).to_string();
+            let problem =
+                findings.entry(key).or_insert_with(|| transfer.link_problem(&name, &queue, &mut self.target.amqp));
+            lines.extend(problem.iter().map(|problem| format!("queue {}: {problem}", show(&name))));
+        }
+        self.target.amqp.disconnect();
+        Ok(&lines - &self.state.accepted_links)
+    }
+}
+
+fn settings(queue: &Value) -> [&Value; 3] {
+    [&queue["type"], &queue["arguments"], &queue["effective_policy_definition"]]
+}
