@@ -166,6 +166,11 @@ impl Cutover<'_, '_> {
 
     fn forward(&mut self) -> Result<Status> {
         let last = self.options.until.unwrap_or(Step::Cleanup);
+        // A late client may have used the source since it was verified.
+        if self.state.done == Step::Cleanup as usize && !self.state.begun && last == Step::Cleanup {
+            self.reach(Step::Verify as usize, true)?;
+        }
+
         let first = self.state.done;
         if (Step::Federation as usize..=Step::Cleanup as usize).contains(&first) {
             let differ = self.definitions_differ(Direction::Forward)?;
@@ -197,6 +202,7 @@ impl Cutover<'_, '_> {
             }
             self.reach(step as usize, true)?;
             let mut problems = self.act(step)?;
+            problems.retain(|line| !self.was_accepted(step, line));
             if problems.is_empty() || self.options.accept.contains(&step) {
                 problems.extend(self.await_check(step)?);
             } else if step >= Step::Drain {
@@ -221,7 +227,7 @@ impl Cutover<'_, '_> {
                 self.state.drained.iter_mut().for_each(|account| account.receipt = Receipt::default());
             }
             if step >= Step::Drain {
-                self.state.accepted.insert(step.name(), problems);
+                self.state.accepted.entry(step.name()).or_default().extend(problems);
             }
             self.reach(step as usize + 1, false)?;
             self.console.print(&format!("{}: done", step.name()));
@@ -261,10 +267,16 @@ impl Cutover<'_, '_> {
         Ok(())
     }
 
+    /// Whether the operator has accepted this problem when the step was done before.
+    fn was_accepted(&self, step: Step, line: &String) -> bool {
+        self.state.accepted.get(&step.name()).is_some_and(|lines| lines.contains(line))
+    }
+
     fn await_check(&mut self, step: Step) -> Result<Vec<String>> {
         let deadline = Instant::now() + self.options.wait;
         loop {
             let mut problems = self.check(step)?;
+            problems.retain(|line| !self.was_accepted(step, line));
             if problems.is_empty() && matches!(step, Step::Consumers | Step::Publishers) {
                 // RabbitMQ lists a new client only after seconds.
                 pause(self.stop, self.options.pace.settle)?;
@@ -368,7 +380,7 @@ impl Cutover<'_, '_> {
                 self.state.held_back.keys().try_for_each(|path| self.target.api.delete(path))?;
                 self.federate()?;
             }
-            Step::Verify => {}
+            Step::Verify => _ = self.state.accepted.remove(&step.name()),
             Step::Drain => {
                 Transfer::new(&self.source.api, &self.transfer(self.state.vhosts.clone()), self.stop, self.console)
                     .restore()?;
