@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::federation::NAME;
 use super::{Cutover, Step};
 use crate::amqp::CONNECTION_NAME;
-use crate::api::{Api, Name, SHOVEL, UPSTREAM, name_of, text};
+use crate::api::{Api, Name, SHOVEL, UPSTREAM, name_of, path, text};
 use crate::definitions::diff;
 use crate::error::Result;
 use crate::report::Report;
@@ -34,19 +34,7 @@ impl Cutover<'_, '_> {
         Ok(match step {
             Step::Definitions => self.missing_definitions()?,
             Step::Federation => self.links()?.iter().filter(|link| link["status"] != "running").map(link).collect(),
-            Step::Consumers => {
-                let clients =
-                    self.source.api.list("consumers")?.into_iter().filter(|consumer| consumer["consumer_tag"] != NAME);
-                clients
-                    .map(|consumer| {
-                        format!(
-                            "queue {} has the consumer {}",
-                            show(&name_of(&consumer["queue"])),
-                            consumer["consumer_tag"]
-                        )
-                    })
-                    .collect()
-            }
+            Step::Consumers => self.consumers()?,
             Step::Publishers => self.publishers()?,
             Step::Drain => self.left_in_source()?,
             Step::Verify => [self.left_in_source()?, self.shortfalls()?].concat(),
@@ -71,6 +59,19 @@ impl Cutover<'_, '_> {
         lines.extend(accepted.cloned().collect::<Vec<_>>());
         lines.extend(self.state.losses.iter().map(|loss| loss.line.clone()));
         lines.extend(self.unlisted_retained()?);
+        Ok(lines)
+    }
+
+    fn consumers(&self) -> Result<Vec<String>> {
+        let mut lines = Vec::new();
+        for consumer in self.source.api.list("consumers")?.iter().filter(|consumer| consumer["consumer_tag"] != NAME) {
+            // RabbitMQ can go on listing a consumer of a deleted queue, without its channel.
+            let queue = name_of(&consumer["queue"]);
+            let has_channel = !consumer["channel_details"]["name"].is_null();
+            if has_channel || self.source.api.find(&path(&["queues", &queue.0, &queue.1]))?.is_some() {
+                lines.push(format!("queue {} has the consumer {}", show(&queue), consumer["consumer_tag"]));
+            }
+        }
         Ok(lines)
     }
 
