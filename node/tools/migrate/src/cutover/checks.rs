@@ -94,11 +94,13 @@ impl Cutover<'_, '_> {
     }
 
     fn left_in_source(&self) -> Result<Vec<String>> {
+        // First, since a message may fall due in between.
+        let delayed = self.held_in_exchanges()?;
         let mut left = self.source.api.queues_with_outboxes()?;
         left.retain(|queue| Skip::of(queue).is_none() && depth(queue) != Some(0));
         let line =
             |queue: &Value| format!("queue {} has {} messages in the source", show(&name_of(queue)), queue["messages"]);
-        Ok(left.iter().map(line).collect())
+        Ok(left.iter().map(line).chain(delayed).collect())
     }
 
     fn shortfalls(&self) -> Result<Vec<String>> {

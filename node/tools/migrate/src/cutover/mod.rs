@@ -243,6 +243,7 @@ impl Cutover<'_, '_> {
         if self.state.done < Step::Federation as usize {
             return;
         }
+        self.copies_balance().iter().for_each(|line| self.console.note(line));
         match self.balance() {
             Ok(balance) => self.console.note(&format!("Balance of the cutover: {balance}")),
             Err(error) => self.console.note(&format!("Warning: cannot draw the balance: {error}")),
@@ -341,7 +342,7 @@ impl Cutover<'_, '_> {
             // Again, for what a late client has published.
             Step::Verify if !self.check(Step::Drain)?.is_empty() => return self.drain(),
             Step::Verify => {
-                let mut problems = self.copy_streams()?;
+                let mut problems = [self.copy_streams()?, self.copy_retained()?].concat();
                 problems.retain(|line| !self.state.accepted.values().flatten().any(|accepted| accepted == line));
                 self.record_links()?;
                 problems.extend(self.audit());
@@ -441,9 +442,9 @@ impl Cutover<'_, '_> {
             }
             moved => moved? == Status::Ok,
         };
-        let streams = self.streams_ahead()?;
-        streams.iter().for_each(|line| self.console.print(&format!("  {line}")));
-        let is_complete = (is_moved && streams.is_empty()) || self.options.accept.contains(&Step::Federation);
+        let uncopied = [self.streams_ahead()?, self.retained_ahead()?].concat();
+        uncopied.iter().for_each(|line| self.console.print(&format!("  {line}")));
+        let is_complete = (is_moved && uncopied.is_empty()) || self.options.accept.contains(&Step::Federation);
         if !is_complete {
             self.console.note("Not everything is back in the source. Resolve this, or add --accept federation.");
         } else {
