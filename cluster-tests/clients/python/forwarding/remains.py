@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from .moves import planned, transfer
-from .shop import mqtt
+from .shop import mqtt, reject_all
 from .site import TIMEOUT, Site, alone, until
 from .transfer import proxy
 
@@ -102,6 +102,23 @@ def test_pending_dead_letters_hold_up_a_transfer(home: Site, peer: Site) -> None
     until(lambda: peer.api("GET", f"queues/{peer.v}/q").get("messages_dlx") == 10)
     said = transfer(home, peer, "--attempts", "1", status=69)
     assert "dead letters that wait" in said and "left behind 10" in said, said
+
+
+def test_a_moved_message_joins_the_end_and_only_amqp_hides_its_bcc_keys(home: Site, peer: Site) -> None:
+    for site in [home, peer]:
+        site.channel.confirm_delivery()
+        site.queue("q", x_dead_letter_exchange="amq.direct")
+        for name, key in [("open", "q"), ("hidden", "secret")]:
+            site.queue(name)
+            site.channel.queue_bind(name, "amq.direct", key)
+    peer.publish("q", range(1), headers={"BCC": ["secret"]})
+    home.publish("q", range(1, 2), headers={"BCC": ["secret"]})
+    transfer(home, peer)
+    home.publish("q", range(2, 3), headers={"BCC": ["secret"]})
+
+    reject_all(home, "q", 3)
+    for name, expected in [("open", [1, 0, 2]), ("hidden", [1, 0, 2] if "warren" in peer.node else [1, 2])]:
+        assert [int(body) for _, _, body in home.take(name, len(expected))] == expected
 
 
 @alone
