@@ -40,12 +40,14 @@ function importMessages(queue) {
     submit: async ({ restartTtl, overflow }, form) => {
       const resource = `${resourceOf(queue)}/import?restart_ttl=${Boolean(restartTtl)}&allow_overflow=${Boolean(overflow)}`;
       const body = new FormData(form).get("file");
-      /** @type {{messages: number, expired: number, warnings?: string[]}} */
-      const { messages, expired, warnings } = await (await request(resource, { method: "POST", body })).json();
+      /** @type {{messages: number, expired: number, warnings?: string[], notices?: string[]}} */
+      const reply = await (await request(resource, { method: "POST", body })).json();
+      const { messages, expired } = reply;
+      const warnings = [...(reply.warnings ?? []), ...(reply.notices ?? [])];
       // A second click must not import the file again.
       form.reset();
-      if (warnings?.length) return notice("warn", `Messages sent: ${count(messages)}. Warning: ${warnings.join("; ")}.`);
       const lost = when(expired, ` Of these, ${count(expired)} had no time left to live, and expired on arrival.`);
+      if (warnings.length) return notice("warn", `Messages sent: ${count(messages)}.`, lost, ` Warning: ${warnings.join("; ")}.`);
       return notice(expired ? "warn" : "good", `Messages imported: ${count(messages)}.`, lost);
     },
   });
