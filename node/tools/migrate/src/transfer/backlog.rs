@@ -28,6 +28,8 @@ pub struct Backlog {
     mark: QueueMark,
     /// RabbitMQ counts no deliveries over AMQP 1.0 or MQTT, and none at all while its rates are off.
     has_uncounted_consumers: bool,
+    /// Its count of publishes has started again since, and may have caught up.
+    was_reset: bool,
 }
 
 /// What became of the part of a backlog that was not moved and is gone.
@@ -53,7 +55,7 @@ impl Backlog {
                 message_ttl_ms: queue.message_ttl_ms,
                 ..QueueMark::default()
             },
-            has_uncounted_consumers: false,
+            ..Backlog::default()
         }
     }
 
@@ -80,6 +82,12 @@ impl Backlog {
     /// Whether the source tells of purges and counts its drops. Its depth then has the unacknowledged messages too.
     pub fn is_exact(&self) -> bool {
         self.mark.drops.is_some()
+    }
+
+    /// Takes note of newer statistics.
+    pub fn observe(&mut self, queue: &Queue) {
+        let [published, _] = queue.counters;
+        self.was_reset |= published < std::mem::replace(&mut self.mark.published, published);
     }
 
     /// Compares with a later reading, given the messages that the tool has `taken` in between. Until `deadline`, it
@@ -134,7 +142,8 @@ impl Backlog {
         let now = after.mark;
         if !(self.is_exact() && after.is_exact()) {
             // No API tells when a queue was declared, but its counters start again. They also do with its node.
-            (now.published < before.published || now.delivered < before.delivered).then_some(Loss::Deleted)
+            (self.was_reset || now.published < before.published || now.delivered < before.delivered)
+                .then_some(Loss::Deleted)
         } else if now.queue != before.queue {
             Some(Loss::Deleted)
         } else if now.purge.is_some() && now.purge != before.purge {

@@ -19,57 +19,96 @@ pub struct SourceLoss {
     pub line: String,
 }
 
+/// A queue's backlog before its first turn, raised by what turns have found since.
+#[derive(Clone, Copy)]
+pub struct Watch {
+    pub backlog: Backlog,
+    moved: u64,
+    /// After the latest turn.
+    left: u64,
+}
+
+impl Watch {
+    fn new(backlog: Backlog) -> Self {
+        Watch { backlog, moved: 0, left: backlog.found }
+    }
+
+    /// Any growth counts as found, so that it makes up for no earlier loss.
+    pub fn record_turn(&mut self, moved: u64, left: Option<u64>) {
+        let left = left.unwrap_or(self.left.saturating_sub(moved));
+        self.backlog.found += (moved + left).saturating_sub(self.left);
+        self.moved += moved;
+        self.left = left;
+        debug_assert!(self.backlog.found >= self.moved + self.left);
+    }
+}
+
 impl Transfer<'_, '_> {
     /// Reads the backlogs that are new, also of the queues whose turns are far off.
     pub(super) fn open_backlogs(&mut self, snapshot: &Snapshot, mover: &mut Mover) {
         for (name, queue) in snapshot.orphaned() {
-            if let Some(trend) = self.history.queues.get_mut(name).filter(|trend| trend.backlog.is_none()) {
+            if let Some(trend) = self.history.queues.get_mut(name).filter(|trend| trend.watch.is_none()) {
                 // The queue's turn reports a failure.
-                trend.backlog = mover.backlog(name, queue).unwrap_or_else(|_| Some(Backlog::estimate(queue)));
-                trend.taken = 0;
+                let backlog = mover.backlog(name, queue).unwrap_or_else(|_| Some(Backlog::estimate(queue)));
+                trend.watch = backlog.map(Watch::new);
             }
         }
+        // The source may have room for only one connection.
+        mover.rest();
     }
 
     /// Closes the backlogs of queues that were just emptied, so that a later purge counts as no loss. Those that need
     /// statistics wait for the end of the run.
     pub(super) fn close_emptied(&mut self, snapshot: &Snapshot, emptied: &[Name], mover: &mut Mover) -> Result<()> {
-        for name in emptied {
-            if self.history.queues[name].backlog.is_some_and(|backlog| backlog.is_exact()) {
-                self.close_backlog(snapshot, name, mover, Instant::now())?;
-            }
-        }
-        Ok(())
+        self.close_backlogs(snapshot, mover, |name, backlog| backlog.is_exact() && emptied.contains(name))
     }
 
-    pub(super) fn close_backlogs(&mut self, snapshot: &Snapshot, mover: &mut Mover) -> Result<()> {
-        let mut deadline = Instant::now() + STATS_TIMEOUT;
-        for name in snapshot.queues.keys() {
-            self.close_backlog(snapshot, name, mover, deadline)?;
-            // Queues that have lost messages share one wait.
-            if self.history.losses.is_empty() {
-                deadline = Instant::now() + STATS_TIMEOUT;
-            }
+    pub(super) fn close_all_backlogs(&mut self, snapshot: &Snapshot, mover: &mut Mover) -> Result<()> {
+        self.close_backlogs(snapshot, mover, |_, _| true)
+    }
+
+    fn close_backlogs(
+        &mut self,
+        snapshot: &Snapshot,
+        mover: &mut Mover,
+        is_due: impl Fn(&Name, &Backlog) -> bool,
+    ) -> Result<()> {
+        // All depths are read first, so that the queues share one wait for statistics.
+        mover.rest();
+        let mut readings = Vec::new();
+        for (name, trend) in &mut self.history.queues {
+            // A queue without a count is unavailable, which fails the run anyway.
+            let Some(queue) = snapshot.queues.get(name).filter(|queue| queue.messages.is_some()) else { continue };
+            let Some(watch) = trend.watch.take_if(|watch| is_due(name, &watch.backlog)) else { continue };
+            let after = mover.backlog(name, queue).ok().flatten().unwrap_or_else(|| Backlog::estimate(queue));
+            let taken = watch.moved + if after.is_exact() { 0 } else { mover.held(name) };
+            readings.push((name, watch.backlog, after, taken));
         }
         mover.rest();
-        Ok(())
-    }
 
-    fn close_backlog(&mut self, snapshot: &Snapshot, name: &Name, mover: &mut Mover, deadline: Instant) -> Result<()> {
-        let queue = &snapshot.queues[name];
-        let Some(trend) = self.history.queues.get_mut(name) else { return Ok(()) };
-        // A queue without a count is unavailable, which fails the run anyway.
-        let Some(before) = trend.backlog.take().filter(|_| queue.messages.is_some()) else { return Ok(()) };
-
-        let after = mover.backlog(name, queue).ok().flatten().unwrap_or_else(|| Backlog::estimate(queue));
-        let taken = trend.taken + if after.is_exact() { 0 } else { mover.held(name) };
-        let departures = before.settle(after, taken, self.api, name, deadline)?;
-
-        self.history.departed += departures.balance;
-        if let Some(cause) = departures.loss {
-            let line = before.describe(name, cause, taken);
-            self.history.losses.push(SourceLoss { queue: name.clone(), cause, line });
+        let deadline = Instant::now() + STATS_TIMEOUT;
+        for (name, before, after, taken) in readings {
+            let departures = before.settle(after, taken, self.api, name, deadline)?;
+            self.history.departed += departures.balance;
+            if let Some(cause) = departures.loss {
+                let line = before.describe(name, cause, taken);
+                self.history.losses.push(SourceLoss { queue: name.clone(), cause, line });
+            }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn later_messages_make_up_for_none_that_a_turn_has_missed() {
+        let mut watch = Watch::new(Backlog::default());
+        for (moved, left) in [(2, Some(8)), (0, Some(0)), (5, Some(3)), (3, None)] {
+            watch.record_turn(moved, left);
+        }
+        assert_eq!((watch.backlog.found, watch.moved), (18, 10));
     }
 }

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::account::Account;
-use super::backlog::Backlog;
 use super::balance::Balance;
-use super::departures::SourceLoss;
+use super::departures::{SourceLoss, Watch};
 use super::mover::TurnStats;
 use super::snapshot::Snapshot;
 use crate::api::Name;
@@ -24,10 +23,7 @@ pub struct Trend {
     pub problem: Option<String>,
     /// The messages that were left after its last turn, or before that the ready ones in the statistics.
     pub left: u64,
-    /// What it had before its first turn, raised by what turns have found since.
-    pub backlog: Option<Backlog>,
-    /// Messages that were moved since that was read.
-    pub taken: u64,
+    pub watch: Option<Watch>,
     messages: Option<u64>,
     /// Since `messages` was read.
     moved_since_read: u64,
@@ -82,6 +78,9 @@ impl History {
         }
         for (name, queue) in &snapshot.queues {
             let trend = self.queues.entry(name.clone()).or_default();
+            if let Some(watch) = trend.watch.as_mut().filter(|_| queue.messages.is_some()) {
+                watch.backlog.observe(queue);
+            }
             trend.rate =
                 trend.messages.zip(queue.messages).map_or(0.0, |(before, now)| (before as f64 - now as f64) / seconds);
             // The statistics lag, so they overrule the count of a turn only after they have shown the queue empty.
@@ -111,9 +110,8 @@ impl History {
         *self.rejected.entry(name.clone()).or_default() += outcome.rejected;
         let trend = self.queues.entry(name.clone()).or_default();
         trend.left = outcome.left.unwrap_or(trend.left.saturating_sub(outcome.moved));
-        trend.taken += outcome.moved;
-        if let Some((backlog, left)) = trend.backlog.as_mut().zip(outcome.left) {
-            backlog.found = backlog.found.max(trend.taken + left);
+        if let Some(watch) = &mut trend.watch {
+            watch.record_turn(outcome.moved, outcome.left);
         }
         trend.moved_since_read += outcome.moved;
         (trend.last_turn, trend.problem) = (self.rounds, outcome.problem);

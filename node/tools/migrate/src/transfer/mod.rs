@@ -175,7 +175,7 @@ impl<'a, 'c> Transfer<'a, 'c> {
             let had_work = snapshot.queues.values().any(|queue| queue.messages != Some(0));
             if is_drained || gives_up || (self.options.once && had_work) {
                 if let Some(mover) = &mut mover {
-                    self.close_backlogs(&snapshot, mover)?;
+                    self.close_all_backlogs(&snapshot, mover)?;
                 }
                 // Before the upstreams return, which may take messages from the target.
                 self.audit(target)?;
@@ -270,8 +270,6 @@ impl<'a, 'c> Transfer<'a, 'c> {
         target: &mut Amqp,
     ) -> Result<Vec<Name>> {
         self.open_backlogs(snapshot, mover);
-        // The source may have room for only one connection.
-        mover.rest();
 
         // Definitions change during a long run, so they are compared anew in each round.
         let check = |name: &Name| {
@@ -319,7 +317,6 @@ impl<'a, 'c> Transfer<'a, 'c> {
 
         self.accounts.values_mut().for_each(|account| account.pending = 0);
         self.save_accounts(&opened)?;
-        mover.rest();
         self.close_emptied(snapshot, &emptied, mover)?;
         signalled.map(|()| emptied)
     }
