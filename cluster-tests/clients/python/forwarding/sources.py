@@ -22,7 +22,9 @@ def need_marks(source: Site) -> None:
         pytest.skip("RabbitMQ shows no purge")
 
 
-def test_a_transfer_tells_a_purge_from_consumers(home: Site, peer: Site) -> None:
+@alone
+@pytest.mark.parametrize("is_interrupted", [False, True])
+def test_a_transfer_tells_a_purge_from_consumers(home: Site, peer: Site, is_interrupted: bool) -> None:
     # It keeps the command from both queues.
     home.policy(".", message_ttl=HOUR)
     peer.fill("purged", 10)
@@ -35,10 +37,12 @@ def test_a_transfer_tells_a_purge_from_consumers(home: Site, peer: Site) -> None
         try:
             peer.channel.queue_purge("purged")
             peer.take("consumed", 3)
+            if is_interrupted:
+                run.terminate()
         finally:
             run.send_signal(signal.SIGCONT)
         said = run.communicate()[1]
-    assert run.returncode == 1 and 'the source\'s queue "purged"' in said, said
+    assert run.returncode == (75 if is_interrupted else 1) and 'the source\'s queue "purged"' in said, said
     assert "found 13, arrived 0, left behind 0, removed 3 in the source by consumers, missing 10" in said, said
 
 

@@ -84,6 +84,10 @@ impl Backlog {
         self.mark.drops.is_some()
     }
 
+    pub fn depth(&self) -> u64 {
+        self.mark.depth
+    }
+
     /// Takes note of newer statistics.
     pub fn observe(&mut self, queue: &Queue) {
         let [published, _] = queue.counters;

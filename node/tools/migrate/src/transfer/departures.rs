@@ -81,7 +81,10 @@ impl Transfer<'_, '_> {
             let Some(queue) = snapshot.queues.get(name).filter(|queue| queue.messages.is_some()) else { continue };
             let Some(watch) = trend.watch.take_if(|watch| is_due(name, &watch.backlog)) else { continue };
             let after = mover.backlog(name, queue).ok().flatten().unwrap_or_else(|| Backlog::estimate(queue));
-            let taken = watch.moved + if after.is_exact() { 0 } else { mover.held(name) };
+            let (held, unacknowledged) =
+                if after.is_exact() { (0, 0) } else { (mover.held(name), queue.unacknowledged) };
+            let taken = watch.moved + held;
+            trend.counted = Some(after.depth() + held.max(unacknowledged));
             readings.push((name, watch.backlog, after, taken));
         }
         mover.rest();

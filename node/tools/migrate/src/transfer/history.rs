@@ -24,6 +24,8 @@ pub struct Trend {
     /// The messages that were left after its last turn, or before that the ready ones in the statistics.
     pub left: u64,
     pub watch: Option<Watch>,
+    /// Its messages when that was closed, if no statistics were read since.
+    pub counted: Option<u64>,
     messages: Option<u64>,
     /// Since `messages` was read.
     moved_since_read: u64,
@@ -90,6 +92,7 @@ impl History {
                 trend.left = messages.saturating_sub(queue.unacknowledged);
             }
             trend.moved_since_read = 0;
+            trend.counted = None;
             (trend.messages, trend.initial) = (queue.messages, trend.initial.max(queue.messages));
             trend.empty_since = (queue.messages == Some(0)).then(|| trend.empty_since.unwrap_or(now));
             match queue.messages {
@@ -133,8 +136,8 @@ impl History {
         let mut balance = Balance { moved: self.forwarded, raced: self.raced, ..self.departed };
         balance.missing += self.vanished.values().sum::<u64>();
         for trend in self.queues.values() {
-            balance.left +=
-                trend.messages.map_or(trend.left, |messages| messages.saturating_sub(trend.moved_since_read));
+            let listed = trend.messages.map(|messages| messages.saturating_sub(trend.moved_since_read));
+            balance.left += trend.counted.or(listed).unwrap_or(trend.left);
         }
         for account in accounts.values() {
             balance += Balance {

@@ -114,11 +114,18 @@ impl<'a, 'c> Transfer<'a, 'c> {
             self.resume(self.stored_accounts()?);
         }
 
-        let outcome = self.rounds(source, target);
-        // The next run will not know of them.
+        let mut mover = source.map(|source| self.new_mover(source, target));
+        let outcome = self.rounds(&mut mover, target);
+        // The next run will not know what the source has lost.
         if outcome.as_ref().is_err_and(|error| !matches!(error, Error::GaveUp(_))) {
+            if let Some(mover) = mover.as_mut().filter(|_| !matches!(outcome, Err(Error::Request { .. }))) {
+                // The run has failed already.
+                let _ = Snapshot::read(self.api, self.options).and_then(|now| self.close_all_backlogs(&now, mover));
+            }
             self.list_losses();
         }
+        drop(mover);
+
         // A run that has drained its queues says it in its summary.
         if matches!(outcome, Err(_) | Ok(Status::Unfinished)) && self.history.rounds > 0 && !self.options.dry_run {
             self.console.note(&self.history.balance(&self.accounts));
@@ -144,18 +151,18 @@ impl<'a, 'c> Transfer<'a, 'c> {
         &self.history.rejected
     }
 
-    fn rounds(&mut self, source: Option<Amqp>, target: &mut Amqp) -> Result<Status> {
+    fn new_mover(&self, source: Amqp, target: &Amqp) -> Mover {
+        Mover::new(self.api.clone(), source, target.clone(), self.options.pace.allow_changed_messages)
+    }
+
+    fn rounds(&mut self, mover: &mut Option<Mover>, target: &mut Amqp) -> Result<Status> {
         let pace = &self.options.pace;
         let started = Instant::now();
         let mut stuck = 0;
-        let api = self.api;
-        let new_mover =
-            |source, target: &Amqp| Mover::new(api.clone(), source, target.clone(), pace.allow_changed_messages);
-        let mut mover = source.map(|source| new_mover(source, target));
         loop {
             let mut snapshot = self.read()?;
             if mover.is_none() {
-                mover = self.look_for_source(&snapshot)?.map(|source| new_mover(source, target));
+                *mover = self.look_for_source(&snapshot)?.map(|source| self.new_mover(source, target));
             }
             if let Some(mover) = mover.as_mut().filter(|_| snapshot.remaining() == 0) {
                 recount(&mut snapshot, mover);
@@ -174,7 +181,7 @@ impl<'a, 'c> Transfer<'a, 'c> {
                 stuck >= pace.attempts || pace.deadline.is_some_and(|deadline| started.elapsed() >= deadline);
             let had_work = snapshot.queues.values().any(|queue| queue.messages != Some(0));
             if is_drained || gives_up || (self.options.once && had_work) {
-                if let Some(mover) = &mut mover {
+                if let Some(mover) = mover {
                     self.close_all_backlogs(&snapshot, mover)?;
                 }
                 // Before the upstreams return, which may take messages from the target.
