@@ -13,10 +13,11 @@ use crate::transfer::{Backlog, Balance, Queue, depth, show};
 
 /// What became of one queue's [`Count`].
 pub(super) struct Outcome {
+    pub queue: Name,
     /// All of it has arrived, or was removed by the queue's own rules.
     pub is_complete: bool,
     pub line: String,
-    balance: Balance,
+    pub balance: Balance,
 }
 
 impl Cutover<'_, '_> {
@@ -50,10 +51,12 @@ impl Cutover<'_, '_> {
             }
 
             let queue = sources.get(&count.queue).map(Queue::read);
-            let now = match queue.as_ref().filter(|queue| moved < count.ready && queue.messages.is_some()) {
-                Some(queue) => Backlog::read(&mut source, &self.source.api, &count.queue, queue)?,
-                None => None,
-            };
+            let short = queue.as_ref().filter(|queue| moved < count.ready && queue.messages.is_some());
+            let now = short.and_then(|queue| {
+                // An operator may have locked all clients out of the source.
+                let read = Backlog::read(&mut source, &self.source.api, &count.queue, queue);
+                read.unwrap_or_else(|_| Some(Backlog::estimate(queue)))
+            });
             outcomes.push(outcome(count, moved, unverified, queue.as_ref(), now));
         }
         Ok(outcomes)
@@ -117,5 +120,5 @@ fn outcome(count: &Count, moved: u64, unverified: u64, queue: Option<&Queue>, no
     };
     let line =
         format!("queue {}: the source had {}, the target received {arrived}{reason}", show(&count.queue), count.ready);
-    Outcome { is_complete, line, balance }
+    Outcome { queue: count.queue.clone(), is_complete, line, balance }
 }

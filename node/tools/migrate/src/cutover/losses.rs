@@ -10,7 +10,7 @@ use super::plan::{Count, Loss};
 use super::{Cutover, Step};
 use crate::api::{Name, text};
 use crate::error::Result;
-use crate::transfer::{Account, Backlog, Balance, Queue, STATS_TIMEOUT, check_all, read_mark, show};
+use crate::transfer::{Account, Backlog, Balance, Queue, STATS_TIMEOUT, SourceLoss, check_all, read_mark, show};
 
 impl Cutover<'_, '_> {
     /// Looks at the source if its queues may have links, and the drain has not counted them.
@@ -151,6 +151,18 @@ impl Cutover<'_, '_> {
         self.target.amqp.disconnect();
         self.note_unverified();
         unchecked
+    }
+
+    /// Lists what the source has lost during the drain, except the shortfalls at which the next step stops anyway.
+    pub(super) fn note_source_losses(&mut self, losses: Vec<SourceLoss>) {
+        let outcomes = if losses.is_empty() { Vec::new() } else { self.outcomes().unwrap_or_default() };
+        let missing: BTreeMap<&Name, u64> =
+            outcomes.iter().map(|outcome| (&outcome.queue, outcome.balance.missing)).collect();
+        for SourceLoss { queue, cause, line } in losses {
+            if !matches!(cause, warren_client::Loss::Short(count) if Some(&count) <= missing.get(&queue)) {
+                self.lose(format!("the source's {line}"));
+            }
+        }
     }
 
     /// Lists what the transfers could not verify among the losses, once.

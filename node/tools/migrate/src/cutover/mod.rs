@@ -20,7 +20,7 @@ use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
-use warren_client::{Loss, Receipt, Uri};
+use warren_client::{Receipt, Uri};
 
 use crate::api::{Name, SHOVEL, UPSTREAM, name_of, parameter, text};
 use crate::cli::{Console, TargetOptions, seconds, take_cluster_id};
@@ -386,6 +386,9 @@ impl Cutover<'_, '_> {
                 Transfer::new(&self.source.api, &self.transfer(self.state.vhosts.clone()), self.stop, self.console)
                     .restore()?;
                 self.audit().into_iter().for_each(|line| self.lose(line));
+                for outcome in self.outcomes()?.into_iter().filter(|outcome| outcome.balance.missing > 0) {
+                    self.lose(outcome.line);
+                }
                 self.state.settled = Balance { left: 0, ..self.balance()? };
                 self.state.drained.clear();
                 self.state.counts = None;
@@ -534,13 +537,8 @@ impl Cutover<'_, '_> {
         let drained = transfer.run(from, &mut self.target.amqp);
 
         let rejected = transfer.rejected().clone();
-        for loss in transfer.into_losses() {
-            // The next step names the shortfalls of the queues that were counted.
-            let is_counted = self.state.counts.iter().flatten().any(|count| count.queue == loss.queue);
-            if !(is_counted && matches!(loss.cause, Loss::Short(_))) {
-                self.lose(format!("the source's {}", loss.line));
-            }
-        }
+        let losses = transfer.into_losses();
+        self.note_source_losses(losses);
 
         // The target counts them as published, though they did not arrive.
         for count in self.state.counts.iter_mut().flatten() {

@@ -39,7 +39,7 @@ use crate::error::{Error, Result, Status};
 pub use account::{Account, check_all};
 pub use backlog::Backlog;
 pub use balance::Balance;
-use departures::SourceLoss;
+pub use departures::SourceLoss;
 pub use destination::{has_exact_puts, has_puts};
 use history::{History, Trend};
 pub use journal::{ACCOUNTS, Journal};
