@@ -4,6 +4,7 @@
 //! with those of the messages that the queue may still have. The drain's accounts take the last receipts over.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -11,6 +12,7 @@ use warren_client::{Loss, Receipt};
 use warren_metastore::records::{DropCounts, QueueMark};
 
 use super::Cutover;
+use super::deletions::Deletions;
 use crate::api::Name;
 use crate::error::Result;
 use crate::transfer::{Balance, ask_for_mark, show};
@@ -95,29 +97,23 @@ impl Cutover<'_, '_> {
             };
             let mut link = known.remove(&name).unwrap_or_else(|| LinkReceipt {
                 source: name,
-                receipt: Receipt::default(),
+                // Links run before the first look if Warren 0.3 has started them, or the drain was undone.
+                receipt: Receipt { confirmed: if had_links { 0 } else { counters.forwarded }, ..Receipt::default() },
                 is_auto_delete: queue["auto_delete"] == true,
                 // A queue that is new since the last look may have had a link all its life.
                 counters: if had_links { Counters::default() } else { counters },
             });
-            let earlier = link.receipt.confirmed;
             self.state.settled.moved += link.record(counters);
 
-            // What the present link has just counted went to the present queue. The rest needs an earlier one.
-            if !link.is_marked() {
-                let others = std::mem::take(&mut link.receipt.uncounted) + earlier;
-                if others > 0 && deletions.may_include(&to) {
-                    link.receipt.confirmed -= earlier;
-                    self.count_as_moved(others - earlier);
-                    self.lose_linked(&to, others, Loss::Deleted);
+            if link.is_marked() || self.settle_unmarked(&mut link, &deletions, is_last) {
+                match self.target.amqp.with(&to.0, |channel| ask_for_mark(channel, &to.1)) {
+                    Ok(mark) => self.settle_link(&mut link, mark, !queue.is_null()),
+                    // The drain takes over only receipts with marks.
+                    Err(_) if is_last && !link.is_marked() && link.receipt.given() > 0 => {
+                        self.lose_linked(&to, link.receipt.given(), "does not answer");
+                    }
+                    Err(_) => {}
                 }
-            }
-
-            match self.target.amqp.with(&to.0, |channel| ask_for_mark(channel, &to.1)) {
-                Ok(mark) => self.settle_link(&mut link, mark, !queue.is_null()),
-                // The drain takes over only receipts with marks.
-                Err(error) if is_last && !link.is_marked() && link.receipt.given() > 0 => return Err(error),
-                Err(_) => {}
             }
             if !queue.is_null() || targets.contains_key(&to) {
                 self.state.linked.push(link);
@@ -125,6 +121,29 @@ impl Cutover<'_, '_> {
         }
         self.target.amqp.disconnect();
         Ok(())
+    }
+
+    /// Looks for an earlier queue of the same name, which may have got all that the present link has not counted.
+    /// Returns false if only a later look can tell.
+    fn settle_unmarked(&mut self, link: &mut LinkReceipt, deletions: &Deletions, is_last: bool) -> bool {
+        let to = self.counterpart(&link.source);
+        let present = link.counters.forwarded.min(link.receipt.confirmed);
+        let others = link.receipt.given() - present;
+        let is_deleted = deletions.queues.contains(&to);
+        if others > 0 && (is_deleted || (deletions.is_incomplete && !link.is_auto_delete)) {
+            if !is_deleted && !is_last {
+                return false;
+            }
+            self.count_as_moved(link.receipt.uncounted);
+            self.lose_linked(
+                &to,
+                others,
+                if is_deleted { "was deleted" } else { "cannot be checked while a node is down" },
+            );
+            link.receipt.confirmed = present;
+        }
+        link.receipt.uncounted = 0;
+        true
     }
 
     /// Without a mark, the queue is gone or the target has no marks.
@@ -160,8 +179,8 @@ impl Cutover<'_, '_> {
         self.state.settled.consumed = self.state.settled.consumed.saturating_sub(count);
     }
 
-    fn lose_linked(&mut self, queue: &Name, count: u64, loss: Loss) {
+    fn lose_linked(&mut self, queue: &Name, count: u64, finding: impl Display) {
         self.state.settled.unverified += count;
-        self.lose(format!("the target may have dropped {count} messages of a link: queue {} {loss}", show(queue)));
+        self.lose(format!("the target may have dropped {count} messages of a link: queue {} {finding}", show(queue)));
     }
 }
