@@ -1,6 +1,7 @@
 """A backup has each message that a shovel moves meanwhile, or warns."""
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -57,9 +58,24 @@ def test_a_backup_warns_of_messages_that_only_a_shovel_has(home: Site, tmp_path:
     home.fill("q", 3)
     home.shovel(src_queue="q", dest_queue="full", ack_mode="on-publish")
     until(lambda: len(home.export("q")) < 2)
-    assert "ack-mode" in home.tool("backup", "create", tmp_path / "stuck", status=1)
+    home.queue("a", "z")
+    home.shovel("other", src_queue="a", dest_queue="z")
+    home.shovel_status("other", state="running")
 
-    # The shovel is between two attempts, and the backup waits for the next.
+    with ThreadPoolExecutor() as pool:
+        backup = pool.submit(home.tool, "backup", "create", tmp_path / "stuck", status=1)
+        # A shovel that is stopped during this long hold must leave no original of what it has moved.
+        sent = 0
+        while not backup.done() and len(home.export("a")) < 3:
+            home.publish("a")
+            sent += 1
+            home.await_depth("z", sent)
+        home.api("DELETE", f"parameters/shovel/{home.v}/other")
+        assert "ack-mode" in backup.result()
+    until(lambda: not home.export("a"))
+    home.channel.queue_purge("z")
+
+    # The first shovel is between two attempts, and the backup waits for the next.
     home.api("DELETE", f"policies/{home.v}/p")
     assert back_up(home, tmp_path / "freed") == {0, 1, 2}
 

@@ -65,6 +65,11 @@ impl Mover {
         true
     }
 
+    /// It lets go of confirmed originals in spite of any lease, whose backup then warns.
+    pub fn force_release(&self) {
+        self.hold.0.lock().moves += 1;
+    }
+
     /// The destination has confirmed `count` messages that were in transit.
     pub fn arrived(&mut self, count: usize) {
         // A remote source that repeats a delivery tag makes its mover count too many.

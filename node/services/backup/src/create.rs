@@ -221,7 +221,7 @@ impl Backup<'_> {
                 "until warren_0.4.0 is enabled, a backup can miss messages that move between queues meanwhile";
             manifest.warnings.push(warning.to_owned());
         } else if may_have_moved {
-            let warning = "the backup was interrupted, so messages that shovels or jobs moved meanwhile may be missing";
+            let warning = "a shovel, a link or the backup was interrupted, so messages that shovels or jobs moved meanwhile may be missing";
             manifest.warnings.push(warning.to_owned());
         }
         Ok(())

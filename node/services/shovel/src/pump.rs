@@ -170,6 +170,10 @@ impl Pump {
             self.unacknowledged.remove(tag);
         }
         self.acks.append(&mut self.early_acks);
+        self.flush_acks();
+    }
+
+    fn flush_acks(&mut self) {
         self.acks.sort_unstable();
         self.source.acknowledge(&self.acks, self.unacknowledged.first().copied().unwrap_or(u64::MAX));
         self.acks.clear();
@@ -289,7 +293,12 @@ impl Pump {
         let _ = timeout(STOP_TIMEOUT, settle).await;
     }
 
-    pub async fn close(self, limit: Duration) {
+    pub async fn close(mut self, limit: Duration) {
+        // The source would deliver these again, and a backup that warns is the lesser harm.
+        if !self.acks.is_empty() {
+            self.mover.force_release();
+            self.flush_acks();
+        }
         let _ = timeout(limit, futures_util::future::join(self.source.close(), self.destination.close())).await;
     }
 }
