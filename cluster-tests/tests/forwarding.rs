@@ -117,6 +117,25 @@ fn a_tool_for_files_accounts_for_every_message() {
 }
 
 #[test]
+fn a_backup_does_not_warn_of_a_node_that_stopped_with_nothing_to_pass_on() {
+    let mut cluster = Setup::new().start(3);
+    Program::paste(&format!(
+        "import pika
+channel = pika.BlockingConnection(pika.ConnectionParameters('127.0.0.1', {})).channel()
+for kind in ['classic', 'quorum']:
+    channel.queue_declare(kind, durable=True, arguments={{'x-queue-type': kind}})
+    channel.queue_delete(kind)",
+        cluster[1].amqp_port()
+    ));
+    assert!(cluster[1].stop(Stop::Terminate).success());
+
+    let node = &cluster[0];
+    let directory = cluster.directory().join("backup");
+    let output = node.command().args(["backup", "-n", node.name(), "create"]).arg(directory).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
 fn a_backup_is_a_consistent_cut() {
     suite(&start("home", 1), describe(&start("peer", 1)), "cuts");
 }

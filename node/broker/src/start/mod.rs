@@ -168,6 +168,9 @@ impl Broker {
         }
 
         self.dead_letters().drain().await;
+        if self.flags.has_warren_0_4() {
+            self.hosts.announce_drained().await;
+        }
         self.router.history.hand_over().await;
         self.legacy.leave_legacy_store().await;
         self.stop_hosts().await;

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
@@ -15,6 +16,9 @@ use super::calls::LIST_DRAINS;
 use super::placements::{Home, Undrained};
 use crate::queue::hosts::QueueHosts;
 use crate::queue::machine::GroupMachine;
+
+/// How long a node that stops waits for its peers to take note of its drained queues.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What deleted queues may still have to pass on.
 #[derive(Debug)]
@@ -111,6 +115,17 @@ impl QueueHosts {
         DrainReport {
             replicated: self.replicated_drains(&survey, view, vhosts),
             unreplicated: self.unreplicated_drains(&survey, view),
+        }
+    }
+
+    /// Before this node stops, tells the others if its deleted unreplicated queues have drained. A backup in its
+    /// absence would warn of them otherwise.
+    #[warren_env::boxed]
+    pub async fn announce_drained(self: &Arc<Self>) {
+        let home = self.groups.standby.placements.undrained().homes.remove(&self.me.0);
+        if home.is_some_and(|home| home.deleted_revision > 0) && !self.check_own_home() {
+            let view = self.metadata.projections().load();
+            let _ = tokio::time::timeout(ANNOUNCE_TIMEOUT, self.survey_drains(&view)).await;
         }
     }
 
