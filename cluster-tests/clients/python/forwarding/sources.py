@@ -6,7 +6,7 @@ import subprocess
 import pytest
 from freezing import freeze
 
-from .moves import planned
+from .moves import planned, transfer
 from .site import Site, alone, until
 from .transfer import command
 
@@ -44,6 +44,21 @@ def test_a_transfer_tells_a_purge_from_consumers(home: Site, peer: Site, is_inte
         said = run.communicate()[1]
     assert run.returncode == (75 if is_interrupted else 1) and 'the source\'s queue "purged"' in said, said
     assert "found 13, arrived 0, left behind 0, removed 3 in the source by consumers, missing 10" in said, said
+
+
+def test_a_repeated_transfer_answers_for_what_was_left_behind(home: Site, peer: Site) -> None:
+    home.policy(".", message_ttl=HOUR)
+    for name, count in {"purged": 10, "deleted": 5, "consumed": 3, "kept": 1}.items():
+        peer.fill(name, count)
+    until(lambda: sum(queue.get("messages", 0) for queue in peer.api("GET", f"queues/{peer.v}")) == 19)
+    assert "found 19, arrived 0, left behind 19" in transfer(home, peer, "--once", "--max-active", "1", status=75)
+
+    peer.channel.queue_purge("purged")
+    peer.channel.queue_delete("deleted")
+    peer.take("consumed", 3)
+    assert "missing 15" in transfer(home, peer, "--once", status=75)
+    assert "found 16, arrived 1, left behind 0, missing 15" in transfer(home, peer, "--allow-different-queues", status=69)
+    transfer(home, peer)
 
 
 @alone

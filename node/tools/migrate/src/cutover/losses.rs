@@ -158,7 +158,7 @@ impl Cutover<'_, '_> {
         let outcomes = if losses.is_empty() { Vec::new() } else { self.outcomes().unwrap_or_default() };
         let missing: BTreeMap<&Name, u64> =
             outcomes.iter().map(|outcome| (&outcome.queue, outcome.balance.missing)).collect();
-        for SourceLoss { queue, cause, line } in losses {
+        for SourceLoss { queue, cause, line, .. } in losses {
             if !matches!(cause, warren_client::Loss::Short(count) if Some(&count) <= missing.get(&queue)) {
                 self.lose(format!("the source's {line}"));
             }

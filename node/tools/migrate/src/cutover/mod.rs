@@ -434,6 +434,7 @@ impl Cutover<'_, '_> {
         transfer.target_api = Some(self.source.api.clone());
         let moved = transfer.run(Some(self.target.amqp.clone()), &mut self.source.amqp);
         for loss in transfer.into_losses() {
+            self.state.returned.iter_mut().for_each(|account| account.sources.forget(&loss.queue));
             self.lose(format!("the target's {}", loss.line));
         }
         self.note_unverified();
@@ -533,6 +534,7 @@ impl Cutover<'_, '_> {
         let mut transfer = Transfer::new(&self.source.api, &options, self.stop, self.console);
         transfer.journal = Journal::Cutover(&mut save);
         transfer.resume(earlier);
+        transfer.remembers_sources = false;
         transfer.target_api = Some(self.target.api.clone());
         let drained = transfer.run(from, &mut self.target.amqp);
 

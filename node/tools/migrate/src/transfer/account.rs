@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use warren_client::{Loss, Receipt, Removed};
 use warren_metastore::records::QueueMark;
 
+use super::departures::Sources;
 use super::marks::{self, STATS_POLL, STATS_TIMEOUT, now_ms};
 use super::mover::TurnStats;
 use super::report::show;
@@ -20,6 +21,8 @@ pub struct Account {
     pub target: Name,
     /// The first queue that was moved there.
     pub source: Name,
+    #[serde(default)]
+    pub sources: Sources,
     /// For the messages of which no loss is known.
     pub receipt: Receipt,
     /// All that it has confirmed, as far as they were counted.
@@ -58,6 +61,11 @@ pub struct Account {
 impl Account {
     pub fn new(source: &Name, target: &Name) -> Self {
         Account { source: source.clone(), target: target.clone(), ..Account::default() }
+    }
+
+    /// Whether a repeated run would find nothing to check in it.
+    pub fn is_blank(&self) -> bool {
+        self.moved + self.uncounted + self.pending == 0 && self.sources.is_empty()
     }
 
     /// Takes it over from an earlier run.

@@ -1,26 +1,50 @@
-//! Follows the [`Backlog`] of each source queue through a run.
+//! Follows the [`Backlog`] of each source queue through a run, and on to its repeat.
 
+use std::collections::BTreeSet;
 use std::time::Instant;
 
+use serde::{Deserialize, Serialize};
 use warren_client::Loss;
 
 use super::Transfer;
+use super::account::Account;
 use super::backlog::Backlog;
+use super::balance::Balance;
 use super::marks::STATS_TIMEOUT;
 use super::mover::Mover;
 use super::snapshot::Snapshot;
-use crate::api::Name;
+use crate::api::{Name, path};
 use crate::error::Result;
 
 /// Messages that have left a source queue by none of its rules.
+#[derive(Clone, Serialize, Deserialize)]
 pub struct SourceLoss {
     pub queue: Name,
     pub cause: Loss,
+    pub missing: u64,
     pub line: String,
 }
 
+/// What an [`Account`] keeps of its source queues for a repeated run.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Sources {
+    watches: Vec<(Name, Watch)>,
+    losses: Vec<SourceLoss>,
+}
+
+impl Sources {
+    pub fn is_empty(&self) -> bool {
+        self.watches.is_empty() && self.losses.is_empty()
+    }
+
+    pub fn forget(&mut self, queue: &Name) {
+        self.watches.retain(|(name, _)| name != queue);
+        self.losses.retain(|loss| loss.queue != *queue);
+    }
+}
+
 /// A queue's backlog before its first turn, raised by what turns have found since.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct Watch {
     pub backlog: Backlog,
     moved: u64,
@@ -44,17 +68,58 @@ impl Watch {
 }
 
 impl Transfer<'_, '_> {
-    /// Reads the backlogs that are new, also of the queues whose turns are far off.
-    pub(super) fn open_backlogs(&mut self, snapshot: &Snapshot, mover: &mut Mover) {
+    /// Looks for losses in the backlogs that an unfinished run has left.
+    pub(super) fn check_earlier_backlogs(&mut self, snapshot: &Snapshot, mover: Option<&mut Mover>) -> Result<()> {
+        for sources in self.accounts.values().map(|account| &account.sources) {
+            self.history.losses.extend(sources.losses.iter().cloned());
+            for (name, watch) in sources.watches.iter().filter(|(_, watch)| watch.backlog.found > watch.moved) {
+                if let Some(trend) = self.history.queues.get_mut(name) {
+                    trend.watch = Some(*watch);
+                    continue;
+                }
+                // This run may just select fewer queues.
+                if watch.left > 0 && self.api.find(&path(&["queues", &name.0, &name.1]))?.is_none() {
+                    self.history.vanished.insert(name.clone(), watch.left);
+                }
+            }
+        }
+
+        if let Some(mover) = mover {
+            self.close_all_backlogs(snapshot, mover)?;
+        }
+        // What a killed run has moved would count as consumed.
+        self.history.departed = Balance::default();
+        Ok(())
+    }
+
+    /// Enters the state of these source queues in their accounts, and returns the names of those.
+    pub(super) fn remember_sources(&mut self, names: &[Name]) -> BTreeSet<Name> {
+        let mut changed = BTreeSet::new();
+        for name in names.iter().filter(|_| self.remembers_sources) {
+            let to = self.options.target_of(name);
+            let sources = &mut self.accounts.entry(to.clone()).or_insert_with(|| Account::new(name, &to)).sources;
+            sources.forget(name);
+            sources.watches.extend(self.history.queues[name].watch.map(|watch| (name.clone(), watch)));
+            sources.losses.extend(self.history.losses.iter().filter(|loss| loss.queue == *name).cloned());
+            changed.insert(to);
+        }
+        changed
+    }
+
+    /// Reads the backlogs that are new, also of the queues whose turns are far off. Returns their queues.
+    pub(super) fn open_backlogs(&mut self, snapshot: &Snapshot, mover: &mut Mover) -> Vec<Name> {
+        let mut opened = Vec::new();
         for (name, queue) in snapshot.orphaned() {
             if let Some(trend) = self.history.queues.get_mut(name).filter(|trend| trend.watch.is_none()) {
                 // The queue's turn reports a failure.
                 let backlog = mover.backlog(name, queue).unwrap_or_else(|_| Some(Backlog::estimate(queue)));
                 trend.watch = backlog.map(Watch::new);
+                opened.push(name.clone());
             }
         }
         // The source may have room for only one connection.
         mover.rest();
+        opened
     }
 
     /// Closes the backlogs of queues that were just emptied, so that a later purge counts as no loss. Those that need
@@ -92,10 +157,11 @@ impl Transfer<'_, '_> {
         let deadline = Instant::now() + STATS_TIMEOUT;
         for (name, before, after, taken) in readings {
             let departures = before.settle(after, taken, self.api, name, deadline)?;
-            self.history.departed += departures.balance;
+            let missing = departures.balance.missing;
+            self.history.departed += Balance { missing: 0, ..departures.balance };
             if let Some(cause) = departures.loss {
                 let line = before.describe(name, cause, taken);
-                self.history.losses.push(SourceLoss { queue: name.clone(), cause, line });
+                self.history.losses.push(SourceLoss { queue: name.clone(), cause, missing, line });
             }
         }
         Ok(())

@@ -24,7 +24,7 @@ pub struct Trend {
     /// The messages that were left after its last turn, or before that the ready ones in the statistics.
     pub left: u64,
     pub watch: Option<Watch>,
-    /// Its messages when that was closed, if no statistics were read since.
+    /// Its messages when that was closed, unless it had a turn or statistics since.
     pub counted: Option<u64>,
     messages: Option<u64>,
     /// Since `messages` was read.
@@ -61,7 +61,7 @@ pub struct History {
     raced: u64,
     /// The queues that disappeared, if only for a while, and the messages that went with them.
     pub vanished: BTreeMap<Name, u64>,
-    /// What has left the other queues without being moved, as far as their backlogs are closed.
+    /// What has left the other queues by their rules, as far as their backlogs are closed.
     pub departed: Balance,
     pub losses: Vec<SourceLoss>,
     /// By source queue, the publishes that its counterpart rejected.
@@ -117,6 +117,7 @@ impl History {
             watch.record_turn(outcome.moved, outcome.left);
         }
         trend.moved_since_read += outcome.moved;
+        trend.counted = None;
         (trend.last_turn, trend.problem) = (self.rounds, outcome.problem);
         if outcome.moved > 0 {
             (trend.failing_rounds, trend.stalled_rounds, trend.moved_at) = (0, 0, None);
@@ -134,7 +135,7 @@ impl History {
     /// What became of the messages that this run has seen, and of those of earlier runs that are in doubt.
     pub fn balance(&self, accounts: &BTreeMap<Name, Account>) -> String {
         let mut balance = Balance { moved: self.forwarded, raced: self.raced, ..self.departed };
-        balance.missing += self.vanished.values().sum::<u64>();
+        balance.missing += self.vanished.values().chain(self.losses.iter().map(|loss| &loss.missing)).sum::<u64>();
         for trend in self.queues.values() {
             let listed = trend.messages.map(|messages| messages.saturating_sub(trend.moved_since_read));
             balance.left += trend.counted.or(listed).unwrap_or(trend.left);

@@ -70,7 +70,7 @@ impl Transfer<'_, '_> {
             Journal::Source => {
                 // As text, since brokers differ in what they make of large numbers and nulls.
                 let saved = changed.iter().try_for_each(|name| match self.accounts.get(name) {
-                    Some(account) if account.moved + account.uncounted + account.pending > 0 => {
+                    Some(account) if !account.is_blank() => {
                         self.api.set(&parameter_of(name), &serde_json::json!(account).to_string().into())
                     }
                     _ => self.api.delete(&parameter_of(name)),

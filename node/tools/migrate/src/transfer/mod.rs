@@ -77,6 +77,8 @@ pub struct Transfer<'a, 'c> {
     /// By queue of the target.
     accounts: BTreeMap<Name, Account>,
     pub journal: Journal<'a>,
+    /// Whether the accounts also keep the backlogs. A cutover's drain has counts of its own.
+    pub remembers_sources: bool,
     /// Whether the source may be left with disabled upstreams.
     under_way: bool,
     warned_of_changes: bool,
@@ -97,6 +99,7 @@ impl<'a, 'c> Transfer<'a, 'c> {
             target_depths: BTreeMap::new(),
             accounts: BTreeMap::new(),
             journal: Journal::Source,
+            remembers_sources: true,
             under_way: false,
             warned_of_changes: false,
         }
@@ -116,7 +119,6 @@ impl<'a, 'c> Transfer<'a, 'c> {
 
         let mut mover = source.map(|source| self.new_mover(source, target));
         let outcome = self.rounds(&mut mover, target);
-        // The next run will not know what the source has lost.
         if outcome.as_ref().is_err_and(|error| !matches!(error, Error::GaveUp(_))) {
             if let Some(mover) = mover.as_mut().filter(|_| !matches!(outcome, Err(Error::Request { .. }))) {
                 // The run has failed already.
@@ -137,11 +139,11 @@ impl<'a, 'c> Transfer<'a, 'c> {
         outcome
     }
 
-    /// What the source has lost during the run. A repeated one would not know of it.
+    /// What the source has lost during the run.
     pub fn into_losses(self) -> Vec<SourceLoss> {
         let vanished = self.history.vanished.into_iter().map(|(queue, count)| {
             let line = format!("queue {} has disappeared with {count} messages", show(&queue));
-            SourceLoss { queue, cause: Loss::Deleted, line }
+            SourceLoss { queue, cause: Loss::Deleted, missing: count, line }
         });
         vanished.chain(self.history.losses).collect()
     }
@@ -169,6 +171,10 @@ impl<'a, 'c> Transfer<'a, 'c> {
             }
             self.avoid_loops(&mut snapshot, target)?;
             self.history.record(&snapshot);
+            if self.history.rounds == 1 {
+                self.check_earlier_backlogs(&snapshot, mover.as_mut())?;
+            }
+
             let forwarded = self.history.forwarded;
             self.round(&snapshot, mover.as_mut(), target)?;
             if self.options.dry_run {
@@ -276,7 +282,8 @@ impl<'a, 'c> Transfer<'a, 'c> {
         mover: &mut Mover,
         target: &mut Amqp,
     ) -> Result<Vec<Name>> {
-        self.open_backlogs(snapshot, mover);
+        let found = self.open_backlogs(snapshot, mover);
+        let mut changed = self.remember_sources(&found);
 
         // Definitions change during a long run, so they are compared anew in each round.
         let check = |name: &Name| {
@@ -288,7 +295,8 @@ impl<'a, 'c> Transfer<'a, 'c> {
         target.disconnect();
         let opened = self.accounts.values().filter(|account| account.pending > 0);
         let opened: Vec<Name> = opened.map(|account| account.target.clone()).collect();
-        self.save_accounts(&opened)?;
+        changed.extend(opened.iter().cloned());
+        self.save_accounts(&Vec::from_iter(changed))?;
 
         let options = self.options;
         let stop = self.stop;
@@ -323,9 +331,10 @@ impl<'a, 'c> Transfer<'a, 'c> {
         }
 
         self.accounts.values_mut().for_each(|account| account.pending = 0);
+        let closed = self.close_emptied(snapshot, &emptied, mover);
+        self.remember_sources(active);
         self.save_accounts(&opened)?;
-        self.close_emptied(snapshot, &emptied, mover)?;
-        signalled.map(|()| emptied)
+        signalled.and(closed).map(|()| emptied)
     }
 
     fn disable(&mut self, snapshot: &Snapshot) -> Result<()> {
