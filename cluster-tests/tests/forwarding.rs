@@ -394,5 +394,5 @@ fn rabbitmq_3_13_is_moved_field_by_field() {
 #[test]
 #[ignore = "installs and runs RabbitMQ: part of make test-full"]
 fn rabbitmq_4_2_is_moved_field_by_field() {
-    move_from(RabbitMq::start("4.2.5", "rabbit1").describe(), "shop,moves,remains");
+    move_from(RabbitMq::start("4.2.5", "rabbit1").describe(), "shop,moves,remains,sources");
 }

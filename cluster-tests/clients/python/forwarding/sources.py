@@ -80,6 +80,24 @@ def test_a_cutover_tells_a_purge_from_consumers(home: Site, peer: Site) -> None:
 
 
 @alone
+def test_a_purge_is_named_in_a_queue_that_was_empty_or_is_full_again(home: Site, peer: Site) -> None:
+    peer.queue("empty")
+    peer.fill("refilled", 5)
+    with planned(home, peer) as cutover:
+        federate = [*cutover, "--until", "federation"]
+        home.warren(*federate)
+        peer.fill("empty", 5)
+        for name in ["empty", "refilled"]:
+            peer.channel.queue_purge(name)
+        peer.fill("refilled", 5)
+        until(lambda: sum(queue.get("message_stats", {}).get("publish", 0) for queue in peer.api("GET", f"queues/{peer.v}")) == 15)
+
+        assert home.warren(*federate, status=75).count("the source's queue") == 2
+        home.warren(*federate, "--accept", "federation")
+        home.warren(*cutover, "--undo", "federation")
+
+
+@alone
 def test_neither_publishers_nor_a_time_to_live_hide_a_loss_in_a_warren(home: Site, peer: Site) -> None:
     need_marks(peer)
     for name in ["purged", "replaced"]:

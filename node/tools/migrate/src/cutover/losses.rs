@@ -46,9 +46,9 @@ impl Cutover<'_, '_> {
         }
         self.source.amqp.disconnect();
 
-        self.settle_backlogs(&found, &links)?;
+        let departed = self.settle_backlogs(&mut found, &links)?;
         for (queue, backlog) in found {
-            let Some(ready @ 1..) = backlog.map(|backlog| backlog.found) else { continue };
+            let Some(ready) = backlog.map(|backlog| backlog.found) else { continue };
             let (target_depth, target_published) = self.at_target(&targets, &queue);
             let forwarded = links.get(&self.counterpart(&queue)).copied().unwrap_or(0);
             self.state.backlogs.push(Count { queue, ready, target_depth, target_published, forwarded, backlog });
@@ -57,12 +57,17 @@ impl Cutover<'_, '_> {
     }
 
     /// Explains what has become of the last look's backlogs, and keeps those that were not `found` again.
-    fn settle_backlogs(&mut self, found: &BTreeMap<Name, Option<Backlog>>, links: &BTreeMap<Name, u64>) -> Result<()> {
+    fn settle_backlogs(
+        &mut self,
+        found: &mut BTreeMap<Name, Option<Backlog>>,
+        links: &BTreeMap<Name, u64>,
+    ) -> Result<BTreeMap<Name, Balance>> {
+        let mut departed = BTreeMap::new();
         let deadline = Instant::now() + STATS_TIMEOUT;
         for count in std::mem::take(&mut self.state.backlogs) {
             // Not by the target's queue, to which clients publish too.
             let arrived = count.brought(links.get(&self.counterpart(&count.queue)));
-            match (count.backlog, found.get(&count.queue)) {
+            match (count.backlog, found.get_mut(&count.queue)) {
                 (_, Some(None)) => self.state.backlogs.push(count),
                 (_, None) if arrived < count.ready => {
                     self.state.settled.missing += count.ready - arrived;
@@ -77,6 +82,7 @@ impl Cutover<'_, '_> {
                     let departures = before.settle(*now, arrived, &self.source.api, &count.queue, deadline)?;
                     self.state.settled += departures.balance;
                     if let Some(loss) = departures.loss {
+                        now.note_loss();
                         self.lose(format!("the source's {}", before.describe(&count.queue, loss, arrived)));
                     }
                 }
@@ -113,6 +119,8 @@ impl Cutover<'_, '_> {
     pub(super) fn open_accounts(&mut self) {
         // After an undo of the drain, the receipts begin anew.
         self.state.last_deletion = None;
+        self.state.backlogs.retain(|count| count.ready > 0);
+
         let mut accounts = Vec::new();
         for link in std::mem::take(&mut self.state.linked) {
             if link.is_marked() && link.receipt.given() > 0 && !link.is_auto_delete {

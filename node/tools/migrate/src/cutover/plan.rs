@@ -102,10 +102,10 @@ pub struct State {
     pub agreed: Vec<(Key, Digests)>,
     /// The source's shovels and upstreams, by API path. They must not run in both clusters at once.
     pub held_back: BTreeMap<String, Value>,
-    /// The source's queues that had ready messages when last seen, until the drain begins.
+    /// The source's queues as they were last seen, until the drain begins.
     #[serde(default)]
     pub backlogs: Vec<Count>,
-    /// Those that had any when it began.
+    /// Those that had messages when it began.
     pub counts: Option<Vec<Count>>,
     /// What the links have given the target's queues, until the drain begins.
     #[serde(default)]

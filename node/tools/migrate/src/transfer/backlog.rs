@@ -28,6 +28,8 @@ pub struct Backlog {
     mark: QueueMark,
     /// RabbitMQ counts no deliveries over AMQP 1.0 or MQTT, and none at all while its rates are off.
     has_uncounted_consumers: bool,
+    /// RabbitMQ has delivered or still has all that was ever published to it, and no rule says otherwise.
+    is_whole: bool,
     /// Its count of publishes has started again since, and may have caught up.
     was_reset: bool,
 }
@@ -71,10 +73,11 @@ impl Backlog {
                 backlog.found = mark.depth;
             }
             backlog.mark = QueueMark { published: backlog.mark.published, delivered: backlog.mark.delivered, ..mark };
-        } else if backlog.found > 0 {
+        } else {
+            backlog.is_whole = !queue.is_warren && !queue.has_length_limit && backlog.undelivered(0) == 0;
             // A session's client comes and goes.
             backlog.has_uncounted_consumers = name.1.starts_with("mqtt-subscription-")
-                || (counts.consumer_count > 0 && has_uncounted_consumers(&details(api, name)?));
+                || (backlog.found > 0 && counts.consumer_count > 0 && has_uncounted_consumers(&details(api, name)?));
         }
         Ok(Some(backlog))
     }
@@ -88,6 +91,16 @@ impl Backlog {
         self.mark.depth
     }
 
+    /// The publishes that are neither in the queue nor delivered, if there were at least so many `deliveries`.
+    fn undelivered(&self, deliveries: u64) -> u64 {
+        self.mark.published.saturating_sub(self.mark.delivered.max(deliveries)).saturating_sub(self.mark.depth)
+    }
+
+    /// Its totals have a loss that is reported, though this reading's statistics may not show it yet.
+    pub fn note_loss(&mut self) {
+        self.is_whole = false;
+    }
+
     /// Takes note of newer statistics.
     pub fn observe(&mut self, queue: &Queue) {
         let [published, _] = queue.counters;
@@ -99,9 +112,12 @@ impl Backlog {
     pub fn settle(&self, mut after: Self, taken: u64, api: &Api, name: &Name, deadline: Instant) -> Result<Departures> {
         let is_short = |after: &Self| matches!(self.departures(after, taken).loss, Some(Loss::Short(_)));
         while is_short(&after) {
-            // The depth stays as it was, or the count of deliveries would never catch up with it.
+            // The depth and the publishes do not grow, or the deliveries would never catch up with them.
             let queue = details(api, name)?;
-            [after.mark.published, after.mark.delivered] = Queue::read(&queue).counters;
+            // A temporary queue has gone with its last deliveries.
+            after.has_uncounted_consumers |= queue.is_null() && self.found == 0;
+            let [published, delivered] = Queue::read(&queue).counters;
+            after.mark = QueueMark { published: published.min(after.mark.published), delivered, ..after.mark };
             after.has_uncounted_consumers |= has_uncounted_consumers(&queue);
             if !is_short(&after) || Instant::now() >= deadline {
                 break;
@@ -112,31 +128,36 @@ impl Backlog {
     }
 
     fn departures(&self, after: &Self, taken: u64) -> Departures {
+        let is_exact = self.is_exact() && after.is_exact();
         let untaken = self.found.saturating_sub(taken);
         let gone = untaken.saturating_sub(after.mark.depth);
         let lost = |missing, loss| Departures { balance: Balance { missing, ..Balance::default() }, loss: Some(loss) };
 
         match self.break_before(after) {
             // The messages that the queue has now are later ones.
-            Some(loss @ (Loss::Deleted | Loss::Purged)) if self.is_exact() && after.is_exact() && self.found > 0 => {
-                return lost(untaken, loss);
-            }
+            Some(Loss::Deleted) if is_exact && self.found > 0 => return lost(untaken, Loss::Deleted),
+            Some(Loss::Purged) => return lost(untaken, Loss::Purged),
             Some(loss) if gone > 0 => return lost(gone, loss),
             _ if self.is_holding => return Departures::default(),
             _ => {}
         }
 
-        let is_exact = self.is_exact() && after.is_exact();
         let delivered = if is_exact { 0 } else { after.mark.delivered.saturating_sub(self.mark.delivered) };
         let consumed = delivered.saturating_sub(taken).min(gone);
         let removed = self.removed_by_limits(after, gone - consumed);
         let rest = gone - consumed - removed.expired - removed.evicted;
 
+        // Publishes can refill a queue. Their count lags, so only its total helps, and only while that has added up.
+        let has_ttl = self.mark.message_ttl_ms.or(after.mark.message_ttl_ms).is_some();
+        let hidden =
+            if self.is_whole && !has_ttl { after.undelivered(self.mark.delivered.saturating_add(taken)) } else { 0 };
+        let missing = rest.max(hidden);
+
         let balance = Balance { consumed, removed_in_source: removed, ..Balance::default() };
-        if rest == 0 || is_exact || self.has_uncounted_consumers || after.has_uncounted_consumers {
+        if missing == 0 || is_exact || self.has_uncounted_consumers || after.has_uncounted_consumers {
             Departures { balance: Balance { consumed: consumed + rest, ..balance }, loss: None }
         } else {
-            Departures { balance: Balance { missing: rest, ..balance }, loss: Some(Loss::Short(rest)) }
+            Departures { balance: Balance { missing, ..balance }, loss: Some(Loss::Short(missing)) }
         }
     }
 
@@ -179,7 +200,7 @@ impl Backlog {
             }
             Loss::Purged | Loss::Restarted | Loss::Limited(_) => loss.to_string(),
         };
-        format!("queue {} {event}: it had {} messages, and {taken} were taken", show(name), self.found)
+        format!("queue {} {event}: {} messages were seen in it, and {taken} were taken", show(name), self.found)
     }
 }
 
@@ -236,6 +257,16 @@ mod tests {
         assert_eq!(check(expiring), (None, [4, 3, 0]));
         assert_eq!(check(QueueMark { published: 0, ..expiring }), (Some(Loss::Deleted), [0, 0, 7]));
         assert_eq!(outcome(before, Backlog { has_uncounted_consumers: true, ..backlog(after) }), (None, [7, 0, 0]));
+    }
+
+    #[test]
+    fn a_refill_hides_no_purge_in_a_queue_whose_totals_have_added_up() {
+        let before = backlog(QueueMark { depth: 10, published: 12, delivered: 5, ..QueueMark::default() });
+        let loss = |is_whole, depth| {
+            let after = backlog(QueueMark { depth, published: 35, ..before.mark });
+            Backlog { is_whole, ..before }.departures(&after, 2).loss
+        };
+        assert_eq!([loss(true, 28), loss(true, 20), loss(false, 20)], [None, Some(Loss::Short(8)), None]);
     }
 
     #[test]

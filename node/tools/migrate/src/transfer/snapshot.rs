@@ -44,6 +44,7 @@ pub struct Queue {
     /// It holds the messages of an exchange, which stands as its dead-letter exchange.
     pub is_holding: bool,
     pub has_groups: bool,
+    pub has_length_limit: bool,
     pub message_ttl_ms: Option<u64>,
     pub expires_ms: Option<u64>,
     /// Of the bodies of its messages.
@@ -74,6 +75,7 @@ impl Queue {
             is_paused: queue["paused"] == true,
             is_holding: queue["arguments"].get(Hold::ARGUMENT).is_some(),
             has_groups: queue["arguments"]["x-message-groups"] == true,
+            has_length_limit: least(queue, "max-length").or(least(queue, "max-length-bytes")).is_some(),
             message_ttl_ms: least(queue, "message-ttl"),
             expires_ms: least(queue, "expires"),
             bytes: queue["message_bytes"].as_u64().unwrap_or(0),
