@@ -14,7 +14,6 @@ use warren_metastore::records::{DropCounts, QueueMark};
 use super::Cutover;
 use super::deletions::Deletions;
 use crate::api::Name;
-use crate::error::Result;
 use crate::transfer::{Balance, ask_for_mark, show};
 
 /// What a queue's link has given its counterpart.
@@ -36,6 +35,21 @@ struct Counters {
     delivered: u64,
     /// In the source queue.
     ready: u64,
+}
+
+/// What one look has read of both clusters.
+pub(super) struct Look {
+    pub sources: BTreeMap<Name, Value>,
+    pub targets: BTreeMap<Name, Value>,
+    /// Their counts, by the target's queue.
+    pub links: BTreeMap<Name, u64>,
+    pub deletions: Deletions,
+    /// What it has entered in the balance for each source queue's last backlog.
+    pub departed: BTreeMap<Name, Balance>,
+    /// Whether links have run since an earlier look.
+    pub had_links: bool,
+    /// It is that of the drain.
+    pub is_last: bool,
 }
 
 impl LinkReceipt {
@@ -69,18 +83,10 @@ impl LinkReceipt {
 }
 
 impl Cutover<'_, '_> {
-    /// Notes a loss for each queue of the target that may not have kept what its link brought. `links` has their counts
-    /// by the target's queue, and the backlogs must be those of this look. The last look is the drain's.
-    pub(super) fn check_link_receipts(
-        &mut self,
-        sources: &BTreeMap<Name, Value>,
-        targets: &BTreeMap<Name, Value>,
-        links: &BTreeMap<Name, u64>,
-        is_last: bool,
-    ) -> Result<()> {
-        // Until there are links, the receipts only begin anew.
-        let had_links = self.state.last_deletion.is_some() && !self.state.federated.is_empty();
-        let deletions = self.read_deletions()?;
+    /// Notes a loss for each queue of the target that may not have kept what its link brought. The backlogs must be
+    /// those of this look.
+    pub(super) fn check_link_receipts(&mut self, look: &Look) {
+        let Look { ref sources, ref targets, ref links, had_links, is_last, .. } = *look;
         let ready: BTreeMap<Name, u64> =
             self.state.backlogs.iter().map(|count| (count.queue.clone(), count.ready)).collect();
         let mut known: BTreeMap<Name, LinkReceipt> =
@@ -105,9 +111,9 @@ impl Cutover<'_, '_> {
             });
             self.state.settled.moved += link.record(counters);
 
-            if link.is_marked() || self.settle_unmarked(&mut link, &deletions, is_last) {
+            if link.is_marked() || self.settle_unmarked(&mut link, look) {
                 match self.target.amqp.with(&to.0, |channel| ask_for_mark(channel, &to.1)) {
-                    Ok(mark) => self.settle_link(&mut link, mark, !queue.is_null()),
+                    Ok(mark) => self.settle_link(&mut link, mark, look),
                     // The drain takes over only receipts with marks.
                     Err(_) if is_last && !link.is_marked() && link.receipt.given() > 0 => {
                         self.lose_linked(&to, link.receipt.given(), "does not answer");
@@ -120,12 +126,12 @@ impl Cutover<'_, '_> {
             }
         }
         self.target.amqp.disconnect();
-        Ok(())
     }
 
     /// Looks for an earlier queue of the same name, which may have got all that the present link has not counted.
     /// Returns false if only a later look can tell.
-    fn settle_unmarked(&mut self, link: &mut LinkReceipt, deletions: &Deletions, is_last: bool) -> bool {
+    fn settle_unmarked(&mut self, link: &mut LinkReceipt, look: &Look) -> bool {
+        let Look { ref deletions, is_last, .. } = *look;
         let to = self.counterpart(&link.source);
         let present = link.counters.forwarded.min(link.receipt.confirmed);
         let others = link.receipt.given() - present;
@@ -134,7 +140,7 @@ impl Cutover<'_, '_> {
             if !is_deleted && !is_last {
                 return false;
             }
-            self.count_as_moved(link.receipt.uncounted);
+            self.count_as_moved(link.receipt.uncounted, look.departed.get(&link.source));
             self.lose_linked(
                 &to,
                 others,
@@ -147,7 +153,7 @@ impl Cutover<'_, '_> {
     }
 
     /// Without a mark, the queue is gone or the target has no marks.
-    fn settle_link(&mut self, link: &mut LinkReceipt, mark: Option<QueueMark>, is_in_source: bool) {
+    fn settle_link(&mut self, link: &mut LinkReceipt, mark: Option<QueueMark>, look: &Look) {
         if !link.is_marked() {
             // The receipt goes back to the queue's declaration.
             let Some(mark) = mark else { return };
@@ -157,9 +163,9 @@ impl Cutover<'_, '_> {
         if let Err(loss) = link.receipt.check(mark.as_ref(), 0) {
             let receipt = std::mem::take(&mut link.receipt);
             // Such a queue's messages would have gone in the source too, unless it lives on there.
-            if loss != Loss::Deleted || !link.is_auto_delete || is_in_source {
+            if loss != Loss::Deleted || !link.is_auto_delete || look.sources.contains_key(&link.source) {
                 let count = receipt.unverified(loss);
-                self.count_as_moved(count.saturating_sub(receipt.confirmed));
+                self.count_as_moved(count.saturating_sub(receipt.confirmed), look.departed.get(&link.source));
                 self.lose_linked(&self.counterpart(&link.source), count, loss);
             }
         }
@@ -173,10 +179,13 @@ impl Cutover<'_, '_> {
         }
     }
 
-    /// Enters messages whose link has lost its count. Those of a backlog were taken to have gone to consumers.
-    fn count_as_moved(&mut self, count: u64) {
-        self.state.settled.moved += count;
-        self.state.settled.consumed = self.state.settled.consumed.saturating_sub(count);
+    /// Enters messages whose link has lost its count. Those of a backlog were taken to have `departed` otherwise.
+    fn count_as_moved(&mut self, count: u64, departed: Option<&Balance>) {
+        let Balance { consumed, missing, .. } = departed.copied().unwrap_or_default();
+        let settled = &mut self.state.settled;
+        settled.moved += count;
+        settled.consumed -= consumed.min(count);
+        settled.missing -= missing.min(count.saturating_sub(consumed));
     }
 
     fn lose_linked(&mut self, queue: &Name, count: u64, finding: impl Display) {

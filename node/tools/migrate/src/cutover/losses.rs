@@ -6,11 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use super::checks::by_name;
+use super::link_receipts::Look;
 use super::plan::{Count, Loss};
 use super::{Cutover, Step};
 use crate::api::{Name, text};
 use crate::error::Result;
-use crate::transfer::{Account, Backlog, Balance, Queue, STATS_TIMEOUT, SourceLoss, check_all, read_mark, show};
+use crate::transfer::{Account, Backlog, Balance, Queue, STATS_TIMEOUT, SourceLoss, check_all, pause, read_mark, show};
 
 impl Cutover<'_, '_> {
     /// Looks at the source if its queues may have links, and the drain has not counted them.
@@ -22,11 +23,19 @@ impl Cutover<'_, '_> {
     /// Notes each source queue's backlog, and settles the last ones. Unless it must be `exact`, the statistics will do
     /// for a source that refuses to be asked.
     ///
-    /// The target is read first, so whatever is then ready in the source arrives afterwards.
+    /// The target is read before the depths, so whatever is then ready in the source arrives afterwards.
     pub(super) fn look(&mut self, exact: bool) -> Result<()> {
+        // Until there are links, their receipts only begin anew.
+        let had_links = self.state.last_deletion.is_some() && !self.state.federated.is_empty();
+        let deletions = self.read_deletions()?;
+        let mut sources = by_name(&self.source.api)?;
+        if sources.keys().any(|name| deletions.queues.contains(&self.counterpart(name))) {
+            // The link's count has gone with the queue, and the source's count of its deliveries lags.
+            pause(self.stop, self.options.pace.settle)?;
+            sources = by_name(&self.source.api)?;
+        }
         let links = self.forwarded()?;
         let targets = by_name(&self.target.api)?;
-        let sources = by_name(&self.source.api)?;
 
         // `None` for a queue that is unavailable, or has just gone.
         let mut found = BTreeMap::new();
@@ -53,7 +62,8 @@ impl Cutover<'_, '_> {
             let forwarded = links.get(&self.counterpart(&queue)).copied().unwrap_or(0);
             self.state.backlogs.push(Count { queue, ready, target_depth, target_published, forwarded, backlog });
         }
-        self.check_link_receipts(&sources, &targets, &links, exact)
+        self.check_link_receipts(&Look { sources, targets, links, deletions, departed, had_links, is_last: exact });
+        Ok(())
     }
 
     /// Explains what has become of the last look's backlogs, and keeps those that were not `found` again.
@@ -70,7 +80,8 @@ impl Cutover<'_, '_> {
             match (count.backlog, found.get_mut(&count.queue)) {
                 (_, Some(None)) => self.state.backlogs.push(count),
                 (_, None) if arrived < count.ready => {
-                    self.state.settled.missing += count.ready - arrived;
+                    departed
+                        .insert(count.queue.clone(), Balance { missing: count.ready - arrived, ..Balance::default() });
                     self.lose(format!(
                         "queue {} has disappeared from the source: it had {} messages when last seen, and the target \
                          received {arrived}",
@@ -80,7 +91,7 @@ impl Cutover<'_, '_> {
                 }
                 (Some(before), Some(Some(now))) => {
                     let departures = before.settle(*now, arrived, &self.source.api, &count.queue, deadline)?;
-                    self.state.settled += departures.balance;
+                    departed.insert(count.queue.clone(), departures.balance);
                     if let Some(loss) = departures.loss {
                         now.note_loss();
                         self.lose(format!("the source's {}", before.describe(&count.queue, loss, arrived)));
@@ -89,7 +100,8 @@ impl Cutover<'_, '_> {
                 (_, None) | (None, _) => {}
             }
         }
-        Ok(())
+        departed.values().for_each(|balance| self.state.settled += *balance);
+        Ok(departed)
     }
 
     /// Has the next look begin anew.
