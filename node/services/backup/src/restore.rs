@@ -184,6 +184,9 @@ impl Restore<'_> {
                 Some(reason) if !routes.had_route(entry) => {
                     self.progress.notify(format!("{queue} has no dead-letter route, as in the backup: {reason}"));
                 }
+                Some(reason) if entry.messages == 0 => {
+                    self.progress.notify(format!("{queue} has lost its dead-letter route: {reason}"));
+                }
                 Some(reason) if gets_messages && !self.options.drill => {
                     self.go_on_after(Error::NoRoute(reason).of(&queue))?;
                     continue;
