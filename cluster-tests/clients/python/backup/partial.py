@@ -79,3 +79,7 @@ def test_an_import_is_resumed_before_the_next_flag(site: Site) -> None:
     site.run(*words, given='{"payload": "a"}\n')
     site.run(*words, "--resume", given='{"payload": "a"}\n' * 2, says="found 1, arrived 1")
     site.run(*words, "--skip", 1, given='{"payload": "b"}\n', status=1, says="unverified 1")
+
+    # A node that has restarted knows as little of the first message.
+    site.publish(site.declare("unrecorded", "classic"), ["a"])
+    site.run("messages", "import", "unrecorded", "--skip", 1, given='{"payload": "a"}\n' * 2, says="found 1, arrived 1")

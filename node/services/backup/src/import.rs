@@ -7,7 +7,7 @@ use std::io::BufRead;
 
 use prost::Message as _;
 use warren_client::Receipt;
-use warren_metastore::records::ImportProgress;
+use warren_metastore::records::{ImportProgress, QueueMark};
 
 use crate::balance::{LENGTH_LIMIT, TIME_TO_LIVE};
 use crate::format::line;
@@ -52,7 +52,7 @@ pub fn import(
     progress: &Progress,
 ) -> Result<()> {
     let last_import = || retry(|| link.ask(Operation::LastImport(queue.clone()))).map(|reply| reply.imported);
-    let mut import = Import { link, queue, options, progress, skip: options.skip, earlier: None };
+    let mut import = Import { link, queue, options, progress, skip: options.skip, earlier: None, is_unrecorded: false };
     if options.resume {
         let earlier = last_import()?.ok_or(Error::NothingToResume)?;
         import.skip = earlier.messages;
@@ -60,7 +60,9 @@ pub fn import(
         progress.notify(format!("the first {} messages are left out, since an earlier run imported them", import.skip));
     } else if options.skip > 0 {
         // Warren 0.3 does not know the question.
-        import.earlier = last_import().ok().flatten().filter(|earlier| earlier.messages >= options.skip);
+        let earlier = last_import().ok().flatten();
+        import.is_unrecorded = earlier.is_none();
+        import.earlier = earlier.filter(|earlier| earlier.messages >= options.skip);
     }
 
     // Those that `check_lines` has counted. The length of a pipe is not known.
@@ -84,6 +86,8 @@ struct Import<'a> {
     skip: u64,
     /// The record of the latest import, if that came at least as far. It may be of another input.
     earlier: Option<ImportProgress>,
+    /// Messages are left out, and the node knows of no import at all.
+    is_unrecorded: bool,
 }
 
 impl Import<'_> {
@@ -92,6 +96,14 @@ impl Import<'_> {
         let mark = link.mark(queue, Marking::Current)?;
         self.announce_missing_route();
         let mut record = ImportProgress { mark, unverified: skip, ..ImportProgress::default() };
+        // Without the flag, a record outlasts no restart. Then the depth has to do.
+        if self.is_unrecorded
+            && mark.is_some_and(|mark| mark.depth >= skip)
+            && !link.ask(Operation::Survey)?.has_warren_0_4
+        {
+            record.mark = mark.map(|mark| QueueMark { depth: mark.depth - skip, ..mark });
+            record.unverified = 0;
+        }
         if skip == 0 {
             // If this run is killed before its first page, `--resume` must not go on with the import before it.
             self.send(&Page::default(), &record)?;
