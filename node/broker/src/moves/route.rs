@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use warren_metastore::projections::QueueTarget;
+use warren_metastore::projections::{QueueTarget, Routed};
 use warren_metastore::reachability::{Hop, find_route};
 use warren_metastore::records::Binding;
 
@@ -40,10 +40,23 @@ pub fn check_dead_letter_route(
     }
 
     let view = broker.metadata().projections().load();
-    if view.exchange(&queue.vhost, &to.exchange).is_none() {
+    let Some((vhost, exchange)) = view.vhost(&queue.vhost).zip(view.exchange(&queue.vhost, &to.exchange)) else {
         return Err(MissingRoute::Exchange(to.exchange));
+    };
+
+    // Thousands of queues can share an exchange, each with a key of its own. The router need not read all bindings.
+    let has_wanted_keys = !binding_keys.is_empty() || !required_keys.is_empty();
+    if let Some(key) = to.routing_key.as_ref().filter(|_| !has_wanted_keys)
+        && matches!(exchange.record().kind.name(), "direct" | "topic")
+    {
+        let mut routed = Routed::new();
+        vhost.route_into(&to.exchange, &[key.as_bytes()], None, &mut routed);
+        if !routed.is_empty() {
+            return Ok(());
+        }
     }
-    let needs_keys = to.routing_key.is_some() || !binding_keys.is_empty() || !required_keys.is_empty();
+
+    let needs_keys = to.routing_key.is_some() || has_wanted_keys;
     let limit = if needs_keys { usize::MAX } else { 1 };
 
     let route = find_route(&to.exchange, to.routing_key.as_deref(), |name| {
