@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::federation::NAME;
 use super::{Cutover, Step};
@@ -76,6 +76,12 @@ fn federates(policy: &Value) -> bool {
     policy["definition"].as_object().is_some_and(|keys| keys.keys().any(|key| key.starts_with(UPSTREAM)))
 }
 
+/// RabbitMQ keeps the parameter of a virtual host's limits when the last one is cleared.
+pub(super) fn drop_empty_limits(definitions: &mut Definitions) {
+    let is_empty = |value: &Value| *value == json!({}) || *value == json!([]);
+    definitions.retain(|key, body| !(is_empty(&body["value"]) && key.fields()["component"] == VHOST_LIMITS));
+}
+
 fn is_setting(key: &Key) -> bool {
     if matches!(key.kind, Kind::Exchange | Kind::Queue | Kind::Binding) {
         return false;
@@ -128,7 +134,8 @@ impl Cutover<'_, '_> {
     /// Notes the settings that agree, or all if `accept`, and returns the others.
     fn differences(&mut self, accept: bool) -> Result<Vec<Difference>> {
         let source = self.definitions(&mut Report::default())?;
-        let target = sync::export(self.node)?;
+        let mut target = sync::export(self.node)?;
+        drop_empty_limits(&mut target);
         // The state of a cutover that Warren 0.3 began has no digests, so each difference counts as a change.
         let before: BTreeMap<Key, Digests> = std::mem::take(&mut self.state.agreed).into_iter().collect();
 

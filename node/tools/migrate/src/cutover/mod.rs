@@ -462,6 +462,7 @@ impl Cutover<'_, '_> {
         let mut definitions = self.export.fetch(report)?;
         let transform = &self.options.transform;
         take_cluster_id(&mut definitions);
+        changes::drop_empty_limits(&mut definitions);
         let name = |key: &Key| text(&key.fields(), "name").to_owned();
         let vhosts = definitions.keys().filter(|key| key.kind == Kind::Vhost);
         self.state.vhosts = vhosts.map(|key| (name(key), name(&transform.rename(key.clone())))).collect();
