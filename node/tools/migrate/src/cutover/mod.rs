@@ -13,6 +13,7 @@ mod plan;
 mod preflight;
 mod retained;
 mod streams;
+mod undo;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -29,7 +30,7 @@ use crate::error::{Error, Result, Status};
 use crate::http_target::HttpTarget;
 use crate::report::Report;
 use crate::sync::{Follower, OnConflict};
-use crate::transfer::{self, Balance, Journal, Pace, Transfer, pause};
+use crate::transfer::{self, Journal, Pace, Transfer, pause};
 use crate::{Target, http};
 use changes::Direction;
 use plan::{Cluster, Plan, State};
@@ -358,103 +359,6 @@ impl Cutover<'_, '_> {
             }
         }
         Ok(Vec::new())
-    }
-
-    fn back_to(&mut self, first: Step) -> Result<Status> {
-        self.watch()?;
-        let begun = Step::value_variants().iter().take(self.state.done + usize::from(self.state.begun));
-        for &step in begun.rev().filter(|step| **step >= first) {
-            self.reach(step as usize, true)?;
-            if !self.undo(step)? {
-                return Ok(Status::Failed);
-            }
-            self.reach(step as usize, false)?;
-            self.console.print(&format!("{}: undone", step.name()));
-        }
-        Ok(Status::Ok)
-    }
-
-    /// Returns whether the step is undone.
-    fn undo(&mut self, step: Step) -> Result<bool> {
-        match step {
-            Step::Cleanup => {
-                self.state.held_back.keys().try_for_each(|path| self.target.api.delete(path))?;
-                self.federate()?;
-            }
-            Step::Verify => _ = self.state.accepted.remove(&step.name()),
-            Step::Drain => {
-                Transfer::new(&self.source.api, &self.transfer(self.state.vhosts.clone()), self.stop, self.console)
-                    .restore()?;
-                self.audit().into_iter().for_each(|line| self.lose(line));
-                for outcome in self.outcomes()?.into_iter().filter(|outcome| outcome.balance.missing > 0) {
-                    self.lose(outcome.line);
-                }
-                self.state.settled = Balance { left: 0, ..self.balance()? };
-                self.state.drained.clear();
-                self.state.counts = None;
-                self.state.accepted.clear();
-            }
-            Step::Publishers | Step::Consumers => {
-                self.console.note(&format!("Move the {} back to the source.", step.name()))
-            }
-            // From this step on, the target's queues may hold messages.
-            Step::Federation => return self.move_back(),
-            Step::Definitions => {
-                self.forget_looks();
-                self.sync(&Definitions::new(), self.options.on_conflict, Report::default())?;
-            }
-        }
-        Ok(true)
-    }
-
-    /// Returns whether every message is accounted for, or the rest is accepted.
-    fn move_back(&mut self) -> Result<bool> {
-        // The way back is for the virtual hosts that the way there had.
-        let vhosts = self.state.vhosts.clone();
-        let differ = self.definitions_differ(Direction::Back);
-        self.state.vhosts = vhosts;
-        self.save()?;
-        if differ? {
-            return Ok(false);
-        }
-
-        self.unfederate()?;
-        self.forget_looks();
-        let vhosts = self.state.vhosts.iter().map(|(old, new)| (new.clone(), old.clone())).collect();
-        let options = transfer::Options { is_cutover: true, ..self.transfer(vhosts) };
-        let earlier = self.state.returned.clone();
-        let path = self.options.file("state");
-        let mut save = |accounts| {
-            self.state.returned = accounts;
-            self.state.save(&path)
-        };
-        let mut transfer = Transfer::new(&self.target.api, &options, self.stop, self.console);
-        transfer.journal = Journal::Cutover(&mut save);
-        transfer.resume(earlier);
-        transfer.target_api = Some(self.source.api.clone());
-        let moved = transfer.run(Some(self.target.amqp.clone()), &mut self.source.amqp);
-        for loss in transfer.into_losses() {
-            self.state.returned.iter_mut().for_each(|account| account.sources.forget(&loss.queue));
-            self.lose(format!("the target's {}", loss.line));
-        }
-        self.note_unverified();
-        let has_losses = self.has_losses(Step::Federation)?;
-        let is_moved = match moved {
-            Err(error @ Error::GaveUp(_)) => {
-                self.console.note(&format!("The transfer {error}"));
-                false
-            }
-            moved => moved? == Status::Ok,
-        };
-        let uncopied = [self.streams_ahead()?, self.retained_ahead()?].concat();
-        uncopied.iter().for_each(|line| self.console.print(&format!("  {line}")));
-        let is_complete = (is_moved && uncopied.is_empty()) || self.options.accept.contains(&Step::Federation);
-        if !is_complete {
-            self.console.note("Not everything is back in the source. Resolve this, or add --accept federation.");
-        } else {
-            self.state.returned.clear();
-        }
-        Ok(is_complete && !has_losses)
     }
 
     /// The definitions to import. Notes the virtual hosts, and the parameters that are held back.
