@@ -83,6 +83,7 @@ def test_a_cutover_tells_a_purge_from_consumers(home: Site, peer: Site) -> None:
 def test_a_purge_is_named_in_a_queue_that_was_empty_or_is_full_again(home: Site, peer: Site) -> None:
     peer.queue("empty")
     peer.fill("refilled", 5)
+    until(lambda: peer.api("GET", f"queues/{peer.v}/refilled").get("messages") == 5)
     with planned(home, peer) as cutover:
         federate = [*cutover, "--until", "federation"]
         home.warren(*federate)

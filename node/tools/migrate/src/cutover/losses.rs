@@ -92,8 +92,8 @@ impl Cutover<'_, '_> {
                 (Some(before), Some(Some(now))) => {
                     let departures = before.settle(*now, arrived, &self.source.api, &count.queue, deadline)?;
                     departed.insert(count.queue.clone(), departures.balance);
+                    now.follow(&before, &departures);
                     if let Some(loss) = departures.loss {
-                        now.note_loss();
                         self.lose(format!("the source's {}", before.describe(&count.queue, loss, arrived)));
                     }
                 }

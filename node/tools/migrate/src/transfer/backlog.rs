@@ -74,7 +74,9 @@ impl Backlog {
             }
             backlog.mark = QueueMark { published: backlog.mark.published, delivered: backlog.mark.delivered, ..mark };
         } else {
-            backlog.is_whole = !queue.is_warren && !queue.has_length_limit && backlog.undelivered(0) == 0;
+            // By the listed depth too, since the messages that are newer than the totals could cover an old gap.
+            let has_gap = backlog.undelivered(0) > 0 || Backlog::estimate(queue).undelivered(0) > 0;
+            backlog.is_whole = !queue.is_warren && !queue.has_length_limit && !has_gap;
             // A session's client comes and goes.
             backlog.has_uncounted_consumers = name.1.starts_with("mqtt-subscription-")
                 || (backlog.found > 0 && counts.consumer_count > 0 && has_uncounted_consumers(&details(api, name)?));
@@ -96,9 +98,9 @@ impl Backlog {
         self.mark.published.saturating_sub(self.mark.delivered.max(deliveries)).saturating_sub(self.mark.depth)
     }
 
-    /// Its totals have a loss that is reported, though this reading's statistics may not show it yet.
-    pub fn note_loss(&mut self) {
-        self.is_whole = false;
+    /// Makes it the successor of an `earlier` reading. A gap in the totals stays, though statistics can hide it.
+    pub fn follow(&mut self, earlier: &Self, departures: &Departures) {
+        self.is_whole &= earlier.is_whole && departures.loss.is_none();
     }
 
     /// Takes note of newer statistics.
