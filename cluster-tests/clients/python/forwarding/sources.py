@@ -57,6 +57,7 @@ def test_a_repeated_transfer_answers_for_what_was_left_behind(home: Site, peer: 
     peer.channel.queue_delete("deleted")
     peer.take("consumed", 3)
     assert "missing 15" in transfer(home, peer, "--once", status=75)
+    peer.channel.queue_delete("consumed")
     assert "found 16, arrived 1, left behind 0, missing 15" in transfer(home, peer, "--allow-different-queues", status=69)
     transfer(home, peer)
 

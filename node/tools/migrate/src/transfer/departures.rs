@@ -8,10 +8,11 @@ use warren_client::Loss;
 
 use super::Transfer;
 use super::account::Account;
-use super::backlog::Backlog;
+use super::backlog::{Backlog, Departures};
 use super::balance::Balance;
 use super::marks::STATS_TIMEOUT;
 use super::mover::Mover;
+use super::report::show;
 use super::snapshot::Snapshot;
 use crate::api::{Name, path};
 use crate::error::Result;
@@ -23,6 +24,13 @@ pub struct SourceLoss {
     pub cause: Loss,
     pub missing: u64,
     pub line: String,
+}
+
+impl SourceLoss {
+    pub fn vanished(queue: &Name, missing: u64) -> Self {
+        let line = format!("queue {} has disappeared with {missing} messages", show(queue));
+        SourceLoss { queue: queue.clone(), cause: Loss::Deleted, missing, line }
+    }
 }
 
 /// What an [`Account`] keeps of its source queues for a repeated run.
@@ -99,8 +107,9 @@ impl Transfer<'_, '_> {
             let to = self.options.target_of(name);
             let sources = &mut self.accounts.entry(to.clone()).or_insert_with(|| Account::new(name, &to)).sources;
             sources.forget(name);
-            sources.watches.extend(self.history.queues[name].watch.map(|watch| (name.clone(), watch)));
+            sources.watches.extend(self.history.queues.get(name).and_then(|trend| Some((name.clone(), trend.watch?))));
             sources.losses.extend(self.history.losses.iter().filter(|loss| loss.queue == *name).cloned());
+            sources.losses.extend(self.history.vanished.get(name).map(|count| SourceLoss::vanished(name, *count)));
             changed.insert(to);
         }
         changed
@@ -150,13 +159,21 @@ impl Transfer<'_, '_> {
                 if after.is_exact() { (0, 0) } else { (mover.held(name), queue.unacknowledged) };
             let taken = watch.moved + held;
             trend.counted = Some(after.depth() + held.max(unacknowledged));
-            readings.push((name, watch.backlog, after, taken));
+            readings.push((name, &mut trend.watch, watch.backlog, after, taken));
         }
         mover.rest();
 
         let deadline = Instant::now() + STATS_TIMEOUT;
-        for (name, before, after, taken) in readings {
+        let mut changed = std::mem::take(&mut self.history.gone);
+        for (name, watch, before, mut after, taken) in readings {
             let departures = before.settle(after, taken, self.api, name, deadline)?;
+            if departures != Departures::default() {
+                // A repeated run must not look for these messages again.
+                after.follow(&before, &departures);
+                *watch = (after.found > 0).then(|| Watch::new(after));
+                changed.push(name.clone());
+            }
+
             let missing = departures.balance.missing;
             self.history.departed += Balance { missing: 0, ..departures.balance };
             if let Some(cause) = departures.loss {
@@ -164,7 +181,9 @@ impl Transfer<'_, '_> {
                 self.history.losses.push(SourceLoss { queue: name.clone(), cause, missing, line });
             }
         }
-        Ok(())
+
+        let changed = Vec::from_iter(self.remember_sources(&changed));
+        if changed.is_empty() || self.options.dry_run { Ok(()) } else { self.save_accounts(&changed) }
     }
 }
 

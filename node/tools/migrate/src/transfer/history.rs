@@ -61,6 +61,8 @@ pub struct History {
     raced: u64,
     /// The queues that disappeared, if only for a while, and the messages that went with them.
     pub vanished: BTreeMap<Name, u64>,
+    /// The watched queues that disappeared, until their accounts are told.
+    pub gone: Vec<Name>,
     /// What has left the other queues by their rules, as far as their backlogs are closed.
     pub departed: Balance,
     pub losses: Vec<SourceLoss>,
@@ -75,8 +77,11 @@ impl History {
         let seconds = self.read_at.replace(now).map_or(1.0, |before| (now - before).as_secs_f64());
         self.rounds += 1;
         let gone = self.queues.extract_if(.., |name, _| !snapshot.queues.contains_key(name));
-        for (name, trend) in gone.filter(|(_, trend)| trend.left > 0) {
-            *self.vanished.entry(name).or_default() += trend.left;
+        for (name, trend) in gone {
+            self.gone.extend(trend.watch.map(|_| name.clone()));
+            if trend.left > 0 {
+                *self.vanished.entry(name).or_default() += trend.left;
+            }
         }
         for (name, queue) in &snapshot.queues {
             let trend = self.queues.entry(name.clone()).or_default();

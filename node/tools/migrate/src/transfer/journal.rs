@@ -113,6 +113,8 @@ impl Transfer<'_, '_> {
         if matches!(self.journal, Journal::Cutover(_)) {
             return Ok(());
         }
+        // A source that has refused one account may have others.
+        self.journal = Journal::Source;
         let closed = self.accounts.extract_if(.., |_, account| !account.is_unchecked);
         let closed: Vec<Name> = closed.map(|(name, _)| name).collect();
         self.save_accounts(&closed)

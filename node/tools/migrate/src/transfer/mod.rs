@@ -141,10 +141,7 @@ impl<'a, 'c> Transfer<'a, 'c> {
 
     /// What the source has lost during the run.
     pub fn into_losses(self) -> Vec<SourceLoss> {
-        let vanished = self.history.vanished.into_iter().map(|(queue, count)| {
-            let line = format!("queue {} has disappeared with {count} messages", show(&queue));
-            SourceLoss { queue, cause: Loss::Deleted, missing: count, line }
-        });
+        let vanished = self.history.vanished.iter().map(|(queue, count)| SourceLoss::vanished(queue, *count));
         vanished.chain(self.history.losses).collect()
     }
 
@@ -212,10 +209,12 @@ impl<'a, 'c> Transfer<'a, 'c> {
         self.close_accounts().map(|()| status)
     }
 
-    /// Not finding it is an error only if there are messages to move.
+    /// Not finding it is an error only if there are messages to move or to account for.
     fn look_for_source(&self, snapshot: &Snapshot) -> Result<Option<Amqp>> {
+        let has_backlogs = self.accounts.values().any(|account| !account.sources.is_empty());
         match (snapshot.orphaned().next(), snapshot.queues.keys().next()) {
             (Some(((vhost, _), _)), _) => self.find_source(vhost).map(Some),
+            (None, Some((vhost, _))) if has_backlogs => self.find_source(vhost).map(Some),
             (None, first) => Ok(first.and_then(|(vhost, _)| self.find_source(vhost).ok())),
         }
     }
