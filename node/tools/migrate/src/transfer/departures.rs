@@ -120,9 +120,7 @@ impl Transfer<'_, '_> {
         let mut opened = Vec::new();
         for (name, queue) in snapshot.orphaned() {
             if let Some(trend) = self.history.queues.get_mut(name).filter(|trend| trend.watch.is_none()) {
-                // The queue's turn reports a failure.
-                let backlog = mover.backlog(name, queue).unwrap_or_else(|_| Some(Backlog::estimate(queue)));
-                trend.watch = backlog.map(Watch::new);
+                trend.watch = mover.backlog(name, queue).map(Watch::new);
                 opened.push(name.clone());
             }
         }
@@ -154,7 +152,7 @@ impl Transfer<'_, '_> {
             // A queue without a count is unavailable, which fails the run anyway.
             let Some(queue) = snapshot.queues.get(name).filter(|queue| queue.messages.is_some()) else { continue };
             let Some(watch) = trend.watch.take_if(|watch| is_due(name, &watch.backlog)) else { continue };
-            let after = mover.backlog(name, queue).ok().flatten().unwrap_or_else(|| Backlog::estimate(queue));
+            let after = mover.backlog(name, queue).unwrap_or_else(|| Backlog::estimate(queue));
             let (held, unacknowledged) =
                 if after.is_exact() { (0, 0) } else { (mover.held(name), queue.unacknowledged) };
             let taken = watch.moved + held;

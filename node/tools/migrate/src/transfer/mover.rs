@@ -3,7 +3,7 @@
 //! A message is acknowledged at the source only after the target has confirmed it. One that the target does not take
 //! stays unacknowledged until the command ends: returning it every round would use up its queue's delivery limit.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use warren_client::amqp091::Error::ChannelClosed;
 
@@ -16,6 +16,7 @@ use super::take::Take;
 use super::turn::{Failure, Findings, Held, Turn};
 use crate::amqp::Amqp;
 use crate::api::{Api, Name};
+use crate::error::Error;
 
 /// Bytes of rejected messages that are kept for the next round. Further ones go back to their queues.
 const MAX_WAITING_BYTES: usize = 256 << 20;
@@ -64,6 +65,8 @@ pub struct Mover {
     target: Amqp,
     allow_changes: bool,
     sessions: BTreeMap<String, Session>,
+    /// The virtual hosts of the source in which a reading has failed since the last rest.
+    unreachable: BTreeSet<String>,
     /// With its virtual host.
     destination: Option<(String, Destination)>,
 }
@@ -77,6 +80,7 @@ impl Mover {
             target,
             allow_changes,
             sessions: BTreeMap::new(),
+            unreachable: BTreeSet::new(),
             destination: None,
         }
     }
@@ -91,13 +95,22 @@ impl Mover {
         self.sessions.get(&name.0).and_then(|session| session.held.get(&name.1)).map_or(0, Held::len) as u64
     }
 
-    /// `None` if the source queue is gone.
-    pub fn backlog(&mut self, name: &Name, queue: &Queue) -> crate::error::Result<Option<Backlog>> {
-        Backlog::read(&mut self.source, &self.api, name, queue)
+    /// `None` if the source queue is gone. The statistics stand in for a queue that cannot be asked.
+    pub fn backlog(&mut self, name: &Name, queue: &Queue) -> Option<Backlog> {
+        if !self.unreachable.contains(&name.0) {
+            match Backlog::read(&mut self.source, &self.api, name, queue) {
+                Ok(backlog) => return backlog,
+                Err(Error::Amqp { source: ChannelClosed(..), .. }) => {}
+                // Each further queue could cost a timeout.
+                Err(_) => _ = self.unreachable.insert(name.0.clone()),
+            }
+        }
+        Some(Backlog::estimate(queue))
     }
 
     /// Closes the connections that hold nothing.
     pub fn rest(&mut self) {
+        self.unreachable.clear();
         self.source.disconnect();
         self.close_idle_sessions(None);
         if let Some((_, destination)) = self.destination.take() {
