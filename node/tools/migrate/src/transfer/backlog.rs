@@ -202,7 +202,11 @@ impl Backlog {
             }
             Loss::Purged | Loss::Restarted | Loss::Limited(_) => loss.to_string(),
         };
-        format!("queue {} {event}: {} messages were seen in it, and {taken} were taken", show(name), self.found)
+        format!(
+            "queue {} {event}: {} messages were seen in it, and at least {taken} were taken",
+            show(name),
+            self.found
+        )
     }
 }
 
