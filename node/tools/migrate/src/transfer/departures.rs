@@ -153,22 +153,22 @@ impl Transfer<'_, '_> {
             let Some(queue) = snapshot.queues.get(name).filter(|queue| queue.messages.is_some()) else { continue };
             let Some(watch) = trend.watch.take_if(|watch| is_due(name, &watch.backlog)) else { continue };
             let after = mover.backlog(name, queue).unwrap_or_else(|| Backlog::estimate(queue));
-            let (held, unacknowledged) =
-                if after.is_exact() { (0, 0) } else { (mover.held(name), queue.unacknowledged) };
-            let taken = watch.moved + held;
-            trend.counted = Some(after.depth() + held.max(unacknowledged));
-            readings.push((name, &mut trend.watch, watch.backlog, after, taken));
+            let held = if after.is_exact() { 0 } else { mover.held(name) };
+            readings.push((name, trend, watch.backlog, after, watch.moved, held));
         }
         mover.rest();
 
         let deadline = Instant::now() + STATS_TIMEOUT;
         let mut changed = std::mem::take(&mut self.history.gone);
-        for (name, watch, before, mut after, taken) in readings {
+        for (name, trend, before, mut after, moved, held) in readings {
+            let taken = moved + held;
             let departures = before.settle(after, taken, self.api, name, deadline)?;
             if departures != Departures::default() {
+                // The statistics may still have them.
+                trend.counted = Some(after.depth() + held);
                 // A repeated run must not look for these messages again.
                 after.follow(&before, &departures);
-                *watch = (after.found > 0).then(|| Watch::new(after));
+                trend.watch = (after.found > 0).then(|| Watch::new(after));
                 changed.push(name.clone());
             }
 

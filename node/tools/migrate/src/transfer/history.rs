@@ -24,7 +24,7 @@ pub struct Trend {
     /// The messages that were left after its last turn, or before that the ready ones in the statistics.
     pub left: u64,
     pub watch: Option<Watch>,
-    /// Its messages when that was closed, unless it had a turn or statistics since.
+    /// What was left when that was found to have shrunk, unless it had a turn or statistics since.
     pub counted: Option<u64>,
     messages: Option<u64>,
     /// Since `messages` was read.
