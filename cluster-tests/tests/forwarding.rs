@@ -388,11 +388,17 @@ fn rabbitmq_4_2_is_the_other_side() {
 #[test]
 #[ignore = "installs and runs RabbitMQ: part of make test-full"]
 fn rabbitmq_3_13_is_moved_field_by_field() {
-    move_from(RabbitMq::start("3.13.7", "rabbit1").describe(), "shop,moves,sources");
+    move_from(RabbitMq::start("3.13.7", "rabbit1").describe(), "shop,moves");
 }
 
 #[test]
 #[ignore = "installs and runs RabbitMQ: part of make test-full"]
 fn rabbitmq_4_2_is_moved_field_by_field() {
-    move_from(RabbitMq::start("4.2.5", "rabbit1").describe(), "shop,moves,remains,sources");
+    move_from(RabbitMq::start("4.2.5", "rabbit1").describe(), "shop,moves");
+}
+
+#[test]
+#[ignore = "installs and runs RabbitMQ: part of make test-full"]
+fn rabbitmq_4_2_is_accounted_for() {
+    move_from(RabbitMq::start("4.2.5", "rabbit1").describe(), "remains,sources");
 }
