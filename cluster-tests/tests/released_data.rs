@@ -1,4 +1,4 @@
-//! The data directories of a released version open whole, and its backup is restored.
+//! The data directories of a released version open whole, its backup is restored, and its standby goes on.
 //! `data/warren-COMMIT/README.md` says what they hold.
 
 use std::collections::BTreeMap;
@@ -14,9 +14,16 @@ const PEER_PORTS: [u16; 3] = [25672, 25772, 25872];
 const RELEASE_0_1: &str = "820713d";
 const RELEASE_0_2: &str = "005941a";
 const RELEASE_0_3: &str = "bb77d24";
+const RELEASE_0_4: &str = "789ff0d";
 
 fn fixture(release: &str, file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("data/warren-{release}")).join(file)
+}
+
+fn extract(release: &str, archive: &str, arguments: &[&str], directory: &Path) {
+    let mut tar = Command::new("tar");
+    tar.args(["--no-same-owner", "-xf"]).arg(fixture(release, archive)).args(arguments).current_dir(directory);
+    assert!(tar.status().unwrap().success());
 }
 
 fn unpack(release: &str, setup: Setup) -> Cluster {
@@ -29,13 +36,7 @@ fn unpack(release: &str, setup: Setup) -> Cluster {
     };
     for node in cluster.iter() {
         node.configure(|text| text.lines().map(with_stored_port).collect());
-        let status = Command::new("tar")
-            .args(["--no-same-owner", "-xf"])
-            .arg(fixture(release, "data.tar.xz"))
-            .arg(format!("data/{}", node.name()))
-            .current_dir(node.data_dir().parent().unwrap())
-            .status();
-        assert!(status.unwrap().success());
+        extract(release, "data.tar.xz", &[&format!("data/{}", node.name())], node.data_dir().parent().unwrap());
     }
     cluster
 }
@@ -101,7 +102,12 @@ fn start_on_default_ports(cluster: &mut Cluster) {
 /// This consumes messages, so each check starts from a fresh copy.
 fn check_contents(release: &str, source: &str, cluster: &Cluster) {
     check_listings(release, cluster);
-    Pytest::new("released", if release == RELEASE_0_2 { "shop" } else { "shop,depot" })
+    let vhosts = match release {
+        RELEASE_0_2 => "shop",
+        RELEASE_0_3 => "shop,depot",
+        _ => "shop,depot,yard",
+    };
+    Pytest::new("released", vhosts)
         .arg("--ports", cluster.ports())
         .arg("--nodes", crate::http_api::describe(cluster))
         .arg("--source", source)
@@ -146,20 +152,75 @@ fn data_of_0_3_is_whole_after_all_feature_flags_are_enabled() {
 }
 
 #[test]
-fn a_backup_of_0_3_is_restored_whole() {
-    isolated(|| {
-        let mut cluster = setup().lay_out(3);
-        start_on_default_ports(&mut cluster);
-        let mut tar = Command::new("tar");
-        tar.args(["--no-same-owner", "-xf"])
-            .arg(fixture(RELEASE_0_3, "backup.tar.xz"))
-            .current_dir(cluster.directory());
-        assert!(tar.status().unwrap().success());
+fn data_of_0_4_is_whole() {
+    isolated(|| check_data(RELEASE_0_4, |_| {}));
+}
 
-        let mut restore = cluster[0].command();
-        restore.args(["backup", "-n", cluster[0].name(), "restore"]).arg(cluster.directory().join("backup"));
-        let output = restore.output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-        check_contents(RELEASE_0_3, "backup", &cluster);
+#[test]
+fn data_of_0_4_is_whole_after_all_feature_flags_are_enabled() {
+    isolated(|| check_data(RELEASE_0_4, enable_all_and_restart));
+}
+
+fn check_backup(release: &str, status: i32, line: &str) {
+    let mut cluster = setup().lay_out(3);
+    start_on_default_ports(&mut cluster);
+    extract(release, "backup.tar.xz", &[], &cluster.directory());
+
+    let mut restore = cluster[0].command();
+    restore.args(["backup", "-n", cluster[0].name(), "restore"]).arg(cluster.directory().join("backup"));
+    let output = restore.output().unwrap();
+    let printed = [output.stdout.as_slice(), &output.stderr].concat();
+    assert!(output.status.code() == Some(status) && String::from_utf8_lossy(&printed).contains(line), "{output:?}");
+    check_contents(release, "backup", &cluster);
+}
+
+#[test]
+fn a_backup_of_0_3_is_restored_whole() {
+    isolated(|| check_backup(RELEASE_0_3, 0, "left behind 0"));
+}
+
+#[test]
+fn a_backup_of_0_4_is_restored_whole() {
+    // Status 1 is that of a warning.
+    isolated(|| check_backup(RELEASE_0_4, 1, "13 dead letters had not reached their targets"));
+}
+
+/// Starts one of the standby fixture's two clusters, whose ports are the default ones plus `offset`.
+fn start_site(site: &str, offset: u16) -> Cluster {
+    let mut cluster = Setup::new().http().line("standby.replication.operating_mode = upstream").lay_out(1);
+    let ports = [(cluster[0].peer_address().port(), PEER_PORTS[0] + offset), (cluster.http_port(0), 15672 + offset)];
+    for (drawn, stored) in ports {
+        cluster[0].configure(|text| text.replace(&format!("{drawn}\n"), &format!("{stored}\n")));
+    }
+    cluster[0].set_secret(&format!("secret-of-the-site-{site}"));
+    extract(RELEASE_0_4, "standby.tar.xz", &["--strip-components=1", site], cluster[0].data_dir().parent().unwrap());
+    cluster[0].start();
+    cluster
+}
+
+/// Promotes the standby, which must then have the messages up to `last`.
+fn check_promotion(east: &mut Cluster, options: &[&str], last: u32) {
+    let standby = |words: &[&str]| east[0].command().args(["standby", "-n", east[0].name()]).args(words).output();
+    wait_for("the standby to start", Duration::from_secs(60), || {
+        standby(&["status"]).unwrap().status.success().then_some(())
+    });
+    let output = standby(&[&["promote"], options].concat()).unwrap();
+    assert!(output.status.success(), "{output:?}");
+
+    east.wait_ready();
+    Pytest::new("released", &format!("sites:{last}")).arg("--ports", east.ports()).pass();
+}
+
+#[test]
+fn a_standby_of_0_4_is_promoted_alone() {
+    isolated(|| check_promotion(&mut start_site("east", 0), &[], 20));
+}
+
+#[test]
+fn a_standby_of_0_4_goes_on_following() {
+    isolated(|| {
+        let mut west = start_site("west", 1);
+        west.wait_ready();
+        check_promotion(&mut start_site("east", 0), &["--planned"], 25);
     });
 }
