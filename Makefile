@@ -10,15 +10,21 @@ export WARREN_TOOLS ?= $(HOME)/.cache/warren-tools
 # Debian gives only root /usr/sbin, but iptables also works in a user namespace.
 export PATH := $(WARREN_TOOLS)/bin:$(PATH):$(or $(CARGO_HOME),$(HOME)/.cargo)/bin:/usr/sbin
 
-# RocksDB is compiled once for every profile and clone, by cluster-tests/rocksdb.sh.
-export ROCKSDB_LIB_DIR ?= $(HOME)/.cache/warren-rocksdb/$(shell sed -n '/^name = "librocksdb-sys"$$/{n;s/.*"\(.*\)"/\1/p}' Cargo.lock)
+# RocksDB is compiled once for every profile and clone. Until a machine has compiled it, development builds link
+# conda-forge's build, if that can be installed. Releases never do, also after `make env` has named its folder.
+ROCKSDB_LIB_DIR ?= $(HOME)/.cache/warren-rocksdb/$(shell sed -n '/^name = "librocksdb-sys"$$/{n;s/.*"\(.*\)"/\1/p}' Cargo.lock)
+ROCKSDB_COMPILED := $(ROCKSDB_LIB_DIR:%-prebuilt=%)
+ifeq ($(origin ROCKSDB_LIB_DIR) $(wildcard $(ROCKSDB_COMPILED)/librocksdb.a),file )
+ROCKSDB_LIB_DIR := $(ROCKSDB_COMPILED)$(if $(shell command -v micromamba conda),-prebuilt)
+endif
+export ROCKSDB_LIB_DIR
 export ROCKSDB_STATIC ?= 1
 
 # jemalloc refuses to run with larger pages than it was built for, and arm64 kernels have up to 64 KiB.
 export AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE ?= 16
 
 .DEFAULT_GOAL := help
-.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-nextest setup-jepsen build release release-jepsen install dist docs sbom image run migration-demo check test test-full semver lint fuzz bench figures jepsen jepsen-full jepsen-upgrade simulate
+.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-nextest setup-jepsen setup-release build release release-jepsen install dist docs sbom image run migration-demo check test test-times test-full semver lint fuzz bench figures jepsen jepsen-full jepsen-upgrade simulate
 
 # Where `make install` puts things; DESTDIR before it for packagers.
 PREFIX ?= /usr/local
@@ -34,13 +40,22 @@ help: ## this list
 env: ## what cargo by hand needs, to share these builds (for eval)
 	@echo 'export CARGO_TARGET_DIR="$(CARGO_TARGET_DIR)" ROCKSDB_LIB_DIR="$(ROCKSDB_LIB_DIR)" ROCKSDB_STATIC=1 PATH="$(WARREN_TOOLS)/bin:$$PATH"'
 
-setup: ## install what building, testing and linting need (Debian packages, Python and Node.js clients, nextest, linters)
-	@cluster-tests/setup.sh build clients browser jepsen lint nextest registries
-	@cluster-tests/rocksdb.sh "$(ROCKSDB_LIB_DIR)"
+setup: setup-build ## install what building, testing and linting need (Debian packages, Python and Node.js clients, nextest, linters)
+	@cluster-tests/setup.sh clients browser jepsen lint nextest registries
 
+ifeq ($(ROCKSDB_LIB_DIR),$(ROCKSDB_COMPILED))
+setup-build: setup-release
+else
+# The link keeps the folder that cargo has been told of, should the installation fail.
 setup-build:
 	@cluster-tests/setup.sh build
-	@cluster-tests/rocksdb.sh "$(ROCKSDB_LIB_DIR)"
+	@cluster-tests/rocksdb-prebuilt.sh "$(ROCKSDB_LIB_DIR)" || \
+	  { cluster-tests/rocksdb.sh "$(ROCKSDB_COMPILED)" && ln -sfr "$(ROCKSDB_COMPILED)/librocksdb.a" "$(ROCKSDB_LIB_DIR)/"; }
+endif
+
+setup-release:
+	@cluster-tests/setup.sh build
+	@cluster-tests/rocksdb.sh "$(ROCKSDB_COMPILED)"
 
 setup-clients: setup-build
 	@cluster-tests/setup.sh clients registries
@@ -61,12 +76,14 @@ setup-lint: setup-build
 build: setup-build ## build everything, tests included, lightly optimised
 	$(CARGO) build --locked --workspace --features warren/tested --bins --tests
 
-release: setup-build ## build the warren binary, optimised
-	$(CARGO) build --locked --release -p warren
+BUILD_RELEASE = ROCKSDB_LIB_DIR="$(ROCKSDB_COMPILED)" $(CARGO) build --locked --release
+
+release: setup-release ## build the warren binary, optimised
+	$(BUILD_RELEASE) -p warren
 
 # Built apart, so that the features which it asks of shared dependencies do not get into the broker.
 release-jepsen: release
-	$(CARGO) build --locked --release -p warren-jepsen
+	$(BUILD_RELEASE) -p warren-jepsen
 
 install: release-jepsen ## install warren, RabbitMQ's names for it, warren-jepsen, and completion for shells (PREFIX, DESTDIR)
 	node/packaging/install.sh $(CARGO_TARGET_DIR)/release/warren "$(DESTDIR)$(PREFIX)"
