@@ -17,10 +17,10 @@ set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 env_dir=${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}
 tools=${WARREN_TOOLS:-$HOME/.cache/warren-tools}
-deny_version=0.20.2
+deny_version=0.19.0
 lychee_version=0.23.0
 mdbook_version=0.5.2
-nextest_version=0.9.143
+nextest_version=0.9.132
 semver_version=0.51.0
 # where rustup puts Rust; behind everything else, so that another one is preferred
 PATH=$PATH:${CARGO_HOME:-$HOME/.cargo}/bin
@@ -183,7 +183,7 @@ has_conda() { have micromamba || have conda; }
 conda_tool() {
   say "$1 $2 into $tools"
   "$(command -v micromamba || command -v conda)" create --quiet --yes --prefix "$tools/$1" \
-    --override-channels --channel conda-forge "$1=$2"
+    --override-channels --channel conda-forge "$1=$2" || return 1
   mkdir -p "$tools/bin"
   ln -sf "$tools/$1/bin/$1" "$tools/bin/"
 }
@@ -221,12 +221,11 @@ cargo_tool() (
 # rust_program NAME VERSION: takes a prebuilt one where that can be had, and otherwise compiles it
 rust_program() {
   [ "$(PATH=$tools/bin:$PATH "$1" --version 2>/dev/null | tr -d v)" = "$1 $2" ] && return 0
-  if has_conda; then
-    conda_tool "$1" "$2"
-  else
-    build
-    cargo_tool "$1" "$2"
-  fi
+  has_conda && conda_tool "$1" "$2" && return 0
+  build
+  # Cargo would not replace the link to another version from conda-forge.
+  rm -f "$tools/bin/$1"
+  cargo_tool "$1" "$2"
 }
 
 docs() {
@@ -237,7 +236,7 @@ docs() {
 nextest() {
   # Any version will do that understands .config/nextest.toml.
   (cd "$here/.." && PATH=$tools/bin:$PATH cargo nextest show-config version) >/dev/null 2>&1 && return 0
-  cargo_tool cargo-nextest "$nextest_version"
+  rust_program cargo-nextest "$nextest_version"
 }
 
 semver() {
@@ -249,8 +248,7 @@ lint() {
   linters
   cargo fmt --version >/dev/null 2>&1 || die "rustfmt is missing: rustup component add rustfmt"
   cargo clippy --version >/dev/null 2>&1 || die "clippy is missing: rustup component add clippy"
-  [ "$(PATH=$tools/bin:$PATH cargo deny --version 2>/dev/null)" = "cargo-deny $deny_version" ] && return 0
-  cargo_tool cargo-deny "$deny_version"
+  rust_program cargo-deny "$deny_version"
 }
 
 [ $# -gt 0 ] || { sed -n '2,/^set /s/^#//p' "$0"; exit 64; }
