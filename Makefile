@@ -3,6 +3,12 @@
 SHELL := /bin/bash
 CARGO ?= cargo
 
+# `sudo make install` builds as the user who called it, and so finds what that user has built.
+ifeq ($(shell id -u) $(if $(SUDO_USER),sudo) $(MAKECMDGOALS),0 sudo install)
+HOME := $(shell getent passwd "$(SUDO_USER)" | cut -d: -f6)
+AS_BUILDER := runuser -u "$(SUDO_USER)" --
+endif
+
 # Build products and test tools stay outside the clone, so that clones share them.
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/warren-target
 export WARREN_TEST_ENV ?= $(HOME)/.cache/warren-test-env
@@ -29,6 +35,7 @@ export AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE ?= 16
 # Where `make install` puts things; DESTDIR before it for packagers.
 PREFIX ?= /usr/local
 DESTDIR ?=
+STRIP ?= strip
 
 # Seed of the Jepsen runs, and how many are made at a time.
 JEPSEN_SEED ?= 1
@@ -85,8 +92,12 @@ release: setup-release ## build the warren binary, optimised
 release-jepsen: release
 	$(BUILD_RELEASE) -p warren-jepsen
 
-install: release-jepsen ## install warren, RabbitMQ's names for it, warren-jepsen, and completion for shells (PREFIX, DESTDIR)
+install: ## install warren, RabbitMQ's names for it, warren-jepsen, and completion for shells (PREFIX, DESTDIR)
+	@mkdir -p "$(DESTDIR)$(PREFIX)"/{bin,share} 2>/dev/null && [ -w "$(DESTDIR)$(PREFIX)/bin" ] && [ -w "$(DESTDIR)$(PREFIX)/share" ] || \
+	  { echo 'cannot write to $(DESTDIR)$(PREFIX): run "sudo make install", or "make install PREFIX=$$HOME/.local"' >&2; exit 1; }
+	@$(AS_BUILDER) $(MAKE) --no-print-directory release-jepsen
 	node/packaging/install.sh $(CARGO_TARGET_DIR)/release/warren "$(DESTDIR)$(PREFIX)"
+	$(STRIP) "$(DESTDIR)$(PREFIX)"/bin/warren{,-jepsen}
 
 dist: release-jepsen ## a tarball, a Debian package and an RPM with the stripped binaries, in dist/ (GLIBC)
 	@cluster-tests/setup.sh dist
