@@ -116,7 +116,7 @@ image: ## the container image, with Docker, Podman or buildah (IMAGE, BASE, BUIL
 
 # With the packages and features of `make build`, which then finds all of this compiled.
 run: setup-build ## three nodes on loopback, until Ctrl-C; builds sooner and optimises less than release
-	$(CARGO) build --locked --workspace --features warren/tested --bin warren
+	$(CARGO) build --locked --workspace --features warren/tested --bin warren --bin warren-jepsen
 	@$(CARGO_TARGET_DIR)/debug/warren local-cluster
 
 QUEUES ?= 20000
