@@ -2,11 +2,13 @@
 # Runs the workspace's tests; the last thing it prints is the test runner's own summary.
 #   run-tests.sh [ARGS...]           all tests; `make build` must have built the binaries that the cluster tests start
 #   run-tests.sh --quick [ARGS...]   unit and property tests only
+# ARGS go to nextest. Select tests by name: a filterset would be added to this script's own.
 #
 # A Rust test cannot report itself as skipped, so a test fails where the host lacks what it needs. This script finds out
-# what the host lacks and tells the runner to skip those tests.
+# what the host lacks and tells the runner to skip those tests. In CI, a missing program is an error.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+env_dir=${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}
 
 have() { command -v "$1" >/dev/null 2>&1; }
 
@@ -20,34 +22,78 @@ has_loop_devices_and_namespaces() { has_loop_devices && has_network_namespaces; 
 # Containers and Ubuntu forbid them by default.
 has_user_namespaces() { "$@" unshare -Urnm ip link set lo up; }
 nobody_has_user_namespaces() { is_root && has_user_namespaces setpriv --reuid 65534 --regid 65534 --clear-groups; }
-has_browser() { have "${CHROMIUM:-chromium}" || have chromium-browser || have google-chrome; }
 
-# The runner's own arguments, and those after `--`.
-options=() filters=()
+has_program() {
+  case $1 in
+    chromium) have "${CHROMIUM:-chromium}" || have chromium-browser || have google-chrome ;;
+    node-clients) have node && [ -f "$env_dir/node/.installed" ] ;;
+    python-clients) [ -f "$env_dir/python/.installed" ] ;;
+    rsyslogd) "$env_dir/rsyslog/usr/sbin/rsyslogd" -v || have rsyslogd ;;
+    *) have "$1" ;;
+  esac
+}
+
 quick=false
 if [ "${1:-}" = --quick ]; then
   quick=true
   shift
 fi
-while [ $# -gt 0 ] && [ "$1" != -- ]; do
-  options+=("$1")
-  shift
-done
-filters=("${@:2}")
+skipped='none()'
 
-# needs PROBE WHAT NAME...: unless the probe succeeds, skips the tests whose names contain a NAME
-needs() {
-  "$1" >/dev/null 2>&1 && return 0
-  echo "skipped without $2: ${*:3}" >&2
-  local name
-  for name in "${@:3}"; do filters+=(--skip "$name"); done
+# skip WHAT NAME...: skips the tests whose names begin with a NAME
+skip() {
+  echo "skipped without $1: ${*:2}" >&2
+  local IFS='|'
+  skipped+=" | test(/^(${*:2})/)"
 }
 
-workspace=(--locked --workspace --features warren/tested)
+# needs PROBE WHAT NAME...: for what the kernel and the user's rights allow
+needs() { "$1" >/dev/null 2>&1 || skip "${@:2}"; }
+
+# needs_program PROGRAM NAME...: for what `make setup` installs
+needs_program() {
+  has_program "$1" >/dev/null 2>&1 && return 0
+  [ -z "${CI:-}" ] || { echo "missing: $1, and CI must not skip its tests: ${*:2}" >&2; exit 1; }
+  skip "$@"
+}
+
+# needed_by_modules PROGRAM REGEX: the same for each module of the cluster tests whose source matches
+needed_by_modules() {
+  local modules
+  mapfile -t modules < <(cd cluster-tests/tests && grep -rlE "$2" | sed 's|/mod\.rs$|.rs|; s|\.rs$|/|; s|/|::|g' | sort)
+  # Unit tests have modules of the same names.
+  local others=$skipped
+  skipped='none()'
+  needs_program "$1" "${modules[@]}"
+  skipped="$others | (binary(clusters) & ($skipped))"
+}
+
+run() { exec cargo nextest run --locked --workspace --features warren/tested --filterset "not ($skipped)" "$@"; }
+
+needs_program openssl socket_tests:: tls::certificate:: tls::chain_tests:: tls::normalize:: config::protective_tests:: real_faults::
 if $quick; then
   # `make test` installs one, and `make check` does not.
-  needs has_browser Chromium a_browser_shows_the_pages
-  exec cargo nextest run "${workspace[@]}" --lib --bins "${options[@]}" -- "${filters[@]}"
+  CI='' needs_program chromium report::tests::a_browser_
+  run --lib --bins "$@"
+fi
+
+needed_by_modules python-clients 'Program::(python|paste)|Pytest::|pass_package|suite\('
+needed_by_modules node-clients 'Program::node'
+needed_by_modules openssl 'Pki::|openssl '
+needs_program chromium report::tests::a_browser_ web_ui:: web_amqp::a_browser_ stomp::a_browser_ network::sign_in::
+needs_program consul registries::five_nodes_form_one_cluster_through_consul
+needs_program etcd registries::five_nodes_form_one_cluster_through_etcd
+needs_program etcdctl registries::five_nodes_form_one_cluster_through_etcd
+needs_program mosquitto_pub mqtt::clients_work_on_any_node
+needs_program python3 host_tap::
+needs_program rsyslogd audit::logs_reach_syslog
+needs_program slapd network::ldap::
+needs_program xz released_data::
+needs_program iptables-restore host_netns:: host_tap:: real_faults:: operators::a_run_takes_ operators::the_standard_test_ without_root::
+if is_root; then
+  needs_program ip host_netns::
+  needs_program mkfs.ext4 real_disks:: host_disks:: host_netns::hosts_ real_faults::
+  needs_program mkfs.xfs host_disks::xfs_
 fi
 
 needs has_loop_devices "root and loop devices" real_disks:: host_disks::ext4_ host_disks::xfs_ host_disks::a_frozen_disk_
@@ -59,4 +105,4 @@ needs has_user_namespaces "user namespaces" released_data:: deployment::discover
 needs nobody_has_user_namespaces "root, and user namespaces for other users" without_root::
 
 # .config/nextest.toml keeps the cluster tests from crowding each other
-exec cargo nextest run "${workspace[@]}" "${options[@]}" -- "${filters[@]}"
+run "$@"

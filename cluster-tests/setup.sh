@@ -1,5 +1,6 @@
 #!/bin/bash
 # Installs what is missing, and nothing else; quick where nothing is.
+# Except in CI, what only some tests need may be left out: run-tests.sh then names the tests that it skips.
 #   setup.sh build     Rust, C and C++ compilers, libclang (for RocksDB)
 #   setup.sh clients   the Python and Node.js clients that the cluster tests run, under $WARREN_TEST_ENV; slapd and rsyslog
 #   setup.sh jepsen    what breaks networks, disks and clocks in the consistency tests; Chromium, which shows their reports
@@ -28,6 +29,15 @@ PATH=$PATH:${CARGO_HOME:-$HOME/.cargo}/bin
 say() { echo "setup: $*"; }
 die() { echo "setup: $*" >&2; exit 1; }
 have() { command -v "$1" >/dev/null 2>&1; }
+
+# attempt COMMAND...: runs a step whose failure only costs tests
+attempt() {
+  # In the background, because `set -e` does not apply to the left side of `||`.
+  "$@" &
+  wait $! && return 0
+  [ -z "${CI:-}" ] || exit 1
+  say "going on without that; the tests that need it will be skipped"
+}
 
 # packages NAME...: installs Debian packages, or says which ones a person has to
 packages() {
@@ -172,9 +182,9 @@ rsyslog() (
 )
 
 clients() {
-  python_env "$here/clients/python" "$env_dir/python"
-  node_env "$here/clients/node" "$env_dir/node"
-  rsyslog
+  attempt python_env "$here/clients/python" "$env_dir/python"
+  attempt node_env "$here/clients/node" "$env_dir/node"
+  attempt rsyslog
 }
 
 has_conda() { have micromamba || have conda; }
@@ -188,20 +198,19 @@ conda_tool() {
   ln -sf "$tools/$1/bin/$1" "$tools/bin/"
 }
 
-# Optional: the test of a registry that cannot be had is skipped.
-registries() (
+# Unpacked rather than installed, which would start a service.
+unpack_etcd() (
   mkdir -p "$tools/bin" "$tools/etcd"
   cd "$tools/etcd"
-  # Unpacked rather than installed, which would start a service.
-  if [ ! -x "$tools/bin/etcd" ] && have apt-get && apt-get download -qq etcd-server etcd-client; then
-    for package in *.deb; do dpkg-deb --extract "$package" .; done
-    ln -sf "$tools"/etcd/usr/bin/{etcd,etcdctl} "$tools/bin/"
-  fi
-  if [ ! -x "$tools/bin/consul" ] && has_conda; then conda_tool consul 1.7.3; fi
-  for program in etcd consul; do
-    PATH=$tools/bin:$PATH have "$program" || say "$program is missing, so its test will be skipped"
-  done
+  apt-get download -qq etcd-server etcd-client
+  for package in *.deb; do dpkg-deb --extract "$package" .; done
+  ln -sf "$tools"/etcd/usr/bin/{etcd,etcdctl} "$tools/bin/"
 )
+
+registries() {
+  if [ ! -x "$tools/bin/etcd" ] && have apt-get; then attempt unpack_etcd; fi
+  if [ ! -x "$tools/bin/consul" ] && has_conda; then attempt conda_tool consul 1.7.3; fi
+}
 
 linters() {
   python_env "$here/lint" "$tools/python"
@@ -252,8 +261,17 @@ lint() {
 }
 
 [ $# -gt 0 ] || { sed -n '2,/^set /s/^#//p' "$0"; exit 64; }
-# shellcheck disable=SC2046 # package names hold no spaces
-packages $(for part in "$@"; do missing_for "$part"; done)
+required=() optional=()
+for part in "$@"; do
+  read -r -d '' -a missing < <(missing_for "$part") || true
+  case $part in
+    browser | clients | jepsen) optional+=("${missing[@]}") ;;
+    *) required+=("${missing[@]}") ;;
+  esac
+done
+packages "${required[@]}"
+attempt packages "${optional[@]}"
+
 for part in "$@"; do
   case $part in
     build | clients | docs | lint | linters | nextest | registries | semver) "$part" ;;

@@ -19,7 +19,8 @@ impl Server {
     fn start(command: &mut Command, port: u16) -> Server {
         let directory = tempfile::tempdir().unwrap();
         let log = File::create(directory.path().join("log")).unwrap();
-        let child = command.current_dir(&directory).stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
+        let child = command.current_dir(&directory).stdout(log.try_clone().unwrap()).stderr(log).spawn();
+        let child = child.expect("`make setup` installs the registries");
         let mut server = Server(child, directory);
         wait_for("the registry", LIMIT, || {
             assert!(
@@ -38,14 +39,6 @@ impl Drop for Server {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
-}
-
-fn is_installed(program: &str) -> bool {
-    let found = Command::new(program).arg("--help").output().is_ok();
-    if !found {
-        eprintln!("skipped: {program} is not installed");
-    }
-    found
 }
 
 fn await_registered(node: &Node, count: usize) {
@@ -110,9 +103,6 @@ fn one_cluster_forms_and_no_second(lines: &str, start_registry: impl Fn() -> Ser
 
 #[test]
 fn five_nodes_form_one_cluster_through_consul_with_tls_and_a_token() {
-    if !is_installed("consul") {
-        return;
-    }
     let pki = Pki::new();
     let ports = Claim::new();
     let port = ports.amqp(0);
@@ -143,9 +133,6 @@ fn five_nodes_form_one_cluster_through_consul_with_tls_and_a_token() {
 
 #[test]
 fn five_nodes_form_one_cluster_through_etcd_with_a_password_and_a_dead_endpoint() {
-    if !is_installed("etcd") || !is_installed("etcdctl") {
-        return;
-    }
     let ports = Claim::new();
     let port = ports.amqp(0);
     let lines = format!(
