@@ -7,6 +7,9 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::{env, fs};
 
+// Rebuilds this for another clone: see `.cargo/config.toml`.
+const _: Option<&str> = option_env!("WARREN_CLONE");
+
 const ARC4RANDOM: &str = "packaging/arc4random.c";
 
 fn main() -> Result<(), Box<dyn Error>> {

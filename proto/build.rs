@@ -4,6 +4,9 @@ use std::error::Error;
 use std::path::PathBuf;
 use std::{env, fs};
 
+// Rebuilds this for another clone: see `.cargo/config.toml`.
+const _: Option<&str> = option_env!("WARREN_CLONE");
+
 /// Fields that were added to a message after its struct was released. They would break the struct literals of other
 /// programs, so only the types in `peer::current` have them.
 const LATER_FIELDS: &[(&str, &str)] = &[

@@ -37,6 +37,9 @@ pub use shared::SharedCluster;
 
 use std::time::{Duration, Instant};
 
+// Rebuilds this for another clone: see `.cargo/config.toml`.
+const _: Option<&str> = option_env!("WARREN_CLONE");
+
 /// What runs a test's asynchronous clients.
 pub fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Runtime::new().expect("a runtime can be started")

@@ -13,6 +13,7 @@ mod classic;
 mod classic_queues;
 mod clients;
 mod clocks;
+mod clones;
 mod command_line;
 mod compatibility;
 mod corruption;

@@ -3,6 +3,9 @@
 use std::env;
 use std::error::Error;
 
+// Rebuilds this for another clone: see `.cargo/config.toml`.
+const _: Option<&str> = option_env!("WARREN_CLONE");
+
 const PROTOS: &str = "../../proto/peer";
 
 fn main() -> Result<(), Box<dyn Error>> {

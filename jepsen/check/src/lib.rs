@@ -74,5 +74,8 @@ pub use history::{Consumer, Event, Operation, Process, Queue, Reason, Value};
 pub use outcome::{CheckResult, Example, Validity};
 pub use verdict::Verdict;
 
+// Rebuilds this for another clone: see `.cargo/config.toml`.
+const _: Option<&str> = option_env!("WARREN_CLONE");
+
 #[cfg(test)]
 mod tests;

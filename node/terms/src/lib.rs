@@ -6,6 +6,9 @@ mod print;
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
+// Rebuilds this for another clone: see `.cargo/config.toml`.
+const _: Option<&str> = option_env!("WARREN_CLONE");
+
 /// Bounds the recursion of the parser and of everything that walks a term. A static shovel's arguments lie at depth 16.
 const MAX_DEPTH: usize = 64;
 
