@@ -134,8 +134,11 @@ test: setup-clients setup-browser setup-jepsen setup-nextest build ## every test
 	$(CARGO) test --quiet --locked --workspace --features warren/tested --doc
 	@cluster-tests/run-tests.sh
 
-test-full: setup-clients setup-browser setup-jepsen setup-nextest build ## every test with new seeds, more rounds and at scale: hours (SEED repeats a run)
-	@cluster-tests/test-full.sh $(SEED)
+test-times: ## the slowest tests of the last run (COUNT)
+	@cluster-tests/test-times.sh $(COUNT)
+
+test-full: setup-clients setup-browser setup-jepsen setup-nextest build ## every test with new seeds, more rounds and at scale: hours (SEED repeats a run; SHORT=1, STEPS)
+	@SHORT="$(SHORT)" STEPS="$(STEPS)" cluster-tests/test-full.sh $(SEED)
 
 semver: setup-build ## check the three public crates against the last release (BASELINE)
 	@cluster-tests/setup.sh semver
