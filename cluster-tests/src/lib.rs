@@ -47,14 +47,21 @@ pub fn runtime() -> tokio::runtime::Runtime {
 
 /// Tries until it gets a value, or panics saying what it waited for.
 pub fn wait_for<T>(what: &str, limit: Duration, mut attempt: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + limit;
+    let began = Instant::now();
     loop {
         if let Some(value) = attempt() {
             return value;
         }
-        assert!(Instant::now() < deadline, "waited {limit:?} in vain for {what}");
-        std::thread::sleep(Duration::from_millis(50));
+        let waited = began.elapsed();
+        assert!(waited < limit, "waited {limit:?} in vain for {what}");
+        // Most attempts start a command, so a long wait must leave the processor to other tests.
+        std::thread::sleep((waited / 10).clamp(Duration::from_millis(50), Duration::from_millis(400)));
     }
+}
+
+/// `full` under `$WARREN_TEST_FULL_SIZE`, which `make test-full` sets, and otherwise `usual`.
+pub fn scaled<T>(usual: T, full: T) -> T {
+    if std::env::var_os("WARREN_TEST_FULL_SIZE").is_some() { full } else { usual }
 }
 
 /// How often the repeated fault scenarios repeat: `$WARREN_TEST_ROUNDS`, else a few, to keep an ordinary run short.

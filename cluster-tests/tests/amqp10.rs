@@ -93,7 +93,7 @@ fn rhea_works_and_reconnects_when_its_node_is_drained() {
 
 #[test]
 fn perf_accounts_for_every_message() {
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::shared(1);
     for (count, options) in
         [(20_000, "--queue-type quorum"), (20_000, "--queue-type classic --queues 3"), (50, "--size 300000")]
     {
@@ -117,7 +117,7 @@ fn clients_are_refused_until_the_feature_flag_is_enabled() {
 
 #[test]
 fn the_programs_of_the_manual_run() {
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::shared(1);
     let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/amqp10.md")).unwrap();
     let page = page.replace("5672", &cluster[0].amqp_port().to_string());
     let programs = page.split("```python\n").skip(1).map(|rest| rest.split("```").next().unwrap());

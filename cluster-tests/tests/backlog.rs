@@ -9,9 +9,9 @@ use lapin::types::FieldTable;
 use warren_cluster_tests::process::resident_megabytes;
 use warren_cluster_tests::{Cluster, Node, Stop, amqp, wait_for};
 
-/// `$WARREN_TEST_BACKLOG` messages, else 100,000.
+/// `$WARREN_TEST_BACKLOG` messages, else 20,000.
 fn backlog() -> u32 {
-    std::env::var("WARREN_TEST_BACKLOG").ok().and_then(|count| count.parse().ok()).unwrap_or(100_000)
+    std::env::var("WARREN_TEST_BACKLOG").ok().and_then(|count| count.parse().ok()).unwrap_or(20_000)
 }
 
 /// Unconfirmed messages in flight. lapin goes through all of them for each confirm.

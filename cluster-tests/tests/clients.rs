@@ -1,7 +1,7 @@
 //! Ordinary client programs, written for RabbitMQ, against a cluster of three.
 
 use futures_util::StreamExt as _;
-use warren_cluster_tests::{Cluster, Program, Pytest, Setup, amqp, rounds};
+use warren_cluster_tests::{Cluster, Program, Pytest, Setup, amqp, rounds, scaled};
 
 fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Runtime::new().expect("a runtime can be started")
@@ -99,7 +99,7 @@ fn queues_declared_as_balanced_spread_their_leaders() {
 
 #[test]
 fn bad_input_gets_the_right_error_and_harms_nobody_else() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::start(scaled(1, 3));
     let pid = cluster[0].pid().expect("the node runs");
     Program::python("bad_input.py").arg("--ports", cluster.ports()).arg("--pid", pid).pass();
 }

@@ -117,7 +117,7 @@ fn exit_codes_of_users_are_those_of_rabbitmqctl() {
 
 #[test]
 fn the_connections_of_a_user_are_closed_on_all_nodes_and_no_others() {
-    let cluster = Cluster::start(2);
+    let cluster = Cluster::shared(2);
     cluster[0].ctl_ok(&["add_user", "app", "secret"]);
     cluster[0].ctl_ok(&["set_permissions", "app", ".*", ".*", ".*"]);
     runtime().block_on(async {

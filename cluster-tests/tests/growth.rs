@@ -1,11 +1,11 @@
 //! Each thing that a client can create, grown on a small node. The table is `clients/python/growth/rows.py`.
-//! `WARREN_TEST_FULL_SIZE=1` doubles the node and the rows.
+//! `WARREN_TEST_FULL_SIZE=1` doubles the node, and the full size of the rows.
 
 use serde_json::json;
-use warren_cluster_tests::{Claim, Program, Pytest, Setup, Stop};
+use warren_cluster_tests::{Claim, Program, Pytest, Setup, Stop, scaled};
 
 fn grow(rows: &str) {
-    grow_at(1 + u64::from(std::env::var_os("WARREN_TEST_FULL_SIZE").is_some()), rows);
+    grow_at(scaled(1, 2), rows);
 }
 
 fn grow_at(scale: u64, rows: &str) {

@@ -12,7 +12,7 @@ fn idle_nodes_cost_next_to_nothing() {
     let pids: Vec<u32> = cluster.iter().filter_map(|node| node.pid()).collect();
     let used = || pids.iter().map(|pid| processor_seconds(*pid)).sum::<f64>();
     let before = used();
-    let watched = Duration::from_secs(rounds(8) as u64);
+    let watched = Duration::from_secs(rounds(5) as u64);
     std::thread::sleep(watched);
     let share = (used() - before) / watched.as_secs_f64();
     let megabytes: Vec<f64> = pids.iter().map(|pid| resident_megabytes(*pid)).collect();

@@ -35,7 +35,7 @@ fn fails(node: &Node, arguments: &[&str], code: i32) {
 
 #[test]
 fn connections_of_a_vhost_and_of_a_user_count_over_all_nodes_until_the_limit_is_cleared() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::shared(3);
     let node = &cluster[0];
     node.ctl_ok(&["add_vhost", "v"]);
     add_user(node, "app", "v");
@@ -59,7 +59,7 @@ fn connections_of_a_vhost_and_of_a_user_count_over_all_nodes_until_the_limit_is_
 
 #[test]
 fn channels_of_a_user_count_over_all_nodes() {
-    let cluster = Cluster::start(2);
+    let cluster = Cluster::shared(2);
     add_user(&cluster[0], "app", "/");
     cluster[0].ctl_ok(&["set_user_limits", "app", r#"{"max-channels": 3}"#]);
     let verdict = pika(&cluster, "channels", 3, "app", "/");

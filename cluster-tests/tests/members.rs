@@ -341,8 +341,11 @@ fn a_node_that_lost_the_only_copy_of_queues_runs_and_they_can_be_deleted() {
         let log = cluster[2].log();
         queues.iter().all(|queue| log.contains(&format!("queue={queue} "))).then_some(())
     });
-    for queue in &queues {
-        cluster[2].ctl_ok(&["delete_queue", queue]);
+    // Each deletion first waits for a leader.
+    let deletions: Vec<_> = queues.iter().map(|queue| cluster[2].start_ctl(&["delete_queue", queue])).collect();
+    for deletion in deletions {
+        let output = deletion.wait_with_output().unwrap();
+        assert!(output.status.success(), "{output:?}");
     }
     assert!(cluster[2].exited().is_none());
     declare_with_one_member(&cluster[2], &queues[..1]);

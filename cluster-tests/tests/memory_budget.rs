@@ -4,14 +4,10 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use warren_cluster_tests::process::{peak_mebibytes, resident_megabytes};
-use warren_cluster_tests::{Claim, Cluster, Node, Program, Setup, Stop, wait_for};
+use warren_cluster_tests::{Claim, Cluster, Node, Program, Setup, Stop, scaled, wait_for};
 
 const MIB: u64 = 1 << 20;
 const SOON: Duration = Duration::from_secs(120);
-
-fn scaled(usual: u64, full: u64) -> u64 {
-    if std::env::var_os("WARREN_TEST_FULL_SIZE").is_some() { full } else { usual }
-}
 
 fn start(nodes: usize, total_mib: u64) -> Cluster {
     let total = format!("total_memory_available_override_value = {total_mib}MiB");

@@ -8,7 +8,7 @@ use futures_util::StreamExt as _;
 use lapin::options::{BasicAckOptions, BasicConsumeOptions, BasicNackOptions, BasicQosOptions};
 use lapin::types::FieldTable;
 use lapin::{Channel, Connection, Consumer};
-use warren_cluster_tests::{Cluster, Node, Stop, amqp, rounds, wait_for, warren_binary};
+use warren_cluster_tests::{Cluster, Node, Stop, amqp, rounds, scaled, wait_for, warren_binary};
 
 /// `$WARREN_TEST_PASSING` messages go by, else 300,000.
 fn passing() -> u64 {
@@ -127,7 +127,7 @@ fn a_follower_that_was_away_meanwhile_gets_a_snapshot_and_can_lead() {
 
 #[test]
 fn messages_that_are_returned_again_and_again_do_not_fill_the_disk() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::start(scaled(1, 3));
     let queue = "returned";
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
@@ -147,7 +147,7 @@ fn messages_that_are_returned_again_and_again_do_not_fill_the_disk() {
     });
     wait_small(&cluster, 4 << 20);
     tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let (_connection, channel) = amqp::confirm_channel(&cluster[1]).await.unwrap();
+        let (_connection, channel) = amqp::confirm_channel(cluster.last().unwrap()).await.unwrap();
         assert_eq!(amqp::ready(&channel, queue).await.unwrap(), 100);
     });
 }

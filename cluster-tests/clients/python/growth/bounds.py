@@ -87,7 +87,8 @@ def flood(run: Scenario, node: Node, name: str, row: Row) -> None:
 @pytest.mark.parametrize("name", ROWS)
 def test_work_is_linear_and_memory_returns(scenario: Scenario, node: Node, name: str) -> None:
     row = ROWS[name]
-    count = row.count * scenario.options.scale
+    scale = scenario.options.scale
+    count = row.quick_count if scale == 1 and row.quick_count else row.count * scale
     small, large = (measure(scenario, node, name, row, size) for size in (count // 10, count))
     for step, (allocations, seconds, elapsed) in large.items():
         tenth = small[step]
