@@ -44,6 +44,8 @@ pub enum Defect {
     ForgetDeleted,
     /// A promoted standby drops the letters whose route it lacks
     DropLostRoutes,
+    /// A promotion converts deadlines as if no queue's time were ahead of its cluster's
+    IgnoreLeads,
 }
 
 impl Defect {
@@ -67,6 +69,7 @@ impl Defect {
             Defect::ForgetPassedOn => set("defect.forget_passed_on"),
             Defect::ForgetDeleted => set("defect.forget_deleted"),
             Defect::DropLostRoutes => set("defect.drop_lost_routes"),
+            Defect::IgnoreLeads => set("defect.ignore_leads"),
             Defect::Unmarked => set("defect.unmarked"),
             Defect::SendRefused => set("defect.send_refused"),
             Defect::SettleDeadLetters => set("defect.settle_dead_letters"),

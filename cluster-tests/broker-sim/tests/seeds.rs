@@ -87,6 +87,13 @@ fn a_standby_has_the_messages_that_left_deleted_queues_and_exchanges() {
 }
 
 #[test]
+fn a_promotion_keeps_the_deadlines_of_a_queue_whose_time_is_ahead() {
+    passes("run 1 --standby queue-ahead");
+    let failure = simulate("run 1 --standby queue-ahead --defect ignore-leads").unwrap_err();
+    assert!(failure.contains("a message is overdue"), "{failure}");
+}
+
+#[test]
 fn a_seed_gives_the_same_trace_in_two_processes() {
     passes("sweep --from 61 --count 2 --jobs 1 --twice");
 }

@@ -7,6 +7,7 @@
 mod clients;
 mod deletions;
 mod flows;
+mod leads;
 pub mod link;
 mod moves;
 mod outages;
@@ -45,6 +46,8 @@ pub enum Story {
     DrainHidden,
     /// Queues keep being deleted before their first copy
     Churn,
+    /// A queue's time is ahead of its cluster's, and it has a delayed message at each of two planned promotions
+    QueueAhead,
 }
 
 pub fn run(seed: u64, story: Story) -> Stats {
@@ -61,6 +64,7 @@ pub fn run(seed: u64, story: Story) -> Stats {
         Story::TargetUnseen => unseen::target_unseen(&mut sites),
         Story::DrainHidden => unseen::drain_hidden(&mut sites, seed.is_multiple_of(2)),
         Story::Churn => unseen::churn(&mut sites),
+        Story::QueueAhead => leads::run(&mut sites),
     });
 
     let stats = Stats { faults: sites.fault_count(), confirmed: confirmed.unwrap_or(0), ..Stats::default() };

@@ -14,7 +14,7 @@ use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
 
 use super::StandbyError;
-use super::sink::Leaders;
+use super::sink::{GroupSteps, Leaders};
 use super::window::Window;
 use super::wire::{Action, Fetch, Round, Status, Step, Update, Updates};
 use crate::queue::hosts::QueueHosts;
@@ -159,8 +159,9 @@ impl Copier {
 
         let mut updates = reply.queues.into_iter().map(|update| (GroupId(update.group), update)).collect();
         let steps = self.take_steps(&leaders, &mut updates, stored_complete_ms);
-        let copied_bytes = steps.values().flatten().map(|step| step.encoded_len() as u64).sum();
-        let before: Vec<Status> = steps.keys().filter_map(|group| Some(leaders.get(group)?.1.clone())).collect();
+        let copied_bytes = steps.iter().flat_map(|copy| &copy.steps).map(|step| step.encoded_len() as u64).sum();
+        let before: Vec<Status> =
+            steps.iter().filter_map(|copy| Some(leaders.get(&GroupId(copy.group))?.1.clone())).collect();
         self.hosts.append_to_copies(&mut leaders, round, steps).await;
         self.window = window.next(copied_bytes, began.elapsed());
         leaders.retain(|_, (_, copy)| copy.is_copy && copy.epoch == round.epoch);
@@ -194,8 +195,8 @@ impl Copier {
         leaders: &Leaders,
         updates: &mut BTreeMap<GroupId, Update>,
         stored_complete_ms: u64,
-    ) -> BTreeMap<GroupId, Vec<Step>> {
-        let mut all = BTreeMap::new();
+    ) -> Vec<GroupSteps> {
+        let mut all = Vec::new();
         for (group, (_, copy)) in leaders {
             let mut steps = updates.get_mut(group).map(|update| std::mem::take(&mut update.steps)).unwrap_or_default();
             steps.retain(|step| !matches!(step.action, Some(Action::Demote(()) | Action::Promote(()))));
@@ -212,7 +213,8 @@ impl Copier {
                 steps.push(Step::default());
             }
             if !steps.is_empty() {
-                all.insert(*group, steps);
+                let lead_ms = updates.get(group).map_or(0, |update| update.lead_ms);
+                all.push(GroupSteps { group: group.0, steps, lead_ms });
             }
         }
         all

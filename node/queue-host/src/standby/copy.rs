@@ -41,7 +41,7 @@ struct State {
     epoch: u64,
     #[prost(bool, tag = "2")]
     is_copy: bool,
-    /// The machine's clock minus this cluster's.
+    /// The machine's clock minus this group's.
     #[prost(sint64, tag = "3")]
     shift_ms: i64,
     /// What the machine's indexes and terms are ahead of the log's, since the last promotion.

@@ -22,6 +22,12 @@
 //! - the messages that shovels, links and jobs have removed, which a promotion requeues;
 //! - the state that a transfer has replaced, if either kind left the queue in between. A promotion goes back to this
 //!   *fallback*, since nothing says where those messages are.
+//!
+//! # Clocks
+//!
+//! A machine's deadlines are in the time of its group, which never goes back with cluster time and so can have a
+//! *lead* over it. A promotion converts them from the original's time to that of the copy's own group. The *shift*
+//! between the two is the difference of the cluster times, plus the original's lead, minus the copy's.
 
 mod backlog;
 mod calls;
@@ -46,6 +52,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use warren_proto::ids::GroupId;
+use warren_raft::driver::GroupStatus;
+use warren_raft::runtime::clock::cluster_offset_ms;
 
 pub(crate) use backlog::Backlog;
 pub use calls::register_calls;
@@ -72,6 +80,15 @@ impl StandbyContext {
         let placements = Arc::new(placements::Placements::open(data.join("deleted_placements"), incarnation));
         StandbyContext { placements, ..StandbyContext::default() }
     }
+}
+
+/// How far a group's time is [ahead of cluster time](self#clocks), at this node's member.
+fn lead_ms(member: &GroupStatus) -> u64 {
+    if warren_raft::failpoint::is_set("defect.ignore_leads") {
+        return 0;
+    }
+    // When cluster time is set forward, the status follows only with the shard's next round.
+    member.offset_ms.saturating_sub(cluster_offset_ms()).max(0).unsigned_abs()
 }
 
 /// Why queues were not copied, promoted or demoted.

@@ -11,11 +11,11 @@ use warren_cluster::clock::now_ms;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::machine::Role;
 
-use super::StandbyError;
 use super::calls::APPEND_STEPS;
 use super::index_map::Location;
 use super::member::AppendRecords;
 use super::wire::{Action, Position, Record, Round, Status, Statuses, Step};
+use super::{StandbyError, lead_ms};
 use crate::queue::hosts::QueueHosts;
 use crate::queue::machine::{GroupMachine, MemberRequest};
 
@@ -31,12 +31,16 @@ pub(super) struct Appends {
     groups: Vec<GroupSteps>,
 }
 
+/// What one copy is to append.
 #[derive(Message)]
-struct GroupSteps {
+pub(super) struct GroupSteps {
     #[prost(fixed64, tag = "1")]
-    group: u64,
+    pub group: u64,
     #[prost(message, repeated, tag = "2")]
-    steps: Vec<Step>,
+    pub steps: Vec<Step>,
+    /// The original's [lead](super#clocks) over the primary's cluster time. Release 0.4.0 neither sends nor reads it.
+    #[prost(uint64, tag = "3")]
+    pub lead_ms: u64,
 }
 
 /// The leader and the status of each group that has a leader.
@@ -66,18 +70,18 @@ impl QueueHosts {
 
     /// Returns the groups that have the role afterwards.
     pub(super) async fn set_role(self: &Arc<Self>, groups: &[GroupId], round: Round, is_copy: bool) -> Leaders {
-        let all = groups.iter().map(|group| GroupSteps { group: group.0, steps: Vec::new() }).collect();
+        let all = groups.iter().map(|group| GroupSteps { group: group.0, ..GroupSteps::default() }).collect();
         let request = Bytes::from(Appends { round, groups: all }.encode_to_vec());
         let requests = self.cluster_nodes().into_iter().map(|node| (node, request.clone())).collect();
         let mut leaders = self.call_leaders(requests).await;
 
         let has_role = |status: &Status| status.epoch == round.epoch && status.is_copy == is_copy;
         let step = Step::from(if is_copy { Action::Demote(()) } else { Action::Promote(()) });
-        let mut steps = BTreeMap::new();
+        let mut steps = Vec::new();
         for (group, (_, status)) in &leaders {
             let is_superseded = status.epoch > round.epoch || (status.epoch == round.epoch && !status.is_copy);
             if !has_role(status) && !is_superseded {
-                steps.insert(*group, vec![step.clone()]);
+                steps.push(GroupSteps { group: group.0, steps: vec![step.clone()], lead_ms: 0 });
             }
         }
         self.append_to_copies(&mut leaders, round, steps).await;
@@ -91,12 +95,12 @@ impl QueueHosts {
         self: &Arc<Self>,
         leaders: &mut Leaders,
         round: Round,
-        steps: BTreeMap<GroupId, Vec<Step>>,
+        copies: Vec<GroupSteps>,
     ) {
         let mut by_node: BTreeMap<NodeId, Vec<GroupSteps>> = BTreeMap::new();
-        for (group, steps) in steps {
-            if let Some((node, _)) = leaders.remove(&group) {
-                by_node.entry(node).or_default().push(GroupSteps { group: group.0, steps });
+        for copy in copies {
+            if let Some((node, _)) = leaders.remove(&GroupId(copy.group)) {
+                by_node.entry(node).or_default().push(copy);
             }
         }
         let encode = |(node, groups)| (node, Bytes::from(Appends { round, groups }.encode_to_vec()));
@@ -121,10 +125,10 @@ impl QueueHosts {
 
     pub(super) async fn append_steps(self: &Arc<Self>, request: Appends) -> Statuses {
         let mut appended = Vec::new();
-        for GroupSteps { group, steps } in request.groups {
-            let group = GroupId(group);
+        for copy in request.groups {
+            let group = GroupId(copy.group);
             if self.quorum.role(group) == Some(Role::Leader) {
-                appended.push((group, self.propose_steps(group, request.round, steps)));
+                appended.push((group, self.propose_steps(request.round, copy)));
             }
         }
 
@@ -154,10 +158,18 @@ impl QueueHosts {
     }
 
     /// `None` if nothing was handed to the group.
-    fn propose_steps(&self, group: GroupId, round: Round, steps: Vec<Step>) -> Option<oneshot::Receiver<()>> {
+    fn propose_steps(&self, mut round: Round, copy: GroupSteps) -> Option<oneshot::Receiver<()>> {
+        let group = GroupId(copy.group);
+        let steps = copy.steps;
         let last = steps.len().checked_sub(1)?;
+
+        // The deadlines are in the original's time, and after a promotion this group's time decides when they are due.
+        // Without the first lead they would be late by it, and without the second early.
+        let own_lead_ms = lead_ms(&self.quorum.status(group)?);
+        round.shift_ms = round.shift_ms.saturating_add_unsigned(copy.lead_ms).saturating_sub_unsigned(own_lead_ms);
+        let now_ms = now_ms().saturating_add(own_lead_ms);
+
         let token = warren_env::random::id();
-        let now_ms = now_ms();
         let record = |(at, step): (usize, Step)| Record { round, step, token: if at == last { token } else { 0 } };
         let entries =
             steps.into_iter().enumerate().map(|step| record(step).into_entry(now_ms)).collect::<Option<_>>()?;

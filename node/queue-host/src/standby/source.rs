@@ -19,7 +19,7 @@ use super::feed::{Allowance, Feed};
 use super::transfer::Offer;
 use super::window::Window;
 use super::wire::{Fetch, Head, Status, Update, Updates};
-use super::{Backlog, Content, Image, StandbyContext, StandbyError};
+use super::{Backlog, Content, Image, StandbyContext, StandbyError, lead_ms};
 use crate::budget::Budget;
 use crate::queue::hosts::QueueHosts;
 use crate::queue::machine::GroupMachine;
@@ -148,6 +148,7 @@ impl QueueHosts {
         let mut for_transfers = Allowance(bytes);
         for (copy, member) in led {
             if let Some(update) = self.update_for(&copy, &mut for_feeds, &mut for_transfers).await {
+                let update = Update { lead_ms: lead_ms(&member), ..update };
                 let voters = member.membership.voters().map(|voter| voter.node.0).collect();
                 reply.led.push(LeaderUpdate { update, term: member.term, voters });
             }

@@ -141,7 +141,8 @@ pub(super) struct Round {
     /// The complete time that the metadata holds, or 0.
     #[prost(uint64, tag = "3")]
     pub complete_ms: u64,
-    /// The primary's cluster time minus the standby's.
+    /// The primary's cluster time minus the standby's. In a [`Record`], the original's time minus that of the copy's
+    /// group, which includes their [leads](super#clocks).
     #[prost(sint64, tag = "4")]
     pub shift_ms: i64,
     /// For [`Action::Promote`]: the primary may have gone on after the complete time.
@@ -163,7 +164,8 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// The data of its entry, stamped by this cluster's clock. `None` if the step's batch is malformed.
+    /// The data of its entry, stamped in the time of the copy's group, which is `now_ms`. `None` if the step's batch is
+    /// malformed.
     pub fn into_entry(mut self, now_ms: u64) -> Option<Bytes> {
         let mut builder = BatchBuilder::new(MachineVersion(0));
         let mut ts_ms = now_ms;
@@ -292,6 +294,9 @@ pub(super) struct Update {
     /// What is left after these steps.
     #[prost(uint64, tag = "5")]
     pub lag_bytes: u64,
+    /// The queue's [lead](super#clocks) over the primary's cluster time. Release 0.4.0 does not send it.
+    #[prost(uint64, tag = "6")]
+    pub lead_ms: u64,
 }
 
 /// The primary's reply. It leaves out queues without a leader.

@@ -32,6 +32,9 @@ pub struct GroupStatus {
     pub snapshot_index: u64,
     /// Bytes of the entries applied since that snapshot: what a restart would replay.
     pub log_bytes: u64,
+    /// The group's time minus this node's local time, in ms. It exceeds the cluster's offset once the log has had a
+    /// time stamp that was ahead of cluster time.
+    pub offset_ms: i64,
     /// The effective machine version.
     pub version: MachineVersion,
     /// The versions that this binary supports: lowest and highest.
@@ -86,6 +89,7 @@ impl<M: StateMachine> Driver<M> {
             last_written: log.written(),
             snapshot_index: group.snapshot_index(),
             log_bytes: group.snapshots.log_bytes(),
+            offset_ms: group.offset_ms,
             version: group.state.version,
             supported: (*supported.start(), *supported.end()),
             membership: group.state.membership.clone(),

@@ -1,7 +1,7 @@
 //! A group's state as other threads see it, without asking its shard.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -25,6 +25,7 @@ pub(super) struct Published {
     last_written: AtomicU64,
     snapshot_index: AtomicU64,
     log_bytes: AtomicU64,
+    offset_ms: AtomicI64,
     version: AtomicU64,
     asleep: AtomicBool,
     supported: (MachineVersion, MachineVersion),
@@ -61,6 +62,7 @@ impl Published {
             last_written: AtomicU64::new(0),
             snapshot_index: AtomicU64::new(0),
             log_bytes: AtomicU64::new(0),
+            offset_ms: AtomicI64::new(0),
             version: AtomicU64::new(0),
             asleep: AtomicBool::new(false),
             supported: status.supported,
@@ -93,6 +95,7 @@ impl Published {
         self.last_written.store(status.last_written, Ordering::Release);
         self.snapshot_index.store(status.snapshot_index, Ordering::Release);
         self.log_bytes.store(status.log_bytes, Ordering::Release);
+        self.offset_ms.store(status.offset_ms, Ordering::Release);
         self.version.store(status.version.0.into(), Ordering::Release);
         self.asleep.store(status.asleep, Ordering::Release);
 
@@ -182,6 +185,7 @@ impl Published {
             last_index: self.last_index.load(Ordering::Acquire),
             last_written: self.last_written.load(Ordering::Acquire),
             snapshot_index: self.snapshot_index.load(Ordering::Acquire),
+            offset_ms: self.offset_ms.load(Ordering::Acquire),
             version: MachineVersion(self.version.load(Ordering::Acquire) as u16),
             supported: self.supported,
             membership: rare.membership.clone(),
