@@ -141,8 +141,12 @@ impl Mqtt {
             self.write(vec![guard, record.put()]).await?;
             // If this node stalls now, the client may be back before the will is retained.
             guard = record.require_created(create_revision);
-            if let Err(fault) = self.publish_stored_will(vhost.into(), std::mem::take(&mut record.will), &guard).await {
-                tracing::warn!(vhost, client_id, reason = fault.text, "will not published");
+            match self.publish_stored_will(vhost.into(), std::mem::take(&mut record.will), &guard).await {
+                // This cluster has yielded meanwhile, and frozen queues take nothing. The record has the only copy of
+                // the will, so it stays for the next primary.
+                Ok(false) if self.broker.metadata().is_standby_vhost(vhost) => return Ok(()),
+                Ok(_) => {}
+                Err(fault) => tracing::warn!(vhost, client_id, reason = fault.text, "will not published"),
             }
             record.will_due_ms = None;
         }
@@ -156,8 +160,8 @@ impl Mqtt {
         self.write(writes).await
     }
 
-    /// It was authorised when it was stored.
-    async fn publish_stored_will(&self, vhost: Arc<str>, stored: Vec<u8>, guard: &Write) -> Result<(), Fault> {
+    /// Returns whether its queues have replied within [`WILL_TIMEOUT`]. It was authorised when it was stored.
+    async fn publish_stored_will(&self, vhost: Arc<str>, stored: Vec<u8>, guard: &Write) -> Result<bool, Fault> {
         let will = Message::parse(stored.into()).map_err(|_| Invalid { what: "MQTT will" })?;
         // Retained before it is routed, so that no new subscriber misses both.
         let will = will.with_received_at(now_ms());
@@ -166,8 +170,7 @@ impl Mqtt {
         let route = publisher.route(will.exchange(), &[will.routing_key()], Some(&will))?;
         let mut session = Session::open(self.broker.router(), Sessions::channel(self.broker.entry_reader()).0);
         session.submit(&route, queued(&will), PublishOptions { token: None, mandatory: false })?;
-        let _ = tokio::time::timeout(WILL_TIMEOUT, session.close()).await;
-        Ok(())
+        Ok(tokio::time::timeout(WILL_TIMEOUT, session.close()).await.is_ok())
     }
 
     /// Retains a will if it asks for that. Fails only if `guard` finds that the client is back.
