@@ -87,7 +87,9 @@ impl History<'_> {
             let is_rejected = matches!(other.settled, Some((Settlement::Reject, at)) if at <= delivery.at);
             let is_passed_on = is_rejected && self.consumer(other).stage < stage;
             furthest = furthest.max(self.consumer(other).stage);
-            if !is_passed_on && !self.may_be_returned(other, delivery.at) {
+            let may_be_back = self.may_be_returned(other, delivery.at)
+                || delivery.redelivered && self.may_be_unsettled(other, delivery.at);
+            if !is_passed_on && !may_be_back {
                 remaining.push(*other);
             }
         }

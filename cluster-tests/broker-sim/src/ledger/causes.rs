@@ -3,7 +3,7 @@
 use super::subscription::{Consumer, Delivery};
 use super::{Arrival, Entries, Ledger, Message};
 use crate::clients::receiver::Settlement;
-use crate::health::{Health, NEVER};
+use crate::health::{Health, Incident, NEVER};
 use crate::interruptions::{job_was_interrupted, shovel_nodes, shovel_reconnected};
 use crate::world::World;
 
@@ -59,6 +59,18 @@ impl History<'_> {
         };
         consumer.left_at.is_some_and(|left_at| left_at <= read_at.min(by + NOTICE_MS))
             || self.was_given_up(consumer, delivery.at, applied_at.min(by))
+    }
+
+    /// Whether a power loss may have undone a delivery's settlement by the time `by`. An unreplicated queue leaves its
+    /// removals to the kernel's next writeback, also with `classic_queue.fsync`.
+    pub fn may_be_unsettled(&self, delivery: &Delivery, by: u64) -> bool {
+        let Some((_, settled_at)) = delivery.settled.filter(|(_, at)| *at <= by) else { return false };
+        let applied_at = self.health.completed_by(settled_at);
+        let synced_at = applied_at.checked_next_multiple_of(self.world.plan.writeback_ms).unwrap_or(NEVER);
+        let until = synced_at.min(by);
+
+        let homes = self.world.placements.homes(self.queue(self.consumer(delivery).stage), settled_at, until);
+        homes.into_iter().any(|home| self.health.had(&[Incident::PowerLoss], Some(home), settled_at, until))
     }
 
     /// Whether a message may have been sent to a consumer that never saw it, and have come back by the time `by`.
