@@ -77,7 +77,11 @@ impl History<'_> {
     pub fn may_be_returned_unseen(&self, message: &Message, stage: usize, by: u64) -> bool {
         let mut consumers = self.entries.consumers.iter().filter(|other| other.stage == stage && other.opened_at <= by);
         consumers.any(|consumer| match consumer.left_at.filter(|left_at| *left_at <= by + NOTICE_MS) {
-            Some(left_at) => consumer.lingers || self.health.completed_by(left_at) >= message.sent_at,
+            // Until the takeover, its socket may get messages, and so may those of attempts that saw no CONNACK.
+            Some(_) if consumer.lingers => {
+                consumer.taken_over_at.is_none_or(|at| self.health.completed_by(at) >= message.sent_at)
+            }
+            Some(left_at) => self.health.completed_by(left_at) >= message.sent_at,
             None => self.was_given_up(consumer, message.sent_at.max(consumer.opened_at), by),
         })
     }

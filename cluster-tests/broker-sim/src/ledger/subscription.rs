@@ -17,6 +17,8 @@ pub(super) struct Consumer {
     pub left_at: Option<u64>,
     /// Its socket may stay open after it has left, until its session is taken over.
     pub lingers: bool,
+    /// When the broker accepted the next connection of its session.
+    pub taken_over_at: Option<u64>,
     /// It sees every dead letter as marked, as `first-acquirer` of AMQP 1.0 has it.
     pub sees_deaths_as_marks: bool,
 }
@@ -52,13 +54,19 @@ impl Subscription {
             opened_at: now(),
             left_at: None,
             lingers: false,
+            taken_over_at: None,
             sees_deaths_as_marks: false,
         });
         Subscription { ledger: Rc::clone(ledger), consumer: consumers.len() - 1 }
     }
 
-    /// For a connection of an MQTT session, whose queue is the only stage.
+    /// For a connection of an MQTT session, whose queue is the only stage and has no other consumer. To be called once
+    /// the broker has accepted the connection.
     pub fn resume(ledger: &Rc<Ledger>, id: u64, node: usize) -> Self {
+        if let Some(previous) = ledger.entries.borrow_mut().consumers.last_mut() {
+            previous.taken_over_at = Some(now());
+        }
+
         let subscription = Subscription::open(ledger, id, node, &ledger.promises.stages[0].queue);
         ledger.entries.borrow_mut().consumers[subscription.consumer].lingers = true;
         subscription
