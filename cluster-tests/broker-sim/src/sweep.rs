@@ -48,12 +48,16 @@ pub struct Sweep {
     /// Runs two clusters, of which one is the other's standby
     #[arg(long, conflicts_with_all = ["with", "list"])]
     standby: Option<Story>,
+    /// Gives about half of the seeds a standby, with a story that is drawn from the seed
+    #[arg(long, conflicts_with_all = ["with", "standby"])]
+    mixed: bool,
 }
 
 #[derive(Default)]
 struct Totals {
     begun: u64,
     skipped: u64,
+    with_standby: u64,
     failed: u64,
     simulated_s: u64,
     faults: u64,
@@ -87,11 +91,13 @@ impl Sweep {
         if self.list {
             return ExitCode::SUCCESS;
         }
-        let Totals { begun, skipped, failed, simulated_s, faults, confirmed, excused } = totals.into_inner();
+        let Totals { begun, skipped, with_standby, failed, simulated_s, faults, confirmed, excused } =
+            totals.into_inner();
         let pace = simulated_s as f64 / processor_time_of_runs().as_secs_f64() * if self.twice { 2.0 } else { 1.0 };
         println!(
-            "{begun} seeds from {first}, {skipped} skipped, {failed} failed: {simulated_s} simulated seconds ({pace:.0} for each processor \
-             second), {faults} faults, {confirmed} confirmed messages"
+            "{begun} seeds from {first}, {skipped} skipped, {with_standby} with a standby, {failed} failed: \
+             {simulated_s} simulated seconds ({pace:.0} for each processor second), {faults} faults, \
+             {confirmed} confirmed messages"
         );
         for (cause, count) in excused {
             println!("excused as {cause}: {count}");
@@ -105,16 +111,21 @@ impl Sweep {
             totals.lock().skipped += 1;
             return;
         }
+        let story = if self.mixed { Story::draw(seed) } else { self.standby };
         if self.list {
-            return println!("seed={seed} {plan}");
+            return println!("seed={seed} {}", story.map_or(plan, |story| format!("{story:?}")));
         }
-        let outcome = |seed| self.run_seed(seed).unwrap_or_else(|error| format!("seed={seed} FAILED: {error}"));
-        let mut line = outcome(seed);
-        if let Some(second) = self.twice.then(|| outcome(seed)).filter(|second| *second != line) {
+
+        let arguments = self.arguments(seed, story);
+        let outcome = || run_seed(&arguments).unwrap_or_else(|error| format!("seed={seed} FAILED: {error}"));
+        let mut line = outcome();
+        if let Some(second) = self.twice.then(outcome).filter(|second| *second != line) {
             line = format!("seed={seed} FAILED: two runs differ: {line} / {second}");
         }
+
         let field = |name: &str| line.split(' ').find_map(|word| word.strip_prefix(name)?.parse().ok()).unwrap_or(0);
         let mut totals = totals.lock();
+        totals.with_standby += u64::from(story.is_some());
         totals.simulated_s += field("seconds=");
         totals.faults += field("faults=");
         totals.confirmed += field("confirmed=");
@@ -123,28 +134,41 @@ impl Sweep {
         }
         if !line.ends_with(" passed") {
             totals.failed += 1;
-            println!("{line}");
+            println!("{line}\n  replay: {}", command_line(&arguments));
         }
     }
 
-    /// Returns the run's one line of output.
-    fn run_seed(&self, seed: u64) -> io::Result<String> {
-        // The link stays valid if the file is rebuilt during a sweep.
-        let mut command = Command::new("/proc/self/exe");
-        command.args(["run", &seed.to_string()]);
-        command.args(self.ignore.iter().map(|text| format!("--ignore={text}")));
+    /// The arguments that run one seed.
+    fn arguments(&self, seed: u64, story: Option<Story>) -> Vec<String> {
+        let mut arguments = vec!["run".to_owned(), seed.to_string()];
+        if let Some(story) = story.and_then(|story| story.to_possible_value()) {
+            arguments.extend(["--standby", story.get_name()].map(str::to_owned));
+        }
         if let Some(defect) = self.defect.and_then(|defect| defect.to_possible_value()) {
-            command.args(["--defect", defect.get_name()]);
+            arguments.extend(["--defect", defect.get_name()].map(str::to_owned));
         }
-        if let Some(story) = self.standby.and_then(|story| story.to_possible_value()) {
-            command.args(["--standby", story.get_name()]);
-        }
-        let output = command.output()?;
-        match String::from_utf8_lossy(&output.stdout).lines().last() {
-            Some(line) => Ok(line.to_owned()),
-            None => Err(io::Error::other(format!("the run ended with {}", output.status))),
-        }
+        arguments.extend(self.ignore.iter().map(|text| format!("--ignore={text}")));
+        arguments
     }
+}
+
+/// Returns the run's one line of output.
+fn run_seed(arguments: &[String]) -> io::Result<String> {
+    // The link stays valid if the file is rebuilt during a sweep.
+    let output = Command::new("/proc/self/exe").args(arguments).output()?;
+    match String::from_utf8_lossy(&output.stdout).lines().last() {
+        Some(line) => Ok(line.to_owned()),
+        None => Err(io::Error::other(format!("the run ended with {}", output.status))),
+    }
+}
+
+/// What to type into a shell to run this program with `arguments`.
+fn command_line(arguments: &[String]) -> String {
+    let is_plain = |word: &str| word.chars().all(|c| c.is_ascii_alphanumeric() || "-_=./".contains(c));
+    let quote = |word: String| if is_plain(&word) { word } else { format!("'{}'", word.replace('\'', r"'\''")) };
+
+    let words = std::env::args().take(1).chain(arguments.iter().cloned());
+    words.map(quote).collect::<Vec<_>>().join(" ")
 }
 
 fn processor_time_of_runs() -> Duration {

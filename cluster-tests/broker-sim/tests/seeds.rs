@@ -36,6 +36,13 @@ fn those_seeds_run_every_workload_and_fault_that_others_do() {
 }
 
 #[test]
+fn a_mixed_sweep_gives_half_of_its_seeds_a_standby() {
+    let seeds = simulate("sweep --from 1 --count 1000 --mixed --list").unwrap();
+    let with_standby = seeds.lines().filter(|line| !line.contains("Plan")).count();
+    assert!((400..600).contains(&with_standby), "{with_standby}");
+}
+
+#[test]
 fn a_standby_and_its_primary_swap_roles_amid_faults() {
     passes("sweep --from 7 --count 2 --jobs 1 --standby switches");
 }

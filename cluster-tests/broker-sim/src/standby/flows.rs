@@ -16,7 +16,7 @@ pub struct Flow {
     pub queues: Vec<String>,
     pub exchange: String,
     pub is_stream: bool,
-    /// A shovel takes the place of dead-lettering, and repeats messages whenever it reconnects.
+    /// A shovel or job takes the place of dead-lettering, and repeats messages whenever it is interrupted.
     pub is_shovelled: bool,
     pub features: Messages,
     /// By id.

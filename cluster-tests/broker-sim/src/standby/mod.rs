@@ -18,12 +18,16 @@ mod unseen;
 use clap::ValueEnum;
 use fastrand::Rng;
 
+use crate::plan::pick;
 use crate::run::Stats;
+use switches::Pace;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Story {
     /// Drawn queues, faults at both sites and between them, and two promotions, planned or not
     Switches,
+    /// The same with four to seven promotions in short order, while jobs and shovels move messages
+    ManySwitches,
     /// Dead letters leave the copy of their source while the copy of their target is down
     TargetBehind,
     /// The same during an outage that outlasts the primary's log, after which no backlog is copied again
@@ -50,11 +54,28 @@ pub enum Story {
     QueueAhead,
 }
 
+impl Story {
+    /// The story of a seed in a mixed sweep. Half of the seeds have none, and run one cluster.
+    pub fn draw(seed: u64) -> Option<Self> {
+        // Plans and stories depend on the seed's remainders and on its first random numbers, so this uses neither.
+        let mut rng = Rng::with_seed(!seed);
+
+        // A fixed story varies little with its seed, so the random ones get most of the turns.
+        match rng.u8(..12) {
+            0..6 => None,
+            6..10 => Some(Story::ManySwitches),
+            10 => Some(Story::Switches),
+            _ => Some(pick(&mut rng, Story::value_variants())),
+        }
+    }
+}
+
 pub fn run(seed: u64, story: Story) -> Stats {
     let mut rng = Rng::with_seed(seed);
-    let mut sites = sites::Sites::new(&mut rng, story == Story::Switches);
+    let mut sites = sites::Sites::new(&mut rng, matches!(story, Story::Switches | Story::ManySwitches));
     let confirmed = sites.boot().and_then(|()| match story {
-        Story::Switches => switches::run(&mut sites),
+        Story::Switches => switches::run(&mut sites, Pace::Slow),
+        Story::ManySwitches => switches::run(&mut sites, Pace::Rapid),
         Story::TargetBehind | Story::LongOutage => outages::run(&mut sites, story == Story::LongOutage),
         Story::SourcesDeleted | Story::SourcesReplaced | Story::SourcesDraining => {
             deletions::run(&mut sites, story, seed.is_multiple_of(2))

@@ -1,5 +1,6 @@
-//! The random run: the sites swap their roles twice, amid clients and faults.
+//! The random runs: the sites swap their roles amid clients and faults, twice or many times.
 
+use std::ops::Range;
 use std::rc::Rc;
 
 use serde_json::json;
@@ -10,23 +11,52 @@ use warren_queue_features::{Features, Kind, Rules};
 use super::clients;
 use super::flows::Flow;
 use super::link::Condition;
-use super::moves::start_shovel;
+use super::moves::{start_move, start_shovel};
 use super::sites::Sites;
 use crate::clients::{Queue, connect, short};
 use crate::drawn::{DrawnQueue, policy};
 use crate::ledger::Arrival;
+use crate::node::HOSTS;
+use crate::trace::note;
 use crate::world::{Attempt, PROGRESS_BOUND_MS, Phase, World};
 
+/// The queue that jobs keep emptying.
+const PARKED: &str = "parked";
+
+/// How often a run promotes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Pace {
+    /// Twice, each time after a long spell of faults.
+    Slow,
+    /// Four to seven times in short order, mostly as planned. Jobs and a shovel over AMQP move messages too, so that
+    /// more are on their way.
+    Rapid,
+}
+
+impl Pace {
+    /// How long faults go on before a promotion is ordered.
+    fn faults_ms(self) -> Range<u64> {
+        match self {
+            Pace::Slow => 6_000..16_000,
+            Pace::Rapid => 500..6_000,
+        }
+    }
+}
+
 /// Returns the number of messages that had to survive.
-pub fn run(sites: &mut Sites) -> Option<usize> {
+pub fn run(sites: &mut Sites, pace: Pace) -> Option<usize> {
     let world = sites.world(sites.primary);
     world.phase.set(Phase::SetUp);
-    let Topology { flows, queues } = sites.play(sites.primary, set_up(Rc::clone(&world)))?;
+    let Topology { flows, queues } = sites.play(sites.primary, set_up(Rc::clone(&world), pace))?;
 
+    let turns = if pace == Pace::Rapid { world.number(4..8) } else { 2 };
     let mut was_planned = false;
-    for turn in 0..2 {
+    for turn in 0..turns {
         // The standby comes to queues that are in use. After an unplanned promotion, its own have gone another way.
         flows.iter().for_each(|flow| clients::start(sites, flow));
+        if pace == Pace::Rapid {
+            sites.spawn(sites.primary, keep_moving(sites.world(sites.primary)));
+        }
         sites.pass(world.number(0..3_000))?;
         if !was_planned {
             sites.follow(turn > 0)?;
@@ -34,8 +64,8 @@ pub fn run(sites: &mut Sites) -> Option<usize> {
         sites.await_standby()?;
 
         sites.begin_faults();
-        sites.pass(world.number(6_000..16_000))?;
-        was_planned = world.one_in(2);
+        sites.pass(world.number(pace.faults_ms()))?;
+        was_planned = if pace == Pace::Rapid { !world.one_in(3) } else { world.one_in(2) };
         if !was_planned && world.one_in(2) {
             sites.wan.set(Condition::Cut);
         }
@@ -66,11 +96,16 @@ struct Topology {
     queues: Vec<DrawnQueue>,
 }
 
-async fn set_up(world: Rc<World>) -> Attempt<Topology> {
+async fn set_up(world: Rc<World>, pace: Pace) -> Attempt<Topology> {
     let mut topology = Topology::default();
     topology.add_chain(&world, &["orders", "retries", "failures"][..world.pick(&[2_usize, 3])]).await?;
     topology.add_chain(&world, &["jobs"]).await?;
-    topology.add_shovel(&world).await?;
+    topology.add_shovel(&world, "archiving", ["inbox", "archive"], "amqp://").await?;
+    if pace == Pace::Rapid {
+        let uri = format!("amqp://guest:guest@{}", HOSTS[1]);
+        topology.add_shovel(&world, "sending", ["outgoing", "sent"], &uri).await?;
+        topology.add_moved(&world, [PARKED, "target"]).await;
+    }
 
     let segment_bytes = world.pick(&[5_000_i64, 500_000_000]);
     Queue::new("events", QueueKind::Stream, 3)
@@ -84,21 +119,27 @@ async fn set_up(world: Rc<World>) -> Attempt<Topology> {
 }
 
 impl Topology {
-    /// Its messages are delayed, so that some are confirmed well before they move.
-    async fn add_shovel(&mut self, world: &Rc<World>) -> Attempt {
-        let mut flow = Flow::new(&["inbox", "archive"]);
+    /// Declares the source and the target of a shovel or job. Some messages are delayed, and so confirmed well before
+    /// they move.
+    async fn add_moved(&mut self, world: &Rc<World>, queues: [&str; 2]) {
+        let mut flow = Flow::new(&queues);
         flow.is_shovelled = true;
         flow.features.delay_ms = Some(2_000);
         for name in &flow.queues {
             Queue::new(name, QueueKind::Quorum, 3).set_up(world).await;
         }
         self.flows.push(Rc::new(flow));
+    }
 
+    async fn add_shovel(&mut self, world: &Rc<World>, name: &'static str, queues: [&str; 2], uri: &str) -> Attempt {
+        self.add_moved(world, queues).await;
+
+        let [source, target] = queues;
         let definition = json!({
-            "src-uri": "amqp://", "src-queue": "inbox", "dest-uri": "amqp://", "dest-queue": "archive",
+            "src-uri": uri, "src-queue": source, "dest-uri": uri, "dest-queue": target,
             "reconnect-delay": 1,
         });
-        start_shovel(Rc::clone(world), "archiving", definition).await
+        start_shovel(Rc::clone(world), name, definition).await
     }
 
     /// Declares replicated queues with drawn features, sometimes behind a delayed exchange.
@@ -135,6 +176,16 @@ impl Topology {
         }
         self.flows.push(Rc::new(flow));
         Ok(())
+    }
+}
+
+/// Starts one short job after another.
+async fn keep_moving(world: Rc<World>) {
+    loop {
+        if let Err(error) = start_move(Rc::clone(&world), PARKED, world.number(1..10)).await {
+            note!("no job on {PARKED} was started: {error}");
+        }
+        world.sleep(20..500).await;
     }
 }
 
