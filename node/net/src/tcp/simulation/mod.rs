@@ -36,8 +36,17 @@ pub struct Network(Arc<Mutex<State>>);
 impl Network {
     /// Gives `host` a name and an address here. A host that replaces a crashed one takes the same again.
     pub fn attach(&self, host: &Host, name: &str, ip: IpAddr) {
-        self.with(|state| state.names.insert(name.to_owned(), ip));
+        self.with(|state| {
+            state.names.insert(name.to_owned(), ip);
+            state.detached.remove(&ip);
+        });
         *host.device::<Mutex<Interface>>().lock() = Interface { network: self.clone(), ip };
+    }
+
+    /// Makes the writes of the host at `ip` fail, until another one is attached there. Its destructors can then send
+    /// nothing that a crashed process would not. What it has sent still arrives, and its sockets close as usual.
+    pub fn detach(&self, ip: IpAddr) {
+        self.with(|state| state.detached.insert(ip));
     }
 
     /// Lets time pass, and delivers the segments that are due.

@@ -160,8 +160,9 @@ impl Stream {
 
     pub fn try_write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         self.network.with(|state| {
+            let is_detached = state.is_detached(self.id);
             let end = state.end(self.id);
-            if end.fin_sent || end.is_reset {
+            if is_detached || end.fin_sent || end.is_reset {
                 return Err(io::ErrorKind::BrokenPipe.into());
             }
             if end.window == 0 {

@@ -1,6 +1,6 @@
 //! All connections of a network, and how segments move between their ends.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU32;
@@ -28,6 +28,8 @@ pub(super) type Port = (IpAddr, u16);
 pub(super) struct State {
     pub now: Duration,
     pub names: BTreeMap<String, IpAddr>,
+    /// The hosts that have crashed, and are not replaced yet.
+    pub detached: BTreeSet<IpAddr>,
     /// By the sending and the receiving host.
     pub paths: BTreeMap<(IpAddr, IpAddr), Path>,
     pub bytes_received: BTreeMap<IpAddr, u64>,
@@ -120,6 +122,11 @@ impl End {
 impl State {
     pub fn end(&mut self, id: EndId) -> &mut End {
         &mut self.connections.get_mut(&id.connection).expect("kept while an end is open")[id.side]
+    }
+
+    pub fn is_detached(&mut self, id: EndId) -> bool {
+        let host = self.end(id).host;
+        self.detached.contains(&host)
     }
 
     pub fn wake(&mut self, id: EndId) {

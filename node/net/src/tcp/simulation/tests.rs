@@ -53,6 +53,19 @@ fn read(stream: &TcpStream) -> Result<Vec<u8>, ErrorKind> {
 }
 
 #[test]
+fn a_detached_host_sends_nothing_more() {
+    let (network, mut client, server) = connected();
+    now(client.write_all(b"alive")).unwrap();
+
+    network.detach(A);
+    assert_eq!(now(client.write_all(b"dead")).unwrap_err().kind(), ErrorKind::BrokenPipe);
+    drop(client);
+
+    assert_eq!(read(&server), Ok(b"alive".to_vec()));
+    assert_eq!(read(&server), Ok(Vec::new()));
+}
+
+#[test]
 fn connecting_fails_without_a_name_a_host_or_a_listener() {
     let (_network, a, listener) = hosts();
     let _entered = a.enter();
