@@ -156,8 +156,8 @@ fuzz: setup-build ## fuzz each parser for ten minutes (SECONDS, JOBS, TARGETS)
 
 SIMULATE = $(CARGO_TARGET_DIR)/debug/warren-broker-sim
 
-simulate: build ## simulate whole clusters under new seeds for ten minutes (MINUTES), or replay one with its trace (SEED)
-	@$(SIMULATE) $(if $(SEED),run $(SEED) --trace,sweep --minutes $(or $(MINUTES),10))
+simulate: build ## simulate whole clusters, half of them with a standby, under new seeds for ten minutes (MINUTES), or replay one with its trace (SEED)
+	@$(SIMULATE) $(if $(SEED),run $(SEED) --trace,sweep --mixed --minutes $(or $(MINUTES),10))
 
 bench: release ## throughput and latency of one node and of three, printed
 	@cluster-tests/bench.sh $(CARGO_TARGET_DIR)/release/warren

@@ -24,7 +24,7 @@ step_raft() {
   done
 }
 
-step_brokers() { "$programs/warren-broker-sim" sweep --from "$seed" --count "$(size 1000 6)"; }
+step_brokers() { "$programs/warren-broker-sim" sweep --mixed --from "$seed" --count "$(size 1000 6)"; }
 
 step_jepsen() { make jepsen JEPSEN_SEED="$seed"; }
 
