@@ -81,6 +81,7 @@ pub enum Space {
 
 struct Running {
     process: Process,
+    network: Network,
     server: JoinHandle<()>,
     control: Arc<Control>,
     is_stopping: bool,
@@ -141,7 +142,15 @@ impl Node {
         let config = config::config(self.number, plan);
         let control = Arc::<Control>::default();
         let server = process.handle().spawn(server::serve(config, plan.mqtt_queue_type, Arc::clone(&control)));
-        self.running = Some(Running { process, server, control, is_stopping: false, refused: 0, looked_at: now() });
+        self.running = Some(Running {
+            process,
+            network: network.clone(),
+            server,
+            control,
+            is_stopping: false,
+            refused: 0,
+            looked_at: now(),
+        });
     }
 
     pub fn step(&mut self, ms: u64, network: &Network) {
@@ -181,7 +190,10 @@ impl Node {
     }
 
     pub fn kill(&mut self, unsynced: Unsynced) {
-        let Some(Running { process, .. }) = self.running.take() else { return };
+        let Some(Running { process, network, .. }) = self.running.take() else { return };
+
+        // A destructor can run a Raft round in place and send its entries, which no killed process does.
+        network.detach(ip(self.number));
         {
             let _in_runtime = process.handle().enter();
             let _entered = process.host.enter();
