@@ -52,9 +52,9 @@ pub fn start(prints: bool, filter: &str) {
     let logs = logs.with_writer(|| LogLines).with_filter(EnvFilter::new(filter));
     tracing_subscriber::registry().with(logs).with(interruptions::layer()).init();
     std::panic::set_hook(Box::new(|panic| match panic.payload().downcast_ref::<Exit>() {
+        // A real process would be gone by now. Its exit unwinds here, and a panic guard may then exit again.
+        _ if EXIT.get().is_some() => {}
         Some(Exit(status)) => EXIT.set(Some(*status)),
-        // A real process would be gone by now.
-        None if EXIT.get().is_some() => {}
         None => fail(format!("{} {}", SOURCE.get(), panic.to_string().replace('\n', " "))),
     }));
 }
