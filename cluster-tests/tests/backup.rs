@@ -56,7 +56,7 @@ fn a_cluster_under_load_is_restored_into_clusters_of_other_sizes_and_names() {
     let files = TempDir::new().unwrap();
     Site::start(Setup::new(), 3).pass(&files, "whole_cluster:backed_up");
     Site::start(Setup::new().named("solo"), 1).pass(&files, "partial:damaged,whole_cluster:restored,partial:parts");
-    Site::start(Setup::new().named("site"), scaled(2, 5)).pass(&files, "whole_cluster:restored");
+    Site::start(Setup::new().named("site"), scaled(3, 5)).pass(&files, "whole_cluster:restored");
 }
 
 #[test]
