@@ -211,7 +211,7 @@ fn an_export_that_is_imported_elsewhere_is_exported_the_same() {
 
 #[test]
 fn what_exists_stays_where_it_cannot_change_and_is_overwritten_where_it_can() {
-    let cluster = Cluster::shared(1);
+    let cluster = Cluster::start(1);
     let node = &cluster[0];
     import(node, &write(&cluster, "in.json", &document()));
     let mut other = document();
