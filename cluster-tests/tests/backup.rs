@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use warren_cluster_tests::{Claim, Cluster, Pytest, Setup, Stop, scaled, wait_for, warren_binary};
+use warren_cluster_tests::{Claim, Cluster, Pytest, Setup, Stop, wait_for, warren_binary};
 
 /// A cluster with HTTP, and with MQTT and the stream protocol on a second claim's ports.
 struct Site {
@@ -52,11 +52,11 @@ impl Site {
 }
 
 #[test]
-fn a_cluster_under_load_is_restored_into_clusters_of_other_sizes_and_names() {
+fn a_cluster_under_load_is_restored_into_one_node_and_into_five_with_other_names() {
     let files = TempDir::new().unwrap();
     Site::start(Setup::new(), 3).pass(&files, "whole_cluster:backed_up");
     Site::start(Setup::new().named("solo"), 1).pass(&files, "partial:damaged,whole_cluster:restored,partial:parts");
-    Site::start(Setup::new().named("site"), scaled(3, 5)).pass(&files, "whole_cluster:restored");
+    Site::start(Setup::new().named("site"), 5).pass(&files, "whole_cluster:restored");
 }
 
 #[test]
