@@ -1,5 +1,6 @@
 """What the operator does, in commands and routes that both brokers have."""
 
+import json
 import signal
 import threading
 import time
@@ -87,9 +88,14 @@ class Drill:
             # The command can succeed although it has failed for some queues.
             return all(len(members(survivor, traffic.queue)) == NODES for traffic in self.traffic)
 
+        def is_seen() -> bool:
+            return node.name in json.loads(survivor.run("ctl", "cluster_status", "--formatter", "json"))["running_nodes"]
+
         began = time.monotonic()
         node.start()
         node.await_listeners()
+        # A new node can serve clients before each of the others has connected to it.
+        wait_for(f"{survivor.name} to see {node.name}", is_seen, POLL_INTERVAL)
         wait_for("the new replicas", has_grown, POLL_INTERVAL)
         self.await_current(survivor)
         return time.monotonic() - began
