@@ -110,6 +110,9 @@ pub const WARREN_0_3: &str = "warren_0.3.0";
 /// Stored formats and peer messages that Warren 0.3 cannot read.
 pub const WARREN_0_4: &str = "warren_0.4.0";
 
+/// Stored formats and peer messages that Warren 0.4 cannot read.
+pub const WARREN_0_5: &str = "warren_0.5.0";
+
 /// All flags and deprecated features of the core.
 pub fn core() -> Vec<Entry> {
     let required = |level: RequireLevel| {
@@ -158,6 +161,11 @@ pub fn core() -> Vec<Entry> {
         depends_on: needs(&[WARREN_0_3]),
         doc_url: DOCS.to_owned(),
         ..Properties::flag(WARREN_0_4, Stability::Stable, "Formats and messages of Warren 0.4")
+    });
+    all.push(Properties {
+        depends_on: needs(&[WARREN_0_4]),
+        doc_url: DOCS.to_owned(),
+        ..Properties::flag(WARREN_0_5, Stability::Stable, "Formats and messages of Warren 0.5")
     });
 
     all.extend(DEPRECATED.iter().map(|(name, phase, desc)| Properties {

@@ -123,6 +123,7 @@ struct Known {
     warren_0_2: Option<FlagId>,
     warren_0_3: Option<FlagId>,
     warren_0_4: Option<FlagId>,
+    warren_0_5: Option<FlagId>,
     transient: Option<FlagId>,
     global_qos: Option<FlagId>,
     master_locator: Option<FlagId>,
@@ -214,6 +215,7 @@ impl FeatureFlags {
                 warren_0_2: registry.id(catalogue::WARREN_0_2),
                 warren_0_3: registry.id(catalogue::WARREN_0_3),
                 warren_0_4: registry.id(catalogue::WARREN_0_4),
+                warren_0_5: registry.id(catalogue::WARREN_0_5),
                 transient: registry.id(Feature::TransientNonexclQueues.name()),
                 global_qos: registry.id(Feature::GlobalQos.name()),
                 master_locator: registry.id(Feature::QueueMasterLocator.name()),
@@ -469,6 +471,11 @@ impl FeatureFlags {
     /// Refuses `feature` while a node of Warren 0.3 may be in the cluster.
     pub fn require_warren_0_4(&self, feature: &str) -> Result<(), FlagRequired> {
         require(self.has_warren_0_4(), catalogue::WARREN_0_4, feature)
+    }
+
+    /// Whether every node reads the formats and peer messages of Warren 0.5. One atomic load.
+    pub fn has_warren_0_5(&self) -> bool {
+        self.known.warren_0_5.is_some_and(|id| self.member.states().is_on(id))
     }
 
     fn message(&self, name: &str) -> String {
