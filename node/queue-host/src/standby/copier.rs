@@ -143,7 +143,7 @@ impl Copier {
     ) -> Result<Progress, StandbyError> {
         let mut round = Round { epoch: self.epoch, complete_ms: stored_complete_ms, ..Round::default() };
         self.complete_ms = complete_ms.max(stored_complete_ms);
-        let mut leaders = self.hosts.set_role(groups, round, true).await;
+        let mut leaders = self.hosts.set_role(groups, Round { is_unplanned: true, ..round }, true).await;
 
         let request = self.request(&leaders);
         // After a failure the window starts small again.

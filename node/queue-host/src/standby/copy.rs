@@ -198,6 +198,12 @@ impl CopyLog {
             // Members that were restored from different snapshots agree on a position from here on.
             *head = self.head_at(entry);
             self.map.write().truncate(head.position.index);
+
+            // The primary may log an entry with this index in this millisecond. Its feed would take that for the copy's
+            // position, and go on from there without the messages before it. So no entry follows on from this one.
+            if round.is_unplanned {
+                head.position.mark = 0;
+            }
         }
     }
 
@@ -461,6 +467,32 @@ impl Transfer {
         {
             self.missing.extend((index < span.last).then_some(Span { first: index + 1, ..span }));
             self.entries.insert(index, location);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use warren_proto::batch::{Batch, BatchBuilder};
+    use warren_proto::ids::MachineVersion;
+    use warren_raft::meter::Meter;
+
+    use super::super::feed::{Allowance, Feed};
+    use super::*;
+
+    #[test]
+    fn only_a_planned_demotion_is_a_position_in_the_other_clusters_history() {
+        let version = MachineVersion(5);
+        let batch = Batch::parse(BatchBuilder::new(version).finish(99_300)).unwrap();
+        let entry = Applied { index: 170, term: 3, version, batch, live: true };
+        // The other cluster has an entry with the same index and time stamp.
+        let feed = Feed::new(CopyLog::new().head_at(&entry), &Meter::new(1 << 20));
+
+        for is_unplanned in [false, true] {
+            let mut head = Head::default();
+            CopyLog::new().demote(Round { epoch: 1, is_unplanned, ..Round::default() }, &entry, &mut head);
+            let needs_transfer = feed.read(head.position, &mut Allowance(usize::MAX)).is_none();
+            assert_eq!(needs_transfer, is_unplanned);
         }
     }
 }

@@ -196,8 +196,9 @@ impl<M: Content> Member<M> {
         });
         let token = record.token;
         let previous = self.head.position;
-        // A demotion leaves the machine as it is, so a standby can go on with an empty entry.
-        let fed = if copy.is_copy() { None } else { without_record(&entry.batch, entry.batch.ts_ms()) };
+        // A planned demotion leaves the machine as it is, so a standby can go on with an empty entry.
+        let is_fed = !copy.is_copy() && !record.round.is_unplanned;
+        let fed = is_fed.then(|| without_record(&entry.batch, entry.batch.ts_ms())).flatten();
 
         let log = mapped_log(standby, cx, true);
         let passive = GroupCx { role: Role::Follower, entries: &log, ..*cx };

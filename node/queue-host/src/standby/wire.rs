@@ -18,7 +18,8 @@ pub(super) struct Position {
     /// As the machine counts.
     #[prost(uint64, tag = "1")]
     pub index: u64,
-    /// The time stamp that the entry was first written with. Terms would not do: each cluster counts its own.
+    /// The time stamp that the entry was first written with. Terms would not do: each cluster counts its own. It is 0 in
+    /// a copy's state that is none of the primary's.
     #[prost(uint64, tag = "2")]
     pub mark: u64,
 }
@@ -145,7 +146,8 @@ pub(super) struct Round {
     /// group, which includes their [leads](super#clocks).
     #[prost(sint64, tag = "4")]
     pub shift_ms: i64,
-    /// For [`Action::Promote`]: the primary may have gone on after the complete time.
+    /// For [`Action::Promote`]: the primary may have gone on after the complete time. For [`Action::Demote`]: the other
+    /// cluster does not follow this one, so its history does not contain the demotion.
     #[prost(bool, tag = "5")]
     pub is_unplanned: bool,
 }
