@@ -46,6 +46,8 @@ pub enum Defect {
     DropLostRoutes,
     /// A promotion converts deadlines as if no queue's time were ahead of its cluster's
     IgnoreLeads,
+    /// A job reads a replica that is behind
+    StaleCursor,
 }
 
 impl Defect {
@@ -70,6 +72,7 @@ impl Defect {
             Defect::ForgetDeleted => set("defect.forget_deleted"),
             Defect::DropLostRoutes => set("defect.drop_lost_routes"),
             Defect::IgnoreLeads => set("defect.ignore_leads"),
+            Defect::StaleCursor => set("defect.stale_cursor"),
             Defect::Unmarked => set("defect.unmarked"),
             Defect::SendRefused => set("defect.send_refused"),
             Defect::SettleDeadLetters => set("defect.settle_dead_letters"),

@@ -65,6 +65,8 @@ pub enum Script {
     DeletionBehindRejections,
     /// A deleted queue's dead letter reaches a full target that makes room shortly before the queue would give up
     DeletedSourceAwaitsRoom,
+    /// A job on a replica that is behind sees no message that has left the queue
+    JobAtStaleReplica,
 }
 
 impl Script {
@@ -91,6 +93,7 @@ impl Script {
             Script::DeletedSourceRestarts => deleted_source_restarts(&world).await,
             Script::DeletionBehindRejections => deletion_behind_rejections(&world).await,
             Script::DeletedSourceAwaitsRoom => deleted_source_awaits_room().await,
+            Script::JobAtStaleReplica => job_at_stale_replica(&world).await,
         };
         if let Err(error) = result {
             violation!("{self:?}: {error}");
@@ -469,6 +472,28 @@ async fn disk_full_briefly(world: &World) -> Attempt {
     sleep(Duration::from_secs(2)).await;
     assert!(applied(FAR) >= published, "the replica has caught up");
     Ok(())
+}
+
+async fn job_at_stale_replica(world: &World) -> Attempt {
+    const LARGE: usize = 32 << 10;
+    let (mut near, _far) = set_up().await?;
+    near.call(ConfirmSelect::default()).await?;
+
+    // The replica has no room for the second message, and so does not learn that the first has been consumed.
+    world.order.set(Some(Order { fault: Fault::FullDisk, node: FAR, lasts_ms: 3_000 }));
+    publish_confirmed(&mut near, &vec![0; LARGE]).await?;
+    let first = get(&mut near).await?;
+    near.send(BasicAck { delivery_tag: first.method.delivery_tag, multiple: false });
+    assert_eq!(ready(&mut near).await?, 1);
+
+    let page = world.operate(FAR, |broker| async move {
+        let target = broker.metadata().queue_target("/", QUEUE).expect("the queue is declared");
+        broker.cursor(target).await?.page(10, usize::MAX).await
+    });
+    match &page.await?[..] {
+        [(_, message)] if message.len() > LARGE => Ok(()),
+        _ => Err("the job sees a consumed message".into()),
+    }
 }
 
 async fn wrong_clock_behind_slow_link(world: &World) -> Attempt {

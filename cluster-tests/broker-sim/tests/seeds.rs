@@ -199,6 +199,13 @@ fn a_deletion_waits_for_its_channels_rejections() {
     passes("run 1 --script deletion-behind-rejections");
 }
 
+#[test]
+fn a_job_on_a_replica_that_is_behind_sees_no_message_that_has_left() {
+    passes("run 1 --script job-at-stale-replica");
+    let failure = simulate("run 1 --script job-at-stale-replica --defect stale-cursor").unwrap_err();
+    assert!(failure.contains("sees a consumed message"), "{failure}");
+}
+
 /// The first of `seeds` that fails with a defect, and the line that says why.
 fn first_failure(defect: &str, seeds: &str) -> Option<(u64, String)> {
     let output = simulate(&format!("sweep {seeds} --jobs 1 --max-failures 1 --defect {defect}")).err()?;

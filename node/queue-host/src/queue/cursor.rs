@@ -5,22 +5,27 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::MemberUid;
 use warren_queues::Selection;
 use warren_queues::quorum::Queue;
+use warren_raft::failpoint;
+use warren_raft::runtime::HostError;
 
 use super::classic::ClassicSource;
 use super::hosts::QueueHosts;
 use super::machine::GroupMachine;
 use super::protocol::{Body, Delivery, QueueReply, QueueRequest, Room, load_bodies};
 use crate::error::BrokerError;
-use crate::queue_rpc::router::QueueRouter;
+use crate::queue_rpc::router::{QUEUE_TIMEOUT, QueueRouter};
 
 /// Messages that are read at once. Each may have headers of unknown size.
 const READ_MESSAGES: usize = 32;
+/// Interval between tries to compare this node's member with a leader.
+const LEADER_POLL: Duration = Duration::from_millis(50);
 
 /// Why a cursor cannot go on.
 #[derive(Debug, thiserror::Error)]
@@ -71,9 +76,9 @@ impl Cursor {
         (cursor.total, cursor.ahead.end) = match extent {
             Some(extent) => extent,
             None => {
-                // An empty deletion checks that the group supports deleting before the caller copies any message. It
-                // also makes a new leader apply its whole log.
+                // An empty deletion checks that the group supports deleting before the caller copies any message.
                 cursor.delete(Selection::default()).await?;
+                cursor.catch_up().await?;
                 cursor.inspect(Queue::extent).await?
             }
         };
@@ -134,6 +139,24 @@ impl Cursor {
             QueueReply::Purged { count } => Ok(count),
             _ => Err(CursorError::Stopped),
         }
+    }
+
+    /// Waits until this node's member has applied all that is committed. It may have been deposed without knowing, and
+    /// would show messages that have long been consumed or moved.
+    async fn catch_up(&self) -> Result<(), CursorError> {
+        if failpoint::is_set("defect.stale_cursor") {
+            return Ok(());
+        }
+
+        let read_index = async {
+            loop {
+                match self.hosts.quorum.read_index(self.queue.group).await {
+                    Err(HostError::NoLeader | HostError::Busy) => tokio::time::sleep(LEADER_POLL).await,
+                    outcome => return outcome.ok(),
+                }
+            }
+        };
+        tokio::time::timeout(QUEUE_TIMEOUT, read_index).await.ok().flatten().map(drop).ok_or(CursorError::Stopped)
     }
 
     /// The next messages with their sizes, but without their content.
