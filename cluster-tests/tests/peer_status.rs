@@ -143,10 +143,13 @@ fn a_node_that_was_declared_gone_closes_the_clients_that_lost_something() {
         let (_near, near) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         let mut consumers = [rivals(&near, &cluster[2], QUEUES[0]).await, rivals(&near, &cluster[2], QUEUES[1]).await];
         let (owner, _channel) = lock(&cluster[2], "lock").await.unwrap();
-        let (_bystander, bystander) = lock(&cluster[2], "unwanted").await.unwrap();
+        let (_bystander, bystander) = amqp::confirm_channel(&cluster[2]).await.unwrap();
+        message_safety::declare(&bystander, "kept", "classic", &[]).await;
 
         cluster[2].suspend();
-        assert_eq!(amqp::publish(&near, "lock", b"", SOON).await.unwrap(), Some(false));
+        let (to_exclusive, to_durable) =
+            tokio::join!(amqp::publish(&near, "lock", b"", SOON), amqp::publish(&near, "kept", b"", SOON));
+        assert_eq!((to_exclusive.unwrap(), to_durable.unwrap()), (Some(true), Some(false)));
         for rivals in &mut consumers {
             assert!(next(&mut rivals.waiting).await.redelivered);
         }
@@ -156,7 +159,7 @@ fn a_node_that_was_declared_gone_closes_the_clients_that_lost_something() {
         for connection in [&owner, &consumers[0].client.0, &consumers[1].client.0] {
             wait_for("the client to be closed", SOON, || (!connection.status().connected()).then_some(()));
         }
-        assert_eq!(amqp::ready(&bystander, "unwanted").await.unwrap(), 0);
+        assert_eq!(amqp::publish(&bystander, "kept", b"", SOON).await.unwrap(), Some(true));
     });
 }
 

@@ -1,5 +1,5 @@
-//! [Evicts](warren_queue_host::queue_rpc::evictions) nodes that are gone, and tells those that return what they have
-//! lost.
+//! [Evicts](warren_queue_host::queue_rpc::evictions) nodes that are gone, deletes their clients' exclusive queues,
+//! and tells those that return what they have lost.
 
 mod file;
 
@@ -19,7 +19,8 @@ use warren_raft::transport::{CallTarget, Replies};
 use crate::node::Broker;
 
 const EVICTED: &str = "queues/evicted";
-/// Timeout of the `EVICTED` call and of the metadata fence before an eviction. Both are retried.
+/// Timeout of the `EVICTED` call, of the metadata fence before an eviction, and of the deletions after it. All are
+/// retried.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const CLOSE_TEXT: &str =
@@ -38,14 +39,16 @@ pub(crate) async fn run(broker: Weak<Broker>) {
 
     while let Some(broker) = broker.upgrade() {
         let (all_told, ()) = tokio::join!(broker.tell_returned_nodes(), broker.evict_gone_nodes());
+        // Saving comes first, so that a crash cannot leave an owner without its queue and without word of that.
         broker.save_losses(&mut saved).await;
+        let all_deleted = broker.delete_evicted_queues().await;
         let queue_transport = Arc::clone(&broker.queue_transport);
         drop(broker);
 
         let evictions = queue_transport.evictions();
         tokio::select! {
             () = evictions.changed.notified() => {}
-            () = tokio::time::sleep(RETRY_INTERVAL), if !all_told || evictions.has_candidates() => {}
+            () = tokio::time::sleep(RETRY_INTERVAL), if !all_told || !all_deleted || evictions.has_candidates() => {}
         }
     }
 }
@@ -87,14 +90,31 @@ impl Broker {
         }
 
         for node in evictions.evict(asked_at, Instant::now()) {
-            // Every node records the exclusive queues, since the node that gives a queue away may be down when its
-            // owner returns.
+            // Every node records the exclusive queues, since the node that deletes one may be down when its owner
+            // returns.
             let owned =
                 self.metadata.queues().into_iter().filter_map(|queue| Some((queue.group, queue.exclusive_owner?)));
             let exclusive = owned.filter(|(_, owner)| owner.node == node).collect();
             evictions.add_losses(node, Losses { exclusive, ..Losses::default() });
             self.hosts.peer_evicted(node);
         }
+    }
+
+    /// Deletes the exclusive queues of evicted nodes. Returns `false` if that has to be retried.
+    ///
+    /// Every node does so, since any other may fail. A deletion names the queue's revision, and so spares a successor.
+    async fn delete_evicted_queues(&self) -> bool {
+        let groups = self.queue_transport.evictions().exclusive_queues();
+        let queues: Vec<_> = groups.into_iter().filter_map(|group| self.metadata.queue_of_group(group)).collect();
+        if queues.is_empty() {
+            return true;
+        }
+
+        let is_done = matches!(tokio::time::timeout(TIMEOUT, self.topology.delete_queues(&queues)).await, Ok(Ok(())));
+        if is_done {
+            tracing::info!(queues = queues.len(), "deleted the exclusive queues of a node that is gone");
+        }
+        is_done
     }
 
     /// Reports their losses to evicted nodes that are back. Returns `false` if a report has to be retried.
@@ -117,10 +137,10 @@ impl Broker {
             return None;
         }
 
-        let deleted = losses.exclusive.iter().filter(|(group, _)| !self.metadata.has_queue(**group));
+        // Owners are closed even if their queues still exist, since a deletion that timed out may yet commit.
         let notice = Notice {
             sessions: losses.sessions.iter().map(|session| (session.incarnation, session.id)).collect(),
-            connections: deleted.map(|(_, owner)| (owner.incarnation, owner.connection)).collect(),
+            connections: losses.exclusive.values().map(|owner| (owner.incarnation, owner.connection)).collect(),
         };
         if notice.sessions.is_empty() && notice.connections.is_empty() {
             return Some(());

@@ -302,7 +302,10 @@ impl QueueLocator for QueueHosts {
     }
 
     fn home_is_lost(&self, target: &QueueTarget) -> bool {
+        // Publishes wait for an exclusive queue's deletion, and then go on without it. Refusing them would have their
+        // publishers repeat what all other queues have.
         target.sole_node().is_some_and(|home| self.queue_transport.is_gone(home))
+            && !self.queue_transport.is_being_evicted(target)
     }
 
     fn may_refuse_publishes(&self, target: &QueueTarget) -> bool {

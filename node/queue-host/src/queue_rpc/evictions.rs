@@ -15,13 +15,16 @@ use warren_proto::ids::{GroupId, NodeId, SessionRef};
 
 /// After a partition the peers come back one by one. The first makes a majority, and the rest get this long to follow.
 const RECONNECT_TIME: Duration = Duration::from_secs(3);
+/// How long clients wait for the eviction of a node that is gone, which may take an election. Without a majority it
+/// never comes.
+const EVICTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the clients of one node may have lost.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Losses {
     /// Sessions whose deliveries were requeued, or whose consumers were replaced or removed.
     pub sessions: BTreeSet<SessionRef>,
-    /// Exclusive queues that others were free to take.
+    /// Exclusive queues, which the eviction deletes.
     pub exclusive: BTreeMap<GroupId, SessionOwner>,
 }
 
@@ -31,7 +34,9 @@ enum Stage {
     #[default]
     Suspected,
     GoneSince(Instant),
-    Evicted,
+    Evicted {
+        gone_since: Instant,
+    },
     /// It is back, and has not been told yet.
     Returned,
 }
@@ -114,7 +119,7 @@ impl Evictions {
                 && since <= asked_at
                 && recent_return.is_none_or(|at| at < since)
             {
-                absence.stage = Stage::Evicted;
+                absence.stage = Stage::Evicted { gone_since: since };
                 evicted.push(*node);
             }
         }
@@ -122,7 +127,24 @@ impl Evictions {
     }
 
     pub(super) fn is_evicted(&self, node: NodeId) -> bool {
-        self.nodes.lock().get(&node).is_some_and(|absence| absence.stage == Stage::Evicted)
+        self.nodes.lock().get(&node).is_some_and(|absence| matches!(absence.stage, Stage::Evicted { .. }))
+    }
+
+    /// Whether a node has been gone for so long that nobody should wait for the results of its eviction.
+    pub(super) fn is_overdue(&self, node: NodeId, now: Instant) -> bool {
+        match self.nodes.lock().get(&node).map(|absence| absence.stage) {
+            Some(Stage::GoneSince(since) | Stage::Evicted { gone_since: since }) => now >= since + EVICTION_TIMEOUT,
+            // The failure detector's event is still on its way.
+            Some(Stage::Suspected | Stage::Returned) | None => false,
+        }
+    }
+
+    /// The exclusive queues that the evicted nodes had at their eviction. A later one belongs to a node that is back,
+    /// although this one has not heard it yet.
+    pub fn exclusive_queues(&self) -> Vec<GroupId> {
+        let nodes = self.nodes.lock();
+        let evicted = nodes.values().filter(|absence| matches!(absence.stage, Stage::Evicted { .. }));
+        evicted.flat_map(|absence| absence.losses.exclusive.keys().copied()).collect()
     }
 
     /// Takes what the nodes that are back have to be told.

@@ -19,6 +19,7 @@ use prost::Message;
 use tokio::sync::mpsc;
 use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::metadata::Metadata;
+use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::peer::current as peer;
 use warren_raft::machine::EntryReader;
@@ -151,6 +152,13 @@ impl QueueTransport {
     /// Whether a peer is gone as seen from a majority, so that what its clients own may be given away.
     pub fn is_evicted(&self, node: NodeId) -> bool {
         self.is_gone(node) && self.evictions.is_evicted(node)
+    }
+
+    /// Whether a queue is exclusive to a client whose node has just gone, and so is about to be deleted.
+    pub fn is_being_evicted(&self, target: &QueueTarget) -> bool {
+        target.record().exclusive_owner.is_some_and(|owner| {
+            self.is_gone(owner.node) && !self.evictions.is_overdue(owner.node, warren_env::time::Instant::now())
+        })
     }
 
     /// What was taken from the clients of nodes that are gone.

@@ -112,7 +112,7 @@ impl QueueRouter {
         self.locator.known_leader(target)
     }
 
-    /// Whether an unreplicated queue's node is gone.
+    /// Whether an unreplicated queue's node is gone, and the queue is not about to be deleted for that.
     pub fn home_is_lost(&self, target: &QueueTarget) -> bool {
         self.locator.home_is_lost(target)
     }

@@ -11,7 +11,6 @@ use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Queue, QueueKind};
 use warren_proto::table::FieldTable;
 use warren_queue_host::error::{BrokerError, Precondition, no_queue};
-use warren_queue_host::queue_rpc::evictions::Losses;
 use warren_queues::quorum::PriorityMode;
 
 use super::{QueueDeclared, QueueSpec, STATS_TIMEOUT, locked};
@@ -25,8 +24,6 @@ const NOWAIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// connection is torn down.
 const OWNER_GRACE: Duration = Duration::from_millis(500);
 const OWNER_POLL: Duration = Duration::from_millis(20);
-/// How long a declare waits for the eviction of an exclusive owner's node that is gone, which may take an election.
-const EVICTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Topology {
     /// [`queue_declare`](Self::queue_declare) that waits up to a minute for a classic queue whose node has crashed, if
@@ -71,12 +68,7 @@ impl Topology {
             let grace = if self.check_exclusive(cx, &existing).is_err() { OWNER_GRACE } else { Duration::ZERO };
             let deadline = Instant::now() + grace;
             while !self.lost_its_owner(&existing) && !self.router.is_being_deleted(target).await {
-                if Instant::now() >= deadline {
-                    // A client that fails over declares its exclusive queue again. Its old node, which would delete the
-                    // old queue, may never return.
-                    if spec.exclusive && self.take_from_evicted_owner(&existing).await? {
-                        return Ok(None);
-                    }
+                if Instant::now() >= deadline && !self.queue_transport.is_being_evicted(target) {
                     return Err(conflict);
                 }
                 tokio::time::sleep(OWNER_POLL).await;
@@ -87,25 +79,6 @@ impl Topology {
 
         self.delete_queue(&existing).await?;
         Ok(None)
-    }
-
-    /// Deletes an exclusive queue if its owner's node is evicted. One that is only suspected keeps it.
-    async fn take_from_evicted_owner(&self, queue: &Queue) -> Result<bool, BrokerError> {
-        let Some(owner) = queue.exclusive_owner else { return Ok(false) };
-        let deadline = Instant::now() + EVICTION_TIMEOUT;
-        while !self.queue_transport.is_evicted(owner.node) {
-            if !self.queue_transport.is_gone(owner.node) || Instant::now() >= deadline {
-                return Ok(false);
-            }
-            tokio::time::sleep(OWNER_POLL).await;
-        }
-        self.delete_queue(queue).await?;
-
-        // The node may have returned during the write, and been told that it has lost nothing.
-        let evictions = self.queue_transport.evictions();
-        evictions.add_losses(owner.node, Losses { exclusive: [(queue.group, owner)].into(), ..Losses::default() });
-        evictions.changed.notify_one();
-        Ok(true)
     }
 
     async fn renew(&self, target: &QueueTarget, spec: &QueueSpec) -> Result<Option<QueueDeclared>, BrokerError> {
