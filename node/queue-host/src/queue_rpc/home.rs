@@ -74,6 +74,14 @@ impl QueueRouter {
             && target.sole_node().is_some_and(|home| home != self.me && !self.stopped.0.lock().contains(&home))
     }
 
+    /// Whether a queue is transient, and seems to have ended with its node's process. A firewall can make a live node
+    /// look like that, so such a queue is deleted only to make way for a new declaration.
+    pub fn has_ended_with_home(&self, target: &QueueTarget) -> bool {
+        let transport = &self.queue_transport;
+        let has_ended = |home| transport.is_evicted(home) && transport.transport.has_exited(home);
+        target.sole_node().is_some_and(has_ended) && !target.record().durable
+    }
+
     /// Waits after a request has failed for want of its queue's node. Returns whether to try again.
     #[warren_env::boxed]
     pub async fn await_home(&self, target: &QueueTarget, error: &BrokerError, since: Instant) -> bool {
@@ -86,6 +94,7 @@ impl QueueRouter {
             tokio::time::sleep(POLL).await;
             if target.sole_node().is_none_or(|home| self.queue_transport.is_up(home))
                 || !self.metadata.has_queue(target.group)
+                || self.has_ended_with_home(target)
             {
                 return true;
             }

@@ -63,8 +63,11 @@ impl Topology {
     ) -> Result<Option<QueueDeclared>, BrokerError> {
         let existing = target.record();
 
-        // A conflict with a queue that is about to be deleted does not count.
-        if let Err(conflict) = self.check_equivalent(cx, &existing, kind, spec) {
+        if self.router.has_ended_with_home(target) {
+            let vhost = &*existing.vhost;
+            tracing::info!(queue = &*existing.name, vhost, "replacing a transient queue whose node has ended");
+        } else if let Err(conflict) = self.check_equivalent(cx, &existing, kind, spec) {
+            // A conflict with a queue that is about to be deleted does not count.
             let grace = if self.check_exclusive(cx, &existing).is_err() { OWNER_GRACE } else { Duration::ZERO };
             let deadline = Instant::now() + grace;
             while !self.lost_its_owner(&existing) && !self.router.is_being_deleted(target).await {
