@@ -200,7 +200,8 @@ fn a_node_is_not_forgotten_where_that_would_lose_something_or_cannot_be_known() 
 
 #[test]
 fn what_hangs_on_a_forgotten_node_goes_with_it() {
-    let mut cluster = Cluster::start(3);
+    // Without this key, the eviction would already remove the node's consumer.
+    let mut cluster = Setup::new().line("consumer_disconnected_timeout = 600000").start(3);
     let gone = cluster[2].name().to_owned();
     let runtime = runtime();
     let names = |node: &Node| {
@@ -243,7 +244,9 @@ fn what_hangs_on_a_forgotten_node_goes_with_it() {
         let rows = cluster[0].ctl_rows(&["quorum_status", "held"])?;
         rows.iter().any(|row| row["Node Name"] == gone && row["Raft State"] == "nodedown").then_some(())
     });
-    assert_eq!(names(&cluster[0]).len(), 5, "a node that is down keeps what is its own");
+    wait_for("only the exclusive queue to go", SOON, || {
+        (names(&cluster[0]) == ["classic", "held", "near", "transient"]).then_some(())
+    });
     cluster[0].ctl_ok(&["forget_cluster_node", &gone]);
     for node in &cluster[..2] {
         wait_for("only the other queues to be there", SOON, || (names(node) == ["held", "near"]).then_some(()));

@@ -9,7 +9,7 @@ use crate::faults::Fault;
 use crate::workloads::Workload;
 
 /// The default of both timeouts for a silent node. Faults go on for less than this.
-const DEFAULT_TIMEOUT_MS: u64 = 60_000;
+pub const DEFAULT_TIMEOUT_MS: u64 = 60_000;
 
 /// The feature flag that the cluster starts without, and that an operator enables during the run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

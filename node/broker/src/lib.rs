@@ -58,5 +58,5 @@ pub use warren_queue_host::session::{ConsumerSpec, Delivered, Output, PublishOpt
 pub use warren_queue_host::{
     budget, dead_letter, direct_reply, error, intake, outbox, queue, queue_rpc, session, stats, stream,
 };
-pub use warren_queues::quorum::{PriorityMode, SUPPORTED as MACHINE_VERSIONS};
+pub use warren_queues::quorum::{Config as QuorumConfig, PriorityMode, SUPPORTED as MACHINE_VERSIONS};
 pub use warren_raft::{failpoint, meter};

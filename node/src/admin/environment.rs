@@ -1,6 +1,9 @@
 //! The effective configuration, as `environment` shows it.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
+use warren_broker::QuorumConfig;
 use warren_broker::alarms::{DiskLimit, MemoryLimit};
 use warren_management::wire::Row;
 
@@ -94,9 +97,13 @@ pub fn effective(configuration: &Configuration) -> Value {
 }
 
 fn consumers(settings: &Settings) -> Row {
+    let default = Duration::from_millis(QuorumConfig::default().consumer_disconnected_timeout_ms);
     row([
         ("consumer_timeout", json!(millis(settings.queues.consumer_timeout))),
-        ("consumer_disconnected_timeout", json!(millis(settings.queues.consumer_disconnected_timeout))),
+        (
+            "consumer_disconnected_timeout",
+            json!(millis(settings.queues.consumer_disconnected_timeout.unwrap_or(default))),
+        ),
     ])
 }
 

@@ -76,8 +76,10 @@ pub fn node_config(configuration: &Configuration, node_dir: &Path, secret: &str,
         },
         reconciliation: settings.queues.reconciliation.clone(),
         consumer_timeout_ms: u64::try_from(settings.queues.consumer_timeout.as_millis()).ok(),
-        consumer_disconnected_timeout_ms: u64::try_from(settings.queues.consumer_disconnected_timeout.as_millis())
-            .unwrap_or(u64::MAX),
+        consumer_disconnected_timeout_ms: settings
+            .queues
+            .consumer_disconnected_timeout
+            .map(|timeout| u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX)),
         classic_fsync: settings.queues.classic_fsync,
         dead_letter_prefetch: u32::try_from(settings.queues.dead_letter_prefetch).unwrap_or(u32::MAX),
         dead_letter_retry: settings.queues.dead_letter_retry,

@@ -333,7 +333,7 @@ pub struct Queues {
     /// How long a quorum queue's consumer may hold a message, where neither it nor the queue says so.
     pub consumer_timeout: Duration,
     /// How long it keeps its messages while its node cannot be reached, where the queue does not say.
-    pub consumer_disconnected_timeout: Duration,
+    pub consumer_disconnected_timeout: Option<Duration>,
     /// Dead messages of one queue that may be on their way to queues that confirm them.
     pub dead_letter_prefetch: u64,
     /// Whether classic queues sync before they confirm.
@@ -599,7 +599,7 @@ impl Default for Settings {
                 relaxed_redeclaration: false,
                 default_priority_mode: warren_broker::PriorityMode::Strict,
                 consumer_timeout: Duration::from_secs(30 * 60),
-                consumer_disconnected_timeout: Duration::from_secs(60),
+                consumer_disconnected_timeout: None,
                 dead_letter_prefetch: 32,
                 classic_fsync: false,
                 dead_letter_retry: Duration::from_secs(180),

@@ -20,7 +20,7 @@ use warren_metastore::records::QueueKind;
 use warren_raft::runtime::HostConfig;
 
 use super::{DATA, HOSTS, PEER_PORT, name};
-use crate::plan::Plan;
+use crate::plan::{DEFAULT_TIMEOUT_MS, Plan};
 use crate::workloads::Workload;
 
 const TOTAL_MEMORY: u64 = 1 << 30;
@@ -101,7 +101,8 @@ pub fn config(node: usize, plan: &Plan) -> NodeConfig {
         },
         reconciliation: Default::default(),
         consumer_timeout_ms: Some(30 * 60 * 1000),
-        consumer_disconnected_timeout_ms: plan.consumer_disconnected_timeout_ms,
+        consumer_disconnected_timeout_ms: Some(plan.consumer_disconnected_timeout_ms)
+            .filter(|ms| *ms != DEFAULT_TIMEOUT_MS),
         // A small window makes an outbox take longer to drain than its queue takes to be deleted.
         dead_letter_prefetch: if plan.workloads.contains(&Workload::Teardown) { 8 } else { 32 },
         dead_letter_retry: Duration::from_millis(plan.dead_letter_retry_ms),

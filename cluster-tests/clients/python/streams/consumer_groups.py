@@ -37,8 +37,16 @@ def test_a_group_need_not_wait_for_a_lost_node(case: Case) -> None:
     expected = {"stream": "q", "reference": "app", "partition_index": -1, "consumers": 2}
     equal(rows(case, "list_stream_consumer_groups"), [expected])
     equal(states(case), ["active (connected)", "waiting (connected)"])
-    os.kill(case.nodes[2]["pid"], signal.SIGKILL)
+    other_active, other_waiting = Client(case, node=2), Client(case)
+    equal([other_active.join("other"), other_waiting.join("other")], [1, 1])
+    other_active.expect(CONSUMER_UPDATE)
+
+    # A silent node's consumer keeps its turn, unless an operator takes it away.
+    os.kill(case.nodes[2]["pid"], signal.SIGSTOP)
     becomes(lambda: len(rows(case, "cluster_status")["running_nodes"]), 2)
     equal(states(case), ["waiting (connected)"])
     equal(case.ctl("activate_stream_consumer", "-p", case.vhost, *GROUP, node=0), "OK\n")
     equal(waiting.expect(CONSUMER_UPDATE)[-1], 1)
+
+    os.kill(case.nodes[2]["pid"], signal.SIGKILL)
+    equal(other_waiting.expect(CONSUMER_UPDATE)[-1], 1)

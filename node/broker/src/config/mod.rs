@@ -129,8 +129,9 @@ pub struct NodeConfig {
     pub reconciliation: Reconciliation,
     /// The default of how long a quorum queue's consumer may hold a message, in ms.
     pub consumer_timeout_ms: Option<u64>,
-    /// The default of how long a consumer keeps its messages while its node is unreachable, in ms.
-    pub consumer_disconnected_timeout_ms: u64,
+    /// How long a consumer keeps its messages while its node is unreachable, in ms, where its queue does not say.
+    /// `None` stands for a minute, or until the node is evicted if that is sooner.
+    pub consumer_disconnected_timeout_ms: Option<u64>,
     /// The most unconfirmed dead letters that one queue may have in flight.
     pub dead_letter_prefetch: u32,
     /// Delay before a dead letter that was refused or unroutable is sent again.

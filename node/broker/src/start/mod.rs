@@ -267,8 +267,10 @@ impl Boot {
 
         let sessions = Arc::new(Sessions::new(me, random::id()).with_budget(budget));
         transport.limit_waiting(sessions.budget().peer_lanes());
-        let queue_defaults =
-            Config { consumer_disconnected_timeout_ms: config.consumer_disconnected_timeout_ms, ..Config::default() };
+        let mut queue_defaults = Config::default();
+        if let Some(timeout_ms) = config.consumer_disconnected_timeout_ms {
+            queue_defaults.consumer_disconnected_timeout_ms = timeout_ms;
+        }
         let metadata = Metadata::new(me, sessions.incarnation(), config.metadata_limits, queue_defaults);
         Ok(Boot {
             config,

@@ -52,6 +52,8 @@ pub(super) fn start_hosts(
     // Each callback owns a handle of its own.
     let deleted = metadata.clone();
     let sealed = metadata.clone();
+    let timed = metadata.clone();
+    let has_timeout_key = config.consumer_disconnected_timeout_ms.is_some();
     let configured = metadata.clone();
     let nodes = metadata.clone();
     let featured = metadata.clone();
@@ -59,6 +61,7 @@ pub(super) fn start_hosts(
     let versions = metadata.clone();
     let noted = Arc::clone(&unreachable);
     let flags = Arc::clone(&boot.flags);
+    let eviction_flags = Arc::clone(&boot.flags);
     let feature_flags = Arc::clone(&boot.flags);
     let groups = Arc::new(GroupContext {
         default_priority_mode: config.default_priority_mode,
@@ -75,6 +78,12 @@ pub(super) fn start_hosts(
         has_warren_0_3: Box::new(move || flags.has_warren_0_3()),
         is_deleted: Box::new(move |group| deleted.is_queue_deleted(group)),
         is_sealed: Box::new(move |group| sealed.is_queue_sealed(group)),
+        has_disconnected_timeout: Box::new(move |group| {
+            // A node of 0.3 could not be told that its consumer is removed.
+            has_timeout_key
+                || !eviction_flags.has_warren_0_4()
+                || timed.has_own_disconnected_timeout(group).unwrap_or(true)
+        }),
         dead_letters: Arc::new(DeadLetters::new(Handle::current())),
         unused,
         configuration: Box::new(move |group| configured.quorum_config(group)),

@@ -132,6 +132,13 @@ impl Metadata {
         self.shared.queue_defaults.consumer_disconnected_timeout_ms
     }
 
+    /// Whether a quorum queue has that timeout from an argument or a policy. `None` as for
+    /// [`quorum_config`](Self::quorum_config).
+    pub fn has_own_disconnected_timeout(&self, group: GroupId) -> Option<bool> {
+        let (queue, arguments, policies) = self.queue_settings(group)?;
+        Some(queue.kind == QueueKind::Quorum && policy::disconnected_timeout_ms(&arguments, &policies).is_some())
+    }
+
     /// Whether the virtual host is a warm standby's copy, or is about to become one. It then changes only with the
     /// primary's.
     pub fn is_standby_vhost(&self, vhost: &str) -> bool {

@@ -45,6 +45,11 @@ impl<'a> Sources<'a> {
     }
 }
 
+/// The `consumer-disconnected-timeout` that a quorum queue's arguments or policies set.
+pub fn disconnected_timeout_ms(arguments: &FieldTable, policies: &Definition) -> Option<u64> {
+    Sources { arguments, policies }.least("consumer-disconnected-timeout")
+}
+
 /// The configuration of a quorum queue's machine. `policies` is its [effective definition](super::merged); what neither
 /// says is as in `default`.
 pub fn quorum_config(arguments: &FieldTable, policies: &Definition, default: &Config) -> Config {
@@ -58,8 +63,7 @@ pub fn quorum_config(arguments: &FieldTable, policies: &Definition, default: &Co
             (Some(argument), Some(policy)) => u32::try_from(delivery_limit(argument, policy)).ok(),
             (Some(limit), None) | (None, Some(limit)) => u32::try_from(limit).ok(),
         },
-        consumer_disconnected_timeout_ms: sources
-            .least("consumer-disconnected-timeout")
+        consumer_disconnected_timeout_ms: disconnected_timeout_ms(arguments, policies)
             .unwrap_or(default.consumer_disconnected_timeout_ms),
         consumer_timeout_ms: sources.least("consumer-timeout"),
         max_length: sources.least("max-length"),

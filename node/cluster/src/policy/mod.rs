@@ -12,7 +12,10 @@ mod priority_mode;
 mod protection;
 mod stream;
 
-pub use effective::{classic_config, leader_locator, locator, quorum_config, target_group_size, warn_of_fallback};
+pub use effective::{
+    classic_config, disconnected_timeout_ms, leader_locator, locator, quorum_config, target_group_size,
+    warn_of_fallback,
+};
 pub use features::{
     DEDUPLICATION_KEYS, MAX_DEDUPLICATION_KEYS, PLUGIN_CACHE_KEYS, classic_deduplication, exchange_features,
     has_message_groups, hold, quorum_features,

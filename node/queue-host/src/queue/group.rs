@@ -95,6 +95,9 @@ pub struct GroupContext {
     pub is_deleted: Box<dyn Fn(GroupId) -> bool + Send + Sync>,
     /// Whether the metadata says that this group's queue is sealed for a conditional deletion.
     pub is_sealed: Box<dyn Fn(GroupId) -> bool + Send + Sync>,
+    /// Whether an argument, a policy or a key sets this queue's `consumer-disconnected-timeout`, or may. An eviction
+    /// cuts only the default short.
+    pub has_disconnected_timeout: Box<dyn Fn(GroupId) -> bool + Send + Sync>,
     /// The node's shared state and counters for dead letters.
     pub dead_letters: Arc<DeadLetters>,
     /// Takes the groups whose queues have expired and are to be deleted, each with the time of that decision.
@@ -317,7 +320,7 @@ impl StateMachine for QuorumMachine {
                     self.append_item(to.from, item, out, cx);
                 }
             }
-            GroupRequest::NodeDown(node) => self.node_down(node, out),
+            GroupRequest::NodeDown(node) => self.node_down(node, out, cx),
             GroupRequest::NodeUp(node) => {
                 if self.monitored.iter().any(|s| s.node == node) {
                     // Its effects tell the node's sessions, and the node says which of them are gone.

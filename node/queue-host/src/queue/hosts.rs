@@ -146,10 +146,10 @@ impl QueueHosts {
         self.tell_mirrored_queues(node);
     }
 
-    /// A peer is evicted: its consumers no longer keep auto-delete and expiring queues alive.
+    /// A peer is evicted: its consumers lose their messages and their turns, and keep no queue alive.
     pub fn peer_evicted(&self, node: NodeId) {
         self.classic.drop_evicted_consumers();
-        self.tell_mirrored_queues(node);
+        self.broadcast(|| GroupRequest::NodeDown(node));
     }
 
     /// Sends `NodeDown` to mirrored classic queues only. Thousands of other groups may be busy with elections.

@@ -42,7 +42,7 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
         )
     }),
     ("consumer_disconnected_timeout", |d, _, v| {
-        set(&mut d.settings.queues.consumer_disconnected_timeout, value::milliseconds(v))
+        set(&mut d.settings.queues.consumer_disconnected_timeout, value::milliseconds(v).map(Some))
     }),
     ("quorum_queue.dead_letter_worker_consumer_prefetch", |d, _, v| {
         set(&mut d.settings.queues.dead_letter_prefetch, value::integer(v, 1..=65_535))

@@ -1,8 +1,8 @@
 //! Applies log entries and replies to the sessions that wait for them.
 
 use warren_proto::ids::{Reference, SessionRef};
-use warren_queues::Origin;
 use warren_queues::quorum::{Command, Decoder, Effect, MV4, MV5, Meta, Operation, Reply};
+use warren_queues::{ConsumerRef, Origin};
 use warren_raft::machine::{Applied, GroupCx, Role};
 
 use super::delivery::Bodies;
@@ -52,6 +52,7 @@ impl QuorumMachine {
                         Command::Enqueue(enqueue) => origin = enqueue.origin,
                         Command::Purge | Command::PurgeOnce { .. } => self.outbox_purged(),
                         Command::Timeout(timer) if entry.live => self.note_timeout(*timer),
+                        Command::Remove { consumer: ConsumerRef::Key(key) } if entry.live => self.note_eviction(*key),
                         Command::UpdateConfig(_) => self.workers().for_each(WorkerHandle::wake),
                         _ => {}
                     }

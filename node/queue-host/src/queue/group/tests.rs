@@ -70,6 +70,7 @@ impl Fixture {
             has_warren_0_3: Box::new(|| true),
             is_deleted: Box::new(|_| false),
             is_sealed: Box::new(|_| false),
+            has_disconnected_timeout: Box::new(|_| false),
             dead_letters: Arc::new(DeadLetters::new(tokio::runtime::Handle::current())),
             unused: tokio::sync::mpsc::unbounded_channel().0,
             configuration: Box::new(move |_| configuration.lock().clone()),

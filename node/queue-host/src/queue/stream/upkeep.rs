@@ -54,8 +54,8 @@ impl StreamMachine {
         }
     }
 
-    /// Forgets ended sessions of this node, and passes over single active consumers that have been unreachable for
-    /// long.
+    /// Forgets ended sessions of this node, and passes over single active consumers whose node is evicted or has been
+    /// unreachable for long.
     pub(super) fn check_sessions(&mut self, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
         let before = std::mem::take(&mut self.leader.unreachable);
         for session in self.stream.sessions() {
@@ -69,9 +69,11 @@ impl StreamMachine {
         for (&node, &since) in &self.leader.unreachable {
             (self.context.unreachable)(cx.group, node);
             let mut grouped = self.stream.consumers().iter().filter(|consumer| !consumer.group.is_empty());
-            if cx.now_ms.saturating_sub(since) >= self.streams.metadata.consumer_disconnected_timeout_ms()
-                && grouped.any(|consumer| SessionRef::from(consumer.session).node == node)
-            {
+            let is_overdue =
+                cx.now_ms.saturating_sub(since) >= self.streams.metadata.consumer_disconnected_timeout_ms();
+            let is_evicted =
+                || self.context.queue_transport.is_evicted(node) && !(self.context.has_disconnected_timeout)(cx.group);
+            if (is_overdue || is_evicted()) && grouped.any(|consumer| SessionRef::from(consumer.session).node == node) {
                 append(Operation::NodeLost(node.0), out);
             }
         }
