@@ -168,6 +168,11 @@ impl Sessions {
         }
     }
 
+    /// Number of sessions, including those that have closed and still wait for a queue.
+    pub fn session_count(&self) -> usize {
+        self.shards.iter().map(|shard| shard.lock().len()).sum()
+    }
+
     /// Number of connections that have not ended.
     pub fn connection_count(&self) -> usize {
         self.connections.lock().len()

@@ -64,9 +64,9 @@ impl Session {
         let mut deadline = Instant::now() + LINGER;
         let mut tick = tokio::time::interval(LINGER_TICK);
         let mut done = Some(done);
-        let mut left = FxHashSet::default();
+        let mut leaving = FxHashSet::default();
         loop {
-            self.leave_idle_queues(&mut left);
+            self.leave_idle_queues(&mut leaving);
             if !self.is_waiting() {
                 break;
             }
@@ -130,26 +130,38 @@ impl Session {
         }
     }
 
-    /// Sends `SessionGone` to each queue that has replied to all operations, and adds that queue to `left`.
+    /// Sends `SessionGone` to each queue that has replied to all operations, and keeps that queue in `leaving` until it
+    /// has replied to this too. Its stream is then dropped, so that a wait for one absent queue holds nothing of the
+    /// others.
     ///
     /// The command must wait for those replies. It makes the queue forget the session's sequence numbers, so a publish
     /// that was resent afterwards would be enqueued twice.
-    fn leave_idle_queues(&mut self, left: &mut FxHashSet<GroupId>) {
+    fn leave_idle_queues(&mut self, leaving: &mut FxHashSet<GroupId>) {
         // A publish to a deleted queue will be routed again, possibly to any of the session's other queues.
         if self.stranded.is_some() {
             return self.flush();
         }
+
         for group in self.streams.select(|stream| stream.pending().is_empty()) {
-            if !self.has_backlog_for(group)
-                && left.insert(group)
-                && let Some(stream) = self.streams.get_mut(&group)
-            {
-                stream.command(QueueRequest::SessionGone { session: self.me });
-                if stream.enqueuer() != self.me {
-                    stream.command(QueueRequest::SessionGone { session: stream.enqueuer() });
-                }
+            if self.has_backlog_for(group) {
+                continue;
+            }
+            let Some(stream) = self.streams.get_mut(&group) else { continue };
+
+            // Clients that connect for each publish go on coming while a node is down, and none must wait for it.
+            let is_unknown_there = stream.is_home_lost() && !stream.has_reached_queue();
+            if leaving.remove(&group) || is_unknown_there || stream.is_closed() {
+                self.remove_stream(group);
+                continue;
+            }
+
+            leaving.insert(group);
+            stream.command(QueueRequest::SessionGone { session: self.me });
+            if stream.enqueuer() != self.me {
+                stream.command(QueueRequest::SessionGone { session: stream.enqueuer() });
             }
         }
+        leaving.shrink_to(2 * leaving.len());
         self.flush();
     }
 }

@@ -158,6 +158,10 @@ impl Session {
         if let Some(recorder) = &mut self.recorder {
             recorder.forget(group);
         }
+        self.remove_stream(group);
+    }
+
+    pub(in crate::session) fn remove_stream(&mut self, group: GroupId) {
         if let Some(stream) = self.streams.remove(&group)
             && stream.enqueuer() != self.me
         {

@@ -172,6 +172,11 @@ impl OrderedStream {
         self.state == State::HomeLost
     }
 
+    /// Whether the queue may know the session: it was sent something, or has replied or delivered.
+    pub fn has_reached_queue(&self) -> bool {
+        self.last_request > 0 || self.leader.node.is_some()
+    }
+
     /// Why a publish has to be refused now, if it has to.
     #[inline]
     pub fn refusal(&self) -> Option<Cause> {
