@@ -41,13 +41,15 @@ const FRAME_BYTES: usize = 2 << 20;
 const DRAIN: usize = 1024;
 /// Body bytes of deliveries that wait for one peer in memory, about; of others the bodies stay in the log.
 const CROWDED: usize = 16 << 20;
-/// Bytes of retained messages on the lane of a suspected peer at which their publishers are held up. Well below what
-/// a connection's inbox takes, since they all arrive at once.
+/// Bytes of retained messages on the lane of a suspected peer at which the senders of direct replies are held up. Well
+/// below what a connection's inbox takes, since they all arrive at once.
 const CONGESTED_LANE: usize = 2 << 20;
 /// Like [`CONGESTED_LANE`], for the messages that wait in a forwarder for room on a lane.
 const CONGESTED_FORWARDER: usize = 8 << 20;
 /// Beyond this they are dropped. Each publisher notices congestion only after it has added to it.
 const MAX_RETAINED: usize = 16 << 20;
+/// Interval between frames to a suspected peer. A lane also bounds its frames, which small messages would use up first.
+const SUSPECTED_FRAME_INTERVAL: Duration = Duration::from_millis(20);
 
 enum Outgoing {
     Queue(ToQueue),
@@ -197,12 +199,20 @@ impl QueueTransport {
             && self.forwarders.lock().get(&node).is_some_and(|f| f.waiting.load(Ordering::Relaxed) >= CROWDED)
     }
 
-    /// Whether those who send direct replies or QoS 0 messages to a peer should wait.
+    /// Whether those who send QoS 0 messages to a peer should wait for its link. They never wait for a suspected peer,
+    /// because their messages have other subscribers too.
     pub fn is_congested(&self, node: NodeId) -> bool {
-        let is_held_up = || self.retained_bytes(node) >= CONGESTED_FORWARDER;
+        node != self.me && self.retained_bytes(node) >= CONGESTED_FORWARDER && self.is_up(node)
+    }
+
+    /// Whether those who send direct replies to a peer should wait.
+    pub fn is_congested_for_replies(&self, node: NodeId) -> bool {
         match self.status(node) {
-            PeerStatus::Reachable => node != self.me && is_held_up(),
-            PeerStatus::Suspected => self.transport.waiting_on(node, Lane::Queue) >= CONGESTED_LANE || is_held_up(),
+            PeerStatus::Reachable => self.is_congested(node),
+            PeerStatus::Suspected => {
+                self.transport.waiting_on(node, Lane::Queue) >= CONGESTED_LANE
+                    || self.retained_bytes(node) >= CONGESTED_FORWARDER
+            }
             PeerStatus::Gone => false,
         }
     }
@@ -489,6 +499,9 @@ async fn forward(
         out.flush().await;
         backlog.waits.end();
         queued.fetch_sub(count, Ordering::Release);
+        if count < DRAIN && !out.transport.is_up(out.node) {
+            tokio::time::sleep(SUSPECTED_FRAME_INTERVAL).await;
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Gathers a session's publishes to MQTT QoS 0 queues. Nothing is kept after a flush.
 //!
 //! Neither these publishes nor direct replies are confirmed. Their publisher is therefore slowed down by congestion on
-//! the links that it uses, so a paused node holds up only those who send to it.
+//! the links that it uses. A paused node holds up only those who send it replies: its QoS 0 messages wait up to a bound.
 
 use std::sync::Arc;
 
@@ -27,8 +27,10 @@ struct Run {
 #[derive(Default)]
 pub(in crate::session) struct Mail {
     runs: Vec<Run>,
-    /// The nodes that were congested at the last flush, or have been sent to since.
+    /// The nodes of mailboxes that were congested at the last flush.
     nodes: Vec<NodeId>,
+    /// The nodes of requesters that were congested at the last flush, or have been sent to since.
+    requesters: Vec<NodeId>,
     is_held_up: bool,
 }
 
@@ -70,23 +72,28 @@ impl Mail {
             mailboxes.sort_unstable_by_key(|(node, _)| *node);
             for of_node in mailboxes.chunk_by(|a, b| a.0 == b.0) {
                 queue_transport.to_mailboxes(of_node[0].0, of_node.iter().map(|(_, group)| *group), &batch);
-                self.sent_to(of_node[0].0);
+                add_once(&mut self.nodes, of_node[0].0);
             }
         }
 
         self.nodes.retain(|node| queue_transport.is_congested(*node));
-        self.is_held_up = !self.nodes.is_empty();
+        self.requesters.retain(|node| queue_transport.is_congested_for_replies(*node));
+        self.is_held_up = !self.nodes.is_empty() || !self.requesters.is_empty();
     }
 
-    /// Notes that a node was sent something to which it will not reply.
-    pub fn sent_to(&mut self, node: NodeId) {
-        if !self.nodes.contains(&node) {
-            self.nodes.push(node);
-        }
+    /// Notes that a node was sent a direct reply.
+    pub fn replied_to(&mut self, node: NodeId) {
+        add_once(&mut self.requesters, node);
     }
 
     /// Whether the publisher should wait. Only a later flush ends the wait.
     pub fn is_held_up(&self) -> bool {
         self.is_held_up
+    }
+}
+
+fn add_once(nodes: &mut Vec<NodeId>, node: NodeId) {
+    if !nodes.contains(&node) {
+        nodes.push(node);
     }
 }

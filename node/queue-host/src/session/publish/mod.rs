@@ -105,7 +105,7 @@ impl Session {
 
         for address in &route.replies {
             address.send(&message, &self.router);
-            self.mail.sent_to(address.session.node);
+            self.mail.replied_to(address.session.node);
         }
 
         if route.generation > self.routed_at {
