@@ -6,6 +6,7 @@
 //! it, and a [`ledger`] accounts for each message. [`health`] and [`placements`] say what may be demanded at each
 //! moment.
 
+mod absence;
 mod aim;
 mod clients;
 mod controls;

@@ -18,6 +18,7 @@ use warren_proto::amqp091::{
 };
 use warren_proto::mqtt::{Packet, Qos};
 
+use crate::absence;
 use crate::clients::{Queue, connect_without_heartbeats as connect, mqtt, publisher, short};
 use crate::faults::{Fault, Order};
 use crate::node::{Status, ip, name};
@@ -67,6 +68,14 @@ pub enum Script {
     DeletedSourceAwaitsRoom,
     /// A job on a replica that is behind sees no message that has left the queue
     JobAtStaleReplica,
+    /// A crashed node's exclusive queue fails no publish, and its transient queue gives way to a declaration
+    CrashFreesQueues,
+    /// Its single active consumers make way at once, except where their queue has set a timeout
+    CrashFreesConsumers,
+    /// Sessions that publish to its queue and close leave nothing behind
+    ClosedSessionsEnd,
+    /// A paused node's QoS 0 subscriber holds up no other, and loses nothing
+    Qos0ToSilentNode,
 }
 
 impl Script {
@@ -94,6 +103,10 @@ impl Script {
             Script::DeletionBehindRejections => deletion_behind_rejections(&world).await,
             Script::DeletedSourceAwaitsRoom => deleted_source_awaits_room().await,
             Script::JobAtStaleReplica => job_at_stale_replica(&world).await,
+            Script::CrashFreesQueues => absence::crash_frees_queues(&world).await,
+            Script::CrashFreesConsumers => absence::crash_frees_consumers(&world).await,
+            Script::ClosedSessionsEnd => absence::closed_sessions_end(&world).await,
+            Script::Qos0ToSilentNode => absence::qos_0_to_silent_node(&world).await,
         };
         if let Err(error) = result {
             violation!("{self:?}: {error}");
@@ -101,7 +114,7 @@ impl Script {
     }
 }
 
-async fn delivery(client: &mut Client) -> Attempt<Content<BasicDeliver>> {
+pub async fn delivery(client: &mut Client) -> Attempt<Content<BasicDeliver>> {
     loop {
         match client.events().pop_front() {
             Some(Event::Delivery(content)) => return Ok(content),
@@ -183,7 +196,7 @@ async fn publish_confirmed(client: &mut Client, body: &[u8]) -> Attempt {
     confirmed(client).await
 }
 
-async fn confirmed(client: &mut Client) -> Attempt {
+pub async fn confirmed(client: &mut Client) -> Attempt {
     while client.events().is_empty() {
         client.exchange().await?;
     }

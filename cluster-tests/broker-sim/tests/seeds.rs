@@ -200,6 +200,13 @@ fn a_deletion_waits_for_its_channels_rejections() {
 }
 
 #[test]
+fn a_node_that_is_away_holds_up_no_client_of_the_others() {
+    for script in ["crash-frees-queues", "crash-frees-consumers", "closed-sessions-end", "qos0-to-silent-node"] {
+        passes(&format!("run 1 --script {script}"));
+    }
+}
+
+#[test]
 fn a_job_on_a_replica_that_is_behind_sees_no_message_that_has_left() {
     passes("run 1 --script job-at-stale-replica");
     let failure = simulate("run 1 --script job-at-stale-replica --defect stale-cursor").unwrap_err();
