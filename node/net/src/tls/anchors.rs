@@ -4,11 +4,19 @@
 //! could neither revoke nor constrain it.
 
 use rustls::pki_types::{CertificateDer, TrustAnchor};
-use x509_cert::ext::pkix::{AuthorityKeyIdentifier, SubjectKeyIdentifier};
+use rustls::{CertificateError, Error};
+use x509_cert::Version;
+use x509_cert::der::oid::ObjectIdentifier;
+use x509_cert::ext::pkix::{
+    AuthorityKeyIdentifier, BasicConstraints, ExtendedKeyUsage, KeyUsage, SubjectKeyIdentifier,
+};
 
 use super::Certificate;
 use super::files::Material;
 use super::normalize::{Role, normalized};
+use super::refusal::{issuer_may_not_sign, refused};
+
+const ANY_PURPOSE: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.37.0");
 
 /// The certificate of an issuer.
 #[derive(Debug)]
@@ -56,6 +64,40 @@ impl Anchors {
     pub fn root(&self, anchor: &TrustAnchor<'_>) -> Option<&Certificate> {
         self.roots.get(self.anchors.iter().position(|own| std::ptr::addr_eq(own, anchor))?)
     }
+}
+
+/// Whether a normalized leaf is this very certificate. The same name and key would not do, because the key's owner could
+/// give itself other alternative names.
+pub(super) fn is_same(root: &Certificate, leaf: &CertificateDer<'_>) -> bool {
+    [Role::Other, Role::Host].into_iter().any(|role| normalized(&root.der, role).is_ok_and(|own| own[..] == leaf[..]))
+}
+
+/// Checks that an anchor's own certificate lets it issue a chain with so many intermediates, for this purpose. webpki
+/// keeps only an anchor's name, key and name constraints.
+pub(super) fn check_issuer(root: &Certificate, intermediates: usize, purpose: webpki::KeyUsage) -> Result<(), Error> {
+    let malformed = |_| Error::from(CertificateError::BadEncoding);
+    let basic = root.fields.get::<BasicConstraints>().map_err(malformed)?.map(|(_, basic)| basic);
+    let has_key_usage = root.fields.get::<KeyUsage>().map_err(malformed)?.is_some();
+    let purposes = root.fields.get::<ExtendedKeyUsage>().map_err(malformed)?.map(|(_, purposes)| purposes.0);
+
+    // As in OpenSSL, an old root may do without basic constraints if it has version 1 or states its key usage.
+    let is_authority = basic.as_ref().map_or(root.fields.version == Version::V1 || has_key_usage, |basic| basic.ca);
+    if !is_authority {
+        return Err(refused(webpki::Error::EndEntityUsedAsCa));
+    }
+    if !root.may_sign_certificates() {
+        return Err(issuer_may_not_sign());
+    }
+    if basic.and_then(|basic| basic.path_len_constraint).is_some_and(|most| intermediates > usize::from(most)) {
+        return Err(refused(webpki::Error::PathLenConstraintViolated));
+    }
+
+    let serves =
+        |id: &ObjectIdentifier| *id == ANY_PURPOSE || id.arcs().map(|arc| arc as usize).eq(purpose.oid_values());
+    if purposes.is_some_and(|purposes| !purposes.iter().any(serves)) {
+        return Err(CertificateError::InvalidPurpose.into());
+    }
+    Ok(())
 }
 
 /// Whether `certificate` names another authority as its issuer. Key identifiers tell authorities of one name apart.

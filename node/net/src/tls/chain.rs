@@ -10,7 +10,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::{CertificateError, Error};
 use webpki::{EndEntityCert, KeyUsage, RevocationOptionsBuilder, UnknownStatusPolicy, VerifiedPath};
 
-use super::anchors::{Anchors, Authority};
+use super::anchors::{self, Anchors, Authority};
 use super::files::Material;
 use super::normalize::algorithms;
 use super::refusal::{issuer_may_not_sign, refused};
@@ -92,6 +92,12 @@ impl ChainVerifier {
             return Err(CertificateError::Expired.into());
         }
 
+        // A self-signed certificate in the file vouches for itself, even if it may not issue others.
+        if let Some(root) = root.filter(|root| !anchors::is_same(root, &path.end_entity().der())) {
+            let length = intermediates.iter().filter(|ca| !ca.is_issued_by(ca)).count();
+            anchors::check_issuer(root, length, self.usage)?;
+        }
+
         let leaf = Certificate::parse(&path.end_entity().der()).ok();
         for (height, issuer) in intermediates.iter().copied().chain(root).enumerate() {
             // An authority's certificate for its own next key is exempt (RFC 5280, 6.1.3).
@@ -101,16 +107,28 @@ impl ChainVerifier {
             }
         }
 
-        self.check_revocation(path, unlisted, now).map_err(refused)
+        // A list that is dated ahead revokes at once, since its issuer's clock may be fast. But it must not lift what
+        // the list in force revokes, so both are checked.
+        let today = Duration::from_secs(now.as_secs());
+        if self.lists.has_any_after(today) {
+            self.check_revocation(path, unlisted, now, Duration::MAX).map_err(refused)?;
+        }
+        self.check_revocation(path, unlisted, now, today).map_err(refused)
     }
 
     /// The leaf and the `unlisted` intermediates above it each need a list that covers them. One that the operator has
-    /// put into `cacertfile` needs none, but must be in none.
-    fn check_revocation(&self, path: &VerifiedPath<'_>, unlisted: usize, now: UnixTime) -> Result<(), webpki::Error> {
+    /// put into `cacertfile` needs none, but must be in none. The lists are those in force at `as_of`.
+    fn check_revocation(
+        &self,
+        path: &VerifiedPath<'_>,
+        unlisted: usize,
+        now: UnixTime,
+        as_of: Duration,
+    ) -> Result<(), webpki::Error> {
         if self.lists.is_empty() {
             return Ok(());
         }
-        let lists = self.lists.of_path(path);
+        let lists = self.lists.of_path(path, as_of);
         let options = RevocationOptionsBuilder::new(&lists).map_err(|_| webpki::Error::UnknownRevocationStatus)?;
         let links: Vec<_> = path.intermediate_certificates().map(|link| link.der()).collect();
         let verify = |anchor, length: usize, policy| {

@@ -104,6 +104,8 @@ fn an_intermediate_is_checked_wherever_it_comes_from() {
         ("", format!("{CA}\nextendedKeyUsage=serverAuth"), false),
         ("", format!("{CA}\n1.2.3.4=critical,ASN1:NULL"), false),
         ("", format!("{CA}\nnameConstraints=permitted;dirName:shop"), false),
+        ("", format!("{CA}\npolicyConstraints=critical,inhibitPolicyMapping:0\ninhibitAnyPolicy=critical,0"), true),
+        ("", format!("{CA}\npolicyMappings=critical,1.2.3.4:1.2.3.5"), true),
     ] {
         println!("{options} {extensions}");
         pki.issue("upper", "root", &format!("/CN=upper {options}"), &extensions);
@@ -113,6 +115,49 @@ fn an_intermediate_is_checked_wherever_it_comes_from() {
     }
     pki.assert_verdict(true, ["lower", "leaf", ""], "-partial_chain");
     pki.assert_verdict(false, ["root", "leaf", ""], "");
+}
+
+#[test]
+fn an_anchor_is_held_to_its_own_constraints() {
+    let pki = Pki::new();
+    for (extensions, expected) in [
+        (format!("{CA},pathlen:1\nextendedKeyUsage=clientAuth"), true),
+        ("keyUsage=keyCertSign".to_owned(), true),
+        ("basicConstraints=CA:FALSE".to_owned(), false),
+        ("subjectAltName=DNS:device.test".to_owned(), false),
+        (format!("{CA},pathlen:0"), false),
+        (format!("{CA}\nkeyUsage=digitalSignature"), false),
+        (format!("{CA}\nextendedKeyUsage=serverAuth"), false),
+    ] {
+        println!("{extensions}");
+        pki.issue("root", "root", "/CN=root", &extensions);
+        pki.issue("sub", "root", "/CN=sub", CA);
+        pki.issue("leaf", "sub", "/CN=app", "");
+        pki.assert_anywhere(expected, "sub", "");
+    }
+}
+
+#[test]
+fn a_listed_device_vouches_only_for_itself() {
+    let pki = Pki::new();
+    pki.issue("device", "device", "/CN=device", "basicConstraints=CA:FALSE");
+    pki.assert_verdict(true, ["root device", "device", ""], "");
+    for subject in ["/CN=admin", "/CN=device"] {
+        pki.issue("leaf", "device", subject, "subjectAltName=DNS:admin.test");
+        pki.assert_verdict(false, ["root device", "leaf", ""], "");
+    }
+}
+
+#[test]
+fn a_list_from_the_future_lifts_no_revocation() {
+    let pki = Pki::new();
+    pki.issue("revoked", "root", "/CN=revoked", "");
+    pki.issue("valid", "root", "/CN=valid", "");
+    pki.list("current", "root", "revoked", "");
+    pki.list("future", "root", "", "-crl_lastupdate 21000101000000Z -crl_nextupdate 21010101000000Z");
+    for (leaf, expected) in [("revoked", false), ("valid", true)] {
+        pki.assert_verdict(expected, ["root", leaf, "future current"], "-crl_check -CRLfile lists");
+    }
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! | certificate | verified as |
 //! |---|---|
 //! | X.509 version 1, as `openssl x509 -req` makes it | version 3 without extensions, so never as an authority |
-//! | a critical `certificatePolicies` | not critical: any policy is acceptable (RFC 5280, 6.1.1), and `policyConstraints` stays refused |
+//! | a critical extension about policies | not critical: no policy is asked for or checked, as in OpenSSL by default |
 //! | name constraints that webpki lacks | without them: [`constraints`] checks those |
 //! | a server's without `subjectAltName` | with its common name as the alternative name (RFC 6125, 6.4.4), so name constraints apply to it |
 //!
@@ -25,7 +25,7 @@ use x509_cert::der::oid::{AssociatedOid, ObjectIdentifier};
 use x509_cert::der::{Decode, Encode, Reader, SliceReader};
 use x509_cert::ext::Extension;
 use x509_cert::ext::pkix::name::GeneralName;
-use x509_cert::ext::pkix::{CertificatePolicies, SubjectAltName};
+use x509_cert::ext::pkix::{CertificatePolicies, InhibitAnyPolicy, PolicyConstraints, PolicyMappings, SubjectAltName};
 
 use super::certificate::{AnySerialNumber, common_names};
 use super::constraints;
@@ -34,6 +34,10 @@ type Fields = TbsCertificateInner<AnySerialNumber>;
 
 /// The extension with the original fields. It is from the experimental arc, and never leaves this process.
 const ORIGINAL: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.3.5672.1");
+
+/// RFC 5280 wants the last three to be critical.
+const POLICY_EXTENSIONS: [ObjectIdentifier; 4] =
+    [CertificatePolicies::OID, PolicyMappings::OID, PolicyConstraints::OID, InhibitAnyPolicy::OID];
 
 /// Whether a certificate is checked against a host name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,7 +78,7 @@ fn rewrite(original: &[u8], role: Role) -> Option<Fields> {
     let name =
         (role == Role::Host && extension(&fields, SubjectAltName::OID).is_none()).then(|| host_name(&fields)).flatten();
     let extensions = fields.extensions.get_or_insert_default();
-    for policies in extensions.iter_mut().filter(|extension| extension.extn_id == CertificatePolicies::OID) {
+    for policies in extensions.iter_mut().filter(|extension| POLICY_EXTENSIONS.contains(&extension.extn_id)) {
         changed |= std::mem::take(&mut policies.critical);
     }
     for extension in extensions.iter_mut() {

@@ -35,8 +35,13 @@ impl RevocationLists {
         self.0.is_empty()
     }
 
-    /// The lists of the issuers in a path.
-    pub fn of_path(&self, path: &VerifiedPath<'_>) -> Vec<&CertRevocationList<'static>> {
+    /// Whether any list is dated after this time since 1970.
+    pub fn has_any_after(&self, time: Duration) -> bool {
+        self.0.first().is_some_and(|newest| newest.is_after(time))
+    }
+
+    /// The lists of the issuers in a path. One that is dated after `as_of` applies only if its key has no other.
+    pub fn of_path(&self, path: &VerifiedPath<'_>, as_of: Duration) -> Vec<&CertRevocationList<'static>> {
         let intermediates = path.intermediate_certificates().map(|ca| (ca.subject(), ca.subject_public_key_info()));
         let anchor = (path.anchor().subject.as_ref(), webpki::spki_for_anchor(path.anchor()));
 
@@ -46,7 +51,7 @@ impl RevocationLists {
             // A renewed authority has a list for each of its keys. The others stay, behind: if none verifies, webpki
             // refuses the path.
             if named.len() > 1 {
-                named.sort_by_cached_key(|list| list.is_signed_by(&key) != Ok(true));
+                named.sort_by_cached_key(|list| (list.is_signed_by(&key) != Ok(true), list.is_after(as_of)));
             }
             chosen.extend(named.into_iter().map(|list| &list.parsed));
         }
@@ -67,6 +72,10 @@ impl List {
             fields.tlv_bytes()?;
         }
         Ok(Time::decode(&mut fields)?.to_unix_duration())
+    }
+
+    fn is_after(&self, time: Duration) -> bool {
+        self.this_update().is_ok_and(|issued| issued > time)
     }
 
     fn is_signed_by(&self, key: &SubjectPublicKeyInfoDer<'_>) -> der::Result<bool> {
