@@ -30,7 +30,7 @@ class Paho:
         client.on_publish = lambda _c, _u, _id, reason, _p: self.replies.put(reason.value)
         client.on_subscribe = client.on_unsubscribe = lambda _c, _u, _id, codes, _p: self.replies.put(codes)
         client.on_message = lambda _c, _u, message: self.messages.put(message)
-        client.ws_set_options("/ws", {"Origin": "https://app.example"})
+        client.ws_set_options("/ws", {"Origin": "http://localhost"})
         self.client = client
 
     @staticmethod

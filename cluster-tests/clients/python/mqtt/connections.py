@@ -106,3 +106,12 @@ def test_a_bridge_may_report_its_state(case: Case) -> None:
     bridge.publish(topic, b"1", 1, retain=True)
     bridge.expect(PUBACK)
     equal(observer.payloads(1), ["1"])
+
+
+def test_a_page_of_another_site_is_no_loopback_user(case: Case) -> None:
+    for origin, code in [("http://localhost:3000", 0), ("https://elsewhere.test", 5)]:
+        _, page = case.upgrade(headers=f"Sec-WebSocket-Protocol: mqtt\r\nOrigin: {origin}\r\n")
+        page.version = 4
+        connect = page.connect_packet("", f"{case.vhost}:guest")
+        page.send(bytes([0x82, 0x80 | len(connect), 0, 0, 0, 0]) + connect)
+        equal(page.input.read(6), bytes([0x82, 4, 0x20, 2, 0, code]))

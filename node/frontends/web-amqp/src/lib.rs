@@ -62,7 +62,6 @@ impl WebAmqp {
         Endpoint {
             // No subprotocol is registered for AMQP 0-9-1, and its clients offer none.
             requires_subprotocol: false,
-            foreign_pages_are_remote: true,
             ..Endpoint::new(&self.websocket, SUBPROTOCOLS)
         }
     }

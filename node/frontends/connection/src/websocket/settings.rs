@@ -13,20 +13,12 @@ pub struct Endpoint<'a> {
     pub requires_subprotocol: bool,
     /// Whether a client may send text messages as well as binary ones.
     pub accepts_text: bool,
-    /// Whether a page of another site counts as a remote client even if its browser runs on this machine.
-    pub foreign_pages_are_remote: bool,
 }
 
 impl<'a> Endpoint<'a> {
     /// For a binary protocol, which clients must name.
     pub fn new(settings: &'a WebSocketSettings, subprotocols: &'static [&'static str]) -> Self {
-        Endpoint {
-            settings,
-            subprotocols,
-            requires_subprotocol: true,
-            accepts_text: false,
-            foreign_pages_are_remote: false,
-        }
+        Endpoint { settings, subprotocols, requires_subprotocol: true, accepts_text: false }
     }
 }
 

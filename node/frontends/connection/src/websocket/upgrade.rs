@@ -43,7 +43,7 @@ impl Transport {
 pub(super) fn accept(
     request: &Request,
     response: Option<Response>,
-    Endpoint { settings, subprotocols, requires_subprotocol, accepts_text, foreign_pages_are_remote }: Endpoint<'_>,
+    Endpoint { settings, subprotocols, requires_subprotocol, accepts_text }: Endpoint<'_>,
 ) -> Result<(Response, Box<WebSocket>), StatusCode> {
     check_limits(request, &settings.request)?;
     if request.uri().path().trim_end_matches('/') != settings.path.trim_end_matches('/') {
@@ -75,8 +75,8 @@ pub(super) fn accept(
 
     let mut websocket = Box::new(WebSocket::new(settings.max_frame_size, deflate));
     websocket.accepts_text = accepts_text;
-    websocket.is_remote = foreign_pages_are_remote
-        && request.headers().get(header::ORIGIN).is_some_and(|origin| is_foreign(origin, &settings.allowed_origins));
+    websocket.is_remote =
+        request.headers().get(header::ORIGIN).is_some_and(|origin| is_foreign(origin, &settings.allowed_origins));
     websocket.authorization =
         request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()).map(Box::from);
     Ok((response, websocket))
