@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use warren_cluster::events::Attributed;
 use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::QueueKind;
 use warren_queue_host::queue::protocol::QueueStats;
 
 use super::AdminError;
@@ -16,7 +17,7 @@ use crate::operations::{Actor, Topology};
 /// What must hold for a queue to be deleted.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct DeleteConditions {
-    /// It has no ready or scheduled messages.
+    /// It has no ready or scheduled messages. A quorum queue must hold no messages in any state.
     pub if_empty: bool,
     /// For `if_empty`, messages in every other state count too, such as unacknowledged ones.
     pub counts_all: bool,
@@ -70,8 +71,10 @@ impl Topology {
                 QueueStats::default()
             }
         };
+        // RabbitMQ counts only the ready messages of a classic queue, and never deletes a quorum queue on a condition.
+        let counts_all = conditions.counts_all || queue.kind == QueueKind::Quorum;
         let check = |stats: &QueueStats| -> Result<(), AdminError> {
-            let messages = if conditions.counts_all { stats.messages() } else { stats.ready };
+            let messages = if counts_all { stats.messages() } else { stats.ready };
             if conditions.if_empty && messages + stats.gates.scheduled > 0 {
                 return Err(AdminError::QueueNotEmpty { vhost: vhost.to_owned(), name: name.to_owned() });
             }
