@@ -173,14 +173,25 @@ impl Condition for Matcher {
     /// With no field to test, `all` matches every message and `any` none.
     fn matches(&self, headers: &dyn HeaderLookup) -> bool {
         let agrees = |(name, expected): &(Box<[u8]>, FieldValue)| match headers.raw_header(name) {
-            Some(value) => asks_presence(expected) || expected.matches(value),
+            Some(value) => is_match(expected, value),
             None => false,
         };
         if self.any { self.fields.iter().any(agrees) } else { self.fields.iter().all(agrees) }
     }
 }
 
-/// Void asks no more than that the header is there; arrays and tables are compared no further either.
-fn asks_presence(expected: &FieldValue) -> bool {
-    matches!(expected, FieldValue::Void | FieldValue::Array(_) | FieldValue::Table(_))
+/// Void asks only that the header is there. Clients differ in whether they send text as a string or as a byte array, so
+/// those two compare by their bytes.
+fn is_match(expected: &FieldValue, header: ValueRef<'_>) -> bool {
+    match (expected, header) {
+        (FieldValue::Void, _) => true,
+        (
+            FieldValue::LongStr(own) | FieldValue::ByteArray(own),
+            ValueRef::LongStr(bytes) | ValueRef::ByteArray(bytes),
+        ) => own[..] == *bytes,
+        (FieldValue::Array(_) | FieldValue::Table(_), _) => {
+            header.to_value().is_ok_and(|value| expected.equivalent(&value))
+        }
+        _ => expected.matches(header),
+    }
 }

@@ -451,6 +451,8 @@ fn a_fanout_destination_stays_until_its_last_key_is_unbound() {
 fn headers_compare_by_value_and_presence() {
     let all = || FieldTable::new();
     let any = || FieldTable::new().with("x-match", "any");
+    let list = || FieldValue::Array(vec!["eu".into(), "us".into()]);
+    let bytes = |text: &'static str| FieldValue::ByteArray(text.into());
     for (binding, message, expected) in [
         (all(), all(), true),
         (any(), all().with("a", 1i64), false),
@@ -465,7 +467,14 @@ fn headers_compare_by_value_and_presence() {
         (FieldTable::new().with("x-match", "all-with-x").with("x-a", 1i64), all(), false),
         (FieldTable::new().with("x-match", "any-with-x").with("x-a", 1i64), all().with("x-a", 1i64), true),
         (all().with("a", FieldValue::Timestamp(5)), all().with("a", FieldValue::Timestamp(5)), true),
-        (all().with("a", FieldTable::new()), all().with("a", 1i64), true),
+        (all().with("a", FieldTable::new()), all().with("a", 1i64), false),
+        (all().with("a", FieldTable::new()), all().with("a", FieldTable::new()), true),
+        (all().with("a", list()), all().with("a", "eu"), false),
+        (all().with("a", list()), all().with("a", list()), true),
+        (all().with("a", FieldValue::Void), all().with("a", list()), true),
+        (all().with("a", "eu"), all().with("a", bytes("eu")), true),
+        (all().with("a", bytes("eu")), all().with("a", "eu"), true),
+        (all().with("a", "eu"), all().with("a", bytes("us")), false),
     ] {
         let mut broker = Broker::new();
         broker.queue("q1");

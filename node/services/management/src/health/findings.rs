@@ -63,6 +63,8 @@ pub enum Problem {
     StandbyBehind,
     /// Groups were given too few replicas to survive a failure.
     FewReplicas,
+    /// Bindings of headers exchanges have a list or a table as a value.
+    ListInBinding,
     /// A node is drained.
     Maintenance,
     /// The cluster is a warm standby.
@@ -71,7 +73,7 @@ pub enum Problem {
 
 impl Problem {
     /// Each has a sample in the metrics at all times.
-    pub const ALL: [Problem; 17] = [
+    pub const ALL: [Problem; 18] = [
         Problem::NoMetadataLeader,
         Problem::Alarm,
         Problem::Unavailable,
@@ -87,6 +89,7 @@ impl Problem {
         Problem::OutboxStalled,
         Problem::StandbyBehind,
         Problem::FewReplicas,
+        Problem::ListInBinding,
         Problem::Maintenance,
         Problem::Standby,
     ];
@@ -109,6 +112,7 @@ impl Problem {
             Problem::OutboxStalled => "outbox_stalled",
             Problem::StandbyBehind => "standby_behind",
             Problem::FewReplicas => "few_replicas",
+            Problem::ListInBinding => "list_in_binding",
             Problem::Maintenance => "maintenance",
             Problem::Standby => "standby",
         }
@@ -118,7 +122,7 @@ impl Problem {
     pub fn severity(self) -> Severity {
         match self {
             Problem::NoMetadataLeader | Problem::Alarm | Problem::Unavailable => Severity::Critical,
-            Problem::FewReplicas | Problem::Maintenance | Problem::Standby => Severity::Info,
+            Problem::FewReplicas | Problem::ListInBinding | Problem::Maintenance | Problem::Standby => Severity::Info,
             _ => Severity::Warning,
         }
     }

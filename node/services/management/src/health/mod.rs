@@ -3,6 +3,7 @@
 //! [`Health::survey`] asks each node for what it has already published about itself and its replicas, so it wakes no
 //! hibernating group and costs nothing until somebody asks. All that follows is a pure function of the replies.
 
+mod bindings;
 mod checks;
 mod findings;
 mod group;
@@ -26,6 +27,7 @@ pub use node::{Node, NodeState};
 pub use summary::{CatchingUp, Link, NodeSummary};
 
 use network::Network;
+use warren_metastore::records::Binding;
 use warren_proto::ids::{GroupId, NodeId};
 
 use crate::standby::Lag;
@@ -45,6 +47,8 @@ pub struct Health {
     network: Network,
     /// Set if the cluster is a warm standby.
     standby: Option<Lag>,
+    /// The bindings of headers exchanges that have a list or a table as a value.
+    compound_bindings: Vec<Binding>,
 }
 
 #[derive(Debug)]
@@ -59,7 +63,14 @@ struct Unreplicated {
 impl Health {
     fn new(nodes: Vec<Node>, mut groups: Vec<Group>, unreplicated: Vec<Unreplicated>) -> Self {
         groups.sort_by_key(|group| (group.health, std::cmp::Reverse(group.max_lag)));
-        Health { network: Network::new(&nodes), nodes, groups, unreplicated, standby: None }
+        Health {
+            network: Network::new(&nodes),
+            nodes,
+            groups,
+            unreplicated,
+            standby: None,
+            compound_bindings: Vec::new(),
+        }
     }
 
     /// A node of the cluster.

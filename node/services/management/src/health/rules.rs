@@ -34,6 +34,7 @@ impl Health {
         rules.outages();
         rules.redundancy();
         rules.standby();
+        rules.bindings();
 
         rules.found.sort_by_key(|finding| finding.problem);
         rules.found
@@ -93,6 +94,24 @@ impl<'a> Rules<'a> {
             lag.lag_bytes
         );
         self.add(problem, &[], &[], reason, remedy, "warren standby status".to_owned());
+    }
+
+    fn bindings(&mut self) {
+        let found: Vec<_> =
+            self.health.compound_bindings.iter().filter(|binding| (self.is_visible)(&binding.vhost)).collect();
+        let Some(first) = found.first() else { return };
+
+        let named = found.iter().take(MAX_NAMED).map(|binding| {
+            format!("from '{}' to '{}' in vhost '{}'", binding.source, binding.destination, binding.vhost)
+        });
+        let more = (found.len() > MAX_NAMED).then(|| format!("and {} more", found.len() - MAX_NAMED));
+        let reason = format!(
+            "Bindings have a list or a table as a value, which matches only an equal header: {}.",
+            named.chain(more).collect::<Vec<_>>().join(", ")
+        );
+        let remedy = "To match any of several values, bind each one. To match every value, use a void one. See them:";
+        let command = format!("warren ctl list_bindings -p {}", quoted(&first.vhost));
+        self.add(Problem::ListInBinding, &[], &[], reason, remedy, command);
     }
 
     fn presence(&mut self, node: &Node) {

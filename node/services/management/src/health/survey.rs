@@ -32,7 +32,8 @@ impl Health {
         groups.extend(queues.iter().map(|queue| queue.group));
 
         let health = Health::survey_groups(process, &groups).await?;
-        Ok(Health { unreplicated: unreplicated(broker), standby: Lag::read(broker), ..health })
+        let compound_bindings = super::bindings::with_compound_values(broker);
+        Ok(Health { unreplicated: unreplicated(broker), standby: Lag::read(broker), compound_bindings, ..health })
     }
 
     /// Surveys the nodes and some of the groups.
