@@ -16,10 +16,12 @@ const LATER_FIELDS: &[(&str, &str)] = &[
     ("Stats", "process"),
     ("Stats", "boot"),
     ("Stats", "drops"),
+    ("Command", "withhold"),
 ];
 
 /// The messages of [`LATER_FIELDS`], and all that contain one of them.
-const EXTENDED_MESSAGES: &[&str] = &["BrokerFrame", "BrokerMessage", "ToQueue", "ToSession", "Stats", "ConsumerInfo"];
+const EXTENDED_MESSAGES: &[&str] =
+    &["BrokerFrame", "BrokerMessage", "ToQueue", "QueueItem", "Command", "ToSession", "Stats", "ConsumerInfo"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=peer");

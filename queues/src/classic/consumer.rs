@@ -68,6 +68,10 @@ pub(super) struct Consumer {
     pub cut_off: bool,
     /// Whether it waits behind a single active consumer.
     pub waiting: bool,
+    /// Whether its session has asked for no deliveries until it attaches again.
+    pub withheld: bool,
+    /// The serial number of the last such request, and the next message id at that time.
+    pub last_withholding: Option<(u64, u64)>,
     pub timeout: ConsumerTimeout,
     pub held: CheckedOut<Held>,
 }
@@ -76,7 +80,7 @@ impl Consumer {
     /// How many messages it may be given now.
     pub fn credit(&self) -> u32 {
         match (self.kind, self.lifecycle, self.window) {
-            _ if self.cut_off || self.waiting => 0,
+            _ if self.cut_off || self.waiting || self.withheld => 0,
             (Kind::Dequeue, _, _) | (_, Lifecycle::Cancelled, _) => 0,
             (_, _, Window::Held(limit)) => limit.saturating_sub(u32::try_from(self.held.len()).unwrap_or(u32::MAX)),
             (_, _, Window::Unsent(unsent)) => UNSENT_WINDOW.saturating_sub(unsent),

@@ -140,9 +140,14 @@ impl Messages {
 
     /// A held message returns to its position.
     pub fn requeue(&mut self, mut entry: Entry, failed: bool) {
-        self.release(&entry);
         entry.redelivered = true;
         entry.delivery_count = entry.delivery_count.saturating_add(u32::from(failed));
+        self.put_back(entry);
+    }
+
+    /// A held message returns to its position as it is, without a mark.
+    pub fn put_back(&mut self, entry: Entry) {
+        self.release(&entry);
         self.admit(&entry).returned.insert(entry);
     }
 

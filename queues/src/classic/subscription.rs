@@ -36,6 +36,7 @@ impl Machine {
                 consumer.kind = Kind::Subscription;
                 consumer.lifecycle = Lifecycle::Up;
                 consumer.cut_off = false;
+                consumer.withheld = false;
                 consumer.prefetch = attach.prefetch;
                 consumer.exclusive = attach.exclusive;
                 consumer.meta = attach.meta.detached();
@@ -215,6 +216,8 @@ pub(super) fn new_consumer(id: &ConsumerId, key: ConsumerKey, kind: Kind, window
         lifecycle: Lifecycle::Up,
         cut_off: false,
         waiting: false,
+        withheld: false,
+        last_withholding: None,
         timeout: ConsumerTimeout::default(),
         held: CheckedOut::default(),
     }

@@ -154,6 +154,17 @@ pub enum QueueRequest {
         /// The deliveries since the last such report.
         count: u32,
     },
+    /// Take back deliveries that the client has not seen, without marking them, and assign none until the next attach.
+    /// Replies `Credited` with the next message id, or `NotFound`. Only unreplicated classic queues support it, and it
+    /// needs `warren_0.5.0`.
+    Withhold {
+        /// The consumer's key.
+        key: Reference,
+        /// The first id that the client has not seen.
+        from_msg_id: u64,
+        /// Grows with each such request of the session, so that the queue recognises a resend.
+        serial: u64,
+    },
     /// Set a consumer's credit. Replies `Credited` or `NotFound`.
     Credit {
         /// The consumer's key.

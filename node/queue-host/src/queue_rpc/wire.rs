@@ -415,6 +415,9 @@ fn encode_request(request: QueueRequest) -> peer::command::Request {
             Wire::Settle(peer::Settle { key: key.0, settlement: settlement.into(), runs: encode_runs(&ids) })
         }
         QueueRequest::Sent { key, count } => Wire::Sent(peer::Sent { key: key.0, count }),
+        QueueRequest::Withhold { key, from_msg_id, serial } => {
+            Wire::Withhold(peer::Withhold { key: key.0, from_msg_id, serial })
+        }
         QueueRequest::Cancel { tag } => Wire::Cancel(peer::Cancel { tag }),
         QueueRequest::Remove { tag } => Wire::Remove(peer::Cancel { tag }),
         QueueRequest::Credit { key, credit, delivery_count, drain } => {
@@ -475,6 +478,9 @@ fn decode_request(request: peer::command::Request) -> Result<QueueRequest, WireE
             QueueRequest::Settle { key: Reference(s.key), settlement, ids: decode_runs(&s.runs) }
         }
         Wire::Sent(s) => QueueRequest::Sent { key: Reference(s.key), count: s.count },
+        Wire::Withhold(peer::Withhold { key, from_msg_id, serial }) => {
+            QueueRequest::Withhold { key: Reference(key), from_msg_id, serial }
+        }
         Wire::Cancel(c) => QueueRequest::Cancel { tag: c.tag },
         Wire::Remove(c) => QueueRequest::Remove { tag: c.tag },
         Wire::Credit(peer::Credit { key, credit, delivery_count, drain }) => {

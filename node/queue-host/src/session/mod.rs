@@ -88,7 +88,7 @@ pub struct Session {
     counted_consumers: Option<bool>,
     /// Consumers whose queues may be due for credit.
     credit_due: Vec<u32>,
-    /// Makes the tags of subscriptions and gets unique at their queues.
+    /// Makes the tags of subscriptions and gets unique at their queues, and numbers the requests to withhold.
     last_tag: u64,
     /// Requests that the current call has yet to hand to the transport.
     requests: Vec<(NodeId, ToQueue)>,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use warren_cluster::clock::now_ms;
 use warren_proto::ids::{Reference, SessionRef};
 use warren_queues::classic::{Attach, ConsumerTimeout, Response};
-use warren_queues::{ConsumerId, ConsumerKey, ConsumerMeta, Origin};
+use warren_queues::{ConsumerId, ConsumerKey, ConsumerMeta, CreditState, Origin};
 
 use super::queue::{ClassicQueue, Phase, State};
 use super::stats::{counts, stats};
@@ -43,6 +43,19 @@ impl ClassicQueue {
                     self.follow_up(state, now_ms);
                     let credit = state.machine.finish_grant(ConsumerKey(key.0), drain);
                     let reply = credit.map_or(QueueReply::NotFound, QueueReply::Credited);
+                    self.send(session, QueueEvent::Replied { correlation, reply });
+                }
+                QueueItem::Command { correlation, request: QueueRequest::Withhold { key, from_msg_id, serial } } => {
+                    let next = state.machine.withhold(ConsumerKey(key.0), from_msg_id, serial, &mut state.events);
+                    let reply = next.map_or(QueueReply::NotFound, |next_msg_id| {
+                        QueueReply::Credited(CreditState {
+                            next_msg_id,
+                            delivery_count: 0,
+                            credit: 0,
+                            available: 0,
+                            active: false,
+                        })
+                    });
                     self.send(session, QueueEvent::Replied { correlation, reply });
                 }
                 QueueItem::Command { correlation, request } => {
@@ -203,5 +216,7 @@ fn execute(state: &mut State, now_ms: u64, session: SessionRef, request: QueueRe
         // Positions may be used again after a restart, so they mean nothing outside this process.
         QueueRequest::Delete(_) => Response::Unsupported,
         QueueRequest::Stream(_) => Response::Unsupported,
+        // `accept` handles it, because the machine has no response for it.
+        QueueRequest::Withhold { .. } => Response::Unsupported,
     }
 }

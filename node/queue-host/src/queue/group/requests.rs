@@ -109,6 +109,10 @@ impl QuorumMachine {
                 // Credit already bounds what a quorum queue has under way.
                 self.send_event(from, cx, QueueEvent::Replied { correlation, reply: QueueReply::Done });
             }
+            QueueItem::Command { correlation, request: QueueRequest::Withhold { .. } } => {
+                // Its session has yet to learn that the queue was converted.
+                self.send_event(from, cx, QueueEvent::Replied { correlation, reply: QueueReply::Unsupported });
+            }
             QueueItem::Command { correlation, request: QueueRequest::Probe }
             | QueueItem::Stat { correlation, renew: true }
                 if self.queue.is_expired() =>
@@ -260,6 +264,7 @@ pub(crate) fn command(from: SessionRef, request: QueueRequest) -> Command {
         QueueRequest::Purge => Command::Purge,
         QueueRequest::PurgeOnce { id } => Command::PurgeOnce { id },
         QueueRequest::Sent { .. }
+        | QueueRequest::Withhold { .. }
         | QueueRequest::Probe
         | QueueRequest::Stream(_)
         | QueueRequest::Delete(_)

@@ -74,6 +74,10 @@ pub(in crate::session) struct SessionConsumer {
     pub prefetch: u16,
     /// It gets nothing while the shared window is full, and its unacknowledged deliveries fill that window.
     pub shares_window: bool,
+    /// Its queue was told to assign it nothing until it attaches again, because the shared window was full.
+    pub is_withheld: bool,
+    /// The correlation of that request until its reply, which says from which id on deliveries count again.
+    pub withholding: Option<u64>,
     /// The request that subscribed the consumer, kept for reattaching. `None` for the holder of a `basic.get` message.
     pub attach: Option<Box<QueueRequest>>,
     /// The correlation of the attach command that awaits the queue's reply, if there is one.

@@ -92,7 +92,7 @@ impl Session {
         // Message ids count only under the key of the current attach.
         let key = handle.key;
         let consumer = &self.consumers[number as usize];
-        if consumer.attaching.is_some() {
+        if consumer.attaching.is_some() || consumer.withholding.is_some() {
             return;
         }
         if consumer.credit.is_some() && !again && key != consumer.handle.key {
@@ -174,7 +174,7 @@ impl Session {
                 break;
             }
             if consumer.shares_window && self.window.is_full() {
-                // The message stays assigned to the consumer, and is asked for once there is room.
+                // The message is asked for once there is room, unless `share_window` gives it back before that.
                 consumer.resync = Some(Resync { asked: Instant::now(), node: Some(leader), passed_over: false });
                 self.window.wait(number);
                 is_cut_short = true;

@@ -88,6 +88,8 @@ impl Session {
                 cancelled: true,
                 prefetch: 0,
                 shares_window: false,
+                is_withheld: false,
+                withholding: None,
                 attach: None,
                 attaching: None,
                 credit: None,

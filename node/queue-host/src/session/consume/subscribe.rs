@@ -132,6 +132,8 @@ impl Session {
             cancelled: false,
             prefetch: spec.prefetch,
             shares_window: Capabilities::of(target.kind).global_qos && !credited,
+            is_withheld: false,
+            withholding: None,
             attach: Some(Box::new(request.clone())),
             attaching: None,
             credit,
@@ -160,6 +162,10 @@ impl Session {
     /// Forgets a consumer that was [cancelled](Self::cancel), and requeues what has not reached the client.
     pub fn cancelled(&mut self, tag: &[u8]) {
         let Some(number) = self.by_tag.remove(tag) else { return };
+        if self.window.limit() > 0 {
+            // What the shared window has held back must not be marked by the requeue below.
+            self.withhold(number);
+        }
         let consumer = &self.consumers[number as usize];
 
         // Deliveries may still be on their way, so the run covers every id from the next expected one on.
@@ -207,6 +213,8 @@ impl Session {
             unsettled: 0,
             unreported: std::mem::take(&mut old.unreported),
             resync: None,
+            is_withheld: false,
+            withholding: None,
             attach: old.attach.take(),
             credit: old.credit.take(),
             feed: old.feed.take(),
@@ -231,7 +239,15 @@ impl Session {
         out: &mut Vec<Output>,
     ) {
         let waits = |c: &SessionConsumer| c.attaching == Some(correlation) && !c.cancelled;
-        let Some((number, _)) = self.consumers.of(group).find(|(_, c)| waits(c)) else { return };
+        let Some((mut number, _)) = self.consumers.of(group).find(|(_, c)| waits(c)) else { return };
+
+        // A withheld consumer resumes under its old number. If its queue has forgotten it meanwhile, the deliveries
+        // that the client still holds have to stay with the old key.
+        let consumer = &self.consumers[number];
+        let is_known = matches!(reply, QueueReply::Attached { key, .. } if *key == consumer.handle.key);
+        if !is_known && consumer.unsettled > 0 {
+            number = self.replace_consumer(number as u32) as usize;
+        }
         let consumer = &mut self.consumers[number];
         consumer.attaching = None;
 
@@ -249,6 +265,7 @@ impl Session {
         if consumer.handle.key != *key {
             consumer.handle.key = *key;
             consumer.next_msg_id = 0;
+            consumer.withholding = None;
         }
         if let Some(credit) = &mut consumer.credit {
             credit.attached();

@@ -18,6 +18,7 @@ impl Session {
         match event {
             QueueEvent::Deliver { tag, key, messages, again } => {
                 self.deliver(group, leader, ConsumerHandle { tag, key }, messages, again, out);
+                self.share_window(usize::from(again));
             }
             QueueEvent::Enqueued { first_seq, last_seq, outcome: EnqueueOutcome::Enqueued } => {
                 self.confirm_stranded(group, session, first_seq..=last_seq);
@@ -27,6 +28,7 @@ impl Session {
                 self.requeue_late_get(group, key, &message);
             }
             QueueEvent::Replied { correlation, reply } => {
+                self.on_withhold_reply(group, correlation, leader, &reply);
                 self.on_attach_reply(group, correlation, leader, &reply, out);
                 self.credit_replied(group, correlation, leader, &reply, out);
             }
@@ -109,6 +111,8 @@ impl Session {
         }
 
         self.report_paused_publishes();
+        // A consumer whose queue does not answer must not keep the others waiting for their turns.
+        self.share_window(usize::MAX);
         self.retry_resyncs(now);
         self.ask_for_credited(now);
         self.expire_attaches(now, out);

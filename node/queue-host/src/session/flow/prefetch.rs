@@ -1,11 +1,18 @@
 //! Applies the prefetch limit that a session's consumers share (`basic.qos` with `global`).
+//!
+//! Each queue may assign a consumer up to the whole limit, so the session can be sent more than it may deliver. While
+//! the [window](super::window) is full, the consumers are therefore *withheld*: their queues take back what the client
+//! has not seen, and serve other consumers. Once there is room, they attach again, in turn.
+//!
+//! A mirrored queue has no command for that. What it sends beyond the limit stays assigned until there is room.
 
 use warren_cluster::feature_flags::Feature;
+use warren_env::time::Instant;
+use warren_metastore::records::QueueKind;
+use warren_proto::ids::{GroupId, NodeId};
 
-use crate::queue_rpc::protocol::QueueRequest;
+use crate::queue_rpc::protocol::{QueueReply, QueueRequest};
 use crate::session::Session;
-use crate::session::consume::consumer::SessionConsumer;
-use crate::session::ordered::OrderedStream;
 
 impl Session {
     /// The limit that [`limit_all`](Self::limit_all) set.
@@ -44,6 +51,10 @@ impl Session {
             _ => return,
         }
         consumer.reports_sent = wanted == 0;
+        if consumer.is_withheld {
+            // The attach that resumes it has the new prefetch.
+            return;
+        }
 
         let group = consumer.group;
         let attach = attach.clone();
@@ -53,17 +64,114 @@ impl Session {
         *attaching = attaching.and(correlation);
     }
 
-    /// Fetches the deliveries that were held back while the window was full.
-    pub(in crate::session) fn serve_waiting(&mut self) {
-        let mut room = self.window.room();
-        while room > 0 {
-            let Some(number) = self.window.next_waiting() else { return };
-            let waits = |c: &&mut SessionConsumer| !c.cancelled && c.resync.is_some();
-            let Some(consumer) = self.consumers.get_mut(number as usize).filter(waits) else { continue };
-            if let Some(leader) = self.streams.get(&consumer.group).and_then(OrderedStream::leader) {
-                consumer.request_missed(self.me, leader, &mut self.requests);
-                room -= usize::from(!consumer.no_ack);
+    /// Withholds the consumers if the window is full. Otherwise gives up to `turns` waiting consumers their turn.
+    #[inline]
+    pub(in crate::session) fn share_window(&mut self, turns: usize) {
+        if self.window.limit() == 0 {
+            return;
+        }
+
+        let has_commands = if self.window.is_full() { self.withhold_all() } else { self.give_turns(turns) };
+        if has_commands {
+            self.flush();
+        }
+    }
+
+    /// Returns whether it was time to withhold the consumers.
+    fn withhold_all(&mut self) -> bool {
+        // The prefetch of a lone consumer already stops its queue, unless earlier consumers fill part of the window.
+        let is_contended = self.by_tag.len() > 1 || self.window.has_waiting();
+        if !is_contended || !self.window.start_withholding(Instant::now()) {
+            return false;
+        }
+
+        // Those that hold the least get the first turns. The sort also makes the order the same in every run.
+        let mut numbers: Vec<u32> = self.by_tag.values().copied().collect();
+        numbers.sort_unstable_by_key(|number| (self.consumers[*number as usize].unsettled, *number));
+        for number in numbers {
+            if self.withhold(number) {
+                self.window.wait(number);
             }
         }
+        true
+    }
+
+    /// Gives back what a consumer's client has not seen, and stops its deliveries. Returns false if it is withheld
+    /// already, or cannot be.
+    pub(in crate::session) fn withhold(&mut self, number: u32) -> bool {
+        let consumer = &mut self.consumers[number as usize];
+        let Some(stream) = self.streams.get_mut(&consumer.group) else { return false };
+        let target = stream.target();
+        let is_supported =
+            target.kind == QueueKind::Classic && !target.is_replicated() && self.router.flags.has_warren_0_5();
+        // An attach in progress may change the key.
+        if !is_supported || !consumer.shares_window || consumer.is_withheld || consumer.attaching.is_some() {
+            return false;
+        }
+
+        self.last_tag += 1;
+        let request = QueueRequest::Withhold {
+            key: consumer.handle.key,
+            from_msg_id: consumer.next_msg_id,
+            serial: self.last_tag,
+        };
+        consumer.withholding = stream.command(request);
+        consumer.is_withheld = true;
+        consumer.resync = None;
+        true
+    }
+
+    /// Completes the withholding that this reply answers, if there is one.
+    pub(in crate::session) fn on_withhold_reply(
+        &mut self,
+        group: GroupId,
+        correlation: u64,
+        leader: NodeId,
+        reply: &QueueReply,
+    ) {
+        let Some((number, _)) = self.consumers.of(group).find(|(_, c)| c.withholding == Some(correlation)) else {
+            return;
+        };
+        let consumer = &mut self.consumers[number];
+        consumer.withholding = None;
+
+        // Copies of the deliveries that the queue took back may still arrive, and must not reach the client.
+        if let QueueReply::Credited(state) = reply {
+            consumer.next_msg_id = consumer.next_msg_id.max(state.next_msg_id);
+        }
+        // If it has resumed before this reply came, its new deliveries were ignored.
+        if !consumer.is_withheld && !consumer.cancelled && consumer.attaching.is_none() {
+            consumer.request_missed(self.me, leader, &mut self.requests);
+        }
+    }
+
+    /// Gives as many waiting consumers their turn as the window has room for.
+    pub(in crate::session) fn serve_waiting(&mut self) {
+        self.give_turns(self.window.room());
+    }
+
+    /// Resumes waiting consumers, or fetches the deliveries that were held back. Returns whether any has resumed.
+    fn give_turns(&mut self, mut turns: usize) -> bool {
+        let mut has_resumed = false;
+        while turns > 0
+            && let Some(number) = self.window.next_waiting()
+        {
+            let Some(consumer) = self.consumers.get_mut(number as usize).filter(|c| !c.cancelled) else { continue };
+            let Some(stream) = self.streams.get_mut(&consumer.group) else { continue };
+
+            if consumer.is_withheld {
+                // An attach would undo a cancel.
+                let Some(attach) = consumer.attach.as_deref().filter(|_| !consumer.cancelling) else { continue };
+                consumer.attaching = stream.command(attach.clone());
+                consumer.is_withheld = false;
+                has_resumed = true;
+            } else if let Some(leader) = stream.leader().filter(|_| consumer.resync.is_some()) {
+                consumer.request_missed(self.me, leader, &mut self.requests);
+            } else {
+                continue;
+            }
+            turns -= usize::from(!consumer.no_ack);
+        }
+        has_resumed
     }
 }

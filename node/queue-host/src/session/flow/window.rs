@@ -1,9 +1,15 @@
 //! A limit on the unsettled deliveries of all consumers of a session together (`basic.qos` with `global`).
 //!
-//! Queues know nothing of it. What they deliver beyond it is dropped here and asked for again, in the order in which
-//! consumers had to wait, once there is room.
+//! Queues know nothing of it, so consumers wait here for their turns. [`prefetch`](super::prefetch) tells the queues.
 
 use std::collections::VecDeque;
+use std::time::Duration;
+
+use warren_env::time::Instant;
+
+/// The shortest time between two rounds of withholding. A round costs each consumer a few requests, and a fast client
+/// fills its window thousands of times a second, but makes room again before another client could be served.
+const WITHHOLDING_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The prefetch limit that all consumers of a session share.
 #[derive(Debug, Default)]
@@ -14,6 +20,8 @@ pub struct SharedWindow {
     held: usize,
     /// Consumers whose deliveries were held back, in the order in which that happened.
     waiting: VecDeque<u32>,
+    /// When the consumers were last withheld.
+    withheld_at: Option<Instant>,
 }
 
 impl SharedWindow {
@@ -57,6 +65,20 @@ impl SharedWindow {
         if !self.waiting.contains(&consumer) {
             self.waiting.push_back(consumer);
         }
+    }
+
+    /// Whether any consumer waits for its turn.
+    pub fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Begins a round of withholding. Returns false if the last one was too recent.
+    pub fn start_withholding(&mut self, now: Instant) -> bool {
+        let is_due = self.withheld_at.is_none_or(|at| now >= at + WITHHOLDING_INTERVAL);
+        if is_due {
+            self.withheld_at = Some(now);
+        }
+        is_due
     }
 
     /// Removes the consumer that has waited longest.
