@@ -90,6 +90,10 @@ fn counts_are_added_on_redelivery_only() {
     let headers = properties.headers().unwrap().to_table().unwrap();
     let expected = FieldTable::new().with("x-acquired-count", 3).with("x-delivery-count", 1);
     assert_eq!(headers, expected);
+
+    let dead_letter = delivered(DeliveryCounts { acquired: 0, failed: Some(2) });
+    let headers = PropertiesRef::parse(&dead_letter).unwrap().headers().unwrap().to_table().unwrap();
+    assert_eq!(headers, FieldTable::new().with("x-delivery-count", 2));
 }
 
 #[test]

@@ -11,12 +11,13 @@ use crate::table::FieldValue;
 
 impl Message {
     /// Writes the property block for a delivery: as published but without `BCC`, with the `x-` annotations as headers,
-    /// and with `x-acquired-count` and `x-delivery-count` (as `l`) if the message was delivered before. A message of
-    /// another protocol needs [`into_amqp091`](Self::into_amqp091) first.
+    /// with `x-acquired-count` if its queue has delivered it before, and with `x-delivery-count` if it has failed in any
+    /// queue (both as `l`). A message of another protocol needs
+    /// [`into_amqp091`](Self::into_amqp091) first.
     #[inline]
     pub fn write_delivered_properties(&self, counts: DeliveryCounts, out: &mut BytesMut) {
         let block = self.property_block();
-        if counts.acquired == 0 && !self.has(HIDES_BCC) && self.annotations().is_empty() {
+        if counts == DeliveryCounts::default() && !self.has(HIDES_BCC) && self.annotations().is_empty() {
             out.extend_from_slice(block);
         } else {
             self.write_changed_properties(counts, out);
@@ -38,11 +39,11 @@ impl Message {
         let public = self.annotations().iter().map_while(Result::ok).filter(|(name, _)| is_public(name));
         let mut added: Vec<_> = public.filter_map(|(name, value)| Some((name, value.to_value().ok()?))).collect();
         added.extend(self.number(RECEIVED_STAMP).map(|ms| (RECEIVED_HEADER, FieldValue::I64(ms))));
+        let long = |n: u64| FieldValue::I64(i64::try_from(n).unwrap_or(i64::MAX));
         if counts.acquired > 0 {
-            let long = |n: u64| FieldValue::I64(i64::try_from(n).unwrap_or(i64::MAX));
             added.push(("x-acquired-count", long(counts.acquired)));
-            added.extend(counts.failed.map(|failed| ("x-delivery-count", long(failed))));
         }
+        added.extend(counts.failed.map(|failed| ("x-delivery-count", long(failed))));
         if added.is_empty() {
             out.extend_from_slice(properties.block());
         } else {
