@@ -160,6 +160,7 @@ pub fn amqp091_settings(settings: &Settings, broker: &Broker) -> warren_amqp091:
         anonymous: settings.auth.anonymous.clone().map(|(user, password)| AnonymousLogin { user, password }),
         server_properties,
         cluster_name,
+        compatibility: settings.handshake.compatibility,
     }
 }
 

@@ -171,7 +171,7 @@ const OTHERS: &str = "
     mqtt.ssl_cert_login mqtt.tcp_listen_options. mqtt.topic_ mqtt.validation mqtt.vhost node_tags. peer.port
     prometheus.path prometheus.return_per_object_metrics prometheus.ssl. prometheus.tcp.compress
     prometheus.tcp.idle_timeout prometheus.tcp.port queue_leader_locator queue_master_locator quorum_queue.
-    queue_leader_return.
+    queue_leader_return. rabbitmq_compatibility
     raft.disk_stall_timeout server_properties. shovel. shutdown. ssl_cert_login_san_ ssl_options statistics.
     stomp.default_nack_requeue stomp.default_topic_exchange stomp.default_vhost stomp.hide_server_info
     stomp.implicit_connect stomp.listeners.ssl stomp.ssl_cert_login stomp.tcp_listen_options. stomp.trailing_lf

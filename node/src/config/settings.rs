@@ -135,6 +135,8 @@ pub struct Handshake {
     pub channel_max: u16,
     /// Entries that are added to what clients are told of the server, or replace it.
     pub server_properties: Vec<(String, String)>,
+    /// The release of RabbitMQ whose rules clients expect.
+    pub compatibility: warren_amqp091::Compatibility,
 }
 
 /// Limits on what clients may do.
@@ -538,6 +540,7 @@ impl Default for Settings {
                 initial_frame_max: 8192,
                 channel_max: 2047,
                 server_properties: Vec::new(),
+                compatibility: warren_amqp091::Compatibility::None,
             },
             limits: Limits {
                 max_message_size: 16 << 20,

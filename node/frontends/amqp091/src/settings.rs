@@ -40,6 +40,19 @@ pub struct Settings {
     pub server_properties: FieldTable,
     /// The name of the cluster, as clients are told it.
     pub cluster_name: String,
+    /// The rules that apply where RabbitMQ's releases differ (`rabbitmq_compatibility`).
+    pub compatibility: Compatibility,
+}
+
+/// Selects behaviour that older programs expect, and that Warren's own rules exclude.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Compatibility {
+    /// Warren's own rules.
+    #[default]
+    None,
+    /// As in RabbitMQ up to 4.2: `basic.nack` is a failed delivery, a consumer timeout on a classic queue closes the
+    /// channel, and a `basic.qos` without `global` ends the channel's shared limit.
+    RabbitMq42,
 }
 
 /// The user that stands for anonymous clients.
@@ -75,6 +88,7 @@ impl Default for Settings {
             anonymous: None,
             server_properties: FieldTable::new(),
             cluster_name: String::new(),
+            compatibility: Compatibility::None,
         }
     }
 }

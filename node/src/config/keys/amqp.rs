@@ -1,5 +1,7 @@
 //! Keys for what AMQP 0-9-1 negotiates. Other protocols take some of it over.
 
+use warren_amqp091::Compatibility;
+
 use super::{Apply, Draft, put, set};
 use crate::config::value::{self, ValueError};
 
@@ -32,6 +34,10 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
             Ok(())
         }
         _ => Err(ValueError::malformed(v, "in 4096..2147483647")),
+    }),
+    ("rabbitmq_compatibility", |d, _, v| {
+        let choices = [("none", Compatibility::None), ("4.2", Compatibility::RabbitMq42)];
+        set(&mut d.settings.handshake.compatibility, value::word(v, &choices))
     }),
     ("channel_max", channel_max),
     ("max_channels_per_connection", channel_max),

@@ -112,6 +112,12 @@ impl Api {
                  delivering two high-priority messages for each normal one",
             );
         }
+        if document::has_older_rules(&exported) {
+            report.recommendations.insert(
+                "set rabbitmq_compatibility = 4.2 on the target's nodes, so that basic.nack, basic.qos and consumer \
+                 timeouts work as the source's clients expect",
+            );
+        }
 
         // Some versions export only the names of virtual hosts, which would lose their default queue types.
         if definitions.iter().any(|(key, body)| key.kind == Kind::Vhost && *body == serde_json::json!({})) {

@@ -7,6 +7,7 @@ use warren_proto::amqp091::{
 };
 
 use super::{Channel, Context};
+use crate::Compatibility;
 use crate::errors::from_broker;
 
 impl Channel {
@@ -15,11 +16,12 @@ impl Channel {
         match method {
             Method::BasicAck(ack) => self.settle(ack.delivery_tag, ack.multiple, Settlement::Ack),
 
-            // Only `basic.reject` counts as a failed delivery, which is what a delivery limit counts.
+            // A delivery limit counts failed deliveries. Since RabbitMQ 4.3, only `basic.reject` is one.
             Method::BasicNack(nack) => {
+                let failed = context.settings.compatibility == Compatibility::RabbitMq42;
                 let settlement = match nack.requeue {
-                    true => Settlement::Requeue { failed: false },
-                    false => Settlement::Discard { failed: false },
+                    true => Settlement::Requeue { failed },
+                    false => Settlement::Discard { failed },
                 };
                 self.settle(nack.delivery_tag, nack.multiple, settlement)
             }
@@ -36,7 +38,7 @@ impl Channel {
                 Ok(Some(BasicRecoverOk::default().into()))
             }
             Method::BasicRecoverAsync(recover) => self.recover(recover.requeue).map(|()| None),
-            Method::BasicQos(qos) => self.qos(&qos),
+            Method::BasicQos(qos) => self.qos(&qos, context.settings.compatibility),
 
             Method::TxSelect(_) => {
                 self.session
@@ -86,12 +88,15 @@ impl Channel {
         Ok(())
     }
 
-    fn qos(&mut self, qos: &BasicQos) -> Result<Option<Method>, ProtocolError> {
+    fn qos(&mut self, qos: &BasicQos, compatibility: Compatibility) -> Result<Option<Method>, ProtocolError> {
         if qos.prefetch_size != 0 {
             let text = format!("prefetch_size!=0 ({})", qos.prefetch_size);
             return Err(ProtocolError::new(ReplyCode::NotImplemented, text));
         }
 
+        if compatibility == Compatibility::RabbitMq42 && !qos.global && self.session.shared_limit() > 0 {
+            self.session.limit_all(0);
+        }
         // If the deprecated feature `global_qos` is denied, a global limit applies to each consumer instead.
         if !qos.global || !self.session.limit_all(qos.prefetch_count) {
             self.prefetch = qos.prefetch_count;

@@ -6,6 +6,7 @@ use warren_broker::direct_reply::NO_QUEUE;
 use warren_broker::queue::protocol::{Body, QueueEvent, ToSession};
 use warren_broker::{Delivered, Output};
 use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::QueueKind;
 use warren_proto::amqp091::{
     BasicCancel, BasicGet, BasicGetOk, Egress, FrameSink, OutgoingContent, ProtocolError, RawDeliver, ReplyCode,
     ShortStr, write_deliver, write_get_ok,
@@ -13,6 +14,7 @@ use warren_proto::amqp091::{
 use warren_proto::message::{DeliveryCounts, Message};
 
 use super::{Channel, Context};
+use crate::Compatibility;
 
 impl Channel {
     /// Handles an event from a queue, and writes the frames that follow from it. `outputs` is scratch space.
@@ -74,7 +76,7 @@ impl Channel {
                     outcome = Err(ProtocolError::new(ReplyCode::PreconditionFailed, reason))
                 }
                 Output::TimedOut { tag, queue, count } => match tag.and_then(|tag| ShortStr::from_raw(tag).ok()) {
-                    Some(consumer_tag) if context.cancel_notify => {
+                    Some(consumer_tag) if cancels_on_timeout(context, &queue) => {
                         tracing::warn!(
                             queue = %queue.name,
                             vhost = %queue.vhost,
@@ -161,8 +163,14 @@ impl Channel {
     }
 }
 
-/// The channel error for a consumer timeout, where there is no consumer to cancel or the client would not understand
-/// it.
+/// Whether a consumer timeout is told with `basic.cancel`. Workers that were written for RabbitMQ 4.2 may ignore that
+/// and sit idle, while they reconnect after a channel error.
+fn cancels_on_timeout(context: &Context, queue: &QueueTarget) -> bool {
+    let expects_error = context.settings.compatibility == Compatibility::RabbitMq42 && queue.kind == QueueKind::Classic;
+    context.cancel_notify && !expects_error
+}
+
+/// The channel error for a consumer timeout that is not told with `basic.cancel`.
 fn timed_out(channel: u16, queue: &QueueTarget, count: u64) -> ProtocolError {
     let text = format!(
         "delivery acknowledgement on channel {channel} timed out: {count} deliveries from queue '{}' in vhost '{}' were \

@@ -19,14 +19,22 @@ pub fn parse(bytes: &[u8], origin: &str) -> Result<Definitions> {
 
 /// Whether a document is from a RabbitMQ whose quorum queues deliver two high messages for each normal one.
 pub fn has_fair_priorities(bytes: &[u8]) -> bool {
+    is_from_rabbitmq(bytes, &["4.0.", "4.1.", "4.2."])
+}
+
+/// Whether a document was exported by RabbitMQ before 4.3, whose programs may rely on rules that have changed since.
+pub fn has_older_rules(bytes: &[u8]) -> bool {
+    is_from_rabbitmq(bytes, &["3.", "4.0.", "4.1.", "4.2."])
+}
+
+fn is_from_rabbitmq(bytes: &[u8], versions: &[&str]) -> bool {
     #[derive(serde::Deserialize)]
     struct Exporter {
         rabbitmq_version: String,
         product_name: Option<String>,
     }
     serde_json::from_slice(bytes).is_ok_and(|Exporter { rabbitmq_version, product_name }| {
-        product_name.as_deref() != Some("Warren")
-            && ["4.0.", "4.1.", "4.2."].iter().any(|series| rabbitmq_version.starts_with(series))
+        product_name.as_deref() != Some("Warren") && versions.iter().any(|series| rabbitmq_version.starts_with(series))
     })
 }
 

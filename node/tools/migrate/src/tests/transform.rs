@@ -91,3 +91,18 @@ fn the_fair_priority_mode_is_recommended_where_the_source_has_it() {
         assert_eq!(output.err.contains("default_priority_mode = fair"), expected, "{source}");
     }
 }
+
+#[test]
+fn compatibility_with_4_2_is_recommended_for_a_source_before_4_3() {
+    for (product, version, expected) in [
+        ("RabbitMQ", "3.13.7", true),
+        ("RabbitMQ", "4.2.5", true),
+        ("RabbitMQ", "4.3.0", false),
+        ("Warren", "4.2.5", false),
+    ] {
+        let source =
+            json!({"product_name": product, "rabbitmq_version": version, "queues": [queue_with("q", json!({}))]});
+        let output = transform(&source, "").expect(0, "");
+        assert_eq!(output.err.contains("rabbitmq_compatibility = 4.2"), expected, "{source}");
+    }
+}

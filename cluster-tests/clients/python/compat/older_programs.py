@@ -1,0 +1,38 @@
+"""On nodes with `rabbitmq_compatibility = 4.2`."""
+
+import pika
+import pytest
+from gates.clients import quorum, send, take
+from mqtt.case import equal
+from scenario import collect, consume_within
+
+
+def test_nacks_use_up_the_delivery_limit_of_each_queue_and_the_count_goes_on(case):
+    quorum(case, "dead")
+    quorum(case, "second", delivery_limit=1, dead_letter_exchange="", dead_letter_routing_key="dead")
+    quorum(case, "first", delivery_limit=1, dead_letter_exchange="", dead_letter_routing_key="second")
+    send(case, "poison", "first")
+    counts = []
+    for queue in ["first", "first", "second", "second", "dead"]:
+        method, properties, _ = take(case, queue, auto_ack=False)
+        counts.append((properties.headers or {}).get("x-delivery-count"))
+        case.channel.basic_nack(method.delivery_tag)
+    equal(counts, [None, 1, 2, 3, 4])
+
+
+def test_a_consumer_timeout_on_a_classic_queue_closes_the_channel(case):
+    case.queue(messages=1, queue_type="classic", consumer_timeout=100)
+    channel = case.pika(1)
+    channel.basic_consume("q", lambda *_: None)
+    with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="406"):
+        channel.start_consuming()
+
+
+def test_a_prefetch_for_each_consumer_ends_the_shared_one(case):
+    case.queue(messages=3, queue_type="classic")
+    channel = case.pika(1)
+    channel.basic_qos(prefetch_count=1, global_qos=True)
+    _, got = consume_within(channel, "q", 1, 60)
+    channel.basic_qos(prefetch_count=5)
+    collect(channel.connection, got, 3, 60)
+    equal(len(got), 3)
