@@ -29,8 +29,9 @@ def test_the_type_changes_under_old_programs(case: Case) -> None:
 def test_all_obstacles_are_named_and_nothing_changes(case: Case) -> None:
     set_policy(case, message_ttl=60_000)
     case.channel.queue_declare("q", auto_delete=True, arguments={"x-max-priority": 3, "x-overflow": "reject-publish-dlx"})
+    case.channel.basic_consume("q", print, exclusive=True)
     said = failure(case, "convert", "-p", case.vhost, "q", "--to", "quorum")
-    for obstacle in ("not durable", "auto-delete", "x-max-priority", "reject-publish-dlx", "message-ttl"):
+    for obstacle in ("exclusive consumer", "not durable", "auto-delete", "x-max-priority", "reject-publish-dlx", "message-ttl"):
         assert obstacle in said, said
     assert "--to quorum" in failure(case, "convert", "-p", case.vhost, "q", "--to", "stream")
     equal((view(case)["type"], view(case)["conversion"]), ("classic", None))
@@ -39,12 +40,12 @@ def test_all_obstacles_are_named_and_nothing_changes(case: Case) -> None:
 def test_what_will_behave_differently_is_named_beforehand(case: Case) -> None:
     case.queue(queue_mode="lazy", max_length=9, overflow="reject-publish")
     case.channel.basic_qos(prefetch_count=5, global_qos=True)
-    case.channel.basic_consume("q", lambda *_: None, exclusive=True, consumer_tag="billing")
+    case.channel.basic_consume("q", lambda *_: None, consumer_tag="billing")
 
     def unnamed(node: int, *options: str) -> list[str]:
         command = [*case.nodes[node]["ctl"], "convert", "-p", case.vhost, "q", "--to", "quorum", *options]
         said = subprocess.run(command, check=True, capture_output=True, text=True).stderr
-        differences = ["20 times", "x-queue-mode", "reject-publish", "'billing'", "is exclusive", "global prefetch"]
+        differences = ["20 times", "x-queue-mode", "reject-publish", "'billing'", "global prefetch"]
         return [difference for difference in differences if difference not in said]
 
     # Two of the nodes have neither the queue nor the channel.

@@ -27,8 +27,6 @@ pub enum Difference {
     RejectPublish,
     #[error("with x-single-active-consumer, basic.get is refused, and a consumer of a higher priority takes over")]
     SingleActiveConsumer,
-    #[error("it is exclusive, but other consumers will no longer be kept out")]
-    ExclusiveConsumer,
     #[error(
         "it has no prefetch limit, and will have one of {0} when it subscribes again, unless it grants link credit"
     )]
@@ -45,7 +43,6 @@ impl Difference {
     pub fn of_consumer(consumer: &ConsumerStats, active_priority: Option<i32>, has_global_prefetch: bool) -> Vec<Self> {
         let is_unlimited = consumer.ack_required && consumer.prefetch == 0;
         let found = [
-            consumer.exclusive.then_some(Difference::ExclusiveConsumer),
             is_unlimited.then_some(Difference::UnlimitedPrefetch(Mode::UNLIMITED_PREFETCH)),
             has_global_prefetch.then_some(Difference::GlobalPrefetch),
             active_priority.is_some_and(|active| consumer.priority > active).then_some(Difference::TakesOver),
@@ -56,10 +53,11 @@ impl Difference {
 
 impl Replicas {
     /// The differences that a classic queue's arguments and policies would make. Fails as its conversion would.
-    pub fn conversion_differences(&self, group: GroupId) -> Result<Vec<Difference>, ConvertError> {
+    #[warren_env::boxed]
+    pub async fn conversion_differences(&self, group: GroupId) -> Result<Vec<Difference>, ConvertError> {
         let queue = self.metadata.queue_of_group(group).ok_or(ConvertError::NotFound)?;
         check_convertible(&self.router.flags, &self.metadata)?;
-        self.check_obstacles(&queue)?;
+        self.check_obstacles(&queue, self.has_exclusive_consumer(&queue).await.unwrap_or(false))?;
 
         let arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
         let policies = policy::merged(&self.metadata.queue_policies(&queue.vhost, &queue.name, QueueKind::Quorum));

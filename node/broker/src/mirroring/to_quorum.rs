@@ -23,6 +23,8 @@ pub(super) const DROPPED: [&str; 4] = ["x-queue-mode", "x-queue-version", "x-que
 const POLICY_KEYS: [&str; 4] =
     ["federation-upstream", "federation-upstream-pattern", "federation-upstream-set", "protected-from-deletion"];
 const POLL: Duration = Duration::from_millis(50);
+/// How long a queue has to list its consumers.
+const STATS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Something that keeps a queue from becoming a quorum queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -34,6 +36,8 @@ pub enum Obstacle {
     Argument(&'static str),
     #[error("its {0} would change (a policy with ha-* keys or for classic queues does not apply to quorum queues)")]
     Setting(&'static str),
+    #[error("it has an exclusive consumer, and a quorum queue would let others join that one")]
+    ExclusiveConsumer,
     #[error("a node does not support machine version 4")]
     OldNode,
     #[error("quorum queues are disabled by the configuration")]
@@ -74,7 +78,8 @@ impl Replicas {
             // The request goes into the queue's record, where the node that serves the queue finds it.
             if !stored.conversion().to_quorum {
                 check_convertible(&self.router.flags, &self.metadata)?;
-                self.check_obstacles(&stored)?;
+                // A queue that does not reply now is asked again before the last step.
+                self.check_obstacles(&stored, self.has_exclusive_consumer(&stored).await.unwrap_or(false))?;
                 let queue = stored.with_conversion(Conversion { to_quorum: true, ..stored.conversion() });
                 match self.metadata.write(queue.update(stored.mod_revision)).await {
                     Err(WriteError::Refused(_)) if started.elapsed() < timeout => {}
@@ -87,7 +92,14 @@ impl Replicas {
         }
     }
 
-    pub(super) fn check_obstacles(&self, queue: &Queue) -> Result<(), ConvertError> {
+    /// `None` if the queue does not reply.
+    pub(super) async fn has_exclusive_consumer(&self, queue: &Queue) -> Option<bool> {
+        let target = self.metadata.queue_target(&queue.vhost, &queue.name)?;
+        let stats = self.router.queue_stats(&target, STATS_TIMEOUT).await.ok()?;
+        Some(stats.consumers.iter().any(|consumer| consumer.exclusive))
+    }
+
+    pub(super) fn check_obstacles(&self, queue: &Queue, has_exclusive_consumer: bool) -> Result<(), ConvertError> {
         use Obstacle::{Argument, Property, Setting};
         if queue.kind != QueueKind::Classic {
             return Err(ConvertError::Obstacles(vec![Property("not a classic queue")]));
@@ -112,6 +124,7 @@ impl Replicas {
 
         let checks = [
             (queue.exclusive_owner.is_some(), Property("exclusive")),
+            (has_exclusive_consumer, Obstacle::ExclusiveConsumer),
             (!queue.durable, Property("not durable")),
             (queue.auto_delete, Property("auto-delete")),
             (queue.name.starts_with("amq."), Property("server-named")),
@@ -142,12 +155,17 @@ impl Replicas {
         if found.is_empty() { Ok(()) } else { Err(ConvertError::Obstacles(found)) }
     }
 
-    /// The last step. A policy may have changed since the request, and then the queue stays classic.
+    /// The last step. A policy may have changed since the request, or an exclusive consumer may have come, and then
+    /// the queue stays classic.
     pub(super) async fn become_quorum(&self, stored: &Stored<Queue>) -> Result<(), StepError> {
         let mut queue = stored.with_conversion(Conversion::default());
         // `mqtt.durable_queue_type` decides the type of a shared subscription's queue, whatever policies then apply.
         let is_shared = queue.name.starts_with(MqttShare::QUEUE_PREFIX);
-        let checked = if is_shared { Ok(()) } else { self.check_obstacles(stored) };
+        let checked = if is_shared {
+            Ok(())
+        } else {
+            self.check_obstacles(stored, self.has_exclusive_consumer(stored).await.ok_or(StepError::Stopped)?)
+        };
         if checked.is_ok() {
             let mut arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
             DROPPED.into_iter().for_each(|name| drop(arguments.remove(name)));

@@ -73,7 +73,7 @@ pub async fn conversion_warnings(broker: &Broker, queue: &QueueTarget) -> Result
     if queue.kind == QueueKind::Quorum {
         return Ok(Vec::new());
     }
-    let differences = broker.replicas().conversion_differences(queue.group).map_err(refusal)?;
+    let differences = broker.replicas().conversion_differences(queue.group).await.map_err(refusal)?;
     let mut warnings: Vec<String> = differences.iter().map(Difference::to_string).collect();
 
     let Ok(stats) = broker.queue_stats(queue, INSPECTION_TIMEOUT).await else {
