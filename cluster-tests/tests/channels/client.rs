@@ -41,7 +41,11 @@ impl Client {
         socket.set_nodelay(true).unwrap();
         socket.write_all(&HEADER_0_9_1).unwrap();
         let mut client = Client { socket, input: BytesMut::new() };
-        expect!(client, ConnectionStart);
+        let greeting = expect!(client, ConnectionStart).server_properties;
+        assert!(
+            !greeting.iter().any(|(_, value)| matches!(value, FieldValue::I64(_))),
+            "Perl cannot read {greeting:?}"
+        );
         let capabilities = FieldTable::new().with("consumer_cancel_notify", true);
         expect!(
             client.send(ConnectionStartOk {

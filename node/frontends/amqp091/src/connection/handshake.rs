@@ -10,8 +10,8 @@ use warren_broker::access::Principal;
 use warren_broker::{Broker, identity};
 use warren_connection::{Admitted, Refusal, admit};
 use warren_proto::amqp091::{
-    ConnectionClose, ConnectionOpen, ConnectionOpenOk, ConnectionStart, ConnectionTuneOk, FieldTable, FrameKind,
-    Method, ProtocolError, ReplyCode, Tuning,
+    ConnectionClose, ConnectionOpen, ConnectionOpenOk, ConnectionStart, ConnectionTuneOk, FieldTable, FieldValue,
+    FrameKind, Method, ProtocolError, ReplyCode, Tuning,
 };
 
 use super::framed_socket::{FramedError, FramedSocket};
@@ -230,7 +230,8 @@ fn start_method(settings: &Settings, mechanisms: &[Mechanism]) -> ConnectionStar
         .with("platform", identity::PRODUCT)
         .with("product", identity::CLIENT_PRODUCT)
         .with("version", identity::CLIENT_VERSION)
-        .with("warren_max_message_size", i64::try_from(settings.max_message_size).unwrap_or(i64::MAX))
+        // Some clients cannot read a 64-bit field. The largest setting, 512 MiB, fits into 32 bits.
+        .with("warren_max_message_size", FieldValue::I32(i32::try_from(settings.max_message_size).unwrap_or(i32::MAX)))
         .with("warren_version", identity::VERSION);
     for (name, value) in settings.server_properties.iter() {
         properties.set(name, value.clone());
