@@ -6,8 +6,14 @@ use crate::gates::{pass_package, start};
 
 #[test]
 fn access_rules_hold_and_clients_get_what_they_ask_for() {
-    let (cluster, claim) = start(2, "quorum_queue.default_priority_mode = fair");
-    pass_package(&cluster, &claim, &[0, 1], "compat", "access,deduplication,jms,corners,priorities");
+    let (cluster, claim) = start(2, "quorum_queue.default_priority_mode = fair\nrabbitmq_compatibility = 4.2");
+    pass_package(
+        &cluster,
+        &claim,
+        &[0, 1],
+        "compat",
+        "access,deduplication,jms,corners,priorities,shared_prefetch,older_programs,over_http",
+    );
 }
 
 #[test]

@@ -54,6 +54,7 @@ pub(crate) async fn run(broker: Weak<Broker>) {
 
 fn sample(broker: &Broker, queues: &[(GroupId, QueueStats)], now_s: u64) {
     set_depths(broker, queues);
+    broker.stats().note_served(now_s, queues.iter().map(|(group, _)| *group));
     add_traffic(broker, now_s);
     broker.measure_node();
 

@@ -75,6 +75,8 @@ pub struct Stats {
     totals: totals::Totals,
     topology_requests: TopologyRequests,
     sampled_at: AtomicU64,
+    /// For each queue that this node serves, the time of the first sample that found it here.
+    served_since: Mutex<FxHashMap<GroupId, u64>>,
     login_sources: Option<Mutex<LoginSources>>,
     stream_errors: Mutex<FxHashMap<u16, u64>>,
 }
@@ -99,6 +101,7 @@ impl Stats {
             totals: Default::default(),
             topology_requests: TopologyRequests::default(),
             sampled_at: AtomicU64::new(0),
+            served_since: Mutex::default(),
             login_sources: None,
             stream_errors: Mutex::default(),
         }
@@ -194,6 +197,18 @@ impl Stats {
     /// The time of the last sample, in seconds since the Unix epoch.
     pub fn sampled_at(&self) -> u64 {
         self.sampled_at.load(Relaxed)
+    }
+
+    /// Notes which queues this node serves at the time of a sample. A queue that had no traffic has no meter to tell
+    /// for how long it has been idle.
+    pub fn note_served(&self, now_s: u64, queues: impl Iterator<Item = GroupId>) {
+        let mut served = self.served_since.lock();
+        *served = queues.map(|group| (group, served.get(&group).copied().unwrap_or(now_s))).collect();
+    }
+
+    /// The time of the first sample at which this node served a queue.
+    pub fn served_since(&self, group: GroupId) -> Option<u64> {
+        self.served_since.lock().get(&group).copied()
     }
 
     /// Forgets all history. Counters keep their values.

@@ -57,6 +57,7 @@ def test_counts_add_up_over_nodes(case: Case) -> None:
     has(overview["message_stats"], publish=12, confirm=12, drop_unroutable=3)
     has(overview["queue_totals"], messages=7, messages_unacknowledged=1)
     has(overview["object_totals"], queues=1, consumers=1, exchanges=len(case.get("exchanges/$")))
+    case.queue("unused", "classic")
 
     def history() -> list[int]:
         queue = case.get("queues/$/q?lengths_age=600&lengths_incr=5&msg_rates_age=600&msg_rates_incr=5")
@@ -65,7 +66,9 @@ def test_counts_add_up_over_nodes(case: Case) -> None:
 
     becomes(history, [7, 0, 9, 0])
     becomes(lambda: "idle_since" in case.get("queues/$/q"), True)
-    assert started <= datetime.fromisoformat(case.get("queues/$/q")["idle_since"]).timestamp() <= time.time()
+    becomes(lambda: "idle_since" in case.get("queues/$/unused"), True)
+    for queue in ["q", "unused"]:
+        assert started <= datetime.fromisoformat(case.get(f"queues/$/{queue}")["idle_since"]).timestamp() <= time.time()
     case.expect(204, "DELETE reset")
     equal(history()[2:], [9, 9])
     becomes(lambda: case.publish("q") and case.get("vhosts/$")["message_stats"]["publish_details"]["rate"] > 0, True)

@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use serde_json::{Value, json};
 use warren_broker::stats::{INTERVAL_S, Metric};
-use warren_management::stats::{Kind, MESSAGES, Query, Range, Ranges, Reading, Row, link_key};
+use warren_management::stats::{Kind, MESSAGES, Query, Range, Ranges, Reading, Row, SERVED, link_key};
 
 use crate::auth::now_s;
 use crate::{ApiError, Call, Result};
@@ -121,11 +121,12 @@ pub fn are_disabled(call: &Call) -> Result<bool> {
     Ok(call.flag("disable_stats")? || call.api.settings.disable_stats)
 }
 
-/// Adds `idle_since` if there has been traffic, but none for a whole interval.
+/// Adds `idle_since` after a whole interval without traffic. A queue that never had any is idle since it is served.
 pub fn add_idle_since(view: &mut Value, row: &Row) {
     let changes =
         MESSAGES.iter().filter_map(|metric| row.readings.get(metric.name())).map(|reading| reading.changed_at);
-    let last = changes.max().filter(|at| at.saturating_add(INTERVAL_S) <= now_s());
+    let served = row.readings.get(SERVED).map(|reading| reading.changed_at);
+    let last = changes.max().or(served).filter(|at| at.saturating_add(INTERVAL_S) <= now_s());
     if let Some(since) = last.and_then(|at| jiff::Timestamp::from_second(at as i64).ok()) {
         view["idle_since"] = since.strftime("%Y-%m-%dT%H:%M:%S.000+00:00").to_string().into();
     }

@@ -54,6 +54,11 @@ pub struct Cursor {
     pub is_export: bool,
 }
 
+impl Cursor {
+    /// The bits of the numbers in a take's cursor. Clients send it back as JSON, and JavaScript rounds larger integers.
+    pub const EXACT_BITS: u64 = (1 << 53) - 1;
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Purpose {
     Backup,

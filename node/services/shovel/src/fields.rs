@@ -44,6 +44,13 @@ impl Fields {
         }
     }
 
+    /// Reads a zero as if the key were absent.
+    pub fn ignore_zero(&mut self, key: &str) {
+        if self.peek(key).and_then(Value::as_i64) == Some(0) {
+            self.unread.remove(key);
+        }
+    }
+
     pub fn require(&mut self, key: &str) {
         if self.peek(key).is_none() {
             self.problem(Problem::MissingKey { key: key.to_owned() });

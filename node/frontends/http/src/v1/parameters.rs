@@ -28,7 +28,7 @@ pub fn routes() -> Vec<Route> {
 }
 
 /// Only administrators see the credentials of shovels and upstreams, and of the copies that a transfer saves.
-fn visible(call: &Call, mut parameter: Value) -> Value {
+pub(super) fn visible(call: &Call, mut parameter: Value) -> Value {
     if call.actor().require_administrator().is_err() {
         warren_shovel::hide_credentials(&mut parameter["value"]);
     }

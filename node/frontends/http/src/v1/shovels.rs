@@ -1,7 +1,7 @@
 //! The status and control of shovels and federation links. They are defined through parameters.
 
 use axum::http::StatusCode;
-use warren_management::Code;
+use warren_management::{Code, policies};
 use warren_shovel::{Status, control};
 
 use crate::Role::{Monitoring, Policymaker};
@@ -52,7 +52,16 @@ async fn down(call: Call) -> Result {
 
 async fn get(call: Call) -> Result {
     let shovel = control::shovel(&call.broker, call.param("vhost"), call.param("name")).await?;
-    call.item(shovel.to_json())
+    let mut view = shovel.to_json();
+
+    // RabbitMQ answers with the parameter. A shovel from the configuration file has none.
+    let parameters = policies::parameters(&call.broker, call.param("vhost"))?;
+    if let Some(parameter) = parameters.iter().find(|one| one.component == "shovel" && one.name == call.param("name")) {
+        view["component"] = "shovel".into();
+        view["value"] = parameter.value.clone();
+        view = super::parameters::visible(&call, view);
+    }
+    call.item(view)
 }
 
 async fn delete(call: Call) -> Result {

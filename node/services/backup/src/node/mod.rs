@@ -69,7 +69,7 @@ impl Node {
         let node = match &request.operation {
             _ if request.forwarded => self.broker.me(),
             Operation::Scan { queue, .. } => self.leader(queue).await?,
-            Operation::Take(_, Take { cursor: Some(cursor), .. }) => NodeId(cursor.node),
+            Operation::Take(_, Take { cursor: Some(cursor), .. }) => self.node_of_take(cursor),
             Operation::Take(queue, _) | Operation::Lease { queue, .. } => self.leader(queue).await?,
             Operation::Put(put) => self.leader(&put.queue).await?,
             Operation::Read(cursor) | Operation::Close(cursor) => NodeId(cursor.node),

@@ -161,7 +161,7 @@ impl Node {
     /// Keeps a scan until its next read.
     fn park(&self, open: Open) -> Cursor {
         let scans = self.broker.service::<Scans>();
-        let id = warren_env::random::id();
+        let id = warren_env::random::id() & Cursor::EXACT_BITS;
         let later = Arc::downgrade(&scans);
         let timer = tokio::spawn(async move {
             tokio::time::sleep(IDLE_TIMEOUT).await;

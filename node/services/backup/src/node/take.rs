@@ -20,7 +20,7 @@ use warren_broker::{clock, policy};
 use warren_management::{Error as NodeError, Result};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
-use warren_proto::ids::GroupId;
+use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::table::FieldTable;
 use warren_queues::{Listed, Standing};
 
@@ -113,10 +113,20 @@ impl Node {
                 "due_at": item.due_at,
             })
         };
+        // A node before 0.5.0 knows only whole node ids, and the next step may come through one.
+        let bits = if self.broker.feature_flags().has_warren_0_5() { Cursor::EXACT_BITS } else { u64::MAX };
+        let cursor = reply.cursor.map(|cursor| Cursor { node: cursor.node & bits, ..cursor });
         let mut shown =
-            json!({"cursor": reply.cursor, "deleted": reply.messages, "left": reply.found, "shared": reply.shared});
+            json!({"cursor": cursor, "deleted": reply.messages, "left": reply.found, "shared": reply.shared});
         shown["messages"] = Page::decode(reply.page).map_err(NodeError::internal)?.messages.iter().map(show).collect();
         Ok(shown)
+    }
+
+    /// The node that keeps a take, whose cursor may have only the low bits of that node's id.
+    pub(super) fn node_of_take(&self, cursor: &Cursor) -> NodeId {
+        let nodes = self.broker.metadata().nodes();
+        let named = nodes.iter().find(|node| node.id.0 & Cursor::EXACT_BITS == cursor.node);
+        named.map_or(NodeId(cursor.node), |node| node.id)
     }
 
     pub(super) async fn take_here(&self, queue: &QueueName, take: Take) -> Result<Reply> {

@@ -1,8 +1,9 @@
 //! AMQP 0-9-1 message properties as JSON.
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Map, Value};
 use warren_broker::field_json;
-use warren_proto::amqp091::{Properties, ShortStr};
+use warren_proto::amqp091::{FieldTable, FieldValue, Properties, ShortStr};
 
 use crate::{Code, Error, Result};
 
@@ -58,6 +59,28 @@ fn has_null(value: &Value) -> bool {
 fn field<T>(json: &Value, name: &str, expected: &str, read: fn(&Value) -> Option<T>) -> Result<Option<T>> {
     let invalid = || Error::new(Code::Invalid, format!("properties.{name} must be {expected}"));
     json.get(name).filter(|value| !value.is_null()).map(|value| read(value).ok_or_else(invalid)).transpose()
+}
+
+/// Headers in which each value that is not UTF-8 is replaced by the text that RabbitMQ shows for it. JSON has no bytes.
+pub(super) fn with_binary_as_text(headers: &FieldTable) -> FieldTable {
+    let mut shown = FieldTable::new();
+    headers.iter().for_each(|(name, value)| shown.push(name, binary_as_text(value)));
+    shown
+}
+
+fn binary_as_text(value: &FieldValue) -> FieldValue {
+    /// The bytes that make a line of 76 characters, as in MIME.
+    const LINE_BYTES: usize = 57;
+
+    match value {
+        FieldValue::LongStr(bytes) | FieldValue::ByteArray(bytes) if std::str::from_utf8(bytes).is_err() => {
+            let lines: Vec<String> = bytes.chunks(LINE_BYTES).map(|line| BASE64_STANDARD.encode(line)).collect();
+            FieldValue::text(format!("Not UTF-8, base64 is: {}", lines.join("\n")).as_str())
+        }
+        FieldValue::Array(items) => FieldValue::Array(items.iter().map(binary_as_text).collect()),
+        FieldValue::Table(table) => FieldValue::Table(with_binary_as_text(table)),
+        other => other.clone(),
+    }
 }
 
 /// No properties are an empty array, as in RabbitMQ.

@@ -133,7 +133,9 @@ fn view(
     let mut block = BytesMut::new();
     let counts = DeliveryCounts { acquired: acquired.into(), failed: (failed > 0).then_some(failed.into()) };
     message.write_delivered_properties(counts, &mut block);
-    let properties = PropertiesRef::locate(&block).and_then(|found| found.to_properties()).map_err(Error::internal)?;
+    let mut properties =
+        PropertiesRef::locate(&block).and_then(|found| found.to_properties()).map_err(Error::internal)?;
+    properties.headers = properties.headers.as_ref().map(properties::with_binary_as_text);
     let body = message.body();
     let (encoding, payload) = match std::str::from_utf8(body) {
         Ok(text) if !rendering.base64 => ("string", text[..text.floor_char_boundary(rendering.truncate)].to_owned()),

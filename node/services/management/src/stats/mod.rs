@@ -25,7 +25,7 @@ use crate::{Code, Error, Process, Result, peers};
 
 pub use node::{PROCESS_LIMIT, client_sockets, link_key};
 pub use queues::consumer_capacity;
-pub use reading::{CHURN, DEPTHS, IO_TIMES, MESSAGES, RESOURCES, Range, Ranges, Reading, TRAFFIC};
+pub use reading::{CHURN, DEPTHS, IO_TIMES, MESSAGES, RESOURCES, Range, Ranges, Reading, SERVED, TRAFFIC};
 
 /// The objects to report on, and what their rows are keyed by.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

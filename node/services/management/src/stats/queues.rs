@@ -7,13 +7,13 @@ use warren_broker::Broker;
 use warren_broker::field_json::encoded;
 use warren_broker::policy::merged;
 use warren_broker::queue::protocol::{ConsumerStats, QueueStats};
-use warren_broker::stats::{INTERVAL_S, Metric, Subject};
+use warren_broker::stats::{INTERVAL_S, Metric, RatesMode, Subject};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::GroupId;
 use warren_queues::quorum::{DelayedRetry, RetryOn};
 
-use super::{DEPTHS, Query, Reading, Row, ages};
+use super::{DEPTHS, Query, Reading, Row, SERVED, ages};
 use crate::queues::{ConsumerInfo, QueueCounts, session_pid};
 
 /// Samples that a consumer capacity covers, beside the present: one minute.
@@ -48,7 +48,15 @@ pub fn counts(broker: &Broker, query: &Query, led: &Led) -> Vec<Row> {
         counts["node"] = broker.name().into();
         // The asking node may have no member, and then does not know who votes.
         counts["state"] = json!(crate::queues::state(broker, queue));
-        Some(query.row(group.0.to_string(), counts))
+
+        let mut row = query.row(group.0.to_string(), counts);
+        // Where messages are not counted, a busy queue would look idle.
+        if let Some(since) =
+            broker.stats().served_since(*group).filter(|_| broker.stats().rates_mode() != RatesMode::None)
+        {
+            row.readings.insert(SERVED.to_owned(), Reading { changed_at: since, ..Reading::default() });
+        }
+        Some(row)
     };
     led.iter().filter_map(row).collect()
 }

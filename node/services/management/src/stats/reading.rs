@@ -19,6 +19,8 @@ pub const MESSAGES: &[Metric] = &[
     Redeliver,
     Ack,
 ];
+/// The name of a queue's reading that is no metric: its `changed_at` says since when its leader has served it.
+pub const SERVED: &str = "served";
 /// Queue depths.
 pub const DEPTHS: &[Metric] = &[Messages, Ready, Unacknowledged];
 /// Socket traffic.

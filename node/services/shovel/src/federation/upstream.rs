@@ -42,6 +42,9 @@ impl Upstream {
         let mut fields = Fields::new(value)?;
         let mut uris = fields.uris("uri");
         uris.iter_mut().filter(|uri| !uri.given.vhost).for_each(|uri| vhost.clone_into(&mut uri.vhost));
+        // Some tools send a zero for what is not set. Neither of these has a meaning of its own for it.
+        fields.ignore_zero("max-hops");
+        fields.ignore_zero("expires");
         // These two are part of a link's key.
         fields.name("exchange");
         fields.name("queue");
@@ -171,6 +174,13 @@ impl<'a> Upstreams<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_zero_stands_for_what_is_not_set() {
+        let upstream = Upstream::parse(&json!({"uri": "amqp://", "max-hops": 0, "expires": 0}), "/").unwrap();
+        assert_eq!((upstream.max_hops, upstream.queue_arguments.get("x-expires")), (1, None));
+        assert!(Upstream::parse(&json!({"uri": "amqp://", "max-hops": -1}), "/").is_err());
+    }
 
     #[test]
     fn a_set_that_changes_an_upstream_does_not_inherit_its_right_to_move() {
