@@ -252,11 +252,12 @@ fn limits_are_set_shown_and_refused_as_with_rabbitmqctl() {
     assert_eq!(shown["alarms"], json!(["memory", "disk"]));
     let lines =
         [format!("Memory alarm on node {}", node.name()), format!("Free disk space alarm on node {}", node.name())];
-    let (code, text) = check(node, &["check_alarms", "--formatter", "json"]);
-    let document: Value = serde_json::from_str(&text).expect("a document and nothing else");
+    let output = node.ctl(&["check_alarms", "--formatter", "json"]);
+    let document: Value = serde_json::from_slice(&output.stdout).expect("a document and nothing else");
+    assert_eq!(output.stderr, output.stdout);
     let message = format!("Node {} reported alarms", node.name());
     assert_eq!(document, json!({"result": "error", "local": lines, "global": [], "message": message}));
-    assert_eq!(code, Some(69));
+    assert_eq!(output.status.code(), Some(69));
     let (code, text) = check(node, &["-s", "check_local_alarms"]);
     assert_eq!((code, text.as_str()), (Some(69), ""));
     for (verb, heading) in [("status", "Alarms\n\n"), ("cluster_status", "Alarms\n\n")] {

@@ -85,6 +85,13 @@ fn tables_banners_and_machine_formats_are_those_of_rabbitmqctl() {
     let message: Value = serde_json::from_str(&node.ctl_ok(&["check_running", "--formatter", "json"])).unwrap();
     assert!(message["message"].as_str().unwrap().contains("fully booted"), "{message}");
     assert_eq!(node.ctl_ok(&["list_unresponsive_queues", "-s"]), "");
+
+    let term = node.ctl_ok(&["-q", "cluster_status", "--formatter", "erlang"]);
+    let nodes = format!("['{}']", node.name());
+    let start = format!("[{{nodes,[{{disc,{nodes}}}]}},\n {{running_nodes,{nodes}}},\n {{cluster_name,<<\"");
+    assert!(term.starts_with(&start), "{term}");
+    node.ctl_ok(&["change_cluster_node_type", "disc"]);
+    fails(node, &["change_cluster_node_type", "ram"], 64);
 }
 
 #[test]

@@ -164,6 +164,7 @@ fn a_node_may_be_stopped_once_one_more_than_a_majority_runs() {
     let output = cluster[0].ctl(&["check_if_node_is_quorum_critical", "--formatter", "json"]);
     assert_eq!(output.status.code(), Some(69));
     let told: Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    assert_eq!(output.stderr, output.stdout);
     assert_eq!(
         (&told["result"], &told["queues"][0]["name"]),
         (&Value::from("error"), &Value::from("rabbitmq_metadata"))

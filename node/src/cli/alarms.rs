@@ -48,7 +48,11 @@ pub async fn run(call: &Call, question: Question) -> Exit {
     let found = Found { node, local: lines(&local), global: lines(&global) };
     let fails = found.fails(question);
     if call.formatter().is_for_programs() {
-        super::print(&format::document(call.formatter(), &found.document(question)));
+        let document = found.document(question);
+        super::print(&format::document(call.formatter(), &document));
+        if fails && call.is_check() && call.formatter().is_json() {
+            complain!("{document}");
+        }
     } else if fails {
         if !call.globals.silent {
             complain!("Error:\n{}", found.text(question));

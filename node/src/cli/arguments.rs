@@ -331,7 +331,7 @@ mod tests {
         assert!(why.contains("--nope") && why.contains("-z"), "{why}");
         assert!(read("status -t soon").is_err());
         assert!(read("status --node").is_err());
-        assert!(read("status --formatter erlang").is_err());
+        assert!(read("status --formatter yaml").is_err());
     }
 
     #[test]

@@ -36,6 +36,8 @@ pub enum UsageError {
     OfflineRemoval,
     #[error("--ram is not supported: every node has its data on disk")]
     RamNode,
+    #[error("the only type of node is `disc`: every node has its data on disk")]
+    NodeType,
 }
 
 /// A value, or a file or variable that the command reads, is unusable. It is reported without the usage text.

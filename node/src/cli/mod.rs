@@ -150,6 +150,14 @@ impl Call {
         if command.name == "forget_cluster_node" && args.remove("offline").is_some_and(|offline| offline != "false") {
             return Err(UsageError::OfflineRemoval.into());
         }
+        if globals.formatter == Some(Formatter::Erlang) && command.name != "cluster_status" {
+            return Err(UsageError::UnsupportedFormatter { name: "erlang".to_owned() }.into());
+        }
+        if command.name == "change_cluster_node_type"
+            && words.first().is_some_and(|kind| kind != "disc" && kind != "disk")
+        {
+            return Err(UsageError::NodeType.into());
+        }
         if command.name == "join_cluster" && args.remove("ram").is_some_and(|ram| ram != "false") {
             return Err(UsageError::RamNode.into());
         }
@@ -358,6 +366,7 @@ impl Call {
                 let lines = reply.rows.iter().filter_map(|row| row.get(LINE).and_then(Value::as_str));
                 lines.flat_map(|line| [line, "\n"]).collect()
             }
+            Kind::Document if formatter == Formatter::Erlang => format::erlang::cluster_status(&reply.value),
             Kind::Document if formatter.is_for_programs() => format::document(formatter, &reply.value),
             Kind::Document => {
                 let unit = document::unit(self.text("unit")).unwrap_or(("bytes", 1.0));
@@ -404,8 +413,17 @@ impl Call {
                 told[key] = value.clone();
             }
             say!("{told}");
+            if self.is_check() {
+                complain!("{told}");
+                return self.exit_of(refusal);
+            }
         }
         self.complain_of(refusal)
+    }
+
+    /// Scripts that were written for RabbitMQ parse all that a failed check writes to standard error as JSON.
+    fn is_check(&self) -> bool {
+        self.command.name.starts_with("check_")
     }
 
     fn complain_of(&self, refusal: &Error) -> Exit {

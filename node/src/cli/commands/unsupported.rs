@@ -11,6 +11,12 @@ pub const COMMANDS: &[Command] = &[
             "DEPRECATED: renaming nodes cannot work with metadata, queues and streams that are replicated by Raft. This command does nothing.",
         ),
     ),
+    command(
+        "change_cluster_node_type",
+        &["type"],
+        "",
+        Kind::Deprecated("Every node is a disc node. This command does nothing."),
+    ),
     command("update_cluster_nodes", &["words*"], "", Kind::Deprecated("DEPRECATED: this command does nothing.")),
     command(
         "force_gc",

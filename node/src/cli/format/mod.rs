@@ -1,6 +1,7 @@
 //! How results are printed: tables for people and scripts, and machine formats.
 
 mod csv;
+pub mod erlang;
 mod grid;
 mod json;
 mod table;
@@ -25,6 +26,8 @@ pub enum Formatter {
     Csv,
     /// Plain text.
     Text,
+    /// An Erlang term. Only `cluster_status` has one.
+    Erlang,
 }
 
 impl Formatter {
@@ -37,6 +40,7 @@ impl Formatter {
             "json_stream" => Ok(Formatter::JsonStream),
             "csv" => Ok(Formatter::Csv),
             "string" => Ok(Formatter::Text),
+            "erlang" => Ok(Formatter::Erlang),
             _ => Err(UsageError::UnsupportedFormatter { name: name.to_owned() }),
         }
     }
@@ -55,7 +59,7 @@ impl Formatter {
 /// A list as text, with a line end unless it is empty.
 pub fn rows(formatter: Formatter, columns: &[String], rows: &[Row], headers: bool) -> String {
     match formatter {
-        Formatter::Table | Formatter::Text => table::rows(columns, rows, headers),
+        Formatter::Table | Formatter::Text | Formatter::Erlang => table::rows(columns, rows, headers),
         Formatter::PrettyTable => grid::rows(columns, rows),
         Formatter::Json => json::list(columns, rows),
         Formatter::JsonStream => json::stream(columns, rows),
@@ -66,7 +70,7 @@ pub fn rows(formatter: Formatter, columns: &[String], rows: &[Row], headers: boo
 /// A single text.
 pub fn text(formatter: Formatter, text: &str) -> String {
     match formatter {
-        Formatter::Table | Formatter::Text => format!("{text}\n"),
+        Formatter::Table | Formatter::Text | Formatter::Erlang => format!("{text}\n"),
         Formatter::PrettyTable => grid::output(text),
         Formatter::Json | Formatter::JsonStream => format!("{}\n", serde_json::json!({"message": text})),
         Formatter::Csv => format!("{}\n", csv::field(text)),
