@@ -13,6 +13,13 @@ const CERTIFICATES: &str = "
     $new -keyout node.key -out node.pem -subj /CN=localhost -CA ca.pem -CAkey ca.key \
         -addext subjectAltName=DNS:localhost -addext basicConstraints=CA:FALSE";
 
+const STATIC_SHOVEL: &str = "
+shovel.static.configured.source.uris.1 = amqp://
+shovel.static.configured.source.queue = incoming
+shovel.static.configured.destination.uris.1 = amqp://
+shovel.static.configured.destination.queue = payments
+";
+
 /// A cluster with a secret of its own, and with HTTPS, MQTT and the stream protocol.
 struct Region {
     cluster: Cluster,
@@ -74,8 +81,14 @@ fn two_clusters_follow_each_other_through_planned_and_unplanned_promotions() {
             .pass();
     };
 
+    pass(&east, &west, "following,drill:begins");
+    west.cluster.kill_all();
+    west.cluster[0].configure(|text| text + STATIC_SHOVEL);
+    west.cluster.start_all();
+    pass(&east, &west, "drill:after_a_restart");
+
     // The last of these steps kills the nodes of both clusters.
-    pass(&east, &west, "following,planned,unplanned:interrupted");
+    pass(&east, &west, "planned,unplanned:interrupted");
     for region in [&mut east, &mut west] {
         region.cluster.kill_all();
         region.cluster.start_all();

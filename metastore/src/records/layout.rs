@@ -48,6 +48,7 @@ const MQTT_RETAINED: &str = "mqtt_retained";
 const MARKS: &str = "marks";
 const RESTORES: &str = "restores";
 const STANDBY: &str = "standby";
+const STANDBY_DRILL: &str = "standby_drill";
 const STANDBY_HEARTBEATS: &str = "standby_heartbeats";
 const MQTT_TAKEOVERS: &str = "mqtt_takeovers";
 
@@ -197,6 +198,10 @@ pub(crate) fn standby() -> Path {
     // Built once, because it is looked up for each new connection.
     static PATH: LazyLock<Path> = LazyLock::new(|| path([word(ROOT), word(STANDBY)]));
     PATH.clone()
+}
+
+pub(crate) fn standby_drill() -> Path {
+    path([word(ROOT), word(STANDBY_DRILL)])
 }
 
 pub(crate) fn standby_heartbeat(cluster: u64) -> Path {

@@ -31,6 +31,7 @@ mod queue;
 mod restore;
 mod seal;
 mod standby;
+mod standby_drill;
 mod standby_heartbeat;
 mod stored;
 #[cfg(test)]
@@ -68,6 +69,7 @@ pub use portable::Portable;
 pub use queue::{Member, Queue, QueueKind, SessionOwner};
 pub use restore::RestoreProgress;
 pub use standby::{Claim, QueueBehind, Standby, StandbyRole, Switchover};
+pub use standby_drill::StandbyDrill;
 pub use standby_heartbeat::StandbyHeartbeat;
 pub use stored::{CreateOrGet, Invalid, Record, Stored, Unknown};
 pub use topic_permission::TopicPermission;

@@ -26,4 +26,8 @@ pub trait Extension: Any + Send + Sync {
 
     /// The type and state of each shovel and link on this node.
     fn worker_states(&self) -> Vec<(&'static str, &'static str)>;
+
+    /// Describes the static shovels, and those shovels and upstreams of these virtual hosts that connect to a broker by
+    /// its address. They are what a standby's drill keeps off.
+    fn remote_links(&self, vhosts: &[String]) -> Vec<String>;
 }

@@ -32,11 +32,16 @@ pub async fn promote(state: &NodeState, request: &Request) -> CommandResult {
     if (is_planned && request.flag("force")) || (!is_planned && own_url.is_some()) {
         return Err(invalid("--force is only for an unplanned promotion, and --own-url for a planned one"));
     }
+    if is_planned && request.flag("drill") {
+        return Err(invalid("a drill cannot be --planned, because that would stop the primary"));
+    }
 
     let promotion = if is_planned {
         let own_urls = Vec::from_iter(own_url.or_else(|| warren_standby::own_url(broker, &state.listeners())));
         // It is used twice, and the last third is for completing the promotion or calling it off.
         warren_standby::promote_planned(broker, OPERATOR, own_urls, operation_timeout(request) / 3).await?
+    } else if request.flag("drill") {
+        warren_standby::promote_for_drill(broker, OPERATOR, request.flag("force")).await?
     } else {
         warren_standby::promote(broker, OPERATOR, request.flag("force")).await?
     };
@@ -60,6 +65,7 @@ pub fn status(broker: &Broker) -> CommandResult {
         describe_progress(&status, &mut lines);
         describe_uncovered(&status, &mut lines);
     }
+    describe_links(&status, &mut lines);
     value(json!({"text": lines.join("\n"), DOCUMENT: status}))
 }
 
@@ -82,6 +88,18 @@ fn describe_progress(status: &Status, lines: &mut Vec<String>) {
             "  * '{}' in vhost '{}': {}, {} bytes behind",
             queue.name, queue.vhost, behind.state, behind.lag_bytes
         ));
+    }
+}
+
+fn describe_links(status: &Status, lines: &mut Vec<String>) {
+    if status.drill {
+        lines.push("This is a drill. End it with `warren standby follow URL --discard`.".to_owned());
+    }
+    if !status.remote_links.is_empty() {
+        let heading =
+            if status.drill { "Off during the drill" } else { "Links to other brokers, which --drill keeps off" };
+        lines.push(format!("\n{heading}:"));
+        lines.extend(status.remote_links.iter().map(|link| format!("  * {link}")));
     }
 }
 

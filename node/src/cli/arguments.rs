@@ -163,6 +163,7 @@ const OPTIONS: &[(&str, Option<char>, bool)] = &[
     ("until", None, true),
     ("discard", None, false),
     ("planned", None, false),
+    ("drill", None, false),
     ("own-url", None, true),
 ];
 

@@ -247,6 +247,7 @@ impl Call {
                 Kind::Own(own) => own::run(&self, own).await,
                 _ if self.command.name == "metadata" && self.text("action") == "watch" => own::watch(&self).await,
                 _ if self.command.name == "convert" => self.convert().await,
+                _ if self.command.remote_name() == "standby_promote" => self.promote().await,
                 _ => self.ask().await,
             }
         })
@@ -282,6 +283,20 @@ impl Call {
         match self.call(PLAN_CONVERSION, self.timeout.min(DRY_RUN_TIMEOUT)).await {
             Ok(plan) => self.warn(&plan),
             Err(failure) => return self.failed(&failure),
+        }
+        self.ask().await
+    }
+
+    /// Names the links that a standby is about to start, and promotes it. A refusal is left to the promotion.
+    async fn promote(&self) -> Exit {
+        if self.args.get("drill") != Some(&Value::Bool(true)) {
+            let status = match self.call("standby_status", self.timeout).await {
+                Ok(status) => status.value,
+                Err(failure) => return self.failed(&failure),
+            };
+            for link in status[DOCUMENT]["remote_links"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+                complain!("The {link} will start, and can move another broker's live messages; --drill keeps it off.");
+            }
         }
         self.ask().await
     }

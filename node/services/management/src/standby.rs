@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use serde::Serialize;
 use warren_broker::{Broker, clock};
 use warren_metastore::projections::View;
-use warren_metastore::records::{Standby, StandbyRole};
+use warren_metastore::records::{Standby, StandbyDrill, StandbyRole};
 use warren_proto::ids::GroupId;
 
 use crate::Result;
@@ -111,6 +111,10 @@ pub struct Status {
     pub uncovered_queue_count: usize,
     /// The first of the primary's virtual hosts that are not followed.
     pub uncovered_vhosts: Vec<String>,
+    /// Whether the cluster was promoted for a drill.
+    pub drill: bool,
+    /// The shovels and upstreams that a promotion starts and a drill keeps off, as text.
+    pub remote_links: Vec<String>,
 }
 
 /// A queue in a [`Status`].
@@ -153,7 +157,12 @@ pub fn status(broker: &Broker) -> Result<Status> {
     uncovered_queues.sort_unstable();
     uncovered_queues.truncate(MAX_NAMED);
 
+    let drill = StandbyDrill::get(view.tree())?;
+    let remote_links = remote_links(broker, drill.as_ref().map_or(&vhosts, |drill| &drill.vhosts));
+
     Ok(Status {
+        drill: drill.is_some(),
+        remote_links,
         lag: Lag::at(&standby, clock::now_ms()),
         behind: behind(&view, &standby),
         complete_until: timestamp(standby.complete_ms),
@@ -165,6 +174,17 @@ pub fn status(broker: &Broker) -> Result<Status> {
         uncovered_queues,
         uncovered_queue_count,
     })
+}
+
+/// The shovels and upstreams with which a copy of these virtual hosts would move another broker's messages.
+pub fn remote_links(broker: &Broker, vhosts: &[String]) -> Vec<String> {
+    let shovels = broker.parameters().extension().filter(|_| !vhosts.is_empty());
+    shovels.map(|shovels| shovels.remote_links(vhosts)).unwrap_or_default()
+}
+
+/// Whether a load balancer should send its requests to this cluster.
+pub fn is_primary(broker: &Broker) -> bool {
+    Lag::read(broker).is_none() && !StandbyDrill::exists(&broker.metadata().tree())
 }
 
 fn behind(view: &View, standby: &Standby) -> Vec<Behind> {

@@ -1,7 +1,7 @@
 //! Keeps a node's workers in line with the jobs that are placed on it.
 
 use std::any::Any;
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,14 +14,14 @@ use warren_broker::plugins::Plugin;
 use warren_broker::{Broker, Tasks};
 use warren_client::{Tls, Uri};
 use warren_management::{Code, Error};
-use warren_metastore::records::Standby;
+use warren_metastore::records::{Standby, StandbyDrill};
 use warren_proto::ids::Reference;
 
 use crate::Settings;
 use crate::claimant::{Claimant, Grant};
 use crate::end::Protocol;
 use crate::federation::{Upstream, check_set};
-use crate::job::{self, Job, JobId, Jobs, Kind};
+use crate::job::{self, Job, JobId, Jobs, Key, Kind};
 use crate::lease::Lease;
 use crate::placement::Claim;
 use crate::shovel::Shovel;
@@ -157,6 +157,9 @@ impl Service {
             Some("the feature flag warren_0.2.0 is disabled")
         } else if !self.broker.plugins().is_enabled(plugin) {
             Some("its plugin is disabled")
+        } else if self.is_off_for_drill(job) {
+            // It is looked at first, since the command that ends a drill makes the cluster a standby again.
+            Some("this cluster was promoted for a drill")
         } else if self.is_on_standby(job) {
             Some("this cluster is a warm standby")
         } else if job.awaits_encryption {
@@ -175,6 +178,13 @@ impl Service {
             return Standby::active(&metadata.tree()).is_some_and(|standby| standby.all_vhosts);
         }
         metadata.is_standby_vhost(&job.key.vhost)
+    }
+
+    fn is_off_for_drill(&self, job: &Job) -> bool {
+        match StandbyDrill::get(&self.broker.metadata().tree()) {
+            Ok(drill) => drill.is_some_and(|drill| job.is_remote_link(&drill.vhosts)),
+            Err(_) => true,
+        }
     }
 
     fn can_run(&self, job: &Job) -> bool {
@@ -261,6 +271,18 @@ fn check_uri(author: &Author<'_>, protocol: Protocol, uri: &Uri) -> Option<Strin
 impl Extension for Service {
     fn worker_states(&self) -> Vec<(&'static str, &'static str)> {
         self.page(0, usize::MAX).iter().map(|status| (status.kind().name(), status.label())).collect()
+    }
+
+    fn remote_links(&self, vhosts: &[String]) -> Vec<String> {
+        // An upstream has a link for each federated queue and exchange, and is named once.
+        let describe = |Key { vhost, name, kind, upstream, .. }: &Key| match kind {
+            Kind::Static => format!("static shovel '{name}'"),
+            Kind::Dynamic => format!("shovel '{name}' in vhost '{vhost}'"),
+            Kind::Exchange | Kind::Queue => format!("federation upstream '{upstream}' in vhost '{vhost}'"),
+        };
+        let jobs = self.jobs();
+        let remote = jobs.values().filter(|job| job.is_remote_link(vhosts));
+        remote.map(|job| describe(&job.key)).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     fn validate(&self, author: &Author<'_>, vhost: &str, component: &str, value: &Value) -> Vec<String> {

@@ -6,7 +6,7 @@ use warren_broker::Broker;
 use warren_broker::operations::Actor;
 use warren_broker::operations::admin::check_unprotected;
 use warren_metastore::projections::View;
-use warren_metastore::records::{Claim, MqttSession, Parameter, Standby, StandbyRole};
+use warren_metastore::records::{Claim, MqttSession, Parameter, Standby, StandbyDrill, StandbyRole};
 use warren_metastore::tree::Op;
 
 use crate::error::{Error, Result};
@@ -70,12 +70,15 @@ fn begin(broker: &Broker, standby: &mut Standby, wanted: &Follow, primary: &Desc
         StandbyRole::Following | StandbyRole::Yielding | StandbyRole::Promoted => {}
     }
 
-    // Only a promotion turns copies back into queues, so no virtual host can be dropped here.
+    // Only a promotion turns copies back into queues, so no virtual host can be dropped here. Neither can one of a
+    // drill, whose links would start.
     let view = broker.metadata().projections().load();
     let claimed = Standby::vhosts(view.tree());
+    let mut drilled = StandbyDrill::get(view.tree())?.unwrap_or_default().vhosts;
+    drilled.retain(|name| view.vhost(name).is_some());
     let all = wanted.vhosts.is_empty();
-    if let Some(vhost) = claimed.iter().find(|name| !all && view.vhost(name).is_some() && !wanted.vhosts.contains(name))
-    {
+    let is_left_out = |name: &&String| !all && view.vhost(name).is_some() && !wanted.vhosts.contains(name);
+    if let Some(vhost) = claimed.iter().chain(&drilled).find(is_left_out) {
         return Err(Error::VhostLeftOut { vhost: vhost.clone() });
     }
 
@@ -85,8 +88,8 @@ fn begin(broker: &Broker, standby: &mut Standby, wanted: &Follow, primary: &Desc
     }
 
     let named = if all { &primary.vhosts } else { &wanted.vhosts };
-    let mut ops = Vec::new();
-    for vhost in named.iter().chain(&claimed).collect::<BTreeSet<_>>() {
+    let mut ops = vec![StandbyDrill::clear()];
+    for vhost in named.iter().chain(&claimed).chain(&drilled).collect::<BTreeSet<_>>() {
         if !claimed.contains(vhost) {
             if wanted.discard {
                 check_discardable(broker, &view, vhost)?;

@@ -31,6 +31,6 @@ pub use error::Error;
 pub use follow::{Follow, follow};
 pub use link::{Dialer, HttpDialer, Link, LinkError};
 pub use primary::serve;
-pub use promotion::{Promotion, promote};
+pub use promotion::{Promotion, promote, promote_for_drill};
 pub use service::Service;
 pub use switchover::{own_url, promote_planned};

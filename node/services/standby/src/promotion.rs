@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use warren_broker::operations::Actor;
 use warren_broker::{Broker, clock};
 use warren_env::time::Instant;
-use warren_management::standby::timestamp;
-use warren_metastore::records::{Standby, StandbyRole};
+use warren_management::standby::{remote_links, timestamp};
+use warren_metastore::records::{Standby, StandbyDrill, StandbyRole};
 
 use crate::error::{Error, Result};
 use crate::metadata::interim_suffix;
@@ -16,6 +16,10 @@ use crate::state::{self, POLL_INTERVAL};
 /// How long a command waits for a promotion that it has committed.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(90);
 const NOT_FENCED: &str = "nothing stops the other cluster from serving: keep clients away from it";
+const IN_DRILL: &str =
+    "this is a drill, and nothing is copied until you end it with `warren standby follow URL --discard`";
+/// Objects that one warning names. The others are counted.
+const MAX_NAMED: usize = 10;
 
 /// A finished promotion.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,6 +28,8 @@ pub struct Promotion {
     pub complete_ms: u64,
     /// The primary had stopped by then, so nothing was lost.
     pub is_planned: bool,
+    /// It is a rehearsal, and the primary goes on serving.
+    pub is_drill: bool,
     /// What the operator still has to see to.
     pub warnings: Vec<String>,
 }
@@ -31,11 +37,16 @@ pub struct Promotion {
 impl Promotion {
     /// As the HTTP API and the command line give it to programs.
     pub fn to_json(&self) -> Value {
-        json!({"complete_until": timestamp(self.complete_ms), "planned": self.is_planned, "warnings": self.warnings})
+        json!({
+            "complete_until": timestamp(self.complete_ms),
+            "planned": self.is_planned,
+            "drill": self.is_drill,
+            "warnings": self.warnings,
+        })
     }
 }
 
-/// Promotes without asking the primary. A repetition reports the same promotion.
+/// Promotes without asking the primary. A repetition reports the same promotion. After a drill, it starts the links.
 ///
 /// `force` is for a standby whose first copy is not complete, and for a primary that yields to a standby that is gone.
 #[warren_env::boxed]
@@ -43,6 +54,7 @@ pub async fn promote(broker: &Broker, actor: &Actor, force: bool) -> Result<Prom
     actor.require_administrator()?;
     state::fence(broker).await?;
 
+    let vhosts = promoted_vhosts(broker)?;
     let committed = state::update(broker, &|standby| {
         match standby.role() {
             StandbyRole::Promoted if standby.epoch == 0 => return Err(Error::NotStandby),
@@ -55,12 +67,61 @@ pub async fn promote(broker: &Broker, actor: &Actor, force: bool) -> Result<Prom
                 commit(standby);
             }
         }
-        Ok(Vec::new())
+        Ok(vec![StandbyDrill::clear()])
     })
     .await?;
 
     tracing::info!(%actor, force, "promoting the standby");
-    await_completion(broker, &committed).await
+    let mut promotion = await_completion(broker, &committed).await?;
+    let links = enumerate(&remote_links(broker, &vhosts));
+    promotion.warnings.extend(links.map(|links| format!("these now move the live messages of other brokers: {links}")));
+    Ok(promotion)
+}
+
+/// Promotes for a rehearsal, in which nothing connects to the brokers of production. It may be repeated.
+#[warren_env::boxed]
+pub async fn promote_for_drill(broker: &Broker, actor: &Actor, force: bool) -> Result<Promotion> {
+    actor.require_administrator()?;
+    state::fence(broker).await?;
+    if !broker.feature_flags().has_warren_0_5() {
+        return Err(Error::DrillUnsupported);
+    }
+
+    let committed = state::update(broker, &|standby| {
+        let tree = broker.metadata().tree();
+        match standby.role() {
+            StandbyRole::Promoted | StandbyRole::Promoting if StandbyDrill::exists(&tree) => Ok(Vec::new()),
+            StandbyRole::Promoted => Err(Error::NotStandby),
+            StandbyRole::Promoting | StandbyRole::Yielding => Err(Error::Busy),
+            StandbyRole::Following if standby.switchover.is_some() => Err(Error::Busy),
+            StandbyRole::Following if standby.complete_ms == 0 && !force => Err(Error::Incomplete),
+            StandbyRole::Following => {
+                // One command stores both, so no crash can open the virtual hosts without the mark.
+                commit(standby);
+                Ok(vec![StandbyDrill { vhosts: Standby::vhosts(&tree) }.put()])
+            }
+        }
+    })
+    .await?;
+
+    tracing::info!(%actor, force, "promoting the standby for a drill");
+    let mut promotion = await_completion(broker, &committed).await?;
+    let links = enumerate(&remote_links(broker, &promoted_vhosts(broker)?));
+    promotion.warnings.extend(links.map(|links| format!("these stay off until a promotion without --drill: {links}")));
+    Ok(promotion)
+}
+
+/// The virtual hosts that are followed, or in a drill.
+fn promoted_vhosts(broker: &Broker) -> Result<Vec<String>> {
+    let tree = broker.metadata().tree();
+    Ok(StandbyDrill::get(&tree)?.map_or_else(|| Standby::vhosts(&tree), |drill| drill.vhosts))
+}
+
+/// The first of the items for a warning, or `None` if there are none.
+pub(crate) fn enumerate(items: &[String]) -> Option<String> {
+    let (named, others) = items.split_at(items.len().min(MAX_NAMED));
+    let more = if others.is_empty() { String::new() } else { format!(", and {} more", others.len()) };
+    (!named.is_empty()).then(|| named.join(", ") + more.as_str())
 }
 
 pub(crate) fn commit(standby: &mut Standby) {
@@ -83,9 +144,13 @@ pub(crate) async fn await_completion(broker: &Broker, committed: &Standby) -> Re
     }
 
     let is_planned = committed.switchover.is_some();
-    let mut warnings = if is_planned { Vec::new() } else { vec![NOT_FENCED.to_owned()] };
+    let is_drill = StandbyDrill::exists(&broker.metadata().tree());
+    let mut warnings = Vec::new();
+    if !is_planned {
+        warnings.push(if is_drill { IN_DRILL } else { NOT_FENCED }.to_owned());
+    }
     warnings.extend(interim_names_warning(broker));
-    Ok(Promotion { complete_ms: committed.complete_ms, is_planned, warnings })
+    Ok(Promotion { complete_ms: committed.complete_ms, is_planned, is_drill, warnings })
 }
 
 /// No client knows of a queue that was promoted under its interim name.

@@ -7,7 +7,6 @@ use axum::http::StatusCode;
 use serde_json::{Value, json};
 use warren_management::health::{self, Health, QuorumCheck, Severity};
 use warren_management::queues::Selector;
-use warren_management::standby::Lag;
 use warren_management::{cluster, listener_health};
 
 use crate::Role::{Anyone, Management};
@@ -163,7 +162,7 @@ fn in_service(call: &Call) -> Result {
 }
 
 fn is_primary(call: &Call) -> Result {
-    expect(Lag::read(&call.broker).is_none(), "the cluster is a warm standby", json!({}))
+    expect(warren_management::standby::is_primary(&call.broker), "the cluster is a warm standby", json!({}))
 }
 
 fn below_limit(call: &Call) -> Result {

@@ -25,6 +25,7 @@ pub fn routes() -> Vec<Route> {
         Route::new("POST /standby/promote", Administrator, "Promote this standby", promote).body(&[
             "planned:boolean",
             "force:boolean?",
+            "drill:boolean?",
             "own_urls:array?",
         ]),
         Route::new("POST /standby/link", Administrator, "Serve another cluster's binary call", link),
@@ -49,6 +50,8 @@ struct PromoteBody {
     #[serde(default)]
     force: bool,
     #[serde(default)]
+    drill: bool,
+    #[serde(default)]
     own_urls: Vec<String>,
 }
 
@@ -67,9 +70,12 @@ async fn follow(call: Call) -> Result {
 }
 
 async fn promote(call: Call) -> Result {
-    let PromoteBody { planned, force, mut own_urls } = body(&call)?;
+    let PromoteBody { planned, force, drill, mut own_urls } = body(&call)?;
     if (planned && force) || (!planned && !own_urls.is_empty()) {
         return Err(ApiError::bad_request("force is only for an unplanned promotion, and own_urls for a planned one"));
+    }
+    if planned && drill {
+        return Err(ApiError::bad_request("a drill cannot be planned, because that would stop the primary"));
     }
     if own_urls.is_empty() {
         own_urls.extend(warren_standby::own_url(&call.broker, &call.process.listeners()));
@@ -78,6 +84,8 @@ async fn promote(call: Call) -> Result {
     let actor = call.actor();
     let promotion = if planned {
         warren_standby::promote_planned(&call.broker, &actor, own_urls, SWITCHOVER_TIMEOUT).await?
+    } else if drill {
+        warren_standby::promote_for_drill(&call.broker, &actor, force).await?
     } else {
         warren_standby::promote(&call.broker, &actor, force).await?
     };

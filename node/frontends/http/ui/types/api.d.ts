@@ -356,6 +356,8 @@ declare namespace Api {
     uncovered_queues: StandbyQueue[];
     uncovered_queue_count: number;
     uncovered_vhosts: string[];
+    drill: boolean;
+    remote_links: string[];
   }
 
   interface StandbyQueue {

@@ -14,8 +14,8 @@ use crate::error::Result;
 use crate::pump::{self, Pump};
 use crate::status::State;
 use crate::worker::Worker;
-pub use definition::Shovel;
-use definition::{DeleteAfter, Side, Terminus};
+use definition::{DeleteAfter, Terminus};
+pub use definition::{Shovel, Side};
 use transform::Transform;
 
 /// Runs for as long as the source stays connected. Returns `Ok` once the shovel has finished.

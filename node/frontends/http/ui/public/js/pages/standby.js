@@ -26,7 +26,8 @@ import { hasRole } from "../session.js";
 /** @param {string | null} time */
 const shown = (time) => time && dateTime(Date.parse(time));
 
-function promote() {
+/** @param {Api.Standby} status */
+function promote({ remote_links }) {
   const hint = "Only for a planned promotion, if the primary does not reach this node at its host name and port.";
   openForm({
     title: "Promote this standby",
@@ -34,12 +35,15 @@ function promote() {
     danger: true,
     fields: () => [
       checkbox("planned", "Planned: stop the primary first, lose nothing, and make it the standby", true),
+      checkbox("drill", "Drill: keep static shovels and links to other brokers off; it cannot be planned", false),
       input("url", "This cluster's URL", { hint }),
       notice("warn", "An unplanned promotion loses what has not arrived, and does not stop the primary from serving."),
+      ...remote_links.map((link) => notice("warn", `Except in a drill, the ${link} will move live messages.`)),
     ],
-    submit: async ({ planned, url }) => {
+    submit: async ({ planned, drill, url }) => {
+      const options = { planned: Boolean(planned), drill: Boolean(drill) };
       /** @type {Api.Promotion} */
-      const done = await post("standby/promote", { planned: Boolean(planned), own_urls: url ? [url] : [] });
+      const done = await post("standby/promote", { ...options, own_urls: url ? [url] : [] });
       return [
         notice("good", `Promoted. Nothing is missing up to ${shown(done.complete_until)}.`),
         done.warnings.map((warning) => notice("warn", `Warning: ${warning}.`)),
@@ -79,6 +83,7 @@ export const standbyPage = async () => {
         "Warm standby",
         when(status.complete_until, `Promoted with nothing missing up to ${shown(status.complete_until)}`),
       ),
+      when(status.drill, notice("warn", "This is a drill: static shovels and links to other brokers are off.")),
       panel(empty(["This cluster is not a standby. It becomes one with ", code("warren standby follow URL"), "."])),
     ];
 
@@ -86,7 +91,10 @@ export const standbyPage = async () => {
     heading(
       "Warm standby",
       `Follows ${status.upstream.join(", ")}`,
-      when(hasRole("administrator"), button("Promote", promote, "danger")),
+      when(
+        hasRole("administrator"),
+        button("Promote", () => promote(status), "danger"),
+      ),
     ),
     when(status.error, notice("warn", status.error)),
     stats({

@@ -1,0 +1,40 @@
+"""West rehearses a failover while east serves, and is restarted meanwhile."""
+
+import json
+
+from backup.site import REFUSED, UNAVAILABLE, WAIT
+from scenario import eventually
+
+from standby.region import Region
+
+
+def shovels(region: Region) -> dict[str, str]:
+    """Why each shovel is off, or else its state."""
+    return {shovel["name"]: shovel.get("reason") or shovel["state"] for shovel in json.loads(region.http("GET", "shovels"))}
+
+
+def test_a_drill_begins_with_the_links_named(east: Region, west: Region) -> None:
+    source = {"src-uri": f"amqp://guest:guest@127.0.0.1:{east.nodes[0]['amqp']}", "src-queue": east.declare("incoming", "quorum")}
+    shovel = {**source, "dest-uri": "amqp://", "dest-queue": east.declare("payments", "quorum")}
+    east.run("ctl", "set_parameter", "shovel", "intake", json.dumps(shovel))
+    west.catch_up()
+    assert west.status()["remote_links"] == ["shovel 'intake' in vhost '/'"]
+
+    west.run("standby", "promote", "--drill", "--planned", status=REFUSED, says="cannot be --planned")
+    west.run("standby", "promote", "--drill", says="shovel 'intake'")
+    west.publish("payments", ["rehearsed"])
+
+
+def test_its_links_stay_off_after_a_restart(east: Region, west: Region) -> None:
+    assert eventually(lambda: shovels(west)["move"] == "running", WAIT), shovels(west)
+    assert "drill" in shovels(west)["intake"] and "drill" in shovels(west)["configured"]
+    west.http("GET", "health/checks/is-primary", 503)
+    east.publish("incoming", ["real"] * 20)
+    east.await_depth("payments", 20)
+
+    west.run("standby", "follow", east.url(), "--discard", "--vhost", "shop", status=UNAVAILABLE, says="must be named again")
+    east.run("ctl", "clear_parameter", "shovel", "intake")
+    west.run("standby", "follow", east.url(0), east.url(1), "--discard")
+    west.catch_up()
+    assert not west.status()["drill"]
+    assert eventually(lambda: west.definitions() == east.definitions(), WAIT)
