@@ -50,6 +50,7 @@ const RESTORES: &str = "restores";
 const STANDBY: &str = "standby";
 const STANDBY_DRILL: &str = "standby_drill";
 const STANDBY_HEARTBEATS: &str = "standby_heartbeats";
+const STANDBY_ORIGIN: &str = "standby_origin";
 const MQTT_TAKEOVERS: &str = "mqtt_takeovers";
 
 /// Components of runtime parameters that are records of their own.
@@ -202,6 +203,10 @@ pub(crate) fn standby() -> Path {
 
 pub(crate) fn standby_drill() -> Path {
     path([word(ROOT), word(STANDBY_DRILL)])
+}
+
+pub(crate) fn standby_origin() -> Path {
+    path([word(ROOT), word(STANDBY_ORIGIN)])
 }
 
 pub(crate) fn standby_heartbeat(cluster: u64) -> Path {

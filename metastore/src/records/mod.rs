@@ -33,6 +33,7 @@ mod seal;
 mod standby;
 mod standby_drill;
 mod standby_heartbeat;
+mod standby_origin;
 mod stored;
 #[cfg(test)]
 mod tests;
@@ -71,6 +72,7 @@ pub use restore::RestoreProgress;
 pub use standby::{Claim, QueueBehind, Standby, StandbyRole, Switchover};
 pub use standby_drill::StandbyDrill;
 pub use standby_heartbeat::StandbyHeartbeat;
+pub use standby_origin::StandbyOrigin;
 pub use stored::{CreateOrGet, Invalid, Record, Stored, Unknown};
 pub use topic_permission::TopicPermission;
 pub use user::{HashingAlgorithm, User};

@@ -105,8 +105,11 @@ fn describe_links(status: &Status, lines: &mut Vec<String>) {
 
 fn describe_uncovered(status: &Status, lines: &mut Vec<String>) {
     lines.push("\nNot covered:\n  * exclusive queues, and transient queues without mirrors".to_owned());
-    let remedy =
-        if status.all_vhosts { "it has data of its own here; delete it here" } else { "follow again with --vhost" };
+    let remedy = if status.all_vhosts {
+        "one of the clusters has it as its own; delete it here if it has data, or else name it with --vhost"
+    } else {
+        "follow again with --vhost"
+    };
     for vhost in &status.uncovered_vhosts {
         lines.push(format!("  * vhost '{vhost}': {remedy} to cover it"));
     }

@@ -44,6 +44,11 @@ class Region(Site):
         exported = json.loads(self.http("GET", "definitions"))
         return {name: exported[name] for name in DEFINITIONS}
 
+    def is_absent(self, path: str) -> bool:
+        """For a path such as `users/NAME`."""
+        listing, name = path.split("/")
+        return all(item["name"] != name for item in json.loads(self.http("GET", listing)))
+
     def problems(self) -> set[str]:
         return {finding["problem"] for finding in json.loads(self.http("GET", "health/findings"))["findings"]}
 

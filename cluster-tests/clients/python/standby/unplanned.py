@@ -30,6 +30,12 @@ def test_a_promotion_is_interrupted(east: Region, west: Region) -> None:
     assert "paused" in plain, rows
     assert eventually(lambda: plain <= {queue["name"] for queue in east.status()["uncovered_queues"]}, WAIT), plain
 
+    west.http("PUT", "users/leaver", 201, '{"password": "leaver", "tags": "administrator"}')
+    west.http("PUT", "vhosts/closed", 201)
+    west.http("PUT", "global-parameters/retired", 201, '{"value": 1}')
+    east.http("PUT", "users/on-call", 201, '{"password": "on-call", "tags": "administrator"}')
+    east.catch_up()
+
     west.publish(west.declare("plain", "classic"), ["not covered"])
     confirmed_at = time.time()
     east.catch_up()
@@ -63,14 +69,25 @@ def test_it_ends_by_itself_after_the_crash(east: Region) -> None:
 
 
 def test_the_old_primary_follows_after_the_crash(east: Region, west: Region) -> None:
+    deleted = ["users/leaver", "vhosts/closed", "global-parameters/retired"]
+    for path in deleted:
+        east.http("DELETE", path, 204)
+    east.run("ctl", "set_permissions", "on-call", ".*", ".*", ".*")
     east.publish("work", ["east"])
     west.publish("work", ["west"])
     west.publish(west.declare("only-west", "quorum"), ["west"])
     west.run("standby", "follow", east.url(), status=UNAVAILABLE, says="--discard")
     west.run("backup", "create", west.files / "before-following")
-    west.http("PUT", "standby", 200, json.dumps({"urls": [east.url()], "discard": True}))
+    assert "on-call" in west.http("PUT", "standby", 200, json.dumps({"urls": [east.url()], "discard": True}))
     west.catch_up()
-    assert west.definitions() == east.definitions()
+    for path in [*deleted, "users/on-call"]:
+        assert eventually(lambda path=path: west.is_absent(path), WAIT), path
+
+    # Created anew, a user is no longer east's own.
+    east.http("DELETE", "users/on-call", 204)
+    east.http("PUT", "users/on-call", 201, '{"password": "shared", "tags": ""}')
+    west.catch_up()
+    assert eventually(lambda: west.definitions() == east.definitions(), WAIT)
 
     assert json.loads(west.http("POST", "standby/promote", 200, '{"planned": true}'))["planned"]
     assert (west.bodies("work"), west.bodies("plain")) == (["east"], [])

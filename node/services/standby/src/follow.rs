@@ -6,11 +6,13 @@ use warren_broker::Broker;
 use warren_broker::operations::Actor;
 use warren_broker::operations::admin::check_unprotected;
 use warren_metastore::projections::View;
-use warren_metastore::records::{Claim, MqttSession, Parameter, Standby, StandbyDrill, StandbyRole};
+use warren_metastore::records::{Claim, MqttSession, Parameter, Standby, StandbyDrill, StandbyOrigin, StandbyRole};
 use warren_metastore::tree::Op;
 
 use crate::error::{Error, Result};
 use crate::link::{Remote, Urls};
+use crate::origin::Shared;
+use crate::promotion::enumerate;
 use crate::protocol::Description;
 use crate::state;
 
@@ -41,7 +43,8 @@ pub async fn follow(broker: &Broker, actor: &Actor, wanted: Follow) -> Result<Ve
     if primary.role() != StandbyRole::Promoted {
         return Err(Error::Chained);
     }
-    if let Some(missing) = wanted.vhosts.iter().find(|vhost| !primary.vhosts.contains(vhost)) {
+    let exists = |vhost: &String| primary.vhosts.contains(vhost) || primary.own_vhosts.contains(vhost);
+    if let Some(missing) = wanted.vhosts.iter().find(|vhost| !exists(vhost)) {
         return Err(Error::NoSuchVhost { vhost: missing.clone() });
     }
 
@@ -54,7 +57,16 @@ pub async fn follow(broker: &Broker, actor: &Actor, wanted: Follow) -> Result<Ve
     .await?;
 
     tracing::info!(%actor, primary = ?urls.addresses(), vhosts = ?wanted.vhosts, discard = wanted.discard, "following a primary");
-    Ok(if urls.use_tls() { Vec::new() } else { vec![NO_TLS.to_owned()] })
+    let mut warnings = if urls.use_tls() { Vec::new() } else { vec![NO_TLS.to_owned()] };
+    warnings.extend(enumerate(&primary.own_users).map(|users| {
+        format!(
+            "the primary had these users of its own as a standby, and they are copied only if created anew: {users}"
+        )
+    }));
+    warnings.extend(enumerate(&primary.own_vhosts).filter(|_| wanted.vhosts.is_empty()).map(|vhosts| {
+        format!("the primary had these vhosts of its own as a standby, and they are copied only with --vhost: {vhosts}")
+    }));
+    Ok(warnings)
 }
 
 /// Changes the record, and returns the operations that claim the virtual hosts.
@@ -88,8 +100,9 @@ fn begin(broker: &Broker, standby: &mut Standby, wanted: &Follow, primary: &Desc
     }
 
     let named = if all { &primary.vhosts } else { &wanted.vhosts };
+    let deleted = if all { deleted_vhosts(&view, primary)? } else { Vec::new() };
     let mut ops = vec![StandbyDrill::clear()];
-    for vhost in named.iter().chain(&claimed).chain(&drilled).collect::<BTreeSet<_>>() {
+    for vhost in named.iter().chain(&claimed).chain(&drilled).chain(&deleted).collect::<BTreeSet<_>>() {
         if !claimed.contains(vhost) {
             if wanted.discard {
                 check_discardable(broker, &view, vhost)?;
@@ -108,6 +121,24 @@ fn begin(broker: &Broker, standby: &mut Standby, wanted: &Follow, primary: &Desc
     *standby =
         Standby { revision, heartbeat_ms, ..state::next_epoch(standby, StandbyRole::Following, primary.cluster, all) };
     Ok(ops)
+}
+
+/// The virtual hosts that both clusters had, and that the primary has deleted since. A claim has them deleted here too.
+fn deleted_vhosts(view: &View, primary: &Description) -> Result<Vec<String>> {
+    let tree = view.tree();
+    let shared = Shared::with(tree, primary.cluster, primary.copied_revision)?;
+    let origin = StandbyOrigin::get(tree)?;
+
+    let mut vhosts = primary.copied_vhosts.clone();
+    if origin.cluster == primary.cluster {
+        vhosts.extend(origin.followed_vhosts);
+    }
+    vhosts.retain(|name| {
+        shared.contains(tree, Claim::Vhost(name))
+            && !primary.vhosts.contains(name)
+            && !primary.own_vhosts.contains(name)
+    });
+    Ok(vhosts)
 }
 
 /// Whether a virtual host has more than it was created with. Permissions do not count.

@@ -18,6 +18,7 @@ use crate::error::{Error, Result};
 use crate::follow::has_own_data;
 use crate::link::{Remote, Urls};
 use crate::metadata::{Image, Plan};
+use crate::origin::Shared;
 use crate::protocol::{Call, ReadMetadata, Reading};
 use crate::state::{self, POLL_INTERVAL};
 
@@ -44,6 +45,8 @@ struct Follower<'a> {
     copier: Copier,
     image: Image,
     primary_vhosts: Vec<String>,
+    /// The primary's own virtual hosts, which are followed only by name.
+    withheld_vhosts: Vec<String>,
     checkpoint: Option<Checkpoint>,
     /// The time of the last checkpoint that was reached. It may not be stored yet.
     complete_ms: u64,
@@ -68,6 +71,7 @@ pub async fn run(broker: &Arc<Broker>, began: &Standby) -> Result {
         copier: Copier::new(Arc::clone(broker.queue_hosts()), began.epoch),
         image: Image::new(began.clock_offset_ms),
         primary_vhosts: began.other_vhosts.clone(),
+        withheld_vhosts: Vec::new(),
         checkpoint: None,
         complete_ms: 0,
         complete_revision: Some(Reference(0)),
@@ -135,7 +139,9 @@ impl Follower<'_> {
         let offset_ms = clock_offset(self.image.clock_offset_ms(), requested_ms, received_ms, reading.now_ms);
         self.image.set_clock_offset(offset_ms);
         self.image.load(&reading)?;
+        self.image.set_shared(Shared::with(&self.broker.metadata().tree(), standby.cluster, reading.copied_revision)?);
         self.primary_vhosts = reading.vhosts;
+        self.withheld_vhosts = reading.own_vhosts;
         copied?;
 
         let outflows = awaited.iter().map(|group| (GroupId(*group), reading.outflows.get(group).cloned())).collect();
@@ -272,6 +278,7 @@ impl Follower<'_> {
         let other_vhosts: Vec<String> = self
             .primary_vhosts
             .iter()
+            .chain(&self.withheld_vhosts)
             .filter(|vhost| !broker.metadata().is_standby_vhost(vhost))
             .take(MAX_NAMED)
             .cloned()

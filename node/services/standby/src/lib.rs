@@ -19,6 +19,7 @@ mod follower;
 mod heartbeat;
 mod link;
 mod metadata;
+mod origin;
 mod primary;
 mod promotion;
 mod protocol;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 use warren_broker::Broker;
-use warren_metastore::records::StandbyRole;
+use warren_metastore::records::{Claim, Standby, StandbyOrigin, StandbyRole};
 
 use crate::error::{Error, Result};
 use crate::protocol::{Call, Description, Reply, Request, VERSION};
-use crate::{heartbeat, metadata, state, yielding};
+use crate::{heartbeat, metadata, origin, state, yielding};
 
 /// Replies to what a [`Link`](crate::Link) has carried. The caller has checked that it comes from an administrator.
 #[warren_env::boxed]
@@ -54,14 +54,9 @@ async fn handle(broker: &Arc<Broker>, request: Bytes) -> Result<Reply> {
 async fn dispatch(broker: &Arc<Broker>, call: Call, caller: u64) -> Result<Bytes> {
     let own = state::read(broker)?;
     match call {
-        Call::Describe(()) => {
-            let vhosts = metadata::vhost_names(&broker.metadata().projections().load());
-            let description =
-                Description { cluster: broker.cluster().id, role: own.role, switchover: own.switchover, vhosts };
-            Ok(description.encode_to_vec().into())
-        }
+        Call::Describe(()) => Ok(describe(broker, own, caller)?.encode_to_vec().into()),
         _ if own.role() == StandbyRole::Following => Err(Error::Chained),
-        Call::ReadMetadata(request) => metadata::export(broker, request).await,
+        Call::ReadMetadata(request) => metadata::export(broker, request, caller).await,
         Call::ReadQueues(request) => {
             let updates = broker.queue_hosts().serve_standby(request).await?;
             // It comes second, so that a disk image with this heartbeat also has these messages.
@@ -71,4 +66,22 @@ async fn dispatch(broker: &Arc<Broker>, call: Call, caller: u64) -> Result<Bytes
         Call::CheckCovered(scope) => yielding::check_covered(broker, &scope).await.map(|()| Bytes::new()),
         Call::Yield(request) => yielding::begin(broker, &request).await.map(|()| Bytes::new()),
     }
+}
+
+fn describe(broker: &Broker, own: Standby, caller: u64) -> Result<Description> {
+    let view = broker.metadata().projections().load();
+    let origin = StandbyOrigin::get(view.tree())?;
+    let is_own = |object: Claim<'_>| origin.is_own(view.tree(), object);
+    let (own_vhosts, vhosts) = metadata::vhost_names(&view).into_iter().partition(|name| is_own(Claim::Vhost(name)));
+
+    Ok(Description {
+        cluster: broker.cluster().id,
+        role: own.role,
+        switchover: own.switchover,
+        vhosts,
+        own_vhosts,
+        own_users: origin.own_users.iter().filter(|name| is_own(Claim::User(name))).cloned().collect(),
+        copied_revision: origin::copied_revision(&origin, caller),
+        copied_vhosts: if origin.cluster == caller { origin.followed_vhosts.clone() } else { Vec::new() },
+    })
 }

@@ -11,6 +11,7 @@ use warren_metastore::records::{Standby, StandbyDrill, StandbyRole};
 
 use crate::error::{Error, Result};
 use crate::metadata::interim_suffix;
+use crate::origin;
 use crate::state::{self, POLL_INTERVAL};
 
 /// How long a command waits for a promotion that it has committed.
@@ -176,6 +177,12 @@ pub(crate) async fn complete(broker: &Broker, began: &Standby) -> Result {
 
     // The credentials go. The switchover stays, since the old primary may ask for its outcome at any later time.
     state::advance(broker, began, &|standby| {
+        // A primary that takes its own queues back has copied nothing, and keeps the origin that it had.
+        let mut ops = vec![Standby::clear()];
+        if standby.revision > 0 && broker.feature_flags().has_warren_0_5() {
+            ops.push(origin::at_promotion(&broker.metadata().projections().load(), standby)?.put());
+        }
+
         *standby = Standby {
             role: StandbyRole::Promoted.into(),
             epoch: standby.epoch,
@@ -184,7 +191,7 @@ pub(crate) async fn complete(broker: &Broker, began: &Standby) -> Result {
             switchover: standby.switchover.take(),
             ..Standby::default()
         };
-        Ok(vec![Standby::clear()])
+        Ok(ops)
     })
     .await?;
 

@@ -111,8 +111,22 @@ pub struct Description {
     pub role: i32,
     #[prost(message, optional, tag = "3")]
     pub switchover: Option<Switchover>,
+    /// Those that a standby of all virtual hosts follows.
     #[prost(string, repeated, tag = "4")]
     pub vhosts: Vec<String>,
+    /// The others, which the cluster had of its [own](crate::origin) as a standby. Release 0.4.0 ends before this
+    /// field.
+    #[prost(string, repeated, tag = "5")]
+    pub own_vhosts: Vec<String>,
+    /// Its own users, which no standby gets.
+    #[prost(string, repeated, tag = "6")]
+    pub own_users: Vec<String>,
+    /// If it was the caller's standby: the revision of the caller's metadata that it was promoted with.
+    #[prost(uint64, tag = "7")]
+    pub copied_revision: u64,
+    /// And the virtual hosts that it followed.
+    #[prost(string, repeated, tag = "8")]
+    pub copied_vhosts: Vec<String>,
 }
 
 /// The primary's metadata at some moment during the call.
@@ -126,7 +140,7 @@ pub struct Reading {
     /// Their secrets are in plain text.
     #[prost(message, repeated, tag = "3")]
     pub rows: Vec<Row>,
-    /// All of the primary's virtual hosts.
+    /// As [`Description::vhosts`].
     #[prost(string, repeated, tag = "4")]
     pub vhosts: Vec<String>,
     /// The primary's cluster time.
@@ -135,6 +149,12 @@ pub struct Reading {
     /// Those of [`ReadMetadata::deleted`] that are known, by group.
     #[prost(btree_map = "fixed64, message", tag = "6")]
     pub outflows: BTreeMap<u64, Outflow>,
+    /// As [`Description::own_vhosts`].
+    #[prost(string, repeated, tag = "7")]
+    pub own_vhosts: Vec<String>,
+    /// As [`Description::copied_revision`].
+    #[prost(uint64, tag = "8")]
+    pub copied_revision: u64,
     /// Letters may be in a queue that these records no longer have.
     #[prost(bool, tag = "15")]
     pub is_draining: bool,

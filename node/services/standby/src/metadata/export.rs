@@ -7,21 +7,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
-use warren_broker::definitions::export::IMPORTED_HASH;
 use warren_broker::uri_cipher::UriCipher;
 use warren_broker::{Broker, clock};
 use warren_env::time::Instant;
 use warren_metastore::legacy::Row;
 use warren_metastore::projections::View;
-use warren_metastore::records::{Claim, ImportProgress, Portable, Queue, QueueMark, Record, RestoreProgress};
+use warren_metastore::records::{
+    Claim, ImportProgress, Permission, Portable, Queue, QueueMark, Record, RestoreProgress, StandbyOrigin,
+    TopicPermission,
+};
 use warren_metastore::tree::{Component, Node, Payload, Tree};
 
 use super::translate::decrypted;
 use crate::error::{Error, Result};
+use crate::origin::{self, CLUSTER_PARAMETERS};
 use crate::protocol::{ReadMetadata, Reading, Scope};
 
-/// Global parameters that describe one cluster.
-const OWN_PARAMETERS: [&str; 4] = ["cluster_name", "cluster_tags", "internal_cluster_id", IMPORTED_HASH];
 /// Versions of the tree that are kept, for all standbys together. They share all that has not changed.
 const KEPT_VERSIONS: usize = 16;
 /// A standby that is silent for longer gets all records again.
@@ -55,16 +56,25 @@ pub fn vhost_names(view: &View) -> Vec<String> {
 }
 
 /// An encoded [`Reading`] of this node's tree.
-pub async fn export(broker: &Broker, request: ReadMetadata) -> Result<Bytes> {
+pub async fn export(broker: &Broker, request: ReadMetadata, caller: u64) -> Result<Bytes> {
     let view = broker.metadata().projections().load();
+    let origin = StandbyOrigin::get(view.tree())?;
+    // A promotion changes which records are this cluster's own, without changing them.
     let base = broker.service::<Exports>().exchange(request.since, &view);
+    let base = base.filter(|base| StandbyOrigin::get(base).is_ok_and(|earlier| earlier == origin));
+
+    let all_vhosts = vhost_names(&view);
+    let is_own = |name: &String| origin.is_own(view.tree(), Claim::Vhost(name));
+    let (own_vhosts, vhosts) = all_vhosts.iter().cloned().partition(is_own);
     let mut reading = Reading {
         revision: view.applied().0,
-        vhosts: vhost_names(&view),
+        vhosts,
+        own_vhosts,
+        copied_revision: origin::copied_revision(&origin, caller),
         now_ms: clock::now_ms(),
         ..Reading::default()
     };
-    let followed = if request.scope.all { &reading.vhosts } else { &request.scope.vhosts };
+    let followed = if request.scope.all { &all_vhosts } else { &request.scope.vhosts };
     reading.is_draining = broker.queue_hosts().find_drains(&view, followed).await.replicated.may_have_letters();
     reading.outflows = broker.queue_hosts().outflows(&view, &request.deleted).await;
 
@@ -75,7 +85,7 @@ pub async fn export(broker: &Broker, request: ReadMetadata) -> Result<Bytes> {
 
     let cipher = Arc::clone(broker.parameters().uri_cipher());
     let encode = move || {
-        let since = |base: &Tree| changes(base, view.tree(), &request.scope, &cipher);
+        let since = |base: &Tree| changes(base, view.tree(), &request.scope, &origin, &cipher);
         let changed = base.as_ref().and_then(since);
         reading.is_full = changed.is_none();
         reading.rows = changed.or_else(|| since(&Tree::default())).unwrap_or_default();
@@ -84,16 +94,19 @@ pub async fn export(broker: &Broker, request: ReadMetadata) -> Result<Bytes> {
     warren_env::blocking::spawn(encode).await.map_err(|_| Error::ExportInterrupted)
 }
 
-/// `None` if a queue has begun or ceased to be copied: so have its bindings then, without having changed.
-fn changes(old: &Tree, new: &Tree, scope: &Scope, cipher: &UriCipher) -> Option<Vec<Row>> {
+/// `None` if a queue or a user has begun or ceased to be copied: so have its bindings or permissions then, without
+/// having changed.
+fn changes(old: &Tree, new: &Tree, scope: &Scope, origin: &StandbyOrigin, cipher: &UriCipher) -> Option<Vec<Row>> {
     let mut rows = Vec::new();
     let mut is_sufficient = true;
     Portable::visit_changes(old, new, &mut |path, before, after| {
         if !is_in_scope(path, scope) {
             return;
         }
-        let was_copied = before.and_then(Node::payload).map(|payload| is_copied(old, path, payload));
-        let is_copied = after.and_then(Node::payload).map(|payload| is_copied(new, path, payload));
+        let is_sent =
+            |tree: &Tree, payload: &Payload| is_copied(tree, path, payload) && !is_own(origin, tree, path, payload);
+        let was_copied = before.and_then(Node::payload).map(|payload| is_sent(old, payload));
+        let is_copied = after.and_then(Node::payload).map(|payload| is_sent(new, payload));
         is_sufficient &= was_copied.zip(is_copied).is_none_or(|(was, is)| was == is);
 
         if is_copied == Some(true) {
@@ -109,8 +122,22 @@ fn is_in_scope(path: &[Component], scope: &Scope) -> bool {
     match Claim::covering(path) {
         Some(Claim::Vhost(name)) => scope.all || scope.vhosts.iter().any(|vhost| vhost == name),
         Some(Claim::User(_)) => true,
-        Some(Claim::GlobalParameter(name)) => !OWN_PARAMETERS.contains(&name),
+        Some(Claim::GlobalParameter(name)) => !CLUSTER_PARAMETERS.contains(&name),
         None => false,
+    }
+}
+
+/// Whether it is an own user or global parameter, or the permission of such a user. An own virtual host is left out by
+/// the standby, which may have been told to follow it.
+fn is_own(origin: &StandbyOrigin, tree: &Tree, path: &[Component], payload: &Payload) -> bool {
+    let is_own_user = |name: &str| origin.is_own(tree, Claim::User(name));
+    match (Claim::covering(path), payload.kind) {
+        (_, Permission::KIND) => Permission::decode(payload).is_ok_and(|permission| is_own_user(&permission.user)),
+        (_, TopicPermission::KIND) => {
+            TopicPermission::decode(payload).is_ok_and(|permission| is_own_user(&permission.user))
+        }
+        (None | Some(Claim::Vhost(_)), _) => false,
+        (Some(object), _) => origin.is_own(tree, object),
     }
 }
 

@@ -13,6 +13,7 @@ use warren_proto::ids::Reference;
 use super::plan::{Plan, Planner};
 use super::translate::translate;
 use crate::error::Result;
+use crate::origin::Shared;
 use crate::protocol::Reading;
 
 /// The primary's metadata as of the last reading.
@@ -21,6 +22,8 @@ pub struct Image {
     records: BTreeMap<Path, Portable>,
     revision: Option<u64>,
     clock_offset_ms: i64,
+    /// Users and global parameters among these go if the primary lacks them, although they are not claimed.
+    shared: Shared,
     /// The local tree at the last comparison.
     compared: Tree,
     /// The paths at which that tree may differ from the records.
@@ -42,6 +45,13 @@ impl Image {
 
     pub fn set_clock_offset(&mut self, offset_ms: i64) {
         if std::mem::replace(&mut self.clock_offset_ms, offset_ms) != offset_ms {
+            self.invalidate();
+        }
+    }
+
+    pub fn set_shared(&mut self, shared: Shared) {
+        if self.shared != shared {
+            self.shared = shared;
             self.invalidate();
         }
     }
@@ -106,6 +116,9 @@ impl Image {
                     }
                 }
                 None if is_claimed => planner.delete(path, claim),
+                None if !matches!(claim, Claim::Vhost(_)) && self.shared.contains(tree, claim) => {
+                    planner.delete(path, claim);
+                }
                 Some(_) | None => {}
             }
         }

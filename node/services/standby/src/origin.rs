@@ -1,0 +1,70 @@
+//! Keeps apart what two clusters share and what each has of its own, also when they swap their roles.
+//!
+//! Claims tell the two apart while a cluster follows, but end with its promotion, and a former primary has none. A
+//! promotion therefore stores a [`StandbyOrigin`]. By it, the new primary keeps its own objects to itself, and the next
+//! standby finds the shared ones that were deleted while neither followed.
+
+use warren_broker::definitions::export::IMPORTED_HASH;
+use warren_metastore::projections::View;
+use warren_metastore::records::{Claim, GlobalParameter, Standby, StandbyOrigin, User};
+use warren_metastore::tree::{Node, Tree};
+
+use crate::error::Result;
+use crate::metadata::vhost_names;
+
+/// Global parameters that describe one cluster.
+pub const CLUSTER_PARAMETERS: [&str; 4] = ["cluster_name", "cluster_tags", "internal_cluster_id", IMPORTED_HASH];
+
+/// The record for a standby whose claims are about to end.
+pub fn at_promotion(view: &View, standby: &Standby) -> Result<StandbyOrigin> {
+    let tree = view.tree();
+    let unclaimed = |mut names: Vec<String>, claim: fn(&str) -> Claim<'_>| {
+        names.retain(|name| !claim(name).exists(tree));
+        names.sort_unstable();
+        names
+    };
+    let users = User::list(tree)?.iter().map(|user| user.name.to_string()).collect();
+    let parameters = GlobalParameter::list(tree)?.into_iter().map(|(name, _)| name).collect();
+
+    Ok(StandbyOrigin {
+        cluster: standby.cluster,
+        // What a first copy had yet to bring must not look deleted.
+        primary_revision: if standby.complete_ms > 0 { standby.revision } else { 0 },
+        own_revision: view.applied().0,
+        followed_vhosts: Standby::vhosts(tree),
+        own_vhosts: unclaimed(vhost_names(view), |name| Claim::Vhost(name)),
+        own_users: unclaimed(users, |name| Claim::User(name)),
+        own_parameters: unclaimed(parameters, |name| Claim::GlobalParameter(name)),
+    })
+}
+
+/// The revision of another cluster's metadata that this one was promoted with, or 0.
+pub fn copied_revision(origin: &StandbyOrigin, other: u64) -> u64 {
+    if origin.cluster == other { origin.primary_revision } else { 0 }
+}
+
+/// The objects of this cluster that its primary has had too, because one of the two has followed the other.
+#[derive(Default, PartialEq)]
+pub struct Shared {
+    origin: StandbyOrigin,
+    /// Those that were created after this local revision are not.
+    until_revision: u64,
+}
+
+impl Shared {
+    /// `copied_revision` is [what the primary says](copied_revision) of this cluster.
+    pub fn with(tree: &Tree, primary: u64, copied_revision: u64) -> Result<Self> {
+        let origin = StandbyOrigin::get(tree)?;
+        let promoted_revision = if origin.cluster == primary { origin.own_revision } else { 0 };
+        Ok(Shared { origin, until_revision: copied_revision.max(promoted_revision) })
+    }
+
+    /// For a virtual host, the caller must also know that it was followed.
+    pub fn contains(&self, tree: &Tree, object: Claim<'_>) -> bool {
+        let is_old = |node: &Node| node.properties().create_revision.0 <= self.until_revision;
+        self.until_revision > 0
+            && !matches!(object, Claim::GlobalParameter(name) if CLUSTER_PARAMETERS.contains(&name))
+            && tree.node(&object.object()).is_some_and(is_old)
+            && !self.origin.is_own(tree, object)
+    }
+}
