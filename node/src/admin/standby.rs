@@ -5,12 +5,14 @@ use warren_broker::Broker;
 use warren_management::Process;
 use warren_management::standby::{self, State, Status};
 use warren_management::wire::{DOCUMENT, Request};
-use warren_standby::Follow;
+use warren_standby::{Follow, Uncovered};
 
 use super::response::{CommandResult, value};
 use super::state::NodeState;
 use super::{OPERATOR, invalid, operation_timeout};
 
+const COVERED: &str =
+    "That holds for streams, quorum queues and mirrored queues. The messages of other classic queues are not covered.";
 const COVER_QUEUES: &str = r#"  To copy their messages, give them a mirroring policy on the primary, or convert them to quorum queues:
     warren ctl set_policy -p VHOST mirrored PATTERN '{"ha-mode":"all"}' --apply-to classic_queues"#;
 
@@ -32,14 +34,18 @@ pub async fn promote(state: &NodeState, request: &Request) -> CommandResult {
     if (is_planned && request.flag("force")) || (!is_planned && own_url.is_some()) {
         return Err(invalid("--force is only for an unplanned promotion, and --own-url for a planned one"));
     }
+    if !is_planned && request.flag("accept-uncovered") {
+        return Err(invalid("--accept-uncovered is only for a planned promotion"));
+    }
     if is_planned && request.flag("drill") {
         return Err(invalid("a drill cannot be --planned, because that would stop the primary"));
     }
 
     let promotion = if is_planned {
         let own_urls = Vec::from_iter(own_url.or_else(|| warren_standby::own_url(broker, &state.listeners())));
+        let uncovered = if request.flag("accept-uncovered") { Uncovered::Accept } else { Uncovered::Refuse };
         // It is used twice, and the last third is for completing the promotion or calling it off.
-        warren_standby::promote_planned(broker, OPERATOR, own_urls, operation_timeout(request) / 3).await?
+        warren_standby::promote_planned(broker, OPERATOR, own_urls, uncovered, operation_timeout(request) / 3).await?
     } else if request.flag("drill") {
         warren_standby::promote_for_drill(broker, OPERATOR, request.flag("force")).await?
     } else {
@@ -48,9 +54,9 @@ pub async fn promote(state: &NodeState, request: &Request) -> CommandResult {
 
     let text = match standby::timestamp(promotion.complete_ms) {
         Some(time) if promotion.is_planned => {
-            format!("Promoted. Nothing is missing: the old primary had stopped by {time}.")
+            format!("Promoted. Nothing is missing: the old primary had stopped by {time}.\n{COVERED}")
         }
-        Some(time) => format!("Promoted. Nothing is missing up to {time}."),
+        Some(time) => format!("Promoted. Nothing is missing up to {time}.\n{COVERED}"),
         None => "Promoted. There was no complete copy of another cluster, so this one serves what it has.".to_owned(),
     };
     value(json!({"text": text, "warnings": promotion.warnings, DOCUMENT: promotion.to_json()}))

@@ -164,6 +164,7 @@ const OPTIONS: &[(&str, Option<char>, bool)] = &[
     ("discard", None, false),
     ("planned", None, false),
     ("drill", None, false),
+    ("accept-uncovered", None, false),
     ("own-url", None, true),
 ];
 

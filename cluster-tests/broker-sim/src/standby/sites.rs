@@ -12,7 +12,7 @@ use tokio::task::LocalSet;
 use warren_broker::operations::Actor;
 use warren_broker::{Broker, clock};
 use warren_metastore::records::{Standby, StandbyRole};
-use warren_standby::Follow;
+use warren_standby::{Follow, Uncovered};
 
 use super::link::{self, Condition, SITES, Wan};
 use crate::faults::{Fault, Faults};
@@ -253,7 +253,14 @@ impl Sites {
             let urls = urls.clone();
             async move {
                 if is_planned {
-                    warren_standby::promote_planned(&broker, &Actor::Operator, urls, SWITCHOVER_TIMEOUT).await
+                    warren_standby::promote_planned(
+                        &broker,
+                        &Actor::Operator,
+                        urls,
+                        Uncovered::Refuse,
+                        SWITCHOVER_TIMEOUT,
+                    )
+                    .await
                 } else {
                     warren_standby::promote(&broker, &Actor::Operator, false).await
                 }

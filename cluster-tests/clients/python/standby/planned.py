@@ -2,8 +2,10 @@
 
 import asyncio
 import contextlib
+import http.client
 import os
 import signal
+import socket
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
@@ -11,9 +13,10 @@ import paho.mqtt.client as mqtt
 import pika
 from backup import contents
 from backup.site import UNAVAILABLE, WAIT, same
-from scenario import HOST, eventually
+from scenario import HOST, eventually, get_within
 
-from standby.region import Region
+from standby.region import SECRET, Region
+from standby.relay import Relay
 
 TIMED_OUT = 75
 
@@ -54,18 +57,50 @@ def test_the_primary_is_not_stopped_while_a_queue_has_no_leader(east: Region, we
     east.channel.queue_delete("stuck")
 
 
-def test_the_primary_serves_again_if_a_closing_client_fills_an_uncovered_queue(east: Region, west: Region) -> None:
-    east.http("PUT", "policies/%2F/wills", 201, '{"pattern": "^wills$", "priority": 9, "definition": {"max-length": 9}}')
-    east.channel.queue_bind(east.declare("wills", "classic"), "amq.topic", "will")
+def leave_will(region: Region) -> mqtt.Client:
     client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2)
     client.username_pw_set("guest", "guest")
     client.will_set("will", "gone", qos=1)
-    client.connect(HOST, east.nodes[0]["mqtt"])
+    client.connect(HOST, region.nodes[0]["mqtt"])
     assert eventually(lambda: client.loop(0.1) == 0 and client.is_connected(), WAIT)
+    return client
 
-    west.run("standby", "promote", "--planned", status=UNAVAILABLE, says="queue 'wills'")
-    east.await_state("primary")
-    assert east.connect(2).queue_delete("wills").method.message_count == 1
+
+def yields_behind_a_balancer(region: Region) -> bool:
+    """Whether it passes a load balancer's check while it yields, so that its standby can copy the rest."""
+    if region.status()["state"] != "yielding":
+        return False
+    with contextlib.closing(http.client.HTTPConnection(HOST, region.nodes[-1]["http"], timeout=WAIT)) as connection:
+        connection.request("GET", "/api/health/checks/is-primary")
+        return connection.getresponse().status == http.HTTPStatus.OK and region.status()["state"] == "yielding"
+
+
+def test_the_primary_serves_again_if_an_uncovered_queue_fills_meanwhile(east: Region, west: Region) -> None:
+    east.http("PUT", "policies/%2F/plain", 201, '{"pattern": "^(wills|late|replies)$", "priority": 9, "definition": {"max-length": 9}}')
+    east.channel.queue_bind(east.declare("wills", "classic"), "amq.topic", "will")
+    east.declare("late", "classic")
+    client = leave_will(east)
+
+    # The link through this relay is first used after the check for messages, and before any client is closed.
+    with socket.create_server((HOST, 0)) as listener:
+        url = f"http://dr:{SECRET}%2F@{HOST}:{listener.getsockname()[1]}"
+        with subprocess.Popen(west.command("standby", "promote", "--planned", "--own-url", url), stderr=subprocess.PIPE, text=True) as command:
+            listener.settimeout(WAIT)
+            first = listener.accept()[0]
+            east.publish("late", ["confirmed"])
+            with Relay(listener, west.nodes[0]["http"]) as relay:
+                relay.serve(first)
+                assert eventually(lambda: yields_behind_a_balancer(east), WAIT)
+                assert "queue 'late'" in command.communicate()[1]
+                east.await_state("primary")
+
+    assert command.returncode == UNAVAILABLE
+    channel = east.connect(2)
+    assert channel.queue_delete("late").method.message_count == 1
+    assert get_within(channel, "wills", WAIT)[2] == b"gone"
+    channel.basic_ack(0, multiple=True)
+    channel.queue_purge("wills")
+    client.disconnect()
     west.catch_up()
     west.refuses_clients()
 
@@ -77,6 +112,12 @@ def test_the_roles_are_swapped_under_load(east: Region, west: Region) -> None:
     definitions = east.definitions()
     confirmed = []
 
+    # Neither a will nor the messages of a queue that ends with its consumer stand in the way.
+    client = leave_will(east)
+    requester = east.connect(1)
+    requester.basic_consume(requester.queue_declare("replies", auto_delete=True).method.queue, lambda *_: None)
+    east.publish("replies", ["unacknowledged"])
+
     def publish() -> None:
         east.channel.confirm_delivery()
         with contextlib.suppress(pika.exceptions.AMQPError):
@@ -87,8 +128,9 @@ def test_the_roles_are_swapped_under_load(east: Region, west: Region) -> None:
     pool = ThreadPoolExecutor()
     publishing = pool.submit(publish)
     assert eventually(lambda: confirmed, WAIT)
-    assert "Nothing is missing:" in west.run("standby", "promote", "--planned")
+    assert "Nothing is missing:" in west.run("standby", "promote", "--planned", says="began empty here: 'wills'")
     publishing.result(WAIT)
+    client.disconnect()
 
     assert west.bodies("busy") in (confirmed, [*confirmed, str(len(confirmed))])
     assert west.definitions() == definitions

@@ -60,6 +60,7 @@ def test_it_ends_by_itself_after_the_crash(east: Region) -> None:
     confirmed_at, killed_at = json.loads((east.files / "times").read_text())
     promotion = json.loads(east.run("ctl", "promote_warm_standby", "--formatter", "json", says="nothing stops"))
     assert confirmed_at < seconds(promotion["complete_until"]) < killed_at + 0.1
+    assert any("began empty" in warning for warning in promotion["warnings"]), promotion
 
     deliveries = [get_within(east.channel, "work", WAIT) for _ in range(2)]
     assert [(body, method.redelivered) for method, _, body in deliveries] == [(b"held", True), (b"ready", False)]
@@ -89,7 +90,9 @@ def test_the_old_primary_follows_after_the_crash(east: Region, west: Region) -> 
     west.catch_up()
     assert eventually(lambda: west.definitions() == east.definitions(), WAIT)
 
-    assert json.loads(west.http("POST", "standby/promote", 200, '{"planned": true}'))["planned"]
+    east.publish("plain", ["given up"])
+    west.run("standby", "promote", "--planned", status=UNAVAILABLE, says="--accept-uncovered")
+    assert json.loads(west.http("POST", "standby/promote", 200, '{"planned": true, "accept_uncovered": true}'))["planned"]
     assert (west.bodies("work"), west.bodies("plain")) == (["east"], [])
     east.catch_up()
     # The snapshot that is taken next keeps the standby out.

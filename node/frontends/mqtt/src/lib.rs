@@ -13,6 +13,7 @@ mod fault;
 mod flows;
 #[doc(hidden)]
 pub mod fuzzing;
+mod held_wills;
 mod login;
 mod majority;
 mod metrics;

@@ -182,9 +182,11 @@ pub fn remote_links(broker: &Broker, vhosts: &[String]) -> Vec<String> {
     shovels.map(|shovels| shovels.remote_links(vhosts)).unwrap_or_default()
 }
 
-/// Whether a load balancer should send its requests to this cluster.
+/// Whether a load balancer should send its requests to this cluster. A primary that yields still counts while it is in
+/// touch with its standby, which copies the rest through that balancer.
 pub fn is_primary(broker: &Broker) -> bool {
-    Lag::read(broker).is_none() && !StandbyDrill::exists(&broker.metadata().tree())
+    Lag::read(broker).is_none_or(|lag| lag.state == State::Yielding && lag.error.is_none())
+        && !StandbyDrill::exists(&broker.metadata().tree())
 }
 
 fn behind(view: &View, standby: &Standby) -> Vec<Behind> {

@@ -83,10 +83,13 @@ pub enum Error {
     NoWayBack(Box<Error>),
     #[error(
         "queue '{queue}' in vhost '{vhost}' is not replicated, and its {messages} messages would be lost: mirror it with a \
-         policy, or drain it"
+         policy, drain it, or accept the loss with --accept-uncovered"
     )]
     Uncovered { vhost: String, queue: String, messages: u64 },
-    #[error("queue '{queue}' in vhost '{vhost}' is not replicated, and its node does not say whether it is empty")]
+    #[error(
+        "queue '{queue}' in vhost '{vhost}' is not replicated, and its node does not say whether it is empty: start \
+         that node, or add --accept-uncovered"
+    )]
     UncoveredUnavailable { vhost: String, queue: String },
     #[error("a deleted queue has yet to pass on {messages} dead letters, which would be lost: try again later")]
     DeletedQueueDrains { messages: u64 },

@@ -34,4 +34,4 @@ pub use link::{Dialer, HttpDialer, Link, LinkError};
 pub use primary::serve;
 pub use promotion::{Promotion, promote, promote_for_drill};
 pub use service::Service;
-pub use switchover::{own_url, promote_planned};
+pub use switchover::{Uncovered, own_url, promote_planned};

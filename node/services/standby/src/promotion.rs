@@ -7,7 +7,7 @@ use warren_broker::operations::Actor;
 use warren_broker::{Broker, clock};
 use warren_env::time::Instant;
 use warren_management::standby::{remote_links, timestamp};
-use warren_metastore::records::{Standby, StandbyDrill, StandbyRole};
+use warren_metastore::records::{Standby, StandbyDrill, StandbyOrigin, StandbyRole};
 
 use crate::error::{Error, Result};
 use crate::metadata::interim_suffix;
@@ -73,7 +73,7 @@ pub async fn promote(broker: &Broker, actor: &Actor, force: bool) -> Result<Prom
     .await?;
 
     tracing::info!(%actor, force, "promoting the standby");
-    let mut promotion = await_completion(broker, &committed).await?;
+    let mut promotion = await_completion(broker, &committed, &vhosts).await?;
     let links = enumerate(&remote_links(broker, &vhosts));
     promotion.warnings.extend(links.map(|links| format!("these now move the live messages of other brokers: {links}")));
     Ok(promotion)
@@ -88,6 +88,7 @@ pub async fn promote_for_drill(broker: &Broker, actor: &Actor, force: bool) -> R
         return Err(Error::DrillUnsupported);
     }
 
+    let vhosts = promoted_vhosts(broker)?;
     let committed = state::update(broker, &|standby| {
         let tree = broker.metadata().tree();
         match standby.role() {
@@ -106,16 +107,20 @@ pub async fn promote_for_drill(broker: &Broker, actor: &Actor, force: bool) -> R
     .await?;
 
     tracing::info!(%actor, force, "promoting the standby for a drill");
-    let mut promotion = await_completion(broker, &committed).await?;
-    let links = enumerate(&remote_links(broker, &promoted_vhosts(broker)?));
+    let mut promotion = await_completion(broker, &committed, &vhosts).await?;
+    let links = enumerate(&remote_links(broker, &vhosts));
     promotion.warnings.extend(links.map(|links| format!("these stay off until a promotion without --drill: {links}")));
     Ok(promotion)
 }
 
-/// The virtual hosts that are followed, or in a drill.
-fn promoted_vhosts(broker: &Broker) -> Result<Vec<String>> {
+/// The virtual hosts that are followed, or were until the last promotion.
+pub(crate) fn promoted_vhosts(broker: &Broker) -> Result<Vec<String>> {
     let tree = broker.metadata().tree();
-    Ok(StandbyDrill::get(&tree)?.map_or_else(|| Standby::vhosts(&tree), |drill| drill.vhosts))
+    Ok(if Standby::active(&tree).is_some() {
+        Standby::vhosts(&tree)
+    } else {
+        StandbyOrigin::get(&tree)?.followed_vhosts
+    })
 }
 
 /// The first of the items for a warning, or `None` if there are none.
@@ -130,7 +135,7 @@ pub(crate) fn commit(standby: &mut Standby) {
     standby.error = None;
 }
 
-pub(crate) async fn await_completion(broker: &Broker, committed: &Standby) -> Result<Promotion> {
+pub(crate) async fn await_completion(broker: &Broker, committed: &Standby, vhosts: &[String]) -> Result<Promotion> {
     let deadline = Instant::now() + COMPLETION_TIMEOUT;
     loop {
         let standby = state::read(broker)?;
@@ -151,7 +156,31 @@ pub(crate) async fn await_completion(broker: &Broker, committed: &Standby) -> Re
         warnings.push(if is_drill { IN_DRILL } else { NOT_FENCED }.to_owned());
     }
     warnings.extend(interim_names_warning(broker));
+
+    // A primary that takes its own queues back has kept their messages.
+    if committed.revision > 0 || committed.complete_ms > 0 {
+        warnings.extend(uncovered_queues_warning(broker, vhosts)?);
+        let others = enumerate(&committed.other_vhosts);
+        warnings.extend(others.map(|others| format!("these vhosts of the old primary were not copied: {others}")));
+    }
     Ok(Promotion { complete_ms: committed.complete_ms, is_planned, is_drill, warnings })
+}
+
+/// Names the queues that were promoted without their messages.
+fn uncovered_queues_warning(broker: &Broker, vhosts: &[String]) -> Result<Option<String>> {
+    let view = broker.metadata().projections().load();
+    // The command may be repeated after clients have declared others.
+    let origin = StandbyOrigin::get(view.tree())?;
+    let promoted_revision = if origin.own_revision > 0 { origin.own_revision } else { u64::MAX };
+
+    let queues = vhosts.iter().filter_map(|name| view.vhost(name)).flat_map(|vhost| vhost.queues());
+    let mut names: Vec<String> = queues
+        .filter(|queue| !queue.is_replicated() && queue.create_revision.0 <= promoted_revision)
+        .map(|queue| format!("'{}' in vhost '{}'", queue.name, queue.vhost))
+        .collect();
+    names.sort_unstable();
+    Ok(enumerate(&names)
+        .map(|names| format!("these classic queues are not replicated, so they began empty here: {names}")))
 }
 
 /// No client knows of a queue that was promoted under its interim name.

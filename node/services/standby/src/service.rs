@@ -87,7 +87,9 @@ async fn coordinate(broker: &Arc<Broker>, began: &Standby) {
     let Err(error) = outcome else { return };
 
     let text = Some(error.to_string());
-    if text != began.error && !matches!(error, Error::Superseded) {
+    // The attempt may have cleared the error that it began with.
+    let is_stored = state::read(broker).is_ok_and(|standby| standby.error == text);
+    if !is_stored && !matches!(error, Error::Superseded) {
         tracing::warn!(role = ?began.role(), %error, "standby cannot proceed, will retry");
         // If this fails too, the next attempt reports it.
         let _ = state::advance(broker, began, &|standby| {

@@ -16,6 +16,7 @@ use warren_management::Listening;
 use warren_metastore::records::{Standby, StandbyRole, Switchover};
 
 use crate::error::{Error, Result};
+use crate::heartbeat;
 use crate::link::{Remote, Urls};
 use crate::promotion::{self, Promotion};
 use crate::protocol::{Call, Yield};
@@ -27,6 +28,24 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(20);
 const STILL_YIELDING: &str =
     "the old primary does not follow yet; it serves no clients, and follows once it reaches this cluster";
+
+/// What a planned promotion does if queues that are not copied have messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Uncovered {
+    /// It leaves the roles as they are.
+    Refuse,
+    /// It goes on, and those messages are lost.
+    Accept,
+}
+
+impl Uncovered {
+    async fn check(self, broker: &Broker, began: &Standby, primary: &Remote) -> Result {
+        match self {
+            Uncovered::Refuse => primary.call(Call::CheckCovered(state::scope(broker, began))).await.map(drop),
+            Uncovered::Accept => Ok(()),
+        }
+    }
+}
 
 /// Where the primary probably reaches this node: the primary's own URL, with this node's host and port.
 ///
@@ -47,6 +66,7 @@ pub async fn promote_planned(
     broker: &Broker,
     actor: &Actor,
     own_urls: Vec<String>,
+    uncovered: Uncovered,
     timeout: Duration,
 ) -> Result<Promotion> {
     actor.require_administrator()?;
@@ -54,7 +74,7 @@ pub async fn promote_planned(
     let began = state::read(broker)?;
     match began.role() {
         StandbyRole::Promoting | StandbyRole::Promoted if began.switchover.is_some() => {
-            return promotion::await_completion(broker, &began).await;
+            return promotion::await_completion(broker, &began, &promotion::promoted_vhosts(broker)?).await;
         }
         StandbyRole::Promoted | StandbyRole::Yielding => return Err(Error::NotStandby),
         StandbyRole::Promoting => return Err(Error::Busy),
@@ -67,17 +87,20 @@ pub async fn promote_planned(
     // What can be refused before any client is closed.
     let own_urls = Urls::parse(&own_urls)?;
     let primary = Remote::of(broker, &began)?;
-    primary.call(Call::CheckCovered(state::scope(broker, &began))).await?;
+    primary.describe().await?;
+    uncovered.check(broker, &began, &primary).await?;
 
     // This also shows that every queue has a leader on both sides. One without would keep the primary from reopening.
     let timeout = timeout.min(MAX_TIMEOUT);
     tokio::time::timeout(timeout, catch_up(broker)).await.map_err(|_| Error::Behind)??;
 
     let id = begin(broker, &began, timeout).await?;
-    tracing::info!(%actor, "planned promotion started");
-    let prepared = tokio::time::timeout(timeout, prepare(broker, &began, &primary, id, &own_urls)).await;
+    tracing::info!(%actor, ?uncovered, "planned promotion started");
+    let prepared = tokio::time::timeout(timeout, prepare(broker, &began, &primary, id, &own_urls, uncovered)).await;
     let prepared = prepared.unwrap_or(Err(Error::SwitchoverTimeout));
 
+    let vhosts = Standby::vhosts(&broker.metadata().tree());
+    let heartbeat_ms = heartbeat::last_ms(broker, began.cluster).unwrap_or_default();
     let decided = decide(broker, &began, id, prepared.is_ok()).await?;
     if decided.role() == StandbyRole::Following {
         let error = prepared.err().unwrap_or(Error::SwitchoverTimeout);
@@ -86,8 +109,20 @@ pub async fn promote_planned(
         return Err(error);
     }
 
-    let mut promotion = promotion::await_completion(broker, &decided).await?;
-    if !await_role(&primary, StandbyRole::Following).await {
+    let mut promotion = promotion::await_completion(broker, &decided, &vhosts).await?;
+
+    // A load balancer no longer leads to a cluster that follows, but that cluster's calls arrive here.
+    let has_called = async {
+        while !heartbeat::last_ms(broker, began.cluster).is_ok_and(|last_ms| last_ms > heartbeat_ms) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let is_followed = tokio::select! {
+        biased;
+        () = has_called => true,
+        is_following = await_role(&primary, StandbyRole::Following) => is_following,
+    };
+    if !is_followed {
         promotion.warnings.push(STILL_YIELDING.to_owned());
     }
     Ok(promotion)
@@ -106,9 +141,16 @@ async fn begin(broker: &Broker, began: &Standby, timeout: Duration) -> Result<u6
 }
 
 /// Returns once the primary has stopped, and this cluster has all that it had.
-async fn prepare(broker: &Broker, began: &Standby, primary: &Remote, id: u64, own_urls: &Urls) -> Result {
+async fn prepare(
+    broker: &Broker,
+    began: &Standby,
+    primary: &Remote,
+    id: u64,
+    own_urls: &Urls,
+    uncovered: Uncovered,
+) -> Result {
     let scope = state::scope(broker, began);
-    let request = Yield { scope: scope.clone(), switchover: id, cluster: broker.cluster().id, urls: own_urls.texts() };
+    let request = Yield { scope, switchover: id, cluster: broker.cluster().id, urls: own_urls.texts() };
     primary.call(Call::Yield(request)).await?;
 
     // A node of the primary may fail meanwhile. The caller bounds the wait.
@@ -121,7 +163,7 @@ async fn prepare(broker: &Broker, began: &Standby, primary: &Remote, id: u64, ow
     }
 
     // Clients may have filled an unreplicated queue since the first check.
-    primary.call(Call::CheckCovered(scope)).await?;
+    uncovered.check(broker, began, primary).await?;
     catch_up(broker).await?;
 
     // By the next checkpoint all deferred deletions are applied, and no copy keeps a letter that it would send again.

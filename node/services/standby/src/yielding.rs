@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use warren_broker::Broker;
+use warren_env::time::Instant;
 use warren_management::connections;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Claim, Standby, StandbyRole, Switchover};
@@ -21,9 +22,23 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const QUERIES_AT_ONCE: usize = 256;
 /// Looks for remaining clients, before the status says that some do not close.
 const CLOSE_POLLS: usize = 20;
+/// How long the queues of closed clients may take to be deleted, and to pass on their last dead letters.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Fails if a planned promotion would lose messages. Those of an exclusive queue end with its connection in any case.
+/// Fails if a planned promotion would lose messages. Those of an exclusive queue, or of an auto-delete queue with
+/// consumers, end with their clients in any case.
 pub async fn check_covered(broker: &Broker, scope: &Scope) -> Result {
+    let has_closed_clients = state::read(broker)?.role() == StandbyRole::Yielding;
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
+    loop {
+        match check_queues(broker, scope).await {
+            Err(_) if has_closed_clients && Instant::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
+            outcome => return outcome,
+        }
+    }
+}
+
+async fn check_queues(broker: &Broker, scope: &Scope) -> Result {
     for queues in uncovered(broker, scope).chunks(QUERIES_AT_ONCE) {
         let checks: Vec<_> = queues.iter().map(|queue| check_empty(broker, queue)).collect();
         try_join_all(checks).await?;
@@ -54,9 +69,10 @@ fn uncovered(broker: &Broker, scope: &Scope) -> Vec<Arc<QueueTarget>> {
 async fn check_empty(broker: &Broker, target: &QueueTarget) -> Result {
     let vhost = target.vhost.to_string();
     let queue = target.name.to_string();
-    match broker.queue_stats(target, QUERY_TIMEOUT).await.map(|stats| stats.messages()) {
-        Ok(0) => Ok(()),
-        Ok(messages) => Err(Error::Uncovered { vhost, queue, messages }),
+    match broker.queue_stats(target, QUERY_TIMEOUT).await {
+        Ok(stats) if stats.messages() == 0 => Ok(()),
+        Ok(stats) if target.record().auto_delete && !stats.consumers.is_empty() => Ok(()),
+        Ok(stats) => Err(Error::Uncovered { vhost, queue, messages: stats.messages() }),
         Err(_) if !broker.metadata().has_queue(target.group) => Ok(()),
         Err(_) => Err(Error::UncoveredUnavailable { vhost, queue }),
     }
@@ -125,7 +141,10 @@ pub async fn run(broker: &Broker, began: &Standby) -> Result {
             SwitchoverState::Committed => break true,
             SwitchoverState::Aborted => break false,
             SwitchoverState::Overtaken => return Err(Error::Overtaken),
-            SwitchoverState::Undecided if is_frozen => tokio::time::sleep(POLL_INTERVAL).await,
+            SwitchoverState::Undecided if is_frozen => {
+                clear_error(broker, began).await?;
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
             SwitchoverState::Undecided => {
                 freeze(broker, began, id).await?;
                 is_frozen = true;
@@ -145,6 +164,18 @@ pub async fn run(broker: &Broker, began: &Standby) -> Result {
     })
     .await?;
     tracing::info!(committed = is_committed, "planned promotion ended");
+    Ok(())
+}
+
+/// An error takes this cluster out of a load balancer, through which the standby may have to copy the rest.
+async fn clear_error(broker: &Broker, began: &Standby) -> Result {
+    if state::read(broker)?.error.is_some() {
+        state::advance(broker, began, &|own| {
+            own.error = None;
+            Ok(Vec::new())
+        })
+        .await?;
+    }
     Ok(())
 }
 

@@ -10,10 +10,11 @@ const fn status(name: &'static str) -> Command {
 
 const fn promote(name: &'static str) -> Command {
     command(name, &[], "Promoting the cluster of node {node} ...", Kind::Result("{text}"))
-        .options(&["planned", "own-url", "force", "drill"])
+        .options(&["planned", "own-url", "accept-uncovered", "force", "drill"])
         .meanings(&[
             ("planned", "Stops the primary first, loses nothing, and makes it the standby"),
             ("own-url", "Where the old primary reaches this cluster, if not at this node's host and management port"),
+            ("accept-uncovered", "Lets a planned promotion lose the messages of queues that are not replicated"),
             ("force", "Promotes without a complete copy, or resumes a primary whose planned promotion is stuck"),
             ("drill", "Rehearses a failover: static shovels and links to other brokers stay off"),
         ])

@@ -6,7 +6,7 @@ use axum::response::IntoResponse;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use warren_standby::Follow;
+use warren_standby::{Follow, Uncovered};
 
 use crate::Role::{Administrator, Monitoring};
 use crate::{ApiError, Call, Result, Route, ok};
@@ -27,6 +27,7 @@ pub fn routes() -> Vec<Route> {
             "force:boolean?",
             "drill:boolean?",
             "own_urls:array?",
+            "accept_uncovered:boolean?",
         ]),
         Route::new("POST /standby/link", Administrator, "Serve another cluster's binary call", link),
     ]
@@ -53,6 +54,8 @@ struct PromoteBody {
     drill: bool,
     #[serde(default)]
     own_urls: Vec<String>,
+    #[serde(default)]
+    accept_uncovered: bool,
 }
 
 fn body<T: DeserializeOwned>(call: &Call) -> Result<T> {
@@ -70,9 +73,12 @@ async fn follow(call: Call) -> Result {
 }
 
 async fn promote(call: Call) -> Result {
-    let PromoteBody { planned, force, drill, mut own_urls } = body(&call)?;
+    let PromoteBody { planned, force, drill, mut own_urls, accept_uncovered } = body(&call)?;
     if (planned && force) || (!planned && !own_urls.is_empty()) {
         return Err(ApiError::bad_request("force is only for an unplanned promotion, and own_urls for a planned one"));
+    }
+    if accept_uncovered && !planned {
+        return Err(ApiError::bad_request("accept_uncovered is only for a planned promotion"));
     }
     if planned && drill {
         return Err(ApiError::bad_request("a drill cannot be planned, because that would stop the primary"));
@@ -83,7 +89,8 @@ async fn promote(call: Call) -> Result {
 
     let actor = call.actor();
     let promotion = if planned {
-        warren_standby::promote_planned(&call.broker, &actor, own_urls, SWITCHOVER_TIMEOUT).await?
+        let uncovered = if accept_uncovered { Uncovered::Accept } else { Uncovered::Refuse };
+        warren_standby::promote_planned(&call.broker, &actor, own_urls, uncovered, SWITCHOVER_TIMEOUT).await?
     } else if drill {
         warren_standby::promote_for_drill(&call.broker, &actor, force).await?
     } else {

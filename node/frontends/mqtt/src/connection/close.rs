@@ -16,6 +16,7 @@ use warren_proto::mqtt::{Properties, Reason, Version, write};
 
 use super::{Connection, Will, queued};
 use crate::fault::{End, Fault};
+use crate::held_wills;
 use crate::retained::STORE_TIMEOUT;
 use crate::service::Mqtt;
 use crate::sessions;
@@ -83,7 +84,8 @@ impl Connection {
         let message = message.with_received_at(now_ms());
         self.confirm_will(&message, stopping).await?;
         drop(turn);
-        let route = self.route(&message)?;
+        let mut route = self.route(&message)?;
+        held_wills::hold(&mqtt.broker, &self.caller.vhost, &mut route, &message);
         Ok(self.session.submit(&route, queued(&message), PublishOptions { token: None, mandatory: false })?)
     }
 

@@ -35,17 +35,18 @@ function promote({ remote_links }) {
     danger: true,
     fields: () => [
       checkbox("planned", "Planned: stop the primary first, lose nothing, and make it the standby", true),
+      checkbox("accept", "If planned, accept the loss of the messages in classic queues without mirrors", false),
       checkbox("drill", "Drill: keep static shovels and links to other brokers off; it cannot be planned", false),
       input("url", "This cluster's URL", { hint }),
       notice("warn", "An unplanned promotion loses what has not arrived, and does not stop the primary from serving."),
       ...remote_links.map((link) => notice("warn", `Except in a drill, the ${link} will move live messages.`)),
     ],
-    submit: async ({ planned, drill, url }) => {
-      const options = { planned: Boolean(planned), drill: Boolean(drill) };
+    submit: async ({ planned, accept, drill, url }) => {
+      const options = { planned: Boolean(planned), accept_uncovered: Boolean(accept), drill: Boolean(drill) };
       /** @type {Api.Promotion} */
       const done = await post("standby/promote", { ...options, own_urls: url ? [url] : [] });
       return [
-        notice("good", `Promoted. Nothing is missing up to ${shown(done.complete_until)}.`),
+        notice("good", `Promoted. Replicated queues lack nothing up to ${shown(done.complete_until)}.`),
         done.warnings.map((warning) => notice("warn", `Warning: ${warning}.`)),
       ];
     },
