@@ -14,9 +14,10 @@ use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
 
 use super::StandbyError;
+use super::resting::RestingCopies;
 use super::sink::{GroupSteps, Leaders};
 use super::window::Window;
-use super::wire::{Action, Fetch, Round, Status, Step, Update, Updates};
+use super::wire::{Action, Fetch, RestSession, Round, Status, Step, Update, Updates};
 use crate::queue::hosts::QueueHosts;
 
 /// Ranges of missing entries in one request. All that a thousand queues lack can exceed the primary's limit for a body.
@@ -114,6 +115,7 @@ pub struct Copier {
     epoch: u64,
     window: Window,
     trackers: BTreeMap<GroupId, Tracker>,
+    resting: RestingCopies,
     complete_ms: u64,
     shift_ms: i64,
 }
@@ -121,7 +123,15 @@ pub struct Copier {
 impl Copier {
     /// `epoch` is above 0, and rises each time that this cluster begins to follow.
     pub fn new(hosts: Arc<QueueHosts>, epoch: u64) -> Self {
-        Copier { hosts, epoch, window: Window::default(), trackers: BTreeMap::new(), complete_ms: 0, shift_ms: 0 }
+        Copier {
+            hosts,
+            epoch,
+            window: Window::default(),
+            trackers: BTreeMap::new(),
+            resting: RestingCopies::new(warren_env::random::id()),
+            complete_ms: 0,
+            shift_ms: 0,
+        }
     }
 
     /// The primary's cluster time minus this cluster's, as of the last round.
@@ -150,7 +160,9 @@ impl Copier {
         let window = std::mem::take(&mut self.window);
         let began = Instant::now();
         let asked_ms = now_ms();
-        let reply = Updates::decode(upstream.read(request).await.map_err(StandbyError::Link)?)?;
+        let reply = upstream.read(request.encode_to_vec().into()).await;
+        // The primary forgets resting copies during an outage, and the first round after it must tell the true lag.
+        let reply = Updates::decode(reply.inspect_err(|_| _ = self.resting.wake_all()).map_err(StandbyError::Link)?)?;
         self.measure_shift(asked_ms, reply.now_ms);
         round.shift_ms = self.shift_ms;
         // Cluster time can be set back a little, and what is fetched now must not count as complete.
@@ -158,6 +170,7 @@ impl Copier {
         round.fetched_ms = round.fetched_ms.max(asked_ms).max(self.complete_ms);
 
         let mut updates = reply.queues.into_iter().map(|update| (GroupId(update.group), update)).collect();
+        let unconfirmed = self.resting.complete(request.copies, &mut updates, reply.resting_digest);
         let steps = self.take_steps(&leaders, &mut updates, stored_complete_ms);
         let copied_bytes = steps.iter().flat_map(|copy| &copy.steps).map(|step| step.encoded_len() as u64).sum();
         let before: Vec<Status> =
@@ -166,18 +179,21 @@ impl Copier {
         self.window = window.next(copied_bytes, began.elapsed());
         leaders.retain(|_, (_, copy)| copy.is_copy && copy.epoch == round.epoch);
 
-        let queues = self.track(groups, &leaders, &updates, asked_ms);
+        let queues = self.track(groups, &leaders, &updates, &unconfirmed, asked_ms);
         let lag_bytes = queues.iter().map(|queue| queue.lag_bytes).sum();
-        let has_more = before.iter().any(|before| is_under_way(before, &leaders, &updates));
+        let has_more = !unconfirmed.is_empty() || before.iter().any(|before| is_under_way(before, &leaders, &updates));
         Ok(Progress { lag_bytes, copied_bytes, has_more, queues })
     }
 
-    fn request(&self, leaders: &Leaders) -> Bytes {
-        let mut copies: Vec<Status> = leaders.values().map(|(_, copy)| copy.clone()).collect();
+    fn request(&mut self, leaders: &Leaders) -> Fetch {
+        let statuses = leaders.values().map(|(_, copy)| copy);
+        let mut copies: Vec<Status> = statuses.filter(|copy| self.resting.wake(copy)).cloned().collect();
         // The primary serves them in this order until its reply is full, so those that are furthest behind go first.
         copies.sort_by_key(|copy| self.trackers.get(&GroupId(copy.group)).map(|tracker| tracker.as_of_ms));
         limit_spans(&mut copies);
-        Fetch { copies, window_bytes: self.window.0, room_bytes: self.hosts.reply_room_bytes() }.encode_to_vec().into()
+
+        let session = Some(RestSession { epoch: self.epoch, id: self.resting.session() });
+        Fetch { copies, window_bytes: self.window.0, room_bytes: self.hosts.reply_room_bytes(), session }
     }
 
     /// The primary read its clock between the request and now. The estimate changes only if that refutes it, and then
@@ -225,6 +241,7 @@ impl Copier {
         groups: &[GroupId],
         leaders: &Leaders,
         updates: &BTreeMap<GroupId, Update>,
+        unconfirmed: &[GroupId],
         asked_ms: u64,
     ) -> Vec<QueueProgress> {
         let mut earlier = std::mem::take(&mut self.trackers);
@@ -233,6 +250,8 @@ impl Copier {
             let mut tracker = earlier.remove(&group).unwrap_or_default();
             let state = match (leaders.get(&group), updates.get(&group)) {
                 (None, _) => CopyState::NoLocalLeader,
+                // The next round tells which of these has no leader.
+                (Some(_), None) if unconfirmed.binary_search(&group).is_ok() => CopyState::Following,
                 (Some(_), None) => CopyState::NoPrimaryLeader,
                 (Some((_, copy)), Some(update)) => tracker.advance(copy, update, asked_ms),
             };

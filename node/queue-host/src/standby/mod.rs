@@ -6,7 +6,7 @@
 //!
 //! One [`Copier`] on the standby works in *rounds*. It gathers the status of each copy, sends that to the primary, and
 //! has the copies append the *steps* that it gets back. Each step names the state that it applies to, so one that is
-//! repeated or late changes nothing.
+//! repeated or late changes nothing. Idle copies *rest*, and are in neither the request nor the reply.
 //!
 //! A leader on the primary keeps its recent entries in memory for the standby, in a *feed*. A copy that the feed does
 //! not reach gets a *transfer*: the machine's state, and then the bodies that the copy lacks. Its old state stays in
@@ -42,6 +42,7 @@ mod member;
 mod outflows;
 mod placements;
 mod reader;
+mod resting;
 mod sink;
 mod source;
 mod transfer;

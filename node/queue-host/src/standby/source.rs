@@ -1,6 +1,6 @@
 //! Serves a standby from the leaders of the primary's queues.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -16,9 +16,10 @@ use warren_raft::meter::Meter;
 
 use super::calls::READ_UPDATES;
 use super::feed::{Allowance, Feed};
+use super::resting::{digest, is_level};
 use super::transfer::Offer;
 use super::window::Window;
-use super::wire::{Fetch, Head, Status, Update, Updates};
+use super::wire::{Fetch, Head, RestSession, Status, Update, Updates};
 use super::{Backlog, Content, Image, StandbyContext, StandbyError, lead_ms};
 use crate::budget::Budget;
 use crate::queue::hosts::QueueHosts;
@@ -45,6 +46,8 @@ struct Subscription {
     /// What the queue held when the feed was restarted. `None` while the feed reaches the copy.
     backlog: Mutex<Option<Backlog>>,
     used_at: Mutex<Instant>,
+    /// The copy's last status, while it [rests](super::resting).
+    resting: Mutex<Option<(RestSession, Status)>>,
 }
 
 impl Subscription {
@@ -66,6 +69,17 @@ impl Subscriptions {
 
     fn get(&self, copy: &Status) -> Option<Arc<Subscription>> {
         self.all.lock().get(&(copy.epoch, copy.group)).filter(|found| found.feed.head().is_some()).cloned()
+    }
+
+    /// The statuses that a request has left out.
+    fn resting(&self, request: &Fetch) -> Vec<Status> {
+        let Some(session) = request.session else { return Vec::new() };
+        let sent: BTreeSet<u64> = request.copies.iter().map(|copy| copy.group).collect();
+
+        let all = self.all.lock();
+        let of_standby = all.range((session.epoch, 0)..=(session.epoch, u64::MAX));
+        let resting = of_standby.filter_map(|(_, subscription)| subscription.resting.lock().clone());
+        resting.filter(|(since, copy)| *since == session && !sent.contains(&copy.group)).map(|(_, copy)| copy).collect()
     }
 
     /// Empties the longest feed before the node runs out of room, or each queue with a new entry would need a transfer.
@@ -106,13 +120,20 @@ struct LeaderUpdate {
     /// The nodes of the group's voters.
     #[prost(fixed64, repeated, tag = "3")]
     voters: Vec<u64>,
+    /// The copy was left out of the request, and is still level.
+    #[prost(bool, tag = "4")]
+    is_resting: bool,
 }
 
 impl QueueHosts {
-    /// Replies to what a standby's [`Copier`](super::Copier) has sent, on any node of the primary.
+    /// Replies to what a standby's [`Copier`](super::Copier) has sent, on any node of the primary. Idle copies rest
+    /// only if all nodes know how, which is with `warren_0.5.0`.
     #[warren_env::boxed]
-    pub async fn serve_standby(self: &Arc<Self>, request: Bytes) -> Result<Bytes, StandbyError> {
-        Fetch::decode(request.clone())?;
+    pub async fn serve_standby(self: &Arc<Self>, request: Bytes, may_rest: bool) -> Result<Bytes, StandbyError> {
+        let mut fetch = Fetch::decode(request)?;
+        fetch.session = fetch.session.filter(|_| may_rest);
+        let request = Bytes::from(fetch.encode_to_vec());
+
         let requests = self.cluster_nodes().into_iter().map(|node| (node, request.clone())).collect();
         let mut replies: BTreeMap<NodeId, NodeUpdates> = self.call_nodes(READ_UPDATES, requests).await;
         let led: Vec<LeaderUpdate> = replies.values_mut().flat_map(|reply| std::mem::take(&mut reply.led)).collect();
@@ -124,20 +145,31 @@ impl QueueHosts {
                 leader.voters.iter().filter_map(|node| replies.get(&NodeId(*node))?.config.get(&leader.update.group));
             config.filter(|term| **term <= leader.term).count() > leader.voters.len() / 2
         };
-        let queues = led.into_iter().filter(is_current).map(|leader| leader.update).collect();
-        Ok(Updates { queues, now_ms: now_ms() }.encode_to_vec().into())
+        let (resting, others): (Vec<_>, Vec<_>) = led.into_iter().filter(is_current).partition(|it| it.is_resting);
+
+        let positions = resting.iter().map(|leader| (leader.update.group, leader.update.head.position));
+        let resting_digest = fetch.session.is_some().then(|| digest(positions));
+        let queues = others.into_iter().map(|leader| leader.update).collect();
+        Ok(Updates { queues, now_ms: now_ms(), resting_digest }.encode_to_vec().into())
     }
 
-    /// This node's part of that. Copies are served in the order of the request.
+    /// This node's part of that. Copies are served in the order of the request, and then those that rest.
     pub(super) async fn read_updates(self: &Arc<Self>, request: Fetch) -> NodeUpdates {
         let mut reply = NodeUpdates::default();
         let mut led: Vec<(Status, GroupStatus)> = Vec::new();
-        for copy in request.copies {
+        let resting = self.groups.standby.subscriptions.resting(&request);
+        let was_resting: BTreeSet<u64> = resting.iter().map(|copy| copy.group).collect();
+        for copy in request.copies.into_iter().chain(resting) {
             let Some(member) = self.quorum.status(GroupId(copy.group)) else { continue };
             reply.config.insert(copy.group, member.term);
             if member.role == Role::Leader {
                 led.push((copy, member));
             }
+        }
+        if request.session.is_some() {
+            // Only a leader knows which copies rest, and it needs the terms of its followers all the same.
+            let members = self.quorum.groups().into_iter().filter_map(|group| self.quorum.status(group));
+            reply.config.extend(members.map(|member| (member.group.0, member.term)));
         }
         self.subscribe(&led).await;
         self.limit_lags(&led).await;
@@ -147,10 +179,17 @@ impl QueueHosts {
         let mut for_feeds = Allowance(bytes);
         let mut for_transfers = Allowance(bytes);
         for (copy, member) in led {
-            if let Some(update) = self.update_for(&copy, &mut for_feeds, &mut for_transfers).await {
+            let update = self.update_for(&copy, &mut for_feeds, &mut for_transfers).await;
+            let is_level = update.as_ref().is_some_and(|update| is_level(&copy, update));
+            let is_resting = is_level && was_resting.contains(&copy.group);
+            if let Some(subscription) = self.groups.standby.subscriptions.get(&copy) {
+                *subscription.resting.lock() = request.session.filter(|_| is_level).map(|session| (session, copy));
+            }
+
+            if let Some(update) = update {
                 let update = Update { lead_ms: lead_ms(&member), ..update };
                 let voters = member.membership.voters().map(|voter| voter.node.0).collect();
-                reply.led.push(LeaderUpdate { update, term: member.term, voters });
+                reply.led.push(LeaderUpdate { update, term: member.term, voters, is_resting });
             }
         }
         self.groups.standby.subscriptions.make_room();
@@ -182,6 +221,7 @@ impl QueueHosts {
                 offer: Mutex::default(),
                 backlog: Mutex::default(),
                 used_at: Mutex::new(Instant::now()),
+                resting: Mutex::default(),
             };
             subscriptions.all.lock().insert((epochs[&group], group.0), Arc::new(subscription));
         }

@@ -271,6 +271,18 @@ pub(super) struct Fetch {
     /// The memory that it has for the whole reply.
     #[prost(uint64, tag = "3")]
     pub room_bytes: u64,
+    /// It also asks for the copies that rest in this session. Release 0.4.0 neither sends nor reads it.
+    #[prost(message, optional, tag = "4")]
+    pub session: Option<RestSession>,
+}
+
+/// Names a set of [resting](super::resting) copies.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(super) struct RestSession {
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+    #[prost(uint64, tag = "2")]
+    pub id: u64,
 }
 
 /// The reply of a standby's node.
@@ -309,4 +321,7 @@ pub(super) struct Updates {
     /// The primary's cluster time.
     #[prost(uint64, tag = "2")]
     pub now_ms: u64,
+    /// Stands for the resting copies that are still level. Without it, no copy rests.
+    #[prost(fixed64, optional, tag = "3")]
+    pub resting_digest: Option<u64>,
 }

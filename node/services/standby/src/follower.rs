@@ -27,6 +27,10 @@ const COPYING_USER: &str = "warren-standby";
 /// Interval at which the progress is stored. Status, metrics and a promotion go by what is stored.
 const STORE_INTERVAL_MS: u64 = 500;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between rounds while nothing changes. The headers of their calls are then all that the link carries.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(300);
+/// Rounds without a change after which that interval applies.
+const ROUNDS_UNTIL_IDLE: u32 = 20;
 /// Queues and virtual hosts that the record names. It is written often, so it must stay small.
 const MAX_NAMED: usize = 20;
 /// Clocks that differ by less count as equal. Each new offset rewrites the records that hold times.
@@ -59,6 +63,8 @@ struct Follower<'a> {
     stored_ms: u64,
     /// When the next warning of a drain is due. `None` while the primary has no drain.
     drain_warning_ms: Option<u64>,
+    /// Rounds since the last one that brought a change.
+    quiet_rounds: u32,
 }
 
 /// Runs until it is cancelled or superseded.
@@ -79,10 +85,12 @@ pub async fn run(broker: &Arc<Broker>, began: &Standby) -> Result {
         progress: None,
         stored_ms: 0,
         drain_warning_ms: None,
+        quiet_rounds: 0,
     };
 
     loop {
-        let next_round = tokio::time::sleep(POLL_INTERVAL);
+        let is_idle = follower.quiet_rounds >= ROUNDS_UNTIL_IDLE;
+        let next_round = tokio::time::sleep(if is_idle { IDLE_POLL_INTERVAL } else { POLL_INTERVAL });
         let error = follower.round().await.err();
         if matches!(error, Some(Error::Superseded)) {
             return Err(Error::Superseded);
@@ -133,6 +141,11 @@ impl Follower<'_> {
             self.copier.round(&self.queue_link, &groups, self.complete_ms, standby.complete_ms),
         )
         .await;
+        // The primary's clients wait for the end of a planned promotion.
+        let is_quiet = standby.switchover.is_none()
+            && progress.as_ref().is_ok_and(|progress| progress.copied_bytes == 0)
+            && reading.as_ref().is_ok_and(|(reading, _)| reading.rows.is_empty());
+        self.quiet_rounds = if is_quiet { self.quiet_rounds.saturating_add(1) } else { 0 };
         let copied = progress.map(|progress| self.progress = Some(progress));
 
         let (reading, received_ms) = reading?;

@@ -58,7 +58,8 @@ async fn dispatch(broker: &Arc<Broker>, call: Call, caller: u64) -> Result<Bytes
         _ if own.role() == StandbyRole::Following => Err(Error::Chained),
         Call::ReadMetadata(request) => metadata::export(broker, request, caller).await,
         Call::ReadQueues(request) => {
-            let updates = broker.queue_hosts().serve_standby(request).await?;
+            let may_rest = broker.feature_flags().has_warren_0_5();
+            let updates = broker.queue_hosts().serve_standby(request, may_rest).await?;
             // It comes second, so that a disk image with this heartbeat also has these messages.
             heartbeat::beat(broker, caller).await;
             Ok(updates)
