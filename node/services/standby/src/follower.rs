@@ -19,7 +19,7 @@ use crate::follow::has_own_data;
 use crate::link::{Remote, Urls};
 use crate::metadata::{Image, Plan};
 use crate::origin::Shared;
-use crate::protocol::{Call, ReadMetadata, Reading};
+use crate::protocol::{Call, ReadMetadata, Reading, Scope};
 use crate::state::{self, POLL_INTERVAL};
 
 /// The author of copied changes in the log and the history.
@@ -43,7 +43,7 @@ const DRAIN_WARNING_INTERVAL_MS: u64 = 60_000;
 struct Follower<'a> {
     broker: &'a Broker,
     began: &'a Standby,
-    /// It has a connection of its own, so that behind a load balancer it stays with the node that has its last reading.
+    /// It has a connection of its own, so that a reading does not wait behind messages.
     metadata_link: Remote,
     queue_link: Remote,
     copier: Copier,
@@ -51,6 +51,8 @@ struct Follower<'a> {
     primary_vhosts: Vec<String>,
     /// The primary's own virtual hosts, which are followed only by name.
     withheld_vhosts: Vec<String>,
+    /// What the primary has sent for those two lists.
+    vhosts_digest: Option<u64>,
     checkpoint: Option<Checkpoint>,
     /// The time of the last checkpoint that was reached. It may not be stored yet.
     complete_ms: u64,
@@ -78,6 +80,7 @@ pub async fn run(broker: &Arc<Broker>, began: &Standby) -> Result {
         image: Image::new(began.clock_offset_ms),
         primary_vhosts: began.other_vhosts.clone(),
         withheld_vhosts: Vec::new(),
+        vhosts_digest: None,
         checkpoint: None,
         complete_ms: 0,
         complete_revision: Some(Reference(0)),
@@ -130,9 +133,16 @@ impl Follower<'_> {
 
         let groups = state::groups(self.broker);
         let awaited = self.awaited_deletions();
+        let scope = if standby.all_vhosts {
+            Scope { vhosts: Vec::new(), all: true }
+        } else {
+            state::scope(self.broker, &standby)
+        };
         let request = ReadMetadata {
-            scope: state::scope(self.broker, &standby),
+            scope,
             since: self.image.revision(),
+            earlier: self.image.earlier_revisions(),
+            vhosts_digest: self.vhosts_digest,
             deleted: awaited.clone(),
         };
         let requested_ms = clock::now_ms();
@@ -153,8 +163,11 @@ impl Follower<'_> {
         self.image.set_clock_offset(offset_ms);
         self.image.load(&reading)?;
         self.image.set_shared(Shared::with(&self.broker.metadata().tree(), standby.cluster, reading.copied_revision)?);
-        self.primary_vhosts = reading.vhosts;
-        self.withheld_vhosts = reading.own_vhosts;
+        if reading.vhosts_digest.is_none() || reading.vhosts_digest != self.vhosts_digest {
+            self.primary_vhosts = reading.vhosts;
+            self.withheld_vhosts = reading.own_vhosts;
+            self.vhosts_digest = reading.vhosts_digest;
+        }
         copied?;
 
         let outflows = awaited.iter().map(|group| (GroupId(*group), reading.outflows.get(group).cloned())).collect();

@@ -71,6 +71,12 @@ pub struct ReadMetadata {
     /// The groups of deleted queues whose outflows it wants.
     #[prost(fixed64, repeated, tag = "3")]
     pub deleted: Vec<u64>,
+    /// The revisions of its readings before that, newest first. Release 0.4.0 ends before this field.
+    #[prost(uint64, repeated, tag = "4")]
+    pub earlier: Vec<u64>,
+    /// The last [`Reading::vhosts_digest`] that it has had.
+    #[prost(fixed64, optional, tag = "5")]
+    pub vhosts_digest: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -155,6 +161,12 @@ pub struct Reading {
     /// As [`Description::copied_revision`].
     #[prost(uint64, tag = "8")]
     pub copied_revision: u64,
+    /// The reading since which the rows have changed, if not [`ReadMetadata::since`].
+    #[prost(uint64, optional, tag = "9")]
+    pub base: Option<u64>,
+    /// Stands for the two lists of virtual hosts. They are left out if the request had the same.
+    #[prost(fixed64, optional, tag = "10")]
+    pub vhosts_digest: Option<u64>,
     /// Letters may be in a queue that these records no longer have.
     #[prost(bool, tag = "15")]
     pub is_draining: bool,

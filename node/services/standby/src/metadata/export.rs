@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
+use twox_hash::XxHash64;
 use warren_broker::uri_cipher::UriCipher;
 use warren_broker::{Broker, clock};
 use warren_env::time::Instant;
@@ -37,10 +38,10 @@ impl Exports {
         self.0.lock().retain(|_, (exported_at, _)| exported_at.elapsed() < KEPT_FOR);
     }
 
-    /// Keeps the view's tree, and returns that of the revision `since`.
-    fn exchange(&self, since: Option<u64>, view: &View) -> Option<Tree> {
+    /// Keeps the view's tree, and returns the first of these revisions that is kept, with its tree.
+    fn exchange(&self, mut known: impl Iterator<Item = u64>, view: &View) -> Option<(u64, Tree)> {
         let mut kept = self.0.lock();
-        let base = since.and_then(|since| kept.get(&since)).map(|(_, tree)| tree.clone());
+        let base = known.find_map(|revision| Some((revision, kept.get(&revision)?.1.clone())));
         kept.insert(view.applied().0, (Instant::now(), view.tree().clone()));
         if kept.len() > KEPT_VERSIONS {
             kept.pop_first();
@@ -60,8 +61,8 @@ pub async fn export(broker: &Broker, request: ReadMetadata, caller: u64) -> Resu
     let view = broker.metadata().projections().load();
     let origin = StandbyOrigin::get(view.tree())?;
     // A promotion changes which records are this cluster's own, without changing them.
-    let base = broker.service::<Exports>().exchange(request.since, &view);
-    let base = base.filter(|base| StandbyOrigin::get(base).is_ok_and(|earlier| earlier == origin));
+    let base = broker.service::<Exports>().exchange(request.since.iter().chain(&request.earlier).copied(), &view);
+    let base = base.filter(|(_, base)| StandbyOrigin::get(base).is_ok_and(|earlier| earlier == origin));
 
     let all_vhosts = vhost_names(&view);
     let is_own = |name: &String| origin.is_own(view.tree(), Claim::Vhost(name));
@@ -74,19 +75,29 @@ pub async fn export(broker: &Broker, request: ReadMetadata, caller: u64) -> Resu
         now_ms: clock::now_ms(),
         ..Reading::default()
     };
+    reading.base = base.as_ref().map(|(revision, _)| *revision);
+
+    let lists =
+        Reading { vhosts: reading.vhosts.clone(), own_vhosts: reading.own_vhosts.clone(), ..Reading::default() };
+    reading.vhosts_digest = Some(XxHash64::oneshot(0, &lists.encode_to_vec()));
+    if reading.vhosts_digest == request.vhosts_digest {
+        reading.vhosts.clear();
+        reading.own_vhosts.clear();
+    }
+
     let followed = if request.scope.all { &all_vhosts } else { &request.scope.vhosts };
     reading.is_draining = broker.queue_hosts().find_drains(&view, followed).await.replicated.may_have_letters();
     reading.outflows = broker.queue_hosts().outflows(&view, &request.deleted).await;
 
     // After a restart, that revision may be of another history.
-    if base.is_some() && request.since == Some(reading.revision) {
+    if reading.base == Some(reading.revision) {
         return Ok(reading.encode_to_vec().into());
     }
 
     let cipher = Arc::clone(broker.parameters().uri_cipher());
     let encode = move || {
         let since = |base: &Tree| changes(base, view.tree(), &request.scope, &origin, &cipher);
-        let changed = base.as_ref().and_then(since);
+        let changed = base.as_ref().and_then(|(_, base)| since(base));
         reading.is_full = changed.is_none();
         reading.rows = changed.or_else(|| since(&Tree::default())).unwrap_or_default();
         Bytes::from(reading.encode_to_vec())

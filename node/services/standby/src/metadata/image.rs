@@ -3,7 +3,7 @@
 //! A path is compared again when it changes on either side. Whatever removes a local record, such as a cascade or the
 //! loss of a node, is therefore mended like any other difference.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use warren_broker::Broker;
 use warren_metastore::records::{Claim, Portable, Queue, Record, Standby};
@@ -11,6 +11,7 @@ use warren_metastore::tree::{Node, Path, Tree};
 use warren_proto::ids::Reference;
 
 use super::plan::{Plan, Planner};
+use super::records::Records;
 use super::translate::translate;
 use crate::error::Result;
 use crate::origin::Shared;
@@ -19,8 +20,7 @@ use crate::protocol::Reading;
 /// The primary's metadata as of the last reading.
 #[derive(Default)]
 pub struct Image {
-    records: BTreeMap<Path, Portable>,
-    revision: Option<u64>,
+    records: Records,
     clock_offset_ms: i64,
     /// Users and global parameters among these go if the primary lacks them, although they are not claimed.
     shared: Shared,
@@ -36,7 +36,12 @@ impl Image {
     }
 
     pub fn revision(&self) -> Option<u64> {
-        self.revision
+        self.records.revision()
+    }
+
+    /// Those of the other readings on which the next one may build, newest first.
+    pub fn earlier_revisions(&self) -> Vec<u64> {
+        self.records.earlier_revisions()
     }
 
     pub fn clock_offset_ms(&self) -> i64 {
@@ -58,27 +63,17 @@ impl Image {
 
     /// Takes a reading whole, or not at all.
     pub fn load(&mut self, reading: &Reading) -> Result {
-        let rows = reading.rows.iter().map(Portable::from_row).collect::<std::result::Result<Vec<_>, _>>()?;
+        self.dirty.extend(self.records.load(reading)?);
         if reading.is_full {
-            self.records.clear();
             self.invalidate();
         }
-
-        for (path, record) in rows {
-            self.dirty.insert(path.clone());
-            match record {
-                Some(record) => self.records.insert(path, record),
-                None => self.records.remove(&path),
-            };
-        }
-        self.revision = Some(reading.revision);
         Ok(())
     }
 
     /// Has the next plan compare all records of both sides.
     fn invalidate(&mut self) {
         self.compared = Tree::default();
-        self.dirty.extend(self.records.keys().cloned());
+        self.dirty.extend(self.records.current().keys().cloned());
     }
 
     fn note_local_changes(&mut self, tree: &Tree) {
@@ -99,10 +94,10 @@ impl Image {
         self.note_local_changes(tree);
 
         // In the order that the planner asks for.
-        let mut paths: Vec<_> = self.dirty.iter().map(|path| (path, self.records.get(path))).collect();
+        let mut paths: Vec<_> = self.dirty.iter().map(|path| (path, self.records.current().get(path))).collect();
         paths.sort_by_key(|(_, record)| (record.is_none(), record.is_some_and(|it| it.payload.kind == Queue::KIND)));
 
-        let mut planner = Planner::new(tree, &self.records, needed_until);
+        let mut planner = Planner::new(tree, self.records.current(), needed_until);
         for (path, record) in paths {
             tokio::task::consume_budget().await;
             let Some(claim) = Claim::covering(path.components()) else { continue };

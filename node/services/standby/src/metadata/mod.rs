@@ -6,6 +6,7 @@
 mod export;
 mod image;
 mod plan;
+mod records;
 mod translate;
 
 pub use export::{Exports, export, vhost_names};
