@@ -20,6 +20,7 @@ def test_following_is_refused_with_a_reason(east: Region, west: Region) -> None:
         ([east.url()], "vhost '/' has data of its own"),
         ([east.url(), "--vhost", "absent", "--vhost", "/"], "no vhost 'absent'"),
         ([east.url(login="watcher:watcher")], "not an administrator"),
+        ([east.url(login="dr:wrong"), "http://dr:wrong@127.0.0.1:1"], "login was refused"),
         ([east.url().partition("?")[0]], "certificate"),
         ([west.url(login="guest:guest")], "this cluster itself"),
     ]:
@@ -80,6 +81,17 @@ def test_the_primary_does_not_wait_for_a_paused_standby(east: Region, west: Regi
         east.publish(east.declare("meanwhile", "quorum"), ["confirmed"])
     finally:
         os.kill(west.nodes[0]["pid"], signal.SIGCONT)
+    west.catch_up()
+
+
+def test_the_copy_goes_on_without_a_silent_node(east: Region, west: Region) -> None:
+    channel = east.connect(2)
+    os.kill(east.nodes[0]["pid"], signal.SIGSTOP)
+    try:
+        channel.exchange_declare("despite-the-silence", durable=True)
+        assert eventually(lambda: "despite-the-silence" in west.http("GET", "exchanges"), WAIT)
+    finally:
+        os.kill(east.nodes[0]["pid"], signal.SIGCONT)
     west.catch_up()
 
 

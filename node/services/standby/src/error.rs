@@ -30,6 +30,8 @@ pub enum Error {
     Unreachable { address: String, cause: LinkError },
     #[error("{address} refuses: {reason}")]
     Refused { address: String, reason: String },
+    #[error("{}", .0.iter().map(Error::to_string).collect::<Vec<_>>().join("; "))]
+    AllUrlsFailed(Vec<Error>),
 
     #[error("a disk alarm of this cluster has paused the copy: add disk space, or lower disk_free_limit")]
     DiskAlarm,

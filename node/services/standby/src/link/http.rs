@@ -17,13 +17,11 @@ use tokio::time::timeout;
 use url::{Position, Url};
 use warren_net::{Applied, Socket, TlsConnector, TlsOptions};
 
-use super::{Dialer, Link, LinkError, urls};
+use super::{Dialer, IDLE_TIMEOUT, Link, LinkError, urls};
 use crate::Error;
 
 /// For TCP and TLS together.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest silence before or within a reply. A large reply on a slow link may take longer in all.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Twice the largest message. It also bounds the metadata that can be copied.
 const MAX_REPLY: usize = 1 << 30;
 
@@ -101,12 +99,16 @@ struct HttpLink {
 
 impl Link for HttpLink {
     fn call(&self, request: Bytes) -> BoxFuture<'_, Result<Bytes, LinkError>> {
-        Box::pin(self.post(request))
+        self.call_within(request, IDLE_TIMEOUT)
+    }
+
+    fn call_within(&self, request: Bytes, reply_timeout: Duration) -> BoxFuture<'_, Result<Bytes, LinkError>> {
+        Box::pin(self.post(request, reply_timeout))
     }
 }
 
 impl HttpLink {
-    async fn post(&self, body: Bytes) -> Result<Bytes, LinkError> {
+    async fn post(&self, body: Bytes, reply_timeout: Duration) -> Result<Bytes, LinkError> {
         let request = Request::post(format!("{}/api/standby/link", self.url.path().trim_end_matches('/')))
             .header(header::HOST, &self.url[Position::BeforeHost..Position::AfterPort])
             .header(header::AUTHORIZATION, self.authorization.as_str())
@@ -114,7 +116,7 @@ impl HttpLink {
             .body(Full::new(body))?;
 
         let mut connection = timeout(CONNECT_TIMEOUT, self.connection()).await.map_err(|_| HttpError::Timeout)??;
-        let response = timeout(IDLE_TIMEOUT, connection.sender.send_request(request)).await;
+        let response = timeout(reply_timeout, connection.sender.send_request(request)).await;
         let response = response.map_err(|_| HttpError::Timeout)??;
         match response.status() {
             StatusCode::OK => {}

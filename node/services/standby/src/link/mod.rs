@@ -3,12 +3,16 @@
 mod http;
 mod urls;
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use prost::Message;
 use warren_broker::Broker;
+use warren_env::time::Instant;
 use warren_metastore::records::Standby;
 use warren_queue_host::standby::Upstream;
 
@@ -19,6 +23,13 @@ use crate::service;
 pub use http::HttpDialer;
 pub(crate) use urls::Urls;
 
+/// The longest silence before or within a reply. A large reply on a slow link may take longer in all.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How soon a silent node is given up while replies have been quick. An election on the primary is shorter.
+const MIN_READ_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longer than a node waits for its metadata majority, so that its refusal arrives.
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(8);
+
 /// Why a call got no reply.
 pub type LinkError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -26,6 +37,11 @@ pub type LinkError = Box<dyn std::error::Error + Send + Sync>;
 pub trait Link: Send + Sync {
     /// Sends a request and returns its reply. It must fail after some time if the node is silent.
     fn call(&self, request: Bytes) -> BoxFuture<'_, std::result::Result<Bytes, LinkError>>;
+
+    /// The same, but it should fail unless the reply has begun within the given time.
+    fn call_within(&self, request: Bytes, _: Duration) -> BoxFuture<'_, std::result::Result<Bytes, LinkError>> {
+        self.call(request)
+    }
 }
 
 /// Makes links: over HTTP in a real node, and in memory in the simulation.
@@ -40,6 +56,8 @@ pub(crate) struct Remote {
     links: Vec<(String, Box<dyn Link>)>,
     /// The link that last worked.
     current: AtomicUsize,
+    /// For the calls of the copy. It follows the time that they take, like TCP's retransmission timeout.
+    read_timeout: Mutex<Duration>,
     cluster: Option<u64>,
     /// Calls fail if the cluster's metadata is older than this.
     pub revision: u64,
@@ -56,6 +74,7 @@ impl Remote {
         Ok(Remote {
             links,
             current: AtomicUsize::new(0),
+            read_timeout: Mutex::new(MIN_READ_TIMEOUT),
             cluster,
             revision: 0,
             heartbeat_ms: AtomicU64::new(0),
@@ -83,6 +102,12 @@ impl Remote {
 
     /// Tries each link once. A node that refuses may merely be cut off from its cluster.
     pub async fn call(&self, call: Call) -> Result<Bytes> {
+        let is_read = matches!(call, Call::ReadMetadata(_) | Call::ReadQueues(_));
+        let reply_timeout = match call {
+            Call::ReadMetadata(_) | Call::ReadQueues(_) => *self.read_timeout.lock(),
+            Call::Describe(()) => DESCRIBE_TIMEOUT,
+            Call::CheckCovered(_) | Call::Yield(_) => IDLE_TIMEOUT,
+        };
         let request = Request {
             version: VERSION,
             cluster: self.cluster,
@@ -94,25 +119,44 @@ impl Remote {
         let request = Bytes::from(request.encode_to_vec());
 
         let first = self.current.load(Ordering::Relaxed);
-        let mut failure = Error::InvalidUrl;
+        let mut failures = BTreeMap::new();
+        let mut slowest = Duration::ZERO;
         for index in (first..self.links.len()).chain(0..first) {
-            match self.call_over(index, request.clone()).await {
+            let began = Instant::now();
+            match self.call_over(index, request.clone(), reply_timeout).await {
                 Ok(body) => {
                     self.current.store(index, Ordering::Relaxed);
+                    if is_read {
+                        self.adapt_read_timeout(began.elapsed());
+                    }
                     return Ok(body);
                 }
                 Err(Error::PrimaryLostData) => return Err(Error::PrimaryLostData),
-                // A refusal tells more than another node's silence.
-                Err(_) if matches!(failure, Error::Refused { .. }) => {}
-                Err(error) => failure = error,
+                Err(error) => _ = failures.insert(index, error),
             }
+            slowest = slowest.max(began.elapsed());
         }
-        Err(failure)
+
+        // The primary may be slow rather than silent, as with its first export of many definitions.
+        if is_read {
+            self.adapt_read_timeout(slowest);
+        }
+        // Any of the failures may be the one that the operator has to mend.
+        Err(Error::AllUrlsFailed(failures.into_values().collect()))
     }
 
-    async fn call_over(&self, index: usize, request: Bytes) -> Result<Bytes> {
+    /// It rises at once, and falls slowly, since quick replies say little about the next large one.
+    fn adapt_read_timeout(&self, took: Duration) {
+        let mut timeout = self.read_timeout.lock();
+        *timeout = (took * 3).max(*timeout * 7 / 8).clamp(MIN_READ_TIMEOUT, IDLE_TIMEOUT);
+    }
+
+    async fn call_over(&self, index: usize, request: Bytes, reply_timeout: Duration) -> Result<Bytes> {
         let (address, link) = &self.links[index];
-        let reply = link.call(request).await.map_err(|cause| Error::Unreachable { address: address.clone(), cause })?;
+        let reply = link
+            .call_within(request, reply_timeout)
+            .await
+            .map_err(|cause| Error::Unreachable { address: address.clone(), cause })?;
 
         let reply = Reply::decode(reply)?;
         self.raise_heartbeat(reply.heartbeat_ms);
