@@ -4,10 +4,12 @@
 //! socket, so one read or write serves many messages. Only a shared [`amqp091::Connection`] has a task.
 //!
 //! Start at the `Client` of a protocol: [`amqp091::Client`], [`amqp10::Client`], [`mqtt::Client`], [`stomp::Client`] or
-//! [`stream::Client`]. A [`Receipt`] tells the tools whether a queue has kept what it confirmed.
+//! [`stream::Client`]. A [`Receipt`] tells the tools whether a queue has kept what it confirmed, and a [`Ledger`]
+//! what became of the messages that they found.
 
 pub mod amqp091;
 pub mod amqp10;
+mod ledger;
 pub mod mqtt;
 mod receipt;
 mod redact;
@@ -16,6 +18,7 @@ pub mod stream;
 mod uri;
 mod wire;
 
+pub use ledger::{Departure, Ledger};
 pub use receipt::{Loss, Receipt, Removed};
 pub use redact::{redact, redact_unchecked, redact_uri};
 pub use uri::{AMBIGUOUS_URI, Given, Tls, Uri, UriError};
