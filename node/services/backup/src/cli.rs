@@ -182,7 +182,7 @@ fn write_to(
         return write(&mut BufWriter::with_capacity(BUFFER_BYTES, stdout));
     }
     write_whole(path, write).inspect_err(|_| {
-        progress.account(|balance| balance.left_behind += std::mem::take(&mut balance.arrived));
+        progress.account(|balance| balance.discard_arrived());
     })
 }
 
@@ -215,7 +215,7 @@ impl<C: Command> Invocation<C> {
         let status = progress.status();
         let warnings = warnings(&status);
         warnings.iter().for_each(|warning| tell(&format!("Warning: {warning}")));
-        if !quiet && (status.balance.found > 0 || outcome.is_ok() && status.phase != "verifying") {
+        if !quiet && (status.balance.found() > 0 || outcome.is_ok() && status.phase != "verifying") {
             tell(&format!("Balance: {}", status.balance));
         }
         let verb = match outcome {

@@ -4,11 +4,14 @@
 //! remove nothing. Once all that they had removed before has arrived, the queues are listed and opened. Whichever queue
 //! had a message at that moment therefore lists it, unless a client has taken it. The bulk is read afterwards, in turns
 //! of a page.
+//!
+//! Reply queues come and go all the time, and a deleted queue keeps nothing. But such a queue is an *origin*: no other
+//! passes messages to it. Origins are opened first, so what one has passed on is in a queue that is opened later.
 
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
 use std::io::{Seek, Write};
 use std::num::NonZeroU32;
@@ -22,15 +25,19 @@ use warren_management::Code;
 use crate::error::at;
 use crate::format::manifest::{self, CHECKSUM, DEFINITIONS, FORMAT, MANIFEST, Manifest, QueueEntry, RECORDS};
 use crate::format::pages::Summary;
-use crate::leases::{OutboxLeases, holding};
+use crate::leases::{Gap, OutboxLeases, holding};
 use crate::protocol::{Cursor, Hold, Operation, Purpose, retry};
 use crate::{Error, Link, Progress, QueueName, Reply, Result};
 
 /// Pages under way at a time, so that the node reads while the tool writes and syncs.
 const CONCURRENT_PAGES: usize = 4;
-/// Readings of the catalog. Each but the last has found a new queue that needs a lease, or a deleted one that drains.
+/// Readings of the catalog. Each but the last has found a new queue that needs a lease.
 const CATALOG_ATTEMPTS: usize = 16;
-const DRAIN_PAUSE: Duration = Duration::from_secs(1);
+/// How long a backup waits for deleted queues that still pass messages on.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
+const DRAIN_PAUSE: Duration = Duration::from_millis(250);
+/// An origin with at most so many messages is read as it is opened, since a reply queue may not last until its turn.
+const FEW_MESSAGES: u64 = 8;
 /// How long a backup waits for messages in transit. All shovels are held meanwhile, and one may be stuck for good.
 const TRANSIT_TIMEOUT: Duration = Duration::from_secs(5);
 const TRANSIT_POLL: Duration = Duration::from_millis(20);
@@ -147,14 +154,15 @@ impl Backup<'_> {
         Ok(())
     }
 
-    /// The queues that pass messages on now.
-    fn sources(&self) -> Result<BTreeSet<QueueName>> {
-        let mut sources = BTreeSet::new();
+    /// The queues as they are now.
+    fn list_queues(&self) -> Result<Vec<QueueEntry>> {
+        let mut queues = Vec::new();
         self.link.scan(Operation::Queues, &mut |reply| {
-            sources.extend(reply.queues.iter().filter(|entry| entry.passes_on).map(QueueName::from));
-            self.check_current(&reply)
+            self.check_current(&reply)?;
+            queues.extend(reply.queues);
+            Ok(())
         })?;
-        Ok(sources)
+        Ok(queues)
     }
 
     fn plan_copies(&self, manifest: &mut Manifest) -> Vec<QueueCopy> {
@@ -199,29 +207,35 @@ impl Backup<'_> {
             self.finish(entry, copy)?;
 
             let scan = copy.scan.lock();
-            has_reopened |= scan.is_complete && !was_complete;
-            if has_leases && entry.passes_on && entry.skipped.is_none() && !scan.is_in_cut {
-                manifest.warnings.push(format!(
-                    "{} was interrupted, declared, changed or deleted, or has a machine version below 5, so what it passed on meanwhile may be missing",
-                    copy.queue
-                ));
+            let is_reopened = scan.is_complete && !was_complete;
+            has_reopened |= is_reopened;
+
+            // A backup does not answer for the messages of a transient queue.
+            if has_leases && entry.passes_on && !entry.is_transient && entry.skipped.is_none() {
+                let gap = match copy.gap {
+                    _ if is_reopened && !copy.was_deleted => Some(Gap::Interrupted),
+                    Some(_) if !scan.is_complete => Some(Gap::Deleted),
+                    gap => gap,
+                };
+                manifest.warnings.extend(gap.map(|gap| format!("{} {gap}", copy.queue)));
             }
+            entry.is_transient = false;
+            entry.is_origin = false;
         }
         if has_reopened {
             moves_after = self.moves();
         }
 
         if !has_settled {
-            let warning = "a shovel or link with ack-mode on-publish or no-ack had taken messages that its destination had not confirmed, which may be missing";
+            let warning = "a shovel or link with ack-mode on-publish or no-ack had taken messages that its destination had not confirmed, which may be missing: find it with `warren ctl shovel_status` or `federation_status`, and repeat the backup once its destination takes messages";
             manifest.warnings.push(warning.to_owned());
         }
         let may_have_moved = moves_before != moves_after || (moves_before.is_none() && copies.len() > 1);
         if !has_leases && (may_have_moved || manifest.queues.iter().any(|entry| entry.passes_on)) {
-            let warning =
-                "until warren_0.4.0 is enabled, a backup can miss messages that move between queues meanwhile";
+            let warning = "until warren_0.4.0 is enabled, a backup can miss messages that move between queues meanwhile: enable that feature flag";
             manifest.warnings.push(warning.to_owned());
         } else if may_have_moved {
-            let warning = "a shovel, a link or the backup was interrupted, so messages that shovels or jobs moved meanwhile may be missing";
+            let warning = "a shovel, a link or the backup was interrupted, so messages that shovels or jobs moved meanwhile may be missing: repeat the backup";
             manifest.warnings.push(warning.to_owned());
         }
         Ok(())
@@ -252,34 +266,91 @@ impl Backup<'_> {
         // that was declared after the catalog. A source that is still new at the last attempt gets a warning.
         let mut leases = OutboxLeases::new(self.link, manifest.id);
         for _ in 0..CATALOG_ATTEMPTS {
-            leases.take(self.sources()?);
+            leases.take(self.list_queues()?.iter().filter(|entry| entry.passes_on).map(QueueName::from).collect());
             self.copy_metadata(definitions, manifest)?;
 
-            // A node that is down is not waited for.
-            let drains = self.link.ask(Operation::Drains)?;
-            manifest.warnings.extend(drains.notices);
-            if drains.is_draining {
-                // Its messages are in no queue of the catalog yet. The next reading clears the warning.
-                let warning = "a deleted queue or exchange still had messages to pass on, which may be missing";
-                manifest.warnings.push(warning.to_owned());
-                std::thread::sleep(DRAIN_PAUSE);
-            } else if leases.cover(&manifest.queues) {
+            // What a deleted queue has passed on meanwhile may be in a queue that is newer than this catalog.
+            let has_arrivals = self.await_drains(&mut manifest.warnings)?;
+            if !has_arrivals && leases.cover(&manifest.queues) {
                 break;
             }
         }
 
         *copies = self.plan_copies(manifest);
-        for copy in copies.iter() {
-            self.open(copy)?;
-            // From here on its scan keeps the messages.
-            copy.scan.lock().is_in_cut = leases.end(&copy.queue);
-            leases.renew_if_due();
+        let (mut origins, mut others): (Vec<_>, Vec<_>) =
+            manifest.queues.iter().zip(copies.iter_mut()).partition(|(entry, _)| entry.is_origin && entry.passes_on);
+        for (_, copy) in &mut origins {
+            self.open_in_cut(copy, &mut leases)?;
+            // A rate would make the shovels wait for this page.
+            if self.options.rate.is_none() && copy.scan.lock().found <= Some(FEW_MESSAGES) {
+                self.copy_page(copy).or_else(|error| copy.postpone(error))?;
+            }
+        }
+        if origins.iter().any(|(_, copy)| copy.gap.is_some()) {
+            self.await_drains(&mut manifest.warnings)?;
+        }
+        others.iter_mut().try_for_each(|(_, copy)| self.open_in_cut(copy, &mut leases))?;
+
+        self.review_routes(manifest, copies)
+    }
+
+    fn open_in_cut(&self, copy: &mut QueueCopy, leases: &mut OutboxLeases<'_>) -> Result<()> {
+        let opened = self.start(copy);
+        let is_open = opened.is_ok();
+        copy.was_deleted = opened.as_ref().is_err_and(|error| error.code() == Code::NotFound);
+        opened.or_else(|error| copy.postpone(error))?;
+
+        // From here on its scan keeps the messages.
+        copy.gap = match leases.end(&copy.queue) {
+            _ if copy.was_deleted => Some(Gap::Deleted),
+            _ if !is_open => Some(Gap::Interrupted),
+            Some(Gap::Deleted) => None,
+            gap => gap,
+        };
+        leases.renew_if_due();
+        Ok(())
+    }
+
+    /// Waits while deleted queues pass messages on, and returns whether all that was on its way has arrived only now.
+    /// A node that is down is not waited for.
+    fn await_drains(&self, warnings: &mut Vec<String>) -> Result<bool> {
+        let deadline = Instant::now() + DRAIN_TIMEOUT;
+        let mut drains = self.link.ask(Operation::Drains)?;
+        let was_draining = drains.is_draining;
+        while drains.is_draining && Instant::now() < deadline {
+            std::thread::sleep(DRAIN_PAUSE);
+            drains = self.link.ask(Operation::Drains)?;
         }
 
-        // A policy may have given a dead-letter exchange to a queue that had no lease.
-        let sources = self.sources()?;
+        if drains.is_draining {
+            let warning = "a deleted queue or exchange still had messages to pass on, which may be missing: repeat the backup once the queues behind it take messages";
+            drains.notices.push(warning.to_owned());
+        }
+        drains.notices.retain(|notice| !warnings.contains(notice));
+        warnings.append(&mut drains.notices);
+        Ok(was_draining && !drains.is_draining)
+    }
+
+    /// Compares the routes after the openings with those of the catalog, which decided their order and their leases.
+    fn review_routes(&self, manifest: &mut Manifest, copies: &mut [QueueCopy]) -> Result<()> {
+        let listed = self.list_queues()?;
+        let mut later: BTreeMap<QueueName, &QueueEntry> = listed.iter().map(|entry| (entry.into(), entry)).collect();
+        let mut has_new_destination = false;
         for (entry, copy) in manifest.queues.iter_mut().zip(copies.iter()) {
-            entry.passes_on |= sources.contains(&copy.queue);
+            if let Some(now) = later.remove(&copy.queue) {
+                has_new_destination |= entry.is_origin && !now.is_origin;
+                // A policy may have given a dead-letter exchange to a queue that was neither leased nor opened first.
+                entry.is_origin &= entry.passes_on || !now.passes_on;
+                entry.passes_on |= now.passes_on;
+            }
+        }
+        has_new_destination |= later.values().any(|entry| !entry.is_origin && !entry.is_transient);
+
+        // An origin needs no lease as long as all that it can reach was opened after it.
+        for (entry, copy) in manifest.queues.iter().zip(copies) {
+            if entry.is_origin && !has_new_destination {
+                copy.gap.take_if(|gap| *gap != Gap::OldVersion);
+            }
         }
         Ok(())
     }
@@ -353,10 +424,14 @@ impl Backup<'_> {
             }
             Ok(())
         };
+        let mut is_deleted = false;
         match if is_patient { retry(attempt) } else { attempt() } {
             Ok(()) => {}
-            // It was deleted, so it has no messages at this moment.
-            Err(error) if error.code() == Code::NotFound => self.progress.update(|status| status.queues_done += 1),
+            // It has no messages at this moment.
+            Err(error) if error.code() == Code::NotFound => {
+                is_deleted = true;
+                self.progress.update(|status| status.queues_done += 1);
+            }
             Err(error) if !error.is_transient() => return Err(error.of(&copy.queue)),
             Err(error) if !self.options.skip_unavailable => {
                 return Err(Error::Unavailable(error.of(&copy.queue).into()));
@@ -371,13 +446,18 @@ impl Backup<'_> {
         self.discard_incomplete(copy);
 
         let mut scan = copy.scan.lock();
-        // Its messages may have gone to queues whose lists were fixed before.
         if let Some(listed) = interrupted.filter(|listed| *listed > scan.messages && entry.skipped.is_none()) {
-            let warning = format!(
-                "{} was deleted or interrupted during its copy, which has {} messages instead of {listed}",
+            let event = if is_deleted { "was deleted" } else { "was interrupted" };
+            let finding = format!(
+                "{} {event} during its copy, which has {} messages instead of {listed}",
                 copy.queue, scan.messages
             );
-            scan.warnings.push(warning);
+            if entry.is_transient || (is_deleted && !entry.passes_on) {
+                self.progress.notify(finding);
+            } else {
+                // They may have gone to queues whose lists were fixed before, or with its node.
+                scan.warnings.push(format!("{finding}: repeat the backup"));
+            }
         }
         if let Some(found) = scan.found.filter(|found| *found != scan.messages) {
             return Err(Error::Short { found, copied: scan.messages }.of(&copy.queue));
@@ -417,6 +497,10 @@ struct QueueCopy {
     /// Locked while a page is fetched.
     scan: Mutex<ScanState>,
     file: Mutex<PageFile>,
+    /// Why the cut may lack what it has passed on.
+    gap: Option<Gap>,
+    /// It was gone when the cut came to it, so a later copy is of a new queue with its name.
+    was_deleted: bool,
 }
 
 #[derive(Default)]
@@ -428,14 +512,12 @@ struct ScanState {
     messages: u64,
     warnings: Vec<String>,
     is_complete: bool,
-    /// The queue was opened under a lease without a break.
-    is_in_cut: bool,
 }
 
 impl QueueCopy {
     fn new(directory: &Path, entry: &QueueEntry) -> Self {
         let file = PageFile::new(directory.join(entry.file_name()));
-        QueueCopy { queue: entry.into(), scan: Mutex::default(), file: Mutex::new(file) }
+        QueueCopy { queue: entry.into(), scan: Mutex::default(), file: Mutex::new(file), gap: None, was_deleted: false }
     }
 
     fn may_have_more(&self) -> bool {

@@ -9,6 +9,8 @@ use warren_metastore::records::MqttShare;
 use crate::format::manifest::{Limits, QueueEntry};
 use crate::{Error, Progress, Reply, Result};
 
+const MAX_QUEUES: &str = "max-queues";
+
 pub struct Definitions(pub Map<String, Value>);
 
 /// In the order of their import.
@@ -19,6 +21,13 @@ pub struct Steps {
     pub bindings: Value,
     /// Shovels and federation, which would move messages while the queues are being filled.
     pub links: Value,
+}
+
+/// The limits of the virtual hosts that had more queues than their `max-queues`, which was set afterwards.
+pub struct ExceededLimits {
+    pub vhosts: Vec<String>,
+    /// The document that sets them.
+    pub original: Value,
 }
 
 impl Definitions {
@@ -92,6 +101,33 @@ impl Definitions {
             links: json!({"parameters": self.remove("parameters", &is_link)}),
             objects: Value::Object(self.0),
         }
+    }
+
+    /// Takes out the limits that these queues exceed.
+    pub fn take_exceeded_limits(&mut self, queues: &[QueueEntry]) -> Option<ExceededLimits> {
+        let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
+        queues.iter().for_each(|entry| *counts.entry(&entry.vhost).or_default() += 1);
+        let is_exceeded = |item: &Value| {
+            let count = item["vhost"].as_str().and_then(|vhost| counts.get(vhost)).copied().unwrap_or(0);
+            item["component"] == "vhost-limits" && item["value"][MAX_QUEUES].as_u64().is_some_and(|limit| count > limit)
+        };
+        let original = self.remove("parameters", &is_exceeded);
+        if original.is_empty() {
+            return None;
+        }
+
+        // An import sets the limits in a virtual host's own entry before it counts queues, so this also lifts a limit
+        // that the cluster has already.
+        for vhost in self.0.get_mut("vhosts").and_then(Value::as_array_mut).into_iter().flatten() {
+            if let Some(limits) = original.iter().find(|limits| limits["vhost"] == vhost["name"]) {
+                vhost["limits"] = limits["value"].clone();
+                vhost["limits"][MAX_QUEUES] = json!(-1);
+            }
+        }
+        Some(ExceededLimits {
+            vhosts: original.iter().map(|limits| limits["vhost"].to_string()).collect(),
+            original: json!({"parameters": original}),
+        })
     }
 
     pub fn list(&self, section: &str) -> &[Value] {

@@ -9,11 +9,10 @@ use prost::Message as _;
 use warren_client::Receipt;
 use warren_metastore::records::{ImportProgress, QueueMark};
 
-use crate::balance::{LENGTH_LIMIT, TIME_TO_LIVE};
 use crate::format::line;
 use crate::format::page::{ITEM_BYTES, PAGE_BYTES, Page};
 use crate::protocol::{Admission, Marking, Operation, retry};
-use crate::receipts::Filled;
+use crate::receipts::{Filled, LENGTH_LIMIT, TIME_TO_LIVE};
 use crate::{Error, Link, Progress, QueueName, Result};
 
 /// How to import.
@@ -178,7 +177,7 @@ impl Import<'_> {
         let operation =
             Operation::Import { queue: queue.clone(), admission, record: Some(Box::new(*record)), mark: None };
 
-        progress.account(|balance| balance.find((page.messages.len() as u64).saturating_sub(balance.left_behind)));
+        progress.account(|balance| balance.find((page.messages.len() as u64).saturating_sub(balance.left_behind())));
         let reply = link.send(&operation, &page.encode_to_vec().into(), progress)?;
         progress.account(|balance| {
             balance.remove(reply.expired, Some(TIME_TO_LIVE));
@@ -200,16 +199,13 @@ impl Import<'_> {
         };
 
         if unverified > 0 {
-            progress.account(|balance| {
-                balance.found = balance.found.saturating_add(unverified);
-                balance.unverified = balance.unverified.saturating_add(unverified);
-            });
+            progress.account(|balance| balance.unverify_earlier(unverified));
             progress.warn(format!(
-                "{queue} knows of no earlier import of the first {unverified} messages, so it may lack them"
+                "{queue} knows of no earlier import of the first {unverified} messages, so it may lack them: if it does, import the file without --skip"
             ));
         }
 
-        let arrived = progress.status().balance.arrived;
+        let arrived = progress.status().balance.arrived();
         let receipt = Receipt { before, confirmed: skip - unverified + arrived, ..Receipt::default() };
         Filled { queue: queue.clone(), receipt, arrived }.check(link, progress, || Ok(has_transient))
     }

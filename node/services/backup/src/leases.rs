@@ -5,9 +5,11 @@ use std::collections::BTreeSet;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
+use warren_management::Code;
+
 use crate::format::manifest::QueueEntry;
 use crate::protocol::{Hold, Operation};
-use crate::{Link, QueueName, Result};
+use crate::{Link, QueueName, Reply, Result};
 
 const HOLD_TTL_MS: u32 = 10_000;
 const HOLD_RENEWAL: Duration = Duration::from_secs(1);
@@ -38,6 +40,28 @@ pub fn holding(link: &dyn Link, hold: Hold, work: impl FnOnce() -> Result<()>) -
     outcome
 }
 
+/// Why a backup may lack messages that a queue has passed on. The text follows the queue's name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Gap {
+    #[error("was deleted before it was copied, so its latest dead letters may be missing: repeat the backup")]
+    Deleted,
+    #[error(
+        "was declared or got its dead-letter exchange as the backup began, so its first dead letters may be missing: \
+         repeat the backup"
+    )]
+    NewSource,
+    #[error(
+        "was unavailable or restarted during the backup, so what it passed on meanwhile may be missing: repeat the \
+         backup once its node is stable"
+    )]
+    Interrupted,
+    #[error(
+        "has a machine version below 5, so dead letters that were on their way may be missing: upgrade and start all \
+         its members, and repeat the backup"
+    )]
+    OldVersion,
+}
+
 /// The leases under which queues keep what they pass on. Dropping them ends them.
 pub struct OutboxLeases<'a> {
     link: &'a dyn Link,
@@ -46,27 +70,39 @@ pub struct OutboxLeases<'a> {
     asked: BTreeSet<QueueName>,
     /// Those whose lease has had no break so far.
     held: BTreeSet<QueueName>,
+    /// Those whose machine version is too old for one.
+    without_outbox: BTreeSet<QueueName>,
     renewed: Instant,
 }
 
 impl<'a> OutboxLeases<'a> {
     pub fn new(link: &'a dyn Link, backup: u64) -> Self {
-        OutboxLeases { link, backup, asked: BTreeSet::new(), held: BTreeSet::new(), renewed: Instant::now() }
+        OutboxLeases {
+            link,
+            backup,
+            asked: BTreeSet::new(),
+            held: BTreeSet::new(),
+            without_outbox: BTreeSet::new(),
+            renewed: Instant::now(),
+        }
     }
 
     /// Leases those of the queues that are new to it, and can be reached.
     pub fn take(&mut self, queues: BTreeSet<QueueName>) {
         for queue in queues {
-            if self.asked.insert(queue.clone()) && self.set(&queue, LEASE_TTL_MS).is_ok() {
-                self.held.insert(queue);
+            if self.asked.insert(queue.clone())
+                && let Ok(reply) = self.set(&queue, LEASE_TTL_MS)
+            {
+                let queues = if reply.has_no_outbox { &mut self.without_outbox } else { &mut self.held };
+                queues.insert(queue);
             }
             self.renew_if_due();
         }
     }
 
-    /// Whether each of the queues that passes messages on was asked for a lease.
+    /// Whether each of the queues that needs a lease was asked for one.
     pub fn cover(&self, queues: &[QueueEntry]) -> bool {
-        queues.iter().all(|entry| !entry.passes_on || self.asked.contains(&QueueName::from(entry)))
+        queues.iter().all(|entry| !entry.needs_lease() || self.asked.contains(&QueueName::from(entry)))
     }
 
     pub fn renew_if_due(&mut self) {
@@ -75,18 +111,30 @@ impl<'a> OutboxLeases<'a> {
         }
         let mut held = std::mem::take(&mut self.held);
         // After an error the lease may still hold, and its end will tell.
-        held.retain(|queue| self.set(queue, LEASE_TTL_MS).unwrap_or(true));
+        held.retain(|queue| self.set(queue, LEASE_TTL_MS).ok().is_none_or(|reply| reply.unbroken));
         self.held = held;
         self.renewed = Instant::now();
     }
 
-    /// Ends a queue's lease, and returns whether it had one all the time.
-    pub fn end(&mut self, queue: &QueueName) -> bool {
-        self.held.remove(queue) && self.set(queue, 0).unwrap_or(false)
+    /// Ends a queue's lease, and returns why it did not have one all the time.
+    pub fn end(&mut self, queue: &QueueName) -> Option<Gap> {
+        if self.without_outbox.contains(queue) {
+            Some(Gap::OldVersion)
+        } else if !self.asked.contains(queue) {
+            Some(Gap::NewSource)
+        } else if !self.held.remove(queue) {
+            Some(Gap::Interrupted)
+        } else {
+            match self.set(queue, 0) {
+                Ok(reply) if reply.unbroken => None,
+                Err(error) if error.code() == Code::NotFound => Some(Gap::Deleted),
+                Ok(_) | Err(_) => Some(Gap::Interrupted),
+            }
+        }
     }
 
-    fn set(&self, queue: &QueueName, ttl_ms: u32) -> Result<bool> {
-        Ok(self.link.ask(Operation::Lease { queue: queue.clone(), backup: self.backup, ttl_ms })?.unbroken)
+    fn set(&self, queue: &QueueName, ttl_ms: u32) -> Result<Reply> {
+        self.link.ask(Operation::Lease { queue: queue.clone(), backup: self.backup, ttl_ms })
     }
 }
 

@@ -13,7 +13,6 @@
 #![allow(clippy::disallowed_methods, reason = "the tools work on an operator's real files, on threads of their own")]
 
 mod archive;
-mod balance;
 pub mod cli;
 mod create;
 mod definitions;
@@ -34,7 +33,6 @@ mod routes;
 mod salvage;
 
 pub use archive::Archive;
-pub use balance::Balance;
 pub use create::{CreateOptions, create};
 pub use error::{Error, Result};
 pub use import::{ImportOptions, check_lines, import};

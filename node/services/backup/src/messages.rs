@@ -64,8 +64,8 @@ pub fn export(link: &dyn Link, queue: &QueueName, out: &mut dyn Write, progress:
             },
         )?;
         let balance = progress.status().balance;
-        if balance.left_behind > 0 {
-            return Err(Error::Short { found: balance.found, copied: balance.arrived }.of(queue));
+        if balance.left_behind() > 0 {
+            return Err(Error::Short { found: balance.found(), copied: balance.arrived() }.of(queue));
         }
         lines.out.flush().map_err(Error::Output)
     })

@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use serde::Serialize;
+use warren_client::Ledger;
 
-use crate::{Balance, Error, Result};
+use crate::{Error, Result};
 
 /// Warnings that are kept; further ones are counted.
 const MAX_WARNINGS: usize = 1000;
@@ -40,7 +41,7 @@ pub struct Status {
     /// What the operator should know while the tool still runs. These do not change its exit status.
     pub notices: Vec<String>,
     /// What became of the messages, in all phases.
-    pub balance: Balance,
+    pub balance: Ledger,
 }
 
 /// Shared by a tool and its watcher.
@@ -85,7 +86,7 @@ impl Progress {
         self.update(|status| status.notices.push(notice));
     }
 
-    pub(crate) fn account(&self, change: impl FnOnce(&mut Balance)) {
+    pub(crate) fn account(&self, change: impl FnOnce(&mut Ledger)) {
         self.update(|status| change(&mut status.balance));
     }
 

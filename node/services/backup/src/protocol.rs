@@ -242,6 +242,8 @@ pub struct Reply {
     pub(crate) found: Option<u64>,
     /// The lease has had no break.
     pub(crate) unbroken: bool,
+    /// The queue's machine version is too old for a lease.
+    pub(crate) has_no_outbox: bool,
     /// Clients take from the queue too.
     pub(crate) shared: bool,
     /// Whether `warren_0.4.0` is enabled, in the reply to a survey.

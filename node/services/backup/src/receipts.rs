@@ -4,9 +4,11 @@ use warren_client::Receipt;
 use warren_management::Code;
 use warren_metastore::records::QueueMark;
 
-use crate::balance::{LENGTH_LIMIT, TIME_TO_LIVE};
 use crate::protocol::Marking;
 use crate::{Link, Progress, QueueName, Result};
+
+pub const TIME_TO_LIVE: &str = "their time to live";
+pub const LENGTH_LIMIT: &str = "a length limit";
 
 /// A queue that a tool has filled.
 pub struct Filled {
@@ -27,7 +29,10 @@ impl Filled {
         let Filled { queue, mut receipt, arrived } = self;
         let warn = |count: u64, finding: String| {
             progress.account(|balance| balance.unverify(count));
-            progress.warn(format!("{queue} {finding}, so it may have lost {count} messages that it confirmed"));
+            progress.warn(format!(
+                "{queue} {finding}, so it may have lost {count} messages that it confirmed: if it lacks them, purge it \
+                 and fill it again (a restore needs --again)"
+            ));
         };
 
         let after = match link.mark(&queue, Marking::Current) {

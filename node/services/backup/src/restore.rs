@@ -10,7 +10,7 @@ use serde_json::Value;
 use warren_client::Receipt;
 use warren_metastore::records::QueueMark;
 
-use crate::definitions::Definitions;
+use crate::definitions::{Definitions, ExceededLimits, Steps};
 use crate::format::line;
 use crate::format::manifest::{Limits, QueueEntry, RECORDS};
 use crate::leases::holding;
@@ -118,22 +118,12 @@ impl Restore<'_> {
         })
     }
 
-    fn change_cluster(&self, definitions: Definitions, queues: &[QueueEntry]) -> Result<()> {
-        let Restore { link, backup, options, progress, .. } = *self;
+    fn change_cluster(&self, mut definitions: Definitions, queues: &[QueueEntry]) -> Result<()> {
+        let Restore { link, options, progress, .. } = *self;
+        let limits = definitions.take_exceeded_limits(queues);
         let steps = definitions.into_steps();
-        self.define(&steps.objects)?;
-        for queue in steps.own_queues {
-            link.ask(Operation::Declare(queue))?;
-        }
-        self.compare_retention(queues)?;
+        let mut work = self.without_limits(limits, || self.declare(&steps, queues))?;
 
-        // All queues are noted before any is filled: a repeat must not refuse one for the dead letters of another.
-        let mut work = Vec::new();
-        for some in queues.chunks(QUEUES_PER_REQUEST) {
-            work.extend(some.iter().zip(
-                retry(|| link.ask(Operation::Begin { backup, again: options.again, queues: some.to_vec() }))?.starts,
-            ));
-        }
         // A stream must get nothing else before its own messages, so it is bound only afterwards.
         self.fill_all(work.extract_if(.., |(queue, _)| queue.is_stream()).collect())?;
         self.define(&steps.bindings)?;
@@ -153,6 +143,42 @@ impl Restore<'_> {
             queue.check(link, progress, || self.has_transient(&entry))?;
         }
         self.failure.lock().take().map_or_else(|| self.define(&steps.links), Err)
+    }
+
+    /// A kill in between leaves the limits lifted. But it also leaves the queues empty, and the repeat that fills them
+    /// takes the limits from the backup again.
+    fn without_limits<T>(&self, limits: Option<ExceededLimits>, declare: impl FnOnce() -> Result<T>) -> Result<T> {
+        let Some(limits) = limits else { return declare() };
+        for vhost in &limits.vhosts {
+            self.progress.notify(format!(
+                "virtual host {vhost} had more queues than its max-queues, which is lifted until they are declared: if \
+                 the restore is interrupted, repeat it"
+            ));
+        }
+        let declared = declare();
+
+        // Also after a failure, or the virtual hosts would stay without their limits.
+        let limited = self.define(&limits.original);
+        declared.and_then(|declared| limited.map(|()| declared))
+    }
+
+    /// Creates the queues and what they need, and returns where the restore of each goes on.
+    fn declare<'q>(&self, steps: &Steps, queues: &'q [QueueEntry]) -> Result<Vec<(&'q QueueEntry, Start)>> {
+        let Restore { link, backup, options, .. } = *self;
+        self.define(&steps.objects)?;
+        for queue in &steps.own_queues {
+            link.ask(Operation::Declare(queue.clone()))?;
+        }
+        self.compare_retention(queues)?;
+
+        // All queues are noted before any is filled: a repeat must not refuse one for the dead letters of another.
+        let mut work = Vec::new();
+        for some in queues.chunks(QUEUES_PER_REQUEST) {
+            work.extend(some.iter().zip(
+                retry(|| link.ask(Operation::Begin { backup, again: options.again, queues: some.to_vec() }))?.starts,
+            ));
+        }
+        Ok(work)
     }
 
     /// A queue that exists already keeps its arguments, and the cluster may have policies that the backup lacks.

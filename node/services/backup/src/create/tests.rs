@@ -1,7 +1,7 @@
 //! Backups of a model cluster, whose one message is dead-lettered into a new queue between any two requests.
 
 use super::*;
-use crate::{Archive, Request};
+use crate::{Archive, Request, Status};
 
 struct ModelQueue {
     is_leased: bool,
@@ -84,6 +84,58 @@ fn a_message_that_moves_into_new_queues_is_in_the_backup() {
 fn a_backup_warns_if_a_new_policy_makes_it_miss_a_message() {
     for at in 1..12 {
         assert_ne!(back_up(vec![at], at), (false, false), "the policy comes at {at}");
+    }
+}
+
+/// A queue that dead-letters its one message and is deleted, between any two requests. The message takes two more
+/// requests to reach the other queue, which comes first in the catalog.
+struct Departure {
+    requests: usize,
+    deleted_at: usize,
+    is_origin: bool,
+}
+
+impl Link for Mutex<Departure> {
+    fn call(&self, request: Request) -> Result<Reply, warren_management::Error> {
+        let mut model = self.lock();
+        model.requests += 1;
+        let is_deleted = model.requests >= model.deleted_at;
+        let has_arrived = model.requests >= model.deleted_at + 2;
+
+        let mut reply = Reply { has_warren_0_4: true, moves: Some(BTreeMap::new()), ..Reply::default() };
+        match request.operation {
+            Operation::Catalog | Operation::Queues => {
+                let entry = |name: &str| QueueEntry { name: name.to_owned(), passes_on: true, ..QueueEntry::default() };
+                reply.queues.push(entry("dead"));
+                reply.queues.extend((!is_deleted).then(|| QueueEntry { is_origin: model.is_origin, ..entry("brief") }));
+            }
+            Operation::Lease { queue, .. } | Operation::Scan { queue, .. } if queue.name == "brief" && is_deleted => {
+                return Err(warren_management::Error::new(Code::NotFound, "no queue"));
+            }
+            Operation::Lease { .. } => reply.unbroken = true,
+            Operation::Scan { queue, .. } => reply.messages = (queue.name == "brief" || has_arrived).into(),
+            Operation::Drains => reply.is_draining = is_deleted && !has_arrived,
+            _ => {}
+        }
+        Ok(reply)
+    }
+}
+
+#[test]
+fn the_deletion_of_a_queue_draws_a_warning_only_if_others_can_pass_messages_to_it() {
+    for deleted_at in 1..16 {
+        for is_origin in [true, false] {
+            let model = Mutex::new(Departure { requests: 0, deleted_at, is_origin });
+            let directory = tempfile::tempdir().unwrap();
+            let progress = Progress::default();
+            create(&model, directory.path(), &CreateOptions::default(), &progress).unwrap();
+
+            let Status { messages, warnings, .. } = progress.status();
+            let is_whole = messages > 0 && warnings.is_empty();
+            let is_named =
+                warnings.iter().any(|warning| warning.contains("'brief'") && warning.contains("was deleted"));
+            assert!(is_whole || (is_named && !is_origin), "deleted at {deleted_at}: {messages}, {warnings:?}");
+        }
     }
 }
 

@@ -1,5 +1,7 @@
 //! The manifest: what a backup consists of.
 
+use std::ops::Not;
+
 use serde::{Deserialize, Serialize};
 use warren_metastore::records::QueueKind;
 
@@ -44,6 +46,12 @@ pub struct QueueEntry {
     /// Whether it dead-letters or releases messages. Warren 0.3 does not say.
     #[serde(default)]
     pub passes_on: bool,
+    /// It is not durable. This and the next only guide the backup: a manifest lacks them, and Warren 0.4 does not say.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub is_transient: bool,
+    /// No queue has a route on which to pass messages to it.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub is_origin: bool,
     /// Those of its arguments and policies together. The same goes for this.
     pub limits: Option<Limits>,
     /// Likewise.
@@ -91,6 +99,12 @@ fn covers(own: Option<u64>, other: Option<u64>) -> bool {
 }
 
 impl QueueEntry {
+    /// Whether a message that the backup answers for can come from another queue, and leave this one again. Only a
+    /// lease keeps such a message in sight.
+    pub fn needs_lease(&self) -> bool {
+        self.passes_on && !self.is_transient && !self.is_origin
+    }
+
     /// Made of a number, so that no queue's name and no manifest can lead out of the directory.
     pub fn file_name(&self) -> String {
         format!("queue-{:06}.pages", self.number)

@@ -12,6 +12,7 @@ use warren_management::{Error as NodeError, Result};
 use warren_metastore::projections::{QueueTarget, View};
 use warren_metastore::records::{MqttRetained, MqttSession, QueueKind};
 
+use super::destinations::Destinations;
 use crate::Reply;
 use crate::format::manifest::{Limits, QueueEntry, Retention};
 use crate::format::page::{ITEM_BYTES, PAGE_BYTES, Page, Retained};
@@ -54,12 +55,16 @@ pub fn read(broker: Arc<Broker>, scope: Scope) -> Result<Replies> {
 /// Sources come before their likely targets. That keeps their leases short, and a restore fills the targets first.
 fn queues(broker: &Broker, view: &View) -> Vec<QueueEntry> {
     let mut entries = Vec::new();
+    let mut destinations = Destinations::default();
     for target in view.vhosts().filter_map(|vhost| view.vhost(&vhost.name)).flat_map(|vhost| vhost.queues()) {
         let queue = target.record();
         if queue.exclusive_owner.is_some() || queue.kind == QueueKind::MqttQos0 {
             continue;
         }
         let config = queue_config(broker, target);
+        if let Some(to) = &config.dead_letter {
+            destinations.add(view, &queue.vhost, &to.exchange, to.routing_key.as_deref());
+        }
         entries.push(QueueEntry {
             vhost: queue.vhost.to_string(),
             name: queue.name.to_string(),
@@ -67,10 +72,14 @@ fn queues(broker: &Broker, view: &View) -> Vec<QueueEntry> {
             holds_for: queue.holds_for().map(str::to_owned),
             paused: queue.pause().is_paused(),
             passes_on: config.dead_letter.is_some() && queue.kind != QueueKind::Stream,
+            is_transient: !queue.durable,
             limits: Some(Limits { messages: config.max_length, bytes: config.max_length_bytes }),
             retention: retention(broker, target),
             ..QueueEntry::default()
         });
+    }
+    for entry in &mut entries {
+        entry.is_origin = entry.holds_for.is_none() && !destinations.has(&entry.vhost, &entry.name);
     }
     entries.sort_by_cached_key(|entry| {
         (entry.is_stream(), entry.holds_for.is_none(), !entry.passes_on, entry.vhost.clone(), entry.name.clone())

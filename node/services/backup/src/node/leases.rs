@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use warren_broker::moves::{MoveHold, queue_config};
 use warren_broker::node::QUEUE_TIMEOUT;
+use warren_broker::outbox::LeaseError;
 use warren_management::Result;
 use warren_proto::ids::NodeId;
 
@@ -75,7 +76,7 @@ impl Node {
             reply.is_draining |= state.is_draining;
             for node in view.nodes().filter(|node| state.silent.contains(&node.id)) {
                 reply.notices.push(format!(
-                    "node {} is down, and a deleted {kind} may still have messages to pass on there, which would be missing",
+                    "node {} is down, and a deleted {kind} may still have messages to pass on there, which would be missing: start that node, or forget it",
                     node.name
                 ));
             }
@@ -102,7 +103,11 @@ impl Node {
     pub(super) async fn lease(&self, queue: &QueueName, backup: u64, ttl_ms: u32) -> Result<Reply> {
         let target = self.target(queue).await?;
         let leased = self.broker.lease_outbox(&target, backup, Duration::from_millis(ttl_ms.into())).await;
-        Ok(Reply { unbroken: leased.map_err(|_| Error::NoLeader)?, ..Reply::default() })
+        match leased {
+            Ok(unbroken) => Ok(Reply { unbroken, ..Reply::default() }),
+            Err(LeaseError::OldVersion) => Ok(Reply { has_no_outbox: true, ..Reply::default() }),
+            Err(LeaseError::Unavailable) => Err(Error::NoLeader.into()),
+        }
     }
 
     pub(super) async fn renew(&self, queues: &[QueueName]) -> Result<()> {

@@ -1,6 +1,7 @@
 //! The node's side: authorises a request, and carries it out or passes it on to the queue's leader.
 
 mod catalog;
+mod destinations;
 mod exports;
 mod imports;
 mod leases;

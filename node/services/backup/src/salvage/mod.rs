@@ -245,7 +245,7 @@ impl Salvage<'_> {
     }
 
     fn note_lost(&self, count: u64) {
-        self.lines.progress.account(|balance| balance.found += count);
+        self.lines.progress.account(|balance| balance.lose(count));
         if count > 0 {
             self.warn(format!("{count} messages of '{}' cannot be read", self.name()));
         }
