@@ -42,6 +42,8 @@ pub enum Metric {
     Ready,
     /// Unacknowledged messages at the last sample.
     Unacknowledged,
+    /// Declarations of one queue by clients, except passive ones.
+    Declarations,
     /// Bytes from clients, up to the last sample.
     ReceivedBytes,
     /// Bytes to clients, up to the last sample.
@@ -120,6 +122,7 @@ impl Metric {
             Metric::ConnectionClosed => "connection_closed",
             Metric::ChannelCreated => "channel_created",
             Metric::ChannelClosed => "channel_closed",
+            Metric::Declarations => "declarations",
             Metric::QueueDeclared => "queue_declared",
             Metric::QueueCreated => "queue_created",
             Metric::QueueDeleted => "queue_deleted",

@@ -1,5 +1,6 @@
 """Backup, restore, import, export and salvage exit with 0 only if every message is accounted for."""
 
+import itertools
 import json
 import os
 import signal
@@ -7,6 +8,7 @@ import subprocess
 from pathlib import Path
 
 import pika
+import pytest
 
 from .accounting import dead_to
 from .site import Site, alone, until
@@ -123,8 +125,10 @@ def test_a_restore_counts_what_its_queues_have_in_the_end(home: Site, peer: Site
 
 
 @alone
-def test_a_backup_names_a_queue_that_is_deleted_during_its_copy(peer: Site, tmp_path: Path) -> None:
-    peer.queue("q", x_queue_type="quorum")
+@pytest.mark.parametrize("passes_on", [False, True])
+def test_a_backup_names_a_queue_that_is_deleted_during_its_copy(peer: Site, tmp_path: Path, passes_on: bool) -> None:
+    """Its messages may still be somewhere only if it has a dead-letter exchange."""
+    peer.queue("q", x_queue_type="quorum", **(dead_to("dead") if passes_on else {}))
     peer.channel.confirm_delivery()
     for _ in range(8):
         peer.channel.basic_publish("", "q", bytes(2_100_000))
@@ -135,7 +139,50 @@ def test_a_backup_names_a_queue_that_is_deleted_during_its_copy(peer: Site, tmp_
         peer.channel.queue_delete("q")
         run.send_signal(signal.SIGCONT)
         said = run.communicate()[1]
-    assert run.returncode == 1 and "0 messages instead of 8" in said, said
+    assert run.returncode == int(passes_on) and "was deleted during its copy, which has 0 messages instead of 8" in said, said
+
+
+@alone
+def test_queues_that_come_and_go_under_a_dead_letter_policy_cost_a_backup_nothing(peer: Site, tmp_path: Path) -> None:
+    peer.queue("dead", *(f"m{number}" for number in range(30)))
+    peer.channel.queue_bind("dead", "amq.fanout")
+    peer.policy(".*", dead_letter_exchange="amq.fanout")
+    peer.channel.confirm_delivery()
+
+    def churn(number: int) -> None:
+        for durable in [False, True]:
+            name = f"reply-{number}-{durable}"
+            peer.channel.queue_declare(name, durable=durable, auto_delete=True)
+            peer.channel.basic_cancel(peer.channel.basic_consume(name, lambda *_: None))
+        peer.queue(f"z{number}")
+        peer.channel.queue_delete(f"z{number}")
+
+    numbers = itertools.count()
+    for name in "123":
+        words = ["backup", "-n", peer.node["name"], "create", tmp_path / name]
+        with subprocess.Popen(peer.node["warren"] + words, stderr=subprocess.PIPE, text=True) as run:
+            while run.poll() is None:
+                churn(next(numbers))
+            assert run.returncode == 0, run.stderr.read()
+
+
+@alone
+def test_a_virtual_host_beyond_its_queue_limit_is_restored(home: Site, peer: Site, tmp_path: Path) -> None:
+    peer.channel.exchange_declare("later", "x-delayed-message", durable=True, arguments={"x-delayed-type": "fanout"})
+    names = [peer.channel.queue_declare(name, durable=True).method.queue for name in ["a", "b", ""]]
+    for name in names:
+        peer.publish(name)
+        peer.await_depth(name, 1)
+    limits = {"max-queues": 1, "max-connections": 50}
+    for key, value in limits.items():
+        peer.api("PUT", f"vhost-limits/{peer.v}/{key}", {"value": value})
+    peer.tool("backup", "create", tmp_path)
+
+    # The second time, the cluster has the limit already.
+    for _ in range(2):
+        home.tool("backup", "restore", tmp_path, "--vhost", home.vhost)
+        assert [home.channel.queue_delete(name).method.message_count for name in names] == [1, 1, 1]
+        assert home.api("GET", f"vhost-limits/{home.v}")[0]["value"] == limits
 
 
 def test_an_import_or_export_that_keeps_nothing_is_no_success(home: Site, tmp_path: Path) -> None:

@@ -142,7 +142,7 @@ def test_an_auto_delete_queue_outlasts_a_full_target(home: Site, peer: Site) -> 
     home.expect("spool", range(10))
 
 
-def test_a_queue_that_disappears_was_not_drained(home: Site, peer: Site) -> None:
+def test_a_queue_that_is_deleted_is_named(home: Site, peer: Site) -> None:
     home.policy("^q$", max_length=4, overflow="reject-publish")
     peer.fill("q", 10)
     words = home.node["warren"] + command(home, peer, "--all-queues", "--progress", "none", "--attempts", "200")
@@ -150,10 +150,10 @@ def test_a_queue_that_disappears_was_not_drained(home: Site, peer: Site) -> None
         until(lambda: home.request("GET", f"queues/{home.v}/q")[1].get("messages") == 4)
         peer.channel.queue_delete("q")
         said = run.communicate()[1]
-    assert run.returncode == 69 and "disappeared with 6 messages" in said, said
+    assert run.returncode == 0 and "was deleted; it had 6 unmoved messages" in said, said
 
 
-def test_a_queue_that_is_declared_again_was_not_drained(home: Site, peer: Site) -> None:
+def test_a_queue_that_is_declared_again_is_named(home: Site, peer: Site) -> None:
     home.policy("^q$", max_length=4, overflow="reject-publish")
     peer.fill("q", 10)
     until(lambda: peer.api("GET", f"queues/{peer.v}/q").get("message_stats", {}).get("publish") == 10)
@@ -171,7 +171,7 @@ def test_a_queue_that_is_declared_again_was_not_drained(home: Site, peer: Site) 
             run.send_signal(signal.SIGCONT)
         home.api("DELETE", f"policies/{home.v}/p")
         said = run.communicate()[1]
-    assert run.returncode == 69 and "disappeared with" in said, said
+    assert run.returncode == 0 and ("was deleted" in said or "warren" not in peer.node), said
 
 
 def test_a_target_without_puts_gets_all_that_it_can_keep(home: Site, peer: Site) -> None:
@@ -262,15 +262,13 @@ def test_a_backlog_that_goes_before_the_drain_is_named(home: Site, peer: Site) -
         for name in ["spool", "idle", "linked"]:
             peer.channel.queue_delete(name)
         peer.channel.connection.close()
-        for options in [["--until", "federation"], []]:
-            said = home.warren(*cutover, *options, status=75)
-            assert said.count("has disappeared") == 1 and '"spool"' in said and "it had 10 messages" in said, said
-        said = home.warren(*cutover, "--accept", "consumers")
-    assert "it had 10 messages" in said.partition("Remaining in the source:")[2], said
+        said = home.warren(*cutover)
+    [notice] = [line for line in said.splitlines() if "was deleted" in line]
+    assert '"spool"' in notice and "it had 10 unmoved messages" in notice, said
 
 
 @alone
-def test_a_purge_during_the_drain_is_no_expiry(home: Site, peer: Site) -> None:
+def test_a_purge_during_the_drain_shows_in_the_counts(home: Site, peer: Site) -> None:
     peer.fill("q", 10, x_dead_letter_exchange="amq.direct")
     peer.channel.connection.close()
     limit = {"pattern": "^q$", "definition": {"max-length": 4, "overflow": "reject-publish"}}
@@ -278,9 +276,8 @@ def test_a_purge_during_the_drain_is_no_expiry(home: Site, peer: Site) -> None:
     with planned(home, peer) as cutover:
         home.warren(*cutover, "--attempts", "1", status=75)
         peer.api("DELETE", f"queues/{peer.v}/q/contents")
-        cutover[cutover.index("--wait") + 1] = "0.1"
-        assert "the source had 10, the target received" in home.warren(*cutover, status=75)
-        home.warren(*cutover, "--accept", "verify")
+        said = home.warren(*cutover)
+    assert "the source had 10, the target received 4" in said and "removed 6 in the source by its clients or rules" in said, said
 
 
 @alone

@@ -23,6 +23,7 @@ use warren_queue_host::error::{
     BrokerError, Failure, Lock, Missing, Precondition, Refusal, Unavailable, Unsupported, no_queue,
 };
 use warren_queue_host::queue::protocol::QueueStats;
+use warren_queue_host::stats::{Metric, Subject};
 use warren_queues::quorum::Config;
 
 use super::admin::{check_unprotected, recheck_unprotected};
@@ -119,7 +120,7 @@ impl Topology {
         if spec.passive {
             return self.declare_passive(cx, &spec).await;
         }
-        self.stats.node().add(warren_queue_host::stats::Metric::QueueDeclared, 1);
+        self.stats.node().add(Metric::QueueDeclared, 1);
 
         arguments::drop_undefined_type(&mut spec.arguments);
         let asked = arguments::queue_kind(&spec.arguments, Named { vhost: &cx.vhost, name: &spec.name })?;
@@ -147,6 +148,10 @@ impl Topology {
                 None => self.create_queue(cx, kind, &spec, home).await?,
             };
             if let Some(declared) = declared {
+                // This tells a cutover which of the queues that it has imported a client relies on.
+                if let Some(target) = self.metadata.queue_target(&cx.vhost, &spec.name) {
+                    self.stats.meter(Subject::Queue(target.group)).add(Metric::Declarations, 1);
+                }
                 return Ok(declared);
             }
         }

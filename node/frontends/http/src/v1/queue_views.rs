@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use warren_broker::stats::{Metric, RatesMode};
 use warren_management::queues;
 use warren_management::stats::{DEPTHS, Kind, Query, Row};
 use warren_metastore::projections::QueueTarget;
@@ -106,6 +107,10 @@ pub fn view(call: &Call, rates: &Rates, queue: &QueueTarget, row: Option<Row>, d
         rates::add_idle_since(&mut view, &row);
         add_constants(&mut view, queue.kind, &info.online, detail);
     }
+    if detail == Detail::Full && counts_clients(call) {
+        let name = Metric::Declarations.name();
+        view[name] = row.readings.get(name).map_or(0, |reading| reading.value).into();
+    }
     if let Value::Object(fields) = &mut view {
         fields.append(&mut row.fields);
         if !queue.is_replicated() {
@@ -113,6 +118,14 @@ pub fn view(call: &Call, rates: &Rates, queue: &QueueTarget, row: Option<Row>, d
         }
     }
     view
+}
+
+/// Whether counts of zero show that no client has declared a queue or fetched from it. Warren 0.4 counts no
+/// declarations, and each node counts only those of its own clients.
+fn counts_clients(call: &Call) -> bool {
+    let stats = call.broker.stats();
+    let is_counting = stats.is_enabled() && stats.rates_mode() != RatesMode::None;
+    is_counting && call.broker.feature_flags().has_warren_0_5() && call.missing_nodes.lock().is_empty()
 }
 
 /// Fields that RabbitMQ's clients read and that never vary here: no queue is internal, has files of its own, or is an

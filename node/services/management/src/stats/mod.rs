@@ -224,7 +224,7 @@ async fn local(process: &dyn Process, query: Query) -> Result<Vec<Row>> {
 /// The readings of objects that clients of any node may use.
 fn metered(broker: &Broker, query: &Query) -> Vec<Row> {
     let mut rows = Vec::new();
-    let metrics = [MESSAGES, DEPTHS, TRAFFIC].concat();
+    let metrics = [MESSAGES, DEPTHS, TRAFFIC, &[Metric::Declarations]].concat();
     for (subject, meter) in broker.stats().meters() {
         let key = match (query.kind, subject) {
             (Kind::Vhosts, Subject::Vhost(name)) => name.to_string(),

@@ -37,7 +37,10 @@ impl Cutover<'_, '_> {
             Step::Consumers => self.consumers()?,
             Step::Publishers => self.publishers()?,
             Step::Drain => self.left_in_source()?,
-            Step::Verify => [self.left_in_source()?, self.shortfalls()?].concat(),
+            Step::Verify => {
+                self.look()?;
+                [self.left_in_source()?, self.unchecked_links()].concat()
+            }
             Step::Cleanup => self.links()?.iter().map(link).collect(),
         })
     }
@@ -101,9 +104,5 @@ impl Cutover<'_, '_> {
         let line =
             |queue: &Value| format!("queue {} has {} messages in the source", show(&name_of(queue)), queue["messages"]);
         Ok(left.iter().map(line).chain(delayed).collect())
-    }
-
-    fn shortfalls(&self) -> Result<Vec<String>> {
-        Ok(self.outcomes()?.into_iter().filter(|outcome| !outcome.is_complete).map(|outcome| outcome.line).collect())
     }
 }

@@ -3,11 +3,11 @@
 
 mod changes;
 mod checks;
-mod counts;
-mod deletions;
+mod copies;
 mod federation;
 mod link_checks;
 mod link_receipts;
+mod looks;
 mod losses;
 mod plan;
 mod preflight;
@@ -30,9 +30,10 @@ use crate::error::{Error, Result, Status};
 use crate::http_target::HttpTarget;
 use crate::report::Report;
 use crate::sync::{Follower, OnConflict};
-use crate::transfer::{self, Journal, Pace, Transfer, pause};
+use crate::transfer::{self, Journal, Nodes, Pace, Transfer, pause};
 use crate::{Target, http};
 use changes::Direction;
+use link_receipts::LinkReceipt;
 use plan::{Cluster, Plan, State};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -95,8 +96,7 @@ pub struct CutoverOptions {
 impl CutoverOptions {
     pub(crate) fn run(&self, node: &mut dyn Target, stop: &Receiver<()>, console: &mut Console<'_>) -> Result<Status> {
         let plan: Plan = plan::read(&self.plan)?;
-        let mut state: State =
-            if self.file("state").exists() { plan::read(&self.file("state"))? } else { State::default() };
+        let mut state = State::load(&self.file("state"))?;
         let source = plan.source.connect("source")?;
         let target = plan.target.connect("target")?;
         let export = plan.source.http("source", self.target.timeout)?;
@@ -223,9 +223,10 @@ impl Cutover<'_, '_> {
                 return Ok(Status::Unfinished);
             }
             if step == Step::Verify {
-                self.outcomes()?.iter().for_each(|outcome| self.console.print(&format!("  {}", outcome.line)));
+                self.print_counts();
                 // From here on, the messages are like any others of the target.
                 self.state.drained.iter_mut().for_each(|account| account.receipt = Receipt::default());
+                self.state.linked.iter_mut().for_each(LinkReceipt::close);
             }
             if step >= Step::Drain {
                 self.state.accepted.entry(step.name()).or_default().extend(problems);
@@ -239,16 +240,12 @@ impl Cutover<'_, '_> {
         Ok(Status::Ok)
     }
 
-    /// The steps have decided the status, so a failure here is no error.
     fn print_balance(&mut self) {
         if self.state.done < Step::Federation as usize {
             return;
         }
         self.copies_balance().iter().for_each(|line| self.console.note(line));
-        match self.balance() {
-            Ok(balance) => self.console.note(&format!("Balance of the cutover: {balance}")),
-            Err(error) => self.console.note(&format!("Warning: cannot draw the balance: {error}")),
-        }
+        self.console.note(&format!("Balance of the cutover: {}", self.balance()));
     }
 
     /// The cutover is complete by now, so a failure here is no error.
@@ -322,6 +319,9 @@ impl Cutover<'_, '_> {
     fn act(&mut self, step: Step) -> Result<Vec<String>> {
         match step {
             Step::Definitions => {
+                if !self.options.file("created").exists() {
+                    self.state.target_nodes = Nodes::read(&self.target.api)?;
+                }
                 let mut report = Report::default();
                 let definitions = self.definitions(&mut report)?;
                 report.summary().iter().for_each(|line| self.console.note(line));
@@ -345,13 +345,13 @@ impl Cutover<'_, '_> {
             Step::Verify => {
                 let mut problems = [self.copy_streams()?, self.copy_retained()?].concat();
                 problems.retain(|line| !self.state.accepted.values().flatten().any(|accepted| accepted == line));
-                self.record_links()?;
                 problems.extend(self.audit());
                 return Ok(problems);
             }
             Step::Drain => return self.drain(),
             Step::Cleanup => {
                 self.unfederate()?;
+                self.clear_copies()?;
                 for (path, value) in &self.state.held_back {
                     self.target.api.set(path, value)?;
                     self.console.print(&format!("  set {path}"));
@@ -422,14 +422,12 @@ impl Cutover<'_, '_> {
 
     fn drain(&mut self) -> Result<Vec<String>> {
         if self.state.counts.is_none() {
-            self.look(true)?;
-            self.open_accounts();
-            self.state.counts = Some(std::mem::take(&mut self.state.backlogs));
+            self.look()?;
+            self.state.counts = Some(self.state.backlogs.iter().filter(|count| count.ready > 0).cloned().collect());
             self.save()?;
         }
         let options = transfer::Options { is_cutover: true, ..self.transfer(self.state.vhosts.clone()) };
         let from = Some(self.source.amqp.clone());
-        self.record_links()?;
         let earlier = self.state.drained.clone();
         let path = self.options.file("state");
         let mut save = |accounts| {
@@ -443,13 +441,12 @@ impl Cutover<'_, '_> {
         transfer.target_api = Some(self.target.api.clone());
         let drained = transfer.run(from, &mut self.target.amqp);
 
-        let rejected = transfer.rejected().clone();
         let losses = transfer.into_losses();
-        self.note_source_losses(losses);
 
-        // The target counts them as published, though they did not arrive.
-        for count in self.state.counts.iter_mut().flatten() {
-            count.target_published += rejected.get(&count.queue).unwrap_or(&0);
+        // The transfer has also seen backlogs that are newer than the last look. After a failure the next run looks.
+        let named = self.look().unwrap_or_default();
+        for loss in losses.into_iter().filter(|loss| !named.contains(&loss.queue)) {
+            self.lose(format!("the source's {}", loss.line));
         }
         self.note_unverified();
         self.save()?;
@@ -459,7 +456,7 @@ impl Cutover<'_, '_> {
                 Some("queues of the target could not be checked".to_owned())
             }
             Ok(Status::Ok | Status::Warnings) => None,
-            Ok(_) => Some("queues were skipped or have disappeared".to_owned()),
+            Ok(_) => Some("queues were skipped, or have gone with their node".to_owned()),
             Err(error @ Error::GaveUp(_)) => Some(error.to_string()),
             Err(error) => return Err(error),
         };

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use warren_client::Uri;
+use warren_client::{Departure, Ledger, Removed, Uri};
 
 use super::changes::Digests;
 use super::link_receipts::LinkReceipt;
@@ -19,7 +19,7 @@ use crate::definitions::Key;
 use crate::error::{Error, Result};
 use crate::file;
 use crate::http::{self, Flags};
-use crate::transfer::{Account, Backlog, Balance};
+use crate::transfer::{Account, Backlog, Nodes};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -88,6 +88,9 @@ impl Addresses {
 pub struct State {
     /// The API URLs of source and target.
     pub clusters: Option<[String; 2]>,
+    /// The target's nodes before the first queue was copied; none if Warren 0.4 has begun the cutover.
+    #[serde(default)]
+    pub target_nodes: Nodes,
     /// How many steps are complete.
     pub done: usize,
     /// Whether the next one has begun.
@@ -102,23 +105,23 @@ pub struct State {
     pub agreed: Vec<(Key, Digests)>,
     /// The source's shovels and upstreams, by API path. They must not run in both clusters at once.
     pub held_back: BTreeMap<String, Value>,
-    /// The source's queues as they were last seen, until the drain begins.
+    /// The source's queues as they were last seen.
     #[serde(default)]
     pub backlogs: Vec<Count>,
-    /// Those that had messages when it began.
+    /// Those that had messages when the drain began.
     pub counts: Option<Vec<Count>>,
-    /// What the links have given the target's queues, until the drain begins.
+    /// What the links have given the target's queues.
     #[serde(default)]
     pub linked: Vec<LinkReceipt>,
-    /// The time of the latest deletion of a queue that a look has found in the target. `None` before the first look.
-    #[serde(default)]
-    pub last_deletion: Option<String>,
     /// What the operator has accepted of queues that could lose their links' messages.
     #[serde(default)]
     pub accepted_links: BTreeSet<String>,
-    /// What became of messages before the drain.
+    /// What became of the messages that have left the source.
     #[serde(default)]
-    pub settled: Balance,
+    pub ledger: Ledger,
+    /// What Warren 0.4 stored in its place.
+    #[serde(default, skip_serializing)]
+    settled: Option<Settled>,
     /// What the drain has given the target's queues.
     #[serde(default)]
     pub drained: Vec<Account>,
@@ -138,6 +141,26 @@ pub struct State {
 }
 
 impl State {
+    /// Reads the state that this or an earlier release has saved, or begins one.
+    pub fn load(path: &Path) -> Result<Self> {
+        if !path.exists() {
+            return Ok(State::default());
+        }
+        let mut state: State = read(path)?;
+        if let Some(settled) = state.settled.take() {
+            state.ledger = settled.into();
+        }
+
+        // Earlier releases stopped looking when the drain began, so its counts are their last look.
+        for count in state.counts.iter_mut().flatten() {
+            if let Some(forwarded) = count.forwarded.take() {
+                state.linked.push(LinkReceipt::after(count.queue.clone(), forwarded));
+                state.backlogs.push(count.clone());
+            }
+        }
+        Ok(state)
+    }
+
     pub fn save(&self, path: &Path) -> Result<()> {
         file::write(path, |out| Ok(serde_json::to_writer(out, self)?))
     }
@@ -150,25 +173,50 @@ pub struct Loss {
     pub accepted: bool,
 }
 
-/// A source queue and its counterpart at one time.
-#[derive(Serialize, Deserialize)]
+/// A source queue at one time.
+#[derive(Clone, Serialize, Deserialize)]
 pub struct Count {
     pub queue: Name,
     pub ready: u64,
-    pub target_depth: u64,
-    pub target_published: u64,
-    /// What the counterpart's link had brought.
-    #[serde(default)]
-    pub forwarded: u64,
     /// `None` in the state of a cutover that Warren 0.3 has begun.
     #[serde(default)]
     pub backlog: Option<Backlog>,
+    /// What its counterpart has got since the drain began.
+    #[serde(default)]
+    pub received: u64,
+    /// What its link had brought, in the state of Warren 0.4.
+    #[serde(default, skip_serializing)]
+    forwarded: Option<u64>,
 }
 
 impl Count {
-    /// What the link has brought since, given its count now. That starts again with the link's node.
-    pub fn brought(&self, forwarded: Option<&u64>) -> u64 {
-        forwarded.map_or(0, |now| now.checked_sub(self.forwarded).unwrap_or(*now))
+    pub fn new(queue: Name, backlog: Backlog) -> Self {
+        Count { queue, ready: backlog.found, backlog: Some(backlog), received: 0, forwarded: None }
+    }
+}
+
+/// The balance in the state of Warren 0.4.
+#[derive(Deserialize)]
+struct Settled {
+    moved: u64,
+    unverified: u64,
+    removed_in_target: Removed,
+    consumed: u64,
+    removed_in_source: Removed,
+    missing: u64,
+}
+
+impl From<Settled> for Ledger {
+    fn from(settled: Settled) -> Self {
+        let mut ledger = Ledger::default();
+        ledger.arrive(settled.moved);
+        ledger.unverify(settled.unverified);
+        ledger.note_removed_since(settled.removed_in_target);
+        ledger.depart(settled.consumed, Departure::Consumed);
+        ledger.depart(settled.removed_in_source.expired, Departure::Expired);
+        ledger.depart(settled.removed_in_source.evicted, Departure::Evicted);
+        ledger.lose(settled.missing);
+        ledger
     }
 }
 

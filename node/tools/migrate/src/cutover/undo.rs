@@ -7,7 +7,7 @@ use super::{Cutover, Step};
 use crate::definitions::Definitions;
 use crate::error::{Error, Result, Status};
 use crate::report::Report;
-use crate::transfer::{self, Balance, Journal, Transfer};
+use crate::transfer::{self, Journal, Transfer};
 
 impl Cutover<'_, '_> {
     pub(super) fn back_to(&mut self, first: Step) -> Result<Status> {
@@ -36,10 +36,8 @@ impl Cutover<'_, '_> {
                 Transfer::new(&self.source.api, &self.transfer(self.state.vhosts.clone()), self.stop, self.console)
                     .restore()?;
                 self.audit().into_iter().for_each(|line| self.lose(line));
-                for outcome in self.outcomes()?.into_iter().filter(|outcome| outcome.balance.missing > 0) {
-                    self.lose(outcome.line);
-                }
-                self.state.settled = Balance { left: 0, ..self.balance()? };
+                self.watch()?;
+                self.state.ledger = self.ledger_with_doubts();
                 self.state.drained.clear();
                 self.state.counts = None;
                 self.state.accepted.clear();

@@ -44,6 +44,11 @@ impl<'a> Follower<'a> {
         self.ledger.check(Clusters { source, target })
     }
 
+    /// The objects that it has created, and that the target still had at the latest poll.
+    pub fn created(&self) -> impl Iterator<Item = &Key> {
+        self.ledger.created()
+    }
+
     /// Applies the source's current definitions, calling `changed` with a line for each change.
     pub fn poll(
         &mut self,

@@ -16,6 +16,14 @@ use crate::amqp::Amqp;
 use crate::api::{Api, Name};
 use crate::error::Result;
 
+/// Messages that have gone from a source queue to its counterpart.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub struct Moved {
+    pub counted: u64,
+    /// Further ones that killed runs may have moved.
+    pub uncounted: u64,
+}
+
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Account {
     pub target: Name,
@@ -38,11 +46,9 @@ pub struct Account {
     pub removed: Removed,
     /// The unverified ones that a cutover has listed among its losses.
     pub reported: u64,
-    /// What a cutover's link has brought beside the transfer.
+    /// What a cutover has entered in its ledger.
     #[serde(default)]
-    pub brought: u64,
-    /// The same by the link's own count, which starts again with the link.
-    linked: u64,
+    entered: Moved,
     /// What the current round is about to move. It is stored beforehand, since the command can be killed.
     pub pending: u64,
     /// What earlier runs have moved, at most.
@@ -73,7 +79,7 @@ impl Account {
         let pending = std::mem::take(&mut self.pending);
         self.uncounted += pending;
         self.receipt.uncounted += pending;
-        // The receipt also has what a link has brought.
+        // The receipt of a cutover that Warren 0.4 has begun also has what a link has brought.
         self.earlier = (self.moved + self.uncounted).max(self.unverified + self.receipt.given());
     }
 
@@ -91,21 +97,23 @@ impl Account {
 
     /// `deadline` is the earliest that the queue's time to live gives the turn's messages.
     pub fn record(&mut self, turn: &TurnStats, deadline: Option<u64>) {
-        self.moved += turn.moved;
+        self.moved += turn.ledger.arrived();
         self.unverified += turn.unverified;
-        self.receipt.confirmed += turn.moved - turn.unverified;
+        self.receipt.confirmed += turn.ledger.arrived() - turn.unverified;
         self.receipt.has_transient |= turn.has_transient;
         for (second, count) in &turn.deadlines {
             *self.deadlines.entry(deadline.map_or(*second, |at| (at / 1000).min(*second))).or_default() += count;
         }
     }
 
-    /// Enters the total that the queue's link has brought. It does not tell whether those were persistent.
-    pub fn record_link(&mut self, total: u64) {
-        let new = total.saturating_sub(std::mem::replace(&mut self.linked, total));
-        self.brought += new;
-        self.receipt.confirmed += new;
-        self.receipt.has_transient |= new > 0;
+    /// What it has got since the last call.
+    pub fn take_moved(&mut self) -> Moved {
+        let now = Moved { counted: self.moved, uncounted: self.uncounted + self.pending };
+        let last = std::mem::replace(&mut self.entered, now);
+        Moved {
+            counted: now.counted.saturating_sub(last.counted),
+            uncounted: now.uncounted.saturating_sub(last.uncounted),
+        }
     }
 
     fn check(&mut self, target: &mut Amqp, api: Option<&Api>, deadline: Instant) -> Result<()> {

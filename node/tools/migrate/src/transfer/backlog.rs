@@ -1,70 +1,69 @@
-//! Explains the messages that a tool has found in a source queue, and that are neither moved nor still there.
+//! Accounts for the messages that a tool has found in a source queue, and that are neither moved nor still there.
 //!
-//! Warren tells of purges and new declarations, and counts what limits remove, so the rest went to consumers. RabbitMQ
-//! only counts deliveries, so there the rest is missing, unless the queue can lose messages in a way that has no count.
-
-use std::time::Instant;
+//! The source's own clients, operators and rules may remove any of them, and the tool does not answer for that. They
+//! are a loss only if the queue was on one node, and that node has stopped or restarted meanwhile.
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
-use warren_client::{Loss, Receipt, Removed};
+use warren_client::{Departure, Ledger, Loss, Receipt};
 use warren_metastore::records::QueueMark;
 
-use super::balance::Balance;
-use super::marks::{self, STATS_POLL};
+use super::marks;
+use super::nodes::{Nodes, Process};
 use super::report::show;
 use super::snapshot::Queue;
 use crate::amqp::Amqp;
-use crate::api::{Api, Name, path};
+use crate::api::Name;
 use crate::error::Result;
 
 /// A source queue at one moment.
-#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Backlog {
     /// The messages that no consumer has.
     pub found: u64,
     /// It releases its messages to other queues, in which they are found again.
-    pub is_holding: bool,
+    is_holding: bool,
+    /// Of RabbitMQ, it has only the depth.
     mark: QueueMark,
-    /// RabbitMQ counts no deliveries over AMQP 1.0 or MQTT, and none at all while its rates are off.
-    has_uncounted_consumers: bool,
-    /// RabbitMQ has delivered or still has all that was ever published to it, and no rule says otherwise.
-    is_whole: bool,
-    /// Its count of publishes has started again since, and may have caught up.
-    was_reset: bool,
+    /// The messages that no restart keeps.
+    transient: u64,
+    /// The node that alone has the queue. Warren 0.4 did not store it.
+    home: Option<Process>,
 }
 
-/// What became of the part of a backlog that was not moved and is gone.
-#[derive(Debug, Default, PartialEq)]
-pub struct Departures {
-    pub balance: Balance,
-    /// There can be one without missing messages, if later publishes have made up for them.
-    pub loss: Option<Loss>,
+/// Messages that a source queue has lost with its node.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct SourceLoss {
+    pub queue: Name,
+    pub cause: Loss,
+    pub missing: u64,
+    pub line: String,
+}
+
+/// What the operator is told of a backlog.
+#[derive(Debug)]
+pub enum Finding {
+    Notice(String),
+    Loss(SourceLoss),
 }
 
 impl Backlog {
     /// From the statistics alone, for a queue that cannot be asked.
-    pub fn estimate(queue: &Queue) -> Self {
-        let [published, delivered] = queue.counters;
+    pub fn estimate(queue: &Queue, nodes: &Nodes) -> Self {
         let depth = queue.messages.unwrap_or(0);
         Backlog {
             found: depth.saturating_sub(queue.unacknowledged),
             is_holding: queue.is_holding,
-            mark: QueueMark {
-                depth,
-                published,
-                delivered,
-                message_ttl_ms: queue.message_ttl_ms,
-                ..QueueMark::default()
-            },
-            ..Backlog::default()
+            mark: QueueMark { depth, ..QueueMark::default() },
+            transient: queue.transient.saturating_sub(queue.unacknowledged),
+            home: nodes.process(&queue.node).filter(|_| !queue.is_replicated).cloned(),
         }
     }
 
-    /// `None` if the queue is gone. Its statistics in `queue` are older, so they miss no later delivery.
-    pub fn read(source: &mut Amqp, api: &Api, name: &Name, queue: &Queue) -> Result<Option<Self>> {
+    /// `None` if the queue is gone. The tool itself has `held` of its deliveries.
+    pub fn read(source: &mut Amqp, name: &Name, queue: &Queue, nodes: &Nodes, held: u64) -> Result<Option<Self>> {
         let Some(counts) = source.with(&name.0, |channel| channel.count(&name.1))? else { return Ok(None) };
-        let mut backlog = Backlog { found: counts.message_count.into(), ..Backlog::estimate(queue) };
+        let mut backlog = Backlog { found: u64::from(counts.message_count) + held, ..Backlog::estimate(queue, nodes) };
         backlog.mark.depth = backlog.found;
 
         if let Some(mark) = source.with(&name.0, |channel| marks::ask(channel, &name.1))? {
@@ -72,152 +71,76 @@ impl Backlog {
             if !mark.has_consumers {
                 backlog.found = mark.depth;
             }
-            backlog.mark = QueueMark { published: backlog.mark.published, delivered: backlog.mark.delivered, ..mark };
-        } else {
-            // By the listed depth too, since the messages that are newer than the totals could cover an old gap.
-            let has_gap = backlog.undelivered(0) > 0 || Backlog::estimate(queue).undelivered(0) > 0;
-            backlog.is_whole = !queue.is_warren && !queue.has_length_limit && !has_gap;
-            // A session's client comes and goes.
-            backlog.has_uncounted_consumers = name.1.starts_with("mqtt-subscription-")
-                || (backlog.found > 0 && counts.consumer_count > 0 && has_uncounted_consumers(&details(api, name)?));
+            backlog.mark = mark;
+            backlog.home.take_if(|_| mark.is_replicated);
         }
         Ok(Some(backlog))
     }
 
-    /// Whether the source tells of purges and counts its drops. Its depth then has the unacknowledged messages too.
-    pub fn is_exact(&self) -> bool {
-        self.mark.drops.is_some()
-    }
-
+    /// In Warren it has the unacknowledged messages too.
     pub fn depth(&self) -> u64 {
         self.mark.depth
     }
 
-    /// The publishes that are neither in the queue nor delivered, if there were at least so many `deliveries`.
-    fn undelivered(&self, deliveries: u64) -> u64 {
-        self.mark.published.saturating_sub(self.mark.delivered.max(deliveries)).saturating_sub(self.mark.depth)
-    }
-
-    /// Makes it the successor of an `earlier` reading. A gap in the totals stays, though statistics can hide it.
-    pub fn follow(&mut self, earlier: &Self, departures: &Departures) {
-        self.is_whole &= earlier.is_whole && departures.loss.is_none();
-    }
-
-    /// Takes note of newer statistics.
-    pub fn observe(&mut self, queue: &Queue) {
-        let [published, _] = queue.counters;
-        self.was_reset |= published < std::mem::replace(&mut self.mark.published, published);
-    }
-
-    /// Compares with a later reading, given the messages that the tool has `taken` in between. Until `deadline`, it
-    /// waits for statistics that explain a shortfall.
-    pub fn settle(&self, mut after: Self, taken: u64, api: &Api, name: &Name, deadline: Instant) -> Result<Departures> {
-        let is_short = |after: &Self| matches!(self.departures(after, taken).loss, Some(Loss::Short(_)));
-        while is_short(&after) {
-            // The depth and the publishes do not grow, or the deliveries would never catch up with them.
-            let queue = details(api, name)?;
-            // A temporary queue has gone with its last deliveries.
-            after.has_uncounted_consumers |= queue.is_null() && self.found == 0;
-            let [published, delivered] = Queue::read(&queue).counters;
-            after.mark = QueueMark { published: published.min(after.mark.published), delivered, ..after.mark };
-            after.has_uncounted_consumers |= has_uncounted_consumers(&queue);
-            if !is_short(&after) || Instant::now() >= deadline {
-                break;
-            }
-            std::thread::sleep(STATS_POLL);
-        }
-        Ok(self.departures(&after, taken))
-    }
-
-    fn departures(&self, after: &Self, taken: u64) -> Departures {
-        let is_exact = self.is_exact() && after.is_exact();
+    /// Compares with a `later` reading, or with none if the queue is gone, after the tool has moved `taken` messages.
+    /// Enters in the ledger what the source has removed, but not a loss.
+    pub fn settle(
+        &self,
+        name: &Name,
+        later: Option<&Self>,
+        taken: u64,
+        nodes: &Nodes,
+        ledger: &mut Ledger,
+    ) -> Option<Finding> {
         let untaken = self.found.saturating_sub(taken);
-        let gone = untaken.saturating_sub(after.mark.depth);
-        let lost = |missing, loss| Departures { balance: Balance { missing, ..Balance::default() }, loss: Some(loss) };
+        let marks = later.map(|later| later.mark).filter(|mark| mark.queue.is_some() && self.mark.queue.is_some());
+        let is_deleted = later.is_none() || marks.is_some_and(|mark| mark.queue != self.mark.queue);
+        let is_purged = marks.is_some_and(|mark| mark.purge.is_some() && mark.purge != self.mark.purge);
 
-        match self.break_before(after) {
-            // The messages that the queue has now are later ones.
-            Some(Loss::Deleted) if is_exact && self.found > 0 => return lost(untaken, Loss::Deleted),
-            Some(Loss::Purged) => return lost(untaken, Loss::Purged),
-            Some(loss) if gone > 0 => return lost(gone, loss),
-            _ if self.is_holding => return Departures::default(),
-            _ => {}
+        // After either event, the messages that the queue has now are later ones.
+        let kept = later.filter(|_| !is_deleted && !is_purged).map_or(0, Backlog::depth);
+        let gone = untaken.saturating_sub(kept);
+
+        let has_restarted = match marks.filter(|_| !is_deleted) {
+            Some(mark) => Receipt { before: self.mark, ..Receipt::default() }.spans_restart(&mark),
+            None => self.home.as_ref().is_some_and(|home| nodes.has_ended(home)),
+        };
+        if has_restarted {
+            // New publishes can make up for the transient ones in the depth.
+            let missing = gone.max(self.transient.saturating_sub(taken).min(untaken));
+            let line = format!(
+                "queue {} lacks {missing} of its {} messages since its node stopped or restarted: unless its consumers \
+                 got them, they must be published again",
+                show(name),
+                self.found
+            );
+            let cause = if is_deleted { Loss::Deleted } else { Loss::Restarted };
+            return (missing > 0).then(|| Finding::Loss(SourceLoss { queue: name.clone(), cause, missing, line }));
         }
 
-        let delivered = if is_exact { 0 } else { after.mark.delivered.saturating_sub(self.mark.delivered) };
-        let consumed = delivered.saturating_sub(taken).min(gone);
-        let removed = self.removed_by_limits(after, gone - consumed);
-        let rest = gone - consumed - removed.expired - removed.evicted;
-
-        // Publishes can refill a queue. Their count lags, so only its total helps, and only while that has added up.
-        let has_ttl = self.mark.message_ttl_ms.or(after.mark.message_ttl_ms).is_some();
-        let hidden =
-            if self.is_whole && !has_ttl { after.undelivered(self.mark.delivered.saturating_add(taken)) } else { 0 };
-        let missing = rest.max(hidden);
-
-        let balance = Balance { consumed, removed_in_source: removed, ..Balance::default() };
-        if missing == 0 || is_exact || self.has_uncounted_consumers || after.has_uncounted_consumers {
-            Departures { balance: Balance { consumed: consumed + rest, ..balance }, loss: None }
-        } else {
-            Departures { balance: Balance { missing, ..balance }, loss: Some(Loss::Short(missing)) }
+        if is_deleted || is_purged {
+            ledger.depart(gone, Departure::Other);
+            let event = if is_deleted { "was deleted" } else { "was purged" };
+            let line = format!("queue {} {event}; it had {gone} unmoved messages when it was last seen", show(name));
+            return (gone > 0).then_some(Finding::Notice(line));
         }
+        if !self.is_holding {
+            self.enter_departures(marks, gone, ledger);
+        }
+        None
     }
 
-    /// An event since this reading that can take any number of messages.
-    pub fn break_before(&self, after: &Self) -> Option<Loss> {
-        let before = self.mark;
-        let now = after.mark;
-        if !(self.is_exact() && after.is_exact()) {
-            // No API tells when a queue was declared, but its counters start again. They also do with its node.
-            (self.was_reset || now.published < before.published || now.delivered < before.delivered)
-                .then_some(Loss::Deleted)
-        } else if now.queue != before.queue {
-            Some(Loss::Deleted)
-        } else if now.purge.is_some() && now.purge != before.purge {
-            Some(Loss::Purged)
-        } else {
-            Receipt { before, ..Receipt::default() }.spans_restart(&now).then_some(Loss::Restarted)
-        }
-    }
-
-    /// How many of `gone` messages the queue's limits explain. Where nothing counts them, a time to live explains all.
-    pub fn removed_by_limits(&self, after: &Self, gone: u64) -> Removed {
-        if self.break_before(after).is_some() {
-            return Removed::default();
-        }
-        let Some((old, new)) = self.mark.drops.zip(after.mark.drops) else {
-            let has_ttl = self.mark.message_ttl_ms.or(after.mark.message_ttl_ms).is_some();
-            return Removed { expired: if has_ttl { gone } else { 0 }, evicted: 0 };
+    /// Warren counts what a queue's limits remove, so the rest went to consumers. RabbitMQ does not tell.
+    fn enter_departures(&self, later: Option<QueueMark>, gone: u64, ledger: &mut Ledger) {
+        let Some((old, new)) = self.mark.drops.zip(later.and_then(|mark| mark.drops)) else {
+            return ledger.depart(gone, Departure::Other);
         };
         let expired = new.expired.saturating_sub(old.expired).min(gone);
-        Removed { expired, evicted: new.evicted.saturating_sub(old.evicted).min(gone - expired) }
+        let evicted = new.evicted.saturating_sub(old.evicted).min(gone - expired);
+        ledger.depart(expired, Departure::Expired);
+        ledger.depart(evicted, Departure::Evicted);
+        ledger.depart(gone - expired - evicted, Departure::Consumed);
     }
-
-    /// Says what has happened to the queue.
-    pub fn describe(&self, name: &Name, loss: Loss, taken: u64) -> String {
-        let event = match loss {
-            Loss::Deleted => "has disappeared with messages, and exists again".to_owned(),
-            Loss::Short(count) => {
-                format!("lacks {count} messages, which were purged or had a time to live of their own")
-            }
-            Loss::Purged | Loss::Restarted | Loss::Limited(_) => loss.to_string(),
-        };
-        format!(
-            "queue {} {event}: {} messages were seen in it, and at least {taken} were taken",
-            show(name),
-            self.found
-        )
-    }
-}
-
-/// Null if the queue is gone.
-fn details(api: &Api, (vhost, name): &Name) -> Result<Value> {
-    Ok(api.find(&path(&["queues", vhost, name]))?.unwrap_or_default())
-}
-
-fn has_uncounted_consumers(queue: &Value) -> bool {
-    let mut consumers = queue["consumer_details"].as_array().into_iter().flatten();
-    consumers.any(|consumer| consumer["channel_details"]["name"].is_null() || queue["message_stats"].is_null())
 }
 
 #[cfg(test)]
@@ -227,58 +150,52 @@ mod tests {
 
     use super::*;
 
+    fn nodes(pid: &str) -> Nodes {
+        Nodes::of(&[json!({"name": "a", "os_pid": pid, "uptime": 1000})])
+    }
+
     fn backlog(mark: QueueMark) -> Backlog {
-        Backlog { found: mark.depth, mark, ..Backlog::default() }
+        Backlog { found: mark.depth, mark, home: nodes("1").process("a").cloned(), ..Backlog::default() }
     }
 
-    /// The loss, and the messages that were consumed, have expired, and are missing, after the tool has taken two.
-    fn outcome(before: QueueMark, after: Backlog) -> (Option<Loss>, [u64; 3]) {
-        let Departures { balance, loss } = backlog(before).departures(&after, 2);
-        (loss, [balance.consumed, balance.removed_in_source.expired, balance.missing])
-    }
-
-    #[test]
-    fn in_warren_neither_clients_nor_a_time_to_live_hide_a_loss() {
-        let drops = Some(DropCounts::default());
-        let before = QueueMark { queue: Some(1), depth: 10, message_ttl_ms: Some(1), drops, ..QueueMark::default() };
-        let after = QueueMark { depth: 1, drops: Some(DropCounts { expired: 3, ..DropCounts::default() }), ..before };
-        let check = |after| outcome(before, backlog(after));
-
-        assert_eq!(check(after), (None, [4, 3, 0]));
-        assert_eq!(check(QueueMark { purge: Some(1), depth: 50, ..after }), (Some(Loss::Purged), [0, 0, 8]));
-        assert_eq!(check(QueueMark { queue: Some(2), depth: 50, ..after }), (Some(Loss::Deleted), [0, 0, 8]));
-        assert_eq!(check(QueueMark { process: 2, ..after }), (Some(Loss::Restarted), [0, 0, 7]));
-        assert_eq!(check(QueueMark { process: 2, depth: 8, ..after }), (None, [0, 0, 0]));
-    }
-
-    #[test]
-    fn in_rabbitmq_each_message_needs_a_delivery_unless_nothing_would_count_it() {
-        let before = QueueMark { depth: 10, published: 15, delivered: 5, ..QueueMark::default() };
-        let after = QueueMark { depth: 1, delivered: 11, ..before };
-        let expiring = QueueMark { message_ttl_ms: Some(1), ..after };
-        let check = |after| outcome(before, backlog(after));
-
-        assert_eq!(check(after), (Some(Loss::Short(3)), [4, 0, 3]));
-        assert_eq!(check(QueueMark { delivered: 14, ..after }), (None, [7, 0, 0]));
-        assert_eq!(check(expiring), (None, [4, 3, 0]));
-        assert_eq!(check(QueueMark { published: 0, ..expiring }), (Some(Loss::Deleted), [0, 0, 7]));
-        assert_eq!(outcome(before, Backlog { has_uncounted_consumers: true, ..backlog(after) }), (None, [7, 0, 0]));
-    }
-
-    #[test]
-    fn a_refill_hides_no_purge_in_a_queue_whose_totals_have_added_up() {
-        let before = backlog(QueueMark { depth: 10, published: 12, delivered: 5, ..QueueMark::default() });
-        let loss = |is_whole, depth| {
-            let after = backlog(QueueMark { depth, published: 35, ..before.mark });
-            Backlog { is_whole, ..before }.departures(&after, 2).loss
+    /// The missing messages and the balance's last words, after the tool has taken two.
+    fn outcome(before: &Backlog, later: Option<QueueMark>, nodes: &Nodes) -> (u64, String) {
+        let mut ledger = Ledger::default();
+        let missing = match before.settle(&Name::default(), later.map(backlog).as_ref(), 2, nodes, &mut ledger) {
+            Some(Finding::Loss(loss)) => loss.missing,
+            Some(Finding::Notice(_)) | None => 0,
         };
-        assert_eq!([loss(true, 28), loss(true, 20), loss(false, 20)], [None, Some(Loss::Short(8)), None]);
+        (missing, ledger.to_string().split_once("left behind 0").unwrap().1.replace(" in the source", ""))
     }
 
     #[test]
-    fn only_consumers_on_channels_are_counted() {
-        let queue = |channel| json!({"message_stats": {}, "consumer_details": [{"channel_details": channel}]});
-        assert!(has_uncounted_consumers(&queue(json!({}))));
-        assert!(!has_uncounted_consumers(&queue(json!({"name": "a -> b (1)"}))));
+    fn what_the_source_removes_is_no_loss() {
+        let warren = QueueMark { queue: Some(1), depth: 10, drops: Some(DropCounts::default()), ..Default::default() };
+        let later = QueueMark { depth: 1, drops: Some(DropCounts { expired: 3, ..Default::default() }), ..warren };
+        let check = |before, later| outcome(&backlog(before), later, &nodes("1"));
+
+        assert_eq!(check(warren, Some(later)), (0, ", removed 4 by consumers, removed 3 by their time to live".into()));
+        let purged = QueueMark { purge: Some(1), depth: 50, ..later };
+        for later in [Some(purged), Some(QueueMark { queue: Some(2), depth: 50, ..later }), None] {
+            assert_eq!(check(warren, later), (0, ", removed 8 by its clients or rules".into()));
+        }
+
+        let rabbitmq = |depth| QueueMark { depth, ..QueueMark::default() };
+        assert_eq!(check(rabbitmq(10), Some(rabbitmq(1))), (0, ", removed 7 by its clients or rules".into()));
+    }
+
+    #[test]
+    fn what_goes_with_its_node_is_a_loss() {
+        for queue in [Some(1), None] {
+            let before = backlog(QueueMark { queue, depth: 10, ..QueueMark::default() });
+            let later = |depth| Some(QueueMark { process: 2, depth, ..before.mark });
+            let missing = |before, later| outcome(before, later, &nodes("2")).0;
+
+            assert_eq!([later(8), later(1), None].map(|later| missing(&before, later)), [0, 7, 8]);
+            assert_eq!(outcome(&before, None, &Nodes::of(&[json!({"name": "a", "running": false})])).0, 8);
+
+            let transient = Backlog { transient: 6, ..before.clone() };
+            assert_eq!(missing(&transient, later(50)), 4);
+        }
     }
 }

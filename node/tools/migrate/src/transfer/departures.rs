@@ -1,37 +1,19 @@
 //! Follows the [`Backlog`] of each source queue through a run, and on to its repeat.
 
 use std::collections::BTreeSet;
-use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
-use warren_client::Loss;
+use warren_client::Ledger;
 
 use super::Transfer;
 use super::account::Account;
-use super::backlog::{Backlog, Departures};
-use super::balance::Balance;
-use super::marks::STATS_TIMEOUT;
+use super::backlog::{Backlog, Finding, SourceLoss};
 use super::mover::Mover;
+use super::nodes::Nodes;
 use super::report::show;
 use super::snapshot::Snapshot;
 use crate::api::{Name, path};
 use crate::error::Result;
-
-/// Messages that have left a source queue by none of its rules.
-#[derive(Clone, Serialize, Deserialize)]
-pub struct SourceLoss {
-    pub queue: Name,
-    pub cause: Loss,
-    pub missing: u64,
-    pub line: String,
-}
-
-impl SourceLoss {
-    pub fn vanished(queue: &Name, missing: u64) -> Self {
-        let line = format!("queue {} has disappeared with {missing} messages", show(queue));
-        SourceLoss { queue: queue.clone(), cause: Loss::Deleted, missing, line }
-    }
-}
 
 /// What an [`Account`] keeps of its source queues for a repeated run.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -52,9 +34,9 @@ impl Sources {
 }
 
 /// A queue's backlog before its first turn, raised by what turns have found since.
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct Watch {
-    pub backlog: Backlog,
+    backlog: Backlog,
     moved: u64,
     /// After the latest turn.
     left: u64,
@@ -62,7 +44,7 @@ pub struct Watch {
 
 impl Watch {
     fn new(backlog: Backlog) -> Self {
-        Watch { backlog, moved: 0, left: backlog.found }
+        Watch { moved: 0, left: backlog.found, backlog }
     }
 
     /// Any growth counts as found, so that it makes up for no earlier loss.
@@ -80,23 +62,12 @@ impl Transfer<'_, '_> {
     pub(super) fn check_earlier_backlogs(&mut self, snapshot: &Snapshot, mover: Option<&mut Mover>) -> Result<()> {
         for sources in self.accounts.values().map(|account| &account.sources) {
             self.history.losses.extend(sources.losses.iter().cloned());
-            for (name, watch) in sources.watches.iter().filter(|(_, watch)| watch.backlog.found > watch.moved) {
-                if let Some(trend) = self.history.queues.get_mut(name) {
-                    trend.watch = Some(*watch);
-                    continue;
-                }
-                // This run may just select fewer queues.
-                if watch.left > 0 && self.api.find(&path(&["queues", &name.0, &name.1]))?.is_none() {
-                    self.history.vanished.insert(name.clone(), watch.left);
-                }
-            }
+            self.history.watches.extend(sources.watches.iter().cloned());
         }
+        self.settle_all_backlogs(snapshot, mover)?;
 
-        if let Some(mover) = mover {
-            self.close_all_backlogs(snapshot, mover)?;
-        }
         // What a killed run has moved would count as consumed.
-        self.history.departed = Balance::default();
+        self.history.ledger = Ledger::default();
         Ok(())
     }
 
@@ -107,81 +78,84 @@ impl Transfer<'_, '_> {
             let to = self.options.target_of(name);
             let sources = &mut self.accounts.entry(to.clone()).or_insert_with(|| Account::new(name, &to)).sources;
             sources.forget(name);
-            sources.watches.extend(self.history.queues.get(name).and_then(|trend| Some((name.clone(), trend.watch?))));
+            sources.watches.extend(self.history.watches.get(name).map(|watch| (name.clone(), watch.clone())));
             sources.losses.extend(self.history.losses.iter().filter(|loss| loss.queue == *name).cloned());
-            sources.losses.extend(self.history.vanished.get(name).map(|count| SourceLoss::vanished(name, *count)));
             changed.insert(to);
         }
         changed
     }
 
-    /// Reads the backlogs that are new, also of the queues whose turns are far off. Returns their queues.
-    pub(super) fn open_backlogs(&mut self, snapshot: &Snapshot, mover: &mut Mover) -> Vec<Name> {
-        let mut opened = Vec::new();
-        for (name, queue) in snapshot.orphaned() {
-            if let Some(trend) = self.history.queues.get_mut(name).filter(|trend| trend.watch.is_none()) {
-                trend.watch = mover.backlog(name, queue).map(Watch::new);
-                opened.push(name.clone());
-            }
+    /// Reads the backlogs that are new, also of the queues whose turns are far off, and settles those whose queues have
+    /// gone. Returns the queues of both.
+    pub(super) fn update_backlogs(&mut self, snapshot: &Snapshot, mover: &mut Mover) -> Result<Vec<Name>> {
+        let is_due = |name: &Name| match snapshot.queues.get(name) {
+            Some(queue) => queue.messages > Some(0) && !self.history.watches.contains_key(name),
+            None => true,
+        };
+        let names: Vec<Name> =
+            snapshot.queues.keys().chain(self.history.watches.keys()).filter(|name| is_due(name)).cloned().collect();
+        self.settle_backlogs(&names, snapshot, Some(mover)).map(|()| names)
+    }
+
+    pub(super) fn settle_all_backlogs(&mut self, snapshot: &Snapshot, mover: Option<&mut Mover>) -> Result<()> {
+        let names: Vec<Name> = self.history.watches.keys().cloned().collect();
+        self.settle_backlogs(&names, snapshot, mover)?;
+
+        let changed = Vec::from_iter(self.remember_sources(&names));
+        if changed.is_empty() { Ok(()) } else { self.save_accounts(&changed) }
+    }
+
+    /// Reads these queues, accounts for their earlier backlogs, and watches what they have now.
+    pub(super) fn settle_backlogs(
+        &mut self,
+        names: &[Name],
+        snapshot: &Snapshot,
+        mut mover: Option<&mut Mover>,
+    ) -> Result<()> {
+        if names.is_empty() {
+            return Ok(());
         }
         // The source may have room for only one connection.
-        mover.rest();
-        opened
-    }
+        mover.iter_mut().for_each(|mover| mover.rest());
 
-    /// Closes the backlogs of queues that were just emptied, so that a later purge counts as no loss. Those that need
-    /// statistics wait for the end of the run.
-    pub(super) fn close_emptied(&mut self, snapshot: &Snapshot, emptied: &[Name], mover: &mut Mover) -> Result<()> {
-        self.close_backlogs(snapshot, mover, |name, backlog| backlog.is_exact() && emptied.contains(name))
-    }
-
-    pub(super) fn close_all_backlogs(&mut self, snapshot: &Snapshot, mover: &mut Mover) -> Result<()> {
-        self.close_backlogs(snapshot, mover, |_, _| true)
-    }
-
-    fn close_backlogs(
-        &mut self,
-        snapshot: &Snapshot,
-        mover: &mut Mover,
-        is_due: impl Fn(&Name, &Backlog) -> bool,
-    ) -> Result<()> {
-        // All depths are read first, so that the queues share one wait for statistics.
-        mover.rest();
-        let mut readings = Vec::new();
-        for (name, trend) in &mut self.history.queues {
-            // A queue without a count is unavailable, which fails the run anyway.
-            let Some(queue) = snapshot.queues.get(name).filter(|queue| queue.messages.is_some()) else { continue };
-            let Some(watch) = trend.watch.take_if(|watch| is_due(name, &watch.backlog)) else { continue };
-            let after = mover.backlog(name, queue).unwrap_or_else(|| Backlog::estimate(queue));
-            let held = if after.is_exact() { 0 } else { mover.held(name) };
-            readings.push((name, trend, watch.backlog, after, watch.moved, held));
+        let nodes = Nodes::read(self.api)?;
+        for name in names {
+            let later = match (snapshot.queues.get(name), &mut mover) {
+                // It is unavailable, which fails the run anyway.
+                (Some(queue), _) if queue.messages.is_none() => continue,
+                (Some(queue), Some(mover)) => mover.backlog(name, queue, &nodes),
+                (Some(queue), None) => Some(Backlog::estimate(queue, &nodes)),
+                (None, _) if self.api.find(&path(&["queues", &name.0, &name.1]))?.is_none() => None,
+                (None, _) => {
+                    self.history.watches.remove(name);
+                    self.console.note(&format!("Notice: queue {} is no longer selected, and stays", show(name)));
+                    continue;
+                }
+            };
+            self.settle_backlog(name, later, &nodes);
         }
-        mover.rest();
+        mover.iter_mut().for_each(|mover| mover.rest());
+        Ok(())
+    }
 
-        let deadline = Instant::now() + STATS_TIMEOUT;
-        let mut changed = std::mem::take(&mut self.history.gone);
-        for (name, trend, before, mut after, moved, held) in readings {
-            let taken = moved + held;
-            let departures = before.settle(after, taken, self.api, name, deadline)?;
-            if departures != Departures::default() {
-                // The statistics may still have them.
-                trend.counted = Some(after.depth() + held);
-                // A repeated run must not look for these messages again.
-                after.follow(&before, &departures);
-                trend.watch = (after.found > 0).then(|| Watch::new(after));
-                changed.push(name.clone());
+    fn settle_backlog(&mut self, name: &Name, later: Option<Backlog>, nodes: &Nodes) {
+        let history = &mut self.history;
+        if let Some(Watch { backlog, moved, .. }) = history.watches.remove(name) {
+            let depth = later.as_ref().map_or(0, Backlog::depth);
+            // The statistics may still have those that have gone.
+            if let Some(trend) = history.queues.get_mut(name).filter(|_| depth + moved < backlog.found) {
+                trend.counted = Some(depth);
             }
 
-            let missing = departures.balance.missing;
-            self.history.departed += Balance { missing: 0, ..departures.balance };
-            if let Some(cause) = departures.loss {
-                let line = before.describe(name, cause, taken);
-                self.history.losses.push(SourceLoss { queue: name.clone(), cause, missing, line });
+            match backlog.settle(name, later.as_ref(), moved, nodes, &mut history.ledger) {
+                Some(Finding::Loss(loss)) => history.losses.push(loss),
+                Some(Finding::Notice(line)) if self.remembers_sources => {
+                    self.console.note(&format!("Notice: the source's {line}"));
+                }
+                Some(Finding::Notice(_)) | None => {}
             }
         }
-
-        let changed = Vec::from_iter(self.remember_sources(&changed));
-        if changed.is_empty() || self.options.dry_run { Ok(()) } else { self.save_accounts(&changed) }
+        history.watches.extend(later.filter(|later| later.found > 0).map(|later| (name.clone(), Watch::new(later))));
     }
 }
 

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use warren_client::Ledger;
+
 use super::account::Account;
-use super::balance::Balance;
-use super::departures::{SourceLoss, Watch};
+use super::backlog::SourceLoss;
+use super::departures::Watch;
 use super::mover::TurnStats;
 use super::snapshot::Snapshot;
 use crate::api::Name;
@@ -23,7 +25,6 @@ pub struct Trend {
     pub problem: Option<String>,
     /// The messages that were left after its last turn, or before that the ready ones in the statistics.
     pub left: u64,
-    pub watch: Option<Watch>,
     /// What was left when that was found to have shrunk, unless it had a turn or statistics since.
     pub counted: Option<u64>,
     messages: Option<u64>,
@@ -55,19 +56,11 @@ impl Trend {
 pub struct History {
     pub rounds: u32,
     pub queues: BTreeMap<Name, Trend>,
-    /// Messages that the target has confirmed.
-    pub forwarded: u64,
-    /// Those of them that a client of the source may have got too.
-    raced: u64,
-    /// The queues that disappeared, if only for a while, and the messages that went with them.
-    pub vanished: BTreeMap<Name, u64>,
-    /// The watched queues that disappeared, until their accounts are told.
-    pub gone: Vec<Name>,
-    /// What has left the other queues by their rules, as far as their backlogs are closed.
-    pub departed: Balance,
+    /// The backlogs that the run has seen, by source queue.
+    pub watches: BTreeMap<Name, Watch>,
+    /// What the run has moved, and what the source has removed from the backlogs that are settled.
+    pub ledger: Ledger,
     pub losses: Vec<SourceLoss>,
-    /// By source queue, the publishes that its counterpart rejected.
-    pub rejected: BTreeMap<Name, u64>,
     read_at: Option<Instant>,
 }
 
@@ -76,18 +69,9 @@ impl History {
         let now = Instant::now();
         let seconds = self.read_at.replace(now).map_or(1.0, |before| (now - before).as_secs_f64());
         self.rounds += 1;
-        let gone = self.queues.extract_if(.., |name, _| !snapshot.queues.contains_key(name));
-        for (name, trend) in gone {
-            self.gone.extend(trend.watch.map(|_| name.clone()));
-            if trend.left > 0 {
-                *self.vanished.entry(name).or_default() += trend.left;
-            }
-        }
+        self.queues.retain(|name, _| snapshot.queues.contains_key(name));
         for (name, queue) in &snapshot.queues {
             let trend = self.queues.entry(name.clone()).or_default();
-            if let Some(watch) = trend.watch.as_mut().filter(|_| queue.messages.is_some()) {
-                watch.backlog.observe(queue);
-            }
             trend.rate =
                 trend.messages.zip(queue.messages).map_or(0.0, |(before, now)| (before as f64 - now as f64) / seconds);
             // The statistics lag, so they overrule the count of a turn only after they have shown the queue empty.
@@ -113,18 +97,19 @@ impl History {
     }
 
     pub fn record_turn(&mut self, name: &Name, outcome: TurnStats) {
-        self.forwarded += outcome.moved;
-        self.raced += outcome.raced;
-        *self.rejected.entry(name.clone()).or_default() += outcome.rejected;
-        let trend = self.queues.entry(name.clone()).or_default();
-        trend.left = outcome.left.unwrap_or(trend.left.saturating_sub(outcome.moved));
-        if let Some(watch) = &mut trend.watch {
-            watch.record_turn(outcome.moved, outcome.left);
+        let moved = outcome.ledger.arrived();
+        self.ledger.arrive(moved);
+        self.ledger.note_raced(outcome.raced);
+        if let Some(watch) = self.watches.get_mut(name) {
+            watch.record_turn(moved, outcome.left);
         }
-        trend.moved_since_read += outcome.moved;
+
+        let trend = self.queues.entry(name.clone()).or_default();
+        trend.left = outcome.left.unwrap_or(trend.left.saturating_sub(moved));
+        trend.moved_since_read += moved;
         trend.counted = None;
         (trend.last_turn, trend.problem) = (self.rounds, outcome.problem);
-        if outcome.moved > 0 {
+        if moved > 0 {
             (trend.failing_rounds, trend.stalled_rounds, trend.moved_at) = (0, 0, None);
         }
         trend.moved_at.get_or_insert_with(Instant::now);
@@ -139,21 +124,20 @@ impl History {
 
     /// What became of the messages that this run has seen, and of those of earlier runs that are in doubt.
     pub fn balance(&self, accounts: &BTreeMap<Name, Account>) -> String {
-        let mut balance = Balance { moved: self.forwarded, raced: self.raced, ..self.departed };
-        balance.missing += self.vanished.values().chain(self.losses.iter().map(|loss| &loss.missing)).sum::<u64>();
+        let mut ledger = self.ledger.clone();
+        self.losses.iter().for_each(|loss| ledger.lose(loss.missing));
+        for account in accounts.values() {
+            let earlier = account.in_doubt().min(account.earlier);
+            ledger.unverify_earlier(earlier);
+            ledger.unverify(account.in_doubt() - earlier);
+            ledger.note_removed_since(account.removed);
+        }
+
         for trend in self.queues.values() {
             let listed = trend.messages.map(|messages| messages.saturating_sub(trend.moved_since_read));
-            balance.left += trend.counted.or(listed).unwrap_or(trend.left);
+            ledger.find(trend.counted.or(listed).unwrap_or(trend.left));
         }
-        for account in accounts.values() {
-            balance += Balance {
-                moved: account.in_doubt().min(account.earlier),
-                unverified: account.in_doubt(),
-                removed_in_target: account.removed,
-                ..Balance::default()
-            };
-        }
-        format!("Balance: {balance}")
+        format!("Balance: {ledger}")
     }
 
     /// The sum of each queue's largest depth.

@@ -101,7 +101,8 @@ impl Transfer<'_, '_> {
             let finding = account.finding();
             let count = account.unverified;
             self.console.note(&format!(
-                "Warning: the target's {finding}, so it may have lost {count} messages that it confirmed"
+                "Warning: the target's {finding}, so it may have lost {count} messages that it confirmed: unless its \
+                 consumers got them, they must be published again"
             ));
             changed.push(account.target.clone());
         }

@@ -5,7 +5,6 @@
 
 mod account;
 mod backlog;
-mod balance;
 mod dead_letters;
 mod departures;
 mod destination;
@@ -15,6 +14,7 @@ mod lifetimes;
 mod limits;
 mod marks;
 mod mover;
+mod nodes;
 mod options;
 mod report;
 mod snapshot;
@@ -36,16 +36,15 @@ use crate::amqp::Amqp;
 use crate::api::{Api, Name, SHOVEL, name_of, parameter, text};
 use crate::cli::Console;
 use crate::error::{Error, Result, Status};
-pub use account::{Account, check_all};
-pub use backlog::Backlog;
-pub use balance::Balance;
-pub use departures::SourceLoss;
+pub use account::{Account, Moved, check_all};
+pub use backlog::{Backlog, Finding, SourceLoss};
 pub use destination::{has_exact_puts, has_puts};
 use history::{History, Trend};
 pub use journal::{ACCOUNTS, Journal};
 use limits::{Precautions, Unfit};
-pub use marks::{STATS_TIMEOUT, ask as ask_for_mark, read as read_mark};
+pub use marks::ask as ask_for_mark;
 use mover::{Mover, TurnStats};
+pub use nodes::Nodes;
 use options::Format;
 pub use options::{Options, Pace, TransferCommand};
 use report::Round;
@@ -77,7 +76,7 @@ pub struct Transfer<'a, 'c> {
     /// By queue of the target.
     accounts: BTreeMap<Name, Account>,
     pub journal: Journal<'a>,
-    /// Whether the accounts also keep the backlogs. A cutover's drain has counts of its own.
+    /// Whether the accounts also keep the backlogs. A cutover follows them itself, and gives the notices.
     pub remembers_sources: bool,
     /// Whether the source may be left with disabled upstreams.
     under_way: bool,
@@ -122,7 +121,8 @@ impl<'a, 'c> Transfer<'a, 'c> {
         if outcome.as_ref().is_err_and(|error| !matches!(error, Error::GaveUp(_))) {
             if let Some(mover) = mover.as_mut().filter(|_| !matches!(outcome, Err(Error::Request { .. }))) {
                 // The run has failed already.
-                let _ = Snapshot::read(self.api, self.options).and_then(|now| self.close_all_backlogs(&now, mover));
+                let _ =
+                    Snapshot::read(self.api, self.options).and_then(|now| self.settle_all_backlogs(&now, Some(mover)));
             }
             self.list_losses();
         }
@@ -141,13 +141,7 @@ impl<'a, 'c> Transfer<'a, 'c> {
 
     /// What the source has lost during the run.
     pub fn into_losses(self) -> Vec<SourceLoss> {
-        let vanished = self.history.vanished.iter().map(|(queue, count)| SourceLoss::vanished(queue, *count));
-        vanished.chain(self.history.losses).collect()
-    }
-
-    /// By source queue, the publishes that its counterpart rejected.
-    pub fn rejected(&self) -> &BTreeMap<Name, u64> {
-        &self.history.rejected
+        self.history.losses
     }
 
     fn new_mover(&self, source: Amqp, target: &Amqp) -> Mover {
@@ -172,7 +166,7 @@ impl<'a, 'c> Transfer<'a, 'c> {
                 self.check_earlier_backlogs(&snapshot, mover.as_mut())?;
             }
 
-            let forwarded = self.history.forwarded;
+            let forwarded = self.history.ledger.arrived();
             self.round(&snapshot, mover.as_mut(), target)?;
             if self.options.dry_run {
                 return Ok(self.unaccounted(&snapshot));
@@ -184,9 +178,7 @@ impl<'a, 'c> Transfer<'a, 'c> {
                 stuck >= pace.attempts || pace.deadline.is_some_and(|deadline| started.elapsed() >= deadline);
             let had_work = snapshot.queues.values().any(|queue| queue.messages != Some(0));
             if is_drained || gives_up || (self.options.once && had_work) {
-                if let Some(mover) = mover {
-                    self.close_all_backlogs(&snapshot, mover)?;
-                }
+                self.settle_all_backlogs(&snapshot, mover.as_mut())?;
                 // Before the upstreams return, which may take messages from the target.
                 self.audit(target)?;
                 if is_drained {
@@ -196,7 +188,7 @@ impl<'a, 'c> Transfer<'a, 'c> {
                 return if gives_up { Err(Error::GaveUp(snapshot.remaining())) } else { Ok(Status::Unfinished) };
             }
 
-            let is_busy = self.history.forwarded > forwarded
+            let is_busy = self.history.ledger.arrived() > forwarded
                 && self.history.queues.values().any(|trend| trend.left > 0 && trend.problem.is_none());
             pause(self.stop, if is_busy { Duration::ZERO } else { pace.interval })?;
         }
@@ -281,7 +273,7 @@ impl<'a, 'c> Transfer<'a, 'c> {
         mover: &mut Mover,
         target: &mut Amqp,
     ) -> Result<Vec<Name>> {
-        let found = self.open_backlogs(snapshot, mover);
+        let found = self.update_backlogs(snapshot, mover)?;
         let mut changed = self.remember_sources(&found);
 
         // Definitions change during a long run, so they are compared anew in each round.
@@ -319,7 +311,7 @@ impl<'a, 'c> Transfer<'a, 'c> {
                      Warren 0.3 or later can put them as they are",
                 );
             }
-            emptied.extend((outcome.moved > 0 && outcome.left == Some(0)).then(|| name.clone()));
+            emptied.extend((outcome.ledger.arrived() > 0 && outcome.left == Some(0)).then(|| name.clone()));
             if let Some(account) = self.accounts.get_mut(&options.target_of(name)) {
                 account.record(&outcome, deadline);
             }
@@ -330,7 +322,9 @@ impl<'a, 'c> Transfer<'a, 'c> {
         }
 
         self.accounts.values_mut().for_each(|account| account.pending = 0);
-        let closed = self.close_emptied(snapshot, &emptied, mover);
+        let closed = self.settle_backlogs(&emptied, snapshot, Some(mover));
+        // Their depths may still have what was just acknowledged. The next round finds any new backlog.
+        emptied.iter().for_each(|name| _ = self.history.watches.remove(name));
         self.remember_sources(active);
         self.save_accounts(&opened)?;
         signalled.and(closed).map(|()| emptied)
@@ -437,9 +431,9 @@ impl<'a, 'c> Transfer<'a, 'c> {
     }
 
     fn summarise(&mut self, target: &mut Amqp) {
-        let total = self.history.total().max(self.history.forwarded);
+        let forwarded = self.history.ledger.arrived();
+        let total = self.history.total().max(forwarded);
         let growth = self.growth(target);
-        let forwarded = self.history.forwarded;
         let growth = growth.map_or("an unknown number".to_owned(), |count| {
             format!("{count}, of which {} may be duplicates", (count - forwarded as i64).max(0))
         });
@@ -449,9 +443,6 @@ impl<'a, 'c> Transfer<'a, 'c> {
     }
 
     fn list_losses(&mut self) {
-        for (name, count) in &self.history.vanished {
-            self.console.note(&format!("Queue {} disappeared with {count} messages that were not moved", show(name)));
-        }
         for loss in &self.history.losses {
             self.console.note(&format!("Warning: the source's {}", loss.line));
         }
@@ -470,7 +461,7 @@ impl<'a, 'c> Transfer<'a, 'c> {
         }
 
         let losses = &self.history.losses;
-        let has_vanished = !self.history.vanished.is_empty() || losses.iter().any(|loss| loss.cause == Loss::Deleted);
+        let has_vanished = losses.iter().any(|loss| loss.cause == Loss::Deleted);
         if !snapshot.skipped.is_empty() || has_vanished {
             Status::Failed
         } else if !losses.is_empty() || self.accounts.values().any(|account| account.in_doubt() > account.reported) {

@@ -5,11 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use warren_client::Ledger;
 use warren_client::amqp091::Error::ChannelClosed;
 
 use super::backlog::Backlog;
 use super::destination::Destination;
 use super::limits::Precautions;
+use super::nodes::Nodes;
 use super::snapshot::Queue;
 use super::source::Source;
 use super::take::Take;
@@ -24,16 +26,15 @@ const MAX_WAITING_BYTES: usize = 256 << 20;
 /// What one turn at a queue did.
 #[derive(Default)]
 pub struct TurnStats {
-    pub moved: u64,
-    /// Those of them that had left the source by their confirm, so that a client may have got them too.
+    /// What it has taken, and whether the target has confirmed that or the source keeps it.
+    pub ledger: Ledger,
+    /// The confirmed messages that had left the source by their confirm, so that a client may have got them too.
     pub raced: u64,
     /// Those of them that the target may have dropped unseen.
     pub unverified: u64,
     /// The rest, by the second since 1970 in which they expire at the earliest. Empty for a target with exact puts.
     pub deadlines: BTreeMap<u64, u64>,
     pub has_transient: bool,
-    /// Publishes that the target queue rejected.
-    pub rejected: u64,
     /// The messages that are still ready or held by this command, if the queue could be asked.
     pub left: Option<u64>,
     pub problem: Option<String>,
@@ -91,21 +92,22 @@ impl Mover {
     }
 
     /// The deliveries of a source queue that this command has neither moved nor returned.
-    pub fn held(&self, name: &Name) -> u64 {
+    fn held(&self, name: &Name) -> u64 {
         self.sessions.get(&name.0).and_then(|session| session.held.get(&name.1)).map_or(0, Held::len) as u64
     }
 
     /// `None` if the source queue is gone. The statistics stand in for a queue that cannot be asked.
-    pub fn backlog(&mut self, name: &Name, queue: &Queue) -> Option<Backlog> {
+    pub fn backlog(&mut self, name: &Name, queue: &Queue, nodes: &Nodes) -> Option<Backlog> {
+        let held = self.held(name);
         if !self.unreachable.contains(&name.0) {
-            match Backlog::read(&mut self.source, &self.api, name, queue) {
+            match Backlog::read(&mut self.source, name, queue, nodes, held) {
                 Ok(backlog) => return backlog,
                 Err(Error::Amqp { source: ChannelClosed(..), .. }) => {}
                 // Each further queue could cost a timeout.
                 Err(_) => _ = self.unreachable.insert(name.0.clone()),
             }
         }
-        Some(Backlog::estimate(queue))
+        Some(Backlog::estimate(queue, nodes))
     }
 
     /// Closes the connections that hold nothing.
@@ -145,6 +147,7 @@ impl Mover {
             Err(error) => return TurnStats { problem: Some(error.to_string()), ..outcome },
         };
         let mut held = session.held.remove(&name.1).unwrap_or_default();
+        outcome.ledger.take(held.len() as u64);
         let moved = self.destination(&to.0).and_then(|mut destination| {
             outcome.without_puts = !destination.has_puts;
             let route = destination.open_route(&to.1, queue).map_err(Failure::Target)?;
@@ -169,6 +172,9 @@ impl Mover {
             }
             moved
         });
+        outcome.ledger.give_back(held.len() as u64);
+        outcome.ledger.assert_settled();
+
         outcome.problem = match moved {
             // All that it held is back in the queues.
             Err(failure @ Failure::Source(_)) => return TurnStats { problem: Some(failure.to_string()), ..outcome },

@@ -31,8 +31,11 @@ pub struct Queue {
     /// Ready and unacknowledged; `None` while the source has no statistics of it.
     pub messages: Option<u64>,
     pub unacknowledged: u64,
-    /// How many messages were published to it and delivered from it. They start again with the queue or its node.
-    pub counters: [u64; 2],
+    /// Those of its messages that no restart keeps.
+    pub transient: u64,
+    /// That of its leader.
+    pub node: String,
+    pub is_replicated: bool,
     pub arguments: Value,
     pub durable: bool,
     pub auto_delete: bool,
@@ -44,7 +47,6 @@ pub struct Queue {
     /// It holds the messages of an exchange, which stands as its dead-letter exchange.
     pub is_holding: bool,
     pub has_groups: bool,
-    pub has_length_limit: bool,
     pub message_ttl_ms: Option<u64>,
     pub expires_ms: Option<u64>,
     /// Of the bodies of its messages.
@@ -61,10 +63,13 @@ impl Queue {
         let mut arguments = queue["arguments"].as_object().cloned().unwrap_or_default();
         arguments.insert("x-queue-type".into(), queue["type"].clone());
         let dead_letters = setting(queue, "dead-letter-exchange").is_some();
+        let persistent = if queue["durable"] == false { Some(0) } else { queue["messages_persistent"].as_u64() };
         Queue {
             messages: depth(queue),
             unacknowledged: queue["messages_unacknowledged"].as_u64().unwrap_or(0),
-            counters: ["publish", "deliver_get"].map(|name| queue["message_stats"][name].as_u64().unwrap_or(0)),
+            transient: depth(queue).zip(persistent).map_or(0, |(all, persistent)| all.saturating_sub(persistent)),
+            node: text(queue, "node").to_owned(),
+            is_replicated: queue["type"] == "quorum" || !queue["synchronised_slave_nodes"][0].is_null(),
             arguments: arguments.into(),
             durable: queue["durable"] != false,
             auto_delete: queue["auto_delete"] == true,
@@ -75,7 +80,6 @@ impl Queue {
             is_paused: queue["paused"] == true,
             is_holding: queue["arguments"].get(Hold::ARGUMENT).is_some(),
             has_groups: queue["arguments"]["x-message-groups"] == true,
-            has_length_limit: least(queue, "max-length").or(least(queue, "max-length-bytes")).is_some(),
             message_ttl_ms: least(queue, "message-ttl"),
             expires_ms: least(queue, "expires"),
             bytes: queue["message_bytes"].as_u64().unwrap_or(0),

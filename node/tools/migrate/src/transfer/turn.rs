@@ -124,7 +124,9 @@ impl Turn<'_> {
             let delivered = std::mem::take(self.held);
             let is_done = self.take(take, go_on);
             // What a take has not moved is where it was.
-            self.outcome.problem = std::mem::replace(self.held, delivered).problem();
+            let unmoved = std::mem::replace(self.held, delivered);
+            self.outcome.ledger.give_back(unmoved.len() as u64);
+            self.outcome.problem = unmoved.problem();
             if is_done? {
                 return Ok(());
             }
@@ -146,6 +148,7 @@ impl Turn<'_> {
         self.outcome.left = Some(page.left);
 
         while !page.messages.is_empty() {
+            self.outcome.ledger.take(page.messages.len() as u64);
             for (tag, taken) in (0..).zip(page.messages) {
                 match taken.into_delivery(tag, self.destination.is_exact) {
                     Some(delivery) => self.held.waiting.push_back(delivery),
@@ -155,7 +158,7 @@ impl Turn<'_> {
             batch = MAX_BATCH.min(batch * 4);
             let next = self.publish(usize::MAX).and_then(|()| {
                 // Each turn meets the messages that cannot move again, and has to get past them.
-                let has_time = self.outcome.moved == 0 || go_on();
+                let has_time = self.outcome.ledger.arrived() == 0 || go_on();
                 if has_time && self.held.unmovable.len() < MAX_UNMOVABLE { self.fitting(batch) } else { Ok(0) }
             });
 
@@ -213,6 +216,7 @@ impl Turn<'_> {
             let fitting = (BATCH_BYTES / largest.max(1)).clamp(1, MAX_BATCH.into()) as u16;
             batch = fitting.min((taken.len() as u16).saturating_mul(4));
             quota = quota.saturating_sub(taken.len() as u32);
+            self.outcome.ledger.take(taken.len() as u64);
             self.held.waiting.extend(taken);
             self.forward(usize::MAX)?;
             if !go_on() {
@@ -304,7 +308,7 @@ impl Turn<'_> {
             let is_moved = flags.next() == Some(&true);
             if is_moved {
                 self.moved.push(delivery.tag);
-                self.outcome.moved += 1;
+                self.outcome.ledger.confirm(1);
                 self.outcome.has_transient |= !delivery.is_persistent;
             }
             !is_moved
@@ -317,10 +321,7 @@ impl Turn<'_> {
                 Ok(())
             }
             (Err(error), _) => Err(Failure::Target(error)),
-            (Ok(()), _) if confirmed.contains(&false) => {
-                self.outcome.rejected += confirmed.iter().filter(|confirmed| !**confirmed).count() as u64;
-                Err(Failure::Rejected)
-            }
+            (Ok(()), _) if confirmed.contains(&false) => Err(Failure::Rejected),
             (Ok(()), _) => Ok(()),
         }
     }

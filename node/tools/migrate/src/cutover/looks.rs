@@ -1,0 +1,151 @@
+//! Follows the source's backlogs from the first link to the last verification, and draws the cutover's balance.
+//!
+//! The links run while the command does not. So each *look* reads both clusters, and enters in the ledger what has
+//! happened since the last one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+use warren_client::Ledger;
+
+use super::checks::by_name;
+use super::link_receipts::Brought;
+use super::plan::Count;
+use super::{Cutover, Step};
+use crate::api::{Name, text};
+use crate::error::Result;
+use crate::transfer::{Backlog, Finding, Moved, Nodes, Queue, show};
+
+/// The source's queues; `None` for one that is unavailable.
+pub(super) type Backlogs = BTreeMap<Name, Option<Backlog>>;
+
+impl Cutover<'_, '_> {
+    /// Looks if the queues may have links, and their messages are not verified yet.
+    pub(super) fn watch(&mut self) -> Result<()> {
+        let is_watched = (Step::Federation as usize..=Step::Verify as usize).contains(&self.state.done);
+        if is_watched { self.look().map(drop) } else { Ok(()) }
+    }
+
+    /// Returns the source's queues that have lost messages.
+    pub(super) fn look(&mut self) -> Result<BTreeSet<Name>> {
+        // The links are read before the depths, so whatever is then ready in the source arrives afterwards.
+        let links = self.forwarded()?;
+        let sources = by_name(&self.source.api)?;
+        let nodes = Nodes::read(&self.source.api)?;
+        let backlogs = self.read_backlogs(&sources, &nodes);
+
+        let Brought { mut moved, unverified } = self.check_link_receipts(&sources, &backlogs, &links);
+        for account in &mut self.state.drained {
+            let Moved { counted, uncounted } = account.take_moved();
+            let moved = moved.entry(account.source.clone()).or_default();
+            moved.counted += counted;
+            moved.uncounted += uncounted;
+        }
+        let losers = self.settle_backlogs(backlogs, moved, &nodes);
+        self.state.ledger.unverify(unverified);
+        Ok(losers)
+    }
+
+    /// The statistics will do for a source that cannot be asked: an operator may have locked all clients out.
+    fn read_backlogs(&mut self, sources: &BTreeMap<Name, Value>, nodes: &Nodes) -> Backlogs {
+        let mut backlogs = Backlogs::new();
+        let mut is_refused = false;
+        for (name, queue) in sources {
+            let queue = Queue::read(queue);
+            let backlog = match (!is_refused).then(|| Backlog::read(&mut self.source.amqp, name, &queue, nodes, 0)) {
+                Some(Ok(Some(backlog))) => Some(backlog),
+                // RabbitMQ also answers so for a queue whose node is down.
+                Some(Ok(None)) => None,
+                Some(Err(_)) | None => {
+                    is_refused = true;
+                    queue.messages.map(|_| Backlog::estimate(&queue, nodes))
+                }
+            };
+            backlogs.insert(name.clone(), backlog);
+        }
+        self.source.amqp.disconnect();
+        backlogs
+    }
+
+    /// Enters what has `moved` since the last look, and what has become of the rest of its backlogs.
+    fn settle_backlogs(&mut self, now: Backlogs, mut moved: BTreeMap<Name, Moved>, nodes: &Nodes) -> BTreeSet<Name> {
+        let mut losers = BTreeSet::new();
+        for mut count in std::mem::take(&mut self.state.backlogs) {
+            let before = count.backlog.get_or_insert_default();
+            before.found = count.ready;
+            let later = now.get(&count.queue).map(Option::as_ref);
+
+            // What went uncounted is as much as the queue lacks, at most.
+            let moved = moved.entry(count.queue.clone()).or_default();
+            let lacking = count.ready.saturating_sub(moved.counted + later.flatten().map_or(0, Backlog::depth));
+            moved.counted += moved.uncounted.min(lacking);
+
+            if matches!(later, Some(None)) {
+                count.ready = count.ready.saturating_sub(moved.counted);
+                self.state.backlogs.push(count);
+                continue;
+            }
+            match before.settle(&count.queue, later.flatten(), moved.counted, nodes, &mut self.state.ledger) {
+                Some(Finding::Notice(line)) => self.console.note(&format!("Notice: the source's {line}")),
+                Some(Finding::Loss(loss)) => {
+                    self.state.ledger.lose(loss.missing);
+                    self.lose(format!("the source's {}", loss.line));
+                    losers.insert(loss.queue);
+                }
+                None => {}
+            }
+        }
+
+        moved.values().for_each(|moved| self.state.ledger.arrive(moved.counted));
+        for count in self.state.counts.iter_mut().flatten() {
+            count.received += moved.get(&count.queue).map_or(0, |moved| moved.counted);
+        }
+        self.state.backlogs.extend(now.into_iter().filter_map(|(queue, backlog)| Some(Count::new(queue, backlog?))));
+        losers
+    }
+
+    /// How many messages each link has brought, by the target's queue.
+    fn forwarded(&self) -> Result<BTreeMap<Name, u64>> {
+        let mut forwarded = BTreeMap::new();
+        for link in self.links()? {
+            let queue = (text(&link, "vhost").to_owned(), text(&link, "queue").to_owned());
+            forwarded.insert(queue, link["forwarded"].as_u64().unwrap_or(0));
+        }
+        Ok(forwarded)
+    }
+
+    /// Has the next look begin anew.
+    pub(super) fn forget_looks(&mut self) {
+        self.state.backlogs.clear();
+        self.state.linked.clear();
+        self.state.ledger = Ledger::default();
+    }
+
+    /// The ledger with what the drain could not verify.
+    pub(super) fn ledger_with_doubts(&self) -> Ledger {
+        let mut ledger = self.state.ledger.clone();
+        for account in &self.state.drained {
+            ledger.unverify(account.unverified);
+            ledger.note_removed_since(account.removed);
+        }
+        ledger
+    }
+
+    /// What had become of all messages by the last look.
+    pub(super) fn balance(&self) -> Ledger {
+        let mut ledger = self.ledger_with_doubts();
+        self.state.backlogs.iter().for_each(|count| ledger.find(count.ready));
+        ledger
+    }
+
+    /// Prints a line for each queue that had messages when the drain began.
+    pub(super) fn print_counts(&mut self) {
+        let unverified: BTreeMap<&Name, u64> =
+            self.state.drained.iter().map(|account| (&account.source, account.unverified)).collect();
+        for Count { queue, ready, received, .. } in self.state.counts.iter().flatten() {
+            let received = received.saturating_sub(unverified.get(queue).copied().unwrap_or(0));
+            self.console
+                .print(&format!("  queue {}: the source had {ready}, the target received {received}", show(queue)));
+        }
+    }
+}
