@@ -61,6 +61,16 @@ class Chart(unittest.TestCase):
         self.assertEqual(ingress["tls"], [{"hosts": ["mq.example.com"], "secretName": "site"}])
         self.assertEqual(ingress["rules"][0]["http"]["paths"][0]["backend"]["service"], {"name": "mq", "port": {"name": "http"}})
 
+    def test_an_override_that_repeats_the_name_changes_nothing(self):
+        values = {"auth": {"existingSecret": "mine"}}
+        self.assertEqual(render(values | {"fullnameOverride": "shop-warren"}), render(values))
+
+    def test_zones_need_no_default_that_an_older_release_lacks(self):
+        objects = render({"zoneAwareness": {"enabled": True, "podLabel": None}})
+        variables = objects["StatefulSet", "shop-warren"]["spec"]["template"]["spec"]["containers"][0]["env"]
+        zone = next(variable for variable in variables if variable["name"] == "POD_ZONE")
+        self.assertEqual(zone["valueFrom"]["fieldRef"]["fieldPath"], "metadata.labels['topology.kubernetes.io/zone']")
+
     def test_values_that_would_have_no_effect_are_refused(self):
         for values, reason in [
             ({"enabled": False}, "parent chart"),

@@ -89,7 +89,7 @@ spec:
           command:
             - sh
             - -c
-            - ': "${POD_ZONE:?zoneAwareness needs the pod label {{ .Values.zoneAwareness.podLabel }}}"; exec docker-entrypoint.sh rabbitmq-server'
+            - ': "${POD_ZONE:?zoneAwareness needs the pod label {{ include "warren.zoneLabel" . }}}"; exec docker-entrypoint.sh rabbitmq-server'
           {{- end }}
           securityContext:
             runAsNonRoot: true
@@ -103,7 +103,7 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             {{- if (.Values.zoneAwareness).enabled }}
             - name: POD_ZONE
-              valueFrom: { fieldRef: { fieldPath: "metadata.labels['{{ .Values.zoneAwareness.podLabel }}']" } }
+              valueFrom: { fieldRef: { fieldPath: "metadata.labels['{{ include "warren.zoneLabel" . }}']" } }
             {{- end }}
             - name: WARREN_NODENAME
               value: rabbit@$(POD_NAME).{{ $name }}-nodes.{{ .Release.Namespace }}
