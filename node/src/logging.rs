@@ -36,6 +36,11 @@ const CATEGORIES: &[(&str, &[&str])] = &[
     ("default", &["warren"]),
 ];
 
+/// The umask alone decides who reads a new log file.
+const LOG_MODE: u32 = 0o666;
+/// The audit file names users and their hosts, so only the node's user and group read it.
+const AUDIT_MODE: u32 = 0o640;
+
 /// How long the end of the process waits for each output.
 const EXIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -52,18 +57,18 @@ static EXCHANGE: ExchangeBacklog = OnceLock::new();
 
 /// Starts logging. Returns the log file, if there is one. `default_dir` is used where no directory is configured.
 pub fn start(log: &Log, default_dir: &Path, node: &str) -> io::Result<Option<LogFile>> {
-    let open = |name: &str, rotation| {
+    let open = |name: &str, rotation, mode| {
         let path = log.dir.as_deref().unwrap_or(default_dir).join(name);
-        LogFile::open(path.clone(), rotation)
+        LogFile::open(path.clone(), rotation, mode)
             .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
     };
     let name = log.file_name.clone().unwrap_or_else(|| format!("{node}.log"));
-    let file = log.file.enabled.then(|| open(&name, log.rotation)).transpose()?;
+    let file = log.file.enabled.then(|| open(&name, log.rotation, LOG_MODE)).transpose()?;
 
     let mut outputs = Outputs { settings: log.clone(), filters: Vec::new(), spools: Vec::new(), audit: None };
     if log.audit.enabled {
         let name = log.audit.file_name.clone().unwrap_or_else(|| format!("{node}.audit.jsonl"));
-        let audit = AuditFile::start(open(&name, log.audit.rotation)?)?;
+        let audit = AuditFile::start(open(&name, log.audit.rotation, AUDIT_MODE)?)?;
         outputs.spools.push(("audit", Arc::clone(&audit.spool)));
         outputs.audit = Some(audit);
     }

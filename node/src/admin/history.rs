@@ -1,28 +1,16 @@
-//! `list_history`, and the commands that go into the history. Changes of the metadata get there by themselves.
+//! `list_history`, and the recording of commands as their rows say.
 
-use serde_json::json;
+use serde_json::Value;
 use warren_broker::Broker;
 use warren_management::Process;
-use warren_management::history::{self, Filter};
+use warren_management::history::{self, Filter, Operation};
 use warren_management::wire::Request;
 
 use super::OPERATOR;
 use super::response::{CommandResult, Response, rows_with_warnings};
 use super::state::NodeState;
-
-/// Recorded commands that work in a virtual host.
-const IN_VHOST: &str =
-    "add_member add_replica cancel_job convert delete_member delete_replica discard_lost_segments pause
-    reset_offset restart_shovel restart_stream resume start_job transfer_leadership";
-/// The other recorded commands.
-const GLOBAL: &str = "add_signing_key close_all_connections close_all_user_connections close_connection drain
-    enable_feature_flag force_shrink forget_cluster_node grow grow_to_count import_definitions join_cluster post_upgrade
-    purge_legacy_store rebalance reload_plugins restart_federation_link resume_listeners revive set_cluster_name
-    set_disk_free_limit set_log_level set_vm_memory_high_watermark shrink standby_follow standby_promote stop stop_app
-    suspend_listeners";
-/// The arguments that are recorded. Others may hold secrets.
-const ARGUMENTS: &str = "id level limit member name pid queue queue-pattern reason reference strategy stream to
-    type user value vhost-pattern vhosts discard planned";
+use crate::cli::commands::{self, Audit};
+use crate::logging;
 
 /// The latest entries, oldest first as in a log.
 pub async fn list(broker: &Broker, request: &Request) -> CommandResult {
@@ -38,29 +26,47 @@ pub async fn list(broker: &Broker, request: &Request) -> CommandResult {
     rows_with_warnings(found.items.iter().rev(), found.unresponsive.iter().map(warning).collect())
 }
 
-/// Records a command that has ended, if it is one of those above.
+/// Records a command that has ended, unless its row says otherwise.
 pub fn record(state: &NodeState, command: &str, request: &Request, outcome: &CommandResult) {
-    let is_among = |commands: &str| commands.split_whitespace().any(|known| known == command);
     // A request without a node's name was forwarded by a peer, which knows the user and records it.
-    if request.node.is_empty() || !(is_among(IN_VHOST) || is_among(GLOBAL)) {
+    if request.node.is_empty() {
         return;
     }
-    let Ok(broker) = state.broker() else { return };
-
-    let mut arguments = if is_among(IN_VHOST) { json!({"vhost": request.vhost}) } else { json!({}) };
-    for name in ARGUMENTS.split_whitespace() {
-        if let Some(value) = request.args.get(name) {
-            arguments[name] = value.clone();
-        }
-    }
-    if let Ok(spec) = request.document("spec") {
-        arguments["action"] = spec["action"].clone();
-    }
+    let Some(operation) = operation(command, request) else { return };
 
     // Only the kind of an error is kept, since its message may quote the request.
     let error = match outcome {
         Err(error) | Ok(Response::Partial(_, error) | Response::Failed(_, error)) => Some(error.code.word()),
         Ok(_) => None,
     };
-    history::record_operation(broker, command, OPERATOR.name(), arguments, error);
+    let operation = operation.with("error", error);
+
+    match state.broker() {
+        Ok(broker) => operation.record(broker),
+        Err(_) => warren_env::blocking::in_place(|| {
+            let node = state.configuration.node.as_str();
+            let max_size = state.configuration.settings.log.history_size;
+            history::store_without_broker(operation, node, &state.data(), max_size, logging::audit_sink().as_ref());
+        }),
+    }
+}
+
+/// A command without a row is recorded too, but without its arguments, of which nothing is known.
+fn operation(command: &str, request: &Request) -> Option<Operation> {
+    let mut operation = Operation::new(command, OPERATOR.name());
+    let Some(row) = commands::served_as(command) else { return Some(operation) };
+    match row.audit {
+        Audit::ReadOnly | Audit::OwnEntries => return None,
+        Audit::InVhost if !request.flag("global") => operation = operation.with("vhost", &*request.vhost),
+        Audit::InVhost | Audit::Operation => {}
+    }
+
+    // `vhosts` collects each `--vhost`, which is an option of all commands.
+    for name in row.argument_names().chain(["vhosts"]) {
+        operation = operation.with(name, request.args.get(name).cloned());
+    }
+    if let Ok(Value::Object(spec)) = request.document("spec") {
+        operation = spec.into_iter().fold(operation, |operation, (name, value)| operation.with(&name, value));
+    }
+    Some(operation)
 }

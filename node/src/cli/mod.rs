@@ -7,7 +7,7 @@
 mod alarms;
 mod arguments;
 pub mod backup;
-mod commands;
+pub(crate) mod commands;
 mod connectivity;
 mod definitions;
 mod document;

@@ -2,6 +2,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -15,6 +16,8 @@ use crate::log_rotation::Rotation;
 pub struct LogFile {
     path: PathBuf,
     rotation: Rotation,
+    /// The permissions of a new file, before the umask.
+    mode: u32,
     file: Arc<Mutex<OpenFile>>,
 }
 
@@ -26,12 +29,12 @@ struct OpenFile {
 }
 
 impl LogFile {
-    pub(super) fn open(path: PathBuf, rotation: Rotation) -> io::Result<Self> {
+    pub(super) fn open(path: PathBuf, rotation: Rotation, mode: u32) -> io::Result<Self> {
         if let Some(directory) = path.parent() {
             std::fs::create_dir_all(directory)?;
         }
-        let file = append(&path)?;
-        Ok(LogFile { path, rotation, file: Arc::new(Mutex::new(file)) })
+        let file = append(&path, mode)?;
+        Ok(LogFile { path, rotation, mode, file: Arc::new(Mutex::new(file)) })
     }
 
     /// Where it is.
@@ -45,13 +48,13 @@ impl LogFile {
         if self.path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
             return Ok(());
         }
-        *self.file.lock() = append(&self.path)?;
+        *self.file.lock() = append(&self.path, self.mode)?;
         Ok(())
     }
 }
 
-fn append(path: &Path) -> io::Result<OpenFile> {
-    let file = OpenOptions::new().create(true).append(true).open(path)?;
+fn append(path: &Path, mode: u32) -> io::Result<OpenFile> {
+    let file = OpenOptions::new().create(true).append(true).mode(mode).open(path)?;
     let metadata = file.metadata()?;
     Ok(OpenFile { file, size: metadata.len(), written: metadata.modified()?.try_into().map_err(io::Error::other)? })
 }
@@ -64,7 +67,7 @@ impl Write for &LogFile {
         let is_regular = || self.path.symlink_metadata().is_ok_and(|metadata| metadata.is_file());
         if self.rotation.is_due(open.size, open.written, now) && is_regular() {
             open.size = 0;
-            match self.rotation.archive(&self.path).and_then(|()| append(&self.path)) {
+            match self.rotation.archive(&self.path).and_then(|()| append(&self.path, self.mode)) {
                 Ok(new) => *open = new,
                 Err(error) => complain!("Error: failed to rotate {}: {error}", self.path.display()),
             }
@@ -86,8 +89,8 @@ mod tests {
     #[test]
     fn a_full_file_is_rotated_and_the_oldest_archive_dropped() {
         let directory = tempfile::tempdir().unwrap();
-        let log =
-            LogFile::open(directory.path().join("w.log"), Rotation { size: 2, count: 2, schedule: None }).unwrap();
+        let log = LogFile::open(directory.path().join("w.log"), Rotation { size: 2, count: 2, schedule: None }, 0o666)
+            .unwrap();
         b"abcdefg".chunks(1).for_each(|line| (&log).write_all(line).unwrap());
         let read = |name| std::fs::read_to_string(directory.path().join(name)).unwrap_or_default();
         assert_eq!(["w.log", "w.log.0", "w.log.1", "w.log.2"].map(read), ["g", "ef", "cd", ""]);
@@ -96,7 +99,7 @@ mod tests {
     #[test]
     fn a_moved_file_can_be_opened_again() {
         let directory = tempfile::tempdir().unwrap();
-        let log = LogFile::open(directory.path().join("logs/w.log"), Rotation::default()).unwrap();
+        let log = LogFile::open(directory.path().join("logs/w.log"), Rotation::default(), 0o666).unwrap();
         writeln!(&log, "one").unwrap();
         std::fs::rename(log.path(), directory.path().join("old")).unwrap();
         log.reopen().unwrap();

@@ -68,6 +68,7 @@ def test_changes_name_their_user_and_hold_no_secret(node):
     wait(lambda: len(audit.read_text().splitlines()) >= len(everything))
     assert sorted(map(json.loads, audit.read_text().splitlines()), key=lambda entry: entry["time"]) == everything
     assert "hunter2" not in audit.read_text()
+    assert audit.stat().st_mode & 0o137 == 0
     table = node.ctl("list_history", "--silent").stdout
     assert table.count("\n") == len(everything) and "\x1b" not in table
 
@@ -92,6 +93,53 @@ def test_changes_name_their_user_and_hold_no_secret(node):
     assert "node.stopped" in audit.read_text()
 
 
+def test_every_change_is_recorded_and_routine_has_room_of_its_own(node):
+    audit = node.home / "audit.jsonl"
+    node.boot(f"log.audit.file = {audit}")
+    with node.connect("guest", "guest") as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.queue_declare("orders", durable=True)
+        for _ in range(3):
+            channel.basic_publish("", "orders", b"hunter2")
+        channel.queue_declare("replies", exclusive=True)
+        channel.queue_purge("replies")
+        channel.queue_delete("replies")
+        channel.queue_declare("brief", durable=True, arguments={"x-expires": 1})
+    wait(lambda: "brief" in names(node.history(event="queue.deleted")))
+    assert node.history(category="deletion") == []
+    assert sorted(names(node.history(category="routine"))) == ["brief", "replies", "replies"]
+
+    # Of what a program repeats, only the first takes room from what people did.
+    step = node.api("POST", "queues/%2F/orders/take", {"count": 1})
+    for count in (1, 0):
+        step = node.api("POST", "queues/%2F/orders/take", {"count": count, "cursor": step["cursor"], "moved": [0]})
+    for _ in range(2):
+        node.api("POST", "queues/%2F/orders/get", {"count": 1, "ackmode": "ack_requeue_true", "encoding": "auto"})
+    taken = node.history(event="queue.taken", vhost="/", user="guest")
+    assert [(entry["category"], entry["details"]) for entry in taken] == [("routine", {"messages": 1}), ("deletion", {"messages": 1})]
+    assert [entry["category"] for entry in node.history(event="operation.get_messages")] == ["routine", "admin"]
+    assert names(node.history(event="operation.take")) == ["orders"]
+
+    node.api("GET", "queues/%2F/orders/export")
+    assert node.history(event="operation.export", vhost="/")
+    node.ctl("trace_on")
+    assert node.history(event="operation.trace_on", vhost="/")
+    node.api("POST", "queues/%2F/orders/jobs", {"action": "delete", "count": 1, "headers": {"key": "hunter2"}})
+    assert node.history(event="operation.start_job")[0]["details"].items() >= {"action": "delete", "count": 1}.items()
+
+    before = node.history(category="admin")
+    for command in ("status", "cluster_status", "list_queues", "check_running"):
+        node.ctl(command)
+    assert node.history(category="admin") == before
+
+    for command in ("stop_app", "reset", "start_app"):
+        node.ctl(command)
+    events = [entry["event"] for entry in node.history(event="operation", user="rmq-cli", limit=3)]
+    assert events == ["operation.start_app", "operation.reset", "operation.stop_app"]
+    assert "operation.reset" in audit.read_text() and "hunter2" not in audit.read_text()
+
+
 def test_the_history_is_bounded_and_outlasts_a_crash_and_a_broken_directory(node):
     node.boot("history.max_size = 256KiB")
     node.api("PUT", "vhosts/early", {})
@@ -100,7 +148,7 @@ def test_the_history_is_bounded_and_outlasts_a_crash_and_a_broken_directory(node
     kept = [int(name[:3]) for name in names(node.history(category="login"))]
     assert 10 < len(kept) < 100 and kept == list(range(99, 99 - len(kept), -1))
     directory = node.data / node.name / "history"
-    assert sum(file.stat().st_size for file in directory.glob("login.*")) <= 256 * 1024 / 5
+    assert sum(file.stat().st_size for file in directory.glob("login.*")) <= 256 * 1024 / 6
 
     node.stop(signal.SIGKILL)
     with (directory / "admin.0.jsonl").open("ab") as torn:
@@ -150,3 +198,20 @@ def test_any_node_tells_of_flags_alarms_and_lost_nodes(nodes):
     await_entry("node.gone", second.name, since=now)
     wait(lambda: sorted(first.api("GET", "history")["missing_nodes"]) == [second.name, third.name])
     assert f"the entries of {third.name} are missing" in first.ctl("list_history").stderr
+
+
+def test_a_primary_records_who_copied_it_and_made_it_yield(nodes):
+    primary, standby, _ = nodes
+    for node in (primary, standby):
+        node.boot("log.console = true")
+    primary.api("PUT", "users/ada", {"password": "hunter2", "tags": "administrator"})
+    urls = [[f"http://{ADA}@127.0.0.1:{node.http}"] for node in nodes]
+    standby.api("PUT", "standby", {"urls": urls[0]})
+    wait(lambda: standby.api("GET", "standby")["state"] == "following")
+    standby.api("POST", "standby/promote", {"planned": True, "own_urls": urls[1]})
+
+    events = [entry["event"] for entry in primary.history(user="ada")]
+    assert events.count("operation.standby_copy_messages") == 1
+    of_tenant = {entry["event"] for entry in primary.history(user="ada", vhost="/")}
+    assert of_tenant == {"operation.standby_copy_definitions", "operation.standby_yield"}
+    assert "hunter2" not in json.dumps([primary.history(), standby.history()])

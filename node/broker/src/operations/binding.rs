@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use warren_cluster::events::Attributed;
+use warren_cluster::events::{Attributed, Importance};
 use warren_cluster::metadata::{Metadata, WriteError};
 use warren_metastore::machine::Write;
 use warren_metastore::projections::{MAX_HASH_WORDS, MAX_WEIGHT, binding_selector, binding_weight, hash_words};
@@ -96,14 +96,15 @@ impl Topology {
     #[warren_env::boxed]
     pub async fn delete_binding(&self, binding: &Binding, user: &str) -> Result<(), WriteError> {
         if self.metadata.write(binding.delete()).by(user).await?.changed() {
-            self.metadata.events().history.record("binding.deleted", Some(user), || {
-                serde_json::json!({
-                    "vhost": &*binding.vhost,
-                    "name": &*binding.destination,
-                    "source_name": &*binding.source,
-                    "routing_key": String::from_utf8_lossy(&binding.key),
-                })
+            let fields = serde_json::json!({
+                "vhost": &*binding.vhost,
+                "name": &*binding.destination,
+                "source_name": &*binding.source,
+                "routing_key": String::from_utf8_lossy(&binding.key),
             });
+            let queue = self.metadata.queue(&binding.vhost, &binding.destination);
+            let importance = queue.map_or(Importance::Notable, |queue| Importance::of_queue_change(&queue, user));
+            self.metadata.events().history.record_as(importance, "binding.deleted", Some(user), fields);
         }
         Ok(())
     }

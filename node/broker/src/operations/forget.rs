@@ -18,6 +18,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
+use warren_cluster::events::{Attributed, UNKNOWN_USER};
 use warren_cluster::membership::formation::{self, NoHello, Peer};
 use warren_cluster::metadata::{Metadata, WriteError};
 use warren_metastore::projections::QueueTarget;
@@ -281,7 +282,9 @@ impl NodeRemoval {
 
     async fn delete_queues_alone_on(&self, node: NodeId) -> Result<usize, ForgetError> {
         let queues = self.queues_alone_on(node);
-        self.topology.delete_queues(&queues).await.map_err(|error| ForgetError::Unfinished(error.to_string()))?;
+        // Somebody asked for this, perhaps through another node, so it must not pass for an expiry.
+        let deleted = self.topology.delete_queues(&queues).by(UNKNOWN_USER).await;
+        deleted.map_err(|error| ForgetError::Unfinished(error.to_string()))?;
         queues.iter().filter(|queue| queue.durable).for_each(|queue| Self::log_lost_queue(queue));
         Ok(queues.len())
     }

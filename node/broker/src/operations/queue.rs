@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
-use warren_cluster::events::Attributed;
+use warren_cluster::events::{Attributed, Importance};
 use warren_cluster::feature_flags::Feature;
 use warren_cluster::metadata::WriteError;
 use warren_cluster::metadata::batch::{FEW, Item, write_all};
@@ -342,10 +342,12 @@ impl Topology {
         let purged = self.router.purge(target).await;
 
         // A purge that timed out may have happened, so it is recorded too.
-        self.metadata.events().history.record("queue.purged", Some(user), || match &purged {
+        let fields = match &purged {
             Ok(messages) => json!({"vhost": &*target.vhost, "name": &*target.name, "messages": messages}),
             Err(error) => json!({"vhost": &*target.vhost, "name": &*target.name, "error": error.to_string()}),
-        });
+        };
+        let importance = Importance::of_queue_change(&target.record(), user);
+        self.metadata.events().history.record_as(importance, "queue.purged", Some(user), fields);
         purged
     }
 

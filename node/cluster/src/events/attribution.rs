@@ -18,6 +18,7 @@ pub trait Attributed: Future + Sized {
 
 impl<F: Future> Attributed for F {}
 
-pub(crate) fn acting_user() -> Option<Arc<str>> {
+/// The user to whom the running operation is attributed.
+pub fn acting_user() -> Option<Arc<str>> {
     ACTING_USER.try_with(Arc::clone).ok()
 }

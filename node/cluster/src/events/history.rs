@@ -3,8 +3,9 @@
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::Notify;
+use warren_metastore::records::Queue;
 
-use super::{ACTOR, Backlog, Event};
+use super::{ACTOR, Backlog, Event, UNKNOWN_USER};
 use crate::field_json;
 
 /// Bytes that may wait in each category: some 20,000 entries.
@@ -28,11 +29,14 @@ pub enum Category {
     Topology,
     /// Refused logins, which anybody can cause.
     Login,
+    /// What programs do all day: expiry, clients' work on their own temporary queues, and repeated requests.
+    Routine,
 }
 
 impl Category {
     /// In the order of their discriminants.
-    pub const ALL: [Category; 5] = [Self::Cluster, Self::Admin, Self::Deletion, Self::Topology, Self::Login];
+    pub const ALL: [Category; 6] =
+        [Self::Cluster, Self::Admin, Self::Deletion, Self::Topology, Self::Login, Self::Routine];
 
     /// Its name in entries, filters and file names.
     pub fn name(self) -> &'static str {
@@ -42,17 +46,36 @@ impl Category {
             Self::Deletion => "deletion",
             Self::Topology => "topology",
             Self::Login => "login",
+            Self::Routine => "routine",
         }
     }
 
     fn of(event: &str) -> Self {
         match event.split_once('.').unwrap_or((event, "")) {
             ("user", "authentication.failure" | "access.refused") => Self::Login,
-            ("queue" | "exchange", "deleted" | "purged") => Self::Deletion,
-            ("queue" | "exchange" | "binding", _) => Self::Topology,
+            ("queue" | "exchange", "deleted" | "purged" | "taken") => Self::Deletion,
+            ("queue" | "exchange" | "binding", _) | ("operation", "bind") => Self::Topology,
             ("user" | "permission" | "topic" | "vhost" | "policy" | "parameter" | "operation", _) => Self::Admin,
             _ => Self::Cluster,
         }
+    }
+}
+
+/// How much an entry matters, which decides where it is kept.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Importance {
+    /// It goes into the category of its event.
+    Notable,
+    /// It goes into [`Category::Routine`].
+    Routine,
+}
+
+impl Importance {
+    /// That of a change which `user` makes to a queue. It is routine if the queue is temporary and the user's own.
+    pub fn of_queue_change(queue: &Queue, user: &str) -> Self {
+        let is_generated = ["amq.gen-", "mqtt-subscription-"].iter().any(|prefix| queue.name.starts_with(prefix));
+        let is_temporary = queue.exclusive_owner.is_some() || queue.auto_delete || is_generated;
+        if is_temporary && (*queue.user == *user || user == UNKNOWN_USER) { Self::Routine } else { Self::Notable }
     }
 }
 
@@ -81,16 +104,25 @@ impl History {
     /// Adds an entry. `fields` makes an object without secrets or bodies, whose `vhost` and `name` say what was
     /// affected.
     pub fn record(&self, event: &str, user: Option<&str>, fields: impl FnOnce() -> Value) {
-        self.push(event, user, bounded(fields()));
+        self.record_as(Importance::Notable, event, user, fields());
     }
 
-    pub(super) fn record_event(&self, event: &Event) {
+    /// Like [`record`](Self::record), for an event that may be routine.
+    pub fn record_as(&self, importance: Importance, event: &str, user: Option<&str>, fields: Value) {
+        let category = match importance {
+            Importance::Notable => Category::of(event),
+            Importance::Routine => Category::Routine,
+        };
+        self.push(category, event, user, bounded(fields));
+    }
+
+    pub(super) fn record_event(&self, importance: Importance, event: &Event) {
         let mut fields = field_json::encoded(&event.fields);
         let user = fields.as_object_mut().and_then(|fields| fields.remove(ACTOR));
-        self.record(event.kind.routing_key(), user.as_ref().and_then(Value::as_str), || fields);
+        self.record_as(importance, event.kind.routing_key(), user.as_ref().and_then(Value::as_str), fields);
     }
 
-    fn push(&self, event: &str, user: Option<&str>, fields: String) {
+    fn push(&self, category: Category, event: &str, user: Option<&str>, fields: String) {
         // Held until the entry is queued, so that a category's entries are in the order of their times.
         let mut latest_us = self.latest_us.lock();
         let now_us = warren_env::time::since_epoch().as_micros() as u64;
@@ -99,7 +131,7 @@ impl History {
 
         let bytes = event.len() + user.map_or(0, str::len) + fields.capacity();
         let entry = PendingEntry { at_us, event: event.to_owned(), user: user.map(str::to_owned), fields };
-        self.backlogs[Category::of(event) as usize].push(|| (bytes, entry));
+        self.backlogs[category as usize].push(|| (bytes, entry));
         self.added.notify_one();
     }
 

@@ -19,11 +19,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use warren_proto::table::{FieldTable, FieldValue};
 
-pub use attribution::Attributed;
-pub(crate) use attribution::acting_user;
+pub use attribution::{Attributed, acting_user};
 pub use backlog::Backlog;
 pub use deletions::Deletions;
-pub use history::{Category, History, PendingEntry};
+pub use history::{Category, History, Importance, PendingEntry};
 pub use kind::EventKind;
 pub use watchers::Watcher;
 use watchers::Watchers;
@@ -32,6 +31,8 @@ use watchers::Watchers;
 pub const ACTOR: &str = "user_who_performed_action";
 /// Its value for the node's own actions.
 pub const INTERNAL_USER: &str = "rmq-internal";
+/// Its value if this node cannot tell.
+pub const UNKNOWN_USER: &str = "unknown";
 
 /// One change of state.
 #[derive(Debug, Clone)]
@@ -92,17 +93,18 @@ impl Events {
 
     /// Reports an event. `fields` runs only if the event is kept.
     pub fn emit(&self, kind: EventKind, fields: impl FnOnce() -> FieldTable) {
-        self.report(kind, kind.is_in_history(), fields);
+        self.report(kind, Some(Importance::Notable), fields);
     }
 
-    fn report(&self, kind: EventKind, is_in_history: bool, fields: impl FnOnce() -> FieldTable) {
+    /// Without an `importance`, the event stays out of the history.
+    fn report(&self, kind: EventKind, importance: Option<Importance>, fields: impl FnOnce() -> FieldTable) {
         let event = LazyCell::new(|| {
             let at_ms = warren_env::time::wall_ms();
             Event { kind, at_ms, fields: fields().to_bytes() }
         });
 
-        if is_in_history {
-            self.history.record_event(&event);
+        if let Some(importance) = importance.filter(|_| kind.is_in_history()) {
+            self.history.record_event(importance, &event);
         }
         if self.watchers.any() {
             self.watchers.push(&event);

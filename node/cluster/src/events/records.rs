@@ -12,7 +12,7 @@ use warren_metastore::tree::Changes;
 use warren_proto::table::FieldTable;
 
 use super::EventKind::{self, *};
-use super::{ACTOR, Events, INTERNAL_USER, table, texts};
+use super::{ACTOR, Events, INTERNAL_USER, Importance, UNKNOWN_USER, table, texts};
 use crate::field_json;
 use crate::identity::queue_type;
 
@@ -20,7 +20,7 @@ impl Events {
     /// Reports what one command of `user` did.
     pub(crate) fn metadata_changed(&self, changes: &Changes, user: &str) {
         let report = |change: RecordChange| {
-            Command { events: self, user, is_routine: is_routine(&change, user) }.report(&change);
+            Command { events: self, user, importance: importance(&change, user) }.report(&change);
         };
         if self.is_enabled() {
             record_differences(changes).for_each(report);
@@ -36,7 +36,7 @@ impl Events {
             return;
         }
         let kind = if *now == Applied::default() { QueuePolicyCleared } else { QueuePolicyUpdated };
-        Command { events: self, user: INTERNAL_USER, is_routine: true }.emit(kind, || {
+        Command { events: self, user: INTERNAL_USER, importance: None }.emit(kind, || {
             let mut fields = named(&queue.vhost, &queue.name).with("type", queue_type(queue.kind));
             for (name, policy) in [("policy", &now.policy), ("operator_policy", &now.operator_policy)] {
                 if let Some(policy) = policy {
@@ -48,35 +48,49 @@ impl Events {
     }
 }
 
-/// Whether a temporary object comes or goes in its usual way, or a built-in exchange with its virtual host.
-fn is_routine(change: &RecordChange, user: &str) -> bool {
+/// `None` if a temporary object comes or goes in its usual way, or a built-in exchange with its virtual host.
+fn importance(change: &RecordChange, user: &str) -> Option<Importance> {
     fn latest<T>(delta: &Delta<T>) -> Option<&T> {
         delta.new.as_ref().or(delta.old.as_ref()).map(|stored| &stored.record)
     }
 
     let is_automatic = user == INTERNAL_USER;
     match change {
-        RecordChange::Queue(delta) => latest(delta).is_some_and(|queue| {
-            (queue.auto_delete || queue.exclusive_owner.is_some()) && (delta.new.is_some() || is_automatic)
-        }),
-        RecordChange::Exchange(delta) => latest(delta).is_some_and(|exchange| {
+        RecordChange::Queue(delta) => {
+            let queue = latest(delta)?;
+            if (queue.auto_delete || queue.exclusive_owner.is_some()) && (delta.new.is_some() || is_automatic) {
+                return None;
+            }
+
+            // The legacy store does not say who deleted a queue, so there any that can expire is taken to have.
+            let may_have_expired = delta.new.is_none()
+                && (is_automatic || (user == UNKNOWN_USER && table(&queue.arguments).get("x-expires").is_some()));
+            Some(if may_have_expired { Importance::Routine } else { Importance::of_queue_change(queue, user) })
+        }
+        RecordChange::Exchange(delta) => {
+            let exchange = latest(delta)?;
             let is_built_in = exchange.name.is_empty() || exchange.name.starts_with("amq.");
-            is_built_in || (exchange.auto_delete && (delta.new.is_some() || is_automatic))
-        }),
-        _ => false,
+            if is_built_in || (exchange.auto_delete && (delta.new.is_some() || is_automatic)) {
+                return None;
+            }
+
+            let is_own = *exchange.user == *user || user == UNKNOWN_USER;
+            Some(if exchange.auto_delete && is_own { Importance::Routine } else { Importance::Notable })
+        }
+        _ => Some(Importance::Notable),
     }
 }
 
 struct Command<'a> {
     events: &'a Events,
     user: &'a str,
-    /// Keeps its events out of the history.
-    is_routine: bool,
+    /// `None` keeps its events out of the history.
+    importance: Option<Importance>,
 }
 
 impl Command<'_> {
     fn emit(&self, kind: EventKind, fields: impl FnOnce() -> FieldTable) {
-        self.events.report(kind, kind.is_in_history() && !self.is_routine, || fields().with(ACTOR, self.user));
+        self.events.report(kind, self.importance, || fields().with(ACTOR, self.user));
     }
 
     fn report(&self, change: &RecordChange) {

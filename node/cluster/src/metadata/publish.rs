@@ -6,10 +6,7 @@ use warren_metastore::tree::{Changes, Tree};
 use warren_proto::ids::{GroupId, Reference};
 
 use super::{Metadata, Shared};
-use crate::events::{INTERNAL_USER, acting_user};
-
-/// The acting user of an event, if this node cannot tell.
-const UNKNOWN_USER: &str = "unknown";
+use crate::events::{INTERNAL_USER, UNKNOWN_USER, acting_user};
 
 /// What it means that a new tree lacks a queue.
 #[derive(Clone, Copy, PartialEq, Eq)]

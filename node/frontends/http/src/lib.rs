@@ -31,6 +31,6 @@ pub use body::Json;
 pub use call::Call;
 pub use error::{ApiError, Result};
 pub use reply::{created, no_content, ok};
-pub use route::{Role, Route};
+pub use route::{Audit, Role, Route};
 pub use serve::{ALPN, Peer, ServeOptions, serve};
 pub use settings::Settings;

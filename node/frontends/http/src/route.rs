@@ -5,6 +5,9 @@ use warren_broker::access::Principal;
 
 use crate::{Call, Result};
 
+/// The operation of a route whose row names none. Its entries have the route among their details.
+pub const UNNAMED: &str = "request";
+
 /// The user tag that a route requires. Administrators have every role, and each tag includes `Management`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
@@ -43,12 +46,29 @@ impl Role {
     }
 }
 
+/// How a route's requests appear in the history.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Audit {
+    /// As `operation.NAME`, with the parameters and the documented fields. The name is that of the command that does
+    /// the same, if there is one.
+    Operation(&'static str),
+    /// The same, but programs repeat it, so all but the first of a series are routine.
+    Repeated(&'static str),
+    /// What it does has entries of its own, such as `user.created`.
+    OwnEntries,
+    /// Not at all: it only reads.
+    ReadOnly,
+    /// Not at all: it is a client's traffic, which no protocol records.
+    Traffic,
+}
+
 /// One method on one path.
 pub struct Route {
     pub(crate) method: &'static str,
     pub(crate) path: &'static str,
     pub(crate) segments: Vec<&'static str>,
     pub(crate) role: Role,
+    pub(crate) audit: Audit,
     pub(crate) summary: &'static str,
     pub(crate) body: &'static [&'static str],
     pub(crate) query: Vec<&'static str>,
@@ -78,7 +98,27 @@ impl Route {
     ) -> Self {
         let (method, path) = pattern.split_once(' ').unwrap_or(("GET", pattern));
         let segments = path.split('/').skip(1).collect();
-        Route { method, path, segments, role, summary, body: &[], query: Vec::new(), handler }
+        let audit = match (method, role) {
+            ("GET", _) => Audit::ReadOnly,
+            (_, Role::Anyone) => Audit::Traffic,
+            _ => Audit::Operation(UNNAMED),
+        };
+        Route { method, path, segments, role, audit, summary, body: &[], query: Vec::new(), handler }
+    }
+
+    /// Says how it is audited. Without this, each request of a user is recorded, unless its method is `GET`.
+    pub fn audit(self, audit: Audit) -> Self {
+        Route { audit, ..self }
+    }
+
+    /// Short for [`Audit::Operation`].
+    pub fn recorded_as(self, operation: &'static str) -> Self {
+        self.audit(Audit::Operation(operation))
+    }
+
+    /// Short for [`Audit::OwnEntries`].
+    pub fn own_entries(self) -> Self {
+        self.audit(Audit::OwnEntries)
     }
 
     /// Documents the body's fields, each as `name:type` with a JSON Schema type, `any` or `a|b`; `?` ends an optional

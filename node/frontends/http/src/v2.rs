@@ -21,37 +21,38 @@ pub fn routes() -> Vec<Route> {
     let route = |pattern, summary| Route::new(pattern, Role::Management, summary, handle);
     vec![
         route("GET /v2/vhosts/{vhost}/queues/{queue}", "Get a queue"),
-        route("PUT /v2/vhosts/{vhost}/queues/{queue}", "Declare a queue").body(&[
+        route("PUT /v2/vhosts/{vhost}/queues/{queue}", "Declare a queue").own_entries().body(&[
             "durable:boolean?",
             "auto_delete:boolean?",
             "arguments:object?",
         ]),
         route("DELETE /v2/vhosts/{vhost}/queues/{queue}", "Delete a queue")
+            .own_entries()
             .query(&["if_empty:boolean?", "if_unused:boolean?"]),
-        route("DELETE /v2/vhosts/{vhost}/queues/{queue}/messages", "Purge a queue"),
+        route("DELETE /v2/vhosts/{vhost}/queues/{queue}/messages", "Purge a queue").own_entries(),
         route("GET /v2/vhosts/{vhost}/exchanges/{exchange}", "Get an exchange"),
-        route("PUT /v2/vhosts/{vhost}/exchanges/{exchange}", "Declare an exchange").body(&[
+        route("PUT /v2/vhosts/{vhost}/exchanges/{exchange}", "Declare an exchange").own_entries().body(&[
             "type:string?",
             "durable:boolean?",
             "auto_delete:boolean?",
             "internal:boolean?",
             "arguments:object?",
         ]),
-        route("DELETE /v2/vhosts/{vhost}/exchanges/{exchange}", "Delete an exchange"),
+        route("DELETE /v2/vhosts/{vhost}/exchanges/{exchange}", "Delete an exchange").own_entries(),
         route("GET /v2/vhosts/{vhost}/bindings", "Find bindings").query(&[
             "src:string",
             "dstq:string?",
             "dste:string?",
             "key:string?",
         ]),
-        route("POST /v2/vhosts/{vhost}/bindings", "Bind").body(&[
+        route("POST /v2/vhosts/{vhost}/bindings", "Bind").recorded_as("bind").body(&[
             "source:string",
             "destination_queue:string?",
             "destination_exchange:string?",
             "binding_key:string?",
             "arguments:object?",
         ]),
-        route("DELETE /v2/vhosts/{vhost}/bindings/{id}", "Unbind"),
+        route("DELETE /v2/vhosts/{vhost}/bindings/{id}", "Unbind").own_entries(),
     ]
 }
 

@@ -69,7 +69,7 @@ pub fn import(
     progress.account(|balance| balance.find(checked.saturating_sub(import.skip)));
     progress.begin("importing", 0, None);
 
-    let imported = link.logged("import", queue, progress, &mut || import.run(input));
+    let imported = link.logged_in(Some(&queue.vhost), "import", queue, progress, &mut || import.run(input));
     imported.map_err(|cause| match progress.status().messages {
         0 => cause,
         confirmed => Error::PartlyImported { imported: import.skip + confirmed, cause: cause.into() },

@@ -54,7 +54,7 @@ impl Lines<'_> {
 pub fn export(link: &dyn Link, queue: &QueueName, out: &mut dyn Write, progress: &Progress) -> Result<()> {
     progress.begin("exporting", 0, None);
     let mut lines = Lines { out, queue: queue.clone(), progress };
-    link.logged("export", queue, progress, &mut || {
+    link.logged_in(Some(&queue.vhost), "export", queue, progress, &mut || {
         link.scan(
             Operation::Scan { queue: queue.clone(), purpose: Purpose::Export, only_open: false },
             &mut |reply| {

@@ -168,6 +168,9 @@ pub enum Operation {
         subject: String,
         outcome: String,
         messages: u64,
+        /// Set if the tool works in one virtual host. Releases before 0.5 neither send nor read it.
+        #[serde(default)]
+        vhost: Option<String>,
     },
     // The following ones need `warren_0.4.0`.
     /// Opens a scan of the catalog's queues alone.
@@ -392,8 +395,27 @@ impl dyn Link + '_ {
         progress: &Progress,
         work: &mut dyn FnMut() -> Result<()>,
     ) -> Result<()> {
+        self.logged_in(None, action, subject, progress, work)
+    }
+
+    /// The same for work that may be limited to one virtual host, under which the history then lists it.
+    pub(crate) fn logged_in(
+        &self,
+        vhost: Option<&str>,
+        action: &str,
+        subject: &dyn fmt::Display,
+        progress: &Progress,
+        work: &mut dyn FnMut() -> Result<()>,
+    ) -> Result<()> {
         let log = |outcome, messages| {
-            self.ask(Operation::Log { action: action.to_owned(), subject: subject.to_string(), outcome, messages })
+            let vhost = vhost.map(str::to_owned);
+            self.ask(Operation::Log {
+                action: action.to_owned(),
+                subject: subject.to_string(),
+                outcome,
+                messages,
+                vhost,
+            })
         };
         log("started".to_owned(), 0)?;
         let result = work();

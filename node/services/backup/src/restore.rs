@@ -62,7 +62,8 @@ pub struct RestoreOptions {
 /// Restores a backup. The cluster is not changed until the files are verified and all queues can take them.
 pub fn restore(link: &dyn Link, directory: &Path, options: &RestoreOptions, progress: &Progress) -> Result<()> {
     let archive = Archive::open(directory)?;
-    link.logged("restore", &directory.display(), progress, &mut || {
+    let vhost = options.vhost.as_deref().or(options.queue.as_ref().map(|_| "/"));
+    link.logged_in(vhost, "restore", &directory.display(), progress, &mut || {
         let mut restore = Restore {
             link,
             backup: archive.manifest.id,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::Mutex;
 use warren_broker::Broker;
+use warren_broker::events::{Attributed, UNKNOWN_USER};
 use warren_broker::operations::forget::{ForgetError, NodeRemoval};
 use warren_broker::operations::members::MemberError;
 use warren_proto::ids::NodeId;
@@ -188,7 +189,7 @@ async fn leave_queues(
         async move {
             match broker.replicas().delete_member(&target, &name).await {
                 Err(MemberError::LastNode) if last == LastReplica::Delete => {
-                    let deleted = broker.topology().delete_queue(&target.record()).await;
+                    let deleted = broker.topology().delete_queue(&target.record()).by(UNKNOWN_USER).await;
                     let deleted = deleted.inspect(|()| NodeRemoval::log_lost_queue(&target.record()));
                     deleted.map_err(|error| MemberError::Metadata(error.to_string()))
                 }

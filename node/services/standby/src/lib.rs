@@ -12,6 +12,7 @@
 //!
 //! A standby calls its primary over a [`Link`], which ends in [`serve`]. The primary stores nothing about it.
 
+mod audit;
 mod checkpoint;
 mod error;
 mod follow;

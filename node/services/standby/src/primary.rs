@@ -5,11 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 use warren_broker::Broker;
+use warren_management::history::Repeats;
 use warren_metastore::records::{Claim, Standby, StandbyOrigin, StandbyRole};
 
 use crate::error::{Error, Result};
 use crate::protocol::{Call, Description, Reply, Request, VERSION};
-use crate::{heartbeat, metadata, origin, state, yielding};
+use crate::{audit, heartbeat, metadata, origin, state, yielding};
 
 /// Replies to what a [`Link`](crate::Link) has carried. The caller has checked that it comes from an administrator.
 #[warren_env::boxed]
@@ -47,7 +48,14 @@ async fn handle(broker: &Arc<Broker>, request: Bytes) -> Result<Reply> {
         return Err(Error::PrimaryLostData);
     }
 
+    let operation = audit::operation(broker, &call, request.caller);
+    let changes = matches!(call, Call::Yield(_));
     let body = dispatch(broker, call, request.caller).await?;
+    match operation {
+        Some(operation) if changes => operation.record(broker),
+        Some(operation) => operation.record_in_series(broker, Repeats::Omitted),
+        None => {}
+    }
     Ok(Reply { body, heartbeat_ms: heartbeat::last_ms(broker, request.caller)?, ..Reply::default() })
 }
 

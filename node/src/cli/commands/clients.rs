@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use super::{Command, DIAGNOSTICS, Kind, command};
+use super::{Command, DIAGNOSTICS, Kind, command, query};
 use crate::frontends::{self, ConnectionListing};
 
 pub static COMMANDS: LazyLock<Vec<Command>> = LazyLock::new(|| {
@@ -12,11 +12,11 @@ pub static COMMANDS: LazyLock<Vec<Command>> = LazyLock::new(|| {
 
 fn list_protocol(listing: &ConnectionListing) -> Command {
     let kind = Kind::Listing { columns: listing.columns, default: listing.default_columns };
-    command(listing.command, &[], listing.banner, kind).within(60).of(DIAGNOSTICS).about(listing.about)
+    query(listing.command, &[], listing.banner, kind).within(60).of(DIAGNOSTICS).about(listing.about)
 }
 
 const LISTINGS: &[Command] = &[
-    command(
+    query(
         "list_connections",
         &[],
         "Listing connections ...",
@@ -61,7 +61,7 @@ const LISTINGS: &[Command] = &[
     .within(60)
     .of(DIAGNOSTICS)
     .about("Lists the connections of all nodes"),
-    command(
+    query(
         "list_channels",
         &[],
         "Listing channels ...",
@@ -88,7 +88,7 @@ const LISTINGS: &[Command] = &[
     .within(60)
     .of(DIAGNOSTICS)
     .about("Lists the channels of all nodes"),
-    command(
+    query(
         "list_consumers",
         &[],
         "Listing consumers in vhost {vhost} ...",
@@ -131,6 +131,7 @@ const CLOSING: &[Command] = &[
     )
     .options(&["global", "limit", "per-connection-delay"])
     .defaults(&[("limit", "0")])
+    .in_vhost()
     .about("Closes the connections to the virtual host, or all with `--global`")
     .example("-p shop 'planned maintenance' --limit 100"),
     command(

@@ -1,20 +1,20 @@
 //! Cluster.
 
-use super::{Command, DIAGNOSTICS, Kind, MEMBERS, Own, Tool, command};
+use super::{Command, DIAGNOSTICS, Kind, MEMBERS, Own, Tool, command, query};
 
 pub const COMMANDS: &[Command] = &[
-    command("cluster_status", &[], "Cluster status of node {node} ...", Kind::Document)
+    query("cluster_status", &[], "Cluster status of node {node} ...", Kind::Document)
         .within(60)
         .of(DIAGNOSTICS)
         .about("Shows the nodes, their listeners, alarms and feature flags"),
     command("set_cluster_name", &["name"], "Setting cluster name to {name} ...", Kind::Done(""))
         .about("Renames the cluster")
         .example("production"),
-    command("discover_peers", &[], "Discovering peers nodes ...", Kind::Result("{text}"))
+    query("discover_peers", &[], "Discovering peers nodes ...", Kind::Result("{text}"))
         .of(DIAGNOSTICS)
         .within(60)
         .about("Lists the nodes that peer discovery finds"),
-    command(
+    query(
         "await_online_nodes",
         &["count"],
         "Will wait for at least {count} nodes to join the cluster of {node}. Timeout: {timeout} seconds.",
@@ -23,7 +23,7 @@ pub const COMMANDS: &[Command] = &[
     .within(300)
     .about("Waits until that many nodes are running")
     .example("3"),
-    command(
+    query(
         "has_reached_target_cluster_size",
         &[],
         "Asking node {node} if its cluster has reached its target size ...",
@@ -62,16 +62,16 @@ pub const COMMANDS: &[Command] = &[
     .options(&["i-accept-data-loss"])
     .about("Alias of force_standalone_boot")
     .example("--i-accept-data-loss"),
-    command("metadata_store_status", &[], "Status of the metadata store on node {node} ...", Kind::Grid(MEMBERS))
+    query("metadata_store_status", &[], "Status of the metadata store on node {node} ...", Kind::Grid(MEMBERS))
         .within(60)
         .of(DIAGNOSTICS)
         .about("Shows the Raft state of each member of the metadata store"),
-    command("metadata", &["action", "path?"], "", Kind::Lines)
+    query("metadata", &["action", "path?"], "", Kind::Lines)
         .of(DIAGNOSTICS)
         .within(60)
         .about("Inspects the metadata tree; the action is get, list, tree, export or watch")
         .example("tree :vhosts"),
-    command(
+    query(
         "export_definitions",
         &["file"],
         "Exporting definitions in JSON to a file at \"{file}\" ...",

@@ -1,9 +1,9 @@
 //! Health checks.
 
-use super::{Command, DIAGNOSTICS, Kind, Own, Question, Tool, command};
+use super::{Command, DIAGNOSTICS, Kind, Own, Question, Tool, command, query};
 
 pub const COMMANDS: &[Command] = &[
-    command(
+    query(
         "ping",
         &[],
         "Will ping {node}. This only checks that its process responds. Timeout: {timeout_ms} ms.",
@@ -12,7 +12,7 @@ pub const COMMANDS: &[Command] = &[
     .within(60)
     .of(DIAGNOSTICS)
     .about("Checks that the process responds"),
-    command(
+    query(
         "check_running",
         &[],
         "Checking if Warren is running on node {node} ...",
@@ -21,7 +21,7 @@ pub const COMMANDS: &[Command] = &[
     .within(60)
     .of(DIAGNOSTICS)
     .about("Checks that the node has booted"),
-    command(
+    query(
         "check_health",
         &[],
         "Checking the health of the cluster of node {node} ...",
@@ -35,19 +35,19 @@ pub const COMMANDS: &[Command] = &[
         ("local", "Counts only the findings that name this node"),
         ("critical", "Counts only critical findings"),
     ]),
-    command("node_health_check", &["words*"], "", Kind::Own(Own::NodeHealthCheck))
+    query("node_health_check", &["words*"], "", Kind::Own(Own::NodeHealthCheck))
         .within(70)
         .of(DIAGNOSTICS)
         .about("Deprecated; checks that the node has booted"),
-    command("is_running", &[], "Asking node {node} for its status ...", Kind::Result("{text}"))
+    query("is_running", &[], "Asking node {node} for its status ...", Kind::Result("{text}"))
         .within(60)
         .of(DIAGNOSTICS)
         .about("Tells whether the node has booted"),
-    command("is_booting", &[], "Asking node {node} for its boot status ...", Kind::Result("{text}"))
+    query("is_booting", &[], "Asking node {node} for its boot status ...", Kind::Result("{text}"))
         .within(60)
         .of(DIAGNOSTICS)
         .about("Tells whether the node is booting, and its current step"),
-    command(
+    query(
         "alarms",
         &[],
         "Asking node {node} to report any known resource alarms ...",
@@ -56,7 +56,7 @@ pub const COMMANDS: &[Command] = &[
     .within(60)
     .of(DIAGNOSTICS)
     .about("Lists the cluster's memory and disk alarms"),
-    command(
+    query(
         "check_alarms",
         &[],
         "Asking node {node} to report any local or cluster-wide resource alarms ...",
@@ -65,7 +65,7 @@ pub const COMMANDS: &[Command] = &[
     .within(60)
     .of(DIAGNOSTICS)
     .about("Fails if any node has an alarm"),
-    command(
+    query(
         "check_local_alarms",
         &[],
         "Asking node {node} to report any local resource alarms ...",
@@ -74,7 +74,7 @@ pub const COMMANDS: &[Command] = &[
     .within(60)
     .of(DIAGNOSTICS)
     .about("Fails if this node has an alarm"),
-    command(
+    query(
         "certificates",
         &[],
         "Certificates of node {node} ...",
@@ -86,7 +86,7 @@ pub const COMMANDS: &[Command] = &[
     .within(60)
     .of(DIAGNOSTICS)
     .about("Lists the certificates that the listeners have loaded"),
-    command(
+    query(
         "list_node_auth_attempt_stats",
         &[],
         "Listing authentication attempts for node {node} ...",
@@ -115,11 +115,11 @@ pub const COMMANDS: &[Command] = &[
     .within(60)
     .of(DIAGNOSTICS)
     .about("Sets the node's counts of logins to zero"),
-    command("tls_versions", &[], "Listing all TLS versions supported by the runtime...", Kind::Result("{text}"))
+    query("tls_versions", &[], "Listing all TLS versions supported by the runtime...", Kind::Result("{text}"))
         .within(60)
         .of(DIAGNOSTICS)
         .about("Lists the TLS versions that a listener can offer"),
-    command(
+    query(
         "check_certificate_expiration",
         &[],
         "Checking certificate expiration on node {node} ...",
@@ -132,7 +132,7 @@ pub const COMMANDS: &[Command] = &[
     .about("Fails if a certificate in use expires soon")
     .example("--within 2 --unit months")
     .meanings(&[("unit", "Unit of `--within`: `days`, `weeks`, `months` or `years`")]),
-    command(
+    query(
         "check_port_listener",
         &["port"],
         "Asking node {node} if there's an active listener on port {port} ...",
@@ -142,7 +142,7 @@ pub const COMMANDS: &[Command] = &[
     .of(DIAGNOSTICS)
     .about("Checks that the node listens on a port")
     .example("5672"),
-    command(
+    query(
         "check_protocol_listener",
         &["protocol"],
         "Asking node {node} if there's an active listener for protocol {protocol} ...",
@@ -152,7 +152,7 @@ pub const COMMANDS: &[Command] = &[
     .of(DIAGNOSTICS)
     .about("Checks that the node has a listener for a protocol")
     .example("amqp"),
-    command(
+    query(
         "check_port_connectivity",
         &[],
         "Testing TCP connections to all active listeners on node {node} ...",
@@ -161,16 +161,11 @@ pub const COMMANDS: &[Command] = &[
     .within(30)
     .of(DIAGNOSTICS)
     .about("Connects to each of the node's listeners"),
-    command(
-        "check_virtual_hosts",
-        &[],
-        "Checking if all vhosts are running on node {node} ...",
-        Kind::Result("{text}"),
-    )
-    .within(60)
-    .of(DIAGNOSTICS)
-    .about("Checks that the node serves all virtual hosts"),
-    command(
+    query("check_virtual_hosts", &[], "Checking if all vhosts are running on node {node} ...", Kind::Result("{text}"))
+        .within(60)
+        .of(DIAGNOSTICS)
+        .about("Checks that the node serves all virtual hosts"),
+    query(
         "check_if_node_is_quorum_critical",
         &[],
         "Checking if node {node} is critical for quorum of any quorum queues or streams ...",
@@ -179,7 +174,7 @@ pub const COMMANDS: &[Command] = &[
     .of(&[Tool::Queues, Tool::Diagnostics, Tool::Upgrade])
     .within(60)
     .about("Fails if stopping the node would cost a queue or the metadata store its quorum"),
-    command(
+    query(
         "check_for_quorum_queues_without_an_elected_leader",
         &["pattern?"],
         "Checking leader health of quorum queues matching '{pattern}' in {vhost_scope} ...",
@@ -190,7 +185,7 @@ pub const COMMANDS: &[Command] = &[
     .within(60)
     .about("Fails if a matching quorum queue has no leader")
     .example("'^orders' --across-all-vhosts"),
-    command(
+    query(
         "check_if_new_quorum_queue_replicas_have_finished_initial_sync",
         &[],
         "Checking if all quorum queue members on node {node} have caught up ...",
@@ -199,7 +194,7 @@ pub const COMMANDS: &[Command] = &[
     .of(&[Tool::Queues, Tool::Diagnostics])
     .within(60)
     .about("Fails while a new replica on the node is catching up"),
-    command(
+    query(
         "check_if_metadata_store_is_initialized",
         &[],
         "Checking if metadata store on node {node} has completed its initialisation ...",
@@ -208,7 +203,7 @@ pub const COMMANDS: &[Command] = &[
     .of(DIAGNOSTICS)
     .within(60)
     .about("Checks that the metadata store has started"),
-    command(
+    query(
         "check_if_metadata_store_is_initialized_with_data",
         &[],
         "Checking if metadata store on node {node} is initialised and has data ...",
@@ -217,7 +212,7 @@ pub const COMMANDS: &[Command] = &[
     .of(DIAGNOSTICS)
     .within(60)
     .about("Checks that the metadata store holds a virtual host"),
-    command(
+    query(
         "check_metadata_leader",
         &[],
         "Checking if a metadata leader reaches node {node} ...",
@@ -226,7 +221,7 @@ pub const COMMANDS: &[Command] = &[
     .of(DIAGNOSTICS)
     .within(60)
     .about("Fails if no metadata leader reaches the node"),
-    command(
+    query(
         "check_if_any_deprecated_features_are_used",
         &[],
         "Checking if any deprecated features are used on node {node} ...",
@@ -235,7 +230,7 @@ pub const COMMANDS: &[Command] = &[
     .of(DIAGNOSTICS)
     .within(60)
     .about("Fails if a deprecated feature is in use"),
-    command("eval", &["expression*"], "", Kind::Own(Own::Eval))
+    query("eval", &["expression*"], "", Kind::Own(Own::Eval))
         .within(60)
         .about("Answers the fixed Erlang expressions of common probes; any other exits with status 64")
         .example("'node().'"),

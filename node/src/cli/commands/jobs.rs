@@ -2,7 +2,7 @@
 
 use warren_queue_jobs::Action;
 
-use super::{Command, Kind, Own, QUEUES, Tool, command};
+use super::{Command, Kind, Own, QUEUES, Tool, command, query};
 
 const OPTIONS: &[&str] = &["to", "count", "rate", "reason", "origin", "header", "no-wait"];
 const MEANINGS: &[(&str, &str)] = &[
@@ -28,11 +28,13 @@ pub const COMMANDS: &[Command] = &[
     command("pause", &["queue"], "Pausing queue '{queue}' in vhost '{vhost}' ...", Kind::Done(""))
         .of(QUEUES)
         .within(60)
+        .in_vhost()
         .about("Stops a queue's deliveries while publishes go on")
         .example("orders"),
     command("resume", &["queue"], "Resuming queue '{queue}' in vhost '{vhost}' ...", Kind::Done(""))
         .of(QUEUES)
         .within(60)
+        .in_vhost()
         .about("Continues the deliveries of a paused queue")
         .example("orders"),
     job("redrive", "Redriving messages of queue '{queue}' in vhost '{vhost}' ...", Action::Redrive)
@@ -44,7 +46,7 @@ pub const COMMANDS: &[Command] = &[
     job("delete_messages", "Deleting messages of queue '{queue}' in vhost '{vhost}' ...", Action::Delete)
         .about("Deletes selected messages")
         .example("orders.dead --reason expired"),
-    command(
+    query(
         "list_jobs",
         &[],
         "Listing jobs for vhost {vhost} ...",
@@ -79,6 +81,7 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(QUEUES)
     .within(60)
+    .in_vhost()
     .about("Stops a redrive, move or deletion of messages")
     .example("orders.dead"),
 ];

@@ -3,6 +3,7 @@
 mod clients;
 mod cluster;
 mod health;
+mod internal;
 mod jobs;
 mod node;
 mod offline;
@@ -127,6 +128,19 @@ pub enum Secret {
     DecryptConfValue,
 }
 
+/// How a command that a node serves appears in its history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Audit {
+    /// As `operation.NAME`, with its arguments and options.
+    Operation,
+    /// The same, with the virtual host that it works in.
+    InVhost,
+    /// What it does has entries of its own, such as `user.created`.
+    OwnEntries,
+    /// Not at all: it only reads.
+    ReadOnly,
+}
+
 /// A command.
 #[derive(Clone, Copy, Debug)]
 pub struct Command {
@@ -153,8 +167,11 @@ pub struct Command {
     pub banner: &'static str,
     /// What it gives.
     pub kind: Kind,
+    /// How it is recorded.
+    pub audit: Audit,
 }
 
+/// A command that changes something, and so is recorded.
 const fn command(name: &'static str, parameters: &'static [&'static str], banner: &'static str, kind: Kind) -> Command {
     Command {
         name,
@@ -168,7 +185,13 @@ const fn command(name: &'static str, parameters: &'static [&'static str], banner
         timeout: None,
         banner,
         kind,
+        audit: Audit::Operation,
     }
+}
+
+/// A command that only reads.
+const fn query(name: &'static str, parameters: &'static [&'static str], banner: &'static str, kind: Kind) -> Command {
+    Command { audit: Audit::ReadOnly, ..command(name, parameters, banner, kind) }
 }
 
 impl Command {
@@ -198,6 +221,19 @@ impl Command {
 
     const fn example(self, example: &'static str) -> Command {
         Command { example, ..self }
+    }
+
+    const fn in_vhost(self) -> Command {
+        Command { audit: Audit::InVhost, ..self }
+    }
+
+    const fn own_entries(self) -> Command {
+        Command { audit: Audit::OwnEntries, ..self }
+    }
+
+    /// The names of its arguments and options, as a request has them.
+    pub fn argument_names(&self) -> impl Iterator<Item = &'static str> {
+        self.parameters.iter().chain(self.options).map(|name| name.trim_end_matches(['?', '*', '<']))
     }
 
     /// Its description for the help and the reference.
@@ -284,6 +320,11 @@ pub fn find(tool: Tool, name: &str) -> Option<&'static Command> {
     all().find(|command| command.name == name && command.belongs_to(tool))
 }
 
+/// The command that a node serves under a name.
+pub fn served_as(name: &str) -> Option<&'static Command> {
+    all().chain(internal::COMMANDS).find(|command| command.remote_name() == name)
+}
+
 /// The command whose name is nearest to a mistyped one.
 pub fn similar(tool: Tool, name: &str) -> Option<&'static str> {
     let commands = all().filter(|command| command.belongs_to(tool) && !matches!(command.kind, Kind::NotOffered));
@@ -318,6 +359,21 @@ mod tests {
         assert!(find(Tool::Diagnostics, "ping").is_some());
         for command in all().filter(|command| command.name.starts_with("list_")) {
             assert!(command.belongs_to(Tool::Diagnostics), "{}", command.name);
+        }
+    }
+
+    #[test]
+    fn what_monitoring_polls_stays_out_of_the_history() {
+        let is_polled = |name: &str| {
+            ["list_", "check_", "is_running", "await_"].iter().any(|start| name.starts_with(start))
+                || name.ends_with("status")
+        };
+        let is_served = |command: &&Command| {
+            !matches!(command.kind, Kind::Deprecated(_) | Kind::Refused(_) | Kind::NotOffered)
+                && command.name != "check_config"
+        };
+        for command in all().filter(is_served).filter(|command| is_polled(command.name)) {
+            assert_eq!(served_as(command.remote_name()).unwrap().audit, Audit::ReadOnly, "{}", command.name);
         }
     }
 

@@ -1,44 +1,44 @@
 //! Node.
 
-use super::{Command, DIAGNOSTICS, Kind, Own, command};
+use super::{Command, DIAGNOSTICS, Kind, Own, command, query};
 
 pub const COMMANDS: &[Command] = &[
-    command("status", &[], "Status of node {node} ...", Kind::Document)
+    query("status", &[], "Status of node {node} ...", Kind::Document)
         .within(60)
         .of(DIAGNOSTICS)
         .options(&["unit"])
         .about("Shows the node's version, listeners, memory, disk space and totals")
         .example("--unit mb"),
-    command("environment", &[], "Configuration of node {node} ...", Kind::Document)
+    query("environment", &[], "Configuration of node {node} ...", Kind::Document)
         .within(60)
         .of(DIAGNOSTICS)
         .about("Shows the effective configuration, without secrets"),
-    command("report", &[], "Reporting server status of node {node} ...", Kind::Own(Own::Report))
+    query("report", &[], "Reporting server status of node {node} ...", Kind::Own(Own::Report))
         .within(60)
         .of(DIAGNOSTICS)
         .about("Shows the status and every listing, for a support request"),
-    command("metrics", &[], "", Kind::Result("{text}"))
+    query("metrics", &[], "", Kind::Result("{text}"))
         .of(DIAGNOSTICS)
         .within(60)
         .about("Prints the node's metrics in Prometheus' text format"),
-    command("memory_breakdown", &[], "Reporting memory breakdown on node {node}...", Kind::Document)
+    query("memory_breakdown", &[], "Reporting memory breakdown on node {node}...", Kind::Document)
         .within(60)
         .of(DIAGNOSTICS)
         .options(&["unit"])
         .about("Shows resident memory by category")
         .example("--unit mb"),
-    command("listeners", &[], "Asking node {node} to report its protocol listeners ...", Kind::Result("{text}"))
+    query("listeners", &[], "Asking node {node} to report its protocol listeners ...", Kind::Result("{text}"))
         .within(60)
         .of(DIAGNOSTICS)
         .about("Lists the open listeners"),
-    command("server_version", &[], "Asking node {node} for its version ...", Kind::Result("{text}"))
+    query("server_version", &[], "Asking node {node} for its version ...", Kind::Result("{text}"))
         .within(60)
         .of(DIAGNOSTICS)
         .about("Prints the RabbitMQ version that the node reports to clients"),
-    command("await_startup", &[], "Awaiting startup of node {node} ...", Kind::Own(Own::AwaitStartup))
+    query("await_startup", &[], "Awaiting startup of node {node} ...", Kind::Own(Own::AwaitStartup))
         .within(300)
         .about("Waits until the node has booted"),
-    command("wait", &["pidfile?"], "Waiting for the process of node {node} to start ...", Kind::Own(Own::Wait))
+    query("wait", &["pidfile?"], "Waiting for the process of node {node} to start ...", Kind::Own(Own::Wait))
         .within(10)
         .of(DIAGNOSTICS)
         .options(&["pid"])
@@ -91,25 +91,25 @@ pub const COMMANDS: &[Command] = &[
         .of(DIAGNOSTICS)
         .about("Sets the log level until the next restart")
         .example("debug"),
-    command("log_location", &[], "Log file location on node {node} ...", Kind::Result("{text}"))
+    query("log_location", &[], "Log file location on node {node} ...", Kind::Result("{text}"))
         .within(60)
         .of(DIAGNOSTICS)
         .options(&["all"])
         .about("Prints where the node logs to")
         .meanings(&[("all", "Prints every place that the node logs to, not only the first")]),
-    command("log_tail", &[], "Last {number} lines of the log on node {node} ...", Kind::Lines)
+    query("log_tail", &[], "Last {number} lines of the log on node {node} ...", Kind::Lines)
         .within(60)
         .of(DIAGNOSTICS)
         .options(&["number"])
         .defaults(&[("number", "10")])
         .about("Prints the last lines of the log file")
         .example("--number 50"),
-    command("log_tail_stream", &[], "Streaming logs from node {node} ...", Kind::Own(Own::FollowLog))
+    query("log_tail_stream", &[], "Streaming logs from node {node} ...", Kind::Own(Own::FollowLog))
         .of(DIAGNOSTICS)
         .options(&["duration"])
         .about("Follows the log file, for `--duration` seconds if given")
         .example("--duration 60"),
-    command(
+    query(
         "list_history",
         &[],
         "Listing the history of the cluster ...",
@@ -124,7 +124,7 @@ pub const COMMANDS: &[Command] = &[
     .about("Lists what happened to the cluster and who changed what")
     .example("--category deletion --since 2h")
     .meanings(&[
-        ("category", "One of cluster, admin, deletion, topology and login"),
+        ("category", "One of cluster, admin, deletion, topology, login and routine"),
         ("event", "An event such as queue.purged, or its first words"),
         ("user", "Only what this user did"),
         ("in-vhost", "Only what happened in this virtual host"),
@@ -134,7 +134,7 @@ pub const COMMANDS: &[Command] = &[
         ("until", "Only entries before this time, date or age"),
         ("limit", "How many of the latest entries to list, up to 1000 (default: 100)"),
     ]),
-    command("consume_event_stream", &[], "", Kind::Own(Own::FollowEvents))
+    query("consume_event_stream", &[], "", Kind::Own(Own::FollowEvents))
         .of(DIAGNOSTICS)
         .options(&["duration", "pattern"])
         .about("Prints the node's events as lines of JSON; `--pattern` selects them by name")
@@ -147,7 +147,7 @@ pub const COMMANDS: &[Command] = &[
     )
     .within(60)
     .about("Reopens the log file"),
-    command(
+    query(
         "resolver_info",
         &[],
         "Asking node {node} for its effective hostname resolver configuration...",
@@ -156,7 +156,7 @@ pub const COMMANDS: &[Command] = &[
     .within(60)
     .of(DIAGNOSTICS)
     .about("Shows the host's name resolution settings"),
-    command(
+    query(
         "resolve_hostname",
         &["hostname"],
         "Resolving host name {hostname} on node {node} ...",
@@ -168,19 +168,19 @@ pub const COMMANDS: &[Command] = &[
     .about("Resolves a host name on the node")
     .example("localhost --address-family ipv4")
     .meanings(&[("offline", "Has no effect: the node always resolves the name")]),
-    command("os_env", &[], "Listing environment variables of node {node} ...", Kind::Result("{text}"))
+    query("os_env", &[], "Listing environment variables of node {node} ...", Kind::Result("{text}"))
         .within(60)
         .of(DIAGNOSTICS)
         .about("Lists the node's Warren and RabbitMQ environment variables, without secrets"),
-    command("command_line_arguments", &[], "Command line arguments of node {node} ...", Kind::Result("{text}"))
+    query("command_line_arguments", &[], "Command line arguments of node {node} ...", Kind::Result("{text}"))
         .within(60)
         .of(DIAGNOSTICS)
         .about("Prints the node's command line"),
-    command("erlang_cookie_hash", &[], "Asking node {node} its Erlang cookie hash...", Kind::Result("{text}"))
+    query("erlang_cookie_hash", &[], "Asking node {node} its Erlang cookie hash...", Kind::Result("{text}"))
         .within(60)
         .of(DIAGNOSTICS)
         .about("Prints a hash of the cluster secret, to compare nodes by"),
-    command("cipher_suites", &[], "Listing available cipher suites in OpenSSL format", Kind::Result("{text}"))
+    query("cipher_suites", &[], "Listing available cipher suites in OpenSSL format", Kind::Result("{text}"))
         .within(60)
         .of(DIAGNOSTICS)
         .options(&["format", "all"])
@@ -189,7 +189,7 @@ pub const COMMANDS: &[Command] = &[
             ("format", "Style of the names; the only one is `openssl`"),
             ("all", "Has no effect: all suites are always listed"),
         ]),
-    command(
+    query(
         "message_size_stats",
         &[],
         "Gathering message size statistics across the cluster using node {node} ...",

@@ -1,6 +1,6 @@
 //! Policies and parameters.
 
-use super::{Command, DIAGNOSTICS, Kind, command};
+use super::{Command, DIAGNOSTICS, Kind, command, query};
 
 /// What a policy is where its command does not say.
 const POLICY_DEFAULTS: &[(&str, &str)] = &[("priority", "0"), ("apply-to", "all")];
@@ -17,12 +17,14 @@ pub const COMMANDS: &[Command] = &[
     )
     .options(&["priority", "apply-to"])
     .defaults(POLICY_DEFAULTS)
+    .own_entries()
     .about("Creates or replaces a policy")
     .example(r#"backlog '^orders' '{"max-length": 100000}' --apply-to queues"#),
     command("clear_policy", &["name"], "Clearing policy \"{name}\" on vhost \"{vhost}\" ...", Kind::Done(""))
+    .own_entries()
     .about("Removes a policy")
     .example("backlog"),
-    command(
+    query(
         "list_policies",
         &[],
         "Listing policies for vhost \"{vhost}\" ...",
@@ -30,7 +32,7 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(DIAGNOSTICS)
     .about("Lists policies"),
-    command(
+    query(
         "list_policies_that_match",
         &["object"],
         "Listing policies that match {object-type} '{object}' in vhost '{vhost}' ...",
@@ -49,6 +51,7 @@ pub const COMMANDS: &[Command] = &[
     )
     .options(&["priority", "apply-to"])
     .defaults(POLICY_DEFAULTS)
+    .own_entries()
     .about("Creates or replaces an operator policy")
     .example(r#"cap '.*' '{"max-length": 50000}' --apply-to queues"#),
     command(
@@ -57,9 +60,10 @@ pub const COMMANDS: &[Command] = &[
         "Clearing operator policy \"{name}\" on vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
+    .own_entries()
     .about("Removes an operator policy")
     .example("cap"),
-    command(
+    query(
         "list_operator_policies",
         &[],
         "Listing operator policy overrides for vhost \"{vhost}\" ...",
@@ -73,6 +77,7 @@ pub const COMMANDS: &[Command] = &[
         "Setting runtime parameter \"{name}\" for component \"{component}\" to \"{value}\" in vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
+    .own_entries()
     .about("Sets a runtime parameter of the virtual host")
     .example(r#"federation-upstream east '{"uri": "amqp://east.example.com"}'"#),
     command(
@@ -81,9 +86,10 @@ pub const COMMANDS: &[Command] = &[
         "Clearing runtime parameter \"{name}\" for component \"{component}\" on vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
+    .own_entries()
     .about("Removes a runtime parameter")
     .example("federation-upstream east"),
-    command(
+    query(
         "list_parameters",
         &[],
         "Listing runtime parameters for vhost \"{vhost}\" ...",
@@ -97,12 +103,14 @@ pub const COMMANDS: &[Command] = &[
         "Setting global runtime parameter \"{name}\" to \"{value}\" ...",
         Kind::Done(""),
     )
+    .own_entries()
     .about("Sets a parameter of the cluster")
     .example(r#"owner '{"team": "payments"}'"#),
     command("clear_global_parameter", &["name"], "Clearing global runtime parameter \"{name}\" ...", Kind::Done(""))
+    .own_entries()
     .about("Removes a parameter of the cluster")
     .example("owner"),
-    command(
+    query(
         "list_global_parameters",
         &[],
         "Listing global runtime parameters ...",

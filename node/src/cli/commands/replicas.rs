@@ -1,12 +1,12 @@
 //! Quorum queue replicas.
 
-use super::{Command, Kind, MEMBERS, QUEUES, Tool, command};
+use super::{Command, Kind, MEMBERS, QUEUES, Tool, command, query};
 
 /// The columns of what changes the members of many queues.
 const CHANGED: &[&str] = &["vhost", "name", "size", "result"];
 
 pub const COMMANDS: &[Command] = &[
-    command("quorum_status", &["queue"], "Status of quorum queue {queue} on node {node} ...", Kind::Grid(MEMBERS))
+    query("quorum_status", &["queue"], "Status of quorum queue {queue} on node {node} ...", Kind::Grid(MEMBERS))
         .of(&[Tool::Queues, Tool::Diagnostics])
         .within(60)
         .about("Shows the Raft state of each replica")
@@ -20,6 +20,7 @@ pub const COMMANDS: &[Command] = &[
     .of(QUEUES)
     .options(&["membership"])
     .within(60)
+    .in_vhost()
     .about("Adds a replica on a node")
     .example("orders w3@host3"),
     command(
@@ -30,6 +31,7 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(QUEUES)
     .within(60)
+    .in_vhost()
     .about("Removes the replica on a node")
     .example("orders w3@host3"),
     command(
@@ -87,16 +89,18 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(&[Tool::Queues, Tool::Streams])
     .within(60)
+    .in_vhost()
     .about("Moves a queue's leader to a node")
     .example("orders w2@host2"),
     command("convert", &["queue"], "Converting queue {queue} ...", Kind::Done(""))
         .of(QUEUES)
         .options(&["to"])
         .within(3600)
+        .in_vhost()
         .about("Makes a classic queue a quorum queue, with its messages and clients")
         .example("orders --to quorum")
         .meanings(&[("to", "The new type, which must be `quorum`")]),
-    command(
+    query(
         "check_if_node_is_mirror_sync_critical",
         &[],
         "Checking if node {node} is critical for any mirrored queue ...",
@@ -123,6 +127,7 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(&[Tool::Queues, Tool::Diagnostics])
     .within(60)
+    .in_vhost()
     .about("Makes a queue's running replicas take a snapshot")
     .example("orders"),
     command(
@@ -136,7 +141,7 @@ pub const COMMANDS: &[Command] = &[
     .within(600)
     .about("Reduces queues without a quorum to their replica on this node")
     .example("--queue-pattern '^orders$' --i-accept-data-loss"),
-    command(
+    query(
         "list_quarantined",
         &[],
         "Listing quarantined queue data on node {node} ...",
@@ -145,7 +150,7 @@ pub const COMMANDS: &[Command] = &[
     .of(&[Tool::Queues, Tool::Diagnostics])
     .within(60)
     .about("Lists queue data that the node has set aside"),
-    command(
+    query(
         "versions",
         &[],
         "Machine versions of quorum queues...",

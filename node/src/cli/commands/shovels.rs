@@ -1,6 +1,6 @@
 //! Shovels and federation.
 
-use super::{Command, DIAGNOSTICS, Kind, command};
+use super::{Command, DIAGNOSTICS, Kind, command, query};
 
 const SHOVELS: &[&str] = &[
     "name",
@@ -46,18 +46,20 @@ const LINKS: &[&str] = &[
 ];
 
 pub const COMMANDS: &[Command] = &[
-    command("shovel_status", &[], "Listing shovels ...", Kind::Listing { columns: SHOVELS, default: &[] })
+    query("shovel_status", &[], "Listing shovels ...", Kind::Listing { columns: SHOVELS, default: &[] })
         .of(DIAGNOSTICS)
         .about("Lists the shovels of all virtual hosts"),
     command("restart_shovel", &["name"], "Restarting shovel \"{name}\" in vhost \"{vhost}\" ...", Kind::Done(""))
+        .in_vhost()
         .about("Makes a shovel reconnect")
         .example("move"),
     command("delete_shovel", &["name"], "Deleting shovel \"{name}\" in vhost \"{vhost}\" ...", Kind::Done(""))
         .options(&["force"])
+        .own_entries()
         .about("Deletes a dynamic shovel")
         .example("move")
         .meanings(&[("force", "Deletes the shovel even if it is marked `internal`")]),
-    command("federation_status", &[], "Listing federation links ...", Kind::Listing { columns: LINKS, default: &[] })
+    query("federation_status", &[], "Listing federation links ...", Kind::Listing { columns: LINKS, default: &[] })
         .options(&["only-down"])
         .of(DIAGNOSTICS)
         .about("Lists the federation links of all virtual hosts"),

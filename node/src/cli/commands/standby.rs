@@ -1,11 +1,11 @@
 //! A warm standby. The last two commands are Tanzu RabbitMQ's names.
 
-use super::{Command, DIAGNOSTICS, Kind, Tool, command};
+use super::{Command, DIAGNOSTICS, Kind, Tool, command, query};
 
 const STANDBY: &[Tool] = &[Tool::Standby];
 
 const fn status(name: &'static str) -> Command {
-    command(name, &[], "Standby status of the cluster of node {node} ...", Kind::Result("{text}")).within(60)
+    query(name, &[], "Standby status of the cluster of node {node} ...", Kind::Result("{text}")).within(60)
 }
 
 const fn promote(name: &'static str) -> Command {

@@ -1,6 +1,6 @@
 //! Streams.
 
-use super::{Command, Kind, Tool, command};
+use super::{Command, Kind, Tool, command, query};
 
 const STREAMS: &[Tool] = &[Tool::Streams];
 const CHANGED: Kind = listing(&["vhost", "name", "size", "result"]);
@@ -13,7 +13,7 @@ const fn listing(columns: &'static [&'static str]) -> Kind {
 }
 
 pub const COMMANDS: &[Command] = &[
-    command(
+    query(
         "stream_status",
         &["queue"],
         "Status of stream {queue} on node {node} ...",
@@ -40,6 +40,7 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(STREAMS)
     .within(60)
+    .in_vhost()
     .about("Adds a replica, which copies the history in the background")
     .example("events w3@host3"),
     command(
@@ -50,6 +51,7 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(STREAMS)
     .within(60)
+    .in_vhost()
     .about("Removes a replica if a majority of the others are complete")
     .example("events w3@host3"),
     command("grow", &["member", "strategy"], "Growing {strategy} streams on {member}...", CHANGED)
@@ -70,9 +72,10 @@ pub const COMMANDS: &[Command] = &[
         .of(STREAMS)
         .options(&["preferred-leader-node"])
         .within(60)
+        .in_vhost()
         .about("Moves a stream's leader, without disconnecting its clients")
         .example("events --preferred-leader-node w2@host2"),
-    command("list_lost_segments", &["queue"], "Listing lost segments of stream {queue} ...", LOST)
+    query("list_lost_segments", &["queue"], "Listing lost segments of stream {queue} ...", LOST)
         .of(&[Tool::Diagnostics, Tool::Streams])
         .within(600)
         .about("Lists the segments with a chunk that no running replica has")
@@ -81,10 +84,11 @@ pub const COMMANDS: &[Command] = &[
         .of(STREAMS)
         .options(&["force"])
         .within(600)
+        .in_vhost()
         .about("Deletes the segments with a chunk that no replica has, or with `--force` no running one")
         .example("events")
         .meanings(&[("force", "Discards them even if a replica that is down may have the data")]),
-    command(
+    query(
         "coordinator_status",
         &[],
         "",
@@ -103,14 +107,16 @@ pub const COMMANDS: &[Command] = &[
             "initial-cluster-size",
         ])
         .within(600)
+        .in_vhost()
         .about("Creates an exchange and its partitions, three by default")
         .example("invoices --partitions 5 --max-age 7D"),
     command("delete_super_stream", &["name"], "Deleting super stream {name} ...", Kind::Done(""))
         .of(STREAMS)
         .within(600)
+        .in_vhost()
         .about("Deletes a super stream with its partitions")
         .example("invoices"),
-    command(
+    query(
         "list_stream_tracking",
         &["queue"],
         "Listing tracking information for stream {queue} ...",
@@ -120,7 +126,7 @@ pub const COMMANDS: &[Command] = &[
     .within(60)
     .about("Lists stored offsets and publishing ids")
     .example("events"),
-    command(
+    query(
         "list_stream_connections",
         &[],
         "Listing stream connections ...",
@@ -129,7 +135,7 @@ pub const COMMANDS: &[Command] = &[
     .of(&[Tool::Streams, Tool::Diagnostics])
     .within(60)
     .about("Lists the connections of the stream protocol"),
-    command(
+    query(
         "list_stream_publishers",
         &[],
         "Listing stream publishers ...",
@@ -138,7 +144,7 @@ pub const COMMANDS: &[Command] = &[
     .of(&[Tool::Streams, Tool::Diagnostics])
     .within(60)
     .about("Lists the publishers of the stream protocol"),
-    command(
+    query(
         "list_stream_consumers",
         &[],
         "Listing stream consumers ...",
@@ -156,7 +162,7 @@ pub const COMMANDS: &[Command] = &[
     .of(&[Tool::Streams, Tool::Diagnostics])
     .within(60)
     .about("Lists the subscriptions of the stream protocol"),
-    command(
+    query(
         "list_stream_consumer_groups",
         &[],
         "Listing stream consumer groups ...",
@@ -165,7 +171,7 @@ pub const COMMANDS: &[Command] = &[
     .of(&[Tool::Streams, Tool::Diagnostics])
     .within(60)
     .about("Lists the groups of single active consumers"),
-    command(
+    query(
         "list_stream_group_consumers",
         &[],
         "Listing group consumers ...",
@@ -180,6 +186,7 @@ pub const COMMANDS: &[Command] = &[
         .of(STREAMS)
         .options(CONSUMER)
         .within(60)
+        .in_vhost()
         .about(
             "If a group waits for a node that is down, passes over that node's consumers in all groups of the stream",
         )
@@ -188,6 +195,7 @@ pub const COMMANDS: &[Command] = &[
         .of(STREAMS)
         .options(CONSUMER)
         .within(60)
+        .in_vhost()
         .about("Sets a consumer's stored offset to 0")
         .example("--stream events --reference billing")
         .meanings(&[("reference", "Name under which the consumer's offset is stored")]),

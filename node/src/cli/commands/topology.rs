@@ -1,9 +1,9 @@
 //! Queues, exchanges and bindings.
 
-use super::{Command, DIAGNOSTICS, Kind, QUEUES, command};
+use super::{Command, DIAGNOSTICS, Kind, QUEUES, command, query};
 
 pub const COMMANDS: &[Command] = &[
-    command(
+    query(
         "list_queues",
         &[],
         "Timeout: {timeout}.0 seconds ...\nListing queues for vhost {vhost} ...",
@@ -82,7 +82,7 @@ pub const COMMANDS: &[Command] = &[
         ("online", "Lists only the queues that are running"),
         ("offline", "Lists only the queues that are not running"),
     ]),
-    command(
+    query(
         "list_attention",
         &[],
         "Listing what needs attention ...",
@@ -103,7 +103,7 @@ pub const COMMANDS: &[Command] = &[
         ("growing-for", "Seconds for which a backlog must have risen (default: 120)"),
         ("dropped-within", "Seconds for which a drop is reported (default: 900)"),
     ]),
-    command(
+    query(
         "list_unresponsive_queues",
         &[],
         "Timeout: {timeout}.0 seconds ...\nListing unresponsive queues for vhost {vhost} ...",
@@ -112,7 +112,7 @@ pub const COMMANDS: &[Command] = &[
     .within(60)
     .of(DIAGNOSTICS)
     .about("Lists queues that have enough nodes up and do not respond"),
-    command(
+    query(
         "list_exchanges",
         &[],
         "Listing exchanges for vhost {vhost} ...",
@@ -123,7 +123,7 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(DIAGNOSTICS)
     .about("Lists exchanges"),
-    command(
+    query(
         "list_bindings",
         &[],
         "Listing bindings for vhost {vhost}...",
@@ -148,6 +148,7 @@ pub const COMMANDS: &[Command] = &[
         Kind::Result("Purged {messages} messages"),
     )
     .of(QUEUES)
+    .own_entries()
     .about("Drops a queue's ready messages")
     .example("-p shop orders"),
     command(
@@ -158,10 +159,11 @@ pub const COMMANDS: &[Command] = &[
     )
     .options(&["if-empty", "if-unused", "force"])
     .of(QUEUES)
+    .own_entries()
     .about("Deletes a queue")
     .example("-p shop orders --if-empty")
     .meanings(&[("force", "Has no effect")]),
-    command(
+    query(
         "peek",
         &["queue", "position"],
         "Peeking at queue {queue} at position {position} on node {node} ...",

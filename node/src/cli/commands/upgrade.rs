@@ -1,9 +1,9 @@
 //! Upgrades and feature flags.
 
-use super::{Command, DIAGNOSTICS, Kind, Own, UPGRADE, command};
+use super::{Command, DIAGNOSTICS, Kind, Own, UPGRADE, command, query};
 
 pub const COMMANDS: &[Command] = &[
-    command(
+    query(
         "await_online_quorum_plus_one",
         &[],
         "Will wait for a quorum + 1 of nodes to be online for all quorum queues and the metadata of node {node} ...",
@@ -12,7 +12,7 @@ pub const COMMANDS: &[Command] = &[
     .of(UPGRADE)
     .within(120)
     .about("Waits until the node is not quorum critical"),
-    command("await_online_synchronized_mirror", &[], "Will wait until the mirrored queues of node {node} can do without it ...", Kind::Own(Own::AwaitQuorumPlusOne)).of(UPGRADE).within(120).about("Waits until no mirrored queue needs the node for its quorum"),
+    query("await_online_synchronized_mirror", &[], "Will wait until the mirrored queues of node {node} can do without it ...", Kind::Own(Own::AwaitQuorumPlusOne)).of(UPGRADE).within(120).about("Waits until no mirrored queue needs the node for its quorum"),
 command(
         "drain",
         &[],
@@ -38,7 +38,7 @@ command(
     .of(UPGRADE)
     .within(3600)
     .about("Rebalances the leaders of all queues"),
-    command(
+    query(
         "list_feature_flags",
         &[],
         "Listing feature flags ...",
@@ -54,7 +54,7 @@ command(
         .options(&["opt-in", "experimental"])
     .about("Enables a flag, or `all` stable ones, on every node")
     .example("all"),
-    command(
+    query(
         "feature_flag_status",
         &["name"],
         "Asking node {node} for the progress of feature flag \"{name}\" ...",
@@ -63,10 +63,10 @@ command(
     .within(60)
     .about("Shows the progress of enabling a flag")
     .example("khepri_db"),
-command("migration_status", &[], "Metadata migration status of node {node} ...", Kind::Document).within(60).about("Shows the metadata store in use and the progress of its migration"),
+query("migration_status", &[], "Metadata migration status of node {node} ...", Kind::Document).within(60).about("Shows the metadata store in use and the progress of its migration"),
 command("purge_legacy_store", &[], "Deleting the migrated legacy tables ...", Kind::Listing { columns: &["node", "deleted"], default: &[] }).within(60).about("Deletes the migrated legacy tables on all nodes"),
 command("force_boot", &["words*"], "", Kind::Own(Own::ForceBoot)).about("Lets a stopped node start from its own legacy tables; does nothing on the Raft store"),
-    command(
+    query(
         "list_deprecated_features",
         &[],
         "Listing deprecated features ...",

@@ -1,9 +1,9 @@
 //! Users and permissions.
 
-use super::{Command, DIAGNOSTICS, Kind, Own, command};
+use super::{Command, DIAGNOSTICS, Kind, Own, command, query};
 
 pub const COMMANDS: &[Command] = &[
-    command("list_users", &[], "Listing users ...", Kind::Listing { columns: &["user", "tags"], default: &[] })
+    query("list_users", &[], "Listing users ...", Kind::Listing { columns: &["user", "tags"], default: &[] })
         .of(DIAGNOSTICS)
     .about("Lists users"),
     command(
@@ -15,18 +15,22 @@ pub const COMMANDS: &[Command] = &[
         ),
     )
     .options(&["pre-hashed-password"])
+    .own_entries()
     .about("Creates a user")
     .example("app 'a password'"),
     command("change_password", &["user", "password<"], "Changing password for user \"{user}\" ...", Kind::Done(""))
+    .own_entries()
     .about("Changes a user's password")
     .example("app 'a new password'"),
     command("clear_password", &["user"], "Clearing password for user \"{user}\" ...", Kind::Done(""))
+    .own_entries()
     .about("Disables a user's password login")
     .example("app"),
     command("delete_user", &["user"], "Deleting user \"{user}\" ...", Kind::Done(""))
+    .own_entries()
     .about("Deletes a user and closes its connections")
     .example("app"),
-    command("authenticate_user", &["user", "password<"], "Authenticating user \"{user}\" ...", Kind::Result("Success"))
+    query("authenticate_user", &["user", "password<"], "Authenticating user \"{user}\" ...", Kind::Result("Success"))
     .about("Checks a user's password")
     .example("app 'a password'"),
     command("clear_auth_backend_cache", &[], "Clearing the authentication cache of node {node} ...", Kind::Done(""))
@@ -36,6 +40,7 @@ pub const COMMANDS: &[Command] = &[
     .about("Makes the node trust a key for OAuth 2.0 tokens until it restarts")
     .example("key-2 --pem-file key.pem"),
     command("set_user_tags", &["user", "tags*"], "Setting tags for user \"{user}\" to {tags} ...", Kind::Done(""))
+    .own_entries()
     .about("Replaces a user's tags")
     .example("alice administrator"),
     command(
@@ -44,6 +49,7 @@ pub const COMMANDS: &[Command] = &[
         "Setting permissions for user \"{user}\" in vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
+    .own_entries()
     .about("Sets a user's permissions in the virtual host")
     .example("-p shop app '^orders' '.*' '.*'"),
     command(
@@ -52,6 +58,7 @@ pub const COMMANDS: &[Command] = &[
         "Setting permissions for user \"{user}\" in all virtual hosts ...",
         Kind::Done(""),
     )
+    .own_entries()
     .about("Sets a user's permissions in every virtual host that exists")
     .example("app '^orders' '.*' '.*'"),
     command(
@@ -60,9 +67,10 @@ pub const COMMANDS: &[Command] = &[
         "Clearing permissions for user \"{user}\" in vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
+    .own_entries()
     .about("Revokes a user's permissions in the virtual host")
     .example("-p shop app"),
-    command(
+    query(
         "list_permissions",
         &[],
         "Listing permissions for vhost \"{vhost}\" ...",
@@ -70,7 +78,7 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(DIAGNOSTICS)
     .about("Lists the permissions in the virtual host"),
-    command(
+    query(
         "list_user_permissions",
         &["user"],
         "Listing permissions for user \"{user}\" ...",
@@ -85,6 +93,7 @@ pub const COMMANDS: &[Command] = &[
         "Setting topic permissions on \"{exchange}\" for user \"{user}\" in vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
+    .own_entries()
     .about("Restricts a user's routing keys on a topic exchange")
     .example("-p shop app amq.topic '^orders' '.*'"),
     command(
@@ -93,9 +102,10 @@ pub const COMMANDS: &[Command] = &[
         "Clearing topic permissions for user \"{user}\" in vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
+    .own_entries()
     .about("Removes a user's topic permissions on one exchange or all")
     .example("-p shop app amq.topic"),
-    command(
+    query(
         "list_topic_permissions",
         &[],
         "Listing topic permissions for vhost \"{vhost}\" ...",
@@ -103,7 +113,7 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(DIAGNOSTICS)
     .about("Lists the topic permissions in the virtual host"),
-    command(
+    query(
         "list_user_topic_permissions",
         &["user"],
         "Listing topic permissions for user \"{user}\" ...",
@@ -118,12 +128,14 @@ pub const COMMANDS: &[Command] = &[
         "Setting user limits to \"{definition}\" for user \"{user}\" ...",
         Kind::Done(""),
     )
+    .own_entries()
     .about("Sets `max-connections` and `max-channels` from a JSON object")
     .example(r#"app '{"max-connections": 50, "max-channels": 200}'"#),
     command("clear_user_limits", &["user", "limit"], "Clearing \"{limit}\" limit for user \"{user}\" ...", Kind::Done(""))
+    .own_entries()
     .about("Removes one of a user's limits, or `all`")
     .example("app max-channels"),
-    command("list_user_limits", &[], "", Kind::Own(Own::ListLimits)).options(&["user", "global"]).of(DIAGNOSTICS)
+    query("list_user_limits", &[], "", Kind::Own(Own::ListLimits)).options(&["user", "global"]).of(DIAGNOSTICS)
     .about("Lists the limits of one user or all")
     .example("--user app")
     .meanings(&[("global", "Lists the limits of all users")]),

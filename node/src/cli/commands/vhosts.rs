@@ -1,9 +1,9 @@
 //! Virtual hosts.
 
-use super::{Command, DIAGNOSTICS, Kind, Own, command};
+use super::{Command, DIAGNOSTICS, Kind, Own, command, query};
 
 pub const COMMANDS: &[Command] = &[
-    command(
+    query(
         "list_vhosts",
         &[],
         "Listing vhosts ...",
@@ -25,6 +25,7 @@ pub const COMMANDS: &[Command] = &[
     .about("Lists virtual hosts"),
     command("add_vhost", &["name"], "Adding vhost \"{name}\" ...", Kind::Done(""))
         .options(&["description", "tags", "default-queue-type"])
+        .own_entries()
         .about("Creates a virtual host unless it exists")
         .example("shop --description 'Orders and carts' --default-queue-type quorum"),
     command("update_vhost_metadata", &["name"], "Updating metadata of vhost \"{name}\" ...", Kind::Done(""))
@@ -32,6 +33,7 @@ pub const COMMANDS: &[Command] = &[
         .about("Changes the given settings of a virtual host")
         .example("shop --tags production,eu"),
     command("set_vhost_tags", &["name", "tags*"], "Setting tags for vhost \"{name}\" to {tags} ...", Kind::Done(""))
+        .own_entries()
         .about("Replaces a virtual host's tags")
         .example("shop production eu"),
     command(
@@ -56,6 +58,7 @@ pub const COMMANDS: &[Command] = &[
         "Starting tracing for vhost \"{vhost}\" ...",
         Kind::Done("Trace enabled for vhost {vhost}"),
     )
+    .in_vhost()
     .about("Copies the virtual host's messages to `amq.rabbitmq.trace`, on all nodes"),
     command(
         "trace_off",
@@ -63,8 +66,10 @@ pub const COMMANDS: &[Command] = &[
         "Stopping tracing for vhost \"{vhost}\" ...",
         Kind::Done("Trace disabled for vhost {vhost}"),
     )
+    .in_vhost()
     .about("Stops tracing the virtual host"),
     command("delete_vhost", &["name"], "Deleting vhost \"{name}\" ...", Kind::Done(""))
+        .own_entries()
         .about("Deletes a virtual host with its contents and closes its connections")
         .example("shop"),
     command(
@@ -73,11 +78,13 @@ pub const COMMANDS: &[Command] = &[
         "Setting vhost limits to \"{definition}\" for vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
+    .own_entries()
     .about("Sets `max-connections` and `max-queues` from a JSON object")
     .example(r#"-p shop '{"max-connections": 500, "max-queues": 20000}'"#),
     command("clear_vhost_limits", &[], "Clearing vhost \"{vhost}\" limits ...", Kind::Done(""))
+        .own_entries()
         .about("Removes the virtual host's limits"),
-    command("list_vhost_limits", &[], "", Kind::Own(Own::ListLimits))
+    query("list_vhost_limits", &[], "", Kind::Own(Own::ListLimits))
         .options(&["global"])
         .of(DIAGNOSTICS)
         .about("Lists the limits of one virtual host or all"),
@@ -96,5 +103,6 @@ pub const COMMANDS: &[Command] = &[
         Kind::Result("Vhost '{vhost}' is already running on node '{node}'"),
     )
     .within(60)
+    .in_vhost()
     .about("Checks that the node has the virtual host; one cannot stop on its own"),
 ];

@@ -31,10 +31,11 @@ pub fn routes() -> Vec<Route> {
         Route::new("GET /backups", Administrator, "List this node's backups", list),
         Route::new("GET /backups/{name}", Administrator, "Get a backup and the progress of its job", get),
         Route::new("PUT /backups/{name}", Administrator, "Start a backup", create)
+            .own_entries()
             .body(&["skip_unavailable:boolean?", "rate:integer?"]),
-        Route::new("DELETE /backups/{name}", Administrator, "Delete a backup", delete),
-        Route::new("POST /backups/{name}/verify", Administrator, "Start to verify a backup", verify),
-        Route::new("POST /backups/{name}/restore", Administrator, "Start a restore", restore).body(&[
+        Route::new("DELETE /backups/{name}", Administrator, "Delete a backup", delete).recorded_as("delete_backup"),
+        Route::new("POST /backups/{name}/verify", Administrator, "Start to verify a backup", verify).own_entries(),
+        Route::new("POST /backups/{name}/restore", Administrator, "Start a restore", restore).own_entries().body(&[
             "vhost:string?",
             "queue:string?",
             "append:boolean?",
@@ -44,9 +45,11 @@ pub fn routes() -> Vec<Route> {
             "restart_ttl:boolean?",
             "rate:integer?",
         ]),
-        Route::new("DELETE /backups/{name}/job", Administrator, "Cancel a backup's job", cancel),
+        Route::new("DELETE /backups/{name}/job", Administrator, "Cancel a backup's job", cancel)
+            .recorded_as("cancel_backup_job"),
         Route::new("GET /queues/{vhost}/{queue}/export", Management, "Download all messages as JSON Lines", export),
         Route::new("POST /queues/{vhost}/{queue}/import", Administrator, "Put JSON Lines into a queue", import)
+            .own_entries()
             .query(&["restart_ttl:boolean?", "allow_overflow:boolean?"]),
         Route::new(
             "POST /queues/{vhost}/{queue}/take",
@@ -54,6 +57,7 @@ pub fn routes() -> Vec<Route> {
             "Read messages to move, and delete moved ones",
             take,
         )
+        .own_entries()
         .body(&["count:integer?", "cursor:object?", "moved:array?", "shared:boolean?"]),
         Route::new("GET /quarantine/export", Administrator, "Download this node's quarantined messages", salvage)
             .query(&["all:boolean?"]),

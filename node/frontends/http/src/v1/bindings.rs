@@ -23,8 +23,11 @@ const ESCAPED_IN_PATH: &AsciiSet = &ESCAPED_IN_KEY.remove(b'~');
 
 pub fn routes() -> Vec<Route> {
     let list = |pattern| Route::new(pattern, Management, "List bindings", list).paged();
-    let bind =
-        |pattern| Route::new(pattern, Management, "Bind", bind).body(&["routing_key:string?", "arguments:object?"]);
+    let bind = |pattern| {
+        Route::new(pattern, Management, "Bind", bind)
+            .recorded_as("bind")
+            .body(&["routing_key:string?", "arguments:object?"])
+    };
     vec![
         list("GET /bindings"),
         list("GET /bindings/{vhost}"),
@@ -37,8 +40,9 @@ pub fn routes() -> Vec<Route> {
         bind("POST /bindings/{vhost}/e/{source}/e/{exchange}"),
         Route::new("GET /bindings/{vhost}/e/{source}/q/{queue}/{props}", Management, "Get a binding", get),
         Route::new("GET /bindings/{vhost}/e/{source}/e/{exchange}/{props}", Management, "Get a binding", get),
-        Route::new("DELETE /bindings/{vhost}/e/{source}/q/{queue}/{props}", Management, "Unbind", unbind),
-        Route::new("DELETE /bindings/{vhost}/e/{source}/e/{exchange}/{props}", Management, "Unbind", unbind),
+        Route::new("DELETE /bindings/{vhost}/e/{source}/q/{queue}/{props}", Management, "Unbind", unbind).own_entries(),
+        Route::new("DELETE /bindings/{vhost}/e/{source}/e/{exchange}/{props}", Management, "Unbind", unbind)
+            .own_entries(),
     ]
 }
 

@@ -15,7 +15,9 @@ const MAX_CATCHING_UP: usize = 100;
 pub fn routes() -> Vec<Route> {
     vec![
         Route::new("GET /cluster-name", Management, "The cluster's name", name),
-        Route::new("PUT /cluster-name", Administrator, "Rename the cluster", rename).body(&["name:string"]),
+        Route::new("PUT /cluster-name", Administrator, "Rename the cluster", rename)
+            .recorded_as("set_cluster_name")
+            .body(&["name:string"]),
         Route::new(
             "GET /cluster",
             Monitoring,

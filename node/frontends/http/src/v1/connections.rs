@@ -34,8 +34,10 @@ pub fn routes() -> Vec<Route> {
             Management,
             "Close a connection; the header X-Reason says why",
             close,
-        ),
-        Route::new("DELETE /connections/username/{user}", Management, "Close a user's connections", close_all),
+        )
+        .recorded_as("close_connection"),
+        Route::new("DELETE /connections/username/{user}", Management, "Close a user's connections", close_all)
+            .recorded_as("close_all_user_connections"),
         Route::new("GET /connections/{client}/sessions", Management, "List AMQP 1.0 sessions and links", sessions),
         list("GET /connections/{client}/channels", "List a connection's channels", Kind::Channels),
         list("GET /channels", "List channels", Kind::Channels),

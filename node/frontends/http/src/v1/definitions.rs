@@ -39,7 +39,10 @@ pub fn routes() -> Vec<Route> {
     let export =
         |pattern| Route::new(pattern, Administrator, "Export definitions", export).query(&["download:string?"]);
     let import = |pattern| {
-        Route::new(pattern, Administrator, "Import definitions", import).body(SECTIONS).query(&["summary:boolean?"])
+        Route::new(pattern, Administrator, "Import definitions", import)
+            .recorded_as("import_definitions")
+            .body(SECTIONS)
+            .query(&["summary:boolean?"])
     };
     vec![
         export("GET /definitions"),
@@ -49,6 +52,7 @@ pub fn routes() -> Vec<Route> {
         import("POST /definitions/{vhost}"),
         import("POST /all-configuration"),
         Route::new("POST /prune/{vhost}/{kind}", Administrator, "Delete an exported object unless it is in use", prune)
+            .own_entries()
             .body(&["name:string?"]),
     ]
 }

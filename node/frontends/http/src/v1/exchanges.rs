@@ -18,7 +18,7 @@ pub fn routes() -> Vec<Route> {
         Route::new("GET /exchanges", Management, "List exchanges", list).paged(),
         Route::new("GET /exchanges/{vhost}", Management, "List the exchanges of a virtual host", list).paged(),
         Route::new("GET /exchanges/{vhost}/{exchange}", Management, "Get an exchange", get).query(rates::PARAMETERS),
-        Route::new("PUT /exchanges/{vhost}/{exchange}", Management, "Declare an exchange", put).body(&[
+        Route::new("PUT /exchanges/{vhost}/{exchange}", Management, "Declare an exchange", put).own_entries().body(&[
             "type:string?",
             "durable:boolean?",
             "auto_delete:boolean?",
@@ -26,6 +26,7 @@ pub fn routes() -> Vec<Route> {
             "arguments:object?",
         ]),
         Route::new("DELETE /exchanges/{vhost}/{exchange}", Management, "Delete an exchange", delete)
+            .own_entries()
             .query(&["if-unused:boolean?"]),
     ]
 }

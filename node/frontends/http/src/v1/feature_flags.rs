@@ -15,6 +15,7 @@ pub fn routes() -> Vec<Route> {
             "Enable a flag, even an experimental one",
             enable,
         )
+        .recorded_as("enable_feature_flag")
         .body(&["name:string?"]),
         Route::new("GET /deprecated-features", Management, "List deprecated features", deprecated).paged(),
         Route::new("GET /deprecated-features/used", Management, "List those in use", used).paged(),

@@ -17,13 +17,15 @@ pub fn routes() -> Vec<Route> {
         Route::new("GET /vhost-limits", Management, "List the limits of virtual hosts", of_vhosts),
         Route::new("GET /vhost-limits/{vhost}", Management, "List the limits of one", of_vhosts),
         Route::new("PUT /vhost-limits/{vhost}/{name}", Administrator, "Set a limit", set_of_vhost)
+            .own_entries()
             .body(&["value:integer"]),
-        Route::new("DELETE /vhost-limits/{vhost}/{name}", Administrator, "Clear a limit", clear_of_vhost),
+        Route::new("DELETE /vhost-limits/{vhost}/{name}", Administrator, "Clear a limit", clear_of_vhost).own_entries(),
         Route::new("GET /user-limits", Administrator, "List the limits of users", of_users),
         Route::new("GET /user-limits/{user}", Administrator, "List the limits of one", of_users),
         Route::new("PUT /user-limits/{user}/{name}", Administrator, "Set a limit", set_of_user)
+            .own_entries()
             .body(&["value:integer"]),
-        Route::new("DELETE /user-limits/{user}/{name}", Administrator, "Clear a limit", clear_of_user),
+        Route::new("DELETE /user-limits/{user}/{name}", Administrator, "Clear a limit", clear_of_user).own_entries(),
     ]
 }
 

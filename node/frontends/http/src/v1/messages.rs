@@ -9,7 +9,7 @@ use warren_management::messages::{self, Publication, Rendering};
 use super::{exchanges, queues};
 use crate::Role::Management;
 use crate::body::{choice, missing};
-use crate::{ApiError, Call, Json, Result, Route, ok};
+use crate::{ApiError, Audit, Call, Json, Result, Route, ok};
 
 const DEFAULT_PEEK: usize = 10;
 const MAX_PEEK: usize = 100;
@@ -25,13 +25,16 @@ const ACK_MODES: &[(&str, Settlement)] = &[
 pub fn routes() -> Vec<Route> {
     vec![
         Route::new("POST /exchanges/{vhost}/{exchange}/publish", Management, "Publish and await the confirm", publish)
+            .audit(Audit::Traffic)
             .body(&["routing_key:string", "properties:object", "payload:string", "payload_encoding:string|base64"]),
-        Route::new("POST /queues/{vhost}/{queue}/get", Management, "Fetch messages", get).body(&[
-            "count:integer",
-            "ackmode:ack_requeue_true|ack_requeue_false|reject_requeue_true|reject_requeue_false",
-            "encoding:auto|base64",
-            "truncate:integer?",
-        ]),
+        Route::new("POST /queues/{vhost}/{queue}/get", Management, "Fetch messages", get)
+            .audit(Audit::Repeated("get_messages"))
+            .body(&[
+                "count:integer",
+                "ackmode:ack_requeue_true|ack_requeue_false|reject_requeue_true|reject_requeue_false",
+                "encoding:auto|base64",
+                "truncate:integer?",
+            ]),
         Route::new("GET /queues/{vhost}/{queue}/peek", Management, "Read messages without changing the queue", peek)
             .query(&["count:integer?", "offset:integer?", "encoding:auto|base64?", "truncate:integer?"]),
     ]

@@ -18,15 +18,20 @@ pub fn routes() -> Vec<Route> {
             .query(&["memory:boolean?"]),
         Route::new("GET /nodes/{node}/memory", Monitoring, "Memory by category, in bytes", memory),
         Route::new("GET /nodes/{node}/memory/relative", Monitoring, "Memory by category, in percent", relative_memory),
-        Route::new("POST /nodes/{node}/maintenance", Administrator, "Drain a node", maintenance),
-        Route::new("DELETE /nodes/{node}/maintenance", Administrator, "Revive a node", maintenance),
-        Route::new("DELETE /reset", Administrator, "Forget the history of statistics", reset_all),
-        Route::new("DELETE /reset/{node}", Administrator, "Forget one node's share of it", reset),
+        Route::new("POST /nodes/{node}/maintenance", Administrator, "Drain a node", maintenance).recorded_as("drain"),
+        Route::new("DELETE /nodes/{node}/maintenance", Administrator, "Revive a node", maintenance)
+            .recorded_as("revive"),
+        Route::new("DELETE /reset", Administrator, "Forget the history of statistics", reset_all)
+            .recorded_as("reset_stats"),
+        Route::new("DELETE /reset/{node}", Administrator, "Forget one node's share of it", reset)
+            .recorded_as("reset_stats"),
         Route::new("GET /config/effective", Administrator, "This node's configuration, without secrets", config),
         Route::new("GET /auth/attempts/{node}", Monitoring, "Authentication attempts by protocol", attempts),
-        Route::new("DELETE /auth/attempts/{node}", Administrator, "Reset those counts", reset_attempts),
+        Route::new("DELETE /auth/attempts/{node}", Administrator, "Reset those counts", reset_attempts)
+            .recorded_as("reset_node_auth_attempt_metrics"),
         Route::new("GET /auth/attempts/{node}/source", Monitoring, "Attempts by address and user", sources).paged(),
-        Route::new("DELETE /auth/attempts/{node}/source", Administrator, "Reset those counts", reset_attempts),
+        Route::new("DELETE /auth/attempts/{node}/source", Administrator, "Reset those counts", reset_attempts)
+            .recorded_as("reset_node_auth_attempt_metrics"),
     ]
 }
 

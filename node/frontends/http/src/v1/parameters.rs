@@ -17,13 +17,17 @@ pub fn routes() -> Vec<Route> {
         list("GET /parameters/{component}/{vhost}"),
         Route::new("GET /parameters/{component}/{vhost}/{name}", Policymaker, "Get a parameter", get),
         Route::new("PUT /parameters/{component}/{vhost}/{name}", Policymaker, "Set a parameter", put)
+            .own_entries()
             .body(&["value:any"]),
-        Route::new("DELETE /parameters/{component}/{vhost}/{name}", Policymaker, "Clear a parameter", delete),
+        Route::new("DELETE /parameters/{component}/{vhost}/{name}", Policymaker, "Clear a parameter", delete)
+            .own_entries(),
         Route::new("GET /global-parameters", Policymaker, "List global parameters", list_global).paged(),
         Route::new("GET /global-parameters/{name}", Policymaker, "Get a global parameter", get_global),
         Route::new("PUT /global-parameters/{name}", Administrator, "Set a global parameter", put_global)
+            .own_entries()
             .body(&["value:any"]),
-        Route::new("DELETE /global-parameters/{name}", Administrator, "Clear a global parameter", delete_global),
+        Route::new("DELETE /global-parameters/{name}", Administrator, "Clear a global parameter", delete_global)
+            .own_entries(),
     ]
 }
 

@@ -16,26 +16,29 @@ pub fn routes() -> Vec<Route> {
         route("GET /vhosts/{vhost}/permissions", "List the permissions in a virtual host"),
         route("GET /users/{user}/permissions", "List a user's permissions"),
         Route::new("GET /permissions/{vhost}/{user}", Administrator, "Get permissions", get),
-        Route::new("PUT /permissions/{any_vhost}/{user}", Administrator, "Set permissions", put).body(&[
+        Route::new("PUT /permissions/{any_vhost}/{user}", Administrator, "Set permissions", put).own_entries().body(&[
             "configure:string",
             "write:string",
             "read:string",
         ]),
-        Route::new("DELETE /permissions/{vhost}/{user}", Administrator, "Revoke permissions", delete),
+        Route::new("DELETE /permissions/{vhost}/{user}", Administrator, "Revoke permissions", delete).own_entries(),
         topics("GET /topic-permissions", "List topic permissions"),
         topics("GET /vhosts/{vhost}/topic-permissions", "List the topic permissions in a virtual host"),
         topics("GET /users/{user}/topic-permissions", "List a user's topic permissions"),
         topics("GET /topic-permissions/{vhost}/{user}", "List a user's topic permissions in a virtual host"),
         topics("GET /topic-permissions/{vhost}/{user}/{exchange}", "List a user's topic permissions on an exchange"),
         Route::new("PUT /topic-permissions/{any_vhost}/{user}", Administrator, "Set topic permissions", put_topic)
+            .own_entries()
             .body(&["exchange:string", "write:string", "read:string"]),
-        Route::new("DELETE /topic-permissions/{vhost}/{user}", Administrator, "Clear topic permissions", delete_topics),
+        Route::new("DELETE /topic-permissions/{vhost}/{user}", Administrator, "Clear topic permissions", delete_topics)
+            .own_entries(),
         Route::new(
             "DELETE /topic-permissions/{vhost}/{user}/{exchange}",
             Administrator,
             "Clear them on one exchange",
             delete_topics,
-        ),
+        )
+        .own_entries(),
     ]
 }
 

@@ -9,15 +9,19 @@ use warren_metastore::records::{ApplyTo, Policy};
 use crate::Role::{Administrator, Management, Policymaker};
 use crate::listing::Listing;
 use crate::reply::stored;
-use crate::{ApiError, Call, Result, Route, no_content};
+use crate::{ApiError, Audit, Call, Result, Route, no_content};
 
 const BODY: &[&str] = &["pattern:string", "definition:object", "priority:integer?", "apply-to:string?"];
 
 pub fn routes() -> Vec<Route> {
     let list = |pattern, kind| Route::new(pattern, Management, "List policies", move |call| list(call, kind)).paged();
     let get = |pattern, kind| Route::new(pattern, Management, "Get a policy", move |call| get(call, kind));
-    let put = |pattern, role, kind| Route::new(pattern, role, "Set a policy", move |call| put(call, kind)).body(BODY);
-    let delete = |pattern, role, kind| Route::new(pattern, role, "Delete a policy", move |call| delete(call, kind));
+    let put = |pattern, role, kind| {
+        Route::new(pattern, role, "Set a policy", move |call| put(call, kind)).own_entries().body(BODY)
+    };
+    let delete = |pattern, role, kind| {
+        Route::new(pattern, role, "Delete a policy", move |call| delete(call, kind)).own_entries()
+    };
     vec![
         list("GET /policies", Kind::Policy),
         list("GET /policies/{vhost}", Kind::Policy),
@@ -30,6 +34,7 @@ pub fn routes() -> Vec<Route> {
         put("PUT /operator-policies/{vhost}/{name}", Administrator, Kind::Operator),
         delete("DELETE /operator-policies/{vhost}/{name}", Administrator, Kind::Operator),
         Route::new("POST /policy-preview/{vhost}", Policymaker, "List what a policy would apply to", preview)
+            .audit(Audit::ReadOnly)
             .paged()
             .body(&[
                 "pattern:string",

@@ -11,21 +11,26 @@ use crate::{Call, Result, Route, no_content, ok, reply};
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::new("PUT /queues/{vhost}/{queue}/pause", Management, "Pause deliveries", |call| pause(call, true)),
-        Route::new("DELETE /queues/{vhost}/{queue}/pause", Management, "Resume deliveries", |call| pause(call, false)),
-        Route::new("POST /queues/{vhost}/{queue}/jobs", Management, "Redrive, move or delete messages", start).body(&[
-            "action:redrive|move|delete",
-            "to:string?",
-            "count:integer?",
-            "rate:integer?",
-            "reason:rejected|expired|maxlen|delivery_limit?",
-            "origin:string?",
-            "headers:object?",
-            "dry_run:boolean?",
-        ]),
+        Route::new("PUT /queues/{vhost}/{queue}/pause", Management, "Pause deliveries", |call| pause(call, true))
+            .recorded_as("pause"),
+        Route::new("DELETE /queues/{vhost}/{queue}/pause", Management, "Resume deliveries", |call| pause(call, false))
+            .recorded_as("resume"),
+        Route::new("POST /queues/{vhost}/{queue}/jobs", Management, "Redrive, move or delete messages", start)
+            .recorded_as("start_job")
+            .body(&[
+                "action:redrive|move|delete",
+                "to:string?",
+                "count:integer?",
+                "rate:integer?",
+                "reason:rejected|expired|maxlen|delivery_limit?",
+                "origin:string?",
+                "headers:object?",
+                "dry_run:boolean?",
+            ]),
         Route::new("GET /queues/{vhost}/{queue}/jobs", Management, "List a queue's running and recent jobs", list),
         Route::new("GET /queues/{vhost}/{queue}/jobs/{id}", Management, "Get a job's progress", get),
-        Route::new("DELETE /queues/{vhost}/{queue}/jobs/{id}", Management, "Cancel a job", cancel),
+        Route::new("DELETE /queues/{vhost}/{queue}/jobs/{id}", Management, "Cancel a job", cancel)
+            .recorded_as("cancel_job"),
     ]
 }
 

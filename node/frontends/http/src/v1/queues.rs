@@ -34,17 +34,18 @@ pub fn routes() -> Vec<Route> {
         Route::new("GET /queues/{vhost}/{queue}", Management, "Get a queue with its consumers", get)
             .query(rates::PARAMETERS),
         Route::new("GET /queues/{vhost}/{queue}/publishers", Management, "List up to 100 publishers", publishers),
-        Route::new("PUT /queues/{vhost}/{queue}", Management, "Declare a queue", put).body(&[
+        Route::new("PUT /queues/{vhost}/{queue}", Management, "Declare a queue", put).own_entries().body(&[
             "durable:boolean?",
             "auto_delete:boolean?",
             "arguments:object?",
             "node:string?",
         ]),
         Route::new("DELETE /queues/{vhost}/{queue}", Management, "Delete a queue", delete)
+            .own_entries()
             .query(&["if-empty:boolean?", "if-unused:boolean?"]),
         Route::new("POST /queues/{vhost}/{queue}/actions", Administrator, "Refused: replicas sync by themselves", act)
             .body(&["action:string"]),
-        Route::new("DELETE /queues/{vhost}/{queue}/contents", Management, "Purge a queue", purge),
+        Route::new("DELETE /queues/{vhost}/{queue}/contents", Management, "Purge a queue", purge).own_entries(),
     ]
 }
 

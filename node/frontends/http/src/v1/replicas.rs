@@ -24,15 +24,21 @@ pub fn routes() -> Vec<Route> {
     vec![
         Route::new("GET /queues/quorum/{vhost}/{queue}/status", Management, "List a queue's members", status),
         Route::new("POST /queues/quorum/{vhost}/{queue}/replicas/add", Administrator, "Add a member", add)
+            .recorded_as("add_member")
             .body(&["node:string", MEMBERSHIP]),
         Route::new("DELETE /queues/quorum/{vhost}/{queue}/replicas/delete", Administrator, "Remove a member", delete)
+            .recorded_as("delete_member")
             .body(&["node:string"]),
         Route::new("POST /queues/quorum/{vhost}/{queue}/leader", Administrator, "Transfer leadership", transfer)
+            .recorded_as("transfer_leadership")
             .body(&["node:string"]),
         Route::new("POST /queues/quorum/replicas/on/{node}/grow", Administrator, "Add members on a node", grow)
+            .recorded_as("grow")
             .body(&["vhost_pattern:string", "queue_pattern:string", "strategy:all|even", MEMBERSHIP]),
-        Route::new("DELETE /queues/quorum/replicas/on/{node}/shrink", Administrator, "Remove a node's members", shrink),
-        Route::new("POST /rebalance/queues", Administrator, "Start spreading leaders evenly", rebalance),
+        Route::new("DELETE /queues/quorum/replicas/on/{node}/shrink", Administrator, "Remove a node's members", shrink)
+            .recorded_as("shrink"),
+        Route::new("POST /rebalance/queues", Administrator, "Start spreading leaders evenly", rebalance)
+            .recorded_as("rebalance"),
     ]
 }
 

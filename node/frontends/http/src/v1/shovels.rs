@@ -15,8 +15,9 @@ pub fn routes() -> Vec<Route> {
         shovels("GET /shovels"),
         shovels("GET /shovels/{vhost}"),
         Route::new("GET /shovels/vhost/{vhost}/{name}", Monitoring, "Get a shovel", get),
-        Route::new("DELETE /shovels/vhost/{vhost}/{name}", Policymaker, "Delete a shovel", delete),
-        Route::new("DELETE /shovels/vhost/{vhost}/{name}/restart", Policymaker, "Restart a shovel", restart),
+        Route::new("DELETE /shovels/vhost/{vhost}/{name}", Policymaker, "Delete a shovel", delete).own_entries(),
+        Route::new("DELETE /shovels/vhost/{vhost}/{name}/restart", Policymaker, "Restart a shovel", restart)
+            .recorded_as("restart_shovel"),
         links("GET /federation-links"),
         links("GET /federation-links/{vhost}"),
         down("GET /federation-links/state/down"),
@@ -26,7 +27,8 @@ pub fn routes() -> Vec<Route> {
             Policymaker,
             "Restart a link",
             restart_link,
-        ),
+        )
+        .recorded_as("restart_federation_link"),
     ]
 }
 

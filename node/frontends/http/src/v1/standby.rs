@@ -6,6 +6,7 @@ use axum::response::IntoResponse;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
+use warren_broker::events::Attributed;
 use warren_standby::{Follow, Uncovered};
 
 use crate::Role::{Administrator, Monitoring};
@@ -17,19 +18,21 @@ const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(60);
 pub fn routes() -> Vec<Route> {
     vec![
         Route::new("GET /standby", Monitoring, "The state and the lag of this cluster as a warm standby", status),
-        Route::new("PUT /standby", Administrator, "Follow a primary", follow).body(&[
+        Route::new("PUT /standby", Administrator, "Follow a primary", follow).recorded_as("standby_follow").body(&[
             "urls:array",
             "vhosts:array?",
             "discard:boolean?",
         ]),
-        Route::new("POST /standby/promote", Administrator, "Promote this standby", promote).body(&[
-            "planned:boolean",
-            "force:boolean?",
-            "drill:boolean?",
-            "own_urls:array?",
-            "accept_uncovered:boolean?",
-        ]),
-        Route::new("POST /standby/link", Administrator, "Serve another cluster's binary call", link),
+        Route::new("POST /standby/promote", Administrator, "Promote this standby", promote)
+            .recorded_as("standby_promote")
+            .body(&[
+                "planned:boolean",
+                "force:boolean?",
+                "drill:boolean?",
+                "own_urls:array?",
+                "accept_uncovered:boolean?",
+            ]),
+        Route::new("POST /standby/link", Administrator, "Serve another cluster's binary call", link).own_entries(),
     ]
 }
 
@@ -100,5 +103,5 @@ async fn promote(call: Call) -> Result {
 }
 
 async fn link(call: Call) -> Result {
-    Ok(warren_standby::serve(&call.broker, call.body.clone()).await.into_response())
+    Ok(warren_standby::serve(&call.broker, call.body.clone()).by(&call.user.name).await.into_response())
 }

@@ -39,11 +39,9 @@ pub fn routes() -> Vec<Route> {
             "Get stored offsets and publishing ids",
             tracking,
         ),
-        Route::new("PUT /stream/super-streams/{vhost}/{name}", Management, "Create a super stream", create).body(&[
-            "partitions:integer?",
-            "binding-keys:string?",
-            "arguments:object?",
-        ]),
+        Route::new("PUT /stream/super-streams/{vhost}/{name}", Management, "Create a super stream", create)
+            .recorded_as("add_super_stream")
+            .body(&["partitions:integer?", "binding-keys:string?", "arguments:object?"]),
     ]
 }
 

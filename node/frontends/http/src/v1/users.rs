@@ -22,15 +22,17 @@ pub fn routes() -> Vec<Route> {
         Route::new("GET /users/without-permissions", Administrator, "List users without access", without_permissions)
             .paged(),
         Route::new("POST /users/bulk-delete", Administrator, "Delete several users", delete_many)
+            .own_entries()
             .body(&["users:array"]),
         Route::new("GET /users/{user}", Administrator, "Get a user", get),
-        Route::new("PUT /users/{user}", Administrator, "Create or change a user", put).body(&[
+        Route::new("PUT /users/{user}", Administrator, "Create or change a user", put).own_entries().body(&[
             "tags:any",
             "password:string?",
             "password_hash:string?",
             "hashing_algorithm:string?",
         ]),
-        Route::new("DELETE /users/{user}", Administrator, "Delete a user and close its connections", delete),
+        Route::new("DELETE /users/{user}", Administrator, "Delete a user and close its connections", delete)
+            .own_entries(),
         Route::new("GET /auth/hash_password/{password}", Administrator, "Salt and hash a password", hash),
     ]
 }

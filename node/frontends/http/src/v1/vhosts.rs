@@ -17,17 +17,22 @@ pub fn routes() -> Vec<Route> {
     vec![
         Route::new("GET /vhosts", Management, "List virtual hosts", list).paged(),
         Route::new("GET /vhosts/{vhost}", Management, "Get a virtual host", get).query(rates::PARAMETERS),
-        Route::new("PUT /vhosts/{any_vhost}", Administrator, "Create or change a virtual host", put).body(&[
-            "description:string?",
-            "tags:any?",
-            "default_queue_type:string?",
-            "tracing:boolean?",
-            "protected_from_deletion:boolean?",
-        ]),
-        Route::new("DELETE /vhosts/{vhost}", Administrator, "Delete a virtual host", delete),
-        Route::new("POST /vhosts/{vhost}/start/{node}", Administrator, "Ensure that a node serves it", start),
-        Route::new("POST /vhosts/{vhost}/deletion/protection", Administrator, "Protect from deletion", protect),
-        Route::new("DELETE /vhosts/{vhost}/deletion/protection", Administrator, "Lift that protection", protect),
+        Route::new("PUT /vhosts/{any_vhost}", Administrator, "Create or change a virtual host", put)
+            .own_entries()
+            .body(&[
+                "description:string?",
+                "tags:any?",
+                "default_queue_type:string?",
+                "tracing:boolean?",
+                "protected_from_deletion:boolean?",
+            ]),
+        Route::new("DELETE /vhosts/{vhost}", Administrator, "Delete a virtual host", delete).own_entries(),
+        Route::new("POST /vhosts/{vhost}/start/{node}", Administrator, "Ensure that a node serves it", start)
+            .recorded_as("restart_vhost"),
+        Route::new("POST /vhosts/{vhost}/deletion/protection", Administrator, "Protect from deletion", protect)
+            .recorded_as("enable_vhost_deletion_protection"),
+        Route::new("DELETE /vhosts/{vhost}/deletion/protection", Administrator, "Lift that protection", protect)
+            .recorded_as("disable_vhost_deletion_protection"),
     ]
 }
 

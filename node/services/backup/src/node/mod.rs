@@ -155,12 +155,15 @@ impl Node {
             Operation::Renew(queues) => self.renew(&queues).await?,
             Operation::Await(queue) => self.await_put(&queue).await?,
             Operation::Records { vhost } => self.restore_records(decoded(page)?, vhost.as_deref()).await?,
-            Operation::Log { action, subject, outcome, messages } => {
+            Operation::Log { action, subject, outcome, messages, vhost } => {
                 tracing::info!(actor = %self.actor, action, subject, outcome, messages, "copy of messages");
                 // Without the cause of a failure, which may quote a message.
-                let fields =
-                    serde_json::json!({"name": subject, "outcome": outcome.split(':').next(), "messages": messages});
-                warren_management::history::record_operation(&self.broker, &action, self.actor.name(), fields, None);
+                warren_management::history::Operation::new(&action, self.actor.name())
+                    .with("vhost", vhost)
+                    .with("name", subject)
+                    .with("outcome", outcome.split(':').next())
+                    .with("messages", messages)
+                    .record(&self.broker);
             }
         }
         Ok(Reply::default())

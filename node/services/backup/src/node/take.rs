@@ -17,6 +17,7 @@ use warren_broker::queue::cursor::Cursor as QueueCursor;
 use warren_broker::queue::protocol::QueueStats;
 use warren_broker::queue::scan::Scan;
 use warren_broker::{clock, policy};
+use warren_management::history::{self, Repeats};
 use warren_management::{Error as NodeError, Result};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
@@ -104,7 +105,11 @@ impl Node {
     /// Carries out one step of a take on the queue's leader, for the HTTP API.
     #[warren_env::boxed]
     pub async fn take(&self, queue: QueueName, take: Take) -> Result<Value> {
-        let reply = self.clone().serve(Request::new(Operation::Take(queue, take), Bytes::new())).await?;
+        let deletes = !take.moved.is_empty();
+        let outcome = self.clone().serve(Request::new(Operation::Take(queue.clone(), take), Bytes::new())).await;
+        self.record_take(&queue, deletes, &outcome);
+
+        let reply = outcome?;
         let show = |item: &Item| {
             json!({
                 "content": BASE64_STANDARD.encode(&item.content),
@@ -127,6 +132,23 @@ impl Node {
         let nodes = self.broker.metadata().nodes();
         let named = nodes.iter().find(|node| node.id.0 & Cursor::EXACT_BITS == cursor.node);
         named.map_or(NodeId(cursor.node), |node| node.id)
+    }
+
+    /// Records that a step has read messages, and how many it has deleted. One that failed may have deleted some.
+    fn record_take(&self, queue: &QueueName, deletes: bool, outcome: &Result<Reply>) {
+        let entry = |event| {
+            history::Operation::event(event, self.actor.name()).with("vhost", &*queue.vhost).with("name", &*queue.name)
+        };
+        if outcome.as_ref().is_ok_and(|reply| !reply.page.is_empty()) {
+            entry("operation.take").record_in_series(&self.broker, Repeats::Omitted);
+        }
+
+        let taken = match outcome {
+            Ok(reply) if reply.messages > 0 => entry("queue.taken").with("messages", reply.messages),
+            Err(error) if deletes => entry("queue.taken").with("error", error.code.word()),
+            _ => return,
+        };
+        taken.record_in_series(&self.broker, Repeats::Routine);
     }
 
     pub(super) async fn take_here(&self, queue: &QueueName, take: Take) -> Result<Reply> {

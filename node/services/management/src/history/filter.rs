@@ -78,7 +78,7 @@ impl Filter {
             |words: &str| entry.event.strip_prefix(words).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
         self.selects_node(&entry.node)
             && (self.user.is_none() || self.user == entry.user)
-            && (self.vhost.is_none() || self.vhost == entry.vhost)
+            && self.vhost.as_deref().is_none_or(|vhost| concerns(entry, vhost))
             && self.event.as_deref().is_none_or(begins_with)
             && self.since.as_ref().is_none_or(|since| entry.time >= *since)
             && self.until.as_ref().is_none_or(|until| entry.time < *until)
@@ -91,6 +91,12 @@ impl Filter {
         entries.truncate(self.limit);
         entries
     }
+}
+
+/// An operation on several virtual hosts lists them among its details.
+fn concerns(entry: &Entry, vhost: &str) -> bool {
+    let listed = entry.details.get("vhosts").and_then(Value::as_array);
+    entry.vhost.as_deref() == Some(vhost) || listed.is_some_and(|listed| listed.iter().any(|name| name == vhost))
 }
 
 fn mentions(entry: &Entry, text: &str) -> bool {

@@ -6,15 +6,17 @@
 mod entry;
 mod filter;
 mod nodes;
+mod operation;
 mod recorder;
 mod store;
 
-use serde_json::{Value, json};
+use serde_json::json;
 use warren_broker::Broker;
 
 pub use entry::Entry;
 pub use filter::Filter;
-pub use recorder::{AuditSink, DEFAULT_MAX_SIZE, MIN_SIZE, Recorder};
+pub use operation::{Operation, Repeats};
+pub use recorder::{AuditSink, DEFAULT_MAX_SIZE, MIN_SIZE, Recorder, store_without_broker};
 
 use crate::wire::{LOCAL_HISTORY, Request};
 use crate::{Error, Listing, Result, peers};
@@ -45,16 +47,4 @@ pub async fn list(broker: &Broker, filter: &Filter) -> Listing<Entry> {
 pub async fn for_peer(broker: &Broker, request: &Request) -> Result<Vec<Entry>> {
     let filter = request.args.get("filter").cloned().unwrap_or_default();
     recorder::read(broker, serde_json::from_value(filter).map_err(Error::internal)?).await
-}
-
-/// Records an operator's command that the metadata does not show, or not with its user. One that failed is recorded
-/// too, since it may have done a part of its work. `arguments` is an object without secrets.
-pub fn record_operation(broker: &Broker, command: &str, user: &str, mut arguments: Value, error: Option<&str>) {
-    if let Some(queue) = arguments.as_object_mut().and_then(|arguments| arguments.remove("queue")) {
-        arguments["name"] = queue;
-    }
-    if let Some(error) = error {
-        arguments["error"] = error.into();
-    }
-    broker.metadata().events().history.record(&format!("operation.{command}"), Some(user), || arguments);
 }

@@ -1,15 +1,16 @@
 //! Moves this node's entries from their backlogs to the disk and the audit file.
 
+use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use serde_json::json;
 use tokio::sync::{Mutex, Semaphore};
-use warren_broker::events::{Category, Events};
+use warren_broker::events::{Category, Events, History, Importance};
 use warren_broker::{Broker, Tasks, identity};
 
 use super::store::Store;
-use super::{Entry, Filter, nodes};
+use super::{Entry, Filter, Operation, nodes};
 use crate::{Code, Error, Result};
 
 /// The default of `history.max_size`.
@@ -17,6 +18,8 @@ pub const DEFAULT_MAX_SIZE: u64 = 20 << 20;
 /// Its least value, at which a segment still has room for the largest entry.
 pub const MIN_SIZE: u64 = 256 << 10;
 
+/// Below the node's own directory.
+const DIRECTORY: &str = "history";
 /// Pause after a write, in which further entries gather.
 const BATCH_DELAY: Duration = Duration::from_millis(100);
 /// Longest wait for the disk by a reader or a shutdown. It is below the timeout of a peer that asks.
@@ -58,7 +61,7 @@ impl Recorder {
         let shared = Arc::new(Shared {
             node: broker.name().to_owned(),
             events: Arc::clone(broker.metadata().events()),
-            store: Store::new(broker.config().data.join("history"), max_size),
+            store: Store::new(broker.config().data.join(DIRECTORY), max_size),
             audit,
             writer: Arc::default(),
             readers: Arc::new(Semaphore::new(MAX_READERS)),
@@ -109,13 +112,9 @@ impl Shared {
     fn write_waiting(&self, writer: &mut Writer) {
         let history = &self.events.history;
         for category in Category::ALL {
-            let entries = history.take(category).into_iter().map(|pending| Entry::new(pending, category, &self.node));
-            let lines: Vec<String> = entries.filter_map(|entry| serde_json::to_string(&entry).ok()).collect();
+            let lines = take_lines(history, category, &self.node, self.audit.as_ref());
             if lines.is_empty() {
                 continue;
-            }
-            if let Some(audit) = &self.audit {
-                lines.iter().for_each(|line| audit(line));
             }
 
             let stored = self.store.append(category, &lines);
@@ -133,6 +132,33 @@ impl Shared {
         if unreported > 0 && !writer.is_failing {
             writer.reported_drops += unreported;
             history.record("history.dropped", None, || json!({"entries": unreported}));
+        }
+    }
+}
+
+/// Takes the entries of a category as lines, and hands each to the audit file.
+fn take_lines(history: &History, category: Category, node: &str, audit: Option<&AuditSink>) -> Vec<String> {
+    let entries = history.take(category).into_iter().map(|pending| Entry::new(pending, category, node));
+    let lines: Vec<String> = entries.filter_map(|entry| serde_json::to_string(&entry).ok()).collect();
+    if let Some(audit) = audit {
+        lines.iter().for_each(|line| audit(line));
+    }
+    lines
+}
+
+/// Stores an operation on a node that has no [`Recorder`], since it boots or its app is stopped. Blocks, but does not
+/// sync: a reset restarts the process in a moment, and its reply must be sent before.
+pub fn store_without_broker(operation: Operation, node: &str, data: &Path, max_size: u64, audit: Option<&AuditSink>) {
+    let history = History::default();
+    operation.add_to(&history, Importance::Notable);
+
+    let store = Store::new(data.join(DIRECTORY), max_size).without_syncs();
+    for category in Category::ALL {
+        let lines = take_lines(&history, category, node, audit);
+        if !lines.is_empty()
+            && let Err(error) = store.append(category, &lines)
+        {
+            tracing::warn!(%error, "failed to write the history");
         }
     }
 }

@@ -22,11 +22,17 @@ struct Segment {
 pub(super) struct Store {
     directory: PathBuf,
     category_bytes: u64,
+    syncs: bool,
 }
 
 impl Store {
     pub fn new(directory: PathBuf, max_bytes: u64) -> Self {
-        Store { directory, category_bytes: max_bytes / Category::ALL.len() as u64 }
+        Store { directory, category_bytes: max_bytes / Category::ALL.len() as u64, syncs: true }
+    }
+
+    /// The same store, for a writer that must not wait for the disk.
+    pub fn without_syncs(self) -> Self {
+        Store { syncs: false, ..self }
     }
 
     fn path(&self, category: Category, number: u64) -> PathBuf {
@@ -79,8 +85,8 @@ impl Store {
         let mut file = File::options().create(true).append(true).mode(0o600).open(path)?;
         file.write_all(text.as_bytes())?;
 
-        // Clients cause these two all day, and their syncs would compete with those of messages.
-        if !matches!(category, Category::Topology | Category::Login) {
+        // Clients cause these all day, and their syncs would compete with those of messages.
+        if self.syncs && !matches!(category, Category::Topology | Category::Login | Category::Routine) {
             file.sync_data()?;
             if segment.bytes == 0 {
                 fs::sync_dir(&self.directory)?;

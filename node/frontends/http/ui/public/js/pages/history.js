@@ -18,6 +18,7 @@ const CATEGORIES = Object.entries({
   deletion: "Deletions and purges",
   topology: "Declarations and bindings",
   login: "Refused logins",
+  routine: "Expiry and temporary queues",
 });
 const AGES = Object.entries({ "": "Any time", "1h": "Last hour", "1d": "Last day", "7d": "Last week" });
 const BUILT_IN_USERS = new Map([
