@@ -21,3 +21,8 @@ fn the_history_and_the_tree_tell_who_changed_what() {
 fn logs_reach_syslog_and_the_exchange_and_never_stall_the_node() {
     pass("outputs");
 }
+
+#[test]
+fn a_setting_applies_or_is_named() {
+    pass("settings");
+}

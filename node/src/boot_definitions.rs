@@ -9,6 +9,7 @@ use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
 use warren_broker::Broker;
 use warren_broker::definitions::export::IMPORTED_HASH;
 use warren_broker::definitions::{Count, Document, Fault, ImportError};
+use warren_management::policy_effect;
 use warren_metastore::records::{GlobalParameter, Standby};
 
 use crate::config::settings::{self, DefinitionsHash};
@@ -95,6 +96,7 @@ impl Definitions {
             }
             tracing::info!(file = %path.display(), objects = imported.objects, "definitions were imported");
         }
+        policy_effect::all(broker).iter().for_each(policy_effect::Ineffective::log);
         if is_partial {
             // What waits would be forgotten if this node restarted first.
             return Ok(());

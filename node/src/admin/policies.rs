@@ -6,9 +6,9 @@ use warren_broker::operations::policy::{LIMITS, PolicySpec, SetError, VHOST_LIMI
 use warren_broker::policy::Kind;
 use warren_management::policies::{self, PolicyInfo};
 use warren_management::wire::Request;
-use warren_management::{access, vhosts};
+use warren_management::{access, policy_effect, vhosts};
 
-use super::response::{CommandResult, done, reply, rows_with_document, rows_with_json_text};
+use super::response::{CommandResult, done, reply, rows_with_document, rows_with_json_text, value};
 use super::{OPERATOR, invalid};
 
 pub async fn set(broker: &Broker, request: &Request, kind: Kind) -> CommandResult {
@@ -20,7 +20,12 @@ pub async fn set(broker: &Broker, request: &Request, kind: Kind) -> CommandResul
         priority: request.number("priority")?.unwrap_or(0),
         definition: request.document("definition")?,
     };
-    reply(broker.parameters().set_policy(OPERATOR, kind, spec).await)
+    broker.parameters().set_policy(OPERATOR, kind, spec).await?;
+
+    match policy_effect::check(broker, kind, &request.vhost, request.text("name")?) {
+        Some(ineffective) => value(json!({"warnings": [ineffective.describe()]})),
+        None => done(),
+    }
 }
 
 /// `list_policies_that_match`.

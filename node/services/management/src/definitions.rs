@@ -103,6 +103,7 @@ pub async fn import(
     for notice in &imported.notices {
         tracing::warn!("importing definitions: {notice}");
     }
+    crate::policy_effect::all(broker).iter().for_each(crate::policy_effect::Ineffective::log);
     tracing::info!(%actor, objects = imported.objects, "definitions were imported");
     Ok(ImportSummary { unchanged: false, objects: imported.objects, notices: imported.notices })
 }

@@ -37,6 +37,7 @@ pub mod node;
 pub mod peers;
 mod pid;
 pub mod policies;
+pub mod policy_effect;
 pub mod policy_preview;
 mod process;
 mod progress;

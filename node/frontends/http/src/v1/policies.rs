@@ -87,7 +87,13 @@ async fn put(call: Call, kind: Kind) -> Result {
     };
     let existed = !selected(&call, kind)?.is_empty();
     call.broker.parameters().set_policy(&call.actor(), kind, spec).await?;
-    stored(existed)
+
+    // RabbitMQ's response has no body, so the warning goes into a header.
+    let response = stored(existed)?;
+    Ok(match warren_management::policy_effect::check(&call.broker, kind, call.param("vhost"), call.param("name")) {
+        Some(found) => crate::reply::with_header(response, "warning", &format!("299 - \"policy {}\"", found.reason)),
+        None => response,
+    })
 }
 
 async fn preview(call: Call) -> Result {

@@ -65,6 +65,8 @@ pub enum Problem {
     FewReplicas,
     /// Bindings of headers exchanges have a list or a table as a value.
     ListInBinding,
+    /// A policy has keys without effect, or applies to none of its queues.
+    IneffectivePolicy,
     /// A node is drained.
     Maintenance,
     /// The cluster is a warm standby.
@@ -90,6 +92,7 @@ impl Problem {
         Problem::StandbyBehind,
         Problem::FewReplicas,
         Problem::ListInBinding,
+        Problem::IneffectivePolicy,
         Problem::Maintenance,
         Problem::Standby,
     ];
@@ -113,6 +116,7 @@ impl Problem {
             Problem::StandbyBehind => "standby_behind",
             Problem::FewReplicas => "few_replicas",
             Problem::ListInBinding => "list_in_binding",
+            Problem::IneffectivePolicy => "ineffective_policy",
             Problem::Maintenance => "maintenance",
             Problem::Standby => "standby",
         }
@@ -122,7 +126,11 @@ impl Problem {
     pub fn severity(self) -> Severity {
         match self {
             Problem::NoMetadataLeader | Problem::Alarm | Problem::Unavailable => Severity::Critical,
-            Problem::FewReplicas | Problem::ListInBinding | Problem::Maintenance | Problem::Standby => Severity::Info,
+            Problem::FewReplicas
+            | Problem::ListInBinding
+            | Problem::IneffectivePolicy
+            | Problem::Maintenance
+            | Problem::Standby => Severity::Info,
             _ => Severity::Warning,
         }
     }

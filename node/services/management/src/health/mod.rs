@@ -30,6 +30,7 @@ use network::Network;
 use warren_metastore::records::Binding;
 use warren_proto::ids::{GroupId, NodeId};
 
+use crate::policy_effect::Ineffective;
 use crate::standby::Lag;
 
 /// Queues that a finding or a node's summary names. The others are only counted.
@@ -49,6 +50,7 @@ pub struct Health {
     standby: Option<Lag>,
     /// The bindings of headers exchanges that have a list or a table as a value.
     compound_bindings: Vec<Binding>,
+    policies: Vec<Ineffective>,
 }
 
 #[derive(Debug)]
@@ -70,6 +72,7 @@ impl Health {
             unreplicated,
             standby: None,
             compound_bindings: Vec::new(),
+            policies: Vec::new(),
         }
     }
 

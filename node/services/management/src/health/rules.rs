@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use warren_broker::policy::Kind;
 use warren_metastore::records::QueueKind;
 
 use super::{Condition, Finding, Group, GroupName, Health, MAX_NAMED, Member, Node, NodeState, Outage, Problem};
@@ -35,6 +36,7 @@ impl Health {
         rules.redundancy();
         rules.standby();
         rules.bindings();
+        rules.policies();
 
         rules.found.sort_by_key(|finding| finding.problem);
         rules.found
@@ -112,6 +114,16 @@ impl<'a> Rules<'a> {
         let remedy = "To match any of several values, bind each one. To match every value, use a void one. See them:";
         let command = format!("warren ctl list_bindings -p {}", quoted(&first.vhost));
         self.add(Problem::ListInBinding, &[], &[], reason, remedy, command);
+    }
+
+    fn policies(&mut self) {
+        let Rules { health, is_visible, .. } = *self;
+        for policy in health.policies.iter().filter(|policy| is_visible(&policy.vhost)).take(MAX_NAMED) {
+            let listing = if policy.kind == Kind::Operator { "list_operator_policies" } else { "list_policies" };
+            let command = format!("warren ctl {listing} -p {}", quoted(&policy.vhost));
+            let remedy = "Set it again without those keys, or with one policy for each type of queue. Look at it with:";
+            self.add(Problem::IneffectivePolicy, &[], &[], format!("{}.", policy.describe()), remedy, command);
+        }
     }
 
     fn presence(&mut self, node: &Node) {

@@ -17,7 +17,7 @@ use crate::groups::{RaftState, Replicas};
 use crate::queues::{self, Selector};
 use crate::standby::Lag;
 use crate::wire::{LOCAL_FACTS, Request};
-use crate::{Process, Result, peers};
+use crate::{Process, Result, peers, policy_effect};
 
 /// The pauses before unsettled groups are asked about again. Followers learn a commit index within 100 ms.
 const PAUSES: [Duration; 2] = [Duration::from_millis(200), Duration::from_millis(800)];
@@ -32,8 +32,15 @@ impl Health {
         groups.extend(queues.iter().map(|queue| queue.group));
 
         let health = Health::survey_groups(process, &groups).await?;
+        let policies = policy_effect::all(broker);
         let compound_bindings = super::bindings::with_compound_values(broker);
-        Ok(Health { unreplicated: unreplicated(broker), standby: Lag::read(broker), compound_bindings, ..health })
+        Ok(Health {
+            unreplicated: unreplicated(broker),
+            standby: Lag::read(broker),
+            compound_bindings,
+            policies,
+            ..health
+        })
     }
 
     /// Surveys the nodes and some of the groups.

@@ -1,0 +1,213 @@
+//! Finds the keys of a policy that do nothing on what it names, or that keep it from applying at all.
+
+use warren_broker::Broker;
+use warren_broker::policy::Kind;
+use warren_metastore::projections::{Policies, View};
+use warren_metastore::records::{ApplyTo, Definition, Hold, OperatorPolicy, Policy, QueueKind};
+
+use Target::{Classic, Exchange, Quorum, Stream};
+
+/// Names that one call matches against patterns. Beyond them, a policy is judged by its `apply-to` alone.
+const MAX_MATCHES: usize = 200_000;
+
+/// What a policy can apply to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Target {
+    Classic,
+    Quorum,
+    Stream,
+    Exchange,
+}
+
+impl Target {
+    fn queue_kind(self) -> Option<QueueKind> {
+        match self {
+            Classic => Some(QueueKind::Classic),
+            Quorum => Some(QueueKind::Quorum),
+            Stream => Some(QueueKind::Stream),
+            Exchange => None,
+        }
+    }
+
+    fn plural(self) -> &'static str {
+        match self {
+            Classic => "classic queues",
+            Quorum => "quorum queues",
+            Stream => "streams",
+            Exchange => "exchanges",
+        }
+    }
+
+    /// Whether it would take a policy with this `apply-to` and these keys, if the name matched.
+    fn takes(self, apply_to: &ApplyTo, definition: Definition) -> bool {
+        let policies =
+            Policies::default().with_draft(Policy { apply_to: apply_to.clone(), definition, ..Policy::default() });
+        let applied = self.queue_kind().map_or_else(|| policies.of_exchange("x"), |kind| policies.of_queue("q", kind));
+        applied.policy.is_some()
+    }
+
+    /// Whether it acts on a key of a policy that it has taken.
+    fn acts_on(self, key: &str, value: &serde_json::Value) -> bool {
+        match key {
+            "max-in-memory-bytes" | "max-in-memory-length" | "queue-mode" | "queue-version" => false,
+            "alternate-exchange" => self == Exchange,
+            "overflow" if value == "reject-publish-dlx" => self == Classic,
+            "stream-filter-size-bytes" => self == Stream,
+            _ if key == "consumer-disconnected-timeout" || key.starts_with("delayed-retry-") => self == Quorum,
+            _ if key.contains("cache-") => self != Stream,
+            _ if key.ends_with("message-deduplication") => matches!(self, Classic | Quorum),
+            _ if key.starts_with("federation-") => true,
+            _ => self != Exchange,
+        }
+    }
+}
+
+/// A policy that does less than it says.
+#[derive(Debug)]
+pub struct Ineffective {
+    /// Its virtual host.
+    pub vhost: String,
+    /// Whether it is an operator policy.
+    pub kind: Kind,
+    /// Its name.
+    pub name: String,
+    /// What is wrong. It names keys, and none of the user's own text.
+    pub reason: String,
+}
+
+impl Ineffective {
+    /// A sentence without its full stop.
+    pub fn describe(&self) -> String {
+        let noun = if self.kind == Kind::Operator { "Operator policy" } else { "Policy" };
+        format!("{noun} '{}' in vhost '{}' {}", self.name.escape_debug(), self.vhost.escape_debug(), self.reason)
+    }
+
+    /// Warns in the node's log.
+    pub fn log(&self) {
+        tracing::warn!(policy = self.name, vhost = self.vhost, "policy {}", self.reason);
+    }
+}
+
+/// Judges all policies and operator policies.
+pub fn all(broker: &Broker) -> Vec<Ineffective> {
+    let view = broker.metadata().projections().load();
+    let mut vhosts: Vec<&str> = view.vhosts().map(|vhost| &*vhost.name).collect();
+    vhosts.sort_unstable();
+
+    let mut budget = MAX_MATCHES;
+    let mut found = Vec::new();
+    for vhost in vhosts {
+        for kind in [Kind::Policy, Kind::Operator] {
+            found
+                .extend(stored(&view, vhost, kind).iter().filter_map(|policy| judge(&view, kind, policy, &mut budget)));
+        }
+    }
+    found
+}
+
+/// Judges a policy that was just set, and logs the result.
+pub fn check(broker: &Broker, kind: Kind, vhost: &str, name: &str) -> Option<Ineffective> {
+    let view = broker.metadata().projections().load();
+    let policy = stored(&view, vhost, kind).into_iter().find(|policy| *policy.name == *name)?;
+    let mut budget = MAX_MATCHES;
+    judge(&view, kind, &policy, &mut budget).inspect(Ineffective::log)
+}
+
+fn stored(view: &View, vhost: &str, kind: Kind) -> Vec<Policy> {
+    match kind {
+        Kind::Policy => Policy::list(view.tree(), vhost).iter().flatten().map(|one| Policy::clone(one)).collect(),
+        Kind::Operator => {
+            OperatorPolicy::list(view.tree(), vhost).iter().flatten().map(|one| Policy::clone(one)).collect()
+        }
+    }
+}
+
+fn judge(view: &View, kind: Kind, policy: &Policy, budget: &mut usize) -> Option<Ineffective> {
+    let mut targets = vec![Classic, Quorum, Stream, Exchange];
+    targets.retain(|target| target.takes(&policy.apply_to, Definition::new()));
+    targets.retain(|target| kind == Kind::Policy || *target != Exchange);
+
+    // Most policies suit every type of queue that they allow, and then no name needs matching.
+    let has_doubt = |target: &Target| *target != Exchange && reason(policy, &[*target]).is_some();
+    let vhost = view.vhost(&policy.vhost)?;
+    if targets.iter().any(has_doubt)
+        && let Some(left) = budget.checked_sub(vhost.queue_count())
+    {
+        *budget = left;
+        let selecting = Policies::default().with_draft(Policy { definition: Definition::new(), ..policy.clone() });
+        let is_named = |target: &Target| {
+            let of_kind = vhost.queues().filter(|queue| Some(queue.kind) == target.queue_kind());
+            let mut declared = of_kind.filter(|queue| Hold::of_queue(&queue.name, queue.kind).is_none());
+            declared.any(|queue| selecting.of_queue(&queue.name, queue.kind).policy.is_some())
+        };
+        let named: Vec<Target> = warren_env::blocking::in_place(|| targets.iter().copied().filter(is_named).collect());
+        // A policy that names no queue yet may be meant for any type.
+        if !named.is_empty() {
+            targets.retain(|target| *target == Exchange || named.contains(target));
+        }
+    }
+
+    let reason = reason(policy, &targets)?;
+    Some(Ineffective { vhost: policy.vhost.to_string(), kind, name: policy.name.to_string(), reason })
+}
+
+/// What is wrong with a policy that names these targets.
+fn reason(policy: &Policy, targets: &[Target]) -> Option<String> {
+    let Policy { apply_to, definition, .. } = policy;
+    let (taking, refusing): (Vec<Target>, Vec<Target>) =
+        targets.iter().partition(|target| target.takes(apply_to, definition.clone()));
+
+    if !refusing.is_empty() && taking.iter().all(|target| *target == Exchange) {
+        let refusal = |target: &Target| {
+            let is_refused = |key: &str, value: &serde_json::Value| {
+                !target.takes(apply_to, Definition::from_iter([(key.to_owned(), value.clone())]))
+            };
+            format!("{} do not support {}", target.plural(), keys(definition, is_refused))
+        };
+        let refusals: Vec<String> = refusing.iter().map(refusal).collect();
+        return Some(format!("applies to none of the queues that it names: {}", refusals.join("; ")));
+    }
+
+    let idle = keys(definition, |key, value| !taking.iter().any(|target| target.acts_on(key, value)));
+    let names: Vec<&str> = taking.iter().map(|target| target.plural()).collect();
+    (!idle.is_empty() && !names.is_empty()).then(|| format!("sets {idle} without effect on {}", names.join(" or ")))
+}
+
+fn keys(definition: &Definition, selects: impl Fn(&str, &serde_json::Value) -> bool) -> String {
+    let selected = definition.iter().filter(|(key, value)| selects(key, value));
+    selected.map(|(key, _)| key.as_str()).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn judged(definition: Value, targets: &[Target]) -> String {
+        let policy = Policy { definition: definition.as_object().unwrap().clone(), ..Policy::default() };
+        reason(&policy, targets).unwrap_or_default()
+    }
+
+    #[test]
+    fn a_key_needs_an_effect_on_only_one_of_the_named_types() {
+        let all = [Classic, Quorum, Stream, Exchange];
+        for definition in [json!({"max-length": 1, "alternate-exchange": "x"}), json!({"delivery-limit": 1})] {
+            assert_eq!(judged(definition, &all), "");
+        }
+        assert_eq!(
+            judged(json!({"max-length": 1, "overflow": "reject-publish-dlx"}), &[Quorum]),
+            "sets overflow without effect on quorum queues"
+        );
+        assert_eq!(judged(json!({"max-length": 1}), &[Exchange]), "sets max-length without effect on exchanges");
+    }
+
+    #[test]
+    fn the_keys_that_exclude_every_queue_are_named() {
+        assert_eq!(
+            judged(json!({"delivery-limit": 1, "queue-mode": "lazy", "max-length": 1}), &[Classic, Quorum, Exchange]),
+            "applies to none of the queues that it names: classic queues do not support delivery-limit; \
+             quorum queues do not support queue-mode"
+        );
+    }
+}
