@@ -293,3 +293,19 @@ fn rabbitmq_config_is_read_unless_it_would_hide_other_settings() {
     let found = load_file(&without_extension.path().join("r"), &[]).unwrap();
     assert_eq!((found.files.len(), found.settings.handshake.heartbeat.as_secs()), (1, 1));
 }
+
+#[test]
+fn syslog_is_set_by_two_applications_in_either_order() {
+    let rabbit = "{rabbit, [{log, [{syslog, [{enabled, true}, {level, warning}]}]}]}";
+    let syslog = "{syslog, [{dest_host, {10,0,0,1}}, {dest_port, 601}, {protocol, {rfc5424, tcp}}, {app_name, mq}]}";
+    for terms in [format!("[{rabbit}, {syslog}]."), format!("[{syslog}, {rabbit}].")] {
+        let found = load_both("log.syslog.ip = 10.0.0.2\nlog.syslog.facility = user", &terms, "").unwrap();
+        let log = found.settings.log.syslog;
+        assert!(log.output.enabled && log.transport == syslog::Transport::Tcp, "{log:?}");
+        assert_eq!((&*log.server(), log.port, &*log.identity, log.facility), ("10.0.0.1", 601, "mq", 1));
+    }
+    assert_eq!(
+        twins("syslog", "{protocol, {rfc5424, tls, [{depth, 2}]}}"),
+        "log.syslog.protocol = rfc5424; log.syslog.transport = tls; log.syslog.ssl_options.depth = 2"
+    );
+}

@@ -99,7 +99,8 @@ impl<S: Subscriber> Layer<S> for Output {
             }
             Destination::Syslog { spool, settings } => {
                 let host = self.node.rsplit('@').next().unwrap_or_default();
-                for message in syslog::messages(settings, host, line.level, line.time, &text) {
+                let time = line.time.to_zoned_datetime(jiff::tz::TimeZone::system());
+                for message in syslog::messages(settings, host, line.level, &time, &text) {
                     spool.push(message);
                 }
             }

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use jiff::Timestamp;
+use jiff::ZonedDateTime;
 use tokio::io::AsyncWriteExt;
 use tokio::net::UdpSocket;
 use tracing::Level;
@@ -21,7 +21,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The messages for one event of the log. `text` has no control characters but tabs and line feeds.
-pub fn messages(settings: &Syslog, host: &str, level: Level, time: Timestamp, text: &str) -> Vec<String> {
+pub fn messages(settings: &Syslog, host: &str, level: Level, time: &ZonedDateTime, text: &str) -> Vec<String> {
     let severity = match level {
         Level::ERROR => 3,
         Level::WARN => 4,
@@ -32,9 +32,10 @@ pub fn messages(settings: &Syslog, host: &str, level: Level, time: Timestamp, te
     let identity = &settings.identity;
     let pid = std::process::id();
     let header = match settings.protocol() {
+        // This format has no zone, so servers take its time as local (RFC 3164, 4.1.2).
         Protocol::Rfc3164 => format!("<{priority}>{} {host} {identity}[{pid}]:", time.strftime("%b %e %H:%M:%S")),
         Protocol::Rfc5424 => {
-            format!("<{priority}>1 {} {host} {identity} {pid} - -", time.strftime("%Y-%m-%dT%H:%M:%S%.6fZ"))
+            format!("<{priority}>1 {} {host} {identity} {pid} - -", time.timestamp().strftime("%Y-%m-%dT%H:%M:%S%.6fZ"))
         }
     };
 
@@ -141,10 +142,11 @@ mod tests {
 
     #[test]
     fn each_line_is_a_bounded_message_unless_lines_are_kept_together() {
-        let format = |settings: &Syslog, text: &str| messages(settings, "h", Level::WARN, Timestamp::UNIX_EPOCH, text);
+        let time = jiff::Timestamp::UNIX_EPOCH.to_zoned_datetime(jiff::tz::offset(9).to_time_zone());
+        let format = |settings: &Syslog, text: &str| messages(settings, "h", Level::WARN, &time, text);
         let pid = std::process::id();
 
-        let header = format!("<28>Jan  1 00:00:00 h rabbitmq-server[{pid}]:");
+        let header = format!("<28>Jan  1 09:00:00 h rabbitmq-server[{pid}]:");
         assert_eq!(format(&Syslog::default(), "a\n b"), [format!("{header} a"), format!("{header}  b")]);
         assert!(format(&Syslog::default(), &"é".repeat(9000))[0].len() <= MAX_MESSAGE_BYTES);
 

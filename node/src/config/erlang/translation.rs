@@ -251,6 +251,17 @@ impl Translation<'_> {
                 Some(("rabbit_logger_text_fmt", _)) => self.set(place, term, "plaintext"),
                 _ => self.ignore(place, term),
             },
+            (Shape::SyslogProtocol, _, Some([protocol, transport, options @ ..]), _) if options.len() <= 1 => {
+                self.scalar(place, protocol);
+                self.scalar(&self.descend(place, "transport"), transport);
+                match options.first().filter(|options| options.list().is_none_or(|items| !items.is_empty())) {
+                    Some(options) if transport.atom() == Some("tls") => {
+                        self.walk(&self.descend(place, "ssl_options"), options);
+                    }
+                    Some(options) => self.ignore(&place.join("socket_options"), options),
+                    None => {}
+                }
+            }
             (Shape::Passphrase, ..) => match term.pair() {
                 Some(("file", path)) => {
                     self.expect(place, term, path.name().map(|path| format!("file:{path}")), "a path")

@@ -26,6 +26,7 @@ const APPLICATIONS: &[(&str, &str)] = &[
     ("rabbitmq_shovel", "shovel"),
     ("rabbitmq_web_dispatch", "http_dispatch"),
     ("ssl", "ssl"),
+    ("syslog", "syslog"),
 ];
 
 /// By application: the path of a setting, and its twin. A `*` in the twin is what the path's pattern left open.
@@ -62,6 +63,7 @@ const RENAMED: &[(&str, &[(&str, &str)])] = &[
             ("log.exchange.enabled", "log.exchange"),
             ("log.file.date|size|count", "log.file.rotation.*"),
             ("log.file.file", "log.file"),
+            ("log.syslog.enabled", "log.syslog"),
             ("log_root", "log.dir"),
             (
                 "message_interceptors.rabbit_msg_interceptor_routing_node",
@@ -171,6 +173,21 @@ const RENAMED: &[(&str, &[(&str, &str)])] = &[
         ],
     ),
     ("rabbitmq_shovel", &[("shovels", "shovel.static")]),
+    (
+        "syslog",
+        &[
+            ("app_name", "log.syslog.identity"),
+            ("dest_host", "log.syslog.host"),
+            // No such term exists. The row makes `dest_host` replace both keys of the server.
+            ("dest_host.ip", "log.syslog.ip"),
+            ("dest_port", "log.syslog.port"),
+            ("facility", "log.syslog.facility"),
+            ("multiline_mode", "log.syslog.multiline_mode"),
+            ("protocol", "log.syslog.protocol"),
+            ("protocol.ssl_options", "log.syslog.ssl_options"),
+            ("protocol.transport", "log.syslog.transport"),
+        ],
+    ),
 ];
 
 /// How a term becomes lines, where it is not a single value, a list of them or a property list.
@@ -200,6 +217,8 @@ pub enum Shape {
     First,
     /// `{Module, Options}` of a log's formatter.
     Formatter,
+    /// `Protocol`, `{Protocol, Transport}` or `{Protocol, Transport, Options}`.
+    SyslogProtocol,
     /// `"text"` or `{file, Path}`.
     Passphrase,
     /// `{Name, Type, Value}` or `{Name, Value}` for each property.
@@ -239,6 +258,7 @@ const SHAPES: &[(&str, Shape)] = &[
     ("listeners.tcp|ssl", Shape::Listeners),
     ("load_definitions|total_memory_available_override_value", Shape::Optional),
     ("log.console|file|exchange|syslog.formatter", Shape::Formatter),
+    ("log.syslog.protocol", Shape::SyslogProtocol),
     ("loopback_users", Shape::Set(&[], "none")),
     ("management.cors.max_age", Shape::Optional),
     ("management.load_definitions|path_prefix", Shape::Optional),
