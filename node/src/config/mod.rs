@@ -7,6 +7,7 @@
 mod auth;
 pub mod components;
 mod discovery;
+mod discovery_variables;
 mod encrypted;
 mod env_file;
 pub mod environment;
@@ -124,6 +125,7 @@ pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Conf
         peer_port_given |= name == "peer.port" || name == "distribution.listener.port_range.min";
     }
     let kubernetes = (draft.discovery == discovery::Backend::Kubernetes).then(|| draft.kubernetes.clone());
+    warnings.extend(discovery_variables::report(draft.discovery, &assignments, environment));
     let misspelt = std::mem::take(&mut draft.misspelt);
     let ports_in_files = draft.listeners.is_set();
     let tls = std::mem::take(&mut draft.tls);
