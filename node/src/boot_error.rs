@@ -39,6 +39,8 @@ pub enum BootError {
     Start(#[from] StartError),
     #[error("failed to import definitions: {0}")]
     Import(#[from] ImportError),
+    #[error("failed to create the user or the virtual hosts of Bitnami's variables: {0}")]
+    Provision(warren_broker::operations::admin::AdminError),
     #[error("failed to mark the node as initialized: {0}")]
     Initialized(io::Error),
     #[error(transparent)]
@@ -54,7 +56,7 @@ impl BootError {
             | LogFile(error)
             | Initialized(error) => exit_of(error),
             Import(error) if matches!(error.kind, ImportFailure::NoQuorum | ImportFailure::Timeout) => Exit::Timeout,
-            RegistrySettings(_) => Exit::Config,
+            RegistrySettings(_) | Provision(_) => Exit::Config,
             Discovery(_) => Exit::Timeout,
             Listen(ListenError::Unusable(..)) => Exit::Unavailable,
             Signals(_) => Exit::Software,

@@ -70,6 +70,15 @@ pub fn check(configuration: &Configuration) -> Result<(), FirstBootError> {
     Ok(())
 }
 
+/// Records that the secret is that of Bitnami's variable, before the node has data: one with data ignores it otherwise.
+pub fn note_secret(Configuration { data_dir, node, bitnami, .. }: &Configuration) -> io::Result<()> {
+    let own = node_dir(data_dir, node);
+    if bitnami.has_secret && !has_node(&own) {
+        std::fs::File::create(own.join(crate::config::bitnami::SECRET_MARKER))?.sync_all()?;
+    }
+    Ok(())
+}
+
 /// Records that the node has data.
 pub fn complete(configuration: &Configuration) -> io::Result<()> {
     marker(configuration).map_or(Ok(()), |marker| std::fs::File::create(marker)?.sync_all())

@@ -20,6 +20,7 @@ mod output;
 mod admin;
 mod allocator;
 mod app;
+mod bitnami;
 mod boot_definitions;
 mod boot_error;
 mod cli;

@@ -190,6 +190,7 @@ impl Server {
         let data = DataDir::open(dir, node, configuration.pid_file.as_deref())?;
         data_dir::create_private(&configuration.settings.queues_dir(node, &data.node))?;
         prepare_streams(&configuration, &data.node)?;
+        first_boot::note_secret(&configuration).map_err(BootError::Initialized)?;
         let log_file =
             logging::start(&configuration.settings.log, &dir.join("log"), node.as_str()).map_err(BootError::LogFile)?;
         report_ignored(&configuration);
@@ -433,6 +434,9 @@ impl Server {
         hangup: &mut Signal,
     ) -> Result<Transition, BootError> {
         let settings = &self.configuration.settings;
+        if state.identity.cluster.is_none() {
+            crate::bitnami::provision(&self.configuration, broker).await.map_err(BootError::Provision)?;
+        }
         first_boot::complete(&self.configuration).map_err(BootError::Initialized)?;
         let shovels = warren_shovel::Service::start(broker, settings.shovel.clone());
         let standby = warren_standby::Service::start(broker, Arc::new(warren_standby::HttpDialer));

@@ -204,11 +204,15 @@ impl Call<'_> {
 
     /// Users and permissions.
     async fn users(self) -> Handled {
-        let Call { broker, command, request, vhost, .. } = self;
+        let Call { state, broker, command, request, vhost, .. } = self;
         let arg = |name: &str| request.text(name);
 
         let outcome = match command {
             "list_users" => rows(management::access::users(broker)?),
+            "add_user" if crate::bitnami::has_made(&state.configuration, broker, arg("user")?) => {
+                reply(broker.accounts().set_password(OPERATOR, arg("user")?, access::password(request)?).await)
+            }
+            "delete_user" if crate::bitnami::has_replaced(&state.configuration, broker, arg("user")?) => done(),
             "add_user" => reply(broker.accounts().add_user(OPERATOR, arg("user")?, access::password(request)?).await),
             "change_password" => {
                 reply(broker.accounts().set_password(OPERATOR, arg("user")?, access::password(request)?).await)

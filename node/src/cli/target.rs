@@ -15,6 +15,7 @@ use warren_raft::transport::{CallError, CallReplies, CallTarget, client_call};
 
 use super::arguments::Globals;
 use super::error::InputError;
+use crate::config::bitnami::Bitnami;
 use crate::config::environment::{self, Environment};
 use crate::config::settings::{NodeName, PEER_PORT};
 use crate::config::{self, Overrides};
@@ -63,11 +64,20 @@ pub enum Failure {
 impl Target {
     /// The node that options and environment name.
     pub fn new(globals: &Globals, environment: &Environment<'_>) -> Result<Self, InputError> {
+        let overrides = Overrides {
+            data_dir: globals.data_dir.clone(),
+            node: globals.node.clone(),
+            long_names: globals.long_names,
+            ..Overrides::default()
+        };
+        let bitnami = Bitnami::detect(&overrides, environment);
+        let read = |name: &str| bitnami.variable(name);
+        let environment = &Environment::new(&read);
+
         let long = globals.long_names || environment.flag("USE_LONGNAME");
         let name = globals.node.clone().or_else(|| environment.value("NODENAME"));
         let node = NodeName::parse(name.as_deref().unwrap_or("rabbit"), &environment::host_name(long))
             .map_err(|error| InputError::InvalidNodeName(error.into()))?;
-        let overrides = Overrides { data_dir: globals.data_dir.clone(), ..Overrides::default() };
         let data_dir = config::data_dir(&overrides, environment);
         let is_directed = globals.address.is_some() || data_dir::node_dir(&data_dir, &node).exists();
         let local = if is_directed { None } else { local_cluster_node(name.as_deref(), &data_dir) };

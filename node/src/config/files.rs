@@ -117,7 +117,8 @@ impl Files {
         }
     }
 
-    fn add(&mut self, path: &Path, environment: &Environment<'_>, problems: &mut Vec<Problem>) {
+    /// Reads one more file.
+    pub(super) fn add(&mut self, path: &Path, environment: &Environment<'_>, problems: &mut Vec<Problem>) {
         let text = match self.enter(path) {
             Ok(text) => text,
             Err(why) => return problems.push(Problem::new(Origin::File(path.to_owned()), why)),

@@ -5,6 +5,7 @@
 //! is accepted with one warning; an unknown key is an error.
 
 mod auth;
+pub mod bitnami;
 pub mod components;
 mod discovery;
 mod discovery_variables;
@@ -87,6 +88,8 @@ pub struct Configuration {
     pub translation: Vec<String>,
     /// RabbitMQ's default data directory, if the node has neither a configuration nor a data directory of its own.
     pub rabbitmq_data_dir: Option<PathBuf>,
+    /// What Bitnami's variables ask for beside settings.
+    pub bitnami: bitnami::Provisions,
     /// Where the enabled plugins are listed.
     pub plugin_source: plugins::PluginSource,
     /// The settings.
@@ -107,8 +110,15 @@ pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Conf
     let script = env_file::EnvFile::load(rabbitmq.as_deref(), environment, &mut findings.problems);
     let read = |name: &str| script.variable(name, environment);
     let environment = &Environment::new(&read);
+    let bitnami = bitnami::Bitnami::detect(overrides, environment);
+    let read = |name: &str| bitnami.variable(name);
+    let environment = &Environment::new(&read);
     let mut files = Files::load(Path::new("/etc"), overrides, environment, &mut findings.problems);
+    if takes_over {
+        bitnami.add_files(&mut files, &mut findings.problems);
+    }
     let (twins, arguments) = files.translate(environment, takes_over, &mut findings);
+    let has_bitnami_user = bitnami.add_lines(&mut files.assignments, &mut findings);
     let plugin_source = plugins::PluginSource::new(&files, environment);
     let Files { paths: files, mut assignments, .. } = files;
     let Findings { problems, warnings, .. } = &mut findings;
@@ -156,9 +166,12 @@ pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Conf
     let queues = settings.queues_dir(&node, &own);
     let streams = settings.streams_dir(&node, &own);
     let directories = variables::Directories { node: own, queues, streams, is_chosen };
-    for variable in script.unread.iter().chain(&variables::unread(environment, takes_over)) {
+    bitnami.join(&mut settings, &node, &mut findings);
+    let unread = variables::unread(environment, takes_over);
+    for variable in script.unread.iter().chain(&unread).filter(|variable| !bitnami.has_taken(variable)) {
         variable.report(&directories, &mut findings);
     }
+    let bitnami = bitnami.finish(has_bitnami_user, &mut findings);
     let requires_peer_tls = settings.tls.peers.as_ref().is_some_and(|tls| tls.is_required());
     arguments.report_flags(secret.as_deref(), requires_peer_tls, &mut findings);
     let Findings { mut problems, first_boot, mut warnings } = findings;
@@ -178,6 +191,7 @@ pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Conf
         files,
         translation: twins.iter().map(|twin| format!("{}  # {}", twin.redacted(), twin.origin)).collect(),
         rabbitmq_data_dir: is_in_place.then(|| "/var/lib/rabbitmq".into()),
+        bitnami,
         plugin_source,
         settings,
         in_force: in_force::list(&written, &warnings),

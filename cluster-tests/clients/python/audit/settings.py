@@ -1,5 +1,9 @@
 """A setting applies, or is named."""
 
+import signal
+
+from audit.nodes import wait
+
 
 def test_a_policy_that_misses_its_queues_is_set_with_a_warning_and_a_finding(node):
     def findings():
@@ -16,3 +20,31 @@ def test_a_policy_that_misses_its_queues_is_set_with_a_warning_and_a_finding(nod
 
     node.api("PUT", "queues/%2F/orders.eu", {"durable": True, "arguments": {"x-queue-type": "quorum"}})
     assert findings() == []
+
+
+def test_two_containers_for_bitnamis_image_form_a_cluster_in_their_volumes(nodes):
+    first, second, _ = nodes
+    login = "user:hunter2"
+    first.environment |= {"RABBITMQ_PASSWORD": "hunter2", "RABBITMQ_VHOSTS": "a b"}
+    second.environment |= {"RABBITMQ_NODE_TYPE": "queue-disc", "RABBITMQ_CLUSTER_NODE_NAME": "rabbit@127.0.0.1"}
+    for node, host in [(second, "127.0.0.2"), (first, "127.0.0.1")]:
+        node.name = f"rabbit@{host}"
+        node.server = node.server[:-2]
+        (node.home / "mnesia").mkdir()
+        del node.environment["WARREN_DATA_DIR"], node.environment["WARREN_ERLANG_COOKIE"]
+        node.environment |= {"RABBITMQ_VOLUME_DIR": str(node.home), "RABBITMQ_NODE_NAME": node.name, "RABBITMQ_ERL_COOKIE": "shared"}
+        node.configure(f"peer.ip = {host}", f"peer.port = {first.peer}")
+        node.start()
+    for node in (first, second):
+        node.await_listeners()
+        assert (node.home / "mnesia" / node.name).is_dir()
+
+    second.api("GET", "whoami", status=401)
+    wait(lambda: [grant["vhost"] for grant in second.api("GET", "permissions", login=login)] == ["/", "a", "b"])
+    first.ctl("add_user", "user", "hunter2")
+    first.ctl("delete_user", "guest")
+
+    # It has data now, and must still take the secret of the variable.
+    second.stop(signal.SIGTERM)
+    second.boot()
+    assert len(second.api("GET", "nodes", login=login)) == 2

@@ -1,0 +1,39 @@
+//! What the start script of Bitnami's image does to a new broker, and what other start scripts expect of it.
+
+use warren_broker::Broker;
+use warren_broker::operations::admin::{AdminError, Password, VhostChange};
+use warren_management::Actor;
+use warren_metastore::records::Permission;
+
+use crate::config::Configuration;
+
+/// Creates the virtual hosts of `RABBITMQ_VHOSTS`, and the user if the definitions had none. For a node's first boot.
+pub async fn provision(configuration: &Configuration, broker: &Broker) -> Result<(), AdminError> {
+    let defaults = &configuration.settings.defaults;
+    let accounts = broker.accounts();
+    let has_users = broker.metadata().projections().peek().users().next().is_some();
+    if configuration.bitnami.has_user && !has_users {
+        accounts.put_user(&Actor::Operator, &defaults.user, Password::Plain(&defaults.pass), &defaults.tags).await?;
+    }
+
+    for vhost in configuration.bitnami.vhosts.iter().filter(|vhost| broker.metadata().vhost(vhost).is_none()) {
+        accounts.add_vhost(&Actor::Operator, vhost, &VhostChange::default()).await?;
+        if broker.metadata().user(&defaults.user).is_some() {
+            accounts.set_permissions(&Actor::Operator, Permission::full(&defaults.user, vhost)).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether a user is as Bitnami's variables made it. A start script that reads the same variables adds it again.
+pub fn has_made(configuration: &Configuration, broker: &Broker, name: &str) -> bool {
+    let defaults = &configuration.settings.defaults;
+    configuration.bitnami.has_user
+        && defaults.user == name
+        && broker.metadata().user(name).is_some_and(|user| user.verify(defaults.pass.as_bytes()))
+}
+
+/// Whether a user is missing since Bitnami's variables made another in its place. Such a script may delete it.
+pub fn has_replaced(configuration: &Configuration, broker: &Broker, name: &str) -> bool {
+    configuration.bitnami.has_user && name == "guest" && broker.metadata().user(name).is_none()
+}

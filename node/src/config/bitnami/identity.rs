@@ -1,0 +1,86 @@
+//! The name, directory and secret of a node under Bitnami's variables. A node that has data keeps all three: with
+//! others it would come back empty, or be refused by its peers.
+
+use std::path::{Path, PathBuf};
+
+use super::Bitnami;
+use crate::config::environment::host_name;
+use crate::config::settings::NodeName;
+use crate::config::{self, Origin, Overrides, Problem};
+use crate::data_dir::{has_node, node_dir};
+
+/// A file in the directory of a node whose secret has been `RABBITMQ_ERL_COOKIE` since its first boot.
+pub const SECRET_MARKER: &str = "uses-erl-cookie";
+/// The value of `RABBITMQ_MNESIA_BASE` that Warren's image sets, and which thus is nobody's choice.
+const IMAGE_DATA_DIR: &str = "/var/lib/rabbitmq/mnesia";
+/// The name in Bitnami's volume, which does not follow the host name of a container that is made anew.
+const DEFAULT_NAME: &str = "rabbit@localhost";
+/// The name without any variable, to which the host name is added.
+const USUAL_NAME: &str = "rabbit";
+
+/// Each is `None` where RabbitMQ's own variable or default applies.
+#[derive(Default)]
+pub(super) struct Identity {
+    pub name: Option<String>,
+    pub data_dir: Option<PathBuf>,
+    pub secret: Option<String>,
+    pub warnings: Vec<Problem>,
+}
+
+impl Identity {
+    pub fn choose(bitnami: &Bitnami<'_>, overrides: &Overrides) -> Self {
+        let Some(volume) = &bitnami.volume else { return Identity::default() };
+        let environment = bitnami.environment;
+        let usual_dir = config::data_dir(overrides, environment);
+        let is_chosen = overrides.data_dir.is_some()
+            || environment.value("DATA_DIR").is_some()
+            || environment.raw("WARREN_MNESIA_BASE").is_some()
+            || environment.value("MNESIA_BASE").is_some_and(|dir| dir != IMAGE_DATA_DIR);
+        let mounted = Some(volume.join("mnesia")).filter(|dir| dir.is_dir());
+        let volume = mounted.clone().filter(|_| !is_chosen);
+
+        // A new node takes the first of the names and of the directories, and one with data keeps its own.
+        let own_name = environment.value("NODENAME");
+        let given_name = bitnami.take("NODE_NAME");
+        let mut names: Vec<String> = overrides.node.iter().chain(&own_name).cloned().collect();
+        if own_name.is_none() {
+            names.extend(given_name.iter().map(|(name, _)| name.clone()));
+            names.extend(volume.iter().map(|_| DEFAULT_NAME.to_owned()));
+            names.push(USUAL_NAME.to_owned());
+        }
+        let directories: Vec<&Path> = volume.iter().chain([&usual_dir]).map(PathBuf::as_path).collect();
+
+        let host = host_name(overrides.long_names || environment.flag("USE_LONGNAME"));
+        let directory_of = |name: &str, dir: &Path| Some(node_dir(dir, &NodeName::parse(name, &host).ok()?));
+        let mut candidates = directories.iter().flat_map(|&dir| names.iter().map(move |name| (name, dir)));
+        let existing = candidates.find(|(name, dir)| directory_of(name, dir).is_some_and(|own| has_node(&own)));
+        let (name, dir) = existing.unwrap_or((&names[0], directories[0]));
+
+        let had_other_secret =
+            existing.is_some() && !directory_of(name, dir).is_some_and(|own| own.join(SECRET_MARKER).exists());
+        let own_secret = environment.value("ERLANG_COOKIE");
+        let given_secret = bitnami.take("ERL_COOKIE");
+        let secret = given_secret.clone().filter(|_| own_secret.is_none() && !had_other_secret);
+
+        let mut warnings = Vec::new();
+        let mut warn = |origin, text: String| warnings.push(Problem::new(origin, text));
+        if let Some((_, origin)) = given_name.filter(|(given, _)| given != name) {
+            warn(origin, format!("NODE_NAME has no effect: the node has data or a NODENAME as `{name}`"));
+        }
+        if let Some((_, origin)) =
+            given_secret.filter(|(given, _)| secret.is_none() && own_secret.as_ref() != Some(given))
+        {
+            warn(origin, "ERL_COOKIE has no effect: the node has a secret; ERLANG_COOKIE replaces it".to_owned());
+        }
+        if let Some(mounted) = mounted.filter(|mounted| !dir.starts_with(mounted)) {
+            warn(Origin::File(mounted), format!("this volume is not used: the data is in {}", dir.display()));
+        }
+
+        Identity {
+            name: (own_name.is_none() && name != USUAL_NAME).then(|| name.clone()),
+            data_dir: (dir != usual_dir).then(|| dir.to_owned()),
+            secret: secret.map(|(secret, _)| secret),
+            warnings,
+        }
+    }
+}

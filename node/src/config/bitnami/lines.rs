@@ -1,0 +1,200 @@
+//! Turns Bitnami's variables into the `key = value` lines that say the same, so that values are checked in one place.
+
+use super::Bitnami;
+use crate::config::problem::Findings;
+use crate::config::syntax::Assignment;
+use crate::config::{Origin, Problem};
+
+/// The beginnings of keys, and in capitals the variables, that outrank a line. Its own key always does.
+type Rivals = &'static [&'static str];
+
+const MANAGEMENT: Rivals = &["management.listener", "management.ssl"];
+const DEFINITIONS: Rivals = &["management.load_definitions", "definitions.local.path"];
+
+/// Variables whose value is that of a key.
+const PLAIN: &[(&str, &str, Rivals)] = &[
+    ("CLUSTER_PARTITION_HANDLING", "cluster_partition_handling", &[]),
+    ("DISK_FREE_ABSOLUTE_LIMIT", "disk_free_limit.absolute", &["disk_free_limit"]),
+    ("DISK_FREE_RELATIVE_LIMIT", "disk_free_limit.relative", &["disk_free_limit"]),
+    ("NODE_PORT_NUMBER", "listeners.tcp.default", &["listeners.tcp", "NODE_IP_ADDRESS", "NODE_PORT"]),
+    ("VHOST", "default_vhost", &["DEFAULT_VHOST"]),
+];
+
+impl Bitnami<'_> {
+    /// Puts the lines before those of the files. Returns whether they give the default user's password.
+    pub(in crate::config) fn add_lines(&self, own: &mut Vec<Assignment>, findings: &mut Findings) -> bool {
+        if self.volume.is_none() {
+            return false;
+        }
+
+        let mut lines = Lines { bitnami: self, own, added: Vec::new(), findings };
+        for &(name, key, rivals) in PLAIN {
+            lines.copy(name, key, rivals);
+        }
+        lines.definitions();
+        let has_user = lines.user();
+        lines.listeners();
+        lines.memory();
+        lines.ldap();
+
+        let mut all = lines.added;
+        all.append(own);
+        *own = all;
+        has_user
+    }
+}
+
+struct Lines<'a> {
+    bitnami: &'a Bitnami<'a>,
+    /// The lines of the files.
+    own: &'a [Assignment],
+    added: Vec<Assignment>,
+    findings: &'a mut Findings,
+}
+
+impl Lines<'_> {
+    /// The name and value of the variable or line that outranks `key`.
+    fn rival(&self, key: &str, rivals: Rivals) -> Option<(String, String)> {
+        let variable = |name: &&str| Some(((*name).to_owned(), self.bitnami.environment.value(name)?));
+        let outranks = |name: String| name == key || rivals.iter().any(|rival| name.starts_with(rival));
+        let line = self.own.iter().rfind(|line| outranks(line.name()));
+        rivals.iter().find_map(variable).or_else(|| line.map(|line| (line.name(), line.value.clone())))
+    }
+
+    fn push(&mut self, key: &str, value: &str, origin: &Origin) {
+        let key = key.split('.').map(str::to_owned).collect();
+        self.added.push(Assignment { key, value: value.to_owned(), origin: origin.clone() });
+    }
+
+    /// Adds a line and returns true, unless it is outranked.
+    fn add(&mut self, key: &str, value: &str, origin: &Origin, rivals: Rivals) -> bool {
+        let Some((rival, rival_value)) = self.rival(key, rivals) else {
+            self.push(key, value, origin);
+            return true;
+        };
+        if rival_value != value {
+            self.findings.warnings.push(Problem::new(origin.clone(), format!("has no effect, since {rival} is set")));
+        }
+        false
+    }
+
+    fn copy(&mut self, name: &str, key: &str, rivals: Rivals) -> bool {
+        self.bitnami.take(name).is_some_and(|(value, origin)| self.add(key, &value, &origin, rivals))
+    }
+
+    fn has(&self, key: &str) -> bool {
+        self.own.iter().chain(&self.added).any(|line| line.name() == key)
+    }
+
+    fn definitions(&mut self) {
+        let Some((true, origin)) = self.bitnami.switch("LOAD_DEFINITIONS", self.findings) else { return };
+        let (path, origin) =
+            self.bitnami.take("DEFINITIONS_FILE").unwrap_or(("/app/load_definition.json".to_owned(), origin));
+        self.add("load_definitions", &path, &origin, DEFINITIONS);
+    }
+
+    fn user(&mut self) -> bool {
+        let has_password = self.copy("PASSWORD", "default_pass", &["DEFAULT_PASS"]);
+        let is_named = self.copy("USERNAME", "default_user", &["DEFAULT_USER"]);
+        let own_name = self.rival("default_user", &["DEFAULT_USER"]).map(|(_, name)| name);
+        let mut name = own_name.or_else(|| Some(self.bitnami.get("USERNAME")?.0));
+        let origin = Origin::Environment("RABBITMQ_PASSWORD".to_owned());
+        if has_password && name.is_none() {
+            self.push("default_user", "user", &origin);
+            name = Some("user".to_owned());
+        }
+
+        // Everybody knows Bitnami's default password, and that of guest is no better under another name.
+        let is_settled = has_password
+            || self.rival("default_pass", &["DEFAULT_PASS"]).is_some()
+            || self.has("load_definitions")
+            || self.rival("load_definitions", DEFINITIONS).is_some()
+            || self.bitnami.seed().is_some();
+        if !is_settled {
+            let list = if is_named { &mut self.findings.first_boot } else { &mut self.findings.warnings };
+            list.push(Problem::new(origin, "is not set, and Bitnami's default password is not assumed"));
+        }
+
+        if let Some((is_open, origin)) = self.bitnami.switch("MANAGEMENT_ALLOW_WEB_ACCESS", self.findings) {
+            // A line of this list replaces its default, and an older node may still have the user guest.
+            if self.rival("loopback_users", &["loopback_users"]).is_none() {
+                self.push("loopback_users.guest", "true", &origin);
+            }
+            // A name may have dots. A line of a file for the same user comes later, and so wins.
+            let key = vec!["loopback_users".to_owned(), name.unwrap_or_else(|| "guest".to_owned())];
+            self.added.push(Assignment { key, value: (!is_open).to_string(), origin });
+        }
+        has_password
+    }
+
+    fn listeners(&mut self) {
+        let has_certificate = self.tls("SSL", "ssl_options");
+        if has_certificate || self.has("ssl_options.certfile") {
+            self.tls_port("NODE_SSL_PORT_NUMBER", "listeners.ssl.default", has_certificate.then_some("5671"));
+        }
+
+        // As in Bitnami's image, the management API has either TLS or none.
+        if self.tls("MANAGEMENT_SSL", "management.ssl") {
+            self.tls_port("MANAGEMENT_SSL_PORT_NUMBER", "management.ssl.port", Some("15671"));
+            self.copy("MANAGEMENT_BIND_IP", "management.ssl.ip", &[]);
+        } else {
+            self.copy("MANAGEMENT_PORT_NUMBER", "management.tcp.port", MANAGEMENT);
+            self.copy("MANAGEMENT_BIND_IP", "management.tcp.ip", MANAGEMENT);
+        }
+    }
+
+    /// Returns whether the variables give a certificate. Without one, the others are left to be reported.
+    fn tls(&mut self, variables: &str, keys: &str) -> bool {
+        if self.bitnami.get(&format!("{variables}_CERTFILE")).is_none() {
+            return false;
+        }
+        for option in ["cacertfile", "certfile", "depth", "keyfile", "password", "verify"] {
+            self.copy(&format!("{variables}_{}", option.to_uppercase()), &format!("{keys}.{option}"), &[]);
+        }
+        if let Some((on, origin)) = self.bitnami.switch(&format!("{variables}_FAIL_IF_NO_PEER_CERT"), self.findings) {
+            self.add(&format!("{keys}.fail_if_no_peer_cert"), &on.to_string(), &origin, &[]);
+        }
+        true
+    }
+
+    fn tls_port(&mut self, name: &str, key: &str, default: Option<&str>) {
+        let rivals: Rivals = if key.starts_with("listeners") { &["listeners.ssl"] } else { &["management.listener"] };
+        if !self.copy(name, key, rivals)
+            && self.rival(key, rivals).is_none()
+            && let Some(port) = default
+        {
+            self.push(key, port, &Origin::Environment(format!("RABBITMQ_{name}")));
+        }
+    }
+
+    /// The limit is a size, a fraction or a percentage.
+    fn memory(&mut self) {
+        let Some((text, origin)) = self.bitnami.take("VM_MEMORY_HIGH_WATERMARK") else { return };
+        let (kind, value) = match text.strip_suffix('%').and_then(|percent| percent.parse::<f64>().ok()) {
+            Some(percent) => ("relative", (percent / 100.0).to_string()),
+            None if text.parse::<f64>().is_ok_and(|number| number <= 1.0) => ("relative", text),
+            None => ("absolute", text),
+        };
+        let rivals = &["vm_memory_high_watermark."];
+        self.add(&format!("vm_memory_high_watermark.{kind}"), &value, &origin, rivals);
+    }
+
+    fn ldap(&mut self) {
+        let Some((true, origin)) = self.bitnami.switch("ENABLE_LDAP", self.findings) else { return };
+        if self.add("auth_backends.1", "ldap", &origin, &["auth_backends"]) {
+            self.push("auth_backends.2", "internal", &origin);
+        }
+
+        if let Some((servers, origin)) = self.bitnami.take("LDAP_SERVERS") {
+            let servers = servers.split([',', ';', ' ']).filter(|server| !server.is_empty());
+            for (server, number) in servers.zip(1_usize..) {
+                self.add(&format!("auth_ldap.servers.{number}"), server, &origin, &["auth_ldap.servers"]);
+            }
+        }
+        self.copy("LDAP_SERVERS_PORT", "auth_ldap.port", &[]);
+        self.copy("LDAP_USER_DN_PATTERN", "auth_ldap.user_dn_pattern", &[]);
+        if let Some((true, origin)) = self.bitnami.switch("LDAP_TLS", self.findings) {
+            self.add("auth_ldap.use_ssl", "true", &origin, &["auth_ldap.use_starttls"]);
+        }
+    }
+}

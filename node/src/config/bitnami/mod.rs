@@ -1,0 +1,219 @@
+//! The variables and directories of Bitnami's image, so that its Compose files work with Warren's.
+//!
+//! Applications use names such as `RABBITMQ_USERNAME` for their own purposes, so these variables count only beside
+//! Bitnami's password variable or its volume. They rank below all of RabbitMQ's own variables and keys.
+
+mod identity;
+mod lines;
+#[cfg(test)]
+mod tests;
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use super::environment::Environment;
+use super::files::{self, Files};
+use super::problem::Findings;
+use super::settings::{NodeName, Seed, Settings};
+use super::variables::Unread;
+use super::{Origin, Overrides, Problem};
+use identity::Identity;
+pub use identity::SECRET_MARKER;
+
+/// Holds `mnesia` and `conf`, unless `RABBITMQ_VOLUME_DIR` names another directory.
+const VOLUME: &str = "/bitnami/rabbitmq";
+/// The other place where configuration is mounted.
+const INSTALLED_CONF: &str = "/opt/bitnami/rabbitmq/etc/rabbitmq";
+
+/// Variables that draw a warning unless something has taken them. The rest are in the table of replaced variables.
+const OTHERS: &[&str] = &[
+    "CLUSTER_NODE_NAME",
+    "CLUSTER_REBALANCE",
+    "COMMUNITY_PLUGINS",
+    "DEFINITIONS_FILE",
+    "FORCE_BOOT",
+    "LDAP_SERVERS",
+    "LDAP_SERVERS_PORT",
+    "LDAP_TLS",
+    "LDAP_USER_DN_PATTERN",
+    "MANAGEMENT_PORT_NUMBER",
+    "MANAGEMENT_SSL_PORT_NUMBER",
+    "NODE_SSL_PORT_NUMBER",
+    "UPDATE_PASSWORD",
+];
+
+/// What is left to do once the configuration is read.
+#[derive(Clone, Debug, Default)]
+pub struct Provisions {
+    /// Whether the default user's password is that of `RABBITMQ_PASSWORD`.
+    pub has_user: bool,
+    /// Further virtual hosts of a new cluster.
+    pub vhosts: Vec<String>,
+    /// Whether the secret is that of `RABBITMQ_ERL_COOKIE`.
+    pub has_secret: bool,
+}
+
+/// The environment of a container that was made for Bitnami's image.
+pub struct Bitnami<'a> {
+    environment: &'a Environment<'a>,
+    /// `None` if nothing suggests that image.
+    volume: Option<PathBuf>,
+    identity: Identity,
+    /// The variables that were applied or reported, without their prefix.
+    taken: RefCell<BTreeSet<String>>,
+    /// Files of `NAME_FILE` variables that cannot be read.
+    unreadable: RefCell<Vec<Problem>>,
+}
+
+impl<'a> Bitnami<'a> {
+    /// Looks for the password variable and the volume. Without either, all methods do nothing.
+    pub fn detect(overrides: &Overrides, environment: &'a Environment<'a>) -> Self {
+        let given = |name: &str| environment.raw(name).filter(|value| !value.is_empty());
+        let volume = PathBuf::from(given("RABBITMQ_VOLUME_DIR").unwrap_or_else(|| VOLUME.to_owned()));
+        let is_meant =
+            ["RABBITMQ_PASSWORD", "RABBITMQ_PASSWORD_FILE"].iter().any(|name| given(name).is_some()) || volume.is_dir();
+
+        let mut bitnami = Bitnami {
+            environment,
+            volume: is_meant.then_some(volume),
+            identity: Identity::default(),
+            taken: RefCell::default(),
+            unreadable: RefCell::default(),
+        };
+        bitnami.identity = Identity::choose(&bitnami, overrides);
+        bitnami
+    }
+
+    /// A variable by its full name, where Bitnami's stand in for those of RabbitMQ.
+    pub fn variable(&self, name: &str) -> Option<String> {
+        let stand_in = match name {
+            "RABBITMQ_NODENAME" => self.identity.name.clone(),
+            "RABBITMQ_MNESIA_BASE" => self.identity.data_dir.as_ref().map(|dir| dir.display().to_string()),
+            "RABBITMQ_ERLANG_COOKIE" => self.identity.secret.clone(),
+            "RABBITMQ_ENABLED_PLUGINS" => self.plugins(),
+            _ => None,
+        };
+        stand_in.or_else(|| self.environment.raw(name))
+    }
+
+    /// The value of `RABBITMQ_<name>`, or the content of the file that `RABBITMQ_<name>_FILE` names, which wins.
+    fn get(&self, name: &str) -> Option<(String, Origin)> {
+        self.volume.as_ref()?;
+        let given = |full: String| {
+            let value = self.environment.raw(&full).filter(|value| !value.is_empty())?;
+            Some((value, Origin::Environment(full)))
+        };
+        let Some((path, origin)) = given(format!("RABBITMQ_{name}_FILE")) else {
+            return given(format!("RABBITMQ_{name}"));
+        };
+
+        let why = match files::read(Path::new(&path)).map(|text| text.trim_end_matches('\n').to_owned()) {
+            Ok(value) if !value.is_empty() => return Some((value, origin)),
+            Ok(_) => "the file is empty".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        let problem = Problem::new(origin, format!("{path}: {why}"));
+        let mut unreadable = self.unreadable.borrow_mut();
+        if !unreadable.contains(&problem) {
+            unreadable.push(problem);
+        }
+        None
+    }
+
+    /// Like [`get`](Self::get), for a caller that applies the variable or says why it does not.
+    fn take(&self, name: &str) -> Option<(String, Origin)> {
+        self.taken.borrow_mut().insert(name.to_owned());
+        self.get(name)
+    }
+
+    /// Takes a variable that says yes or no.
+    fn switch(&self, name: &str, findings: &mut Findings) -> Option<(bool, Origin)> {
+        let (text, origin) = self.take(name)?;
+        match text.to_ascii_lowercase().as_str() {
+            "yes" | "true" | "1" => Some((true, origin)),
+            "no" | "false" | "0" => Some((false, origin)),
+            _ => {
+                findings.first_boot.push(Problem::new(origin, "expected yes or no"));
+                None
+            }
+        }
+    }
+
+    fn conf_directories(&self) -> Vec<PathBuf> {
+        let both = self.volume.iter().flat_map(|volume| [volume.join("conf"), INSTALLED_CONF.into()]);
+        both.filter(|directory| directory.is_dir()).collect()
+    }
+
+    /// `RABBITMQ_PLUGINS` replaces the list that the image comes with.
+    fn plugins(&self) -> Option<String> {
+        let is_listed = self.environment.given("ENABLED_PLUGINS").is_some()
+            || self.environment.get("ENABLED_PLUGINS_FILE").is_some()
+            || self.conf_directories().iter().any(|directory| directory.join("enabled_plugins").exists());
+        if is_listed {
+            return None;
+        }
+        Some(format!("rabbitmq_prometheus,{}", self.take("PLUGINS")?.0.replace(';', ",")))
+    }
+
+    /// Reads the files that are mounted where Bitnami's image looks for them.
+    pub(super) fn add_files(&self, files: &mut Files, problems: &mut Vec<Problem>) {
+        for directory in self.conf_directories().into_iter().rev() {
+            for path in ["rabbitmq.conf", "custom.conf", "advanced.config"].map(|name| directory.join(name)) {
+                if files::may_exist(&path) && !files.paths.contains(&path) {
+                    files.add(&path, self.environment, problems);
+                }
+            }
+            files.directories.insert(0, directory);
+        }
+    }
+
+    /// Has a blank node wait for the node that `RABBITMQ_CLUSTER_NODE_NAME` names, and join it.
+    pub(super) fn join(&self, settings: &mut Settings, node: &NodeName, findings: &mut Findings) {
+        let Some((name, origin)) = self.seed() else { return };
+        let cluster = &mut settings.cluster;
+        let finds_peers = !cluster.seeds.is_empty() || !cluster.pods.is_empty();
+        if finds_peers || cluster.dns.is_some() || cluster.registry.is_some() {
+            return;
+        }
+
+        self.take("CLUSTER_NODE_NAME");
+        match NodeName::parse(&name, node.host()) {
+            Ok(seed) if seed == *node => {}
+            Ok(seed) => {
+                cluster.pods = [seed, node.clone()].map(|node| Seed { node, port: settings.peer.port }).into();
+            }
+            Err(why) => findings.first_boot.push(Problem::new(origin, why)),
+        }
+    }
+
+    /// In Bitnami's clusters, the node of the type `stats` is the one that the others join.
+    fn seed(&self) -> Option<(String, Origin)> {
+        self.get("CLUSTER_NODE_NAME").filter(|_| self.get("NODE_TYPE").is_none_or(|(kind, _)| kind != "stats"))
+    }
+
+    /// Whether a variable of the table of replaced ones needs no report from there.
+    pub(super) fn has_taken(&self, variable: &Unread) -> bool {
+        self.volume.is_some()
+            && variable.origin == Origin::Environment(format!("RABBITMQ_{}", variable.name))
+            && self.taken.borrow().contains(&variable.name)
+    }
+
+    /// Reports what has no effect. `has_user` is what [`add_lines`](Self::add_lines) returned.
+    pub(super) fn finish(&self, has_user: bool, findings: &mut Findings) -> Provisions {
+        let vhosts = self.take("VHOSTS").map(|(names, _)| names).unwrap_or_default();
+        for name in OTHERS.iter().filter(|name| !self.taken.borrow().contains(**name)) {
+            if let Some((_, origin)) = self.get(name).filter(|(value, _)| !["no", "false"].contains(&value.as_str())) {
+                findings.warnings.push(Problem::new(origin, format!("{name} has no effect")));
+            }
+        }
+        if let Some((_, origin)) = self.get("NODE_TYPE").filter(|(kind, _)| kind != "stats" && kind != "queue-disc") {
+            findings.warnings.push(Problem::new(origin, "NODE_TYPE has no effect: every node keeps its data on disk"));
+        }
+        findings.warnings.extend(self.identity.warnings.iter().cloned());
+        findings.first_boot.append(&mut self.unreadable.borrow_mut());
+
+        let vhosts = vhosts.split_whitespace().map(str::to_owned).collect();
+        Provisions { has_user, vhosts, has_secret: self.identity.secret.is_some() }
+    }
+}
