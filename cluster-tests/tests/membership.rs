@@ -406,3 +406,21 @@ fn nodes_that_join_at_once_all_come_in() {
         (rows.len() == 4 && rows.iter().all(|row| row["Membership"] == "voter")).then_some(())
     });
 }
+
+#[test]
+fn nodes_form_one_cluster_from_a_list_that_has_none_of_their_exact_names() {
+    // The list spells the hosts differently, and leaves out the node that sorts first.
+    let mut cluster = Setup::new().lay_out(3);
+    for node in cluster.iter() {
+        node.configure(|text| {
+            let kept = text.lines().filter(|line| !line.contains("classic_config.nodes.1 "));
+            kept.map(|line| line.replace("@localhost:", "@127.0.0.1:") + "\n").collect()
+        });
+    }
+    cluster.start_all();
+    wait_cluster(&cluster.iter().collect::<Vec<_>>());
+
+    cluster.kill_all();
+    cluster.start_all();
+    wait_for("a cluster without findings", SOON, || cluster[0].ctl(&["check_health"]).status.success().then_some(()));
+}

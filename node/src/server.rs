@@ -297,6 +297,10 @@ impl Server {
         let purpose = "inter-node and CLI tool communication";
         let tls = settings.tls.peers.as_ref().map(|tls| tls.acceptor().clone());
         state.add_listener(Listening { tls, ..Listening::new(node_config.peer_listen, "clustering", purpose) });
+        // A list that does not name a member is only for finding a cluster: its entries need not be the nodes' names.
+        if state.identity.cluster.is_some() && node_config.peers.iter().all(|peer| peer.name != node_config.name) {
+            node_config.peers.clear();
+        }
         for contact in contacts(&node_config.data) {
             if !node_config.peers.iter().any(|peer| peer.name == contact.name) {
                 node_config.peers.push(contact);

@@ -147,7 +147,7 @@ pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Conf
         if let Some(kubernetes) = kubernetes {
             kubernetes.finish(&mut settings, node, environment, problems, warnings);
         }
-        own_seed(&mut settings, node, peer_port_given, &files, warnings);
+        own_seed(&mut settings, node, peer_port_given);
         tls.finish(&mut settings, node, &assignments, problems, warnings);
     }
     settings.plugins = plugin_source.load(settings.tls.clients.is_some(), problems, warnings);
@@ -400,26 +400,12 @@ fn finish(mut draft: Draft, problems: &mut Vec<Problem>, warnings: &mut Vec<Prob
     settings
 }
 
-/// The list of seeds holds this node too, else it is ignored; and its port there is the one to listen on.
-fn own_seed(
-    settings: &mut Settings,
-    node: &NodeName,
-    peer_port_given: bool,
-    files: &[PathBuf],
-    warnings: &mut Vec<Problem>,
-) {
-    if settings.cluster.seeds.is_empty() {
-        return;
-    }
+/// If the list of seeds names this node, its port there is the one to listen on, unless `peer.port` says otherwise.
+fn own_seed(settings: &mut Settings, node: &NodeName, peer_port_given: bool) {
     match settings.cluster.seeds.iter_mut().find(|seed| seed.node == *node) {
         Some(own) if peer_port_given => own.port = settings.peer.port,
         Some(own) => settings.peer.port = own.port,
-        None => {
-            settings.cluster.seeds.clear();
-            let origin = Origin::File(files.last().cloned().unwrap_or_default());
-            let text = format!("cluster_formation.classic_config.nodes does not name `{node}` itself and is ignored");
-            warnings.push(Problem::new(origin, text));
-        }
+        None => {}
     }
 }
 

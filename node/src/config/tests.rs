@@ -329,10 +329,10 @@ fn the_environment_gives_ports_users_and_secrets() {
 }
 
 #[test]
-fn a_seed_list_without_this_node_is_ignored_with_a_warning() {
+fn a_seed_list_without_this_node_is_kept() {
     let found = load_text("cluster_formation.classic_config.nodes.1 = other@localhost\n", &[]).unwrap();
-    assert!(found.settings.cluster.seeds.is_empty());
-    assert_eq!(found.warnings.len(), 1);
+    assert_eq!(found.settings.cluster.seeds.len(), 1);
+    assert!(found.warnings.is_empty());
 }
 
 #[test]

@@ -74,7 +74,7 @@ pub(super) async fn join(boot: &mut Boot, host: &Host<MetaMachine>) -> Result<Ar
 
 /// Finds or forms the cluster, and creates this node's member of the metadata group if it has none.
 async fn join_or_form(boot: &mut Boot, own: &Peer, host: &Host<MetaMachine>) -> Result<Cluster, StartError> {
-    let Boot { identity, config, transport, metadata, flags, callers, .. } = boot;
+    let Boot { identity, config, transport, metadata, flags, callers, hello, .. } = boot;
     let callers = Some(&**callers).filter(|_| !contacts::was_reset(&config.data));
     let known = identity.cluster.clone();
     let returns = known.is_some();
@@ -92,7 +92,7 @@ async fn join_or_form(boot: &mut Boot, own: &Peer, host: &Host<MetaMachine>) -> 
         None => match formation::find_cluster(
             identity,
             own,
-            Candidates { discovery: &config.discovery, peers: &mut config.peers, callers },
+            Candidates { discovery: &config.discovery, peers: &mut config.peers, callers, hello },
             config.discovery_pause,
             &config.flags.forced,
             transport,

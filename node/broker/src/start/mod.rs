@@ -260,7 +260,8 @@ impl Boot {
             limits::USED,
         ]);
         flags.register_calls(&calls);
-        let hello = HelloService::register(&identity, Arc::clone(&flags), &calls);
+        let founder = config.discovery.founder(&config.name, &config.peers);
+        let hello = HelloService::register(&identity, founder, Arc::clone(&flags), &calls);
         let cluster = identity.cluster.as_ref().map(|cluster| cluster.id);
         let clock = ClusterClock::open(config.data.clone(), cluster, transport.clone(), &calls);
         transport.on_call(calls.clone());

@@ -110,6 +110,11 @@ impl Introduction for Callers {
 
     fn verify_handshake(&self, name: &str, version: &str, said: &[u8]) -> Result<(), Incompatibility> {
         self.inner.verify_handshake(name, version, said)?;
+        // A node calls itself if its list has it under another name.
+        if name == self.own.name {
+            return Ok(());
+        }
+
         let fields: Value = serde_json::from_slice(said).unwrap_or_default();
         if let Some(address) = fields[ADDRESS].as_str() {
             self.announced.lock().insert(name.to_owned(), address.to_owned());
@@ -120,7 +125,6 @@ impl Introduction for Callers {
         let guess = || Some(format!("{}:{}", name.split_once('@')?.1, self.own.address.rsplit_once(':')?.1));
         let mut heard = self.heard.lock();
         if let Some(address) = fields[ADDRESS].as_str().map(str::to_owned).or_else(guess)
-            && name != self.own.name
             && heard.len() < MAX_CALLERS
         {
             heard.insert(name.to_owned(), address);

@@ -7,11 +7,14 @@ use warren_raft::transport::Transport;
 use super::callers::Callers;
 use super::dns;
 use super::formation::{Hello, Peer};
+use super::hello::HelloService;
+use super::identity_file::NodeIdentity;
 
 /// How the list of peers was obtained.
 #[derive(Debug, Clone)]
 pub enum Discovery {
-    /// The list of peers is fixed. The node that sorts first forms the cluster with all others.
+    /// The list of peers is fixed, and need not name this node. The node that sorts first forms the cluster with all
+    /// others.
     Static,
     /// Like `Static`, but the list is resolved again in each round.
     Dns {
@@ -26,6 +29,14 @@ pub enum Discovery {
     Seed(String),
     /// A registry keeps the list up to date, and chooses the node that forms the cluster, alone.
     Registry(watch::Receiver<Listing>),
+}
+
+impl Discovery {
+    /// The node that the node `me` expects to form the cluster, if its list is fixed.
+    pub fn founder(&self, me: &str, peers: &[Peer]) -> Option<String> {
+        let first = peers.iter().map(|peer| peer.name.as_str()).fold(me, Ord::min);
+        matches!(self, Discovery::Static).then(|| first.to_owned())
+    }
 }
 
 /// What a registry last said.
@@ -45,6 +56,8 @@ pub struct Candidates<'a> {
     pub peers: &'a mut Vec<Peer>,
     /// The nodes that dial this one. `None` after a reset: an operator wants the node out of its cluster.
     pub callers: Option<&'a Callers>,
+    /// Tells the others which node this one waits for.
+    pub hello: &'a HelloService,
 }
 
 impl Candidates<'_> {
@@ -71,6 +84,35 @@ impl Candidates<'_> {
         }
     }
 
+    /// Gives the entries of a fixed list the names of the nodes that replied at their addresses, where they mean those
+    /// nodes. Returns whether the list has changed.
+    pub(super) fn correct_names(
+        &mut self,
+        identity: &NodeIdentity,
+        misnamed: &[(Peer, Hello)],
+        me: &Peer,
+        transport: &Transport,
+    ) -> bool {
+        if !matches!(self.discovery, Discovery::Static) {
+            return false;
+        }
+
+        let mut peers = self.peers.clone();
+        for (entry, hello) in misnamed {
+            if is_alias(entry, hello, &peers, identity) {
+                tracing::info!(entry = entry.name, node = hello.name, "node list has a node under another name");
+                peers.retain(|peer| peer != entry);
+                peers.push(Peer { name: hello.name.clone(), address: entry.address.clone() });
+            }
+        }
+
+        let has_changed = peers != *self.peers;
+        if has_changed {
+            self.replace(peers, me, transport);
+        }
+        has_changed
+    }
+
     /// The other initial members, if this node is to form the cluster now. All `hellos` are of blank nodes.
     pub(super) fn other_initial_members<'h>(&self, me: &Peer, hellos: &'h [Hello]) -> Option<&'h [Hello]> {
         if let Discovery::Seed(seed) = self.discovery {
@@ -79,8 +121,7 @@ impl Candidates<'_> {
         if let Discovery::Registry(listing) = self.discovery {
             return listing.borrow().may_form.then_some(&[]);
         }
-        let mut others = self.peers.iter().filter(|peer| peer.name != me.name);
-        others.all(|peer| me.name < peer.name && has_replied(peer, hellos)).then_some(hellos)
+        is_founder(&me.name, self.peers, hellos).then_some(hellos)
     }
 
     /// Adds the callers whose cluster has this node as a member. Returns whether there are any.
@@ -97,12 +138,16 @@ impl Candidates<'_> {
     }
 
     /// The nodes that formation waits for.
-    pub(super) fn missing(&self, me: &Peer, hellos: &[Hello]) -> Vec<&str> {
+    pub(super) fn missing<'s>(&'s self, me: &Peer, hellos: &'s [Hello]) -> Vec<&'s str> {
         if let Discovery::Seed(seed) = self.discovery {
             return vec![seed];
         }
         let missing = self.peers.iter().filter(|peer| peer.name != me.name && !has_replied(peer, hellos));
-        missing.map(|peer| peer.name.as_str()).collect()
+        let founders = hellos.iter().filter_map(|hello| other_founder(hello, &me.name, self.peers));
+        let mut names: Vec<&str> = missing.map(|peer| peer.name.as_str()).chain(founders).collect();
+        names.sort_unstable();
+        names.dedup();
+        names
     }
 
     /// Ends the search: stops dialling nodes that were only guessed.
@@ -121,9 +166,94 @@ impl Candidates<'_> {
             transport.set_peer(NodeId::of_name(&new.name), &new.name, &new.address);
         }
         *self.peers = peers;
+        self.hello.expect_founder(self.discovery.founder(&me.name, self.peers));
     }
 }
 
 fn has_replied(peer: &Peer, hellos: &[Hello]) -> bool {
     hellos.iter().any(|hello| hello.name == peer.name)
+}
+
+/// Whether `me` sorts first in its list, and all others have replied and wait for it.
+fn is_founder(me: &str, peers: &[Peer], hellos: &[Hello]) -> bool {
+    let mut others = peers.iter().filter(|peer| peer.name != me);
+    others.all(|peer| me < peer.name.as_str() && has_replied(peer, hellos))
+        && hellos.iter().all(|hello| other_founder(hello, me, peers).is_none())
+}
+
+/// The node that may form a cluster with the sender of `hello` and without `me`: the sender itself, or one that `me`
+/// does not ask. Any other node that it waits for is judged by its own reply.
+fn other_founder<'h>(hello: &'h Hello, me: &str, peers: &[Peer]) -> Option<&'h str> {
+    let founder = hello.founder.as_deref()?;
+    let is_asked = founder == me || peers.iter().any(|peer| peer.name == founder);
+    (founder == hello.name || !is_asked).then_some(founder)
+}
+
+/// Whether an entry of the list `peers` means the node of another name that replied at its address: this very node, or
+/// one whose host is spelt differently.
+fn is_alias(entry: &Peer, hello: &Hello, peers: &[Peer], identity: &NodeIdentity) -> bool {
+    // If a node has an entry of its own, a second one that leads to it is a wrong address of some other node.
+    if peers.iter().any(|peer| peer.name == hello.name) {
+        return false;
+    }
+    if hello.name == identity.name {
+        return hello.incarnation == identity.incarnation;
+    }
+    entry.name.split('@').next() == hello.name.split('@').next()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn list(names: &str) -> Vec<Peer> {
+        names.split_whitespace().map(|name| Peer { name: name.to_owned(), address: "h:25672".to_owned() }).collect()
+    }
+
+    fn hello(name: &str, incarnation: u64, founder: Option<String>) -> Hello {
+        serde_json::from_value(json!({"name": name, "incarnation": incarnation, "founder": founder})).unwrap()
+    }
+
+    /// Those of the blank nodes `a`, `b` and `c` that form a cluster, if they have these lists.
+    fn founders(lists: [&str; 3]) -> Vec<&'static str> {
+        let nodes: Vec<(&'static str, Vec<Peer>)> = ["a", "b", "c"].into_iter().zip(lists.map(list)).collect();
+        let founds = |me: &str, peers: &[Peer]| {
+            let asked = nodes.iter().filter(|(name, _)| *name != me && peers.iter().any(|peer| peer.name == *name));
+            let hellos: Vec<Hello> =
+                asked.map(|(name, peers)| hello(name, 1, Discovery::Static.founder(name, peers))).collect();
+            is_founder(me, peers, &hellos)
+        };
+        nodes.iter().filter(|(name, peers)| founds(name, peers)).map(|(name, _)| *name).collect()
+    }
+
+    #[test]
+    fn nodes_with_different_lists_have_one_founder() {
+        assert_eq!(founders(["a b c", "a b c", "a b c"]), ["a"]);
+        assert_eq!(founders(["b c", "a c", "a b"]), ["a"]);
+        assert_eq!(founders(["a b c", "a b c", "b c"]), ["a"]);
+        assert_eq!(founders(["a b", "a b", "a b"]), ["a"]);
+
+        // The others do not know the node that sorts first.
+        assert_eq!(founders(["b c", "b c", "b c"]), ["b"]);
+        assert_eq!(founders(["a b c", "b c", "b c"]), ["b"]);
+        assert_eq!(founders(["c", "b c", "b c"]), ["b"]);
+        assert_eq!(founders(["c", "c", ""]), ["c"]);
+    }
+
+    #[test]
+    fn an_entry_means_the_node_at_its_address_only_if_nothing_speaks_against_it() {
+        let identity = NodeIdentity { name: "mq@a".into(), incarnation: 1, cluster: None, has_databases: false };
+        let first_means = |names: &str, name: &str, incarnation: u64| {
+            let peers = list(names);
+            is_alias(&peers[0], &hello(name, incarnation, None), &peers, &identity)
+        };
+        assert!(first_means("mq@a.example mq@b.example", "mq@a", 1));
+        assert!(first_means("mq@10.0.0.2 mq@a", "mq@b", 2));
+
+        assert!(!first_means("mq@b mq@a", "mq@a", 1), "a wrong address leads back to this node");
+        assert!(!first_means("mq@b", "mq@a", 2), "another node has this one's name");
+        assert!(!first_means("mq@b", "test@b", 2), "another node has the port");
+    }
 }

@@ -6,6 +6,9 @@
 //! incarnations that replied; the others hear of it in their next round. So however the nodes are started they form one
 //! cluster, and a node whose data was wiped, which has a new incarnation, can never pass for its old self: it has to
 //! join.
+//!
+//! The nodes' lists need not be equal. Each blank node says which node it waits for, and a node founds the cluster only
+//! if all on its list wait for it, directly or through each other. So no node is counted in by two founders.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -68,6 +71,10 @@ pub struct Hello {
     /// The names of its cluster's nodes, as far as it knows.
     #[serde(default)]
     pub nodes: BTreeSet<String>,
+    /// The node that it expects to form the cluster, which may be itself. Only a blank node with a fixed list says so,
+    /// and releases before 0.5 do not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub founder: Option<String>,
 }
 
 /// A node asks to become a member.
@@ -135,7 +142,13 @@ pub async fn find_cluster(
     loop {
         let peers = candidates.peers.clone();
         let others: Vec<&Peer> = peers.iter().filter(|p| p.name != me.name).collect();
-        let hellos = ask_all(&others, transport).await;
+        let (hellos, misnamed) = ask_all(&others, transport).await;
+        if candidates.correct_names(identity, &misnamed, me, transport) {
+            continue;
+        }
+        for (peer, hello) in &misnamed {
+            warn_of_unexpected(peer, hello);
+        }
 
         let member = hellos.iter().find_map(|hello| Some((hello, hello.cluster.as_ref()?)));
         if let Some((hello, cluster)) = member {
@@ -241,20 +254,26 @@ pub async fn join_again(
     }
 }
 
-async fn ask_all(others: &[&Peer], transport: &Transport) -> Vec<Hello> {
+/// The replies of the nodes that have the expected name, and the entries at whose address a node of another name
+/// replied.
+async fn ask_all(others: &[&Peer], transport: &Transport) -> (Vec<Hello>, Vec<(Peer, Hello)>) {
     let mut asking = tokio::task::JoinSet::new();
     for peer in others {
         let transport = transport.clone();
         let peer = (*peer).clone();
-        asking.spawn(async move { ask(&peer, &transport).await });
+        asking.spawn(async move { identify(&peer, &transport).await.map(|hello| (peer, hello)) });
     }
+
     let mut hellos = Vec::new();
+    let mut misnamed = Vec::new();
     while let Some(reply) = asking.join_next().await {
-        if let Ok(Ok(hello)) = reply {
-            hellos.push(hello);
+        match reply {
+            Ok(Ok((peer, hello))) if hello.name == peer.name => hellos.push(hello),
+            Ok(Ok(other)) => misnamed.push(other),
+            Ok(Err(_)) | Err(_) => {}
         }
     }
-    hellos
+    (hellos, misnamed)
 }
 
 /// Why a node did not say who it is.
@@ -271,6 +290,21 @@ pub enum NoHello {
 /// What the node at a peer's address says about itself, if it is that peer.
 #[warren_env::boxed]
 pub async fn ask(peer: &Peer, transport: &Transport) -> Result<Hello, NoHello> {
+    let hello = identify(peer, transport).await?;
+    if hello.name != peer.name {
+        warn_of_unexpected(peer, &hello);
+        return Err(NoHello::Unknown);
+    }
+    Ok(hello)
+}
+
+fn warn_of_unexpected(peer: &Peer, hello: &Hello) {
+    tracing::warn!(address = peer.address, expected = peer.name, found = hello.name, "unexpected node at peer address");
+}
+
+/// What the node at a peer's address says about itself, whatever its name. It may be this node.
+#[warren_env::boxed]
+pub async fn identify(peer: &Peer, transport: &Transport) -> Result<Hello, NoHello> {
     let target = CallTarget::Address(peer.address.clone());
     let reply = async {
         let replies = transport.call(target, HELLO, Bytes::new(), HELLO_TIMEOUT).await?;
@@ -289,17 +323,10 @@ pub async fn ask(peer: &Peer, transport: &Transport) -> Result<Hello, NoHello> {
         }
     };
 
-    match serde_json::from_slice::<Hello>(&bytes) {
-        Ok(hello) if hello.name == peer.name => return Ok(hello),
-        Ok(hello) => tracing::warn!(
-            address = peer.address,
-            expected = peer.name,
-            found = hello.name,
-            "unexpected node at peer address"
-        ),
-        Err(error) => tracing::warn!(peer = peer.name, %error, "failed to decode peer reply"),
-    }
-    Err(NoHello::Unknown)
+    serde_json::from_slice(&bytes).map_err(|error| {
+        tracing::warn!(peer = peer.name, %error, "failed to decode peer reply");
+        NoHello::Unknown
+    })
 }
 
 fn found(identity: &NodeIdentity, me: &Peer, others: &[&Peer], hellos: &[Hello]) -> Cluster {

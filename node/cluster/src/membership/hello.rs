@@ -19,8 +19,13 @@ pub struct HelloService {
 }
 
 impl HelloService {
-    /// Serves [`HELLO`] until the result is dropped.
-    pub fn register(identity: &NodeIdentity, flags: Arc<FeatureFlags>, calls: &PeerCalls) -> Arc<Self> {
+    /// Serves [`HELLO`] until the result is dropped. `founder` is the node that this one waits for if it is blank.
+    pub fn register(
+        identity: &NodeIdentity,
+        founder: Option<String>,
+        flags: Arc<FeatureFlags>,
+        calls: &PeerCalls,
+    ) -> Arc<Self> {
         let hello = Hello {
             name: identity.name.clone(),
             incarnation: identity.incarnation,
@@ -29,6 +34,7 @@ impl HelloService {
             begins_with: flags.could_begin_with(),
             enabled: None,
             nodes: Default::default(),
+            founder,
         };
         let service = Arc::new(HelloService { hello: Mutex::new(hello), flags, metadata: OnceLock::new() });
         calls.register(HELLO, Callers::Any, Arc::downgrade(&service), |service, _, replies| async move {
@@ -43,8 +49,14 @@ impl HelloService {
         self.hello.lock().cluster = Some(cluster);
     }
 
+    /// Advertises which node this one now waits for.
+    pub(super) fn expect_founder(&self, founder: Option<String>) {
+        self.hello.lock().founder = founder;
+    }
+
     fn current(&self) -> Hello {
         let mut hello = self.hello.lock().clone();
+        hello.founder.take_if(|_| hello.cluster.is_some());
         let status = self.metadata.get().and_then(|metadata| metadata.host()?.status(GroupId::METADATA));
         hello.metadata_version = status.map_or(0, |status| status.version.0);
         hello.enabled = hello.cluster.is_some().then(|| self.flags.enabled());

@@ -171,6 +171,7 @@ mod tests {
             begins_with: Default::default(),
             enabled: None,
             nodes: Default::default(),
+            founder: None,
         };
         check_compatible(&hello(supported)).unwrap();
         assert!(matches!(check_compatible(&hello(supported + 1)), Err(JoinError::Incompatible(_))));
