@@ -262,6 +262,20 @@ fn a_node_joins_a_cluster_and_gives_up_what_it_had() {
     wait_cluster(&cluster.iter().collect::<Vec<_>>());
     assert_eq!(vhosts(&cluster[2]), ["/", "of0"]);
 
+    // A start script repeats the join on nodes that the majority needs, whether or not the first node is up.
+    for node in &cluster[1..] {
+        node.ctl_ok(&["stop_app"]);
+    }
+    assert!(cluster[1].ctl_ok(&["join_cluster", &seed]).contains("already a member"));
+    cluster[0].stop(Stop::Kill);
+    assert!(cluster[2].ctl_ok(&["join_cluster", &seed]).contains("already a member"));
+    cluster[0].start();
+    for node in &cluster[1..] {
+        node.ctl_ok(&["start_app"]);
+    }
+    cluster.wait_ready();
+    wait_cluster(&cluster.iter().collect::<Vec<_>>());
+
     // It is a node like any other: it has members of queues, and comes back from a restart.
     runtime().block_on(declare_of_size(&cluster[2], "shared", 3));
     cluster[2].stop(Stop::Kill);

@@ -3,6 +3,9 @@
 //! All checks come before the node deletes anything. The cluster first admits the new member as a non-voter, and only
 //! then does the node record that it will drop its data. A node that dies in between is unchanged, and the command can
 //! be repeated: the cluster replaces the member that never arrived.
+//!
+//! Start scripts repeat the command on members whose app is stopped, so the majority may be missing for the very reason
+//! that they wait here. A node that has joined therefore counts as a member unless the other node knows better.
 
 use std::time::Duration;
 
@@ -65,12 +68,12 @@ pub enum Joined {
     Now(PendingResetOrJoin),
 }
 
-/// Has the cluster of `member` take this node in. `alone`: the node has no cluster, or is its only node. `flags`: the
-/// feature flags that the node would have once its data is deleted.
+/// Has the cluster of `member` take this node in. `peers`: the other nodes of this node's cluster, as last known.
+/// `flags`: the feature flags that the node would have once its data is deleted.
 #[warren_env::boxed]
 pub async fn join(
     identity: &NodeIdentity,
-    alone: bool,
+    peers: &[Peer],
     flags: &Inventory,
     me: &Peer,
     member: &Peer,
@@ -81,14 +84,20 @@ pub async fn join(
         return Err(JoinError::Itself(me.name.clone()));
     }
 
-    let name = member.name.clone();
-    let address = member.address.clone();
-    let hello = formation::ask(member, transport).await.map_err(|why| match why {
-        NoHello::Incompatible(why) => JoinError::Incompatible(why),
-        NoHello::AuthenticationFailed(reason) => JoinError::AuthenticationFailed(reason),
-        NoHello::Unknown => JoinError::Unreachable { name, address },
-    })?;
-    let cluster = hello.cluster.clone().ok_or_else(|| JoinError::NoCluster(member.name.clone()))?;
+    let is_peer = peers.iter().any(|peer| peer.name == member.name);
+    let hello = match formation::ask(member, transport).await {
+        Ok(hello) => hello,
+        Err(NoHello::Incompatible(why)) => return Err(JoinError::Incompatible(why)),
+        Err(NoHello::AuthenticationFailed(reason)) => return Err(JoinError::AuthenticationFailed(reason)),
+        Err(NoHello::Unknown) if is_peer => return Ok(Joined::Already),
+        Err(NoHello::Unknown) => {
+            return Err(JoinError::Unreachable { name: member.name.clone(), address: member.address.clone() });
+        }
+    };
+    let Some(cluster) = hello.cluster.clone() else {
+        // A peer that has lost its disk waits for the members to take it in again.
+        return if is_peer { Ok(Joined::Already) } else { Err(JoinError::NoCluster(member.name.clone())) };
+    };
 
     let no_majority = |reason: String| JoinError::NoMajority { name: member.name.clone(), reason };
     let known = identity.cluster.as_ref().filter(|own| own.id == cluster.id).map(|own| own.uid);
@@ -99,6 +108,7 @@ pub async fn join(
     let status = match removal::ask(member, Bytes::from(payload), transport).await {
         Ok(Some(status)) => status,
         Ok(None) => return Err(JoinError::Incompatible(format!("failed to decode the reply from {}", member.name))),
+        Err(_) if known.is_some() && !has_forgotten(member, me, transport).await => return Ok(Joined::Already),
         Err(CallError::Failed { message, .. }) => return Err(no_majority(message)),
         Err(error) => return Err(no_majority(error.to_string())),
     };
@@ -106,7 +116,7 @@ pub async fn join(
     if status.belongs {
         return Ok(Joined::Already);
     }
-    if !alone && known.is_none() {
+    if !peers.is_empty() && known.is_none() {
         return Err(JoinError::Clustered);
     }
 
@@ -142,6 +152,14 @@ pub async fn join(
     contacts.retain(|contact| contact.name != me.name && contact.name != member.name);
     contacts.push(member.clone());
     Ok(Joined::Now(PendingResetOrJoin::member(&me.name, incarnation, Cluster { uid, ..cluster }, contacts)))
+}
+
+/// Whether `member` has a list of its cluster's nodes that lacks `me`. It is asked anew, since it may have been
+/// replaying its log before.
+async fn has_forgotten(member: &Peer, me: &Peer, transport: &Transport) -> bool {
+    formation::ask(member, transport)
+        .await
+        .is_ok_and(|hello| !hello.nodes.is_empty() && !hello.nodes.contains(&me.name))
 }
 
 /// Whether this binary can read a cluster's metadata.

@@ -80,13 +80,13 @@ pub async fn join_cluster(
 ) -> Result<Option<Expected>> {
     actor.require_administrator()?;
     let transport = process.transport()?;
-    let alone = known_peers(process).is_empty();
+    let peers = known_peers(process);
     let mut identity = process.identity().clone();
     if let Ok(broker) = process.broker() {
         identity.cluster = Some(broker.cluster().clone());
     }
     let flags = process.blank_flags().inventory().as_reset();
-    match join(&identity, alone, &flags, &process.own(), member, timeout, &transport).await? {
+    match join(&identity, &peers, &flags, &process.own(), member, timeout, &transport).await? {
         Joined::Already => Ok(None),
         Joined::Now(next) => {
             tracing::info!(%actor, member = member.name, "joining cluster");
