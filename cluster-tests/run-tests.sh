@@ -81,7 +81,7 @@ needed_by_modules python-clients 'Program::(python|paste)|Pytest::|pass_package|
 needed_by_modules node-clients 'Program::node'
 needed_by_modules openssl 'Pki::|openssl '
 needs_program chromium report::tests::a_browser_ web_ui:: web_amqp::a_browser_ stomp::a_browser_ network::sign_in::
-needs_program consul registries::five_nodes_form_one_cluster_through_consul
+needs_program consul registries::five_nodes_form_one_cluster_through_consul registries::consul_
 needs_program etcd registries::five_nodes_form_one_cluster_through_etcd
 needs_program etcdctl registries::five_nodes_form_one_cluster_through_etcd
 needs_program mosquitto_pub mqtt::clients_work_on_any_node

@@ -101,6 +101,34 @@ fn one_cluster_forms_and_no_second(lines: &str, start_registry: impl Fn() -> Ser
     assert_one_cluster(&cluster);
 }
 
+/// Resets the only node, and waits until it has formed a new cluster.
+fn reset_only_node(node: &mut Node) {
+    node.ctl_ok(&["add_vhost", "old"]);
+    for command in ["stop_app", "reset", "start_app"] {
+        node.ctl_ok(&[command]);
+    }
+    node.wait_ready(LIMIT);
+    assert_eq!(node.ctl_ok(&["-s", "list_vhosts", "name"]).trim(), "/");
+}
+
+#[test]
+fn consul_lets_the_only_node_form_a_new_cluster_after_a_reset() {
+    let ports = Claim::new();
+    let port = ports.amqp(0);
+    let agent = format!(
+        "disable_update_check = true
+        ports {{ http = {port} server = {} serf_lan = {} dns = -1 grpc = -1 serf_wan = -1 }}",
+        ports.amqp(1),
+        ports.amqp(2),
+    );
+    let arguments = ["agent", "-dev", "-node=agent", "-bind=127.0.0.1", "-hcl", &agent];
+    let _consul = Server::start(Command::new("consul").args(arguments), port);
+
+    let setup = Setup::new().line("cluster_formation.peer_discovery_backend = consul");
+    let mut cluster = setup.line(&format!("cluster_formation.consul.port = {port}")).start(1);
+    reset_only_node(&mut cluster[0]);
+}
+
 #[test]
 fn five_nodes_form_one_cluster_through_consul_with_tls_and_a_token() {
     let pki = Pki::new();

@@ -2,6 +2,7 @@
 
 use warren_broker::membership::dns::{self, DnsError};
 use warren_broker::membership::formation::Peer;
+use warren_broker::membership::reset_or_join::{Founder, ended_founders};
 use warren_discovery::{Applicant, Registration, RegistryError};
 use warren_management::Process;
 
@@ -37,8 +38,9 @@ pub fn register(state: &NodeState) -> Result<Option<Registration>, RegistryError
 
     let own = state.own();
     let node = Applicant {
-        identity: format!("{} {:016x}", own.name, state.identity.incarnation),
-        is_member: state.identity.cluster.is_some(),
+        identity: key_value(&Founder { name: own.name.clone(), incarnation: state.identity.incarnation }),
+        founder: state.identity.cluster.as_ref().map(|cluster| key_value(&Founder::of(cluster))),
+        ended: ended_founders(&state.data()).iter().map(key_value).collect(),
         registers: cluster.registers,
         target_size: usize::try_from(cluster.target_size_hint).unwrap_or(usize::MAX),
     };
@@ -49,4 +51,9 @@ pub fn register(state: &NodeState) -> Result<Option<Registration>, RegistryError
         );
     }
     Ok(Some(Registration::start(registry.open(&own)?, node)))
+}
+
+/// The value of the founder key of a cluster that this node formed.
+pub fn key_value(founder: &Founder) -> String {
+    format!("{} {:016x}", founder.name, founder.incarnation)
 }

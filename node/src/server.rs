@@ -13,7 +13,7 @@ use warren_broker::membership::contacts::contacts;
 use warren_broker::membership::discovery::Discovery;
 use warren_broker::membership::formation::Peer;
 use warren_broker::membership::identity_file::NodeIdentity;
-use warren_broker::membership::reset_or_join;
+use warren_broker::membership::reset_or_join::{self, Founder};
 use warren_broker::start::StartError;
 use warren_broker::{Broker, FaultInjection, NodeConfig};
 use warren_management::history::Recorder;
@@ -344,7 +344,7 @@ impl Server {
         state.set_broker(Arc::clone(&broker));
         logging::start_exchange(&settings.log, &broker).await;
         if let Some(registration) = &registration {
-            registration.set_member();
+            registration.set_member(peer_lookup::key_value(&Founder::of(broker.cluster())));
         }
 
         let result = match self.import(definitions, &state, &broker, &mut signals).await {

@@ -16,12 +16,39 @@ use crate::feature_flags::file::FlagFile;
 use crate::legacy_store;
 
 const PENDING_FILE: &str = "next-life.json";
+const ENDED_FILE: &str = "ended-cluster.json";
+
+/// A node with one data directory.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Founder {
+    /// `name@host`.
+    pub name: String,
+    /// The random id of the directory.
+    pub incarnation: u64,
+}
+
+impl Founder {
+    /// The node that formed `cluster`.
+    pub fn of(cluster: &Cluster) -> Self {
+        let first = &cluster.initial_members[0];
+        Founder { name: first.name.clone(), incarnation: first.incarnation }
+    }
+}
+
+/// The nodes in whose name a registry may hold the cluster that a reset of this node has ended. A missing or unreadable
+/// file counts as empty.
+pub fn ended_founders(data: &Path) -> Vec<Founder> {
+    serde_json::from_slice(&fs::read(data.join(ENDED_FILE)).unwrap_or_default()).unwrap_or_default()
+}
 
 /// The identity and contacts that the node will start with.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingResetOrJoin {
     identity: NodeIdentity,
     contacts: Vec<Peer>,
+    /// See [`ended_founders`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    ended: Vec<Founder>,
 }
 
 impl PendingResetOrJoin {
@@ -33,14 +60,23 @@ impl PendingResetOrJoin {
             cluster: None,
             has_databases: false,
         };
-        PendingResetOrJoin { identity, contacts: Vec::new() }
+        PendingResetOrJoin { identity, contacts: Vec::new(), ended: Vec::new() }
+    }
+
+    /// The same for a node without peers, whose cluster ends with it if it has one.
+    pub fn blank_after_last(old: &NodeIdentity) -> Self {
+        // A member of a release before 0.5 restored a lost founder key in its own name.
+        let own = || Founder { name: old.name.clone(), incarnation: old.incarnation };
+        let mut ended: Vec<Founder> = old.cluster.iter().flat_map(|cluster| [Founder::of(cluster), own()]).collect();
+        ended.dedup();
+        PendingResetOrJoin { ended, ..Self::blank(&old.name) }
     }
 
     /// A node that `cluster` has admitted under this incarnation.
     pub fn member(name: &str, incarnation: u64, cluster: Cluster, contacts: Vec<Peer>) -> Self {
         let identity =
             NodeIdentity { name: name.to_owned(), incarnation, cluster: Some(cluster), has_databases: false };
-        PendingResetOrJoin { identity, contacts }
+        PendingResetOrJoin { identity, contacts, ended: Vec::new() }
     }
 
     /// The incarnation that the node will have.
@@ -87,6 +123,10 @@ pub fn begin(data: &Path, queues_data: &Path, streams_data: &Path) -> Result<(),
     })?;
     crate::clock::forget(data).map_err(|error| failed(data, error))?;
 
+    // A further reset of the blank node keeps the file: the registry may not have been told yet.
+    if !next.ended.is_empty() {
+        write(data, ENDED_FILE, &next.ended)?;
+    }
     store_contacts(data, &next.contacts)?;
     identity.store(data)?;
 
@@ -154,6 +194,19 @@ mod tests {
         fs::create_dir_all(dir.path().join("metadata")).unwrap();
         begin(dir.path(), dir.path(), &dir.path().join("streams")).unwrap();
         assert!(dir.path().join("metadata").exists());
+    }
+
+    #[test]
+    fn the_end_of_a_cluster_is_remembered_through_further_resets() {
+        let (dir, identity) = with_data();
+        let reset = |old: &NodeIdentity| {
+            PendingResetOrJoin::blank_after_last(old).store(dir.path()).unwrap();
+            begin(dir.path(), dir.path(), dir.path()).unwrap();
+            ended_founders(dir.path()).into_iter().map(|founder| founder.name).collect::<Vec<_>>()
+        };
+        assert!(reset(&identity).is_empty());
+        assert_eq!(reset(&NodeIdentity { cluster: Some(cluster()), ..identity.clone() }), ["a@h", "b@h"]);
+        assert_eq!(reset(&identity), ["a@h", "b@h"]);
     }
 
     #[test]

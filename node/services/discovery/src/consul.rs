@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use ureq::http::Method;
@@ -212,6 +214,21 @@ impl Registry for Consul {
 
     fn create_founder(&self, value: &str) -> Result<(), RegistryError> {
         self.send(Method::PUT, &format!("kv/{}", self.founder_key()), "?cas=0", value).map(drop)
+    }
+
+    fn delete_founder(&self, value: &str) -> Result<(), RegistryError> {
+        let path = format!("kv/{}", self.founder_key());
+        let reply = match self.send(Method::GET, &path, "?consistent", "") {
+            Err(RegistryError::Refused { status: 404, .. }) => return Ok(()),
+            reply => reply?,
+        };
+        let entries: Value = serde_json::from_str(&reply).map_err(|_| RegistryError::Malformed("key"))?;
+        if entries[0]["Value"] != STANDARD.encode(value) {
+            return Ok(());
+        }
+
+        let index = entries[0]["ModifyIndex"].as_u64().ok_or(RegistryError::Malformed("index"))?;
+        self.send(Method::DELETE, &path, &format!("?cas={index}"), "").map(drop)
     }
 }
 

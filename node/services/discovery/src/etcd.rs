@@ -190,4 +190,13 @@ impl Registry for Etcd {
         });
         self.call("kv/txn", &transaction).map(drop)
     }
+
+    fn delete_founder(&self, value: &str) -> Result<(), RegistryError> {
+        let key = STANDARD.encode(self.founder_key());
+        let transaction = json!({
+            "compare": [{"key": key, "target": "VALUE", "result": "EQUAL", "value": STANDARD.encode(value)}],
+            "success": [{"request_delete_range": {"key": key}}],
+        });
+        self.call("kv/txn", &transaction).map(drop)
+    }
 }

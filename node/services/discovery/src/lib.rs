@@ -2,7 +2,8 @@
 //!
 //! A registry holds two kinds of records. Each running node keeps one of its own there, which expires. The cluster has
 //! one *founder key*, which never expires, and only the node that created it may form the cluster. A list of nodes
-//! could not decide that, because it is also empty while every node of an existing cluster is down.
+//! could not decide that, because it is also empty while every node of an existing cluster is down. The key is
+//! removed only when the cluster ends, by a reset of its last node.
 //!
 //! [`Settings::open`] makes the [`Registry`], and a [`Registration`] keeps both records in it.
 
@@ -64,6 +65,9 @@ pub trait Registry: Send + Sync {
 
     /// Creates the founder key, unless it exists.
     fn create_founder(&self, value: &str) -> Result<(), RegistryError>;
+
+    /// Deletes the founder key if it has this value, atomically.
+    fn delete_founder(&self, value: &str) -> Result<(), RegistryError>;
 }
 
 /// Why a registry could not be used.

@@ -27,8 +27,10 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct Applicant {
     /// Its value for the founder key. It names the data directory too, so a founder that lost its disk is no founder.
     pub identity: String,
-    /// Whether it belongs to a cluster already.
-    pub is_member: bool,
+    /// The identity of its cluster's founder, if it belongs to a cluster already.
+    pub founder: Option<String>,
+    /// The values that the founder key may have from a cluster that ended with a reset of this node.
+    pub ended: Vec<String>,
     /// False if a scheduler writes the node's record.
     pub registers: bool,
     /// How many nodes the registry must list before this one may form a new cluster.
@@ -37,7 +39,7 @@ pub struct Applicant {
 
 /// The task that talks to the registry. Dropping it removes the node's record in the background.
 pub struct Registration {
-    is_member: watch::Sender<bool>,
+    founder: watch::Sender<Option<String>>,
     listing: watch::Receiver<Listing>,
     task: JoinHandle<()>,
 }
@@ -45,10 +47,10 @@ pub struct Registration {
 impl Registration {
     /// Starts the task. A registry that fails is logged and tried again for ever.
     pub fn start(registry: Arc<dyn Registry>, node: Applicant) -> Self {
-        let (is_member, membership) = watch::channel(node.is_member);
+        let (founder, membership) = watch::channel(node.founder.clone());
         let (listings, listing) = watch::channel(Listing::default());
         let task = tokio::spawn(run(Rounds::new(registry, node), membership, listings));
-        Registration { is_member, listing, task }
+        Registration { founder, listing, task }
     }
 
     /// What cluster formation needs. It is kept up to date until the node is a member.
@@ -56,22 +58,22 @@ impl Registration {
         self.listing.clone()
     }
 
-    /// Notes that the node has formed or joined its cluster.
-    pub fn set_member(&self) {
-        self.is_member.send_replace(true);
+    /// Notes that the node has formed or joined the cluster whose founder has this identity.
+    pub fn set_member(&self, founder: String) {
+        self.founder.send_replace(Some(founder));
     }
 
     /// Removes the node's record. The founder key stays.
     pub async fn stop(self) {
-        drop(self.is_member);
+        drop(self.founder);
         let _ = tokio::time::timeout(STOP_TIMEOUT, self.task).await;
     }
 }
 
-async fn run(mut rounds: Rounds, mut membership: watch::Receiver<bool>, listings: watch::Sender<Listing>) {
+async fn run(mut rounds: Rounds, mut membership: watch::Receiver<Option<String>>, listings: watch::Sender<Listing>) {
     let interval = ROUND_INTERVAL.min(rounds.registry.ttl() / 3);
     loop {
-        rounds.node.is_member = *membership.borrow_and_update();
+        rounds.node.founder.clone_from(&membership.borrow_and_update());
         let now = Instant::now();
         let Ok((listing, returned)) = blocking::spawn(move || (rounds.run(now), rounds)).await else { return };
         rounds = returned;
@@ -128,9 +130,16 @@ impl Rounds {
         }
 
         let mut founder = self.registry.founder()?;
-        if self.node.is_member {
+        if let Some(ended) = founder.as_ref().filter(|value| self.node.ended.contains(value)) {
+            self.registry.delete_founder(ended)?;
+            tracing::info!(key = self.registry.founder_key(), "deleted the founder key of the cluster that was reset");
+            founder = self.registry.founder()?;
+        }
+
+        if let Some(own_founder) = &self.node.founder {
+            // Every member restores the same value, so that the last one knows the key as its cluster's.
             if founder.is_none() {
-                self.registry.create_founder(&self.node.identity)?;
+                self.registry.create_founder(own_founder)?;
             }
             return Ok(None);
         }
@@ -216,11 +225,19 @@ mod tests {
             self.lock().founder.get_or_insert_with(|| value.to_owned());
             Ok(())
         }
+        fn delete_founder(&self, value: &str) -> Result<(), RegistryError> {
+            self.lock().founder.take_if(|founder| founder == value);
+            Ok(())
+        }
     }
 
     /// A node as a function: it makes a round at the given second, and says whether it may form the cluster.
     fn node(registry: &Arc<Mutex<Records>>, identity: &str, is_member: bool) -> impl FnMut(u64) -> bool + use<> {
-        rounds_of(registry, Applicant { identity: identity.into(), is_member, registers: true, target_size: 1 })
+        rounds_of(registry, Applicant { founder: is_member.then(|| "founder".into()), ..applicant(identity) })
+    }
+
+    fn applicant(identity: &str) -> Applicant {
+        Applicant { identity: identity.into(), founder: None, ended: Vec::new(), registers: true, target_size: 1 }
     }
 
     fn rounds_of(registry: &Arc<Mutex<Records>>, node: Applicant) -> impl FnMut(u64) -> bool + use<> {
@@ -244,13 +261,22 @@ mod tests {
         assert!(!blank(0));
         assert!(!node(&registry, "member", true)(0));
         assert!(!blank(1000));
+        assert_eq!(registry.lock().founder.as_deref(), Some("founder"));
+    }
+
+    #[test]
+    fn a_node_that_was_reset_deletes_the_key_of_the_cluster_that_it_ended_and_no_other() {
+        let reset = || Applicant { ended: vec!["old".into()], ..applicant("new") };
+        let with_key =
+            |value: &str| Arc::new(Mutex::new(Records { founder: Some(value.into()), ..Records::default() }));
+        assert_eq!([0, 9, 10].map(rounds_of(&with_key("old"), reset())), [false, false, true]);
+        assert_eq!([0, 10, 1000].map(rounds_of(&with_key("other"), reset())), [false; 3]);
     }
 
     #[test]
     fn fewer_blank_nodes_than_the_target_size_never_form_a_cluster() {
         let registry = Arc::new(Mutex::new(Records { listed: 2, ..Records::default() }));
-        let applicant = Applicant { identity: "blank".into(), is_member: false, registers: true, target_size: 3 };
-        let mut blank = rounds_of(&registry, applicant);
+        let mut blank = rounds_of(&registry, Applicant { target_size: 3, ..applicant("blank") });
         assert_eq!([0, 10, 1000].map(&mut blank), [false; 3]);
         assert_eq!(registry.lock().founder, None);
 

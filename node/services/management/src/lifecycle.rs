@@ -63,11 +63,14 @@ pub async fn reset(process: &dyn Process, actor: &Actor, timeout: Duration) -> R
         ));
     }
     let others = configured_first(known_peers(process), &process.configured_peers());
-    if !others.is_empty() {
+    let next = if others.is_empty() {
+        PendingResetOrJoin::blank_after_last(process.identity())
+    } else {
         leave(process, &others, timeout.min(LEAVE_TIMEOUT)).await?;
-    }
+        PendingResetOrJoin::blank(&name)
+    };
     tracing::info!(%actor, "resetting node");
-    restart_as(process, &PendingResetOrJoin::blank(&name))
+    restart_as(process, &next)
 }
 
 /// Joins the cluster of `member`, discarding this node's data. Returns `None` if the node is in that cluster already.
