@@ -82,8 +82,8 @@ needed_by_modules node-clients 'Program::node'
 needed_by_modules openssl 'Pki::|openssl '
 needs_program chromium report::tests::a_browser_ web_ui:: web_amqp::a_browser_ stomp::a_browser_ network::sign_in::
 needs_program consul registries::five_nodes_form_one_cluster_through_consul registries::consul_
-needs_program etcd registries::five_nodes_form_one_cluster_through_etcd
-needs_program etcdctl registries::five_nodes_form_one_cluster_through_etcd
+needs_program etcd registries::five_nodes_form_one_cluster_through_etcd registries::etcd_
+needs_program etcdctl registries::five_nodes_form_one_cluster_through_etcd registries::etcd_
 needs_program mosquitto_pub mqtt::clients_work_on_any_node
 needs_program python3 host_tap::
 needs_program rsyslogd audit::logs_reach_syslog

@@ -5,10 +5,11 @@ use std::net::TcpStream;
 use std::process::{Child, Command};
 use std::time::Duration;
 
+use serde_json::json;
 use tempfile::TempDir;
 use warren_cluster_tests::{Claim, Cluster, Node, Setup, Stop, wait_for};
 
-use crate::network::pki::Pki;
+use crate::network::pki::{LOCALHOST, Pki};
 
 const LIMIT: Duration = Duration::from_secs(120);
 
@@ -185,4 +186,79 @@ fn five_nodes_form_one_cluster_through_etcd_with_a_password_and_a_dead_endpoint(
         }
         server
     });
+}
+
+/// None of this works through etcd's JSON gateway: a file turns it off, it presents the server's certificate as a client,
+/// and it refuses clients that have a common name.
+#[test]
+fn etcd_takes_client_certificates_and_gets_its_founder_key_back_when_it_is_rebuilt() {
+    let pki = Pki::new();
+    pki.issue("etcd", "ca", 90, &format!("{LOCALHOST}\nextendedKeyUsage=serverAuth"));
+    pki.issue("root", "ca", 90, "extendedKeyUsage=clientAuth");
+    let ports = Claim::new();
+    let port = ports.amqp(0);
+    let url = format!("https://127.0.0.1:{port}");
+    let [ca, certificate, key] = pki.files("etcd").map(|(_, path)| path);
+    let file = json!({
+        "listen-client-urls": url,
+        "advertise-client-urls": url,
+        "listen-peer-urls": format!("http://127.0.0.1:{}", ports.peer(0)),
+        "bcrypt-cost": 4,
+        "client-transport-security":
+            {"client-cert-auth": true, "trusted-ca-file": ca, "cert-file": certificate, "key-file": key},
+    });
+    std::fs::write(pki.path("etcd.yaml"), file.to_string()).unwrap();
+
+    // It logs in by its certificate, which adds nothing to etcd's log.
+    let etcdctl = |command: &str| {
+        let [ca, certificate, key] = pki.files("root").map(|(_, path)| path);
+        let mut etcdctl = Command::new("etcdctl");
+        etcdctl.args(["--endpoints", &url, "--dial-timeout=60s", "--command-timeout=60s"]);
+        etcdctl.args(["--cacert", &ca, "--cert", &certificate, "--key", &key]);
+        let output = etcdctl.args(command.split(' ')).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let start_etcd = || {
+        let server = Server::start(Command::new("etcd").args(["--config-file", &pki.path("etcd.yaml")]), port);
+        etcdctl("user add root:letmein");
+        etcdctl("auth enable");
+        server
+    };
+    let founder = || etcdctl("get --print-value-only /rabbitmq/discovery/rabbitmq/clusters/default/founder");
+
+    // A token holds the index of its login. These writes put that beyond the end of a new etcd's log.
+    let etcd = start_etcd();
+    for _ in 0..10 {
+        etcdctl("put other value");
+    }
+    let certificate = |name: &str| pki.options("cluster_formation.etcd.ssl_options", name);
+    let password = "cluster_formation.etcd.username = root\ncluster_formation.etcd.password = letmein\n";
+    let mut cluster = Setup::new()
+        .line("cluster_formation.peer_discovery_backend = etcd")
+        .line(&format!("cluster_formation.etcd.endpoints.1 = 127.0.0.1:{port}"))
+        .lay_out(2);
+    cluster[0].configure(|text| text + &certificate("client") + password);
+    cluster[1].configure(|text| text + &certificate("root"));
+    cluster.restart(0);
+    let first = founder();
+    assert!(first.starts_with(cluster[0].name()), "{first}");
+
+    drop(etcd);
+    let _etcd = start_etcd();
+    wait_for("the member to restore the founder key", LIMIT, || (founder() == first).then_some(()));
+
+    // The second node has only its common name.
+    cluster.restart(1);
+    cluster[1].ctl_ok(&["await_online_nodes", "2"]);
+
+    // The last member ends the cluster, although the key has another node's name.
+    cluster[0].ctl_ok(&["stop_app"]);
+    cluster[0].ctl_ok(&["reset"]);
+    wait_for("the last member to save that it is alone", LIMIT, || {
+        let contacts = std::fs::read_to_string(cluster[1].database("contacts.json")).ok()?;
+        (!contacts.contains(cluster[0].name())).then_some(())
+    });
+    reset_only_node(&mut cluster[1]);
+    assert!(founder().starts_with(cluster[1].name()));
 }

@@ -105,7 +105,7 @@ pub struct Consul {
 impl Consul {
     pub fn new(settings: &ConsulSettings, own: &Peer) -> Result<Self, RegistryError> {
         Ok(Consul {
-            client: Client::new(&[authority(&settings.host, settings.port)], settings.tls.as_ref())?,
+            client: Client::new(&authority(&settings.host, settings.port), settings.tls.as_ref())?,
             settings: settings.clone(),
             own: own.clone(),
             // Ids are unique per agent, and several nodes may share one.

@@ -21,6 +21,11 @@ pub use consul::ConsulSettings;
 pub use etcd::EtcdSettings;
 pub use registration::{Applicant, Registration};
 
+/// Time for one request to one server.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// Characters of a refusal that are kept for the log.
+const MAX_ERROR_TEXT: usize = 200;
+
 /// Which registry a node uses, and how.
 #[derive(Clone, Debug)]
 pub enum Settings {
@@ -31,7 +36,7 @@ pub enum Settings {
 }
 
 impl Settings {
-    /// Loads the certificates for the node `own`. It sends nothing yet.
+    /// Loads the certificates for the node `own`. It sends nothing yet. Call it within a runtime.
     pub fn open(&self, own: &Peer) -> Result<Arc<dyn Registry>, RegistryError> {
         Ok(match self {
             Settings::Consul(settings) => Arc::new(consul::Consul::new(settings, own)?),
@@ -85,7 +90,7 @@ pub enum RegistryError {
         /// The last server that was tried.
         server: String,
         /// What went wrong there.
-        cause: Box<ureq::Error>,
+        cause: Box<dyn std::error::Error + Send + Sync>,
     },
     /// The server replied with an error.
     #[error("the registry replied with status {status}: {text:?}")]
@@ -95,6 +100,19 @@ pub enum RegistryError {
         /// The start of the reply's body.
         text: String,
     },
+    /// A gRPC server refused a call.
+    #[error("{server} refused the call with {code:?}: {text:?}")]
+    CallRefused {
+        /// The server that was called.
+        server: String,
+        /// The gRPC status.
+        code: tonic::Code,
+        /// The start of its message.
+        text: String,
+    },
+    /// The node is stopping.
+    #[error(transparent)]
+    Interrupted(#[from] tokio::task::JoinError),
     /// The reply does not have the form that this kind of registry uses.
     #[error("the registry's reply has no valid {0}")]
     Malformed(&'static str),
