@@ -438,3 +438,24 @@ fn nodes_form_one_cluster_from_a_list_that_has_none_of_their_exact_names() {
     cluster.start_all();
     wait_for("a cluster without findings", SOON, || cluster[0].ctl(&["check_health"]).status.success().then_some(()));
 }
+
+#[test]
+fn a_node_with_data_that_is_not_with_its_listed_peers_boots_and_is_reported() {
+    let mut cluster = unknown_peers(Setup::new(), 2);
+    let seed = reached_at(&cluster[1]);
+    let await_problem = |node: &Node, problem: &str| {
+        wait_for(problem, SOON, || (status(node)?["findings"][0]["problem"] == problem).then_some(()));
+        assert_eq!(node.ctl(&["check_health"]).status.code(), Some(69));
+    };
+    cluster[1].configure(|text| text + "cluster_formation.target_cluster_size_hint = 2\n");
+    cluster.start_all();
+    await_problem(&cluster[1], "missing_nodes");
+
+    cluster[0].stop(Stop::Terminate);
+    cluster[0].configure(|text| format!("{text}cluster_formation.classic_config.nodes.1 = {seed}\n"));
+    cluster.restart(0);
+    await_problem(&cluster[0], "separate_cluster");
+
+    cluster[0].ctl_ok(&["join_cluster", &seed]);
+    wait_for("a cluster without findings", SOON, || cluster[0].ctl(&["check_health"]).status.success().then_some(()));
+}

@@ -455,6 +455,7 @@ impl Server {
         tracing::info!("Server startup complete; {} plugins started.", broker.plugins().names().len());
 
         let tasks = warren_broker::Tasks::default();
+        tasks.spawn("roster", Arc::clone(state), |state: Arc<NodeState>| warren_management::health::keep_roster(state));
         if settings.queues.leader_return {
             let delay = settings.queues.leader_return_delay;
             tasks.spawn("leader return", Arc::clone(state), move |state: Arc<NodeState>| {

@@ -97,7 +97,7 @@ pub fn local_facts(process: &dyn Process) -> NodeFacts {
         ready: process.is_ready(),
         partitions: process.broker().map(|broker| broker.legacy().partitions()).unwrap_or_default(),
         relays: process.broker().map(|broker| relays(broker)).unwrap_or_default(),
-        signs: process.broker().map(|broker| Signs::read(broker)).unwrap_or_default(),
+        signs: process.broker().map(|broker| Signs::read(process, broker)).unwrap_or_default(),
     }
 }
 

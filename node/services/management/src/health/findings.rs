@@ -45,6 +45,10 @@ pub enum Problem {
     NodeUnresponsive,
     /// A second process uses a node's name.
     DuplicateNode,
+    /// A node's list names nodes of another cluster.
+    SeparateCluster,
+    /// The cluster lacks nodes that a node's configuration names or counts.
+    MissingNodes,
     /// A node's disk is much slower than its peers'.
     SlowDisk,
     /// Two running nodes have no direct link.
@@ -75,13 +79,15 @@ pub enum Problem {
 
 impl Problem {
     /// Each has a sample in the metrics at all times.
-    pub const ALL: [Problem; 18] = [
+    pub const ALL: [Problem; 21] = [
         Problem::NoMetadataLeader,
         Problem::Alarm,
         Problem::Unavailable,
         Problem::NodeDown,
         Problem::NodeUnresponsive,
         Problem::DuplicateNode,
+        Problem::SeparateCluster,
+        Problem::MissingNodes,
         Problem::SlowDisk,
         Problem::LinkDown,
         Problem::SoleRelay,
@@ -106,6 +112,8 @@ impl Problem {
             Problem::NodeDown => "node_down",
             Problem::NodeUnresponsive => "node_unresponsive",
             Problem::DuplicateNode => "duplicate_node",
+            Problem::SeparateCluster => "separate_cluster",
+            Problem::MissingNodes => "missing_nodes",
             Problem::SlowDisk => "slow_disk",
             Problem::LinkDown => "link_down",
             Problem::SoleRelay => "sole_relay",

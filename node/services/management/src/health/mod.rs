@@ -9,6 +9,7 @@ mod findings;
 mod group;
 mod network;
 mod node;
+mod roster;
 mod rules;
 mod summary;
 mod survey;
@@ -24,6 +25,7 @@ pub use findings::{Finding, Problem, Severity, describe, status_of};
 pub use group::{Condition, Group, GroupName, Member};
 pub(crate) use node::Signs;
 pub use node::{Node, NodeState};
+pub use roster::keep_roster;
 pub use summary::{CatchingUp, Link, NodeSummary};
 
 use network::Network;

@@ -6,8 +6,9 @@ use serde::{Deserialize, Serialize};
 use warren_broker::Broker;
 use warren_proto::ids::NodeId;
 
+use super::roster::Shortfall;
 use crate::cluster::NodeFacts;
-use crate::peers;
+use crate::{Process, peers};
 
 /// An outbox without progress for this long is stalled. A target's failover takes a few seconds.
 const OUTBOX_STALL: Duration = Duration::from_secs(15);
@@ -24,10 +25,12 @@ pub(crate) struct Signs {
     pub duplicates: Vec<(String, String)>,
     /// The groups of the queues whose outboxes are stalled.
     pub stalled_outboxes: Vec<u64>,
+    /// Releases before 0.5 report none.
+    pub shortfall: Shortfall,
 }
 
 impl Signs {
-    pub fn read(broker: &Broker) -> Self {
+    pub fn read(process: &dyn Process, broker: &Broker) -> Self {
         let transport = broker.transport();
         let mut unreachable = peers::all(broker);
         unreachable.retain(|peer| *peer != broker.me() && !transport.has_route(*peer));
@@ -40,6 +43,7 @@ impl Signs {
                 || broker.metadata().host().is_some_and(|host| host.disk_is_slow()),
             duplicates: transport.duplicates(),
             stalled_outboxes: stalled.iter().map(|outbox| outbox.group.0).collect(),
+            shortfall: Shortfall::read(process, broker),
         }
     }
 }

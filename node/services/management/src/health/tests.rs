@@ -139,3 +139,15 @@ fn a_replica_that_does_not_run_stands_in_for_nobody() {
     group.members[2].state = crate::groups::RaftState::Stopped;
     assert_eq!(verdict(nodes(3, &[]), group), "n1 n2 replica_down at_risk");
 }
+
+#[test]
+fn nodes_that_miss_the_same_nodes_share_a_finding() {
+    let mut nodes = nodes(3, &[]);
+    for node in &mut nodes {
+        node.facts.as_mut().unwrap().signs.shortfall.target_size = Some(5);
+    }
+    let findings = Health::new(nodes, Vec::new(), Vec::new()).findings();
+    let [finding] = findings.as_slice() else { panic!("{findings:?}") };
+    assert_eq!((finding.problem, finding.nodes.len()), (Problem::MissingNodes, 3));
+    assert!(finding.reason.contains("3 of the 5 nodes"), "{}", finding.reason);
+}
