@@ -128,7 +128,9 @@ fn a_detached_node_has_its_own_session_and_logs_to_a_file() {
 
 #[test]
 fn a_node_is_ready_on_every_port_once_its_amqp_port_is_open() {
-    let mut cluster = Setup::new().http().lay_out(1);
+    let ports = Claim::new();
+    let metrics_port = ports.amqp(0);
+    let mut cluster = Setup::new().http().line(&format!("prometheus.tcp.port = {metrics_port}")).lay_out(1);
     cluster[0].start();
 
     // Without a pause, so as to arrive between two steps of the start.
@@ -137,5 +139,11 @@ fn a_node_is_ready_on_every_port_once_its_amqp_port_is_open() {
     }
 
     TcpStream::connect(("127.0.0.1", cluster.http_port(0))).expect("the HTTP port is open");
+    TcpStream::connect(("127.0.0.1", metrics_port)).expect("the Prometheus port is open");
     cluster[0].ctl_ok(&["check_running"]);
+
+    // This refusal takes both ends of a standby's link.
+    let url = format!("http://guest:guest@127.0.0.1:{}", cluster.http_port(0));
+    let follow = cluster[0].command().args(["standby", "-n", cluster[0].name(), "follow", &url]).output().unwrap();
+    assert!(String::from_utf8_lossy(&follow.stderr).contains("leads to this cluster itself"), "{follow:?}");
 }
