@@ -4,17 +4,20 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::sleep;
 use warren_files::stats::READS;
 use warren_metastore::records::QueueKind;
+use warren_proto::amqp091::{BasicConsume, ConfirmSelect, QueueBind};
 use warren_queue_features::Messages;
 
-use crate::clients::Queue;
 use crate::clients::receiver::{self, Receiver, Settlement};
 use crate::clients::sender::{self, Sender};
+use crate::clients::{Queue, connect, publisher, short};
 use crate::faults::{Fault, Order};
 use crate::ledger::{Ledger, Promises, Subscription};
 use crate::node::{HOSTS, ip};
+use crate::scripts::{confirmed, delivery};
 use crate::trace::{note, violation};
 use crate::world::{Attempt, TICK, World};
 
@@ -46,6 +49,36 @@ pub fn excess_on_disk(world: &World) -> Option<String> {
             format!("{host} keeps {entries} bytes of logs and {classic} of classic queues for {live} live bytes")
         })
     })
+}
+
+/// Messages go to many classic queues on one other node.
+pub async fn fan_out(world: &World) -> Attempt {
+    const QUEUES: u64 = 40;
+    const MESSAGES: u64 = 5;
+    let mut far = connect(FAR).await?;
+    for number in 0..QUEUES {
+        let queue = Queue::new(&format!("agent{number}"), QueueKind::Classic, 1);
+        queue.declare(&mut far).await?;
+        far.call(QueueBind { queue: short(&queue.name), exchange: short("amq.fanout"), ..Default::default() }).await?;
+    }
+    let mut near = connect(0).await?;
+    near.call(ConfirmSelect::default()).await?;
+
+    let body = |number: u64| Bytes::from(vec![number as u8; MESSAGE_BYTES as usize]);
+    let received_before = world.network.bytes_received(ip(FAR));
+    for number in 0..MESSAGES {
+        publisher::publish(&mut near, "amq.fanout", "", &body(number));
+        confirmed(&mut near).await?;
+    }
+    let received = world.network.bytes_received(ip(FAR)) - received_before;
+    assert!(received < 2 * MESSAGES * MESSAGE_BYTES, "{received} bytes crossed the network");
+
+    // The last queue's copies travelled as references.
+    far.call(BasicConsume { queue: short(&format!("agent{}", QUEUES - 1)), ..Default::default() }).await?;
+    for number in 0..MESSAGES {
+        assert!(delivery(&mut far).await?.body == body(number));
+    }
+    Ok(())
 }
 
 /// Two of every three messages of a backlog are consumed, by priority. A replica misses that, and a few publishes.

@@ -76,6 +76,8 @@ pub enum Script {
     ClosedSessionsEnd,
     /// A paused node's QoS 0 subscriber holds up no other, and loses nothing
     Qos0ToSilentNode,
+    /// A message for many classic queues on another node crosses the network once
+    FanOut,
 }
 
 impl Script {
@@ -107,6 +109,7 @@ impl Script {
             Script::CrashFreesConsumers => absence::crash_frees_consumers(&world).await,
             Script::ClosedSessionsEnd => absence::closed_sessions_end(&world).await,
             Script::Qos0ToSilentNode => absence::qos_0_to_silent_node(&world).await,
+            Script::FanOut => crate::costs::fan_out(&world).await,
         };
         if let Err(error) = result {
             violation!("{self:?}: {error}");

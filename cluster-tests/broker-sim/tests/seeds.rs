@@ -207,6 +207,11 @@ fn a_node_that_is_away_holds_up_no_client_of_the_others() {
 }
 
 #[test]
+fn a_fan_out_crosses_the_network_once_for_each_node() {
+    passes("run 1 --script fan-out");
+}
+
+#[test]
 fn a_job_on_a_replica_that_is_behind_sees_no_message_that_has_left() {
     passes("run 1 --script job-at-stale-replica");
     let failure = simulate("run 1 --script job-at-stale-replica --defect stale-cursor").unwrap_err();

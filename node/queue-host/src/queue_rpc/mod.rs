@@ -18,6 +18,7 @@ mod read_ahead;
 pub mod registry;
 pub mod router;
 pub(crate) mod sequencer;
+mod shared_frame;
 pub(crate) mod small;
 mod stats;
 mod stream;

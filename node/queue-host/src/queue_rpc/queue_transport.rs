@@ -31,7 +31,7 @@ use super::mailbox::{MailBatch, Mailboxes};
 use super::pacing::{self, ReadWaits};
 use super::protocol::{QueueItem, ToQueue, ToSession};
 use super::read_ahead::{self, Loaded, READ_AHEAD_BYTES, ReadAhead};
-use super::wire;
+use super::{shared_frame, wire};
 use crate::direct_reply::NO_QUEUE;
 use crate::queue_rpc::registry::Sessions;
 
@@ -57,9 +57,16 @@ enum Outgoing {
     Node(Box<peer::broker_message::Kind>),
 }
 
-/// A message in a forwarder.
+/// What a forwarder is to send.
+enum Parcel {
+    Single(Outgoing),
+    /// Requests that go into [frames of their own](shared_frame), in which they share their messages.
+    Shared(Vec<ToQueue>),
+}
+
+/// A parcel in a forwarder.
 struct Addressed {
-    outgoing: Outgoing,
+    parcel: Parcel,
     /// The peer's [process](Transport::start_of) when it was sent.
     start: Option<u64>,
 }
@@ -251,6 +258,25 @@ impl QueueTransport {
         }
     }
 
+    /// [`to_queue`](Self::to_queue) for all that a session has gathered. With `warren_0.5.0`, each peer gets a
+    /// message once, however many of its queues that is for.
+    pub(crate) fn to_queues(&self, requests: &mut Vec<(NodeId, ToQueue)>, flags: &FeatureFlags) {
+        let may_share = |(node, to): &(NodeId, ToQueue)| *node != self.me && shared_frame::may_share(to);
+        if requests.len() < 2 || !requests.iter().any(may_share) || !flags.has_warren_0_5() {
+            return requests.drain(..).for_each(|(node, to)| self.to_queue(node, to));
+        }
+
+        while let Some(&(node, _)) = requests.first() {
+            let of_node: Vec<ToQueue> =
+                requests.extract_if(.., |(other, _)| *other == node).map(|(_, to)| to).collect();
+            if node == self.me || of_node.iter().filter(|to| shared_frame::may_share(to)).nth(1).is_none() {
+                of_node.into_iter().for_each(|to| self.to_queue(node, to));
+            } else if self.is_up(node) {
+                self.enqueue(node, Parcel::Shared(of_node));
+            }
+        }
+    }
+
     /// Sends an event to a session. Never blocks. A confirm may be held back for the queue's consumers.
     pub fn to_session(&self, to: ToSession) {
         if let Some(to) = self.sessions.pacing.admit(to) {
@@ -287,8 +313,8 @@ impl QueueTransport {
 
     /// A frame of broker traffic from a peer.
     pub fn received(&self, from: NodeId, frame: Bytes, metadata: &Metadata) {
-        let frame = match peer::BrokerFrame::decode(frame) {
-            Ok(frame) => frame,
+        let messages = match shared_frame::decode(frame) {
+            Ok(messages) => messages,
             Err(error) => {
                 tracing::warn!(from = %self.name_of(from), %error, "dropped undecodable frame");
                 return;
@@ -296,7 +322,7 @@ impl QueueTransport {
         };
 
         let Some(local) = self.local.get() else { return };
-        for message in frame.messages {
+        for message in messages {
             use peer::broker_message::Kind;
             let result = match message.kind {
                 Some(Kind::ToQueue(to)) => wire::decode_to_queue(to).map(|to| local.accept(to)),
@@ -346,9 +372,8 @@ impl QueueTransport {
         }
     }
 
-    /// Sends a message to a peer, and starts that peer's forwarder on first use.
+    /// Sends a message to a peer.
     fn forward(&self, node: NodeId, outgoing: Outgoing) {
-        let Some(entries) = self.entries.get() else { return };
         if outgoing.is_retained() {
             if self.is_gone(node) || self.retained_bytes(node) >= MAX_RETAINED {
                 return self.drops().count(&encode(outgoing));
@@ -357,7 +382,14 @@ impl QueueTransport {
             return;
         }
 
-        let Some(outgoing) = self.send_directly(node, outgoing) else { return };
+        if let Some(outgoing) = self.send_directly(node, outgoing) {
+            self.enqueue(node, Parcel::Single(outgoing));
+        }
+    }
+
+    /// Hands a parcel to a peer's forwarder, which is started on first use.
+    fn enqueue(&self, node: NodeId, parcel: Parcel) {
+        let Some(entries) = self.entries.get() else { return };
         let start = self.start_of(node);
         let mut forwarders = self.forwarders.lock();
         let forwarder = forwarders.entry(node).or_insert_with(|| {
@@ -387,12 +419,14 @@ impl QueueTransport {
             Forwarder { sender, waiting, retained, queued }
         });
 
-        forwarder.waiting.fetch_add(outgoing.body_bytes(), Ordering::Relaxed);
-        if outgoing.is_retained() {
-            forwarder.retained.fetch_add(outgoing.body_bytes(), Ordering::Relaxed);
+        if let Parcel::Single(outgoing) = &parcel {
+            forwarder.waiting.fetch_add(outgoing.body_bytes(), Ordering::Relaxed);
+            if outgoing.is_retained() {
+                forwarder.retained.fetch_add(outgoing.body_bytes(), Ordering::Relaxed);
+            }
         }
         forwarder.queued.fetch_add(1, Ordering::Relaxed);
-        let _ = forwarder.sender.send(Addressed { outgoing, start });
+        let _ = forwarder.sender.send(Addressed { parcel, start });
     }
 
     /// Puts a small message on the lane itself if nothing waits before it. Otherwise returns it.
@@ -429,11 +463,13 @@ impl pacing::Outlet for PacingOutlet {
     }
 }
 
-impl Outgoing {
+impl Parcel {
     fn event(&self) -> Option<&ToSession> {
-        if let Outgoing::Session(to) = self { Some(to) } else { None }
+        if let Parcel::Single(Outgoing::Session(to)) = self { Some(to) } else { None }
     }
+}
 
+impl Outgoing {
     /// Whether this is the message's only copy, so that it must outwait a suspected peer.
     fn is_retained(&self) -> bool {
         match self {
@@ -483,7 +519,15 @@ async fn forward(
         }
 
         backlog.messages.extend(drained.drain(..));
-        while let Some(Addressed { outgoing, start }) = backlog.messages.pop_front() {
+        while let Some(Addressed { parcel, start }) = backlog.messages.pop_front() {
+            let outgoing = match parcel {
+                Parcel::Single(outgoing) => outgoing,
+                Parcel::Shared(requests) => {
+                    out.send_shared(requests, start).await;
+                    continue;
+                }
+            };
+
             let bytes = outgoing.body_bytes();
             if outgoing.is_retained() {
                 out.add(encode(outgoing), true, start).await;
@@ -527,11 +571,12 @@ impl Backlog {
     }
 
     async fn read(&mut self, first: ToSession) -> Option<ToSession> {
-        let read = ReadAhead::new(first, self.messages.iter().map(|later| later.outgoing.event()));
+        let read = ReadAhead::new(first, self.messages.iter().map(|later| later.parcel.event()));
         self.waits.begin(&read);
         let Loaded { first, later } = read.start(Arc::clone(&self.entries), READ_AHEAD_BYTES).await.ok()?;
         for (place, messages) in later {
-            if let Some(Addressed { outgoing: Outgoing::Session(to), .. }) = self.messages.get_mut(place) {
+            if let Some(Addressed { parcel: Parcel::Single(Outgoing::Session(to)), .. }) = self.messages.get_mut(place)
+            {
                 self.bytes.fetch_add(read_ahead::fill(to, messages), Ordering::Relaxed);
             }
         }
@@ -566,14 +611,26 @@ impl Outlet {
         }
     }
 
+    async fn send_shared(&mut self, requests: Vec<ToQueue>, start: Option<u64>) {
+        self.flush().await;
+        self.is_retained = false;
+        self.start = start;
+        for payload in shared_frame::encode(requests, FRAME_BYTES) {
+            self.send(payload).await;
+        }
+    }
+
     async fn flush(&mut self) {
         if self.frame.messages.is_empty() {
             return;
         }
         self.bytes = 0;
         let payload = Bytes::from(std::mem::take(&mut self.frame).encode_to_vec());
+        self.send(payload).await;
+    }
 
-        // A full lane is waited for, unless the peer's status makes the frame pointless.
+    /// Waits for room on the lane, unless the peer's status makes the frame pointless.
+    async fn send(&mut self, payload: Bytes) {
         loop {
             match (self.transport.status(self.node), self.is_retained) {
                 // It has restarted between two looks, and would take a resend for a new publish.

@@ -105,9 +105,7 @@ impl Session {
     /// Hands the requests to the transport. Every call that may have made some ends with this.
     pub(in crate::session) fn send(&mut self) {
         self.admit();
-        for (node, to) in self.requests.drain(..) {
-            self.router.queue_transport().to_queue(node, to);
-        }
+        self.router.queue_transport().to_queues(&mut self.requests, &self.router.flags);
         if !self.streams.has_deferred() && !self.streams.has_dirty() {
             self.gathered = 0;
         }
