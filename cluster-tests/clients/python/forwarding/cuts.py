@@ -71,7 +71,7 @@ def test_a_backup_warns_of_messages_that_only_a_shovel_has(home: Site, tmp_path:
             sent += 1
             home.await_depth("z", sent)
         home.api("DELETE", f"parameters/shovel/{home.v}/other")
-        assert "ack-mode" in backup.result()
+        assert f'Shovel "s" in vhost "{home.vhost}" has the ack-mode' in backup.result()
     until(lambda: not home.export("a"))
     home.channel.queue_purge("z")
 

@@ -17,7 +17,24 @@ pub struct MoveHold(Mutex<State>);
 struct State {
     leases: BTreeMap<u64, Instant>,
     moves: u64,
-    in_transit: usize,
+    latest_mover: Option<Arc<str>>,
+    /// By the name of the mover. No count is zero.
+    in_transit: BTreeMap<Arc<str>, usize>,
+}
+
+impl State {
+    fn count_move(&mut self, mover: &Arc<str>) {
+        self.moves += 1;
+        self.latest_mover = Some(Arc::clone(mover));
+    }
+
+    fn end_transit(&mut self, mover: &str, count: usize) {
+        let Some(left) = self.in_transit.get_mut(mover) else { return };
+        *left -= count;
+        if *left == 0 {
+            self.in_transit.remove(mover);
+        }
+    }
 }
 
 impl MoveHold {
@@ -31,23 +48,29 @@ impl MoveHold {
         self.0.lock().moves
     }
 
-    /// The messages that may be in no queue: their originals are gone, and their copies unconfirmed. The number does
-    /// not grow during a lease.
-    pub fn in_transit(&self) -> usize {
-        self.0.lock().in_transit
+    /// The name of the mover that has made the last of those moves.
+    pub fn latest_mover(&self) -> Option<Arc<str>> {
+        self.0.lock().latest_mover.clone()
+    }
+
+    /// The messages that may be in no queue, by the name of their mover: their originals are gone, and their copies
+    /// unconfirmed. No number grows during a lease.
+    pub fn in_transit(&self) -> BTreeMap<Arc<str>, usize> {
+        self.0.lock().in_transit.clone()
     }
 }
 
 /// One shovel, link or job, as the hold sees it.
 pub struct Mover {
     hold: Arc<MoveHold>,
+    name: Arc<str>,
     in_transit: usize,
 }
 
 impl Mover {
-    /// One with nothing in transit.
-    pub fn new(hold: Arc<MoveHold>) -> Self {
-        Mover { hold, in_transit: 0 }
+    /// One with nothing in transit. A backup's warnings call it by this name.
+    pub fn new(hold: Arc<MoveHold>, name: &str) -> Self {
+        Mover { hold, name: name.into(), in_transit: 0 }
     }
 
     /// Returns whether it may let go of a batch of originals now. If so, `unconfirmed` of them are in transit until
@@ -59,15 +82,17 @@ impl Mover {
             return false;
         }
 
-        state.moves += 1;
-        state.in_transit += unconfirmed;
-        self.in_transit += unconfirmed;
+        state.count_move(&self.name);
+        if unconfirmed > 0 {
+            *state.in_transit.entry(Arc::clone(&self.name)).or_default() += unconfirmed;
+            self.in_transit += unconfirmed;
+        }
         true
     }
 
     /// It lets go of confirmed originals in spite of any lease, whose backup then warns.
     pub fn force_release(&self) {
-        self.hold.0.lock().moves += 1;
+        self.hold.0.lock().count_move(&self.name);
     }
 
     /// The destination has confirmed `count` messages that were in transit.
@@ -76,7 +101,7 @@ impl Mover {
         let count = count.min(self.in_transit);
         if count > 0 {
             self.in_transit -= count;
-            self.hold.0.lock().in_transit -= count;
+            self.hold.0.lock().end_transit(&self.name, count);
         }
     }
 }
@@ -86,8 +111,8 @@ impl Drop for Mover {
         // Its messages may yet arrive, so a backup that waits for them must see a move.
         if self.in_transit > 0 {
             let mut state = self.hold.0.lock();
-            state.moves += 1;
-            state.in_transit -= self.in_transit;
+            state.count_move(&self.name);
+            state.end_transit(&self.name, self.in_transit);
         }
     }
 }
@@ -99,18 +124,19 @@ mod tests {
     #[tokio::test]
     async fn during_a_lease_only_abandoned_messages_count_as_a_move() {
         let hold = Arc::new(MoveHold::default());
-        let mut mover = Mover::new(Arc::clone(&hold));
+        let mut mover = Mover::new(Arc::clone(&hold), "a");
         assert!(mover.try_release(3));
 
         hold.lease(1, Duration::from_secs(3600));
         assert!(!mover.try_release(5));
         mover.arrived(2);
-        assert_eq!((hold.moves(), hold.in_transit()), (1, 1));
+        assert_eq!((hold.moves(), hold.in_transit()), (1, BTreeMap::from([("a".into(), 1)])));
 
         drop(mover);
-        assert_eq!((hold.moves(), hold.in_transit()), (2, 0));
+        assert_eq!((hold.moves(), hold.in_transit()), (2, BTreeMap::new()));
 
         hold.lease(1, Duration::ZERO);
-        assert!(Mover::new(hold).try_release(0));
+        assert!(Mover::new(Arc::clone(&hold), "b").try_release(0));
+        assert_eq!(hold.latest_mover().as_deref(), Some("b"));
     }
 }

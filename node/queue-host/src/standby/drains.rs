@@ -27,6 +27,10 @@ pub struct DrainReport {
     pub replicated: DrainState,
     /// Classic queues without mirrors, of any virtual host. A standby does not cover them.
     pub unreplicated: DrainState,
+    /// The virtual hosts and names of the replicated ones that a running node knows to have letters.
+    pub queues: BTreeSet<(String, String)>,
+    /// The running nodes with unreplicated ones that have letters. Those have no names any more.
+    pub homes: BTreeSet<NodeId>,
 }
 
 /// Where the deleted queues of one kind may have letters.
@@ -77,6 +81,9 @@ struct Drain {
     vhost: Option<String>,
     #[prost(bool, tag = "2")]
     is_finished: bool,
+    /// Known with `vhost`. Warren 0.4 does not tell it.
+    #[prost(string, optional, tag = "3")]
+    queue: Option<String>,
 }
 
 /// What the nodes say of the queues that a view no longer has.
@@ -86,6 +93,14 @@ struct Survey {
 }
 
 impl Survey {
+    fn draining_queues(&self) -> BTreeSet<(String, String)> {
+        let members = || self.replies.values().flat_map(|reply| &reply.members);
+        let finished: BTreeSet<u64> =
+            members().filter(|(_, drain)| drain.is_finished).map(|(group, _)| *group).collect();
+        let unfinished = members().filter(|(group, _)| !finished.contains(*group));
+        unfinished.filter_map(|(_, drain)| drain.vhost.clone().zip(drain.queue.clone())).collect()
+    }
+
     /// The silent members of each deleted queue that was never seen drained, if they are most of its members. They go
     /// on when they return, even if the others have given up.
     fn silent_majorities(&self) -> BTreeSet<NodeId> {
@@ -115,6 +130,8 @@ impl QueueHosts {
         DrainReport {
             replicated: self.replicated_drains(&survey, view, vhosts),
             unreplicated: self.unreplicated_drains(&survey, view),
+            queues: survey.draining_queues(),
+            homes: survey.replies.iter().filter(|(_, reply)| reply.has_unreplicated).map(|(node, _)| *node).collect(),
         }
     }
 
@@ -262,6 +279,6 @@ fn replicated_groups(view: &View) -> BTreeSet<u64> {
 fn drain_of(machine: &GroupMachine) -> Option<Drain> {
     let GroupMachine::Quorum(member) = machine else { return None };
     let progress = member.drain_progress().filter(|_| !member.is_passive())?;
-    let vhost = member.state().closed().map(|name| name.vhost.clone());
-    Some(Drain { vhost, is_finished: progress.is_closed && progress.messages == 0 })
+    let (vhost, queue) = member.state().closed().map(|name| (name.vhost.clone(), name.queue.clone())).unzip();
+    Some(Drain { vhost, queue, is_finished: progress.is_closed && progress.messages == 0 })
 }

@@ -89,6 +89,18 @@ fn create_private(path: &Path) -> Result<File> {
     File::options().write(true).create_new(true).mode(0o600).open(path).map_err(at(path))
 }
 
+/// A node of Warren 0.4 tells no names.
+fn names_or(names: Vec<String>, unknown: &str) -> Vec<String> {
+    if names.is_empty() { vec![unknown.to_owned()] } else { names }
+}
+
+/// A clause with the last mover of each node whose count of moves has changed, or nothing if none is known.
+fn name_latest_movers(before: &BTreeMap<String, u64>, after: &Reply) -> String {
+    let changed = after.moves.iter().flatten().filter(|(node, count)| before.get(*node) != Some(*count));
+    let names: Vec<&str> = changed.filter_map(|(node, _)| after.latest_movers.get(node)).map(String::as_str).collect();
+    if names.is_empty() { String::new() } else { format!(", such as those of {}", names.join(" and ")) }
+}
+
 fn now() -> String {
     format!("{:.3}", jiff::Timestamp::now())
 }
@@ -178,11 +190,11 @@ impl Backup<'_> {
 
         // A hold can lapse, and there is none without the flag. So the moves are also counted around the openings.
         let mut moves_before = None;
-        let mut moves_after = None;
-        let mut has_settled = true;
+        let mut after = Reply::default();
+        let mut carriers = Vec::new();
         let mut open_all = || -> Result<()> {
             let start = self.link.ask(Operation::Moves).unwrap_or_default();
-            has_settled = start.in_transit == 0 || (has_leases && self.await_arrivals(&start)?);
+            carriers = self.await_arrivals(&start, if has_leases { TRANSIT_TIMEOUT } else { Duration::ZERO })?;
             moves_before = start.moves;
             if has_leases {
                 self.cut(definitions, manifest, copies)?;
@@ -191,7 +203,7 @@ impl Backup<'_> {
                 *copies = self.plan_copies(manifest);
                 copies.iter().try_for_each(|copy| self.open(copy))?;
             }
-            moves_after = self.moves();
+            after = self.moves();
             Ok(())
         };
         if has_leases {
@@ -223,41 +235,55 @@ impl Backup<'_> {
             entry.is_origin = false;
         }
         if has_reopened {
-            moves_after = self.moves();
+            after = self.moves();
         }
 
-        if !has_settled {
-            let warning = "a shovel or link with ack-mode on-publish or no-ack had taken messages that its destination had not confirmed, which may be missing: find it with `warren ctl shovel_status` or `federation_status`, and repeat the backup once its destination takes messages";
-            manifest.warnings.push(warning.to_owned());
+        for carrier in carriers {
+            manifest.warnings.push(format!(
+                "{carrier} has the ack-mode on-publish or no-ack, and had taken messages that its destination had not \
+                 confirmed, which may be missing: repeat the backup once its destination takes messages"
+            ));
         }
-        let may_have_moved = moves_before != moves_after || (moves_before.is_none() && copies.len() > 1);
+        let may_have_moved = moves_before != after.moves || (moves_before.is_none() && copies.len() > 1);
         if !has_leases && (may_have_moved || manifest.queues.iter().any(|entry| entry.passes_on)) {
             let warning = "until warren_0.4.0 is enabled, a backup can miss messages that move between queues meanwhile: enable that feature flag";
             manifest.warnings.push(warning.to_owned());
         } else if may_have_moved {
-            let warning = "a shovel, a link or the backup was interrupted, so messages that shovels or jobs moved meanwhile may be missing: repeat the backup";
-            manifest.warnings.push(warning.to_owned());
+            manifest.warnings.push(format!(
+                "a shovel, a link or the backup was interrupted, so messages that were moved meanwhile may be \
+                 missing{}: repeat the backup",
+                name_latest_movers(&moves_before.unwrap_or_default(), &after)
+            ));
         }
         Ok(())
     }
 
     /// How often shovels and jobs have moved messages on each node, if the cluster can tell.
-    fn moves(&self) -> Option<BTreeMap<String, u64>> {
-        self.link.ask(Operation::Moves).ok()?.moves
+    fn moves(&self) -> Reply {
+        self.link.ask(Operation::Moves).unwrap_or_default()
     }
 
-    /// Waits for the messages that were in transit at the `start` of the hold. Returns whether all have arrived.
-    fn await_arrivals(&self, start: &Reply) -> Result<bool> {
-        let deadline = Instant::now() + TRANSIT_TIMEOUT;
+    /// Waits for the messages that were in transit at the `start` of the hold. Names the shovels and links whose
+    /// messages may not have arrived.
+    fn await_arrivals(&self, start: &Reply, timeout: Duration) -> Result<Vec<String>> {
+        if start.in_transit == 0 {
+            return Ok(Vec::new());
+        }
+
+        let deadline = Instant::now() + timeout;
+        let mut carriers = start.carriers.clone();
         while Instant::now() < deadline {
             std::thread::sleep(TRANSIT_POLL);
             let latest = self.link.ask(Operation::Moves)?;
             // The counts differ if the node that has them did not answer.
-            if latest.in_transit == 0 && latest.moves == start.moves {
-                return Ok(true);
+            if latest.moves == start.moves {
+                if latest.in_transit == 0 {
+                    return Ok(Vec::new());
+                }
+                carriers = latest.carriers;
             }
         }
-        Ok(false)
+        Ok(names_or(carriers, "a shovel or link"))
     }
 
     /// Lists and opens all queues while those that pass messages on are leased.
@@ -323,8 +349,12 @@ impl Backup<'_> {
         }
 
         if drains.is_draining {
-            let warning = "a deleted queue or exchange still had messages to pass on, which may be missing: repeat the backup once the queues behind it take messages";
-            drains.notices.push(warning.to_owned());
+            for queue in names_or(drains.draining, "a queue or exchange") {
+                drains.notices.push(format!(
+                    "{queue} was deleted and still had messages to pass on, which may be missing: repeat the backup \
+                     once the queues behind it take messages"
+                ));
+            }
         }
         drains.notices.retain(|notice| !warnings.contains(notice));
         warnings.append(&mut drains.notices);

@@ -259,8 +259,14 @@ pub struct Reply {
     pub(crate) moves: Option<BTreeMap<String, u64>>,
     /// The messages that shovels and links have acknowledged at their sources, and whose copies are unconfirmed.
     pub(crate) in_transit: usize,
+    /// The names of those shovels and links. Warren 0.4 tells neither them nor the next, nor `draining`.
+    pub(crate) carriers: Vec<String>,
+    /// By node, the name of the shovel, link or job that has made the last of its `moves`.
+    pub(crate) latest_movers: BTreeMap<String, String>,
     /// A deleted queue still passes messages on.
     pub(crate) is_draining: bool,
+    /// Names those queues, as far as they are known.
+    pub(crate) draining: Vec<String>,
     /// How far the latest import has come.
     pub(crate) imported: Option<ImportProgress>,
     pub(crate) mark: Option<QueueMark>,

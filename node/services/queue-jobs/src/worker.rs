@@ -232,7 +232,8 @@ impl Worker {
             self.count(copied, &skips);
 
             // A backup may have opened the targets before the copies arrived, and this queue not yet.
-            let mut mover = Mover::new(self.broker.service());
+            let name = format!("Job on queue {:?} in vhost {:?}", self.queue.name, self.queue.vhost);
+            let mut mover = Mover::new(self.broker.service(), &name);
             while !mover.try_release(0) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }

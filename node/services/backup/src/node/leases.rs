@@ -41,8 +41,16 @@ impl Node {
         // In this order, a message that leaves in between shows in both this reply and the next count.
         let hold = self.broker.service::<MoveHold>();
         let count = hold.moves();
-        let moves = (count > 0).then(|| (self.broker.name().to_owned(), count)).into_iter().collect();
-        Reply { moves: Some(moves), in_transit: hold.in_transit(), ..Reply::default() }
+        let in_transit = hold.in_transit();
+
+        let node = || self.broker.name().to_owned();
+        Reply {
+            moves: Some((count > 0).then(|| (node(), count)).into_iter().collect()),
+            in_transit: in_transit.values().sum(),
+            carriers: in_transit.keys().map(ToString::to_string).collect(),
+            latest_movers: hold.latest_mover().map(|mover| (node(), mover.to_string())).into_iter().collect(),
+            ..Reply::default()
+        }
     }
 
     /// Has no counts if a node is too old to tell. One that does not answer is left out, so its moves show as a change
@@ -53,6 +61,8 @@ impl Node {
             let Some(moves) = survey.moves else { return Reply::default() };
             total.moves.get_or_insert_default().extend(moves);
             total.in_transit += survey.in_transit;
+            total.carriers.extend(survey.carriers);
+            total.latest_movers.extend(survey.latest_movers);
         }
         total
     }
@@ -69,7 +79,11 @@ impl Node {
         // A second survey tells the other nodes, since this one may be down at the next backup.
         self.broker.queue_hosts().find_drains(&view, &vhosts).await;
 
-        let mut reply = Reply::default();
+        let queues = report.queues.into_iter().map(|(vhost, name)| QueueName { vhost, name }.to_string());
+        let homes = view.nodes().filter(|node| report.homes.contains(&node.id));
+        let draining = queues.chain(homes.map(|node| format!("a classic queue on node {}", node.name))).collect();
+
+        let mut reply = Reply { draining, ..Reply::default() };
         for (kind, state) in
             [("replicated queue or exchange", report.replicated), ("classic queue", report.unreplicated)]
         {
