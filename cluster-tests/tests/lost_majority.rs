@@ -60,6 +60,10 @@ fn the_last_node_of_three_is_made_a_cluster_of_its_own_and_takes_in_new_ones() {
         publish_numbers(&cluster[2], "one", 100..110).await;
         holds_numbers(&cluster[2], "two", 100).await;
     });
+    let history = ["list_history", "--event", "operation.force_standalone_boot"];
+    wait_for("an entry for each time that it was forced", SOON, || {
+        cluster[2].ctl_rows(&history).filter(|rows| rows.len() == 2)
+    });
 
     // New nodes under the old names join, and are given members again.
     cluster.restart(0);

@@ -41,6 +41,7 @@ mod log_rotation;
 mod logging;
 mod memory;
 mod notify;
+mod offline_operations;
 mod peer_lookup;
 mod process_status;
 mod processor;

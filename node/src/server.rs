@@ -341,6 +341,7 @@ impl Server {
             transition = state.requested() => return Ok(transition),
         };
         let history = Recorder::start(&broker, settings.log.history_size, logging::audit_sink());
+        crate::offline_operations::record(&broker.config().data, &broker);
         state.set_broker(Arc::clone(&broker));
         logging::start_exchange(&settings.log, &broker).await;
         if let Some(registration) = &registration {

@@ -3,10 +3,10 @@
 use warren_broker::legacy_store;
 
 use super::{Call, format, own, print};
-use crate::config;
 use crate::config::environment::{self, Environment};
 use crate::data_dir::{DataDir, node_dir};
 use crate::exit::Exit;
+use crate::{config, offline_operations};
 
 const NO_LEGACY_STORE: &str = "DEPRECATED: found no legacy store, and on the Raft store a node starts with whichever nodes \
     make a majority. This command does nothing; force_standalone_boot is for a majority that is lost.";
@@ -26,7 +26,7 @@ pub(super) fn run(call: &Call) -> Exit {
             return Exit::Unavailable;
         }
     };
-    let result = legacy_store::force_boot(&data.node);
+    let result = legacy_store::force_boot(&data.node).inspect(|_| offline_operations::note(&data.node, "force_boot"));
     data.close();
     if let Err(error) = result {
         complain!("Error:\nfailed to mark node {node} for a forced boot: {error}");

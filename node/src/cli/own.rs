@@ -496,6 +496,9 @@ fn force_standalone(call: &Call) -> Exit {
     };
     let queues = configuration.settings.queues_dir(node, &data.node);
     let done = make_standalone(node.as_str(), &data.node, &queues);
+    if done.is_ok() {
+        crate::offline_operations::note(&data.node, "force_standalone_boot");
+    }
     data.close();
     match done {
         Ok(Standalone { queues, reduced }) => {
