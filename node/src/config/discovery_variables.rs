@@ -91,7 +91,7 @@ mod tests {
     fn each_recommended_key_exists() {
         for (_, key) in CONSUL.iter().chain(ETCD) {
             let parts: Vec<String> = format!("cluster_formation.{key}").split('.').map(str::to_owned).collect();
-            assert!(keys::all().any(|(known, _)| pattern::matches(known, &parts).is_some()), "{key}");
+            assert!(keys::all().any(|(known, ..)| pattern::matches(known, &parts).is_some()), "{key}");
         }
     }
 }

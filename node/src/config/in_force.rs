@@ -7,16 +7,14 @@ use serde_json::Value;
 use super::syntax::{Assignment, is_secret};
 use super::{Problem, encrypted, keys, pattern};
 
-pub(super) const DEFAULTS: &str = include_str!("defaults.conf");
-
 /// The lines that take effect, over the defaults. It takes them before they are decrypted, and hides secrets.
 pub(super) fn list(written: &[Assignment], warnings: &[Problem]) -> BTreeMap<String, Value> {
     let has_effect = |line: &&Assignment| {
         let name = Some(line.name());
-        keys::all().any(|(key, _)| pattern::matches(key, &line.key).is_some())
+        keys::all().any(|(key, ..)| pattern::matches(key, &line.key).is_some())
             && !warnings.iter().any(|warning| warning.ignored_key == name)
     };
-    let defaults = DEFAULTS.lines().filter_map(|line| line.split_once(" = ")).map(|(key, text)| shown(key, text));
+    let defaults = keys::with_defaults().map(|(key, (_, default, _))| shown(&key, default));
     defaults.chain(written.iter().filter(has_effect).map(|line| shown(&line.name(), &line.value))).collect()
 }
 

@@ -1,6 +1,6 @@
 //! The options below `log.OUTPUT.formatter`.
 
-use super::keys::{Apply, Draft};
+use super::keys::{Draft, Key};
 use super::value::{self, ValueError};
 
 /// How a line shows its time, always in UTC.
@@ -47,10 +47,10 @@ pub struct LogStyle {
     pub verbosity: Vec<(String, i64)>,
 }
 
-pub(super) const KEYS: &[(&str, Apply)] = &[
-    ("log.console|file|syslog|exchange.formatter.time_format|level_format|single_line", apply),
-    ("log.console|file|syslog|exchange.formatter.plaintext.format", apply),
-    ("log.console|file|syslog|exchange.formatter.json.field_map|verbosity_map", apply),
+pub(super) const KEYS: &[Key] = &[
+    ("log.console|file|syslog|exchange.formatter.time_format|level_format|single_line", "", apply),
+    ("log.console|file|syslog|exchange.formatter.plaintext.format", "", apply),
+    ("log.console|file|syslog|exchange.formatter.json.field_map|verbosity_map", "", apply),
 ];
 
 fn apply(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {

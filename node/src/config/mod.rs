@@ -127,7 +127,7 @@ pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Conf
     let node = identity::node_name(overrides, environment, &host, long, problems);
     let written = assignments.clone();
     encrypted::decrypt(&mut assignments, problems);
-    let mut draft = Draft { host, ..Draft::default() };
+    let mut draft = Draft::new(host);
     let mut peer_port_given = false;
     for assignment in &assignments {
         apply(&mut draft, assignment, problems, warnings);
@@ -225,7 +225,7 @@ pub fn data_dir(overrides: &Overrides, environment: &Environment<'_>) -> PathBuf
 fn apply(draft: &mut Draft, assignment: &syntax::Assignment, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) {
     let name = assignment.name();
     let wrong = |why: value::ValueError| Problem::new(assignment.origin.clone(), format!("{name}: {why}"));
-    for (key, apply) in keys::all() {
+    for (key, _, apply) in keys::all() {
         if let Some(parts) = pattern::matches(key, &assignment.key) {
             if let Err(why) = apply(draft, &parts, &assignment.value) {
                 problems.push(wrong(why));
@@ -285,13 +285,13 @@ fn push_once(warnings: &mut Vec<Problem>, new: Problem) {
 fn unknown(assignment: &syntax::Assignment) -> String {
     let name = &assignment.name();
     let plain = |key: &&str| !key.contains(['*', '|']);
-    let known = keys::all().map(|(key, _)| *key).chain(inert::all().map(|(key, ..)| *key));
+    let known = keys::all().map(|(key, ..)| *key).chain(inert::all().map(|(key, ..)| *key));
     let near = known
         .filter(plain)
         .map(|key| (strsim::normalized_damerau_levenshtein(key, name), key))
         .filter(|(likeness, _)| *likeness > 0.8)
         .max_by(|a, b| a.0.total_cmp(&b.0));
-    let exact = protective::nearest(keys::all().map(|(key, _)| *key), &assignment.key);
+    let exact = protective::nearest(keys::all().map(|(key, ..)| *key), &assignment.key);
     match exact.or(near.map(|(_, key)| key.to_owned())) {
         Some(key) => format!("unknown key `{name}`; did you mean `{key}`?"),
         None => format!("unknown key `{name}`"),

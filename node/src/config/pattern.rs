@@ -33,6 +33,14 @@ pub fn continues(pattern: &str, key: &[String]) -> bool {
     expected.next().is_some()
 }
 
+/// A key for each alternative of a pattern.
+pub fn expanded(pattern: &str) -> Vec<String> {
+    match pattern.split('.').find(|part| part.contains('|')) {
+        Some(part) => part.split('|').flat_map(|word| expanded(&pattern.replacen(part, word, 1))).collect(),
+        None => vec![pattern.to_owned()],
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,7 +6,8 @@ use tokio::net::{TcpListener, TcpStream};
 use warren_net::{Socket, TlsAcceptor, TlsConnector, TlsOptions};
 
 use super::file_tests::tree;
-use super::tests::{expanded, load_text};
+use super::pattern::expanded;
+use super::tests::load_text;
 use super::*;
 
 /// A line that restricts something, for each protective key. Lines that exclude each other are separated by ` | `.
@@ -278,7 +279,7 @@ fn every_key_has_a_restriction_or_is_known_to_restrict_nothing() {
     let tested: Vec<Vec<String>> =
         lines.iter().map(|line| line.split(' ').next().unwrap().split('.').map(str::to_owned).collect()).collect();
     let unclassified: Vec<String> = keys::all()
-        .flat_map(|(key, _)| expanded(key))
+        .flat_map(|(key, ..)| expanded(key))
         .filter(|key| tested.iter().all(|line| pattern::matches(key, line).is_none()))
         .filter(|key| !OTHERS.split_whitespace().any(|start| key.starts_with(start)))
         .collect();

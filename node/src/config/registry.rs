@@ -5,21 +5,23 @@ use std::time::Duration;
 use warren_discovery::{ConsulSettings, EtcdSettings, Settings};
 
 use super::discovery::Backend;
-use super::keys::{Apply, Draft, name, set};
+use super::keys::{Draft, Key, name, set};
 use super::value::{self, ValueError};
 use super::{Origin, Problem, tls};
 
-pub(super) const KEYS: &[(&str, Apply)] = &[
-    ("cluster_formation.registration.enabled", |d, _, v| set(&mut d.settings.cluster.registers, value::boolean(v))),
-    ("cluster_formation.consul.host|port|scheme|acl_token|cluster_name|lock_prefix", consul),
-    ("cluster_formation.consul.svc|svc_id|svc_port|svc_ttl|deregister_after", consul),
-    ("cluster_formation.consul.svc_addr|svc_addr_auto|svc_addr_nic|svc_addr_use_nodename", consul),
-    ("cluster_formation.consul.include_nodes_with_warnings|use_longname|domain_suffix", consul),
-    ("cluster_formation.consul.svc_tags|svc_meta.*", consul),
-    ("cluster_formation.etcd.host|port|scheme|username|password|key_prefix|cluster_name|node_ttl", etcd),
-    ("cluster_formation.etcd.endpoints.*", |d, key, v| etcd(d, &["endpoints", key[0]], v)),
-    ("cluster_formation.consul|etcd.ssl_options.*", tls_option),
-    ("cluster_formation.consul|etcd.ssl_options.*.*", tls_option),
+pub(super) const KEYS: &[Key] = &[
+    ("cluster_formation.registration.enabled", "true", |d, _, v| {
+        set(&mut d.settings.cluster.registers, value::boolean(v))
+    }),
+    ("cluster_formation.consul.host|port|scheme|acl_token|cluster_name|lock_prefix", "", consul),
+    ("cluster_formation.consul.svc|svc_id|svc_port|svc_ttl|deregister_after", "", consul),
+    ("cluster_formation.consul.svc_addr|svc_addr_auto|svc_addr_nic|svc_addr_use_nodename", "", consul),
+    ("cluster_formation.consul.include_nodes_with_warnings|use_longname|domain_suffix", "", consul),
+    ("cluster_formation.consul.svc_tags|svc_meta.*", "", consul),
+    ("cluster_formation.etcd.host|port|scheme|username|password|key_prefix|cluster_name|node_ttl", "", etcd),
+    ("cluster_formation.etcd.endpoints.*", "", |d, key, v| etcd(d, &["endpoints", key[0]], v)),
+    ("cluster_formation.consul|etcd.ssl_options.*", "", tls_option),
+    ("cluster_formation.consul|etcd.ssl_options.*.*", "", tls_option),
 ];
 
 /// Whether each scheme has TLS.

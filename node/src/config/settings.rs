@@ -81,7 +81,7 @@ pub struct Settings {
 }
 
 /// Listeners for clients.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Listeners {
     /// AMQP over TCP; `None`: not configured (the default port), empty: `none`.
     pub tcp: Option<Vec<Listen>>,
@@ -119,7 +119,7 @@ impl Listeners {
 }
 
 /// What connections negotiate. The keys are those of AMQP 0-9-1, and the other protocols take some of them over.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Handshake {
     /// From accepting a connection to its `connection.open`.
     pub handshake_timeout: Duration,
@@ -140,7 +140,7 @@ pub struct Handshake {
 }
 
 /// Limits on what clients may do.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Limits {
     /// Largest message body, in bytes.
     pub max_message_size: u64,
@@ -169,7 +169,7 @@ pub struct Limits {
 }
 
 /// What a blank node creates at its first boot.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Defaults {
     /// The user's name.
     pub user: String,
@@ -186,7 +186,7 @@ pub struct Defaults {
 }
 
 /// Definitions that are imported at boot.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Definitions {
     /// Files, and directories of them.
     pub paths: Vec<PathBuf>,
@@ -197,11 +197,12 @@ pub struct Definitions {
 }
 
 /// How definitions are told apart from those of the last import.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DefinitionsHash {
     /// SHA-224.
     Sha224,
     /// SHA-256.
+    #[default]
     Sha256,
     /// SHA-384.
     Sha384,
@@ -261,7 +262,7 @@ pub struct Seed {
 }
 
 /// How a blank node finds its cluster.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Cluster {
     /// The nodes of `classic_config`, in the order of their keys.
     pub seeds: Vec<Seed>,
@@ -288,7 +289,7 @@ pub struct Cluster {
 }
 
 /// The metadata group.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Metadata {
     /// How long a command may take.
     pub timeout: Duration,
@@ -307,9 +308,10 @@ pub struct Metadata {
 }
 
 /// The queue type of a declare without `x-queue-type`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum QueueType {
     /// Not replicated.
+    #[default]
     Classic,
     /// Replicated by Raft.
     Quorum,
@@ -318,7 +320,7 @@ pub enum QueueType {
 }
 
 /// Queues.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Queues {
     /// The type of a declare that names none.
     pub default_type: QueueType,
@@ -372,9 +374,10 @@ pub struct Alarms {
 }
 
 /// What counts as memory in use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MemoryStrategy {
     /// The process's resident memory, as the system sees it.
+    #[default]
     Resident,
     /// What the process has allocated and not freed.
     Allocated,
@@ -507,6 +510,7 @@ impl Settings {
     }
 }
 
+/// The defaults that no row of a key has. The settings are incomplete until `Draft::new` has added those of the rows.
 impl Default for Settings {
     fn default() -> Self {
         let output =
@@ -518,101 +522,28 @@ impl Default for Settings {
             interceptors: Default::default(),
             event_vhost: None,
             statistics: Default::default(),
-            listeners: Listeners {
-                tcp: None,
-                ssl: Vec::new(),
-                proxy_protocol: false,
-                backlog: 128,
-                nodelay: true,
-                keepalive: false,
-                linger: false,
-                linger_timeout: 0,
-                sndbuf: None,
-                recbuf: None,
-            },
+            listeners: Default::default(),
             frontends: Default::default(),
             shovel: warren_shovel::Settings::default(),
-            handshake: Handshake {
-                handshake_timeout: Duration::from_secs(10),
-                auth_failure_delay: Duration::from_secs(3),
-                heartbeat: Duration::from_secs(60),
-                frame_max: 131_072,
-                initial_frame_max: 8192,
-                channel_max: 2047,
-                server_properties: Vec::new(),
-                compatibility: warren_amqp091::Compatibility::None,
-            },
-            limits: Limits {
-                max_message_size: 16 << 20,
-                max_transaction_size: 128 << 20,
-                max_transaction_messages: None,
-                parameters: Vec::new(),
-                global_parameter_size: None,
-                disabled_queue_types: Vec::new(),
-                max_connections: None,
-                channels_of_node: None,
-                consumers_of_channel: None,
-                vhosts: None,
-                queues: None,
-                exchanges: None,
-            },
+            handshake: Default::default(),
+            limits: Default::default(),
             defaults: Defaults {
-                user: "guest".to_owned(),
-                pass: "guest".to_owned(),
-                vhost: "/".to_owned(),
-                permissions: [".*".to_owned(), ".*".to_owned(), ".*".to_owned()],
+                permissions: [".*"; 3].map(str::to_owned),
                 tags: vec!["administrator".to_owned()],
-                new_vhosts: VhostDefaults::default(),
+                ..Default::default()
             },
-            definitions: Definitions { paths: Vec::new(), skip_if_unchanged: false, hash: DefinitionsHash::Sha256 },
+            definitions: Default::default(),
             auth: Auth {
                 backends: warren_auth::Chain::default(),
                 http_backends: None,
                 track_sources: false,
                 loopback_users: vec!["guest".to_owned()],
-                anonymous: Some(("guest".to_owned(), "guest".to_owned())),
+                anonymous: None,
                 mechanisms: vec![Mechanism::Plain, Mechanism::AmqPlain, Mechanism::Anonymous],
             },
-            cluster: Cluster {
-                seeds: Vec::new(),
-                pods: Vec::new(),
-                dns: None,
-                registry: None,
-                registers: true,
-                retry_limit: Some(30),
-                retry_interval: Duration::from_secs(1),
-                name: None,
-                tags: BTreeMap::new(),
-                node_tags: BTreeMap::new(),
-                target_size_hint: 1,
-            },
-            metadata: Metadata {
-                timeout: Duration::from_secs(30),
-                fail_fast_after: None,
-                snapshot_interval: 50_000,
-                legacy: Default::default(),
-                leader_wait_timeout: Duration::from_secs(300),
-                visibility_wait: Duration::from_millis(50),
-                voter_replacement: Duration::from_secs(600),
-            },
-            queues: Queues {
-                default_type: QueueType::Classic,
-                initial_cluster_size: 3,
-                member_placement_tag: None,
-                relaxed_redeclaration: false,
-                default_priority_mode: warren_broker::PriorityMode::Strict,
-                consumer_timeout: Duration::from_secs(30 * 60),
-                consumer_disconnected_timeout: None,
-                dead_letter_prefetch: 32,
-                classic_fsync: false,
-                dead_letter_retry: Duration::from_secs(180),
-                commands_soft_limit: 32,
-                leader_locator: LeaderLocator::ClientLocal,
-                leader_return: true,
-                leader_return_delay: Duration::from_secs(30),
-                machine_version: MACHINE_VERSIONS.end().0,
-                reconciliation: Reconciliation::default(),
-            },
+            cluster: Default::default(),
+            metadata: Default::default(),
+            queues: Queues { machine_version: MACHINE_VERSIONS.end().0, ..Default::default() },
             peer: Peer { ip: None, port: PEER_PORT },
             log: Log {
                 console: output(true),
@@ -620,7 +551,7 @@ impl Default for Settings {
                 syslog: Default::default(),
                 exchange: output(false),
                 audit: Audit::default(),
-                history_size: warren_management::history::DEFAULT_MAX_SIZE,
+                history_size: Default::default(),
                 dir: None,
                 file_name: None,
                 rotation: Default::default(),
@@ -630,8 +561,8 @@ impl Default for Settings {
             flags: Flags::default(),
             alarms: Alarms {
                 memory: MemoryLimit::Relative(0.6),
-                strategy: MemoryStrategy::Resident,
-                memory_interval: Duration::from_millis(2500),
+                strategy: Default::default(),
+                memory_interval: Default::default(),
                 total_memory: None,
                 budget: None,
                 disk: DiskLimit::Absolute(50_000_000),
@@ -640,10 +571,10 @@ impl Default for Settings {
             prevent_startup_if_reset: false,
             raft_data_dir: None,
             stream_data_dir: None,
-            net_ticktime: Duration::from_secs(60),
+            net_ticktime: Default::default(),
             cpu_cores: None,
-            disk_stall: Duration::from_secs(10),
-            shutdown_timeout: Duration::from_secs(60),
+            disk_stall: Default::default(),
+            shutdown_timeout: Default::default(),
         }
     }
 }

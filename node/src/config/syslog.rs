@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use warren_net::{TlsConnector, TlsError, TlsOptions};
 
-use super::keys::{Apply, Draft, set};
+use super::keys::{Draft, Key, set};
 use super::settings::{LogFormat, LogLevel, LogOutput};
 use super::value::{self, ValueError};
 use super::{Origin, Problem, tls};
@@ -107,25 +107,25 @@ impl Syslog {
     }
 }
 
-pub(super) const KEYS: &[(&str, Apply)] = &[
-    ("log.syslog.ip", |d, _, v| set(&mut d.settings.log.syslog.ip, value::ip(v).map(Some))),
-    ("log.syslog.host", |d, _, v| super::keys::name(d.settings.log.syslog.host.get_or_insert_default(), v)),
-    ("log.syslog.port", |d, _, v| set(&mut d.settings.log.syslog.port, value::port(v))),
-    ("log.syslog.transport", |d, _, v| {
+pub(super) const KEYS: &[Key] = &[
+    ("log.syslog.ip", "", |d, _, v| set(&mut d.settings.log.syslog.ip, value::ip(v).map(Some))),
+    ("log.syslog.host", "", |d, _, v| super::keys::name(d.settings.log.syslog.host.get_or_insert_default(), v)),
+    ("log.syslog.port", "514", |d, _, v| set(&mut d.settings.log.syslog.port, value::port(v))),
+    ("log.syslog.transport", "udp", |d, _, v| {
         let choices =
             [("udp", Transport::Udp), ("tcp", Transport::Tcp), ("tls", Transport::Tls), ("ssl", Transport::Tls)];
         set(&mut d.settings.log.syslog.transport, value::word(v, &choices))
     }),
-    ("log.syslog.protocol", |d, _, v| {
+    ("log.syslog.protocol", "", |d, _, v| {
         let choices = [("rfc3164", Protocol::Rfc3164), ("rfc5424", Protocol::Rfc5424)];
         set(&mut d.settings.log.syslog.protocol, value::word(v, &choices).map(Some))
     }),
-    ("log.syslog.identity", |d, _, v| set(&mut d.settings.log.syslog.identity, identity(v))),
-    ("log.syslog.facility", |d, _, v| set(&mut d.settings.log.syslog.facility, facility(v))),
-    ("log.syslog.multiline_mode", |d, _, v| set(&mut d.settings.log.syslog.multiline, value::boolean(v))),
-    ("log.syslog.ssl_options.cacertfile|crlfile|crl_check|depth|verify", tls_option),
-    ("log.syslog.ssl_options.certfile|keyfile|password", tls_option),
-    ("log.syslog.ssl_options.versions|ciphers.*", tls_option),
+    ("log.syslog.identity", "rabbitmq-server", |d, _, v| set(&mut d.settings.log.syslog.identity, identity(v))),
+    ("log.syslog.facility", "daemon", |d, _, v| set(&mut d.settings.log.syslog.facility, facility(v))),
+    ("log.syslog.multiline_mode", "false", |d, _, v| set(&mut d.settings.log.syslog.multiline, value::boolean(v))),
+    ("log.syslog.ssl_options.cacertfile|crlfile|crl_check|depth|verify", "", tls_option),
+    ("log.syslog.ssl_options.certfile|keyfile|password", "", tls_option),
+    ("log.syslog.ssl_options.versions|ciphers.*", "", tls_option),
 ];
 
 fn identity(text: &str) -> Result<String, ValueError> {

@@ -2,6 +2,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
+use super::pattern::expanded;
 use super::settings::{
     DiskLimit, LeaderLocator, LogFormat, LogLevel, Mechanism, MemoryLimit, MemoryStrategy, QueueType,
 };
@@ -362,18 +363,10 @@ fn reference() -> Vec<(String, &'static str)> {
     keys
 }
 
-/// A key for each alternative of a pattern.
-pub(super) fn expanded(pattern: &str) -> Vec<String> {
-    match pattern.split('.').find(|part| part.contains('|')) {
-        Some(part) => part.split('|').flat_map(|word| expanded(&pattern.replacen(part, word, 1))).collect(),
-        None => vec![pattern.to_owned()],
-    }
-}
-
 #[test]
 fn the_reference_lists_exactly_the_keys_that_are_read() {
     let documented: BTreeSet<String> = reference().into_iter().map(|(key, _)| key).collect();
-    let read: BTreeSet<String> = keys::all().flat_map(|(pattern, _)| expanded(pattern)).collect();
+    let read: BTreeSet<String> = keys::all().flat_map(|(pattern, ..)| expanded(pattern)).collect();
     let differing: Vec<_> = documented.symmetric_difference(&read).collect();
     assert!(differing.is_empty(), "docs/configuration.md and the code differ in {differing:?}");
 }
@@ -415,10 +408,21 @@ fn environment_lists_every_default_of_the_reference() {
     let shown = crate::admin::environment::effective(&blank);
     for (key, _) in reference().iter().filter(|(key, default)| default.starts_with('`') && !key.contains('*')) {
         let is_shown = shown.get(key).is_some() || others.split_whitespace().any(|other| key.starts_with(other));
-        assert!(is_shown, "add {key} to defaults.conf");
+        assert!(is_shown, "give the row of {key} its default");
     }
-    let spelt_out = load_text(in_force::DEFAULTS, &all_plugins).unwrap();
+
+    let lines: Vec<String> = keys::with_defaults().map(|(key, (_, default, _))| format!("{key} = {default}")).collect();
+    let spelt_out = load_text(&lines.join("\n"), &all_plugins).unwrap();
     assert_eq!(format!("{:?}", spelt_out.settings), format!("{:?}", blank.settings));
+}
+
+#[test]
+fn the_rows_agree_with_the_defaults_that_components_have_in_their_own_tests() {
+    let components = |settings: Settings| {
+        let Settings { frontends, management, prometheus, shovel, statistics, metadata, queues, .. } = settings;
+        format!("{:?}", (frontends, management, prometheus, shovel, statistics, metadata.legacy, queues.reconciliation))
+    };
+    assert_eq!(components(Draft::new(String::new()).settings), components(Settings::default()));
 }
 
 #[test]

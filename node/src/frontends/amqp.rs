@@ -10,7 +10,7 @@ use warren_net::AmqpDispatch;
 
 use super::{Context, Frontend, ListenerKind};
 use crate::config::inert::{InertKey, Why, any};
-use crate::config::keys::{Apply, name, set};
+use crate::config::keys::{Key, name, set};
 use crate::config::section::Section;
 use crate::config::settings::{self, AMQP_PORT, Settings as NodeSettings};
 use crate::config::value;
@@ -67,31 +67,33 @@ const SECURE: ListenerKind = ListenerKind {
     local: None,
 };
 
-const KEYS: &[(&str, Apply)] = &[
-    ("session_max_per_connection", |d, _, v| {
+const KEYS: &[Key] = &[
+    ("session_max_per_connection", "64", |d, _, v| {
         set(&mut d.frontends.amqp.max_sessions, value::integer(v, 1..=65_535).map(|n| n as u16))
     }),
-    ("link_max_per_session", |d, _, v| {
+    ("link_max_per_session", "256", |d, _, v| {
         set(&mut d.frontends.amqp.max_links, value::integer(v, 1..=u32::MAX.into()).map(|n| n as u32))
     }),
-    ("amqp10.max_link_credit", |d, _, v| {
+    ("amqp10.max_link_credit", "4096", |d, _, v| {
         set(&mut d.frontends.amqp.max_link_credit, value::integer(v, 1..=i32::MAX as u64).map(|n| n as u32))
     }),
-    ("amqp10.max_queue_credit", |d, _, v| {
+    ("amqp10.max_queue_credit", "2000", |d, _, v| {
         set(&mut d.frontends.amqp.max_queue_credit, value::integer(v, 1..=i32::MAX as u64).map(|n| n as u32))
     }),
-    ("amqp10.max_incoming_window", |d, _, v| {
+    ("amqp10.max_incoming_window", "8192", |d, _, v| {
         set(&mut d.frontends.amqp.max_incoming_window, value::integer(v, 1..=i32::MAX as u64).map(|n| n as u32))
     }),
-    ("amqp10.forced_close_condition", |d, _, v| name(&mut d.frontends.amqp.forced_close_condition, v)),
-    ("amqp10.unauthorized_scope", |d, _, v| {
+    ("amqp10.forced_close_condition", "amqp:connection:forced", |d, _, v| {
+        name(&mut d.frontends.amqp.forced_close_condition, v)
+    }),
+    ("amqp10.unauthorized_scope", "session", |d, _, v| {
         let scopes = [("session", ErrorScope::Session), ("link", ErrorScope::Link)];
         set(&mut d.frontends.amqp.unauthorized_scope, value::word(v, &scopes))
     }),
-    ("amqp10.management_request_timeout", |d, _, v| {
+    ("amqp10.management_request_timeout", "8s", |d, _, v| {
         set(&mut d.frontends.amqp.management_request_timeout, value::milliseconds(v))
     }),
-    ("amqp1_0.default_user", |d, _, v| {
+    ("amqp1_0.default_user", "", |d, _, v| {
         d.anonymous_user.get_or_insert_with(|| v.to_owned());
         Ok(())
     }),

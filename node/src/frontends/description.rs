@@ -12,7 +12,7 @@ use warren_net::{Handler, ListenerOptions};
 use super::Drafts;
 use crate::config::Problem;
 use crate::config::inert::InertKey;
-use crate::config::keys::Apply;
+use crate::config::keys::Key;
 use crate::config::overlay::ProtectiveTerm;
 use crate::config::protective::ProtectiveKey;
 use crate::config::section::Section;
@@ -28,7 +28,7 @@ pub struct Frontend {
     /// Its plugins, and the prefixes of their keys.
     pub sections: &'static [Section],
     /// The keys that it reads. The first match counts.
-    pub keys: &'static [(&'static str, Apply)],
+    pub keys: &'static [Key],
     /// RabbitMQ's keys that have no effect here. They are tried after all keys that are read.
     pub inert_keys: &'static [InertKey],
     /// Keys that restrict access: one that is ignored or misspelt stops the boot.

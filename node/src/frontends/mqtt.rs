@@ -15,7 +15,7 @@ use super::endpoints::{Endpoints, WebDraft, byte_limit, limit, set_request_limit
 use super::{ConnectionListing, Context, Frontend, ListenerKind, LocalListener};
 use crate::config::erlang::Shape;
 use crate::config::inert::{InertKey, Why, any, boolean, integer};
-use crate::config::keys::{Apply, Draft as NodeDraft, set};
+use crate::config::keys::{Draft as NodeDraft, Key, set};
 use crate::config::listener_list::ListenerList;
 use crate::config::protective::ProtectiveKey;
 use crate::config::section::Section;
@@ -209,33 +209,90 @@ const SECTIONS: &[Section] = &[
     },
 ];
 
-const KEYS: &[(&str, Apply)] = &[
-    ("mqtt.listeners.tcp|ssl", listener),
-    ("mqtt.listeners.tcp|ssl.*", listener),
-    ("mqtt.tcp_listen_options.backlog|nodelay|keepalive|sndbuf|recbuf|send_timeout", socket_option),
-    ("mqtt.allow_anonymous", |d, _, v| login(d, &["allow_anonymous"], v)),
-    ("mqtt.vhost|ignore_colons_in_username|login_timeout|proxy_protocol", login),
-    ("mqtt.ssl_cert_login|ssl_cert_client_id_from|ssl_cert_login_san_type|ssl_cert_login_san_index", login),
-    ("mqtt.prefetch|receive_maximum|topic_alias_maximum|mailbox_soft_limit|max_connections", bound),
-    ("mqtt.max_qos|max_keepalive|max_topic_slashes|max_session_expiry_interval_seconds", bound),
-    ("mqtt.max_packet_size_unauthenticated|max_packet_size_authenticated", bound),
-    ("mqtt.retained_message_store.max_messages|max_size_bytes", bound),
-    ("mqtt.exchange|disconnect_on_unauthorized|durable_queue_type", behaviour),
-    ("mqtt.shared_subscriptions|sparkplug|retained_message_store", behaviour),
-    ("mqtt.topic_translation", |_, _, v| value::word(v, &[("compat", ())])),
-    ("mqtt.validation", |_, _, v| value::word(v, &[("strict", ())])),
-    ("mqtt.message_interceptors.incoming.set_client_id_annotation.enabled", |d, _, v| {
-        set(&mut d.settings.frontends.mqtt.frontend.annotate_client_id, value::boolean(v))
+const KEYS: &[Key] = &[
+    ("mqtt.listeners.tcp|ssl", "", listener),
+    ("mqtt.listeners.tcp|ssl.*", "", listener),
+    ("mqtt.tcp_listen_options.backlog|nodelay|keepalive|sndbuf|recbuf", "", |d, key, v| {
+        d.settings.frontends.mqtt.native.set_socket_option(key[0], v)
     }),
-    ("web_mqtt.tcp|ssl.listener|ip|port|backlog", web_listener),
-    ("web_mqtt.ssl.*", web_tls),
-    ("web_mqtt.ssl.*.*", web_tls),
-    ("web_mqtt.ws_path|max_connections|proxy_protocol", web),
-    ("web_mqtt.ws_opts.compress|max_frame_size|idle_timeout", web),
-    ("web_mqtt.cowboy_opts.max_headers|max_request_line_length", web_request),
-    ("web_mqtt.cowboy_opts.max_header_name_length|max_header_value_length", web_request),
-    ("web_mqtt.allow_origins.*", |d, _, v| web(d, &["allow_origins"], v)),
-    ("web_mqtt.hsts.policy", |d, _, v| web(d, &["hsts"], v)),
+    ("mqtt.tcp_listen_options.send_timeout", "15s", |d, _, v| set(&mut protocol(d).send_timeout, timeout(v))),
+    ("mqtt.proxy_protocol", "false", |d, _, v| {
+        set(&mut d.settings.frontends.mqtt.native.proxy_protocol, value::boolean(v))
+    }),
+    ("mqtt.allow_anonymous", "true", |d, _, v| {
+        set(&mut d.frontends.mqtt.denies_anonymous, value::boolean(v).map(|allows| !allows))
+    }),
+    ("mqtt.vhost", "/", |d, _, v| set(&mut protocol(d).vhost, Ok(v.to_owned()))),
+    ("mqtt.ignore_colons_in_username", "false", |d, _, v| {
+        set(&mut protocol(d).ignore_colons_in_username, value::boolean(v))
+    }),
+    ("mqtt.login_timeout", "10s", |d, _, v| set(&mut protocol(d).login_timeout, timeout(v))),
+    ("mqtt.ssl_cert_login", "false", |d, _, v| set(&mut d.frontends.mqtt.certificate_login, value::boolean(v))),
+    ("mqtt.ssl_cert_client_id_from", "", |d, _, v| {
+        set(&mut protocol(d).certificate_client_id, tls::login_from(v).map(Some))
+    }),
+    ("mqtt.ssl_cert_login_san_type", "", |d, _, v| set(&mut d.frontends.mqtt.san_type, tls::san_type(v))),
+    ("mqtt.ssl_cert_login_san_index", "", |d, _, v| set(&mut d.frontends.mqtt.san_index, short(v, 0).map(usize::from))),
+    ("mqtt.prefetch", "10", |d, _, v| set(&mut protocol(d).prefetch, value::integer(v, 1..=30_000).map(|n| n as u16))),
+    ("mqtt.receive_maximum", "65535", |d, _, v| set(&mut protocol(d).receive_maximum, short(v, 1))),
+    ("mqtt.topic_alias_maximum", "16", |d, _, v| set(&mut protocol(d).topic_alias_maximum, short(v, 0))),
+    ("mqtt.mailbox_soft_limit", "200", |d, _, v| set(&mut protocol(d).mailbox_soft_limit, limit(v))),
+    ("mqtt.max_connections", "infinity", |d, _, v| set(&mut protocol(d).max_connections, limit(v))),
+    ("mqtt.max_qos", "2", |d, _, v| set(&mut protocol(d).max_qos, value::word(v, &[("1", Qos::One), ("2", Qos::Two)]))),
+    ("mqtt.max_keepalive", "0", |d, _, v| set(&mut protocol(d).max_keep_alive, short(v, 0))),
+    ("mqtt.max_topic_slashes", "200", |d, _, v| {
+        set(&mut protocol(d).max_topic_slashes, value::integer(v, 0..=255).map(|n| n as usize))
+    }),
+    ("mqtt.max_session_expiry_interval_seconds", "86400", |d, _, v| {
+        set(&mut protocol(d).max_session_expiry, limit(v).map(|n| n.try_into().unwrap_or(u32::MAX)))
+    }),
+    ("mqtt.max_packet_size_unauthenticated", "65536", |d, _, v| set(&mut protocol(d).max_connect_size, packet_size(v))),
+    ("mqtt.max_packet_size_authenticated", "", |d, _, v| {
+        set(&mut d.frontends.mqtt.max_packet_size, packet_size(v).map(Some))
+    }),
+    ("mqtt.retained_message_store.max_messages", "100000", |d, _, v| {
+        set(&mut protocol(d).max_retained_messages, limit(v))
+    }),
+    ("mqtt.retained_message_store.max_size_bytes", "64MiB", |d, _, v| {
+        set(&mut protocol(d).max_retained_bytes, byte_limit(v))
+    }),
+    ("mqtt.disconnect_on_unauthorized", "true", |d, _, v| {
+        set(&mut protocol(d).disconnect_on_unauthorized, value::boolean(v))
+    }),
+    ("mqtt.shared_subscriptions", "true", |d, _, v| set(&mut protocol(d).shared_subscriptions, value::boolean(v))),
+    ("mqtt.exchange", "amq.topic", |d, _, v| match v {
+        "" => Err(ValueError::Must { rule: "name a topic exchange" }),
+        _ => set(&mut protocol(d).exchange, Ok(v.to_owned())),
+    }),
+    ("mqtt.durable_queue_type", "classic", |d, _, v| {
+        let kinds = [("classic", QueueKind::Classic), ("quorum", QueueKind::Quorum)];
+        set(&mut protocol(d).durable_queue_type, value::word(v, &kinds))
+    }),
+    ("mqtt.sparkplug", "false", |d, _, v| {
+        let translation = if value::boolean(v)? { Translation::Sparkplug } else { Translation::Plain };
+        set(&mut protocol(d).translation, Ok(translation))
+    }),
+    ("mqtt.retained_message_store", "replicated", retained_store),
+    ("mqtt.topic_translation", "compat", |_, _, v| value::word(v, &[("compat", ())])),
+    ("mqtt.validation", "strict", |_, _, v| value::word(v, &[("strict", ())])),
+    ("mqtt.message_interceptors.incoming.set_client_id_annotation.enabled", "false", |d, _, v| {
+        set(&mut protocol(d).annotate_client_id, value::boolean(v))
+    }),
+    ("web_mqtt.tcp|ssl.listener|ip|port|backlog", "", web_listener),
+    ("web_mqtt.ssl.*", "", web_tls),
+    ("web_mqtt.ssl.*.*", "", web_tls),
+    ("web_mqtt.proxy_protocol", "false", |d, _, v| {
+        set(&mut d.settings.frontends.mqtt.web.proxy_protocol, value::boolean(v))
+    }),
+    ("web_mqtt.ws_path", "/ws", |d, _, v| websocket(d, "ws_path", v)),
+    ("web_mqtt.max_connections", "infinity", |d, _, v| websocket(d, "max_connections", v)),
+    ("web_mqtt.ws_opts.compress", "true", |d, _, v| websocket(d, "compress", v)),
+    ("web_mqtt.ws_opts.max_frame_size", "infinity", |d, _, v| websocket(d, "max_frame_size", v)),
+    ("web_mqtt.ws_opts.idle_timeout", "60s", |d, _, v| websocket(d, "idle_timeout", v)),
+    ("web_mqtt.cowboy_opts.max_headers|max_request_line_length", "", web_request),
+    ("web_mqtt.cowboy_opts.max_header_name_length|max_header_value_length", "", web_request),
+    ("web_mqtt.allow_origins.*", "", |d, _, v| websocket(d, "allow_origins", v)),
+    ("web_mqtt.hsts.policy", "", |d, _, v| websocket(d, "hsts", v)),
 ];
 
 const INERT_KEYS: &[InertKey] = &[
@@ -298,8 +355,8 @@ fn short(text: &str, min: u64) -> Result<u16, ValueError> {
     Ok(value::integer(text, min..=u16::MAX.into())? as u16)
 }
 
-fn unknown() -> Result<(), ValueError> {
-    Err(ValueError::UnknownKey)
+fn protocol(draft: &mut NodeDraft) -> &mut warren_mqtt::Settings {
+    &mut draft.settings.frontends.mqtt.frontend
 }
 
 fn listener(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
@@ -307,74 +364,10 @@ fn listener(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), Value
     list.set(&key[1..], text)
 }
 
-fn socket_option(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
-    let Settings { frontend, native, .. } = &mut draft.settings.frontends.mqtt;
-    match key[0] {
-        "send_timeout" => frontend.send_timeout = timeout(text)?,
-        option => native.set_socket_option(option, text)?,
-    }
-    Ok(())
-}
-
-fn login(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
-    let Settings { frontend, native, .. } = &mut draft.settings.frontends.mqtt;
-    match key[0] {
-        "vhost" => frontend.vhost = text.to_owned(),
-        "allow_anonymous" => draft.frontends.mqtt.denies_anonymous = !value::boolean(text)?,
-        "ignore_colons_in_username" => frontend.ignore_colons_in_username = value::boolean(text)?,
-        "login_timeout" => frontend.login_timeout = timeout(text)?,
-        "proxy_protocol" => native.proxy_protocol = value::boolean(text)?,
-        "ssl_cert_login" => draft.frontends.mqtt.certificate_login = value::boolean(text)?,
-        "ssl_cert_client_id_from" => frontend.certificate_client_id = Some(tls::login_from(text)?),
-        "ssl_cert_login_san_type" => draft.frontends.mqtt.san_type = tls::san_type(text)?,
-        "ssl_cert_login_san_index" => draft.frontends.mqtt.san_index = short(text, 0)?.into(),
-        _ => return unknown(),
-    }
-    Ok(())
-}
-
-fn bound(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
-    let frontend = &mut draft.settings.frontends.mqtt.frontend;
-    match key[0] {
-        "prefetch" => frontend.prefetch = value::integer(text, 1..=30_000)? as u16,
-        "receive_maximum" => frontend.receive_maximum = short(text, 1)?,
-        "topic_alias_maximum" => frontend.topic_alias_maximum = short(text, 0)?,
-        "mailbox_soft_limit" => frontend.mailbox_soft_limit = limit(text)?,
-        "max_connections" => frontend.max_connections = limit(text)?,
-        "max_qos" => frontend.max_qos = value::word(text, &[("1", Qos::One), ("2", Qos::Two)])?,
-        "max_keepalive" => frontend.max_keep_alive = short(text, 0)?,
-        "max_topic_slashes" => frontend.max_topic_slashes = value::integer(text, 0..=255)? as usize,
-        "max_session_expiry_interval_seconds" => {
-            frontend.max_session_expiry = limit(text)?.try_into().unwrap_or(u32::MAX)
-        }
-        "max_packet_size_unauthenticated" => frontend.max_connect_size = packet_size(text)?,
-        "max_packet_size_authenticated" => draft.frontends.mqtt.max_packet_size = Some(packet_size(text)?),
-        "max_messages" => frontend.max_retained_messages = limit(text)?,
-        "max_size_bytes" => frontend.max_retained_bytes = byte_limit(text)?,
-        _ => return unknown(),
-    }
-    Ok(())
-}
-
-fn behaviour(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
-    let frontend = &mut draft.settings.frontends.mqtt.frontend;
-    match key[0] {
-        "exchange" if text.is_empty() => return Err(ValueError::Must { rule: "name a topic exchange" }),
-        "exchange" => frontend.exchange = text.to_owned(),
-        "disconnect_on_unauthorized" => frontend.disconnect_on_unauthorized = value::boolean(text)?,
-        "durable_queue_type" => {
-            frontend.durable_queue_type =
-                value::word(text, &[("classic", QueueKind::Classic), ("quorum", QueueKind::Quorum)])?
-        }
-        "shared_subscriptions" => frontend.shared_subscriptions = value::boolean(text)?,
-        "sparkplug" => {
-            frontend.translation = if value::boolean(text)? { Translation::Sparkplug } else { Translation::Plain }
-        }
-        "retained_message_store" => match text.trim_start_matches("rabbit_mqtt_retained_msg_store_") {
-            "ets" | "dets" => draft.no_effect = Some("retained messages are always replicated and on disk"),
-            store => frontend.retain = value::word(store, &[("replicated", true), ("noop", false)])?,
-        },
-        _ => return unknown(),
+fn retained_store(draft: &mut NodeDraft, _: &[&str], text: &str) -> Result<(), ValueError> {
+    match text.trim_start_matches("rabbit_mqtt_retained_msg_store_") {
+        "ets" | "dets" => draft.no_effect = Some("retained messages are always replicated and on disk"),
+        store => protocol(draft).retain = value::word(store, &[("replicated", true), ("noop", false)])?,
     }
     Ok(())
 }
@@ -388,16 +381,12 @@ fn web_tls(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueE
     Ok(())
 }
 
-fn web(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
-    let Settings { frontend, web, .. } = &mut draft.settings.frontends.mqtt;
-    match key[0] {
-        "proxy_protocol" => set(&mut web.proxy_protocol, value::boolean(text)),
-        other => set_websocket(&mut frontend.websocket, other, text),
-    }
+fn websocket(draft: &mut NodeDraft, option: &str, text: &str) -> Result<(), ValueError> {
+    set_websocket(&mut protocol(draft).websocket, option, text)
 }
 
 fn web_request(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
-    draft.no_effect = set_request_limit(&mut draft.settings.frontends.mqtt.frontend.websocket.request, key[0], text)?;
+    draft.no_effect = set_request_limit(&mut protocol(draft).websocket.request, key[0], text)?;
     Ok(())
 }
 

@@ -13,7 +13,7 @@ use super::endpoints::{Endpoints, WebDraft, set_request_limit, set_websocket, ti
 use super::{ConnectionListing, Context, Drafts, Frontend, ListenerKind, LocalListener};
 use crate::config::erlang::Shape;
 use crate::config::inert::{InertKey, Why, any, boolean, integer};
-use crate::config::keys::{Apply, Draft as NodeDraft, name};
+use crate::config::keys::{Draft as NodeDraft, Key, name, set};
 use crate::config::listener_list::ListenerList;
 use crate::config::protective::ProtectiveKey;
 use crate::config::section::Section;
@@ -198,22 +198,51 @@ const SECTIONS: &[Section] = &[
     },
 ];
 
-const KEYS: &[(&str, Apply)] = &[
-    ("stomp.listeners.tcp|ssl", listener),
-    ("stomp.listeners.tcp|ssl.*", listener),
-    ("stomp.tcp_listen_options.backlog|nodelay|keepalive|sndbuf|recbuf|send_timeout", native),
-    ("stomp.default_user|default_pass|default_vhost|implicit_connect|ssl_cert_login|login_timeout", native),
-    ("stomp.default_topic_exchange|default_nack_requeue|hide_server_info|trailing_lf", native),
-    ("stomp.max_frame_size|proxy_protocol", native),
-    ("web_stomp.port", |d, _, v| web_listener(d, &["tcp", "port"], v)),
-    ("web_stomp.tcp|ssl.listener|ip|port|backlog", web_listener),
-    ("web_stomp.ssl.*", web_tls),
-    ("web_stomp.ssl.*.*", web_tls),
-    ("web_stomp.ws_path|ws_frame|use_http_auth|max_connections|proxy_protocol", web),
-    ("web_stomp.ws_opts.compress|max_frame_size|idle_timeout", web),
-    ("web_stomp.cowboy_opts.max_headers|max_request_line_length", web_request),
-    ("web_stomp.cowboy_opts.max_header_name_length|max_header_value_length", web_request),
-    ("web_stomp.allow_origins.*", |d, _, v| web(d, &["allow_origins"], v)),
+const KEYS: &[Key] = &[
+    ("stomp.listeners.tcp|ssl", "", listener),
+    ("stomp.listeners.tcp|ssl.*", "", listener),
+    ("stomp.tcp_listen_options.backlog|nodelay|keepalive|sndbuf|recbuf", "", |d, key, v| {
+        d.settings.frontends.stomp.native.set_socket_option(key[0], v)
+    }),
+    ("stomp.tcp_listen_options.send_timeout", "", |d, _, v| set(&mut protocol(d).send_timeout, timeout(v).map(Some))),
+    ("stomp.proxy_protocol", "false", |d, _, v| {
+        set(&mut d.settings.frontends.stomp.native.proxy_protocol, value::boolean(v))
+    }),
+    ("stomp.default_user", "guest", |d, _, v| set(&mut protocol(d).default_user, Ok(v.to_owned()))),
+    ("stomp.default_pass", "guest", |d, _, v| set(&mut protocol(d).default_pass, Ok(v.to_owned()))),
+    ("stomp.implicit_connect", "false", |d, _, v| set(&mut protocol(d).implicit_connect, value::boolean(v))),
+    ("stomp.ssl_cert_login", "false", |d, _, v| {
+        set(&mut d.settings.frontends.stomp.certificate_login, value::boolean(v))
+    }),
+    ("stomp.login_timeout", "10s", |d, _, v| set(&mut protocol(d).login_timeout, timeout(v))),
+    ("stomp.default_nack_requeue", "true", |d, _, v| set(&mut protocol(d).nack_requeues, value::boolean(v))),
+    ("stomp.hide_server_info", "false", |d, _, v| set(&mut protocol(d).hide_server_info, value::boolean(v))),
+    ("stomp.trailing_lf", "true", |d, _, v| set(&mut protocol(d).trailing_lf, value::boolean(v))),
+    ("stomp.max_frame_size", "4MiB", |d, _, v| {
+        set(&mut protocol(d).max_frame_size, value::bytes(v).map(|n| n as usize))
+    }),
+    ("stomp.default_vhost", "/", |d, _, v| name(&mut protocol(d).default_vhost, v)),
+    ("stomp.default_topic_exchange", "amq.topic", |d, _, v| name(&mut protocol(d).topic_exchange, v)),
+    ("web_stomp.port", "", |d, _, v| web_listener(d, &["tcp", "port"], v)),
+    ("web_stomp.tcp|ssl.listener|ip|port|backlog", "", web_listener),
+    ("web_stomp.ssl.*", "", web_tls),
+    ("web_stomp.ssl.*.*", "", web_tls),
+    ("web_stomp.proxy_protocol", "false", |d, _, v| {
+        set(&mut d.settings.frontends.stomp.web.proxy_protocol, value::boolean(v))
+    }),
+    ("web_stomp.use_http_auth", "false", |d, _, v| set(&mut protocol(d).use_http_auth, value::boolean(v))),
+    ("web_stomp.ws_frame", "text", |d, _, v| {
+        let kinds = [("text", MessageKind::Text), ("binary", MessageKind::Binary)];
+        set(&mut protocol(d).websocket_messages, value::word(v, &kinds))
+    }),
+    ("web_stomp.ws_path", "/ws", |d, _, v| websocket(d, "ws_path", v)),
+    ("web_stomp.max_connections", "infinity", |d, _, v| websocket(d, "max_connections", v)),
+    ("web_stomp.ws_opts.compress", "true", |d, _, v| websocket(d, "compress", v)),
+    ("web_stomp.ws_opts.max_frame_size", "infinity", |d, _, v| websocket(d, "max_frame_size", v)),
+    ("web_stomp.ws_opts.idle_timeout", "60s", |d, _, v| websocket(d, "idle_timeout", v)),
+    ("web_stomp.cowboy_opts.max_headers|max_request_line_length", "", web_request),
+    ("web_stomp.cowboy_opts.max_header_name_length|max_header_value_length", "", web_request),
+    ("web_stomp.allow_origins.*", "", |d, _, v| websocket(d, "allow_origins", v)),
 ];
 
 const INERT_KEYS: &[InertKey] = &[
@@ -260,25 +289,8 @@ fn listener(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), Value
     if key[0] == "tcp" { plain } else { secure }.set(&key[1..], text)
 }
 
-fn native(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
-    let Settings { frontend, certificate_login, native, .. } = &mut draft.settings.frontends.stomp;
-    match key[0] {
-        "default_user" => frontend.default_user = text.to_owned(),
-        "default_pass" => frontend.default_pass = text.to_owned(),
-        "default_vhost" => name(&mut frontend.default_vhost, text)?,
-        "implicit_connect" => frontend.implicit_connect = value::boolean(text)?,
-        "ssl_cert_login" => *certificate_login = value::boolean(text)?,
-        "login_timeout" => frontend.login_timeout = timeout(text)?,
-        "default_topic_exchange" => name(&mut frontend.topic_exchange, text)?,
-        "default_nack_requeue" => frontend.nack_requeues = value::boolean(text)?,
-        "hide_server_info" => frontend.hide_server_info = value::boolean(text)?,
-        "trailing_lf" => frontend.trailing_lf = value::boolean(text)?,
-        "max_frame_size" => frontend.max_frame_size = value::bytes(text)? as usize,
-        "proxy_protocol" => native.proxy_protocol = value::boolean(text)?,
-        "send_timeout" => frontend.send_timeout = Some(timeout(text)?),
-        option => native.set_socket_option(option, text)?,
-    }
-    Ok(())
+fn protocol(draft: &mut NodeDraft) -> &mut warren_stomp::Settings {
+    &mut draft.settings.frontends.stomp.frontend
 }
 
 fn web_listener(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
@@ -290,20 +302,12 @@ fn web_tls(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueE
     Ok(())
 }
 
-fn web(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
-    let Settings { frontend, web, .. } = &mut draft.settings.frontends.stomp;
-    let kinds = [("text", MessageKind::Text), ("binary", MessageKind::Binary)];
-    match key[0] {
-        "ws_frame" => frontend.websocket_messages = value::word(text, &kinds)?,
-        "use_http_auth" => frontend.use_http_auth = value::boolean(text)?,
-        "proxy_protocol" => web.proxy_protocol = value::boolean(text)?,
-        other => set_websocket(&mut frontend.websocket, other, text)?,
-    }
-    Ok(())
+fn websocket(draft: &mut NodeDraft, option: &str, text: &str) -> Result<(), ValueError> {
+    set_websocket(&mut protocol(draft).websocket, option, text)
 }
 
 fn web_request(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
-    draft.no_effect = set_request_limit(&mut draft.settings.frontends.stomp.frontend.websocket.request, key[0], text)?;
+    draft.no_effect = set_request_limit(&mut protocol(draft).websocket.request, key[0], text)?;
     Ok(())
 }
 

@@ -13,7 +13,7 @@ use super::{Context, Drafts, Frontend, ListenerKind, LocalListener};
 use crate::config::Problem;
 use crate::config::erlang::Shape;
 use crate::config::inert::{Why, any};
-use crate::config::keys::{Apply, name, set};
+use crate::config::keys::{Key, name, set};
 use crate::config::listener_list::ListenerList;
 use crate::config::section::Section;
 use crate::config::settings::{self, Settings as NodeSettings};
@@ -77,43 +77,45 @@ const SECURE: ListenerKind = ListenerKind {
     local: None,
 };
 
-const KEYS: &[(&str, Apply)] = &[
-    ("stream.listeners.tcp", |d, key, v| d.frontends.stream.tcp.set(key, v)),
-    ("stream.listeners.tcp.*", |d, key, v| d.frontends.stream.tcp.set(key, v)),
-    ("stream.advertised_host", |d, _, v| {
+const KEYS: &[Key] = &[
+    ("stream.listeners.tcp", "", |d, key, v| d.frontends.stream.tcp.set(key, v)),
+    ("stream.listeners.tcp.*", "", |d, key, v| d.frontends.stream.tcp.set(key, v)),
+    ("stream.advertised_host", "", |d, _, v| {
         name(d.settings.frontends.stream.tcp.advertised_host.insert(String::new()), v)
     }),
-    ("stream.advertised_port", |d, _, v| {
+    ("stream.advertised_port", "", |d, _, v| {
         set(&mut d.settings.frontends.stream.tcp.advertised_port, value::port(v).map(Some))
     }),
-    ("stream.listeners.ssl", |d, key, v| d.frontends.stream.ssl.set(key, v)),
-    ("stream.listeners.ssl.*", |d, key, v| d.frontends.stream.ssl.set(key, v)),
-    ("stream.advertised_tls_host", |d, _, v| {
+    ("stream.listeners.ssl", "", |d, key, v| d.frontends.stream.ssl.set(key, v)),
+    ("stream.listeners.ssl.*", "", |d, key, v| d.frontends.stream.ssl.set(key, v)),
+    ("stream.advertised_tls_host", "", |d, _, v| {
         name(d.settings.frontends.stream.ssl.advertised_host.insert(String::new()), v)
     }),
-    ("stream.advertised_tls_port", |d, _, v| {
+    ("stream.advertised_tls_port", "", |d, _, v| {
         set(&mut d.settings.frontends.stream.ssl.advertised_port, value::port(v).map(Some))
     }),
-    ("stream.frame_max", |d, _, v| {
+    ("stream.frame_max", "1048576", |d, _, v| {
         set(&mut d.settings.frontends.stream.tuning.frame_max, value::integer(v, 0..=512 << 20).map(|n| n as u32))
     }),
-    ("stream.heartbeat", |d, _, v| {
+    ("stream.heartbeat", "60", |d, _, v| {
         set(&mut d.settings.frontends.stream.tuning.heartbeat, value::integer(v, 0..=65_535).map(|n| n as u16))
     }),
-    ("stream.initial_credits", |d, _, v| {
+    ("stream.initial_credits", "50000", |d, _, v| {
         set(&mut d.settings.frontends.stream.tuning.initial_credits, value::integer(v, 1..=u32::MAX.into()))
     }),
-    ("stream.credits_required_for_unblocking", |d, _, v| {
+    ("stream.credits_required_for_unblocking", "12500", |d, _, v| {
         set(
             &mut d.settings.frontends.stream.tuning.credits_required_for_unblocking,
             value::integer(v, 0..=u32::MAX.into()),
         )
     }),
-    ("stream.max_connections", |d, _, v| set(&mut d.settings.frontends.stream.tuning.max_connections, value::limit(v))),
-    ("stream.max_super_stream_partitions", |d, _, v| {
+    ("stream.max_connections", "infinity", |d, _, v| {
+        set(&mut d.settings.frontends.stream.tuning.max_connections, value::limit(v))
+    }),
+    ("stream.max_super_stream_partitions", "1000", |d, _, v| {
         set(&mut d.settings.frontends.stream.tuning.max_super_stream_partitions, value::limit(v))
     }),
-    ("stream.max_uncompressed_sub_entry_batch_size", |d, _, v| {
+    ("stream.max_uncompressed_sub_entry_batch_size", "64MiB", |d, _, v| {
         set(&mut d.settings.frontends.stream.tuning.max_uncompressed_sub_entry_batch_size, value::bytes(v))
     }),
 ];

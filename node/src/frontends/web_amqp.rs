@@ -12,7 +12,7 @@ use super::endpoints::{Endpoints, WebDraft, set_websocket};
 use super::{Context, Drafts, Frontend, ListenerKind};
 use crate::config::erlang::Shape;
 use crate::config::inert::{Why, any};
-use crate::config::keys::{Apply, Draft as NodeDraft, set};
+use crate::config::keys::{Draft as NodeDraft, Key, set};
 use crate::config::section::Section;
 use crate::config::settings::Settings as NodeSettings;
 use crate::config::value::{self, ValueError};
@@ -81,18 +81,19 @@ const SECURE: ListenerKind = ListenerKind {
     local: None,
 };
 
-const KEYS: &[(&str, Apply)] = &[
-    ("web_amqp.tcp|ssl.listener|ip|port|backlog", |d, key, v| {
+const KEYS: &[Key] = &[
+    ("web_amqp.tcp|ssl.listener|ip|port|backlog", "", |d, key, v| {
         d.frontends.web_amqp.set_listener(&mut d.settings.frontends.web_amqp.endpoints, key, v)
     }),
-    ("web_amqp.ssl.*", tls_option),
-    ("web_amqp.ssl.*.*", tls_option),
-    ("web_amqp.proxy_protocol", |d, _, v| {
+    ("web_amqp.ssl.*", "", tls_option),
+    ("web_amqp.ssl.*.*", "", tls_option),
+    ("web_amqp.proxy_protocol", "false", |d, _, v| {
         set(&mut d.settings.frontends.web_amqp.endpoints.proxy_protocol, value::boolean(v))
     }),
-    ("web_amqp.ws_path", |d, _, v| websocket(d, &["ws_path"], v)),
-    ("web_amqp.allow_origins.*", |d, _, v| websocket(d, &["allow_origins"], v)),
-    ("web_amqp.ws_opts.compress|max_frame_size", websocket),
+    ("web_amqp.ws_path", "/ws", |d, _, v| websocket(d, &["ws_path"], v)),
+    ("web_amqp.allow_origins.*", "", |d, _, v| websocket(d, &["allow_origins"], v)),
+    ("web_amqp.ws_opts.compress", "true", |d, _, v| websocket(d, &["compress"], v)),
+    ("web_amqp.ws_opts.max_frame_size", "infinity", |d, _, v| websocket(d, &["max_frame_size"], v)),
 ];
 
 fn tls_option(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {

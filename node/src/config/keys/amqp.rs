@@ -2,18 +2,18 @@
 
 use warren_amqp091::Compatibility;
 
-use super::{Apply, Draft, put, set};
+use super::{Draft, Key, put, set};
 use crate::config::value::{self, ValueError};
 
-pub(super) const KEYS: &[(&str, Apply)] = &[
-    ("server_properties.*", |d, key, v| {
+pub(super) const KEYS: &[Key] = &[
+    ("server_properties.*", "", |d, key, v| {
         put(&mut d.settings.handshake.server_properties, key, v.to_owned());
         Ok(())
     }),
-    ("handshake_timeout", |d, _, v| {
+    ("handshake_timeout", "10s", |d, _, v| {
         set(&mut d.settings.handshake.handshake_timeout, value::milliseconds_or_infinity(v))
     }),
-    ("heartbeat", |d, _, v| {
+    ("heartbeat", "60", |d, _, v| {
         let heartbeat = value::duration(v, std::time::Duration::from_secs(1))?;
         if heartbeat.as_secs() > u64::from(u16::MAX) {
             return Err(ValueError::TooLong { text: v.to_owned(), most: u16::MAX });
@@ -21,26 +21,26 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
         d.settings.handshake.heartbeat = heartbeat;
         Ok(())
     }),
-    ("frame_max", |d, _, v| match value::bytes(v)? {
+    ("frame_max", "131072", |d, _, v| match value::bytes(v)? {
         size @ (0 | 4096..=2_147_483_647) => {
             d.settings.handshake.frame_max = size as u32;
             Ok(())
         }
         _ => Err(ValueError::Neither { text: v.to_owned(), first: "0", second: "in 4096..2147483647" }),
     }),
-    ("initial_frame_max", |d, _, v| match value::bytes(v)? {
+    ("initial_frame_max", "8192", |d, _, v| match value::bytes(v)? {
         size @ 4096..=2_147_483_647 => {
             d.settings.handshake.initial_frame_max = size as u32;
             Ok(())
         }
         _ => Err(ValueError::malformed(v, "in 4096..2147483647")),
     }),
-    ("rabbitmq_compatibility", |d, _, v| {
+    ("rabbitmq_compatibility", "none", |d, _, v| {
         let choices = [("none", Compatibility::None), ("4.2", Compatibility::RabbitMq42)];
         set(&mut d.settings.handshake.compatibility, value::word(v, &choices))
     }),
-    ("channel_max", channel_max),
-    ("max_channels_per_connection", channel_max),
+    ("channel_max", "2047", channel_max),
+    ("max_channels_per_connection", "", channel_max),
 ];
 
 fn channel_max(draft: &mut Draft, _: &[&str], text: &str) -> Result<(), ValueError> {

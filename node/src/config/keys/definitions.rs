@@ -1,13 +1,13 @@
 //! Keys for definitions that are imported at boot, and defaults for new virtual hosts.
 
-use super::{Apply, Draft, set};
+use super::{Draft, Key, set};
 use crate::config::settings::DefinitionsHash;
 use crate::config::value::{self, ValueError};
 
-pub(super) const KEYS: &[(&str, Apply)] = &[
-    ("load_definitions", load_definitions),
-    ("management.load_definitions", load_definitions),
-    ("definitions.import_backend", |_, _, v| {
+pub(super) const KEYS: &[Key] = &[
+    ("load_definitions", "", load_definitions),
+    ("management.load_definitions", "", load_definitions),
+    ("definitions.import_backend", "local_filesystem", |_, _, v| {
         let known = [
             ("local_filesystem", ()),
             ("local", ()),
@@ -16,9 +16,11 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
         ];
         value::word(v, &known)
     }),
-    ("definitions.local.path", load_definitions),
-    ("definitions.skip_if_unchanged", |d, _, v| set(&mut d.settings.definitions.skip_if_unchanged, value::boolean(v))),
-    ("definitions.hashing.algorithm", |d, _, v| {
+    ("definitions.local.path", "", load_definitions),
+    ("definitions.skip_if_unchanged", "false", |d, _, v| {
+        set(&mut d.settings.definitions.skip_if_unchanged, value::boolean(v))
+    }),
+    ("definitions.hashing.algorithm", "sha256", |d, _, v| {
         let known = [
             // The hash is compared with Warren's own only, so a better one does as well.
             ("sha", DefinitionsHash::Sha256),
@@ -29,7 +31,7 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
         ];
         set(&mut d.settings.definitions.hash, value::word(v, &known))
     }),
-    ("default_limits.vhosts.*.pattern|max_connections|max_queues", |d, key, v| {
+    ("default_limits.vhosts.*.pattern|max_connections|max_queues", "", |d, key, v| {
         let (id, key) = two(key);
         d.new_vhosts.limits(id, key, v)
     }),
@@ -37,16 +39,17 @@ pub(super) const KEYS: &[(&str, Apply)] = &[
         "default_policies.operator.*.vhost_pattern|queue_pattern|apply_to|expires|message_ttl|max_length|max_length_bytes|\
          max_in_memory_length|max_in_memory_bytes|delivery_limit|overflow|delayed_retry_type|delayed_retry_min|\
          delayed_retry_max|target_group_size",
+        "",
         |d, key, v| {
             let (id, key) = two(key);
             d.new_vhosts.policy(id, key, v)
         },
     ),
-    ("default_policies.operator.*.classic_queues.ha_mode|ha_params|ha_sync_mode", |d, key, v| {
+    ("default_policies.operator.*.classic_queues.ha_mode|ha_params|ha_sync_mode", "", |d, key, v| {
         let (id, key) = two(key);
         d.new_vhosts.policy(id, key, v)
     }),
-    ("default_users.*.password|vhost_pattern|configure|write|read|tags", |d, key, v| {
+    ("default_users.*.password|vhost_pattern|configure|write|read|tags", "", |d, key, v| {
         let (name, key) = two(key);
         d.new_vhosts.user(name, key, v)
     }),

@@ -2,17 +2,17 @@
 
 use warren_proto::message::Stamping;
 
-use super::{Apply, set};
+use super::{Key, set};
 use crate::config::value::{self, ValueError};
 
-pub(super) const KEYS: &[(&str, Apply)] = &[
-    ("message_interceptors.incoming.set_header_timestamp.overwrite", |d, _, v| {
+pub(super) const KEYS: &[Key] = &[
+    ("message_interceptors.incoming.set_header_timestamp.overwrite", "", |d, _, v| {
         set(&mut d.settings.interceptors.timestamp, overwrite(v))
     }),
-    ("message_interceptors.incoming.set_header_routing_node.overwrite", |d, _, v| {
+    ("message_interceptors.incoming.set_header_routing_node.overwrite", "", |d, _, v| {
         set(&mut d.settings.interceptors.routing_node, overwrite(v))
     }),
-    ("message_interceptors.outgoing.timestamp.enabled", |d, _, v| {
+    ("message_interceptors.outgoing.timestamp.enabled", "false", |d, _, v| {
         set(&mut d.settings.interceptors.sent_time, value::boolean(v))
     }),
 ];

@@ -1,4 +1,4 @@
-//! The keys that mean something in this version, and what each does to the settings.
+//! The keys that mean something in this version, their defaults, and what each does to the settings.
 
 mod access;
 mod amqp;
@@ -18,6 +18,7 @@ use super::discovery::{Backend, Kubernetes};
 use super::listener_list::ListenerList;
 use super::management::ManagementDraft;
 use super::new_vhosts::NewVhosts;
+use super::pattern;
 use super::settings::{LeaderLocator, Mechanism, Seed, Settings};
 use super::tls::TlsDraft;
 use super::value::{self, ValueError};
@@ -86,11 +87,33 @@ pub struct Draft {
     pub host: String,
 }
 
+impl Draft {
+    /// A draft whose settings have the defaults of the rows.
+    pub fn new(host: String) -> Self {
+        let mut defaults = Draft::default();
+        for (key, (pattern, default, apply)) in with_defaults() {
+            let key: Vec<String> = key.split('.').map(str::to_owned).collect();
+            let parts = pattern::matches(pattern, &key).expect("a pattern matches its own keys");
+            apply(&mut defaults, &parts, default).expect("a key takes its own default");
+        }
+
+        // The other fields say which keys were written, and a default must not pass for a line.
+        Draft { settings: defaults.settings, host, ..Draft::default() }
+    }
+}
+
 /// Applies one value; `parts` are those that the pattern's `*` or `a|b` matched.
 pub type Apply = fn(&mut Draft, parts: &[&str], text: &str) -> Result<(), ValueError>;
 
-/// The keys and what they do. `*` matches one part, `a|b` one of several. The first match counts.
-pub fn all() -> impl Iterator<Item = &'static (&'static str, Apply)> {
+/// A key's pattern, its default as a file would have it, and what a value does.
+///
+/// In the pattern, `*` matches one part and `a|b` one of several. `environment` shows the default, and the settings get
+/// it before any line is read. Where a row sets another field of the draft, a test compares it with that field's.
+/// It is empty if the key has none, is another spelling, or takes it from [`Settings::default`].
+pub type Key = (&'static str, &'static str, Apply);
+
+/// All keys. The first match counts.
+pub fn all() -> impl Iterator<Item = &'static Key> {
     let topics = [
         access::KEYS,
         amqp::KEYS,
@@ -108,6 +131,12 @@ pub fn all() -> impl Iterator<Item = &'static (&'static str, Apply)> {
         super::registry::KEYS,
     ];
     topics.into_iter().flatten().chain(frontends::rows(|frontend| frontend.keys))
+}
+
+/// Each key that has a default in its row, spelt out, with that row.
+pub fn with_defaults() -> impl Iterator<Item = (String, &'static Key)> {
+    let rows = all().filter(|(_, default, _)| !default.is_empty());
+    rows.flat_map(|row| pattern::expanded(row.0).into_iter().map(move |key| (key, row)))
 }
 
 /// Keys that are read and that nothing in this version acts on yet.

@@ -16,7 +16,7 @@ use warren_broker::Broker;
 pub use entry::Entry;
 pub use filter::Filter;
 pub use operation::{Operation, Repeats};
-pub use recorder::{AuditSink, DEFAULT_MAX_SIZE, MIN_SIZE, Recorder, store_without_broker};
+pub use recorder::{AuditSink, MIN_SIZE, Recorder, store_without_broker};
 
 use crate::wire::{LOCAL_HISTORY, Request};
 use crate::{Error, Listing, Result, peers};

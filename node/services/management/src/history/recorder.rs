@@ -13,9 +13,7 @@ use super::store::Store;
 use super::{Entry, Filter, Operation, nodes};
 use crate::{Code, Error, Result};
 
-/// The default of `history.max_size`.
-pub const DEFAULT_MAX_SIZE: u64 = 20 << 20;
-/// Its least value, at which a segment still has room for the largest entry.
+/// The least `history.max_size`, at which a segment still has room for the largest entry.
 pub const MIN_SIZE: u64 = 256 << 10;
 
 /// Below the node's own directory.
