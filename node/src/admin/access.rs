@@ -7,11 +7,33 @@ use warren_broker::operations::admin::{Password, VhostChange};
 use warren_broker::operations::rules;
 use warren_management::vhosts::{self, Reconciled};
 use warren_management::wire::Request;
-use warren_management::{Code, Error, Result};
+use warren_management::{Code, Error, Process, Result};
 use warren_metastore::records::{Permission, TopicPermission};
 
 use super::response::{CommandResult, done, reply, text};
+use super::state::NodeState;
 use super::{OPERATOR, invalid, item_timeout, unavailable};
+use crate::bitnami;
+
+/// `add_user`. A start script may add the user that Bitnami's variables have made already.
+pub async fn add_user(state: &NodeState, request: &Request) -> CommandResult {
+    let broker = state.broker()?;
+    let user = request.text("user")?;
+    if bitnami::has_made(&state.configuration, broker, user) {
+        return reply(broker.accounts().set_password(OPERATOR, user, password(request)?).await);
+    }
+    reply(broker.accounts().add_user(OPERATOR, user, password(request)?).await)
+}
+
+/// `delete_user`. Such a script may also delete `guest`, whom those variables have replaced.
+pub async fn delete_user(state: &NodeState, request: &Request) -> CommandResult {
+    let broker = state.broker()?;
+    let user = request.text("user")?;
+    if bitnami::has_replaced(&state.configuration, broker, user) {
+        return done();
+    }
+    reply(warren_management::access::delete_user(broker, OPERATOR, user).await)
+}
 
 pub fn password(request: &Request) -> Result<Password<'_>> {
     let password = request.text("password")?;

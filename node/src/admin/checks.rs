@@ -210,3 +210,13 @@ pub fn initial_sync(broker: &Broker) -> CommandResult {
 fn names(groups: &[Affected]) -> Vec<&str> {
     groups.iter().map(|group| group.readable_name.as_str()).collect()
 }
+
+/// The alarms of the cluster. The command line judges them.
+pub fn alarms(broker: &Broker) -> CommandResult {
+    value(json!({"alarms": warren_management::cluster::alarms(broker)}))
+}
+
+/// The deprecated features in use. The command line judges them.
+pub fn deprecated_features(broker: &Broker) -> CommandResult {
+    value(json!({"deprecated_features": warren_management::feature_flags::used_features(broker)}))
+}

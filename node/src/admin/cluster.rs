@@ -1,14 +1,17 @@
 //! Commands for cluster membership, feature flags and definitions.
 
+use std::sync::Arc;
+
 use serde_json::json;
+use warren_broker::Broker;
 use warren_broker::definitions::Document;
 use warren_broker::membership::formation::Peer;
 use warren_management::feature_flags::{self, Selection};
 use warren_management::forget::{self, LastReplica};
 use warren_management::wire::Request;
-use warren_management::{App, Code, Error, Process, Progress, Result, definitions, lifecycle};
+use warren_management::{App, Code, Error, Process, Progress, Result, definitions, lifecycle, migration};
 
-use super::response::{CommandResult, Response, done, reply, rows_with_warnings, text, value};
+use super::response::{CommandResult, Response, done, reply, rows, rows_with_warnings, text, value};
 use super::state::{NodeState, address};
 use super::{OPERATOR, invalid, operation_timeout};
 use crate::boot_definitions::hash;
@@ -83,7 +86,7 @@ pub async fn discover_peers(state: &NodeState) -> CommandResult {
 }
 
 /// The flags that `enable_feature_flag` names.
-pub fn flags(request: &Request) -> Result<Selection<'_>> {
+fn flags(request: &Request) -> Result<Selection<'_>> {
     match (request.text("name")?, request.flag("opt-in") || request.flag("experimental")) {
         ("all", true) => Err(invalid(
             "`--opt-in` (aliased as `--experimental`) flag is not allowed when enabling all feature flags. \
@@ -92,6 +95,21 @@ pub fn flags(request: &Request) -> Result<Selection<'_>> {
         ("all", false) => Ok(Selection::AllStable),
         (name, true) => Ok(Selection::OptIn(name)),
         (name, false) => Ok(Selection::Stable(name)),
+    }
+}
+
+/// `enable_feature_flag`.
+pub async fn enable_flags(broker: &Arc<Broker>, request: &Request, progress: &Progress) -> CommandResult {
+    let enable = feature_flags::enable(broker, OPERATOR, flags(request)?);
+    value(json!({"warnings": migration::with_progress(broker, progress, enable).await?}))
+}
+
+/// `list_deprecated_features`.
+pub async fn deprecated_features(broker: &Broker, request: &Request) -> CommandResult {
+    if request.flag("used") {
+        rows(feature_flags::deprecated_in_use(broker).await)
+    } else {
+        rows(feature_flags::deprecated(broker).await)
     }
 }
 

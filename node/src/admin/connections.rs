@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use warren_broker::{Broker, CloseReason};
-use warren_management::Listing;
 use warren_management::connections::{self, Filter};
 use warren_management::wire::Request;
+use warren_management::{Listing, logins};
 
-use super::response::{CommandResult, listing, reply};
+use super::response::{CommandResult, done, listing, reply, rows};
 use super::{OPERATOR, item_timeout};
-use crate::frontends::{self, ConnectionListing};
+use crate::frontends;
 
 /// The connections of the protocols that have no listing of their own.
 pub async fn list(broker: &Broker, timeout: Duration) -> CommandResult {
@@ -19,7 +19,10 @@ pub async fn list(broker: &Broker, timeout: Duration) -> CommandResult {
 }
 
 /// The connections of one protocol, with its columns.
-pub async fn list_protocol(broker: &Broker, own: &ConnectionListing, timeout: Duration) -> CommandResult {
+pub async fn list_protocol(broker: &Broker, command: &str, timeout: Duration) -> CommandResult {
+    let own = frontends::listings().find(|listing| listing.command == command);
+    let own = own.ok_or_else(|| super::invalid(format!("no protocol has the command `{command}`")))?;
+
     let Listing { items, unresponsive } = connections::list(broker, timeout).await;
     let items = items.into_iter().filter(|connection| own.covers(connection)).map(own.row).collect();
     listing(Listing { items, unresponsive }, "nodes")
@@ -47,4 +50,15 @@ pub async fn close_all_of_user(broker: &Broker, request: &Request) -> CommandRes
     let filter = Filter { vhost: None, user: Some(request.text("user")?) };
     let reason = CloseReason::Operator(request.text("reason")?.to_owned());
     reply(connections::close_all(broker, OPERATOR, filter, &reason).await)
+}
+
+/// `list_node_auth_attempt_stats`.
+pub fn login_attempts(broker: &Broker, request: &Request) -> CommandResult {
+    if request.flag("by-source") { rows(logins::by_source(broker)) } else { rows(logins::by_protocol(broker)) }
+}
+
+/// `reset_node_auth_attempt_metrics`.
+pub fn reset_logins(broker: &Broker) -> CommandResult {
+    logins::reset(broker);
+    done()
 }

@@ -9,7 +9,7 @@ use warren_management::wire::Request;
 use super::OPERATOR;
 use super::response::{CommandResult, Response, rows_with_warnings};
 use super::state::NodeState;
-use crate::cli::commands::{self, Audit};
+use crate::cli::commands::{Audit, Command};
 use crate::logging;
 
 /// The latest entries, oldest first as in a log.
@@ -27,12 +27,12 @@ pub async fn list(broker: &Broker, request: &Request) -> CommandResult {
 }
 
 /// Records a command that has ended, unless its row says otherwise.
-pub fn record(state: &NodeState, command: &str, request: &Request, outcome: &CommandResult) {
+pub fn record(state: &NodeState, row: &Command, request: &Request, outcome: &CommandResult) {
     // A request without a node's name was forwarded by a peer, which knows the user and records it.
     if request.node.is_empty() {
         return;
     }
-    let Some(operation) = operation(command, request) else { return };
+    let Some(operation) = operation(row, request) else { return };
 
     // Only the kind of an error is kept, since its message may quote the request.
     let error = match outcome {
@@ -51,10 +51,9 @@ pub fn record(state: &NodeState, command: &str, request: &Request, outcome: &Com
     }
 }
 
-/// A command without a row is recorded too, but without its arguments, of which nothing is known.
-fn operation(command: &str, request: &Request) -> Option<Operation> {
-    let mut operation = Operation::new(command, OPERATOR.name());
-    let Some(row) = commands::served_as(command) else { return Some(operation) };
+/// Keeps only the arguments that the row names, since a caller may send anything.
+fn operation(row: &Command, request: &Request) -> Option<Operation> {
+    let mut operation = Operation::new(row.remote_name(), OPERATOR.name());
     match row.audit {
         Audit::ReadOnly | Audit::OwnEntries => return None,
         Audit::InVhost if !request.flag("global") => operation = operation.with("vhost", &*request.vhost),

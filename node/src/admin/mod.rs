@@ -1,26 +1,26 @@
 //! The node's side of the command line: maps each command's arguments to a call of `warren_management` or the broker,
 //! and the result to replies. Commands about the process itself (its log, host and configuration) are served here.
 
-mod access;
-mod checks;
-mod cluster;
-mod connections;
-mod dispatch;
-pub(crate) mod environment;
-mod history;
-mod host;
-mod log;
-mod metadata;
-mod node;
-mod plugins;
-mod policies;
-mod queues;
-mod response;
-mod shovels;
-mod standby;
+pub mod access;
+pub mod checks;
+pub mod cluster;
+pub mod connections;
+pub mod dispatch;
+pub mod environment;
+pub mod history;
+pub mod host;
+pub mod log;
+pub mod metadata;
+pub mod node;
+pub mod plugins;
+pub mod policies;
+pub mod queues;
+pub mod response;
+pub mod shovels;
+pub mod standby;
 pub mod state;
-mod streams;
-mod tls;
+pub mod streams;
+pub mod tls;
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -38,7 +38,7 @@ use state::NodeState;
 pub const ZONE_COLUMN: &str = "AZ";
 
 /// Every caller has the admin socket or the cluster secret.
-const OPERATOR: &Actor = &Actor::Operator;
+pub const OPERATOR: &Actor = &Actor::Operator;
 /// Longest wait for one queue or node during a listing.
 const ITEM_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of an operation that another node carries out, if the caller gives none.
@@ -90,13 +90,11 @@ impl Admin {
             serde_json::from_slice(&call.payload).map_err(|error| invalid(format!("malformed request: {error}")))?;
         self.check_name(&request.node)?;
         let (progress, mut reports) = Progress::watched();
-        let mut work = pin!(dispatch::run(&self.0, command, &request, &progress));
+        let mut work =
+            pin!(dispatch::run(dispatch::Call { state: &self.0, command, request: &request, progress: &progress }));
         loop {
             tokio::select! {
-                outcome = &mut work => {
-                    history::record(&self.0, command, &request, &outcome);
-                    return outcome?.send(replies).await;
-                }
+                outcome = &mut work => return outcome?.send(replies).await,
                 Ok(()) = reports.changed(), if request.flag(PROGRESS) => {
                     let (done, total) = *reports.borrow_and_update();
                     // The operation goes on even if the caller has left.
@@ -117,7 +115,7 @@ fn item_timeout(request: &Request) -> Duration {
     request.timeout().map_or(ITEM_TIMEOUT, |timeout| (timeout * 3 / 4).min(ITEM_TIMEOUT))
 }
 
-fn operation_timeout(request: &Request) -> Duration {
+pub fn operation_timeout(request: &Request) -> Duration {
     request.timeout().unwrap_or(OPERATION_TIMEOUT)
 }
 

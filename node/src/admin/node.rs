@@ -8,9 +8,9 @@ use warren_broker::Broker;
 use warren_broker::alarms::{DiskLimit, MemoryLimit};
 use warren_management::node::{self, ListenerInfo, NOT_APPLICABLE};
 use warren_management::wire::{DOCUMENT, Request};
-use warren_management::{App, Process, lifecycle};
+use warren_management::{App, Process, events, lifecycle};
 
-use super::response::{CommandResult, Response, reply, row, text, to_row};
+use super::response::{CommandResult, Response, done, reply, row, text, to_row};
 use super::state::NodeState;
 use super::{OPERATOR, invalid};
 use crate::config::value;
@@ -104,4 +104,15 @@ pub async fn set_disk_limit(broker: &Broker, request: &Request) -> CommandResult
         size => value::bytes(size).map(DiskLimit::Absolute),
     };
     reply(node::set_disk_limit(broker, OPERATOR, limit.map_err(|error| invalid(error.to_string()))?).await)
+}
+
+/// `consume_event_stream`.
+pub fn follow_events(broker: &Broker, request: &Request) -> CommandResult {
+    events::follow(broker, OPERATOR, request.non_empty("pattern").unwrap_or(".*")).map(Response::Text)
+}
+
+/// Forgets the samples behind rates and charts.
+pub fn reset_statistics(broker: &Broker) -> CommandResult {
+    broker.stats().reset_history();
+    done()
 }

@@ -2,7 +2,11 @@
 
 use std::sync::LazyLock;
 
+use warren_management as management;
+
 use super::{Command, DIAGNOSTICS, Kind, command, query};
+use crate::admin::connections;
+use crate::admin::response::listing;
 use crate::frontends::{self, ConnectionListing};
 
 pub static COMMANDS: LazyLock<Vec<Command>> = LazyLock::new(|| {
@@ -12,7 +16,11 @@ pub static COMMANDS: LazyLock<Vec<Command>> = LazyLock::new(|| {
 
 fn list_protocol(listing: &ConnectionListing) -> Command {
     let kind = Kind::Listing { columns: listing.columns, default: listing.default_columns };
-    query(listing.command, &[], listing.banner, kind).within(60).of(DIAGNOSTICS).about(listing.about)
+    query(listing.command, &[], listing.banner, kind)
+        .within(60)
+        .of(DIAGNOSTICS)
+        .about(listing.about)
+        .runs(&async |c| connections::list_protocol(c.broker()?, c.command, c.timeout()).await)
 }
 
 const LISTINGS: &[Command] = &[
@@ -60,7 +68,8 @@ const LISTINGS: &[Command] = &[
     )
     .within(60)
     .of(DIAGNOSTICS)
-    .about("Lists the connections of all nodes"),
+    .about("Lists the connections of all nodes")
+    .runs(&async |c| connections::list(c.broker()?, c.timeout()).await),
     query(
         "list_channels",
         &[],
@@ -87,7 +96,8 @@ const LISTINGS: &[Command] = &[
     )
     .within(60)
     .of(DIAGNOSTICS)
-    .about("Lists the channels of all nodes"),
+    .about("Lists the channels of all nodes")
+    .runs(&async |c| listing(management::connections::channels(c.broker()?, c.timeout()).await, "nodes")),
     query(
         "list_consumers",
         &[],
@@ -116,13 +126,15 @@ const LISTINGS: &[Command] = &[
     )
     .within(60)
     .of(DIAGNOSTICS)
-    .about("Lists consumers"),
+    .about("Lists consumers")
+    .runs(&async |c| listing(management::queues::consumers(c.broker()?, c.vhost(), c.timeout()).await?, "queues")),
 ];
 
 const CLOSING: &[Command] = &[
     command("close_connection", &["pid", "reason"], "Closing connection {pid}, reason: {reason}...", Kind::Done(""))
         .about("Closes a connection")
-        .example("'<w1@host1.1.42>' 'stuck client'"),
+        .example("'<w1@host1.1.42>' 'stuck client'")
+        .runs(&async |c| connections::close(c.broker()?, c.request).await),
     command(
         "close_all_connections",
         &["reason"],
@@ -133,7 +145,8 @@ const CLOSING: &[Command] = &[
     .defaults(&[("limit", "0")])
     .in_vhost()
     .about("Closes the connections to the virtual host, or all with `--global`")
-    .example("-p shop 'planned maintenance' --limit 100"),
+    .example("-p shop 'planned maintenance' --limit 100")
+    .runs(&async |c| connections::close_all(c.broker()?, c.request).await),
     command(
         "close_all_user_connections",
         &["user", "reason"],
@@ -141,5 +154,6 @@ const CLOSING: &[Command] = &[
         Kind::Result("Closed {closed} connections"),
     )
     .about("Closes a user's connections")
-    .example("app 'the password has changed'"),
+    .example("app 'the password has changed'")
+    .runs(&async |c| connections::close_all_of_user(c.broker()?, c.request).await),
 ];

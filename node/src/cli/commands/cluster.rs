@@ -1,19 +1,26 @@
 //! Cluster.
 
+use warren_management::{self as management, groups, lifecycle};
+
 use super::{Command, DIAGNOSTICS, Kind, MEMBERS, Own, Tool, command, query};
+use crate::admin::response::{Response, reply, rows};
+use crate::admin::{OPERATOR, checks, cluster, metadata, operation_timeout};
 
 pub const COMMANDS: &[Command] = &[
     query("cluster_status", &[], "Cluster status of node {node} ...", Kind::Document)
         .within(60)
         .of(DIAGNOSTICS)
-        .about("Shows the nodes, their listeners, alarms and feature flags"),
+        .about("Shows the nodes, their listeners, alarms and feature flags")
+        .runs(&async |c| reply(management::cluster::status(c.state).await)),
     command("set_cluster_name", &["name"], "Setting cluster name to {name} ...", Kind::Done(""))
         .about("Renames the cluster")
-        .example("production"),
+        .example("production")
+        .runs(&async |c| reply(management::cluster::set_name(c.broker()?, OPERATOR, c.arg("name")?).await)),
     query("discover_peers", &[], "Discovering peers nodes ...", Kind::Result("{text}"))
         .of(DIAGNOSTICS)
         .within(60)
-        .about("Lists the nodes that peer discovery finds"),
+        .about("Lists the nodes that peer discovery finds")
+        .runs_anytime(&async |c| cluster::discover_peers(c.state).await),
     query(
         "await_online_nodes",
         &["count"],
@@ -31,19 +38,23 @@ pub const COMMANDS: &[Command] = &[
     )
     .within(60)
     .of(&[Tool::Diagnostics, Tool::Upgrade])
-    .about("Compares the number of nodes with the configured hint"),
+    .about("Compares the number of nodes with the configured hint")
+    .runs(&async |c| checks::has_reached_target_cluster_size(c.broker()?)),
     command("join_cluster", &["member"], "Clustering node {node} with {member}", Kind::Own(Own::Restart))
         .options(&["disc", "ram"])
         .about("Deletes the node's data and joins another node's cluster; `--ram` is refused")
-        .example("w1@host1"),
+        .example("w1@host1")
+        .runs_anytime(&async |c| cluster::join(c.state, c.request).await),
     command("reset", &[], "Resetting node {node} ...", Kind::Own(Own::Restart))
-        .about("Leaves the cluster and deletes the node's data; needs stop_app first"),
+        .about("Leaves the cluster and deletes the node's data; needs stop_app first")
+        .runs_anytime(&async |c| reply(lifecycle::reset(c.state, OPERATOR, operation_timeout(c.request)).await)),
     command("forget_cluster_node", &["member"], "Removing node {member} from the cluster", Kind::Done(""))
         .options(&["offline"])
         .within(3600)
         .about("Removes a stopped node from the cluster; `--offline` is refused")
         .example("w3@host3")
-        .meanings(&[("offline", "Is refused: removing a node needs a quorum of the metadata store")]),
+        .meanings(&[("offline", "Is refused: removing a node needs a quorum of the metadata store")])
+        .runs(&async |c| cluster::forget(c.state, c.request, c.progress).await),
     command(
         "force_standalone_boot",
         &[],
@@ -65,12 +76,14 @@ pub const COMMANDS: &[Command] = &[
     query("metadata_store_status", &[], "Status of the metadata store on node {node} ...", Kind::Grid(MEMBERS))
         .within(60)
         .of(DIAGNOSTICS)
-        .about("Shows the Raft state of each member of the metadata store"),
+        .about("Shows the Raft state of each member of the metadata store")
+        .runs(&async |c| rows(groups::metadata_status(c.broker()?).await)),
     query("metadata", &["action", "path?"], "", Kind::Lines)
         .of(DIAGNOSTICS)
         .within(60)
         .about("Inspects the metadata tree; the action is get, list, tree, export or watch")
-        .example("tree :vhosts"),
+        .example("tree :vhosts")
+        .runs(&async |c| metadata::show(c.broker()?, c.request).await),
     query(
         "export_definitions",
         &["file"],
@@ -80,7 +93,8 @@ pub const COMMANDS: &[Command] = &[
     .within(300)
     .options(&["format"])
     .about("Writes the definitions as JSON; `-` is standard output")
-    .example("definitions.json"),
+    .example("definitions.json")
+    .runs(&async |c| management::definitions::export(c.broker()?, OPERATOR, None).map(Response::Text)),
     command(
         "import_definitions",
         &["file?"],
@@ -90,5 +104,6 @@ pub const COMMANDS: &[Command] = &[
     .within(3600)
     .options(&["format", "skip-if-unchanged"])
     .about("Imports definitions from a file or standard input")
-    .example("definitions.json"),
+    .example("definitions.json")
+    .runs(&async |c| cluster::import_definitions(c.state, c.request, c.progress).await),
 ];

@@ -1,6 +1,8 @@
 //! Health checks.
 
 use super::{Command, DIAGNOSTICS, Kind, Own, Question, Tool, command, query};
+use crate::admin::response::done;
+use crate::admin::{checks, connections, node, tls};
 
 pub const COMMANDS: &[Command] = &[
     query(
@@ -11,7 +13,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .within(60)
     .of(DIAGNOSTICS)
-    .about("Checks that the process responds"),
+    .about("Checks that the process responds")
+    .runs_anytime(&async |_| done()),
     query(
         "check_running",
         &[],
@@ -20,7 +23,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .within(60)
     .of(DIAGNOSTICS)
-    .about("Checks that the node has booted"),
+    .about("Checks that the node has booted")
+    .runs_anytime(&async |c| checks::running(c.state)),
     query(
         "check_health",
         &[],
@@ -34,7 +38,8 @@ pub const COMMANDS: &[Command] = &[
     .meanings(&[
         ("local", "Counts only the findings that name this node"),
         ("critical", "Counts only critical findings"),
-    ]),
+    ])
+    .runs(&async |c| checks::findings(c.state, c.request).await),
     query("node_health_check", &["words*"], "", Kind::Own(Own::NodeHealthCheck))
         .within(70)
         .of(DIAGNOSTICS)
@@ -42,11 +47,13 @@ pub const COMMANDS: &[Command] = &[
     query("is_running", &[], "Asking node {node} for its status ...", Kind::Result("{text}"))
         .within(60)
         .of(DIAGNOSTICS)
-        .about("Tells whether the node has booted"),
+        .about("Tells whether the node has booted")
+        .runs_anytime(&async |c| node::is_running(c.state)),
     query("is_booting", &[], "Asking node {node} for its boot status ...", Kind::Result("{text}"))
         .within(60)
         .of(DIAGNOSTICS)
-        .about("Tells whether the node is booting, and its current step"),
+        .about("Tells whether the node is booting, and its current step")
+        .runs_anytime(&async |c| node::is_booting(c.state)),
     query(
         "alarms",
         &[],
@@ -55,7 +62,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .within(60)
     .of(DIAGNOSTICS)
-    .about("Lists the cluster's memory and disk alarms"),
+    .about("Lists the cluster's memory and disk alarms")
+    .runs(&async |c| checks::alarms(c.broker()?)),
     query(
         "check_alarms",
         &[],
@@ -64,7 +72,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .within(60)
     .of(DIAGNOSTICS)
-    .about("Fails if any node has an alarm"),
+    .about("Fails if any node has an alarm")
+    .runs(&async |c| checks::alarms(c.broker()?)),
     query(
         "check_local_alarms",
         &[],
@@ -73,7 +82,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .within(60)
     .of(DIAGNOSTICS)
-    .about("Fails if this node has an alarm"),
+    .about("Fails if this node has an alarm")
+    .runs(&async |c| checks::alarms(c.broker()?)),
     query(
         "certificates",
         &[],
@@ -85,7 +95,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .within(60)
     .of(DIAGNOSTICS)
-    .about("Lists the certificates that the listeners have loaded"),
+    .about("Lists the certificates that the listeners have loaded")
+    .runs_anytime(&async |c| tls::certificates(c.state)),
     query(
         "list_node_auth_attempt_stats",
         &[],
@@ -105,7 +116,8 @@ pub const COMMANDS: &[Command] = &[
     .options(&["by-source"])
     .within(60)
     .of(DIAGNOSTICS)
-    .about("Counts the node's logins by protocol, or also by address and user"),
+    .about("Counts the node's logins by protocol, or also by address and user")
+    .runs(&async |c| connections::login_attempts(c.broker()?, c.request)),
     command(
         "reset_node_auth_attempt_metrics",
         &[],
@@ -114,11 +126,13 @@ pub const COMMANDS: &[Command] = &[
     )
     .within(60)
     .of(DIAGNOSTICS)
-    .about("Sets the node's counts of logins to zero"),
+    .about("Sets the node's counts of logins to zero")
+    .runs(&async |c| connections::reset_logins(c.broker()?)),
     query("tls_versions", &[], "Listing all TLS versions supported by the runtime...", Kind::Result("{text}"))
         .within(60)
         .of(DIAGNOSTICS)
-        .about("Lists the TLS versions that a listener can offer"),
+        .about("Lists the TLS versions that a listener can offer")
+        .runs_anytime(&async |_| tls::versions()),
     query(
         "check_certificate_expiration",
         &[],
@@ -131,7 +145,8 @@ pub const COMMANDS: &[Command] = &[
     .of(DIAGNOSTICS)
     .about("Fails if a certificate in use expires soon")
     .example("--within 2 --unit months")
-    .meanings(&[("unit", "Unit of `--within`: `days`, `weeks`, `months` or `years`")]),
+    .meanings(&[("unit", "Unit of `--within`: `days`, `weeks`, `months` or `years`")])
+    .runs_anytime(&async |c| checks::certificate_expiration(c.state, c.request)),
     query(
         "check_port_listener",
         &["port"],
@@ -141,7 +156,8 @@ pub const COMMANDS: &[Command] = &[
     .within(60)
     .of(DIAGNOSTICS)
     .about("Checks that the node listens on a port")
-    .example("5672"),
+    .example("5672")
+    .runs_anytime(&async |c| checks::port_listener(c.state, c.request)),
     query(
         "check_protocol_listener",
         &["protocol"],
@@ -151,7 +167,8 @@ pub const COMMANDS: &[Command] = &[
     .within(60)
     .of(DIAGNOSTICS)
     .about("Checks that the node has a listener for a protocol")
-    .example("amqp"),
+    .example("amqp")
+    .runs_anytime(&async |c| checks::protocol_listener(c.state, c.request)),
     query(
         "check_port_connectivity",
         &[],
@@ -164,7 +181,8 @@ pub const COMMANDS: &[Command] = &[
     query("check_virtual_hosts", &[], "Checking if all vhosts are running on node {node} ...", Kind::Result("{text}"))
         .within(60)
         .of(DIAGNOSTICS)
-        .about("Checks that the node serves all virtual hosts"),
+        .about("Checks that the node serves all virtual hosts")
+        .runs(&async |c| checks::virtual_hosts(c.state)),
     query(
         "check_if_node_is_quorum_critical",
         &[],
@@ -173,7 +191,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(&[Tool::Queues, Tool::Diagnostics, Tool::Upgrade])
     .within(60)
-    .about("Fails if stopping the node would cost a queue or the metadata store its quorum"),
+    .about("Fails if stopping the node would cost a queue or the metadata store its quorum")
+    .runs(&async |c| checks::quorum_critical(c.state).await),
     query(
         "check_for_quorum_queues_without_an_elected_leader",
         &["pattern?"],
@@ -184,7 +203,8 @@ pub const COMMANDS: &[Command] = &[
     .options(&["across-all-vhosts"])
     .within(60)
     .about("Fails if a matching quorum queue has no leader")
-    .example("'^orders' --across-all-vhosts"),
+    .example("'^orders' --across-all-vhosts")
+    .runs(&async |c| checks::leaders(c.state, c.request).await),
     query(
         "check_if_new_quorum_queue_replicas_have_finished_initial_sync",
         &[],
@@ -193,7 +213,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(&[Tool::Queues, Tool::Diagnostics])
     .within(60)
-    .about("Fails while a new replica on the node is catching up"),
+    .about("Fails while a new replica on the node is catching up")
+    .runs(&async |c| checks::initial_sync(c.broker()?)),
     query(
         "check_if_metadata_store_is_initialized",
         &[],
@@ -202,7 +223,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(DIAGNOSTICS)
     .within(60)
-    .about("Checks that the metadata store has started"),
+    .about("Checks that the metadata store has started")
+    .runs(&async |c| checks::metadata_is_initialized(c.broker()?)),
     query(
         "check_if_metadata_store_is_initialized_with_data",
         &[],
@@ -211,7 +233,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(DIAGNOSTICS)
     .within(60)
-    .about("Checks that the metadata store holds a virtual host"),
+    .about("Checks that the metadata store holds a virtual host")
+    .runs(&async |c| checks::metadata_has_data(c.broker()?)),
     query(
         "check_metadata_leader",
         &[],
@@ -220,7 +243,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(DIAGNOSTICS)
     .within(60)
-    .about("Fails if no metadata leader reaches the node"),
+    .about("Fails if no metadata leader reaches the node")
+    .runs(&async |c| checks::metadata_leader(c.broker()?)),
     query(
         "check_if_any_deprecated_features_are_used",
         &[],
@@ -229,7 +253,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(DIAGNOSTICS)
     .within(60)
-    .about("Fails if a deprecated feature is in use"),
+    .about("Fails if a deprecated feature is in use")
+    .runs(&async |c| checks::deprecated_features(c.broker()?)),
     query("eval", &["expression*"], "", Kind::Own(Own::Eval))
         .within(60)
         .about("Answers the fixed Erlang expressions of common probes; any other exits with status 64")

@@ -1,8 +1,13 @@
-//! What a node serves for the code of other commands. Nobody types these names.
+//! What a node serves for the code of other commands and for its peers. Nobody types these names.
 
-use warren_management::wire::{LOCAL_FACTS, LOCAL_VOTE, PLAN_CONVERSION, PLAN_FEATURE_FLAG};
+use serde_json::json;
+use warren_management::{self as management, forget, groups, members, wire};
+use warren_proto::ids::GroupId;
+use warren_queue_jobs::{self as jobs, Spec};
 
 use super::{Command, Kind, command, query};
+use crate::admin::response::{reply, rows, value};
+use crate::admin::{OPERATOR, cluster, connections, node, plugins, queues};
 
 const fn reads(name: &'static str) -> Command {
     query(name, &[], "", Kind::Document)
@@ -12,18 +17,57 @@ const fn changes(name: &'static str, parameters: &'static [&'static str]) -> Com
     command(name, parameters, "", Kind::Document)
 }
 
+/// A part of an operation that is recorded as a whole, on the node where it began.
+const fn step(name: &'static str) -> Command {
+    changes(name, &[]).own_entries()
+}
+
 pub const COMMANDS: &[Command] = &[
-    reads(LOCAL_FACTS),
-    // It is asked for again and again, as a step of a `reset` that is recorded.
-    changes(LOCAL_VOTE, &[]).own_entries(),
-    reads(PLAN_CONVERSION),
-    reads(PLAN_FEATURE_FLAG),
-    reads("plugin_status"),
-    changes("reload_plugins", &["plugin*"]),
-    reads("get_job"),
-    changes("start_job", &["queue"]).in_vhost(),
-    changes("prune_binding", &[]).own_entries(),
-    changes("prune_exchange", &[]).own_entries(),
-    changes("prune_queue", &[]).own_entries(),
-    changes("prune_vhost", &[]).own_entries(),
+    reads(wire::LOCAL_FACTS).runs_anytime(&async |c| value(management::cluster::local_facts(c.state))),
+    step(wire::LOCAL_VOTE).runs_anytime(&async |c| cluster::vote(c.state, c.request)),
+    reads(wire::PLAN_CONVERSION).runs(&async |c| queues::plan_conversion(c.broker()?, &*c.queue()?, c.request).await),
+    reads(wire::PLAN_FEATURE_FLAG).runs(&async |c| cluster::plan_flags(c.state, c.request).await),
+    reads("plugin_status").runs_anytime(&async |c| plugins::status(c.state)),
+    changes("reload_plugins", &["plugin*"]).runs_anytime(&async |c| plugins::reload(c.state).await),
+    reads("get_job").runs(&async |c| {
+        reply(jobs::find(c.broker()?, OPERATOR, c.vhost(), c.arg("queue")?, c.request.optional("id")).await)
+    }),
+    changes("start_job", &["queue"]).in_vhost().runs(&async |c| {
+        reply(
+            jobs::start(c.broker()?, OPERATOR, c.vhost(), c.arg("queue")?, Spec::parse(c.request.document("spec")?)?)
+                .await,
+        )
+    }),
+    changes("prune_binding", &[]).own_entries().runs(&async |c| {
+        reply(management::prune::binding(c.broker()?, OPERATOR, c.vhost(), json!(c.request.args)).await)
+    }),
+    changes("prune_exchange", &[]).own_entries().runs(&async |c| {
+        reply(management::prune::exchange(c.broker()?, OPERATOR, c.vhost(), c.arg("name")?, c.timeout()).await)
+    }),
+    changes("prune_queue", &[]).own_entries().runs(&async |c| {
+        reply(management::prune::queue(c.broker()?, OPERATOR, c.vhost(), c.arg("name")?, c.timeout()).await)
+    }),
+    changes("prune_vhost", &[])
+        .own_entries()
+        .runs(&async |c| reply(management::prune::vhost(c.broker()?, OPERATOR, c.arg("name")?).await)),
+    // This node's parts of operations on the whole cluster.
+    step(warren_shovel::COMMAND).runs(&async |c| reply(warren_shovel::serve(c.broker()?, c.request))),
+    step(jobs::COMMAND).runs(&async |c| reply(jobs::serve(c.broker()?, c.request).await)),
+    reads(wire::LOCAL_CONNECTIONS).runs(&async |c| rows(management::connections::local(c.broker()?))),
+    reads(wire::LOCAL_STATS).runs(&async |c| rows(management::stats::for_peer(c.state, c.request).await?)),
+    reads(wire::LOCAL_HISTORY).runs(&async |c| rows(management::history::for_peer(c.broker()?, c.request).await?)),
+    reads(wire::LOCAL_PEEK).runs(&async |c| rows(management::messages::peek_for_peer(c.broker()?, c.request).await?)),
+    reads(wire::LOCAL_MESSAGE_SIZES).runs(&async |c| value(management::message_sizes::local(c.broker()?))),
+    step(wire::LOCAL_RESET_HISTORY).runs(&async |c| node::reset_statistics(c.broker()?)),
+    step(wire::LOCAL_RESET_LOGINS).runs(&async |c| connections::reset_logins(c.broker()?)),
+    reads(wire::LOCAL_LOGIN_SOURCES).runs(&async |c| value(management::logins::by_source(c.broker()?))),
+    reads(wire::LOCAL_CHANNELS).runs(&async |c| rows(management::connections::local_channels(c.broker()?))),
+    step(wire::LOCAL_CLOSE).runs(&async |c| reply(management::connections::close_for_peer(c.broker()?, c.request))),
+    reads(wire::LOCAL_GROUPS).runs(&async |c| rows(groups::local_replicas(c.broker()?, c.request))),
+    reads(wire::LOCAL_MEMBER)
+        .runs(&async |c| rows(groups::local_member(c.broker()?, GroupId(c.request.integer("group")?)))),
+    step(wire::LOCAL_CHECKPOINT)
+        .runs(&async |c| reply(members::snapshot_local(c.broker()?, GroupId(c.request.integer("group")?)))),
+    step(wire::LOCAL_PURGE_LEGACY_STORE).runs(&async |c| value(c.broker()?.legacy().purge_legacy_store().await?)),
+    reads(wire::LOCAL_SEES).runs(&async |c| value(forget::sees(c.broker()?, c.arg("member")?).await)),
 ];

@@ -1,8 +1,10 @@
 //! Pausing queues, and redriving, moving and deleting messages.
 
-use warren_queue_jobs::Action;
+use warren_queue_jobs::{self as jobs, Action};
 
 use super::{Command, Kind, Own, QUEUES, Tool, command, query};
+use crate::admin::OPERATOR;
+use crate::admin::response::{listing, reply};
 
 const OPTIONS: &[&str] = &["to", "count", "rate", "reason", "origin", "header", "no-wait"];
 const MEANINGS: &[(&str, &str)] = &[
@@ -30,13 +32,15 @@ pub const COMMANDS: &[Command] = &[
         .within(60)
         .in_vhost()
         .about("Stops a queue's deliveries while publishes go on")
-        .example("orders"),
+        .example("orders")
+        .runs(&async |c| reply(c.broker()?.topology().set_paused(OPERATOR, c.vhost(), c.arg("queue")?, true).await)),
     command("resume", &["queue"], "Resuming queue '{queue}' in vhost '{vhost}' ...", Kind::Done(""))
         .of(QUEUES)
         .within(60)
         .in_vhost()
         .about("Continues the deliveries of a paused queue")
-        .example("orders"),
+        .example("orders")
+        .runs(&async |c| reply(c.broker()?.topology().set_paused(OPERATOR, c.vhost(), c.arg("queue")?, false).await)),
     job("redrive", "Redriving messages of queue '{queue}' in vhost '{vhost}' ...", Action::Redrive)
         .about("Returns dead letters to the queues that they died in")
         .example("orders.dead --reason rejected --rate 100"),
@@ -72,7 +76,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(&[Tool::Queues, Tool::Diagnostics])
     .within(60)
-    .about("Lists running and recent redrives, moves and deletions of messages"),
+    .about("Lists running and recent redrives, moves and deletions of messages")
+    .runs(&async |c| listing(jobs::list(c.broker()?, OPERATOR, c.vhost()).await?, "nodes")),
     command(
         "cancel_job",
         &["queue", "id?"],
@@ -83,5 +88,8 @@ pub const COMMANDS: &[Command] = &[
     .within(60)
     .in_vhost()
     .about("Stops a redrive, move or deletion of messages")
-    .example("orders.dead"),
+    .example("orders.dead")
+    .runs(&async |c| {
+        reply(jobs::cancel(c.broker()?, OPERATOR, c.vhost(), c.arg("queue")?, c.request.optional("id")).await)
+    }),
 ];

@@ -1,4 +1,5 @@
-//! The commands: what each takes, says and shows. Text in braces is filled in from the arguments and the reply.
+//! The commands: what each takes, says and shows, how a node serves it, and how it is recorded. Text in braces is
+//! filled in from the arguments and the reply.
 
 mod clients;
 mod cluster;
@@ -21,6 +22,8 @@ mod vhosts;
 
 use super::alarms::Question;
 use super::tool::Tool;
+use crate::admin::dispatch::{Call, Handler, Serve};
+use crate::admin::response::CommandResult;
 
 /// What a command does with the node's reply, or instead of asking.
 #[derive(Clone, Copy, Debug)]
@@ -142,7 +145,7 @@ pub enum Audit {
 }
 
 /// A command.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub struct Command {
     /// Its name.
     pub name: &'static str,
@@ -169,6 +172,8 @@ pub struct Command {
     pub kind: Kind,
     /// How it is recorded.
     pub audit: Audit,
+    /// What a node does for it. `None` if the command line needs no node, or asks for other commands.
+    pub handler: Option<Handler>,
 }
 
 /// A command that changes something, and so is recorded.
@@ -186,6 +191,7 @@ const fn command(name: &'static str, parameters: &'static [&'static str], banner
         banner,
         kind,
         audit: Audit::Operation,
+        handler: None,
     }
 }
 
@@ -229,6 +235,23 @@ impl Command {
 
     const fn own_entries(self) -> Command {
         Command { audit: Audit::OwnEntries, ..self }
+    }
+
+    /// Sets the handler of a command that is refused unless the broker runs.
+    const fn runs<F>(self, work: &'static F) -> Command
+    where
+        // The first bound only tells a closure the type of its argument.
+        F: AsyncFn(Call<'_>) -> CommandResult + for<'a> Serve<'a>,
+    {
+        Command { handler: Some(Handler { work, needs_broker: true }), ..self }
+    }
+
+    /// Sets the handler of a command that also works while the node boots or its app is stopped.
+    const fn runs_anytime<F>(self, work: &'static F) -> Command
+    where
+        F: AsyncFn(Call<'_>) -> CommandResult + for<'a> Serve<'a>,
+    {
+        Command { handler: Some(Handler { work, needs_broker: false }), ..self }
     }
 
     /// The names of its arguments and options, as a request has them.
@@ -322,7 +345,7 @@ pub fn find(tool: Tool, name: &str) -> Option<&'static Command> {
 
 /// The command that a node serves under a name.
 pub fn served_as(name: &str) -> Option<&'static Command> {
-    all().chain(internal::COMMANDS).find(|command| command.remote_name() == name)
+    all().chain(internal::COMMANDS).find(|command| command.handler.is_some() && command.remote_name() == name)
 }
 
 /// The command whose name is nearest to a mistyped one.
@@ -368,12 +391,17 @@ mod tests {
             ["list_", "check_", "is_running", "await_"].iter().any(|start| name.starts_with(start))
                 || name.ends_with("status")
         };
-        let is_served = |command: &&Command| {
-            !matches!(command.kind, Kind::Deprecated(_) | Kind::Refused(_) | Kind::NotOffered)
-                && command.name != "check_config"
-        };
-        for command in all().filter(is_served).filter(|command| is_polled(command.name)) {
-            assert_eq!(served_as(command.remote_name()).unwrap().audit, Audit::ReadOnly, "{}", command.name);
+        for command in all().filter(|command| command.handler.is_some() && is_polled(command.name)) {
+            assert_eq!(command.audit, Audit::ReadOnly, "{}", command.name);
+        }
+    }
+
+    #[test]
+    fn a_node_serves_every_command_that_only_asks_it() {
+        for command in all() {
+            if !matches!(command.kind, Kind::Own(_) | Kind::Deprecated(_) | Kind::Refused(_) | Kind::NotOffered) {
+                assert!(served_as(command.remote_name()).is_some(), "{} has no handler", command.name);
+            }
         }
     }
 

@@ -1,6 +1,11 @@
 //! Policies and parameters.
 
+use warren_broker::policy;
+use warren_management as management;
+
 use super::{Command, DIAGNOSTICS, Kind, command, query};
+use crate::admin::response::{reply, rows_with_json_text};
+use crate::admin::{OPERATOR, policies};
 
 /// What a policy is where its command does not say.
 const POLICY_DEFAULTS: &[(&str, &str)] = &[("priority", "0"), ("apply-to", "all")];
@@ -12,18 +17,25 @@ pub const COMMANDS: &[Command] = &[
     command(
         "set_policy",
         &["name", "pattern", "definition"],
-        "Setting policy \"{name}\" for pattern \"{pattern}\" to \"{definition}\" with priority \"{priority}\" for vhost \"{vhost}\" ...",
+        "Setting policy \"{name}\" for pattern \"{pattern}\" to \"{definition}\" with priority \"{priority}\" \
+         for vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
     .options(&["priority", "apply-to"])
     .defaults(POLICY_DEFAULTS)
     .own_entries()
     .about("Creates or replaces a policy")
-    .example(r#"backlog '^orders' '{"max-length": 100000}' --apply-to queues"#),
+    .example(r#"backlog '^orders' '{"max-length": 100000}' --apply-to queues"#)
+    .runs(&async |c| policies::set(c.broker()?, c.request, policy::Kind::Policy).await),
     command("clear_policy", &["name"], "Clearing policy \"{name}\" on vhost \"{vhost}\" ...", Kind::Done(""))
-    .own_entries()
-    .about("Removes a policy")
-    .example("backlog"),
+        .own_entries()
+        .about("Removes a policy")
+        .example("backlog")
+        .runs(&async |c| {
+            reply(
+                c.broker()?.parameters().clear_policy(OPERATOR, policy::Kind::Policy, c.vhost(), c.arg("name")?).await,
+            )
+        }),
     query(
         "list_policies",
         &[],
@@ -31,7 +43,10 @@ pub const COMMANDS: &[Command] = &[
         Kind::Listing { columns: POLICIES, default: &[] },
     )
     .of(DIAGNOSTICS)
-    .about("Lists policies"),
+    .about("Lists policies")
+    .runs(&async |c| {
+        rows_with_json_text(management::policies::list(c.broker()?, c.vhost(), policy::Kind::Policy)?, "definition")
+    }),
     query(
         "list_policies_that_match",
         &["object"],
@@ -42,18 +57,21 @@ pub const COMMANDS: &[Command] = &[
     .options(&["object-type"])
     .defaults(&[("object-type", "queue")])
     .about("Lists the policies that match a `queue` or an `exchange`; the first one applies")
-    .example("orders"),
+    .example("orders")
+    .runs(&async |c| policies::matching(c.broker()?, c.request)),
     command(
         "set_operator_policy",
         &["name", "pattern", "definition"],
-        "Setting operator policy override \"{name}\" for pattern \"{pattern}\" to \"{definition}\" with priority \"{priority}\" for vhost \"{vhost}\" ...",
+        "Setting operator policy override \"{name}\" for pattern \"{pattern}\" to \"{definition}\" with priority \
+         \"{priority}\" for vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
     .options(&["priority", "apply-to"])
     .defaults(POLICY_DEFAULTS)
     .own_entries()
     .about("Creates or replaces an operator policy")
-    .example(r#"cap '.*' '{"max-length": 50000}' --apply-to queues"#),
+    .example(r#"cap '.*' '{"max-length": 50000}' --apply-to queues"#)
+    .runs(&async |c| policies::set(c.broker()?, c.request, policy::Kind::Operator).await),
     command(
         "clear_operator_policy",
         &["name"],
@@ -62,7 +80,10 @@ pub const COMMANDS: &[Command] = &[
     )
     .own_entries()
     .about("Removes an operator policy")
-    .example("cap"),
+    .example("cap")
+    .runs(&async |c| {
+        reply(c.broker()?.parameters().clear_policy(OPERATOR, policy::Kind::Operator, c.vhost(), c.arg("name")?).await)
+    }),
     query(
         "list_operator_policies",
         &[],
@@ -70,7 +91,10 @@ pub const COMMANDS: &[Command] = &[
         Kind::Listing { columns: POLICIES, default: &[] },
     )
     .of(DIAGNOSTICS)
-    .about("Lists operator policies"),
+    .about("Lists operator policies")
+    .runs(&async |c| {
+        rows_with_json_text(management::policies::list(c.broker()?, c.vhost(), policy::Kind::Operator)?, "definition")
+    }),
     command(
         "set_parameter",
         &["component", "name", "value"],
@@ -79,7 +103,15 @@ pub const COMMANDS: &[Command] = &[
     )
     .own_entries()
     .about("Sets a runtime parameter of the virtual host")
-    .example(r#"federation-upstream east '{"uri": "amqp://east.example.com"}'"#),
+    .example(r#"federation-upstream east '{"uri": "amqp://east.example.com"}'"#)
+    .runs(&async |c| {
+        reply(
+            c.broker()?
+                .parameters()
+                .set_parameter(OPERATOR, c.vhost(), c.arg("component")?, c.arg("name")?, c.request.document("value")?)
+                .await,
+        )
+    }),
     command(
         "clear_parameter",
         &["component", "name"],
@@ -88,7 +120,10 @@ pub const COMMANDS: &[Command] = &[
     )
     .own_entries()
     .about("Removes a runtime parameter")
-    .example("federation-upstream east"),
+    .example("federation-upstream east")
+    .runs(&async |c| {
+        reply(c.broker()?.parameters().clear_parameter(OPERATOR, c.vhost(), c.arg("component")?, c.arg("name")?).await)
+    }),
     query(
         "list_parameters",
         &[],
@@ -96,7 +131,8 @@ pub const COMMANDS: &[Command] = &[
         Kind::Listing { columns: &["component", "name", "value"], default: &[] },
     )
     .of(DIAGNOSTICS)
-    .about("Lists runtime parameters"),
+    .about("Lists runtime parameters")
+    .runs(&async |c| rows_with_json_text(management::policies::parameters(c.broker()?, c.vhost())?, "value")),
     command(
         "set_global_parameter",
         &["name", "value"],
@@ -105,11 +141,17 @@ pub const COMMANDS: &[Command] = &[
     )
     .own_entries()
     .about("Sets a parameter of the cluster")
-    .example(r#"owner '{"team": "payments"}'"#),
+    .example(r#"owner '{"team": "payments"}'"#)
+    .runs(&async |c| {
+        reply(
+            c.broker()?.parameters().set_global_parameter(OPERATOR, c.arg("name")?, c.request.document("value")?).await,
+        )
+    }),
     command("clear_global_parameter", &["name"], "Clearing global runtime parameter \"{name}\" ...", Kind::Done(""))
-    .own_entries()
-    .about("Removes a parameter of the cluster")
-    .example("owner"),
+        .own_entries()
+        .about("Removes a parameter of the cluster")
+        .example("owner")
+        .runs(&async |c| reply(c.broker()?.parameters().clear_global_parameter(OPERATOR, c.arg("name")?).await)),
     query(
         "list_global_parameters",
         &[],
@@ -117,5 +159,6 @@ pub const COMMANDS: &[Command] = &[
         Kind::Listing { columns: &["name", "value"], default: &[] },
     )
     .of(DIAGNOSTICS)
-    .about("Lists the parameters of the cluster"),
+    .about("Lists the parameters of the cluster")
+    .runs(&async |c| rows_with_json_text(management::policies::global_parameters(c.broker()?)?, "value")),
 ];

@@ -1,6 +1,10 @@
 //! Quorum queue replicas.
 
+use warren_management::{self as management, members};
+
 use super::{Command, Kind, MEMBERS, QUEUES, Tool, command, query};
+use crate::admin::response::{reply, rows};
+use crate::admin::{OPERATOR, checks, queues};
 
 /// The columns of what changes the members of many queues.
 const CHANGED: &[&str] = &["vhost", "name", "size", "result"];
@@ -10,7 +14,8 @@ pub const COMMANDS: &[Command] = &[
         .of(&[Tool::Queues, Tool::Diagnostics])
         .within(60)
         .about("Shows the Raft state of each replica")
-        .example("orders"),
+        .example("orders")
+        .runs(&async |c| queues::quorum_status(c.broker()?, &*c.queue()?, c.timeout()).await),
     command(
         "add_member",
         &["queue", "member"],
@@ -22,7 +27,10 @@ pub const COMMANDS: &[Command] = &[
     .within(60)
     .in_vhost()
     .about("Adds a replica on a node")
-    .example("orders w3@host3"),
+    .example("orders w3@host3")
+    .runs(&async |c| {
+        reply(members::add(c.broker()?, OPERATOR, &*c.queue()?, c.arg("member")?, queues::role(c.request)?).await)
+    }),
     command(
         "delete_member",
         &["queue", "member"],
@@ -33,7 +41,8 @@ pub const COMMANDS: &[Command] = &[
     .within(60)
     .in_vhost()
     .about("Removes the replica on a node")
-    .example("orders w3@host3"),
+    .example("orders w3@host3")
+    .runs(&async |c| reply(members::delete(c.broker()?, OPERATOR, &*c.queue()?, c.arg("member")?).await)),
     command(
         "grow",
         &["member", "strategy"],
@@ -45,7 +54,8 @@ pub const COMMANDS: &[Command] = &[
     .options(&["vhost-pattern", "queue-pattern", "membership", "errors-only"])
     .within(3600)
     .about("Adds a replica on a node to `all` matching queues, or those with an `even` number")
-    .example("w3@host3 all --queue-pattern '^orders'"),
+    .example("w3@host3 all --queue-pattern '^orders'")
+    .runs(&async |c| queues::grow(c.broker()?, c.request, c.progress).await),
     command(
         "grow_to_count",
         &["count", "strategy"],
@@ -57,7 +67,8 @@ pub const COMMANDS: &[Command] = &[
     .options(&["vhost-pattern", "queue-pattern", "membership", "errors-only"])
     .within(3600)
     .about("Adds replicas until matching queues have that many")
-    .example("3 all"),
+    .example("3 all")
+    .runs(&async |c| queues::grow_to_count(c.broker()?, c.request, c.progress).await),
     command(
         "shrink",
         &["member"],
@@ -69,7 +80,8 @@ pub const COMMANDS: &[Command] = &[
     .options(&["vhost-pattern", "queue-pattern", "errors-only"])
     .within(3600)
     .about("Removes a node's replicas")
-    .example("w3@host3"),
+    .example("w3@host3")
+    .runs(&async |c| queues::shrink(c.broker()?, c.request, c.progress).await),
     command(
         "rebalance",
         &["type"],
@@ -80,7 +92,8 @@ pub const COMMANDS: &[Command] = &[
     .options(&["vhost-pattern", "queue-pattern"])
     .within(3600)
     .about("Spreads leaders evenly; the type is `all`, `classic`, `quorum` or `stream`")
-    .example("quorum"),
+    .example("quorum")
+    .runs(&async |c| queues::rebalance(c.broker()?, c.request, c.arg("type")?, c.progress).await),
     command(
         "transfer_leadership",
         &["queue", "member"],
@@ -91,7 +104,8 @@ pub const COMMANDS: &[Command] = &[
     .within(60)
     .in_vhost()
     .about("Moves a queue's leader to a node")
-    .example("orders w2@host2"),
+    .example("orders w2@host2")
+    .runs(&async |c| reply(members::transfer_leadership(c.broker()?, OPERATOR, &*c.queue()?, c.arg("member")?).await)),
     command("convert", &["queue"], "Converting queue {queue} ...", Kind::Done(""))
         .of(QUEUES)
         .options(&["to"])
@@ -99,7 +113,8 @@ pub const COMMANDS: &[Command] = &[
         .in_vhost()
         .about("Makes a classic queue a quorum queue, with its messages and clients")
         .example("orders --to quorum")
-        .meanings(&[("to", "The new type, which must be `quorum`")]),
+        .meanings(&[("to", "The new type, which must be `quorum`")])
+        .runs(&async |c| reply(queues::convert(c.broker()?, &*c.queue()?, c.request).await)),
     query(
         "check_if_node_is_mirror_sync_critical",
         &[],
@@ -108,7 +123,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(&[Tool::Queues, Tool::Diagnostics])
     .within(60)
-    .about("Fails if stopping the node would cost a mirrored queue its quorum"),
+    .about("Fails if stopping the node would cost a mirrored queue its quorum")
+    .runs(&async |c| checks::mirror_sync_critical(c.state).await),
     command(
         "force_checkpoint",
         &[],
@@ -118,7 +134,8 @@ pub const COMMANDS: &[Command] = &[
     .of(QUEUES)
     .options(&["vhost-pattern", "queue-pattern"])
     .within(600)
-    .about("Makes every replica of matching queues take a snapshot"),
+    .about("Makes every replica of matching queues take a snapshot")
+    .runs(&async |c| queues::force_checkpoint(c.broker()?, c.request, c.progress).await),
     command(
         "reclaim_quorum_memory",
         &["queue"],
@@ -129,7 +146,8 @@ pub const COMMANDS: &[Command] = &[
     .within(60)
     .in_vhost()
     .about("Makes a queue's running replicas take a snapshot")
-    .example("orders"),
+    .example("orders")
+    .runs(&async |c| reply(members::reclaim_memory(c.broker()?, OPERATOR, &*c.queue()?).await)),
     command(
         "force_shrink",
         &[],
@@ -140,7 +158,8 @@ pub const COMMANDS: &[Command] = &[
     .options(&["vhost-pattern", "queue-pattern", "errors-only", "i-accept-data-loss"])
     .within(600)
     .about("Reduces queues without a quorum to their replica on this node")
-    .example("--queue-pattern '^orders$' --i-accept-data-loss"),
+    .example("--queue-pattern '^orders$' --i-accept-data-loss")
+    .runs(&async |c| queues::force_shrink(c.broker()?, c.request, c.progress).await),
     query(
         "list_quarantined",
         &[],
@@ -149,7 +168,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(&[Tool::Queues, Tool::Diagnostics])
     .within(60)
-    .about("Lists queue data that the node has set aside"),
+    .about("Lists queue data that the node has set aside")
+    .runs(&async |c| rows(management::node::quarantined(c.broker()?)?)),
     query(
         "versions",
         &[],
@@ -159,5 +179,6 @@ pub const COMMANDS: &[Command] = &[
     .of(QUEUES)
     .options(&["vhost-pattern", "queue-pattern"])
     .within(60)
-    .about("Lists the machine versions of each replica"),
+    .about("Lists the machine versions of each replica")
+    .runs(&async |c| queues::versions(c.broker()?, c.request).await),
 ];

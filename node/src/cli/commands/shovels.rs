@@ -1,6 +1,7 @@
 //! Shovels and federation.
 
 use super::{Command, DIAGNOSTICS, Kind, command, query};
+use crate::admin::shovels;
 
 const SHOVELS: &[&str] = &[
     "name",
@@ -48,22 +49,27 @@ const LINKS: &[&str] = &[
 pub const COMMANDS: &[Command] = &[
     query("shovel_status", &[], "Listing shovels ...", Kind::Listing { columns: SHOVELS, default: &[] })
         .of(DIAGNOSTICS)
-        .about("Lists the shovels of all virtual hosts"),
+        .about("Lists the shovels of all virtual hosts")
+        .runs(&async |c| shovels::shovel_status(c.broker()?, c.request).await),
     command("restart_shovel", &["name"], "Restarting shovel \"{name}\" in vhost \"{vhost}\" ...", Kind::Done(""))
         .in_vhost()
         .about("Makes a shovel reconnect")
-        .example("move"),
+        .example("move")
+        .runs(&async |c| shovels::restart_shovel(c.broker()?, c.request).await),
     command("delete_shovel", &["name"], "Deleting shovel \"{name}\" in vhost \"{vhost}\" ...", Kind::Done(""))
         .options(&["force"])
         .own_entries()
         .about("Deletes a dynamic shovel")
         .example("move")
-        .meanings(&[("force", "Deletes the shovel even if it is marked `internal`")]),
+        .meanings(&[("force", "Deletes the shovel even if it is marked `internal`")])
+        .runs(&async |c| shovels::delete_shovel(c.broker()?, c.request).await),
     query("federation_status", &[], "Listing federation links ...", Kind::Listing { columns: LINKS, default: &[] })
         .options(&["only-down"])
         .of(DIAGNOSTICS)
-        .about("Lists the federation links of all virtual hosts"),
+        .about("Lists the federation links of all virtual hosts")
+        .runs(&async |c| shovels::federation_status(c.broker()?, c.request).await),
     command("restart_federation_link", &["id"], "Restarting federation link {id} ...", Kind::Done(""))
         .about("Makes a federation link reconnect")
-        .example("3fa85f64"),
+        .example("3fa85f64")
+        .runs(&async |c| shovels::restart_link(c.broker()?, c.request).await),
 ];

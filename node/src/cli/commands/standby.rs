@@ -1,11 +1,14 @@
 //! A warm standby. The last two commands are Tanzu RabbitMQ's names.
 
 use super::{Command, DIAGNOSTICS, Kind, Tool, command, query};
+use crate::admin::standby;
 
 const STANDBY: &[Tool] = &[Tool::Standby];
 
 const fn status(name: &'static str) -> Command {
-    query(name, &[], "Standby status of the cluster of node {node} ...", Kind::Result("{text}")).within(60)
+    query(name, &[], "Standby status of the cluster of node {node} ...", Kind::Result("{text}"))
+        .within(60)
+        .runs(&async |c| standby::status(c.broker()?))
 }
 
 const fn promote(name: &'static str) -> Command {
@@ -19,6 +22,7 @@ const fn promote(name: &'static str) -> Command {
             ("drill", "Rehearses a failover: static shovels and links to other brokers stay off"),
         ])
         .within(180)
+        .runs(&async |c| standby::promote(c.state, c.request).await)
 }
 
 pub const COMMANDS: &[Command] = &[
@@ -33,7 +37,8 @@ pub const COMMANDS: &[Command] = &[
     .meanings(&[("discard", "Gives up what this cluster has in the followed virtual hosts")])
     .within(120)
     .about("Follows a primary: all its virtual hosts, or each that a `--vhost` names")
-    .example("https://standby:secret@east.example.com:15671 --vhost shop"),
+    .example("https://standby:secret@east.example.com:15671 --vhost shop")
+    .runs(&async |c| standby::follow(c.broker()?, c.request).await),
     status("status").of(STANDBY).about("Shows a standby's lag, and what it does not cover"),
     promote("promote").of(STANDBY).about("Makes a standby serve clients").example("--planned"),
     status("standby_replication_status").of(DIAGNOSTICS).about("The same as `warren standby status`"),

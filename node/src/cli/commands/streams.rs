@@ -1,6 +1,11 @@
 //! Streams.
 
+use warren_management::streams::Side;
+use warren_management::{consumer_groups, members};
+
 use super::{Command, Kind, Tool, command, query};
+use crate::admin::response::{self, reply};
+use crate::admin::{OPERATOR, queues, streams};
 
 const STREAMS: &[Tool] = &[Tool::Streams];
 const CHANGED: Kind = listing(&["vhost", "name", "size", "result"]);
@@ -31,7 +36,8 @@ pub const COMMANDS: &[Command] = &[
     .of(&[Tool::Streams, Tool::Queues, Tool::Diagnostics])
     .within(60)
     .about("Shows what each replica holds and lacks")
-    .example("events"),
+    .example("events")
+    .runs(&async |c| streams::status(c.broker()?, c.request).await),
     command(
         "add_replica",
         &["queue", "member"],
@@ -42,7 +48,10 @@ pub const COMMANDS: &[Command] = &[
     .within(60)
     .in_vhost()
     .about("Adds a replica, which copies the history in the background")
-    .example("events w3@host3"),
+    .example("events w3@host3")
+    .runs(&async |c| {
+        reply(members::add(c.broker()?, OPERATOR, &*c.queue()?, c.arg("member")?, queues::role(c.request)?).await)
+    }),
     command(
         "delete_replica",
         &["queue", "member"],
@@ -53,7 +62,9 @@ pub const COMMANDS: &[Command] = &[
     .within(60)
     .in_vhost()
     .about("Removes a replica if a majority of the others are complete")
-    .example("events w3@host3"),
+    .example("events w3@host3")
+    .runs(&async |c| reply(members::delete(c.broker()?, OPERATOR, &*c.queue()?, c.arg("member")?).await)),
+    // A node serves `grow` and `shrink` by their rows for quorum queues, and goes by `type`.
     command("grow", &["member", "strategy"], "Growing {strategy} streams on {member}...", CHANGED)
         .of(STREAMS)
         .options(SELECTION)
@@ -74,12 +85,14 @@ pub const COMMANDS: &[Command] = &[
         .within(60)
         .in_vhost()
         .about("Moves a stream's leader, without disconnecting its clients")
-        .example("events --preferred-leader-node w2@host2"),
+        .example("events --preferred-leader-node w2@host2")
+        .runs(&async |c| streams::restart(c.broker()?, c.request).await),
     query("list_lost_segments", &["queue"], "Listing lost segments of stream {queue} ...", LOST)
         .of(&[Tool::Diagnostics, Tool::Streams])
         .within(600)
         .about("Lists the segments with a chunk that no running replica has")
-        .example("events"),
+        .example("events")
+        .runs(&async |c| streams::lost(c.broker()?, c.request).await),
     command("discard_lost_segments", &["queue"], "Discarding lost segments of stream {queue} ...", LOST)
         .of(STREAMS)
         .options(&["force"])
@@ -87,7 +100,8 @@ pub const COMMANDS: &[Command] = &[
         .in_vhost()
         .about("Deletes the segments with a chunk that no replica has, or with `--force` no running one")
         .example("events")
-        .meanings(&[("force", "Discards them even if a replica that is down may have the data")]),
+        .meanings(&[("force", "Discards them even if a replica that is down may have the data")])
+        .runs(&async |c| streams::discard_lost(c.broker()?, c.request).await),
     query(
         "coordinator_status",
         &[],
@@ -109,13 +123,15 @@ pub const COMMANDS: &[Command] = &[
         .within(600)
         .in_vhost()
         .about("Creates an exchange and its partitions, three by default")
-        .example("invoices --partitions 5 --max-age 7D"),
+        .example("invoices --partitions 5 --max-age 7D")
+        .runs(&async |c| streams::add_super(c.broker()?, c.request).await),
     command("delete_super_stream", &["name"], "Deleting super stream {name} ...", Kind::Done(""))
         .of(STREAMS)
         .within(600)
         .in_vhost()
         .about("Deletes a super stream with its partitions")
-        .example("invoices"),
+        .example("invoices")
+        .runs(&async |c| streams::delete_super(c.broker()?, c.request).await),
     query(
         "list_stream_tracking",
         &["queue"],
@@ -125,7 +141,8 @@ pub const COMMANDS: &[Command] = &[
     .of(&[Tool::Streams, Tool::Diagnostics])
     .within(60)
     .about("Lists stored offsets and publishing ids")
-    .example("events"),
+    .example("events")
+    .runs(&async |c| streams::tracking(c.broker()?, c.request).await),
     query(
         "list_stream_connections",
         &[],
@@ -134,7 +151,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(&[Tool::Streams, Tool::Diagnostics])
     .within(60)
-    .about("Lists the connections of the stream protocol"),
+    .about("Lists the connections of the stream protocol")
+    .runs(&async |c| streams::connections(c.broker()?, c.request).await),
     query(
         "list_stream_publishers",
         &[],
@@ -143,7 +161,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(&[Tool::Streams, Tool::Diagnostics])
     .within(60)
-    .about("Lists the publishers of the stream protocol"),
+    .about("Lists the publishers of the stream protocol")
+    .runs(&async |c| streams::clients(c.broker()?, c.request, Side::Publishers).await),
     query(
         "list_stream_consumers",
         &[],
@@ -161,7 +180,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(&[Tool::Streams, Tool::Diagnostics])
     .within(60)
-    .about("Lists the subscriptions of the stream protocol"),
+    .about("Lists the subscriptions of the stream protocol")
+    .runs(&async |c| streams::clients(c.broker()?, c.request, Side::Consumers).await),
     query(
         "list_stream_consumer_groups",
         &[],
@@ -170,7 +190,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(&[Tool::Streams, Tool::Diagnostics])
     .within(60)
-    .about("Lists the groups of single active consumers"),
+    .about("Lists the groups of single active consumers")
+    .runs(&async |c| response::listing(consumer_groups::list(c.broker()?, c.vhost()).await?, "nodes")),
     query(
         "list_stream_group_consumers",
         &[],
@@ -181,7 +202,13 @@ pub const COMMANDS: &[Command] = &[
     .options(CONSUMER)
     .within(60)
     .about("Lists a group's consumers on running nodes")
-    .example("--stream events --reference billing"),
+    .example("--stream events --reference billing")
+    .runs(&async |c| {
+        response::listing(
+            consumer_groups::members(c.broker()?, c.vhost(), c.arg("stream")?, c.arg("reference")?).await?,
+            "nodes",
+        )
+    }),
     command("activate_stream_consumer", &[], "Activating a consumer in the group ...", Kind::Result("OK"))
         .of(STREAMS)
         .options(CONSUMER)
@@ -190,7 +217,20 @@ pub const COMMANDS: &[Command] = &[
         .about(
             "If a group waits for a node that is down, passes over that node's consumers in all groups of the stream",
         )
-        .example("--stream events --reference billing"),
+        .example("--stream events --reference billing")
+        .runs(&async |c| {
+            reply(
+                consumer_groups::activate(
+                    c.broker()?,
+                    OPERATOR,
+                    c.vhost(),
+                    c.arg("stream")?,
+                    c.arg("reference")?,
+                    c.timeout(),
+                )
+                .await,
+            )
+        }),
     command("reset_offset", &[], "Resetting stored offset ...", Kind::Done("Done"))
         .of(STREAMS)
         .options(CONSUMER)
@@ -198,5 +238,6 @@ pub const COMMANDS: &[Command] = &[
         .in_vhost()
         .about("Sets a consumer's stored offset to 0")
         .example("--stream events --reference billing")
-        .meanings(&[("reference", "Name under which the consumer's offset is stored")]),
+        .meanings(&[("reference", "Name under which the consumer's offset is stored")])
+        .runs(&async |c| streams::reset_offset(c.broker()?, c.request).await),
 ];

@@ -1,6 +1,10 @@
 //! Queues, exchanges and bindings.
 
+use warren_management::{self as management, topology};
+
 use super::{Command, DIAGNOSTICS, Kind, QUEUES, command, query};
+use crate::admin::queues;
+use crate::admin::response::rows;
 
 pub const COMMANDS: &[Command] = &[
     query(
@@ -81,7 +85,8 @@ pub const COMMANDS: &[Command] = &[
     .meanings(&[
         ("online", "Lists only the queues that are running"),
         ("offline", "Lists only the queues that are not running"),
-    ]),
+    ])
+    .runs(&async |c| queues::list(c.broker()?, c.request).await),
     query(
         "list_attention",
         &[],
@@ -102,7 +107,8 @@ pub const COMMANDS: &[Command] = &[
         ("unacked-for", "Seconds for which a consumer may hold a message (default: 300)"),
         ("growing-for", "Seconds for which a backlog must have risen (default: 120)"),
         ("dropped-within", "Seconds for which a drop is reported (default: 900)"),
-    ]),
+    ])
+    .runs(&async |c| queues::attention(c.state, c.request).await),
     query(
         "list_unresponsive_queues",
         &[],
@@ -111,7 +117,8 @@ pub const COMMANDS: &[Command] = &[
     )
     .within(60)
     .of(DIAGNOSTICS)
-    .about("Lists queues that have enough nodes up and do not respond"),
+    .about("Lists queues that have enough nodes up and do not respond")
+    .runs(&async |c| rows(management::queues::unresponsive(c.broker()?, c.vhost(), c.timeout()).await?)),
     query(
         "list_exchanges",
         &[],
@@ -122,7 +129,8 @@ pub const COMMANDS: &[Command] = &[
         },
     )
     .of(DIAGNOSTICS)
-    .about("Lists exchanges"),
+    .about("Lists exchanges")
+    .runs(&async |c| rows(topology::exchanges_with_counts(c.broker()?, c.vhost()).await?)),
     query(
         "list_bindings",
         &[],
@@ -140,7 +148,8 @@ pub const COMMANDS: &[Command] = &[
         },
     )
     .of(DIAGNOSTICS)
-    .about("Lists bindings"),
+    .about("Lists bindings")
+    .runs(&async |c| rows(topology::bindings(c.broker()?, c.vhost())?)),
     command(
         "purge_queue",
         &["queue"],
@@ -150,7 +159,8 @@ pub const COMMANDS: &[Command] = &[
     .of(QUEUES)
     .own_entries()
     .about("Drops a queue's ready messages")
-    .example("-p shop orders"),
+    .example("-p shop orders")
+    .runs(&async |c| queues::purge(c.broker()?, c.request).await),
     command(
         "delete_queue",
         &["queue"],
@@ -162,7 +172,8 @@ pub const COMMANDS: &[Command] = &[
     .own_entries()
     .about("Deletes a queue")
     .example("-p shop orders --if-empty")
-    .meanings(&[("force", "Has no effect")]),
+    .meanings(&[("force", "Has no effect")])
+    .runs(&async |c| queues::delete(c.broker()?, c.request).await),
     query(
         "peek",
         &["queue", "position"],
@@ -172,5 +183,6 @@ pub const COMMANDS: &[Command] = &[
     .of(super::QUEUES)
     .within(60)
     .about("Shows a ready message without taking it; the first has position 1")
-    .example("orders 1"),
+    .example("orders 1")
+    .runs(&async |c| queues::peek(c.broker()?, c.request).await),
 ];

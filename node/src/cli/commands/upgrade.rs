@@ -1,6 +1,10 @@
 //! Upgrades and feature flags.
 
+use warren_management::{feature_flags, maintenance, migration};
+
 use super::{Command, DIAGNOSTICS, Kind, Own, UPGRADE, command, query};
+use crate::admin::response::{listing, reply, rows, value};
+use crate::admin::{OPERATOR, checks, cluster, queues};
 
 pub const COMMANDS: &[Command] = &[
     query(
@@ -11,24 +15,37 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(UPGRADE)
     .within(120)
-    .about("Waits until the node is not quorum critical"),
-    query("await_online_synchronized_mirror", &[], "Will wait until the mirrored queues of node {node} can do without it ...", Kind::Own(Own::AwaitQuorumPlusOne)).of(UPGRADE).within(120).about("Waits until no mirrored queue needs the node for its quorum"),
-command(
+    .about("Waits until the node is not quorum critical")
+    .runs(&async |c| checks::quorum_plus_one(c.state).await),
+    query(
+        "await_online_synchronized_mirror",
+        &[],
+        "Will wait until the mirrored queues of node {node} can do without it ...",
+        Kind::Own(Own::AwaitQuorumPlusOne),
+    )
+    .of(UPGRADE)
+    .within(120)
+    .about("Waits until no mirrored queue needs the node for its quorum")
+    .runs(&async |c| checks::synchronized_mirror(c.state).await),
+    command(
         "drain",
         &[],
         "Will put node {node} into maintenance mode. The node will no longer serve any client traffic!",
         Kind::Done(""),
     )
     .of(UPGRADE)
-    .about("Enters maintenance mode: closes clients and transfers leaders"),
+    .about("Enters maintenance mode: closes clients and transfers leaders")
+    .runs(&async |c| reply(maintenance::drain(c.state, OPERATOR).await)),
     command(
         "revive",
         &[],
-        "Will put node {node} back into regular operating mode. The node will again serve client traffic and host primary replicas.",
+        "Will put node {node} back into regular operating mode. The node will again serve client traffic and \
+         host primary replicas.",
         Kind::Done(""),
     )
     .of(UPGRADE)
-    .about("Leaves maintenance mode"),
+    .about("Leaves maintenance mode")
+    .runs(&async |c| reply(maintenance::revive(c.state, OPERATOR).await)),
     command(
         "post_upgrade",
         &[],
@@ -37,7 +54,8 @@ command(
     )
     .of(UPGRADE)
     .within(3600)
-    .about("Rebalances the leaders of all queues"),
+    .about("Rebalances the leaders of all queues")
+    .runs(&async |c| queues::rebalance(c.broker()?, c.request, "all", c.progress).await),
     query(
         "list_feature_flags",
         &[],
@@ -49,11 +67,13 @@ command(
     )
     .of(DIAGNOSTICS)
     .within(60)
-    .about("Lists feature flags"),
+    .about("Lists feature flags")
+    .runs(&async |c| rows(feature_flags::list(c.broker()?).await)),
     command("enable_feature_flag", &["name"], "Enabling feature flag \"{name}\" ...", Kind::Done(""))
         .options(&["opt-in", "experimental"])
-    .about("Enables a flag, or `all` stable ones, on every node")
-    .example("all"),
+        .about("Enables a flag, or `all` stable ones, on every node")
+        .example("all")
+        .runs(&async |c| cluster::enable_flags(c.broker()?, c.request, c.progress).await),
     query(
         "feature_flag_status",
         &["name"],
@@ -62,10 +82,23 @@ command(
     )
     .within(60)
     .about("Shows the progress of enabling a flag")
-    .example("khepri_db"),
-query("migration_status", &[], "Metadata migration status of node {node} ...", Kind::Document).within(60).about("Shows the metadata store in use and the progress of its migration"),
-command("purge_legacy_store", &[], "Deleting the migrated legacy tables ...", Kind::Listing { columns: &["node", "deleted"], default: &[] }).within(60).about("Deletes the migrated legacy tables on all nodes"),
-command("force_boot", &["words*"], "", Kind::Own(Own::ForceBoot)).about("Lets a stopped node start from its own legacy tables; does nothing on the Raft store"),
+    .example("khepri_db")
+    .runs(&async |c| rows(feature_flags::status(c.broker()?, c.arg("name")?))),
+    query("migration_status", &[], "Metadata migration status of node {node} ...", Kind::Document)
+        .within(60)
+        .about("Shows the metadata store in use and the progress of its migration")
+        .runs(&async |c| value(c.broker()?.legacy().migration_status().await)),
+    command(
+        "purge_legacy_store",
+        &[],
+        "Deleting the migrated legacy tables ...",
+        Kind::Listing { columns: &["node", "deleted"], default: &[] },
+    )
+    .within(60)
+    .about("Deletes the migrated legacy tables on all nodes")
+    .runs(&async |c| listing(migration::purge(c.broker()?, OPERATOR).await?, "nodes")),
+    command("force_boot", &["words*"], "", Kind::Own(Own::ForceBoot))
+        .about("Lets a stopped node start from its own legacy tables; does nothing on the Raft store"),
     query(
         "list_deprecated_features",
         &[],
@@ -78,5 +111,6 @@ command("force_boot", &["words*"], "", Kind::Own(Own::ForceBoot)).about("Lets a 
     .of(DIAGNOSTICS)
     .options(&["used"])
     .within(60)
-    .about("Lists deprecated features"),
+    .about("Lists deprecated features")
+    .runs(&async |c| cluster::deprecated_features(c.broker()?, c.request).await),
 ];

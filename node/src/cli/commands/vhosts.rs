@@ -1,6 +1,10 @@
 //! Virtual hosts.
 
+use warren_management::vhosts;
+
 use super::{Command, DIAGNOSTICS, Kind, Own, command, query};
+use crate::admin::response::{reply, rows};
+use crate::admin::{OPERATOR, access, policies};
 
 pub const COMMANDS: &[Command] = &[
     query(
@@ -22,20 +26,33 @@ pub const COMMANDS: &[Command] = &[
         },
     )
     .of(DIAGNOSTICS)
-    .about("Lists virtual hosts"),
+    .about("Lists virtual hosts")
+    .runs(&async |c| rows(vhosts::list(c.broker()?)?)),
     command("add_vhost", &["name"], "Adding vhost \"{name}\" ...", Kind::Done(""))
         .options(&["description", "tags", "default-queue-type"])
         .own_entries()
         .about("Creates a virtual host unless it exists")
-        .example("shop --description 'Orders and carts' --default-queue-type quorum"),
+        .example("shop --description 'Orders and carts' --default-queue-type quorum")
+        .runs(&async |c| {
+            reply(c.broker()?.accounts().add_vhost(OPERATOR, c.arg("name")?, &access::vhost_settings(c.request)?).await)
+        }),
     command("update_vhost_metadata", &["name"], "Updating metadata of vhost \"{name}\" ...", Kind::Done(""))
         .options(&["description", "tags", "default-queue-type"])
         .about("Changes the given settings of a virtual host")
-        .example("shop --tags production,eu"),
+        .example("shop --tags production,eu")
+        .runs(&async |c| {
+            reply(
+                c.broker()?
+                    .accounts()
+                    .update_vhost(OPERATOR, c.arg("name")?, &access::vhost_settings(c.request)?)
+                    .await,
+            )
+        }),
     command("set_vhost_tags", &["name", "tags*"], "Setting tags for vhost \"{name}\" to {tags} ...", Kind::Done(""))
         .own_entries()
         .about("Replaces a virtual host's tags")
-        .example("shop production eu"),
+        .example("shop production eu")
+        .runs(&async |c| access::set_vhost_tags(c.broker()?, c.request).await),
     command(
         "enable_vhost_deletion_protection",
         &["name"],
@@ -43,7 +60,8 @@ pub const COMMANDS: &[Command] = &[
         Kind::Done(""),
     )
     .about("Makes delete_vhost fail for a virtual host")
-    .example("shop"),
+    .example("shop")
+    .runs(&async |c| access::protect_vhost(c.broker()?, c.request, true).await),
     command(
         "disable_vhost_deletion_protection",
         &["name"],
@@ -51,7 +69,8 @@ pub const COMMANDS: &[Command] = &[
         Kind::Done(""),
     )
     .about("Allows a virtual host to be deleted")
-    .example("shop"),
+    .example("shop")
+    .runs(&async |c| access::protect_vhost(c.broker()?, c.request, false).await),
     command(
         "trace_on",
         &[],
@@ -59,7 +78,8 @@ pub const COMMANDS: &[Command] = &[
         Kind::Done("Trace enabled for vhost {vhost}"),
     )
     .in_vhost()
-    .about("Copies the virtual host's messages to `amq.rabbitmq.trace`, on all nodes"),
+    .about("Copies the virtual host's messages to `amq.rabbitmq.trace`, on all nodes")
+    .runs(&async |c| access::trace_vhost(c.broker()?, c.request, true).await),
     command(
         "trace_off",
         &[],
@@ -67,11 +87,13 @@ pub const COMMANDS: &[Command] = &[
         Kind::Done("Trace disabled for vhost {vhost}"),
     )
     .in_vhost()
-    .about("Stops tracing the virtual host"),
+    .about("Stops tracing the virtual host")
+    .runs(&async |c| access::trace_vhost(c.broker()?, c.request, false).await),
     command("delete_vhost", &["name"], "Deleting vhost \"{name}\" ...", Kind::Done(""))
         .own_entries()
         .about("Deletes a virtual host with its contents and closes its connections")
-        .example("shop"),
+        .example("shop")
+        .runs(&async |c| reply(vhosts::delete(c.broker()?, OPERATOR, c.arg("name")?).await)),
     command(
         "set_vhost_limits",
         &["definition"],
@@ -80,14 +102,17 @@ pub const COMMANDS: &[Command] = &[
     )
     .own_entries()
     .about("Sets `max-connections` and `max-queues` from a JSON object")
-    .example(r#"-p shop '{"max-connections": 500, "max-queues": 20000}'"#),
+    .example(r#"-p shop '{"max-connections": 500, "max-queues": 20000}'"#)
+    .runs(&async |c| policies::set_vhost_limits(c.broker()?, c.request).await),
     command("clear_vhost_limits", &[], "Clearing vhost \"{vhost}\" limits ...", Kind::Done(""))
         .own_entries()
-        .about("Removes the virtual host's limits"),
+        .about("Removes the virtual host's limits")
+        .runs(&async |c| policies::clear_vhost_limits(c.broker()?, c.request).await),
     query("list_vhost_limits", &[], "", Kind::Own(Own::ListLimits))
         .options(&["global"])
         .of(DIAGNOSTICS)
-        .about("Lists the limits of one virtual host or all"),
+        .about("Lists the limits of one virtual host or all")
+        .runs(&async |c| policies::list_vhost_limits(c.broker()?, c.request)),
     command(
         "reconcile_vhosts",
         &[],
@@ -95,7 +120,8 @@ pub const COMMANDS: &[Command] = &[
         Kind::Result("{text}"),
     )
     .within(60)
-    .about("Waits until all running nodes serve the same virtual hosts"),
+    .about("Waits until all running nodes serve the same virtual hosts")
+    .runs(&async |c| access::reconcile_vhosts(c.broker()?, c.request).await),
     command(
         "restart_vhost",
         &[],
@@ -104,5 +130,6 @@ pub const COMMANDS: &[Command] = &[
     )
     .within(60)
     .in_vhost()
-    .about("Checks that the node has the virtual host; one cannot stop on its own"),
+    .about("Checks that the node has the virtual host; one cannot stop on its own")
+    .runs(&async |c| reply(c.broker()?.accounts().existing_vhost(c.vhost()).map(drop))),
 ];
