@@ -56,7 +56,7 @@ pub use warren_queue_host::route::Route;
 pub use warren_queue_host::session::registry::{CloseReason, EventReceiver, EventSender, SessionEvent};
 pub use warren_queue_host::session::{ConsumerSpec, Delivered, Output, PublishOptions, Session};
 pub use warren_queue_host::{
-    budget, dead_letter, direct_reply, error, intake, outbox, queue, queue_rpc, session, stats, stream,
+    budget, dead_letter, direct_reply, error, intake, outbox, queue, queue_rpc, reservations, session, stats, stream,
 };
 pub use warren_queues::quorum::{Config as QuorumConfig, PriorityMode, SUPPORTED as MACHINE_VERSIONS};
 pub use warren_raft::{failpoint, meter};

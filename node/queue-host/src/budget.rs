@@ -171,6 +171,10 @@ pub struct Budget {
     pub scans: Meter,
     /// Pages that exports have read, and their clients have not taken.
     pub exports: Meter,
+    /// Listings that are being built.
+    pub listings: Reservations,
+    /// Finished listings that their clients have not taken.
+    pub replies: Meter,
     /// Set while the process as a whole nears the end of its memory.
     pub exhaustion: Exhaustion,
 }
@@ -194,6 +198,8 @@ impl Budget {
             deduplication: KeyBudget::new(total),
             scans: Meter::new(total),
             exports: Meter::new(total),
+            listings: Reservations::new(total),
+            replies: Meter::new(total),
             exhaustion: Exhaustion::default(),
         }
     }
@@ -213,6 +219,8 @@ impl Budget {
             deduplication: KeyBudget::new(eighth),
             scans: Meter::new(eighth),
             exports: Meter::new(eighth),
+            listings: Reservations::new(eighth),
+            replies: Meter::new(eighth),
             ..self
         }
     }

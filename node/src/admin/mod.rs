@@ -21,6 +21,7 @@ pub mod standby;
 pub mod state;
 pub mod streams;
 pub mod tls;
+mod turns;
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -89,12 +90,16 @@ impl Admin {
         let request: Request =
             serde_json::from_slice(&call.payload).map_err(|error| invalid(format!("malformed request: {error}")))?;
         self.check_name(&request.node)?;
+        let turn = turns::take(&self.0, command, &request).await?;
         let (progress, mut reports) = Progress::watched();
         let mut work =
             pin!(dispatch::run(dispatch::Call { state: &self.0, command, request: &request, progress: &progress }));
         loop {
             tokio::select! {
-                outcome = &mut work => return outcome?.send(replies).await,
+                outcome = &mut work => {
+                    let _reply = turn.map(|turn| turn.finish(None));
+                    return outcome?.send(replies).await;
+                }
                 Ok(()) = reports.changed(), if request.flag(PROGRESS) => {
                     let (done, total) = *reports.borrow_and_update();
                     // The operation goes on even if the caller has left.

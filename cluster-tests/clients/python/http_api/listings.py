@@ -3,6 +3,7 @@
 import gzip
 import json
 import time
+from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 from urllib.parse import quote
 
@@ -132,3 +133,17 @@ def test_lists_have_no_nulls_which_rabbitmqadmin_cannot_print(case: Case) -> Non
     equal([(item["name"], key) for item in items for key, value in item.items() if value is None], [])
     equal(case.get("queues/$/classic")["policy"], None)
     equal(case.get("queues/$?columns=policy")[0], {"policy": None})
+
+
+def test_large_listings_at_once_are_all_served(case: Case) -> None:
+    queues = [{"name": f"q{n}", "durable": True, "auto_delete": False, "arguments": {}} for n in range(200)]
+    case.expect(204, "POST definitions/$", {"queues": queues})
+    with ThreadPoolExecutor(12) as pool:
+        equal([len(names) for names in pool.map(case.names, ["queues/$"] * 12)], [200] * 12)
+
+    def charged() -> list[int]:
+        budget = json.loads(case.ctl(0, "memory_breakdown", "--formatter", "json"))["budget"]
+        return [budget[name]["used"] for name in ("listings", "replies")]
+
+    becomes(charged, [0, 0])
+    case.expect(204, "DELETE vhosts/$")

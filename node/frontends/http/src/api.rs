@@ -17,7 +17,8 @@ use crate::auth::{self, Tokens};
 use crate::reply::with_header;
 use crate::sign_in::{code_flow, landing};
 use crate::{
-    ApiError, Call, Peer, Result, Role, Route, ServeOptions, Settings, body, browser, rabbitmqadmin, serve, ui, v1, v2,
+    ApiError, Call, Peer, Result, Role, Route, ServeOptions, Settings, body, browser, rabbitmqadmin, serve, turns, ui,
+    v1, v2,
 };
 
 /// Longest wait for a handler. Most have shorter timeouts of their own.
@@ -130,7 +131,8 @@ async fn run(api: &Arc<Api>, route: &Route, peer: Peer, segments: &[&str], reque
     call.check_vhost().await?;
     let missing = Arc::clone(&call.missing_nodes);
     let operation = Operation::of(route, &call);
-    let running = tokio::spawn((route.handler)(call).inspect(move |outcome| {
+    let (_waiting, caller) = tokio::sync::oneshot::channel();
+    let running = tokio::spawn(turns::handler(route, call, caller).inspect(move |outcome| {
         drop(inflow);
         if let Some(operation) = operation {
             operation.record(outcome);

@@ -22,6 +22,7 @@ mod route;
 mod serve;
 mod settings;
 mod sign_in;
+mod turns;
 mod ui;
 mod v1;
 mod v2;

@@ -11,6 +11,7 @@ use fancy_regex::{Regex, RegexBuilder};
 use serde_json::{Value, json};
 use warren_env::blocking;
 use warren_env::time::Instant;
+use warren_management::listings::Rows;
 
 use crate::{ApiError, Call, Result};
 
@@ -64,6 +65,15 @@ impl<'a> Listing<'a> {
     /// The top-level field that the sort key is in, unless that is the name.
     pub fn sort_field(&self) -> Option<&'a str> {
         self.sort.filter(|path| *path != "name")?.split('.').next()
+    }
+
+    /// How many items are built in full.
+    pub fn rows(&self) -> Rows {
+        match (self.page, self.sort_field()) {
+            (None, _) => Rows::All,
+            (Some(_), None) => Rows::Page(self.page_size),
+            (Some(_), Some(_)) => Rows::SortedPage(self.page_size),
+        }
     }
 
     /// The indexes of the page's items. `outline` gives an item with at least [`sort_field`](Self::sort_field).

@@ -138,6 +138,10 @@ impl Route {
         self.query(crate::listing::PARAMETERS)
     }
 
+    pub(crate) fn is_paged(&self) -> bool {
+        crate::listing::PARAMETERS.iter().all(|parameter| self.query.contains(parameter))
+    }
+
     pub(crate) fn matches(&self, segments: &[&str]) -> bool {
         self.segments.len() == segments.len()
             && self.segments.iter().zip(segments).all(|(own, given)| own == given || parameter(own).is_some())

@@ -56,6 +56,8 @@ pub async fn usage(broker: &Broker) -> BTreeMap<&'static str, Usage> {
         ("deduplication", budget.deduplication.used(), budget.deduplication.limit()),
         ("scans", budget.scans.used(), budget.scans.limit()),
         ("exports", budget.exports.used(), budget.exports.limit()),
+        ("listings", budget.listings.used(), budget.listings.limit()),
+        ("replies", budget.replies.used(), budget.replies.limit()),
         ("peer_lanes", waiting, budget.peer_lanes()),
     ];
     let bursts = bursts.map(|(name, used, limit)| (name, Usage { used: used as u64, limit: limit as u64 }));

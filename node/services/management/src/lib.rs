@@ -25,6 +25,7 @@ pub mod history;
 pub mod leader_return;
 pub mod lifecycle;
 pub mod listener_health;
+pub mod listings;
 pub mod logins;
 pub mod maintenance;
 pub mod members;
