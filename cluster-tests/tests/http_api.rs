@@ -28,7 +28,7 @@ pub fn suite(cluster: &Cluster, modules: &str) -> Pytest {
 #[test]
 fn the_api_replies_as_rabbitmqs_clients_expect() {
     let cluster = Setup::new().http().line("track_auth_attempt_source = true").start(3);
-    suite(&cluster, "access,bad_input,listings,topology,messages,clients,administration,definitions,v2").pass();
+    suite(&cluster, "access,bad_input,listings,topology,messages,clients,administration,definitions,quota,v2").pass();
     assert!(cluster.iter().all(|node| !node.log().contains("panicked")));
 }
 

@@ -7,7 +7,6 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use warren_cluster::alarms::Resources;
 use warren_cluster::events::{ACTOR, EventKind, Events, table};
 use warren_cluster::metadata::now_ms;
 use warren_net::TlsInfo;
@@ -148,7 +147,7 @@ pub enum Hold {
     Nothing = 0,
     /// A queue applies back-pressure.
     Queues = 1,
-    /// A node that is short of memory or disk: nothing is read from the client.
+    /// An alarm, or the quota of its virtual host: nothing is read from the client.
     Alarm = 2,
 }
 
@@ -226,12 +225,12 @@ impl Connection {
         self.hold.store(hold as u8, Ordering::Relaxed);
     }
 
-    /// Its state in RabbitMQ's words. Under an alarm, a connection is `blocking` until it publishes, and then
-    /// `blocked`.
-    pub fn state(&self, alarms: Resources) -> &'static str {
+    /// Its state in RabbitMQ's words. Under an alarm or at a quota, a connection is `blocking` until it
+    /// publishes, and then `blocked`.
+    pub fn state(&self, blockers: crate::quota::Blockers) -> &'static str {
         const QUEUES: u8 = Hold::Queues as u8;
         const ALARM: u8 = Hold::Alarm as u8;
-        match (self.hold.load(Ordering::Relaxed), alarms.is_empty()) {
+        match (self.hold.load(Ordering::Relaxed), blockers.is_empty()) {
             (ALARM, _) => "blocked",
             (_, false) => "blocking",
             (QUEUES, true) => "flow",

@@ -28,6 +28,7 @@ pub mod operations;
 pub mod plugins;
 pub mod publisher;
 mod queue_supervisor;
+pub mod quota;
 mod sampler;
 pub mod session_state;
 pub mod start;

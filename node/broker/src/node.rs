@@ -34,6 +34,7 @@ use crate::operations::members::Replicas;
 use crate::operations::policy::Parameters;
 use crate::operations::reply_address::ReplyAddresses;
 use crate::plugins::Plugins;
+use crate::quota::Quotas;
 pub use warren_cluster::policy::LeaderLocator;
 use warren_cluster::tasks::Tasks;
 use warren_queue_host::queue::classic::ClassicHost;
@@ -58,6 +59,7 @@ pub struct Broker {
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) connections: Arc<Connections>,
     pub(crate) alarms: Arc<Alarms>,
+    pub(crate) quotas: Arc<Quotas>,
     pub(crate) queue_transport: Arc<QueueTransport>,
     pub(crate) metadata: Metadata,
     pub(crate) flags: Arc<FeatureFlags>,

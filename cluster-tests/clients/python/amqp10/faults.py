@@ -34,6 +34,16 @@ def test_an_alarm_stops_only_publishing(case):
     equal((raw.expect("flow").window, raw.publish(link).kind), (400, "accepted"))
 
 
+def test_a_quota_stops_only_publishing(case):
+    address, raw = case.queue(messages=1), case.raw()
+    link = raw.sender(address)
+    case.ctl("set_vhost_limits", "-p", case.vhost, '{"max-bytes": 0}')
+    equal(raw.expect("flow").window, 0)
+    equal(raw.bodies(raw.receiver(address, 1), 1), [0])
+    case.ctl("clear_vhost_limits", "-p", case.vhost)
+    equal((raw.expect("flow").window, raw.publish(link).kind), (400, "accepted"))
+
+
 class Load(MessagingHandler):
     """Publishes through node 1 and consumes through node 2; kills node 0 on the way."""
 

@@ -9,6 +9,19 @@ from .moves import transfer
 from .site import Site, alone, until
 
 
+def test_a_shovel_waits_at_the_quota(home: Site) -> None:
+    home.fill("a", 10)
+    home.queue("b")
+    home.api("PUT", f"vhost-limits/{home.v}/max-bytes", {"value": 0})
+    home.shovel(src_queue="none", dest_queue="b")
+    home.shovel_status(state="blocked")
+    home.shovel(src_queue="a", dest_queue="b")
+    until(lambda: home.shovel_status(state="blocked"), lambda status: status["pending"] == 10)
+    assert home.depth("b") == 0
+    home.api("DELETE", f"vhost-limits/{home.v}/max-bytes")
+    home.expect("b", range(10))
+
+
 @alone
 def test_a_blocked_destination_holds_bounded_memory(home: Site, peer: Site) -> None:
     home.shovel(src_queue="a", dest_uri=peer.uri, dest_queue="b")

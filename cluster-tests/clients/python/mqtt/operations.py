@@ -95,6 +95,17 @@ def test_alarms_block_only_publishers_until_the_last_one_clears(case: Case) -> N
     equal(subscriber.message().payload, b"held")
 
 
+def test_a_quota_blocks_publishers(case: Case) -> None:
+    publisher = case.raw("p")
+    publisher.publish("t")
+    case.ctl("set_vhost_limits", "-p", case.vhost, '{"max-bytes": 0}')
+    blocked = {"vhost": case.vhost, "connection_state": "blocked"}
+    becomes(lambda: blocked in case.rows("list_mqtt_connections", *blocked), True)
+    publisher.publish("t", b"held", 1)
+    case.ctl("clear_vhost_limits", "-p", case.vhost)
+    publisher.expect(PUBACK)
+
+
 def test_an_alarm_on_another_node_blocks_publishers(case: Case) -> None:
     case.raw("p").publish("t")
     case.callback(case.ctl, "set_vm_memory_high_watermark", "0.6", node=0)

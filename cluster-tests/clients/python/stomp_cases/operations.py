@@ -28,6 +28,18 @@ def test_an_alarm_blocks_senders_and_lets_subscribers_drain(case: Case) -> None:
     equal(reader.expect("MESSAGE").body, b"during")
 
 
+def test_a_quota_blocks_senders_until_subscribers_have_drained(case: Case) -> None:
+    sender, reader = case.raw(), case.raw()
+    sender.call("SEND", b"before", destination="q")
+    case.api("PUT", "vhost-limits/{}/max-bytes", {"value": 6})
+    becomes(lambda: states(case), ["blocking"] * 2)
+    sender.send("SEND", b"held", destination="q", receipt="r")
+    becomes(lambda: states(case), ["blocked", "blocking"])
+    reader.call("SUBSCRIBE", destination="q")
+    equal([reader.expect("MESSAGE").body for _ in range(2)], [b"before", b"held"])
+    sender.expect("RECEIPT")
+
+
 def test_what_a_client_sent_before_it_left_arrives(case: Case) -> None:
     client = case.raw()
     client.socket.sendall(frame("SEND", b"x" * 100, destination="q", x_queue_type="quorum") * 20_000)

@@ -140,6 +140,18 @@ def test_a_disk_alarm_holds_publishers_only(case: Case) -> None:
     publisher.expect(CONFIRM)
 
 
+def test_a_quota_holds_publishers(case: Case) -> None:
+    case.queue(messages=1)
+    publisher = Client(case)
+    publisher.declare(0)
+    case.ctl("set_vhost_limits", "-p", case.vhost, '{"max-bytes": 1}')
+    becomes(lambda: "blocking" in case.ctl("list_connections", "state"), True)
+    publisher.publish()
+    becomes(lambda: "blocked" in case.ctl("list_stream_connections"), True)
+    case.ctl("clear_vhost_limits", "-p", case.vhost)
+    publisher.expect(CONFIRM)
+
+
 def test_a_client_may_log_in_anonymously(case: Case) -> None:
     client = Client(case, opened=False)
     equal([client.call(AUTHENTICATE, text("ANONYMOUS") + sized(b"")), client.open(case.vhost)], [1, 1])

@@ -18,6 +18,7 @@ use super::rules::{ATTEMPTS, MAX_NAME};
 use super::{Actor, Denied, zones};
 use crate::config::NodeConfig;
 use crate::extension::{Extension, SHOVEL, UPSTREAM, UPSTREAM_SET};
+use crate::quota::MAX_BYTES;
 use crate::uri_cipher::UriCipher;
 
 /// Bytes of a definition or value as JSON, at most.
@@ -212,6 +213,10 @@ impl Parameters {
                 // RabbitMQ exports an empty list once the last limit has been cleared.
                 let value = if value.as_array().is_some_and(Vec::is_empty) { Map::new().into() } else { value };
                 let limits = vhost_limits(name, &value)?;
+                if value.get(MAX_BYTES).is_some() {
+                    let flag = self.flags.require_warren_0_5(&format!("the limit '{MAX_BYTES}'"));
+                    flag.map_err(|why| SetError::Invalid(vec![why.to_string()]))?;
+                }
                 self.write_limits(vhost, Some(value), limits).by(actor.name()).await
             }
             other => Err(SetError::Invalid(vec![format!("component {other} not found")])),
@@ -362,7 +367,7 @@ impl Parameters {
     }
 
     /// Stores the limits twice: in the vhost's record, where they are enforced, and as the parameter that listings
-    /// show.
+    /// show. The quota of bytes is only in the parameter.
     async fn write_limits(&self, name: &str, value: Option<Value>, limits: VhostLimits) -> Result<(), SetError> {
         let VhostLimits { max_connections, max_queues } = limits;
         let parameter = match value {
@@ -504,7 +509,7 @@ fn vhost_limits(name: &str, value: &Value) -> Result<VhostLimits, SetError> {
         let fault = format!("the limits of a virtual host are called '{LIMITS}', not '{name}'");
         return Err(SetError::Invalid(vec![fault]));
     }
-    let limits = limits(name, value, &[MAX_CONNECTIONS, MAX_QUEUES])?;
+    let limits = limits(name, value, &[MAX_CONNECTIONS, MAX_QUEUES, MAX_BYTES])?;
     let limit = |key: &str| limits.get(key).and_then(Value::as_i64);
     Ok(VhostLimits { max_connections: limit(MAX_CONNECTIONS), max_queues: limit(MAX_QUEUES) })
 }

@@ -16,7 +16,7 @@ use super::{peers, stores};
 use crate::node::Broker;
 use crate::operations::{expiry, forget, maintenance, orphans, reconcile};
 use crate::queue_supervisor::{self, QueueChange};
-use crate::{mirroring, sampler};
+use crate::{mirroring, quota, sampler};
 
 /// Wraps a task's receiver so that it survives a restart of the task.
 fn inbox<R>(receiver: R) -> Arc<Mutex<R>> {
@@ -90,6 +90,7 @@ pub(super) fn spawn(
     let state = (broker.me, broker.metadata.clone(), broker.transport.clone());
     tasks.spawn("deletion log", state, |(me, metadata, transport)| Deletions::run(me, metadata, transport));
     tasks.spawn("statistics", Arc::downgrade(broker), sampler::run);
+    quota::start(broker);
 
     tasks.spawn("own removal", Arc::clone(&broker.member), removal::watch);
     tasks.spawn("calling clusters", Arc::clone(&broker.member), callers::watch);

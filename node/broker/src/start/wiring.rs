@@ -82,6 +82,7 @@ fn register_calls(broker: &Arc<Broker>, calls: &Arc<PeerCalls>) {
     broker.metadata.register_calls(calls);
     broker.router.history.register_calls(calls);
     broker.limits.register_calls(calls);
+    broker.quotas.register_calls(calls);
     broker.metadata.events().deletions.register_calls(calls);
     broker.replicas.register_member_calls(calls);
     broker.reply_addresses.register_reply_calls(calls);
@@ -138,6 +139,7 @@ impl Shared {
 
             plugins: tokio::sync::watch::Sender::new(self.config.plugins),
             started: Instant::now(),
+            quotas: Arc::default(),
             services: parking_lot::Mutex::default(),
             waiting_definitions: parking_lot::Mutex::default(),
 

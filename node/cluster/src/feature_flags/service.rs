@@ -473,6 +473,11 @@ impl FeatureFlags {
         require(self.has_warren_0_4(), catalogue::WARREN_0_4, feature)
     }
 
+    /// Refuses `feature` while a node of Warren 0.4 may be in the cluster.
+    pub fn require_warren_0_5(&self, feature: &str) -> Result<(), FlagRequired> {
+        require(self.has_warren_0_5(), catalogue::WARREN_0_5, feature)
+    }
+
     /// Whether every node reads the formats and peer messages of Warren 0.5. One atomic load.
     pub fn has_warren_0_5(&self) -> bool {
         self.known.warren_0_5.is_some_and(|id| self.member.states().is_on(id))

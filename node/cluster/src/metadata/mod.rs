@@ -72,6 +72,9 @@ pub enum WriteError {
 pub trait Observer: Send + Sync {
     /// A queue was declared, updated or deleted.
     fn queue_changed(&self, delta: &Delta<Queue>);
+
+    /// A virtual host, or one of its runtime parameters, was created, updated or deleted.
+    fn vhost_changed(&self, _name: &str) {}
 }
 
 /// What the metadata group's member on this node shares with everybody else on it.

@@ -65,6 +65,10 @@ impl Shared {
         self.projections.apply(changes, tree, revision);
     }
 
+    fn notify_of_vhost(&self, name: &str) {
+        self.observers.read().iter().for_each(|observer| observer.vhost_changed(name));
+    }
+
     fn notify(&self, changes: &Changes, absent: Absent, own: Option<u64>) {
         let mut policies = false;
         let mut nodes = false;
@@ -83,7 +87,18 @@ impl Shared {
                         self.observers.read().iter().for_each(|observer| observer.queue_changed(&delta));
                     }
                 }
-                RecordChange::Policy(_) | RecordChange::OperatorPolicy(_) | RecordChange::Vhost(_) => policies = true,
+                RecordChange::Vhost(delta) => {
+                    policies = true;
+                    if let Some(vhost) = delta.new.or(delta.old) {
+                        self.notify_of_vhost(&vhost.name);
+                    }
+                }
+                RecordChange::Parameter(delta) => {
+                    if let Some(parameter) = delta.new.or(delta.old) {
+                        self.notify_of_vhost(&parameter.vhost);
+                    }
+                }
+                RecordChange::Policy(_) | RecordChange::OperatorPolicy(_) => policies = true,
                 RecordChange::Node(_) => nodes = true,
                 _ => {}
             }

@@ -83,6 +83,17 @@ impl Call {
         }
     }
 
+    /// Fails while an alarm or the quota blocks the publishers of `{vhost}`.
+    pub(crate) fn check_not_blocked(&self) -> Result<()> {
+        let vhost = self.param("vhost");
+        let reason = match self.broker.blockers(vhost) {
+            blockers if blockers.is_empty() => return Ok(()),
+            blockers if blockers.alarms.is_empty() => warren_broker::quota::reason(vhost),
+            _ => "a resource alarm blocks publishers".to_owned(),
+        };
+        Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "service_unavailable", reason))
+    }
+
     /// A decoded path parameter; empty if the route has none of that name.
     pub fn param(&self, name: &str) -> &str {
         self.optional_param(name).unwrap_or_default()

@@ -107,7 +107,8 @@ impl Connection {
         let connection = Arc::clone(registration.connection());
         let caller =
             operations::Context { user, vhost: connection.info.vhost.as_str().into(), connection: connection.id };
-        let cx = Arc::new(Context { broker, settings, caller, connection });
+        let gate = broker.publish_gate(&caller.vhost);
+        let cx = Arc::new(Context { broker, settings, caller, connection, gate });
         let (notify, notices) = mpsc::channel(NOTICES);
         Connection {
             wire,

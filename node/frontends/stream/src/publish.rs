@@ -62,7 +62,7 @@ fn split_duplicates(ids: &mut Vec<u64>) -> Vec<u64> {
 
 impl Connection {
     fn has_disk_alarm(&self) -> bool {
-        self.cx.broker.alarms().now().contains(Resource::Disk)
+        self.cx.gate.now().alarms.contains(Resource::Disk)
     }
 
     pub async fn declare_publisher(&mut self, id: u8, reference: String, stream: &str) -> Result<(), Code> {
@@ -94,7 +94,7 @@ impl Connection {
         let needed = if publishers.out_of_credit { tuning.credits_required_for_unblocking } else { 0 };
         publishers.out_of_credit =
             publishers.unconfirmed > 0 && publishers.unconfirmed + needed >= tuning.initial_credits;
-        if self.has_disk_alarm() {
+        if self.has_disk_alarm() || self.cx.gate.now().quota {
             Hold::Alarm
         } else if self.publishers.out_of_credit || self.session.is_blocked() {
             Hold::Queues

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 use warren_broker::extension::{SHOVEL, UPSTREAM, UPSTREAM_SET};
+use warren_broker::quota::MAX_BYTES;
 use warren_metastore::records::MqttShare;
 
 use crate::format::manifest::{Limits, QueueEntry};
@@ -101,6 +102,18 @@ impl Definitions {
             links: json!({"parameters": self.remove("parameters", &is_link)}),
             objects: Value::Object(self.0),
         }
+    }
+
+    /// Lifts each `max-bytes`, which a virtual host may have exceeded. Returns the document that sets them again.
+    pub fn lift_quotas(&mut self) -> Option<Value> {
+        let mut original = Vec::new();
+        for item in self.0.get_mut("parameters")?.as_array_mut()? {
+            if item["component"] == "vhost-limits" && item["value"][MAX_BYTES].is_u64() {
+                original.push(item.clone());
+                item["value"][MAX_BYTES] = json!(-1);
+            }
+        }
+        (!original.is_empty()).then(|| json!({"parameters": original}))
     }
 
     /// Takes out the limits that these queues exceed.

@@ -121,6 +121,7 @@ impl Restore<'_> {
 
     fn change_cluster(&self, mut definitions: Definitions, queues: &[QueueEntry]) -> Result<()> {
         let Restore { link, options, progress, .. } = *self;
+        let quotas = definitions.lift_quotas();
         let limits = definitions.take_exceeded_limits(queues);
         let steps = definitions.into_steps();
         let mut work = self.without_limits(limits, || self.declare(&steps, queues))?;
@@ -132,6 +133,7 @@ impl Restore<'_> {
         // What a holding queue releases belongs behind the messages that its targets had.
         self.fill_all(work.extract_if(.., |(queue, _)| queue.holds_for.is_none()).collect())?;
         self.fill_all(work)?;
+        quotas.iter().try_for_each(|quotas| self.define(quotas))?;
         if options.queue.is_none() {
             let records = Operation::Records { vhost: options.vhost.clone() };
             self.archive.read(RECORDS, self.archive.manifest.records, &mut |_, page| {

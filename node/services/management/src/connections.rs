@@ -163,7 +163,7 @@ pub(crate) fn connection_info(broker: &Broker, connection: &Connection) -> Conne
         peer_cert_issuer: certificate.map(Certificate::issuer),
         peer_cert_serial_number: certificate.map(Certificate::serial_number),
         peer_cert_validity: certificate.map(Certificate::validity),
-        state: connection.state(broker.alarms().now()).to_owned(),
+        state: connection.state(broker.blockers(&connection.info.vhost)).to_owned(),
         channels: connection.channel_count(),
         protocol: info.protocol.to_owned(),
         auth_mechanism: info.auth_mechanism.clone(),

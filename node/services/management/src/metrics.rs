@@ -196,6 +196,7 @@ pub fn render_with(process: &dyn Process, databases: &[Database]) -> Result<Stri
     let refused = broker.stats().flows().refused();
     page.family("warren_stats_flows_refused_total", "Times that a pair of objects got no counters.", one(refused));
     alarms(&mut page, broker);
+    quotas(&mut page, broker);
     shovels(&mut page, broker);
     standby(&mut page, broker);
     let resident = process.resident_memory().unwrap_or_default();
@@ -231,6 +232,16 @@ fn alarms(page: &mut Page, broker: &Broker) {
     ] {
         page.family(name, help, bytes.map(|bytes| (String::new(), bytes)));
     }
+}
+
+/// Only virtual hosts with a quota have samples. All nodes report the same.
+fn quotas(page: &mut Page, broker: &Broker) {
+    let quotas = broker.quotas().all();
+    let label = |vhost: &str| format!("{{vhost=\"{}\"}}", escaped(vhost));
+    let limits = quotas.iter().map(|(vhost, usage)| (label(vhost), usage.limit));
+    page.family("warren_vhost_quota_bytes", "The virtual host's limit max-bytes.", limits);
+    let used = quotas.iter().map(|(vhost, usage)| (label(vhost), usage.used));
+    page.family("warren_vhost_quota_used_bytes", "Bytes in the whole cluster that count against it.", used);
 }
 
 /// Messages that left queues unconsumed, under RabbitMQ's names.

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use tokio::time::Instant;
 use warren_broker::definitions::export::limits;
+use warren_broker::quota::{self, MAX_BYTES};
 use warren_broker::{Broker, CloseReason};
 use warren_metastore::records::Vhost;
 
@@ -33,6 +34,12 @@ pub struct VhostInfo {
     pub metadata: VhostMetadata,
     /// Only the limits that are set.
     pub limits: Map<String, Value>,
+    /// The limit `max-bytes`, if it is in force.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub quota_bytes: Option<u64>,
+    /// The bytes that count against it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub quota_used_bytes: Option<u64>,
 }
 
 /// The settings of a virtual host, as definitions group them.
@@ -68,6 +75,8 @@ pub fn get(broker: &Broker, name: &str) -> Result<VhostInfo> {
 
 fn info(broker: &Broker, vhost: &Vhost) -> VhostInfo {
     let state = |node| if peers::is_up(broker, node) { "running" } else { "nodedown" };
+    let usage = broker.quotas().usage(&vhost.name);
+    let max_bytes = quota::setting(&broker.metadata().tree(), &vhost.name);
     VhostInfo {
         name: vhost.name.to_string(),
         description: vhost.description.clone(),
@@ -82,7 +91,13 @@ fn info(broker: &Broker, vhost: &Vhost) -> VhostInfo {
             default_queue_type: vhost.default_queue_type.clone(),
             protected_from_deletion: vhost.protected_from_deletion,
         },
-        limits: limits(&[("max-connections", vhost.max_connections), ("max-queues", vhost.max_queues)]),
+        limits: limits(&[
+            ("max-connections", vhost.max_connections),
+            ("max-queues", vhost.max_queues),
+            (MAX_BYTES, max_bytes),
+        ]),
+        quota_bytes: usage.map(|usage| usage.limit),
+        quota_used_bytes: usage.map(|usage| usage.used),
     }
 }
 

@@ -21,6 +21,8 @@ pub const COMMANDS: &[Command] = &[
                 "tracing",
                 "cluster_state",
                 "metadata",
+                "quota_bytes",
+                "quota_used_bytes",
             ],
             default: &["name"],
         },
@@ -101,7 +103,7 @@ pub const COMMANDS: &[Command] = &[
         Kind::Done(""),
     )
     .own_entries()
-    .about("Sets `max-connections` and `max-queues` from a JSON object")
+    .about("Sets `max-connections`, `max-queues` and `max-bytes` from a JSON object")
     .example(r#"-p shop '{"max-connections": 500, "max-queues": 20000}'"#)
     .runs(&async |c| policies::set_vhost_limits(c.broker()?, c.request).await),
     command("clear_vhost_limits", &[], "Clearing vhost \"{vhost}\" limits ...", Kind::Done(""))

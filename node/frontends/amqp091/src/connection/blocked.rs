@@ -1,42 +1,15 @@
-//! Blocks a client that publishes during a memory or disk alarm: its socket is not read until all alarms have ended.
-//! Clients that only consume are not blocked, so queues can drain.
+//! What a client is told if it publishes during an alarm, or at the quota of its virtual host. Its socket is then not
+//! read until that has ended. Clients that only consume are not blocked, so queues can drain.
 
-use tokio::sync::watch;
-use warren_broker::alarms::{Alarms, Resource, Resources};
+use warren_broker::alarms::Resource;
+use warren_broker::quota::{self, Blockers};
 use warren_proto::amqp091::{ConnectionBlocked, ShortStr};
 
-/// The state of a connection whose socket is not read because of an alarm.
-pub struct Blocked {
-    changes: watch::Receiver<Resources>,
-}
-
-impl Blocked {
-    /// Starts to watch the alarms.
-    pub fn new(alarms: &Alarms) -> Self {
-        Blocked { changes: alarms.changes() }
-    }
-
-    /// Waits until no node has an alarm. Cancel safe.
-    pub async fn over(&mut self) {
-        if self.changes.wait_for(|short| short.is_empty()).await.is_err() {
-            // The broker is shutting down, and that will close the connection.
-            std::future::pending::<()>().await;
-        }
-    }
-}
-
-/// Waits for the end of a block, if there is one.
-pub async fn over(blocked: &mut Option<Blocked>) {
-    match blocked {
-        Some(blocked) => blocked.over().await,
-        None => std::future::pending().await,
-    }
-}
-
-/// The `connection.blocked` for these alarms, with RabbitMQ's text.
-pub fn notice(short: Resources) -> ConnectionBlocked {
-    let names: Vec<&str> = short.iter().map(Resource::name).collect();
-    ConnectionBlocked { reason: ShortStr::truncated(&format!("low on {}", names.join(" & "))) }
+/// The `connection.blocked` for a client of `vhost`. For alarms it has RabbitMQ's text.
+pub fn notice(blockers: Blockers, vhost: &str) -> ConnectionBlocked {
+    let names: Vec<&str> = blockers.alarms.iter().map(Resource::name).collect();
+    let reason = if names.is_empty() { quota::reason(vhost) } else { format!("low on {}", names.join(" & ")) };
+    ConnectionBlocked { reason: ShortStr::truncated(&reason) }
 }
 
 #[cfg(test)]
@@ -45,9 +18,12 @@ mod tests {
 
     #[test]
     fn the_reason_names_what_is_short() {
-        let reason = |resources: &[Resource]| notice(resources.iter().copied().collect()).reason.to_string();
+        let reason = |resources: &[Resource]| {
+            notice(Blockers { alarms: resources.iter().copied().collect(), quota: true }, "shop").reason.to_string()
+        };
         assert_eq!(reason(&[Resource::Memory]), "low on memory");
         assert_eq!(reason(&[Resource::Disk]), "low on disk");
         assert_eq!(reason(&Resource::ALL), "low on memory & disk");
+        assert_eq!(reason(&[]), "the quota max-bytes is reached in vhost 'shop'");
     }
 }

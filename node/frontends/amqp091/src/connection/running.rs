@@ -18,7 +18,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::time::Sleep;
-use warren_broker::alarms::Resources;
+use warren_broker::quota::{Blockers, PublishGate};
 use warren_broker::{Broker, ConnectionInfo, EventReceiver, EventSender, Hold, Output, operations};
 use warren_connection::{OpenConnection, Registration};
 use warren_env::time::Instant;
@@ -28,7 +28,6 @@ use warren_proto::amqp091::{
 };
 use warren_proto::ids::SessionRef;
 
-use super::blocked::{self, Blocked};
 use super::framed_socket::{FLUSH_AT, FramedError, FramedSocket, HIGH_WATER, Wake};
 use super::handshake::Opened;
 use crate::channel::{Channel, Context, Step};
@@ -107,14 +106,15 @@ pub struct Running {
     touched: Vec<u16>,
     /// Channels to which a queue applies back-pressure.
     blocking: FxHashSet<u16>,
-    /// The cluster's alarms when the socket was last read. During one, the client may not publish.
-    alarms: Resources,
-    /// Whether publishes are held back, by an alarm or by back-pressure.
+    gate: PublishGate,
+    /// What the gate said when the socket was last read. Unless it is empty, the client may not publish.
+    blockers: Blockers,
+    /// Whether publishes are held back, by the gate or by back-pressure.
     holding: bool,
     /// Why publishes are held back, as last reported to the listings.
     hold: Hold,
-    /// Set while the socket is not read because the client has published during an alarm.
-    blocked: Option<Blocked>,
+    /// Set while the socket is not read because the client has published while the gate was shut.
+    blocked: bool,
     /// The client understands `connection.blocked`.
     blocked_notify: bool,
     /// Whether a channel was used since the last tick or waits for a reply. The timer then runs every `TICK`.
@@ -158,6 +158,7 @@ impl Running {
         let peer = info.peer;
         let (registration, sender, events) = admission.register(&broker, info);
         let connection = registration.connection().id;
+        let gate = broker.publish_gate(&vhost.as_str().into());
         Running {
             framed,
             context: Arc::new(Context {
@@ -185,10 +186,11 @@ impl Running {
             assembling: Vec::new(),
             touched: Vec::new(),
             blocking: FxHashSet::default(),
-            alarms: Resources::NONE,
+            gate,
+            blockers: Blockers::default(),
             holding: false,
             hold: Hold::Nothing,
-            blocked: None,
+            blocked: false,
             blocked_notify: client.connection_blocked,
             active: false,
             waiting: false,
@@ -254,7 +256,7 @@ impl Running {
                     self.end_batch()?;
                     self.resume()?;
                 }
-                () = blocked::over(&mut self.blocked) => self.resume()?,
+                () = self.gate.opened(), if self.blocked => self.resume()?,
                 () = timer.as_mut() => {
                     self.tick()?;
                     self.end_faulty()?;

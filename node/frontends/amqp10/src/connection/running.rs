@@ -100,8 +100,8 @@ impl Running {
 
     pub(super) async fn work(&mut self) -> Result<Infallible, End> {
         let mut timer = std::pin::pin!(tokio::time::sleep(TICK));
-        let mut alarms = self.cx.broker.alarms().changes();
-        self.alarm = !alarms.borrow_and_update().is_empty();
+        let mut gate = self.cx.broker.publish_gate(&self.cx.caller.vhost);
+        self.alarm = !gate.now().is_empty();
 
         // The client may have sent frames behind its `open`.
         self.handle_frames().await?;
@@ -140,7 +140,7 @@ impl Running {
                 Some((session, completion)) = self.io.operations.next() => {
                     self.with_owner(session, |session, io| session.complete(completion, io));
                 }
-                Ok(()) = alarms.changed() => self.set_alarm(!alarms.borrow_and_update().is_empty()),
+                () = gate.changed() => self.set_alarm(!gate.now().is_empty()),
                 () = transport.intake_retry() => {}
                 () = &mut timer => {
                     if is_due(self.deadlines()[1]) && self.unhandled.is_none() {

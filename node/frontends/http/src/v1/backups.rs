@@ -124,13 +124,7 @@ async fn export(call: Call) -> Result {
 async fn import(call: Call) -> Result {
     let queue = queue(&call).await?;
     let lines = call.body.clone();
-    if !call.broker.alarms().now().is_empty() {
-        return Err(ApiError::new(
-            StatusCode::SERVICE_UNAVAILABLE,
-            "service_unavailable",
-            "a resource alarm blocks publishers",
-        ));
-    }
+    call.check_not_blocked()?;
     let options = ImportOptions {
         skip: 0,
         resume: false,

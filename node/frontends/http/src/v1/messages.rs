@@ -1,6 +1,5 @@
 //! Publishing, fetching and peeking at messages.
 
-use axum::http::StatusCode;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::json;
 use warren_broker::Settlement;
@@ -50,13 +49,7 @@ async fn publish(call: Call) -> Result {
         properties: body.table("properties").and(body.value("properties"))?,
         payload: payload(&body, call.api.settings.max_message_size)?.into(),
     };
-    if !call.broker.alarms().now().is_empty() {
-        return Err(ApiError::new(
-            StatusCode::SERVICE_UNAVAILABLE,
-            "service_unavailable",
-            "a resource alarm blocks publishers",
-        ));
-    }
+    call.check_not_blocked()?;
     let routed = messages::publish(&call.broker, &call.context(), publication).await?;
     ok(json!({"routed": routed}))
 }

@@ -503,6 +503,8 @@ declare namespace Api {
     default_queue_type?: string;
     tracing?: boolean;
     protected_from_deletion?: boolean;
+    quota_bytes?: number;
+    quota_used_bytes?: number;
     message_stats?: Table;
   }
 

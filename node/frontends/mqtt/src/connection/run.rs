@@ -39,14 +39,14 @@ enum Wake {
 impl Connection {
     pub(super) async fn work(&mut self) -> Result<Infallible, End> {
         let mut timer = std::pin::pin!(tokio::time::sleep_until(self.next_tick()));
-        let mut alarms = self.mqtt.broker.alarms().changes();
+        let mut gate = self.mqtt.broker.publish_gate(&self.caller.vhost);
 
         // The client may have sent packets behind its CONNECT.
         self.handle_input().await?;
 
         loop {
             let throttled = self.flush().await?;
-            let reading = self.apply_back_pressure(!alarms.borrow_and_update().is_empty());
+            let reading = self.apply_back_pressure(!gate.now().is_empty());
             self.transport.check_progress(reading).map_err(|why| Fault::new(Reason::QUOTA_EXCEEDED, why))?;
             let due = self.next_tick();
             if due < timer.deadline() {
@@ -68,7 +68,7 @@ impl Connection {
                     exists.then_some(Wake::Flush).ok_or_else(queue_deleted)?
                 }
                 order = &mut self.claim.takeover => return Err(Box::pin(self.taken_over(order.ok())).await),
-                Ok(()) = alarms.changed(), if self.has_published => Wake::Flush,
+                () = gate.changed(), if self.has_published => Wake::Flush,
                 () = transport.intake_retry() => Wake::Flush,
                 () = &mut timer => Wake::Tick,
             };

@@ -68,7 +68,7 @@ impl Connection {
     }
 
     fn message_hold(&self) -> Hold {
-        match self.alarms.borrow().is_empty() {
+        match self.gate.now().is_empty() {
             false => Hold::Alarm,
             true if self.session.is_blocked() => Hold::Queues,
             true => Hold::Nothing,

@@ -16,9 +16,8 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use rustc_hash::FxHashSet;
-use tokio::sync::watch;
-use warren_broker::alarms::Resources;
 use warren_broker::operations::Context;
+use warren_broker::quota::PublishGate;
 use warren_broker::stats::Protocol;
 use warren_broker::{EventReceiver, Publisher, Session, SessionEvent};
 use warren_connection::{OpenConnection, Registration};
@@ -50,7 +49,7 @@ pub struct Connection {
     events: EventReceiver,
     /// Events that came while the session was busy.
     postponed: Vec<SessionEvent>,
-    alarms: watch::Receiver<Resources>,
+    gate: PublishGate,
     next_tick: Instant,
     /// The time between ticks; zero if something has happened since the last.
     pause: Duration,
@@ -99,12 +98,12 @@ impl Connection {
             socket,
             state,
             publisher: Publisher::new(Arc::clone(broker), Arc::clone(&user), Arc::clone(&vhost)),
+            gate: broker.publish_gate(&vhost),
             caller: Context { user, vhost, connection: listed.id },
             registration,
             session,
             events,
             postponed: Vec::new(),
-            alarms: broker.alarms().changes(),
             next_tick: Instant::now(),
             pause: Duration::ZERO,
             closing: false,

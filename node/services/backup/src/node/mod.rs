@@ -63,6 +63,7 @@ impl Node {
         }
         self.authorise(&request.operation).await?;
         self.check_not_standby(&request.operation)?;
+        self.check_quota(&request)?;
         if !request.page.is_empty() && !self.broker.alarms().now().is_empty() {
             return Ok(Reply { blocked: true, ..Reply::default() });
         }
@@ -95,6 +96,21 @@ impl Node {
             _ => return Ok(()),
         };
         Ok(self.broker.check_not_standby(&queue.vhost)?)
+    }
+
+    /// Unlike an alarm, a quota is not waited out: nothing may be consuming what a restore or an import has put in.
+    fn check_quota(&self, request: &Request) -> Result<()> {
+        let vhost = match &request.operation {
+            _ if request.page.is_empty() => return Ok(()),
+            Operation::Put(put) => &put.queue.vhost,
+            Operation::Import { queue, .. } => &queue.vhost,
+            _ => return Ok(()),
+        };
+        if self.broker.quotas().is_reached(vhost) {
+            let reason = warren_broker::quota::reason(vhost);
+            return Err(NodeError::new(Code::Invalid, format!("{reason}; raise it or make room, and try again")));
+        }
+        Ok(())
     }
 
     async fn carry_out_on(&self, node: NodeId, request: Request) -> Result<Reply> {

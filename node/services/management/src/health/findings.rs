@@ -63,6 +63,8 @@ pub enum Problem {
     AtRisk,
     /// Queues cannot pass on their dead letters or held messages.
     OutboxStalled,
+    /// A virtual host is at its quota of bytes.
+    QuotaReached,
     /// A warm standby does not keep up with its primary, or its promotion is stuck.
     StandbyBehind,
     /// Groups were given too few replicas to survive a failure.
@@ -79,7 +81,7 @@ pub enum Problem {
 
 impl Problem {
     /// Each has a sample in the metrics at all times.
-    pub const ALL: [Problem; 21] = [
+    pub const ALL: [Problem; 22] = [
         Problem::NoMetadataLeader,
         Problem::Alarm,
         Problem::Unavailable,
@@ -95,6 +97,7 @@ impl Problem {
         Problem::ReplicaBehind,
         Problem::AtRisk,
         Problem::OutboxStalled,
+        Problem::QuotaReached,
         Problem::StandbyBehind,
         Problem::FewReplicas,
         Problem::ListInBinding,
@@ -121,6 +124,7 @@ impl Problem {
             Problem::ReplicaBehind => "replica_behind",
             Problem::AtRisk => "at_risk",
             Problem::OutboxStalled => "outbox_stalled",
+            Problem::QuotaReached => "quota_reached",
             Problem::StandbyBehind => "standby_behind",
             Problem::FewReplicas => "few_replicas",
             Problem::ListInBinding => "list_in_binding",

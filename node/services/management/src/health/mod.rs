@@ -28,7 +28,10 @@ pub use node::{Node, NodeState};
 pub use roster::keep_roster;
 pub use summary::{CatchingUp, Link, NodeSummary};
 
+use std::sync::Arc;
+
 use network::Network;
+use warren_broker::quota::Usage;
 use warren_metastore::records::Binding;
 use warren_proto::ids::{GroupId, NodeId};
 
@@ -53,6 +56,8 @@ pub struct Health {
     /// The bindings of headers exchanges that have a list or a table as a value.
     compound_bindings: Vec<Binding>,
     policies: Vec<Ineffective>,
+    /// The virtual hosts that have a quota of bytes.
+    quotas: Vec<(Arc<str>, Usage)>,
 }
 
 #[derive(Debug)]
@@ -75,6 +80,7 @@ impl Health {
             standby: None,
             compound_bindings: Vec::new(),
             policies: Vec::new(),
+            quotas: Vec::new(),
         }
     }
 

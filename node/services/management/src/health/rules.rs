@@ -36,6 +36,7 @@ impl Health {
         rules.formation();
         rules.outages();
         rules.redundancy();
+        rules.quotas();
         rules.standby();
         rules.bindings();
         rules.policies();
@@ -79,6 +80,20 @@ impl<'a> Rules<'a> {
 
     fn groups(&self, is_affected: impl Fn(&Group) -> bool) -> Vec<&'a GroupName> {
         self.visible(self.health.groups.iter().filter(|group| is_affected(group)).map(|group| &group.id))
+    }
+
+    fn quotas(&mut self) {
+        let Rules { health, is_visible, .. } = *self;
+        let reached = health.quotas.iter().filter(|(vhost, usage)| usage.is_reached() && is_visible(vhost));
+        for (vhost, usage) in reached.take(MAX_NAMED) {
+            let reason = format!(
+                "Virtual host '{vhost}' holds {} bytes, and its max-bytes is {}. Its publishers are blocked.",
+                usage.used, usage.limit
+            );
+            let remedy = "Consume or purge messages, or raise the limit. Find the largest queues:";
+            let command = format!("warren ctl list_queues -p {} name message_bytes", quoted(vhost));
+            self.add(Problem::QuotaReached, &[], &[], reason, remedy, command);
+        }
     }
 
     fn standby(&mut self) {

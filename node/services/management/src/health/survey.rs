@@ -39,6 +39,7 @@ impl Health {
             standby: Lag::read(broker),
             compound_bindings,
             policies,
+            quotas: broker.quotas().all(),
             ..health
         })
     }

@@ -77,7 +77,8 @@ fn channel(broker: &Broker, query: &Query, connection: &Connection, channel: &Ch
     let mut view = json!(info);
     view["node"] = broker.name().into();
     view["global_prefetch_count"] = channel.stats().global_prefetch.into();
-    view["state"] = if connection.state(broker.alarms().now()) == "flow" { "flow" } else { "running" }.into();
+    view["state"] =
+        if connection.state(broker.blockers(&connection.info.vhost)) == "flow" { "flow" } else { "running" }.into();
     view["protocol"] = protocol(connection).into();
     view["user_who_performed_action"] = connection.info.user.as_str().into();
     add_names(&mut view, connection);

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 use warren_broker::access::{Client, Permission, Principal, Resource, Watch};
-use warren_broker::alarms::{Resource as Alarm, Resources};
+use warren_broker::alarms::Resource as Alarm;
 use warren_broker::error::Refusal;
 use warren_broker::moves::{Moved, Put};
 use warren_broker::operations::{BindingSpec, Context, ExchangeSpec, QueueSpec};
+use warren_broker::quota::PublishGate;
 use warren_broker::session::confirms::Cause;
 use warren_broker::session::registry::Sessions;
 use warren_broker::{
@@ -59,7 +60,7 @@ pub struct Local {
     session: Session,
     sender: EventSender,
     receiver: EventReceiver,
-    alarms: watch::Receiver<Resources>,
+    gate: PublishGate,
     next_tick: Instant,
     outputs: Vec<Output>,
     consumer: Option<Bytes>,
@@ -90,7 +91,7 @@ impl Local {
             session,
             sender,
             receiver,
-            alarms: broker.alarms().changes(),
+            gate: broker.publish_gate(&vhost.into()),
             next_tick: Instant::now(),
             outputs: Vec::new(),
             consumer: None,
@@ -320,7 +321,8 @@ impl End for Local {
     }
 
     fn publish(&mut self, message: &Message) -> Result<Option<u64>> {
-        if self.broker.alarms().now().contains(Alarm::Disk) || self.session.is_blocked() {
+        let blockers = self.gate.now();
+        if blockers.quota || blockers.alarms.contains(Alarm::Disk) || self.session.is_blocked() {
             return Ok(None);
         }
         if message.body_size() > self.max_message_size {
@@ -341,11 +343,11 @@ impl End for Local {
     }
 
     fn is_blocked(&self) -> bool {
-        !self.broker.alarms().now().is_empty()
+        !self.gate.now().is_empty()
     }
 
     fn is_draining(&self) -> bool {
-        self.broker.alarms().now().contains(Alarm::Memory)
+        self.gate.now().alarms.contains(Alarm::Memory)
     }
 
     fn flush(&mut self) -> Result {
@@ -362,7 +364,7 @@ impl End for Local {
             }
             tokio::select! {
                 Some(event) = self.receiver.recv() => self.handle(event),
-                Ok(()) = self.alarms.changed() => {}
+                () = self.gate.changed() => {}
                 () = sleep_until(self.next_tick), if self.session.needs_tick() || self.caller.user.is_revocable() => {
                     self.next_tick = Instant::now() + TICK;
                     self.session.tick(&mut self.outputs);

@@ -7,7 +7,7 @@ use warren_proto::amqp091::{
 };
 
 use super::{End, FLUSH_AT, Running, Slot, method_of};
-use crate::connection::blocked::{self, Blocked};
+use crate::connection::blocked;
 
 impl Running {
     /// Handles what was read, unless earlier frames are still held.
@@ -15,7 +15,7 @@ impl Running {
         if self.held.is_some() || !self.late.is_empty() {
             return Ok(());
         }
-        self.refresh_alarms();
+        self.refresh_blockers();
         let Some(bytes) = self.framed.take_frames() else {
             return Ok(());
         };
@@ -31,7 +31,7 @@ impl Running {
         }
 
         // Frames keep their order: late ones, then held ones, then what is still in the socket's buffer.
-        self.refresh_alarms();
+        self.refresh_blockers();
         self.handle_late()?;
         if !self.late.is_empty() {
             return Ok(());
@@ -67,7 +67,7 @@ impl Running {
         let parsing = self.held.is_none() && self.late.is_empty();
         let budget = self.context.broker.sessions().budget();
         // Held input is not charged to the memory budget, so reads are large only while nothing is likely to be held.
-        self.framed.allow_large_reads(parsing && self.alarms.is_empty() && !budget.publishes.is_spent());
+        self.framed.allow_large_reads(parsing && self.blockers.is_empty() && !budget.publishes.is_spent());
         let intake = &budget.intake;
 
         // The rest of a message for a paused queue stays with its client, where it takes no room from other publishers.
@@ -123,27 +123,27 @@ impl Running {
         self.held = Some((first, rest));
     }
 
-    /// Blocks the connection if the held frame is a publish during an alarm.
+    /// Blocks the connection if the held frame is a publish during an alarm or at the quota.
     pub(super) fn block_if_alarmed(&mut self, held: &Frame) {
-        if !self.alarms.is_empty() && self.blocked.is_none() && is_publish(held) {
-            self.blocked = Some(Blocked::new(self.context.broker.alarms()));
+        if !self.blockers.is_empty() && !self.blocked && is_publish(held) {
+            self.blocked = true;
             self.framed.pause(true);
             if self.blocked_notify {
-                self.framed.send(0, &blocked::notice(self.alarms).into());
+                self.framed.send(0, &blocked::notice(self.blockers, &self.context.caller.vhost).into());
             }
             self.update_holding();
         }
     }
 
-    /// Reads the cluster's alarms, and unblocks the connection once there are none.
-    fn refresh_alarms(&mut self) {
-        let alarms = self.context.broker.alarms().now();
-        if alarms == self.alarms {
+    /// Asks the gate, and unblocks the connection once it is open.
+    fn refresh_blockers(&mut self) {
+        let blockers = self.gate.now();
+        if blockers == self.blockers {
             return;
         }
 
-        self.alarms = alarms;
-        if alarms.is_empty() && self.blocked.take().is_some() {
+        self.blockers = blockers;
+        if blockers.is_empty() && std::mem::take(&mut self.blocked) {
             self.framed.pause(false);
             if self.blocked_notify {
                 self.framed.send(0, &ConnectionUnblocked::default().into());
@@ -184,12 +184,12 @@ impl Running {
     /// Works out whether publishes are held back, and tells the listings why.
     pub(super) fn update_holding(&mut self) {
         // A client that has left cannot be slowed down, and the rest of its input is in memory already.
-        self.holding = !self.alarms.is_empty() || (!self.blocking.is_empty() && self.left.is_none());
+        self.holding = !self.blockers.is_empty() || (!self.blocking.is_empty() && self.left.is_none());
 
-        let hold = match (&self.blocked, self.blocking.is_empty() && !self.framed.throttled) {
-            (Some(_), _) => Hold::Alarm,
-            (None, false) => Hold::Queues,
-            (None, true) => Hold::Nothing,
+        let hold = match (self.blocked, self.blocking.is_empty() && !self.framed.throttled) {
+            (true, _) => Hold::Alarm,
+            (false, false) => Hold::Queues,
+            (false, true) => Hold::Nothing,
         };
         if hold != self.hold {
             self.hold = hold;

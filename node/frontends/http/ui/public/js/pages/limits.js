@@ -11,7 +11,7 @@ import { table } from "../components/table.js";
 
 /** @type {Kind[]} */
 const KINDS = [
-  { owner: "vhost", label: "Virtual host", names: ["max-connections", "max-queues"] },
+  { owner: "vhost", label: "Virtual host", names: ["max-connections", "max-queues", "max-bytes"] },
   { owner: "user", label: "User", names: ["max-connections", "max-channels"] },
 ];
 

@@ -7,16 +7,25 @@ import { confirmButton, openForm } from "../components/dialog.js";
 import { badge, button, heading, link, note, notice, sideBySide, when } from "../components/display.js";
 import { checkbox, inline, input, nameField, select } from "../components/fields.js";
 import { pagedTable } from "../components/table.js";
+import { bytes } from "../format.js";
 import { invalidateSession } from "../session.js";
 import { navigate } from "../state.js";
 import { permissionCards } from "./permissions.js";
 import { QUEUE_TYPES } from "./queue-settings.js";
 
 /** @param {Api.Vhost} vhost */
+function quotaBadge({ quota_bytes: quota, quota_used_bytes: used = 0 }) {
+  if (quota === undefined) return null;
+  const text = `${bytes(used)} of ${bytes(quota)}`;
+  return used < quota ? badge(`quota: ${text}`) : badge(`quota reached: ${text}`, "warn");
+}
+
+/** @param {Api.Vhost} vhost */
 const badges = (vhost) => [
   vhost.tags?.map((tag) => badge(tag)),
   when(vhost.protected_from_deletion, badge("protected", "good")),
   when(vhost.tracing, badge("tracing", "warn")),
+  quotaBadge(vhost),
 ];
 
 /** @type {Column<Api.Vhost>[]} */
@@ -27,7 +36,11 @@ const COLUMNS = [
     needs: ["description"],
     cell: ({ name, description }) => [link(name, "vhosts", name), note(description)],
   },
-  { title: "Tags", needs: ["tags", "protected_from_deletion", "tracing"], cell: badges },
+  {
+    title: "Tags",
+    needs: ["tags", "protected_from_deletion", "tracing", "quota_bytes", "quota_used_bytes"],
+    cell: badges,
+  },
   {
     title: "Default queue type",
     key: "default_queue_type",
