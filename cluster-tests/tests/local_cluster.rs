@@ -118,10 +118,13 @@ fn expect_in(directory: &Path, words: &str, status: i32, text: &str) {
 #[test]
 fn commands_beside_it_find_its_nodes_and_start_a_killed_one_again() {
     let home = tempfile::tempdir().unwrap();
-    let run = home.path().join("run");
+    // Deeper than a socket's address can name.
+    let home = home.path().join("deep".repeat(30));
+    fs::create_dir(&home).unwrap();
+    let run = home.join("run");
     let claim = Claim::new();
     let ports: Vec<u16> = (0..3).map(|node| claim.amqp(node)).chain((0..3).map(|node| claim.peer(node))).collect();
-    let expect = |words, status, text| expect_in(home.path(), words, status, text);
+    let expect = |words, status, text| expect_in(&home, words, status, text);
     expect("local-cluster --start w1", 69, "no cluster is running");
     let mut script = Script::start(&run, &ports);
     script.greeting();

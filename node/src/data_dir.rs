@@ -27,6 +27,11 @@ pub fn admin_socket(data_dir: &Path, node: &NodeName) -> PathBuf {
     node_dir(data_dir, node).join("admin.sock")
 }
 
+/// Connects to a Unix socket, however long its path is.
+pub fn connect(socket: &Path) -> io::Result<std::os::unix::net::UnixStream> {
+    std::os::unix::net::UnixStream::connect(&warren_raft::transport::SocketPath::new(socket)?.path)
+}
+
 /// The secret, where there is one to read: in the data directory, else in the home directory.
 pub fn find_secret(data_dir: &Path) -> Option<String> {
     let home = std::env::var_os("HOME").map(|home| PathBuf::from(home).join(SECRET_FILE));

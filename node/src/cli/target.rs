@@ -2,7 +2,6 @@
 //! the cluster's secret.
 
 use std::io::ErrorKind;
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -24,6 +23,8 @@ use crate::local_cluster::Directory;
 
 /// Rows of one reply at most.
 const MAX_ROWS: usize = 10_000_000;
+/// Begins the reason why there is no way to a node.
+const NO_SOCKET: &str = "no admin socket";
 
 /// A node and the way to it.
 #[derive(Clone, Debug)]
@@ -116,7 +117,15 @@ impl Target {
         if self.address.is_some() {
             return why.to_owned();
         }
-        let socket = UnixStream::connect(data_dir::admin_socket(&self.data_dir, &self.node));
+        let path = data_dir::admin_socket(&self.data_dir, &self.node);
+        let socket = data_dir::connect(&path);
+        if socket.as_ref().is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
+            // A user who may not look into the directory cannot tell whether the socket is there.
+            let denied =
+                format!("permission denied for {}: run the command with sudo, or as the node's user", path.display());
+            return if why.starts_with(NO_SOCKET) { denied } else { format!("{denied} ({why})") };
+        }
+
         let is_closed =
             socket.is_err_and(|error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused));
         match (is_closed, data_dir::node_dir(&self.data_dir, &self.node).exists()) {
@@ -140,7 +149,7 @@ impl Target {
         let (way, secret) = self.way();
         if secret.is_empty() && matches!(way, CallTarget::Address(_)) {
             let why = format!(
-                "no admin socket in {} and no secret to connect over the network with",
+                "{NO_SOCKET} in {} and no secret to connect over the network with",
                 data_dir::node_dir(&self.data_dir, &self.node).display()
             );
             return Err(CallError::Unreachable(self.explain(&why)));

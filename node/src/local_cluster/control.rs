@@ -10,7 +10,10 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use warren_raft::transport::SocketPath;
+
 use super::{Directory, Error};
+use crate::data_dir;
 
 /// Ends every reply, to tell an empty one from a supervisor that has gone.
 const END: char = '\n';
@@ -33,13 +36,13 @@ impl Control {
     /// Takes over the socket of an earlier run, but not of one that is running.
     pub fn open(directory: &Directory) -> Result<Self, Error> {
         let path = directory.control_socket();
-        if UnixStream::connect(&path).is_ok() {
+        if data_dir::connect(&path).is_ok() {
             return Err(Error::InUse(directory.path().to_owned()));
         }
         let bind = || {
             fs::create_dir_all(directory.path())?;
             let _ = fs::remove_file(&path);
-            let listener = UnixListener::bind(&path)?;
+            let listener = UnixListener::bind(&SocketPath::new(&path)?.path)?;
             fs::set_permissions(&path, Permissions::from_mode(0o600))?;
             listener.set_nonblocking(true).map(|()| listener)
         };
@@ -74,7 +77,7 @@ impl StartRequest {
 /// Has the cluster in `directory` start a node, and waits until that is ready.
 pub fn request_start(directory: &Directory, name: &str) -> Result<(), Error> {
     let not_running = || Error::NotRunning(directory.path().to_owned());
-    let mut stream = UnixStream::connect(directory.control_socket()).map_err(|error| match error.kind() {
+    let mut stream = data_dir::connect(&directory.control_socket()).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => not_running(),
         _ => error.into(),
     })?;

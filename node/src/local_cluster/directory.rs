@@ -2,7 +2,6 @@
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use super::MAX_NODES;
@@ -53,7 +52,7 @@ impl Directory {
     /// The first node whose process is running.
     pub fn running_node(&self) -> Option<NodeName> {
         let mut nodes = (1..=MAX_NODES).filter_map(|number| self.node(&format!("w{number}")));
-        nodes.find(|node| UnixStream::connect(data_dir::admin_socket(&self.data(), node)).is_ok())
+        nodes.find(|node| data_dir::connect(&data_dir::admin_socket(&self.data(), node)).is_ok())
     }
 
     pub(super) fn configuration(&self, name: &str) -> PathBuf {

@@ -71,6 +71,7 @@ pub use config::{BASE_WINDOW, Incompatibility, Introduction, TransportConfig};
 pub use lane::Lane;
 pub use liveness::{BEAT_INTERVAL, PeerStatus, Suspicion};
 pub use peer_status::PeerEvent;
+pub use socket_path::SocketPath;
 #[cfg(feature = "test-service")]
 pub use tested::MetaKv;
 pub use traffic::PeerTraffic;

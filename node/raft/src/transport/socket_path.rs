@@ -9,7 +9,8 @@ use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 /// A path that fits a socket address, valid while this value lives.
-pub(super) struct SocketPath {
+pub struct SocketPath {
+    /// What to bind or connect to.
     pub path: PathBuf,
     _directory: Option<File>,
 }
