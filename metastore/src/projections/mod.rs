@@ -43,9 +43,9 @@ pub use jms_topic::binding_selector;
 pub use permission::{Access, PermissionView, ResourcePattern};
 pub use policies::{Applied, Policies};
 pub use queue_target::QueueTarget;
-pub use router::{HistoryExchanges, Routed};
+pub use router::{HistoryExchanges, Hop, Routed};
 pub use stamped::StampedHeaders;
-pub use topic::{MAX_HASH_WORDS, hash_words};
+pub use topic::{MAX_HASH_WORDS, hash_words, topic_matches};
 pub use topic_permission::TopicPermissionView;
 pub use vhost::VhostView;
 

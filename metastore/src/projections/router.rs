@@ -21,6 +21,18 @@ pub type Routed = SmallVec<[Arc<QueueTarget>; 4]>;
 /// The `x-recent-history` exchanges that a message passes, each once.
 pub type HistoryExchanges = Vec<Arc<Stored<Exchange>>>;
 
+/// One step of a message's way, from an exchange.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Hop {
+    /// A binding matched. Several may lead to one destination.
+    Binding(Destination),
+    /// No binding matched, so it goes to the alternate exchange of this name.
+    Alternate(Arc<str>),
+    /// The exchange holds it in this queue.
+    Held(Arc<QueueTarget>),
+}
+
 /// Things remembered by a plain search before a hash set is worth it.
 const SEARCHED: usize = 16;
 
@@ -93,9 +105,34 @@ impl VhostView {
             let out = &mut routed;
             let walk =
                 Walk { vhost: self, node, keys, headers, queues: Seen::default(), exchanges: Seen::default(), out };
-            walk.run(exchange, exchange.record().hold() == Some(hold), &mut passed);
+            walk.run(exchange, exchange.record().hold() == Some(hold), &mut passed, &mut ());
         }
         (routed, passed)
+    }
+
+    /// Routes a message as [`route_on`](Self::route_on) does, and tells `observe` each hop with the exchange that it
+    /// starts from. With `is_released`, the first exchange has held the message already. Returns whether equal messages
+    /// take the same way.
+    pub fn trace_route(
+        &self,
+        node: NodeId,
+        exchange: &str,
+        is_released: bool,
+        keys: &[&[u8]],
+        headers: Option<&dyn HeaderLookup>,
+        observe: &mut dyn FnMut(&str, Hop),
+    ) -> bool {
+        let out = &mut Routed::new();
+        if exchange.is_empty() {
+            self.route_default(keys, out);
+            out.drain(..).for_each(|queue| observe("", Hop::Binding(Destination::Queue(queue))));
+            return true;
+        }
+
+        let Some(first) = self.exchange(exchange) else { return true };
+        let node = Some(node);
+        let walk = Walk { vhost: self, node, keys, headers, queues: Seen::default(), exchanges: Seen::default(), out };
+        walk.run(first, is_released, &mut Vec::new(), &mut Tracer(observe))
     }
 
     fn walk(
@@ -120,7 +157,7 @@ impl VhostView {
             return true;
         }
         let walk = Walk { vhost: self, node, keys, headers, queues: Seen::default(), exchanges: Seen::default(), out };
-        walk.run(exchange, false, passed)
+        walk.run(exchange, false, passed, &mut ())
     }
 
     /// The default exchange does not lead to holding queues: that would bypass the permissions of their exchanges.
@@ -140,6 +177,22 @@ impl VhostView {
     }
 }
 
+/// Hears of a walk's hops. Publishes walk with `()`, for which the compiler leaves all of that out.
+trait Observer {
+    #[inline]
+    fn hop(&mut self, _from: &ExchangeView, _hop: impl FnOnce() -> Hop) {}
+}
+
+impl Observer for () {}
+
+struct Tracer<'a>(&'a mut dyn FnMut(&str, Hop));
+
+impl Observer for Tracer<'_> {
+    fn hop(&mut self, from: &ExchangeView, hop: impl FnOnce() -> Hop) {
+        (self.0)(&from.record().name, hop());
+    }
+}
+
 /// The exchanges reached from one, breadth first, each once.
 struct Walk<'v, 'm> {
     vhost: &'v VhostView,
@@ -153,7 +206,13 @@ struct Walk<'v, 'm> {
 
 impl<'v> Walk<'v, '_> {
     /// Returns whether the result is repeatable. `is_released`: the first exchange has held the message already.
-    fn run(mut self, first: &'v ExchangeView, is_released: bool, passed: &mut HistoryExchanges) -> bool {
+    fn run(
+        mut self,
+        first: &'v ExchangeView,
+        is_released: bool,
+        passed: &mut HistoryExchanges,
+        observer: &mut impl Observer,
+    ) -> bool {
         let mut open: SmallVec<[&'v ExchangeView; 4]> = SmallVec::new();
         self.exchanges.insert(first);
         open.push(first);
@@ -165,7 +224,10 @@ impl<'v> Walk<'v, '_> {
 
             // A held message goes to the holding queue instead of the exchange's bindings.
             if let Some(name) = exchange.holds(self.headers).filter(|_| next > 1 || !is_released) {
-                self.out.extend(self.vhost.queue(name).filter(|queue| self.queues.insert(Arc::as_ptr(queue))).cloned());
+                if let Some(queue) = self.vhost.queue(name).filter(|queue| self.queues.insert(Arc::as_ptr(queue))) {
+                    observer.hop(exchange, || Hop::Held(Arc::clone(queue)));
+                    self.out.push(Arc::clone(queue));
+                }
                 continue;
             }
             if exchange.record().kind.is_recent_history() {
@@ -174,10 +236,11 @@ impl<'v> Walk<'v, '_> {
 
             let mut none = true;
             if exchange.record().name.is_empty() {
-                none = self.default_exchange();
+                none = self.default_exchange(exchange, observer);
             } else {
                 exchange.for_each_match(self.node, self.keys, self.headers, &mut |destination| {
                     none = false;
+                    observer.hop(exchange, || Hop::Binding(destination.clone()));
                     match destination {
                         Destination::Queue(queue) => {
                             if self.queues.insert(Arc::as_ptr(queue)) {
@@ -192,6 +255,7 @@ impl<'v> Walk<'v, '_> {
             }
 
             if none && let Some(alternate) = exchange.alternate_exchange() {
+                observer.hop(exchange, || Hop::Alternate(Arc::clone(alternate)));
                 open.extend(self.vhost.exchange(alternate).map(|x| &**x).filter(|x| self.exchanges.insert(*x)));
             }
         }
@@ -200,10 +264,11 @@ impl<'v> Walk<'v, '_> {
     }
 
     /// Routes through the default exchange, as the alternate of another exchange. Returns true if no queue matched.
-    fn default_exchange(&mut self) -> bool {
+    fn default_exchange(&mut self, exchange: &ExchangeView, observer: &mut impl Observer) -> bool {
         let mut none = true;
         for queue in self.keys.iter().filter_map(|key| self.vhost.bound_by_default(key)) {
             none = false;
+            observer.hop(exchange, || Hop::Binding(Destination::Queue(Arc::clone(queue))));
             if self.queues.insert(Arc::as_ptr(queue)) {
                 self.out.push(queue.clone());
             }

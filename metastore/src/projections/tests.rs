@@ -91,6 +91,19 @@ fn names(routed: &Routed) -> Vec<String> {
     routed.iter().map(|queue| queue.name.to_string()).collect()
 }
 
+/// The queues that a trace of the route leads to.
+fn traced(view: &View, vhost: &str, exchange: &str, keys: &[&[u8]], headers: &[u8]) -> BTreeSet<String> {
+    let mut queues = BTreeSet::new();
+    let Some(vhost) = view.vhost(vhost) else { return queues };
+    let node = warren_proto::ids::NodeId(1);
+    vhost.trace_route(node, exchange, false, keys, Some(&TableRef::new(headers)), &mut |_, hop| {
+        if let Hop::Binding(Destination::Queue(queue)) = hop {
+            queues.insert(queue.name.to_string());
+        }
+    });
+    queues
+}
+
 fn check_routes(view: &View) {
     let keys: Vec<&[u8]> = KEYS.iter().map(|key| key.as_bytes()).chain([&b"b.a"[..], b"a.b.c", b"x.a.y"]).collect();
     for vhost in (0..2).map(vhost_name) {
@@ -104,6 +117,7 @@ fn check_routes(view: &View) {
                     let set: BTreeSet<_> = fast.iter().cloned().collect();
                     assert_eq!(set.len(), fast.len(), "a queue twice: {fast:?}");
                     assert_eq!(set, slow_route(view.tree(), &vhost, &exchange, keys, &table), "{exchange} {keys:?}");
+                    assert_eq!(set, traced(view, &vhost, &exchange, keys, &table), "{exchange} {keys:?}");
                     for queue in &routed {
                         let stored = Queue::get(view.tree(), &vhost, &queue.name).unwrap().unwrap();
                         assert_eq!((&*queue.record(), queue.group), (&stored, stored.group));

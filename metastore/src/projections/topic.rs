@@ -25,6 +25,15 @@ pub fn hash_words(key: &[u8]) -> usize {
     words(key).iter().filter(|word| **word == b"#").count()
 }
 
+/// Whether a topic exchange's binding matches a routing key. It builds a table of that one binding, so it is slow.
+pub fn topic_matches(binding_key: &[u8], routing_key: &[u8]) -> bool {
+    let mut table = Topic::default();
+    table.insert(binding_key, Destination::Exchange("".into()));
+    let mut matches = false;
+    table.for_each_match(routing_key, &mut |_| matches = true);
+    matches
+}
+
 type Words<'k> = SmallVec<[&'k [u8]; 16]>;
 
 fn words(key: &[u8]) -> Words<'_> {

@@ -87,7 +87,7 @@ impl BindingNode {
     }
 
     /// The bindings, by arguments.
-    pub(crate) fn list(&self, tree: &Tree) -> Result<Vec<Binding>, Invalid> {
+    pub fn list(&self, tree: &Tree) -> Result<Vec<Binding>, Invalid> {
         let tables = tree.node(&self.path()).map(all_arguments).transpose()?;
         Ok(tables.into_iter().flatten().map(|table| self.with_arguments(table)).collect())
     }
