@@ -58,6 +58,7 @@ pub use warren_queue_host::session::registry::{CloseReason, EventReceiver, Event
 pub use warren_queue_host::session::{ConsumerSpec, Delivered, Output, PublishOptions, Session};
 pub use warren_queue_host::{
     budget, dead_letter, direct_reply, error, intake, outbox, queue, queue_rpc, reservations, session, stats, stream,
+    symptoms,
 };
 pub use warren_queues::quorum::{Config as QuorumConfig, PriorityMode, SUPPORTED as MACHINE_VERSIONS};
 pub use warren_raft::{failpoint, meter};

@@ -323,6 +323,17 @@ impl Broker {
         self.hosts.peek(queue, offset, count).await
     }
 
+    /// The message that each of the first `count` consumers with any has held the longest. The queue must run here.
+    #[warren_env::boxed]
+    pub async fn peek_held(&self, queue: GroupId, count: usize) -> Vec<(warren_queues::ConsumerKey, Delivery)> {
+        self.hosts.peek_held(queue, count).await
+    }
+
+    /// The queues that this node has come to lead.
+    pub fn takeovers(&self) -> &warren_queue_host::symptoms::Takeovers {
+        &self.hosts.groups.takeovers
+    }
+
     /// All messages that a queue has now, without consuming them. `None` unless it runs here.
     #[warren_env::boxed]
     pub async fn scan_local(&self, queue: &QueueTarget) -> Option<Scan> {

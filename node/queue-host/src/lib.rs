@@ -29,5 +29,6 @@ pub mod route;
 pub mod session;
 pub mod standby;
 pub mod stream;
+pub mod symptoms;
 
 pub use warren_stats as stats;

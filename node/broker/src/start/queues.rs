@@ -64,6 +64,7 @@ pub(super) fn start_hosts(
     let eviction_flags = Arc::clone(&boot.flags);
     let feature_flags = Arc::clone(&boot.flags);
     let groups = Arc::new(GroupContext {
+        takeovers: Default::default(),
         default_priority_mode: config.default_priority_mode,
         me,
         sessions: Arc::clone(sessions),

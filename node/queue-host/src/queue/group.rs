@@ -110,6 +110,8 @@ pub struct GroupContext {
     pub classic_rules: Box<dyn Fn(GroupId) -> Option<Option<ClassicRules>> + Send + Sync>,
     /// Counters of deduplication and of holding queues.
     pub totals: Arc<GateTotals>,
+    /// The queues that this node has come to lead.
+    pub takeovers: crate::symptoms::Takeovers,
     /// What the node keeps for a standby, or as part of one.
     pub standby: Arc<StandbyContext>,
     /// Called by a leader for each unreachable node that has sessions at its queue. If that node has left the cluster,

@@ -3,6 +3,7 @@
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::GroupId;
+use warren_queues::ConsumerKey;
 use warren_raft::machine::Role;
 
 use super::hosts::QueueHosts;
@@ -33,6 +34,26 @@ impl QueueHosts {
             GroupMachine::Stream(_) => 0,
         };
         self.quorum.inspect(&self.quorum.groups(), read).await.into_iter().map(|(_, bytes)| bytes).sum()
+    }
+
+    /// The message that each of the first `count` consumers with any has held the longest.
+    pub async fn peek_held(&self, group: GroupId, count: usize) -> Vec<(ConsumerKey, Delivery)> {
+        let read = move |machine: &GroupMachine| match machine {
+            GroupMachine::Quorum(machine) => machine.peek_held(count),
+            GroupMachine::Stream(_) => Vec::new(),
+        };
+        let held = match self.classic.peek_held(group, count) {
+            Some(held) => held,
+            None => self.quorum.inspect(&[group], read).await.pop().map(|(_, held)| held).unwrap_or_default(),
+        };
+
+        let entries = self.entry_reader();
+        let load = move || {
+            let (consumers, mut messages): (Vec<ConsumerKey>, Vec<Delivery>) = held.into_iter().unzip();
+            load_bodies(group, &mut messages, &entries);
+            consumers.into_iter().zip(messages).collect::<Vec<_>>()
+        };
+        warren_env::blocking::spawn(load).await.unwrap_or_default()
     }
 
     /// Up to `count` ready messages from `offset` on. `None` if the queue does not run here.

@@ -83,6 +83,7 @@ pub struct Session {
     by_tag: FxHashMap<Bytes, u32>,
     window: SharedWindow,
     reporting: report::reporting::Reporting,
+    symptoms: report::symptoms::Symptoms,
     recorder: Option<Box<crate::stats::Recorder>>,
     /// If set, metrics count the session as one consumer (`true`) or as none, however many it has.
     counted_consumers: Option<bool>,
@@ -122,6 +123,7 @@ impl Session {
             recorder: None,
             counted_consumers: None,
             reporting: Default::default(),
+            symptoms: Default::default(),
             credit_due: Vec::new(),
             last_tag: 1,
             requests: Vec::new(),

@@ -65,6 +65,8 @@ pub struct Member<M> {
     copy: Option<Box<CopyLog>>,
     /// Keeps a leader from acting before the first record arrives. Members may differ in it.
     starts_as_copy: bool,
+    /// The last leader that this member knew of.
+    leader: Option<NodeId>,
     /// Leader: one for each standby.
     feeds: RefCell<Vec<Weak<Feed>>>,
     /// Leader: entries for the host to take, and who waits for which record.
@@ -88,6 +90,7 @@ impl<M: Content> Member<M> {
             head: Head::default(),
             copy: None,
             starts_as_copy,
+            leader: None,
             feeds: RefCell::default(),
             prepared: Vec::new(),
             waiting: Vec::new(),
@@ -294,6 +297,14 @@ impl<M: Content> StateMachine for Member<M> {
     }
 
     fn role_changed(&mut self, cx: &GroupCx<'_>) {
+        if let Some(leader) = cx.leader
+            && let Some(before) = self.leader.replace(leader)
+            && leader == self.context.me
+            && before != leader
+        {
+            self.context.takeovers.add(cx.group, before);
+        }
+
         if cx.role == Role::Follower {
             self.close_feeds();
             self.waiting.clear();

@@ -13,8 +13,8 @@ use warren_env::random;
 use warren_metastore::records::Queue;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::table::FieldTable;
-use warren_queues::PauseEpoch;
 use warren_queues::classic::{Assigned, Config, Machine};
+use warren_queues::{ConsumerKey, ConsumerRef, PauseEpoch};
 use warren_raft::meter::Meter;
 
 use super::context::Context;
@@ -279,6 +279,18 @@ impl ClassicHost {
         let mut room = Room::new(PEEK_BYTES);
         let entries = state.machine.peek().skip(offset).take(count).take_while(|entry| room.take(entry.size()));
         Some(entries.map(|entry| bodies.delivery(Assigned { msg_id: 0, entry })).collect())
+    }
+
+    /// The message that each of the first `count` consumers with any has held the longest.
+    pub fn peek_held(&self, group: GroupId, count: usize) -> Option<Vec<(ConsumerKey, Delivery)>> {
+        let queue = self.get(group)?;
+        let state = queue.state.lock();
+        let mut bodies = queue.bodies();
+        let mut room = Room::new(PEEK_BYTES);
+        let oldest = |key: ConsumerKey| Some((key, state.machine.held(&ConsumerRef::Key(key), 0).next()?));
+        let held = state.machine.consumers().filter_map(|consumer| oldest(consumer.key)).take(count);
+        let held = held.take_while(|(_, message)| room.take(message.entry.size()));
+        Some(held.map(|(key, message)| (key, bodies.delivery(message))).collect())
     }
 
     /// The messages that a queue has moved to and from the disk; without one, those of all classic queues.

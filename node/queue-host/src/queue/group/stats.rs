@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use warren_queues::Inventory;
 use warren_queues::quorum::Mode;
+use warren_queues::{ConsumerKey, ConsumerRef, Inventory};
 
 use super::QuorumMachine;
 use crate::queue::inspect::PEEK_BYTES;
@@ -22,6 +22,20 @@ impl QuorumMachine {
                 acquired_count: message.acquired_count,
                 delivery_count: message.delivery_count,
                 body: Body::InLog(message.reference, message.annotations),
+            })
+            .collect()
+    }
+
+    /// The message that each of the first `count` consumers with any has held the longest.
+    pub fn peek_held(&self, count: usize) -> Vec<(ConsumerKey, Delivery)> {
+        let mut room = Room::new(PEEK_BYTES);
+        let oldest = |key: ConsumerKey| Some((key, self.queue.held(&ConsumerRef::Key(key), 0).next()?));
+        let held = self.queue.consumers().filter_map(|consumer| oldest(consumer.key)).take(count);
+        held.take_while(|(_, message)| room.take(message.size))
+            .map(|(key, message)| {
+                let body = Body::InLog(message.reference, message.annotations);
+                let (acquired_count, delivery_count) = (message.acquired_count, message.delivery_count);
+                (key, Delivery { msg_id: message.msg_id, acquired_count, delivery_count, body })
             })
             .collect()
     }

@@ -60,6 +60,7 @@ impl Fixture {
         let unreachable = Arc::<Mutex<Vec<_>>>::default();
         let noted = Arc::clone(&unreachable);
         let context = GroupContext {
+            takeovers: Default::default(),
             default_priority_mode: Default::default(),
             me,
             sessions,

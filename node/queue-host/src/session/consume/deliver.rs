@@ -15,6 +15,7 @@ use crate::session::Session;
 use crate::session::flow::credit::CreditEvent;
 use crate::session::report::counting::count_many;
 use crate::session::report::reporting::is_traced;
+use crate::session::report::symptoms::Redelivery;
 use crate::stats::Metric;
 
 /// Something that a session has for its client.
@@ -206,7 +207,13 @@ impl Session {
                 if consumer.shares_window {
                     self.window.taken();
                 }
-                self.unacked.deliver(Some(Unacked { group, consumer: number, msg_id: message.msg_id }))
+                let delivery = Unacked { group, consumer: number, msg_id: message.msg_id };
+                if let acquired_count @ 1.. = message.acquired_count {
+                    let tag = &consumer.tag[..];
+                    let again = Redelivery { delivery, acquired_count, container: &container, session: self.me, tag };
+                    self.symptoms.redelivered(&self.router.stats, again, self.unacked.len());
+                }
+                self.unacked.deliver(Some(delivery))
             };
 
             if let Some(event) = consumer.credit.as_mut().and_then(|credit| credit.delivered()) {

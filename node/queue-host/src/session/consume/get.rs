@@ -15,6 +15,7 @@ use crate::queue_rpc::protocol::{Body, Delivery, QueueReply, QueueRequest, Settl
 use crate::session::driver::barrier::MAX_REPEATED_ACKS;
 use crate::session::report::counting::count;
 use crate::session::report::reporting::is_traced;
+use crate::session::report::symptoms::Redelivery;
 use crate::session::{Session, unexpected};
 use crate::stats::Metric;
 
@@ -97,6 +98,11 @@ impl Session {
             });
             Unacked { group: target.group, consumer: consumer as u32, msg_id: message.msg_id }
         });
+
+        if let (Some(delivery), acquired_count @ 1..) = (delivery, message.acquired_count) {
+            let again = Redelivery { delivery, acquired_count, container: &container, session: self.me, tag: &[] };
+            self.symptoms.redelivered(&self.router.stats, again, self.unacked.len());
+        }
 
         let metric = if no_ack { Metric::GetNoAck } else { Metric::Get };
         count(&mut self.recorder, target, metric, message.acquired_count > 0);

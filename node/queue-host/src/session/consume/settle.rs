@@ -27,6 +27,7 @@ impl Session {
 
     fn settle_now(&mut self, delivery_tag: u64, multiple: bool, settlement: Settlement) -> Result<(), UnknownTag> {
         let settled = self.unacked.settle(delivery_tag, multiple, |_, delivery| {
+            self.symptoms.settled(delivery, settlement);
             settle_one(
                 &mut self.streams,
                 &mut self.consumers,

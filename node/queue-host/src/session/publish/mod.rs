@@ -97,10 +97,13 @@ impl Session {
         }
         self.router.history.record(&route.history, &message.head, &message.body);
 
-        if options.mandatory && route.is_empty() {
-            let container = [message.head, message.body].concat().into();
-            self.confirms.unroutable(Unroutable { token: options.token, container });
-            return;
+        if route.is_empty() {
+            if options.mandatory {
+                let container = [message.head, message.body].concat().into();
+                self.confirms.unroutable(Unroutable { token: options.token, container });
+                return;
+            }
+            self.symptoms.dropped(&self.router.stats, route, &message.head);
         }
 
         for address in &route.replies {

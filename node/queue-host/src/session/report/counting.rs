@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use warren_metastore::projections::QueueTarget;
 
+use super::symptoms::Symptoms;
 use crate::route::Route;
 use crate::session::publish::confirms::UNREPORTED;
 use crate::session::{PublishOptions, Session};
@@ -12,6 +13,7 @@ use crate::stats::{ExchangeSlot, Metric, Protocol, Recorder};
 impl Session {
     /// Counts the session's traffic from now on. The broker's own sessions are not counted.
     pub fn count_as(&mut self, protocol: Protocol, vhost: &Arc<str>) {
+        self.symptoms = Symptoms::of_client(protocol, vhost);
         if !self.router.stats.is_enabled() {
             return;
         }
@@ -58,6 +60,7 @@ impl Session {
     }
 
     pub(in crate::session) fn flush_counts(&mut self) {
+        self.symptoms.flush(&self.router.stats);
         if let Some(recorder) = &mut self.recorder {
             recorder.set_consumers(self.counted_consumers.map_or(self.by_tag.len(), usize::from));
             recorder.flush();

@@ -2,3 +2,4 @@
 
 pub(super) mod counting;
 pub(super) mod reporting;
+pub(super) mod symptoms;

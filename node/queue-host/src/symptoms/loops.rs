@@ -1,0 +1,181 @@
+//! The messages that this node's consumers keep returning to their queues.
+//!
+//! A classic queue does not count how often a message was requeued, and a delivery does not say which message it is. So
+//! the consumer's node counts, and recognises a message by its content. Equal messages are no loop: those that are out
+//! at the same time count as one return, and settling any of them starts the count again.
+
+use std::collections::BTreeMap;
+use std::hash::{Hash, Hasher};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rustc_hash::FxHasher;
+use warren_env::time::Instant;
+use warren_proto::amqp091::Property;
+use warren_proto::ids::{GroupId, SessionRef};
+use warren_proto::message::Message;
+
+/// Returns from which a message is in a loop.
+pub(crate) const MIN_RETURNS: u64 = 10;
+/// Messages that are remembered. The one that was returned longest ago makes room.
+const MAX_MESSAGES: usize = 256;
+/// Bytes from each end of a body that tell it from others.
+const SAMPLED_BYTES: usize = 512;
+/// A loop has ended once its message has stayed away for this many of its usual rounds, within these bounds.
+const QUIET_ROUNDS: u32 = 3;
+const MIN_QUIET: Duration = Duration::from_secs(5);
+const MAX_QUIET: Duration = Duration::from_secs(600);
+
+/// Recognises a message, without reading all of a large one or what consumers may annotate.
+pub(crate) fn fingerprint(message: &Message) -> u64 {
+    let body = message.body();
+    let sampled = body.len().min(SAMPLED_BYTES);
+    let mut hasher = FxHasher::default();
+    (message.routing_key(), message.properties().bytes(Property::MessageId)).hash(&mut hasher);
+    (body.len(), &body[..sampled], &body[body.len() - sampled..]).hash(&mut hasher);
+    hasher.finish()
+}
+
+/// A message that keeps coming back.
+#[derive(Debug, Clone)]
+pub struct Loop {
+    /// Its queue.
+    pub group: GroupId,
+    /// How often it was returned at least.
+    pub returns: u64,
+    /// The session that returned it last.
+    pub session: SessionRef,
+    /// That consumer's tag; empty for `basic.get`.
+    pub tag: Vec<u8>,
+    /// See [`describe`](super::describe).
+    pub message: String,
+}
+
+/// What it means if a delivery goes back to its queue.
+pub(crate) struct Return {
+    pub fingerprint: u64,
+    /// The state of the loop after it.
+    pub outcome: Loop,
+}
+
+/// The returned messages of a node.
+#[derive(Default)]
+pub struct Loops(Mutex<BTreeMap<(GroupId, u64), Entry>>);
+
+struct Entry {
+    state: Loop,
+    first_at: Instant,
+    last_at: Instant,
+    /// The returns that were seen here between those two times.
+    rounds: u32,
+}
+
+impl Entry {
+    fn is_going_on(&self, now: Instant) -> bool {
+        let Some(round) = (self.last_at - self.first_at).checked_div(self.rounds) else { return false };
+        now <= self.last_at + (round * QUIET_ROUNDS).clamp(MIN_QUIET, MAX_QUIET)
+    }
+}
+
+impl Loops {
+    /// The loops that are going on, the oldest first.
+    pub fn list(&self, now: Instant) -> Vec<Loop> {
+        let table = self.0.lock();
+        let mut found: Vec<&Entry> =
+            table.values().filter(|entry| entry.state.returns >= MIN_RETURNS && entry.is_going_on(now)).collect();
+        found.sort_by_key(|entry| entry.first_at);
+        found.into_iter().map(|entry| entry.state.clone()).collect()
+    }
+
+    /// How often a message was returned so far.
+    pub(crate) fn returns(&self, group: GroupId, fingerprint: u64, now: Instant) -> u64 {
+        let table = self.0.lock();
+        let entry = table.get(&(group, fingerprint)).filter(|entry| now <= entry.last_at + MAX_QUIET);
+        entry.map_or(0, |entry| entry.state.returns)
+    }
+
+    pub(crate) fn returned(&self, Return { fingerprint, outcome }: Return, now: Instant) {
+        let mut table = self.0.lock();
+        let key = (outcome.group, fingerprint);
+        if let Some(entry) = table.get_mut(&key).filter(|entry| now <= entry.last_at + MAX_QUIET) {
+            if outcome.returns > entry.state.returns {
+                entry.state = outcome;
+                entry.last_at = now;
+                entry.rounds = entry.rounds.saturating_add(1);
+            }
+            return;
+        }
+
+        if table.len() == MAX_MESSAGES
+            && let Some(oldest) = table.iter().min_by_key(|(_, entry)| entry.last_at).map(|(key, _)| *key)
+        {
+            table.remove(&oldest);
+        }
+        table.insert(key, Entry { state: outcome, first_at: now, last_at: now, rounds: 0 });
+    }
+
+    /// The message has left its queue.
+    pub(crate) fn settled(&self, group: GroupId, fingerprint: u64) {
+        self.0.lock().remove(&(group, fingerprint));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use warren_proto::ids::NodeId;
+
+    use super::*;
+
+    const QUEUE: GroupId = GroupId(7);
+
+    fn deliver(loops: &Loops, fingerprint: u64, now: Instant) -> Return {
+        let returns = loops.returns(QUEUE, fingerprint, now) + 1;
+        let session = SessionRef { node: NodeId(1), incarnation: 1, id: 1 };
+        Return {
+            fingerprint,
+            outcome: Loop { group: QUEUE, returns, session, tag: Vec::new(), message: String::new() },
+        }
+    }
+
+    /// Returns the time of the last return.
+    fn go_round(loops: &Loops, times: u32, interval: Duration) -> Instant {
+        let start = Instant::now();
+        for now in (1..=times).map(|round| start + interval * round) {
+            loops.returned(deliver(loops, 1, now), now);
+        }
+        start + interval * times
+    }
+
+    #[test]
+    fn a_loop_ends_when_its_message_is_settled_or_stays_away() {
+        let loops = Loops::default();
+        let end = go_round(&loops, 12, Duration::from_secs(10));
+        assert_eq!(loops.list(end + Duration::from_secs(30))[0].returns, 12);
+        assert!(loops.list(end + Duration::from_secs(31)).is_empty());
+        loops.settled(QUEUE, 1);
+        assert!(loops.list(end).is_empty());
+    }
+
+    #[test]
+    fn a_few_retries_are_no_loop() {
+        let loops = Loops::default();
+        assert!(loops.list(go_round(&loops, 9, Duration::from_millis(1))).is_empty());
+    }
+
+    #[test]
+    fn equal_messages_that_are_returned_together_count_once() {
+        let loops = Loops::default();
+        let now = Instant::now();
+        let out: Vec<Return> = (0..100).map(|_| deliver(&loops, 1, now)).collect();
+        out.into_iter().for_each(|one| loops.returned(one, now));
+        assert_eq!(loops.returns(QUEUE, 1, now), 1);
+    }
+
+    #[test]
+    fn the_table_is_bounded() {
+        let loops = Loops::default();
+        let now = Instant::now();
+        (0..1000).for_each(|fingerprint| loops.returned(deliver(&loops, fingerprint, now), now));
+        assert_eq!(loops.0.lock().len(), MAX_MESSAGES);
+    }
+}
