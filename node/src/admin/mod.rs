@@ -5,6 +5,7 @@ pub mod access;
 pub mod checks;
 pub mod cluster;
 pub mod connections;
+pub mod diagnosis;
 pub mod dispatch;
 pub mod environment;
 pub mod history;

@@ -42,7 +42,7 @@ pub async fn attention(process: &dyn Process, request: &Request) -> CommandResul
         process.broker()?.accounts().existing_vhost(&request.vhost)?;
     }
     let selects = |vhost: &str| global || vhost == request.vhost;
-    listing(attention::list(process, Scope::Vhosts(&selects), thresholds).await?, "nodes")
+    listing(attention::list(process, Scope::Vhosts(&selects), thresholds, &|_, _| true).await?, "nodes")
 }
 
 /// The members of a queue, with their zones if it is spread over any.

@@ -207,9 +207,18 @@ impl Alarms {
     fn log(&self, change: Change) {
         match change {
             Change::Set(node, resource) => {
+                let own_disk = (node == self.me && resource == Resource::Disk).then(|| self.stats());
+                let free_bytes = own_disk.and_then(|stats| stats.disk_free);
+                let limit_bytes = own_disk.map(|stats| stats.disk_limit);
                 let resource = resource.name();
                 let node = self.name_of(node);
-                tracing::warn!(resource, node, "resource alarm set: publishers are blocked until it is cleared");
+                tracing::warn!(
+                    resource,
+                    node,
+                    free_bytes,
+                    limit_bytes,
+                    "resource alarm set: publishers are blocked until it is cleared"
+                );
             }
             Change::Cleared(node, resource) => {
                 tracing::warn!(resource = resource.name(), node = self.name_of(node), "resource alarm cleared");

@@ -3,8 +3,8 @@
 use warren_management::{self as management, topology};
 
 use super::{Command, DIAGNOSTICS, Kind, QUEUES, command, query};
-use crate::admin::queues;
 use crate::admin::response::rows;
+use crate::admin::{diagnosis, queues};
 
 pub const COMMANDS: &[Command] = &[
     query(
@@ -92,14 +92,14 @@ pub const COMMANDS: &[Command] = &[
         &[],
         "Listing what needs attention ...",
         Kind::Listing {
-            columns: &["vhost", "name", "problem", "reason", "messages", "channel_pid"],
+            columns: &["vhost", "name", "problem", "reason", "messages", "channel_pid", "kind"],
             default: &["vhost", "name", "problem", "reason"],
         },
     )
     .within(60)
     .options(&["global", "older-than", "unacked-for", "growing-for", "dropped-within"])
     .of(DIAGNOSTICS)
-    .about("Lists the queues that need attention, with the reason")
+    .about("Lists the queues and exchanges that need attention, with the reason")
     .example("--global --older-than 600")
     .meanings(&[
         ("global", "Covers all virtual hosts"),
@@ -109,6 +109,44 @@ pub const COMMANDS: &[Command] = &[
         ("dropped-within", "Seconds for which a drop is reported (default: 900)"),
     ])
     .runs(&async |c| queues::attention(c.state, c.request).await),
+    query(
+        "list_unacknowledged",
+        &["queue"],
+        "Listing who holds deliveries of queue '{queue}' in vhost '{vhost}' ...",
+        Kind::Grid(&[
+            "consumer_tag",
+            "channel_pid",
+            "messages_unacknowledged",
+            "oldest_unacknowledged_age",
+            "oldest_message",
+        ]),
+    )
+    .within(60)
+    .of(DIAGNOSTICS)
+    .about("Lists who holds a queue's unacknowledged messages, and since when")
+    .example("-p shop orders")
+    .runs(&async |c| diagnosis::unacknowledged(c.state, c.request).await),
+    query(
+        "list_disk_usage",
+        &[],
+        "Listing the queues that take the most disk space on node {node} ...",
+        Kind::Listing { columns: &["vhost", "name", "type", "bytes"], default: &[] },
+    )
+    .of(DIAGNOSTICS)
+    .about("Lists the queues that take the most disk space on the node")
+    .runs(&async |c| diagnosis::disk_usage(c.broker()?).await),
+    query(
+        "explain_route",
+        &["exchange", "routing_key"],
+        "Explaining the route from exchange '{exchange}' in vhost '{vhost}' ...",
+        Kind::Result("{explanation}"),
+    )
+    .options(&["header"])
+    .of(DIAGNOSTICS)
+    .about("Shows where a message would go, without publishing it")
+    .example("-p shop orders order.created --header 'region=eu'")
+    .meanings(&[("header", "Sets a header, as `NAME=VALUE`, where a JSON value keeps its type; may be repeated")])
+    .runs(&async |c| diagnosis::explain_route(c.broker()?, c.request).await),
     query(
         "list_unresponsive_queues",
         &[],

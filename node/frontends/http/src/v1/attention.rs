@@ -1,9 +1,11 @@
 //! What needs an operator's attention.
 
 use serde_json::{Value, json};
+use warren_broker::access::{Permission, Resource};
 use warren_management::attention::{self, Scope, Thresholds};
+use warren_management::unacknowledged;
 
-use super::{consumers, queues};
+use super::{consumers, exchanges, queues};
 use crate::Role::Management;
 use crate::listing::Listing;
 use crate::{ApiError, Call, Result, Route};
@@ -17,6 +19,8 @@ pub fn routes() -> Vec<Route> {
         list("GET /attention", "List what needs attention"),
         list("GET /attention/{vhost}", "List what needs attention in a virtual host"),
         list("GET /attention/{vhost}/{queue}", "List what is wrong with a queue"),
+        list("GET /exchanges/{vhost}/{exchange}/attention", "List what is wrong with an exchange"),
+        Route::new("GET /queues/{vhost}/{queue}/unacknowledged", Management, "List who holds deliveries", holders),
     ]
 }
 
@@ -29,12 +33,30 @@ async fn list(call: Call) -> Result {
     let vhosts = call.vhosts();
     let is_visible = |name: &str| vhosts.binary_search_by(|vhost| (**vhost).cmp(name)).is_ok();
     let queue = if call.optional_param("queue").is_some() { Some(queues::existing(&call).await?) } else { None };
-    let scope = queue.as_ref().map_or(Scope::Vhosts(&is_visible), Scope::Queue);
-    let found = attention::list(&*call.process, scope, thresholds).await?;
+    let scope = match call.optional_param("exchange") {
+        Some(exchange) => {
+            exchanges::require(&call, exchange).await?;
+            Scope::Exchange(call.param("vhost"), exchange)
+        }
+        None => queue.as_ref().map_or(Scope::Vhosts(&is_visible), Scope::Queue),
+    };
+
+    let may_read = |vhost: &str, resource: Resource<'_>| {
+        call.broker.access().check(&call.user, vhost, Permission::Read, resource).is_ok()
+    };
+    let found = attention::list(&*call.process, scope, thresholds, &may_read).await?;
     call.mark_missing(found.unresponsive);
     let names: Vec<&str> = found.items.iter().map(|finding| finding.name.as_str()).collect();
     let page = listing.select(&names, &|at| json!(found.items[at]))?;
     let mut page: Vec<Value> = page.into_iter().map(|at| json!(found.items[at])).collect();
     consumers::add_clients(&call, &mut page).await?;
     listing.respond(&mut page.into_iter())
+}
+
+async fn holders(call: Call) -> Result {
+    let queue = queues::existing(&call).await?;
+    let holders = unacknowledged::list(&*call.process, &call.context(), &queue.name).await?;
+    let mut holders: Vec<Value> = holders.iter().map(|holder| json!(holder)).collect();
+    consumers::add_clients(&call, &mut holders).await?;
+    call.list(holders)
 }

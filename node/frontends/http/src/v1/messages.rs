@@ -4,6 +4,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::json;
 use warren_broker::Settlement;
 use warren_management::messages::{self, Publication, Rendering};
+use warren_management::routing;
 
 use super::{exchanges, queues};
 use crate::Role::Management;
@@ -26,6 +27,9 @@ pub fn routes() -> Vec<Route> {
         Route::new("POST /exchanges/{vhost}/{exchange}/publish", Management, "Publish and await the confirm", publish)
             .audit(Audit::Traffic)
             .body(&["routing_key:string", "properties:object", "payload:string", "payload_encoding:string|base64"]),
+        Route::new("POST /exchanges/{vhost}/{exchange}/explain", Management, "Show where a message would go", explain)
+            .audit(Audit::ReadOnly)
+            .body(&["routing_key:string", "headers:object?"]),
         Route::new("POST /queues/{vhost}/{queue}/get", Management, "Fetch messages", get)
             .audit(Audit::Repeated("get_messages"))
             .body(&[
@@ -52,6 +56,16 @@ async fn publish(call: Call) -> Result {
     call.check_not_blocked()?;
     let routed = messages::publish(&call.broker, &call.context(), publication).await?;
     ok(json!({"routed": routed}))
+}
+
+async fn explain(call: Call) -> Result {
+    let body = call.json()?;
+    let exchange = call.param("exchange");
+    exchanges::require(&call, exchange).await?;
+    let routing_key = body.text("routing_key")?;
+    let headers = body.table("headers")?;
+    let explanation = routing::explain(&call.broker, call.param("vhost"), exchange, routing_key, headers).await?;
+    ok(json!(explanation))
 }
 
 fn payload(body: &Json, limit: usize) -> Result<Vec<u8>> {

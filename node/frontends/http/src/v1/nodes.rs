@@ -3,6 +3,7 @@
 use axum::http::Method;
 use serde_json::{Value, json};
 use warren_management::any_node::{self, Operation};
+use warren_management::disk;
 use warren_management::stats::{CHURN, IO_TIMES, Kind, RESOURCES, Row};
 
 use super::overview;
@@ -18,6 +19,7 @@ pub fn routes() -> Vec<Route> {
             .query(&["memory:boolean?"]),
         Route::new("GET /nodes/{node}/memory", Monitoring, "Memory by category, in bytes", memory),
         Route::new("GET /nodes/{node}/memory/relative", Monitoring, "Memory by category, in percent", relative_memory),
+        Route::new("GET /nodes/{node}/disk", Monitoring, "Disk space by virtual host and queue", disk_usage),
         Route::new("POST /nodes/{node}/maintenance", Administrator, "Drain a node", maintenance).recorded_as("drain"),
         Route::new("DELETE /nodes/{node}/maintenance", Administrator, "Revive a node", maintenance)
             .recorded_as("revive"),
@@ -117,6 +119,11 @@ async fn relative_memory(call: Call) -> Result {
         categories.insert("total".to_owned(), 100.into());
     }
     ok(json!({"memory": memory}))
+}
+
+async fn disk_usage(call: Call) -> Result {
+    let usage = disk::of_node(&call.broker, existing(&call)?).await?;
+    ok(json!(usage))
 }
 
 async fn maintenance(call: Call) -> Result {

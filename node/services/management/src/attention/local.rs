@@ -14,7 +14,7 @@ use warren_metastore::records::{Hold, QueueKind};
 use warren_proto::ids::GroupId;
 
 use super::rules::{Evidence, GROWTH_STEPS};
-use super::{CONSUMED, FINDINGS, Finding, LED, MAY_BE_RETRY, Problem};
+use super::{CONSUMED, FINDINGS, Finding, LED, LOOPS, MAY_BE_RETRY, Problem, UNROUTABLE, clients};
 use crate::queues::session_pid;
 use crate::stats::{Query, Row, ages, drops};
 
@@ -70,7 +70,10 @@ fn node_row(broker: &Broker, query: &Query, led: &[(GroupId, QueueStats)]) -> Ro
             consumed.push(group.0);
         }
     }
-    query.row(broker.name().to_owned(), json!({LED: led, CONSUMED: consumed}))
+
+    let loops = clients::local_loops(broker, query);
+    let unroutable = clients::local_unroutable(broker, query);
+    query.row(broker.name().to_owned(), json!({LED: led, CONSUMED: consumed, LOOPS: loops, UNROUTABLE: unroutable}))
 }
 
 /// Whether messages wait here by design: in a stream, for their time, or for an MQTT client that is away.

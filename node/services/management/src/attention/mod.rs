@@ -1,7 +1,9 @@
 //! What needs an operator's attention, and why.
 //!
-//! Each node judges the queues that it leads. The node that asks adds drops, and the queues without a leader.
+//! Each node judges the queues that it leads. The node that asks adds drops, the queues without a leader, and what
+//! the nodes of clients have noted.
 
+mod clients;
 mod local;
 mod rules;
 mod verdict;
@@ -10,6 +12,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use warren_broker::access::Resource;
 use warren_metastore::projections::QueueTarget;
 
 use crate::stats::{self, Kind, Query};
@@ -24,6 +27,9 @@ const MAY_BE_RETRY: &str = "may_be_retry";
 /// The fields of a node's row: the queues that it leads, and those that have delivered to its consumers.
 const LED: &str = "led";
 const CONSUMED: &str = "consumed";
+/// Those with the messages that its consumers keep returning, and with what its publishers sent to no queue.
+const LOOPS: &str = "loops";
+const UNROUTABLE: &str = "unroutable";
 
 /// What is wrong, the most urgent first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -33,6 +39,8 @@ pub enum Problem {
     Unavailable,
     /// Messages left it unconsumed and reached no other queue.
     Dropping,
+    /// Consumers keep returning one message.
+    RedeliveryLoop,
     /// A consumer has held a delivery for long.
     NotAcknowledging,
     /// Its backlog keeps rising.
@@ -45,30 +53,50 @@ pub enum Problem {
     NoConsumers,
     /// Its oldest message has waited for long.
     OldMessages,
+    /// An exchange dropped publishes that matched no binding.
+    Unroutable,
 }
 
-/// One problem of one queue.
+/// What a finding is about.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Object {
+    /// A queue or a stream.
+    #[default]
+    Queue,
+    /// An exchange.
+    Exchange,
+}
+
+/// One problem of one queue or exchange.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Finding {
-    /// The queue's virtual host.
+    /// Its virtual host.
     pub vhost: String,
-    /// The queue.
+    /// Its name.
     pub name: String,
+    /// Which of the two it is.
+    #[serde(default)]
+    pub kind: Object,
     /// What is wrong.
     pub problem: Problem,
     /// The evidence, in a sentence or two.
     pub reason: String,
-    /// The queue's depth, except for `Unavailable` and `Dropping`.
+    /// The queue's depth, except for `Unavailable`, `Dropping`, `RedeliveryLoop` and `Unroutable`.
     pub messages: Option<u64>,
     /// The session of the consumer at fault.
     pub channel_pid: Option<String>,
+    /// For `Unroutable`, the last few routing keys, newest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub routing_keys: Vec<String>,
 }
 
 impl Finding {
     fn new(queue: &QueueTarget, problem: Problem, reason: String) -> Self {
         let vhost = queue.vhost.to_string();
         let name = queue.name.to_string();
-        Finding { vhost, name, problem, reason, messages: None, channel_pid: None }
+        let kind = Object::Queue;
+        Finding { vhost, name, kind, problem, reason, messages: None, channel_pid: None, routing_keys: Vec::new() }
     }
 }
 
@@ -112,15 +140,27 @@ pub enum Scope<'a> {
     Vhosts(&'a (dyn Fn(&str) -> bool + Sync)),
     /// One.
     Queue(&'a Arc<QueueTarget>),
+    /// None, but the exchange with this virtual host and name.
+    Exchange(&'a str, &'a str),
 }
 
-/// The findings by urgency, and then the deepest queue first.
+/// Whether the caller may read from a queue or exchange of a virtual host.
+pub type MayRead<'a> = &'a (dyn Fn(&str, Resource<'_>) -> bool + Sync);
+
+/// The findings by urgency, and then the deepest queue first. Only a caller who may read messages is shown parts of
+/// them.
 #[warren_env::boxed]
-pub async fn list(process: &dyn Process, scope: Scope<'_>, thresholds: Thresholds) -> Result<Listing<Finding>> {
+pub async fn list(
+    process: &dyn Process,
+    scope: Scope<'_>,
+    thresholds: Thresholds,
+    may_read: MayRead<'_>,
+) -> Result<Listing<Finding>> {
     let broker = process.broker()?;
     let query = Query { thresholds, ..Query::all(Kind::Attention) };
     let (query, targets) = match scope {
         Scope::Queue(queue) => (query.only([queue.group.0.to_string()]), vec![Arc::clone(queue)]),
+        Scope::Exchange(vhost, name) => (query.only([stats::exchange_key(vhost, name)]), Vec::new()),
         Scope::Vhosts(passes) => {
             let view = broker.metadata().projections().load();
             let vhosts = view.vhosts().filter(|vhost| passes(&vhost.name)).filter_map(|vhost| view.vhost(&vhost.name));
@@ -132,6 +172,26 @@ pub async fn list(process: &dyn Process, scope: Scope<'_>, thresholds: Threshold
     verdict.find_outages(process, &targets).await?;
     let mut items: Vec<Finding> =
         warren_env::blocking::in_place(|| targets.iter().flat_map(|queue| verdict.on(queue)).collect());
+
+    let loops = clients::loops(&report);
+    for queue in &targets {
+        if let Some(found) = loops.get(&queue.group.0) {
+            items.push(found.finding(queue, may_read(&queue.vhost, Resource::Queue(&queue.name))));
+        }
+    }
+
+    let view = broker.metadata().projections().load();
+    for drops in clients::unroutable(&report) {
+        let name = drops.exchange.as_str();
+        let exists = view.vhost(&drops.vhost).is_some_and(|vhost| name.is_empty() || vhost.exchange(name).is_some());
+        // In the other scopes, the nodes report only what was asked for.
+        let is_hidden = matches!(scope, Scope::Vhosts(passes) if !passes(&drops.vhost));
+        if exists && !is_hidden {
+            let may_read = may_read(&drops.vhost, Resource::Exchange(name));
+            items.push(clients::unroutable_finding(drops, may_read));
+        }
+    }
+
     items.sort_by(|a, b| rank(a).cmp(&rank(b)));
     Ok(Listing { items, unresponsive: report.missing })
 }

@@ -28,6 +28,7 @@ pub use node::{Node, NodeState};
 pub use roster::keep_roster;
 pub use summary::{CatchingUp, Link, NodeSummary};
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use network::Network;
@@ -35,6 +36,7 @@ use warren_broker::quota::Usage;
 use warren_metastore::records::Binding;
 use warren_proto::ids::{GroupId, NodeId};
 
+use crate::disk;
 use crate::policy_effect::Ineffective;
 use crate::standby::Lag;
 
@@ -58,6 +60,8 @@ pub struct Health {
     policies: Vec<Ineffective>,
     /// The virtual hosts that have a quota of bytes.
     quotas: Vec<(Arc<str>, Usage)>,
+    /// The disks of the nodes with a disk alarm.
+    full_disks: BTreeMap<NodeId, disk::Usage>,
 }
 
 #[derive(Debug)]
@@ -81,6 +85,7 @@ impl Health {
             compound_bindings: Vec::new(),
             policies: Vec::new(),
             quotas: Vec::new(),
+            full_disks: BTreeMap::new(),
         }
     }
 

@@ -3,14 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use warren_broker::policy::Kind;
+use warren_broker::symptoms;
 use warren_metastore::records::QueueKind;
 
 use super::roster::Shortfall;
 use super::{Condition, Finding, Group, GroupName, Health, MAX_NAMED, Member, Node, NodeState, Outage, Problem};
+use crate::disk::{Usage, readable};
 use crate::standby::State;
 
 /// The fewest voters that survive the loss of one.
 const REDUNDANT: usize = 3;
+/// Queues that a disk alarm names.
+const MAX_HOLDERS: usize = 5;
 /// A standby's lag from which it counts as behind. An election on either side takes a few seconds.
 const MAX_STANDBY_LAG_SECONDS: f64 = 30.0;
 
@@ -146,11 +150,13 @@ impl<'a> Rules<'a> {
     fn presence(&mut self, node: &Node) {
         let name = &node.name;
         if !node.state.is_reachable() {
+            // The command is there to be pasted, so it must be harmless for a node that is only restarting.
             let (state, remedy, command) = match node.state {
                 NodeState::Down => (
                     "down",
-                    "Start it, or mend its network. Only if it is lost for good, remove it:",
-                    format!("warren ctl forget_cluster_node {name}"),
+                    "Start it, or mend its network. Use forget_cluster_node only if it is lost for good. This shows \
+                     whether it is back:",
+                    format!("warren diagnostics -n {name} ping"),
                 ),
                 _ => (
                     "silent",
@@ -196,7 +202,10 @@ impl<'a> Rules<'a> {
     fn resources(&mut self, node: &Node) {
         let name = &node.name;
         for resource in &node.alarms {
-            let reason = format!("Node {name} has a {resource} alarm, which blocks publishers on all nodes.");
+            let mut reason = format!("Node {name} has a {resource} alarm, which blocks publishers on all nodes.");
+            if let Some(usage) = self.health.full_disks.get(&node.id).filter(|_| *resource != "memory") {
+                reason += &self.disk_holders(usage);
+            }
             let (remedy, verb) = match *resource {
                 "memory" => (
                     "Consume backlogs or close connections. If there is memory to spare, raise the limit:",
@@ -214,6 +223,22 @@ impl<'a> Rules<'a> {
             let remedy = "Take the node out of service, and repair or replace the disk:";
             self.add(Problem::SlowDisk, &[node], &queues, reason, remedy, format!("warren upgrade -n {name} drain"));
         }
+    }
+
+    /// The sentences of a disk alarm that say how full the disk is, and of what.
+    fn disk_holders(&self, usage: &Usage) -> String {
+        let free = usage.disk_free.map_or_else(|| "an unknown amount".to_owned(), readable);
+        let limit = readable(usage.disk_free_limit);
+        let figures = format!(" It has {free} free, and must keep {limit}. Its queues take {}.", readable(usage.bytes));
+
+        let visible = usage.queues.iter().filter(|queue| (self.is_visible)(&queue.vhost)).take(MAX_HOLDERS);
+        let largest: Vec<String> = visible
+            .map(|queue| {
+                let [name, vhost] = [&queue.name, &queue.vhost].map(|text| symptoms::quoted(text.as_bytes()));
+                format!("{name} in vhost {vhost} ({}, {})", queue.kind, readable(queue.bytes))
+            })
+            .collect();
+        if largest.is_empty() { figures } else { format!("{figures} The largest: {}.", largest.join(", ")) }
     }
 
     fn duplicates(&mut self, node: &Node) {

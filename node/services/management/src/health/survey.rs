@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use warren_broker::Broker;
+use warren_broker::alarms::Resource;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::log_store::MemberRole;
 
@@ -17,7 +18,7 @@ use crate::groups::{RaftState, Replicas};
 use crate::queues::{self, Selector};
 use crate::standby::Lag;
 use crate::wire::{LOCAL_FACTS, Request};
-use crate::{Process, Result, peers, policy_effect};
+use crate::{Process, Result, disk, peers, policy_effect};
 
 /// The pauses before unsettled groups are asked about again. Followers learn a commit index within 100 ms.
 const PAUSES: [Duration; 2] = [Duration::from_millis(200), Duration::from_millis(800)];
@@ -32,6 +33,10 @@ impl Health {
         groups.extend(queues.iter().map(|queue| queue.group));
 
         let health = Health::survey_groups(process, &groups).await?;
+        let is_full = |node: &&Node| node.state == NodeState::Running && node.alarms.contains(&Resource::Disk.name());
+        let full: Vec<NodeId> = health.nodes.iter().filter(is_full).map(|node| node.id).collect();
+        let full_disks = disk::of_nodes(broker, &full).await;
+
         let policies = policy_effect::all(broker);
         let compound_bindings = super::bindings::with_compound_values(broker);
         Ok(Health {
@@ -40,6 +45,7 @@ impl Health {
             compound_bindings,
             policies,
             quotas: broker.quotas().all(),
+            full_disks,
             ..health
         })
     }

@@ -151,3 +151,20 @@ fn nodes_that_miss_the_same_nodes_share_a_finding() {
     assert_eq!((finding.problem, finding.nodes.len()), (Problem::MissingNodes, 3));
     assert!(finding.reason.contains("3 of the 5 nodes"), "{}", finding.reason);
 }
+
+#[test]
+fn a_disk_alarm_names_the_largest_queues_that_the_user_sees() {
+    let mut nodes = nodes(1, &[]);
+    nodes[0].alarms.push("disk");
+    let mut health = Health::new(nodes, Vec::new(), Vec::new());
+    let usage = json!({"disk_free": 40_000_000, "disk_free_limit": 50_000_000, "bytes": 3_500_000_000u64, "queues": [
+        {"vhost": "bank", "name": "audit", "type": "stream", "bytes": 2_000_000_000},
+        {"vhost": "shop", "name": "orders", "type": "quorum", "bytes": 1_500_000_000},
+    ]});
+    health.full_disks.insert(NodeId(1), serde_json::from_value(usage).unwrap());
+
+    let reason = health.findings_in(&|vhost| vhost == "shop").remove(0).reason;
+    let end = "It has 40.0 MB free, and must keep 50.0 MB. Its queues take 3.5 GB. \
+               The largest: 'orders' in vhost 'shop' (quorum, 1.5 GB).";
+    assert!(reason.ends_with(end), "{reason}");
+}

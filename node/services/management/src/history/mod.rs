@@ -4,6 +4,7 @@
 //! not replicated: the history matters most when there is no majority.
 
 mod entry;
+mod failovers;
 mod filter;
 mod nodes;
 mod operation;

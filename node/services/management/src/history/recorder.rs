@@ -10,7 +10,7 @@ use warren_broker::events::{Category, Events, History, Importance};
 use warren_broker::{Broker, Tasks, identity};
 
 use super::store::Store;
-use super::{Entry, Filter, Operation, nodes};
+use super::{Entry, Filter, Operation, failovers, nodes};
 use crate::{Code, Error, Result};
 
 /// The least `history.max_size`, at which a segment still has room for the largest entry.
@@ -73,6 +73,7 @@ impl Recorder {
 
         let tasks = Tasks::default();
         tasks.spawn("history of nodes", Arc::clone(broker), nodes::watch);
+        tasks.spawn("history of failovers", Arc::clone(broker), failovers::watch);
         tasks.spawn("history", Arc::clone(&shared), |shared| async move {
             loop {
                 shared.events.history.added().await;

@@ -21,7 +21,7 @@ use warren_broker::stats::{Meter, Metric, RatesMode, Subject};
 
 use crate::attention::{self, Thresholds};
 use crate::wire::{LOCAL_STATS, Request};
-use crate::{Code, Error, Process, Result, peers};
+use crate::{Code, Error, Process, Result, disk, peers, unacknowledged};
 
 pub use node::{PROCESS_LIMIT, client_sockets, link_key};
 pub use queues::consumer_capacity;
@@ -57,6 +57,10 @@ pub enum Kind {
     Publishers,
     /// Who is behind a session of any protocol, by the session's pid. Only those that are asked for.
     Clients,
+    /// By the queue's key, with one field: `holders`. Only those that are asked for.
+    Unacknowledged,
+    /// By the node's name, with the fields of [`disk::Usage`].
+    Disk,
 }
 
 /// What to gather.
@@ -185,6 +189,15 @@ async fn local(process: &dyn Process, query: Query) -> Result<Vec<Row>> {
     let broker = Arc::clone(process.broker()?);
     let led = match query.kind {
         Kind::Nodes => return Ok(vec![node::row(process, &broker, &query)]),
+        Kind::Disk => {
+            let row = |usage: disk::Usage| query.row(broker.name().to_owned(), serde_json::json!(usage));
+            return Ok(disk::local(&broker).await.map(row).into_iter().collect());
+        }
+        Kind::Unacknowledged => {
+            let groups = queues::groups(&query).unwrap_or_default();
+            let led = broker.local_queue_stats(Some(&groups)).await;
+            return Ok(unacknowledged::rows(&broker, &query, &led).await);
+        }
         Kind::Vhosts => broker.local_queue_stats(None).await,
         Kind::Queues | Kind::QueueDetails | Kind::Consumers | Kind::Attention | Kind::Publishers => {
             broker.local_queue_stats(queues::groups(&query).as_deref()).await
@@ -209,7 +222,7 @@ async fn local(process: &dyn Process, query: Query) -> Result<Vec<Row>> {
             Kind::Flows => flows::rows(&broker, &query),
             Kind::Publishers => queues::publishers(&broker, &query, &led),
             Kind::Clients => clients::of_sessions(&broker, &query),
-            Kind::Nodes | Kind::Exchanges | Kind::Attention => Vec::new(),
+            Kind::Nodes | Kind::Exchanges | Kind::Attention | Kind::Unacknowledged | Kind::Disk => Vec::new(),
         };
         rows.extend(heads);
         if matches!(query.kind, Kind::Queues | Kind::QueueDetails) {

@@ -1,0 +1,46 @@
+//! Commands that say where a message goes, who holds deliveries, and what fills the disk.
+
+use std::sync::Arc;
+
+use serde_json::json;
+use warren_broker::Broker;
+use warren_management::wire::{DOCUMENT, Request};
+use warren_management::{Process, Result, disk, routing, unacknowledged};
+use warren_proto::amqp091::{FieldTable, FieldValue};
+
+use super::response::{CommandResult, rows, value};
+use super::{context, invalid};
+
+/// The longest name of a header, as in a publish.
+const MAX_NAME_BYTES: usize = 255;
+
+pub async fn explain_route(broker: &Arc<Broker>, request: &Request) -> CommandResult {
+    let exchange = request.text("exchange")?;
+    let routing_key = request.text("routing_key")?;
+    let explanation = routing::explain(broker, &request.vhost, exchange, routing_key, headers(request)?).await?;
+    value(json!({"explanation": explanation.text(), DOCUMENT: explanation}))
+}
+
+/// The command line joins the values of a repeated option with NUL.
+fn headers(request: &Request) -> Result<FieldTable> {
+    let mut headers = FieldTable::new();
+    for header in request.optional("header").into_iter().flat_map(|all| all.split('\0')) {
+        let (name, text) = header.split_once('=').ok_or_else(|| invalid("--header must be NAME=VALUE"))?;
+        if name.len() > MAX_NAME_BYTES || headers.get(name).is_some() {
+            return Err(invalid("--header must be given once for each name, which has at most 255 bytes"));
+        }
+        // Bindings tell 1 from "1", so a value that reads as JSON has that type.
+        let typed: serde_json::Value = serde_json::from_str(text).unwrap_or_else(|_| json!(text));
+        let parsed = warren_broker::field_json::table(&json!({"value": typed})).ok();
+        headers.push(name, parsed.and_then(|mut one| one.remove("value")).unwrap_or_else(|| FieldValue::text(text)));
+    }
+    Ok(headers)
+}
+
+pub async fn unacknowledged(process: &dyn Process, request: &Request) -> CommandResult {
+    rows(unacknowledged::list(process, &context(request), request.text("queue")?).await?)
+}
+
+pub async fn disk_usage(broker: &Arc<Broker>) -> CommandResult {
+    rows(disk::of_node(broker, broker.name()).await?.queues)
+}
