@@ -39,6 +39,12 @@ fn be_on_call() {
         .arg("--limit", 500)
         .pass();
 
+    let explained = cluster[0].ctl_ok(&["explain_route", "webshop", "order.created", "--header", "region=eu"]);
+    assert!(explained.contains("no match: binding 'orders.*' -> queue 'shipping'"), "{explained}");
+    let sizes = cluster[0].ctl_rows(&["list_disk_usage"]).unwrap();
+    assert!(sizes.iter().any(|queue| queue["name"] == "large-stream"), "{sizes:?}");
+    assert!(cluster[1].log().contains("dropped unroutable messages"));
+
     // The command line has the same findings. Only a quorum queue knows its messages' ages after a crash.
     cluster.kill_all();
     cluster.start_all();

@@ -144,6 +144,70 @@ module.exports = {
     assert.deepEqual(await (await ask(ui, 'queues/%2F/long-stream/peek?offset=5000000')).json(), []);
   },
 
+  async 'a misspelt routing key is reported, and its route is explained'(ui) {
+    const channel = await ui.connect(1);
+    await channel.assertExchange('webshop', 'topic');
+    await channel.assertExchange('graveyard', 'fanout');
+    await declare(channel, 'shipping', 'quorum', { deadLetterExchange: 'graveyard' });
+    await declare(channel, 'buried', 'classic', { deadLetterExchange: 'webshop' });
+    await channel.bindQueue('shipping', 'webshop', 'orders.*');
+    await channel.bindQueue('buried', 'graveyard', '');
+    for (const key of [MARKUP, 'order.created']) channel.publish('webshop', key, Buffer.from('x'));
+    await channel.waitForConfirms();
+
+    await ui.open('exchanges', '/', 'webshop');
+    await ui.sees(/dropped 2 messages that matched no binding.*'order\.created', '<script>/);
+    await ui.fitsPhone();
+    await ui.click('Explain');
+    await ui.sees('The message reaches no queue.', ui.dialog);
+    await ui.sees(/no match: binding 'orders\.\*'.*shipping/, ui.dialog.locator('.miss'));
+    await ui.fill({ 'Routing key': 'orders.created' });
+    await ui.submit("The message reaches queue 'shipping'.");
+    // Its dead letters go round in a cycle.
+    const way = await ui.dialog.getByRole('region', { name: 'Route' }).getByRole('link').allInnerTexts();
+    assert.deepEqual(way, ['webshop', 'shipping', 'graveyard', 'buried', 'webshop', 'shipping']);
+    await ui.click('Close', ui.dialog);
+    assert.deepEqual(await ui.api('GET', ['queues', '/', 'shipping', 'peek']), []);
+  },
+
+  async 'a message that keeps coming back is named, but only to those who may read it'(ui) {
+    await ui.api('PUT', ['permissions', '/', 'other'], { configure: '', write: '', read: '' });
+    const [publisher, consumer] = [await ui.connect(1), await ui.connect(2, 'billing')];
+    await consumer.prefetch(1);
+    for (const type of TYPES) {
+      const queue = `loop-${type}`;
+      await declare(publisher, queue, type);
+      await fill(publisher, queue, ['poison', 'innocent']);
+      let isMended = false;
+      const handle = (message) => setTimeout(() => (isMended ? consumer.ack(message) : consumer.nack(message)), 10);
+      await consumer.consume(queue, handle, { consumerTag: type });
+
+      while (!(await problems(ui, queue)).includes('redelivery_loop')) await sleep(POLL_MS);
+      await ui.open('queues', '/', queue);
+      await ui.sees(new RegExp(`requeued \\d+ times, last by consumer '${type}'.*'poison'.*billing`));
+      assert.doesNotMatch(await (await ask(ui, 'attention', 'other')).text(), /poison|order\.created/);
+      isMended = true;
+      while ((await problems(ui, queue)).length) await sleep(POLL_MS);
+
+      await ui.open('queues', '/', `stuck-${type}`);
+      await ui.sees("1 bytes: '1'", ui.row(MARKUP, ui.card('Unacknowledged messages')));
+      assert.equal((await ask(ui, `queues/%2F/stuck-${type}/unacknowledged`, 'other')).status, 401);
+    }
+  },
+
+  async "a node's page shows what fills its disk"(ui) {
+    const channel = await ui.connect(0);
+    for (const type of [...TYPES, 'stream']) {
+      await declare(channel, `large-${type}`, type);
+      await fill(channel, `large-${type}`, ['x'.repeat(2 << 20)]);
+    }
+    const { node } = await ui.api('GET', ['overview']);
+    await ui.open('nodes', node);
+    for (const type of [...TYPES, 'stream']) await ui.sees('MiB', ui.row(`large-${type}`, ui.card('Disk by queue')));
+    await ui.sees(/MiB/, ui.card('Disk by virtual host'));
+    assert.equal((await ask(ui, `nodes/${node}/disk`, 'other')).status, 401);
+  },
+
   async 'a phone shows depths without scrolling sideways'(ui) {
     await declare(await ui.connect(0), 'unbreakable'.repeat(8), 'classic');
     await ui.page.setViewportSize({ width: 360, height: 740 });

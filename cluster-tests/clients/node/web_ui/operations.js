@@ -98,6 +98,7 @@ module.exports = {
   async 'after a node dies, the others are not safe to stop'(ui) {
     const third = await ui.connect(2);
     await third.assertQueue('stranded');
+    await third.assertQueue('taken-over', { arguments: { 'x-queue-type': 'quorum' } });
     await new Promise((resolve) => third.connection.close(resolve));
     await ui.open('nodes');
     const nodes = ui.card('Nodes');
@@ -108,6 +109,10 @@ module.exports = {
     await ui.card('Map').locator('line.down').nth(1).waitFor({ state: 'attached' });
     await ui.row('down', nodes).getByRole('link').click();
     await ui.sees('is down or unreachable');
+    await ui.open('queues');
+    await ui.sees('2 of 3 up', ui.row('taken-over'));
+    await ui.open('history');
+    await ui.sees('node.failover');
     await ui.open('');
     await ui.sees(/stranded\s*unavailable\s*Its node is down/, ui.card('Needs attention'));
     for (const page of ['', 'attention']) {

@@ -258,9 +258,47 @@ declare namespace Api {
   }
 
   interface Finding extends Named {
+    kind: "queue" | "exchange";
     problem: string;
     reason: string;
     client?: Client;
+    /** Newest first. */
+    routing_keys?: string[];
+  }
+
+  interface Holder {
+    /** Null for the deliveries that no listed consumer holds. */
+    consumer_tag: string | null;
+    client?: Client;
+    messages_unacknowledged: number;
+    oldest_unacknowledged_age: number | null;
+    oldest_message: string | null;
+  }
+
+  interface RouteStep {
+    depth: number;
+    via: "publish" | "binding" | "alternate" | "hold" | "release" | "dead_letter" | "miss";
+    kind: "queue" | "exchange";
+    name: string;
+    how: string;
+    note: string | null;
+  }
+
+  interface RouteExplanation {
+    summary: string;
+    routed: boolean;
+    steps: RouteStep[];
+  }
+
+  interface QueueDiskUsage extends Named {
+    type: string;
+    bytes: number;
+  }
+
+  interface DiskUsage {
+    bytes: number;
+    vhosts: { name: string; bytes: number }[];
+    queues: QueueDiskUsage[];
   }
 
   interface HistoryEntry {

@@ -60,7 +60,7 @@ function perSecond(samples) {
   }));
 }
 
-/** @typedef {{title: string, labels: Record<string, string>, format: (value: unknown) => string, counters: boolean}} Kind */
+/** @typedef {{title: string, labels: Record<string, string>, format: (value: unknown) => string, counters: boolean, measured?: boolean}} Kind */
 
 /** @satisfies {Record<string, Kind>} */
 const KINDS = {
@@ -69,17 +69,19 @@ const KINDS = {
   rates: { title: "Message rates", labels: MESSAGE_COUNTERS, format: rate, counters: true },
   routing: { title: "Message rates", labels: ROUTING_COUNTERS, format: rate, counters: true },
   churn: { title: "Churn", labels: CHURN_COUNTERS, format: rate, counters: true },
-  memory: { title: "Memory in use", labels: { mem_used: "Used" }, format: bytes, counters: false },
-  space: { title: "Free disk space", labels: { disk_free: "Free" }, format: bytes, counters: false },
+  memory: { title: "Memory in use", labels: { mem_used: "Used" }, format: bytes, counters: false, measured: true },
+  space: { title: "Free disk space", labels: { disk_free: "Free" }, format: bytes, counters: false, measured: true },
   disk: { title: "Disk traffic", labels: DISK_COUNTERS, format: byteRate, counters: true },
   traffic: { title: "Network traffic", labels: BYTE_COUNTERS, format: byteRate, counters: true },
 };
 
 /** @type {(kind: Kind, source: unknown) => Chart["lines"]} */
-const linesOf = ({ labels, counters }, source) =>
+const linesOf = ({ labels, counters, measured }, source) =>
   Object.entries(labels).flatMap(([field, label], index) => {
     const samples = /** @type {Api.Sample[]} */ (valueAt(source, `${field}_details.samples`) ?? []).toReversed();
-    const points = counters ? perSecond(samples) : samples;
+    // The API gives zeros for the time before a node's first measurement.
+    const first = measured ? samples.findIndex(({ sample }) => sample > 0) : 0;
+    const points = counters ? perSecond(samples) : samples.slice(Math.max(first, 0));
     if (!points.length) return [];
     return {
       label,

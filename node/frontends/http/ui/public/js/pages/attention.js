@@ -3,17 +3,30 @@
 import { get, missingNodes, scoped } from "../api.js";
 import { clientLink } from "../components/clients.js";
 import { VHOST, wide } from "../components/columns.js";
-import { badge, card, heading, link, note, notice, part, queueLink, when } from "../components/display.js";
+import {
+  badge,
+  button,
+  card,
+  exchangeLink,
+  heading,
+  link,
+  note,
+  notice,
+  part,
+  queueLink,
+  when,
+} from "../components/display.js";
 import { picker } from "../components/fields.js";
 import { pagedTable } from "../components/table.js";
 import { age, count, words } from "../format.js";
 import { query, setQuery } from "../state.js";
 import { html } from "../vendor.js";
 import { loadHealthCard } from "./health.js";
+import { explainRoute } from "./route.js";
 
 /** The overview shows this many findings, the most urgent. */
 const ON_OVERVIEW = 8;
-const URGENT = ["unavailable", "dropping", "not_acknowledging"];
+const URGENT = ["unavailable", "dropping", "redelivery_loop", "not_acknowledging"];
 
 /** @param {Api.Finding} finding */
 const tone = ({ problem }) => (URGENT.includes(problem) ? "bad" : "warn");
@@ -22,7 +35,14 @@ const tone = ({ problem }) => (URGENT.includes(problem) ? "bad" : "warn");
 const problemBadge = (finding) => badge(words(finding.problem), tone(finding));
 
 /** @param {Api.Finding} finding */
-const explanation = ({ reason, client }) => [reason, client && [" Its client is ", clientLink(client), "."]];
+const explanation = ({ vhost, name, reason, client, routing_keys: keys }) => [
+  reason,
+  client && [" Its client is ", clientLink(client), "."],
+  keys && [" ", button("Explain", () => explainRoute(vhost, name || "amq.default", keys[0]))],
+];
+
+/** @param {Api.Finding} finding */
+const subjectLink = ({ kind, vhost, name }) => (kind === "exchange" ? exchangeLink : queueLink)(vhost, name);
 
 /** @param {Api.Finding} finding */
 export const findingNotice = (finding) => notice(tone(finding), explanation(finding));
@@ -30,7 +50,7 @@ export const findingNotice = (finding) => notice(tone(finding), explanation(find
 /** @param {Api.Finding} finding */
 const item = (finding) =>
   html`<li>
-    <div>${queueLink(finding.vhost, finding.name)}${note(when(finding.vhost !== "/", `in ${finding.vhost}`))}</div>
+    <div>${subjectLink(finding)}${note(when(finding.vhost !== "/", `in ${finding.vhost}`))}</div>
     <div>${problemBadge(finding)}</div>
     <p>${explanation(finding)}</p>
   </li>`;
@@ -57,10 +77,10 @@ export async function attentionCards() {
 
 /** @type {Column<Api.Finding>[]} */
 const COLUMNS = [
-  { title: "Queue", key: "name", cell: ({ vhost, name }) => queueLink(vhost, name) },
+  { title: "Name", key: "name", needs: ["kind"], cell: subjectLink },
   wide(VHOST),
   wide({ title: "Problem", key: "problem", cell: problemBadge }),
-  { title: "Reason", needs: ["reason", "client"], cell: explanation },
+  { title: "Reason", needs: ["reason", "client", "routing_keys"], cell: explanation },
 ];
 
 /** The API's parameters, with the node's defaults in seconds. @type {[key: string, label: string, usual: number][]} */
@@ -84,7 +104,7 @@ export const attentionPage = async () => {
     ),
   );
   return [
-    heading("Needs attention", "Problems of the cluster, its queues and their consumers, the most urgent first", pickers),
-    await Promise.all([health(), pagedTable("queue findings", scoped("attention"), COLUMNS, chosen)]),
+    heading("Needs attention", "Problems of the cluster, its queues, exchanges and clients, the most urgent first", pickers),
+    await Promise.all([health(), pagedTable("findings", scoped("attention"), COLUMNS, chosen)]),
   ];
 };

@@ -21,9 +21,11 @@ import { checkbox, inline, nameField, select, vhostField } from "../components/f
 import { TableEditor } from "../components/table-editor.js";
 import { pagedTable } from "../components/table.js";
 import { count } from "../format.js";
+import { findingNotice } from "./attention.js";
 import { bindingsCard } from "./bindings.js";
 import { flowCards } from "./flows.js";
 import { peek, publish } from "./messages.js";
+import { explainRoute } from "./route.js";
 
 /** Loaded once. @type {Pick<Api.Overview, "exchange_types"> | undefined} */
 let supported;
@@ -114,8 +116,12 @@ function holdingCard({ vhost, name, holding_queue: queue, messages_delayed: wait
 export const exchangePage = async (vhost, name) => {
   const charts = new Charts("exchange");
   const resource = path`exchanges/${vhost}/${name}`;
-  /** @type {[Api.Exchange, View]} */
-  const [exchange, bindingCards] = await Promise.all([get(resource, charts.query), bindings(vhost, name)]);
+  /** @type {[Api.Exchange, View, Api.Finding[]]} */
+  const [exchange, bindingCards, findings] = await Promise.all([
+    get(resource, charts.query),
+    bindings(vhost, name),
+    get(`${resource}/attention`).catch(() => []),
+  ]);
   const contents = exchange.holding_queue ? "bindings and waiting messages" : "bindings";
   const details = facts({
     Type: exchange.type,
@@ -127,12 +133,14 @@ export const exchangePage = async (vhost, name) => {
     heading(
       name,
       `Exchange in ${vhost}`,
+      button("Explain route", () => explainRoute(vhost, name)),
       when(
         !exchange.internal,
         button("Publish", () => publish(vhost, name)),
       ),
       when(!name.startsWith("amq."), deleteButton(name, `Its ${contents} are deleted too.`, resource, "exchanges")),
     ),
+    findings.map(findingNotice),
     sideBySide(charts.card("routing", exchange.message_stats), card("Details", details)),
     holdingCard(exchange),
     flowCards(["From channels", exchange.incoming, "publish"], ["To queues", exchange.outgoing, "publish"]),

@@ -29,7 +29,7 @@ const BUILT_IN_USERS = new Map([
 /** @type {[import("../components/display.js").Tone, RegExp][]} */
 const TONES = [
   ["bad", /^alarm\.set$|\.(gone|failure|refused|dropped)$/],
-  ["warn", /\.(deleted|purged|suspected|relayed|stopped|draining)$/],
+  ["warn", /\.(deleted|purged|suspected|failover|relayed|stopped|draining)$/],
   ["good", /^alarm\.cleared$|\.(started|reachable|direct|revived)$/],
 ];
 

@@ -2,7 +2,7 @@
 
 import { get, path, post, remove } from "../api.js";
 import { Charts } from "../components/charts.js";
-import { numberColumn } from "../components/columns.js";
+import { numberColumn, textColumn, VHOST, wide } from "../components/columns.js";
 import { confirmButton } from "../components/dialog.js";
 import {
   badge,
@@ -14,16 +14,21 @@ import {
   link,
   note,
   notice,
+  part,
+  queueLink,
   sideBySide,
   stateBadge,
   stats,
   when,
 } from "../components/display.js";
+import { table } from "../components/table.js";
 import { bytes, count, duration, UNKNOWN, words } from "../format.js";
 import { hasRole } from "../session.js";
 import { ioCard, linksCard, loginsCard } from "./node-activity.js";
 
 const MEMORY_WARNING_RATIO = 0.8;
+/** Virtual hosts and queues whose disk space is shown. */
+const LARGEST = 10;
 
 /** What RabbitMQ's memory categories hold in Warren. @type {Record<string, string>} */
 const MEMORY_LABELS = {
@@ -115,6 +120,28 @@ function budgetCard(node) {
   return when(parts.length, card("Memory budget", bars(parts, bytes)));
 }
 
+/** @type {Column<Api.QueueDiskUsage>[]} */
+const DISK_COLUMNS = [
+  { title: "Queue", key: "name", cell: ({ vhost, name }) => queueLink(vhost, name) },
+  VHOST,
+  wide(textColumn("Type", "type")),
+  numberColumn("Size", "bytes", bytes),
+];
+
+/** @param {string} name */
+async function diskCards(name) {
+  /** @type {Api.DiskUsage} */
+  const usage = await get(path`nodes/${name}/disk`);
+  /** @type {[string, number][]} */
+  const shares = usage.vhosts.slice(0, LARGEST).map((vhost) => [vhost.name, vhost.bytes]);
+  const rest = usage.bytes - shares.reduce((sum, [, size]) => sum + size, 0);
+  if (rest > 0) shares.push(["All others", rest]);
+  return sideBySide(
+    card("Disk by virtual host", [bars(shares, bytes), note(`Queues take ${bytes(usage.bytes)} on this node.`)]),
+    card("Disk by queue", table("queues on disk", usage.queues.slice(0, LARGEST), DISK_COLUMNS)),
+  );
+}
+
 /** @param {Api.Node} node */
 const processCard = (node) =>
   card(
@@ -138,6 +165,7 @@ export const nodePage = async (name) => {
   /** @type {[Api.Node, Api.Cluster]} */
   const [node, cluster] = await Promise.all([get(path`nodes/${name}`, query), get("cluster")]);
   const groups = cluster.nodes.find((member) => member.name === name);
+  const disk = node.running ? await part("Disk usage", diskCards(name)) : null;
   return [
     heading(name, ["Node ", nodeState(node)], resetButton(node), maintenanceButton(node)),
     nodeWarnings(node),
@@ -150,6 +178,7 @@ export const nodePage = async (name) => {
         Uptime: duration(node.uptime),
       }),
       sideBySide(charts.card("memory", node), charts.card("space", node)),
+      disk,
       sideBySide(charts.card("disk", node), ioCard(node)),
       linksCard(node),
       sideBySide(memoryCard(node), budgetCard(node)),

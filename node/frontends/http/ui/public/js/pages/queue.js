@@ -3,7 +3,7 @@
 import { get, getCached, path } from "../api.js";
 import { Charts } from "../components/charts.js";
 import { CLIENT } from "../components/clients.js";
-import { numberColumn } from "../components/columns.js";
+import { numberColumn, textColumn, wide } from "../components/columns.js";
 import {
   badge,
   bars,
@@ -114,6 +114,22 @@ async function publishersCard({ vhost, name, publishers: total = 0 }) {
   ]);
 }
 
+/** @type {Column<Api.Holder>[]} */
+const HOLDER_COLUMNS = [
+  { title: "Consumer", key: "consumer_tag", cell: ({ consumer_tag: tag }) => tag ?? "Others, such as basic.get" },
+  wide(CLIENT),
+  numberColumn("Messages", "messages_unacknowledged"),
+  numberColumn("Held for", "oldest_unacknowledged_age", age),
+  textColumn("Oldest message", "oldest_message"),
+];
+
+/** @param {Api.Queue} queue */
+async function holdersCard({ vhost, name }) {
+  /** @type {Api.Holder[]} */
+  const holders = await get(path`queues/${vhost}/${name}/unacknowledged`);
+  return when(holders.length, card("Unacknowledged messages", table("holders", holders, HOLDER_COLUMNS)));
+}
+
 /** @type {Page} */
 export const queuePage = async (vhost, name) => {
   const charts = new Charts("queue");
@@ -124,8 +140,9 @@ export const queuePage = async (vhost, name) => {
     getCached(`${resource}/bindings`),
     get(path`attention/${vhost}/${name}`).catch(() => null),
   ]);
-  const [jobs, publishers, replicas] = await Promise.all([
+  const [jobs, holders, publishers, replicas] = await Promise.all([
     isWorkQueue(queue) ? part("Jobs", jobsCard(queue)) : null,
+    queue.messages_unacknowledged && !queue.exclusive ? part("Unacknowledged messages", holdersCard(queue)) : null,
     part("Publishers", publishersCard(queue)),
     queue.members ? replicasCard(queue) : null,
   ]);
@@ -152,6 +169,7 @@ export const queuePage = async (vhost, name) => {
       charts.card("rates", queue.message_stats),
     ),
     consumersCard(queue.consumer_details),
+    holders,
     sideBySide(publishers, dropsCard(queue)),
     sideBySide(detailsCard(queue), lanesCard(queue)),
     flowCards(["From exchanges", queue.incoming, "publish"], ["To channels", queue.deliveries, "deliver_get"]),

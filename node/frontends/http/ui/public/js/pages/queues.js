@@ -20,8 +20,9 @@ function placement({ node, leader, members = [], online = members }) {
   return [
     leader ?? node,
     " ",
-    when(followers.length, badge(`${followers.length + 1} replicas`, "", followers.join(", "))),
-    when(offline.length, badge(`${offline.length} down`, "bad", offline.join(", "))),
+    offline.length
+      ? badge(`${members.length - offline.length} of ${members.length} up`, "bad", `Down: ${offline.join(", ")}`)
+      : when(followers.length, badge(`${members.length} replicas`, "", followers.join(", "))),
   ];
 }
 
@@ -46,11 +47,11 @@ const COLUMNS = [
   numberColumn("Ready", "messages_ready"),
   numberColumn("Unacked", "messages_unacknowledged"),
   optional(numberColumn("Total", "messages")),
-  optional(numberColumn("Size", "message_bytes", bytes)),
+  wide(numberColumn("Size", "message_bytes", bytes)),
   optional(numberColumn("Dropped", "messages_dropped")),
   wide(rateColumn("In", "publish")),
   wide(rateColumn("Out", "deliver_get")),
-  optional(rateColumn("Ack", "ack")),
+  wide(rateColumn("Ack", "ack")),
 ];
 
 /** @param {string} initialType Empty for the virtual host's default. */
