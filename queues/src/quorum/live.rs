@@ -7,47 +7,22 @@ use std::ops::RangeInclusive;
 
 use warren_proto::ids::Reference;
 
+use super::messages::PackedFifo;
 use super::state::Queue;
 
 impl Queue {
     /// The log indexes whose entries hold a message that is still in the queue: ascending, disjoint, not adjacent.
     pub fn live(&self) -> Vec<RangeInclusive<u64>> {
-        let mut scattered: Vec<u64> = self.outside_fifos().map(|(reference, _)| reference.index()).collect();
-        scattered.sort_unstable();
-        let mut live = ranges(scattered.into_iter().map(|index| index..=index));
-        for (_, lane) in self.messages.lanes().iter() {
-            let lane = ranges(lane.iter().map(|m| m.reference.index()).map(|index| index..=index));
-            live = merge(live, lane);
-        }
-        live
+        live_entries(self.outside_fifos(), self.messages.lanes().iter().map(|(_, lane)| lane))
     }
 
     /// The reference and body size of each message that is still in the queue, in the order of the log.
     pub fn live_messages(&self) -> impl Iterator<Item = (Reference, u32)> + '_ {
-        let mut scattered: Vec<_> = self.outside_fifos().collect();
-        scattered.sort_unstable();
-
-        // The FIFOs are in order already, and too long to be copied.
-        let mut sources: Vec<Box<dyn Iterator<Item = (Reference, u32)>>> = vec![Box::new(scattered.into_iter())];
-        for (_, lane) in self.messages.lanes().iter() {
-            sources.push(Box::new(lane.iter().map(|m| (m.reference, m.size))));
-        }
-
-        let heads = sources.iter_mut().enumerate().filter_map(|(at, source)| Some(Reverse((source.next()?, at))));
-        let mut heads: BinaryHeap<_> = heads.collect();
-        std::iter::from_fn(move || {
-            let mut head = heads.peek_mut()?;
-            let Reverse((message, at)) = *head;
-            match sources[at].next() {
-                Some(next) => *head = Reverse((next, at)),
-                None => _ = PeekMut::pop(head),
-            }
-            Some(message)
-        })
+        live_messages(self.outside_fifos(), self.messages.lanes().iter().map(|(_, lane)| lane))
     }
 
     /// The reference and body size of each message that is in no lane's FIFO.
-    fn outside_fifos(&self) -> impl Iterator<Item = (Reference, u32)> + '_ {
+    pub(super) fn outside_fifos(&self) -> impl Iterator<Item = (Reference, u32)> + '_ {
         let returned = self.messages.returns().iter().chain(self.messages.delayed().values());
         let dead = self.dlx.iter().map(|(_, m)| m);
         let held = self.consumers.iter().flat_map(|consumer| consumer.held.iter()).map(|(_, m)| m);
@@ -56,6 +31,48 @@ impl Queue {
         let others = returned.chain(dead).chain(held).chain(admitted).map(|m| (m.reference, m.size));
         others.chain(gated.map(|pending| (pending.reference, pending.size))).chain(self.outbox_messages())
     }
+}
+
+/// [`Queue::live`] for the messages of some FIFOs, and those outside them.
+pub(super) fn live_entries<'a>(
+    outside: impl Iterator<Item = (Reference, u32)>,
+    fifos: impl Iterator<Item = &'a PackedFifo>,
+) -> Vec<RangeInclusive<u64>> {
+    let mut scattered: Vec<u64> = outside.map(|(reference, _)| reference.index()).collect();
+    scattered.sort_unstable();
+    let mut live = ranges(scattered.into_iter().map(|index| index..=index));
+    for fifo in fifos {
+        let indexes = fifo.outlines().map(|(reference, ..)| reference.index());
+        live = merge(live, ranges(indexes.map(|index| index..=index)));
+    }
+    live
+}
+
+/// [`Queue::live_messages`] for the same.
+pub(super) fn live_messages<'a>(
+    outside: impl Iterator<Item = (Reference, u32)>,
+    fifos: impl Iterator<Item = &'a PackedFifo>,
+) -> impl Iterator<Item = (Reference, u32)> {
+    let mut scattered: Vec<_> = outside.collect();
+    scattered.sort_unstable();
+
+    // The FIFOs are in order already, and too long to be copied.
+    let mut sources: Vec<Box<dyn Iterator<Item = (Reference, u32)> + 'a>> = vec![Box::new(scattered.into_iter())];
+    for fifo in fifos {
+        sources.push(Box::new(fifo.outlines().map(|(reference, size, _)| (reference, size))));
+    }
+
+    let heads = sources.iter_mut().enumerate().filter_map(|(at, source)| Some(Reverse((source.next()?, at))));
+    let mut heads: BinaryHeap<_> = heads.collect();
+    std::iter::from_fn(move || {
+        let mut head = heads.peek_mut()?;
+        let Reverse((message, at)) = *head;
+        match sources[at].next() {
+            Some(next) => *head = Reverse((next, at)),
+            None => _ = PeekMut::pop(head),
+        }
+        Some(message)
+    })
 }
 
 /// Ascending ranges, joined where they touch.

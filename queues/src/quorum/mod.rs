@@ -24,6 +24,7 @@ mod dlx;
 mod effects;
 mod encoder;
 mod enqueue;
+mod frozen;
 mod handling;
 mod handover;
 mod invariants;
@@ -53,6 +54,7 @@ pub use command::{Attach, Attributes, Command, Enqueue, Mode, Modify, Request, T
 pub use config::{Config, DeadLetter, DeadLetterStrategy, DelayedRetry, Overflow, PriorityMode, RetryOn};
 pub use effects::{CreditReply, DeadReason, Delivered, Effect, Effects, TimerKey};
 pub use encoder::{EncodeError, Encoder};
+pub use frozen::FrozenQueue;
 pub use handling::{Deduplication, Features, Handling, Key, Operation};
 pub use messages::Annotations;
 pub(crate) use messages::Keys;

@@ -70,7 +70,12 @@ const MAX_MSG_ID: u64 = 1 << 62;
 impl Queue {
     /// The state without bodies.
     pub fn encode_state(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(256 + 4 * self.messages.ready() as usize);
+        let out = Vec::with_capacity(256 + 4 * self.messages.ready() as usize);
+        self.encode_around_lanes(out, |out| put_lanes(out, self.messages.lanes().iter()))
+    }
+
+    /// Appends the state to `out`, but leaves the lanes' FIFOs to `at_lanes`.
+    pub(super) fn encode_around_lanes(&self, mut out: Vec<u8>, at_lanes: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
         if let Some(last) = self.moves.last {
             out.put_u8(FORMAT_MOVES);
             put_varint(&mut out, last.0);
@@ -109,10 +114,7 @@ impl Queue {
         let lanes = self.messages.lanes();
         out.put_u8(lanes.turn());
         put_varint(&mut out, lanes.iter().count() as u64);
-        for (priority, lane) in lanes.iter() {
-            out.put_u8(priority);
-            put_lane(&mut out, lane);
-        }
+        at_lanes(&mut out);
 
         put_varint(&mut out, self.messages.returns().len() as u64);
         let mut last = 0;
@@ -332,6 +334,13 @@ fn known_session(r: &mut Reader<'_>) -> Result<Session, DecodeError> {
 
 const WITH_CARRIED: u64 = 1;
 const WITH_EXPIRY: u64 = 2;
+
+pub(super) fn put_lanes<'a>(out: &mut Vec<u8>, lanes: impl Iterator<Item = (u8, &'a PackedFifo)>) {
+    for (priority, lane) in lanes {
+        out.put_u8(priority);
+        put_lane(out, lane);
+    }
+}
 
 fn put_lane(out: &mut Vec<u8>, lane: &PackedFifo) {
     put_varint(out, lane.len() as u64);

@@ -4,9 +4,13 @@
 //! A chunk ends after 256 messages, or where a distance does not fit. What few messages have (failed deliveries carried
 //! over from another queue) is in a side list that most chunks leave empty; so is the column of expiry times, 6 bytes
 //! each.
+//!
+//! Clones share their chunks, and whoever changes a shared chunk copies it first. Only the two ends of a backlog change,
+//! so a [checkpoint](crate::quorum::FrozenQueue) takes next to no time or memory.
 
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::sync::Arc;
 
 use warren_proto::ids::Reference;
 
@@ -21,7 +25,7 @@ struct Slot {
     size: u32,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 struct Chunk {
     base: u64,
     slots: Vec<Slot>,
@@ -65,9 +69,9 @@ impl Chunk {
 }
 
 /// The FIFO.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 pub(in crate::quorum) struct PackedFifo {
-    chunks: VecDeque<Chunk>,
+    chunks: VecDeque<Arc<Chunk>>,
     /// Position of the first message in the first chunk.
     head: usize,
     len: usize,
@@ -84,7 +88,7 @@ impl PackedFifo {
     pub fn push(&mut self, reference: Reference, size: u32, carried: u32, expiry: When) {
         let delta = match self.chunks.back_mut() {
             Some(chunk) if chunk.slots.is_empty() => {
-                chunk.base = reference.0;
+                Arc::make_mut(chunk).base = reference.0;
                 Some(0)
             }
             Some(chunk) if chunk.slots.len() < CHUNK => {
@@ -98,7 +102,7 @@ impl PackedFifo {
         });
 
         if let Some(chunk) = self.chunks.back_mut() {
-            chunk.push(Slot { delta, size }, carried, expiry);
+            Arc::make_mut(chunk).push(Slot { delta, size }, carried, expiry);
             self.len += 1;
         }
     }
@@ -111,7 +115,7 @@ impl PackedFifo {
             // messages that are far apart in the log get chunks of their own.
             slots.reserve_exact(CHUNK);
         }
-        self.chunks.push_back(Chunk { base, slots, carried: Vec::new(), expiries: Vec::new() });
+        self.chunks.push_back(Arc::new(Chunk { base, slots, carried: Vec::new(), expiries: Vec::new() }));
     }
 
     /// The oldest message's reference.
@@ -137,8 +141,8 @@ impl PackedFifo {
             self.head = 0;
             if only {
                 // The only chunk is used over and over while the queue is kept short.
-                chunk.clear();
-            } else if let Some(mut chunk) = self.chunks.pop_front()
+                Arc::make_mut(chunk).clear();
+            } else if let Some(mut chunk) = self.chunks.pop_front().and_then(Arc::into_inner)
                 && chunk.slots.capacity() >= CHUNK
             {
                 chunk.slots.clear();
@@ -190,7 +194,7 @@ impl PackedFifo {
             }
             match kept.slots.is_empty() {
                 true => drop(self.chunks.remove(at)),
-                false => self.chunks[at] = kept,
+                false => self.chunks[at] = Arc::new(kept),
             }
         }
         self.len -= deleted.len() - before;
@@ -208,11 +212,12 @@ impl PackedFifo {
     /// Bytes of memory taken.
     pub fn memory(&self) -> usize {
         let chunks = self.chunks.iter().map(|c| {
-            c.slots.capacity() * size_of::<Slot>()
+            size_of::<Chunk>()
+                + c.slots.capacity() * size_of::<Slot>()
                 + c.carried.capacity() * 8
                 + c.expiries.capacity() * size_of::<When>()
         });
-        chunks.sum::<usize>() + self.chunks.capacity() * size_of::<Chunk>()
+        chunks.sum::<usize>() + self.chunks.capacity() * size_of::<Arc<Chunk>>()
     }
 }
 
@@ -246,6 +251,19 @@ mod tests {
             fifo.push(Reference::new(1 + i / 100, (i % 100) as u16), 12, 0, When::at(1_900_000_000_000 + i));
         }
         assert!(fifo.memory() < 17_500_000, "{}", fifo.memory());
+    }
+
+    #[test]
+    fn a_clone_shares_the_middle_and_sees_no_change_at_the_ends() {
+        let mut fifo = PackedFifo::default();
+        (0..1000).for_each(|i| fifo.push(Reference(i), 12, 0, When::NEVER));
+        let frozen = fifo.clone();
+
+        fifo.push(Reference(1000), 12, 0, When::NEVER);
+        let shared = fifo.chunks.iter().zip(&frozen.chunks).map(|(own, other)| Arc::ptr_eq(own, other));
+        assert!(shared.eq([true, true, true, false]));
+        while fifo.pop().is_some() {}
+        assert!(frozen.iter().map(|message| message.reference.0).eq(0..1000));
     }
 
     proptest::proptest! {

@@ -224,6 +224,28 @@ proptest! {
     }
 
     #[test]
+    fn a_frozen_queue_stays_as_the_machine_was(history in history(60)) {
+        let mut member = Member::with(MV1, history.config.clone());
+        let mut model = Model::new(history.config.clone());
+        let mut taken = Vec::new();
+        for (i, (op, pause)) in history.ops.iter().enumerate() {
+            let command = command(op, &model, member.ts_ms + pause);
+            member.version = history.version_at(i);
+            member.ts_ms += pause;
+            if command.min_version() <= member.version {
+                member.apply(command.clone());
+                model.apply(&member.meta(), &command);
+                let queue = &member.queue;
+                taken.push((queue.freeze(), (queue.encode_state(), queue.live(), Vec::from_iter(queue.live_messages()))));
+            }
+        }
+
+        for (frozen, expected) in taken {
+            assert_eq!((frozen.encode_state(), frozen.live(), Vec::from_iter(frozen.live_messages())), expected);
+        }
+    }
+
+    #[test]
     fn a_restored_machine_goes_on_as_the_first_one_does(history in history(100), restore in vec(any::<bool>(), 100)) {
         let mut straight = Member::with(MV1, history.config.clone());
         let mut restored = Member::with(MV1, history.config.clone());
