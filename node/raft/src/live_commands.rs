@@ -11,7 +11,7 @@ const RUNS_PER_MARK: usize = 64;
 /// A set of commands, with a lower bound of their sizes. An entry without a command in the set is to be kept whole.
 ///
 /// It stays in memory beside a backlog of any length, so it is packed: about five bytes for each run of neighbours.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 pub struct LiveCommands {
     /// For each run, as varints: its index less that of the run before, its first and last position, and its bytes.
     packed: Vec<u8>,

@@ -109,23 +109,23 @@ pub enum State {
     Frozen(Frozen),
 }
 
-/// State that is yet to be encoded.
+/// State that is yet to be encoded, as its bytes or as a whole [`Checkpoint`].
 #[derive(Clone)]
-pub struct Frozen(Arc<dyn Fn() -> Bytes + Send + Sync>);
+pub struct Frozen<T = Bytes>(Arc<dyn Fn() -> T + Send + Sync>);
 
-impl Frozen {
-    /// Wraps an encoder, which must return the same bytes on every call.
-    pub fn new(encode: impl Fn() -> Bytes + Send + Sync + 'static) -> Self {
+impl<T> Frozen<T> {
+    /// Wraps an encoder, which must return the same on every call.
+    pub fn new(encode: impl Fn() -> T + Send + Sync + 'static) -> Self {
         Frozen(Arc::new(encode))
     }
 
-    /// Its bytes.
-    pub fn encode(&self) -> Bytes {
+    /// Runs the encoder.
+    pub fn encode(&self) -> T {
         (self.0)()
     }
 }
 
-impl fmt::Debug for Frozen {
+impl<T> fmt::Debug for Frozen<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Frozen")
     }
@@ -153,6 +153,22 @@ pub struct MachineSnapshot {
     pub state: State,
     /// Log indexes that hold a message still in the state: ascending, disjoint, inclusive ranges.
     pub live: Vec<RangeInclusive<u64>>,
+}
+
+/// All that a host keeps of a machine at one index.
+#[derive(Debug, Clone)]
+pub struct Checkpoint {
+    pub(crate) state: Bytes,
+    pub(crate) state_crc: u32,
+    pub(crate) live: Vec<RangeInclusive<u64>>,
+    pub(crate) live_commands: LiveCommands,
+}
+
+impl Checkpoint {
+    /// The parts are as in [`MachineSnapshot`] and [`StateMachine::live_commands`]. It reads all of `state`.
+    pub fn new(state: Bytes, live: Vec<RangeInclusive<u64>>, live_commands: LiveCommands) -> Self {
+        Checkpoint { state_crc: crc32c::crc32c(&state), state, live, live_commands }
+    }
 }
 
 /// The stored state cannot be read by this binary.
@@ -261,6 +277,12 @@ pub trait StateMachine: Send + 'static {
 
     /// The state now. Resets [`reclaimable_bytes`](Self::reclaimable_bytes).
     fn snapshot(&mut self) -> MachineSnapshot;
+
+    /// Takes the place of [`snapshot`](Self::snapshot) and [`live_commands`](Self::live_commands) if even listing what
+    /// is live would hold up the other groups of the shard. Another thread then does all of it.
+    fn freeze(&mut self) -> Option<Frozen<Checkpoint>> {
+        None
+    }
 
     /// The commands that this state or any later one may read, of the entries applied so far. Asked right after
     /// [`snapshot`](Self::snapshot) and [`restore`](Self::restore). By default all live entries stay whole.

@@ -1,6 +1,7 @@
 //! A quorum queue's member on this node: the queue machine, and what its leader does about the machine's effects.
 
 mod apply;
+mod checkpoint;
 mod copy;
 mod delivery;
 mod effects;
@@ -24,7 +25,9 @@ use warren_proto::ids::{GroupId, MachineVersion, NodeId, SessionRef};
 use warren_queues::outbox::SourceName;
 use warren_queues::quorum::{ClassicRules, Command, Config, Effects, Features, MV1, PriorityMode, Queue, TimerKey};
 use warren_raft::live_commands::LiveCommands;
-use warren_raft::machine::{Applied, GroupCx, MachineSnapshot, Refusal, RestoreError, Role, StateMachine};
+use warren_raft::machine::{
+    Applied, Checkpoint, Frozen, GroupCx, MachineSnapshot, Refusal, RestoreError, Role, StateMachine,
+};
 
 use self::requests::not_leader;
 use crate::dead_letter::DeadLetters;
@@ -434,14 +437,11 @@ impl StateMachine for QuorumMachine {
     }
 
     fn snapshot(&mut self) -> MachineSnapshot {
-        self.force_snapshot = false;
-        let kept = self.pinned_bytes.saturating_add(self.queue.reclaimable_bytes());
-        self.pinned_bytes = if self.pins.is_empty() { 0 } else { kept };
-        self.unpinned_bytes = 0;
-        self.queue.reset_reclaimable_bytes();
+        self.take_snapshot()
+    }
 
-        let live = self.pins.add_to(self.queue.live());
-        MachineSnapshot { state: self.queue.encode_state().into(), live }
+    fn freeze(&mut self) -> Option<Frozen<Checkpoint>> {
+        self.freeze_backlog()
     }
 
     fn live_commands(&self) -> LiveCommands {

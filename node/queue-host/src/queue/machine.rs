@@ -8,7 +8,9 @@ use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{MachineVersion, NodeId};
 use warren_proto::table::{FieldTable, FieldValue};
 use warren_raft::live_commands::LiveCommands;
-use warren_raft::machine::{Applied, GroupCx, MachineSnapshot, Refusal, RestoreError, StateMachine};
+use warren_raft::machine::{
+    Applied, Checkpoint, Frozen, GroupCx, MachineSnapshot, Refusal, RestoreError, StateMachine,
+};
 
 use super::group::{GroupContext, GroupRequest, HandoverRequest, OutboxRequest, QuorumMachine};
 use super::protocol::{Delivery, QueueStats};
@@ -182,6 +184,10 @@ impl StateMachine for GroupMachine {
 
     fn snapshot(&mut self) -> MachineSnapshot {
         forward!(self.snapshot())
+    }
+
+    fn freeze(&mut self) -> Option<Frozen<Checkpoint>> {
+        forward!(self.freeze())
     }
 
     fn restore(

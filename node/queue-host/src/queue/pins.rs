@@ -68,27 +68,31 @@ impl Pins {
             return live;
         }
 
-        let mut all = live;
-        all.extend(pinned.entries.keys().map(|index| *index..=*index));
+        let mut all: Vec<_> = pinned.entries.keys().map(|index| *index..=*index).collect();
         for scanned in pinned.ranges.iter().filter_map(Weak::upgrade) {
             scanned.in_snapshot.store(true, Ordering::Relaxed);
             all.extend_from_slice(&scanned.ranges);
         }
         drop(pinned);
-
-        // A snapshot takes ranges that neither overlap nor touch.
-        all.sort_unstable_by_key(|range| *range.start());
-        let mut joined: Vec<RangeInclusive<u64>> = Vec::with_capacity(all.len());
-        for range in all {
-            match joined.last_mut() {
-                Some(last) if *range.start() <= last.end().saturating_add(1) => {
-                    *last = *last.start()..=*range.end().max(last.end());
-                }
-                _ => joined.push(range),
-            }
-        }
-        joined
+        union(live, &all)
     }
+}
+
+/// The union of ranges in any order, as a snapshot takes it: ascending ranges that neither overlap nor touch.
+pub(super) fn union(mut all: Vec<RangeInclusive<u64>>, more: &[RangeInclusive<u64>]) -> Vec<RangeInclusive<u64>> {
+    all.extend_from_slice(more);
+    all.sort_unstable_by_key(|range| *range.start());
+
+    let mut joined: Vec<RangeInclusive<u64>> = Vec::with_capacity(all.len());
+    for range in all {
+        match joined.last_mut() {
+            Some(last) if *range.start() <= last.end().saturating_add(1) => {
+                *last = *last.start()..=*range.end().max(last.end());
+            }
+            _ => joined.push(range),
+        }
+    }
+    joined
 }
 
 impl Drop for Pinned {

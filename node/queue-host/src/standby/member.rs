@@ -16,7 +16,7 @@ use warren_proto::table::{FieldTable, FieldValue};
 use warren_queues::stream::Operation;
 use warren_raft::live_commands::LiveCommands;
 use warren_raft::machine::{
-    Applied, Frozen, GroupCx, MachineSnapshot, Refusal, RestoreError, Role, State, StateMachine,
+    Applied, Checkpoint, Frozen, GroupCx, MachineSnapshot, Refusal, RestoreError, Role, State, StateMachine,
 };
 
 use super::StandbyContext;
@@ -362,6 +362,11 @@ impl<M: Content> StateMachine for Member<M> {
             State::Frozen(state) => State::Frozen(Frozen::new(move || prefixed(state.encode()))),
         };
         MachineSnapshot { state, live }
+    }
+
+    fn freeze(&mut self) -> Option<Frozen<Checkpoint>> {
+        // A copy's index map is trimmed by the list of live entries, so it needs that list on the shard.
+        if self.copy.is_some() { None } else { self.machine.freeze() }
     }
 
     fn live_commands(&self) -> LiveCommands {

@@ -8,7 +8,7 @@ use warren_proto::peer::RaftMessage;
 
 use super::read_quota::ReadQuota;
 use crate::log_store::{Entry, Membership, SnapshotMeta, Write};
-use crate::machine::{Frozen, Role};
+use crate::machine::{Checkpoint, Frozen, Role};
 
 /// Traffic classes between nodes, so that small things never wait behind big ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -110,7 +110,7 @@ pub enum Work {
         /// The snapshot.
         number: u64,
         /// Its state.
-        state: Frozen,
+        state: Frozen<Checkpoint>,
     },
 }
 
@@ -135,8 +135,8 @@ pub enum WorkDone {
     Entries(Vec<Option<Entry>>),
     /// Entries from the leader are staged.
     Staged,
-    /// The state of a snapshot.
-    Encoded(Bytes),
+    /// A snapshot that was taken here.
+    Encoded(Checkpoint),
     /// The store failed.
     Failed(String),
 }

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use warren_proto::ids::GroupId;
 
 use super::config::{DriverConfig, mix};
@@ -11,7 +10,7 @@ use super::output::Work;
 use super::shared::Shared;
 use crate::live_commands::LiveCommands;
 use crate::log_store::{SnapshotMeta, Write};
-use crate::machine::{State, StateMachine};
+use crate::machine::{Checkpoint, Frozen, MachineSnapshot, State, StateMachine};
 
 /// Bytes of state for which a group waits a millisecond longer between two snapshots.
 const STATE_PER_MS: u64 = 1024;
@@ -41,13 +40,44 @@ pub(crate) struct Snapshots {
     state_len: u64,
     /// Whether the newest snapshot was encoded on another thread, which may have to sync files for it.
     costly: bool,
-    /// The number and metadata of the snapshot that is being encoded. Its length and checksum are not set yet.
+    /// The number and metadata of the snapshot that is being encoded. What comes from its checkpoint is not
+    /// set yet.
     encoding: Option<(u64, SnapshotMeta)>,
     /// The snapshot that is being written, with the number of its write.
     writing: Option<(u64, Arc<SnapshotMeta>)>,
     /// The commands that the pending snapshot needs. The store gets them only once that snapshot is durable, because
     /// until then a restart would begin at the previous snapshot, which may need others.
     live_commands: LiveCommands,
+}
+
+/// A snapshot as the machine has handed it over.
+enum Taken {
+    Ready(Checkpoint),
+    Frozen(Frozen<Checkpoint>),
+}
+
+impl Taken {
+    fn of(machine: &mut impl StateMachine) -> Self {
+        if let Some(frozen) = machine.freeze() {
+            return Taken::Frozen(frozen);
+        }
+
+        let MachineSnapshot { state, live } = machine.snapshot();
+        let commands = machine.live_commands();
+        match state {
+            State::Encoded(state) => Taken::Ready(Checkpoint::new(state, live, commands)),
+            State::Frozen(state) => {
+                Taken::Frozen(Frozen::new(move || Checkpoint::new(state.encode(), live.clone(), commands.clone())))
+            }
+        }
+    }
+
+    fn encode(self) -> Checkpoint {
+        match self {
+            Taken::Ready(checkpoint) => checkpoint,
+            Taken::Frozen(frozen) => frozen.encode(),
+        }
+    }
 }
 
 impl Snapshots {
@@ -139,8 +169,8 @@ impl<M: StateMachine> Group<M> {
         }
 
         match self.take_snapshot(shared) {
-            (number, State::Encoded(state)) => self.write_snapshot(number, state, shared),
-            (number, State::Frozen(state)) => shared.work.push(Work::Encode { group: self.id, number, state }),
+            (number, Taken::Ready(checkpoint)) => self.write_snapshot(number, checkpoint, shared),
+            (number, Taken::Frozen(state)) => shared.work.push(Work::Encode { group: self.id, number, state }),
         }
     }
 
@@ -150,43 +180,47 @@ impl<M: StateMachine> Group<M> {
     }
 
     /// The machine's state as it is now, and its number.
-    fn take_snapshot(&mut self, shared: &Shared) -> (u64, State) {
+    fn take_snapshot(&mut self, shared: &Shared) -> (u64, Taken) {
         let applied = self.state.applied;
-        let snapshot = self.state.machine.snapshot();
-        debug_assert!(snapshot.live.iter().all(|r| r.start() <= r.end() && *r.end() <= applied));
-        shared.cache.release(self.id, snapshot.live.first().map_or(applied + 1, |live| *live.start()));
+        let snapshot = Taken::of(&mut self.state.machine);
         let meta = SnapshotMeta {
             index: applied,
             term: self.state.applied_term,
             membership: self.state.membership.clone(),
             version: self.state.version,
-            live: snapshot.live,
+            live: Vec::new(),
             state_len: 0,
             state_crc: 0,
             time_ms: self.state.last_ts,
         };
 
-        self.snapshots.live_commands = self.state.machine.live_commands();
         self.snapshots.taken += 1;
-        self.snapshots.costly = matches!(snapshot.state, State::Frozen(_));
+        self.snapshots.costly = matches!(snapshot, Taken::Frozen(_));
         self.snapshots.encoding = Some((self.snapshots.taken, meta));
         self.snapshots.replayed = 0;
         self.snapshots.last_ms = shared.now_ms;
         self.snapshots.at = applied;
         self.snapshots.draw_threshold(&shared.config, self.id);
-        (self.snapshots.taken, snapshot.state)
+        (self.snapshots.taken, snapshot)
     }
 
-    /// Writes the encoded state of the snapshot with this number, unless one from the leader has replaced it or is
+    /// Writes the checkpoint of the snapshot with this number, unless one from the leader has replaced it or is
     /// about to.
-    pub fn write_snapshot(&mut self, number: u64, state: Bytes, shared: &mut Shared) {
+    pub fn write_snapshot(&mut self, number: u64, checkpoint: Checkpoint, shared: &mut Shared) {
         let Some((_, mut meta)) = self.snapshots.encoding.take_if(|(taken, _)| *taken == number) else { return };
         if self.stop.is_some() || self.installing.is_some() {
             return;
         }
+
+        let Checkpoint { state, state_crc, live, live_commands } = checkpoint;
+        debug_assert!(live.iter().all(|r| r.start() <= r.end() && *r.end() <= meta.index));
+        shared.cache.release(self.id, live.first().map_or(meta.index + 1, |live| *live.start()));
+        meta.live = live;
         meta.state_len = state.len() as u64;
-        meta.state_crc = crc32c::crc32c(&state);
+        meta.state_crc = state_crc;
+        self.snapshots.live_commands = live_commands;
         self.snapshots.state_len = meta.state_len;
+
         crate::failpoint!("snap.write");
         let write = shared.write(self.id, Write::Snapshot(self.id, meta.clone(), state));
         shared.counters.snapshots_written += 1;

@@ -5,7 +5,7 @@ use warren_proto::ids::{MachineVersion, Reference};
 use warren_queues::quorum::{Decoder, Meta, Operation, Queue};
 use warren_raft::machine::{Applied, GroupCx, StateMachine};
 
-use super::{MIN_MESSAGE_OVERHEAD, QuorumMachine};
+use super::QuorumMachine;
 use crate::queue::machine::MemberRequest;
 use crate::queue::protocol::ToQueue;
 use crate::standby::{Backlog, Comparison, Content, Image, Kept};
@@ -102,13 +102,7 @@ impl Content for QuorumMachine {
     }
 
     fn live_references(&self) -> impl Iterator<Item = (Reference, u64)> {
-        // A pin does not say which messages are still to be read, so its entries are not listed, and stay whole.
-        let mut pinned = self.pins.add_to(Vec::new()).into_iter().peekable();
-        let unpinned = self.queue.live_messages().filter(move |(reference, _)| {
-            while pinned.next_if(|range| *range.end() < reference.index()).is_some() {}
-            pinned.peek().is_none_or(|range| reference.index() < *range.start())
-        });
-        unpinned.map(|(reference, size)| (reference, u64::from(size) + MIN_MESSAGE_OVERHEAD))
+        super::checkpoint::unpinned(self.queue.live_messages(), self.pins.add_to(Vec::new()))
     }
 }
 
