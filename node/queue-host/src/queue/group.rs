@@ -6,6 +6,7 @@ mod copy;
 mod delivery;
 mod effects;
 mod handling;
+mod headers;
 mod legacy_outbox;
 mod mirror;
 mod outbox;
@@ -208,6 +209,7 @@ pub struct QuorumMachine {
     pinned_bytes: u64,
     /// Takes over `pinned_bytes` once the pins are gone, for the next snapshot to free.
     unpinned_bytes: u64,
+    headers: headers::HeaderBytes,
     outbox: outbox::OutboxLeader,
     legacy: Option<Box<legacy_outbox::LegacyOutbox>>,
     /// What the queue was called, once this node has seen its deletion.
@@ -253,6 +255,7 @@ impl QuorumMachine {
             pins: Pins::default(),
             pinned_bytes: 0,
             unpinned_bytes: 0,
+            headers: Default::default(),
             outbox: Default::default(),
             legacy: None,
             deleted: None,
@@ -433,7 +436,10 @@ impl StateMachine for QuorumMachine {
     }
 
     fn reclaimable_bytes(&self) -> u64 {
-        if self.force_snapshot { u64::MAX } else { self.queue.reclaimable_bytes().saturating_add(self.unpinned_bytes) }
+        if self.force_snapshot {
+            return u64::MAX;
+        }
+        self.queue.reclaimable_bytes().saturating_add(self.headers.reclaimable()).saturating_add(self.unpinned_bytes)
     }
 
     fn snapshot(&mut self) -> MachineSnapshot {
@@ -457,6 +463,7 @@ impl StateMachine for QuorumMachine {
     ) -> Result<(), RestoreError> {
         self.version = version;
         self.queue = Queue::decode_state(state).map_err(RestoreError::new)?;
+        self.headers = headers::HeaderBytes::restored(self.queue.message_count());
         self.keys.set(cx.group, self.queue.gate_counts().keys);
 
         self.fx.clear();

@@ -1,7 +1,7 @@
 //! Applies log entries and replies to the sessions that wait for them.
 
 use warren_proto::ids::{Reference, SessionRef};
-use warren_queues::quorum::{Command, Decoder, Effect, MV4, MV5, Meta, Operation, Reply};
+use warren_queues::quorum::{Command, Decoder, Effect, Enqueue, MV4, MV5, Meta, Operation, Reply};
 use warren_queues::{ConsumerRef, Origin};
 use warren_raft::machine::{Applied, GroupCx, Role};
 
@@ -49,7 +49,7 @@ impl QuorumMachine {
             let reply = match decoder.decode_operation(bytes) {
                 Ok(Operation::Command(command)) => {
                     match &command {
-                        Command::Enqueue(enqueue) => origin = enqueue.origin,
+                        Command::Enqueue(enqueue) => origin = self.note_publish(enqueue),
                         Command::Purge | Command::PurgeOnce { .. } => self.outbox_purged(),
                         Command::Timeout(timer) if entry.live => self.note_timeout(*timer),
                         Command::Remove { consumer: ConsumerRef::Key(key) } if entry.live => self.note_eviction(*key),
@@ -60,8 +60,8 @@ impl QuorumMachine {
                 }
                 Ok(operation) => {
                     origin = match &operation {
-                        Operation::Enqueue(enqueue, _) | Operation::Put(enqueue, ..) => enqueue.origin,
-                        Operation::Stamped(publish) => publish.enqueue.origin,
+                        Operation::Enqueue(enqueue, _) | Operation::Put(enqueue, ..) => self.note_publish(enqueue),
+                        Operation::Stamped(publish) => self.note_publish(&publish.enqueue),
                         _ => None,
                     };
                     self.queue.apply_operation(&meta, operation, &mut self.fx)
@@ -81,6 +81,7 @@ impl QuorumMachine {
                 self.reply(waiting, reply, &mut bodies, cx);
             }
         }
+        self.headers.settle(self.queue.message_count());
 
         if must_reply {
             self.context.totals.add(&before, &self.queue.gate_counts());
@@ -111,6 +112,13 @@ impl QuorumMachine {
         } else {
             self.fx.clear();
         }
+    }
+
+    /// Counts a publish that is about to be applied, and returns who is to be confirmed.
+    #[inline]
+    fn note_publish(&mut self, enqueue: &Enqueue) -> Option<Origin> {
+        self.headers.add(&enqueue.message);
+        enqueue.origin
     }
 
     /// Sends the machine's reply to the session that waits for it.

@@ -34,7 +34,8 @@ impl QuorumMachine {
 
     fn reset_reclaimable(&mut self) {
         self.force_snapshot = false;
-        let kept = self.pinned_bytes.saturating_add(self.queue.reclaimable_bytes());
+        let reclaimable = self.queue.reclaimable_bytes().saturating_add(self.headers.take_reclaimable());
+        let kept = self.pinned_bytes.saturating_add(reclaimable);
         self.pinned_bytes = if self.pins.is_empty() { 0 } else { kept };
         self.unpinned_bytes = 0;
         self.queue.reset_reclaimable_bytes();
