@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use rocksdb::properties::{self, PropName};
 
 use super::RocksStore;
+use super::batch::CHUNK;
 use super::keys::{LOG, META, SNAP};
 use crate::log_store::DiskDemand;
 
@@ -80,7 +81,17 @@ impl RocksStore {
     pub(super) fn read_demand(&self) -> DiskDemand {
         let in_tables = self.sum_of(properties::LIVE_SST_FILES_SIZE, &[LOG]);
         let in_blobs = self.shared.catalog.lock().file_bytes(0..=u32::MAX);
-        DiskDemand { unwritten: self.measure_space(), stored: in_tables + in_blobs }
+        DiskDemand { unwritten: self.measure_space() + self.next_snapshots_bytes(), stored: in_tables + in_blobs }
+    }
+
+    /// What the next snapshots of the long backlogs will write. Draining frees nothing before one of them is on disk.
+    ///
+    /// The table files say nothing of that: they are compressed, and the write-ahead log is not. A backlog can also
+    /// double between two snapshots.
+    fn next_snapshots_bytes(&self) -> u64 {
+        let groups = self.groups.read();
+        let chunks = groups.values().map(|index| u64::from(index.chunks.0)).filter(|chunks| *chunks > 1);
+        2 * chunks.sum::<u64>() * CHUNK as u64
     }
 
     /// Adds up a numeric property of some column families.

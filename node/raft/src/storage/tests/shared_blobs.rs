@@ -261,6 +261,16 @@ fn a_changed_swapped_short_or_missing_file_is_corruption() {
 }
 
 #[test]
+fn a_large_snapshot_counts_towards_the_disk_demand_however_well_it_compresses() {
+    let dir = TempDir::new().unwrap();
+    let store = with_log(&dir);
+    let state = Bytes::from(vec![0; 8 << 20]);
+    store.write(&[Write::Snapshot(G, snapshot(10, 1, vec![1..=10], &state), state.clone())]).unwrap();
+    close_segment(&store);
+    assert!(store.disk_demand().unwritten >= 2 * state.len() as u64);
+}
+
+#[test]
 fn an_entry_that_stays_missing_while_its_group_is_busy_is_corruption() {
     let dir = TempDir::new().unwrap();
     let store = with_log(&dir);
