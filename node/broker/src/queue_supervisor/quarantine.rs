@@ -32,6 +32,23 @@ impl Replicas {
         Ok(files)
     }
 
+    /// Has the replicas replaced that lack message files. An old backlog may never be read, and its replica would
+    /// count as a copy until then. The metadata has to be current.
+    pub(crate) fn replace_incomplete(&self) {
+        let store = &self.quarantine.store;
+        for record in store.incomplete_groups().into_iter().filter_map(|group| self.metadata.queue_of_group(group)) {
+            let queue = &*record.name;
+            let vhost = &*record.vhost;
+            let replicas = record.members.len();
+            tracing::error!(queue, vhost, replicas, "replica lacks messages: a file is missing or too short");
+
+            // The only replica goes on, so that its consumers get what comes before the gap.
+            if replicas > 1 {
+                store.report_incomplete(record.group);
+            }
+        }
+    }
+
     /// Quarantines the members that were replaced while this node was away, and starts their successors.
     pub(crate) async fn set_foreign_aside(&self) {
         let foreign = std::mem::take(&mut *self.quarantine.foreign.lock());

@@ -79,6 +79,7 @@ impl Broker {
 
         classic::report_corruption(&corruption, &broker.metadata, broker.me);
         broker.hosts.streams.report_incomplete(&broker.queues);
+        broker.replicas.replace_incomplete();
         if lost_writes {
             stores::report_lost_writes(&broker.metadata, broker.me);
         }

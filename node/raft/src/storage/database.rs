@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use warren_proto::ids::{GroupId, MemberUid};
 
+use super::values::corrupt;
 use super::{OnCorruption, Quarantined, RocksStore, StoreConfig};
 use crate::log_store::{LogStore, StoreError};
 
@@ -15,6 +16,14 @@ pub trait Database: LogStore {
 
     /// Whether synced writes were found missing when it was opened.
     fn has_lost_writes(&self) -> bool;
+
+    /// The groups that lacked a file of their entries, or its end, when it was opened.
+    fn incomplete_groups(&self) -> Vec<GroupId> {
+        Vec::new()
+    }
+
+    /// Tells the [hook](Self::on_corruption) of one of those, as a read of the missing entries would.
+    fn report_incomplete(&self, _group: GroupId) {}
 
     /// Lets large entries be stored in parts from the time that `allowed` says so.
     fn split_entries_if(&self, allowed: Box<dyn Fn() -> bool + Send + Sync>);
@@ -53,6 +62,14 @@ impl Database for RocksStore {
 
     fn has_lost_writes(&self) -> bool {
         self.has_lost_writes()
+    }
+
+    fn incomplete_groups(&self) -> Vec<GroupId> {
+        self.shared.incomplete.iter().copied().collect()
+    }
+
+    fn report_incomplete(&self, group: GroupId) {
+        let _ = self.report_corruption::<()>(group, Err(corrupt("a blob file is missing or too short")));
     }
 
     fn split_entries_if(&self, allowed: Box<dyn Fn() -> bool + Send + Sync>) {

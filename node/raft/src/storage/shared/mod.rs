@@ -12,6 +12,7 @@ mod catalog;
 mod record;
 mod worker;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -20,6 +21,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use warren_files::stats::SYNCS;
 use warren_proto::batch::Batch;
+use warren_proto::ids::GroupId;
 
 use super::StoreConfig;
 use super::keys::EntryKey;
@@ -82,6 +84,8 @@ pub(super) struct SharedBlobs {
     sync: bool,
     /// Never held during I/O, so that the disk alarm and metrics do not wait for a write.
     pub catalog: Mutex<Catalog>,
+    /// The groups with an alive record in a file that was missing or too short at the start.
+    pub incomplete: BTreeSet<GroupId>,
     /// One for each stripe of a write but the first, which the caller writes itself.
     writers: Vec<Worker<Append>>,
     /// Deleting a file frees its cached pages, which takes too long for the log writer.
@@ -93,17 +97,26 @@ impl SharedBlobs {
     /// the segment that opens now, if a crash lost the batch that was to open it.
     pub fn open(directory: &Path, config: &StoreConfig, alive: Vec<Blob>) -> io::Result<Self> {
         let mut catalog = Catalog::default();
-        alive.into_iter().for_each(|blob| catalog.insert(blob));
+        alive.iter().for_each(|blob| catalog.insert(*blob));
 
+        let mut lengths = BTreeMap::new();
         for file in fs::read_dir(directory)? {
             let file = file?;
             let Some((segment, stripe)) = file.file_name().to_str().and_then(parse_name) else { continue };
             if catalog.close(segment).is_empty() {
                 fs::remove_file(file.path())?;
             } else {
-                catalog.add_file(segment, stripe, file.metadata()?.len());
+                let length = file.metadata()?.len();
+                catalog.add_file(segment, stripe, length);
+                lengths.insert((segment, stripe), length);
             }
         }
+
+        let is_whole = |Blob { key, pointer }: &Blob| {
+            let end = pointer.offset.saturating_add(pointer.record_bytes());
+            lengths.get(&(key.segment, pointer.stripe)).is_some_and(|length| end <= *length)
+        };
+        let incomplete = alive.iter().filter(|blob| !is_whole(blob)).map(|blob| blob.key.group).collect();
 
         let writers =
             (1..config.blob_writers).map(|number| Worker::start(format!("blob-writer-{number}"), Append::run));
@@ -113,6 +126,7 @@ impl SharedBlobs {
             min_entry_bytes: config.min_blob_bytes,
             sync: config.sync,
             catalog: Mutex::new(catalog),
+            incomplete,
             writers: writers.collect::<io::Result<_>>()?,
             deleter: Worker::start("blob-deleter".to_owned(), delete)?,
         })

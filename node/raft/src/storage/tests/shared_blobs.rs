@@ -261,6 +261,21 @@ fn a_changed_swapped_short_or_missing_file_is_corruption() {
 }
 
 #[test]
+fn a_short_or_missing_file_is_noticed_at_the_start() {
+    let dir = TempDir::new().unwrap();
+    close_segment(&with_log(&dir));
+    let incomplete = || Database::incomplete_groups(&*open_shared(&dir, true));
+    assert!(incomplete().is_empty());
+
+    let path = shared::path(dir.path(), 1, 0);
+    let content = fs::read(&path).unwrap();
+    fs::write(&path, &content[..content.len() - 1]).unwrap();
+    assert_eq!(incomplete(), [G]);
+    fs::remove_file(&path).unwrap();
+    assert_eq!(incomplete(), [G]);
+}
+
+#[test]
 fn a_large_snapshot_counts_towards_the_disk_demand_however_well_it_compresses() {
     let dir = TempDir::new().unwrap();
     let store = with_log(&dir);
