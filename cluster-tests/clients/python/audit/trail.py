@@ -125,6 +125,10 @@ def test_every_change_is_recorded_and_routine_has_room_of_its_own(node):
     assert node.history(event="operation.export", vhost="/")
     node.ctl("trace_on")
     assert node.history(event="operation.trace_on", vhost="/")
+    node.api("PUT", "vhosts/%2F", {"protected_from_deletion": True})
+    assert node.history(event="vhost.updated")[0]["details"]["protected_from_deletion"]
+    node.api("PUT", "vhost-limits/%2F/max-bytes", {"value": 1 << 40})
+    assert node.history(event="parameter.set", vhost="/")[0]["details"]["value"] == {"max-bytes": 1 << 40}
     node.api("POST", "queues/%2F/orders/jobs", {"action": "delete", "count": 1, "headers": {"key": "hunter2"}})
     assert node.history(event="operation.start_job")[0]["details"].items() >= {"action": "delete", "count": 1}.items()
 

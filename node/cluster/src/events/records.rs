@@ -207,6 +207,8 @@ fn vhost(vhost: &Vhost) -> FieldTable {
         .with("description", &*vhost.description)
         .with("tags", texts(&vhost.tags))
         .with("tracing", vhost.tracing)
+        .with("default_queue_type", vhost.default_queue_type.as_deref().unwrap_or("undefined"))
+        .with("protected_from_deletion", vhost.protected_from_deletion)
 }
 
 fn queue(queue: &Queue) -> FieldTable {
@@ -262,5 +264,10 @@ fn policy(policy: &Policy, component: &str) -> FieldTable {
 
 /// Without the value: those of shovels and upstreams hold passwords.
 fn parameter(parameter: &Parameter) -> FieldTable {
-    named(&parameter.vhost, &parameter.name).with("component", &*parameter.component)
+    let fields = named(&parameter.vhost, &parameter.name).with("component", &*parameter.component);
+    match &*parameter.component {
+        // These are only numbers, and the virtual host's record does not have all of them.
+        "vhost-limits" => fields.with("value", field_json::table(&parameter.value).unwrap_or_default()),
+        _ => fields,
+    }
 }
