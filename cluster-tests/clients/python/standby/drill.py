@@ -38,3 +38,13 @@ def test_its_links_stay_off_after_a_restart(east: Region, west: Region) -> None:
     west.catch_up()
     assert not west.status()["drill"]
     assert eventually(lambda: west.definitions() == east.definitions(), WAIT)
+
+
+def test_a_drill_becomes_a_failover_after_a_restart(east: Region, west: Region) -> None:
+    west.run("standby", "promote", "--drill")
+    west.run("standby", "promote", says="was in a drill")
+    assert eventually(lambda: shovels(west)["configured"] == "running", WAIT), shovels(west)
+    west.http("GET", "health/checks/is-primary")
+
+    west.run("standby", "follow", east.url(0), east.url(1), "--discard")
+    west.catch_up()

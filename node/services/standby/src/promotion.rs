@@ -19,6 +19,7 @@ const COMPLETION_TIMEOUT: Duration = Duration::from_secs(90);
 const NOT_FENCED: &str = "nothing stops the other cluster from serving: keep clients away from it";
 const IN_DRILL: &str =
     "this is a drill, and nothing is copied until you end it with `warren standby follow URL --discard`";
+const AFTER_DRILL: &str = "this cluster was in a drill: what was consumed, published or deleted in it is not undone";
 /// Objects that one warning names. The others are counted.
 const MAX_NAMED: usize = 10;
 
@@ -55,6 +56,7 @@ pub async fn promote(broker: &Broker, actor: &Actor, force: bool) -> Result<Prom
     actor.require_administrator()?;
     state::fence(broker).await?;
 
+    let was_drill = StandbyDrill::exists(&broker.metadata().tree());
     let vhosts = promoted_vhosts(broker)?;
     let committed = state::update(broker, &|standby| {
         match standby.role() {
@@ -76,6 +78,7 @@ pub async fn promote(broker: &Broker, actor: &Actor, force: bool) -> Result<Prom
     let mut promotion = await_completion(broker, &committed, &vhosts).await?;
     let links = enumerate(&remote_links(broker, &vhosts));
     promotion.warnings.extend(links.map(|links| format!("these now move the live messages of other brokers: {links}")));
+    promotion.warnings.extend(was_drill.then(|| AFTER_DRILL.to_owned()));
     Ok(promotion)
 }
 
