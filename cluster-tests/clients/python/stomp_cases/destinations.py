@@ -27,6 +27,7 @@ def test_topics_and_exchanges_route_to_queues_that_end_with_their_subscriptions(
         client.send(destination, "x")
         got = {(message.headers["subscription"], message.headers["destination"], message.body) for message in (client.get(), client.get())}
         equal(got, {("one", destination, "x"), ("two", destination, "x")})
+        equal({queue["exclusive"] for queue in case.queues().values()}, {True})
         client.call("unsubscribe", "one")
         client.call("unsubscribe", "two")
     becomes(case.queues, {})

@@ -70,9 +70,15 @@ pub fn temporary_queue() -> QueueSpec {
 /// The queue that a frame declares for its destination.
 pub fn queue(destination: &Destination<'_>, headers: &Headers<'_>) -> Result<QueueSpec, Fault> {
     let durable = durable(headers).unwrap_or(matches!(destination, Destination::Queue(_)));
-    let (name, exclusive, auto_delete) = match destination {
+    let (queue_name, exclusive, auto_delete) = match destination {
         Destination::Queue(name) | Destination::ExistingQueue(name) => (name.to_string(), !durable, !durable),
-        Destination::Topic(key) => (subscription_queue(key, headers)?, false, true),
+        Destination::Topic(key) => {
+            // Nobody could declare a random name again. Unless such a queue is exclusive, it outlasts a crash of its node,
+            // and fails every publish to its topic.
+            let is_private =
+                !durable && name(headers, "x-queue-name")?.is_none() && headers.flag("auto-delete") != Some(false);
+            (subscription_queue(key, headers)?, is_private, true)
+        }
         Destination::Exchange { key, .. } => (subscription_queue(key, headers)?, true, true),
     };
     let mut arguments = FieldTable::new();
@@ -88,7 +94,7 @@ pub fn queue(destination: &Destination<'_>, headers: &Headers<'_>) -> Result<Que
     }
     let exclusive = headers.flag("exclusive").unwrap_or(exclusive);
     let auto_delete = headers.flag("auto-delete").unwrap_or(auto_delete);
-    Ok(QueueSpec { name, passive: false, durable, exclusive, auto_delete, nowait: true, arguments })
+    Ok(QueueSpec { name: queue_name, passive: false, durable, exclusive, auto_delete, nowait: true, arguments })
 }
 
 /// The name of the queue of a subscription with this binding key.
