@@ -32,6 +32,9 @@ def test_its_links_stay_off_after_a_restart(east: Region, west: Region) -> None:
     east.publish("incoming", ["real"] * 20)
     east.await_depth("payments", 20)
 
+    east.run("standby", "follow", west.url(), "--discard", status=UNAVAILABLE, says="is in a drill")
+    east.await_depth("payments", 20)
+
     west.run("standby", "follow", east.url(), "--discard", "--vhost", "shop", status=UNAVAILABLE, says="must be named again")
     east.run("ctl", "clear_parameter", "shovel", "intake")
     west.run("standby", "follow", east.url(0), east.url(1), "--discard")

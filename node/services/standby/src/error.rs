@@ -54,6 +54,8 @@ pub enum Error {
     PrimaryLostData,
     #[error("the cluster to follow is a standby itself")]
     Chained,
+    #[error("the cluster to follow is in a drill: end the drill there with follow --discard, or promote it for real")]
+    PrimaryInDrill,
     #[error("the primary has no vhost '{vhost}'")]
     NoSuchVhost { vhost: String },
     #[error("vhost '{vhost}' has data of its own: take a backup, then follow with --discard to replace it")]

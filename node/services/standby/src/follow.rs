@@ -43,6 +43,10 @@ pub async fn follow(broker: &Broker, actor: &Actor, wanted: Follow) -> Result<Ve
     if primary.role() != StandbyRole::Promoted {
         return Err(Error::Chained);
     }
+    // The command that ends a drill, typed on the wrong side, would replace production with the rehearsal.
+    if primary.is_drill {
+        return Err(Error::PrimaryInDrill);
+    }
     let exists = |vhost: &String| primary.vhosts.contains(vhost) || primary.own_vhosts.contains(vhost);
     if let Some(missing) = wanted.vhosts.iter().find(|vhost| !exists(vhost)) {
         return Err(Error::NoSuchVhost { vhost: missing.clone() });

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 use warren_broker::Broker;
 use warren_management::history::Repeats;
-use warren_metastore::records::{Claim, Standby, StandbyOrigin, StandbyRole};
+use warren_metastore::records::{Claim, Standby, StandbyDrill, StandbyOrigin, StandbyRole};
 
 use crate::error::{Error, Result};
 use crate::protocol::{Call, Description, Reply, Request, VERSION};
@@ -92,5 +92,6 @@ fn describe(broker: &Broker, own: Standby, caller: u64) -> Result<Description> {
         own_users: origin.own_users.iter().filter(|name| is_own(Claim::User(name))).cloned().collect(),
         copied_revision: origin::copied_revision(&origin, caller),
         copied_vhosts: if origin.cluster == caller { origin.followed_vhosts.clone() } else { Vec::new() },
+        is_drill: StandbyDrill::exists(view.tree()),
     })
 }

@@ -133,6 +133,9 @@ pub struct Description {
     /// And the virtual hosts that it followed.
     #[prost(string, repeated, tag = "8")]
     pub copied_vhosts: Vec<String>,
+    /// It was promoted for a drill, so its data is a rehearsal's.
+    #[prost(bool, tag = "9")]
+    pub is_drill: bool,
 }
 
 /// The primary's metadata at some moment during the call.
