@@ -295,7 +295,7 @@ impl Call {
                 Err(failure) => return self.failed(&failure),
             };
             for link in status[DOCUMENT]["remote_links"].as_array().into_iter().flatten().filter_map(Value::as_str) {
-                complain!("The {link} will start, and can move another broker's live messages; --drill keeps it off.");
+                complain!("The {link} would start, and can move another broker's live messages; --drill keeps it off.");
             }
         }
         self.ask().await

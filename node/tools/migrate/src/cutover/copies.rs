@@ -27,7 +27,7 @@ fn verdict(copy: &Value, is_counted: bool) -> Verdict {
     let stats = &copy["message_stats"];
     let uses = [&copy["consumers"], &copy["declarations"], &stats["deliver_get"], &stats["get_empty"]];
     if uses.iter().any(|count| count.as_u64() > Some(0)) {
-        return Verdict::Keep("clients have declared or consumed it".to_owned());
+        return Verdict::Keep("clients or the drain have used it".to_owned());
     }
 
     // An auto-delete queue that has had a consumer is gone, so none was missed.
