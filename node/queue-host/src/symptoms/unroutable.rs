@@ -8,12 +8,14 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use warren_env::time::{Instant, wall_ms};
 
+use super::quoted;
+
 /// Exchanges that are remembered. The one with the oldest drop makes room.
 const MAX_EXCHANGES: usize = 256;
 /// Routing keys that are remembered for each, and the bytes of one.
 const MAX_KEYS: usize = 5;
 const MAX_KEY_BYTES: usize = 255;
-/// Shortest intervals between two log lines: about one exchange, and about any.
+/// Intervals between two log lines: about one exchange, and about any.
 const EXCHANGE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -62,11 +64,11 @@ pub struct UnroutablePublishes(Mutex<Table>);
 #[derive(Default)]
 struct Table {
     exchanges: BTreeMap<(Arc<str>, Arc<str>), Entry>,
-    logged_at: Option<Instant>,
 }
 
 struct Entry {
     drops: Unroutable,
+    logged_messages: u64,
     logged_at: Option<Instant>,
 }
 
@@ -79,19 +81,25 @@ impl UnroutablePublishes {
     /// Notes the drops of one batch of publishes.
     pub(crate) fn add(&self, vhost: &Arc<str>, exchange: &Arc<str>, messages: u64, keys: Vec<String>) {
         let batch = Unroutable { messages, last_at_ms: wall_ms(), keys, ..Unroutable::default() };
-        let to_log = self.0.lock().add(vhost, exchange, &batch, Instant::now());
+        self.0.lock().add(vhost, exchange, &batch);
+    }
 
-        // Not a warning: publishing to nobody is what some applications mean to do.
-        if let Some(Unroutable { vhost, exchange, messages, keys, .. }) = to_log {
-            let routing_keys = keys.join(", ");
+    /// Logs the exchanges that have new drops, in turn. It never returns.
+    pub async fn keep_logging(&self) {
+        loop {
+            tokio::time::sleep(LOG_INTERVAL).await;
+            let Some(drops) = self.0.lock().next_to_log(Instant::now()) else { continue };
+
+            // Not a warning: publishing to nobody is what some applications mean to do.
+            let Unroutable { vhost, exchange, messages, keys, .. } = drops;
+            let routing_keys = keys.iter().map(|key| quoted(key.as_bytes())).collect::<Vec<_>>().join(", ");
             tracing::info!(%vhost, %exchange, messages, %routing_keys, "dropped unroutable messages");
         }
     }
 }
 
 impl Table {
-    /// Returns the exchange's drops if a log line is due.
-    fn add(&mut self, vhost: &Arc<str>, exchange: &Arc<str>, batch: &Unroutable, now: Instant) -> Option<Unroutable> {
+    fn add(&mut self, vhost: &Arc<str>, exchange: &Arc<str>, batch: &Unroutable) {
         let key = (Arc::clone(vhost), Arc::clone(exchange));
         if self.exchanges.len() == MAX_EXCHANGES
             && !self.exchanges.contains_key(&key)
@@ -103,16 +111,19 @@ impl Table {
 
         let entry = self.exchanges.entry(key).or_insert_with(|| Entry {
             drops: Unroutable { vhost: vhost.to_string(), exchange: exchange.to_string(), ..Unroutable::default() },
+            logged_messages: 0,
             logged_at: None,
         });
         entry.drops.add(batch);
+    }
 
-        let is_due = |last: Option<Instant>, interval: Duration| last.is_none_or(|last| now >= last + interval);
-        if !is_due(entry.logged_at, EXCHANGE_LOG_INTERVAL) || !is_due(self.logged_at, LOG_INTERVAL) {
-            return None;
-        }
+    /// Of the exchanges for which a log line is due, the one that has had none for longest.
+    fn next_to_log(&mut self, now: Instant) -> Option<Unroutable> {
+        let with_news = self.exchanges.values_mut().filter(|entry| entry.drops.messages > entry.logged_messages);
+        let due = with_news.filter(|entry| entry.logged_at.is_none_or(|last| now >= last + EXCHANGE_LOG_INTERVAL));
+        let entry = due.min_by_key(|entry| entry.logged_at)?;
+        entry.logged_messages = entry.drops.messages;
         entry.logged_at = Some(now);
-        self.logged_at = Some(now);
         Some(entry.drops.clone())
     }
 }
@@ -121,28 +132,35 @@ impl Table {
 mod tests {
     use super::*;
 
-    fn drop_one(table: &mut Table, exchange: &str, key: &str, now: Instant) -> Option<Unroutable> {
+    fn drop_one(table: &mut Table, exchange: &str, key: &str) {
         let batch = Unroutable { messages: 1, keys: vec![key.to_owned()], ..Unroutable::default() };
-        table.add(&"/".into(), &exchange.into(), &batch, now)
+        table.add(&"/".into(), &exchange.into(), &batch);
     }
 
     #[test]
     fn an_exchange_is_logged_once_a_minute_with_its_last_keys() {
         let mut table = Table::default();
         let start = Instant::now();
-        assert!(drop_one(&mut table, "shop", "a", start).is_some());
-        for key in ["b", "c", "d", "e", "f", "c"] {
-            assert_eq!(drop_one(&mut table, "shop", key, start + LOG_INTERVAL), None);
+        drop_one(&mut table, "shop", "a");
+        assert!(table.next_to_log(start).is_some());
+
+        for key in ["b", "c", "d", "e", "f", "c", "g"] {
+            drop_one(&mut table, "shop", key);
         }
-        let logged = drop_one(&mut table, "shop", "g", start + EXCHANGE_LOG_INTERVAL).unwrap();
+        assert_eq!(table.next_to_log(start + LOG_INTERVAL), None);
+        let logged = table.next_to_log(start + EXCHANGE_LOG_INTERVAL).unwrap();
         assert_eq!((logged.messages, logged.keys.concat().as_str()), (8, "defcg"));
+        assert_eq!(table.next_to_log(start + 2 * EXCHANGE_LOG_INTERVAL), None);
     }
 
     #[test]
-    fn a_flood_of_exchanges_fills_neither_the_table_nor_the_log() {
+    fn a_flood_of_exchanges_is_bounded_and_each_that_is_kept_gets_its_line() {
         let mut table = Table::default();
         let now = Instant::now();
-        let lines = (0..1000).filter_map(|number| drop_one(&mut table, &number.to_string(), "k", now)).count();
-        assert_eq!((lines, table.exchanges.len()), (1, MAX_EXCHANGES));
+        for number in 0..1000 {
+            drop_one(&mut table, &number.to_string(), "k");
+        }
+        let lines = std::iter::from_fn(|| table.next_to_log(now)).count();
+        assert_eq!((lines, table.exchanges.len()), (MAX_EXCHANGES, MAX_EXCHANGES));
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::sync::{Mutex, Semaphore};
 use warren_broker::events::{Category, Events, History, Importance};
+use warren_broker::symptoms::UnroutablePublishes;
 use warren_broker::{Broker, Tasks, identity};
 
 use super::store::Store;
@@ -74,6 +75,9 @@ impl Recorder {
         let tasks = Tasks::default();
         tasks.spawn("history of nodes", Arc::clone(broker), nodes::watch);
         tasks.spawn("history of failovers", Arc::clone(broker), failovers::watch);
+        tasks.spawn("log of unroutable publishes", Arc::clone(broker), |broker| async move {
+            broker.stats().totals::<UnroutablePublishes>().keep_logging().await;
+        });
         tasks.spawn("history", Arc::clone(&shared), |shared| async move {
             loop {
                 shared.events.history.added().await;
