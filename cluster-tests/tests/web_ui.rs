@@ -43,6 +43,7 @@ fn be_on_call() {
     assert!(explained.contains("no match: binding 'orders.*' -> queue 'shipping'"), "{explained}");
     let sizes = cluster[0].ctl_rows(&["list_disk_usage"]).unwrap();
     assert!(sizes.iter().any(|queue| queue["name"] == "large-stream"), "{sizes:?}");
+    assert!(!cluster[0].ctl(&["list_unacknowledged", "large-stream"]).status.success());
     let is_logged = || cluster[1].log().contains("dropped unroutable messages").then_some(());
     wait_for("the log line", Duration::from_secs(30), is_logged);
 

@@ -9,6 +9,7 @@ use warren_broker::Broker;
 use warren_broker::operations::Context;
 use warren_broker::queue::protocol::{Body, QueueStats};
 use warren_broker::symptoms::describe;
+use warren_metastore::records::QueueKind;
 use warren_proto::ids::GroupId;
 use warren_proto::message::Message;
 
@@ -41,11 +42,16 @@ pub struct Holder {
 #[warren_env::boxed]
 pub async fn list(process: &dyn Process, caller: &Context, queue: &str) -> Result<Vec<Holder>> {
     let queue = process.broker()?.topology().queue_to_read(caller, queue).await?;
+    if queue.kind == QueueKind::Stream {
+        let reason = "a stream does not know what its readers hold; `list_channels` counts it for each channel";
+        return Err(Error::new(Code::Invalid, reason));
+    }
+
     let key = queue.group.0.to_string();
     let mut report = stats::gather(process, Query::all(Kind::Unacknowledged).only([key.clone()])).await?;
 
     let holders = report.rows.remove(&key).and_then(|mut row| row.fields.remove(HOLDERS));
-    let silent = || Error::new(Code::Timeout, "the queue has no reachable leader that runs Warren 0.5 or later");
+    let silent = || Error::new(Code::Timeout, "the queue's leader is unreachable, or is older than Warren 0.5");
     serde_json::from_value(holders.ok_or_else(silent)?).map_err(Error::internal)
 }
 
