@@ -15,6 +15,7 @@ from pathlib import Path
 
 import auth_server
 import paho.mqtt.client as mqtt
+import paho_thread
 import pika
 from auth_server import PASSWORD, confirming, failure, login, refused
 from directory.slapd import person, slapd, tls
@@ -57,8 +58,7 @@ def subscribes(s: Scenario, client_id: str, topic: str) -> bool:
     try:
         return granted.get(timeout=60)
     finally:
-        client.disconnect()
-        client.loop_stop()
+        paho_thread.disconnect(client)
 
 
 def unlike_rabbitmq(s: Scenario, what: str, holds: bool) -> None:

@@ -9,6 +9,7 @@ import uuid
 from typing import Any
 
 import paho.mqtt.client as mqtt
+import paho_thread
 import proton
 import proton.utils
 import rstream
@@ -124,8 +125,7 @@ class MqttClient:
         assert got == [(topic, topic.encode(), qos) for topic, qos in messages], got
 
     def close(self) -> None:
-        self.client.disconnect()
-        self.client.loop_stop()
+        paho_thread.disconnect(self.client)
 
 
 def fill_mqtt(site: Site) -> None:

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import paho.mqtt.client as paho
+import paho_thread
 import pika
 import rstream
 from scenario import HOST
@@ -30,8 +31,7 @@ def mqtt(site: Site, name: str, clean: bool = True) -> Iterator[paho.Client]:
     try:
         yield client
     finally:
-        client.disconnect()
-        client.loop_stop()
+        paho_thread.disconnect(client)
 
 
 def stored_offset(site: Site, store: int | None = None) -> int:

@@ -9,6 +9,7 @@ from typing import Any
 
 import amqp10.case
 import paho.mqtt.client as paho
+import paho_thread
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.subscribeoptions import SubscribeOptions
 
@@ -47,8 +48,7 @@ class Paho:
         return reason
 
     def close(self) -> None:
-        self.client.disconnect()
-        self.client.loop_stop()
+        paho_thread.disconnect(self.client)
 
     def subscribe(self, name: str, qos: int = 1, number: int = 0, **options: Any) -> int:
         values = properties(PacketTypes.SUBSCRIBE, SubscriptionIdentifier=number) if number else None
