@@ -38,7 +38,7 @@ Warren is running. Clients connect to any node, as user guest with password gues
 
 {table}
 
-Try it from Python (pip install pika):
+Try it from Python (pip install 'pika<1.5'):
 
     import pika
     channel = pika.BlockingConnection(pika.ConnectionParameters('127.0.0.1', {port})).channel()
