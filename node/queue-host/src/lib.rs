@@ -13,6 +13,7 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files, sockets and threads"))]
 
+mod admission;
 pub mod budget;
 pub mod capabilities;
 pub mod dead_letter;

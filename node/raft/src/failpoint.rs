@@ -18,6 +18,7 @@
 //! | `queue.confirm` | before a publisher is told what became of its messages | it is not told |
 //! | `queue.event` | when an event of another node's queue arrives | it is dropped |
 //! | `queue.expire` | before an expired quorum queue is reported for deletion | it is reported later |
+//! | `admission.heavy` | when publishes are counted against their virtual host's window | they count 1,024-fold |
 //! | `restore.count` | after a page of a backup is published, before it is counted | the restore fails |
 //! | `handover.prepared`, `handover.committed` | before and after the commit point of a queue's conversion | the step fails |
 //! | `peer.send` | before frames are put on a lane to a peer | they are dropped |

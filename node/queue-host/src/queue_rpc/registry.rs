@@ -12,6 +12,7 @@ use warren_raft::machine::EntryReader;
 
 use super::inbox;
 use super::pacing::Pacing;
+use crate::admission::TenantWindows;
 use crate::budget::{self, Budget};
 use crate::direct_reply::NO_QUEUE;
 use crate::queue_rpc::protocol::{QueueEvent, ToSession};
@@ -28,6 +29,7 @@ pub struct Sessions {
     incarnation: u64,
     budget: Budget,
     pub(crate) pacing: Arc<Pacing>,
+    pub(crate) windows: TenantWindows,
     next_session: AtomicU64,
     next_call: AtomicU64,
     dropped_replies: AtomicU64,
@@ -45,6 +47,7 @@ impl Sessions {
             incarnation,
             budget: Budget::new(budget::MIN_BYTES),
             pacing: Arc::new(Pacing::new(me)),
+            windows: TenantWindows::default(),
             next_session: AtomicU64::new(1),
             next_call: AtomicU64::new(CALL),
             dropped_replies: AtomicU64::new(0),

@@ -168,6 +168,7 @@ impl Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
+        self.turns.leave(&self.router, self.me);
         for session in self.identities() {
             self.router.sessions().unregister(session);
         }

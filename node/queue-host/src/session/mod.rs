@@ -7,7 +7,7 @@
 //! | Module | Its part |
 //! |---|---|
 //! | `ordered` | The state machine that brings operations to one queue, once and in order. Start here. |
-//! | `driver` | Connects those machines to the transport, the clock and the memory budget. |
+//! | `driver` | Connects those machines to the transport, the clock, the memory budget and admission control. |
 //! | `publish` | Hands a message to its queues, and joins their replies into one confirm. |
 //! | `consume` | Consumers, deliveries and settlements. |
 //! | `flow` | Credit and prefetch. |
@@ -37,6 +37,7 @@ use crate::queue_rpc::router::QueueRouter;
 use consume::consumers::Consumers;
 use consume::unacked::UnackedDeliveries;
 use driver::table::StreamTable;
+use driver::turns::Turns;
 use flow::overdraft::Overdraft;
 use flow::window::SharedWindow;
 use ordered::{InDoubt, OrderedStream};
@@ -59,6 +60,7 @@ pub struct Session {
     me: SessionRef,
     events: EventSender,
     streams: StreamTable,
+    turns: Turns,
     /// Copies of messages, one for each queue, that were gathered since all were last sent.
     gathered: usize,
     /// Publishes to many queues that have not been handed to all of their streams yet.
@@ -105,6 +107,7 @@ impl Session {
             me: router.sessions().register(events.clone()),
             events,
             streams: StreamTable::default(),
+            turns: Turns::default(),
             gathered: 0,
             backlog: None,
             confirms: Confirms::default(),

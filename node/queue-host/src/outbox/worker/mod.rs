@@ -92,6 +92,7 @@ impl Worker {
         session.select_confirms();
         session.wait_for_leaders();
         session.resend_after_restarts();
+        session.skip_admission();
 
         Worker {
             registration: cx.node.workers.register(cx.group),

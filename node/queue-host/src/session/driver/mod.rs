@@ -4,6 +4,7 @@ pub(super) mod barrier;
 mod events;
 pub(super) mod table;
 pub(super) mod transmit;
+pub(super) mod turns;
 
 use std::sync::Arc;
 

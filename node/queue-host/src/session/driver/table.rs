@@ -18,8 +18,6 @@ use crate::session::ordered::OrderedStream;
 pub(in crate::session) struct Load {
     /// Streams with so many publishes pending that their publisher should wait.
     pub blocked: usize,
-    /// Streams with publishes in flight, which wait for a reply, a refusal or a timeout.
-    pub charged: usize,
     /// Streams with publishes that wait for their queue to be reachable.
     pub holding: usize,
     /// Streams with any operation that has no reply.
@@ -28,6 +26,10 @@ pub(in crate::session) struct Load {
     pub rejecting: usize,
     /// The number of publishes without a reply in all streams.
     pub publishes: usize,
+    /// The bytes that they take.
+    pub memory: usize,
+    /// The bytes of those that are in flight, and so wait for a reply, a refusal or a timeout.
+    pub memory_in_flight: usize,
 }
 
 impl Load {
@@ -35,22 +37,24 @@ impl Load {
         let pending = stream.pending();
         Load {
             blocked: pending.is_full().into(),
-            charged: (pending.memory_in_flight() > 0).into(),
             holding: (stream.memory_held() > 0).into(),
             busy: (!pending.is_empty()).into(),
             rejecting: (stream.refusal().is_some() && !stream.is_closed()).into(),
             publishes: pending.publishes(),
+            memory: pending.memory(),
+            memory_in_flight: pending.memory_in_flight(),
         }
     }
 
     fn combine(self, other: Load, operation: impl Fn(usize, usize) -> usize) -> Self {
         Load {
             blocked: operation(self.blocked, other.blocked),
-            charged: operation(self.charged, other.charged),
             holding: operation(self.holding, other.holding),
             busy: operation(self.busy, other.busy),
             rejecting: operation(self.rejecting, other.rejecting),
             publishes: operation(self.publishes, other.publishes),
+            memory: operation(self.memory, other.memory),
+            memory_in_flight: operation(self.memory_in_flight, other.memory_in_flight),
         }
     }
 }
@@ -95,7 +99,7 @@ pub(in crate::session) struct StreamTable {
     sums: Sums,
     /// Streams that have something for the next flush.
     dirty: VecDeque<GroupId>,
-    /// Streams whose publishes wait for room in the node's budget, oldest first.
+    /// Streams whose publishes wait for the session's turn or for room in the node's budget, oldest first.
     deferred: VecDeque<GroupId>,
 }
 
@@ -213,12 +217,14 @@ impl StreamTable {
         }
     }
 
-    pub fn pop_deferred(&mut self) -> Option<GroupId> {
-        let group = self.deferred.pop_front()?;
-        if let Some(slot) = self.slots.get_mut(&group) {
+    pub fn first_deferred(&self) -> Option<GroupId> {
+        self.deferred.front().copied()
+    }
+
+    pub fn pop_deferred(&mut self) {
+        if let Some(slot) = self.deferred.pop_front().and_then(|group| self.slots.get_mut(&group)) {
             slot.is_deferred = false;
         }
-        Some(group)
     }
 }
 

@@ -1,12 +1,13 @@
-//! Sends what the streams have gathered, as far as the node's budget for publishes allows.
+//! Sends what the streams have gathered, in the session's [turn](super::turns) and as far as the node's budget allows.
 //!
 //! A body is shared while it waits here, but every queue that it is sent to copies it. So it is sending that is
-//! counted, and a fanout proceeds a few queues at a time. A session with nothing on its way may always send to one
-//! queue: no session waits for another, and one that waits is woken by its own queues.
+//! counted, and a fanout proceeds a few queues at a time. The budget always lets a session with nothing on its way send
+//! to one queue, so a session that waits for the budget is woken by its own queues.
 
 use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
 
+use super::turns::Turns;
 use crate::session::Session;
 use crate::session::ordered::{Events, OrderedStream};
 
@@ -17,7 +18,20 @@ pub(in crate::session) const MAX_PENDING: usize = 65_536;
 
 impl Session {
     fn has_room(&self) -> bool {
-        !self.router.sessions().budget().publishes.is_spent() || self.streams.load().charged == 0
+        !self.router.sessions().budget().publishes.is_spent() || self.streams.load().memory_in_flight == 0
+    }
+
+    /// Whether it is the session's turn to send publishes, starting with those for this queue.
+    fn take_turn(&mut self, group: GroupId) -> bool {
+        // A queue that was forgotten since it was deferred has nothing to send.
+        let Some(stream) = self.streams.get(&group) else { return true };
+        self.turns.take(&self.router, self.me, stream.target(), self.streams.load())
+    }
+
+    /// Lets publishes pass admission control. It is for messages that are in the cluster already, whose senders bound
+    /// them. Call it before the session uses a queue.
+    pub(crate) fn skip_admission(&mut self) {
+        self.turns = Turns::exempt();
     }
 
     /// Whether the session holds too many copies of messages to take another publish before a flush. If the flush makes
@@ -68,7 +82,7 @@ impl Session {
     pub(super) fn transmit(&mut self, group: GroupId, now: Instant) {
         self.streams.recount();
         let Some(stream) = self.streams.get(&group).filter(|stream| stream.wants_transmit()) else { return };
-        if stream.pending().has_unsent_publishes() && self.is_over_budget() {
+        if stream.pending().has_unsent_publishes() && (self.is_over_budget() || !self.take_turn(group)) {
             self.streams.defer(group);
         } else {
             self.transmit_now(group, now);
@@ -78,10 +92,11 @@ impl Session {
     /// Serves the streams that wait for their turn, while there is room.
     pub(in crate::session) fn admit(&mut self) {
         self.streams.recount();
-        while self.streams.has_deferred()
+        while let Some(group) = self.streams.first_deferred()
             && self.has_room()
-            && let Some(group) = self.streams.pop_deferred()
+            && self.take_turn(group)
         {
+            self.streams.pop_deferred();
             self.transmit_now(group, Instant::now());
         }
     }
@@ -106,7 +121,10 @@ impl Session {
     pub(in crate::session) fn send(&mut self) {
         self.admit();
         self.router.queue_transport().to_queues(&mut self.requests, &self.router.flags);
-        if !self.streams.has_deferred() && !self.streams.has_dirty() {
+
+        let waits = self.streams.has_deferred();
+        self.turns.report(&self.router, self.me, self.streams.load().memory_in_flight, waits);
+        if !waits && !self.streams.has_dirty() {
             self.gathered = 0;
         }
     }

@@ -133,6 +133,11 @@ impl SendBuffer {
         self.publishes.iter().filter_map(|publish| publish.charge.as_deref())
     }
 
+    /// The bytes of memory that all publishes take.
+    pub fn memory(&self) -> usize {
+        self.bytes + self.publishes.len() * PUBLISH_OVERHEAD
+    }
+
     /// The bytes of memory that the publishes in flight take.
     pub fn memory_in_flight(&self) -> usize {
         self.bytes_in_flight + (self.cursor - self.head) as usize * PUBLISH_OVERHEAD
@@ -140,7 +145,7 @@ impl SendBuffer {
 
     /// The bytes of memory that the other publishes take.
     pub(super) fn memory_unsent(&self) -> usize {
-        self.bytes - self.bytes_in_flight + (self.end() - self.cursor) as usize * PUBLISH_OVERHEAD
+        self.memory() - self.memory_in_flight()
     }
 
     /// The bytes of all messages, which is what a rewind sends.

@@ -220,8 +220,8 @@ impl Session {
         }
     }
 
-    /// Whether the connection should stop reading publishes: too many are waiting for their queues, or the node's
-    /// budget is spent.
+    /// Whether the connection should stop reading publishes: too many are waiting for their queues, it is not the
+    /// session's turn, or the node's budget is spent.
     pub fn is_blocked(&self) -> bool {
         self.is_saturated()
             || self.is_over_budget()

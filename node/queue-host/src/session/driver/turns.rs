@@ -1,0 +1,114 @@
+//! A session's turns at the [window](crate::admission) of its virtual host.
+//!
+//! A turn lasts until the requests are handed to the transport, so that a fan-out still shares its bodies. Only
+//! publishes need one. A settlement waits only if it is behind a publish to the same queue.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use smallvec::SmallVec;
+use warren_env::time::Instant;
+use warren_metastore::projections::QueueTarget;
+use warren_proto::ids::SessionRef;
+use warren_raft::failpoint;
+
+use super::table::Load;
+use crate::admission::{TenantWindow, Waiter};
+use crate::queue_rpc::protocol::{NO_TERM, QueueEvent, ToSession};
+use crate::queue_rpc::router::QueueRouter;
+
+/// A session with no more bytes of publishes than this needs no turn, like a sparse flow of fq_codel. So a client that
+/// waits for each confirm also passes a flood of its own virtual host.
+const SPARSE_BYTES: usize = 16 << 10;
+
+/// What so many bytes count for. The simulation's few small messages fill a window only if they count for more.
+#[inline]
+fn weigh(bytes: usize) -> usize {
+    if failpoint::is_set("admission.heavy") { bytes << 10 } else { bytes }
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum State {
+    #[default]
+    Idle,
+    Waiting,
+    Sending,
+    /// The session never needs a turn.
+    Exempt,
+}
+
+#[derive(Default)]
+pub(in crate::session) struct Turns {
+    state: State,
+    /// `None` until the session first needs a turn.
+    window: Option<Arc<Mutex<TenantWindow>>>,
+    /// The bytes in flight that the window knows of.
+    reported: usize,
+}
+
+impl Turns {
+    pub fn exempt() -> Self {
+        Turns { state: State::Exempt, ..Turns::default() }
+    }
+
+    /// Whether the session may send publishes, of which the first are for `target`. If not, it is in line, and is woken
+    /// for its turn. Room that only time makes is found by its ticks.
+    pub fn take(&mut self, router: &QueueRouter, session: SessionRef, target: &QueueTarget, load: Load) -> bool {
+        if matches!(self.state, State::Sending | State::Exempt) || weigh(load.memory) <= SPARSE_BYTES {
+            return true;
+        }
+
+        self.window.get_or_insert_with(|| router.sessions().windows.of(&target.vhost));
+        self.reported = load.memory_in_flight;
+        let has_turn = self.update(router, session, |window| {
+            window.set_in_flight(session, weigh(load.memory_in_flight));
+            let bytes = weigh(load.memory - load.memory_in_flight);
+            window.request_turn(Waiter { session, queue: target.group, bytes });
+        });
+        self.state = if has_turn { State::Sending } else { State::Waiting };
+        has_turn
+    }
+
+    /// Ends the turn, and tells the window what was sent and answered. The session stays in line while it `waits`.
+    #[inline]
+    pub fn report(&mut self, router: &QueueRouter, session: SessionRef, in_flight: usize, waits: bool) {
+        let ends_turn = self.state == State::Sending || (self.state == State::Waiting && !waits);
+        if self.window.is_none() || (!ends_turn && in_flight == self.reported) {
+            return;
+        }
+
+        self.reported = in_flight;
+        if ends_turn {
+            self.state = State::Idle;
+        }
+        self.update(router, session, |window| {
+            window.set_in_flight(session, weigh(in_flight));
+            if ends_turn {
+                window.end_turn(session);
+            }
+        });
+    }
+
+    /// Leaves the window for good.
+    pub fn leave(&mut self, router: &QueueRouter, session: SessionRef) {
+        self.update(router, session, |window| window.remove(session));
+        self.window = None;
+    }
+
+    /// Changes the window, and wakes the other sessions that get their turns by that. Returns whether this one has it.
+    fn update(&self, router: &QueueRouter, me: SessionRef, change: impl FnOnce(&mut TenantWindow)) -> bool {
+        let Some(window) = &self.window else { return false };
+        let mut window = window.lock();
+        window.advance(Instant::now(), router.queue_transport().window_scale() as u32);
+        change(&mut window);
+        let granted: SmallVec<[Waiter; 4]> = std::iter::from_fn(|| window.grant_turn()).collect();
+        let has_turn = window.has_turn(me);
+        drop(window);
+
+        for Waiter { session, queue, .. } in granted.into_iter().filter(|waiter| waiter.session != me) {
+            let event = QueueEvent::Ping;
+            router.sessions().dispatch(ToSession { session, group: queue, leader: me.node, term: NO_TERM, event });
+        }
+        has_turn
+    }
+}
