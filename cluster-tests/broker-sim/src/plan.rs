@@ -10,6 +10,7 @@ use crate::workloads::Workload;
 
 /// The default of both timeouts for a silent node. Faults go on for less than this.
 pub const DEFAULT_TIMEOUT_MS: u64 = 60_000;
+const SMALLEST_SEGMENT_BYTES: usize = 4 << 10;
 
 /// The feature flag that the cluster starts without, and that an operator enables during the run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -104,6 +105,11 @@ impl Plan {
         }
     }
 
+    /// Whether a few small publishes fill a virtual host's window, so that sessions wait for their turns.
+    pub fn has_narrow_windows(&self) -> bool {
+        self.segment_bytes == Some(SMALLEST_SEGMENT_BYTES)
+    }
+
     /// Whether tasks may read the old time after a pause. They may not if a delay has to count from the time of its
     /// publish.
     pub fn wakes_before_clock(&self) -> bool {
@@ -171,7 +177,7 @@ impl Plan {
             upgrade,
             classic_fsync: rng.bool(),
             writeback_ms: pick(rng, &[1_000, 5_000, 30_000]),
-            segment_bytes: pick(rng, &[None, Some(4 << 10), Some(32 << 10)]),
+            segment_bytes: pick(rng, &[None, Some(SMALLEST_SEGMENT_BYTES), Some(32 << 10)]),
             net_ticktime_ms: pick(rng, &[3_000, 8_000, DEFAULT_TIMEOUT_MS]),
             consumer_disconnected_timeout_ms: pick(rng, &[1_000, 5_000, DEFAULT_TIMEOUT_MS]),
             // The default of three minutes would only make runs longer.

@@ -57,6 +57,9 @@ pub fn run(seed: u64, script: Option<Script>, control: Option<Control>) -> Stats
         None => Plan::draw(seed, &mut rng),
     };
     note!("{plan:?}");
+    if plan.has_narrow_windows() {
+        warren_raft::failpoint::set("admission.heavy", "return").expect("a valid action");
+    }
     let world = Rc::new(World::new(plan, rng.fork()));
     let clients = Process::new("client", rng.u64(..), 0);
     world.network.attach(&clients.host, "clients", CLIENTS_IP);
