@@ -15,6 +15,17 @@ fn polling_consumers_get_every_message() {
 }
 
 #[test]
+fn a_fanout_gives_every_queue_every_message() {
+    let cluster = Cluster::shared(1);
+    let port = cluster[0].amqp_port();
+    let arguments = format!("perf amqp091 --fanout --json -z 60 -C 50 -u fan --queues 3 --uri amqp://127.0.0.1:{port}");
+    let output = cluster[0].command().args(arguments.split(' ')).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!([&report["confirmed"], &report["consumed"]], [50, 150], "{report}");
+}
+
+#[test]
 fn messages_with_headers_have_ids_of_their_own() {
     let cluster = Cluster::shared(1);
     let arguments =

@@ -1,4 +1,4 @@
-//! Delays, deduplication keys and message groups: the options, and the arguments and headers that they make.
+//! Delays, deduplication keys, message groups and fan-outs: the options, and the arguments and headers that they make.
 
 use std::hash::{BuildHasher, RandomState};
 
@@ -24,7 +24,13 @@ pub struct Features {
     /// Gives each message three headers and a new message_id, as frameworks do (AMQP 0-9-1 only)
     #[arg(long)]
     pub headers: bool,
+    /// Sends each message to all queues, through amq.direct; consumers count every copy (AMQP 0-9-1 only)
+    #[arg(long)]
+    pub fanout: bool,
 }
+
+/// The exchange of a fan-out. Its key is the first queue's name, so that other clients of the exchange are left alone.
+pub const FANOUT_EXCHANGE: &str = "amq.direct";
 
 impl Features {
     /// The arguments of the queues.

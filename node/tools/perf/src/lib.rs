@@ -112,7 +112,7 @@ pub enum UsageError {
     #[error("--get needs AMQP 0-9-1")]
     GetNeedsAmqp091,
     /// Only one protocol's producer sends headers.
-    #[error("--delay, --deduplicate, --groups and --headers need AMQP 0-9-1")]
+    #[error("--delay, --deduplicate, --groups, --headers and --fanout need AMQP 0-9-1")]
     FeaturesNeedAmqp091,
     /// The stream protocol cannot carry this load.
     #[error("the stream protocol needs a --window, has no --priorities, and takes up to 256 --queues")]
@@ -250,8 +250,8 @@ async fn measured(plan: &Plan, run: &Run, producers: &mut JoinSet<()>, consumers
         match plan.messages {
             Some(messages) if produced => {
                 // What was never confirmed need not arrive.
-                let expected =
-                    if publishing { messages - run.totals.unknown.load(Relaxed).min(messages) } else { messages };
+                let confirmed = messages.saturating_sub(run.totals.unknown.load(Relaxed));
+                let expected = if publishing { confirmed * plan.copies() } else { messages };
                 if plan.consumers.is_empty() || consumed >= expected {
                     return;
                 }
@@ -280,7 +280,7 @@ async fn drain(plan: &Plan, run: &Run, consumers: &JoinSet<()>) {
         if consumed != last.0 {
             last = (consumed, Instant::now());
         }
-        let caught_up = consumed >= totals.published.load(Relaxed);
+        let caught_up = consumed >= totals.published.load(Relaxed) * plan.copies();
         if caught_up || last.1.elapsed() > IDLE_TIMEOUT {
             return;
         }
@@ -296,6 +296,9 @@ async fn prepare(plan: &Plan) -> io::Result<()> {
             connection.delete(queue).await?;
         }
         connection.declare(queue, plan.queue_type.argument(), plan.features.arguments()).await?;
+        if plan.features.fanout {
+            connection.bind(queue, features::FANOUT_EXCHANGE, &plan.queues[0]).await?;
+        }
     }
     connection.close().await;
     Ok(())

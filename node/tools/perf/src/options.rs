@@ -160,6 +160,13 @@ pub struct Plan {
     pub quiet: bool,
 }
 
+impl Plan {
+    /// How many queues get each message.
+    pub fn copies(&self) -> u64 {
+        if self.features.fanout { self.queues.len() as u64 } else { 1 }
+    }
+}
+
 impl Options {
     /// Spreads the work: worker i starts at node i, and queue or worker i takes every n-th of what there is.
     pub fn plan(&self) -> Result<Plan, UsageError> {
@@ -193,7 +200,7 @@ impl Options {
         };
         let producer = |index: usize| ProducerPlan {
             uris: from(index),
-            queues: share(index, producers),
+            queues: if self.features.fanout { queues[..1].to_vec() } else { share(index, producers) },
             size: self.size,
             persistent: self.persistent,
             priorities: self.priorities,

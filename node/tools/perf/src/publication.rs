@@ -5,7 +5,7 @@ use bytes::BytesMut;
 use warren_proto::amqp091::{BasicPublish, FRAME_END, FRAME_OVERHEAD, FrameKind, ShortStr};
 
 use super::connection::CHANNEL;
-use super::features::{Features, Headers};
+use super::features::{FANOUT_EXCHANGE, Features, Headers};
 
 /// A message's first bytes: when it was meant to be sent (8 bytes), then its number (4 bytes).
 pub const STAMP: usize = 12;
@@ -59,7 +59,7 @@ pub struct Publication {
 }
 
 impl Publication {
-    /// Lays out messages of `size` bytes to `queue`, through the default exchange.
+    /// Lays out messages of `size` bytes to `queue`, or in a fan-out to all queues that are bound with its name.
     pub fn new(
         queue: &str,
         size: usize,
@@ -69,7 +69,9 @@ impl Publication {
         frame_max: u32,
     ) -> Self {
         let mut head = BytesMut::new();
-        BasicPublish { routing_key: ShortStr::truncated(queue), ..Default::default() }.write_frame(CHANNEL, &mut head);
+        let exchange = ShortStr::from_static(if features.fanout { FANOUT_EXCHANGE } else { "" });
+        BasicPublish { exchange, routing_key: ShortStr::truncated(queue), ..Default::default() }
+            .write_frame(CHANNEL, &mut head);
         let mut head = head.to_vec();
         let delivery_mode = if persistent { 2 } else { 1 };
         let mut header = Vec::with_capacity(16);
