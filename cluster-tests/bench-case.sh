@@ -8,6 +8,7 @@ warren=$1 case=$2 addresses=$3 pids=$4
 here=$(cd "$(dirname "$0")" && pwd)
 seconds=${BENCH_SECONDS:-10}
 first=${addresses%%,*}
+python=${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}/python/bin/python
 
 scaled() { echo $((($1 * ${BENCH_SCALE:-100} + 99) / 100)); }
 
@@ -52,6 +53,8 @@ options_of() {
     distant) echo "--size 8192 --window 4000 --prefetch 4000" ;;
     paced) echo "--size 1024 --rate 2000" ;;
     get) echo "--size 1024 --window 2 --get --ack-every 1" ;;
+    fanout) echo "--size 32768 --fanout --queues $(scaled 60) --consumers 6 --window 20 --prefetch 20" ;;
+    fanout-classic) echo "$(options_of fanout) --queue-type classic" ;;
     many) echo "--size 12 --producers 4 --consumers 4 --queues 10" ;;
     *) echo "bench: unknown case $1" >&2; exit 64 ;;
   esac
@@ -135,11 +138,18 @@ backup() {
   rate restore "$bytes" "$warren" backup restore "$copy" "${node[@]}"
 }
 
+# Only Warren is compared with a second cluster, and only its nodes have that directory.
+neighbours() {
+  local second=()
+  [ ! -d "${BENCH_WARREN_DIR:-}" ] || second=(--second-cluster)
+  "$python" -B "$here/bench_neighbours.py" "$warren" "$first" "http://127.0.0.1:$(port 4)" --seconds "$seconds" "${second[@]}"
+}
+
 case $case in
   idle) memory ;;
   limit) "$warren" perf limit --json --duration "$seconds" --directory "${TMPDIR:-/tmp}" ;;
   amqp091-idle)
-    "${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}/python/bin/python" -B "$here/clients/python/idle_connections.py" \
+    "$python" -B "$here/clients/python/idle_connections.py" \
       --ports "$(port 0)" --pid "$pids" --connections "$(scaled 5000)" ;;
   amqp10-idle)
     "$warren" perf amqp10-idle --uri "$first" --pids "$pids" --connections "$(scaled 5000)" |
@@ -155,12 +165,18 @@ case $case in
   declare-quorum) "$warren" perf declarations --json --uri "$first" --queue-type quorum --queues "$(scaled 100)" ;;
   failover) failover ;;
   backup) backup ;;
+  neighbours) neighbours ;;
   shovel)
     "$here/shovel-bench.sh" "$warren" "${first%/*}" "http://guest:guest@127.0.0.1:$(port 4)" "$(scaled 200000)" |
       awk '{ printf "{\"%s\": %d}\n", $1, $2 }' ;;
   http-classic | http-quorum)
     python3 "$here/bench_http.py" "http://127.0.0.1:$(port 4)" --metrics "http://127.0.0.1:$(port 40)/metrics" \
       --type "${case#http-}" --queues "$(scaled 10000)" --keep ;;
+  # The queues are on the first node, and all clients on the others.
+  fanout-classic)
+    addresses=$first load amqp091 "$case" --keep --messages 1 >/dev/null
+    addresses=${addresses#*,} load amqp091 "$case" --keep
+    load amqp091 "$case" --messages 1 >/dev/null ;;
   amqp10-*) load amqp10 "${case#amqp10-}" ;;
   stomp-*) load stomp "${case#stomp-}" --port "$(for first in ${addresses//,/ }; do port -3200; done | paste -sd,)" ;;
   native-*) load stream "$case" ;;

@@ -102,6 +102,7 @@ start() {
     *)
       # Only where needed, since they slow RabbitMQ down.
       [[ $2 != shovel && $2 != http-* ]] || plugins=rabbitmq_shovel_management,rabbitmq_prometheus
+      [[ $2 != neighbours ]] || plugins=rabbitmq_management
       [[ $2 != stomp-* ]] || plugins=rabbitmq_stomp
       peer=$1
       BENCH_RABBITMQ_PLUGINS=$plugins limited "$peers" start "$peer" >/dev/null || return
@@ -119,16 +120,16 @@ applies() {
     *:backup) [[ $1 = warren* ]] ;;
     external:mqtt-*) [ -n "${BENCH_MQTT:-}" ] ;;
     external:native-*) [ -n "${BENCH_STREAM_URL:-}" ] ;;
-    external:*idle | external:fill-* | external:http-* | external:shovel | external:stomp-* | external:failover | external:tls) false ;;
+    external:*idle | external:fill-* | external:http-* | external:shovel | external:stomp-* | external:failover | external:tls | external:neighbours) false ;;
     external:*) [[ -n ${BENCH_URL:-} && ($2 != *classic-* || $BENCH_URL != *,*) ]] ;;
     *:tls) [[ $1 = warren* ]] ;;
     *:*classic-* | *:amqp*-idle) [[ $1 = *1 ]] ;;
-    *:failover) [[ $1 != *1 ]] ;;
+    *:failover | *:fanout-classic) [[ $1 != *1 ]] ;;
   esac
 }
 
 # These need other plugins or an empty broker, or measure growth, which memory that other cases have freed would hide.
-has_own_broker() { [[ $1 = *-idle || $1 = fill-* || $1 = http-* || $1 = shovel || $1 = backup ]]; }
+has_own_broker() { [[ $1 = *-idle || $1 = fill-* || $1 = http-* || $1 = shovel || $1 = backup || $1 = neighbours ]]; }
 
 # run_case BROKER CASE
 run_case() {

@@ -41,6 +41,14 @@ def many_queues(nodes: int, kind: str, *, compared: bool) -> list[Figure]:
     return [Figure(f"{kind}: {label}", nodes, f"http-{kind}", key, unit, factor, compared) for label, key, unit, factor in rows]
 
 
+def beside_flood(label: str, flood: str) -> list[Figure]:
+    return [
+        Figure(f"beside {label}", 3, "neighbours", f"{flood}.wait_ms", " ms"),
+        Figure("the same, in a second cluster", 3, "neighbours", f"{flood}_apart.wait_ms", " ms", compared=False),
+        Figure("the flood's own rate", 3, "neighbours", f"{flood}.flood_per_second", "/s"),
+    ]
+
+
 THROUGHPUT = {
     "Three nodes, many messages in flight": [
         Figure("quorum queue, 12 B", 3, "small"),
@@ -51,6 +59,8 @@ THROUGHPUT = {
         Figure("quorum queue, 1 KiB, TLS", 3, "tls", compared=False),
         Figure("200 quorum queues, 1 KiB", 3, "queues200"),
         Figure("stream, 1 KiB", 3, "stream-large"),
+        Figure("fan-out to 60 classic queues, 32 KiB", 3, "fanout-classic"),
+        Figure("fan-out to 60 quorum queues, 32 KiB", 3, "fanout"),
     ],
     "Three nodes, quorum queue, single or large messages": [
         Figure("waiting for each confirm, 1 KiB", 3, "confirm"),
@@ -83,6 +93,12 @@ IDLE = Figure("memory of an idle node", 1, "idle", "resident_bytes", " MB", 1e-6
 
 # A title may name facts of run.txt.
 OTHER = {
+    "A quiet virtual host's median wait for a confirm, while another one floods": [
+        Figure("alone", 3, "neighbours", "alone.wait_ms", " ms"),
+        *beside_flood("100 B to one queue", "small"),
+        *beside_flood("1 kB to 100 queues", "queues"),
+        *beside_flood("500 kB to one queue", "large"),
+    ],
     "Consumers beside a publisher at full speed": [
         Figure("consumed of what is published: classic queue, 4 KiB", 1, "classic-4k", "consumed_share", " %", 100),
         Figure("classic queue, 100 KiB", 1, "classic-huge", "consumed_share", " %", 100),
