@@ -3,6 +3,7 @@
 
 use fastrand::Rng;
 
+use crate::bystanders;
 use crate::faults::Order;
 use crate::node;
 use crate::plan::pick;
@@ -24,10 +25,12 @@ pub fn draw(rng: &mut Rng, world: &World) -> (Order, u64) {
     (Order { fault, node, lasts_ms }, due_at)
 }
 
-/// The leader or home of some queue, as some node knows it.
+/// The leader or home of some workload's queue, as some node knows it.
 fn any_leader(rng: &mut Rng, world: &World) -> Option<usize> {
     let (broker, _) = world.nodes[rng.usize(..world.plan.nodes)].borrow().broker()?;
-    let queue = rng.choice(broker.metadata().queues())?;
+    let mut queues = broker.metadata().queues();
+    queues.retain(|queue| !bystanders::own(&queue.name));
+    let queue = rng.choice(queues)?;
     let leader = broker.leader_of(&*broker.metadata().queue_target(&queue.vhost, &queue.name)?)?;
     node::number(leader)
 }

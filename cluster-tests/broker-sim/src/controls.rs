@@ -12,6 +12,7 @@ use warren_proto::amqp091::QueueDelete;
 use warren_proto::mqtt::{Publish, Qos, kind};
 use warren_queue_jobs::{Action, Spec};
 
+use crate::bystanders::{self, Cast};
 use crate::clients::receiver::{self, Receiver, Settlement};
 use crate::clients::sender::{self, Sender};
 use crate::clients::single_active::Candidates;
@@ -65,6 +66,12 @@ pub enum Control {
     DeduplicatingExchange,
     /// The workload of that name, without faults
     Groups,
+    /// Bystanders flood a QoS 0 subscriber whose node is paused
+    SilentSubscriber,
+    /// The node of an exclusive queue and of a single active consumer crashes
+    OwnerCrashes,
+    /// A node crashes during its memory alarm
+    CrashInAlarm,
 }
 
 impl Control {
@@ -100,6 +107,11 @@ impl Control {
                 let_run(gates::start_deduplication(&world, TARGET, Place::Exchange)).await
             }
             Control::Groups => let_run(gates::start_groups(&world, TARGET)).await,
+            Control::SilentSubscriber => story.beside_bystanders(&[(Fault::Pause, 6_000)]).await,
+            Control::OwnerCrashes => story.beside_bystanders(&[(Fault::Kill, 13_000)]).await,
+            Control::CrashInAlarm => {
+                story.beside_bystanders(&[(Fault::MemoryAlarm, 2_000), (Fault::Kill, 4_000)]).await
+            }
         };
         if let Err(error) = result {
             violation!("{self:?}: {error}");
@@ -306,6 +318,21 @@ impl Story {
             qos: Qos::Two,
         };
         session.spawn_subscriber().await;
+        Ok(())
+    }
+
+    /// Strikes the node of the bystanders' neighbours with each fault for so many ms, beginning one each second.
+    async fn beside_bystanders(&self, faults: &[(Fault, u64)]) -> Attempt {
+        let cast = Cast { neighbour: FAR, witness: NEAR, is_subscriber_stalled: false, floods: true };
+        bystanders::start(&self.world, cast).await;
+        for (fault, lasts_ms) in faults {
+            sleep(Duration::from_secs(1)).await;
+            self.inject(*fault, FAR, *lasts_ms).await;
+        }
+
+        while !self.world.health.borrow().condition().is_sound() {
+            sleep(TICK).await;
+        }
         Ok(())
     }
 

@@ -48,6 +48,12 @@ pub enum Defect {
     IgnoreLeads,
     /// A job reads a replica that is behind
     StaleCursor,
+    /// Publishers wait for the silent node of a QoS 0 subscriber
+    WaitForSubscriber,
+    /// The clients of a node that is gone keep what they own
+    NoEviction,
+    /// The alarms of a node that is down still count
+    StaleAlarms,
 }
 
 impl Defect {
@@ -73,6 +79,9 @@ impl Defect {
             Defect::DropLostRoutes => set("defect.drop_lost_routes"),
             Defect::IgnoreLeads => set("defect.ignore_leads"),
             Defect::StaleCursor => set("defect.stale_cursor"),
+            Defect::WaitForSubscriber => set("defect.wait_for_subscriber"),
+            Defect::NoEviction => set("defect.no_eviction"),
+            Defect::StaleAlarms => set("defect.stale_alarms"),
             Defect::Unmarked => set("defect.unmarked"),
             Defect::SendRefused => set("defect.send_refused"),
             Defect::SettleDeadLetters => set("defect.settle_dead_letters"),

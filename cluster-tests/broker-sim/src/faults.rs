@@ -6,7 +6,9 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use crate::aim;
-use crate::health::{Condition, Incident};
+use crate::departure::Departure;
+use crate::health::{Condition, Incident, NEVER};
+use crate::impact::Machine;
 use crate::ledger::{Loss, body};
 use crate::node::{HOSTS, Space, Status, Unsynced, ip};
 use crate::plan::pick;
@@ -80,6 +82,7 @@ impl Fault {
 pub struct Order {
     pub fault: Fault,
     pub node: usize,
+    /// [`NEVER`] for a [`Departure`].
     pub lasts_ms: u64,
 }
 
@@ -139,14 +142,18 @@ impl Faults {
         faults
     }
 
-    pub fn begin(&mut self) {
+    pub fn begin(&mut self, world: &World) {
         self.next_at = Some(now() + self.rng.u64(..2_000));
+        if let Some(Departure { fault, node, after_ms }) = world.plan.departure {
+            self.consequences.push((now() + after_ms, Order { fault, node, lasts_ms: NEVER }));
+        }
     }
 
-    /// Repairs all, for good.
+    /// Repairs all but a departure, and injects no more.
     pub fn end(&mut self, world: &World) {
         note!("all faults end");
-        (self.next_at, self.aimed, self.consequences, self.active, self.scheduled) = Default::default();
+        (self.next_at, self.aimed, self.consequences, self.scheduled) = Default::default();
+        self.active.retain(|(_, until)| *until == NEVER);
         self.apply(world);
     }
 
@@ -182,6 +189,7 @@ impl Faults {
         if has_changed || !statuses.eq(world.health.borrow().condition().statuses.iter().copied()) {
             self.apply(world);
         }
+        world.impact.borrow_mut().observe(world);
     }
 
     fn inject(&mut self, world: &World, Order { fault, node: a, lasts_ms }: Order) {
@@ -210,6 +218,7 @@ impl Faults {
                 expose(world, a, Loss::Disk);
                 node.borrow_mut().replace_disk();
                 world.health.borrow_mut().note(Incident::DiskLoss, a);
+                world.impact.borrow_mut().lose_disk(a);
                 Some(Effect::Down(a))
             }
             Fault::Pause => {
@@ -247,11 +256,13 @@ impl Faults {
             Fault::ResetLink => {
                 world.network.reset(ip(a), ip(b));
                 [a, b].into_iter().for_each(|node| world.health.borrow_mut().note(Incident::BadLink, node));
+                world.impact.borrow_mut().touch_link(a, b);
                 None
             }
             Fault::ResetClients => {
                 world.network.reset(ip(a), CLIENTS_IP);
                 world.health.borrow_mut().note(Incident::ClientsReset, a);
+                world.impact.borrow_mut().touch_node(a);
                 None
             }
             Fault::ClockStep => {
@@ -268,7 +279,7 @@ impl Faults {
         }
         if let Some(effect) = effect {
             note!("for {lasts_ms} ms: {effect:?}");
-            self.active.push((effect, now() + lasts_ms));
+            self.active.push((effect, now().saturating_add(lasts_ms)));
         }
     }
 
@@ -334,7 +345,13 @@ impl Faults {
             node.set_space(space, &world.plan);
             node.set_disk_latency(latency_ms);
             node.fill_memory(is_memory_full);
-            condition.is_strained |= is_memory_full || space != Space::Plenty || latency_ms > 0;
+            let machine = Machine {
+                is_short: is_memory_full || space != Space::Plenty,
+                has_slow_disk: latency_ms > 0,
+                is_off: self.is_off(number),
+            };
+            condition.is_strained |= machine.is_short || machine.has_slow_disk;
+            world.impact.borrow_mut().set_machine(number, machine);
 
             let stays_down = self.has(&Effect::Down(number)) || self.is_off(number) || space == Space::Full;
             if node.status() == Status::Down && !stays_down {

@@ -173,6 +173,12 @@ impl Health {
 }
 
 impl Condition {
+    /// Whether no fault is in effect.
+    pub fn is_sound(&self) -> bool {
+        let all_serve = self.statuses.iter().all(|status| *status == Status::Ready);
+        all_serve && self.cuts.is_empty() && self.slow_links.is_empty() && !self.is_strained
+    }
+
     fn reach(&self, node: usize) -> usize {
         let is_ready = |node: &usize| self.statuses[*node] == Status::Ready;
         let is_linked = |a: usize, b: usize| !self.cuts.contains(&(a, b)) && !self.cuts.contains(&(b, a));

@@ -4,17 +4,20 @@
 //!
 //! Start at [`run`]. A seed draws a [`plan`]. [`workloads`] use the cluster through [`clients`] while [`faults`] break
 //! it, and a [`ledger`] accounts for each message. [`health`] and [`placements`] say what may be demanded at each
-//! moment.
+//! moment. [`bystanders`] must be served throughout, unless the [`impact`] of a fault reaches their own nodes.
 
 mod absence;
 mod aim;
+mod bystanders;
 mod clients;
 mod controls;
 mod costs;
 mod defects;
+mod departure;
 mod drawn;
 mod faults;
 mod health;
+mod impact;
 mod interruptions;
 mod ledger;
 mod node;
@@ -102,10 +105,11 @@ impl Run {
         let verdict = violation.as_ref().map_or("passed".into(), |violation| format!("FAILED: {violation}"));
         let seed = self.seed;
         let seconds = system::now() / 1000;
-        let run::Stats { faults, confirmed, excused } = stats;
+        let run::Stats { faults, confirmed, probes, excused } = stats;
         let excused: String = excused.iter().map(|(loss, count)| format!(" excused.{loss:?}={count}")).collect();
         println!(
-            "seed={seed} hash={hash:016x} seconds={seconds} faults={faults} confirmed={confirmed}{excused} {verdict}"
+            "seed={seed} hash={hash:016x} seconds={seconds} faults={faults} confirmed={confirmed} probes={probes}\
+             {excused} {verdict}"
         );
         violation.is_none()
     }

@@ -5,6 +5,7 @@
 use fastrand::Rng;
 use warren_metastore::records::QueueKind;
 
+use crate::departure::Departure;
 use crate::faults::Fault;
 use crate::workloads::Workload;
 
@@ -43,6 +44,7 @@ pub struct Plan {
     pub fault_interval_ms: u64,
     /// How long faults go on.
     pub duration_ms: u64,
+    pub departure: Option<Departure>,
     pub workloads: Vec<Workload>,
     /// How many queues or chains each workload of messages has. One fault then meets them in different states.
     pub instances: usize,
@@ -119,7 +121,18 @@ impl Plan {
     /// Consecutive seeds take their first workload in turn, so that a few of them run every workload.
     pub fn draw(seed: u64, rng: &mut Rng) -> Self {
         let first = Workload::ALL[(seed % Workload::ALL.len() as u64) as usize];
-        if rng.u8(..5) == 0 { Plan::draw_pauses(rng, first) } else { Plan::draw_mixed(rng, first) }
+        let mut plan = if rng.u8(..5) == 0 { Plan::draw_pauses(rng, first) } else { Plan::draw_mixed(rng, first) };
+
+        plan.departure = Departure::draw(&plan, &mut Rng::with_seed(!seed));
+        if plan.departure.is_some() {
+            plan.mqtt_queue_type = QueueKind::Quorum;
+        }
+        plan
+    }
+
+    /// Whether a node's data may be gone at the end, so that no unreplicated queue can be relied on.
+    pub fn may_lose_a_node(&self) -> bool {
+        self.faults.contains(&Fault::DiskLoss) || self.departure.is_some()
     }
 
     fn draw_pauses(rng: &mut Rng, first: Workload) -> Self {
@@ -170,6 +183,7 @@ impl Plan {
             overlap: pick(rng, &[1, 1, 2, 3]),
             fault_interval_ms: pick(rng, &[2_000, 6_000, 14_000]),
             duration_ms: rng.u64(20_000..50_000),
+            departure: None,
             instances: if workloads.len() == 1 { pick(rng, &[1, 4, 4]) } else { 1 },
             workloads,
             draws_features: true,

@@ -28,7 +28,7 @@ pub async fn digests(broker: Arc<Broker>) -> Result<Vec<((GroupId, u64), u64)>, 
 /// To be run when the cluster is at rest, so that members are at the same index.
 pub async fn compare(world: Rc<World>) {
     let mut first = BTreeMap::new();
-    for (node, host) in HOSTS.iter().enumerate().take(world.plan.nodes) {
+    for (node, host) in HOSTS.iter().enumerate().take(world.plan.nodes).filter(|(node, _)| !world.has_departed(*node)) {
         let Ok(digests) = world.operate(node, digests).await else { return violation!("{host} does not reply") };
         for (place @ (group, index), digest) in digests {
             let (other, expected) = *first.entry(place).or_insert((host, digest));

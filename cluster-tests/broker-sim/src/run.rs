@@ -7,6 +7,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use tokio::task::LocalSet;
 
+use crate::bystanders::{self, Cast};
 use crate::controls::{self, Control};
 use crate::costs;
 use crate::faults::Faults;
@@ -37,6 +38,8 @@ const POLL_MS: u64 = 100;
 pub struct Stats {
     pub faults: u64,
     pub confirmed: usize,
+    /// The messages of bystanders that were served while a fault was in effect.
+    pub probes: u64,
     /// Confirmed messages that were lost as the guarantees allow.
     pub excused: BTreeMap<Loss, usize>,
 }
@@ -65,7 +68,7 @@ pub fn run(seed: u64, script: Option<Script>, control: Option<Control>) -> Stats
     world.network.attach(&clients.host, "clients", CLIENTS_IP);
     let mut run = Run { faults: Faults::new(rng.fork(), &world), world, clients, tasks: LocalSet::new() };
     run.phases(script, control);
-    let mut stats = Stats { faults: run.faults.count, ..Stats::default() };
+    let mut stats = Stats { faults: run.faults.count, probes: run.world.probes_amid_faults.get(), ..Stats::default() };
     for ledger in run.world.ledgers.borrow().iter() {
         stats.confirmed += ledger.confirms_between(0, u64::MAX);
         for loss in ledger.missing(&run.world, u64::MAX).into_iter().filter_map(|(_, loss)| loss) {
@@ -110,11 +113,11 @@ impl Run {
 
     fn run_workloads(&mut self) -> Option<()> {
         let world = Rc::clone(&self.world);
-        let set_up = self.tasks.spawn_local(workloads::start(Rc::clone(&world)));
+        let set_up = self.tasks.spawn_local(set_up(Rc::clone(&world)));
         self.wait(BOOT_TIMEOUT_MS, |_| (!set_up.is_finished()).then(|| "the workloads are not set up".into()))?;
 
         world.phase.set(Phase::Faults);
-        self.faults.begin();
+        self.faults.begin(&world);
         self.pass(world.plan.duration_ms)?;
 
         world.phase.set(Phase::Recovery);
@@ -170,10 +173,16 @@ impl Run {
     }
 }
 
+async fn set_up(world: Rc<World>) {
+    tokio::join!(bystanders::start(&world, Cast::draw(&world)), workloads::start(Rc::clone(&world)));
+}
+
 fn unready_node(world: &World) -> Option<String> {
-    let statuses = world.nodes.iter().map(|node| node.borrow().status());
-    let (host, status) = HOSTS.iter().zip(statuses).find(|(_, status)| *status != Status::Ready)?;
-    Some(format!("{host} is {status:?}"))
+    world.nodes.iter().zip(HOSTS).enumerate().find_map(|(number, (node, host))| {
+        let status = node.borrow().status();
+        let expected = if world.has_departed(number) { Status::Down } else { Status::Ready };
+        (status != expected).then(|| format!("{host} is {status:?}"))
+    })
 }
 
 fn lost_messages(world: &World) -> Option<String> {

@@ -62,6 +62,7 @@ struct Totals {
     simulated_s: u64,
     faults: u64,
     confirmed: u64,
+    probes: u64,
     /// By cause.
     excused: BTreeMap<String, u64>,
 }
@@ -91,13 +92,13 @@ impl Sweep {
         if self.list {
             return ExitCode::SUCCESS;
         }
-        let Totals { begun, skipped, with_standby, failed, simulated_s, faults, confirmed, excused } =
+        let Totals { begun, skipped, with_standby, failed, simulated_s, faults, confirmed, probes, excused } =
             totals.into_inner();
         let pace = simulated_s as f64 / processor_time_of_runs().as_secs_f64() * if self.twice { 2.0 } else { 1.0 };
         println!(
             "{begun} seeds from {first}, {skipped} skipped, {with_standby} with a standby, {failed} failed: \
              {simulated_s} simulated seconds ({pace:.0} for each processor second), {faults} faults, \
-             {confirmed} confirmed messages"
+             {confirmed} confirmed messages, {probes} messages of bystanders amid faults"
         );
         for (cause, count) in excused {
             println!("excused as {cause}: {count}");
@@ -129,6 +130,7 @@ impl Sweep {
         totals.simulated_s += field("seconds=");
         totals.faults += field("faults=");
         totals.confirmed += field("confirmed=");
+        totals.probes += field("probes=");
         for (cause, count) in line.split(' ').filter_map(|word| word.strip_prefix("excused.")?.split_once('=')) {
             *totals.excused.entry(cause.to_owned()).or_default() += count.parse::<u64>().unwrap_or(0);
         }

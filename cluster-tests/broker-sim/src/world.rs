@@ -16,6 +16,7 @@ use warren_proto::ids::GroupId;
 
 use crate::faults::Order;
 use crate::health::{Health, NEVER, Needs};
+use crate::impact::Impact;
 use crate::ledger::Ledger;
 use crate::node::{HOSTS, Node};
 use crate::placements::Placements;
@@ -50,6 +51,7 @@ pub struct World {
     pub nodes: Vec<RefCell<Node>>,
     pub network: Network,
     pub health: RefCell<Health>,
+    pub impact: RefCell<Impact>,
     pub placements: Placements,
     pub phase: Cell<Phase>,
     pub ledgers: RefCell<Vec<Rc<Ledger>>>,
@@ -65,6 +67,8 @@ pub struct World {
     pub shrunk: RefCell<BTreeSet<String>>,
     /// Tasks that must end before the run may.
     pub duties: Cell<usize>,
+    /// The messages of bystanders that were served while a fault was in effect.
+    pub probes_amid_faults: Cell<u64>,
     rng: RefCell<Rng>,
     last_id: Cell<u64>,
 }
@@ -78,6 +82,7 @@ impl World {
             plan,
             network: Network::default(),
             health: RefCell::default(),
+            impact: RefCell::default(),
             phase: Cell::new(Phase::SetUp),
             ledgers: RefCell::default(),
             rush_ends_at: Cell::new(0),
@@ -85,6 +90,7 @@ impl World {
             order: Cell::new(None),
             shrunk: RefCell::default(),
             duties: Cell::new(0),
+            probes_amid_faults: Cell::new(0),
             rng: RefCell::new(rng),
             last_id: Cell::new(0),
         }
@@ -106,8 +112,19 @@ impl World {
         self.number(0..n) == 0
     }
 
+    /// Once the faults are over, nobody tries a node that has left for good.
     pub fn any_node(&self) -> usize {
-        self.number(0..self.plan.nodes as u64) as usize
+        loop {
+            let node = self.number(0..self.plan.nodes as u64) as usize;
+            if !self.has_departed(node) {
+                return node;
+            }
+        }
+    }
+
+    /// Whether the faults are over, and have taken this node for good.
+    pub fn has_departed(&self, node: usize) -> bool {
+        self.phase.get() > Phase::Faults && self.plan.departure.is_some_and(|departure| departure.node == node)
     }
 
     /// A number that the run has not used yet.

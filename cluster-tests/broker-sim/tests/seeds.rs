@@ -261,6 +261,21 @@ fn a_node_that_is_stale_behind_one_cut_link_is_found() {
 }
 
 #[test]
+fn a_publisher_that_waits_for_a_qos_0_subscriber_is_found() {
+    is_found("wait-for-subscriber", "is not served", "silent-subscriber", "[Pause],step_ms=10,nodes=3");
+}
+
+#[test]
+fn an_owner_that_outlasts_its_node_is_found() {
+    is_found("no-eviction", "succeeding the owner", "owner-crashes", "departure=Some,step_ms=10,nodes=3");
+}
+
+#[test]
+fn an_alarm_that_outlasts_its_node_is_found() {
+    is_found("stale-alarms", "without a cause", "crash-in-alarm", "MemoryAlarm,Kill,interval_ms=2000,step_ms=10");
+}
+
+#[test]
 fn a_confirm_into_a_deleted_queue_is_found() {
     is_found("confirm-deleted", "are lost", "redeclare", "[Redeclare],instances=4,step_ms=10");
 }

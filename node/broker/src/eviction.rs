@@ -81,6 +81,9 @@ impl Broker {
     }
 
     async fn evict_gone_nodes(&self) {
+        if warren_raft::failpoint::is_set("defect.no_eviction") {
+            return;
+        }
         let evictions = self.queue_transport.evictions();
         let asked_at = Instant::now();
 

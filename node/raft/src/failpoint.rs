@@ -36,6 +36,9 @@
 //! | `defect.send_refused` | a publish is refused, and sent to its queue all the same |
 //! | `defect.settle_dead_letters` | a replicated outbox settles envelopes as soon as they are sent |
 //! | `defect.unstamped_copies` | envelopes are sent without stamps, so targets take repeats |
+//! | `defect.wait_for_subscriber` | a publisher waits for the suspected node of a QoS 0 subscriber |
+//! | `defect.no_eviction` | a node that is gone is never evicted |
+//! | `defect.stale_alarms` | the last notice of a suspected peer, and so its alarms, still count |
 
 /// Whether a test has set a point to `return`. Without the feature it is the constant `false`.
 #[inline(always)]

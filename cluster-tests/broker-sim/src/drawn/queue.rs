@@ -6,7 +6,6 @@ use warren_queue_features::{Features, Kind, Overflow, Rules, Scale};
 
 use super::policy;
 use crate::clients::Queue;
-use crate::faults::Fault;
 use crate::ledger::Arrival;
 use crate::trace::note;
 use crate::world::{Phase, World};
@@ -41,7 +40,7 @@ pub struct DrawnQueue {
 fn can_run(world: &World, kind: Kind) -> bool {
     match kind {
         // Nobody would declare it again.
-        Kind::Classic => !world.plan.faults.contains(&Fault::DiskLoss),
+        Kind::Classic => !world.plan.may_lose_a_node(),
         Kind::Mirrored => world.is_upgraded(),
         Kind::Quorum => true,
     }

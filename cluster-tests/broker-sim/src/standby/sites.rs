@@ -44,8 +44,15 @@ struct Site {
 impl Site {
     fn new(rng: &mut Rng, nodes: usize, clock_offset_ms: i64, has_faults: bool) -> Self {
         let drawn = if has_faults { Plan::draw(rng.u64(..), rng) } else { Plan::quiet(nodes, rng) };
-        let mut plan =
-            Plan { nodes, step_ms: STEP_MS, has_delays: true, upgrade: None, workloads: Vec::new(), ..drawn };
+        let mut plan = Plan {
+            nodes,
+            step_ms: STEP_MS,
+            has_delays: true,
+            upgrade: None,
+            departure: None,
+            workloads: Vec::new(),
+            ..drawn
+        };
         for fault in &mut plan.faults {
             // The checks convert cluster time to true time. Two nodes that lose a disk have lost their majority.
             if *fault == Fault::ClockStep || (*fault == Fault::DiskLoss && nodes < 3) {
@@ -184,7 +191,7 @@ impl Sites {
         self.wan.begin_faults();
         self.each(|site| {
             site.world.phase.set(Phase::Faults);
-            site.faults.begin();
+            site.faults.begin(&site.world);
         });
     }
 

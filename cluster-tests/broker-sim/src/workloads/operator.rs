@@ -9,6 +9,7 @@ use warren_broker::operations::policy::PolicySpec;
 use warren_broker::policy::Kind;
 use warren_metastore::records::QueueKind;
 
+use crate::bystanders;
 use crate::faults::Fault;
 use crate::health::{Incident, Needs};
 use crate::node::{HOSTS, name};
@@ -63,7 +64,7 @@ async fn clear_policy(world: &World) -> Attempt {
 fn any_queue(world: &World) -> Attempt<(String, Vec<usize>)> {
     let (broker, _) = world.nodes[world.any_node()].borrow().broker().ok_or("the node is not running")?;
     let mut queues = broker.metadata().queues();
-    queues.retain(|queue| matches!(queue.kind, QueueKind::Quorum | QueueKind::Stream));
+    queues.retain(|queue| matches!(queue.kind, QueueKind::Quorum | QueueKind::Stream) && !bystanders::own(&queue.name));
     let queue = queues.get(world.number(0..queues.len().max(1) as u64) as usize).ok_or("no queue is replicated")?;
     let is_member = |node: &usize| {
         queue.members.iter().any(|member| member.node == warren_proto::ids::NodeId::of_name(&name(*node)))

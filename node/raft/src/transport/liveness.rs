@@ -223,7 +223,9 @@ impl Detector {
         if !self.is_up() {
             return None;
         }
-        self.notice = None;
+        if !crate::failpoint::is_set("defect.stale_alarms") {
+            self.notice = None;
+        }
         self.status = PeerStatus::Suspected;
         Some(Change::Suspected)
     }

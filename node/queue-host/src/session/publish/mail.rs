@@ -76,6 +76,9 @@ impl Mail {
             }
         }
 
+        if !self.nodes.is_empty() && warren_raft::failpoint::is_set("defect.wait_for_subscriber") {
+            self.requesters.append(&mut self.nodes);
+        }
         self.nodes.retain(|node| queue_transport.is_congested(*node));
         self.requesters.retain(|node| queue_transport.is_congested_for_replies(*node));
         self.is_held_up = !self.nodes.is_empty() || !self.requesters.is_empty();
