@@ -2,45 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use futures_util::StreamExt as _;
 use lapin::Channel;
-use lapin::options::{BasicAckOptions, BasicConsumeOptions};
-use lapin::types::FieldTable;
 use tokio::task::JoinSet;
 use warren_cluster_tests::{Cluster, Load, Node, amqp, rounds, wait_for};
-
-/// Longer than it takes to judge a silent node down.
-const A_WHILE: Duration = Duration::from_secs(3);
-
-#[test]
-fn a_consumer_is_served_when_its_node_comes_back_while_nobody_leads() {
-    let cluster = Cluster::start(3);
-    tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let (_first, first) = amqp::confirm_channel(&cluster[0]).await.unwrap();
-        amqp::declare_quorum(&first, "watched").await.unwrap();
-        let (_third, third) = amqp::confirm_channel(&cluster[2]).await.unwrap();
-        let options = BasicConsumeOptions::default();
-        let mut consumer =
-            third.basic_consume("watched".into(), "c".into(), options, FieldTable::default()).await.unwrap();
-        assert_eq!(cluster.leader_of("watched"), Some(0));
-
-        cluster[2].suspend();
-        tokio::time::sleep(A_WHILE).await;
-        // The leader has given up the consumer. Now nobody leads when its node comes back.
-        cluster[0].suspend();
-        tokio::time::sleep(A_WHILE).await;
-        cluster[2].resume();
-
-        let (_second, second) = amqp::confirm_channel(&cluster[1]).await.unwrap();
-        let limit = Duration::from_secs(60);
-        assert_eq!(amqp::publish(&second, "watched", b"hello", limit).await.unwrap(), Some(true));
-        let delivery = tokio::time::timeout(limit, consumer.next()).await.expect("the consumer is served");
-        let delivery = delivery.expect("the consumer goes on").expect("the connection goes on");
-        assert_eq!(delivery.data, b"hello");
-        delivery.acker.ack(BasicAckOptions::default()).await.unwrap();
-        cluster[0].resume();
-    });
-}
 
 #[test]
 fn a_listing_that_lacks_a_silent_node_says_so() {
@@ -84,38 +48,6 @@ fn nodes_that_stand_still_for_a_moment_again_and_again_are_in_step_soon_after() 
         (state("leader") == 1 && state("follower") == 2).then_some(())
     });
     load.finish();
-}
-
-#[test]
-fn publishes_under_way_when_the_leader_cannot_be_reached_are_all_confirmed_in_order_and_once() {
-    const COUNT: u32 = 1_000;
-    let cluster = Cluster::start(3);
-    for (round, silence) in [1, 4].into_iter().enumerate() {
-        let queue = format!("cut-{round}");
-        tokio::runtime::Runtime::new().unwrap().block_on(async {
-            let (_first, first) = amqp::confirm_channel(&cluster[0]).await.unwrap();
-            amqp::declare_quorum(&first, &queue).await.unwrap();
-            assert_eq!(cluster.leader_of(&queue), Some(0));
-            let (_second, second) = amqp::confirm_channel(&cluster[1]).await.unwrap();
-            let mut replies = Vec::new();
-            for number in 0..COUNT {
-                if number == COUNT / 2 {
-                    cluster[0].suspend();
-                }
-                replies.push(amqp::publish_for_confirm(&second, &queue, number.to_string().as_bytes()).await.unwrap());
-            }
-            tokio::time::sleep(Duration::from_secs(silence)).await;
-            cluster[0].resume();
-            for (number, reply) in replies.into_iter().enumerate() {
-                let replied = tokio::time::timeout(Duration::from_secs(60), reply).await;
-                assert!(replied.expect("it is answered").unwrap().is_ack(), "{number}");
-            }
-            let (_third, third) = amqp::confirm_channel(&cluster[2]).await.unwrap();
-            let bodies = amqp::drain(&third, &queue).await.unwrap();
-            let numbers: Vec<u32> = bodies.iter().map(|b| String::from_utf8_lossy(b).parse().unwrap()).collect();
-            assert!(numbers.iter().copied().eq(0..COUNT), "{numbers:?}");
-        });
-    }
 }
 
 /// Publishes a thousand messages a second for so long, and returns how long most confirms took at most: all but one of

@@ -21,6 +21,7 @@ mod impact;
 mod interruptions;
 mod ledger;
 mod node;
+mod pauses;
 mod placements;
 mod plan;
 mod process;

@@ -40,6 +40,10 @@ pub enum Script {
     FirstPublishLost,
     /// A stream's consumer starts at its offset on a former leader that does not have that offset yet
     OffsetAtFormerLeader,
+    /// A suspected consumer is served when its node comes back while nobody leads its queue
+    ConsumerReturnsWithoutLeader,
+    /// Publishes that are under way when their leader pauses are all confirmed, and arrive in order and once
+    PublishesAcrossPause,
     /// Shovels go on after the home of their classic source queues has restarted
     ShovelSourceRestarts,
     /// A consumer on another node is served as soon as its classic queue's home has booted
@@ -91,6 +95,8 @@ impl Script {
             Script::ConsumerAwayForLong => consumer_away_for_long(&world).await,
             Script::FirstPublishLost => first_publish_lost(&world).await,
             Script::OffsetAtFormerLeader => offset_at_former_leader(&world).await,
+            Script::ConsumerReturnsWithoutLeader => crate::pauses::consumer_returns_without_leader(&world).await,
+            Script::PublishesAcrossPause => crate::pauses::publishes_across_pause(&world).await,
             Script::ShovelSourceRestarts => shovel_source_restarts(&world).await,
             Script::WrongClockBehindSlowLink => wrong_clock_behind_slow_link(&world).await,
             Script::SparseBacklog => crate::costs::sparse_backlog(&world).await,

@@ -134,6 +134,16 @@ fn a_stream_consumer_starts_at_its_offset_on_a_node_that_is_behind() {
 }
 
 #[test]
+fn a_consumer_is_served_when_its_node_comes_back_while_nobody_leads() {
+    passes("run 1 --script consumer-returns-without-leader");
+}
+
+#[test]
+fn publishes_under_way_when_their_leader_pauses_are_all_confirmed_in_order_and_once() {
+    passes("run 1 --script publishes-across-pause");
+}
+
+#[test]
 fn shovels_go_on_after_the_home_of_their_source_has_restarted() {
     passes("run 1 --script shovel-source-restarts");
 }
