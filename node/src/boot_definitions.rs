@@ -138,7 +138,7 @@ pub fn read(path: &Path) -> std::io::Result<Vec<u8>> {
     if text.len() as u64 > MAX_FILE {
         return Err(std::io::Error::new(std::io::ErrorKind::FileTooLarge, format!("longer than {MAX_FILE} bytes")));
     }
-    crate::encoding::to_utf8(text)
+    warren_config::encoding::to_utf8(text)
 }
 
 /// The hash of what was imported by hand, to compare with that of boots.

@@ -28,7 +28,6 @@ mod closed_stdout;
 mod config;
 mod data_dir;
 mod detach;
-mod encoding;
 mod examples;
 mod exit;
 mod first_boot;
@@ -45,8 +44,6 @@ mod offline_operations;
 mod peer_lookup;
 mod process_status;
 mod processor;
-mod sealed;
-mod secrets;
 mod server;
 
 use std::ffi::OsString;

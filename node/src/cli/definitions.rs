@@ -67,7 +67,7 @@ pub async fn import(call: &Call) -> Exit {
             let mut text = Vec::new();
             let read = std::io::stdin().lock().take(MAX_INPUT + 1).read_to_end(&mut text);
             read.and_then(|_| match text.len() as u64 {
-                ..=MAX_INPUT => crate::encoding::to_utf8(text),
+                ..=MAX_INPUT => warren_config::encoding::to_utf8(text),
                 _ => Err(std::io::Error::other(format!("longer than {MAX_INPUT} bytes"))),
             })
         }

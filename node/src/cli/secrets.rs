@@ -1,10 +1,11 @@
 //! `encode`, `decode`, `encrypt_conf_value`, `decrypt_conf_value`.
 
+use warren_config::sealed;
+use warren_config::secrets::{Scheme, Term};
+
 use super::commands::Secret;
 use super::{Call, format};
 use crate::exit::Exit;
-use crate::sealed;
-use crate::secrets::{Scheme, Term};
 
 /// What stands before an encrypted value in a configuration file.
 const PREFIX: &str = "encrypted:";

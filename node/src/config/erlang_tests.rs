@@ -228,8 +228,8 @@ fn the_printed_translation_reads_back_as_the_same_settings() {
 
 #[test]
 fn an_encrypted_term_is_decrypted_and_no_password_is_printed() {
-    let secret = crate::secrets::Term::Binary(b"hunter2".to_vec());
-    let encrypted = crate::secrets::Scheme::default().encrypt(&secret, "hunter3", [3; 32]);
+    let secret = warren_config::secrets::Term::Binary(b"hunter2".to_vec());
+    let encrypted = warren_config::secrets::Scheme::default().encrypt(&secret, "hunter3", [3; 32]);
     let entries = format!(
         r#"{{default_pass, {{encrypted, <<"{encrypted}">>}}}}, {{anonymous_login_pass, <<"hunter4">>}},
            {{config_entry_decoder, [{{passphrase, <<"hunter3">>}}]}}"#

@@ -2,12 +2,13 @@
 
 use std::path::Path;
 
+use warren_config::secrets::{Scheme, Term};
+
 use super::env_file::EnvFile;
 use super::environment::Environment;
 use super::plugins::PluginSource;
 use super::{Files, Origin, erlang, files, node_name, syntax, value};
 use crate::log_rotation;
-use crate::secrets::{Scheme, Term};
 
 const PASSPHRASE: &str = "p";
 
@@ -45,7 +46,8 @@ pub fn config_file(path: &Path) {
 pub fn erlang_terms(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let mut settings = erlang::parse_file("advanced.config".as_ref(), &text).unwrap_or_default();
-    settings.extend(erlang::arguments::parse(&text, &Origin::Environment("ARGS".to_owned())).unwrap_or_default().0);
+    let variable = Origin::Environment("ARGS".to_owned());
+    settings.extend(erlang::arguments::parse(&text, &variable, erlang::is_application).unwrap_or_default().0);
     for setting in &settings {
         // With every key, and with keys of a fixed depth, which leave parts of a setting ignored.
         for keys in [&["**"][..], &["*", "*.*.*"]] {

@@ -2,18 +2,16 @@
 //! [`Settings`].
 //!
 //! [`load`] reports every problem at once, with its file and line. A key that exists in RabbitMQ and has no effect here
-//! is accepted with one warning; an unknown key is an error.
+//! is accepted with one warning; an unknown key is an error. The syntax is that of [`warren_config`], and the
+//! meaning is in [`keys`].
 
 mod auth;
 pub mod bitnami;
 pub mod components;
 mod discovery;
 mod discovery_variables;
-mod encrypted;
 mod env_file;
-pub mod environment;
 pub mod erlang;
-mod files;
 #[doc(hidden)]
 pub mod fuzzing;
 mod identity;
@@ -24,26 +22,24 @@ pub mod listener_list;
 pub mod log_style;
 pub mod management;
 mod new_vhosts;
-mod node_name;
 mod outgoing_tls;
 pub mod overlay;
 mod passwords;
-mod pattern;
 pub mod plugins;
-pub mod problem;
 mod prometheus;
 pub mod protective;
 mod registry;
 pub mod section;
 pub mod settings;
 mod sign_in;
-mod syntax;
 pub mod syslog;
 pub mod tls;
-pub mod value;
 mod variables;
 
 use std::path::{Path, PathBuf};
+
+pub use warren_config::{Overrides, environment, problem, value};
+use warren_config::{encrypted, files, node_name, pattern, syntax};
 
 use environment::Environment;
 use files::Files;
@@ -51,21 +47,6 @@ use keys::Draft;
 use problem::Findings;
 pub use problem::{Origin, Problem};
 use settings::{DiskLimit, MemoryLimit, NodeName, Settings};
-
-/// What the command line says, before files and environment.
-#[derive(Clone, Debug, Default)]
-pub struct Overrides {
-    /// `--config`.
-    pub config: Option<PathBuf>,
-    /// `--data-dir`.
-    pub data_dir: Option<PathBuf>,
-    /// `--node`.
-    pub node: Option<String>,
-    /// `--longnames`.
-    pub long_names: bool,
-    /// `--recreate-feature-flags`.
-    pub recreate_flags: Option<Vec<String>>,
-}
 
 /// A complete, valid configuration.
 #[derive(Clone, Debug)]
@@ -117,7 +98,7 @@ pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Conf
     if takes_over {
         bitnami.add_files(&mut files, &mut findings.problems);
     }
-    let (twins, arguments) = files.translate(environment, takes_over, &mut findings);
+    let (twins, arguments) = overlay::translate(&mut files, environment, takes_over, &mut findings);
     let has_bitnami_user = bitnami.add_lines(&mut files.assignments, &mut findings);
     let plugin_source = plugins::PluginSource::new(&files, environment);
     let Files { paths: files, mut assignments, .. } = files;

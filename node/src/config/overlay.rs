@@ -1,8 +1,11 @@
 //! Lays Erlang settings over the `key = value` lines, and reports the parts that have no twin.
 
+use super::environment::Environment;
 use super::erlang::{self, Ignored, Setting};
+use super::files::Files;
 use super::problem::{Findings, Origin, Problem};
 use super::syntax::Assignment;
+use super::variables::Arguments;
 use super::{encrypted, keys, pattern, protective};
 
 /// Erlang settings without a twin that restrict access or place data, with the values that ask for neither and the
@@ -21,6 +24,19 @@ const PROTECTIVE: &[ProtectiveTerm] = &[
 /// environment of a version that ignored them: its node must stay with its data, and where its peers look for it.
 const NOT_FROM_ARGUMENTS: [(&str, bool); 2] =
     [("raft|stream.data_dir", true), ("distribution.listener.port_range.min|max", false)];
+
+/// Turns the Erlang terms of the files, and then of the runtime's arguments, into assignments. Returns those, and the
+/// arguments. `takes_over` is whether the node reads RabbitMQ's directory.
+pub fn translate(
+    files: &mut Files,
+    environment: &Environment<'_>,
+    takes_over: bool,
+    findings: &mut Findings,
+) -> (Vec<Assignment>, Arguments) {
+    let mut arguments = Arguments::read(environment, takes_over, &mut findings.problems);
+    files.terms.append(&mut arguments.settings);
+    (apply(&mut files.assignments, &files.terms, findings), arguments)
+}
 
 /// Appends the twins of `settings` to `lines`, drops the lines that they replace, and returns the twins that remain.
 pub fn apply(lines: &mut Vec<Assignment>, settings: &[Setting], findings: &mut Findings) -> Vec<Assignment> {

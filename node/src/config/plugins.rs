@@ -99,7 +99,7 @@ impl PluginSource {
         let read = |name: &str| script.variable(name, environment);
         let environment = &Environment::new(&read);
         let mut files = Files::load(Path::new("/etc"), &Default::default(), environment, &mut Vec::new());
-        files.translate(environment, rabbitmq.is_some(), &mut Default::default());
+        super::overlay::translate(&mut files, environment, rabbitmq.is_some(), &mut Default::default());
         PluginSource::new(&files, environment)
     }
 

@@ -4,8 +4,8 @@
 use std::path::{Path, PathBuf};
 
 use super::environment::Environment;
-use super::erlang::Setting;
 use super::erlang::arguments::{self, Flag};
+use super::erlang::{Setting, is_application};
 use super::problem::{Findings, Origin, Problem};
 
 /// Variables that take effect, without their prefix, and whether a node would be more open without them.
@@ -231,7 +231,7 @@ impl Arguments {
         let variables = [before].into_iter().chain(ARGUMENTS.map(|name| environment.get(name))).chain([after, last]);
         let mut all = Arguments::default();
         for (text, origin) in variables.flatten() {
-            match arguments::parse(&text, &origin) {
+            match arguments::parse(&text, &origin, is_application) {
                 Ok((settings, flags)) => {
                     all.settings.extend(settings);
                     all.flags.push((origin, flags));

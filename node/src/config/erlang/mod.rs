@@ -1,79 +1,17 @@
-//! Settings in Erlang's terms: `advanced.config`, `rabbitmq.config` and `-app key value` arguments.
+//! What settings in Erlang's terms mean.
 //!
 //! Each [`Setting`] is [translated](translate) to its *twins*, the `key = value` lines that say the same, so that
 //! values are checked in one place. Nothing here touches the file system.
 
-pub mod arguments;
 mod shovels;
 mod signing_keys;
 mod translation;
 mod twins;
 
-use std::path::Path;
-
-use warren_terms::Term;
+pub use warren_config::erlang::{Setting, arguments, parse_file};
 
 use super::pattern;
-use super::problem::{Origin, Problem};
+use super::problem::Problem;
 use super::syntax::Assignment;
 pub use translation::{Ignored, translate};
-pub use twins::Shape;
-
-/// One key of one application.
-#[derive(Clone, Debug)]
-pub struct Setting {
-    app: String,
-    key: String,
-    term: Term,
-    /// The file or the variable.
-    source: Origin,
-}
-
-impl Setting {
-    /// `app.key`.
-    pub fn name(&self) -> String {
-        format!("{}.{}", self.app, self.key)
-    }
-
-    /// Where its value begins.
-    pub fn origin(&self) -> Origin {
-        self.origin_of(&self.term)
-    }
-
-    fn origin_of(&self, term: &Term) -> Origin {
-        match &self.source {
-            Origin::File(file) => Origin::line(file, term.line),
-            source => source.clone(),
-        }
-    }
-}
-
-/// Whether a file holds terms. No `key = value` line begins as they do.
-pub fn is_terms(file: &Path, text: &str) -> bool {
-    file.extension().is_some_and(|extension| extension == "config") || text.trim_start().starts_with(['[', '%'])
-}
-
-/// The settings of a file such as `[{rabbit, [{heartbeat, 30}]}].`
-pub fn parse_file(file: &Path, text: &str) -> Result<Vec<Setting>, Problem> {
-    let wrong = |line: usize, text: &str| Problem::new(Origin::line(file, line), text);
-    let top = warren_terms::parse(text).map_err(|error| wrong(error.line, &format!("invalid Erlang term: {error}")))?;
-    let Some(top) = top else { return Ok(Vec::new()) };
-    let shape = "expected the form `[{rabbit, [{key, value}]}].`";
-    let mut settings = Vec::new();
-    let mut apps = std::collections::BTreeSet::new();
-    for section in top.list().ok_or_else(|| wrong(top.line, shape))? {
-        let (app, entries) = section.pair().ok_or_else(|| wrong(section.line, shape))?;
-        // Whether its author relies on the first section or on its being dropped, the file does not tell.
-        if apps.contains(app) {
-            let text = format!("`{app}` has two sections, of which RabbitMQ reads only the last: merge them");
-            return Err(wrong(section.line, &text));
-        }
-        for entry in entries.list().ok_or_else(|| wrong(entries.line, shape))? {
-            let (key, term) = entry.pair().ok_or_else(|| wrong(entry.line, "expected `{key, value}`"))?;
-            let source = Origin::File(file.to_owned());
-            settings.push(Setting { app: app.to_owned(), key: key.to_owned(), term: term.clone(), source });
-            apps.insert(app);
-        }
-    }
-    Ok(settings)
-}
+pub use twins::{Shape, is_application};

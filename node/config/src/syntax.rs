@@ -58,6 +58,7 @@ pub enum Line {
 
 /// Why a line cannot be read.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum SyntaxError {
     #[error("line is longer than {MAX_LINE} bytes")]
     LineTooLong,

@@ -2,7 +2,7 @@
 
 use warren_terms::{Term, Value};
 
-use super::{Origin, Problem, Setting, twins};
+use super::{Origin, Problem, Setting};
 
 /// The name of a [`Flag`] that stands for words in quotes before the first flag. They may hold secrets.
 pub const QUOTED: &str = "text in quotes";
@@ -17,7 +17,12 @@ pub struct Flag {
 }
 
 /// Splits the value of the variable `origin` into the settings of `-app key value ...` and the other flags.
-pub fn parse(text: &str, origin: &Origin) -> Result<(Vec<Setting>, Vec<Flag>), Problem> {
+/// `is_application` tells `-rabbit` from a flag such as `-setcookie`.
+pub fn parse(
+    text: &str,
+    origin: &Origin,
+    is_application: fn(&str) -> bool,
+) -> Result<(Vec<Setting>, Vec<Flag>), Problem> {
     let wrong = |text: String| Problem::new(origin.clone(), text);
     let mut all: Vec<Flag> = Vec::new();
     for word in words(text).ok_or_else(|| wrong("a quote or bracket is not closed".to_owned()))? {
@@ -35,7 +40,7 @@ pub fn parse(text: &str, origin: &Origin) -> Result<(Vec<Setting>, Vec<Flag>), P
     let mut settings = Vec::new();
     let mut flags = Vec::new();
     for flag in all {
-        let Some(app) = flag.name.strip_prefix('-').filter(|app| twins::is_application(app)) else {
+        let Some(app) = flag.name.strip_prefix('-').filter(|app| is_application(app)) else {
             flags.push(flag);
             continue;
         };

@@ -13,6 +13,7 @@ pub const LONGEST: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 /// Why a key does not take a value. The caller names the key.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum ValueError {
     #[error("`{text}` is not {expected}")]
     Malformed { text: String, expected: &'static str },

@@ -44,6 +44,7 @@ pub struct Scheme {
 
 /// Why the settings name no [`Scheme`].
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum SchemeError {
     #[error("unsupported cipher {name}: expected one of aes_128_cbc, aes_192_cbc, aes_256_cbc")]
     UnsupportedCipher { name: String },

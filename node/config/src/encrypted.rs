@@ -87,10 +87,10 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::config::problem::Origin;
-    use crate::config::syntax::{Line, SyntaxError, parse_line};
+    use crate::problem::Origin;
     use crate::sealed;
     use crate::secrets::Term;
+    use crate::syntax::{Line, SyntaxError, parse_line};
 
     fn values(text: &str) -> (Vec<(String, String)>, Vec<Problem>) {
         let mut problems = Vec::new();

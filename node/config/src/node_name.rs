@@ -14,6 +14,7 @@ const MAX_LENGTH: usize = 200;
 
 /// Why a text is not a node name.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum NodeNameError {
     #[error("node name `{text}`: the part before @ must be letters, digits, `_` and `-`")]
     InvalidName { text: String },

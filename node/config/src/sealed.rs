@@ -17,6 +17,7 @@ const ROUNDS: u32 = 600_000;
 
 /// Why a value cannot be decrypted, in either form.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum DecryptError {
     #[error("missing prefix {TAG}")]
     MissingPrefix,

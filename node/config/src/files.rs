@@ -3,11 +3,11 @@
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use super::Overrides;
 use super::environment::Environment;
 use super::erlang::{self, Setting};
+use super::problem::{Origin, Problem};
 use super::syntax::{self, Assignment, Line, SyntaxError};
-use super::variables::Arguments;
-use super::{Findings, Origin, Overrides, Problem, overlay};
 
 /// Largest configuration file that is read.
 const MAX_FILE: u64 = 8 << 20;
@@ -97,19 +97,6 @@ impl Files {
         files
     }
 
-    /// Turns the Erlang terms of the files, and then of the runtime's arguments, into assignments. Returns those, and
-    /// the arguments. `takes_over` is whether the node reads RabbitMQ's directory.
-    pub fn translate(
-        &mut self,
-        environment: &Environment<'_>,
-        takes_over: bool,
-        findings: &mut Findings,
-    ) -> (Vec<Assignment>, Arguments) {
-        let mut arguments = Arguments::read(environment, takes_over, &mut findings.problems);
-        self.terms.append(&mut arguments.settings);
-        (overlay::apply(&mut self.assignments, &self.terms, findings), arguments)
-    }
-
     fn add_all(&mut self, pattern: &Path, environment: &Environment<'_>, problems: &mut Vec<Problem>) {
         match expand(pattern) {
             Ok(paths) => paths.iter().for_each(|path| self.add(path, environment, problems)),
@@ -118,7 +105,7 @@ impl Files {
     }
 
     /// Reads one more file.
-    pub(super) fn add(&mut self, path: &Path, environment: &Environment<'_>, problems: &mut Vec<Problem>) {
+    pub fn add(&mut self, path: &Path, environment: &Environment<'_>, problems: &mut Vec<Problem>) {
         let text = match self.enter(path) {
             Ok(text) => text,
             Err(why) => return problems.push(Problem::new(Origin::File(path.to_owned()), why)),
