@@ -5,7 +5,6 @@
 //! node whose reply is printed; the others are in [`own`].
 
 mod alarms;
-mod arguments;
 pub mod backup;
 pub(crate) mod commands;
 mod connectivity;
@@ -26,7 +25,6 @@ mod reference;
 mod report;
 mod secrets;
 mod target;
-mod tool;
 mod usage;
 
 use std::collections::BTreeSet;
@@ -34,6 +32,8 @@ use std::io::{BufRead, IsTerminal, Write};
 use std::time::Duration;
 
 use serde_json::{Map, Value, json};
+pub use warren_arguments::Tool;
+use warren_arguments::{self as arguments, Arguments, Globals};
 use warren_management::wire::{DOCUMENT, LINE, PLAN_CONVERSION, PLAN_FEATURE_FLAG, PROGRESS, Request};
 use warren_management::{Code, Error};
 
@@ -41,12 +41,10 @@ use crate::admin::ZONE_COLUMN;
 use crate::config::environment::{self, Environment};
 use crate::exit::Exit;
 use crate::output::print;
-use arguments::{Arguments, Globals};
 use commands::{Command, Kind};
 use error::{InputError, UsageError};
 use format::Formatter;
 use target::{Failure, NodeReply, Target};
-pub use tool::Tool;
 
 /// Time for commands without a limit of their own.
 const FOREVER: Duration = Duration::from_secs(100 * 365 * 86_400);

@@ -20,8 +20,8 @@ mod upgrade;
 mod users;
 mod vhosts;
 
+use super::Tool;
 use super::alarms::Question;
-use super::tool::Tool;
 use crate::admin::dispatch::{Call, Handler, Serve};
 use crate::admin::response::CommandResult;
 

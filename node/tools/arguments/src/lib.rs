@@ -1,12 +1,23 @@
 //! Arguments by rabbitmqctl's rules: options before or after the command, `--flag value` or `--flag=value`,
 //! `--no-flag`, columns separated by words or commas.
+//!
+//! [`parse`] turns the words after a [`Tool`]'s name into [`Arguments`]. What a command takes and does is in the
+//! binary's table of commands, so this crate does not link the broker.
+
+// Rebuilds this for another clone: see `.cargo/config.toml`.
+const _: Option<&str> = option_env!("WARREN_CLONE");
+
+mod error;
+mod formatter;
+mod tool;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::error::UsageError;
-use super::format::Formatter;
+pub use error::UsageError;
+pub use formatter::Formatter;
+pub use tool::Tool;
 
 /// Options of all commands.
 #[derive(Clone, Debug)]
