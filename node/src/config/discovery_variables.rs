@@ -73,8 +73,8 @@ pub(super) fn report(backend: Backend, lines: &[Assignment], environment: &Envir
 
 #[cfg(test)]
 mod tests {
+    use super::super::keys;
     use super::super::tests::load_text;
-    use super::super::{keys, pattern};
     use super::*;
 
     #[test]
@@ -91,7 +91,7 @@ mod tests {
     fn each_recommended_key_exists() {
         for (_, key) in CONSUL.iter().chain(ETCD) {
             let parts: Vec<String> = format!("cluster_formation.{key}").split('.').map(str::to_owned).collect();
-            assert!(keys::all().any(|(known, ..)| pattern::matches(known, &parts).is_some()), "{key}");
+            assert!(keys::find(&parts).is_some(), "{key}");
         }
     }
 }

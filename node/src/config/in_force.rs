@@ -5,16 +5,15 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::syntax::{Assignment, is_secret};
-use super::{Problem, encrypted, keys, pattern};
+use super::{Problem, encrypted, keys};
 
 /// The lines that take effect, over the defaults. It takes them before they are decrypted, and hides secrets.
 pub(super) fn list(written: &[Assignment], warnings: &[Problem]) -> BTreeMap<String, Value> {
     let has_effect = |line: &&Assignment| {
         let name = Some(line.name());
-        keys::all().any(|(key, ..)| pattern::matches(key, &line.key).is_some())
-            && !warnings.iter().any(|warning| warning.ignored_key == name)
+        keys::find(&line.key).is_some() && !warnings.iter().any(|warning| warning.ignored_key == name)
     };
-    let defaults = keys::with_defaults().map(|(key, (_, default, _))| shown(&key, default));
+    let defaults = keys::all().flat_map(|row| row.names_with_default().into_iter().map(|key| shown(&key, row.default)));
     defaults.chain(written.iter().filter(has_effect).map(|line| shown(&line.name(), &line.value))).collect()
 }
 

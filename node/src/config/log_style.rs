@@ -1,6 +1,6 @@
 //! The options below `log.OUTPUT.formatter`.
 
-use super::keys::{Draft, Key};
+use super::keys::{Draft, Key, key};
 use super::value::{self, ValueError};
 
 /// How a line shows its time, always in UTC.
@@ -47,20 +47,19 @@ pub struct LogStyle {
     pub verbosity: Vec<(String, i64)>,
 }
 
-pub(super) const KEYS: &[Key] = &[
-    ("log.console|file|syslog|exchange.formatter.time_format|level_format|single_line", "", apply),
-    ("log.console|file|syslog|exchange.formatter.plaintext.format", "", apply),
-    ("log.console|file|syslog|exchange.formatter.json.field_map|verbosity_map", "", apply),
-];
+pub(super) const KEYS: &[Key] = &[key(
+    "log.console|file|syslog|exchange.formatter.time_format|level_format|single_line",
+    "",
+    "see [Formats](logging.md#formats)",
+)
+.parsed(apply)
+.also(&[
+    "log.console|file|syslog|exchange.formatter.plaintext.format",
+    "log.console|file|syslog|exchange.formatter.json.field_map|verbosity_map",
+])];
 
 fn apply(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
-    let log = &mut draft.settings.log;
-    let style = match key {
-        ["console", ..] => &mut log.console.style,
-        ["file", ..] => &mut log.file.style,
-        ["syslog", ..] => &mut log.syslog.output.style,
-        _ => &mut log.exchange.style,
-    };
+    let style = &mut draft.settings.log.output(key[0]).style;
 
     // A wrong value only warns, since Warren 0.3 has started with any.
     draft.no_effect = set_option(style, key.get(1).copied(), text).err();

@@ -206,20 +206,17 @@ pub fn data_dir(overrides: &Overrides, environment: &Environment<'_>) -> PathBuf
 fn apply(draft: &mut Draft, assignment: &syntax::Assignment, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) {
     let name = assignment.name();
     let wrong = |why: value::ValueError| Problem::new(assignment.origin.clone(), format!("{name}: {why}"));
-    for (key, _, apply) in keys::all() {
-        if let Some(parts) = pattern::matches(key, &assignment.key) {
-            if let Err(why) = apply(draft, &parts, &assignment.value) {
-                problems.push(wrong(why));
-            } else if keys::LEGACY_ONLY.contains(key) {
-                warn_ignored(warnings, assignment, "has no effect once the feature flag khepri_db is enabled");
-            } else if let Some(reason) = draft.no_effect.take() {
-                warn_ignored(warnings, assignment, &format!("has no effect: {reason}"));
-            } else if keys::WITHOUT_EFFECT.contains(key) {
-                warn_once(warnings, assignment, "is read but has no effect in this version");
-            }
-            return;
+    if let Some((row, parts)) = keys::find(&assignment.key) {
+        if let Err(why) = row.apply(draft, &parts, &assignment.value) {
+            problems.push(wrong(why));
+        } else if let Some(text) = row.warning {
+            warn_ignored(warnings, assignment, text);
+        } else if let Some(reason) = draft.no_effect.take() {
+            warn_ignored(warnings, assignment, &format!("has no effect: {reason}"));
         }
+        return;
     }
+
     for (key, check, why) in inert::all() {
         if pattern::matches(key, &assignment.key).is_none() {
             continue;
@@ -266,13 +263,13 @@ fn push_once(warnings: &mut Vec<Problem>, new: Problem) {
 fn unknown(assignment: &syntax::Assignment) -> String {
     let name = &assignment.name();
     let plain = |key: &&str| !key.contains(['*', '|']);
-    let known = keys::all().map(|(key, ..)| *key).chain(inert::all().map(|(key, ..)| *key));
+    let known = keys::patterns().chain(inert::all().map(|(key, ..)| *key));
     let near = known
         .filter(plain)
         .map(|key| (strsim::normalized_damerau_levenshtein(key, name), key))
         .filter(|(likeness, _)| *likeness > 0.8)
         .max_by(|a, b| a.0.total_cmp(&b.0));
-    let exact = protective::nearest(keys::all().map(|(key, ..)| *key), &assignment.key);
+    let exact = protective::nearest(keys::patterns(), &assignment.key);
     match exact.or(near.map(|(_, key)| key.to_owned())) {
         Some(key) => format!("unknown key `{name}`; did you mean `{key}`?"),
         None => format!("unknown key `{name}`"),

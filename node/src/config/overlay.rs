@@ -40,7 +40,7 @@ pub fn translate(
 
 /// Appends the twins of `settings` to `lines`, drops the lines that they replace, and returns the twins that remain.
 pub fn apply(lines: &mut Vec<Assignment>, settings: &[Setting], findings: &mut Findings) -> Vec<Assignment> {
-    let keys: Vec<&str> = keys::all().map(|(key, ..)| *key).chain([encrypted::KEYS]).collect();
+    let keys: Vec<&str> = keys::patterns().chain([encrypted::KEYS]).collect();
     let mut twins: Vec<Assignment> = Vec::new();
     let uses_ldap = lines.iter().any(may_name_ldap)
         || settings.iter().any(|setting| erlang::translate(setting, &keys).lines.iter().any(may_name_ldap));

@@ -64,9 +64,7 @@ pub fn classify(assignment: &Assignment) -> Ignored {
     match nearest(protective().map(|(known, _)| *known).chain(addresses), key) {
         Some(meant) if meant == name => Ignored::Harmless,
         Some(meant) => Ignored::Refused(unknown(meant)),
-        None => nearest(keys::all().map(|(known, ..)| *known), key)
-            .map(unknown)
-            .map_or(Ignored::Harmless, Ignored::Misspelt),
+        None => nearest(keys::patterns(), key).map(unknown).map_or(Ignored::Harmless, Ignored::Misspelt),
     }
 }
 

@@ -278,8 +278,8 @@ fn every_key_has_a_restriction_or_is_known_to_restrict_nothing() {
     let lines = [RESTRICTIONS, TLS_RESTRICTIONS].map(rows).concat().concat();
     let tested: Vec<Vec<String>> =
         lines.iter().map(|line| line.split(' ').next().unwrap().split('.').map(str::to_owned).collect()).collect();
-    let unclassified: Vec<String> = keys::all()
-        .flat_map(|(key, ..)| expanded(key))
+    let unclassified: Vec<String> = keys::patterns()
+        .flat_map(expanded)
         .filter(|key| tested.iter().all(|line| pattern::matches(key, line).is_none()))
         .filter(|key| !OTHERS.split_whitespace().any(|start| key.starts_with(start)))
         .collect();

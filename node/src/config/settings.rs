@@ -492,6 +492,16 @@ pub struct Log {
 }
 
 impl Log {
+    /// The output that the second part of a key names.
+    pub fn output(&mut self, name: &str) -> &mut LogOutput {
+        match name {
+            "console" => &mut self.console,
+            "file" => &mut self.file,
+            "syslog" => &mut self.syslog.output,
+            _ => &mut self.exchange,
+        }
+    }
+
     /// All outputs, enabled or not.
     pub fn outputs(&mut self) -> [&mut LogOutput; 4] {
         [&mut self.console, &mut self.file, &mut self.syslog.output, &mut self.exchange]

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use warren_net::{TlsConnector, TlsError, TlsOptions};
 
-use super::keys::{Draft, Key, set};
+use super::keys::{Draft, Key, key, set};
 use super::settings::{LogFormat, LogLevel, LogOutput};
 use super::value::{self, ValueError};
 use super::{Origin, Problem, tls};
@@ -108,24 +108,35 @@ impl Syslog {
 }
 
 pub(super) const KEYS: &[Key] = &[
-    ("log.syslog.ip", "", |d, _, v| set(&mut d.settings.log.syslog.ip, value::ip(v).map(Some))),
-    ("log.syslog.host", "", |d, _, v| super::keys::name(d.settings.log.syslog.host.get_or_insert_default(), v)),
-    ("log.syslog.port", "514", |d, _, v| set(&mut d.settings.log.syslog.port, value::port(v))),
-    ("log.syslog.transport", "udp", |d, _, v| {
+    key("log.syslog.ip", "", "the server's address")
+        .parsed(|d, _, v| set(&mut d.settings.log.syslog.ip, value::ip(v).map(Some)))
+        .unset("127.0.0.1"),
+    key("log.syslog.host", "", "the server's name; with both, `ip` is dialled and its certificate must name `host`")
+        .parsed(|d, _, v| super::keys::name(d.settings.log.syslog.host.get_or_insert_default(), v)),
+    key("log.syslog.port", "514", "the server's port")
+        .parsed(|d, _, v| set(&mut d.settings.log.syslog.port, value::port(v))),
+    key("log.syslog.transport", "udp", "or `tcp`, `tls` (also written `ssl`)").parsed(|d, _, v| {
         let choices =
             [("udp", Transport::Udp), ("tcp", Transport::Tcp), ("tls", Transport::Tls), ("ssl", Transport::Tls)];
         set(&mut d.settings.log.syslog.transport, value::word(v, &choices))
     }),
-    ("log.syslog.protocol", "", |d, _, v| {
+    key("log.syslog.protocol", "", "`rfc3164` unless set to `rfc5424`, which TLS always uses").parsed(|d, _, v| {
         let choices = [("rfc3164", Protocol::Rfc3164), ("rfc5424", Protocol::Rfc5424)];
         set(&mut d.settings.log.syslog.protocol, value::word(v, &choices).map(Some))
     }),
-    ("log.syslog.identity", "rabbitmq-server", |d, _, v| set(&mut d.settings.log.syslog.identity, identity(v))),
-    ("log.syslog.facility", "daemon", |d, _, v| set(&mut d.settings.log.syslog.facility, facility(v))),
-    ("log.syslog.multiline_mode", "false", |d, _, v| set(&mut d.settings.log.syslog.multiline, value::boolean(v))),
-    ("log.syslog.ssl_options.cacertfile|crlfile|crl_check|depth|verify", "", tls_option),
-    ("log.syslog.ssl_options.certfile|keyfile|password", "", tls_option),
-    ("log.syslog.ssl_options.versions|ciphers.*", "", tls_option),
+    key("log.syslog.identity", "rabbitmq-server", "the program's name in each message")
+        .parsed(|d, _, v| set(&mut d.settings.log.syslog.identity, identity(v))),
+    key("log.syslog.facility", "daemon", "or another of syslog's facilities, such as `user` or `local0` to `local7`")
+        .parsed(|d, _, v| set(&mut d.settings.log.syslog.facility, facility(v))),
+    key("log.syslog.multiline_mode", "false", "sends an event of several lines as one message")
+        .boolean(|s| &mut s.log.syslog.multiline),
+    key(
+        "log.syslog.ssl_options.cacertfile|crlfile|crl_check|depth|verify",
+        "",
+        "[TLS options](security.md#tls-options); the server is always verified",
+    )
+    .parsed(tls_option)
+    .also(&["log.syslog.ssl_options.certfile|keyfile|password", "log.syslog.ssl_options.versions|ciphers.*"]),
 ];
 
 fn identity(text: &str) -> Result<String, ValueError> {

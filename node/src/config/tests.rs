@@ -350,33 +350,35 @@ fn a_missing_file_is_a_problem() {
     assert!(load_file(Path::new("/no/such/warren.conf"), &[]).unwrap_err()[0].contains("/no/such/warren.conf"));
 }
 
-/// The rows of the key tables in docs/configuration.md, as (key, default).
-fn reference() -> Vec<(String, &'static str)> {
-    let tables = include_str!("../../../docs/configuration.md").split("| key | default | meaning |\n").skip(1);
-    let mut keys = Vec::new();
-    for row in tables.flat_map(|table| table.lines().skip(1).take_while(|line| line.starts_with('|'))) {
-        let cells: Vec<&str> = row.split('|').map(str::trim).collect();
-        for pattern in cells[1].split(", ").map(|key| key.replace(['`', '{', '}'], "").replace(',', "|")) {
-            keys.extend(expanded(&pattern).into_iter().map(|key| (key, cells[2])));
-        }
+/// Each key for which the reference gives a value as the default, with that value.
+fn documented_defaults() -> Vec<(String, &'static str)> {
+    let mut defaults = Vec::new();
+    for row in keys::all() {
+        let value = row.unset.strip_prefix('`').and_then(|text| text.strip_suffix('`')).unwrap_or(row.default);
+        defaults.extend(row.patterns().flat_map(expanded).filter(|_| !value.is_empty()).map(|key| (key, value)));
     }
-    keys
+    defaults
 }
 
 #[test]
-fn the_reference_lists_exactly_the_keys_that_are_read() {
-    let documented: BTreeSet<String> = reference().into_iter().map(|(key, _)| key).collect();
-    let read: BTreeSet<String> = keys::all().flat_map(|(pattern, ..)| expanded(pattern)).collect();
-    let differing: Vec<_> = documented.symmetric_difference(&read).collect();
-    assert!(differing.is_empty(), "docs/configuration.md and the code differ in {differing:?}");
+fn every_key_is_read_by_its_own_row() {
+    let mut seen = BTreeSet::new();
+    for row in keys::all() {
+        assert!(!row.meaning.is_empty(), "{} has no meaning", row.pattern);
+        for name in row.patterns().flat_map(expanded) {
+            let key: Vec<String> = name.split('.').map(str::to_owned).collect();
+            assert_eq!(keys::find(&key).unwrap().0.pattern, row.pattern);
+            assert!(seen.insert(name), "{} repeats a key", row.pattern);
+        }
+    }
 }
 
 #[test]
 fn setting_a_key_to_its_default_in_the_reference_changes_nothing() {
     let all_plugins = [("WARREN_ENABLED_PLUGINS", "ALL")];
     let settings = |text: &str| format!("{:?}", load_text(text, &all_plugins).unwrap().settings);
-    for (key, default) in reference().into_iter().filter(|(_, default)| default.starts_with('`')) {
-        let line = format!("{} = {}", key.replace('*', "1"), default.trim_matches('`'));
+    for (key, default) in documented_defaults() {
+        let line = format!("{} = {default}", key.replace('*', "1"));
         assert_eq!(settings(&line), settings(""), "{line}");
     }
 }
@@ -399,19 +401,21 @@ fn web_amqp_is_off_until_it_has_a_port() {
 
 #[test]
 fn environment_lists_every_default_of_the_reference() {
-    // These are shown under another key.
+    // These are shown under another key, or only once they are set.
     let others = "max_channels_per_connection connection_max ranch_connection_max
-        metadata_store.khepri.default_timeout queue_master_locator distribution.listener.
+        metadata_store.khepri.default_timeout mqtt.ssl_cert_login_san_ distribution.listener.
         default_permissions. log.console. log.file.level log.file.formatter ssl_options";
     let all_plugins = [("WARREN_ENABLED_PLUGINS", "ALL")];
     let blank = load_text("", &all_plugins).unwrap();
     let shown = crate::admin::environment::effective(&blank);
-    for (key, _) in reference().iter().filter(|(key, default)| default.starts_with('`') && !key.contains('*')) {
+    for (key, _) in documented_defaults().iter().filter(|(key, _)| !key.contains('*')) {
         let is_shown = shown.get(key).is_some() || others.split_whitespace().any(|other| key.starts_with(other));
         assert!(is_shown, "give the row of {key} its default");
     }
 
-    let lines: Vec<String> = keys::with_defaults().map(|(key, (_, default, _))| format!("{key} = {default}")).collect();
+    let lines_of =
+        |row: &'static keys::Key| row.names_with_default().into_iter().map(|key| format!("{key} = {}", row.default));
+    let lines: Vec<String> = keys::all().flat_map(lines_of).collect();
     let spelt_out = load_text(&lines.join("\n"), &all_plugins).unwrap();
     assert_eq!(format!("{:?}", spelt_out.settings), format!("{:?}", blank.settings));
 }

@@ -3,14 +3,12 @@
 
 use std::sync::Arc;
 
-use serde_json::json;
 use warren_amqp10::{ErrorScope, Mechanism};
-use warren_management::wire::Row;
 use warren_net::AmqpDispatch;
 
 use super::{Context, Frontend, ListenerKind};
 use crate::config::inert::{InertKey, Why, any};
-use crate::config::keys::{Key, name, set};
+use crate::config::keys::{Key, key, set};
 use crate::config::section::Section;
 use crate::config::settings::{self, AMQP_PORT, Settings as NodeSettings};
 use crate::config::value;
@@ -21,7 +19,7 @@ const FRAME_OVERHEAD: u32 = 4096;
 
 pub type Settings = warren_amqp10::Tuning;
 /// No key depends on another.
-pub type Draft = Settings;
+pub type Draft = ();
 
 pub const FRONTEND: Frontend = Frontend {
     sections: &[Section {
@@ -31,13 +29,13 @@ pub const FRONTEND: Frontend = Frontend {
         renamed: &[],
         shapes: &[],
     }],
+    topic: "AMQP 1.0",
     keys: KEYS,
     inert_keys: INERT_KEYS,
     protective_keys: &[("amqp1_0.default_user", &[])],
     address_keys: &[],
     protective_terms: &[],
-    finish: |drafts, settings, _, _| settings.frontends.amqp = std::mem::take(&mut drafts.amqp),
-    effective,
+    finish: |_, _, _, _| {},
     listeners: &[PLAIN, SECURE],
     start,
     listings: &[],
@@ -68,54 +66,67 @@ const SECURE: ListenerKind = ListenerKind {
 };
 
 const KEYS: &[Key] = &[
-    ("session_max_per_connection", "64", |d, _, v| {
-        set(&mut d.frontends.amqp.max_sessions, value::integer(v, 1..=65_535).map(|n| n as u16))
-    }),
-    ("link_max_per_session", "256", |d, _, v| {
-        set(&mut d.frontends.amqp.max_links, value::integer(v, 1..=u32::MAX.into()).map(|n| n as u32))
-    }),
-    ("amqp10.max_link_credit", "4096", |d, _, v| {
-        set(&mut d.frontends.amqp.max_link_credit, value::integer(v, 1..=i32::MAX as u64).map(|n| n as u32))
-    }),
-    ("amqp10.max_queue_credit", "2000", |d, _, v| {
-        set(&mut d.frontends.amqp.max_queue_credit, value::integer(v, 1..=i32::MAX as u64).map(|n| n as u32))
-    }),
-    ("amqp10.max_incoming_window", "8192", |d, _, v| {
-        set(&mut d.frontends.amqp.max_incoming_window, value::integer(v, 1..=i32::MAX as u64).map(|n| n as u32))
-    }),
-    ("amqp10.forced_close_condition", "amqp:connection:forced", |d, _, v| {
-        name(&mut d.frontends.amqp.forced_close_condition, v)
-    }),
-    ("amqp10.unauthorized_scope", "session", |d, _, v| {
+    key("session_max_per_connection", "64", "sessions per connection")
+        .parsed(|d, _, v| {
+            set(&mut d.settings.frontends.amqp.max_sessions, value::integer(v, 1..=65_535).map(|n| n as u16))
+        })
+        .shown(|s| s.frontends.amqp.max_sessions.into()),
+    key("link_max_per_session", "256", "links per session")
+        .parsed(|d, _, v| {
+            set(&mut d.settings.frontends.amqp.max_links, value::integer(v, 1..=u32::MAX.into()).map(|n| n as u32))
+        })
+        .shown(|s| s.frontends.amqp.max_links.into()),
+    key("amqp10.max_link_credit", "4096", "what a publisher's credit can grow to, from 170")
+        .parsed(|d, _, v| {
+            set(
+                &mut d.settings.frontends.amqp.max_link_credit,
+                value::integer(v, 1..=i32::MAX as u64).map(|n| n as u32),
+            )
+        })
+        .shown(|s| s.frontends.amqp.max_link_credit.into()),
+    key("amqp10.max_incoming_window", "8192", "what a session's window can grow to, from 400 frames")
+        .parsed(|d, _, v| {
+            set(
+                &mut d.settings.frontends.amqp.max_incoming_window,
+                value::integer(v, 1..=i32::MAX as u64).map(|n| n as u32),
+            )
+        })
+        .shown(|s| s.frontends.amqp.max_incoming_window.into()),
+    key("amqp10.max_queue_credit", "2000", "how much of a consumer's credit its queue holds at a time")
+        .parsed(|d, _, v| {
+            set(
+                &mut d.settings.frontends.amqp.max_queue_credit,
+                value::integer(v, 1..=i32::MAX as u64).map(|n| n as u32),
+            )
+        })
+        .shown(|s| s.frontends.amqp.max_queue_credit.into()),
+    key(
+        "amqp10.forced_close_condition",
+        "amqp:connection:forced",
+        "the error when an operator or a shutdown closes a connection",
+    )
+    .name(|s| &mut s.frontends.amqp.forced_close_condition)
+    .shown_parsed(),
+    key(
+        "amqp10.unauthorized_scope",
+        "session",
+        "what a missing permission ends; with `link`, a management request gets 403",
+    )
+    .parsed(|d, _, v| {
         let scopes = [("session", ErrorScope::Session), ("link", ErrorScope::Link)];
-        set(&mut d.frontends.amqp.unauthorized_scope, value::word(v, &scopes))
-    }),
-    ("amqp10.management_request_timeout", "8s", |d, _, v| {
-        set(&mut d.frontends.amqp.management_request_timeout, value::milliseconds(v))
-    }),
-    ("amqp1_0.default_user", "", |d, _, v| {
+        set(&mut d.settings.frontends.amqp.unauthorized_scope, value::word(v, &scopes))
+    })
+    .shown(|s| format!("{:?}", s.frontends.amqp.unauthorized_scope).to_lowercase().into()),
+    key("amqp10.management_request_timeout", "8s", "after this a management request gets status 503")
+        .duration(|s| &mut s.frontends.amqp.management_request_timeout)
+        .shown_parsed(),
+    key("amqp1_0.default_user", "", "the older name of `anonymous_login_user`").parsed(|d, _, v| {
         d.anonymous_user.get_or_insert_with(|| v.to_owned());
         Ok(())
     }),
 ];
 
 const INERT_KEYS: &[InertKey] = &[("amqp10.**", any, Why::NotYet), ("amqp1_0.**", any, Why::NotYet)];
-
-fn effective(settings: &NodeSettings) -> Row {
-    let tuning = &settings.frontends.amqp;
-    let request_timeout = u64::try_from(tuning.management_request_timeout.as_millis()).unwrap_or(u64::MAX);
-    let values = [
-        ("session_max_per_connection", json!(tuning.max_sessions)),
-        ("link_max_per_session", json!(tuning.max_links)),
-        ("amqp10.max_link_credit", json!(tuning.max_link_credit)),
-        ("amqp10.max_queue_credit", json!(tuning.max_queue_credit)),
-        ("amqp10.max_incoming_window", json!(tuning.max_incoming_window)),
-        ("amqp10.forced_close_condition", json!(tuning.forced_close_condition)),
-        ("amqp10.unauthorized_scope", json!(format!("{:?}", tuning.unauthorized_scope).to_lowercase())),
-        ("amqp10.management_request_timeout", json!(request_timeout)),
-    ];
-    values.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
-}
 
 fn start(&Context { broker, settings, shared, plain }: &Context<'_>) -> Vec<Service> {
     let handler = AmqpDispatch {

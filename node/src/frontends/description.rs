@@ -6,7 +6,6 @@ use serde_json::Value;
 use warren_broker::Broker;
 use warren_broker::stats::MetricFamily;
 use warren_management::connections::ConnectionInfo;
-use warren_management::wire::Row;
 use warren_net::{Handler, ListenerOptions};
 
 use super::Drafts;
@@ -27,7 +26,9 @@ type Finish = fn(&mut Drafts, &mut Settings, &mut Vec<Problem>, &mut Vec<Problem
 pub struct Frontend {
     /// Its plugins, and the prefixes of their keys.
     pub sections: &'static [Section],
-    /// The keys that it reads. The first match counts.
+    /// The heading above its keys in `docs/configuration.md`.
+    pub topic: &'static str,
+    /// The keys that it reads.
     pub keys: &'static [Key],
     /// RabbitMQ's keys that have no effect here. They are tried after all keys that are read.
     pub inert_keys: &'static [InertKey],
@@ -39,8 +40,6 @@ pub struct Frontend {
     pub protective_terms: &'static [ProtectiveTerm],
     /// Runs once all lines are read and the core's settings are complete, but for TLS and the environment.
     pub finish: Finish,
-    /// Its settings as the command `environment` shows them.
-    pub effective: fn(&Settings) -> Row,
     /// Its kinds of listeners.
     pub listeners: &'static [ListenerKind],
     /// Starts it, whether or not its plugins are enabled: they may be at any time. The listeners are opened later.

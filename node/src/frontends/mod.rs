@@ -31,6 +31,7 @@ macro_rules! frontends {
 
         /// What the keys of every frontend have collected.
         #[derive(Debug, Default)]
+        #[allow(dead_code, reason = "a frontend may have nothing to collect")]
         pub struct Drafts {
             $($name: $name::Draft,)*
         }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use warren_broker::plugins::Plugin;
 use warren_management::connections::ConnectionInfo;
-use warren_management::wire::Row;
 use warren_metastore::records::QueueKind;
 use warren_net::{ListenerOptions, LoginFrom, SanType, TlsAcceptor};
 use warren_proto::mqtt::topic::Translation;
@@ -15,7 +14,7 @@ use super::endpoints::{Endpoints, WebDraft, byte_limit, limit, set_request_limit
 use super::{ConnectionListing, Context, Frontend, ListenerKind, LocalListener};
 use crate::config::erlang::Shape;
 use crate::config::inert::{InertKey, Why, any, boolean, integer};
-use crate::config::keys::{Draft as NodeDraft, Key, set};
+use crate::config::keys::{Draft as NodeDraft, Key, key, set};
 use crate::config::listener_list::ListenerList;
 use crate::config::protective::ProtectiveKey;
 use crate::config::section::Section;
@@ -30,6 +29,7 @@ const PORT: u16 = 1883;
 
 pub const FRONTEND: Frontend = Frontend {
     sections: SECTIONS,
+    topic: "MQTT",
     keys: KEYS,
     inert_keys: INERT_KEYS,
     protective_keys: PROTECTIVE_KEYS,
@@ -40,11 +40,6 @@ pub const FRONTEND: Frontend = Frontend {
     ],
     finish: |drafts, settings, problems, warnings| {
         std::mem::take(&mut drafts.mqtt).finish(settings, problems, warnings)
-    },
-    // Its default follows `max_message_size`.
-    effective: |settings| {
-        let size = settings.frontends.mqtt.frontend.max_packet_size;
-        Row::from_iter([("mqtt.max_packet_size_authenticated".to_owned(), size.into())])
     },
     listeners: &[PLAIN, SECURE, WEB, WEB_SECURE],
     start,
@@ -210,89 +205,136 @@ const SECTIONS: &[Section] = &[
 ];
 
 const KEYS: &[Key] = &[
-    ("mqtt.listeners.tcp|ssl", "", listener),
-    ("mqtt.listeners.tcp|ssl.*", "", listener),
-    ("mqtt.tcp_listen_options.backlog|nodelay|keepalive|sndbuf|recbuf", "", |d, key, v| {
-        d.settings.frontends.mqtt.native.set_socket_option(key[0], v)
-    }),
-    ("mqtt.tcp_listen_options.send_timeout", "15s", |d, _, v| set(&mut protocol(d).send_timeout, timeout(v))),
-    ("mqtt.proxy_protocol", "false", |d, _, v| {
-        set(&mut d.settings.frontends.mqtt.native.proxy_protocol, value::boolean(v))
-    }),
-    ("mqtt.allow_anonymous", "true", |d, _, v| {
-        set(&mut d.frontends.mqtt.denies_anonymous, value::boolean(v).map(|allows| !allows))
-    }),
-    ("mqtt.vhost", "/", |d, _, v| set(&mut protocol(d).vhost, Ok(v.to_owned()))),
-    ("mqtt.ignore_colons_in_username", "false", |d, _, v| {
-        set(&mut protocol(d).ignore_colons_in_username, value::boolean(v))
-    }),
-    ("mqtt.login_timeout", "10s", |d, _, v| set(&mut protocol(d).login_timeout, timeout(v))),
-    ("mqtt.ssl_cert_login", "false", |d, _, v| set(&mut d.frontends.mqtt.certificate_login, value::boolean(v))),
-    ("mqtt.ssl_cert_client_id_from", "", |d, _, v| {
-        set(&mut protocol(d).certificate_client_id, tls::login_from(v).map(Some))
-    }),
-    ("mqtt.ssl_cert_login_san_type", "", |d, _, v| set(&mut d.frontends.mqtt.san_type, tls::san_type(v))),
-    ("mqtt.ssl_cert_login_san_index", "", |d, _, v| set(&mut d.frontends.mqtt.san_index, short(v, 0).map(usize::from))),
-    ("mqtt.prefetch", "10", |d, _, v| set(&mut protocol(d).prefetch, value::integer(v, 1..=30_000).map(|n| n as u16))),
-    ("mqtt.receive_maximum", "65535", |d, _, v| set(&mut protocol(d).receive_maximum, short(v, 1))),
-    ("mqtt.topic_alias_maximum", "16", |d, _, v| set(&mut protocol(d).topic_alias_maximum, short(v, 0))),
-    ("mqtt.mailbox_soft_limit", "200", |d, _, v| set(&mut protocol(d).mailbox_soft_limit, limit(v))),
-    ("mqtt.max_connections", "infinity", |d, _, v| set(&mut protocol(d).max_connections, limit(v))),
-    ("mqtt.max_qos", "2", |d, _, v| set(&mut protocol(d).max_qos, value::word(v, &[("1", Qos::One), ("2", Qos::Two)]))),
-    ("mqtt.max_keepalive", "0", |d, _, v| set(&mut protocol(d).max_keep_alive, short(v, 0))),
-    ("mqtt.max_topic_slashes", "200", |d, _, v| {
-        set(&mut protocol(d).max_topic_slashes, value::integer(v, 0..=255).map(|n| n as usize))
-    }),
-    ("mqtt.max_session_expiry_interval_seconds", "86400", |d, _, v| {
-        set(&mut protocol(d).max_session_expiry, limit(v).map(|n| n.try_into().unwrap_or(u32::MAX)))
-    }),
-    ("mqtt.max_packet_size_unauthenticated", "65536", |d, _, v| set(&mut protocol(d).max_connect_size, packet_size(v))),
-    ("mqtt.max_packet_size_authenticated", "", |d, _, v| {
-        set(&mut d.frontends.mqtt.max_packet_size, packet_size(v).map(Some))
-    }),
-    ("mqtt.retained_message_store.max_messages", "100000", |d, _, v| {
-        set(&mut protocol(d).max_retained_messages, limit(v))
-    }),
-    ("mqtt.retained_message_store.max_size_bytes", "64MiB", |d, _, v| {
-        set(&mut protocol(d).max_retained_bytes, byte_limit(v))
-    }),
-    ("mqtt.disconnect_on_unauthorized", "true", |d, _, v| {
-        set(&mut protocol(d).disconnect_on_unauthorized, value::boolean(v))
-    }),
-    ("mqtt.shared_subscriptions", "true", |d, _, v| set(&mut protocol(d).shared_subscriptions, value::boolean(v))),
-    ("mqtt.exchange", "amq.topic", |d, _, v| match v {
+    key("mqtt.listeners.tcp", "", "as `listeners.tcp`")
+        .parsed(|d, key, v| d.frontends.mqtt.plain.set(key, v))
+        .also(&["mqtt.listeners.tcp.*"])
+        .unset("port 1883"),
+    key("mqtt.listeners.ssl", "", "TLS listeners")
+        .parsed(|d, key, v| d.frontends.mqtt.secure.set(key, v))
+        .also(&["mqtt.listeners.ssl.*"])
+        .unset("none"),
+    key("mqtt.tcp_listen_options.backlog|nodelay|keepalive|sndbuf|recbuf", "", "as `tcp_listen_options`")
+        .parsed(|d, key, v| d.settings.frontends.mqtt.native.set_socket_option(key[0], v))
+        .unset("a backlog of 1024"),
+    key("mqtt.tcp_listen_options.send_timeout", "15s", "a client that accepts no output for this long is disconnected")
+        .parsed(|d, _, v| set(&mut protocol(d).send_timeout, timeout(v))),
+    key("mqtt.proxy_protocol", "false", "requires a PROXY header")
+        .boolean(|s| &mut s.frontends.mqtt.native.proxy_protocol),
+    key("web_mqtt.proxy_protocol", "false", "the same over WebSocket")
+        .boolean(|s| &mut s.frontends.mqtt.web.proxy_protocol),
+    key("mqtt.max_connections", "infinity", "per node, over all transports")
+        .parsed(|d, _, v| set(&mut protocol(d).max_connections, limit(v))),
+    key("web_mqtt.max_connections", "infinity", "per node, over WebSocket")
+        .parsed(|d, _, v| websocket(d, "max_connections", v)),
+    key("mqtt.vhost", "/", "for clients that name none").text(|s| &mut s.frontends.mqtt.frontend.vhost),
+    key("mqtt.exchange", "amq.topic", "the topic exchange").parsed(|d, _, v| match v {
         "" => Err(ValueError::Must { rule: "name a topic exchange" }),
         _ => set(&mut protocol(d).exchange, Ok(v.to_owned())),
     }),
-    ("mqtt.durable_queue_type", "classic", |d, _, v| {
-        let kinds = [("classic", QueueKind::Classic), ("quorum", QueueKind::Quorum)];
-        set(&mut protocol(d).durable_queue_type, value::word(v, &kinds))
-    }),
-    ("mqtt.sparkplug", "false", |d, _, v| {
+    key("mqtt.allow_anonymous", "true", "clients without credentials are `anonymous_login_user`")
+        .parsed(|d, _, v| set(&mut d.frontends.mqtt.denies_anonymous, value::boolean(v).map(|allows| !allows))),
+    key("mqtt.ignore_colons_in_username", "false", "do not read `VHOST:USER`")
+        .boolean(|s| &mut s.frontends.mqtt.frontend.ignore_colons_in_username),
+    key("mqtt.login_timeout", "10s", "time to send CONNECT")
+        .parsed(|d, _, v| set(&mut protocol(d).login_timeout, timeout(v))),
+    key("mqtt.ssl_cert_login", "false", "a client without credentials logs in by `ssl_cert_login_from`")
+        .parsed(|d, _, v| set(&mut d.frontends.mqtt.certificate_login, value::boolean(v))),
+    key("mqtt.ssl_cert_client_id_from", "", "the client identifier must equal this part of the certificate")
+        .parsed(|d, _, v| set(&mut protocol(d).certificate_client_id, tls::login_from(v).map(Some)))
+        .unset("none"),
+    key("mqtt.ssl_cert_login_san_type", "", "the type of alternative name for that")
+        .parsed(|d, _, v| set(&mut d.frontends.mqtt.san_type, tls::san_type(v)))
+        .unset("`dns`"),
+    key("mqtt.ssl_cert_login_san_index", "", "which name of that type")
+        .parsed(|d, _, v| set(&mut d.frontends.mqtt.san_index, short(v, 0).map(usize::from)))
+        .unset("`0`"),
+    key("mqtt.disconnect_on_unauthorized", "true", "otherwise a refusal gets reason code 0x87")
+        .boolean(|s| &mut s.frontends.mqtt.frontend.disconnect_on_unauthorized),
+    key("mqtt.max_session_expiry_interval_seconds", "86400", "or `infinity`; also the expiry of MQTT 3 sessions")
+        .parsed(|d, _, v| set(&mut protocol(d).max_session_expiry, limit(v).map(|n| n.try_into().unwrap_or(u32::MAX)))),
+    key("mqtt.durable_queue_type", "classic", "or `quorum`, for persistent sessions and shared subscriptions").parsed(
+        |d, _, v| {
+            let kinds = [("classic", QueueKind::Classic), ("quorum", QueueKind::Quorum)];
+            set(&mut protocol(d).durable_queue_type, value::word(v, &kinds))
+        },
+    ),
+    key("mqtt.prefetch", "10", "unacknowledged deliveries per connection, up to 30,000")
+        .parsed(|d, _, v| set(&mut protocol(d).prefetch, value::integer(v, 1..=30_000).map(|n| n as u16))),
+    key("mqtt.receive_maximum", "65535", "unacknowledged publishes of an MQTT 5 client")
+        .parsed(|d, _, v| set(&mut protocol(d).receive_maximum, short(v, 1))),
+    key("mqtt.mailbox_soft_limit", "200", "QoS 0 messages kept while a subscriber's socket is full; 0 keeps 32 MiB")
+        .parsed(|d, _, v| set(&mut protocol(d).mailbox_soft_limit, limit(v))),
+    key("mqtt.max_qos", "2", "or 1")
+        .parsed(|d, _, v| set(&mut protocol(d).max_qos, value::word(v, &[("1", Qos::One), ("2", Qos::Two)]))),
+    key("mqtt.max_keepalive", "0", "the longest keep alive of an MQTT 5 client, in seconds; 0 is no limit")
+        .parsed(|d, _, v| set(&mut protocol(d).max_keep_alive, short(v, 0))),
+    key("mqtt.max_packet_size_unauthenticated", "65536", "bytes of a CONNECT")
+        .parsed(|d, _, v| set(&mut protocol(d).max_connect_size, packet_size(v))),
+    key("mqtt.max_packet_size_authenticated", "", "bytes of other packets; at most `max_message_size`")
+        .parsed(|d, _, v| set(&mut d.frontends.mqtt.max_packet_size, packet_size(v).map(Some)))
+        .unset("`16777216`")
+        .shown(|s| s.frontends.mqtt.frontend.max_packet_size.into()),
+    key("mqtt.max_topic_slashes", "200", "slashes and dots in a topic or filter, up to 255")
+        .parsed(|d, _, v| set(&mut protocol(d).max_topic_slashes, value::integer(v, 0..=255).map(|n| n as usize))),
+    key("mqtt.topic_alias_maximum", "16", "in each direction")
+        .parsed(|d, _, v| set(&mut protocol(d).topic_alias_maximum, short(v, 0))),
+    key("mqtt.shared_subscriptions", "true", "accept `$share` filters")
+        .boolean(|s| &mut s.frontends.mqtt.frontend.shared_subscriptions),
+    key("mqtt.topic_translation", "compat", "the only mode; others are refused")
+        .parsed(|_, _, v| value::word(v, &[("compat", ())])),
+    key("mqtt.validation", "strict", "the only mode; others are refused")
+        .parsed(|_, _, v| value::word(v, &[("strict", ())])),
+    key("mqtt.sparkplug", "false", "keep the dot of `spBv1.0/`, as `___` in routing keys").parsed(|d, _, v| {
         let translation = if value::boolean(v)? { Translation::Sparkplug } else { Translation::Plain };
         set(&mut protocol(d).translation, Ok(translation))
     }),
-    ("mqtt.retained_message_store", "replicated", retained_store),
-    ("mqtt.topic_translation", "compat", |_, _, v| value::word(v, &[("compat", ())])),
-    ("mqtt.validation", "strict", |_, _, v| value::word(v, &[("strict", ())])),
-    ("mqtt.message_interceptors.incoming.set_client_id_annotation.enabled", "false", |d, _, v| {
-        set(&mut protocol(d).annotate_client_id, value::boolean(v))
-    }),
-    ("web_mqtt.tcp|ssl.listener|ip|port|backlog", "", web_listener),
-    ("web_mqtt.ssl.*", "", web_tls),
-    ("web_mqtt.ssl.*.*", "", web_tls),
-    ("web_mqtt.proxy_protocol", "false", |d, _, v| {
-        set(&mut d.settings.frontends.mqtt.web.proxy_protocol, value::boolean(v))
-    }),
-    ("web_mqtt.ws_path", "/ws", |d, _, v| websocket(d, "ws_path", v)),
-    ("web_mqtt.max_connections", "infinity", |d, _, v| websocket(d, "max_connections", v)),
-    ("web_mqtt.ws_opts.compress", "true", |d, _, v| websocket(d, "compress", v)),
-    ("web_mqtt.ws_opts.max_frame_size", "infinity", |d, _, v| websocket(d, "max_frame_size", v)),
-    ("web_mqtt.ws_opts.idle_timeout", "60s", |d, _, v| websocket(d, "idle_timeout", v)),
-    ("web_mqtt.cowboy_opts.max_headers|max_request_line_length", "", web_request),
-    ("web_mqtt.cowboy_opts.max_header_name_length|max_header_value_length", "", web_request),
-    ("web_mqtt.allow_origins.*", "", |d, _, v| websocket(d, "allow_origins", v)),
-    ("web_mqtt.hsts.policy", "", |d, _, v| websocket(d, "hsts", v)),
+    key("mqtt.retained_message_store", "replicated", "`noop` retains nothing; RabbitMQ's module names are accepted")
+        .parsed(retained_store),
+    key("mqtt.retained_message_store.max_messages", "100000", "per virtual host")
+        .parsed(|d, _, v| set(&mut protocol(d).max_retained_messages, limit(v))),
+    key("mqtt.retained_message_store.max_size_bytes", "64MiB", "per virtual host, in memory on every node")
+        .parsed(|d, _, v| set(&mut protocol(d).max_retained_bytes, byte_limit(v))),
+    key(
+        "mqtt.message_interceptors.incoming.set_client_id_annotation.enabled",
+        "false",
+        "add `x-opt-mqtt-client-id` to messages",
+    )
+    .boolean(|s| &mut s.frontends.mqtt.frontend.annotate_client_id),
+    key("web_mqtt.tcp|ssl.listener|ip|port|backlog", "", "`listener = none` turns one off")
+        .parsed(web_listener)
+        .unset("port 15675; 15676 with a certificate"),
+    key("web_mqtt.ssl.*", "", "as `ssl_options`").parsed(web_tls).also(&["web_mqtt.ssl.*.*"]).unset("none"),
+    key("web_mqtt.ws_path", "/ws", "the path of the upgrade request").parsed(|d, _, v| websocket(d, "ws_path", v)),
+    key("web_mqtt.allow_origins.*", "", "the origins that browsers may connect from")
+        .parsed(|d, _, v| websocket(d, "allow_origins", v))
+        .unset("all"),
+    key("web_mqtt.cowboy_opts.max_headers", "", "headers of the upgrade request, up to 124; more get 431")
+        .parsed(|d, _, v| web_request(d, &["max_headers"], v))
+        .unset("none; HTTP/1.1 takes 124"),
+    key(
+        "web_mqtt.cowboy_opts.max_header_name_length|max_header_value_length|max_request_line_length",
+        "",
+        "bytes; more get 431, or 414 for the line. A request may have 32 KiB plus these",
+    )
+    .parsed(web_request)
+    .unset("none"),
+    key("web_mqtt.hsts.policy", "", "the value of `Strict-Transport-Security`")
+        .parsed(|d, _, v| websocket(d, "hsts", v))
+        .unset("none"),
+    key("web_mqtt.ws_opts.compress", "true", "accept `permessage-deflate`")
+        .parsed(|d, _, v| websocket(d, "compress", v)),
+    key(
+        "web_mqtt.ws_opts.idle_timeout",
+        "60s",
+        "a silent client is pinged after half of this time, and disconnected at its end",
+    )
+    .parsed(|d, _, v| websocket(d, "idle_timeout", v)),
+    key(
+        "web_mqtt.ws_opts.max_frame_size",
+        "infinity",
+        "bytes of a frame, or of an inflated message; neither is buffered, so the packet limits bound memory",
+    )
+    .parsed(|d, _, v| websocket(d, "max_frame_size", v)),
 ];
 
 const INERT_KEYS: &[InertKey] = &[
@@ -357,11 +399,6 @@ fn short(text: &str, min: u64) -> Result<u16, ValueError> {
 
 fn protocol(draft: &mut NodeDraft) -> &mut warren_mqtt::Settings {
     &mut draft.settings.frontends.mqtt.frontend
-}
-
-fn listener(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
-    let list = if key[0] == "tcp" { &mut draft.frontends.mqtt.plain } else { &mut draft.frontends.mqtt.secure };
-    list.set(&key[1..], text)
 }
 
 fn retained_store(draft: &mut NodeDraft, _: &[&str], text: &str) -> Result<(), ValueError> {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use warren_broker::plugins::Plugin;
 use warren_management::connections::ConnectionInfo;
-use warren_management::wire::Row;
 use warren_net::{ListenerOptions, TlsAcceptor};
 use warren_stomp::{MessageKind, Stomp};
 
@@ -13,7 +12,7 @@ use super::endpoints::{Endpoints, WebDraft, set_request_limit, set_websocket, ti
 use super::{ConnectionListing, Context, Drafts, Frontend, ListenerKind, LocalListener};
 use crate::config::erlang::Shape;
 use crate::config::inert::{InertKey, Why, any, boolean, integer};
-use crate::config::keys::{Draft as NodeDraft, Key, name, set};
+use crate::config::keys::{Draft as NodeDraft, Key, key, set};
 use crate::config::listener_list::ListenerList;
 use crate::config::protective::ProtectiveKey;
 use crate::config::section::Section;
@@ -29,13 +28,13 @@ const WEB_PORT: u16 = 15674;
 
 pub const FRONTEND: Frontend = Frontend {
     sections: SECTIONS,
+    topic: "STOMP",
     keys: KEYS,
     inert_keys: INERT_KEYS,
     protective_keys: PROTECTIVE_KEYS,
     address_keys: &["stomp.listeners.tcp", "stomp.listeners.tcp|ssl.*", "web_stomp.tcp.ip"],
     protective_terms: &[("rabbitmq_stomp.tcp_listen_options.ip|ifaddr", &[], "give each listener its address")],
     finish,
-    effective: |_| Row::new(),
     listeners: &[PLAIN, SECURE, WEB, WEB_SECURE],
     start,
     listings: &[LISTING],
@@ -199,50 +198,92 @@ const SECTIONS: &[Section] = &[
 ];
 
 const KEYS: &[Key] = &[
-    ("stomp.listeners.tcp|ssl", "", listener),
-    ("stomp.listeners.tcp|ssl.*", "", listener),
-    ("stomp.tcp_listen_options.backlog|nodelay|keepalive|sndbuf|recbuf", "", |d, key, v| {
-        d.settings.frontends.stomp.native.set_socket_option(key[0], v)
-    }),
-    ("stomp.tcp_listen_options.send_timeout", "", |d, _, v| set(&mut protocol(d).send_timeout, timeout(v).map(Some))),
-    ("stomp.proxy_protocol", "false", |d, _, v| {
-        set(&mut d.settings.frontends.stomp.native.proxy_protocol, value::boolean(v))
-    }),
-    ("stomp.default_user", "guest", |d, _, v| set(&mut protocol(d).default_user, Ok(v.to_owned()))),
-    ("stomp.default_pass", "guest", |d, _, v| set(&mut protocol(d).default_pass, Ok(v.to_owned()))),
-    ("stomp.implicit_connect", "false", |d, _, v| set(&mut protocol(d).implicit_connect, value::boolean(v))),
-    ("stomp.ssl_cert_login", "false", |d, _, v| {
-        set(&mut d.settings.frontends.stomp.certificate_login, value::boolean(v))
-    }),
-    ("stomp.login_timeout", "10s", |d, _, v| set(&mut protocol(d).login_timeout, timeout(v))),
-    ("stomp.default_nack_requeue", "true", |d, _, v| set(&mut protocol(d).nack_requeues, value::boolean(v))),
-    ("stomp.hide_server_info", "false", |d, _, v| set(&mut protocol(d).hide_server_info, value::boolean(v))),
-    ("stomp.trailing_lf", "true", |d, _, v| set(&mut protocol(d).trailing_lf, value::boolean(v))),
-    ("stomp.max_frame_size", "4MiB", |d, _, v| {
-        set(&mut protocol(d).max_frame_size, value::bytes(v).map(|n| n as usize))
-    }),
-    ("stomp.default_vhost", "/", |d, _, v| name(&mut protocol(d).default_vhost, v)),
-    ("stomp.default_topic_exchange", "amq.topic", |d, _, v| name(&mut protocol(d).topic_exchange, v)),
-    ("web_stomp.port", "", |d, _, v| web_listener(d, &["tcp", "port"], v)),
-    ("web_stomp.tcp|ssl.listener|ip|port|backlog", "", web_listener),
-    ("web_stomp.ssl.*", "", web_tls),
-    ("web_stomp.ssl.*.*", "", web_tls),
-    ("web_stomp.proxy_protocol", "false", |d, _, v| {
-        set(&mut d.settings.frontends.stomp.web.proxy_protocol, value::boolean(v))
-    }),
-    ("web_stomp.use_http_auth", "false", |d, _, v| set(&mut protocol(d).use_http_auth, value::boolean(v))),
-    ("web_stomp.ws_frame", "text", |d, _, v| {
-        let kinds = [("text", MessageKind::Text), ("binary", MessageKind::Binary)];
-        set(&mut protocol(d).websocket_messages, value::word(v, &kinds))
-    }),
-    ("web_stomp.ws_path", "/ws", |d, _, v| websocket(d, "ws_path", v)),
-    ("web_stomp.max_connections", "infinity", |d, _, v| websocket(d, "max_connections", v)),
-    ("web_stomp.ws_opts.compress", "true", |d, _, v| websocket(d, "compress", v)),
-    ("web_stomp.ws_opts.max_frame_size", "infinity", |d, _, v| websocket(d, "max_frame_size", v)),
-    ("web_stomp.ws_opts.idle_timeout", "60s", |d, _, v| websocket(d, "idle_timeout", v)),
-    ("web_stomp.cowboy_opts.max_headers|max_request_line_length", "", web_request),
-    ("web_stomp.cowboy_opts.max_header_name_length|max_header_value_length", "", web_request),
-    ("web_stomp.allow_origins.*", "", |d, _, v| websocket(d, "allow_origins", v)),
+    key("stomp.listeners.tcp", "", "as `listeners.tcp`")
+        .parsed(|d, key, v| d.frontends.stomp.plain.set(key, v))
+        .also(&["stomp.listeners.tcp.*"])
+        .unset("port 61613"),
+    key("stomp.listeners.ssl", "", "TLS listeners, usually on 61614")
+        .parsed(|d, key, v| d.frontends.stomp.secure.set(key, v))
+        .also(&["stomp.listeners.ssl.*"])
+        .unset("none"),
+    key("stomp.tcp_listen_options.backlog|nodelay|keepalive|sndbuf|recbuf", "", "as `tcp_listen_options`")
+        .parsed(|d, key, v| d.settings.frontends.stomp.native.set_socket_option(key[0], v))
+        .unset("a backlog of 1024"),
+    key(
+        "stomp.tcp_listen_options.send_timeout",
+        "",
+        "a client that reads nothing of its output for this long is disconnected",
+    )
+    .parsed(|d, _, v| set(&mut protocol(d).send_timeout, timeout(v).map(Some)))
+    .unset("none"),
+    key("stomp.proxy_protocol", "false", "connections begin with a PROXY header")
+        .boolean(|s| &mut s.frontends.stomp.native.proxy_protocol),
+    key("web_stomp.proxy_protocol", "false", "the same over WebSocket")
+        .boolean(|s| &mut s.frontends.stomp.web.proxy_protocol),
+    key("stomp.default_user", "guest", "for a CONNECT without `login`")
+        .text(|s| &mut s.frontends.stomp.frontend.default_user),
+    key("stomp.default_pass", "guest", "that user's password").text(|s| &mut s.frontends.stomp.frontend.default_pass),
+    key("stomp.default_vhost", "/", "for a CONNECT without `host`")
+        .name(|s| &mut s.frontends.stomp.frontend.default_vhost),
+    key(
+        "stomp.implicit_connect",
+        "false",
+        "a client may leave out CONNECT, and then speaks STOMP 1.0 with those defaults",
+    )
+    .boolean(|s| &mut s.frontends.stomp.frontend.implicit_connect),
+    key(
+        "stomp.ssl_cert_login",
+        "false",
+        "a client without `login` is the user that its certificate names by `ssl_cert_login_from`; not over \
+         WebSocket",
+    )
+    .boolean(|s| &mut s.frontends.stomp.certificate_login),
+    key("stomp.login_timeout", "10s", "from connecting to CONNECT")
+        .parsed(|d, _, v| set(&mut protocol(d).login_timeout, timeout(v))),
+    key("stomp.max_frame_size", "4MiB", "bytes of a client's frame, also over WebSocket")
+        .parsed(|d, _, v| set(&mut protocol(d).max_frame_size, value::bytes(v).map(|n| n as usize))),
+    key("stomp.default_topic_exchange", "amq.topic", "the exchange behind `/topic`")
+        .name(|s| &mut s.frontends.stomp.frontend.topic_exchange),
+    key("stomp.default_nack_requeue", "true", "for a NACK without `requeue`")
+        .boolean(|s| &mut s.frontends.stomp.frontend.nack_requeues),
+    key("stomp.hide_server_info", "false", "CONNECTED has no `server`")
+        .boolean(|s| &mut s.frontends.stomp.frontend.hide_server_info),
+    key("stomp.trailing_lf", "true", "a line feed follows each frame")
+        .boolean(|s| &mut s.frontends.stomp.frontend.trailing_lf),
+    key("web_stomp.tcp|ssl.listener|ip|port|backlog", "", "`listener = none` turns one off")
+        .parsed(web_listener)
+        .unset("port 15674; 15673 with a certificate"),
+    key("web_stomp.port", "", "the older name of `web_stomp.tcp.port`")
+        .parsed(|d, _, v| web_listener(d, &["tcp", "port"], v)),
+    key("web_stomp.ssl.*", "", "as `ssl_options`").parsed(web_tls).also(&["web_stomp.ssl.*.*"]).unset("none"),
+    key("web_stomp.ws_frame", "text", "or `binary`: the kind of WebSocket message for frames that are UTF-8").parsed(
+        |d, _, v| {
+            let kinds = [("text", MessageKind::Text), ("binary", MessageKind::Binary)];
+            set(&mut protocol(d).websocket_messages, value::word(v, &kinds))
+        },
+    ),
+    key(
+        "web_stomp.use_http_auth",
+        "false",
+        "basic authentication in the upgrade request replaces `login` and `passcode`",
+    )
+    .boolean(|s| &mut s.frontends.stomp.frontend.use_http_auth),
+    key("web_stomp.max_connections", "infinity", "WebSocket clients of this node")
+        .parsed(|d, _, v| websocket(d, "max_connections", v)),
+    key("web_stomp.ws_path", "/ws", "the path of the upgrade request").parsed(|d, _, v| websocket(d, "ws_path", v)),
+    key("web_stomp.allow_origins.*", "", "the origins that browsers may connect from")
+        .parsed(|d, _, v| websocket(d, "allow_origins", v))
+        .unset("all"),
+    key("web_stomp.ws_opts.compress", "true", "accept `permessage-deflate`")
+        .parsed(|d, _, v| websocket(d, "compress", v)),
+    key("web_stomp.ws_opts.idle_timeout", "60s", "as for [`web_mqtt`](#mqtt)")
+        .parsed(|d, _, v| websocket(d, "idle_timeout", v)),
+    key("web_stomp.ws_opts.max_frame_size", "infinity", "as for [`web_mqtt`](#mqtt)")
+        .parsed(|d, _, v| websocket(d, "max_frame_size", v)),
+    key("web_stomp.cowboy_opts.max_headers|max_request_line_length", "", "limits of the upgrade request")
+        .parsed(web_request)
+        .also(&["web_stomp.cowboy_opts.max_header_name_length|max_header_value_length"])
+        .unset("as for `web_mqtt`"),
 ];
 
 const INERT_KEYS: &[InertKey] = &[
@@ -282,11 +323,6 @@ pub struct Draft {
     plain: ListenerList,
     secure: ListenerList,
     web: WebDraft,
-}
-
-fn listener(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
-    let Draft { plain, secure, .. } = &mut draft.frontends.stomp;
-    if key[0] == "tcp" { plain } else { secure }.set(&key[1..], text)
 }
 
 fn protocol(draft: &mut NodeDraft) -> &mut warren_stomp::Settings {

@@ -6,14 +6,13 @@ use std::sync::Arc;
 
 use warren_broker::plugins::Plugin;
 use warren_broker::stream::Endpoint;
-use warren_management::wire::Row;
 use warren_stream::{Mechanism, Tuning};
 
 use super::{Context, Drafts, Frontend, ListenerKind, LocalListener};
 use crate::config::Problem;
 use crate::config::erlang::Shape;
 use crate::config::inert::{Why, any};
-use crate::config::keys::{Key, name, set};
+use crate::config::keys::{Key, key, name, set};
 use crate::config::listener_list::ListenerList;
 use crate::config::section::Section;
 use crate::config::settings::{self, Settings as NodeSettings};
@@ -34,13 +33,13 @@ pub const FRONTEND: Frontend = Frontend {
             ("stream.advertised_host|advertised_port|advertised_tls_host|advertised_tls_port", Shape::Optional),
         ],
     }],
+    topic: "Stream protocol",
     keys: KEYS,
     inert_keys: &[("stream.**", any, Why::NotYet)],
     protective_keys: &[("stream.max_connections|proxy_protocol", &["infinity", "false"])],
     address_keys: &["stream.listeners.tcp", "stream.listeners.tcp|ssl.*"],
     protective_terms: &[("rabbitmq_stream.tcp_listen_options.ip|ifaddr", &[], "give each listener its address")],
     finish,
-    effective: |_| Row::new(),
     listeners: &[PLAIN, SECURE],
     start,
     listings: &[],
@@ -78,46 +77,51 @@ const SECURE: ListenerKind = ListenerKind {
 };
 
 const KEYS: &[Key] = &[
-    ("stream.listeners.tcp", "", |d, key, v| d.frontends.stream.tcp.set(key, v)),
-    ("stream.listeners.tcp.*", "", |d, key, v| d.frontends.stream.tcp.set(key, v)),
-    ("stream.advertised_host", "", |d, _, v| {
-        name(d.settings.frontends.stream.tcp.advertised_host.insert(String::new()), v)
-    }),
-    ("stream.advertised_port", "", |d, _, v| {
-        set(&mut d.settings.frontends.stream.tcp.advertised_port, value::port(v).map(Some))
-    }),
-    ("stream.listeners.ssl", "", |d, key, v| d.frontends.stream.ssl.set(key, v)),
-    ("stream.listeners.ssl.*", "", |d, key, v| d.frontends.stream.ssl.set(key, v)),
-    ("stream.advertised_tls_host", "", |d, _, v| {
-        name(d.settings.frontends.stream.ssl.advertised_host.insert(String::new()), v)
-    }),
-    ("stream.advertised_tls_port", "", |d, _, v| {
-        set(&mut d.settings.frontends.stream.ssl.advertised_port, value::port(v).map(Some))
-    }),
-    ("stream.frame_max", "1048576", |d, _, v| {
-        set(&mut d.settings.frontends.stream.tuning.frame_max, value::integer(v, 0..=512 << 20).map(|n| n as u32))
-    }),
-    ("stream.heartbeat", "60", |d, _, v| {
+    key("stream.listeners.tcp", "", "`none`, or a port or address")
+        .parsed(|d, key, v| d.frontends.stream.tcp.set(key, v))
+        .also(&["stream.listeners.tcp.*"])
+        .unset("5552"),
+    key("stream.listeners.ssl", "", "the same with TLS")
+        .parsed(|d, key, v| d.frontends.stream.ssl.set(key, v))
+        .also(&["stream.listeners.ssl.*"])
+        .unset("none"),
+    key("stream.advertised_host", "", "where clients are sent")
+        .parsed(|d, _, v| name(d.settings.frontends.stream.tcp.advertised_host.insert(String::new()), v))
+        .unset("the host in the node's name"),
+    key("stream.advertised_tls_host", "", "where clients with TLS are sent")
+        .parsed(|d, _, v| name(d.settings.frontends.stream.ssl.advertised_host.insert(String::new()), v))
+        .unset("as without TLS"),
+    key("stream.advertised_port", "", "the port that clients are sent to")
+        .parsed(|d, _, v| set(&mut d.settings.frontends.stream.tcp.advertised_port, value::port(v).map(Some)))
+        .unset("the first listener's"),
+    key("stream.advertised_tls_port", "", "the same for clients with TLS")
+        .parsed(|d, _, v| set(&mut d.settings.frontends.stream.ssl.advertised_port, value::port(v).map(Some)))
+        .unset("the first TLS listener's"),
+    key("stream.frame_max", "1048576", "largest frame from a client, in bytes; 0 leaves it to `max_message_size`")
+        .parsed(|d, _, v| {
+            set(&mut d.settings.frontends.stream.tuning.frame_max, value::integer(v, 0..=512 << 20).map(|n| n as u32))
+        }),
+    key("stream.heartbeat", "60", "proposed heartbeat, in seconds").parsed(|d, _, v| {
         set(&mut d.settings.frontends.stream.tuning.heartbeat, value::integer(v, 0..=65_535).map(|n| n as u16))
     }),
-    ("stream.initial_credits", "50000", |d, _, v| {
-        set(&mut d.settings.frontends.stream.tuning.initial_credits, value::integer(v, 1..=u32::MAX.into()))
-    }),
-    ("stream.credits_required_for_unblocking", "12500", |d, _, v| {
-        set(
-            &mut d.settings.frontends.stream.tuning.credits_required_for_unblocking,
-            value::integer(v, 0..=u32::MAX.into()),
-        )
-    }),
-    ("stream.max_connections", "infinity", |d, _, v| {
-        set(&mut d.settings.frontends.stream.tuning.max_connections, value::limit(v))
-    }),
-    ("stream.max_super_stream_partitions", "1000", |d, _, v| {
-        set(&mut d.settings.frontends.stream.tuning.max_super_stream_partitions, value::limit(v))
-    }),
-    ("stream.max_uncompressed_sub_entry_batch_size", "64MiB", |d, _, v| {
-        set(&mut d.settings.frontends.stream.tuning.max_uncompressed_sub_entry_batch_size, value::bytes(v))
-    }),
+    key("stream.initial_credits", "50000", "unconfirmed messages at which a connection is no longer read").parsed(
+        |d, _, v| set(&mut d.settings.frontends.stream.tuning.initial_credits, value::integer(v, 1..=u32::MAX.into())),
+    ),
+    key("stream.credits_required_for_unblocking", "12500", "confirms after which it is read again").parsed(
+        |d, _, v| {
+            set(
+                &mut d.settings.frontends.stream.tuning.credits_required_for_unblocking,
+                value::integer(v, 0..=u32::MAX.into()),
+            )
+        },
+    ),
+    key("stream.max_connections", "infinity", "stream connections per node")
+        .limit(|s| &mut s.frontends.stream.tuning.max_connections),
+    key("stream.max_super_stream_partitions", "1000", "partitions of a super stream that a stream client creates")
+        .limit(|s| &mut s.frontends.stream.tuning.max_super_stream_partitions),
+    key("stream.max_uncompressed_sub_entry_batch_size", "64MiB", "size that a sub-batch may declare").parsed(
+        |d, _, v| set(&mut d.settings.frontends.stream.tuning.max_uncompressed_sub_entry_batch_size, value::bytes(v)),
+    ),
 ];
 
 /// The settings of the stream protocol.

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use warren_connection::websocket::WebSocketSettings;
-use warren_management::wire::Row;
 use warren_net::{ListenerOptions, TlsAcceptor};
 use warren_web_amqp::{PLUGIN, WebAmqp};
 
@@ -12,10 +11,10 @@ use super::endpoints::{Endpoints, WebDraft, set_websocket};
 use super::{Context, Drafts, Frontend, ListenerKind};
 use crate::config::erlang::Shape;
 use crate::config::inert::{Why, any};
-use crate::config::keys::{Draft as NodeDraft, Key, set};
+use crate::config::keys::{Draft as NodeDraft, Key, key};
 use crate::config::section::Section;
 use crate::config::settings::Settings as NodeSettings;
-use crate::config::value::{self, ValueError};
+use crate::config::value::ValueError;
 use crate::config::{Problem, tls};
 use crate::listeners::Service;
 
@@ -39,6 +38,7 @@ pub const FRONTEND: Frontend = Frontend {
         renamed: &[("ssl_config", "web_amqp.ssl"), ("tcp_config", "web_amqp.tcp")],
         shapes: &[("web_amqp.tcp", Shape::Endpoint)],
     }],
+    topic: "AMQP over WebSocket",
     keys: KEYS,
     inert_keys: &[("web_amqp.**", any, Why::NotYet)],
     protective_keys: &[
@@ -50,7 +50,6 @@ pub const FRONTEND: Frontend = Frontend {
     address_keys: &["web_amqp.tcp.ip"],
     protective_terms: &[],
     finish,
-    effective: |_| Row::new(),
     listeners: &[PLAIN, SECURE],
     start,
     listings: &[],
@@ -82,18 +81,20 @@ const SECURE: ListenerKind = ListenerKind {
 };
 
 const KEYS: &[Key] = &[
-    ("web_amqp.tcp|ssl.listener|ip|port|backlog", "", |d, key, v| {
-        d.frontends.web_amqp.set_listener(&mut d.settings.frontends.web_amqp.endpoints, key, v)
-    }),
-    ("web_amqp.ssl.*", "", tls_option),
-    ("web_amqp.ssl.*.*", "", tls_option),
-    ("web_amqp.proxy_protocol", "false", |d, _, v| {
-        set(&mut d.settings.frontends.web_amqp.endpoints.proxy_protocol, value::boolean(v))
-    }),
-    ("web_amqp.ws_path", "/ws", |d, _, v| websocket(d, &["ws_path"], v)),
-    ("web_amqp.allow_origins.*", "", |d, _, v| websocket(d, &["allow_origins"], v)),
-    ("web_amqp.ws_opts.compress", "true", |d, _, v| websocket(d, &["compress"], v)),
-    ("web_amqp.ws_opts.max_frame_size", "infinity", |d, _, v| websocket(d, &["max_frame_size"], v)),
+    key("web_amqp.tcp|ssl.listener|ip|port|backlog", "", "`listener = none` turns one off")
+        .parsed(|d, key, v| d.frontends.web_amqp.set_listener(&mut d.settings.frontends.web_amqp.endpoints, key, v))
+        .unset("port 15678; 15677 with a certificate"),
+    key("web_amqp.ssl.*", "", "as `ssl_options`").parsed(tls_option).also(&["web_amqp.ssl.*.*"]).unset("none"),
+    key("web_amqp.ws_path", "/ws", "the path of the upgrade request").parsed(|d, _, v| websocket(d, &["ws_path"], v)),
+    key("web_amqp.allow_origins.*", "", "the origins that browsers may connect from")
+        .parsed(|d, _, v| websocket(d, &["allow_origins"], v))
+        .unset("all"),
+    key("web_amqp.ws_opts.compress", "true", "accept `permessage-deflate`")
+        .parsed(|d, _, v| websocket(d, &["compress"], v)),
+    key("web_amqp.ws_opts.max_frame_size", "infinity", "as for [`web_mqtt`](#mqtt)")
+        .parsed(|d, _, v| websocket(d, &["max_frame_size"], v)),
+    key("web_amqp.proxy_protocol", "false", "connections begin with a PROXY header")
+        .boolean(|s| &mut s.frontends.web_amqp.endpoints.proxy_protocol),
 ];
 
 fn tls_option(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {

@@ -1,53 +1,68 @@
-//! Keys for users and authentication.
+//! Keys for authentication and passwords.
 
-use super::{Key, name, put, set, toggle};
+use serde_json::json;
+
+use super::{Key, key, put, set, toggle};
 use crate::config::settings::Mechanism;
 use crate::config::{auth, passwords, value};
 
-pub(super) const KEYS: &[Key] = &[
-    ("auth_failure_delay", "3s", |d, _, v| set(&mut d.settings.handshake.auth_failure_delay, value::milliseconds(v))),
-    ("track_auth_attempt_source", "false", |d, _, v| set(&mut d.settings.auth.track_sources, value::boolean(v))),
-    ("default_user", "guest", |d, _, v| name(&mut d.settings.defaults.user, v)),
-    ("default_pass", "guest", |d, _, v| set(&mut d.settings.defaults.pass, Ok(v.to_owned()))),
-    ("credential_validator.validation_backend|min_length|regexp", "", |d, key, v| d.validator.set(key, v)),
-    ("password_hashing_module", "rabbit_password_hashing_sha256", passwords::hashing),
-    ("default_vhost", "/", |d, _, v| name(&mut d.settings.defaults.vhost, v)),
-    ("default_permissions.configure", "", |d, _, v| set(&mut d.settings.defaults.permissions[0], Ok(v.to_owned()))),
-    ("default_permissions.write", "", |d, _, v| set(&mut d.settings.defaults.permissions[1], Ok(v.to_owned()))),
-    ("default_permissions.read", "", |d, _, v| set(&mut d.settings.defaults.permissions[2], Ok(v.to_owned()))),
-    ("default_user_tags.*", "", |d, key, v| {
-        let on = value::boolean(v)?;
-        toggle(d.tags.get_or_insert_default(), key, on);
-        Ok(())
-    }),
-    ("loopback_users", "", |d, _, v| {
+pub(super) const LOGIN: &[Key] = &[
+    key("auth_mechanisms.*", "", "SASL mechanisms, in order; also [EXTERNAL](security.md#login-by-certificate)")
+        .parsed(|d, key, v| {
+            let known = [Mechanism::Plain, Mechanism::AmqPlain, Mechanism::Anonymous, Mechanism::External];
+            let mechanism = value::word(v, &known.map(|mechanism| (mechanism.name(), mechanism)))?;
+            put(&mut d.mechanisms, key, mechanism);
+            Ok(())
+        })
+        .unset("PLAIN, AMQPLAIN, ANONYMOUS")
+        .shown(|s| s.auth.mechanisms.iter().map(|mechanism| mechanism.name()).collect()),
+    key("auth_backends.*", "", "the chain of [backends](authentication.md)")
+        .parsed(auth::deferred)
+        .also(&["auth_backends.*.authn", "auth_backends.*.authz"])
+        .unset("`internal`"),
+    key("http_dispatch.auth_backends.*", "", "a separate chain for the HTTP API, the web UI and metrics")
+        .parsed(auth::deferred)
+        .also(&["http_dispatch.auth_backends.*.authn|authz"])
+        .unset("as `auth_backends`"),
+    key("auth_oauth2|auth_http|auth_cache.**", "", "see [Authentication](authentication.md)").parsed(auth::deferred),
+    key("auth_ldap.**", "", "see [LDAP](ldap.md)").parsed(auth::deferred),
+    key("auth_failure_delay", "3s", "delay after a failed login")
+        .duration(|s| &mut s.handshake.auth_failure_delay)
+        .shown_parsed(),
+    key("anonymous_login_user", "guest", "the user of ANONYMOUS; `none` disables that mechanism")
+        .parsed(|d, _, v| set(&mut d.anonymous_user, Ok(Some(v.to_owned()))))
+        .shown(|s| s.auth.anonymous.as_ref().map_or("none", |(user, _)| user.as_str()).into()),
+    key("anonymous_login_pass", "guest", "that user's password")
+        .parsed(|d, _, v| set(&mut d.anonymous_pass, Ok(Some(v.to_owned())))),
+    key("loopback_users.*", "", "`true` restricts the named user to loopback; any such key replaces the default list")
+        .parsed(|d, key, v| {
+            let on = value::boolean(v)?;
+            toggle(d.loopback.get_or_insert_default(), key, on);
+            Ok(())
+        })
+        .unset("guest")
+        .shown(|s| json!(s.auth.loopback_users)),
+    key("loopback_users", "", "`none` restricts nobody").parsed(|d, _, v| {
         value::word(v, &[("none", ())])?;
         d.loopback = Some(Vec::new());
         Ok(())
     }),
-    ("loopback_users.*", "", |d, key, v| {
-        let on = value::boolean(v)?;
-        toggle(d.loopback.get_or_insert_default(), key, on);
-        Ok(())
-    }),
-    ("anonymous_login_user", "guest", |d, _, v| {
-        d.anonymous_user = Some(v.to_owned());
-        Ok(())
-    }),
-    ("anonymous_login_pass", "guest", |d, _, v| {
-        d.anonymous_pass = Some(v.to_owned());
-        Ok(())
-    }),
-    ("auth_mechanisms.*", "", |d, key, v| {
-        let known = [Mechanism::Plain, Mechanism::AmqPlain, Mechanism::Anonymous, Mechanism::External];
-        let mechanism = value::word(v, &known.map(|mechanism| (mechanism.name(), mechanism)))?;
-        put(&mut d.mechanisms, key, mechanism);
-        Ok(())
-    }),
-    ("auth_backends.*", "", auth::deferred),
-    ("auth_backends.*.authn", "", auth::deferred),
-    ("auth_backends.*.authz", "", auth::deferred),
-    ("http_dispatch.auth_backends.*", "", auth::deferred),
-    ("http_dispatch.auth_backends.*.authn|authz", "", auth::deferred),
-    ("auth_oauth2|auth_http|auth_ldap|auth_cache.**", "", auth::deferred),
+    key("track_auth_attempt_source", "false", "also [counts logins](http-api.md#login-attempts) by address and user")
+        .boolean(|s| &mut s.auth.track_sources)
+        .shown_parsed(),
+];
+
+pub(super) const PASSWORDS: &[Key] = &[
+    key("credential_validator.min_length", "", "in bytes").parsed(|d, _, v| d.validator.set(&["min_length"], v)),
+    key("credential_validator.regexp", "", "a pattern that passwords must match")
+        .parsed(|d, _, v| d.validator.set(&["regexp"], v)),
+    key(
+        "credential_validator.validation_backend",
+        "",
+        "one of RabbitMQ's three modules; both rules apply unless it is \
+         `rabbit_credential_validator_accept_everything`",
+    )
+    .parsed(|d, _, v| d.validator.set(&["validation_backend"], v)),
+    key("password_hashing_module", "rabbit_password_hashing_sha256", "or `rabbit_password_hashing_sha512`")
+        .parsed(passwords::hashing),
 ];

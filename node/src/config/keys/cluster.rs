@@ -1,125 +1,201 @@
-//! Keys for cluster formation, the metadata store, feature flags and the life cycle of a node.
+//! Keys for cluster formation, the metadata store, storage and feature flags.
 
+use serde_json::json;
 use warren_broker::feature_flags::first_start::Forced;
 use warren_broker::legacy_store::PartitionHandling;
 
-use super::{Draft, Key, more_than_zero, put, set};
+use super::{Draft, Key, insert, key, millis, more_than_zero, put, set};
 use crate::config::discovery::Backend;
 use crate::config::settings::{NodeName, PEER_PORT, Seed};
 use crate::config::value::{self, ValueError};
 
-pub(super) const KEYS: &[Key] = &[
-    ("cluster_name", "", |d, _, v| {
-        d.settings.cluster.name = Some(v.to_owned());
-        Ok(())
-    }),
-    ("cluster_tags.*", "", |d, key, v| {
-        tag(&mut d.settings.cluster.tags, key, v);
-        Ok(())
-    }),
-    ("node_tags.*", "", |d, key, v| {
-        tag(&mut d.settings.cluster.node_tags, key, v);
-        Ok(())
-    }),
-    ("cluster_formation.peer_discovery_backend", "classic_config", |d, _, v| set(&mut d.discovery, Backend::parse(v))),
-    ("cluster_formation.k8s.seed_node", "", |d, _, v| set(&mut d.kubernetes.seed, seed(v, &d.host).map(Some))),
-    ("cluster_formation.k8s.ordinal_start", "0", |d, _, v| {
-        set(&mut d.kubernetes.ordinal_start, value::integer(v, 0..=u32::MAX.into()))
-    }),
-    ("cluster_formation.dns.hostname", "", |d, _, v| {
-        if v.is_empty() {
-            return Err(ValueError::Expected { form: "a host name" });
-        }
-        d.dns_hostname = Some(v.to_owned());
-        Ok(())
-    }),
-    ("cluster_formation.classic_config.nodes.*", "", |d, key, v| {
-        let seed = seed(v, &d.host)?;
-        put(&mut d.seeds, key, seed);
-        Ok(())
-    }),
-    ("cluster_formation.discovery_retry_limit", "30", |d, _, v| {
-        set(&mut d.settings.cluster.retry_limit, value::limit(v))
-    }),
-    ("cluster_formation.discovery_retry_interval", "1s", |d, _, v| {
-        set(&mut d.settings.cluster.retry_interval, value::milliseconds(v))
-    }),
-    ("cluster_formation.target_cluster_size_hint", "1", |d, _, v| {
-        set(&mut d.settings.cluster.target_size_hint, value::integer(v, 1..=1000))
-    }),
-    ("metadata_store.khepri.default_timeout", "", metadata_timeout),
-    ("metadata_store.default_timeout", "30s", metadata_timeout),
-    ("metadata_store.fail_fast_after", "off", |d, _, v| {
+/// The warning for keys that only the legacy metadata store uses.
+const LEGACY_ONLY: &str = "has no effect once the feature flag khepri_db is enabled";
+
+pub(super) const FORMATION: &[Key] = &[
+    key("peer.ip", "", "address for peers and remote command line tools")
+        .parsed(|d, _, v| set(&mut d.settings.peer.ip, value::ip(v).map(Some)))
+        .also(&["distribution.listener.interface"])
+        .unset("all addresses")
+        .shown(|s| json!(s.peer.ip)),
+    key("peer.port", "", "its port; if unset, the node's own entry in the node list counts")
+        .parsed(|d, _, v| set(&mut d.settings.peer.port, value::port(v)))
+        .also(&["distribution.listener.port_range.min"])
+        .unset("`25672`")
+        .shown(|s| s.peer.port.into()),
+    key("distribution.listener.port_range.max", "", "validated only: a node uses one port")
+        .parsed(|_, _, v| value::port(v).map(drop)),
+    key("cluster_name", "", "the cluster's name")
+        .parsed(|d, _, v| set(&mut d.settings.cluster.name, Ok(Some(v.to_owned()))))
+        .shown(|s| json!(s.cluster.name)),
+    key("cluster_tags.*", "", "labels in `cluster_status`; the node that started last sets them")
+        .parsed(|d, key, v| insert(&mut d.settings.cluster.tags, key, v))
+        .shown(|s| json!(s.cluster.tags)),
+    key("node_tags.*", "", "this node's labels in `status`")
+        .parsed(|d, key, v| insert(&mut d.settings.cluster.node_tags, key, v))
+        .shown(|s| json!(s.cluster.node_tags)),
+    key(
+        "cluster_formation.peer_discovery_backend",
+        "classic_config",
+        "or `dns`, `k8s`, `consul`, `etcd`; see [Clustering](clustering.md#peer-discovery)",
+    )
+    .parsed(|d, _, v| set(&mut d.discovery, Backend::parse(v))),
+    key("cluster_formation.classic_config.nodes.*", "", "`name@host` or `name@host:port`")
+        .parsed(|d, key, v| {
+            let seed = seed(v, &d.host)?;
+            put(&mut d.seeds, key, seed);
+            Ok(())
+        })
+        .shown(|s| s.cluster.seeds.iter().map(|seed| format!("{}:{}", seed.node, seed.port)).collect()),
+    key("cluster_formation.dns.hostname", "", "the name that resolves to all nodes")
+        .parsed(|d, _, v| {
+            if v.is_empty() {
+                return Err(ValueError::Expected { form: "a host name" });
+            }
+            d.dns_hostname = Some(v.to_owned());
+            Ok(())
+        })
+        .shown(|s| json!(s.cluster.dns)),
+    key("cluster_formation.k8s.seed_node", "", "the node that forms the cluster: `name@host` or `name@host:port`")
+        .parsed(|d, _, v| set(&mut d.kubernetes.seed, seed(v, &d.host).map(Some)))
+        .unset("the first pod"),
+    key("cluster_formation.k8s.ordinal_start", "0", "the ordinal of the first pod")
+        .parsed(|d, _, v| set(&mut d.kubernetes.ordinal_start, value::integer(v, 0..=u32::MAX.into()))),
+    key("cluster_formation.discovery_retry_limit", "30", "retries of a failed lookup in DNS, Consul or etcd")
+        .limit(|s| &mut s.cluster.retry_limit)
+        .shown(|s| s.cluster.retry_limit.map_or(json!("unlimited"), Into::into)),
+    key("cluster_formation.discovery_retry_interval", "1s", "pause between discovery attempts")
+        .duration(|s| &mut s.cluster.retry_interval)
+        .shown_parsed(),
+    key(
+        "cluster_formation.target_cluster_size_hint",
+        "1",
+        "imported queues and bindings wait for this many nodes, and so does a new cluster [with Consul or \
+         etcd](clustering.md#consul-and-etcd)",
+    )
+    .parsed(|d, _, v| set(&mut d.settings.cluster.target_size_hint, value::integer(v, 1..=1000)))
+    .shown(|s| s.cluster.target_size_hint.into()),
+];
+
+pub(super) const METADATA: &[Key] = &[
+    key("metadata_store.default_timeout", "30s", "how long a change waits for a quorum")
+        .duration(|s| &mut s.metadata.timeout)
+        .also(&["metadata_store.khepri.default_timeout"])
+        .shown_parsed(),
+    key(
+        "metadata_store.fail_fast_after",
+        "off",
+        "after this long without a leader, changes fail at once with `no_quorum`",
+    )
+    .parsed(|d, _, v| {
         let limit = if v == "off" { Ok(None) } else { more_than_zero(v).map(Some) };
         set(&mut d.settings.metadata.fail_fast_after, limit)
-    }),
-    ("metadata_store.khepri.snapshot_interval", "50000", |d, _, v| {
-        set(&mut d.settings.metadata.snapshot_interval, value::integer(v, 1..=u64::MAX))
-    }),
-    ("cluster_partition_handling", "ignore", |d, _, v| {
-        set(&mut d.settings.metadata.legacy.partition_handling, Ok(PartitionHandling::from_name(v)))
-    }),
-    ("mnesia_table_loading_retry_timeout", "30s", |d, _, v| {
-        set(&mut d.settings.metadata.legacy.load_timeout, value::milliseconds(v))
-    }),
-    ("mnesia_table_loading_retry_limit", "10", |d, _, v| {
-        let attempts = value::limit(v)?.and_then(|limit| limit.try_into().ok());
-        set(&mut d.settings.metadata.legacy.load_attempts, Ok(attempts.unwrap_or(u32::MAX)))
-    }),
-    ("metadata_store.leader_wait_timeout", "5m", |d, _, v| {
-        set(&mut d.settings.metadata.leader_wait_timeout, value::milliseconds(v))
-    }),
-    ("metadata_store.visibility_wait", "50ms", |d, _, v| {
-        set(&mut d.settings.metadata.visibility_wait, value::milliseconds(v))
-    }),
-    ("metadata_store.voter_replacement_after", "10m", |d, _, v| {
-        set(&mut d.settings.metadata.voter_replacement, value::milliseconds(v))
-    }),
-    ("net_ticktime", "60", |d, _, v| {
-        set(&mut d.settings.net_ticktime, value::integer(v, 1..=u32::MAX.into()).map(std::time::Duration::from_secs))
-    }),
-    ("feature_flags.forced_on_init", "", |d, _, v| {
-        Forced::parse(v).map_err(ValueError::rejected)?;
-        d.settings.flags.forced = Some(v.to_owned());
-        Ok(())
-    }),
-    ("feature_flags.test_definitions", "", |d, _, v| {
-        set(&mut d.settings.flags.test_definitions, value::readable_file(v).map(Some))
-    }),
-    ("feature_flags.test_product_version", "", |d, _, v| {
-        let parts: Vec<&str> = v.split('.').collect();
-        match parts.len() == 3 && parts.iter().all(|part| part.parse::<u32>().is_ok()) {
-            true => set(&mut d.settings.flags.test_product_version, Ok(Some(v.to_owned()))),
-            false => Err(ValueError::malformed(v, "a version such as 1.2.3")),
-        }
-    }),
-    ("deprecated_features.permit.*", "", permit),
-    ("permit_deprecated_features.*", "", permit),
-    ("prevent_startup_if_node_was_reset", "false", |d, _, v| {
-        set(&mut d.settings.prevent_startup_if_reset, value::boolean(v))
-    }),
-    ("raft.data_dir", "", |d, _, v| {
-        d.settings.raft_data_dir = Some(v.into());
-        Ok(())
-    }),
-    ("raft.disk_stall_timeout", "10s", |d, _, v| set(&mut d.settings.disk_stall, more_than_zero(v))),
-    ("shutdown.timeout", "60", |d, _, v| {
-        set(&mut d.settings.shutdown_timeout, value::duration(v, std::time::Duration::from_secs(1)))
-    }),
+    })
+    .shown(|s| s.metadata.fail_fast_after.map_or(json!("off"), millis)),
+    key("net_ticktime", "60", "seconds of silence after which a node is [gone](clustering.md#paused-and-lost-nodes)")
+        .parsed(|d, _, v| {
+            set(
+                &mut d.settings.net_ticktime,
+                value::integer(v, 1..=u32::MAX.into()).map(std::time::Duration::from_secs),
+            )
+        })
+        .shown(|s| s.net_ticktime.as_secs().into()),
+    key("cluster_partition_handling", "ignore", "or `pause_minority`; [legacy store](online-migration.md) only")
+        .parsed(|d, _, v| set(&mut d.settings.metadata.legacy.partition_handling, Ok(PartitionHandling::from_name(v))))
+        .warns(LEGACY_ONLY),
+    key("mnesia_table_loading_retry_timeout", "30s", "wait for the legacy tables at boot")
+        .duration(|s| &mut s.metadata.legacy.load_timeout)
+        .warns(LEGACY_ONLY),
+    key("mnesia_table_loading_retry_limit", "10", "number of such waits, before exit status 75")
+        .parsed(|d, _, v| {
+            let attempts = value::limit(v)?.and_then(|limit| limit.try_into().ok());
+            set(&mut d.settings.metadata.legacy.load_attempts, Ok(attempts.unwrap_or(u32::MAX)))
+        })
+        .warns(LEGACY_ONLY),
+    key("metadata_store.leader_wait_timeout", "5m", "wait for a leader at boot, before exit status 75")
+        .duration(|s| &mut s.metadata.leader_wait_timeout)
+        .shown_parsed(),
+    key("metadata_store.visibility_wait", "50ms", "how long a reply waits for other nodes to apply the change")
+        .duration(|s| &mut s.metadata.visibility_wait)
+        .shown_parsed(),
+    key("metadata_store.voter_replacement_after", "10m", "downtime after which a non-voter replaces a voter")
+        .duration(|s| &mut s.metadata.voter_replacement)
+        .shown_parsed(),
+    key(
+        "metadata_store.khepri.snapshot_interval",
+        "50000",
+        "commands between snapshots; large metadata [waits for more](architecture.md#snapshots)",
+    )
+    .parsed(|d, _, v| set(&mut d.settings.metadata.snapshot_interval, value::integer(v, 1..=u64::MAX)))
+    .shown(|s| s.metadata.snapshot_interval.into()),
+];
+
+pub(super) const STORAGE: &[Key] = &[
+    key("raft.data_dir", "", "where quorum queue data is stored")
+        .parsed(|d, _, v| set(&mut d.settings.raft_data_dir, Ok(Some(v.into()))))
+        .unset("the node's directory"),
+    key(
+        "stream.data_dir",
+        "",
+        "streams' messages are stored in `NODE/streams` under it. Stop the node and move that directory before \
+         you set, change or remove the key",
+    )
+    .parsed(|d, _, v| set(&mut d.settings.stream_data_dir, Ok(Some(v.into()))))
+    .unset("as `raft.data_dir`"),
+    key(
+        "raft.disk_stall_timeout",
+        "10s",
+        "a [stall](recovery.md#stalled-disk) this long transfers leaders; six times as long exits with status 74",
+    )
+    .interval(|s| &mut s.disk_stall)
+    .shown_parsed(),
+    key(
+        "prevent_startup_if_node_was_reset",
+        "false",
+        "a node without data exits with status 78 if `NODE.initialized` in the data directory shows that it had \
+         some",
+    )
+    .boolean(|s| &mut s.prevent_startup_if_reset),
+    key("shutdown.timeout", "60", "seconds for a graceful shutdown")
+        .parsed(|d, _, v| set(&mut d.settings.shutdown_timeout, value::duration(v, std::time::Duration::from_secs(1))))
+        .shown(|s| s.shutdown_timeout.as_secs().into()),
+];
+
+pub(super) const FLAGS: &[Key] = &[
+    key("feature_flags.forced_on_init", "", "the [flags](feature-flags.md) of a new cluster")
+        .parsed(|d, _, v| {
+            Forced::parse(v).map_err(ValueError::rejected)?;
+            d.settings.flags.forced = Some(v.to_owned());
+            Ok(())
+        })
+        .unset("all stable flags")
+        .shown(|s| json!(s.flags.forced)),
+    key("deprecated_features.permit.*", "", "permits or denies the named feature")
+        .parsed(permit)
+        .also(&["permit_deprecated_features.*"])
+        .shown(|s| json!(s.flags.permits)),
+    key(
+        "feature_flags.test_definitions",
+        "",
+        "a file with more flags, for [rehearsals](feature-flags.md#rehearsals) only",
+    )
+    .parsed(|d, _, v| set(&mut d.settings.flags.test_definitions, value::readable_file(v).map(Some)))
+    .shown(|s| json!(s.flags.test_definitions)),
+    key("feature_flags.test_product_version", "", "the version that other nodes are told, likewise")
+        .parsed(|d, _, v| {
+            let parts: Vec<&str> = v.split('.').collect();
+            match parts.len() == 3 && parts.iter().all(|part| part.parse::<u32>().is_ok()) {
+                true => set(&mut d.settings.flags.test_product_version, Ok(Some(v.to_owned()))),
+                false => Err(ValueError::malformed(v, "a version such as 1.2.3")),
+            }
+        })
+        .shown(|s| json!(s.flags.test_product_version)),
 ];
 
 fn permit(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
     let permitted = value::boolean(text)?;
     draft.settings.flags.permits.insert(key.first().copied().unwrap_or_default().to_owned(), permitted);
     Ok(())
-}
-
-fn tag(tags: &mut std::collections::BTreeMap<String, String>, key: &[&str], text: &str) {
-    tags.insert(key.first().copied().unwrap_or_default().to_owned(), text.to_owned());
-}
-
-fn metadata_timeout(draft: &mut Draft, _: &[&str], text: &str) -> Result<(), ValueError> {
-    set(&mut draft.settings.metadata.timeout, value::milliseconds(text))
 }
 
 /// `name@host` or `name@host:port`.

@@ -1,13 +1,33 @@
-//! Keys for definitions that are imported at boot, and defaults for new virtual hosts.
+//! Keys for what a first boot creates, definitions that are imported at boot, and defaults for new virtual hosts.
 
-use super::{Draft, Key, set};
+use serde_json::{Value, json};
+use warren_broker::operations::vhost::{DefaultLimits, DefaultPolicy, DefaultUser};
+
+use super::{Draft, Key, key, set, toggle};
 use crate::config::settings::DefinitionsHash;
 use crate::config::value::{self, ValueError};
 
-pub(super) const KEYS: &[Key] = &[
-    ("load_definitions", "", load_definitions),
-    ("management.load_definitions", "", load_definitions),
-    ("definitions.import_backend", "local_filesystem", |_, _, v| {
+pub(super) const FIRST_BOOT: &[Key] = &[
+    key("default_user", "guest", "the user of a new cluster").name(|s| &mut s.defaults.user).shown_parsed(),
+    key("default_pass", "guest", "its password").text(|s| &mut s.defaults.pass),
+    key("default_user_tags.*", "", "`true` gives it the named tag")
+        .parsed(|d, key, v| {
+            let on = value::boolean(v)?;
+            toggle(d.tags.get_or_insert_default(), key, on);
+            Ok(())
+        })
+        .unset("administrator")
+        .shown(|s| json!(s.defaults.tags)),
+    key("default_vhost", "/", "the virtual host of a new cluster").name(|s| &mut s.defaults.vhost).shown_parsed(),
+    key("default_permissions.configure|write|read", "", "the user's permissions there")
+        .parsed(permission)
+        .unset("`.*`")
+        .shown(|s| json!(s.defaults.permissions)),
+    key("load_definitions", "", "a file or directory of [definitions](definitions.md#at-boot) to import at boot")
+        .parsed(load_definitions)
+        .also(&["management.load_definitions", "definitions.local.path"])
+        .shown(|s| s.definitions.paths.iter().map(|path| path.display().to_string()).collect()),
+    key("definitions.import_backend", "local_filesystem", "the only backend").parsed(|_, _, v| {
         let known = [
             ("local_filesystem", ()),
             ("local", ()),
@@ -16,11 +36,10 @@ pub(super) const KEYS: &[Key] = &[
         ];
         value::word(v, &known)
     }),
-    ("definitions.local.path", "", load_definitions),
-    ("definitions.skip_if_unchanged", "false", |d, _, v| {
-        set(&mut d.settings.definitions.skip_if_unchanged, value::boolean(v))
-    }),
-    ("definitions.hashing.algorithm", "sha256", |d, _, v| {
+    key("definitions.skip_if_unchanged", "false", "skips the import if the files are the same as at the last one")
+        .boolean(|s| &mut s.definitions.skip_if_unchanged)
+        .shown_parsed(),
+    key("definitions.hashing.algorithm", "sha256", "or `sha224`, `sha384`, `sha512`").parsed(|d, _, v| {
         let known = [
             // The hash is compared with Warren's own only, so a better one does as well.
             ("sha", DefinitionsHash::Sha256),
@@ -31,34 +50,50 @@ pub(super) const KEYS: &[Key] = &[
         ];
         set(&mut d.settings.definitions.hash, value::word(v, &known))
     }),
-    ("default_limits.vhosts.*.pattern|max_connections|max_queues", "", |d, key, v| {
-        let (id, key) = two(key);
-        d.new_vhosts.limits(id, key, v)
-    }),
-    (
-        "default_policies.operator.*.vhost_pattern|queue_pattern|apply_to|expires|message_ttl|max_length|max_length_bytes|\
-         max_in_memory_length|max_in_memory_bytes|delivery_limit|overflow|delayed_retry_type|delayed_retry_min|\
-         delayed_retry_max|target_group_size",
-        "",
-        |d, key, v| {
-            let (id, key) = two(key);
-            d.new_vhosts.policy(id, key, v)
-        },
-    ),
-    ("default_policies.operator.*.classic_queues.ha_mode|ha_params|ha_sync_mode", "", |d, key, v| {
-        let (id, key) = two(key);
-        d.new_vhosts.policy(id, key, v)
-    }),
-    ("default_users.*.password|vhost_pattern|configure|write|read|tags", "", |d, key, v| {
-        let (name, key) = two(key);
-        d.new_vhosts.user(name, key, v)
-    }),
 ];
 
-/// The two parts of a key that its pattern leaves open.
-fn two<'k>(parts: &[&'k str]) -> (&'k str, &'k str) {
-    let part = |at: usize| parts.get(at).copied().unwrap_or_default();
-    (part(0), part(1))
+pub(super) const NEW_VHOSTS: &[Key] = &[
+    key(
+        "default_limits.vhosts.*.pattern|max_connections|max_queues",
+        "",
+        "[limits](access-control.md#defaults-for-new-virtual-hosts)",
+    )
+    .parsed(|d, key, v| d.new_vhosts.limits(key[0], key[1], v))
+    .shown(|s| s.defaults.new_vhosts.limits.iter().map(show_limits).collect()),
+    key(
+        "default_policies.operator.*.vhost_pattern|queue_pattern|apply_to",
+        "",
+        "what the named operator policy applies to",
+    )
+    .parsed(|d, key, v| d.new_vhosts.policy(key[0], key[1], v))
+    .shown(|s| s.defaults.new_vhosts.operator_policies.iter().map(show_policy).collect()),
+    key("default_policies.operator.*.expires|message_ttl|max_length|max_length_bytes", "", "its definition")
+        .parsed(|d, key, v| d.new_vhosts.policy(key[0], key[1], v))
+        .also(&[
+            "default_policies.operator.*.max_in_memory_length|max_in_memory_bytes",
+            "default_policies.operator.*.delivery_limit|overflow|target_group_size",
+            "default_policies.operator.*.delayed_retry_type|delayed_retry_min|delayed_retry_max",
+        ]),
+    key(
+        "default_policies.operator.*.classic_queues.ha_mode|ha_params|ha_sync_mode",
+        "",
+        "its keys for [mirroring](mirrored-queues.md#policy-keys); `ha_params` is a count, or node names with \
+         commas between them",
+    )
+    .parsed(|d, key, v| d.new_vhosts.policy(key[0], key[1], v)),
+    key("default_users.*.password|vhost_pattern|configure|write|read|tags", "", "the named user and its permissions")
+        .parsed(|d, key, v| d.new_vhosts.user(key[0], key[1], v))
+        .shown(|s| s.defaults.new_vhosts.users.iter().map(show_user).collect()),
+];
+
+fn permission(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
+    let [configure, write, read] = &mut draft.settings.defaults.permissions;
+    let pattern = match key[0] {
+        "configure" => configure,
+        "write" => write,
+        _ => read,
+    };
+    set(pattern, Ok(text.to_owned()))
 }
 
 /// A file or a directory. The same one may be named by more than one key.
@@ -68,4 +103,29 @@ fn load_definitions(draft: &mut Draft, _: &[&str], text: &str) -> Result<(), Val
         draft.settings.definitions.paths.push(path);
     }
     Ok(())
+}
+
+fn show_limits(limits: &DefaultLimits) -> Value {
+    json!({"pattern": limits.vhosts, "max_connections": limits.max_connections, "max_queues": limits.max_queues})
+}
+
+fn show_policy(default: &DefaultPolicy) -> Value {
+    let policy = default.policy();
+    json!({
+        "name": policy.name.as_ref(),
+        "vhost_pattern": default.vhosts(),
+        "queue_pattern": policy.pattern,
+        "apply_to": policy.apply_to.name(),
+        "definition": policy.definition,
+    })
+}
+
+fn show_user(user: &DefaultUser) -> Value {
+    json!({
+        "name": user.name,
+        "vhost_pattern": user.vhosts,
+        "password": user.password.as_ref().map(|_| "[redacted]"),
+        "tags": user.tags,
+        "permissions": user.permissions,
+    })
 }

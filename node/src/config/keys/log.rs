@@ -1,62 +1,46 @@
-//! Keys for logs, events and statistics.
+//! Keys for logs and the history.
 
-use warren_broker::stats::RatesMode;
+use serde_json::{Value, json};
 use warren_management::history;
 
-use super::{Key, name, set};
+use super::{Draft, Key, key, set};
 use crate::config::settings::{LogFormat, LogLevel, LogOutput};
 use crate::config::value::{self, ValueError};
 use crate::log_rotation::Schedule;
 
 pub(super) const KEYS: &[Key] = &[
-    ("event_exchange.vhost", "", |d, _, v| name(d.settings.event_vhost.get_or_insert_default(), v)),
-    ("statistics.enabled", "true", |d, _, v| set(&mut d.settings.statistics.enabled, value::boolean(v))),
-    ("collect_statistics_interval", "5000", |d, _, v| {
-        set(&mut d.settings.statistics.interval_s, value::milliseconds(v).map(|time| time.as_secs().clamp(1, 3600)))
-    }),
-    ("management.rates_mode", "basic", |d, _, v| {
-        let modes = [RatesMode::None, RatesMode::Basic, RatesMode::Detailed].map(|mode| (mode.name(), mode));
-        set(&mut d.settings.statistics.rates_mode, value::word(v, &modes))
-    }),
-    ("management.disable_stats", "false", |d, _, v| {
-        set(&mut d.settings.management.api.disable_stats, value::boolean(v))
-    }),
-    ("management.enable_queue_totals", "false", |d, _, v| {
-        set(&mut d.settings.management.api.enable_queue_totals, value::boolean(v))
-    }),
-    ("log.console", "true", |d, _, v| set(&mut d.settings.log.console.enabled, value::boolean(v))),
-    ("log.console.level", "", |d, _, v| level(&mut d.settings.log.console, v)),
-    ("log.console.formatter", "", |d, _, v| formatter(&mut d.settings.log.console, v)),
-    ("log.file", "false", |d, _, v| file(&mut d.settings.log.file.enabled, &mut d.settings.log.file_name, v)),
-    ("log.file.level", "", |d, _, v| level(&mut d.settings.log.file, v)),
-    ("log.file.formatter", "", |d, _, v| formatter(&mut d.settings.log.file, v)),
-    ("log.file.rotation.size", "0", |d, _, v| set(&mut d.settings.log.rotation.size, value::bytes(v))),
-    ("log.file.rotation.count", "5", |d, _, v| set(&mut d.settings.log.rotation.count, value::integer(v, 0..=100_000))),
-    ("log.file.rotation.date", "", |d, _, v| set(&mut d.settings.log.rotation.schedule, schedule(v))),
-    ("log.syslog", "false", |d, _, v| set(&mut d.settings.log.syslog.output.enabled, value::boolean(v))),
-    ("log.syslog.level", "info", |d, _, v| level(&mut d.settings.log.syslog.output, v)),
-    ("log.syslog.formatter", "plaintext", |d, _, v| formatter(&mut d.settings.log.syslog.output, v)),
-    ("log.exchange", "false", |d, _, v| set(&mut d.settings.log.exchange.enabled, value::boolean(v))),
-    ("log.exchange.level", "info", |d, _, v| level(&mut d.settings.log.exchange, v)),
-    ("log.exchange.formatter", "plaintext", |d, _, v| formatter(&mut d.settings.log.exchange, v)),
-    ("log.audit.file", "false", |d, _, v| {
-        file(&mut d.settings.log.audit.enabled, &mut d.settings.log.audit.file_name, v)
-    }),
-    ("log.audit.rotation.size", "0", |d, _, v| set(&mut d.settings.log.audit.rotation.size, value::bytes(v))),
-    ("log.audit.rotation.count", "5", |d, _, v| {
-        set(&mut d.settings.log.audit.rotation.count, value::integer(v, 0..=100_000))
-    }),
-    ("log.audit.rotation.date", "", |d, _, v| set(&mut d.settings.log.audit.rotation.schedule, schedule(v))),
-    ("history.max_size", "20MiB", |d, _, v| match value::bytes(v)? {
-        ..history::MIN_SIZE => Err(ValueError::Must { rule: "be at least 256KiB" }),
-        bytes => set(&mut d.settings.log.history_size, Ok(bytes)),
-    }),
-    ("log.dir", "", |d, _, v| {
+    key("log.console", "true", "logs to standard output")
+        .boolean(|s| &mut s.log.console.enabled)
+        .shown(|s| summary(&s.log.console)),
+    key("log.file", "false", "a name or path, or `true` for `NODE.log`")
+        .parsed(|d, _, v| file(&mut d.settings.log.file.enabled, &mut d.settings.log.file_name, v))
+        .shown(|s| summary(&s.log.file)),
+    key("log.file.rotation.size", "0", "rotates the log file at this size; 0 for never")
+        .parsed(|d, _, v| set(&mut d.settings.log.rotation.size, value::bytes(v))),
+    key(
+        "log.file.rotation.date",
+        "",
+        "rotates it on a schedule in UTC: `$H30` hourly, `$D0` daily, `$W0D23` weekly, `$M1D0` monthly",
+    )
+    .parsed(|d, _, v| set(&mut d.settings.log.rotation.schedule, schedule(v))),
+    key("log.file.rotation.count", "5", "archives to keep, uncompressed; `FILE.0` is the newest")
+        .parsed(|d, _, v| set(&mut d.settings.log.rotation.count, value::integer(v, 0..=100_000))),
+    key("log.dir", "", "the file's directory; also enables the file").parsed(|d, _, v| {
         d.settings.log.dir = Some(v.into());
         d.settings.log.file.enabled = true;
         Ok(())
     }),
-    ("log.connection|channel|queue|federation|upgrade|ra|mirroring|user|default.level", "", |d, key, v| {
+    key("log.console|file.level", "", "`debug`, `info`, `warning`, `error` or `none`").parsed(level).unset("`info`"),
+    key("log.syslog|exchange.level", "info", "the same for those outputs").parsed(level),
+    key("log.console|file.formatter", "", "or `json`").parsed(formatter).unset("`plaintext`"),
+    key("log.syslog|exchange.formatter", "plaintext", "or `json`").parsed(formatter),
+    key(
+        "log.connection|channel|queue|federation|upgrade|ra|mirroring|user|default.level",
+        "",
+        "the level of a category; `ra` is Raft, `federation` includes shovels, and nothing logs in `upgrade` or \
+         `mirroring`",
+    )
+    .parsed(|d, key, v| {
         let category = key.first().copied().unwrap_or_default();
         let level = log_level(v)?;
         let categories = &mut d.settings.log.categories;
@@ -64,6 +48,28 @@ pub(super) const KEYS: &[Key] = &[
         categories.push((category.to_owned(), level));
         Ok(())
     }),
+    key("log.exchange", "false", "publishes the log to [`amq.rabbitmq.log`](logging.md#the-log-exchange)")
+        .boolean(|s| &mut s.log.exchange.enabled),
+    key("log.syslog", "false", "sends the log to a [syslog server](logging.md#syslog)")
+        .boolean(|s| &mut s.log.syslog.output.enabled),
+    key("history.max_size", "20MiB", "disk space for this node's [history](history.md); at least 256KiB").parsed(
+        |d, _, v| match value::bytes(v)? {
+            ..history::MIN_SIZE => Err(ValueError::Must { rule: "be at least 256KiB" }),
+            bytes => set(&mut d.settings.log.history_size, Ok(bytes)),
+        },
+    ),
+    key(
+        "log.audit.file",
+        "false",
+        "a [copy of the history](history.md#the-audit-file): a name or path, or `true` for `NODE.audit.jsonl`",
+    )
+    .parsed(|d, _, v| file(&mut d.settings.log.audit.enabled, &mut d.settings.log.audit.file_name, v)),
+    key("log.audit.rotation.size", "0", "as `log.file.rotation.size`, for that copy")
+        .parsed(|d, _, v| set(&mut d.settings.log.audit.rotation.size, value::bytes(v))),
+    key("log.audit.rotation.date", "", "as `log.file.rotation.date`, for that copy")
+        .parsed(|d, _, v| set(&mut d.settings.log.audit.rotation.schedule, schedule(v))),
+    key("log.audit.rotation.count", "5", "as `log.file.rotation.count`, for that copy")
+        .parsed(|d, _, v| set(&mut d.settings.log.audit.rotation.count, value::integer(v, 0..=100_000))),
 ];
 
 /// The level words of RabbitMQ, mapped to those that Warren's lines have.
@@ -100,11 +106,19 @@ fn schedule(text: &str) -> Result<Option<Schedule>, ValueError> {
     }
 }
 
-fn level(output: &mut LogOutput, text: &str) -> Result<(), ValueError> {
-    set(&mut output.level, log_level(text))
+fn level(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
+    set(&mut draft.settings.log.output(key[0]).level, log_level(text))
 }
 
-fn formatter(output: &mut LogOutput, text: &str) -> Result<(), ValueError> {
+fn formatter(draft: &mut Draft, key: &[&str], text: &str) -> Result<(), ValueError> {
     let choices = [("plaintext", LogFormat::Plain), ("json", LogFormat::Json)];
-    set(&mut output.format, value::word(text, &choices))
+    set(&mut draft.settings.log.output(key[0]).format, value::word(text, &choices))
+}
+
+fn summary(output: &LogOutput) -> Value {
+    json!({
+        "enabled": output.enabled,
+        "level": format!("{:?}", output.level).to_lowercase(),
+        "formatter": if output.format == LogFormat::Json { "json" } else { "plaintext" },
+    })
 }

@@ -1,4 +1,8 @@
-//! The keys that mean something in this version, their defaults, and what each does to the settings.
+//! The keys that mean something in this version. Each is one row, with its default, its meaning and its type:
+//!
+//! ```text
+//! key("vhost_max", "infinity", "virtual hosts in the cluster").limit(|s| &mut s.limits.vhosts)
+//! ```
 
 mod access;
 mod amqp;
@@ -11,8 +15,17 @@ mod limits;
 mod log;
 mod network;
 mod queues;
+#[cfg(test)]
+mod reference;
+mod row;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde_json::Value;
 
 pub use self::log::log_level;
+pub use self::row::{Key, key};
 
 use super::discovery::{Backend, Kubernetes};
 use super::listener_list::ListenerList;
@@ -36,7 +49,7 @@ pub struct Draft {
     /// TLS options.
     pub tls: TlsDraft,
     /// Those of outgoing connections, by the first part of their keys.
-    pub outgoing_tls: std::collections::BTreeMap<String, warren_net::TlsOptions>,
+    pub outgoing_tls: BTreeMap<String, warren_net::TlsOptions>,
     /// `management.*`.
     pub management: ManagementDraft,
     /// Set by a key to warn that its line has no effect, and why.
@@ -91,10 +104,12 @@ impl Draft {
     /// A draft whose settings have the defaults of the rows.
     pub fn new(host: String) -> Self {
         let mut defaults = Draft::default();
-        for (key, (pattern, default, apply)) in with_defaults() {
-            let key: Vec<String> = key.split('.').map(str::to_owned).collect();
-            let parts = pattern::matches(pattern, &key).expect("a pattern matches its own keys");
-            apply(&mut defaults, &parts, default).expect("a key takes its own default");
+        for row in all() {
+            for name in row.names_with_default() {
+                let key: Vec<String> = name.split('.').map(str::to_owned).collect();
+                let parts = pattern::matches(row.pattern, &key).expect("a pattern matches its own keys");
+                row.apply(&mut defaults, &parts, row.default).expect("a key takes its own default");
+            }
         }
 
         // The other fields say which keys were written, and a default must not pass for a line.
@@ -102,53 +117,62 @@ impl Draft {
     }
 }
 
-/// Applies one value; `parts` are those that the pattern's `*` or `a|b` matched.
-pub type Apply = fn(&mut Draft, parts: &[&str], text: &str) -> Result<(), ValueError>;
+/// The heading of a section in the manual, and the tables with its keys.
+type Topic = (&'static str, &'static [&'static [Key]]);
 
-/// A key's pattern, its default as a file would have it, and what a value does.
-///
-/// In the pattern, `*` matches one part and `a|b` one of several. `environment` shows the default, and the settings get
-/// it before any line is read. Where a row sets another field of the draft, a test compares it with that field's.
-/// It is empty if the key has none, is another spelling, or takes it from [`Settings::default`].
-pub type Key = (&'static str, &'static str, Apply);
+/// The topics other than those of the frontends.
+const TOPICS: &[Topic] = &[
+    ("Listeners and connections", &[network::LISTENERS, amqp::KEYS]),
+    ("TLS", &[network::TLS]),
+    ("Metrics and events", &[http::METRICS, interceptors::KEYS]),
+    ("HTTP API", &[http::API]),
+    ("Limits", &[limits::CLIENTS]),
+    ("Authentication", &[access::LOGIN]),
+    ("Passwords", &[access::PASSWORDS]),
+    ("First boot and definitions", &[definitions::FIRST_BOOT]),
+    ("Defaults for new virtual hosts", &[definitions::NEW_VHOSTS]),
+    ("Cluster", &[cluster::FORMATION, super::registry::KEYS]),
+    ("Metadata store", &[cluster::METADATA]),
+    ("Queues", &[queues::KEYS]),
+    ("Shovels and federation", &[forwarding::KEYS]),
+    ("Alarms", &[limits::ALARMS]),
+    ("Storage and shutdown", &[cluster::STORAGE]),
+    ("Feature flags", &[cluster::FLAGS]),
+    ("Logging", &[log::KEYS, super::log_style::KEYS, super::syslog::KEYS]),
+];
 
-/// All keys. The first match counts.
+fn topics() -> impl Iterator<Item = Topic> {
+    let of_frontends = frontends::ALL.iter().map(|&frontend| (frontend.topic, std::slice::from_ref(&frontend.keys)));
+    TOPICS.iter().copied().chain(of_frontends)
+}
+
+/// All rows.
 pub fn all() -> impl Iterator<Item = &'static Key> {
-    let topics = [
-        access::KEYS,
-        amqp::KEYS,
-        cluster::KEYS,
-        definitions::KEYS,
-        forwarding::KEYS,
-        http::KEYS,
-        interceptors::KEYS,
-        limits::KEYS,
-        log::KEYS,
-        super::syslog::KEYS,
-        super::log_style::KEYS,
-        network::KEYS,
-        queues::KEYS,
-        super::registry::KEYS,
-    ];
-    topics.into_iter().flatten().chain(frontends::rows(|frontend| frontend.keys))
+    topics().flat_map(|(_, tables)| tables).copied().flatten()
 }
 
-/// Each key that has a default in its row, spelt out, with that row.
-pub fn with_defaults() -> impl Iterator<Item = (String, &'static Key)> {
-    let rows = all().filter(|(_, default, _)| !default.is_empty());
-    rows.flat_map(|row| pattern::expanded(row.0).into_iter().map(move |key| (key, row)))
+/// All spellings of all keys.
+pub fn patterns() -> impl Iterator<Item = &'static str> {
+    all().flat_map(Key::patterns)
 }
 
-/// Keys that are read and that nothing in this version acts on yet.
-pub const WITHOUT_EFFECT: &[&str] = &["quorum_queue.commands_soft_limit"];
+/// The row of a key, and the parts that its pattern leaves open.
+///
+/// The pattern with the fewest `*` wins, such as `peer.tls.required` over `peer.tls.*`, so rows may be in any order.
+pub fn find(key: &[String]) -> Option<(&'static Key, Vec<&str>)> {
+    let spellings = all().flat_map(|row| row.patterns().map(move |spelling| (row, spelling)));
+    let matching = spellings.filter_map(|(row, spelling)| Some((row, spelling, pattern::matches(spelling, key)?)));
+    matching.min_by_key(|(_, spelling, _)| spelling.matches('*').count()).map(|(row, _, parts)| (row, parts))
+}
 
-/// Keys that only the legacy metadata store uses.
-pub const LEGACY_ONLY: &[&str] =
-    &["cluster_partition_handling", "mnesia_table_loading_retry_timeout", "mnesia_table_loading_retry_limit"];
+/// A duration as `environment` shows it.
+fn millis(duration: Duration) -> Value {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).into()
+}
 
-fn more_than_zero(text: &str) -> Result<std::time::Duration, ValueError> {
+fn more_than_zero(text: &str) -> Result<Duration, ValueError> {
     match value::milliseconds(text)? {
-        std::time::Duration::ZERO => Err(ValueError::Must { rule: "be more than 0" }),
+        Duration::ZERO => Err(ValueError::Must { rule: "be more than 0" }),
         time => Ok(time),
     }
 }
@@ -156,6 +180,12 @@ fn more_than_zero(text: &str) -> Result<std::time::Duration, ValueError> {
 /// Stores a value that was parsed.
 pub fn set<T>(field: &mut T, value: Result<T, ValueError>) -> Result<(), ValueError> {
     *field = value?;
+    Ok(())
+}
+
+/// Stores a text under the name that a key's `*` matched.
+pub fn insert(map: &mut BTreeMap<String, String>, key: &[&str], text: &str) -> Result<(), ValueError> {
+    map.insert(key[0].to_owned(), text.to_owned());
     Ok(())
 }
 

@@ -1,86 +1,156 @@
 //! Keys for queues and consumers.
 
-use warren_broker::{MACHINE_VERSIONS, PriorityMode};
+use serde_json::json;
+use warren_broker::{MACHINE_VERSIONS, PriorityMode, QuorumConfig};
 
-use super::{Key, more_than_zero, set};
+use super::{Key, key, millis, more_than_zero, set};
 use crate::config::settings::{LeaderLocator, QueueType};
 use crate::config::value::{self, ValueError};
 
 pub(super) const KEYS: &[Key] = &[
-    ("default_queue_type", "classic", |d, _, v| {
-        let choices = [
-            ("classic", QueueType::Classic),
-            ("rabbit_classic_queue", QueueType::Classic),
-            ("quorum", QueueType::Quorum),
-            ("rabbit_quorum_queue", QueueType::Quorum),
-            ("stream", QueueType::Stream),
-            ("rabbit_stream_queue", QueueType::Stream),
-        ];
-        set(&mut d.settings.queues.default_type, value::word(v, &choices))
+    key("default_queue_type", "classic", "or `quorum` or `stream`; used if neither client nor virtual host names one")
+        .parsed(|d, _, v| {
+            let choices = [
+                ("classic", QueueType::Classic),
+                ("rabbit_classic_queue", QueueType::Classic),
+                ("quorum", QueueType::Quorum),
+                ("rabbit_quorum_queue", QueueType::Quorum),
+                ("stream", QueueType::Stream),
+                ("rabbit_stream_queue", QueueType::Stream),
+            ];
+            set(&mut d.settings.queues.default_type, value::word(v, &choices))
+        })
+        .shown(|s| format!("{:?}", s.queues.default_type).to_lowercase().into()),
+    key("queue_leader_locator", "client-local", "or `balanced`")
+        .parsed(|d, _, v| set(&mut d.leader_locator, leader_locator(v).map(Some)))
+        .shown(|s| match s.queues.leader_locator {
+            LeaderLocator::ClientLocal => json!("client-local"),
+            LeaderLocator::Balanced => json!("balanced"),
+        }),
+    key("queue_master_locator", "", "the deprecated name of `queue_leader_locator`")
+        .parsed(|d, _, v| set(&mut d.master_locator, leader_locator(v).map(Some))),
+    key(
+        "queue_leader_return.enabled",
+        "true",
+        "whether this node [gives leaderships back](replicas.md#leaders-return) to the nodes that lost them",
+    )
+    .boolean(|s| &mut s.queues.leader_return),
+    key("queue_leader_return.delay", "30s", "how long such a node has to be steady first")
+        .interval(|s| &mut s.queues.leader_return_delay),
+    key("consumer_timeout", "30m", "how long a delivery may stay unacknowledged, or `infinity`")
+        .parsed(|d, _, v| {
+            set(
+                &mut d.settings.queues.consumer_timeout,
+                if v == "infinity" { Ok(value::LONGEST) } else { more_than_zero(v) },
+            )
+        })
+        .shown(|s| millis(s.queues.consumer_timeout)),
+    key(
+        "consumer_disconnected_timeout",
+        "",
+        "wait before a quorum queue requeues the deliveries of an unreachable node; unless it is set, the wait \
+         also ends when the node is [gone](clustering.md#paused-and-lost-nodes)",
+    )
+    .parsed(|d, _, v| set(&mut d.settings.queues.consumer_disconnected_timeout, value::milliseconds(v).map(Some)))
+    .unset("60 seconds")
+    .shown(|s| {
+        let default = QuorumConfig::default().consumer_disconnected_timeout_ms;
+        s.queues.consumer_disconnected_timeout.map_or(default.into(), millis)
     }),
-    ("quorum_queue.initial_cluster_size", "3", |d, _, v| {
-        set(&mut d.settings.queues.initial_cluster_size, value::integer(v, 1..=99))
-    }),
-    ("quorum_queue.member_placement_tag", "", |d, _, v| {
-        let tag = if v.is_empty() { Err(ValueError::malformed(v, "the name of a node tag")) } else { Ok(v) };
-        set(&mut d.settings.queues.member_placement_tag, tag.map(|tag| Some(tag.to_owned())))
-    }),
-    ("quorum_queue.property_equivalence.relaxed_checks_on_redeclaration", "false", |d, _, v| {
-        set(&mut d.settings.queues.relaxed_redeclaration, value::boolean(v))
-    }),
-    ("quorum_queue.default_priority_mode", "strict", |d, _, v| {
+    key("classic_queue.fsync", "false", "syncs messages of [classic queues](classic-queues.md) before confirming them")
+        .boolean(|s| &mut s.queues.classic_fsync)
+        .shown_parsed(),
+    key(
+        "quorum_queue.default_priority_mode",
+        "strict",
+        "the [order of priorities](quorum-queues.md#priorities) in queues without `x-priority-mode`; or `fair`",
+    )
+    .parsed(|d, _, v| {
         let choices = [("strict", PriorityMode::Strict), ("fair", PriorityMode::Fair)];
         set(&mut d.settings.queues.default_priority_mode, value::word(v, &choices))
     }),
-    ("quorum_queue.commands_soft_limit", "32", |d, _, v| {
-        set(&mut d.settings.queues.commands_soft_limit, value::integer(v, 1..=1_000_000))
-    }),
-    ("consumer_timeout", "30m", |d, _, v| {
-        set(
-            &mut d.settings.queues.consumer_timeout,
-            if v == "infinity" { Ok(value::LONGEST) } else { more_than_zero(v) },
-        )
-    }),
-    ("consumer_disconnected_timeout", "", |d, _, v| {
-        set(&mut d.settings.queues.consumer_disconnected_timeout, value::milliseconds(v).map(Some))
-    }),
-    ("quorum_queue.dead_letter_worker_consumer_prefetch", "32", |d, _, v| {
-        set(&mut d.settings.queues.dead_letter_prefetch, value::integer(v, 1..=65_535))
-    }),
-    ("quorum_queue.dead_letter_worker_publisher_confirm_timeout", "180s", |d, _, v| {
-        set(&mut d.settings.queues.dead_letter_retry, more_than_zero(v))
-    }),
-    ("quorum_queue.machine_version_limit", "", |d, _, v| {
+    key("quorum_queue.initial_cluster_size", "3", "replicas of a new queue")
+        .parsed(|d, _, v| set(&mut d.settings.queues.initial_cluster_size, value::integer(v, 1..=99)))
+        .shown(|s| s.queues.initial_cluster_size.into()),
+    key(
+        "quorum_queue.member_placement_tag",
+        "",
+        "the node tag over whose values the replicas of queues and streams are [spread](replicas.md#zones)",
+    )
+    .parsed(|d, _, v| {
+        let tag = if v.is_empty() { Err(ValueError::malformed(v, "the name of a node tag")) } else { Ok(v) };
+        set(&mut d.settings.queues.member_placement_tag, tag.map(|tag| Some(tag.to_owned())))
+    })
+    .shown(|s| json!(s.queues.member_placement_tag)),
+    key(
+        "quorum_queue.property_equivalence.relaxed_checks_on_redeclaration",
+        "false",
+        "lets clients [declare a quorum queue as a classic one](mirrored-queues.md#converting-to-a-quorum-queue)",
+    )
+    .boolean(|s| &mut s.queues.relaxed_redeclaration)
+    .shown_parsed(),
+    key(
+        "quorum_queue.machine_version_limit",
+        "",
+        "highest [machine version](upgrades.md#machine-versions) that the node offers",
+    )
+    .parsed(|d, _, v| {
         let oldest = MACHINE_VERSIONS.start().0;
         let newest = MACHINE_VERSIONS.end().0;
         let limit = value::integer(v, oldest.into()..=newest.into())?;
         set(&mut d.settings.queues.machine_version, u16::try_from(limit).map_err(ValueError::rejected))
-    }),
-    ("stream.data_dir", "", |d, _, v| set(&mut d.settings.stream_data_dir, Ok(Some(v.into())))),
-    ("classic_queue.fsync", "false", |d, _, v| set(&mut d.settings.queues.classic_fsync, value::boolean(v))),
-    ("quorum_queue.continuous_membership_reconciliation.enabled", "false", |d, _, v| {
-        set(&mut d.settings.queues.reconciliation.enabled, value::boolean(v))
-    }),
-    ("quorum_queue.continuous_membership_reconciliation.auto_remove", "false", |d, _, v| {
-        set(&mut d.settings.queues.reconciliation.auto_remove, value::boolean(v))
-    }),
-    ("quorum_queue.continuous_membership_reconciliation.target_group_size", "", |d, _, v| {
-        let size = value::integer(v, 1..=99)?;
-        set(
-            &mut d.settings.queues.reconciliation.target_size,
-            usize::try_from(size).map(Some).map_err(ValueError::rejected),
-        )
-    }),
-    ("quorum_queue.continuous_membership_reconciliation.interval", "1h", |d, _, v| {
-        set(&mut d.settings.queues.reconciliation.interval, more_than_zero(v))
-    }),
-    ("quorum_queue.continuous_membership_reconciliation.trigger_interval", "10s", |d, _, v| {
-        set(&mut d.settings.queues.reconciliation.trigger_interval, more_than_zero(v))
-    }),
-    ("queue_leader_locator", "client-local", |d, _, v| set(&mut d.leader_locator, leader_locator(v).map(Some))),
-    ("queue_leader_return.enabled", "true", |d, _, v| set(&mut d.settings.queues.leader_return, value::boolean(v))),
-    ("queue_leader_return.delay", "30s", |d, _, v| set(&mut d.settings.queues.leader_return_delay, more_than_zero(v))),
-    ("queue_master_locator", "", |d, _, v| set(&mut d.master_locator, leader_locator(v).map(Some))),
+    })
+    .unset("the newest")
+    .shown(|s| s.queues.machine_version.into()),
+    key(
+        "quorum_queue.dead_letter_worker_consumer_prefetch",
+        "32",
+        "at-least-once dead letters in flight from a queue to each target",
+    )
+    .parsed(|d, _, v| set(&mut d.settings.queues.dead_letter_prefetch, value::integer(v, 1..=65_535))),
+    key(
+        "quorum_queue.dead_letter_worker_publisher_confirm_timeout",
+        "180s",
+        "longest pause before a full target is tried again; it doubles from 500 ms",
+    )
+    .interval(|s| &mut s.queues.dead_letter_retry),
+    key("quorum_queue.commands_soft_limit", "32", "no effect; logs a warning")
+        .parsed(|d, _, v| set(&mut d.settings.queues.commands_soft_limit, value::integer(v, 1..=1_000_000)))
+        .warns("is read but has no effect in this version")
+        .shown(|s| s.queues.commands_soft_limit.into()),
+    key(
+        "quorum_queue.continuous_membership_reconciliation.enabled",
+        "false",
+        "[adds missing replicas](replicas.md#automatic-reconciliation)",
+    )
+    .boolean(|s| &mut s.queues.reconciliation.enabled)
+    .shown_parsed(),
+    key("quorum_queue.continuous_membership_reconciliation.target_group_size", "", "the number to reach")
+        .parsed(|d, _, v| {
+            let size = value::integer(v, 1..=99)?;
+            set(
+                &mut d.settings.queues.reconciliation.target_size,
+                usize::try_from(size).map(Some).map_err(ValueError::rejected),
+            )
+        })
+        .shown(|s| json!(s.queues.reconciliation.target_size)),
+    key(
+        "quorum_queue.continuous_membership_reconciliation.auto_remove",
+        "false",
+        "removes replicas of nodes that left the cluster",
+    )
+    .boolean(|s| &mut s.queues.reconciliation.auto_remove)
+    .shown_parsed(),
+    key("quorum_queue.continuous_membership_reconciliation.interval", "1h", "time between passes")
+        .interval(|s| &mut s.queues.reconciliation.interval)
+        .shown_parsed(),
+    key(
+        "quorum_queue.continuous_membership_reconciliation.trigger_interval",
+        "10s",
+        "delay after a node or queue is added",
+    )
+    .interval(|s| &mut s.queues.reconciliation.trigger_interval)
+    .shown_parsed(),
 ];
 
 /// The names of older RabbitMQ versions spread leaders, so they mean `balanced` here.
