@@ -258,6 +258,7 @@ fn group_of(write: &Write) -> GroupId {
         | Write::HardState(group, _)
         | Write::Membership(group, _)
         | Write::Snapshot(group, ..)
+        | Write::SplitSnapshot(group, ..)
         | Write::Install(group, ..)
         | Write::Delete(group) => *group,
     }
@@ -293,6 +294,9 @@ fn apply(groups: &mut BTreeMap<GroupId, Stored>, write: &Write) -> Result<(), St
                 return Err(StoreError::Write(format!("snapshot at {} below the last one", meta.index)));
             }
             stored.take_snapshot(meta, state);
+        }
+        Write::SplitSnapshot(group, meta, state) => {
+            apply(groups, &Write::Snapshot(*group, meta.clone(), state.to_bytes()))?;
         }
         Write::Install(group, meta, state, held) => {
             let stored = stored_in(groups, *group)?;

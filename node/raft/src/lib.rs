@@ -23,6 +23,7 @@ pub mod meter;
 mod ranges;
 #[allow(clippy::disallowed_types, reason = "runs in real time, in an order of its own")]
 pub mod runtime;
+pub mod split_state;
 #[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "RocksDB's files are real, and so is its time")]
 pub mod storage;
 #[allow(clippy::disallowed_types, reason = "runs in real time, in an order of its own")]

@@ -1,18 +1,37 @@
 //! Which commands of a snapshot's live entries a machine can still read.
 
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
 use bytes::Bytes;
 use prost::encoding::{decode_varint, encode_varint};
 use warren_proto::batch::{Batch, BatchBuilder};
 use warren_proto::ids::{MachineVersion, Reference};
 
+use crate::ranges::{self, Ranges};
+
 /// The number of runs between two marks. It bounds how many runs a lookup decodes before it reaches its entry.
 const RUNS_PER_MARK: usize = 64;
 
 /// A set of commands, with a lower bound of their sizes. An entry without a command in the set is to be kept whole.
-///
-/// It stays in memory beside a backlog of any length, so it is packed: about five bytes for each run of neighbours.
 #[derive(Debug, Default, Clone)]
 pub struct LiveCommands {
+    /// Lists that have no command in common. Those of one layer ascend, so a lookup searches each layer.
+    layers: Vec<Vec<CommandList>>,
+    /// The entries whose listed commands do not count.
+    whole: Ranges,
+}
+
+/// A part of some [`LiveCommands`], which successive snapshots can share.
+#[derive(Debug, Clone)]
+pub struct CommandList(Arc<Packed>);
+
+/// A list stays in memory beside a backlog of any length, so it is packed: about five bytes for each run of neighbours.
+#[derive(Debug, Default)]
+struct Packed {
+    /// The indexes of the first and the last run.
+    first_index: u64,
+    last_index: u64,
     /// For each run, as varints: its index less that of the run before, its first and last position, and its bytes.
     packed: Vec<u8>,
     marks: Vec<Mark>,
@@ -40,8 +59,78 @@ impl LiveCommands {
     /// Builds the set from commands and their sizes. If the commands do not ascend strictly, a lookup could miss one,
     /// so the set is left empty, which keeps all entries whole.
     pub fn new(commands: impl Iterator<Item = (Reference, u64)>) -> Self {
+        let list = Packed::new(commands).filter(|list| !list.packed.is_empty());
+        LiveCommands::of_lists(list.map(|list| CommandList(Arc::new(list))), Ranges::new())
+    }
+
+    /// The union of lists without a common command, except for the entries in `whole`, which are ascending and disjoint
+    /// ranges. Lookups are quickest if most lists follow on from the one before.
+    pub fn of_lists(lists: impl IntoIterator<Item = CommandList>, whole: Vec<RangeInclusive<u64>>) -> Self {
+        debug_assert!(ranges::is_valid(&whole));
+        let mut layers: Vec<Vec<CommandList>> = Vec::new();
+        for list in lists.into_iter().filter(|list| !list.0.packed.is_empty()) {
+            match layers.last_mut() {
+                Some(layer) if layer.last().is_some_and(|last| last.0.last_index <= list.0.first_index) => {
+                    layer.push(list);
+                }
+                _ => layers.push(vec![list]),
+            }
+        }
+        LiveCommands { layers, whole }
+    }
+
+    /// The ascending positions of an entry's commands.
+    pub fn positions(&self, index: u64) -> Vec<u16> {
+        if ranges::contains(&self.whole, index) {
+            return Vec::new();
+        }
+        let mut positions: Vec<u16> = self.lists_within(index, index).flat_map(|list| list.positions(index)).collect();
+        positions.sort_unstable();
+        positions
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.layers.is_empty()
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let lists = self.layers.iter().flatten();
+        lists.map(|CommandList(list)| size_of::<Packed>() + list.packed.len() + size_of_val(&list.marks[..])).sum()
+    }
+
+    /// The sizes of the commands in the entries `first..=last`.
+    pub(crate) fn bytes_within(&self, first: u64, last: u64) -> u64 {
+        let listed = |range: RangeInclusive<u64>| -> u64 {
+            let (first, last) = range.into_inner();
+            self.lists_within(first, last).map(|list| list.bytes_below(last + 1) - list.bytes_below(first)).sum()
+        };
+        listed(first..=last) - ranges::within(&self.whole, first, last).map(listed).sum::<u64>()
+    }
+
+    /// The lists that may have commands of the entries `first..=last`.
+    fn lists_within(&self, first: u64, last: u64) -> impl Iterator<Item = &Packed> {
+        self.layers.iter().flat_map(move |layer| {
+            let from = layer.partition_point(|list| list.0.last_index < first);
+            layer[from..].iter().map(|list| &*list.0).take_while(move |list| list.first_index <= last)
+        })
+    }
+}
+
+impl CommandList {
+    /// Packs commands and their sizes, which may be in any order.
+    pub fn new(mut commands: Vec<(Reference, u64)>) -> Self {
+        commands.sort_unstable_by_key(|(reference, _)| *reference);
+        commands.dedup_by_key(|(reference, _)| *reference);
+        CommandList(Arc::new(Packed::new(commands.into_iter()).expect("the commands ascend strictly")))
+    }
+}
+
+impl Packed {
+    /// `None` unless the commands ascend strictly.
+    fn new(commands: impl Iterator<Item = (Reference, u64)>) -> Option<Self> {
         let mut commands = commands.peekable();
-        let mut set = LiveCommands::default();
+        let first_index = commands.peek().map_or(0, |(first, _)| first.index());
+        let mut set = Packed { first_index, ..Packed::default() };
         let mut end = Mark::default();
         for count in 1.. {
             let Some((first, mut bytes)) = commands.next() else { break };
@@ -51,7 +140,7 @@ impl LiveCommands {
                 bytes += size;
             }
             if commands.peek().is_some_and(|(next, _)| *next <= last) {
-                return LiveCommands::default();
+                return None;
             }
 
             for field in [first.index() - end.index, first.position().into(), last.position().into(), bytes] {
@@ -63,28 +152,15 @@ impl LiveCommands {
             }
         }
 
+        set.last_index = end.index;
         set.packed.shrink_to_fit();
         set.marks.shrink_to_fit();
-        set
+        Some(set)
     }
 
-    /// The ascending positions of an entry's commands.
-    pub fn positions(&self, index: u64) -> Vec<u16> {
-        let runs = self.runs(self.mark_before(index)).skip_while(|run| run.index < index);
-        runs.take_while(|run| run.index == index).flat_map(|run| run.first..=run.last).collect()
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.packed.is_empty()
-    }
-
-    pub(crate) fn memory_bytes(&self) -> usize {
-        self.packed.len() + size_of_val(&self.marks[..])
-    }
-
-    /// The sizes of the commands in the entries `first..=last`.
-    pub(crate) fn bytes_within(&self, first: u64, last: u64) -> u64 {
-        self.bytes_below(last + 1) - self.bytes_below(first)
+    fn positions(&self, index: u64) -> impl Iterator<Item = u16> {
+        let runs = self.runs(self.mark_before(index)).skip_while(move |run| run.index < index);
+        runs.take_while(move |run| run.index == index).flat_map(|run| run.first..=run.last)
     }
 
     fn bytes_below(&self, index: u64) -> u64 {
@@ -133,6 +209,29 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn lists_that_overlap_agree_with_one_of_all_their_commands(
+            lanes in prop::collection::btree_map((1..20_u64, 0..9_u16), 0..3_u8, 0..100),
+            block_len in 1..9_usize,
+            whole in 1..20_u64,
+        ) {
+            let commands = |lane: Option<u8>| -> Vec<_> {
+                let keys = lanes.iter().filter(|(_, own)| lane.is_none_or(|lane| lane == **own)).map(|(key, _)| key);
+                keys.map(|(index, position)| (Reference::new(*index, *position), index + 3)).collect()
+            };
+            let lists = (0..3).flat_map(|lane| {
+                Vec::from_iter(commands(Some(lane)).chunks(block_len).map(|block| CommandList::new(block.to_vec())))
+            });
+            let set = LiveCommands::of_lists(lists, vec![whole..=whole + 1]);
+
+            let listed = commands(None).into_iter().filter(|(at, _)| !(whole..=whole + 1).contains(&at.index()));
+            let expected = LiveCommands::new(listed);
+            for index in 0..22 {
+                prop_assert_eq!(set.positions(index), expected.positions(index));
+                prop_assert_eq!(set.bytes_within(index, index + 4), expected.bytes_within(index, index + 4));
+            }
+        }
+
         #[test]
         fn lookups_agree_with_a_map(
             sizes in prop::collection::btree_map((1..40_u64, prop_oneof![9 => 0..30_u16, 1 => Just(u16::MAX)]), 0..999_u64, 0..300),

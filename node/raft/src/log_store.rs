@@ -7,6 +7,7 @@ use bytes::Bytes;
 use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
 
 use crate::live_commands::LiveCommands;
+use crate::split_state::SplitState;
 
 /// A log entry as Warren stores and sends it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -142,6 +143,8 @@ pub enum Write {
     /// Stores a snapshot taken here: the log's floor rises to its index, entries at or below it that are not live may
     /// go.
     Snapshot(GroupId, SnapshotMeta, Bytes),
+    /// Like `Snapshot`, for a state with blocks that the store may have already.
+    SplitSnapshot(GroupId, SnapshotMeta, SplitState),
     /// Stores a snapshot received from the leader in place of the log. The member keeps its own live entries up to the
     /// given index, which it has applied. Those above it were written before, through [`LogStore::stage`].
     Install(GroupId, SnapshotMeta, Bytes, u64),
@@ -256,6 +259,12 @@ pub trait LogStore: Send + Sync + 'static {
 
     /// The stored snapshot with its state.
     fn snapshot(&self, group: GroupId) -> Result<Option<(SnapshotMeta, Bytes)>, StoreError>;
+
+    /// The bytes of the stored snapshot's state that the next snapshot would not write again if nothing changed. Does
+    /// not block.
+    fn reused_state_bytes(&self, _group: GroupId) -> u64 {
+        0
+    }
 
     /// Writes live entries of a snapshot that is being received; invisible until [`Write::Install`] of that snapshot.
     /// Without effect where the group was deleted meanwhile. Called from another thread than [`write`](Self::write), at

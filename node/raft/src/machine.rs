@@ -10,6 +10,7 @@ use warren_proto::ids::{GroupId, MachineVersion, NodeId, Reference};
 
 use crate::live_commands::LiveCommands;
 use crate::log_store::{BlobLocation, StoreError};
+use crate::split_state::SplitState;
 
 /// A member's part in its group, as the machine sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -158,16 +159,19 @@ pub struct MachineSnapshot {
 /// All that a host keeps of a machine at one index.
 #[derive(Debug, Clone)]
 pub struct Checkpoint {
-    pub(crate) state: Bytes,
+    pub(crate) state: SplitState,
+    pub(crate) state_len: u64,
     pub(crate) state_crc: u32,
     pub(crate) live: Vec<RangeInclusive<u64>>,
     pub(crate) live_commands: LiveCommands,
 }
 
 impl Checkpoint {
-    /// The parts are as in [`MachineSnapshot`] and [`StateMachine::live_commands`]. It reads all of `state`.
-    pub fn new(state: Bytes, live: Vec<RangeInclusive<u64>>, live_commands: LiveCommands) -> Self {
-        Checkpoint { state_crc: crc32c::crc32c(&state), state, live, live_commands }
+    /// The parts are as in [`MachineSnapshot`] and [`StateMachine::live_commands`]. It reads all of `state` but its
+    /// blocks.
+    pub fn new(state: impl Into<SplitState>, live: Vec<RangeInclusive<u64>>, live_commands: LiveCommands) -> Self {
+        let state = state.into();
+        Checkpoint { state_len: state.len(), state_crc: state.crc(), state, live, live_commands }
     }
 }
 

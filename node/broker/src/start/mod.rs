@@ -124,6 +124,8 @@ impl Broker {
         queue_store.split_entries_if(Box::new(move || flags.upgrade().is_some_and(|flags| flags.has_warren_0_2())));
         let flags = Arc::downgrade(&boot.flags);
         queue_store.page_entries_if(Box::new(move || flags.upgrade().is_some_and(|flags| flags.has_warren_0_4())));
+        let flags = Arc::downgrade(&boot.flags);
+        queue_store.share_blocks_if(Box::new(move || flags.upgrade().is_some_and(|flags| flags.has_warren_0_5())));
 
         let vanished = stores::classic_store_vanished(&boot.identity, &boot.config, &boot.flags);
         let classic_store = stores::open_classic(&boot.config, boot.sessions.budget()).await?;

@@ -10,6 +10,7 @@ use warren_proto::ids::GroupId;
 
 use crate::live_commands::{LiveCommands, prune};
 use crate::log_store::{Entry, GroupRecord, LogStore, SnapshotMeta, StoreError, Write};
+use crate::split_state::{SplitState, saved_bytes};
 
 /// Keeps logs in memory. Writes become durable when [`write`](LogStore::write) is used, or, with
 /// [`submit`](Self::submit), only at the next [`sync`](Self::sync): a [`crash`](Self::crash) in between loses them.
@@ -45,7 +46,7 @@ struct Disk {
 struct Stored {
     record: GroupRecord,
     entries: BTreeMap<u64, Entry>,
-    state: Bytes,
+    state: SplitState,
     staged: BTreeMap<u64, BTreeMap<u64, Entry>>,
 }
 
@@ -137,6 +138,11 @@ impl MemStore {
         inner.durable.groups.get(&group).map(|s| s.entries.values().cloned().collect()).unwrap_or_default()
     }
 
+    /// The state of a group's durable snapshot, for checks.
+    pub fn durable_state(&self, group: GroupId) -> SplitState {
+        self.inner.lock().durable.groups.get(&group).map(|s| s.state.clone()).unwrap_or_default()
+    }
+
     /// A group's durable record, for checks.
     pub fn durable_record(&self, group: GroupId) -> Option<GroupRecord> {
         self.inner.lock().durable.groups.get(&group).map(|s| s.record.clone())
@@ -172,7 +178,7 @@ impl Disk {
                 let stored = Stored {
                     record: record.clone(),
                     entries: BTreeMap::new(),
-                    state: Bytes::new(),
+                    state: SplitState::default(),
                     staged: BTreeMap::new(),
                 };
                 self.groups.insert(record.group, stored);
@@ -192,15 +198,8 @@ impl Disk {
             Write::Membership(group, membership) => {
                 self.stored(*group)?.record.membership = membership.clone();
             }
-            Write::Snapshot(group, meta, state) => {
-                let stored = self.stored(*group)?;
-                if meta.index > stored.record.last_index {
-                    return Err(StoreError::Write(format!("snapshot at {} beyond the log", meta.index)));
-                }
-                stored.keep_live(meta);
-                stored.state = state.clone();
-                stored.record.snapshot = Some(meta.clone());
-            }
+            Write::Snapshot(group, meta, state) => self.stored(*group)?.take_snapshot(meta, state.clone().into())?,
+            Write::SplitSnapshot(group, meta, state) => self.stored(*group)?.take_snapshot(meta, state.clone())?,
             Write::Install(group, meta, state, held) => {
                 let stored = self.stored(*group)?;
                 let mut staged = stored.staged.remove(&meta.index).unwrap_or_default();
@@ -212,7 +211,7 @@ impl Disk {
                     return Err(StoreError::Write(format!("snapshot {} lacks live entries", meta.index)));
                 }
                 stored.staged.clear();
-                stored.state = state.clone();
+                stored.state = state.clone().into();
                 stored.record.snapshot = Some(meta.clone());
                 stored.record.last_index = meta.index;
             }
@@ -228,6 +227,16 @@ impl Disk {
 impl Stored {
     fn floor(&self) -> u64 {
         self.record.snapshot.as_ref().map_or(0, |s| s.index)
+    }
+
+    fn take_snapshot(&mut self, meta: &SnapshotMeta, state: SplitState) -> Result<(), StoreError> {
+        if meta.index > self.record.last_index {
+            return Err(StoreError::Write(format!("snapshot at {} beyond the log", meta.index)));
+        }
+        self.keep_live(meta);
+        self.state = state;
+        self.record.snapshot = Some(meta.clone());
+        Ok(())
     }
 
     fn keep_live(&mut self, meta: &SnapshotMeta) {
@@ -302,7 +311,12 @@ impl LogStore for MemStore {
     fn snapshot(&self, group: GroupId) -> Result<Option<(SnapshotMeta, Bytes)>, StoreError> {
         let inner = self.inner.lock();
         let stored = inner.durable.groups.get(&group);
-        Ok(stored.and_then(|s| Some((s.record.snapshot.clone()?, s.state.clone()))))
+        Ok(stored.and_then(|s| Some((s.record.snapshot.clone()?, s.state.to_bytes()))))
+    }
+
+    fn reused_state_bytes(&self, group: GroupId) -> u64 {
+        let inner = self.inner.lock();
+        inner.durable.groups.get(&group).map_or(0, |s| saved_bytes(s.state.blocks().len(), s.state.block_bytes()))
     }
 
     fn stage(&self, group: GroupId, snapshot_index: u64, entries: &[Entry]) -> Result<(), StoreError> {

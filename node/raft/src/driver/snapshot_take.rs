@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use raft::ProgressState;
 use warren_proto::ids::GroupId;
 
 use super::config::{DriverConfig, mix};
@@ -12,12 +13,13 @@ use crate::live_commands::LiveCommands;
 use crate::log_store::{SnapshotMeta, Write};
 use crate::machine::{Checkpoint, Frozen, MachineSnapshot, State, StateMachine};
 
-/// Bytes of state for which a group waits a millisecond longer between two snapshots.
+/// Bytes of a snapshot's [cost](Group::snapshot_cost) for which a group waits a millisecond longer between two
+/// snapshots.
 const STATE_PER_MS: u64 = 1024;
-/// A snapshot is due only if it frees this many times its own size, so that what is written grows with the log and not
+/// A snapshot is due only if it frees this many times its cost, so that what is written grows with the log and not
 /// with the state.
 const MIN_GAIN: u64 = 4;
-/// A snapshot skips the pause only if it frees this many times its own size.
+/// A snapshot skips the pause only if it frees this many times its cost.
 const EAGER_GAIN: u64 = 32;
 /// Busy groups beyond this many divide their [eager bytes](DriverConfig::snapshot_eager_bytes) among them ...
 const EAGER_GROUPS: usize = 4;
@@ -36,8 +38,8 @@ pub(crate) struct Snapshots {
     at: u64,
     /// Bytes of entries applied since: what a restart would replay.
     replayed: u64,
-    /// Bytes of the newest snapshot's state.
-    state_len: u64,
+    /// That of the newest durable snapshot.
+    size: StateSize,
     /// Whether the newest snapshot was encoded on another thread, which may have to sync files for it.
     costly: bool,
     /// The number and metadata of the snapshot that is being encoded. What comes from its checkpoint is not
@@ -48,6 +50,24 @@ pub(crate) struct Snapshots {
     /// The commands that the pending snapshot needs. The store gets them only once that snapshot is durable, because
     /// until then a restart would begin at the previous snapshot, which may need others.
     live_commands: LiveCommands,
+}
+
+/// The size of a snapshot's state in bytes.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct StateSize {
+    whole: u64,
+    /// What each snapshot handles anew, however little has changed.
+    rewritten: u64,
+}
+
+impl StateSize {
+    /// That of the snapshot which the store has of this group.
+    pub fn of(meta: &SnapshotMeta, group: GroupId, shared: &Shared) -> Self {
+        // The live ranges are copied and written whole, and a backlog can have as many as it has messages.
+        let ranges = size_of_val(&meta.live[..]) as u64;
+        let saved = shared.store.reused_state_bytes(group).saturating_sub(ranges);
+        StateSize { whole: meta.state_len, rewritten: meta.state_len.saturating_sub(saved) }
+    }
 }
 
 /// A snapshot as the machine has handed it over.
@@ -81,15 +101,15 @@ impl Taken {
 }
 
 impl Snapshots {
-    /// For a member whose newest snapshot has `state_len` bytes.
-    pub fn new(config: &DriverConfig, group: GroupId, applied: u64, state_len: u64) -> Self {
+    /// For a member whose newest snapshot has this size.
+    pub fn new(config: &DriverConfig, group: GroupId, applied: u64, size: StateSize) -> Self {
         let mut new = Snapshots {
             taken: 0,
             threshold: 0,
             last_ms: 0,
             at: applied,
             replayed: 0,
-            state_len,
+            size,
             costly: false,
             encoding: None,
             writing: None,
@@ -114,18 +134,18 @@ impl Snapshots {
         self.writing.as_ref().map(|(_, meta)| meta)
     }
 
-    /// The minimum interval between snapshots in ms, which grows with the size of the state. A busy but short queue
+    /// The minimum interval between snapshots in ms, which grows with their cost. A busy but short queue
     /// takes snapshots often, so that its entries are dead before a flush writes them a second time.
-    fn pause(&self, config: &DriverConfig) -> u64 {
+    fn pause(cost: u64, config: &DriverConfig) -> u64 {
         let longest = config.snapshot_interval_ms;
-        (longest / 5 + self.state_len / STATE_PER_MS).min(longest)
+        (longest / 5 + cost / STATE_PER_MS).min(longest)
     }
 
     /// Reclaimable bytes from which there is no pause. All groups fill the same segment, so the more are busy, the less
     /// each may gather if its entries are to die before that is flushed.
-    fn eager_bytes(&self, shared: &Shared) -> u64 {
+    fn eager_bytes(&self, cost: u64, shared: &Shared) -> u64 {
         let divisor = if self.costly { 1 } else { (shared.busy_groups / EAGER_GROUPS).clamp(1, MAX_EAGER_DIVISOR) };
-        (shared.config.snapshot_eager_bytes / divisor as u64).max(EAGER_GAIN * self.state_len)
+        (shared.config.snapshot_eager_bytes / divisor as u64).max(EAGER_GAIN * cost)
     }
 
     /// Reclaimable bytes from which a snapshot is due. A group that falls idle below them keeps them on disk, so the
@@ -153,17 +173,18 @@ impl<M: StateMachine> Group<M> {
         if !force {
             let reclaimable = self.state.machine.reclaimable_bytes();
             let many = applied - self.snapshots.at >= shared.config.snapshot_max_entries;
-            // With a backlog there may be nothing to reclaim; a restart is not to replay all of it. A state that is
-            // large is written less often, so that all its snapshots together cost a fraction of what the log does.
+            // With a backlog there may be nothing to reclaim; a restart is not to replay all of it. Costly snapshots
+            // are rarer, so that together they cost a fraction of what the log does.
+            let cost = self.snapshot_cost(shared);
             let config = &shared.config;
-            let long = self.snapshots.replayed >= config.snapshot_replay_bytes.max(4 * self.snapshots.state_len);
+            let long = self.snapshots.replayed >= config.snapshot_replay_bytes.max(MIN_GAIN * cost);
             let frees_enough =
                 reclaimable >= self.snapshots.threshold_among(shared.groups) || (many && reclaimable > 0);
-            let worth = (frees_enough && reclaimable >= MIN_GAIN * self.snapshots.state_len) || long;
+            let worth = (frees_enough && reclaimable >= MIN_GAIN * cost) || long;
 
-            let eager = reclaimable.min(self.snapshots.replayed) >= self.snapshots.eager_bytes(shared)
+            let eager = reclaimable.min(self.snapshots.replayed) >= self.snapshots.eager_bytes(cost, shared)
                 && !self.has_follower_below(self.snapshots.at, shared);
-            if !eager && (!worth || shared.now_ms < self.snapshots.last_ms + self.snapshots.pause(config)) {
+            if !eager && (!worth || shared.now_ms < self.snapshots.last_ms + Snapshots::pause(cost, config)) {
                 return;
             }
         }
@@ -172,6 +193,18 @@ impl<M: StateMachine> Group<M> {
             (number, Taken::Ready(checkpoint)) => self.write_snapshot(number, checkpoint, shared),
             (number, Taken::Frozen(state)) => shared.work.push(Work::Encode { group: self.id, number, state }),
         }
+    }
+
+    /// The bytes that a snapshot would cost now. A follower that it leaves behind has to be sent the whole state, so
+    /// that counts while one is absent.
+    fn snapshot_cost(&self, shared: &Shared) -> u64 {
+        let StateSize { whole, rewritten } = self.snapshots.size;
+        let is_down = |uid: u64| self.node_of(uid).is_some_and(|node| shared.down.contains(&node));
+        let has_absent_follower = || {
+            let mut followers = self.raw.raft.prs().iter().filter(|(uid, _)| **uid != self.me.0);
+            followers.any(|(uid, follower)| follower.state != ProgressState::Replicate || is_down(*uid))
+        };
+        if rewritten < whole && self.is_raft_leader() && has_absent_follower() { whole } else { rewritten }
     }
 
     fn can_snapshot(&self) -> bool {
@@ -212,17 +245,20 @@ impl<M: StateMachine> Group<M> {
             return;
         }
 
-        let Checkpoint { state, state_crc, live, live_commands } = checkpoint;
+        let Checkpoint { state, state_len, state_crc, live, live_commands } = checkpoint;
         debug_assert!(live.iter().all(|r| r.start() <= r.end() && *r.end() <= meta.index));
         shared.cache.release(self.id, live.first().map_or(meta.index + 1, |live| *live.start()));
         meta.live = live;
-        meta.state_len = state.len() as u64;
+        meta.state_len = state_len;
         meta.state_crc = state_crc;
         self.snapshots.live_commands = live_commands;
-        self.snapshots.state_len = meta.state_len;
 
         crate::failpoint!("snap.write");
-        let write = shared.write(self.id, Write::Snapshot(self.id, meta.clone(), state));
+        let write = match state.blocks() {
+            [] => Write::Snapshot(self.id, meta.clone(), state.to_bytes()),
+            _ => Write::SplitSnapshot(self.id, meta.clone(), state),
+        };
+        let write = shared.write(self.id, write);
         shared.counters.snapshots_written += 1;
         self.snapshots.writing = Some((write, Arc::new(meta)));
     }
@@ -232,10 +268,12 @@ impl<M: StateMachine> Group<M> {
         self.snapshots.replayed += bytes as u64;
     }
 
-    /// Takes a snapshot before an orderly stop, if the log to replay is long and at least as large as the state.
+    /// Takes a snapshot before an orderly stop, if the log to replay is long and at least as large as what
+    /// that writes.
     pub fn snapshot_to_stop(&mut self, shared: &mut Shared) {
         let spared = self.snapshots.replayed;
-        if spared >= shared.config.snapshot_stop_bytes && spared >= self.snapshots.state_len && self.can_snapshot() {
+        if spared >= shared.config.snapshot_stop_bytes && spared >= self.snapshots.size.rewritten && self.can_snapshot()
+        {
             let (number, state) = self.take_snapshot(shared);
             self.write_snapshot(number, state.encode(), shared);
         }
@@ -245,6 +283,7 @@ impl<M: StateMachine> Group<M> {
     pub fn finish_snapshot(&mut self, number: u64, shared: &Shared) {
         if let Some((_, meta)) = self.snapshots.writing.take_if(|(write, _)| *write <= number) {
             crate::failpoint!("snap.rename");
+            self.snapshots.size = StateSize::of(&meta, self.id, shared);
             self.raw.mut_store().compact(meta);
             shared.store.retain(self.id, std::mem::take(&mut self.snapshots.live_commands));
         }
@@ -257,7 +296,7 @@ impl<M: StateMachine> Group<M> {
         self.snapshots.live_commands = LiveCommands::default();
         shared.store.retain(self.id, self.state.machine.live_commands());
         self.snapshots.replayed = 0;
-        self.snapshots.state_len = state_len;
+        self.snapshots.size = StateSize { whole: state_len, rewritten: state_len };
         self.snapshots.at = applied;
         self.snapshots.last_ms = shared.now_ms;
     }
@@ -280,7 +319,8 @@ mod tests {
     fn what_idle_groups_may_keep_together_does_not_grow_with_their_number() {
         let config = DriverConfig::new(NodeId(1), 1);
         for groups in [16, 100, 4000] {
-            let of_group = |group| Snapshots::new(&config, GroupId(group), 0, 0).threshold_among(groups);
+            let of_group =
+                |group| Snapshots::new(&config, GroupId(group), 0, StateSize::default()).threshold_among(groups);
             let kept: u64 = (0..groups as u64).map(of_group).sum();
             assert!((32 << 20..160 << 20).contains(&kept), "{groups} groups keep {kept} bytes");
         }

@@ -174,6 +174,8 @@ pub(super) fn size(write: &Write) -> usize {
     match write {
         Write::Append(_, entries) => entries.iter().map(|e| e.data.len() + 64).sum(),
         Write::Snapshot(_, _, state) | Write::Install(_, _, state, _) => state.len(),
+        // The blocks are the machine's memory, and most of them are on disk already.
+        Write::SplitSnapshot(_, _, state) => state.rest().len(),
         Write::Create(_) | Write::HardState(..) | Write::Membership(..) | Write::Delete(_) => 64,
     }
 }

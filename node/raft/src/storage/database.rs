@@ -31,6 +31,9 @@ pub trait Database: LogStore {
     /// Lets batches be stored in pages and shared blob files from the time that `allowed` says so.
     fn page_entries_if(&self, allowed: Box<dyn Fn() -> bool + Send + Sync>);
 
+    /// Lets a snapshot share blocks of its state with the one before from the time that `allowed` says so.
+    fn share_blocks_if(&self, allowed: Box<dyn Fn() -> bool + Send + Sync>);
+
     /// Tells `hook` of every group whose data cannot be read.
     fn on_corruption(&self, hook: OnCorruption);
 
@@ -78,6 +81,10 @@ impl Database for RocksStore {
 
     fn page_entries_if(&self, allowed: Box<dyn Fn() -> bool + Send + Sync>) {
         self.page_entries_if(allowed);
+    }
+
+    fn share_blocks_if(&self, allowed: Box<dyn Fn() -> bool + Send + Sync>) {
+        self.share_blocks_if(allowed);
     }
 
     fn on_corruption(&self, hook: OnCorruption) {

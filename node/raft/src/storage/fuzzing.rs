@@ -6,6 +6,7 @@ use prost::Message;
 use warren_proto::peer::{SnapshotOffer, StoredMembership, StoredRuns, StoredSegment, StoredSnapshot, StoredTombstone};
 
 use super::keys::{self, ENTRY_KEY, EntryKey, GroupKey};
+use super::state_blocks::BlockList;
 use super::{pages, ranges, shared, values, wal_tail};
 use crate::driver::{decode_change, encode_change, snapshot_of_offer};
 
@@ -37,6 +38,9 @@ pub fn value(bytes: &[u8]) {
     }
     if let Ok(blobs) = shared::parse_list(1, bytes) {
         assert_eq!(shared::encode_list(&blobs), bytes);
+    }
+    if let Ok(list) = BlockList::parse(bytes) {
+        assert_eq!(BlockList::parse(&list.encode()).expect("what was written can be read"), list);
     }
     if let Ok(state) = values::parse_hard_state(bytes) {
         assert_eq!(values::hard_state(&state), bytes);

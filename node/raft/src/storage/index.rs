@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::keys::EntryKey;
 use super::ranges::{self, Ranges};
+use super::state_blocks::StoredBlocks;
 
 /// No log gets this long: an index at or above it is corruption, and counting on from one below it cannot overflow.
 pub(super) const MAX_INDEX: u64 = 1 << 62;
@@ -42,6 +43,8 @@ pub(super) struct Index {
     pub runs: Vec<Run>,
     /// The numbers of chunks of the snapshot's state and of its live ranges.
     pub chunks: (u32, u32),
+    /// The blocks of that state, which its chunks leave out.
+    pub blocks: Option<Arc<StoredBlocks>>,
     pub has_snapshot: bool,
     /// The index of the newest snapshot that was received from a leader.
     pub installed: u64,

@@ -2,6 +2,8 @@
 
 use warren_proto::ids::GroupId;
 
+use crate::split_state::Digest;
+
 /// Column family of entries.
 pub(super) const LOG: &str = "log";
 /// Column family of everything small.
@@ -23,6 +25,7 @@ pub(super) enum GroupKey {
     HardState = 0x11,
     Membership = 0x12,
     Snapshot = 0x13,
+    Blocks = 0x14,
     Tombstone = 0x1f,
 }
 
@@ -178,6 +181,17 @@ pub(super) fn chunk(group: GroupId, snapshot: u64, kind: Chunk, number: u32) -> 
     key[..8].copy_from_slice(&group.0.to_be_bytes());
     key[8..16].copy_from_slice(&snapshot.to_be_bytes());
     key[17..].copy_from_slice(&number.to_be_bytes());
+    key
+}
+
+/// Length of a key of [`block`].
+pub(super) const BLOCK_KEY: usize = 8 + 8 + size_of::<Digest>();
+
+/// `snap`: a block of a group's state. It belongs to no one snapshot, so it has the index 0.
+pub(super) fn block(group: GroupId, digest: &Digest) -> [u8; BLOCK_KEY] {
+    let mut key = [0; BLOCK_KEY];
+    key[..8].copy_from_slice(&group.0.to_be_bytes());
+    key[16..].copy_from_slice(digest);
     key
 }
 

@@ -14,6 +14,7 @@
 //! - [`pages`]: the form of a batch from which one command can be read.
 //! - [`blobs`]: large entries of one stream in a plain file, which the stream links to.
 //! - [`shared`]: large entries of all other groups in plain files.
+//! - [`state_blocks`]: the parts of a state that successive snapshots share.
 //! - [`recovery`]: from the disk to the index.
 //! - [`upkeep`]: closing segments and dropping dead ones.
 //! - [`copy_forward`]: emptying segments that are mostly dead.
@@ -43,6 +44,7 @@ pub mod simulation;
 mod space;
 mod sparse;
 mod split;
+mod state_blocks;
 mod stats;
 mod upkeep;
 mod values;
@@ -147,6 +149,7 @@ pub struct RocksStore {
     on_corruption: OnceLock<OnCorruption>,
     may_split: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     may_page: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
+    may_share_blocks: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     liveness: sparse::Liveness,
     lost_writes: bool,
     blobs: Blobs,
@@ -220,6 +223,7 @@ impl RocksStore {
             on_corruption: OnceLock::new(),
             may_split: OnceLock::new(),
             may_page: OnceLock::new(),
+            may_share_blocks: OnceLock::new(),
             liveness: sparse::Liveness::default(),
             lost_writes,
             blobs: Blobs::open(path)?,
@@ -454,6 +458,10 @@ impl LogStore for RocksStore {
         let snapshot = self.report_corruption(group, READS.time(|| self.read_snapshot(group)))?;
         READS.add_bytes(snapshot.as_ref().map_or(0, |(_, state)| state.len()));
         Ok(snapshot)
+    }
+
+    fn reused_state_bytes(&self, group: GroupId) -> u64 {
+        self.index(group).and_then(|index| Some(index.blocks.as_ref()?.reused_bytes)).unwrap_or(0)
     }
 
     fn stage(&self, group: GroupId, snapshot_index: u64, entries: &[Entry]) -> Result<(), StoreError> {

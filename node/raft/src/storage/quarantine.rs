@@ -97,7 +97,8 @@ impl RocksStore {
     }
 
     fn rows_of_meta(&self, group: GroupId, out: &mut Rows<'_>) -> io::Result<()> {
-        for kind in [GroupKey::Member, GroupKey::HardState, GroupKey::Membership, GroupKey::Snapshot] {
+        for kind in [GroupKey::Member, GroupKey::HardState, GroupKey::Membership, GroupKey::Snapshot, GroupKey::Blocks]
+        {
             let key = keys::group(kind, group);
             match self.family(keys::META).and_then(|meta| self.db.get_cf(meta, key).map_err(read_error)) {
                 Ok(Some(value)) => out.add(keys::META, &key, &value)?,

@@ -12,6 +12,7 @@ use super::index::{Index, Run};
 use super::keys::{self, Chunk, ENTRY_KEY, EntryKey, GroupKey};
 use super::pages::{self, PageReader};
 use super::ranges::Ranges;
+use super::state_blocks::BlockList;
 use super::values::{self, corrupt};
 use super::{RocksStore, family, read_error, recovery, shared, split};
 use crate::log_store::{CommandsRead, Entry, GroupRecord, HardState, Membership, SnapshotMeta, StoreError};
@@ -230,21 +231,15 @@ impl RocksStore {
             let Some(stored) = stored_snapshot(&self.db, group)? else {
                 return Ok(None);
             };
-            let read = read_live(&self.db, group, &stored).and_then(|live| {
-                let state = chunks(&self.db, group, stored.index, Chunk::State, stored.state_chunks, stored.state_len)?;
-                Ok((live, state))
-            });
+            let read =
+                read_live(&self.db, group, &stored).and_then(|live| Ok((live, read_state(&self.db, group, &stored)?)));
             let (live, state) = match read {
                 Ok(read) => read,
-                Err(_) if stored_snapshot(&self.db, group)?.is_none_or(|now| now.index != stored.index) => {
+                Err(_) if stored_snapshot(&self.db, group)?.is_none_or(|now| now != stored) => {
                     continue;
                 }
                 Err(error) => return Err(error),
             };
-
-            if crc32c::crc32c(&state) != stored.state_crc {
-                return Err(corrupt(format_args!("group {group}: the snapshot's state does not match its checksum")));
-            }
             return Ok(Some((values::parse_snapshot(&stored, live)?, state)));
         }
         Err(StoreError::Read(format!("group {group}: snapshots change faster than they can be read")))
@@ -309,6 +304,22 @@ pub(super) fn read_live(db: &DB, group: GroupId, stored: &StoredSnapshot) -> Res
         return Err(corrupt(format_args!("group {group}: the live ranges do not match their checksum")));
     }
     values::parse_live(&bytes)
+}
+
+/// The whole state of a snapshot.
+fn read_state(db: &DB, group: GroupId, stored: &StoredSnapshot) -> Result<Bytes, StoreError> {
+    let blocks = BlockList::read(db, group)?;
+    let rest_len = stored.state_len.saturating_sub(blocks.bytes());
+    let mut state = chunks(db, group, stored.index, Chunk::State, stored.state_chunks, rest_len)?;
+    if !blocks.is_empty() {
+        let snap = family(db, keys::SNAP)?;
+        state = blocks.join(group, &state, |key| db.get_pinned_cf(snap, key).map_err(read_error))?.into();
+    }
+
+    if crc32c::crc32c(&state) != stored.state_crc {
+        return Err(corrupt(format_args!("group {group}: the snapshot's state does not match its checksum")));
+    }
+    Ok(state)
 }
 
 fn chunks(db: &DB, group: GroupId, snapshot: u64, kind: Chunk, count: u32, len: u64) -> Result<Bytes, StoreError> {

@@ -16,6 +16,7 @@ use super::index::{self, Index, MAX_INDEX, Run};
 use super::keys::{self, EntryKey};
 use super::read::{group_ids, read_live, stored_snapshot};
 use super::shared::{self, Blob};
+use super::state_blocks::BlockList;
 use super::values::{self, corrupt};
 use super::{Segment, family, read_error, split, write_error};
 use crate::log_store::StoreError;
@@ -110,6 +111,7 @@ fn floor_of(db: &DB, group: GroupId) -> Result<Index, StoreError> {
         floor_term: stored.term,
         live: Arc::new(live),
         chunks: (stored.state_chunks, stored.live_chunks),
+        blocks: BlockList::read(db, group)?.stored().map(Arc::new),
         has_snapshot: true,
         installed: stored.installed,
         ..Index::default()

@@ -14,6 +14,7 @@ use warren_proto::peer::StoredSnapshot;
 
 use super::keys::{self, Chunk, ENTRY_KEY, EntryKey, GroupKey};
 use super::pages::{self, PageReader};
+use super::state_blocks::BlockList;
 use super::{StoreConfig, options, quarantine, read_error, recovery, shared, split, values};
 use crate::log_store::{Entry, EntryKind, StoreError};
 
@@ -166,6 +167,9 @@ impl Salvage {
             for number in 0..snapshot.state_chunks {
                 let chunk = self.get(keys::SNAP, &keys::chunk(group, snapshot.index, Chunk::State, number))?;
                 whole.extend_from_slice(chunk.get(1..)?);
+            }
+            if let Some(list) = self.get(keys::META, &keys::group(GroupKey::Blocks, group)) {
+                whole = BlockList::parse(&list).ok()?.join(group, &whole, |key| Ok(self.get(keys::SNAP, key))).ok()?;
             }
             state = Some((crc32c::crc32c(&whole) == snapshot.state_crc).then_some(whole)?.into());
             version = MachineVersion(snapshot.version.try_into().ok()?);

@@ -1,9 +1,9 @@
 //! What takes RocksDB's place on a simulated host: logs in memory, which are never corrupt.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -15,6 +15,7 @@ use super::{Database, OnCorruption, Quarantined};
 use crate::driver::mem_store::MemStore;
 use crate::live_commands::LiveCommands;
 use crate::log_store::{Entry, GroupRecord, LogStore, SnapshotMeta, StoreError, Write};
+use crate::split_state::SplitState;
 
 /// The file by which a node tells that a database is there.
 const MARKER: &str = "CURRENT";
@@ -30,6 +31,8 @@ pub struct Usage {
     pub entries: u64,
     /// The states of the snapshots that it holds.
     pub states: u64,
+    /// Not bytes: the number of blocks in those states.
+    pub state_blocks: u64,
     /// All entries and states that were written.
     pub written: u64,
     /// All entries that were read.
@@ -62,6 +65,7 @@ impl Databases {
         let mut usage = Usage { written, read, ..Usage::default() };
         for record in log.groups().unwrap_or_default() {
             usage.entries += size(&log.durable_entries(record.group));
+            usage.state_blocks += log.durable_state(record.group).blocks().len() as u64;
             usage.states += log.snapshot(record.group).ok().flatten().map_or(0, |(_, state)| state.len() as u64);
         }
         usage
@@ -78,7 +82,7 @@ impl Databases {
             all.entry(path.to_owned()).or_insert_with(|| Simulated { path: path.to_owned(), ..Simulated::default() });
         // Recovery discards the entries of snapshots that were half received.
         database.log.crash(0);
-        Ok(database.clone())
+        Ok(Simulated { may_share_blocks: Arc::default(), ..database.clone() })
     }
 }
 
@@ -88,14 +92,30 @@ fn create_durably(directory: &Path, name: &str, content: &[u8]) -> io::Result<()
     directory.parent().map_or(Ok(()), fs::sync_dir)
 }
 
+type Allowed = Box<dyn Fn() -> bool + Send + Sync>;
+
 #[derive(Clone, Default)]
 pub(super) struct Simulated {
     path: PathBuf,
     log: Arc<MemStore>,
     traffic: Arc<Mutex<Traffic>>,
+    /// Each process sets its own.
+    may_share_blocks: Arc<OnceLock<Allowed>>,
 }
 
 impl Simulated {
+    fn may_share_blocks(&self) -> bool {
+        self.may_share_blocks.get().is_some_and(|allowed| allowed())
+    }
+
+    /// The bytes of a state that are not stored yet.
+    fn new_bytes(&self, group: GroupId, state: &SplitState) -> u64 {
+        let stored = if self.may_share_blocks() { self.log.durable_state(group) } else { SplitState::default() };
+        let stored: BTreeSet<_> = stored.blocks().iter().map(|(_, block)| block.digest()).collect();
+        let new = state.blocks().iter().filter(|(_, block)| !stored.contains(block.digest()));
+        (state.rest().len() + new.map(|(_, block)| block.bytes().len()).sum::<usize>()) as u64
+    }
+
     fn count_write(&self, bytes: u64) -> Result<(), StoreError> {
         let mut traffic = self.traffic.lock();
         if let Some(room) = &mut traffic.room {
@@ -118,6 +138,10 @@ impl Database for Simulated {
     fn split_entries_if(&self, _: Box<dyn Fn() -> bool + Send + Sync>) {}
 
     fn page_entries_if(&self, _: Box<dyn Fn() -> bool + Send + Sync>) {}
+
+    fn share_blocks_if(&self, allowed: Allowed) {
+        let _ = self.may_share_blocks.set(allowed);
+    }
 
     fn on_corruption(&self, _: OnCorruption) {}
 
@@ -143,6 +167,7 @@ impl LogStore for Simulated {
         let bytes = writes.iter().map(|write| match write {
             Write::Append(_, entries) => size(entries.iter()),
             Write::Snapshot(_, _, state) | Write::Install(_, _, state, _) => state.len() as u64,
+            Write::SplitSnapshot(group, _, state) => self.new_bytes(*group, state),
             Write::Create(_) | Write::HardState(..) | Write::Membership(..) | Write::Delete(_) => 0,
         });
         self.count_write(bytes.sum())?;
@@ -171,6 +196,10 @@ impl LogStore for Simulated {
 
     fn snapshot(&self, group: GroupId) -> Result<Option<(SnapshotMeta, Bytes)>, StoreError> {
         self.log.snapshot(group)
+    }
+
+    fn reused_state_bytes(&self, group: GroupId) -> u64 {
+        if self.may_share_blocks() { self.log.reused_state_bytes(group) } else { 0 }
     }
 
     fn stage(&self, group: GroupId, snapshot_index: u64, entries: &[Entry]) -> Result<(), StoreError> {

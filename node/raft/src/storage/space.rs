@@ -87,11 +87,13 @@ impl RocksStore {
     /// What the next snapshots of the long backlogs will write. Draining frees nothing before one of them is on disk.
     ///
     /// The table files say nothing of that: they are compressed, and the write-ahead log is not. A backlog can also
-    /// double between two snapshots.
+    /// double between two snapshots, and a job that deletes messages all over it replaces each of its blocks.
     fn next_snapshots_bytes(&self) -> u64 {
         let groups = self.groups.read();
-        let chunks = groups.values().map(|index| u64::from(index.chunks.0)).filter(|chunks| *chunks > 1);
-        2 * chunks.sum::<u64>() * CHUNK as u64
+        let states = groups.values().map(|index| {
+            u64::from(index.chunks.0) * CHUNK as u64 + index.blocks.as_ref().map_or(0, |blocks| blocks.bytes)
+        });
+        2 * states.filter(|bytes| *bytes > CHUNK as u64).sum::<u64>()
     }
 
     /// Adds up a numeric property of some column families.

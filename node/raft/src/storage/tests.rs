@@ -7,6 +7,7 @@ mod paged;
 mod pruned;
 mod segment_size;
 mod shared_blobs;
+mod state_blocks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

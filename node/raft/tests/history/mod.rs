@@ -11,7 +11,11 @@ use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
 use warren_raft::log_store::{
     Entry, EntryKind, GroupRecord, HardState, LogStore, Member, MemberRole, Membership, SnapshotMeta, Write,
 };
+use warren_raft::split_state::{SplitState, StateBlock};
 use warren_raft::storage::{RocksStore, StoreConfig};
+
+/// A state is made of stretches of this many equal bytes.
+const STRETCH: usize = 50;
 
 /// Segments are small, so that several close and die in a round. About half of the entries go to blob files.
 pub fn open(dir: &Path) -> RocksStore {
@@ -26,6 +30,7 @@ pub fn open(dir: &Path) -> RocksStore {
     };
     let store = RocksStore::open(dir, config).unwrap();
     store.page_entries_if(|| true);
+    store.share_blocks_if(|| true);
     store
 }
 
@@ -85,6 +90,19 @@ fn entry(index: u64, term: u64, size: u64) -> Entry {
     Entry { index, term, kind: EntryKind::Commands, data: batch.finish(0) }
 }
 
+/// Most stretches of the state are blocks, which the previous snapshot may have had too.
+fn split_snapshot(id: GroupId, meta: SnapshotMeta, state: Bytes) -> Write {
+    let mut rest = Vec::new();
+    let mut blocks = Vec::new();
+    for stretch in state.chunks(STRETCH) {
+        match stretch[0] % 4 {
+            0 => rest.extend_from_slice(stretch),
+            _ => blocks.push((rest.len(), StateBlock::new(Bytes::copy_from_slice(stretch)))),
+        }
+    }
+    Write::SplitSnapshot(id, meta, SplitState::new(rest.into(), blocks))
+}
+
 fn push_index(set: &mut Vec<RangeInclusive<u64>>, index: u64) {
     match set.last_mut() {
         Some(last) if *last.end() + 1 == index => *last = *last.start()..=index,
@@ -139,7 +157,7 @@ impl Model {
                     }
                     keep
                 });
-                step.writes.push(group.snapshot(id, index, live, n, Write::Snapshot));
+                step.writes.push(group.snapshot(id, index, live, n, split_snapshot));
             }
             3 if step.staged.is_none() && step.writes.is_empty() => {
                 let index = last + 1 + random.below(30);
@@ -205,7 +223,7 @@ impl Group {
         n: u64,
         write: impl Fn(GroupId, SnapshotMeta, Bytes) -> Write,
     ) -> Write {
-        self.state = Bytes::from(vec![n as u8; 50 + (n % 500) as usize]);
+        self.state = (0..50 + n % 500).map(|at| ((n + at / STRETCH as u64) % 16) as u8).collect();
         let meta = SnapshotMeta {
             index,
             term: self.record.hard_state.term,

@@ -28,7 +28,7 @@ impl QuorumMachine {
         Some(Frozen::new(move || {
             let live = pins::union(queue.live(), &pinned);
             let commands = LiveCommands::new(unpinned(queue.live_messages(), pinned.clone()));
-            Checkpoint::new(queue.encode_state().into(), live, commands)
+            Checkpoint::new(bytes::Bytes::from(queue.encode_state()), live, commands)
         }))
     }
 

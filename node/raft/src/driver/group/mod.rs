@@ -26,7 +26,7 @@ use super::shared::Shared;
 use super::slow_disk::DiskComparison;
 use super::snapshot_receive::{Installing, Receiving};
 use super::snapshot_send::Sending;
-use super::snapshot_take::Snapshots;
+use super::snapshot_take::{Snapshots, StateSize};
 use super::verified_prefix::VerifiedPrefix;
 use super::versions::Ranges;
 use crate::log_store::HardState;
@@ -128,7 +128,7 @@ impl<M: StateMachine> Group<M> {
     ) -> Self {
         let version = state.version;
         let applied = state.applied;
-        let state_len = raw.store().snapshot_meta().map_or(0, |m| m.state_len);
+        let size = raw.store().snapshot_meta().map(|meta| StateSize::of(meta, id, shared)).unwrap_or_default();
         let mut group = Group {
             id,
             me,
@@ -163,7 +163,7 @@ impl<M: StateMachine> Group<M> {
             reads: Reads::new(shared.config.seed, me),
             ranges: Ranges::default(),
             changes: Vec::new(),
-            snapshots: Snapshots::new(&shared.config, id, applied, state_len),
+            snapshots: Snapshots::new(&shared.config, id, applied, size),
             followers: Followers::default(),
             sending: Vec::new(),
             receiving: None,

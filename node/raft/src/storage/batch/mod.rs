@@ -19,6 +19,7 @@ use super::pages::Layout;
 use super::split::Parts;
 use super::{RocksStore, Segment, Writer, shared, split, values};
 use crate::log_store::{Entry, GroupRecord, StoreError, Write};
+use crate::split_state::SplitState;
 
 /// Bytes of one chunk of a snapshot in `snap`.
 pub(super) const CHUNK: usize = 1 << 20;
@@ -74,8 +75,16 @@ impl RocksStore {
                     batch.put_meta(GroupKey::Membership, *group, &value);
                     Ok(())
                 }
-                Write::Snapshot(group, meta, state) => batch.snapshot(store, *group, meta, state),
-                Write::Install(group, meta, state, held) => batch.install(store, *group, meta, state, *held),
+                Write::Snapshot(group, meta, state) => batch.snapshot(store, *group, meta, &state.clone().into()),
+                Write::SplitSnapshot(group, meta, state) if store.may_share_blocks() => {
+                    batch.snapshot(store, *group, meta, state)
+                }
+                Write::SplitSnapshot(group, meta, state) => {
+                    batch.snapshot(store, *group, meta, &state.to_bytes().into())
+                }
+                Write::Install(group, meta, state, held) => {
+                    batch.install(store, *group, meta, &state.clone().into(), *held)
+                }
                 Write::Delete(group) => batch.delete(store, *group),
             })
         })
@@ -369,6 +378,7 @@ impl Batch<'_> {
             self.batch.delete_cf(self.meta, keys::group(kind, group));
         }
         self.delete_chunks(group, &index);
+        self.replace_blocks(group, &index, &SplitState::default());
 
         for run in &index.runs {
             let alive = index.alive_within(run.first, run.last);

@@ -2,14 +2,17 @@
 
 use std::sync::Arc;
 
+use rustc_hash::FxHashSet;
 use warren_proto::ids::GroupId;
 use warren_proto::peer::StoredSnapshot;
 
 use super::{Batch, CHUNK};
 use crate::log_store::{Entry, SnapshotMeta, StoreError};
 use crate::ranges;
+use crate::split_state::SplitState;
 use crate::storage::index::{Index, Run, Staging};
 use crate::storage::keys::{self, Chunk, GroupKey};
+use crate::storage::state_blocks::{BlockList, StoredBlocks};
 use crate::storage::{RocksStore, values};
 
 impl Batch<'_> {
@@ -19,7 +22,7 @@ impl Batch<'_> {
         store: &RocksStore,
         group: GroupId,
         meta: &SnapshotMeta,
-        state: &[u8],
+        state: &SplitState,
     ) -> Result<(), StoreError> {
         let old = self.index(store, group)?.clone();
         if meta.index < old.floor {
@@ -63,7 +66,7 @@ impl Batch<'_> {
         store: &RocksStore,
         group: GroupId,
         meta: &SnapshotMeta,
-        state: &[u8],
+        state: &SplitState,
         held: u64,
     ) -> Result<(), StoreError> {
         let mut old = self.index(store, group)?.clone();
@@ -126,13 +129,14 @@ impl Batch<'_> {
         old: &Index,
         meta: &SnapshotMeta,
         live: ranges::Ranges,
-        state: &[u8],
+        state: &SplitState,
         installed: u64,
     ) {
         self.delete_chunks(group, old);
+        let blocks = self.replace_blocks(group, old, state);
         let encoded = values::live(&live);
         let chunks = (
-            self.put_chunks(group, meta.index, Chunk::State, state),
+            self.put_chunks(group, meta.index, Chunk::State, state.rest()),
             self.put_chunks(group, meta.index, Chunk::Live, &encoded),
         );
 
@@ -141,7 +145,7 @@ impl Batch<'_> {
             term: meta.term,
             membership: Some(values::membership(&meta.membership)),
             version: u32::from(meta.version.0),
-            state_len: state.len() as u64,
+            state_len: state.len(),
             state_crc: meta.state_crc,
             state_chunks: chunks.0,
             live_len: encoded.len() as u64,
@@ -157,9 +161,36 @@ impl Batch<'_> {
             index.floor_term = meta.term;
             index.live = Arc::new(live);
             index.chunks = chunks;
+            index.blocks = blocks.map(Arc::new);
             index.has_snapshot = true;
             index.installed = installed;
         }
+    }
+
+    /// Leaves the group with the blocks of `state`, and writes only those that it lacks.
+    pub(super) fn replace_blocks(&mut self, group: GroupId, old: &Index, state: &SplitState) -> Option<StoredBlocks> {
+        let list = BlockList::of(state);
+        let new = list.stored();
+        match (&new, &old.blocks) {
+            (Some(_), _) => self.put_meta(GroupKey::Blocks, group, &list.encode()),
+            (None, Some(_)) => self.batch.delete_cf(self.meta, keys::group(GroupKey::Blocks, group)),
+            (None, None) => return None,
+        }
+
+        let none = FxHashSet::default();
+        let before = old.blocks.as_ref().map_or(&none, |blocks| &blocks.digests);
+        for digest in before.difference(new.as_ref().map_or(&none, |blocks| &blocks.digests)) {
+            self.batch.delete_cf(self.snap, keys::block(group, digest));
+        }
+
+        let mut written = FxHashSet::default();
+        for (_, block) in state.blocks() {
+            if !before.contains(block.digest()) && written.insert(block.digest()) {
+                let value = [&[values::VERSION], block.bytes()].concat();
+                self.batch.put_cf(self.snap, keys::block(group, block.digest()), value);
+            }
+        }
+        new
     }
 
     /// Returns the number of chunks.
