@@ -71,11 +71,13 @@ pub(crate) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
+    #[inline]
     pub fn new(data: &'a [u8]) -> Self {
         Reader::shifted(data, 0)
     }
 
     /// A reader of state that was written by another clock.
+    #[inline]
     pub fn shifted(data: &'a [u8], shift_ms: i64) -> Self {
         Reader { data, at: 0, shift_ms }
     }
@@ -118,6 +120,7 @@ impl<'a> Reader<'a> {
         Ok(*bytes)
     }
 
+    #[inline]
     pub fn varint(&mut self) -> Result<u64, DecodeError> {
         match self.data.get(self.at) {
             Some(byte) if *byte < 0x80 => {
@@ -182,6 +185,7 @@ impl<'a> Reader<'a> {
     }
 
     /// How far it has read.
+    #[inline]
     pub fn position(&self) -> usize {
         self.at
     }

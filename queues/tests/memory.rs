@@ -121,8 +121,8 @@ fn per(what: &str, count: usize, most: f64, log: &mut Log, change: impl FnOnce(&
 }
 
 #[test]
-fn a_ready_message_takes_eight_bytes_and_its_expiry_six_more() {
-    for (what, ttl_ms, most) in [("ready", None, 10.0), ("ready with TTL", Some(60_000), 18.0)] {
+fn a_ready_message_takes_two_bytes_and_its_expiry_one_more() {
+    for (what, ttl_ms, most) in [("ready", None, 2.5), ("ready with TTL", Some(60_000), 3.5)] {
         per(what, 1_000_000, most, &mut Log::new(Config::default()), |log| log.fill(1_000_000, ttl_ms));
     }
 }
@@ -143,7 +143,7 @@ fn messages_that_are_held_or_were_take_a_record_each() {
     let mut log = Log::new(Config::default());
     log.fill(count, None);
     let mut key = ConsumerKey(0);
-    let ready = 8.3;
+    let ready = 2.1;
     per("held, beyond ready", count, 48.0 - ready + 0.5, &mut log, |log| key = log.attach(SESSION, 1, u32::MAX));
     let mut log = Log::new(Config::default());
     per("returned", count, 40.5, &mut log, |log| {

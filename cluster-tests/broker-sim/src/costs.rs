@@ -111,6 +111,7 @@ pub async fn sparse_backlog(world: &World) -> Attempt {
         return Err("the replica has not caught up".into());
     }
 
+    assert!(usage(0).state_blocks > 0, "the leader's snapshot has no blocks, so the story does not test them");
     let allowed = MISSED * MESSAGE_BYTES * 3 / 2 + usage(0).states;
     let written_anyway = usage(1).written - written_before[0];
     check("a catch-up received", world.network.bytes_received(ip(FAR)) - received_before, allowed);

@@ -1,27 +1,37 @@
 //! A queue's state at one moment, which another thread can encode while the queue goes on.
 
-use std::ops::RangeInclusive;
-
 use warren_proto::ids::Reference;
 
-use super::messages::PackedFifo;
+use super::messages::{Block, Encoded, PackedFifo};
+use super::snapshot;
 use super::state::Queue;
-use super::{live, snapshot};
 
-/// What a snapshot needs of a [`Queue`]. Its methods return what the queue's did when it was [frozen](Queue::freeze).
+/// What a snapshot needs of a [`Queue`], as that was when it was [frozen](Queue::freeze).
 #[derive(Debug)]
 pub struct FrozenQueue {
     /// The encoded state without the lanes' FIFOs, which belong at the offset `lanes_at`.
     rest: Vec<u8>,
     lanes_at: usize,
-    /// By descending priority. They share their chunks with the queue.
+    /// By descending priority. They share their blocks with the queue.
     lanes: Vec<(u8, PackedFifo)>,
     /// The reference and body size of every other message.
     outside_fifos: Vec<(Reference, u32)>,
 }
 
+/// What [`Queue::encode_state`] and [`Queue::live_messages`] return, with the [`Block`]s left as they are.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct SplitQueue {
+    /// The encoded state without the blocks.
+    pub rest: Vec<u8>,
+    /// The blocks in order, each with the offset in `rest` at which it belongs.
+    pub blocks: Vec<(usize, Block)>,
+    /// The reference and body size of each message that is in none of them, in no order.
+    pub other_messages: Vec<(Reference, u32)>,
+}
+
 impl Queue {
-    /// Captures the state. A backlog of messages that were never delivered or delayed costs one step for 256 of them,
+    /// Captures the state. A backlog of messages that were never delivered or delayed costs one step for each block,
     /// and every other message costs one of its own.
     pub fn freeze(&self) -> FrozenQueue {
         let mut lanes_at = 0;
@@ -29,30 +39,28 @@ impl Queue {
         let lanes = self.messages.lanes().iter().map(|(priority, fifo)| (priority, fifo.clone())).collect();
         FrozenQueue { rest, lanes_at, lanes, outside_fifos: self.outside_fifos().collect() }
     }
+
+    /// Puts the ready messages that are in no block yet into blocks of about `block_len`, so that a short queue of a
+    /// test or simulation has some. It does not change the replicated state.
+    pub fn shorten_blocks(&mut self, block_len: usize) {
+        self.messages.shorten_blocks(block_len);
+    }
 }
 
 impl FrozenQueue {
-    /// See [`Queue::encode_state`].
-    pub fn encode_state(&self) -> Vec<u8> {
+    /// Encodes the ends of the lanes, and decodes no block between them.
+    pub fn split(&self) -> SplitQueue {
         let (before, after) = self.rest.split_at(self.lanes_at);
-        let mut out = Vec::with_capacity(self.rest.len() + 4 * self.fifos().map(PackedFifo::len).sum::<usize>());
-        out.extend_from_slice(before);
-        snapshot::put_lanes(&mut out, self.lanes.iter().map(|(priority, fifo)| (*priority, fifo)));
-        out.extend_from_slice(after);
-        out
-    }
+        let mut rest = before.to_vec();
+        let mut blocks = Vec::new();
+        let mut other_messages = self.outside_fifos.clone();
 
-    /// See [`Queue::live`].
-    pub fn live(&self) -> Vec<RangeInclusive<u64>> {
-        live::live_entries(self.outside_fifos.iter().copied(), self.fifos())
-    }
-
-    /// See [`Queue::live_messages`].
-    pub fn live_messages(&self) -> impl Iterator<Item = (Reference, u32)> + '_ {
-        live::live_messages(self.outside_fifos.iter().copied(), self.fifos())
-    }
-
-    fn fifos(&self) -> impl Iterator<Item = &PackedFifo> {
-        self.lanes.iter().map(|(_, fifo)| fifo)
+        let lanes = self.lanes.iter().map(|(priority, fifo)| (*priority, fifo));
+        snapshot::put_lanes(&mut rest, lanes, |out, part| match part {
+            Encoded::Record(record) => other_messages.push((record.reference, record.size)),
+            Encoded::Block(block) => blocks.push((out.len(), block.clone())),
+        });
+        rest.extend_from_slice(after);
+        SplitQueue { rest, blocks, other_messages }
     }
 }

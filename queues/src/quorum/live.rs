@@ -34,7 +34,7 @@ impl Queue {
 }
 
 /// [`Queue::live`] for the messages of some FIFOs, and those outside them.
-pub(super) fn live_entries<'a>(
+fn live_entries<'a>(
     outside: impl Iterator<Item = (Reference, u32)>,
     fifos: impl Iterator<Item = &'a PackedFifo>,
 ) -> Vec<RangeInclusive<u64>> {
@@ -49,7 +49,7 @@ pub(super) fn live_entries<'a>(
 }
 
 /// [`Queue::live_messages`] for the same.
-pub(super) fn live_messages<'a>(
+fn live_messages<'a>(
     outside: impl Iterator<Item = (Reference, u32)>,
     fifos: impl Iterator<Item = &'a PackedFifo>,
 ) -> impl Iterator<Item = (Reference, u32)> {

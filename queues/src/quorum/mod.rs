@@ -54,10 +54,10 @@ pub use command::{Attach, Attributes, Command, Enqueue, Mode, Modify, Request, T
 pub use config::{Config, DeadLetter, DeadLetterStrategy, DelayedRetry, Overflow, PriorityMode, RetryOn};
 pub use effects::{CreditReply, DeadReason, Delivered, Effect, Effects, TimerKey};
 pub use encoder::{EncodeError, Encoder};
-pub use frozen::FrozenQueue;
+pub use frozen::{FrozenQueue, SplitQueue};
 pub use handling::{Deduplication, Features, Handling, Key, Operation};
-pub use messages::Annotations;
 pub(crate) use messages::Keys;
+pub use messages::{Annotations, Block};
 pub use mirror::{ClassicRules, Custody, Mirroring};
 pub use moved::{MOVER_ARGUMENT, MovedMessages};
 pub use outbox::Stamped;

@@ -5,7 +5,7 @@
 //! that is not empty with its priority; returned messages; delayed messages with their times; dead messages that are
 //! kept, the next message id of their worker, and the worker with what it holds; consumers with what they hold; the
 //! service queue's keys. A message's reference is the distance from the one before it in its list. Indexes and counters
-//! that follow from these are not stored.
+//! that follow from these are not stored. `messages/block.rs` describes the messages of a lane.
 //!
 //! Format 3 appends the priority mode, whether the queue has expired, and recent purges (id, count, time). It is
 //! written only once a command of machine version 3 has changed one of these, so members that know version 2 alone
@@ -40,7 +40,7 @@ use super::config::PriorityMode;
 use super::consumer::{Consumer, Kind, Lifecycle};
 use super::dlx::{Dead, Dlx, Worker};
 use super::effects::DeadReason;
-use super::messages::{Annotations, Gates, Lanes, MAX_PRIORITY, Message, Messages, PackedFifo, When};
+use super::messages::{Annotations, Cursor, Encoded, Gates, Lanes, MAX_PRIORITY, Message, Messages, PackedFifo, When};
 use super::mirror::Mirror;
 use super::moved::Moves;
 use super::outbox::codec::SnapshotPrefix;
@@ -71,7 +71,12 @@ impl Queue {
     /// The state without bodies.
     pub fn encode_state(&self) -> Vec<u8> {
         let out = Vec::with_capacity(256 + 4 * self.messages.ready() as usize);
-        self.encode_around_lanes(out, |out| put_lanes(out, self.messages.lanes().iter()))
+        self.encode_around_lanes(out, |out| {
+            put_lanes(out, self.messages.lanes().iter(), |out, part| match part {
+                Encoded::Record(_) => {}
+                Encoded::Block(block) => out.extend_from_slice(block.as_ref()),
+            });
+        })
     }
 
     /// Appends the state to `out`, but leaves the lanes' FIFOs to `at_lanes`.
@@ -332,57 +337,29 @@ fn known_session(r: &mut Reader<'_>) -> Result<Session, DecodeError> {
     Ok(Session { suspected, consumers, enqueuer: (next_seq > 0).then_some(Enqueuer { next_seq, blocked }) })
 }
 
-const WITH_CARRIED: u64 = 1;
-const WITH_EXPIRY: u64 = 2;
-
-pub(super) fn put_lanes<'a>(out: &mut Vec<u8>, lanes: impl Iterator<Item = (u8, &'a PackedFifo)>) {
+/// Writes the lanes, except for the blocks that it leaves to `visit`.
+pub(super) fn put_lanes<'a>(
+    out: &mut Vec<u8>,
+    lanes: impl Iterator<Item = (u8, &'a PackedFifo)>,
+    mut visit: impl FnMut(&mut Vec<u8>, Encoded<'a>),
+) {
     for (priority, lane) in lanes {
         out.put_u8(priority);
-        put_lane(out, lane);
-    }
-}
-
-fn put_lane(out: &mut Vec<u8>, lane: &PackedFifo) {
-    put_varint(out, lane.len() as u64);
-    let mut last = 0;
-    let mut last_expiry = 0;
-    for message in lane.iter() {
-        let carried = message.carried();
-        put_varint(out, message.reference.0 - last);
-        let flags = if carried > 0 { WITH_CARRIED } else { 0 } | message.expiry.get().map_or(0, |_| WITH_EXPIRY);
-        put_varint(out, u64::from(message.size) << 2 | flags);
-        if carried > 0 {
-            put_varint(out, u64::from(carried));
-        }
-        if let Some(expiry) = message.expiry.get() {
-            put_zigzag(out, expiry as i64 - last_expiry);
-            last_expiry = expiry as i64;
-        }
-        last = message.reference.0;
+        put_varint(out, lane.len() as u64);
+        lane.encode(out, &mut visit);
     }
 }
 
 fn lane(r: &mut Reader<'_>) -> Result<PackedFifo, DecodeError> {
     let mut lane = PackedFifo::default();
-    let mut last = 0u64;
-    let mut last_expiry = 0i64;
+    let mut cursor = Cursor::default();
     for _ in 0..r.count(2)? {
-        let step = r.varint()?;
-        if step == 0 {
+        let last = cursor.reference;
+        let record = cursor.read(r)?;
+        if record.reference <= last {
             return Err(DecodeError::Value("order of references"));
         }
-        last = last.checked_add(step).ok_or(DecodeError::Value("reference"))?;
-
-        let size = r.varint()?;
-        let carried = if size & WITH_CARRIED == 0 { 0 } else { r.u32("carried delivery count")? };
-        let mut expiry = When::NEVER;
-        if size & WITH_EXPIRY != 0 {
-            last_expiry = last_expiry.wrapping_add(r.zigzag()?);
-            expiry = When::at(r.rebase(u64::try_from(last_expiry).map_err(|_| DecodeError::Value("expiry"))?));
-        }
-
-        let size = u32::try_from(size >> 2).map_err(|_| DecodeError::Value("size"))?;
-        lane.push(Reference(last), size, carried, expiry);
+        lane.push(record.reference, record.size, record.carried, record.expiry);
     }
     Ok(lane)
 }

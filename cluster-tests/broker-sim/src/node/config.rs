@@ -12,7 +12,7 @@ use warren_broker::membership::discovery::Discovery;
 use warren_broker::membership::formation::Peer;
 use warren_broker::metadata::WriteLimits;
 use warren_broker::plugins::Plugins;
-use warren_broker::start::simulation::Tuning;
+use warren_broker::start::simulation::{CheckpointConfig, Tuning};
 use warren_broker::{LeaderLocator, MACHINE_VERSIONS, NodeConfig};
 use warren_classic_store::StoreConfig;
 use warren_env::simulation::Host;
@@ -42,6 +42,10 @@ pub fn shrink_stores(host: &Host, bytes: usize) {
         store.segment_bytes = bytes as u32;
         store.cache_bytes = 2 * bytes;
         store.compaction_delay = Duration::from_secs(1);
+    }))));
+
+    host.attach(Arc::new(Tuning::<CheckpointConfig>(Box::new(|checkpoints| {
+        *checkpoints = CheckpointConfig { min_backlog: 4, block_len: Some(3) };
     }))));
 
     host.attach(Arc::new(Tuning::<HostConfig>(Box::new(move |raft| {

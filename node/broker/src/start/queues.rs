@@ -8,7 +8,7 @@ use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
 use warren_queue_host::dead_letter::DeadLetters;
 use warren_queue_host::queue::classic::{self, ClassicHost};
-use warren_queue_host::queue::group::GroupContext;
+use warren_queue_host::queue::group::{CheckpointConfig, GroupContext};
 use warren_queue_host::queue::hosts::QueueHosts;
 use warren_queue_host::queue::key_eviction;
 use warren_queue_host::queue::quarantine::Quarantine;
@@ -49,6 +49,10 @@ pub(super) fn start_hosts(
     let (last_consumer_left, abandoned) = mpsc::unbounded_channel();
     let unreachable = Arc::new(Unreachable::default());
 
+    let checkpoints = CheckpointConfig::default();
+    #[cfg(feature = "simulation")]
+    let checkpoints = super::simulation::tune(checkpoints);
+
     // Each callback owns a handle of its own.
     let deleted = metadata.clone();
     let sealed = metadata.clone();
@@ -70,6 +74,7 @@ pub(super) fn start_hosts(
         sessions: Arc::clone(sessions),
         queue_transport: Arc::clone(&queue_transport),
         confirm_on_append: config.faults.has(Fault::ConfirmOnAppend),
+        checkpoints,
         supported: *SUPPORTED.start()..=config.machine_version.min(LATEST),
         all_nodes_support: Box::new(move |version| {
             // A node that is starting may know of no nodes yet. Version 0 means that a node has recorded none.

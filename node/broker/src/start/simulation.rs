@@ -2,6 +2,7 @@
 //! gigabytes.
 
 use warren_env::simulation::Host;
+pub use warren_queue_host::queue::group::CheckpointConfig;
 
 /// Changes settings of the type `T` on the simulated host that it is attached to.
 pub struct Tuning<T>(pub Box<dyn Fn(&mut T) + Send + Sync>);

@@ -42,6 +42,8 @@ use crate::queue_rpc::small::{SMALL_BYTES, SMALL_ITEMS};
 use crate::session::registry::Sessions;
 use crate::standby::{Content as _, StandbyContext};
 
+pub use checkpoint::CheckpointConfig;
+pub(crate) use checkpoint::{EncodedBacklog, FrozenBacklog};
 pub use handling::GateTotals;
 pub(super) use mirror::member_arguments;
 pub use mirror::{Exported, HandoverRequest, HandoverStep};
@@ -89,6 +91,8 @@ pub struct GroupContext {
     pub queue_transport: Arc<QueueTransport>,
     /// Publishes are confirmed when they are appended: a broken promise, for tests that must fail.
     pub confirm_on_append: bool,
+    /// Which queues are snapshot off their shard.
+    pub checkpoints: CheckpointConfig,
     /// Machine versions that this node supports.
     pub supported: RangeInclusive<MachineVersion>,
     /// Whether the metadata shows that every node of the cluster supports a machine version.
@@ -203,6 +207,8 @@ pub struct QuorumMachine {
     /// The declared priority mode. The queue gets it through the log, since older members ignore the argument.
     priority_mode: PriorityMode,
     force_snapshot: bool,
+    /// Set while the queue is long.
+    known_blocks: Option<checkpoint::KnownBlocks>,
     /// Entries whose messages have left the queue, and are still to be read.
     pins: Pins,
     /// What snapshots would have freed at most, had nothing been pinned.
@@ -252,6 +258,7 @@ impl QuorumMachine {
             mirror: None,
             priority_mode: PriorityMode::default(),
             force_snapshot: false,
+            known_blocks: None,
             pins: Pins::default(),
             pinned_bytes: 0,
             unpinned_bytes: 0,
@@ -447,7 +454,7 @@ impl StateMachine for QuorumMachine {
     }
 
     fn freeze(&mut self) -> Option<Frozen<Checkpoint>> {
-        self.freeze_backlog()
+        self.freeze_long_queue().map(|backlog| Frozen::new(move || backlog.checkpoint()))
     }
 
     fn live_commands(&self) -> LiveCommands {

@@ -81,7 +81,8 @@ impl Pins {
 /// The union of ranges in any order, as a snapshot takes it: ascending ranges that neither overlap nor touch.
 pub(super) fn union(mut all: Vec<RangeInclusive<u64>>, more: &[RangeInclusive<u64>]) -> Vec<RangeInclusive<u64>> {
     all.extend_from_slice(more);
-    all.sort_unstable_by_key(|range| *range.start());
+    // The stable sort is linear for a few lists that ascend.
+    all.sort_by_key(|range| *range.start());
 
     let mut joined: Vec<RangeInclusive<u64>> = Vec::with_capacity(all.len());
     for range in all {

@@ -10,7 +10,7 @@ use warren_proto::peer::StreamSegment;
 use warren_raft::machine::{Applied, GroupCx, StateMachine};
 
 use super::{Backlog, Kept};
-use crate::queue::group::GroupRequest;
+use crate::queue::group::{FrozenBacklog, GroupRequest};
 use crate::queue::machine::MemberRequest;
 use crate::queue::protocol::ToQueue;
 
@@ -76,6 +76,11 @@ pub trait Content: StateMachine<Request = GroupRequest> {
     /// Applies an entry of the primary, and keeps what it passes on to other queues.
     fn apply_copied(&mut self, entry: Applied, _kept: &mut Kept, _at_ms: u64, cx: &GroupCx<'_>) {
         self.apply(entry, cx);
+    }
+
+    /// What [`StateMachine::freeze`] would make a checkpoint of.
+    fn freeze_backlog(&mut self) -> Option<FrozenBacklog> {
+        None
     }
 
     /// What [`StateMachine::live_commands`] lists, with the sizes.

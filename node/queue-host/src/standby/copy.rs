@@ -8,7 +8,7 @@ use prost::Message;
 use warren_proto::ids::Reference;
 use warren_queues::quorum::MovedMessages;
 use warren_raft::live_commands::LiveCommands;
-use warren_raft::machine::{Applied, GroupCx, RestoreError};
+use warren_raft::machine::{Applied, Checkpoint, Frozen, GroupCx, RestoreError};
 
 use super::content::Content;
 use super::index_map::{IndexMap, Location, merge};
@@ -18,6 +18,7 @@ use super::wire::{
     Action, Head, Position, Record, Round, STEP_BYTES, Span, StatePart, Status, Succession, TAG, TransferStatus,
     without_record,
 };
+use crate::queue::group::{EncodedBacklog, FrozenBacklog};
 
 /// Ranges of missing entries in one status.
 const MAX_SPANS: usize = 2048;
@@ -108,7 +109,7 @@ struct Fallback {
 }
 
 /// Stands in front of the machine's state in a snapshot.
-#[derive(Message)]
+#[derive(Clone, Message)]
 struct SnapshotPrefix {
     #[prost(message, required, tag = "1")]
     state: State,
@@ -382,8 +383,7 @@ impl CopyLog {
         for range in of_machine.into_iter().chain(self.kept.entries().map(|index| index..=index)) {
             live.extend(map.translate(range));
         }
-        live.extend(self.state.transfer.iter().flat_map(|transfer| transfer.entries.translate_all()));
-        live.extend(self.state.fallback.iter().flat_map(|fallback| fallback.entries.translate_all()));
+        live.extend(self.state.other_states().flat_map(IndexMap::translate_all));
 
         let live = merge(live);
         map.retain(&live);
@@ -392,7 +392,7 @@ impl CopyLog {
 
     pub fn live_commands(&self, machine: &impl Content) -> LiveCommands {
         // Entries that are not listed stay whole. Another state may need other commands of them.
-        if self.state.transfer.is_some() || self.state.fallback.is_some() {
+        if self.state.other_states().next().is_some() {
             return LiveCommands::default();
         }
         let whole: BTreeSet<u64> = self.kept.entries().collect();
@@ -403,17 +403,49 @@ impl CopyLog {
         }))
     }
 
+    /// Does for a long queue what [`live`](Self::live), [`live_commands`](Self::live_commands) and
+    /// [`encode`](Self::encode) do, on the thread that encodes its snapshot.
+    pub fn freeze(&mut self, head: Head, backlog: FrozenBacklog) -> Frozen<Checkpoint> {
+        self.reclaimable = 0;
+        let prefix = self.prefix(head);
+        let kept: Vec<_> = self.kept.entries().map(|index| index..=index).collect();
+        let current_map = self.map.clone();
+
+        Frozen::new(move || {
+            // An entry moves in the map only with a new state, whose queue has new blocks.
+            let mut prefix = prefix.clone();
+            let EncodedBacklog { state, entries, commands } =
+                backlog.encode(|index| prefix.map.get(index).map(|location| location.index));
+
+            let whole =
+                merge(backlog.pinned().iter().chain(&kept).flat_map(|range| prefix.map.translate(range.clone())));
+            let of_others = prefix.state.other_states().flat_map(IndexMap::translate_all);
+            let live = merge(entries.into_iter().chain(whole.iter().cloned()).chain(of_others));
+            let commands = match prefix.state.other_states().next() {
+                Some(_) => LiveCommands::default(),
+                None => LiveCommands::of_lists(commands, whole),
+            };
+
+            // No later state needs an entry that is dead in this one, whether or not the snapshot gets stored.
+            let dead = prefix.map.retain(&live);
+            current_map.write().forget(&dead);
+            Checkpoint::new(state.behind(&prefix.to_bytes()), live, commands)
+        })
+    }
+
     /// What a snapshot begins with.
     pub fn encode(&self, head: Head) -> Vec<u8> {
-        let map = self.map.read().clone();
-        let prefix = SnapshotPrefix {
+        self.prefix(head).to_bytes()
+    }
+
+    fn prefix(&self, head: Head) -> SnapshotPrefix {
+        SnapshotPrefix {
             state: self.state.clone(),
             head,
-            map,
+            map: self.map.read().clone(),
             settled: self.kept.settled.encode(),
             moved: self.kept.moved.encode(),
-        };
-        [vec![TAG], prefix.encode_length_delimited_to_vec()].concat()
+        }
     }
 
     /// Takes that off a snapshot, if it is there.
@@ -430,6 +462,20 @@ impl CopyLog {
 /// Where the primary's entry at `position` is, now that `entry` holds it.
 fn locate(position: Position, entry: &Applied) -> Location {
     Location { index: entry.index, skew_ms: position.mark.wrapping_sub(entry.batch.ts_ms()) as i64 }
+}
+
+impl State {
+    /// The entries of a state that is arriving, and of one to fall back on.
+    fn other_states(&self) -> impl Iterator<Item = &IndexMap> {
+        let arriving = self.transfer.iter().map(|transfer| &transfer.entries);
+        arriving.chain(self.fallback.iter().map(|fallback| &fallback.entries))
+    }
+}
+
+impl SnapshotPrefix {
+    fn to_bytes(&self) -> Vec<u8> {
+        [vec![TAG], self.encode_length_delimited_to_vec()].concat()
+    }
 }
 
 impl Transfer {

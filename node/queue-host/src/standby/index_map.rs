@@ -76,12 +76,29 @@ impl IndexMap {
         });
     }
 
-    /// Forgets the closed runs that have none of the `live` entries, which are [merged](merge) indexes of the log.
-    pub fn retain(&mut self, live: &[RangeInclusive<u64>]) {
+    /// Forgets the closed runs that have none of the `live` entries, which are [merged](merge) indexes of the log, and
+    /// returns them.
+    pub fn retain(&mut self, live: &[RangeInclusive<u64>]) -> IndexMap {
+        let mut dead = IndexMap::default();
         self.runs.retain(|first, run| {
             let next = live.get(live.partition_point(|range| *range.end() < run.start));
-            run.last == OPEN_END || next.is_some_and(|range| *range.start() <= run.at(run.last - first).index)
+            let is_live =
+                run.last == OPEN_END || next.is_some_and(|range| *range.start() <= run.at(run.last - first).index);
+            if !is_live {
+                dead.runs.insert(*first, *run);
+            }
+            is_live
         });
+        dead
+    }
+
+    /// Forgets the runs that an earlier clone did not [retain](Self::retain), unless they have changed since.
+    pub fn forget(&mut self, dead: &IndexMap) {
+        for (first, run) in &dead.runs {
+            if self.runs.get(first) == Some(run) {
+                self.runs.remove(first);
+            }
+        }
     }
 
     /// The machine's indexes, ascending.
@@ -121,6 +138,19 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_dead_run_that_has_grown_meanwhile_is_kept() {
+        let at = |index| Location { index, skew_ms: 0 };
+        let mut map = IndexMap::default();
+        map.insert(1, at(11));
+        map.insert(5, at(12));
+        let dead = map.clone().retain(&[]);
+
+        map.insert(6, at(13));
+        map.forget(&dead);
+        assert_eq!([1, 6].map(|index| map.get(index)), [None, Some(at(13))]);
+    }
 
     proptest! {
         #[test]

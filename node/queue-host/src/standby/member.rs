@@ -365,8 +365,10 @@ impl<M: Content> StateMachine for Member<M> {
     }
 
     fn freeze(&mut self) -> Option<Frozen<Checkpoint>> {
-        // A copy's index map is trimmed by the list of live entries, so it needs that list on the shard.
-        if self.copy.is_some() { None } else { self.machine.freeze() }
+        match &mut self.copy {
+            Some(copy) => Some(copy.freeze(self.head, self.machine.freeze_backlog()?)),
+            None => self.machine.freeze(),
+        }
     }
 
     fn live_commands(&self) -> LiveCommands {

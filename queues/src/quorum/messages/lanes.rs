@@ -226,6 +226,10 @@ impl Lanes {
         deleted
     }
 
+    pub fn shorten_blocks(&mut self, block_len: usize) {
+        self.lanes.iter_mut().for_each(|lane| lane.fifo.shorten_blocks(block_len));
+    }
+
     /// Drops all messages.
     pub fn clear(&mut self) {
         self.lanes = Vec::new();

@@ -4,6 +4,7 @@
 //! here on its way to them and back, so that the counters are kept in one place.
 
 mod ascending;
+mod block;
 mod classic_order;
 mod fifo;
 mod gates;
@@ -24,6 +25,9 @@ use warren_proto::ids::{MachineVersion, Reference};
 use super::config::{DelayedRetry, PriorityMode, RetryOn};
 use crate::defect::{Defect, broken};
 
+pub use block::Block;
+pub(super) use block::Cursor;
+use block::RecordTotals;
 use fifo::IndexedFifo;
 pub(super) use gates::Gates;
 pub(crate) use keys::Keys;
@@ -31,7 +35,7 @@ pub(super) use lanes::{Lanes, MAX_PRIORITY};
 use lazy_index::LazyIndex;
 pub use message::Annotations;
 pub(super) use message::{Message, When};
-pub(super) use packed::PackedFifo;
+pub(super) use packed::{Encoded, PackedFifo};
 pub(super) use pending::Pending;
 
 /// Log bytes that a dead enqueue frees beyond its body.
@@ -122,13 +126,17 @@ pub(super) struct Messages {
 impl Messages {
     /// As decoded from a snapshot: what consumers hold is added with [`restore_held`](Self::restore_held).
     pub fn restore(lanes: Lanes, returns: VecDeque<Message>, delayed: BTreeMap<(u64, Reference), Message>) -> Self {
-        let ready = || lanes.messages().chain(returns.iter().cloned());
+        let mut ready = RecordTotals::default();
+        lanes.iter().for_each(|(_, fifo)| ready.add(fifo.totals()));
+        let unpacked = lanes.admitted().map(|(.., message)| message).chain(&returns);
+        unpacked.for_each(|message| ready.count(message.size, message.expiry));
+
         let totals = Totals {
-            ready_bytes: ready().map(|m| u64::from(m.size)).sum(),
+            ready_bytes: ready.body_bytes,
             delayed_bytes: delayed.values().map(|m| u64::from(m.size)).sum(),
             ..Totals::default()
         };
-        let expiring = ready().filter(|m| m.expiry != When::NEVER).count() as u64;
+        let expiring = ready.expiring;
         Messages { lanes, returns: returns.into(), delayed, totals, expiring, ..Messages::default() }
     }
 
@@ -176,6 +184,10 @@ impl Messages {
 
     pub fn lanes(&self) -> &Lanes {
         &self.lanes
+    }
+
+    pub fn shorten_blocks(&mut self, block_len: usize) {
+        self.lanes.shorten_blocks(block_len);
     }
 
     pub fn set_priority_mode(&mut self, mode: PriorityMode) {

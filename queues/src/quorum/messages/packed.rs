@@ -1,82 +1,51 @@
-//! A FIFO of messages that were never handed out, at about 8 bytes each.
+//! A FIFO of messages that were never handed out, at a few bytes each.
 //!
-//! References ascend, so a chunk stores its first one and, per message, the distance from it and the size of the body.
-//! A chunk ends after 256 messages, or where a distance does not fit. What few messages have (failed deliveries carried
-//! over from another queue) is in a side list that most chunks leave empty; so is the column of expiry times, 6 bytes
-//! each.
-//!
-//! Clones share their chunks, and whoever changes a shared chunk copies it first. Only the two ends of a backlog change,
-//! so a [checkpoint](crate::quorum::FrozenQueue) takes next to no time or memory.
+//! The oldest message is decoded. The others are encoded in *runs*: immutable [`Block`]s, and behind them an open run
+//! that takes new messages. Only the two ends of a backlog change, so a [checkpoint](crate::quorum::FrozenQueue) shares
+//! the blocks between them, and encodes nothing of these again.
 
 use std::collections::VecDeque;
-use std::ops::Range;
-use std::sync::Arc;
 
 use warren_proto::ids::Reference;
 
+use super::block::{Block, Cursor, Position, Record, RecordTotals, Run};
 use super::message::{Message, When};
-use crate::selection::{Page, Selection};
+use crate::selection::{Page, Selection, count_steps};
 
-const CHUNK: usize = 256;
+/// The average number of messages in a block. A page or a deletion decodes the blocks that it touches, and a checkpoint
+/// lists all of them.
+const BLOCK_LEN: usize = 4096;
+/// No block is more than this many times as long.
+const MAX_BLOCK_FACTOR: usize = 4;
+/// Bytes that the open run may keep beyond those of its messages.
+const SPARE_BYTES: usize = 1024;
 
-#[derive(Debug, Clone, Copy)]
-struct Slot {
-    delta: u32,
-    size: u32,
+/// Whether a block begins with this message, as it does with one in `block_len`. The reference alone decides, so a
+/// queue that was restored from a snapshot has the blocks that are stored already.
+#[inline]
+fn begins_block(reference: Reference, block_len: usize) -> bool {
+    // Fibonacci hashing, which spreads the hits evenly over references that are evenly spaced.
+    reference.0.wrapping_mul(0x9e37_79b9_7f4a_7c15).checked_mul(block_len as u64).is_some()
 }
 
-#[derive(Debug, Default, Clone)]
-struct Chunk {
-    base: u64,
-    slots: Vec<Slot>,
-    /// (position in the chunk, failed deliveries carried over), ascending.
-    carried: Vec<(u32, u32)>,
-    /// Empty, or as long as `slots`.
-    expiries: Vec<When>,
-}
-
-impl Chunk {
-    fn message(&self, at: usize) -> Option<Message> {
-        let slot = self.slots.get(at)?;
-        let carried = match self.carried.is_empty() {
-            true => 0,
-            false => self.carried.binary_search_by_key(&(at as u32), |c| c.0).map_or(0, |i| self.carried[i].1),
-        };
-        let reference = Reference(self.base + u64::from(slot.delta));
-        Some(Message::fresh(reference, slot.size, carried, self.expiry(at)))
-    }
-
-    fn expiry(&self, at: usize) -> When {
-        self.expiries.get(at).copied().unwrap_or_default()
-    }
-
-    fn push(&mut self, slot: Slot, carried: u32, expiry: When) {
-        if carried > 0 {
-            self.carried.push((self.slots.len() as u32, carried));
-        }
-        if expiry != When::NEVER || !self.expiries.is_empty() {
-            self.expiries.resize(self.slots.len(), When::NEVER);
-            self.expiries.push(expiry);
-        }
-        self.slots.push(slot);
-    }
-
-    fn clear(&mut self) {
-        self.slots.clear();
-        self.carried.clear();
-        self.expiries.clear();
-    }
+/// A stretch of an encoded FIFO.
+pub(in crate::quorum) enum Encoded<'a> {
+    /// A message that has just been written.
+    Record(Record),
+    /// A block that belongs at the end of the output, and has not been written.
+    Block(&'a Block),
 }
 
 /// The FIFO.
 #[derive(Debug, Default, Clone)]
 pub(in crate::quorum) struct PackedFifo {
-    chunks: VecDeque<Arc<Chunk>>,
-    /// Position of the first message in the first chunk.
-    head: usize,
+    /// `None` only if the runs have no message either.
+    head: Option<Record>,
+    /// Where the message behind `head` is, in the first run. No block is kept once it is read to its end.
+    next: Position,
+    blocks: VecDeque<Block>,
+    open: Run,
     len: usize,
-    /// A full-sized allocation, emptied, for the next chunk.
-    spare: Vec<Slot>,
 }
 
 impl PackedFifo {
@@ -85,208 +54,366 @@ impl PackedFifo {
     }
 
     /// Appends a message. References ascend.
+    #[inline]
     pub fn push(&mut self, reference: Reference, size: u32, carried: u32, expiry: When) {
-        let delta = match self.chunks.back_mut() {
-            Some(chunk) if chunk.slots.is_empty() => {
-                Arc::make_mut(chunk).base = reference.0;
-                Some(0)
-            }
-            Some(chunk) if chunk.slots.len() < CHUNK => {
-                reference.0.checked_sub(chunk.base).and_then(|delta| u32::try_from(delta).ok())
-            }
-            _ => None,
-        };
-        let delta = delta.unwrap_or_else(|| {
-            self.open_chunk(reference.0);
-            0
-        });
+        let record = Record { reference, size, carried, expiry };
+        self.len += 1;
+        if self.head.is_some() {
+            return self.append(record, BLOCK_LEN);
+        }
 
-        if let Some(chunk) = self.chunks.back_mut() {
-            Arc::make_mut(chunk).push(Slot { delta, size }, carried, expiry);
-            self.len += 1;
+        self.head = Some(record);
+        self.open.reset(Cursor::behind(record), SPARE_BYTES);
+        self.next = self.open.start();
+    }
+
+    #[inline]
+    fn append(&mut self, record: Record, block_len: usize) {
+        if begins_block(record.reference, block_len) || self.open.len() >= MAX_BLOCK_FACTOR * block_len {
+            self.seal();
+        }
+        self.open.push(record);
+    }
+
+    /// Makes a block of the open run, unless nothing of it is left.
+    fn seal(&mut self) {
+        let end = self.open.end();
+        let is_empty = self.start_of(self.blocks.len()).offset == end.offset;
+        let run = std::mem::replace(&mut self.open, Run::after(end.cursor));
+        if !is_empty {
+            self.blocks.push_back(Block::seal(run));
+        } else if self.blocks.is_empty() {
+            self.next = self.open.start();
         }
     }
 
-    fn open_chunk(&mut self, base: u64) {
-        let dense = self.chunks.back().is_some_and(|chunk| chunk.slots.len() == CHUNK);
-        let mut slots = std::mem::take(&mut self.spare);
-        if dense && slots.capacity() == 0 {
-            // A backlog builds up: the next chunk will be full too. Otherwise it grows as it needs to, since
-            // messages that are far apart in the log get chunks of their own.
-            slots.reserve_exact(CHUNK);
+    /// Makes blocks of about `block_len` messages out of the open run.
+    pub fn shorten_blocks(&mut self, block_len: usize) {
+        let last = self.blocks.len();
+        let records: Vec<_> = self.records_of(last).collect();
+        self.open = Run::after(self.start_of(last).cursor);
+        if last == 0 {
+            self.next = self.open.start();
         }
-        self.chunks.push_back(Arc::new(Chunk { base, slots, carried: Vec::new(), expiries: Vec::new() }));
+        records.into_iter().for_each(|record| self.append(record, block_len));
     }
 
     /// The oldest message's reference.
     pub fn head(&self) -> Option<Reference> {
-        let chunk = self.chunks.front()?;
-        Some(Reference(chunk.base + u64::from(chunk.slots.get(self.head)?.delta)))
+        self.head.map(|head| head.reference)
     }
 
     /// When the oldest message expires.
     pub fn head_expiry(&self) -> When {
-        self.chunks.front().map_or(When::NEVER, |chunk| chunk.expiry(self.head))
+        self.head.map_or(When::NEVER, |head| head.expiry)
     }
 
     /// Takes the oldest message.
     pub fn pop(&mut self) -> Option<Message> {
-        let only = self.chunks.len() == 1;
-        let chunk = self.chunks.front_mut()?;
-        let message = chunk.message(self.head)?;
-        self.head += 1;
+        let head = self.head?;
         self.len -= 1;
 
-        if self.head == chunk.slots.len() {
-            self.head = 0;
-            if only {
-                // The only chunk is used over and over while the queue is kept short.
-                Arc::make_mut(chunk).clear();
-            } else if let Some(mut chunk) = self.chunks.pop_front().and_then(Arc::into_inner)
-                && chunk.slots.capacity() >= CHUNK
-            {
-                chunk.slots.clear();
-                self.spare = chunk.slots;
+        if let Some(block) = self.blocks.front() {
+            self.head = block.run().read(&mut self.next);
+            if self.next.offset == block.run().end().offset {
+                self.blocks.pop_front();
+                self.next = self.run(0).start();
+            }
+        } else {
+            self.head = self.open.read(&mut self.next);
+            // A queue that stays short without ever being empty would otherwise hold a whole block of dead records.
+            if self.next.offset > SPARE_BYTES.max(self.open.end().offset / 2) {
+                self.open.drop_before(self.next);
+                self.next = self.open.start();
             }
         }
-        Some(message)
+
+        if self.head.is_none() {
+            self.open.reset(Cursor::default(), SPARE_BYTES);
+            self.next = self.open.start();
+            self.blocks.shrink_to(1);
+        }
+        Some(head.message())
+    }
+
+    /// The blocks have the numbers from 0, and the open run the one after them.
+    fn run(&self, at: usize) -> &Run {
+        self.blocks.get(at).map_or(&self.open, Block::run)
+    }
+
+    /// Where the first message of a run is that is still in the FIFO.
+    fn start_of(&self, at: usize) -> Position {
+        if at == 0 { self.next } else { self.run(at).start() }
+    }
+
+    fn records_of(&self, at: usize) -> impl Iterator<Item = Record> + '_ {
+        self.run(at).records_from(self.start_of(at))
+    }
+
+    /// The head, and the records of the runs from `first` on.
+    fn records(&self, first: usize) -> impl Iterator<Item = Record> + '_ {
+        self.head.into_iter().chain((first..=self.blocks.len()).flat_map(|at| self.records_of(at)))
+    }
+
+    /// The first run that may have this reference or a higher one.
+    fn run_with(&self, reference: u64) -> usize {
+        self.blocks.partition_point(|block| block.run().end().cursor.reference.0 < reference)
     }
 
     /// Oldest first.
     pub fn iter(&self) -> impl Iterator<Item = Message> + '_ {
-        (0..self.chunks.len()).flat_map(|at| self.messages_of(at))
-    }
-
-    fn messages_of(&self, at: usize) -> impl Iterator<Item = Message> + '_ {
-        let chunk = &self.chunks[at];
-        let from = if at == 0 { self.head } else { 0 };
-        (from..chunk.slots.len()).filter_map(|at| chunk.message(at))
-    }
-
-    /// The chunks that may have these references.
-    fn chunks_with(&self, references: &Range<u64>) -> Range<usize> {
-        let before = |reference| self.chunks.partition_point(|chunk| chunk.base < reference);
-        before(references.start).saturating_sub(1)..before(references.end)
-    }
-
-    /// Offers its messages to a page.
-    pub fn fill(&self, page: &mut Page<Message>) {
-        let messages = self.chunks_with(&page.ids).flat_map(|at| self.messages_of(at));
-        page.offer_ascending(messages, |message| message.reference.0);
-    }
-
-    /// Moves the selected messages to `deleted`, and rewrites only the chunks around them.
-    pub fn delete(&mut self, selection: &Selection, deleted: &mut Vec<Message>) {
-        let before = deleted.len();
-        // From the back, so that removing a chunk shifts none that is still to come.
-        for at in self.chunks_with(&selection.span()).rev() {
-            let mut kept = Chunk { base: self.chunks[at].base, ..Chunk::default() };
-            for message in self.messages_of(at) {
-                let slot = Slot { delta: (message.reference.0 - kept.base) as u32, size: message.size };
-                match selection.contains(message.reference.0) {
-                    true => deleted.push(message),
-                    false => kept.push(slot, message.carried(), message.expiry),
-                }
-            }
-
-            if at == 0 {
-                self.head = 0;
-            }
-            match kept.slots.is_empty() {
-                true => drop(self.chunks.remove(at)),
-                false => self.chunks[at] = Arc::new(kept),
-            }
-        }
-        self.len -= deleted.len() - before;
+        self.records(0).map(Record::message)
     }
 
     /// Reference, size and expiry of each message, in order: quicker than [`iter`](PackedFifo::iter).
     pub fn outlines(&self) -> impl Iterator<Item = (Reference, u32, When)> + '_ {
-        self.chunks.iter().enumerate().flat_map(|(i, chunk)| {
-            let from = if i == 0 { self.head } else { 0 };
-            let slots = chunk.slots.iter().enumerate().skip(from);
-            slots.map(|(at, slot)| (Reference(chunk.base + u64::from(slot.delta)), slot.size, chunk.expiry(at)))
-        })
+        self.records(0).map(|record| (record.reference, record.size, record.expiry))
+    }
+
+    /// Decodes only the first run.
+    pub fn totals(&self) -> RecordTotals {
+        let mut totals = RecordTotals::default();
+        self.head.into_iter().chain(self.records_of(0)).for_each(|record| totals.count(record.size, record.expiry));
+        (1..=self.blocks.len()).for_each(|at| totals.add(self.run(at).totals()));
+        totals
+    }
+
+    /// Offers its messages to a page.
+    pub fn fill(&self, page: &mut Page<Message>) {
+        let start = page.ids.start;
+        let records = self.records(self.run_with(start)).skip_while(|record| record.reference.0 < start);
+        page.offer_ascending(records.map(Record::message), |message| message.reference.0);
+    }
+
+    /// Moves the selected messages to `deleted`, and replaces only the blocks around them.
+    pub fn delete(&mut self, selection: &Selection, deleted: &mut Vec<Message>) {
+        let mut ids = selection.ids();
+        let before = deleted.len();
+        count_steps(ids.len());
+
+        // The end of the previous run, if that was replaced. A run that no longer follows it is replaced too, or every
+        // checkpoint would have to encode it again.
+        let mut new_end = None;
+        let mut at = self.run_with(selection.span().start);
+        while at <= self.blocks.len() && (!ids.is_empty() || new_end.is_some()) {
+            let run = self.run(at);
+            let (own, later) = ids.split_at(ids.partition_point(|id| *id <= run.end().cursor.reference.0));
+            ids = later;
+
+            let is_selected = |record: &Record| own.binary_search(&record.reference.0).is_ok();
+            let is_intact = new_end.is_none_or(|end| run.follows(end))
+                && (own.is_empty() || !self.records_of(at).any(|record| is_selected(&record)));
+            if is_intact {
+                new_end = None;
+                at += 1;
+                continue;
+            }
+
+            let mut kept = Run::after(new_end.unwrap_or(self.start_of(at).cursor));
+            for record in self.records_of(at) {
+                match is_selected(&record) {
+                    true => deleted.push(record.message()),
+                    false => kept.push(record),
+                }
+            }
+            new_end = Some(kept.end().cursor);
+            at = self.replace_run(at, kept);
+        }
+        self.len -= deleted.len() - before;
+
+        if self.head.is_some_and(|head| selection.contains(head.reference.0)) {
+            deleted.extend(self.pop());
+        }
+    }
+
+    /// Returns the number of the run behind it.
+    fn replace_run(&mut self, at: usize, run: Run) -> usize {
+        let mut behind = at + 1;
+        if at == self.blocks.len() {
+            self.open = run;
+        } else if run.len() > 0 {
+            self.blocks[at] = Block::seal(run);
+        } else {
+            self.blocks.remove(at);
+            behind = at;
+        }
+
+        if at == 0 {
+            self.next = self.run(0).start();
+        }
+        behind
+    }
+
+    /// Appends the messages to `out` as a snapshot has them, except for the blocks that it leaves to `visit`.
+    pub fn encode<'a>(&'a self, out: &mut Vec<u8>, mut visit: impl FnMut(&mut Vec<u8>, Encoded<'a>)) {
+        let mut cursor = Cursor::default();
+        if let Some(head) = self.head {
+            cursor.write(out, head);
+            visit(out, Encoded::Record(head));
+        }
+
+        for at in 0..=self.blocks.len() {
+            // A block's first expiry may count from that of a message which has left.
+            if let Some(block) = self.blocks.get(at).filter(|block| at > 0 && block.run().follows(cursor)) {
+                cursor.skip(block.run());
+                visit(out, Encoded::Block(block));
+                continue;
+            }
+            for record in self.records_of(at) {
+                cursor.write(out, record);
+                visit(out, Encoded::Record(record));
+            }
+        }
     }
 
     /// Bytes of memory taken.
     pub fn memory(&self) -> usize {
-        let chunks = self.chunks.iter().map(|c| {
-            size_of::<Chunk>()
-                + c.slots.capacity() * size_of::<Slot>()
-                + c.carried.capacity() * 8
-                + c.expiries.capacity() * size_of::<When>()
-        });
-        chunks.sum::<usize>() + self.chunks.capacity() * size_of::<Arc<Chunk>>()
+        let blocks: usize = self.blocks.iter().map(|block| size_of::<Run>() + block.run().memory()).sum();
+        size_of::<Self>() + self.blocks.capacity() * size_of::<Block>() + blocks + self.open.memory()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
-    #[test]
-    fn a_million_ready_messages_take_less_than_nine_bytes_each() {
-        let mut fifo = PackedFifo::default();
-        for i in 0..1_000_000u64 {
-            fifo.push(Reference::new(1 + i / 100 * 3, (i % 100) as u16), 12, 0, When::NEVER);
-        }
-        assert!(fifo.memory() < 9_000_000, "{}", fifo.memory());
+    const COUNT: u64 = 100_000;
+
+    fn reference(number: u64) -> Reference {
+        Reference::new(1 + number / 100 * 3, (number % 100) as u16)
     }
 
-    #[test]
-    fn messages_far_apart_in_the_log_cost_little_more() {
+    fn backlog(expiry: impl Fn(u64) -> When) -> PackedFifo {
         let mut fifo = PackedFifo::default();
-        for i in 0..1000u64 {
-            fifo.push(Reference::new(1 + i * 100_000, 0), 12, 0, When::NEVER);
-        }
-        assert!(fifo.memory() < 160_000, "{}", fifo.memory());
-        assert_eq!(fifo.iter().count(), 1000);
+        (0..COUNT).for_each(|number| fifo.push(reference(number), 12, 0, expiry(number)));
+        fifo
     }
 
-    #[test]
-    fn an_expiry_time_costs_six_bytes_more() {
-        let mut fifo = PackedFifo::default();
-        for i in 0..1_000_000u64 {
-            fifo.push(Reference::new(1 + i / 100, (i % 100) as u16), 12, 0, When::at(1_900_000_000_000 + i));
-        }
-        assert!(fifo.memory() < 17_500_000, "{}", fifo.memory());
-    }
-
-    #[test]
-    fn a_clone_shares_the_middle_and_sees_no_change_at_the_ends() {
-        let mut fifo = PackedFifo::default();
-        (0..1000).for_each(|i| fifo.push(Reference(i), 12, 0, When::NEVER));
-        let frozen = fifo.clone();
-
-        fifo.push(Reference(1000), 12, 0, When::NEVER);
-        let shared = fifo.chunks.iter().zip(&frozen.chunks).map(|(own, other)| Arc::ptr_eq(own, other));
-        assert!(shared.eq([true, true, true, false]));
-        while fifo.pop().is_some() {}
-        assert!(frozen.iter().map(|message| message.reference.0).eq(0..1000));
-    }
-
-    proptest::proptest! {
-        #[test]
-        fn it_gives_back_what_it_got_in_order(
-            ops in proptest::collection::vec((0u64..1 << 34, 0u32..9, 0u32..2, 0u64..3, 0usize..4), 0..2000)
-        ) {
-            let mut fifo = PackedFifo::default();
-            let mut model = VecDeque::new();
-            let mut reference = 0;
-            for (step, size, carried, expiry, pops) in ops {
-                reference += 1 + if step < 1 << 33 { step % 3 } else { step };
-                let expiry = When::from((expiry > 1).then_some(expiry));
-                fifo.push(Reference(reference), size, carried, expiry);
-                model.push_back(Message::fresh(Reference(reference), size, carried, expiry));
-                for _ in 0..pops.saturating_sub(1) {
-                    assert_eq!(fifo.head(), model.front().map(|m| m.reference));
-                    assert_eq!(fifo.head_expiry(), model.front().map_or(When::NEVER, |m| m.expiry));
-                    assert_eq!(fifo.pop(), model.pop_front());
-                }
-                assert_eq!(fifo.len(), model.len());
+    /// All of its bytes, and the blocks among them.
+    fn encoded(fifo: &PackedFifo) -> (Vec<u8>, Vec<Block>) {
+        let mut bytes = Vec::new();
+        let mut blocks = Vec::new();
+        fifo.encode(&mut bytes, |out, part| {
+            if let Encoded::Block(block) = part {
+                out.extend_from_slice(block.as_ref());
+                blocks.push(block.clone());
             }
-            assert!(fifo.iter().eq(model));
+        });
+        (bytes, blocks)
+    }
+
+    #[test]
+    fn ready_messages_take_less_than_three_bytes_each_and_one_more_with_an_expiry() {
+        assert!(backlog(|_| When::NEVER).memory() < 3 * COUNT as usize);
+        assert!(backlog(|number| When::at(1_900_000_000_000 + number)).memory() < 4 * COUNT as usize);
+    }
+
+    #[test]
+    fn a_queue_that_stays_short_keeps_little_memory() {
+        let mut fifo = PackedFifo::default();
+        for number in 0..COUNT {
+            fifo.push(reference(number), 12, 0, When::NEVER);
+            if number >= 10 {
+                fifo.pop();
+            }
+            assert!(fifo.memory() < 4 * SPARE_BYTES, "{}", fifo.memory());
+        }
+    }
+
+    #[test]
+    fn changes_at_the_ends_and_a_deletion_leave_the_other_blocks_as_they_are() {
+        let mut fifo = backlog(|number| When::at(1_900_000_000_000 + number));
+        let (_, before) = encoded(&fifo);
+        assert!(before.len() > 15);
+
+        let (end_of_a_block, _) = before[10].messages().last().unwrap();
+        fifo.delete(&[end_of_a_block.0].into_iter().collect(), &mut Vec::new());
+        fifo.pop();
+        fifo.push(reference(COUNT), 12, 0, When::NEVER);
+
+        let (_, after) = encoded(&fifo);
+        assert_eq!(after.len(), fifo.blocks.len() - 1, "all but the first are shared");
+        assert_eq!(after.iter().filter(|block| !before.contains(block)).count(), 2);
+    }
+
+    #[test]
+    fn a_restored_fifo_has_blocks_with_the_same_bytes() {
+        let mut fifo = backlog(|number| When::at(1_900_000_000_000 + number));
+        (0..12_345).for_each(|_| drop(fifo.pop()));
+        let mut restored = PackedFifo::default();
+        fifo.outlines().for_each(|(reference, size, expiry)| restored.push(reference, size, 0, expiry));
+
+        let bytes = |fifo| Vec::from_iter(encoded(fifo).1.iter().map(|block| block.as_ref().to_vec()));
+        assert!(bytes(&fifo) == bytes(&restored));
+    }
+
+    #[derive(Debug, Clone)]
+    enum Op {
+        Push { step: u64, size: u32, carried: u32, expiry: u64 },
+        Pop,
+        Shorten(usize),
+        Delete { skip: usize, step: usize, count: usize },
+    }
+
+    fn op() -> impl Strategy<Value = Op> {
+        let step = prop_oneof![9 => 1..4_u64, 1 => 1..1_u64 << 34];
+        prop_oneof![
+            12 => (step, 0..99_u32, 0..2_u32, 0..6_u64)
+                .prop_map(|(step, size, carried, expiry)| Op::Push { step, size, carried, expiry }),
+            4 => Just(Op::Pop),
+            2 => (1..5_usize).prop_map(Op::Shorten),
+            1 => (0..12_usize, 1..4_usize, 0..7_usize).prop_map(|(skip, step, count)| Op::Delete { skip, step, count }),
+        ]
+    }
+
+    proptest! {
+        #[test]
+        fn it_agrees_with_a_list(ops in prop::collection::vec(op(), 0..150)) {
+            let mut fifo = PackedFifo::default();
+            let mut model = VecDeque::<Record>::new();
+            let mut reference = 0;
+            for op in ops {
+                match op {
+                    Op::Push { step, size, carried, expiry } => {
+                        reference += step;
+                        let expiry = When::from((expiry > 3).then_some(expiry));
+                        fifo.push(Reference(reference), size, carried, expiry);
+                        model.push_back(Record { reference: Reference(reference), size, carried, expiry });
+                    }
+                    Op::Pop => assert_eq!(fifo.pop(), model.pop_front().map(Record::message)),
+                    Op::Shorten(block_len) => fifo.shorten_blocks(block_len),
+                    Op::Delete { skip, step, count } => {
+                        let chosen = model.iter().skip(skip).step_by(step).take(count);
+                        let selection: Selection = chosen.flat_map(|r| [r.reference.0, r.reference.0 + 2]).collect();
+                        let mut deleted = Vec::new();
+                        fifo.delete(&selection, &mut deleted);
+                        deleted.sort_by_key(|message| message.reference);
+                        let selected = model.iter().filter(|record| selection.contains(record.reference.0));
+                        assert!(selected.map(|record| record.message()).eq(deleted));
+                        model.retain(|record| !selection.contains(record.reference.0));
+                    }
+                }
+
+                assert_eq!(fifo.len(), model.len());
+                assert_eq!(fifo.head(), model.front().map(|record| record.reference));
+                assert!(fifo.records(0).eq(model.iter().copied()));
+
+                let mut bytes = Vec::new();
+                let mut cursor = Cursor::default();
+                let mut totals = RecordTotals::default();
+                for record in &model {
+                    cursor.write(&mut bytes, *record);
+                    totals.count(record.size, record.expiry);
+                }
+                assert_eq!((encoded(&fifo).0, fifo.totals()), (bytes, totals));
+
+                let mut page = Page::new(reference / 2..u64::MAX, 5);
+                fifo.fill(&mut page);
+                let expected = model.iter().filter(|record| record.reference.0 >= reference / 2).take(5);
+                assert!(page.into_messages().eq(expected.map(|record| record.message())));
+            }
         }
     }
 }

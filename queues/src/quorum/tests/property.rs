@@ -235,13 +235,22 @@ proptest! {
             if command.min_version() <= member.version {
                 member.apply(command.clone());
                 model.apply(&member.meta(), &command);
-                let queue = &member.queue;
-                taken.push((queue.freeze(), (queue.encode_state(), queue.live(), Vec::from_iter(queue.live_messages()))));
+                let expected = (member.queue.encode_state(), Vec::from_iter(member.queue.live_messages()));
+                member.queue.shorten_blocks(2);
+                taken.push((member.queue.freeze(), expected));
             }
         }
 
         for (frozen, expected) in taken {
-            assert_eq!((frozen.encode_state(), frozen.live(), Vec::from_iter(frozen.live_messages())), expected);
+            let split = frozen.split();
+            let mut state = split.rest;
+            let mut messages = split.other_messages;
+            for (offset, block) in split.blocks.iter().rev() {
+                state.splice(offset..offset, block.as_ref().iter().copied());
+                messages.extend(block.messages());
+            }
+            messages.sort_unstable();
+            assert_eq!((state, messages), expected);
         }
     }
 

@@ -1,35 +1,148 @@
 //! Takes a quorum queue's snapshots: a short queue's on its shard, and a long one's on another thread.
+//!
+//! The middle of a long queue is in [`Block`]s. Each is read once, by the first snapshot that has it.
 
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
 use warren_proto::ids::Reference;
-use warren_raft::live_commands::LiveCommands;
-use warren_raft::machine::{Checkpoint, Frozen, MachineSnapshot};
+use warren_queues::quorum::{Block, FrozenQueue, SplitQueue};
+use warren_raft::live_commands::{CommandList, LiveCommands};
+use warren_raft::machine::{Checkpoint, MachineSnapshot};
+use warren_raft::split_state::{SplitState, StateBlock};
 
 use super::{BRIEF_BACKLOG, MIN_MESSAGE_OVERHEAD, QuorumMachine};
 use crate::queue::pins;
 
+/// What counts as a long queue. Only tests and the simulation change it.
+#[derive(Debug, Clone, Copy)]
+pub struct CheckpointConfig {
+    /// With fewer ready messages, walking a queue costs less than the way to another thread.
+    pub min_backlog: u64,
+    /// Overrides the number of messages in a block.
+    pub block_len: Option<usize>,
+}
+
+impl Default for CheckpointConfig {
+    fn default() -> Self {
+        CheckpointConfig { min_backlog: BRIEF_BACKLOG, block_len: None }
+    }
+}
+
+/// What is known of the blocks of a queue's last snapshot. Only the thread that encodes a snapshot takes the lock.
+#[derive(Default, Clone)]
+pub(super) struct KnownBlocks(Arc<Mutex<FxHashMap<Block, (StateBlock, LogUse)>>>);
+
+/// What some messages need of the log.
+struct LogUse {
+    entries: Box<[RangeInclusive<u64>]>,
+    commands: CommandList,
+}
+
+impl LogUse {
+    fn of(messages: impl Iterator<Item = (Reference, u32)>, locate: &impl Fn(u64) -> Option<u64>) -> Self {
+        let mut commands = Vec::new();
+        let mut entries: Vec<RangeInclusive<u64>> = Vec::new();
+        let mut located = None;
+        for (reference, size) in messages {
+            // Neighbours mostly share an entry.
+            if located.is_none_or(|(index, _)| index != reference.index()) {
+                let in_log = locate(reference.index());
+                entries.extend(in_log.map(|index| index..=index));
+                located = Some((reference.index(), in_log));
+            }
+            if let Some((_, Some(index))) = located {
+                commands.push((Reference::new(index, reference.position()), least_size(size)));
+            }
+        }
+        LogUse { entries: pins::union(entries, &[]).into(), commands: CommandList::new(commands) }
+    }
+}
+
+/// A long queue at the index of a snapshot.
+pub struct FrozenBacklog {
+    queue: FrozenQueue,
+    pinned: Vec<RangeInclusive<u64>>,
+    known: KnownBlocks,
+}
+
+/// A [`FrozenBacklog`] without its pins, in the indexes of the log.
+pub struct EncodedBacklog {
+    pub state: SplitState,
+    /// In no order, and they may overlap.
+    pub entries: Vec<RangeInclusive<u64>>,
+    pub commands: Vec<CommandList>,
+}
+
+impl FrozenBacklog {
+    /// The entries that stay whole, since a pin does not say which of their messages are still to be read.
+    pub fn pinned(&self) -> &[RangeInclusive<u64>] {
+        &self.pinned
+    }
+
+    /// `locate` finds the log's index for one of the queue's. What it says of a block is kept for later snapshots, so
+    /// an entry must not move while the queue has a message in it.
+    pub fn encode(&self, locate: impl Fn(u64) -> Option<u64>) -> EncodedBacklog {
+        let SplitQueue { rest, blocks, other_messages, .. } = self.queue.split();
+        let others = LogUse::of(other_messages.into_iter(), &locate);
+        let mut entries = others.entries.into_vec();
+        let mut commands = Vec::with_capacity(blocks.len() + 1);
+        let mut state_blocks = Vec::with_capacity(blocks.len());
+
+        // The blocks that remain in `earlier` have left the queue, and are freed here.
+        let mut known = self.known.0.lock();
+        let mut earlier = std::mem::take(&mut *known);
+        known.reserve(blocks.len());
+        for (offset, block) in blocks {
+            let (state_block, log_use) = earlier.remove(&block).unwrap_or_else(|| {
+                (StateBlock::new(Bytes::from_owner(block.clone())), LogUse::of(block.messages(), &locate))
+            });
+            state_blocks.push((offset, state_block.clone()));
+            entries.extend_from_slice(&log_use.entries);
+            commands.push(log_use.commands.clone());
+            known.insert(block, (state_block, log_use));
+        }
+
+        commands.push(others.commands);
+        EncodedBacklog { state: SplitState::new(rest.into(), state_blocks), entries, commands }
+    }
+
+    /// The checkpoint of a queue that has never been a standby's copy, and so uses the indexes of its own log.
+    pub fn checkpoint(&self) -> Checkpoint {
+        let EncodedBacklog { state, entries, commands } = self.encode(Some);
+        let live = pins::union(entries, &self.pinned);
+        Checkpoint::new(state, live, LiveCommands::of_lists(commands, self.pinned.clone()))
+    }
+}
+
 impl QuorumMachine {
     pub(super) fn take_snapshot(&mut self) -> MachineSnapshot {
         self.reset_reclaimable();
+        self.known_blocks = None;
         MachineSnapshot { state: self.queue.encode_state().into(), live: self.pins.add_to(self.queue.live()) }
     }
 
-    /// `None` for a queue so short that walking it costs less than the way to another thread.
-    pub(super) fn freeze_backlog(&mut self) -> Option<Frozen<Checkpoint>> {
-        if self.queue.depth().ready < BRIEF_BACKLOG {
+    /// `None` for a short queue.
+    pub(super) fn freeze_long_queue(&mut self) -> Option<FrozenBacklog> {
+        let CheckpointConfig { min_backlog, block_len } = self.context.checkpoints;
+        if self.queue.depth().ready < min_backlog {
             return None;
+        }
+        if let Some(block_len) = block_len {
+            self.queue.shorten_blocks(block_len);
         }
 
         // The pins are read now: a message that is pinned later is still in the frozen queue.
         self.reset_reclaimable();
         let pinned = self.pins.add_to(Vec::new());
-        let queue = self.queue.freeze();
-        Some(Frozen::new(move || {
-            let live = pins::union(queue.live(), &pinned);
-            let commands = LiveCommands::new(unpinned(queue.live_messages(), pinned.clone()));
-            Checkpoint::new(bytes::Bytes::from(queue.encode_state()), live, commands)
-        }))
+        Some(FrozenBacklog {
+            queue: self.queue.freeze(),
+            pinned,
+            known: self.known_blocks.get_or_insert_default().clone(),
+        })
     }
 
     fn reset_reclaimable(&mut self) {
@@ -40,6 +153,11 @@ impl QuorumMachine {
         self.unpinned_bytes = 0;
         self.queue.reset_reclaimable_bytes();
     }
+}
+
+/// The least that the command of a message with a body of this size takes in the log.
+fn least_size(body_bytes: u32) -> u64 {
+    u64::from(body_bytes) + MIN_MESSAGE_OVERHEAD
 }
 
 /// The commands of these messages with their least sizes, except for those in `pinned` entries. A pin does not say which
@@ -53,5 +171,5 @@ pub(super) fn unpinned(
         while pinned.next_if(|range| *range.end() < reference.index()).is_some() {}
         pinned.peek().is_none_or(|range| reference.index() < *range.start())
     });
-    unpinned.map(|(reference, size)| (reference, u64::from(size) + MIN_MESSAGE_OVERHEAD))
+    unpinned.map(|(reference, size)| (reference, least_size(size)))
 }

@@ -5,7 +5,7 @@ use warren_proto::ids::{MachineVersion, Reference};
 use warren_queues::quorum::{Decoder, Meta, Operation, Queue};
 use warren_raft::machine::{Applied, GroupCx, StateMachine};
 
-use super::QuorumMachine;
+use super::{FrozenBacklog, QuorumMachine};
 use crate::queue::machine::MemberRequest;
 use crate::queue::protocol::ToQueue;
 use crate::standby::{Backlog, Comparison, Content, Image, Kept};
@@ -99,6 +99,10 @@ impl Content for QuorumMachine {
         self.queue.record_moves();
         self.apply(entry, cx);
         self.queue.keep_moved(&mut kept.moved, at_ms);
+    }
+
+    fn freeze_backlog(&mut self) -> Option<FrozenBacklog> {
+        self.freeze_long_queue()
     }
 
     fn live_references(&self) -> impl Iterator<Item = (Reference, u64)> {

@@ -66,6 +66,7 @@ impl Fixture {
             sessions,
             queue_transport: Arc::new(queue_transport),
             confirm_on_append: false,
+            checkpoints: Default::default(),
             supported: SUPPORTED,
             all_nodes_support: Box::new(|_| true),
             has_warren_0_3: Box::new(|| true),
@@ -386,4 +387,33 @@ async fn what_a_snapshot_kept_for_a_pin_is_reclaimable_once_that_is_gone() {
     assert!(f.member.reclaimable_bytes() >= 30_000);
     assert!(f.member.snapshot().live.is_empty());
     assert_eq!(f.member.reclaimable_bytes(), 0);
+}
+
+#[tokio::test]
+async fn a_long_queues_snapshot_reads_only_the_blocks_that_are_new() {
+    const ENTRIES: u64 = 300;
+    let mut f = Fixture::new(Role::Follower).await;
+    let publish_entry = |f: &mut Fixture| {
+        // A publisher of its own, whose numbers begin at 1 again.
+        f.session.incarnation += 1;
+        f.publish(200, 1);
+    };
+    let entries_read = |f: &mut Fixture| {
+        let count = std::cell::Cell::new(0);
+        let encoded = f.member.freeze_long_queue().unwrap().encode(|index| {
+            count.set(count.get() + 1);
+            Some(index)
+        });
+
+        assert!(encoded.state.to_bytes() == f.member.queue.encode_state());
+        assert_eq!(crate::queue::pins::union(encoded.entries, &[]), f.member.queue.live());
+        let commands = LiveCommands::of_lists(encoded.commands, Vec::new());
+        assert!((1..=f.index).all(|index| commands.positions(index).into_iter().eq(0..200)));
+        count.get()
+    };
+
+    (0..ENTRIES).for_each(|_| publish_entry(&mut f));
+    assert!(entries_read(&mut f) >= ENTRIES);
+    publish_entry(&mut f);
+    assert!(entries_read(&mut f) < ENTRIES / 3);
 }
