@@ -53,6 +53,17 @@ class Image(unittest.TestCase):
             node.exec("bash", "-c", '[ ! -e /etc/warren ] && [ -z "$RABBITMQ_DATA_DIR" ] && [ -s /etc/ssl/certs/ca-certificates.crt ]')
             self.assertEqual(list(CONFIG["Volumes"]), [HOME])
 
+    def test_a_new_node_keeps_its_data_in_bitnamis_volume_or_does_not_start(self):
+        with Site() as site:
+            variables = {"RABBITMQ_USERNAME": "shop", "RABBITMQ_PASSWORD": "secret"}
+            mounts = {"/bitnami": volume(site, "data", 0)}
+            self.assertEqual(Container(site, Spec("mq", variables, mounts, user=1001, read_only=False)).wait(), 78)
+
+            node = Container(site, Spec("mq", variables, mounts, read_only=False))
+            node.await_healthy()
+            self.assertEqual(node.exec("rabbitmqctl", "-s", "list_users"), "shop\t[administrator]\n")
+            self.assertTrue((site.directory / "data/rabbitmq/mnesia/rabbit@localhost").is_dir())
+
     @unittest.skipIf(os.environ.get("RABBITMQADMIN") == "no", "the image was built without it")
     def test_rabbitmqadmin_declares_a_queue(self):
         with Site() as site:

@@ -10,9 +10,13 @@ esac
 
 # Compose files for Bitnami's image mount their volume at this directory, or above it.
 bitnami=/bitnami/rabbitmq/mnesia
-if $is_server && { mountpoint -q /bitnami || mountpoint -q /bitnami/rabbitmq; }; then
-  mkdir -p "$bitnami" || true
-fi
+has_volume_above=false
+for mount in /bitnami /bitnami/rabbitmq; do
+  if $is_server && findmnt --options rw --mountpoint "$mount" >/dev/null; then
+    has_volume_above=true
+    mkdir -p "$bitnami" 2>/dev/null || true
+  fi
+done
 
 if [ "$(id -u)" = 0 ]; then
   if $is_server; then
@@ -24,6 +28,14 @@ if [ "$(id -u)" = 0 ]; then
     fi
   fi
   exec setpriv --reuid rabbitmq --regid rabbitmq --init-groups "$0" "$@"
+fi
+
+# A new node that cannot see the directory would keep its data outside the volume, and lose it with the container.
+usual=/var/lib/rabbitmq/mnesia
+chosen=${WARREN_DATA_DIR:-${RABBITMQ_DATA_DIR:-${WARREN_MNESIA_BASE:-${RABBITMQ_MNESIA_BASE:-$usual}}}}
+if $has_volume_above && [ ! -d "$bitnami" ] && [ "$chosen" = "$usual" ] && ! compgen -G "$usual/*@*/" >/dev/null; then
+  echo "Error: user $(id -u) cannot create or reach $bitnami. Give it the volume, or set WARREN_DATA_DIR." >&2
+  exit 78
 fi
 
 # Left alone, a node creates its secret in the data directory, where it would hide one that is later mounted here.
