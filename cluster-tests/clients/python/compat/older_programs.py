@@ -20,8 +20,18 @@ def test_nacks_use_up_the_delivery_limit_of_each_queue_and_the_count_goes_on(cas
     equal(counts, [None, 1, 2, 3, 4])
 
 
-def test_a_consumer_timeout_on_a_classic_queue_closes_the_channel(case):
-    case.queue(messages=1, queue_type="classic", consumer_timeout=100)
+def test_recovers_use_up_the_delivery_limit(case):
+    quorum(case, "dead")
+    quorum(case, "work", delivery_limit=0, dead_letter_exchange="", dead_letter_routing_key="dead")
+    send(case, "poison", "work")
+    take(case, "work", auto_ack=False)
+    case.channel.basic_recover(requeue=True)
+    equal(take(case, "dead")[1].headers["x-first-death-reason"], "delivery_limit")
+
+
+@pytest.mark.parametrize("kind", ["classic", "quorum"])
+def test_a_consumer_timeout_closes_the_channel(case):
+    case.queue(messages=1, consumer_timeout=100)
     channel = case.pika(1)
     channel.basic_consume("q", lambda *_: None)
     with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="406"):

@@ -50,9 +50,16 @@ pub enum Compatibility {
     /// Warren's own rules.
     #[default]
     None,
-    /// As in RabbitMQ up to 4.2: `basic.nack` is a failed delivery, a consumer timeout on a classic queue closes the
+    /// As in RabbitMQ up to 4.2: `basic.nack` and `basic.recover` fail a delivery, a consumer timeout closes the
     /// channel, and a `basic.qos` without `global` ends the channel's shared limit.
     RabbitMq42,
+}
+
+impl Compatibility {
+    /// Whether `basic.nack` and `basic.recover` count towards a delivery limit, as `basic.reject` always does.
+    pub(crate) fn counts_every_return(self) -> bool {
+        self == Compatibility::RabbitMq42
+    }
 }
 
 /// The user that stands for anonymous clients.

@@ -18,7 +18,7 @@ impl Channel {
 
             // A delivery limit counts failed deliveries. Since RabbitMQ 4.3, only `basic.reject` is one.
             Method::BasicNack(nack) => {
-                let failed = context.settings.compatibility == Compatibility::RabbitMq42;
+                let failed = context.settings.compatibility.counts_every_return();
                 let settlement = match nack.requeue {
                     true => Settlement::Requeue { failed },
                     false => Settlement::Discard { failed },
@@ -34,10 +34,12 @@ impl Channel {
             }
 
             Method::BasicRecover(recover) => {
-                self.recover(recover.requeue)?;
+                self.recover(recover.requeue, context.settings.compatibility)?;
                 Ok(Some(BasicRecoverOk::default().into()))
             }
-            Method::BasicRecoverAsync(recover) => self.recover(recover.requeue).map(|()| None),
+            Method::BasicRecoverAsync(recover) => {
+                self.recover(recover.requeue, context.settings.compatibility).map(|()| None)
+            }
             Method::BasicQos(qos) => self.qos(&qos, context.settings.compatibility),
 
             Method::TxSelect(_) => {
@@ -80,11 +82,11 @@ impl Channel {
         }
     }
 
-    fn recover(&mut self, requeue: bool) -> Result<(), ProtocolError> {
+    fn recover(&mut self, requeue: bool, compatibility: Compatibility) -> Result<(), ProtocolError> {
         if !requeue {
             return Err(ProtocolError::new(ReplyCode::NotImplemented, "requeue=false"));
         }
-        self.session.recover();
+        self.session.recover(compatibility.counts_every_return());
         Ok(())
     }
 

@@ -6,7 +6,6 @@ use warren_broker::direct_reply::NO_QUEUE;
 use warren_broker::queue::protocol::{Body, QueueEvent, ToSession};
 use warren_broker::{Delivered, Output};
 use warren_metastore::projections::QueueTarget;
-use warren_metastore::records::QueueKind;
 use warren_proto::amqp091::{
     BasicCancel, BasicGet, BasicGetOk, Egress, FrameSink, OutgoingContent, ProtocolError, RawDeliver, ReplyCode,
     ShortStr, write_deliver, write_get_ok,
@@ -76,7 +75,7 @@ impl Channel {
                     outcome = Err(ProtocolError::new(ReplyCode::PreconditionFailed, reason))
                 }
                 Output::TimedOut { tag, queue, count } => match tag.and_then(|tag| ShortStr::from_raw(tag).ok()) {
-                    Some(consumer_tag) if cancels_on_timeout(context, &queue) => {
+                    Some(consumer_tag) if cancels_on_timeout(context) => {
                         tracing::warn!(
                             queue = %queue.name,
                             vhost = %queue.vhost,
@@ -165,9 +164,8 @@ impl Channel {
 
 /// Whether a consumer timeout is told with `basic.cancel`. Workers that were written for RabbitMQ 4.2 may ignore that
 /// and sit idle, while they reconnect after a channel error.
-fn cancels_on_timeout(context: &Context, queue: &QueueTarget) -> bool {
-    let expects_error = context.settings.compatibility == Compatibility::RabbitMq42 && queue.kind == QueueKind::Classic;
-    context.cancel_notify && !expects_error
+fn cancels_on_timeout(context: &Context) -> bool {
+    context.cancel_notify && context.settings.compatibility != Compatibility::RabbitMq42
 }
 
 /// The channel error for a consumer timeout that is not told with `basic.cancel`.

@@ -42,8 +42,8 @@ impl Session {
     }
 
     /// Requeues every unsettled delivery (`basic.recover`), at once even in a transaction.
-    pub fn recover(&mut self) {
-        let _ = self.settle_now(0, true, Settlement::Requeue { failed: false });
+    pub fn recover(&mut self, failed: bool) {
+        let _ = self.settle_now(0, true, Settlement::Requeue { failed });
     }
 }
 

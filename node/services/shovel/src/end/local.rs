@@ -182,7 +182,7 @@ impl Local {
         self.session.cancel(&consumer);
         self.session.flush();
         // Deliveries that have arrived go back before those still on their way, which keeps their order.
-        self.session.recover();
+        self.session.recover(false);
         self.session.flush();
         self.session.cancelled(&consumer);
         let blank = Session::open(self.broker.router(), self.sender.clone());
