@@ -30,7 +30,7 @@ export ROCKSDB_STATIC ?= 1
 export AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE ?= 16
 
 .DEFAULT_GOAL := help
-.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-nextest setup-jepsen setup-release build release release-jepsen install dist docs sbom image run migration-demo check test test-times test-full semver lint fuzz bench figures jepsen jepsen-full jepsen-upgrade simulate
+.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-nextest setup-jepsen setup-release build release release-jepsen install dist docs sbom image run migration-demo check test test-times test-full semver lint fuzz differential bench figures jepsen jepsen-full jepsen-upgrade simulate
 
 # Where `make install` puts things; DESTDIR before it for packagers.
 PREFIX ?= /usr/local
@@ -153,6 +153,10 @@ lint: setup-lint ## formatting, clippy, ruff, shellcheck, eslint, tsc, licences 
 
 fuzz: setup-build ## fuzz each parser for ten minutes (SECONDS, JOBS, TARGETS)
 	@cluster-tests/fuzz/run.sh $(or $(SECONDS),600) $(or $(JOBS),$$(nproc)) '$(TARGETS)'
+
+differential: setup-clients build ## compare with RabbitMQ 4.2.5 on generated programs (PROGRAMS, SEED, MINUTES)
+	WARREN_TEST_PROGRAMS=$(or $(PROGRAMS),2000) WARREN_TEST_SEED=$(or $(SEED),1) WARREN_TEST_SECONDS=$$((60 * $(or $(MINUTES),60))) \
+	  $(CARGO) test --locked --workspace --features warren/tested --test clusters -- --ignored --nocapture differential::rabbitmq
 
 SIMULATE = $(CARGO_TARGET_DIR)/debug/warren-broker-sim
 

@@ -5,17 +5,27 @@ use std::process::Command;
 use serde_json::{Value, json};
 use warren_cluster_tests::Claim;
 
+const PLUGINS: [&str; 4] =
+    ["rabbitmq_shovel_management", "rabbitmq_federation_management", "rabbitmq_stream_management", "rabbitmq_mqtt"];
+
 /// A RabbitMQ that `rabbitmq.sh` installs and runs.
 pub struct RabbitMq {
     version: &'static str,
     cluster: &'static str,
+    plugins: String,
     data: tempfile::TempDir,
     ports: Claim,
 }
 
 impl RabbitMq {
     pub fn start(version: &'static str, cluster: &'static str) -> Self {
-        let rabbit = RabbitMq { version, cluster, data: tempfile::tempdir().unwrap(), ports: Claim::new() };
+        RabbitMq::start_with(version, cluster, &[])
+    }
+
+    /// Starts it with further plugins.
+    pub fn start_with(version: &'static str, cluster: &'static str, plugins: &[&str]) -> Self {
+        let plugins = [&PLUGINS[..], plugins].concat().join(",");
+        let rabbit = RabbitMq { version, cluster, plugins, data: tempfile::tempdir().unwrap(), ports: Claim::new() };
         assert!(rabbit.script("start").status().is_ok_and(|status| status.success()));
         rabbit
     }
@@ -27,10 +37,7 @@ impl RabbitMq {
             .env("BENCH_RABBITMQ_VERSION", self.version)
             .env("BENCH_RABBITMQ_DATA", self.data.path())
             .env("BENCH_RABBITMQ_PORT", self.ports.amqp(0).to_string())
-            .env(
-                "BENCH_RABBITMQ_PLUGINS",
-                "rabbitmq_shovel_management,rabbitmq_federation_management,rabbitmq_stream_management,rabbitmq_mqtt",
-            );
+            .env("BENCH_RABBITMQ_PLUGINS", &self.plugins);
         command
     }
 

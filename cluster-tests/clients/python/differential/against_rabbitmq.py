@@ -1,9 +1,9 @@
 """Compares Warren with RabbitMQ on generated programs, and on RabbitMQ's configuration keys and variables."""
 
-import itertools
-import sys
 import tempfile
 import time
+from collections import Counter
+from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
 from scenario import Scenario
@@ -11,33 +11,31 @@ from scenario import Scenario
 from differential.allowed import explain_refusal
 from differential.client import Client
 from differential.configuration import Checker
-from differential.generator import Generator
-from differential.lockstep import Lockstep, Pace
-from differential.shrink import shrink
+from differential.lockstep import Lockstep
+from differential.programs import Outcome, compare
+from differential.step import VHOST
 
-FAST = Pace(pause=0, timeout=0.5)
-# Lets background work finish between steps, so that a race in the program is not taken for a difference.
-SLOW = Pace(pause=0.05, timeout=5)
-MAX_REPORTS = 5
+# Programs that run at a time, each in a virtual host of its own. Much of a program's time is spent waiting for disks.
+JOBS = 4
+
+
+def job(number: int, http_ports: list[int], seeds: range, deadline: float) -> Outcome:
+    lockstep = Lockstep(*(Client(port, f"{VHOST}{number}") for port in http_ports))
+    return compare(lockstep, seeds[number::JOBS], deadline)
 
 
 def programs(run: Scenario) -> list[int]:
-    """Prints the unexplained differences, and returns their seeds."""
+    """Returns the seeds of the unexplained differences."""
     options = run.options
-    lockstep = Lockstep(Client(options.rabbitmq_amqp, options.rabbitmq_http), Client(run.ports[0], options.http))
-    deadline, differing, races = time.monotonic() + options.seconds, [], 0
-    for seed in itertools.count(options.seed):
-        steps = Generator(seed).program()
-        if lockstep.run(steps, FAST):
-            if difference := lockstep.run(steps, SLOW):
-                print(f"seed {seed}\n{shrink(difference, lambda fewer: lockstep.run(fewer, FAST))}\n", file=sys.stderr)
-                differing.append(seed)
-            else:
-                races += 1
-        if time.monotonic() > deadline or len(differing) == MAX_REPORTS:
-            break
-    run.facts |= {"programs": seed - options.seed + 1, "steps": lockstep.steps_run, "races": races, "allowed": lockstep.allowed}
-    return differing
+    seeds = range(options.seed, options.seed + options.programs)
+    deadline = time.monotonic() + options.seconds
+    with ProcessPoolExecutor(JOBS) as pool:
+        jobs = [pool.submit(job, number, [options.rabbitmq_http, options.http], seeds, deadline) for number in range(JOBS)]
+    outcomes = [each.result() for each in jobs]
+
+    run.facts |= sum((outcome.counts for outcome in outcomes), Counter())
+    run.facts["allowed"] = sum((outcome.allowed for outcome in outcomes), Counter())
+    return sorted(seed for outcome in outcomes for seed in outcome.differing_seeds)
 
 
 def configuration(run: Scenario) -> list[str]:

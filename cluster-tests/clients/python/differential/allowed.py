@@ -1,14 +1,16 @@
 """The differences that stand. Each names its row in docs/compatibility.md, which gives the reason."""
 
+import itertools
 import re
 from collections.abc import Callable
 from typing import Any
 from urllib.parse import unquote_plus
 
-from .client import Step
 from .configuration import Refusal
-from .difference import Difference, unequal_parts
+from .connection import SETTLEMENTS
+from .difference import Difference, mentions, unequal_parts
 from .generator import STREAM
+from .step import Reply, Step
 
 Mask = Callable[[dict[str, Any]], dict[str, Any]]
 Rule = Callable[[Difference], bool]
@@ -54,9 +56,12 @@ def answered(difference: Difference, rabbitmq: str, warren: str) -> bool:
     return difference.aspect == "reply" and all(re.match(start, f"{got.code} {got.text}", re.DOTALL) for start, got in replies)
 
 
-def mentions(steps: list[Step], *patterns: str) -> bool:
-    """Whether each regular expression occurs in some step."""
-    return all(any(re.search(pattern, str(step)) for step in steps) for pattern in patterns)
+def pipeline(steps: list[Step]) -> list[Step]:
+    """The last step, and those that were sent together with it."""
+    start = len(steps) - 1
+    while start > 0 and steps[start - 1].is_sent_with(steps[start]):
+        start -= 1
+    return steps[start:]
 
 
 def differs_only_in(difference: Difference, *members: str) -> bool:
@@ -69,23 +74,37 @@ def about_messages(difference: Difference) -> bool:
     return difference.aspect != "reply" or (fetches and answered(difference, "200", "200"))
 
 
+def messages(observed: Any) -> list[dict[str, Any]]:
+    """The messages in the reply to a `basic.get`, or among a consumer's events."""
+    events = [observed.value] if isinstance(observed, Reply) else observed
+    return [event for event in events if isinstance(event, dict) and "body" in event] if isinstance(events, list) else []
+
+
+def bodies(observed: Any) -> list[str]:
+    return sorted(message["body"] for message in messages(observed))
+
+
 @mask("Delivery counts")
 def acquired_count(headers: dict[str, Any]) -> dict[str, Any]:
-    if "x-acquired-count" not in headers:
-        return headers
-    return without(headers, "x-acquired-count") | {"x-delivery-count": headers["x-acquired-count"]}
+    return without(headers, "x-acquired-count")
 
 
 @rule("Delivery counts")
-def delivery_limit(difference: Difference) -> bool:
-    returned = "basic.nack|basic.recover|ack_requeue_true"
-    return about_messages(difference) and mentions(difference.steps, "quorum", "delivery-limit", returned)
+def return_without_failure(difference: Difference) -> bool:
+    only_counts = differs_only_in(difference, "x-delivery-count", ".headers", ".properties")
+    has_effect = only_counts or mentions(difference.steps, "delivery-limit")
+    return about_messages(difference) and has_effect and mentions(difference.steps, "quorum", "ack_requeue_true")
 
 
-@rule("Delivery counts")
-def count_of_a_dead_letter(difference: Difference) -> bool:
-    only_counts = differs_only_in(difference, "redelivered", "x-delivery-count")
-    return only_counts and "x-death" in str(difference.rabbitmq) and mentions(difference.steps, "quorum")
+@rule("Conditional delete of a quorum queue")
+def conditional_delete(difference: Difference) -> bool:
+    return answered(difference, "400 .*flag set are not supported by quorum", "204")
+
+
+@rule("Internal errors")
+def rabbitmq_failed_to_convert(difference: Difference) -> bool:
+    closed = difference.aspect.startswith("channel") and difference.rabbitmq == [541]
+    return closed or answered(difference, "400 .*(internal-error|Processing error)", "200")
 
 
 @rule("Requeues when a connection ends")
@@ -124,6 +143,11 @@ def binding_id(binding: dict[str, Any]) -> dict[str, Any]:
     return binding | {"properties_key": unquote_plus(binding["properties_key"].partition("~")[0])}
 
 
+@mask("Exact bindings in exports")
+def exact_binding(binding: dict[str, Any]) -> dict[str, Any]:
+    return without(binding, "warren_arguments", "warren_routing_key")
+
+
 @mask("Fields in JSON")
 def void(members: dict[str, Any]) -> dict[str, Any]:
     return {name: None if value == "undefined" else value for name, value in members.items()}
@@ -143,11 +167,6 @@ def not_compared(difference: Difference) -> bool:
 @rule("Internal errors")
 def rabbitmq_crashed(difference: Difference) -> bool:
     return answered(difference, "(500|541|0) ", "[24]")
-
-
-@rule("Consumer count of a quorum queue")
-def getter_counts_as_consumer(difference: Difference) -> bool:
-    return differs_only_in(difference, "consumers") and mentions(difference.steps, "quorum", "basic.get|/get'")
 
 
 @rule("Conditional delete of a stream")
@@ -181,7 +200,7 @@ def implied_binding(difference: Difference) -> bool:
 
 @rule("Refused requests")
 def other_status(difference: Difference) -> bool:
-    return difference.steps[-1].method.isupper() and answered(difference, "40[014]", "40[014]")
+    return difference.steps[-1].method.isupper() and answered(difference, "40[0145]", "40[014]")
 
 
 @rule("Refused requests")
@@ -262,10 +281,10 @@ def null_parameter(difference: Difference) -> bool:
 
 @rule("Dead letters")
 def overtaken_copy(difference: Difference) -> bool:
-    """A message dies on arrival in one queue, and races its own copy to another."""
+    """The dead letters that a publish causes in one queue race its copy to another."""
     parts = [where for where, _, _ in unequal_parts("", difference.rabbitmq, difference.warren)]
     swapped = any(where.endswith((".x-death", ".headers")) for where in parts) and "x-death" in str(difference)
-    dies_at_once = r"'expiration': '0'|(message-ttl|max-length)': (\('.', )?0"
+    dies_at_once = r"'expiration': '0'|message-ttl': (\('.', )?0|max-length"
     return swapped and mentions(difference.steps, dies_at_once, "CC'|queue.bind")
 
 
@@ -291,3 +310,63 @@ def default_type_is_kept(difference: Difference) -> bool:
     types = [step.values["body"].get("default_queue_type") or None for step in updates]
     is_kept = "quorum" in types and types[-1] is None
     return is_kept and "quorum" in str(difference.warren)
+
+
+@rule("Pipelined methods")
+def overtaken_publish(difference: Difference) -> bool:
+    """In RabbitMQ a settlement can pass a publish to any queue, and other methods one to a quorum queue."""
+    sent = pipeline(difference.steps)
+    start = next((index for index, step in enumerate(sent) if step.method == "basic.publish" or "copy_to" in step.values), len(sent))
+    later = {step.method for step in sent[start:]} - {"basic.publish"}
+    can_pass = bool(later & set(SETTLEMENTS)) or bool(later) and mentions(difference.steps, "quorum")
+    return can_pass and (about_messages(difference) or differs_only_in(difference, ".messages"))
+
+
+@rule("Pipelined methods")
+def confirm_before_a_close(difference: Difference) -> bool:
+    return difference.aspect.startswith("confirm") and None in (difference.rabbitmq, difference.warren) and difference.channel_ended
+
+
+@rule("Transactions")
+def settled_after_the_publishes(difference: Difference) -> bool:
+    last = difference.steps[-1]
+    own = [step for step in difference.steps[:-1] if step.channel == last.channel]
+    transaction = list(itertools.takewhile(lambda step: not step.method.startswith("tx."), reversed(own)))
+    has_both = mentions(transaction, "basic.publish|copy_to", "|".join(SETTLEMENTS))
+    return last.method == "tx.commit" and has_both and about_messages(difference)
+
+
+@rule("Transactions")
+def commit_after_a_delete(difference: Difference) -> bool:
+    return difference.steps[-1].method == "tx.commit" and answered(difference, "506 .*not_found", "200")
+
+
+@rule("Turns of consumers")
+def other_consumer(difference: Difference) -> bool:
+    if not (difference.aspect.startswith("consumer") and difference.same_messages):
+        return False
+    return bodies(difference.rabbitmq) != bodies(difference.warren) and mentions(difference.steps, "quorum")
+
+
+@rule("Order of requeued messages")
+def requeued_together(difference: Difference) -> bool:
+    if not about_messages(difference):
+        return False
+    pairs = zip(messages(difference.rabbitmq), messages(difference.warren), strict=False)
+    swapped = [message for left, right in pairs if left["body"] != right["body"] for message in (left, right)]
+    were_returned = all(message["redelivered"] or "'rejected'" in str(message) for message in swapped)
+    return bool(swapped) and were_returned and (difference.channel_ended or mentions(difference.steps, "quorum|'multiple'"))
+
+
+@rule("Requeues into a full queue")
+def requeued_over_the_limit(difference: Difference) -> bool:
+    requeues = mentions(difference.steps[-6:], "'requeue': True|channel.close") and "'redelivered': True" in str(difference.warren)
+    has_other_messages = bodies(difference.rabbitmq) != bodies(difference.warren)
+    return requeues and has_other_messages and mentions(difference.steps, "max-length")
+
+
+@rule("Expired messages behind others")
+def zero_ttl(difference: Difference) -> bool:
+    has_other_messages = difference.aspect.startswith("depth") or bodies(difference.rabbitmq) != bodies(difference.warren)
+    has_other_reason = differs_only_in(difference, "x-death", "death-reason", "redelivered") and "expired" in str(difference.warren)
+    return (has_other_messages or has_other_reason) and mentions(difference.steps, r"'expiration': '0'|message-ttl': (\('.', )?0")

@@ -1,5 +1,6 @@
 """AMQP 0-9-1 methods and properties with explicitly typed fields, which client libraries choose for themselves."""
 
+import functools
 import io
 import struct
 from typing import Any
@@ -74,6 +75,7 @@ PROPERTIES = (
 )
 
 
+@functools.cache
 def layout(text: str) -> list[list[str]]:
     return [argument.split(":") for argument in text.split()]
 

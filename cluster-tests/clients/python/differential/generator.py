@@ -5,12 +5,13 @@ from collections.abc import Callable
 from typing import Any
 from urllib.parse import quote
 
-from .client import VHOST, Step
 from .codec import Field, Table
+from .step import VHOST, Step
 
 QUEUES = ["q0", "q1", "q2"]
 STREAM = "stream"
 EXCHANGES = ["e0", "e1"]
+USER = f"{VHOST}-user"
 ODD_NAMES = ["missing", "amq.mine", "a b/ü#%", "line\nbreak", "n" * 255]
 BUILT_IN = ["", "amq.direct", "amq.topic", "amq.fanout", "amq.match"]
 KEYS = ["a", "a.b", "a.b.c", "", "q0", "q1"]
@@ -111,6 +112,8 @@ def path(*segments: str) -> str:
 
 
 class Generator:
+    """One connection that uses every method and the HTTP API. The other families of programs build on its helpers."""
+
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
         self.pick = self.random.choice
@@ -167,8 +170,11 @@ class Generator:
             return ("t" if isinstance(value, bool) else "S", value)
         return (self.pick("bBsuIil" if 0 <= value < 128 else "Il"), value)
 
+    def fields(self, values: dict[str, Any]) -> Table:
+        return {name: self.field(value) for name, value in values.items()}
+
     def table(self, choices: dict[str, list[Any]], most: int) -> Table:
-        return {name: self.field(value) for name, value in self.some(choices, most).items()}
+        return self.fields(self.some(choices, most))
 
     def queue(self) -> str:
         return self.pick([*ODD_NAMES, ""] if self.odd() else [*QUEUES, *QUEUES, STREAM])
@@ -343,14 +349,14 @@ class Generator:
     def http_admin(self) -> Step:
         patterns = ["(", ""] if self.odd() else [".*", "^q", "^$"]
         segments, body = self.pick([
-            (["users", "u0"], {"password": "secret", "tags": self.pick(["", "monitoring, custom", ["policymaker"]])}),
-            (["users", "u0"], {"password_hash": "", "tags": []}),
-            (["permissions", VHOST, "u0"], {right: self.pick(patterns) for right in ALL_RIGHTS}),
-            (["topic-permissions", VHOST, "u0"], {"exchange": "amq.topic", "write": self.pick(patterns), "read": ".*"}),
-            (["user-limits", "u0", self.pick(["max-connections", "max-channels"])], {"value": self.pick([-1, 0, 10])}),
+            (["users", USER], {"password": "secret", "tags": self.pick(["", "monitoring, custom", ["policymaker"]])}),
+            (["users", USER], {"password_hash": "", "tags": []}),
+            (["permissions", VHOST, USER], {right: self.pick(patterns) for right in ALL_RIGHTS}),
+            (["topic-permissions", VHOST, USER], {"exchange": "amq.topic", "write": self.pick(patterns), "read": ".*"}),
+            (["user-limits", USER, self.pick(["max-connections", "max-channels"])], {"value": self.pick([-1, 0, 10])}),
             (["vhost-limits", VHOST, "max-queues"], {"value": self.pick([-1, 0, 3, 100])}),
             (["vhosts", VHOST], {"default_queue_type": self.pick(["classic", "quorum"])}),
-            (["global-parameters", "g0"], {"value": self.pick([1, "text", {"a": [1, None]}, []])}),
+            (["global-parameters", f"{VHOST}-parameter"], {"value": self.pick([1, "text", {"a": [1, None]}, []])}),
         ])  # fmt: skip
         verb = self.pick(["PUT", "PUT", "PUT", "GET"] + ["DELETE"] * (segments[0] != "vhosts"))
         if verb == "GET" and segments[0].endswith("limits"):

@@ -3,21 +3,24 @@
 import json
 import time
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from .allowed import MASKS, explain
-from .client import OBSERVER, VHOST, Client, Reply, Step
+from .client import OBSERVER, Client
 from .difference import Difference
-from .generator import ALL_RIGHTS, EXCHANGES, QUEUES, STREAM, path
+from .generator import ALL_RIGHTS, QUEUES, STREAM, path
+from .members import explain_members
+from .step import VHOST, Reply, Step
 
 OWN_RIGHTS = path("permissions", VHOST, "guest")
+DEATH_TIMES = ("time", "first-time", "last-time")
 # The members of HTTP resources that do not depend on time, node or sampling.
 STABLE = {
     "queues": ("name", "vhost", "type", "durable", "auto_delete", "exclusive", "arguments"),
     "exchanges": ("name", "vhost", "type", "durable", "auto_delete", "internal", "arguments"),
-    "vhosts": ("name", "default_queue_type"),
-    "users": ("name", "tags", "limits"),
+    "vhosts": ("name", "default_queue_type", "description", "tags"),
+    "users": ("name", "tags", "limits", "hashing_algorithm"),
     "definitions": ("queues", "exchanges", "bindings", "policies"),
 }
 
@@ -35,7 +38,7 @@ def scrubbed(value: Any) -> Any:
     if isinstance(value, dict):
         for _, mask in MASKS:
             value = mask(value)
-        return {key: scrubbed(inner) for key, inner in value.items() if not (key == "time" and "reason" in value)}
+        return {key: scrubbed(inner) for key, inner in value.items() if not (key in DEATH_TIMES and "reason" in value)}
     if isinstance(value, list | tuple):
         return type(value)(scrubbed(inner) for inner in value)
     return "amq.gen" if isinstance(value, str) and value.startswith("amq.gen-") else value
@@ -57,6 +60,12 @@ def comparable(step: Step, reply: Reply) -> Reply:
     return Reply(reply.code, value, reply.text)
 
 
+def delivered(state: dict[str, Any]) -> list[str]:
+    """The bodies that all consumers together got."""
+    events = [event for aspect, of_one in state.items() if aspect.startswith("consumer") for event in of_one]
+    return sorted(event["body"] for event in events if isinstance(event, dict))
+
+
 class Lockstep:
     def __init__(self, rabbitmq: Client, warren: Client) -> None:
         self.clients = (rabbitmq, warren)
@@ -73,17 +82,25 @@ class Lockstep:
         try:
             for count, step in enumerate(steps, 1):
                 self.steps_run += 1
+                if count < len(steps) and step.is_sent_with(steps[count]):
+                    for client in self.clients:
+                        client.run(step, pipelined=True)
+                    continue
+
                 replies = self._reimport(steps) if step.method == "reimport" else [client.run(step) for client in self.clients]
                 rabbitmq, warren = (comparable(step, reply) for reply in replies)
                 ended = ended or step.method == "connection.close" or rabbitmq.value == "connection"
-                if rabbitmq != warren:
-                    unexplained = self._judge(Difference(steps[:count], "reply", rabbitmq, warren, ended))
+                if rabbitmq != warren and not self._excuse([difference := Difference(steps[:count], "reply", rabbitmq, warren, ended)]):
+                    unexplained = self._judge(difference)
                     both_refused = min(rabbitmq.code, warren.code) >= 400 and rabbitmq.value == warren.value
                     if unexplained or not (both_refused or step.method == "GET"):
                         return unexplained
+
                 time.sleep(pace.pause)
-                if step.method != "GET" and (differing := self._await_agreement(pace.timeout)):
-                    return self._judge(Difference(steps[:count], *differing, ended))
+                is_read = step.method == "GET" or step.method.endswith(".receive")
+                if not is_read and (difference := self._await_agreement(steps[:count], ended, pace.timeout)):
+                    difference.channel_ended = step.method == "channel.close" or rabbitmq.value in ("channel", "connection")
+                    return self._judge(difference)
             return None
         finally:
             self._clean(steps)
@@ -95,24 +112,37 @@ class Lockstep:
         self.allowed[topic] += 1
         return None
 
-    def _await_agreement(self, timeout: float) -> tuple[str, Any, Any] | None:
+    def _excuse(self, differences: list[Difference]) -> bool:
+        """Whether only members differ that may, so that the program can go on."""
+        topics = [explain_members(difference) for difference in differences]
+        if not all(topics):
+            return False
+        self.allowed.update(set().union(*topics))
+        return True
+
+    def _await_agreement(self, steps: list[Step], ended: bool, timeout: float) -> Difference | None:
         """Deliveries, confirms and dead letters are asynchronous, so only a lasting difference counts."""
         deadline, delay = time.monotonic() + timeout, 0.002
+        named = {step.values.get("queue") or step.values.get("path", "").rpartition("/")[2] for step in steps}
+        queues = [queue for queue in QUEUES if queue in named]
         while True:
-            rabbitmq, warren = (self._state(client) for client in self.clients)
-            if rabbitmq == warren:
+            rabbitmq, warren = (self._state(client, queues) for client in self.clients)
+            aspects = sorted(key for key in rabbitmq | warren if rabbitmq.get(key) != warren.get(key))
+            differences = [Difference(steps, aspect, rabbitmq.get(aspect), warren.get(aspect), ended) for aspect in aspects]
+            if self._excuse(differences):
                 for client in self.clients:
                     client.events.clear()
                 return None
             if time.monotonic() > deadline:
-                aspect = min(key for key in rabbitmq | warren if rabbitmq.get(key) != warren.get(key))
-                return aspect, rabbitmq.get(aspect), warren.get(aspect)
+                first = next(difference for difference in differences if not explain_members(difference))
+                return replace(first, same_messages=delivered(rabbitmq) == delivered(warren))
             time.sleep(delay)
             delay *= 2
 
     @staticmethod
-    def _state(client: Client) -> dict[str, Any]:
-        depths = {f"depth {queue}": client.depth(queue) for queue in QUEUES}
+    def _state(client: Client, queues: list[str]) -> dict[str, Any]:
+        depths = {f"depth {queue}": client.depth(queue) for queue in queues}
+        client.catch_up(has_observed=bool(queues))
         return depths | scrubbed(client.events)
 
     def _reimport(self, steps: list[Step]) -> list[Reply]:
@@ -124,22 +154,23 @@ class Lockstep:
     def _clean(self, steps: list[Step]) -> None:
         """Deletes what the steps can have made, which is much faster than a new virtual host."""
         queues = {step.values["queue"] for step in steps if step.method == "queue.declare"} - {""}
-        exchanges = {step.values["exchange"] for step in steps if step.method == "exchange.declare"} | set(EXCHANGES)
+        exchanges = {step.values["exchange"] for step in steps if step.method == "exchange.declare"}
         paths = {step.values["path"] for step in steps if step.method == "PUT"}
         for client in self.clients:
             client.disconnect()
             if OWN_RIGHTS in paths:
                 client.request("PUT", OWN_RIGHTS, ALL_RIGHTS)
+            # A shovel would declare its queues again, so what was made over HTTP goes first.
+            for made in paths - {OWN_RIGHTS}:
+                if made == path("vhosts", VHOST):
+                    client.request("PUT", made, {"default_queue_type": "classic", "description": "", "tags": []})
+                else:
+                    # A declare drops line breaks from the name.
+                    client.request("DELETE", made.replace("%0A", ""))
             for queue in queues:
                 # The exclusive queues of the closed connection can outlast it for a moment.
                 while client.run(Step("queue.delete", {"queue": queue}, OBSERVER)).code == 405:
                     time.sleep(0.01)
             for exchange in exchanges:
                 client.run(Step("exchange.delete", {"exchange": exchange}, OBSERVER))
-            for made in paths - {OWN_RIGHTS}:
-                if made == path("vhosts", VHOST):
-                    client.request("PUT", made, {"default_queue_type": "classic"})
-                else:
-                    # A declare drops line breaks from the name.
-                    client.request("DELETE", made.replace("%0A", ""))
             client.events.clear()

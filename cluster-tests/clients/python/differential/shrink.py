@@ -4,8 +4,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Any
 
-from .client import Step
 from .difference import Difference
+from .step import Step
 
 # The members of a step that are tables of optional entries, or lead to them.
 TABLES = ("arguments", "properties", "headers", "definition", "body")

@@ -39,7 +39,7 @@ class Raw:
         if not command:
             raise EOFError
         headers = {}
-        while line := self.input.readline()[:-1].decode():
+        while line := self.input.readline()[:-1].decode(errors="surrogateescape"):
             headers.setdefault(*line.split(":", 1))
         body = self.input.read(int(headers.get("content-length", 0)))
         assert self.input.read(1) == b"\0"
