@@ -17,6 +17,7 @@ use crate::classic::{Entry, Packed, Rejections};
 use crate::consumer::{ConsumerId, ConsumerKey, ConsumerMeta};
 use crate::msg_ids::MsgIds;
 use crate::outbox::Receipts;
+use crate::withholding::Withholding;
 
 /// Messages that are still to be copied, at a few bytes each. Yields them by ascending id.
 #[derive(Debug, Default)]
@@ -183,6 +184,7 @@ pub(crate) struct MovedConsumer {
     pub meta: ConsumerMeta,
     pub role: ConsumerRole,
     pub flow: Flow,
+    pub withholding: Withholding,
     pub timeout_ms: Option<u64>,
     pub next_msg_id: u64,
     /// Message id, message, and when it was handed out.

@@ -63,6 +63,7 @@ mod service;
 mod session;
 mod sessions;
 mod wire;
+mod withholding;
 
 #[cfg(feature = "defects")]
 pub use defect::{Defect, break_rule};

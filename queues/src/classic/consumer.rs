@@ -6,6 +6,7 @@ use super::event::Assigned;
 use crate::checked_out::CheckedOut;
 use crate::consumer::ConsumerMeta;
 use crate::consumers::{ConsumerCommon, Schedulable};
+use crate::withholding::Withholding;
 
 /// Messages on their way to a consumer that has no prefetch limit or does not acknowledge, at most.
 pub const UNSENT_WINDOW: u32 = 2000;
@@ -68,10 +69,7 @@ pub(super) struct Consumer {
     pub cut_off: bool,
     /// Whether it waits behind a single active consumer.
     pub waiting: bool,
-    /// Whether its session has asked for no deliveries until it attaches again.
-    pub withheld: bool,
-    /// The serial number of the last such request, and the next message id at that time.
-    pub last_withholding: Option<(u64, u64)>,
+    pub withholding: Withholding,
     pub timeout: ConsumerTimeout,
     pub held: CheckedOut<Held>,
 }
@@ -80,7 +78,7 @@ impl Consumer {
     /// How many messages it may be given now.
     pub fn credit(&self) -> u32 {
         match (self.kind, self.lifecycle, self.window) {
-            _ if self.cut_off || self.waiting || self.withheld => 0,
+            _ if self.cut_off || self.waiting || self.withholding.is_in_force() => 0,
             (Kind::Dequeue, _, _) | (_, Lifecycle::Cancelled, _) => 0,
             (_, _, Window::Held(limit)) => limit.saturating_sub(u32::try_from(self.held.len()).unwrap_or(u32::MAX)),
             (_, _, Window::Unsent(unsent)) => UNSENT_WINDOW.saturating_sub(unsent),

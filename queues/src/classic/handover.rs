@@ -65,6 +65,7 @@ impl Machine {
         let mut consumer = Consumer {
             prefetch,
             meta: moved.meta,
+            withholding: moved.withholding,
             timeout: ConsumerTimeout { own_ms: moved.timeout_ms, default_ms: None },
             held: CheckedOut::restore(moved.next_msg_id, held.collect::<Result<_, _>>()?),
             ..new_consumer(&moved.id, moved.key, Kind::Subscription, window)
@@ -106,6 +107,7 @@ fn moved(consumer: &Consumer, config: &Config) -> MovedConsumer {
             Window::Unsent(unsent) => Flow::Unlimited { unsent },
             Window::Credit { credit, delivery_count } => Flow::Credit { credit, delivery_count },
         },
+        withholding: consumer.withholding,
         timeout_ms: consumer.timeout.own_ms.or(config.consumer_timeout_ms).or(consumer.timeout.default_ms),
         next_msg_id: consumer.held.next_id(),
         held: consumer.held.iter().map(|(msg_id, held)| (msg_id, held.entry, held.since_ms)).collect(),

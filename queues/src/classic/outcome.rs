@@ -37,17 +37,12 @@ impl Machine {
     /// that of the last one is a repeat: it changes nothing, since the client may have seen later deliveries by now.
     pub fn withhold(&mut self, key: ConsumerKey, from: u64, serial: u64, fx: &mut Events) -> Option<u64> {
         let consumer = self.consumers.get_mut(key)?;
-        if let Some((last, next_msg_id)) = consumer.last_withholding
-            && serial <= last
-        {
-            return Some(next_msg_id);
+        let next_msg_id = consumer.held.next_id();
+        if !consumer.withholding.begin(serial, next_msg_id) {
+            return Some(consumer.withholding.next_msg_id());
         }
 
-        let next_msg_id = consumer.held.next_id();
-        consumer.withheld = true;
-        consumer.last_withholding = Some((serial, next_msg_id));
         consumer.held.take_run(from, u64::MAX, |held| self.messages.put_back(held.entry));
-
         self.consumers.reschedule(key);
         self.forget_if_finished(key, fx);
         Some(next_msg_id)

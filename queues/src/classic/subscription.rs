@@ -10,6 +10,7 @@ use crate::checked_out::CheckedOut;
 use crate::consumer::{ConsumerId, ConsumerKey, ConsumerMeta, ConsumerRef};
 use crate::consumers::ConsumerCommon;
 use crate::effects::DeliverSlot;
+use crate::withholding::Withholding;
 
 impl Machine {
     /// Attaches a consumer, or attaches one again with other properties. Returns `Attached` or `ExclusiveUse`.
@@ -36,7 +37,7 @@ impl Machine {
                 consumer.kind = Kind::Subscription;
                 consumer.lifecycle = Lifecycle::Up;
                 consumer.cut_off = false;
-                consumer.withheld = false;
+                consumer.withholding.end();
                 consumer.prefetch = attach.prefetch;
                 consumer.exclusive = attach.exclusive;
                 consumer.meta = attach.meta.detached();
@@ -216,8 +217,7 @@ pub(super) fn new_consumer(id: &ConsumerId, key: ConsumerKey, kind: Kind, window
         lifecycle: Lifecycle::Up,
         cut_off: false,
         waiting: false,
-        withheld: false,
-        last_withholding: None,
+        withholding: Withholding::default(),
         timeout: ConsumerTimeout::default(),
         held: CheckedOut::default(),
     }

@@ -10,6 +10,7 @@ use crate::consumer::ConsumerMeta;
 use crate::consumers::{ConsumerCommon, Schedulable};
 use crate::defect::{Defect, broken};
 use crate::msg_ids::Run;
+use crate::withholding::Withholding;
 
 /// Whether a consumer stands for a subscription or for one `basic.get`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,6 +56,8 @@ pub(super) struct Consumer {
     /// The deliveries that the session has not written out yet. It is set only for a consumer of a mirrored queue that
     /// has no prefetch limit.
     pub unsent: Option<u32>,
+    /// Only a mirrored queue withholds its consumers.
+    pub withholding: Withholding,
 }
 
 impl Consumer {
@@ -140,7 +143,7 @@ impl Schedulable for Consumer {
     fn can_receive(&self) -> bool {
         let up = self.lifecycle == Lifecycle::Up
             || (self.lifecycle == Lifecycle::Quiescing && broken(Defect::QuiescingServed));
-        up && !self.waiting && self.is_responsive() && self.credit() > 0
+        up && !self.waiting && !self.withholding.is_in_force() && self.is_responsive() && self.credit() > 0
     }
 }
 

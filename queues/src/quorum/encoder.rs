@@ -131,8 +131,8 @@ impl Encoder {
                 Ok(out.push(MV4, |bytes| put_pause(bytes, *epoch))?)
             }
             Operation::Mirroring(operation) => {
-                self.check_version(MV4, out)?;
-                Ok(out.push(MV4, |bytes| put_mirroring(bytes, operation))?)
+                self.check_version(operation.min_version(), out)?;
+                Ok(out.push(operation.min_version(), |bytes| put_mirroring(bytes, operation))?)
             }
             Operation::SetFeatures(features) => {
                 self.check_version(MV4, out)?;

@@ -79,6 +79,7 @@ impl Queue {
 
         let mut consumer = Consumer {
             meta: moved.meta,
+            withholding: moved.withholding,
             timeout_ms: moved.timeout_ms,
             held: CheckedOut::restore(moved.next_msg_id, held.collect::<Result<_, _>>()?),
             ..new_consumer(moved.key, &moved.id, Kind::Subscription, Mode::SimplePrefetch(0))
@@ -202,6 +203,7 @@ impl Queue {
                 (Mode::SimplePrefetch(_), Some(_)) => Flow::Unlimited { unsent: consumer.in_flight() },
                 (Mode::SimplePrefetch(prefetch), None) => Flow::Prefetch(prefetch),
             },
+            withholding: consumer.withholding,
             timeout_ms: consumer.timeout_ms,
             next_msg_id: consumer.held.next_id(),
             held: consumer

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use warren_proto::ids::{Reference, SessionRef};
+use warren_proto::ids::{MachineVersion, Reference, SessionRef};
 
 use super::command::{Attach, Enqueue, Mode};
 use super::config::{Config, DeadLetter, DeadLetterStrategy, Overflow};
@@ -11,7 +11,7 @@ use super::effects::{DeadReason, Effects};
 use super::handling::Handling;
 use super::messages::{Message, Pending, When};
 use super::state::{Meta, Queue};
-use super::version::MV5;
+use super::version::{MV4, MV5, MV6};
 use super::{Reply, codec};
 use crate::classic::{self, Rejections};
 use crate::consumer::ConsumerKey;
@@ -56,6 +56,16 @@ pub enum Mirroring {
     Import(Bytes),
     /// Forgets everything, since the result of [`Queue::to_classic`] takes over.
     Release,
+    /// Takes back the deliveries that a consumer's client has not seen. They return to their places unmarked, and the
+    /// consumer gets nothing until it attaches again. Returns `Ok` or `NotFound`. From version 6.
+    Withhold {
+        /// The consumer.
+        key: ConsumerKey,
+        /// The first id that the client has not seen.
+        from_msg_id: u64,
+        /// Counts from 1. An operation whose number is not above that of the last one is a repeat, and changes nothing.
+        serial: u64,
+    },
 }
 
 /// How a mirrored queue came by its messages. A change of it is the commit point of a conversion.
@@ -174,6 +184,7 @@ impl Queue {
             }
             Mirroring::Import(state) => self.import(meta, &state),
             Mirroring::Release => self.release(),
+            Mirroring::Withhold { key, from_msg_id, serial } => self.withhold(meta, key, from_msg_id, serial, fx),
         }
     }
 
@@ -286,12 +297,17 @@ const ATTACH_EXCLUSIVE: u8 = 1;
 const SENT: u8 = 2;
 const IMPORT: u8 = 3;
 const RELEASE: u8 = 4;
+const WITHHOLD: u8 = 5;
 
 const HAD_CONSUMER: u8 = 1;
 const WITH_PROMOTION: u8 = 2;
 const CONVERTED: u8 = 4;
 
 impl Mirroring {
+    pub(super) fn min_version(&self) -> MachineVersion {
+        if matches!(self, Mirroring::Withhold { .. }) { MV6 } else { MV4 }
+    }
+
     pub(super) fn encode(&self, out: &mut BytesMut) {
         match self {
             Mirroring::SetRules(rules) => {
@@ -312,6 +328,12 @@ impl Mirroring {
                 put_bytes(out, state);
             }
             Mirroring::Release => out.put_u8(RELEASE),
+            Mirroring::Withhold { key, from_msg_id, serial } => {
+                out.put_u8(WITHHOLD);
+                put_varint(out, key.0);
+                put_varint(out, *from_msg_id);
+                put_varint(out, *serial);
+            }
         }
     }
 
@@ -323,6 +345,9 @@ impl Mirroring {
             SENT => Mirroring::Sent { key: ConsumerKey(r.varint()?), count: r.u32("count")? },
             IMPORT => Mirroring::Import(bytes.slice(r.bytes()?)),
             RELEASE => Mirroring::Release,
+            WITHHOLD => {
+                Mirroring::Withhold { key: ConsumerKey(r.varint()?), from_msg_id: r.varint()?, serial: r.varint()? }
+            }
             _ => return Err(DecodeError::Value("operation of a mirrored queue")),
         };
         r.end().map(|()| operation)

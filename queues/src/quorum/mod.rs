@@ -48,6 +48,7 @@ mod state;
 mod subscription;
 mod time;
 mod version;
+mod withhold;
 
 pub use codec::{Decoder, stored_message};
 pub use command::{Attach, Attributes, Command, Enqueue, Mode, Modify, Request, Traits};
@@ -63,7 +64,7 @@ pub use moved::{MOVER_ARGUMENT, MovedMessages};
 pub use outbox::Stamped;
 pub use overview::{ConsumerInfo, ConsumerStatus, GateCounts, Overview};
 pub use state::{Meta, Queue};
-pub use version::{LATEST, MV1, MV2, MV3, MV4, MV5, SUPPORTED};
+pub use version::{LATEST, MV1, MV2, MV3, MV4, MV5, MV6, SUPPORTED};
 
 /// The reply to a command of a quorum queue.
 pub type Reply = crate::reply::Reply<Delivered>;

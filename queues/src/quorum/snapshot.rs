@@ -55,6 +55,7 @@ use crate::enqueuer::Enqueuer;
 use crate::purges::RecentPurges;
 use crate::sessions::{Session, Sessions};
 use crate::wire::{DecodeError, Reader, option, put_bytes, put_option, put_session, put_varint, put_zigzag};
+use crate::withholding::Withholding;
 
 const FORMAT: u8 = 2;
 const FORMAT_MV3: u8 = 3;
@@ -524,6 +525,7 @@ fn held<T>(
 const WAITING: u8 = 1;
 const DRAIN: u8 = 2;
 const WITH_UNSENT: u8 = 4;
+const WITH_WITHHOLDING: u8 = 8;
 
 fn put_consumer(out: &mut Vec<u8>, consumer: &Consumer) {
     put_varint(out, consumer.common.key.0);
@@ -542,8 +544,10 @@ fn put_consumer(out: &mut Vec<u8>, consumer: &Consumer) {
         Lifecycle::Quiescing => 2,
     });
     let flags = if consumer.waiting { WAITING } else { 0 } | if consumer.drain { DRAIN } else { 0 };
-    out.put_u8(flags | consumer.unsent.map_or(0, |_| WITH_UNSENT));
+    let withholding = Some(consumer.withholding).filter(|withholding| *withholding != Withholding::default());
+    out.put_u8(flags | consumer.unsent.map_or(0, |_| WITH_UNSENT) | withholding.map_or(0, |_| WITH_WITHHOLDING));
     consumer.unsent.into_iter().for_each(|unsent| put_varint(out, unsent.into()));
+    withholding.iter().for_each(|withholding| withholding.encode(out));
     put_option(out, consumer.suspected);
     put_option(out, consumer.timeout_ms);
 
@@ -582,10 +586,11 @@ fn consumer(r: &mut Reader<'_>, bytes: &Bytes) -> Result<Consumer, DecodeError> 
         _ => return Err(DecodeError::Value("consumer status")),
     };
     let flags = r.u8()?;
-    if flags & !(WAITING | DRAIN | WITH_UNSENT) != 0 {
+    if flags & !(WAITING | DRAIN | WITH_UNSENT | WITH_WITHHOLDING) != 0 {
         return Err(DecodeError::Value("consumer flags"));
     }
     let unsent = (flags & WITH_UNSENT != 0).then(|| r.u32("unsent messages")).transpose()?;
+    let withholding = (flags & WITH_WITHHOLDING != 0).then(|| Withholding::decode(r)).transpose()?.unwrap_or_default();
     let suspected = option(r)?;
     let timeout_ms = option(r)?;
 
@@ -616,5 +621,6 @@ fn consumer(r: &mut Reader<'_>, bytes: &Bytes) -> Result<Consumer, DecodeError> 
         delivery_count,
         drain: flags & DRAIN != 0,
         unsent,
+        withholding,
     })
 }

@@ -314,6 +314,7 @@ impl Queue {
                 queue.messages.set_features(meta, Features { pause, ..queue.features() });
                 Reply::Ok
             }),
+            Operation::Mirroring(operation) if meta.version < operation.min_version() => Reply::Unsupported,
             Operation::Mirroring(operation) => self.apply_mv4(meta, fx, |queue, fx| {
                 queue.messages.reclaimed(OTHER_BYTES);
                 queue.mirroring(meta, operation, fx)

@@ -13,6 +13,7 @@ use crate::checked_out::CheckedOut;
 use crate::consumer::{ConsumerId, ConsumerKey, ConsumerMeta, ConsumerRef};
 use crate::consumers::ConsumerCommon;
 use crate::effects::DeliverSlot;
+use crate::withholding::Withholding;
 
 impl Queue {
     pub(super) fn attach(&mut self, meta: &Meta, attach: &Attach, fx: &mut Effects) -> Reply {
@@ -63,6 +64,7 @@ impl Queue {
         consumer.kind = Kind::Subscription;
         consumer.granted = 0;
         consumer.drain = false;
+        consumer.withholding.end();
         if consumer.mode != attach.mode {
             consumer.delivery_count = attach.mode.initial_delivery_count();
             consumer.unsent = None;
@@ -203,5 +205,6 @@ pub(super) fn new_consumer(key: ConsumerKey, id: &ConsumerId, kind: Kind, mode: 
         delivery_count: mode.initial_delivery_count(),
         drain: false,
         unsent: None,
+        withholding: Withholding::default(),
     }
 }

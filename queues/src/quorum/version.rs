@@ -14,7 +14,9 @@ pub const MV3: MachineVersion = MachineVersion(3);
 pub const MV4: MachineVersion = MachineVersion(4);
 /// The fifth version.
 pub const MV5: MachineVersion = MachineVersion(5);
+/// The sixth version.
+pub const MV6: MachineVersion = MachineVersion(6);
 /// The version that a new group starts at if all its members support it.
-pub const LATEST: MachineVersion = MV5;
+pub const LATEST: MachineVersion = MV6;
 /// What this binary can apply.
-pub const SUPPORTED: RangeInclusive<MachineVersion> = MV1..=MV5;
+pub const SUPPORTED: RangeInclusive<MachineVersion> = MV1..=MV6;

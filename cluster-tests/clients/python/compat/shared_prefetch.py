@@ -1,8 +1,15 @@
 """A prefetch limit for a whole channel. The workers' node is not that of the queues."""
 
+import pytest
 from gates.clients import bodies, send
 from mqtt.case import becomes, equal
 from scenario import collect
+
+
+@pytest.fixture(autouse=True, params=["unmirrored", "mirrored"])
+def mirrors(case, request):
+    if request.param == "mirrored":
+        case.ctl("set_policy", "-p", case.vhost, "mirrors", ".*", '{"ha-mode": "all"}')
 
 
 def worker(case, *queues):

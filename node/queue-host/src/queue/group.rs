@@ -143,6 +143,8 @@ enum Awaits {
     ReplyWithoutRetry,
     /// The state of this consumer's credit.
     Credit(warren_queues::ConsumerKey),
+    /// The id from which on this withheld consumer's deliveries count again.
+    Withholding(warren_queues::ConsumerKey),
     /// The queue's stats, once it is renewed.
     Stats,
 }

@@ -155,8 +155,8 @@ pub enum QueueRequest {
         count: u32,
     },
     /// Take back deliveries that the client has not seen, without marking them, and assign none until the next attach.
-    /// Replies `Credited` with the next message id, or `NotFound`. Only unreplicated classic queues support it, and it
-    /// needs `warren_0.5.0`.
+    /// Replies `Credited` with the next message id, or `NotFound`. Only classic queues support it. It needs
+    /// `warren_0.5.0`, and in a mirrored queue machine version 6.
     Withhold {
         /// The consumer's key.
         key: Reference,
@@ -290,6 +290,15 @@ pub enum QueueReply {
         /// Its publishes are to be refused.
         reject: bool,
     },
+}
+
+impl QueueReply {
+    /// The reply to [`QueueRequest::Withhold`]. An unknown consumer has no next message id.
+    pub(crate) fn withheld(next_msg_id: Option<u64>) -> Self {
+        next_msg_id.map_or(QueueReply::NotFound, |next_msg_id| {
+            QueueReply::Credited(CreditState { next_msg_id, delivery_count: 0, credit: 0, available: 0, active: false })
+        })
+    }
 }
 
 /// A message on its way to a queue: the container's head and body.

@@ -33,7 +33,7 @@
 //! | 33 | SetFeatures; from version 4 | forwards, followers (2 bytes), pause epoch, deduplicates, [TTL, most keys] |
 //! | 40 | Delete; from version 4 | count, then each reference as its distance from the one before |
 //! | 41 | Pause; from version 4 | epoch |
-//! | 50 | Mirroring; from version 4 | 0 and the rules (present, [highest priority, dead-letters rejected publishes, auto-delete]); 1 and the fields of an exclusive Attach; 2, key and count sent; 3 and a state to import; or 4 to release |
+//! | 50 | Mirroring; from version 4 | 0 and the rules (present, [highest priority, dead-letters rejected publishes, auto-delete]); 1 and the fields of an exclusive Attach; 2, key and count sent; 3 and a state to import; 4 to release; or, from version 6, 5, key, first id and serial number to withhold |
 //! | 60 | Steps of the outbox; from version 5 | count, then each: 0, epoch, ids, count, targets; 1, target, numbers; 2, epoch, target, present, [successor]; or 3, lease, end |
 //! | 61 | Stamped enqueue; from version 5 | epoch, number, its distance from the floor, then a whole enqueue with or without handling, with its tag |
 //! | 62 | Close; from version 5 | virtual host, name |

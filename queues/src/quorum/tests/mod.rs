@@ -29,6 +29,7 @@ mod snapshots;
 mod standby;
 mod version_3;
 mod version_4;
+mod withholding;
 
 use bytes::Bytes;
 use warren_proto::batch::{Batch, BatchBuilder};

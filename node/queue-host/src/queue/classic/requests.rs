@@ -6,7 +6,7 @@ use bytes::Bytes;
 use warren_cluster::clock::now_ms;
 use warren_proto::ids::{Reference, SessionRef};
 use warren_queues::classic::{Attach, ConsumerTimeout, Response};
-use warren_queues::{ConsumerId, ConsumerKey, ConsumerMeta, CreditState, Origin};
+use warren_queues::{ConsumerId, ConsumerKey, ConsumerMeta, Origin};
 
 use super::queue::{ClassicQueue, Phase, State};
 use super::stats::{counts, stats};
@@ -47,16 +47,7 @@ impl ClassicQueue {
                 }
                 QueueItem::Command { correlation, request: QueueRequest::Withhold { key, from_msg_id, serial } } => {
                     let next = state.machine.withhold(ConsumerKey(key.0), from_msg_id, serial, &mut state.events);
-                    let reply = next.map_or(QueueReply::NotFound, |next_msg_id| {
-                        QueueReply::Credited(CreditState {
-                            next_msg_id,
-                            delivery_count: 0,
-                            credit: 0,
-                            available: 0,
-                            active: false,
-                        })
-                    });
-                    self.send(session, QueueEvent::Replied { correlation, reply });
+                    self.send(session, QueueEvent::Replied { correlation, reply: QueueReply::withheld(next) });
                 }
                 QueueItem::Command { correlation, request } => {
                     let response = execute(state, now_ms, session, request);

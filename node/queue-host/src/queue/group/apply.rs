@@ -136,6 +136,12 @@ impl QuorumMachine {
             );
         }
 
+        if let (Awaits::Withholding(key), Reply::Ok) = (awaited.awaits, &reply) {
+            let reply = QueueReply::withheld(self.queue.first_id_after_withholding(key));
+            let event = QueueEvent::Replied { correlation: awaited.correlation, reply };
+            return self.send_event(awaited.session, cx, event);
+        }
+
         let reply = match reply {
             Reply::Ok | Reply::Cancelled { .. } | Reply::Retried { .. } => QueueReply::Done,
             Reply::Registered { blocked, .. } => QueueReply::Registered { reject: blocked },

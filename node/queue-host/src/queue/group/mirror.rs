@@ -139,6 +139,9 @@ impl QuorumMachine {
                 Some(Operation::Mirroring(Mirroring::Sent { key: ConsumerKey(key.0), count: *count }))
             }
             _ if self.kind() != QueueKind::Classic => None,
+            &QueueRequest::Withhold { key, from_msg_id, serial } => {
+                Some(Operation::Mirroring(Mirroring::Withhold { key: ConsumerKey(key.0), from_msg_id, serial }))
+            }
             QueueRequest::Attach { exclusive: true, .. } | QueueRequest::Modify { .. } => {
                 match command(from, request.clone()) {
                     Command::Attach(attach) => Some(Operation::Mirroring(Mirroring::AttachExclusive(attach))),

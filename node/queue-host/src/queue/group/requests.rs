@@ -2,7 +2,7 @@
 
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{NodeId, SessionRef};
-use warren_queues::quorum::{Attach, Command, EncodeError, Encoder, MV3, Mode, Modify, Operation, TimerKey};
+use warren_queues::quorum::{Attach, Command, EncodeError, Encoder, MV3, Mirroring, Mode, Modify, Operation, TimerKey};
 use warren_queues::{ConsumerId, ConsumerKey, ConsumerMeta, ConsumerRef, Origin, SessionLoss};
 use warren_raft::machine::{GroupCx, Refusal};
 
@@ -55,8 +55,12 @@ impl QuorumMachine {
         out: &mut BatchBuilder,
         cx: &GroupCx<'_>,
     ) {
+        let awaits = match operation {
+            Operation::Mirroring(Mirroring::Withhold { key, .. }) => Awaits::Withholding(*key),
+            _ => Awaits::Reply,
+        };
         match Encoder::for_group(out.effective()).encode_operation(operation, out) {
-            Ok(position) => self.staged.push(Awaited { position, session, correlation, awaits: Awaits::Reply }),
+            Ok(position) => self.staged.push(Awaited { position, session, correlation, awaits }),
             Err(EncodeError::BatchFull) => {
                 self.send_event(session, cx, not_leader(None, vec![correlation], None, true))
             }

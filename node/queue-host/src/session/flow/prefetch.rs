@@ -4,7 +4,8 @@
 //! the [window](super::window) is full, the consumers are therefore *withheld*: their queues take back what the client
 //! has not seen, and serve other consumers. Once there is room, they attach again, in turn.
 //!
-//! A mirrored queue has no command for that. What it sends beyond the limit stays assigned until there is room.
+//! Until the cluster is upgraded, queues lack that command. What they send beyond the limit then stays assigned until
+//! there is room.
 
 use warren_cluster::feature_flags::Feature;
 use warren_env::time::Instant;
@@ -101,9 +102,7 @@ impl Session {
     pub(in crate::session) fn withhold(&mut self, number: u32) -> bool {
         let consumer = &mut self.consumers[number as usize];
         let Some(stream) = self.streams.get_mut(&consumer.group) else { return false };
-        let target = stream.target();
-        let is_supported =
-            target.kind == QueueKind::Classic && !target.is_replicated() && self.router.flags.has_warren_0_5();
+        let is_supported = stream.target().kind == QueueKind::Classic && self.router.flags.has_warren_0_5();
         // An attach in progress may change the key.
         if !is_supported || !consumer.shares_window || consumer.is_withheld || consumer.attaching.is_some() {
             return false;
