@@ -78,18 +78,30 @@ impl Consumer {
         // The active consumer of a classic queue makes way for nobody.
         let priority =
             if candidates.is_some() && queue.kind == QueueKind::Quorum { world.pick(&[0, 0, 1, 2]) } else { 0 };
+        let may_share = mode == Mode::Consume && queue.kind == QueueKind::Classic && candidates.is_none();
+        let shares_window = may_share && !is_draining && world.one_in(3);
         note!(
-            "c{me} takes from {} at {} with {mode:?}, prefetch {prefetch}, priority {priority}",
+            "c{me} takes from {} at {} with {mode:?}, prefetch {prefetch}, shared {shares_window}, priority {priority}",
             queue.name,
             HOSTS[node]
         );
-        let subscription = Subscription::open(ledger, me, node, &queue.name);
-        subscription.set_mode(mode);
+
+        let subscribe = || Subscription::open(ledger, me, node, &queue.name);
+        let subscriptions = if shares_window {
+            vec![subscribe().sharing_window(), subscribe().sharing_window()]
+        } else {
+            vec![subscribe()]
+        };
+        subscriptions[0].set_mode(mode);
         let open = async {
             if queue.is_declared_by_clients {
                 queue.declare_at(node).await?;
             }
-            Receiver::open(node, &queue.name, mode, prefetch, priority).await
+            let mut receiver = Receiver::open(node, &queue.name, mode, prefetch, priority).await?;
+            if shares_window {
+                receiver.share_window(&queue.name, prefetch).await?;
+            }
+            Ok(receiver)
         };
         let mut receiver = world.expect("connecting a consumer", node, *needs, open).await?;
         candidates.iter().for_each(|candidates| candidates.subscribe(me, priority));
@@ -102,7 +114,7 @@ impl Consumer {
         while now() < leaves_at && (is_draining || world.is_publishing()) {
             while let Some((_, tag, delivery)) = held.pop_front_if(|(due, ..)| *due <= now()) {
                 let settlement = if world.one_in(15) { Settlement::Requeue } else { self.settlement };
-                subscription.settle(delivery, settlement);
+                subscriptions[0].settle(delivery, settlement);
                 receiver.settle(tag, settlement);
                 candidates.iter().for_each(|candidates| candidates.settle(me));
                 idle_since = now();
@@ -118,7 +130,7 @@ impl Consumer {
             };
             for delivery in deliveries {
                 let Some(id) = ledger.identify(&delivery.body) else { continue };
-                let entry = subscription.deliver(id, delivery.redelivered);
+                let entry = subscriptions[delivery.consumer].deliver(id, delivery.redelivered);
                 candidates.iter().for_each(|candidates| candidates.deliver(world, me, node));
                 held.push_back((now() + world.number(0..hold_ms), delivery.tag, entry));
             }

@@ -26,8 +26,13 @@ pub enum Settlement {
     Reject,
 }
 
+/// The tag of the consumer that [`Receiver::share_window`] adds.
+const SECOND_CONSUMER: &str = "second";
+
 pub struct Delivery {
     pub tag: u64,
+    /// Which of the connection's consumers got it, from 0.
+    pub consumer: usize,
     pub redelivered: bool,
     pub body: Bytes,
 }
@@ -68,6 +73,17 @@ impl Receiver {
         })
     }
 
+    /// Adds a second consumer, and limits both together. The queue may then assign them twice what they can take.
+    pub async fn share_window(&mut self, queue: &str, limit: u16) -> Attempt {
+        let Receiver::Consume(client) = self else { return Err("only AMQP 0-9-1 has a global prefetch".into()) };
+
+        // The limit comes last, since it would refuse a consumer if the queue has become a quorum queue.
+        let consumer_tag = short(SECOND_CONSUMER);
+        client.call(BasicConsume { queue: short(queue), consumer_tag, ..Default::default() }).await?;
+        client.call(BasicQos { prefetch_count: limit, global: true, ..Default::default() }).await?;
+        Ok(())
+    }
+
     /// Writes, and waits up to `wait` for deliveries. A get is waited for, however long it takes.
     pub async fn exchange(&mut self, wait: Duration) -> Attempt<Vec<Delivery>> {
         let client = match self {
@@ -79,7 +95,7 @@ impl Receiver {
                     let sections = Sections::locate(message).unwrap_or_default();
                     let body = Bytes::copy_from_slice(Sections::data(sections.body).next().unwrap_or_default());
                     let redelivered = sections.header.first_acquirer != Some(true);
-                    deliveries.push(Delivery { tag: id.0.into(), redelivered, body });
+                    deliveries.push(Delivery { tag: id.0.into(), consumer: 0, redelivered, body });
                 };
                 client.exchange(wait, on_event).await?;
                 return Ok(deliveries);
@@ -91,7 +107,7 @@ impl Receiver {
                     let tag = acks.len() as u64;
                     let redelivered = frame.headers().flag("redelivered") == Some(true);
                     acks.push(frame.headers().get("ack").ok_or("a frame that is no message")?.to_vec());
-                    deliveries.push(Delivery { tag, redelivered, body: frame.body });
+                    deliveries.push(Delivery { tag, consumer: 0, redelivered, body: frame.body });
                 }
                 return Ok(deliveries);
             }
@@ -113,6 +129,7 @@ impl Receiver {
         let delivery = |event| match event {
             amqp091::Event::Delivery(content) => Ok(Delivery {
                 tag: content.method.delivery_tag,
+                consumer: usize::from(content.method.consumer_tag == short(SECOND_CONSUMER)),
                 redelivered: content.method.redelivered,
                 body: content.body,
             }),

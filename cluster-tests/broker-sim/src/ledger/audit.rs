@@ -104,7 +104,7 @@ impl History<'_> {
         }
     }
 
-    /// The mark of a restart or a failover is no reason to be late. Only a requeue or a new route is.
+    /// The mark of a restart or a failover is no reason to be late. Only a requeue, a full channel or a new route is.
     fn check_order<'a>(&self, message: &Message, delivery: &'a Delivery, newest: &mut Newest<'a>) {
         let id = delivery.message;
         let messages = &self.ledger.promises.messages;
@@ -120,7 +120,9 @@ impl History<'_> {
         }
 
         let previous = newest.insert((message.publisher, delivery.consumer, lane), delivery);
-        if let Some(previous) = previous.filter(|previous| previous.message > id) {
+        if let Some(previous) = previous.filter(|previous| previous.message > id)
+            && !self.may_be_withheld(message, delivery)
+        {
             violation!("{} came after #{} of the same publisher", self.describe(delivery), previous.message);
         }
     }

@@ -86,6 +86,16 @@ impl History<'_> {
         })
     }
 
+    /// Whether another consumer's full channel may have given the message back before this delivery.
+    pub fn may_be_withheld(&self, message: &Message, delivery: &Delivery) -> bool {
+        let stage = self.consumer(delivery).stage;
+        self.entries.consumers.iter().enumerate().any(|(index, other)| {
+            let was_there = other.opened_at <= delivery.at
+                && other.left_at.is_none_or(|left_at| self.health.completed_by(left_at) >= message.sent_at);
+            index != delivery.consumer && other.shares_window && other.stage == stage && was_there
+        })
+    }
+
     /// Whether the broker may have made a second copy on a message's way into a stage, by the time `by`.
     pub fn may_be_copied(&self, message: &Message, stage: usize, by: u64) -> bool {
         let stages = &self.ledger.promises.stages;

@@ -21,6 +21,8 @@ pub(super) struct Consumer {
     pub taken_over_at: Option<u64>,
     /// It sees every dead letter as marked, as `first-acquirer` of AMQP 1.0 has it.
     pub sees_deaths_as_marks: bool,
+    /// Its channel has a global prefetch limit, and gives back what it cannot take.
+    pub shares_window: bool,
 }
 
 #[derive(Debug)]
@@ -56,6 +58,7 @@ impl Subscription {
             lingers: false,
             taken_over_at: None,
             sees_deaths_as_marks: false,
+            shares_window: false,
         });
         Subscription { ledger: Rc::clone(ledger), consumer: consumers.len() - 1 }
     }
@@ -70,6 +73,11 @@ impl Subscription {
         let subscription = Subscription::open(ledger, id, node, &ledger.promises.stages[0].queue);
         ledger.entries.borrow_mut().consumers[subscription.consumer].lingers = true;
         subscription
+    }
+
+    pub fn sharing_window(self) -> Self {
+        self.ledger.entries.borrow_mut().consumers[self.consumer].shares_window = true;
+        self
     }
 
     pub fn set_mode(&self, mode: Mode) {
