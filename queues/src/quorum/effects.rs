@@ -125,7 +125,7 @@ impl Delivered {
 /// Names a timer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum TimerKey {
-    /// A message expires, or a delayed one gets ready.
+    /// A message expires, a delayed one gets ready, or the delivery rate allows the next delivery.
     ExpireMessages,
     /// A consumer has held a message for too long.
     ConsumerDeadlines,

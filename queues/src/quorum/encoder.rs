@@ -4,13 +4,14 @@ use warren_proto::batch::{BatchBuilder, MAX_COMMANDS, UnsupportedVersion};
 use warren_proto::ids::MachineVersion;
 
 use super::codec::{
-    MAX_ANNOTATIONS, PUT, Source, put_delete, put_enqueue, put_features, put_handling, put_mirroring, put_pause,
-    put_publish,
+    MAX_ANNOTATIONS, PUT, Source, put_cancel_scheduled, put_delete, put_enqueue, put_features, put_handling,
+    put_mirroring, put_options, put_pause, put_publish, put_schedule,
 };
 use super::command::{Attributes, Command, Request};
 use super::handling::{Handling, Operation};
+use super::options::{Scheduled, Via};
 use super::outbox::codec::{is_too_long, put_close, put_stamp, put_steps};
-use super::version::{MV1, MV2, MV4, MV5};
+use super::version::{MV1, MV2, MV4, MV5, MV6};
 use crate::enqueuer::Origin;
 use crate::msg_ids::MsgIds;
 use crate::outbox::Stamp;
@@ -138,7 +139,35 @@ impl Encoder {
                 self.check_version(MV4, out)?;
                 Ok(out.push(MV4, |bytes| put_features(bytes, features))?)
             }
+            Operation::SetOptions(options) => {
+                self.check_version(MV6, out)?;
+                Ok(out.push(MV6, |bytes| put_options(bytes, options))?)
+            }
+            Operation::Scheduled(publish) => self.encode_scheduled(publish, out),
+            Operation::CancelScheduled { id, call } => {
+                self.check_version(MV6, out)?;
+                Ok(out.push(MV6, |bytes| put_cancel_scheduled(bytes, id, *call))?)
+            }
         }
+    }
+
+    fn encode_scheduled(&self, publish: &Scheduled, out: &mut BatchBuilder) -> Result<u16, EncodeError> {
+        let Scheduled { schedule, via, enqueue, handling } = publish;
+        self.check_version(MV6, out)?;
+        let source = enqueue.origin.map_or(Source::Untracked, |origin| self.source(origin, out));
+
+        Ok(out.push(MV6, |bytes| {
+            put_schedule(bytes, *schedule);
+            match *via {
+                Via::Client => put_handling(bytes, handling),
+                Via::Outbox(stamp) => put_stamp(bytes, stamp, Some(handling)),
+                Via::Put(put) => {
+                    bytes.extend_from_slice(&[PUT, put as u8]);
+                    put_handling(bytes, handling);
+                }
+            }
+            put_enqueue(bytes, source, enqueue);
+        })?)
     }
 
     /// [`encode_handled`](Self::encode_handled) for a put. From version 5.

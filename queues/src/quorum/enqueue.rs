@@ -4,9 +4,11 @@ use warren_proto::ids::SessionRef;
 
 use super::Reply;
 use super::command::Enqueue;
-use super::effects::{Effect, Effects};
+use super::effects::{DeadReason, Effect, Effects};
 use super::handling::Handling;
-use super::messages::Pending;
+use super::messages::{Message, Pending, When};
+use super::options::{Schedule, Scheduled, Via};
+use super::outbox::Stamped;
 use super::state::{Meta, Queue};
 use crate::enqueuer::{Admission, Enqueuer, Origin};
 
@@ -30,6 +32,7 @@ impl Queue {
         meta: &Meta,
         enqueue: &Enqueue,
         handling: Option<&Handling>,
+        schedule: Option<Schedule>,
         fx: &mut Effects,
     ) -> Reply {
         let size = enqueue.message.body_size();
@@ -39,6 +42,12 @@ impl Queue {
         };
         if let (None, Some(rules)) = (&refusal, self.classic_rules()) {
             return self.enqueue_by_rules(meta, rules, enqueue, handling, fx);
+        }
+        if refusal.is_none()
+            && (schedule.is_some() || self.refuses_each_publish())
+            && let Some(reply) = self.screen(meta, enqueue, handling, schedule, fx)
+        {
+            return reply;
         }
 
         match (refusal, handling) {
@@ -50,7 +59,7 @@ impl Queue {
                 let carried = enqueue.delivery_count;
                 let priority = enqueue.priority.filter(|_| !self.forwards());
                 let pending = Pending { not_before_ms, reference: meta.reference, size, carried, expiry, priority };
-                self.messages.enqueue_gated(meta, pending, handling);
+                self.messages.enqueue_gated(meta, pending, handling, schedule.and_then(Schedule::own_id));
                 Reply::Ok
             }
             (None, None) => {
@@ -64,6 +73,60 @@ impl Queue {
                 reply
             }
         }
+    }
+
+    pub(super) fn enqueue_scheduled(&mut self, meta: &Meta, publish: Scheduled, fx: &mut Effects) -> Reply {
+        let Scheduled { schedule, via, enqueue, handling } = publish;
+        match via {
+            Via::Client => self.enqueue(meta, &enqueue, Some(&handling), Some(schedule), fx),
+            Via::Put(put) => self.put(meta, enqueue, (handling, put), Some(schedule), fx),
+            Via::Outbox(stamp) => {
+                self.enqueue_stamped(meta, &Stamped { stamp, enqueue, handling: Some(handling) }, Some(schedule), fx)
+            }
+        }
+    }
+
+    /// Applies the schedule of a publish that is next in its sequence, and refuses the publish if the queue is full.
+    /// Returns `None` if it is to be enqueued, and otherwise its reply.
+    fn screen(
+        &mut self,
+        meta: &Meta,
+        enqueue: &Enqueue,
+        handling: Option<&Handling>,
+        schedule: Option<Schedule>,
+        fx: &mut Effects,
+    ) -> Option<Reply> {
+        let size = enqueue.message.body_size();
+        let is_duplicate = handling.and_then(|handling| handling.key).is_some_and(|key| self.knows_key(&key));
+        let has_room = match schedule {
+            Some(Schedule::Cancel(id)) => {
+                self.messages.cancel_scheduled(&id);
+                self.messages.refused(size);
+                return Some(Reply::Ok);
+            }
+            Some(Schedule::Invalid) => {
+                self.note_refusal(enqueue.origin);
+                self.messages.refused(size);
+                return Some(Reply::NotFound);
+            }
+            // A duplicate is about to be dropped. If it replaced its original, neither would be delivered.
+            _ if is_duplicate => true,
+            // A replacement takes the room of the message that it removes.
+            Some(Schedule::Replace(id)) => self.messages.cancel_scheduled(&id),
+            Some(Schedule::Keep(_)) | None => false,
+        };
+        if has_room || !self.refuses_each_publish() || !self.is_full_for(size) {
+            return None;
+        }
+
+        self.note_refusal(enqueue.origin);
+        if self.options().dead_letters_rejected {
+            let message = Message::fresh(meta.reference, size, enqueue.delivery_count, When::NEVER);
+            self.dead_letter(DeadReason::MaxLen, message, fx);
+        } else {
+            self.messages.refused(size);
+        }
+        Some(Reply::NotFound)
     }
 
     /// Checks a publish's sequence number. Returns `None` and advances the sequence if the publish is to be enqueued,

@@ -1,4 +1,4 @@
-//! The operations that versions 4 and 5 add to the log. They are separate from [`Command`], because users of this crate
+//! The operations that versions 4 to 6 add to the log. They are separate from [`Command`], because users of this crate
 //! match its variants and fields exhaustively.
 
 use bytes::BufMut;
@@ -39,6 +39,17 @@ pub enum Operation {
     Stamped(Box<super::Stamped>),
     /// The queue was deleted: drops all but its outbox. From version 5.
     Close(SourceName),
+    /// Replaces the queue's options. From version 6.
+    SetOptions(super::Options),
+    /// A publish that names a schedule id. Returns as it would without one. From version 6.
+    Scheduled(Box<super::Scheduled>),
+    /// Drops the delayed message with a schedule id, unless it is due. Returns `Purged` with 1 or 0. From version 6.
+    CancelScheduled {
+        /// The digest of the id.
+        id: Key,
+        /// Chosen at random by the caller. A repeat drops nothing, and gets the first reply.
+        call: u64,
+    },
 }
 
 /// The digest of a deduplication key.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use warren_proto::ids::{Reference, SessionRef};
 
 use super::consumer::{Kind, Lifecycle};
-use super::messages::{Gates, Message, When};
+use super::messages::{Gates, Message, Place, When};
 use super::state::Queue;
 use crate::consumer::ConsumerKey;
 use crate::consumers::Schedulable;
@@ -71,6 +71,7 @@ impl Queue {
         self.check_counters(&lanes)?;
         self.check_counts()?;
         self.check_gates()?;
+        self.check_options()?;
         same("consistent outbox", self.outbox.is_consistent(), true)?;
         self.check_consumers()?;
         self.check_single_active()?;
@@ -108,6 +109,32 @@ impl Queue {
         stale
             .or_else(|| gates.keys.references().find(has_left))
             .map_or(Ok(()), |stale| Err(Violation::StaleGate(stale)))
+    }
+
+    /// Each message of a fair group is where its group has it, and only a message that was never ready has an id.
+    fn check_options(&self) -> Result<(), Violation> {
+        let Some(gates) = self.messages.gates().filter(|gates| !gates.optional.is_unused()) else { return Ok(()) };
+        let state = &gates.optional;
+        same("consistent fair groups", state.fair.is_consistent(state.options.group_concurrency), true)?;
+        same("consistent schedule ids", state.ids.is_consistent(), true)?;
+
+        let scheduled = gates.scheduled.iter().map(|pending| pending.reference);
+        let delayed = sorted(scheduled.chain(self.messages.delayed().values().map(|m| m.reference)));
+        let offered = sorted(self.messages.lanes().admitted().map(|(.., m)| m.reference));
+        let held = sorted(self.held_by_consumers().map(|m| m.reference));
+        let is_elsewhere = |(reference, place): &(Reference, Place)| {
+            let expected = match place {
+                Place::Delayed => &delayed,
+                Place::Offered => &offered,
+                Place::Held => &held,
+            };
+            expected.binary_search(reference).is_err()
+        };
+        let misplaced = state.fair.members().filter(is_elsewhere).map(|(reference, _)| reference).min();
+
+        let pending = sorted(gates.never_ready().map(|pending| pending.reference));
+        let stale = misplaced.or_else(|| state.ids.references().find(|named| pending.binary_search(named).is_err()));
+        stale.map_or(Ok(()), |stale| Err(Violation::StaleGate(stale)))
     }
 
     /// The references of the dead letters that the queue keeps.
@@ -171,7 +198,7 @@ impl Queue {
         }
 
         let late = |due: Option<u64>, armed: Option<u64>| due.is_some_and(|due| armed.is_none_or(|armed| armed > due));
-        if late(self.messages.next_due(), self.armed_expiry) || late(self.next_deadline(), self.armed_deadline) {
+        if late(self.next_due(), self.armed_expiry) || late(self.next_deadline(), self.armed_deadline) {
             return Err(Violation::LateTimers { expiry: self.armed_expiry, deadline: self.armed_deadline });
         }
         Ok(())

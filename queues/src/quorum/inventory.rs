@@ -20,7 +20,8 @@ impl Queue {
         all.extend(self.messages.lanes().messages().map(|message| listed(&message, Standing::Ready, None)));
         all.extend(self.messages.delayed().iter().map(|((at, _), m)| listed(m, Standing::Delayed, Some(*at))));
         if let Some(gates) = self.messages.gates() {
-            gates.messages().for_each(|pending| all.push(gated(pending)));
+            all.extend(gates.optional.fair.messages().map(|message| listed(message, Standing::Ready, None)));
+            gates.never_ready().for_each(|pending| all.push(gated(pending)));
         }
 
         debug_assert_eq!((all.len() - self.outbox.retained().len()) as u64, self.message_count());

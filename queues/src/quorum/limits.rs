@@ -32,7 +32,18 @@ impl Queue {
 
     /// Whether overflow is handled by blocking publishers. A mirrored queue rejects individual publishes instead.
     pub(super) fn blocks_publishers(&self) -> bool {
-        self.config.overflow == Overflow::RejectPublish && self.classic_rules().is_none()
+        self.config.overflow == Overflow::RejectPublish
+            && self.classic_rules().is_none()
+            && !self.refuses_each_publish()
+    }
+
+    /// Whether the queue's options have it refuse individual publishes while it is full.
+    #[inline]
+    pub(super) fn refuses_each_publish(&self) -> bool {
+        self.messages.optional().is_some_and(|state| {
+            state.options.dead_letters_rejected
+                || (state.options.schedule_ids && self.config.overflow == Overflow::RejectPublish)
+        })
     }
 
     /// Whether the queue has fallen to the resume threshold of each of its limits.
@@ -50,6 +61,7 @@ impl Queue {
         self.config.overflow == Overflow::DropHead
             && self.messages.waiting() > 0
             && self.puts.allowance.is_exceeded(self.counted(), self.config.max_length, self.config.max_length_bytes)
+            && !self.refuses_each_publish()
     }
 
     /// Enforces the length limits: drops the excess messages, or tells publishers to stop and later to resume. Each

@@ -253,7 +253,7 @@ impl Queue {
                 Some(handling) => {
                     let pending =
                         Pending { not_before_ms: 0, reference: meta.reference, size, carried, expiry, priority };
-                    self.messages.enqueue_gated(meta, pending, &Handling { group: None, ..*handling });
+                    self.messages.enqueue_gated(meta, pending, &Handling { group: None, ..*handling }, None);
                 }
                 None => self.messages.enqueue(priority, meta.version, meta.reference, size, carried, expiry),
             }

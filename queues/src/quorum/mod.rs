@@ -10,6 +10,7 @@
 //! | [`MV3`] | [`PriorityMode::Fair`] gives the two lanes of version 1. A declare renews the queue's expiry, and expiring is a command after which the queue takes no consumers. A purge with an id is applied once. The dead-letter worker can change its prefetch. |
 //! | [`MV4`] | A publish may have a [`Handling`]: a time before which it is not ready, a deduplication key, a message group. [`Features`] switch on deduplication, and the forwarding of ready messages. [`ClassicRules`] make it a mirrored classic queue. Deliveries can be paused, and waiting messages deleted by their references. |
 //! | [`MV5`] | Dead letters of either strategy, and forwarded messages, wait in the [outbox](crate::outbox), which outlasts a change of the configuration and the queue's deletion. A [`Stamped`] publish is taken once. A mirrored classic queue deduplicates. A message can be [put](crate::Put). When it becomes a quorum queue, its backlog is served first, and earlier failures do not count for the delivery limit. A message expires while its group blocks it. The queue knows its [last move](Queue::last_move). The queue counts its [drops](crate::Drops). |
+//! | [`MV6`] | [`Options`] let groups take turns without an order, limit the rate of deliveries, and dead-letter the publishes that a full queue refuses. A publish with a [`Schedule`] replaces or cancels a delayed message. A mirrored queue can [withhold](Mirroring::Withhold) deliveries. |
 //!
 //! What a released version does is frozen: a fix that changes state is a new version.
 
@@ -29,6 +30,7 @@ mod handling;
 mod handover;
 mod invariants;
 mod inventory;
+mod largest_groups;
 mod leadership;
 mod limits;
 mod live;
@@ -36,6 +38,7 @@ mod messages;
 mod mirror;
 mod moved;
 mod operator;
+mod options;
 mod outbox;
 mod outcome;
 mod overview;
@@ -57,10 +60,12 @@ pub use effects::{CreditReply, DeadReason, Delivered, Effect, Effects, TimerKey}
 pub use encoder::{EncodeError, Encoder};
 pub use frozen::{FrozenQueue, SplitQueue};
 pub use handling::{Deduplication, Features, Handling, Key, Operation};
+pub use largest_groups::GroupSize;
 pub(crate) use messages::Keys;
 pub use messages::{Annotations, Block};
 pub use mirror::{ClassicRules, Custody, Mirroring};
 pub use moved::{MOVER_ARGUMENT, MovedMessages};
+pub use options::{DeliveryRate, Options, Schedule, Scheduled, Via};
 pub use outbox::Stamped;
 pub use overview::{ConsumerInfo, ConsumerStatus, GateCounts, Overview};
 pub use state::{Meta, Queue};

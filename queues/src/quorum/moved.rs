@@ -43,7 +43,7 @@ pub(super) struct Moved {
 
 impl Moved {
     fn new(messages: &Messages, message: Message, left_ms: u64) -> Self {
-        let group = messages.gates().and_then(|gates| gates.groups.of(message.reference));
+        let group = messages.gates().and_then(|gates| gates.group_of(message.reference));
         Moved { message, group, not_before_ms: None, left_ms }
     }
 

@@ -11,8 +11,8 @@ impl Queue {
     /// How many messages consumers could be given now.
     #[inline]
     pub(super) fn deliverable(&self) -> u64 {
-        let is_paused = self.messages.gates().is_some_and(|gates| gates.features.pause.is_paused());
-        if is_paused { 0 } else { self.messages.ready() }
+        let is_stopped = self.messages.gates().is_some_and(|gates| !gates.allows_delivery());
+        if is_stopped { 0 } else { self.messages.ready() }
     }
 
     /// How many messages wait, ready or not, and an id above those of all messages so far.

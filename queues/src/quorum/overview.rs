@@ -102,6 +102,7 @@ impl Queue {
         let forwarded = self.dlx.iter().take_while(|_| self.forwards()).map(|(_, message)| message.clone());
         let gates = || self.messages.gates().into_iter();
         let blocked = gates().flat_map(|gates| gates.groups.messages().map(|pending| gates.groups.message(pending)));
+        let blocked = blocked.chain(gates().flat_map(|gates| gates.optional.fair.messages().cloned()));
         let scheduled = gates().flat_map(|gates| &gates.scheduled).map(Pending::message);
         let waiting = forwarded.chain(blocked).chain(self.messages.delayed().values().cloned()).chain(scheduled);
         self.peek_released().chain(waiting.map(|message| super::consumer::unnumbered(&message)))
@@ -111,8 +112,8 @@ impl Queue {
     pub fn gate_counts(&self) -> GateCounts {
         self.messages.gates().map_or_else(GateCounts::default, |gates| GateCounts {
             scheduled: gates.scheduled.len() as u64,
-            groups: gates.groups.len(),
-            blocked: gates.groups.blocked,
+            groups: gates.groups.len() + gates.optional.fair.len(),
+            blocked: gates.blocked(),
             keys: gates.keys.len(),
             duplicates: gates.keys.duplicates,
             evictions: gates.keys.evictions,
@@ -156,7 +157,7 @@ impl Queue {
             dead,
             unacked: totals.held,
             bytes: self.messages.waiting_bytes() + totals.held_bytes,
-            bytes_ready: totals.ready_bytes + self.messages.gates().map_or(0, |gates| gates.groups.blocked_bytes),
+            bytes_ready: totals.ready_bytes + self.messages.gates().map_or(0, |gates| gates.blocked_bytes()),
             bytes_unacked: totals.held_bytes,
             bytes_dead,
             consumers: self.consumers.iter().filter(|c| c.counts()).count() as u64,

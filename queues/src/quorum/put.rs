@@ -8,6 +8,7 @@ use super::Reply;
 use super::command::Enqueue;
 use super::effects::Effects;
 use super::handling::{Handling, Key};
+use super::options::Schedule;
 use super::state::{Meta, Queue};
 use crate::classic::Rejections;
 use crate::enqueuer::Origin;
@@ -19,8 +20,8 @@ use crate::wire::{DecodeError, Reader, put_session, put_varint};
 #[derive(Debug, Default)]
 pub(super) struct Puts {
     pub allowance: Allowance,
-    /// The sequence numbers of refused puts, by session. A mirrored queue keeps them with its rejected publishes
-    /// instead, so that they outlast a handover.
+    /// The sequence numbers of refused puts and publishes, by session. A mirrored queue keeps them in its own
+    /// state instead, so that they outlast a handover.
     pub refusals: BTreeMap<SessionRef, Rejections>,
 }
 
@@ -54,16 +55,15 @@ impl Queue {
         &mut self,
         meta: &Meta,
         enqueue: Enqueue,
-        handling: Handling,
-        put: Put,
+        (handling, put): (Handling, Put),
+        schedule: Option<Schedule>,
         fx: &mut Effects,
     ) -> Reply {
         // A put is never dropped as a duplicate, so a known key is ignored. A new key is recorded as usual.
-        let is_new = |key: &Key| self.messages.gates().is_none_or(|gates| !gates.keys.contains(key));
-        let handling = Handling { key: handling.key.filter(is_new), ..handling };
+        let handling = Handling { key: handling.key.filter(|key| !self.knows_key(key)), ..handling };
         let handling = Some(&handling).filter(|handling| **handling != Handling::default());
         if put == Put::Overflowing {
-            return self.enqueue(meta, &enqueue, handling, fx);
+            return self.enqueue(meta, &enqueue, handling, schedule, fx);
         }
 
         if let Some(reply) = self.admit_put(&enqueue, put, fx) {
@@ -74,7 +74,7 @@ impl Queue {
         // The sequence number and the limits were checked above, so the message is enqueued with the limits lifted.
         let max_length = self.config.max_length.take();
         let max_length_bytes = self.config.max_length_bytes.take();
-        let reply = self.enqueue(meta, &Enqueue { origin: None, ..enqueue }, handling, fx);
+        let reply = self.enqueue(meta, &Enqueue { origin: None, ..enqueue }, handling, schedule, fx);
         self.config.max_length = max_length;
         self.config.max_length_bytes = max_length_bytes;
 
@@ -96,17 +96,26 @@ impl Queue {
             return None;
         }
 
-        if let Some(origin) = enqueue.origin {
+        self.note_refusal(enqueue.origin);
+        Some(Reply::NotFound)
+    }
+
+    pub(super) fn knows_key(&self, key: &Key) -> bool {
+        self.messages.gates().is_some_and(|gates| gates.keys.contains(key))
+    }
+
+    /// Remembers a refused put or publish for [`was_refused`](Self::was_refused).
+    pub(super) fn note_refusal(&mut self, origin: Option<Origin>) {
+        if let Some(origin) = origin {
             let refusals = match &mut self.mirror {
                 Some(mirror) => &mut mirror.rejections,
                 None => &mut self.puts.refusals,
             };
             refusals.entry(origin.session).or_default().add(origin.seq);
         }
-        Some(Reply::NotFound)
     }
 
-    fn is_full_for(&self, size: u32) -> bool {
+    pub(super) fn is_full_for(&self, size: u32) -> bool {
         // A queue that blocks publishers accepts the publish that crosses its limit. The source of the put may hold
         // such a message too, so it must fit here.
         if self.blocks_publishers() {

@@ -26,6 +26,9 @@
 //! Format 9 is that of a queue from which messages were moved: the last such command, followed by a whole state of a
 //! lower format.
 //!
+//! Format 20 is that of a queue that uses what machine version 6 added: its options, the last slot of its delivery rate,
+//! its fair groups and its schedule ids. It stands after the prefix of format 7, and before that of format 6.
+//!
 //! Format 5 is that of a queue that is or was mirrored: its rules, custody, base of consumer keys, exclusive consumer,
 //! whether it has had a consumer, and rejected publishes, followed by a whole state of another format. A message
 //! outside the lanes has its priority above the 32 bits of its size.
@@ -40,7 +43,9 @@ use super::config::PriorityMode;
 use super::consumer::{Consumer, Kind, Lifecycle};
 use super::dlx::{Dead, Dlx, Worker};
 use super::effects::DeadReason;
-use super::messages::{Annotations, Cursor, Encoded, Gates, Lanes, MAX_PRIORITY, Message, Messages, PackedFifo, When};
+use super::messages::{
+    Annotations, Cursor, Encoded, Gates, Lanes, MAX_PRIORITY, Message, Messages, OptionalState, PackedFifo, When,
+};
 use super::mirror::Mirror;
 use super::moved::Moves;
 use super::outbox::codec::SnapshotPrefix;
@@ -64,6 +69,7 @@ const FORMAT_MIRRORED: u8 = 5;
 const FORMAT_PUTS: u8 = 7;
 const FORMAT_DROPS: u8 = 8;
 const FORMAT_MOVES: u8 = 9;
+const FORMAT_OPTIONS: u8 = 20;
 
 /// Message ids stay below this, so that counting on from a decoded one cannot overflow.
 const MAX_MSG_ID: u64 = 1 << 62;
@@ -93,6 +99,10 @@ impl Queue {
         if !self.puts.is_empty() {
             out.put_u8(FORMAT_PUTS);
             self.puts.encode(&mut out);
+        }
+        if let Some(optional) = self.messages.optional().filter(|optional| !optional.is_unused()) {
+            out.put_u8(FORMAT_OPTIONS);
+            optional.encode(&mut out);
         }
         SnapshotPrefix::encode(self, &mut out);
 
@@ -184,6 +194,10 @@ impl Queue {
         let puts = match state.get(r.position()) {
             Some(&FORMAT_PUTS) => r.u8().and_then(|_| Puts::decode(&mut r))?,
             _ => Puts::default(),
+        };
+        let optional = match state.get(r.position()) {
+            Some(&FORMAT_OPTIONS) => Some(r.u8().and_then(|_| OptionalState::decode(&mut r, &bytes))?),
+            _ => None,
         };
         let SnapshotPrefix { outbox, receipts, closed } = SnapshotPrefix::decode(&mut r, state)?;
         let (mirror, format) = match r.u8()? {
@@ -277,6 +291,9 @@ impl Queue {
             messages.restore_gates(gates);
             admitted(&mut r, &bytes, &mut messages)?;
         }
+        if let Some(optional) = optional {
+            messages.restore_optional(optional);
+        }
         r.end()?;
 
         let mut queue = Queue {
@@ -303,7 +320,7 @@ impl Queue {
         };
 
         // Timers are not stored. They follow from the state, and the invariants expect them to be set.
-        queue.armed_expiry = queue.messages.next_due();
+        queue.armed_expiry = queue.next_due();
         queue.armed_deadline = queue.next_deadline();
         queue.check_invariants().map_err(|_| DecodeError::Value("state"))?;
         Ok(queue)
@@ -384,9 +401,8 @@ fn admitted(r: &mut Reader<'_>, bytes: &Bytes, messages: &mut Messages) -> Resul
         let lane = r.u8()?;
         position = position.wrapping_add_signed(r.zigzag()?);
         let message = message(r, bytes, &mut last)?;
-        if lane > MAX_PRIORITY
-            || message != Message::fresh(message.reference, message.size, message.carried(), message.expiry)
-        {
+        // In a fair queue, requeued messages are among them.
+        if lane > MAX_PRIORITY || message.deadline != When::NEVER || message.delivery_count > message.acquired_count {
             return Err(DecodeError::Value("admitted message"));
         }
         messages.admit(lane, Reference(position), message);

@@ -15,8 +15,9 @@ use super::handling::{Features, Operation};
 use super::messages::{Compare, Messages, ReturnRule};
 use super::mirror::Mirror;
 use super::moved::Moves;
+use super::options::Options;
 use super::put::Puts;
-use super::version::{MV1, MV2, MV3, MV4, MV5};
+use super::version::{MV1, MV2, MV3, MV4, MV5, MV6};
 use crate::consumer::ConsumerKey;
 use crate::consumers::Consumers;
 use crate::drops::Drops;
@@ -154,7 +155,7 @@ impl Queue {
                 self.messages.reclaimed(REGISTER_BYTES);
                 self.register(session, fx)
             }
-            Command::Enqueue(enqueue) => self.enqueue(meta, &enqueue, None, fx),
+            Command::Enqueue(enqueue) => self.enqueue(meta, &enqueue, None, None, fx),
             Command::Attach(attach) => {
                 self.messages.reclaimed(ATTACH_BYTES);
                 self.attach_by_rules(meta, &attach, false, fx)
@@ -278,17 +279,17 @@ impl Queue {
         match operation {
             Operation::Command(command) => self.apply(meta, command, fx),
             Operation::Enqueue(enqueue, handling) => {
-                self.apply_mv4(meta, fx, |queue, fx| queue.enqueue(meta, &enqueue, Some(&handling), fx))
+                self.apply_mv4(meta, fx, |queue, fx| queue.enqueue(meta, &enqueue, Some(&handling), None, fx))
             }
             Operation::Put(..) if meta.version < MV5 => Reply::Unsupported,
             Operation::Put(enqueue, handling, put) => {
-                self.apply_mv4(meta, fx, |queue, fx| queue.put(meta, enqueue, handling, put, fx))
+                self.apply_mv4(meta, fx, |queue, fx| queue.put(meta, enqueue, (handling, put), None, fx))
             }
             Operation::Outbox(_) | Operation::Stamped(_) | Operation::Close(_) if meta.version < MV5 => {
                 Reply::Unsupported
             }
             Operation::Stamped(publish) => {
-                self.apply_mv4(meta, fx, |queue, fx| queue.enqueue_stamped(meta, &publish, fx))
+                self.apply_mv4(meta, fx, |queue, fx| queue.enqueue_stamped(meta, &publish, None, fx))
             }
             Operation::Close(name) => self.apply_mv4(meta, fx, |queue, _| queue.close(name)),
             // At-least-once dead letters count for the limits, so publishers may go on now.
@@ -323,6 +324,23 @@ impl Queue {
                 queue.messages.reclaimed(OTHER_BYTES);
                 queue.messages.set_features(meta, features);
                 Reply::Ok
+            }),
+            Operation::SetOptions(_) | Operation::Scheduled(_) | Operation::CancelScheduled { .. }
+                if meta.version < MV6 =>
+            {
+                Reply::Unsupported
+            }
+            Operation::SetOptions(options) => self.apply_mv4(meta, fx, |queue, _| {
+                queue.messages.reclaimed(OTHER_BYTES);
+                queue.messages.set_options(meta, options);
+                Reply::Ok
+            }),
+            Operation::Scheduled(publish) => {
+                self.apply_mv4(meta, fx, |queue, fx| queue.enqueue_scheduled(meta, *publish, fx))
+            }
+            Operation::CancelScheduled { id, call } => self.apply_mv4(meta, fx, |queue, _| {
+                queue.messages.reclaimed(OTHER_BYTES);
+                Reply::Purged { count: queue.messages.cancel_scheduled_once(meta, &id, call).into() }
             }),
         }
     }
@@ -415,6 +433,12 @@ impl Queue {
         self.messages.gates().map(|gates| gates.features).unwrap_or_default()
     }
 
+    /// The options in force.
+    #[inline]
+    pub fn options(&self) -> Options {
+        self.messages.optional().map(|state| state.options).unwrap_or_default()
+    }
+
     /// How priorities order messages from version 2 on.
     pub fn priority_mode(&self) -> PriorityMode {
         self.messages.lanes().mode
@@ -446,7 +470,7 @@ impl Queue {
         self.messages.memory() as u64 + self.outbox.len() * Outbox::LETTER_BYTES
     }
 
-    /// The part of [`memory_bytes`](Self::memory_bytes) that delayed messages and message groups take.
+    /// The part of [`memory_bytes`](Self::memory_bytes) that delayed messages, their ids and message groups take.
     pub fn delay_and_group_memory_bytes(&self) -> u64 {
         self.messages.delay_and_group_memory() as u64
     }

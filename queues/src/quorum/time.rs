@@ -63,10 +63,26 @@ impl Queue {
         }
     }
 
+    /// When a message expires or gets ready, or the delivery rate allows a delivery for which a consumer waits.
+    pub(super) fn next_due(&self) -> Option<u64> {
+        match (self.messages.next_due(), self.throttled_until()) {
+            (Some(message_ms), Some(delivery_ms)) => Some(message_ms.min(delivery_ms)),
+            (message_ms, delivery_ms) => message_ms.or(delivery_ms),
+        }
+    }
+
+    /// When the next delivery is due, in ms, if a message and a consumer wait only for the delivery rate.
+    #[inline]
+    pub fn throttled_until(&self) -> Option<u64> {
+        let at_ms = self.messages.optional()?.next_delivery_at()?;
+        let has_demand = self.messages.ready() > 0 && !self.consumers.service().is_empty();
+        (has_demand && !self.features().pause.is_paused()).then_some(at_ms)
+    }
+
     /// Sets the timer of expiry, if it has to go off earlier than it is set to. One that goes off too early is set
     /// again.
     pub(super) fn arm_expiry(&mut self, fx: &mut Effects) {
-        let Some(due) = self.messages.next_due() else { return };
+        let Some(due) = self.next_due() else { return };
         if self.armed_expiry.is_none_or(|armed| due < armed) {
             self.armed_expiry = Some(due);
             fx.push(Effect::Timer { key: TimerKey::ExpireMessages, at_ms: Some(due) });

@@ -38,6 +38,9 @@
 //! | 61 | Stamped enqueue; from version 5 | epoch, number, its distance from the floor, then a whole enqueue with or without handling, with its tag |
 //! | 62 | Close; from version 5 | virtual host, name |
 //! | 70 | Put; from version 5 | how it meets the limits, then a whole enqueue with handling, with its tag |
+//! | 80 | SetOptions; from version 6 | flags (1 = rate, 2 = schedule ids, 4 = dead-letters rejected publishes), group concurrency, [messages, period] |
+//! | 81 | Scheduled; from version 6 | 0 = replace, 1 = keep, 2 = cancel or 3 = invalid; the id, 16 bytes; then a whole command 32, 61 or 70 |
+//! | 82 | CancelScheduled; from version 6 | the id, 16 bytes; the call, 8 bytes |
 //!
 //! An enqueue that *follows* has the session of the last one with an origin in the same log entry, and the next number:
 //! most publishes of an entry do, and this saves them some twenty bytes.
@@ -63,4 +66,7 @@ pub(super) use consumer::{
 pub(super) use enqueue::{Source, put_enqueue, put_publish};
 pub use read::{Decoder, stored_message};
 pub(super) use tags::PUT;
-pub(super) use write::{encode, put_delete, put_features, put_handling, put_mirroring, put_pause};
+pub(super) use write::{
+    encode, put_cancel_scheduled, put_delete, put_features, put_handling, put_mirroring, put_options, put_pause,
+    put_schedule,
+};

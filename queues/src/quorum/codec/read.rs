@@ -17,9 +17,10 @@ use crate::quorum::command::{Attributes, Command, Enqueue};
 use crate::quorum::effects::TimerKey;
 use crate::quorum::handling::{Features, Handling, Operation};
 use crate::quorum::mirror::Mirroring;
+use crate::quorum::options::{Options, Schedule, Scheduled, Via};
 use crate::quorum::outbox::Stamped;
 use crate::quorum::outbox::codec::{self as outbox, CLOSE, STAMPED, STEPS};
-use crate::quorum::version::{MV2, MV3, MV4, MV5};
+use crate::quorum::version::{MV2, MV3, MV4, MV5, MV6};
 use crate::selection::Selection;
 use crate::session::SessionLoss;
 use crate::wire::{DecodeError, Reader, option};
@@ -84,8 +85,37 @@ impl Decoder {
                 let features = Features::decode(&mut r)?;
                 r.end().map(|()| Operation::SetFeatures(features))
             }
+            Some(tag @ (SET_OPTIONS | SCHEDULED | CANCEL_SCHEDULED)) if self.version < MV6 => {
+                Err(DecodeError::NotInVersion { tag, version: self.version })
+            }
+            Some(SET_OPTIONS) => {
+                let mut r = Reader::new(&bytes[1..]);
+                let options = Options::decode(&mut r)?;
+                r.end().map(|()| Operation::SetOptions(options))
+            }
+            Some(SCHEDULED) => self.scheduled(&bytes).inspect_err(|_| self.last = None),
+            Some(CANCEL_SCHEDULED) => {
+                let mut r = Reader::new(&bytes[1..]);
+                let operation = Operation::CancelScheduled { id: r.array()?, call: r.u64_le()? };
+                r.end().map(|()| operation)
+            }
             _ => self.decode(bytes).map(Operation::Command),
         }
+    }
+
+    fn scheduled(&mut self, bytes: &Bytes) -> Result<Operation, DecodeError> {
+        const NO_PUBLISH: DecodeError = DecodeError::Value("command with a schedule");
+        let schedule = Schedule::decode(&mut Reader::new(&bytes[1..]))?;
+
+        let (via, enqueue, handling) = match self.decode_operation(behind_schedule(bytes).ok_or(NO_PUBLISH)?)? {
+            Operation::Enqueue(enqueue, handling) => (Via::Client, enqueue, handling),
+            Operation::Put(enqueue, handling, put) => (Via::Put(put), enqueue, handling),
+            Operation::Stamped(publish) => {
+                (Via::Outbox(publish.stamp), publish.enqueue, publish.handling.unwrap_or_default())
+            }
+            _ => return Err(NO_PUBLISH),
+        };
+        Ok(Operation::Scheduled(Box::new(Scheduled { schedule, via, enqueue, handling })))
     }
 
     fn put(&mut self, bytes: &Bytes) -> Result<Operation, DecodeError> {
@@ -141,6 +171,14 @@ impl Decoder {
         let Attributes { delivery_count, priority, ttl_ms } = attributes;
         Ok(Enqueue { origin, delivery_count, priority, ttl_ms, message })
     }
+}
+
+/// The publish that follows a command's schedule, if the command is of that kind.
+fn behind_schedule(command: &Bytes) -> Option<Bytes> {
+    let start = 1 + Schedule::BYTES;
+    let is_publish =
+        matches!((command.first(), command.get(start)), (Some(&SCHEDULED), Some(&(HANDLING | STAMPED | PUT))));
+    is_publish.then(|| command.slice(start..))
 }
 
 /// Reads what [`outbox::put_stamp`] wrote. `command` is what `r` reads.
@@ -217,6 +255,9 @@ fn decode(version: MachineVersion, bytes: Bytes) -> Result<Command, DecodeError>
 /// The message inside an encoded enqueue, sharing its buffer: how bodies are read back from the log. `None` if the
 /// command is another one.
 pub fn stored_message(command: &Bytes) -> Option<StoredMessage> {
+    if let Some(publish) = behind_schedule(command) {
+        return stored_message(&publish);
+    }
     if let [PUT, _, HANDLING, ..] = command[..] {
         return stored_message(&command.slice(2..));
     }

@@ -37,3 +37,6 @@ pub(super) const DELETE: u8 = 40;
 pub(super) const PAUSE: u8 = 41;
 pub(super) const MIRRORING: u8 = 50;
 pub(in crate::quorum) const PUT: u8 = 70;
+pub(super) const SET_OPTIONS: u8 = 80;
+pub(super) const SCHEDULED: u8 = 81;
+pub(super) const CANCEL_SCHEDULED: u8 = 82;

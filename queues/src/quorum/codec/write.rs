@@ -10,8 +10,9 @@ use super::tags::*;
 use crate::pause::PauseEpoch;
 use crate::quorum::command::Command;
 use crate::quorum::effects::TimerKey;
-use crate::quorum::handling::{Features, Handling};
+use crate::quorum::handling::{Features, Handling, Key};
 use crate::quorum::mirror::Mirroring;
+use crate::quorum::options::{Options, Schedule};
 use crate::quorum::version::MV2;
 use crate::selection::Selection;
 use crate::session::SessionLoss;
@@ -139,4 +140,21 @@ pub(in crate::quorum) fn put_mirroring(out: &mut BytesMut, operation: &Mirroring
 pub(in crate::quorum) fn put_features(out: &mut BytesMut, features: &Features) {
     out.put_u8(SET_FEATURES);
     features.encode(out);
+}
+
+pub(in crate::quorum) fn put_options(out: &mut BytesMut, options: &Options) {
+    out.put_u8(SET_OPTIONS);
+    options.encode(out);
+}
+
+/// Goes before a publish and its other prefixes, in the same command.
+pub(in crate::quorum) fn put_schedule(out: &mut BytesMut, schedule: Schedule) {
+    out.put_u8(SCHEDULED);
+    schedule.encode(out);
+}
+
+pub(in crate::quorum) fn put_cancel_scheduled(out: &mut BytesMut, id: &Key, call: u64) {
+    out.put_u8(CANCEL_SCHEDULED);
+    out.put_slice(id);
+    out.put_u64_le(call);
 }

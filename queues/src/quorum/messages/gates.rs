@@ -4,30 +4,34 @@ use std::collections::BTreeSet;
 
 use warren_proto::ids::Reference;
 
+use super::fair::{LineId, Place};
 use super::groups::Groups;
 use super::keys::Keys;
 use super::lazy_index::{Index, LazyIndex};
+use super::optional::OptionalState;
+use super::schedule_ids::Named;
 use super::{ENQUEUE_OVERHEAD, Message, Messages, Pending, When};
-use crate::quorum::handling::{Deduplication, Features, Handling};
+use crate::quorum::handling::{Deduplication, Features, Handling, Key};
 use crate::quorum::state::Meta;
 use crate::quorum::version::MV5;
 use crate::selection::{Page, Selection};
 use crate::wire::{DecodeError, Reader};
 
-/// The state of version 4. A queue has none until it uses one of the gates.
+/// The state of versions 4 and 6. A queue has none until it uses one of the gates.
 #[derive(Debug, Default)]
 pub(in crate::quorum) struct Gates {
     pub features: Features,
     pub keys: Keys,
     pub groups: Groups,
+    pub optional: OptionalState,
     /// Waiting only for their time.
     pub scheduled: BTreeSet<Pending>,
     pub scheduled_bytes: u64,
     /// The due time of each scheduled message, by reference. Snapshots do not store it.
     scheduled_index: LazyIndex<u64>,
     /// The time and reference of the command that is being applied. Snapshots do not store them.
-    now_ms: u64,
-    applying: Reference,
+    pub(super) now_ms: u64,
+    pub(super) applying: Reference,
     /// Whether that command's version is below 5, where a blocked message expires only once its turn has come.
     /// Snapshots do not store this, so it is false after a restore, which at worst sets one needless timer.
     keeps_expired: bool,
@@ -40,33 +44,59 @@ impl Gates {
     }
 
     /// The messages that are scheduled or blocked.
-    pub fn messages(&self) -> impl Iterator<Item = &Pending> {
+    pub fn messages(&self) -> impl Iterator<Item = Pending> + '_ {
+        let outline = |message: &Message| Pending { size: message.size, ..Pending::key(0, message.reference) };
+        self.never_ready().copied().chain(self.optional.fair.messages().map(outline))
+    }
+
+    /// The messages that are scheduled, or blocked in an ordered group.
+    pub fn never_ready(&self) -> impl Iterator<Item = &Pending> {
         self.scheduled.iter().chain(self.groups.messages())
     }
 
+    /// The number of messages that are blocked in groups of either kind.
+    pub fn blocked(&self) -> u64 {
+        self.groups.blocked + self.optional.fair.blocked()
+    }
+
+    pub fn blocked_bytes(&self) -> u64 {
+        self.groups.blocked_bytes + self.optional.fair.blocked_bytes()
+    }
+
+    /// The group of a head, or of any message in a fair group.
+    pub fn group_of(&self, reference: Reference) -> Option<u64> {
+        self.groups.of(reference).or_else(|| self.optional.fair.group_of(reference))
+    }
+
+    /// Whether neither a pause nor the delivery rate holds the next delivery back.
+    #[inline]
+    pub fn allows_delivery(&self) -> bool {
+        !self.features.pause.is_paused() && self.optional.allows_delivery(self.now_ms)
+    }
+
     pub fn len(&self) -> u64 {
-        self.scheduled.len() as u64 + self.groups.blocked
+        self.scheduled.len() as u64 + self.blocked()
     }
 
     pub fn bytes(&self) -> u64 {
-        self.scheduled_bytes + self.groups.blocked_bytes
+        self.scheduled_bytes + self.blocked_bytes()
     }
 
     pub fn memory(&self) -> usize {
         self.message_memory() + (self.keys.len() * Deduplication::KEY_BYTES) as usize
     }
 
-    /// The memory of the scheduled messages and of the groups, without the deduplication keys.
+    /// The memory of the scheduled messages, their ids and the groups, without the deduplication keys.
     pub fn message_memory(&self) -> usize {
         // The nodes of a tree are half empty where keys only ascend.
         let scheduled = self.scheduled.len() * 2 * size_of::<Pending>() + self.scheduled_index.memory();
-        scheduled + self.groups.memory()
+        scheduled + self.groups.memory() + self.optional.fair.memory() + self.optional.ids.memory()
     }
 
     pub fn next_due(&self) -> Option<u64> {
         let scheduled = self.scheduled.first().map(|first| first.not_before_ms);
         let expiry = self.groups.next_expiry().filter(|_| !self.keeps_expired);
-        [scheduled, expiry, self.keys.next_sweep()].into_iter().flatten().min()
+        [scheduled, expiry, self.optional.fair.next_expiry(), self.keys.next_sweep()].into_iter().flatten().min()
     }
 
     fn begin(&mut self, meta: &Meta) {
@@ -85,6 +115,13 @@ impl Gates {
         self.scheduled.pop_first().inspect(|first| self.unscheduled(first))
     }
 
+    /// Takes the message with this schedule id, unless it is due.
+    pub(super) fn take_named(&mut self, id: &Key) -> Option<Pending> {
+        let (reference, Named { due_ms, group, .. }) = self.optional.ids.waiting(id, self.now_ms)?;
+        let scheduled = self.scheduled.take(&Pending::key(due_ms, reference));
+        scheduled.inspect(|pending| self.unscheduled(pending)).or_else(|| self.groups.remove(group, reference))
+    }
+
     fn unscheduled(&mut self, pending: &Pending) {
         self.scheduled_bytes -= u64::from(pending.size);
         self.scheduled_index.remove(pending.reference);
@@ -100,16 +137,17 @@ impl Gates {
         let read = |reference, at: &u64| self.scheduled.get(&Pending::key(*at, reference)).map(Pending::message);
         self.scheduled_index().fill(page, read);
         self.groups.fill(page);
+        self.optional.fair.fill(page);
     }
 
     /// Removes those of the selected messages that are scheduled or blocked.
-    pub fn delete(&mut self, selection: &Selection) -> Vec<Pending> {
+    pub fn delete(&mut self, selection: &Selection) -> Vec<Message> {
         let mut deleted = self.groups.delete(selection);
         deleted.extend(selection.references().filter_map(|reference| {
             let at = *self.scheduled_index().get(reference)?;
             self.scheduled.take(&Pending::key(at, reference)).inspect(|pending| self.unscheduled(pending))
         }));
-        deleted
+        deleted.iter().map(Pending::message).chain(self.optional.fair.delete(selection)).collect()
     }
 
     /// Takes a message to make room for others: the one that is due first, or else a blocked one.
@@ -143,7 +181,7 @@ impl Messages {
         self.gates = Some(Box::new(gates));
     }
 
-    fn gates_or_insert(&mut self, meta: &Meta) -> &mut Gates {
+    pub(super) fn gates_or_insert(&mut self, meta: &Meta) -> &mut Gates {
         self.gates.get_or_insert_with(|| {
             let mut gates = Box::<Gates>::default();
             gates.begin(meta);
@@ -169,9 +207,12 @@ impl Messages {
         }
     }
 
-    /// Passes a new message through the gates: it is dropped as a duplicate, blocked, scheduled or made ready.
-    pub fn enqueue_gated(&mut self, meta: &Meta, pending: Pending, handling: &Handling) {
+    /// Passes a new message through the gates: it is dropped as a duplicate, blocked, scheduled or made ready. A delayed
+    /// one gets the schedule `id`, unless another message waits under that.
+    pub fn enqueue_gated(&mut self, meta: &Meta, pending: Pending, handling: &Handling, id: Option<Key>) {
         let Pending { reference, size, carried, expiry, priority, not_before_ms } = pending;
+        let is_delayed = not_before_ms > meta.ts_ms;
+        let lane = self.lanes.lane_of(priority);
         let gates = self.gates_or_insert(meta);
 
         if let Some((key, deduplication)) = handling.key.zip(gates.features.deduplication) {
@@ -182,12 +223,26 @@ impl Messages {
             gates.keys.evict_beyond(deduplication.max_keys);
         }
 
-        // A message behind an earlier one of its group waits until the earlier one has left.
-        if handling.group.is_some_and(|group| !gates.groups.join(group, pending)) {
-            return;
+        if let Some(id) = id.filter(|id| is_delayed && gates.optional.ids.waiting(id, meta.ts_ms).is_none()) {
+            let named = Named { id, due_ms: not_before_ms, group: handling.group.unwrap_or(0) };
+            gates.optional.ids.insert(reference, named);
         }
 
-        if not_before_ms > meta.ts_ms {
+        if let Some(group) = handling.group {
+            let line = LineId { group, lane };
+            if !gates.optional.options.is_fair() {
+                // A message behind an earlier one of its group waits until the earlier one has left.
+                if !gates.groups.join(group, pending) {
+                    return;
+                }
+            } else if is_delayed {
+                gates.optional.fair.add(reference, line, Place::Delayed);
+            } else {
+                return self.join_line(line, pending.message());
+            }
+        }
+
+        if is_delayed {
             gates.schedule(pending);
         } else {
             self.enqueue(priority, meta.version, reference, size, carried, expiry);
@@ -202,7 +257,10 @@ impl Messages {
 
         // Its time to live starts now: a late timer or an outage must not expire what nobody could have consumed.
         due.expiry = When::from(due.expiry.get().map(|at| at.saturating_add(meta.ts_ms - due.not_before_ms)));
-        self.admit(self.lanes.lane_of(due.priority), meta.reference, due.message());
+        gates.optional.ids.remove(due.reference);
+        if let Some(message) = self.rejoin_line(due.message()) {
+            self.admit(self.lanes.lane_of(due.priority), meta.reference, message);
+        }
         true
     }
 
@@ -210,7 +268,7 @@ impl Messages {
     #[inline]
     pub fn take_expired_blocked(&mut self) -> Option<Message> {
         let gates = self.gates.as_mut().filter(|gates| !gates.keeps_expired)?;
-        gates.groups.take_expired(gates.now_ms)
+        gates.groups.take_expired(gates.now_ms).or_else(|| gates.optional.fair.take_expired(gates.now_ms))
     }
 
     /// Puts a message at the end of a lane, as if the command at `position` had published it.
@@ -220,12 +278,16 @@ impl Messages {
         self.lanes.admit(lane, position, message);
     }
 
-    /// A message has left the queue, consumed or not: its key is free to expire, and its group goes on.
+    /// A message has left the queue, consumed or not: its key may expire, its id is free, and its group goes on.
     #[inline]
     pub fn depart(&mut self, reference: Reference) {
         let Some(gates) = &mut self.gates else { return };
         gates.keys.depart(reference, gates.now_ms);
-        self.advance_group(reference);
+        gates.optional.ids.remove(reference);
+        match gates.optional.fair.remove(reference) {
+            Some(line) => self.admit_offers(line.group),
+            None => self.advance_group(reference),
+        }
     }
 
     fn advance_group(&mut self, head: Reference) {
@@ -233,6 +295,9 @@ impl Messages {
         let Some(next) = gates.groups.depart(head) else { return };
         let position = gates.applying;
         let due = Some(next.not_before_ms).filter(|due| *due > gates.now_ms);
+        if due.is_none() {
+            gates.optional.ids.remove(next.reference);
+        }
 
         match gates.groups.requeued.remove(&next.reference) {
             Some(message) => self.push_returned_at(due, message),
@@ -246,7 +311,10 @@ impl Messages {
     /// Takes back a message that has left the queue: the caller holds it from here on.
     pub fn hold_again(&mut self, message: &Message, group: Option<u64>) {
         self.restore_held(message);
-        if let Some((gates, group)) = self.gates.as_mut().zip(group) {
+        let Some((gates, group)) = self.gates.as_mut().zip(group) else { return };
+        if gates.optional.options.is_fair() {
+            gates.optional.fair.add(message.reference, LineId { group, lane: self.lanes.lane_of(None) }, Place::Held);
+        } else {
             gates.groups.add_head(message.reference, group);
         }
     }
@@ -271,8 +339,10 @@ impl Messages {
 
     /// Hands out a group's next message: the holder of its head holds it from here on.
     pub fn take_follower(&mut self, group: u64) -> Option<Message> {
-        let gates = self.gates.as_mut()?;
+        let gates = self.gates.as_mut().filter(|gates| gates.allows_delivery())?;
         let message = gates.groups.take_follower(group, gates.now_ms)?.message();
+        gates.optional.ids.remove(message.reference);
+        gates.optional.count_delivery(gates.now_ms);
         self.restore_held(&message);
         Some(message)
     }
@@ -288,6 +358,8 @@ impl Messages {
         gates.scheduled_bytes = 0;
         gates.scheduled_index = LazyIndex::default();
         gates.groups.purge(|head| held.contains(head));
+        gates.optional.fair.purge();
+        gates.optional.ids.clear();
 
         let purged: Vec<Reference> = gates.keys.references().filter(|reference| !held.contains(reference)).collect();
         purged.into_iter().for_each(|reference| gates.keys.depart(reference, gates.now_ms));

@@ -4,7 +4,7 @@
 //! A consumer may be given *followers* together with a head. They count as heads while it holds them. Whichever of them
 //! it requeues is blocked again, so that no other consumer gets it while the first still works on the group.
 
-#![allow(clippy::disallowed_types, reason = "the map is never listed, and clients choose its keys, so it needs a seed")]
+#![allow(clippy::disallowed_types, reason = "clients choose the keys, so the map needs a seed; listings are sorted")]
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -201,7 +201,7 @@ impl Groups {
     }
 
     /// Removes a message from any place in its group's backlog.
-    fn remove(&mut self, id: u64, reference: Reference) -> Option<Pending> {
+    pub fn remove(&mut self, id: u64, reference: Reference) -> Option<Pending> {
         let backlog = &mut self.by_id.get_mut(&id)?.backlog;
         let pending = *backlog.find_ascending(reference)?;
         backlog.delete(reference);
@@ -237,6 +237,17 @@ impl Groups {
 
     pub fn messages(&self) -> impl Iterator<Item = &Pending> {
         self.iter().flat_map(|(.., backlog)| backlog.iter())
+    }
+
+    /// For each group with blocked messages, in no order: its id, and the number of all its messages.
+    pub fn sizes(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
+        let blocking = self.by_id.iter().filter(|(_, group)| group.backlog.len() > 0);
+        blocking.map(|(id, group)| (*id, (group.heads + group.backlog.len()) as u64))
+    }
+
+    /// A group's next blocked message.
+    pub fn first_blocked(&self, id: u64) -> Option<Message> {
+        self.by_id.get(&id)?.backlog.front().map(|pending| self.message(pending))
     }
 
     /// A blocked message with its counts.

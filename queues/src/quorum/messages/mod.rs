@@ -6,6 +6,7 @@
 mod ascending;
 mod block;
 mod classic_order;
+mod fair;
 mod fifo;
 mod gates;
 mod groups;
@@ -14,9 +15,12 @@ mod keys;
 mod lanes;
 mod lazy_index;
 mod message;
+mod optional;
 mod packed;
 mod pending;
+mod schedule_ids;
 mod selected;
+mod throttle;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -28,6 +32,7 @@ use crate::defect::{Defect, broken};
 pub use block::Block;
 pub(super) use block::Cursor;
 use block::RecordTotals;
+pub(super) use fair::Place;
 use fifo::IndexedFifo;
 pub(super) use gates::Gates;
 pub(crate) use keys::Keys;
@@ -35,6 +40,7 @@ pub(super) use lanes::{Lanes, MAX_PRIORITY};
 use lazy_index::LazyIndex;
 pub use message::Annotations;
 pub(super) use message::{Message, When};
+pub(super) use optional::OptionalState;
 pub(super) use packed::{Encoded, PackedFifo};
 pub(super) use pending::Pending;
 
@@ -227,6 +233,7 @@ impl Messages {
         let message = self.take_ready(version)?;
         self.totals.held_bytes += u64::from(message.size);
         self.totals.held += 1;
+        self.handed_out(message.reference);
         Some(message)
     }
 
@@ -240,8 +247,12 @@ impl Messages {
         Some(message)
     }
 
-    /// Takes the message that makes room for others out of the queue: the next one, or else one that is not ready.
+    /// Takes the message that makes room for others out of the queue: one of the longest fair group, or else the next
+    /// one, or else one that is not ready.
     pub fn take_dropped(&mut self, version: MachineVersion) -> Option<Message> {
+        if let Some(message) = self.gates.as_mut().and_then(|gates| gates.optional.fair.take_from_longest()) {
+            return Some(message);
+        }
         if broken(Defect::DropPassesReturns)
             && let Some(message) = self.lanes.take(version)
         {
@@ -343,6 +354,7 @@ impl Messages {
     fn push_returned_at(&mut self, ready_at: Option<u64>, message: Message) {
         match ready_at {
             Some(at) => {
+                self.leave_line_for_retry(message.reference);
                 self.totals.delayed_bytes += u64::from(message.size);
                 self.delayed_index.insert(message.reference, || at);
                 self.delayed.insert((at, message.reference), message);
@@ -351,8 +363,9 @@ impl Messages {
         }
     }
 
-    /// Puts a message behind the returned ones.
+    /// Puts a message behind the returned ones, or back into its fair group.
     pub fn push_returned(&mut self, message: Message) {
+        let Some(message) = self.rejoin_line(message) else { return };
         self.totals.ready_bytes += u64::from(message.size);
         self.expiring += u64::from(message.expiry != When::NEVER);
         if broken(Defect::ReturnToLane) {

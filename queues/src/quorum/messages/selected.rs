@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use warren_proto::ids::Reference;
 
 use super::lazy_index::Index;
-use super::{Message, Messages, Pending, ReturnRule};
+use super::{Message, Messages, ReturnRule};
 use crate::selection::{Page, Selection};
 
 impl Messages {
@@ -62,7 +62,7 @@ impl Messages {
             self.remove_delayed((at, reference))
         }));
         if let Some(gates) = &mut self.gates {
-            deleted.extend(gates.delete(selection).iter().map(Pending::message));
+            deleted.extend(gates.delete(selection));
         }
         deleted
     }

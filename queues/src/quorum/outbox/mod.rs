@@ -12,6 +12,7 @@ use super::consumer::unnumbered;
 use super::effects::{DeadReason, Delivered, Effects, push_dropped, push_kept};
 use super::handling::Handling;
 use super::messages::Message;
+use super::options::Schedule;
 use super::state::{Meta, Queue};
 use super::version::MV5;
 use crate::outbox::{Letter, Outbox, SourceName, Stamp, Step};
@@ -153,7 +154,13 @@ impl Queue {
         Reply::Ok
     }
 
-    pub(super) fn enqueue_stamped(&mut self, meta: &Meta, publish: &Stamped, fx: &mut Effects) -> Reply {
+    pub(super) fn enqueue_stamped(
+        &mut self,
+        meta: &Meta,
+        publish: &Stamped,
+        schedule: Option<Schedule>,
+        fx: &mut Effects,
+    ) -> Reply {
         let Stamped { stamp, enqueue, handling } = publish;
         if self.receipts.contains(*stamp) {
             // A repeat comes through the session of a new worker, whose sequence has to go on.
@@ -165,7 +172,7 @@ impl Queue {
         }
 
         let letters_before = self.outbox.next_id();
-        let reply = self.enqueue(meta, enqueue, handling.as_ref(), fx);
+        let reply = self.enqueue(meta, enqueue, handling.as_ref(), schedule, fx);
 
         // A full queue that dead-letters the message has taken it. If its source tried again, it would die again.
         let overflowed = self.outbox.next_id() > letters_before;

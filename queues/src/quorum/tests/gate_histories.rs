@@ -38,7 +38,7 @@ pub(super) fn operation(Op(b): &Op, m: &Member) -> Operation {
     })
 }
 
-fn queued(queue: &Queue) -> BTreeSet<Reference> {
+pub(super) fn queued(queue: &Queue) -> BTreeSet<Reference> {
     &queue.references().collect::<BTreeSet<_>>() - &queue.dead_references().collect()
 }
 
