@@ -17,6 +17,7 @@ const LATER_FIELDS: &[(&str, &str)] = &[
     ("Stats", "boot"),
     ("Stats", "drops"),
     ("Command", "withhold"),
+    ("Command", "cancel_scheduled"),
 ];
 
 /// The messages of [`LATER_FIELDS`], and all that contain one of them.

@@ -39,7 +39,7 @@ pub fn pass_package(cluster: &Cluster, claim: &Claim, nodes: &[usize], package: 
 #[test]
 fn messages_are_delayed_deduplicated_and_grouped_over_every_protocol() {
     let (cluster, claim) = start(3, "");
-    pass(&cluster, &claim, &[0, 1, 2], "delays,deduplication,groups,over_stomp,taskiq_worker");
+    pass(&cluster, &claim, &[0, 1, 2], "delays,deduplication,groups,options,over_stomp,taskiq_worker");
 }
 
 #[test]

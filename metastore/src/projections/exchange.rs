@@ -5,7 +5,7 @@ use std::sync::Arc;
 use warren_proto::amqp10::filter::Selector;
 use warren_proto::amqp091::TableRef;
 use warren_proto::ids::NodeId;
-use warren_proto::message::directives::{DEDUPLICATION_KEY, DELAY, exchange_delay_ms};
+use warren_proto::message::directives::{DEDUPLICATION_KEY, DELAY, SCHEDULE_CANCEL, exchange_delay_ms};
 
 use super::balancer::Balancer;
 use super::destinations::{Destination, Destinations};
@@ -28,6 +28,8 @@ pub struct ExchangeView {
     table: Table,
     /// Why it holds messages, and the name of its holding queue.
     holding: Option<Arc<(Hold, String)>>,
+    /// Whether cancellations go to that queue too.
+    has_schedule_ids: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -59,7 +61,8 @@ impl ExchangeView {
             },
         };
         let holding = record.hold().map(|hold| Arc::new((hold, hold.queue_name(&record.name))));
-        ExchangeView { alternate: alternate(&record, policies), record, table, holding }
+        let has_schedule_ids = record.has_schedule_ids();
+        ExchangeView { alternate: alternate(&record, policies), record, table, holding, has_schedule_ids }
     }
 
     /// The exchange.
@@ -81,6 +84,7 @@ impl ExchangeView {
     pub(super) fn holds(&self, headers: Option<&dyn HeaderLookup>) -> Option<&str> {
         let (hold, queue) = self.holding.as_deref()?;
         let is_held = match hold {
+            Hold::Delay if self.has_schedule_ids && headers?.has_header(SCHEDULE_CANCEL) => true,
             Hold::Delay => headers?.header(DELAY).and_then(exchange_delay_ms).is_some(),
             Hold::Deduplication => headers?.has_header(DEDUPLICATION_KEY),
         };

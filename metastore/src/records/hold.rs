@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use sha2::{Digest, Sha256};
-use warren_proto::table::TableRef;
+use warren_proto::table::{TableRef, ValueRef};
 
 use super::exchange::present;
 use super::{Exchange, ExchangeKind, Queue, QueueKind, Record, layout};
@@ -28,6 +28,8 @@ impl Hold {
     pub const ARGUMENT: &str = "x-holds-for";
     /// The argument of a delayed exchange that says how it routes.
     pub const DELAYED_TYPE: &str = "x-delayed-type";
+    /// The argument by which a delayed exchange or a quorum queue lets delayed messages be replaced and cancelled.
+    pub const SCHEDULE_IDS: &str = "x-schedule-ids";
 
     /// The type of the exchanges that hold messages for this reason.
     pub fn exchange_type(self) -> &'static str {
@@ -71,6 +73,12 @@ impl Exchange {
     /// Set if its type holds messages.
     pub fn hold(&self) -> Option<Hold> {
         Hold::of_type(self.kind.name())
+    }
+
+    /// Whether it is a delayed exchange that has opted in to schedule ids.
+    pub fn has_schedule_ids(&self) -> bool {
+        self.hold() == Some(Hold::Delay)
+            && matches!(TableRef::new(&self.arguments).get(Hold::SCHEDULE_IDS), Some(ValueRef::Bool(true)))
     }
 
     /// The type by which it matches bindings.

@@ -323,6 +323,13 @@ impl Broker {
         self.hosts.peek(queue, offset, count).await
     }
 
+    /// The sizes of up to `count` of a queue's largest message groups, each with a message that has the group's name.
+    /// The queue must run here.
+    #[warren_env::boxed]
+    pub async fn largest_groups(&self, queue: GroupId, count: usize) -> Vec<(u64, crate::queue::protocol::Body)> {
+        self.hosts.largest_groups(queue, count).await
+    }
+
     /// The message that each of the first `count` consumers with any has held the longest. The queue must run here.
     #[warren_env::boxed]
     pub async fn peek_held(&self, queue: GroupId, count: usize) -> Vec<(warren_queues::ConsumerKey, Delivery)> {

@@ -21,6 +21,23 @@ pub const DEDUPLICATION_KEY: &str = "x-deduplication-header";
 pub const CACHE_TTL: &str = "x-cache-ttl";
 /// The message group.
 pub const GROUP_ID: &str = "x-group-id";
+/// The id under which a delayed message can be replaced or cancelled.
+pub const SCHEDULE_ID: &str = "x-schedule-id";
+/// The id of a delayed message that this publish cancels.
+pub const SCHEDULE_CANCEL: &str = "x-schedule-cancel";
+
+/// The longest schedule id, and as much as is shown of a group's name.
+const MAX_ID_BYTES: usize = 255;
+
+/// A schedule id is empty or too long.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("a schedule id has 1 to {MAX_ID_BYTES} bytes")]
+pub struct InvalidScheduleId;
+
+/// The digest of a schedule id that is given as text. Queues store digests, so the function must not change.
+pub fn schedule_digest(id: &[u8]) -> Result<[u8; 16], InvalidScheduleId> {
+    Id::Field(ValueRef::LongStr(id)).schedule_digest().unwrap_or(Err(InvalidScheduleId))
+}
 
 /// A number of any type or in a string.
 fn number(value: ValueRef<'_>) -> Option<f64> {
@@ -50,6 +67,17 @@ enum Id<'a> {
 }
 
 impl Id<'_> {
+    /// `None` for a header without a value.
+    fn schedule_digest(self) -> Option<Result<[u8; 16], InvalidScheduleId>> {
+        match self {
+            Id::Field(ValueRef::Void) => None,
+            Id::Field(ValueRef::LongStr(id) | ValueRef::ByteArray(id)) if id.len() > MAX_ID_BYTES => {
+                Some(Err(InvalidScheduleId))
+            }
+            id => Some(id.digest(0).ok_or(InvalidScheduleId)),
+        }
+    }
+
     /// `None` for an empty value. Integers and UUIDs equal their text, which is all that some protocols can send.
     fn digest(self, salt: u64) -> Option<[u8; 16]> {
         let mut hash = Sha256::new_with_prefix(salt.to_le_bytes());
@@ -90,6 +118,9 @@ pub struct Directives<'a> {
     move_id: u64,
     key: Option<Id<'a>>,
     group: Option<Id<'a>>,
+    schedule_id: Option<Id<'a>>,
+    schedule_cancel: Option<Id<'a>>,
+    is_dead_letter: bool,
 }
 
 impl<'a> Directives<'a> {
@@ -114,7 +145,8 @@ impl<'a> Directives<'a> {
         } else if let Some(headers) = PropertiesRef::locate(content).ok().and_then(|properties| properties.headers()) {
             found.read_table(headers);
         }
-        found.deaths = found.deaths.filter(|_| head::flags(head) & DEAD_LETTERED != 0);
+        found.is_dead_letter = head::flags(head) & DEAD_LETTERED != 0;
+        found.deaths = found.deaths.filter(|_| found.is_dead_letter);
         found
     }
 
@@ -142,6 +174,8 @@ impl<'a> Directives<'a> {
         match name {
             DEDUPLICATION_KEY => self.key = self.key.or(Some(value)),
             GROUP_ID => self.group = self.group.or(Some(value)),
+            SCHEDULE_ID => self.schedule_id = self.schedule_id.or(Some(value)),
+            SCHEDULE_CANCEL => self.schedule_cancel = self.schedule_cancel.or(Some(value)),
             DELIVERY_TIME => self.delivery_time = self.delivery_time.or(field),
             DELIVERY_DELAY => self.delivery_delay = self.delivery_delay.or(field),
             DELAY => self.delay = self.delay.or(field),
@@ -187,6 +221,37 @@ impl<'a> Directives<'a> {
     /// The digest of its group's id. Two groups that collide only wait for each other.
     pub fn group(&self) -> Option<u64> {
         self.group?.digest(0)?.first_chunk().copied().map(u64::from_le_bytes)
+    }
+
+    /// Its group's id as text for people, cut to 255 bytes.
+    pub fn group_name(&self) -> Option<String> {
+        Some(match self.group? {
+            Id::Field(ValueRef::LongStr(bytes) | ValueRef::ByteArray(bytes)) => {
+                String::from_utf8_lossy(&bytes[..bytes.len().min(MAX_ID_BYTES)]).into_owned()
+            }
+            Id::Field(other) => other.as_int()?.to_string(),
+            Id::Uuid(id) => uuid::Uuid::from_bytes(id).to_string(),
+        })
+    }
+
+    /// Whether it names a time or a delay for a queue, even one that has passed.
+    pub fn has_queue_delay(&self) -> bool {
+        self.delivery_time.is_some() || self.delivery_delay.is_some()
+    }
+
+    /// The digest of its [`SCHEDULE_ID`].
+    pub fn schedule_id(&self) -> Option<Result<[u8; 16], InvalidScheduleId>> {
+        self.schedule_id?.schedule_digest()
+    }
+
+    /// The digest of its [`SCHEDULE_CANCEL`].
+    pub fn schedule_cancel(&self) -> Option<Result<[u8; 16], InvalidScheduleId>> {
+        self.schedule_cancel?.schedule_digest()
+    }
+
+    /// Whether the broker has dead-lettered it.
+    pub fn is_dead_letter(&self) -> bool {
+        self.is_dead_letter
     }
 }
 
@@ -250,6 +315,18 @@ mod tests {
         assert_eq!(key("billing", 1, 10), key("billing", 1, 20));
         assert_ne!(key("billing", 1, 10), key("billing", 2, 10));
         assert_ne!(key("billing", 1, 10), key("shipping", 1, 10));
+    }
+
+    #[test]
+    fn a_schedule_id_is_its_text_of_1_to_255_bytes() {
+        let id = |value: FieldValue| Directives::of(with(SCHEDULE_CANCEL, value).head()).unwrap().schedule_cancel();
+        assert_eq!(id(FieldValue::U8(7)), Some(Ok(0x695174de6da92bdafed34f7c866fabf3_u128.to_be_bytes())));
+        assert_eq!(id(FieldValue::Void), None);
+        for (length, is_valid) in [(0, false), (1, true), (255, true), (256, false)] {
+            let text = "a".repeat(length);
+            assert_eq!(schedule_digest(text.as_bytes()).is_ok(), is_valid);
+            assert_eq!(Some(schedule_digest(text.as_bytes())), id(FieldValue::text(text)));
+        }
     }
 
     #[test]

@@ -71,6 +71,9 @@ impl Replicas {
             config.single_active.then_some(Difference::SingleActiveConsumer),
             config.at_least_once().then_some(Difference::NewSetting("dead-letter-strategy")),
             config.delayed_retry.map(|_| Difference::NewSetting("delayed-retry-type")),
+            policy::quorum_options(&arguments, &policies)
+                .delivery_rate
+                .map(|_| Difference::NewSetting("delivery-rate")),
             Some("x-quorum-target-group-size").filter(has).map(Difference::NewSetting),
         ];
         let dropped = DROPPED.into_iter().filter(has).map(Difference::DroppedArgument);

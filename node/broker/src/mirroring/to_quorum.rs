@@ -119,6 +119,7 @@ impl Replicas {
         let new = policy::quorum_config(&arguments, &policies, &Config::default());
         let route = |config: &Config| config.dead_letter.clone().map(|to| (to.exchange, to.routing_key));
         let rejects_to_dlx = classic.overflow == Overflow::RejectPublishDlx;
+        let options = policy::quorum_options(&arguments, &policies);
         let deduplication =
             policy::classic_deduplication(&arguments, &before).filter(|_| self.router.flags.has_warren_0_4());
 
@@ -130,7 +131,7 @@ impl Replicas {
             (queue.name.starts_with("amq."), Property("server-named")),
             (classic.max_priority > 0, Argument("x-max-priority")),
             (rejects_to_dlx, Argument("the overflow reject-publish-dlx")),
-            (!rejects_to_dlx && old.overflow != new.overflow, Setting("overflow")),
+            (!rejects_to_dlx && (old.overflow != new.overflow || options.dead_letters_rejected), Setting("overflow")),
             (old.max_length != new.max_length, Setting("max-length")),
             (old.max_length_bytes != new.max_length_bytes, Setting("max-length-bytes")),
             (old.message_ttl_ms != new.message_ttl_ms, Setting("message-ttl")),

@@ -9,12 +9,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::metadata::now_ms;
-use warren_cluster::policy::{MAX_DEDUPLICATION_KEYS, locator};
+use warren_cluster::policy::{MAX_DEDUPLICATION_KEYS, MAX_OPTION, has_message_groups, locator};
 use warren_metastore::records::{Hold, QueueKind};
 use warren_proto::table::{FieldTable, FieldValue};
 use warren_queue_host::capabilities::Capabilities;
 use warren_queue_host::error::{BrokerError, Precondition};
-use warren_queues::quorum::{MV3, MV4, PriorityMode};
+use warren_queues::quorum::{MV3, MV4, MV6, PriorityMode};
 
 use super::zones;
 
@@ -66,6 +66,10 @@ const ARGUMENTS: &[(&str, Support, Support)] = {
         ("x-cache-ttl", No, Yes),
         ("x-message-groups", No, Yes),
         ("x-group-batch-size", No, Yes),
+        ("x-group-concurrency", No, Yes),
+        ("x-delivery-rate", No, Yes),
+        ("x-delivery-rate-period", No, Yes),
+        (Hold::SCHEDULE_IDS, No, Yes),
         (Hold::ARGUMENT, No, No),
         ("x-max-in-memory-length", No, Ignored),
         ("x-max-in-memory-bytes", No, Ignored),
@@ -181,10 +185,24 @@ pub(crate) fn check_flags(kind: QueueKind, arguments: &FieldTable, flags: &Featu
     if arguments.get(zones::ARGUMENT).is_some() && Capabilities::of(kind).replicated {
         flags.require_warren_0_3(&format!("arg '{}'", zones::ARGUMENT))?;
     }
+    if let Some(name) = first_option(arguments).filter(|_| kind == QueueKind::Quorum) {
+        flags.require_warren_0_5(&format!("arg '{name}'"))?;
+    }
 
     let mut flagged = arguments.iter().filter(|(name, _)| support(kind, name) == Some(Support::Flagged));
     Ok(flagged
         .try_for_each(|(name, _)| flags.require_warren_0_2(&format!("arg '{name}' of {} queues", kind.name())))?)
+}
+
+/// The first argument that asks for something that only machine version 6 does.
+fn first_option(arguments: &FieldTable) -> Option<&'static str> {
+    let options = warren_cluster::policy::quorum_options(arguments, &Default::default());
+    let asked = [
+        ("x-group-concurrency", options.is_fair()),
+        ("x-delivery-rate", options.delivery_rate.is_some()),
+        (Hold::SCHEDULE_IDS, options.schedule_ids),
+    ];
+    asked.into_iter().find_map(|(name, is_asked)| is_asked.then_some(name))
 }
 
 /// The longest time that a message or queue may be given, in ms: ten years.
@@ -247,15 +265,24 @@ fn check_value(name: &str, value: &FieldValue, arguments: &FieldTable, queue: Na
             "disabled" | "all" | "failed" | "returned" => Ok(()),
             _ => wrong("invalid_delayed_retry_type"),
         },
-        "x-single-active-consumer" | "x-message-deduplication" | "x-message-groups" => match value.as_bool() {
-            Some(_) => Ok(()),
-            None => Err(unacceptable(name, value, queue)),
-        },
+        "x-single-active-consumer" | "x-message-deduplication" | "x-message-groups" | Hold::SCHEDULE_IDS => {
+            match value.as_bool() {
+                Some(_) => Ok(()),
+                None => Err(unacceptable(name, value, queue)),
+            }
+        }
         "x-group-batch-size" => match value.as_int() {
-            _ if !warren_cluster::policy::has_message_groups(arguments) => wrong("it needs x-message-groups"),
+            _ if !has_message_groups(arguments) => wrong("it needs x-message-groups"),
+            _ if arguments.get("x-group-concurrency").and_then(FieldValue::as_int).is_some_and(|n| n != 1) => {
+                wrong("it needs an x-group-concurrency of 1")
+            }
             Some(1..=10_000) => Ok(()),
             _ => wrong("expected 1 to 10000"),
         },
+        "x-group-concurrency" if !has_message_groups(arguments) => wrong("it needs x-message-groups"),
+        "x-group-concurrency" => integer(name, value, queue, 0..=MAX_OPTION),
+        "x-delivery-rate-period" if arguments.get("x-delivery-rate").is_none() => wrong("it needs x-delivery-rate"),
+        "x-delivery-rate" | "x-delivery-rate-period" => integer(name, value, queue, 1..=MAX_OPTION),
         "x-queue-mode" => match value.as_str() {
             Some("lazy" | "default") => Ok(()),
             _ => wrong("unsupported queue mode"),
@@ -308,16 +335,9 @@ pub(crate) fn unusable(kind: QueueKind, arguments: &FieldTable, queue: Named<'_>
 
 /// What an operator should know about the arguments of a new queue, though they are accepted.
 pub(super) fn warn(kind: QueueKind, arguments: &FieldTable, queue: Named<'_>) {
-    let text = |name: &str| arguments.get(name).and_then(FieldValue::as_str);
     let Named { vhost, name } = queue;
     for reason in unusable(kind, arguments, queue) {
         tracing::warn!(queue = name, vhost, reason, "unusable queue argument");
-    }
-    if !Capabilities::of(kind).quorum_arguments {
-        return;
-    }
-    if text("x-overflow") == Some("reject-publish-dlx") {
-        tracing::warn!(queue = name, vhost, "quorum queues have no overflow reject-publish-dlx: drop-head is used");
     }
 }
 
@@ -334,6 +354,10 @@ fn size(arguments: &FieldTable, name: &str) -> Option<usize> {
 pub(crate) fn check_version(arguments: &FieldTable, machine_version: u16, queue: Named<'_>) -> Result<(), BrokerError> {
     if warren_cluster::policy::priority_mode(arguments) == Some(PriorityMode::Fair) && machine_version < MV3.0 {
         return Err(invalid("x-priority-mode", queue, "'fair' needs machine version 3 on all of the queue's nodes"));
+    }
+
+    if let Some(name) = first_option(arguments).filter(|_| machine_version < MV6.0) {
+        return Err(invalid(name, queue, "it needs machine version 6 on all of the queue's nodes"));
     }
 
     let is_old_quorum = machine_version < MV4.0 && matches!(queue_kind(arguments, queue), Ok(Some(QueueKind::Quorum)));
@@ -569,6 +593,35 @@ mod tests {
         );
         let both = key.with("x-dead-letter-exchange", FieldValue::text("d"));
         assert_eq!(check(QueueKind::Quorum, &both, QUEUE), Ok(()));
+    }
+
+    #[test]
+    fn the_options_of_quorum_queues_are_refused_with_a_reason() {
+        let none = FieldTable::new;
+        let groups = || none().with("x-message-groups", true);
+        for (table, reason) in [
+            (none().with("x-group-concurrency", 0_i64), "it needs x-message-groups"),
+            (groups().with("x-group-concurrency", -1_i64), "{value_negative,-1}"),
+            (groups().with("x-group-concurrency", 2_i64).with("x-group-batch-size", 1_i64), "x-group-concurrency of 1"),
+            (none().with("x-delivery-rate", 0_i64), "{value_zero,0}"),
+            (none().with("x-delivery-rate", "5"), "{unacceptable_type,longstr}"),
+            (none().with("x-delivery-rate-period", 5_i64), "it needs x-delivery-rate"),
+            (none().with("x-schedule-ids", "yes"), "{unacceptable_type,longstr}"),
+        ] {
+            assert!(error(QueueKind::Quorum, &table).ends_with(reason), "{table:?}");
+        }
+
+        for table in [
+            groups().with("x-group-concurrency", 0_i64),
+            none().with("x-delivery-rate", 5_i64).with("x-delivery-rate-period", 60_000_i64),
+            none().with("x-schedule-ids", true),
+        ] {
+            assert_eq!((check(QueueKind::Quorum, &table, QUEUE), check_version(&table, 6, QUEUE)), (Ok(()), Ok(())));
+            assert!(check_version(&table, 5, QUEUE).unwrap_err().to_string().contains("machine version 6"));
+            for kind in [QueueKind::Classic, QueueKind::Stream] {
+                assert!(error(kind, &table).contains("of queue type"));
+            }
+        }
     }
 
     #[test]

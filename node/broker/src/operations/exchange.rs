@@ -168,9 +168,18 @@ impl Topology {
 
 /// Checks that the exchange type exists and takes these arguments.
 pub fn check_type(kind: &ExchangeKind, arguments: &FieldTable) -> Result<(), BrokerError> {
-    if let Some(hold) = Hold::of_type(kind.name()) {
-        return super::holding::check_arguments(hold, arguments);
+    let hold = Hold::of_type(kind.name());
+    if hold != Some(Hold::Delay) && arguments.get(Hold::SCHEDULE_IDS).is_some() {
+        return Err(Precondition::ScheduleIdsWithoutDelay { kind: kind.name().to_owned() }.into());
     }
+    match hold {
+        Some(hold) => super::holding::check_arguments(hold, arguments),
+        None => check_routing_type(kind, arguments),
+    }
+}
+
+/// [`check_type`] for a type that holds no messages, or by which a delayed exchange routes.
+pub(super) fn check_routing_type(kind: &ExchangeKind, arguments: &FieldTable) -> Result<(), BrokerError> {
     let checked = match (kind, kind.balancing()) {
         _ if kind.is_recent_history() => match arguments.get(LENGTH_ARGUMENT) {
             Some(length) if length.as_int().is_none_or(|length| length < 1) => {
@@ -233,6 +242,7 @@ fn equivalent(existing: &Exchange, wanted: &Exchange) -> Result<(), BrokerError>
         ("durable", wanted.durable, existing.durable),
         ("auto_delete", wanted.auto_delete, existing.auto_delete),
         ("internal", wanted.internal, existing.internal),
+        (Hold::SCHEDULE_IDS, wanted.has_schedule_ids(), existing.has_schedule_ids()),
     ];
     for (field, received, current) in flags {
         if received != current {

@@ -4,9 +4,9 @@ use warren_cluster::policy::MAX_DEDUPLICATION_KEYS;
 use warren_metastore::records::{Exchange, ExchangeKind, Hold, Queue, QueueKind};
 use warren_proto::table::{FieldTable, FieldValue};
 use warren_queue_host::error::{BrokerError, Precondition, Refusal};
-use warren_queues::quorum::MV4;
+use warren_queues::quorum::{MV4, MV6};
 
-use super::exchange::check_type;
+use super::exchange::check_routing_type;
 use super::{QueueSpec, Topology, write_failed};
 use crate::access::{Permission, Principal, Resource, check_topics};
 use crate::node::QUEUE_TIMEOUT;
@@ -26,12 +26,16 @@ pub(super) fn check_arguments(hold: Hold, arguments: &FieldTable) -> Result<(), 
         Err(Precondition::InvalidExchangeArgument { argument, kind: hold.exchange_type(), expected }.into())
     };
     if hold == Hold::Delay {
+        if arguments.get(Hold::SCHEDULE_IDS).is_some_and(|value| !matches!(value, FieldValue::Bool(_))) {
+            return invalid(Hold::SCHEDULE_IDS, "a boolean");
+        }
+
         let kind = arguments.get(Hold::DELAYED_TYPE).and_then(FieldValue::as_str).map(ExchangeKind::from_name);
         let has_state = |kind: &ExchangeKind| {
             Hold::of_type(kind.name()).is_some() || kind.is_recent_history() || kind.is_federation_upstream()
         };
-        return match kind.filter(|kind| !has_state(kind) && check_type(kind, &FieldTable::new()).is_ok()) {
-            Some(kind) => check_type(&kind, arguments),
+        return match kind.filter(|kind| !has_state(kind) && check_routing_type(kind, &FieldTable::new()).is_ok()) {
+            Some(kind) => check_routing_type(&kind, arguments),
             None => invalid(Hold::DELAYED_TYPE, "an existing exchange type that only routes"),
         };
     }
@@ -54,6 +58,9 @@ fn queue_arguments(exchange: &Exchange, hold: Hold) -> FieldTable {
         .with("x-dead-letter-exchange", &*exchange.name)
         .with("x-dead-letter-strategy", "at-least-once")
         .with("x-overflow", "reject-publish");
+    if exchange.has_schedule_ids() {
+        arguments.push(Hold::SCHEDULE_IDS, true);
+    }
     if hold == Hold::Deduplication {
         let declared = FieldTable::decode_bare(&exchange.arguments).unwrap_or_default();
         arguments.push("x-message-deduplication", true);
@@ -70,6 +77,9 @@ impl Topology {
         let name = hold.queue_name(&exchange.name);
         let arguments = queue_arguments(exchange, hold);
         self.flags.require_warren_0_3(&format!("queue '{name}'"))?;
+        if exchange.has_schedule_ids() {
+            self.flags.require_warren_0_5(&format!("arg '{}'", Hold::SCHEDULE_IDS))?;
+        }
         self.check_queue_limit(&exchange.vhost, &name)?;
         if arguments.get(CACHE_SIZE).and_then(positive) > Some(MAX_DEDUPLICATION_KEYS as i64) {
             tracing::warn!(exchange = %exchange.name, vhost = %exchange.vhost, limit = MAX_DEDUPLICATION_KEYS, "x-cache-size is above its limit");
@@ -85,8 +95,9 @@ impl Topology {
             arguments,
         };
         let queue = self.new_queue(&exchange.vhost, &exchange.user, QueueKind::Quorum, &spec, None);
-        if queue.machine_version < MV4.0 {
-            return Err(Precondition::MachineVersion { queue: spec.name, needed: MV4.0 }.into());
+        let needed = if exchange.has_schedule_ids() { MV6.0 } else { MV4.0 };
+        if queue.machine_version < needed {
+            return Err(Precondition::MachineVersion { queue: spec.name, needed }.into());
         }
         Ok(queue)
     }

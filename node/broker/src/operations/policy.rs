@@ -7,12 +7,13 @@ use warren_cluster::events::Attributed;
 use warren_cluster::feature_flags::{Feature, FeatureDenied, FeatureFlags, FlagRequired};
 use warren_cluster::field_json;
 use warren_cluster::metadata::{Metadata, WriteError};
-use warren_cluster::policy::{Kind, problems, term};
+use warren_cluster::policy::{Kind, RATE_KEYS, dead_letters_rejected, problems, term};
 use warren_metastore::projections::ResourcePattern;
 use warren_metastore::records::{
     ApplyTo, Definition, GlobalParameter, OperatorPolicy, Parameter, Policy, Unknown, User, Vhost,
 };
 use warren_metastore::tree::{AbortCode, MetaError};
+use warren_queues::quorum::MV6;
 
 use super::rules::{ATTEMPTS, MAX_NAME};
 use super::{Actor, Denied, zones};
@@ -108,10 +109,11 @@ impl Parameters {
     #[warren_env::boxed]
     pub async fn set_policy(&self, actor: &Actor, kind: Kind, spec: PolicySpec) -> Result<(), SetError> {
         self.authorise_policy(actor, kind, &spec.vhost)?;
-        let policy = checked(kind, spec)?;
+        let policy = self.with_current_overflow(checked(kind, spec)?);
         self.must_exist(&policy.vhost)?;
         self.check_deprecated_keys(&policy).map_err(|why| SetError::Invalid(vec![why.to_string()]))?;
         self.check_flagged_keys(&policy).map_err(|why| SetError::Invalid(vec![why.to_string()]))?;
+        self.check_machine_versions(&policy)?;
         let disabled =
             |why| SetError::Invalid(vec![format!("the ha-* keys are not recognised policy settings: {why}")]);
         for note in self.check_mirroring(&policy.definition).map_err(disabled)? {
@@ -128,6 +130,24 @@ impl Parameters {
             %actor, ?kind, policy = %policy.name, %vhost, pattern = policy.pattern, apply_to = policy.apply_to.name(), "a policy was set"
         );
         Ok(())
+    }
+
+    /// Makes a policy that is set now apply its overflow `reject-publish-dlx` to all quorum queues, however old.
+    pub(crate) fn with_current_overflow(&self, policy: Policy) -> Policy {
+        let is_current = dead_letters_rejected(&policy.definition) && self.flags.has_warren_0_5();
+        if is_current { policy.rejecting_in_older_queues() } else { policy }
+    }
+
+    /// Refuses a delivery rate while a node's configuration keeps queues at a machine version that would ignore it.
+    fn check_machine_versions(&self, policy: &Policy) -> Result<(), SetError> {
+        let key = RATE_KEYS[0];
+        match self.metadata.nodes().iter().find(|node| (1..MV6.0).contains(&node.machine_version)) {
+            Some(node) if policy.definition.contains_key(key) => Err(SetError::Invalid(vec![format!(
+                "the policy key '{key}' needs machine version 6, which node {} does not offer",
+                node.name
+            )])),
+            _ => Ok(()),
+        }
     }
 
     /// Refuses a policy that uses a deprecated feature that is denied.
@@ -152,6 +172,9 @@ impl Parameters {
 
     /// Fails for keys that a node might ignore because it is not upgraded yet.
     pub(crate) fn check_flagged_keys(&self, policy: &Policy) -> Result<(), FlagRequired> {
+        if let Some(key) = RATE_KEYS.iter().find(|key| policy.definition.contains_key(**key)) {
+            self.flags.require_warren_0_5(&format!("the policy key '{key}'"))?;
+        }
         if let Some(key) =
             warren_cluster::policy::PLUGIN_CACHE_KEYS.iter().find(|key| policy.definition.contains_key(**key))
         {

@@ -92,7 +92,7 @@ pub(super) fn start_hosts(
         }),
         dead_letters: Arc::new(DeadLetters::new(Handle::current())),
         unused,
-        configuration: Box::new(move |group| configured.quorum_config(group)),
+        configuration: Box::new(move |group| configured.quorum_settings(group)),
         features: Box::new(move |group| {
             let mut features = featured.quorum_features(group)?;
             // A mirrored queue begins to deduplicate when other classic queues do.

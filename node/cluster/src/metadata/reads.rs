@@ -76,11 +76,14 @@ impl Metadata {
     /// A quorum queue's effective configuration, from its arguments and policies. `None` if the queue is gone, or if
     /// this node has not caught up and may know only old policies.
     pub fn quorum_config(&self, group: GroupId) -> Option<Config> {
-        let (queue, arguments, policies) = self.queue_settings(group)?;
-        if queue.kind == QueueKind::Classic {
-            return Some(Config::mirrored(&policy::classic_config(&arguments, &policies)));
-        }
-        Some(policy::quorum_config(&arguments, &policies, &self.shared.queue_defaults))
+        self.quorum_settings(group).map(|settings| settings.config)
+    }
+
+    /// [`quorum_config`](Self::quorum_config) together with the options of machine version 6.
+    pub fn quorum_settings(&self, group: GroupId) -> Option<policy::QuorumSettings> {
+        let queue = self.queue_of_group(group).filter(|_| self.shared.current.load(Ordering::Acquire))?;
+        let applied = self.queue_policies(&queue.vhost, &queue.name, queue.kind);
+        Some(policy::QuorumSettings::new(&queue, &applied, &self.shared.queue_defaults))
     }
 
     /// [`quorum_config`](Self::quorum_config) for the features of machine version 4.

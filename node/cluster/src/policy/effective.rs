@@ -39,7 +39,7 @@ impl<'a> Sources<'a> {
         argument.or(policy)
     }
 
-    fn policy_first(&self, key: &str) -> Option<&'a str> {
+    pub fn policy_first(&self, key: &str) -> Option<&'a str> {
         let (argument, policy) = self.texts(key);
         policy.or(argument)
     }
@@ -70,6 +70,7 @@ pub fn quorum_config(arguments: &FieldTable, policies: &Definition, default: &Co
         max_length_bytes: sources.least("max-length-bytes"),
         overflow: match sources.policy_first("overflow") {
             Some("reject-publish") => Overflow::RejectPublish,
+            // This includes `reject-publish-dlx`, which is one of the queue's options.
             _ => Overflow::DropHead,
         },
         message_ttl_ms: sources.least("message-ttl"),

@@ -8,6 +8,7 @@ use warren_metastore::records::Definition;
 
 use super::effective::locator;
 use super::features::MAX_DEDUPLICATION_KEYS;
+use super::options::{MAX_OPTION, RATE_KEYS};
 
 /// Whether a definition is that of a policy or of an operator policy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -90,6 +91,8 @@ const KEYS: &[Key] = {
         key_of("delayed-retry-min", From(1), "a valid delayed retry minimum", Some(Most)),
         key_of("delayed-retry-type", RETRIES, "a valid delayed retry type", Some(Operators)),
         key_of("delivery-limit", Integer, "a valid delivery limit", Some(DeliveryLimit)),
+        key_of("delivery-rate", Between(1, MAX_OPTION), "a valid delivery rate", Some(Least)),
+        key_of("delivery-rate-period", Between(1, MAX_OPTION), "a valid delivery rate period", Some(Most)),
         key_of("expires", From(1), "a valid queue expiry", Some(Least)),
         key_of("federation-upstream", Text, "a valid federation upstream name", None),
         key_of("federation-upstream-pattern", Values::Pattern, "a valid federation upstream pattern", None),
@@ -182,6 +185,9 @@ pub fn problems(kind: Kind, definition: &Value) -> Vec<String> {
     }
 
     problems.extend(crossed(definition));
+    if RATE_KEYS.map(|key| definition.contains_key(key)) == [false, true] {
+        problems.push("delivery-rate-period needs delivery-rate".to_owned());
+    }
     problems.extend(super::mirroring::problem(definition));
     if definition.keys().filter(|key| key.starts_with("federation-upstream")).count() > 1 {
         problems.push("only one of federation-upstream, -set and -pattern may be specified".to_owned());
@@ -237,6 +243,7 @@ mod tests {
             ("delayed-retry-min", json!(1), json!(1.5)),
             ("delayed-retry-type", json!("disabled"), json!("some")),
             ("delivery-limit", json!(-1), json!("none")),
+            ("delivery-rate", json!(1), json!(0)),
             ("expires", json!(1), json!(0)),
             ("federation-upstream", json!("east"), json!(1)),
             ("federation-upstream-pattern", json!("^e"), json!("(")),
@@ -269,6 +276,7 @@ mod tests {
         }
         // These are valid only together.
         for (key, right, wrong) in [
+            ("delivery-rate-period", json!(60_000), json!(0)),
             ("ha-mode", json!("exactly"), json!("some")),
             ("ha-params", json!(3), json!("three")),
             ("ha-promote-on-failure", json!("always"), json!("never")),
@@ -276,13 +284,13 @@ mod tests {
             ("ha-sync-batch-size", json!(1), json!(0)),
             ("ha-sync-mode", json!("manual"), json!("eager")),
         ] {
-            let mut definition = json!({"ha-mode": "exactly", "ha-params": 2});
+            let mut definition = json!({"ha-mode": "exactly", "ha-params": 2, "delivery-rate": 5});
             definition[key] = right;
             assert_eq!(problems(Kind::Policy, &definition), Vec::<String>::new(), "{key}");
             definition[key] = wrong;
             assert!(!problems(Kind::Policy, &definition).is_empty(), "{key}");
         }
-        assert_eq!(KEYS.len(), 44, "every key is in the lists above");
+        assert_eq!(KEYS.len(), 46, "every key is in the lists above");
     }
 
     #[test]
@@ -294,6 +302,7 @@ mod tests {
         );
         assert_eq!(told(json!({"message-ttl": "x"})), "<<\"x\">> is not a valid message TTL");
         assert_eq!(told(json!({"max-length": -1, "expires": 0})).lines().count(), 2);
+        assert_eq!(told(json!({"delivery-rate-period": 5})), "delivery-rate-period needs delivery-rate");
         assert_eq!(told(json!({})), "no policy provided");
         assert_eq!(told(json!([1, "a"])), "definition must be a dictionary: [1,<<\"a\">>]");
         assert!(told(json!({"delayed-retry-min": 10, "delayed-retry-max": 5})).contains("delayed-retry-max (5)"));

@@ -6,6 +6,7 @@ use warren_metastore::records::Definition;
 
 use super::keys::{Merge, key};
 use super::mirroring::Mirrors;
+use super::options::{RATE_KEYS, policy_rate};
 
 /// What the policy and the operator policy of a queue or exchange set together (`effective_policy_definition`).
 pub fn merged(applied: &Applied) -> Definition {
@@ -19,16 +20,26 @@ pub fn merged(applied: &Applied) -> Definition {
     }
 
     // `ha-mode` and `ha-params` only make sense as a pair. An operator policy can add replicas, but take none away.
-    let both = [applied.definition(), applied.operator_definition()].into_iter().flatten();
-    if let Some((_, larger)) =
-        both.filter_map(|one| Some((Mirrors::of(one)?.size(), one))).max_by_key(|(size, _)| *size)
-    {
-        for name in ["ha-mode", "ha-params"] {
-            definition.remove(name);
-            definition.extend(larger.get(name).map(|value| (name.to_owned(), value.clone())));
-        }
-    }
+    take_pair(&mut definition, applied, ["ha-mode", "ha-params"], |one| Some(Mirrors::of(one)?.size()));
+    take_pair(&mut definition, applied, RATE_KEYS, |one| Some(policy_rate(one)?.interval_ns()));
     definition
+}
+
+/// Gives two keys the values that they have in the policy of the higher `rank`.
+fn take_pair<R: Ord + Copy>(
+    definition: &mut Definition,
+    applied: &Applied,
+    pair: [&str; 2],
+    rank: impl Fn(&Definition) -> Option<R>,
+) {
+    let both = [applied.definition(), applied.operator_definition()].into_iter().flatten();
+    let Some((_, chosen)) = both.filter_map(|one| Some((rank(one)?, one))).max_by_key(|(rank, _)| *rank) else {
+        return;
+    };
+    for name in pair {
+        definition.remove(name);
+        definition.extend(chosen.get(name).map(|value| (name.to_owned(), value.clone())));
+    }
 }
 
 /// Chooses the value of a key that both policies set. Unless both are numbers, the operator's wins.

@@ -8,6 +8,7 @@ mod keys;
 mod leader_locator;
 mod merge;
 mod mirroring;
+mod options;
 mod priority_mode;
 mod protection;
 mod stream;
@@ -25,6 +26,9 @@ pub use keys::{Kind, problems};
 pub use leader_locator::LeaderLocator;
 pub use merge::merged;
 pub use mirroring::{Mirrors, has_mirroring_keys, mirroring_notes};
+pub use options::{
+    MAX_OPTION, QuorumSettings, RATE_KEYS, dead_letters_rejected, has_schedule_ids, predates_options, quorum_options,
+};
 pub use priority_mode::priority_mode;
 pub use protection::PROTECTION_KEY;
 pub use stream::{initial_cluster_size, stream_config};

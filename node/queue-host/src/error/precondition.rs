@@ -43,6 +43,8 @@ pub enum Precondition {
     UnknownExchangeType { kind: String },
     #[error("invalid arg '{argument}' for an exchange of type '{kind}': expected {expected}")]
     InvalidExchangeArgument { argument: &'static str, kind: &'static str, expected: &'static str },
+    #[error("invalid arg 'x-schedule-ids' for an exchange of type '{kind}': it needs the type 'x-delayed-message'")]
+    ScheduleIdsWithoutDelay { kind: String },
     #[error("queue '{queue}' needs machine version {needed} on all of its nodes")]
     MachineVersion { queue: String, needed: u16 },
     #[error("invalid argument {value}, 'x-recent-history-length' must be a positive integer")]

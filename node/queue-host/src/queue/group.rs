@@ -9,6 +9,7 @@ mod handling;
 mod headers;
 mod legacy_outbox;
 mod mirror;
+mod options;
 mod outbox;
 mod requests;
 mod sessions;
@@ -20,6 +21,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use warren_cluster::policy::QuorumSettings;
 use warren_metastore::records::QueueKind;
 use warren_proto::batch::{Batch, BatchBuilder};
 use warren_proto::ids::{GroupId, MachineVersion, NodeId, SessionRef};
@@ -111,7 +113,7 @@ pub struct GroupContext {
     /// Takes the groups whose queues have expired and are to be deleted, each with the time of that decision.
     pub unused: tokio::sync::mpsc::UnboundedSender<(GroupId, warren_env::time::Instant)>,
     /// How the metadata says that this group's queue is configured; `None` where it does not know.
-    pub configuration: Box<dyn Fn(GroupId) -> Option<Config> + Send + Sync>,
+    pub configuration: Box<dyn Fn(GroupId) -> Option<QuorumSettings> + Send + Sync>,
     /// The queue's features according to the metadata.
     pub features: Box<dyn Fn(GroupId) -> Option<Features> + Send + Sync>,
     /// The queue's classic rules according to the metadata.
@@ -203,6 +205,7 @@ pub struct QuorumMachine {
     appended_config: Option<Config>,
     /// Leader: the features that were appended last.
     appended_features: Option<Features>,
+    options: options::OptionsLeader,
     declared: handling::Declared,
     keys: KeyCharge,
     mirror: Option<Box<mirror::MirrorState>>,
@@ -256,6 +259,7 @@ impl QuorumMachine {
             unconfigured: false,
             appended_config: None,
             appended_features: None,
+            options: Default::default(),
             declared: Default::default(),
             mirror: None,
             priority_mode: PriorityMode::default(),

@@ -8,7 +8,7 @@ use warren_raft::machine::Role;
 
 use super::hosts::QueueHosts;
 use super::machine::GroupMachine;
-use super::protocol::{Delivery, QueueStats, load_bodies};
+use super::protocol::{Body, Delivery, QueueStats, load, load_bodies};
 
 /// Bytes of messages that one peek reads, unless its first message alone has more.
 pub(super) const PEEK_BYTES: usize = 16 << 20;
@@ -54,6 +54,22 @@ impl QueueHosts {
             consumers.into_iter().zip(messages).collect::<Vec<_>>()
         };
         warren_env::blocking::spawn(load).await.unwrap_or_default()
+    }
+
+    /// The sizes of up to `count` of a queue's largest message groups, each with a message that has the group's name.
+    pub async fn largest_groups(&self, group: GroupId, count: usize) -> Vec<(u64, Body)> {
+        let list = move |machine: &GroupMachine| match machine {
+            GroupMachine::Quorum(machine) => machine.largest_groups(count),
+            GroupMachine::Stream(_) => Vec::new(),
+        };
+        let Some((_, mut largest)) = self.quorum.inspect(&[group], list).await.pop() else { return Vec::new() };
+
+        let entries = self.entry_reader();
+        let read = move || {
+            load(group, &mut Vec::from_iter(largest.iter_mut().map(|(_, sample)| sample)), &entries);
+            largest
+        };
+        warren_env::blocking::spawn(read).await.unwrap_or_default()
     }
 
     /// Up to `count` ready messages from `offset` on. `None` if the queue does not run here.

@@ -208,6 +208,14 @@ pub enum QueueRequest {
     Delete(Selection),
     /// Stop or resume deliveries.
     Pause(PauseEpoch),
+    /// Drop the delayed message with a schedule id, unless it is due. Replies `Purged` with 1 or 0. Only quorum queues
+    /// support it, and it needs `warren_0.5.0`.
+    CancelScheduled {
+        /// The digest of the id.
+        id: warren_queues::quorum::Key,
+        /// Drawn at random for each call, and the same in its repeats.
+        call: u64,
+    },
     /// An operation that only streams have.
     Stream(Box<warren_queues::stream::Operation>),
     /// A session ended.
@@ -390,7 +398,7 @@ impl<M> From<&warren_queues::Reply<M>> for EnqueueOutcome {
             warren_queues::Reply::Ok => EnqueueOutcome::Enqueued,
             warren_queues::Reply::OutOfSequence { .. } => EnqueueOutcome::OutOfSequence,
             warren_queues::Reply::UnknownEnqueuer => EnqueueOutcome::UnknownEnqueuer,
-            // From a mirrored queue that is full.
+            // From a full queue that refuses each publish itself, or for an invalid schedule id.
             warren_queues::Reply::NotFound => EnqueueOutcome::Rejected,
             _ => EnqueueOutcome::Unsupported,
         }

@@ -437,6 +437,9 @@ fn encode_request(request: QueueRequest) -> peer::command::Request {
             Wire::DeleteMessages(peer::DeleteMessages { references: selection.ids().to_vec() })
         }
         QueueRequest::Pause(epoch) => Wire::PauseEpoch(epoch.0),
+        QueueRequest::CancelScheduled { id, call } => {
+            Wire::CancelScheduled(peer::CancelScheduled { id: Bytes::copy_from_slice(&id), call })
+        }
         QueueRequest::Probe => Wire::Probe(peer::Probe {}),
         QueueRequest::Stream(operation) => {
             Wire::Stream(peer::StreamCommand { operation: Some(*operation), ..Default::default() })
@@ -495,6 +498,10 @@ fn decode_request(request: peer::command::Request) -> Result<QueueRequest, WireE
         Wire::PurgeOnce(p) => QueueRequest::PurgeOnce { id: p.id },
         Wire::DeleteMessages(d) => QueueRequest::Delete(d.references.into_iter().collect()),
         Wire::PauseEpoch(epoch) => QueueRequest::Pause(PauseEpoch(epoch)),
+        Wire::CancelScheduled(c) => QueueRequest::CancelScheduled {
+            id: c.id[..].try_into().map_err(|_| WireError("schedule id"))?,
+            call: c.call,
+        },
         Wire::Probe(_) => QueueRequest::Probe,
         Wire::Stream(s) => QueueRequest::Stream(Box::new(s.operation.ok_or(WireError("stream operation"))?)),
         Wire::SessionGone(g) => QueueRequest::SessionGone { session: session_ref(g.session)? },

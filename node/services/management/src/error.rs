@@ -141,6 +141,8 @@ impl From<AdminError> for Error {
             | AdminError::VhostNotEmpty
             | AdminError::UserProtected
             | AdminError::NotPausable { .. }
+            | AdminError::NoScheduleIds(_)
+            | AdminError::InvalidScheduleId
             | AdminError::QueueNotEmpty { .. }
             | AdminError::QueueInUse { .. }
             | AdminError::Invalid(_) => Code::Invalid,

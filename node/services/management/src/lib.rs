@@ -30,6 +30,7 @@ pub mod listings;
 pub mod logins;
 pub mod maintenance;
 pub mod members;
+pub mod message_groups;
 pub mod message_sizes;
 pub mod messages;
 pub mod metadata_tree;

@@ -1,7 +1,7 @@
 //! Finds the keys of a policy that do nothing on what it names, or that keep it from applying at all.
 
 use warren_broker::Broker;
-use warren_broker::policy::Kind;
+use warren_broker::policy::{Kind, dead_letters_rejected, predates_options};
 use warren_metastore::projections::{Policies, View};
 use warren_metastore::records::{ApplyTo, Definition, Hold, OperatorPolicy, Policy, QueueKind};
 
@@ -47,11 +47,11 @@ impl Target {
     }
 
     /// Whether it acts on a key of a policy that it has taken.
-    fn acts_on(self, key: &str, value: &serde_json::Value) -> bool {
+    fn acts_on(self, key: &str) -> bool {
         match key {
             "max-in-memory-bytes" | "max-in-memory-length" | "queue-mode" | "queue-version" => false,
             "alternate-exchange" => self == Exchange,
-            "overflow" if value == "reject-publish-dlx" => self == Classic,
+            "delivery-rate" | "delivery-rate-period" => self == Quorum,
             "stream-filter-size-bytes" => self == Stream,
             _ if key == "consumer-disconnected-timeout" || key.starts_with("delayed-retry-") => self == Quorum,
             _ if key.contains("cache-") => self != Stream,
@@ -147,8 +147,27 @@ fn judge(view: &View, kind: Kind, policy: &Policy, budget: &mut usize) -> Option
         }
     }
 
-    let reason = reason(policy, &targets)?;
+    let reason = reason(policy, &targets).or_else(|| outdated_overflow(view, policy, budget))?;
     Some(Ineffective { vhost: policy.vhost.to_string(), kind, name: policy.name.to_string(), reason })
+}
+
+/// What is wrong with a policy whose `reject-publish-dlx` was set before quorum queues had it, if it names such a queue.
+fn outdated_overflow(view: &View, policy: &Policy, budget: &mut usize) -> Option<String> {
+    if !dead_letters_rejected(&policy.definition) || policy.rejects_in_older_queues() {
+        return None;
+    }
+    let vhost = view.vhost(&policy.vhost)?;
+    *budget = budget.checked_sub(vhost.queue_count())?;
+
+    let alone = Policies::default().with_draft(policy.clone());
+    let mut older = vhost.queues().filter(|queue| predates_options(&queue.record()));
+    let is_named =
+        warren_env::blocking::in_place(|| older.any(|queue| alone.of_queue(&queue.name, queue.kind).policy.is_some()));
+    is_named.then(|| {
+        "sets overflow without effect on older quorum queues, which drop their head until the policy is set again \
+         with the feature flag warren_0.5.0 enabled"
+            .to_owned()
+    })
 }
 
 /// What is wrong with a policy that names these targets.
@@ -168,7 +187,7 @@ fn reason(policy: &Policy, targets: &[Target]) -> Option<String> {
         return Some(format!("applies to none of the queues that it names: {}", refusals.join("; ")));
     }
 
-    let idle = keys(definition, |key, value| !taking.iter().any(|target| target.acts_on(key, value)));
+    let idle = keys(definition, |key, _| !taking.iter().any(|target| target.acts_on(key)));
     let names: Vec<&str> = taking.iter().map(|target| target.plural()).collect();
     (!idle.is_empty() && !names.is_empty()).then(|| format!("sets {idle} without effect on {}", names.join(" or ")))
 }
@@ -196,8 +215,8 @@ mod tests {
             assert_eq!(judged(definition, &all), "");
         }
         assert_eq!(
-            judged(json!({"max-length": 1, "overflow": "reject-publish-dlx"}), &[Quorum]),
-            "sets overflow without effect on quorum queues"
+            judged(json!({"max-length": 1, "delivery-rate": 5}), &[Classic]),
+            "sets delivery-rate without effect on classic queues"
         );
         assert_eq!(judged(json!({"max-length": 1}), &[Exchange]), "sets max-length without effect on exchanges");
     }

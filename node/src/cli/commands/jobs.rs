@@ -1,10 +1,12 @@
 //! Pausing queues, and redriving, moving and deleting messages.
 
+use serde_json::json;
+use warren_management::wire::DOCUMENT;
 use warren_queue_jobs::{self as jobs, Action};
 
 use super::{Command, Kind, Own, QUEUES, Tool, command, query};
 use crate::admin::OPERATOR;
-use crate::admin::response::{listing, reply};
+use crate::admin::response::{listing, reply, value};
 
 const OPTIONS: &[&str] = &["to", "count", "rate", "reason", "origin", "header", "no-wait"];
 const MEANINGS: &[(&str, &str)] = &[
@@ -91,5 +93,22 @@ pub const COMMANDS: &[Command] = &[
     .example("orders.dead")
     .runs(&async |c| {
         reply(jobs::cancel(c.broker()?, OPERATOR, c.vhost(), c.arg("queue")?, c.request.optional("id")).await)
+    }),
+    command(
+        "cancel_scheduled",
+        &["queue", "id"],
+        "Cancelling delayed message '{id}' of queue '{queue}' in vhost '{vhost}' ...",
+        Kind::Result("{text}"),
+    )
+    .of(QUEUES)
+    .within(60)
+    .in_vhost()
+    .about("Removes the delayed message with a schedule id, unless it is due")
+    .example("timeouts order-17")
+    .runs(&async |c| {
+        let cancelled =
+            c.broker()?.topology().cancel_scheduled(OPERATOR, c.vhost(), c.arg("queue")?, c.arg("id")?).await?;
+        let text = if cancelled { "Cancelled" } else { "Too late: no message with this id is waiting" };
+        value(json!({"text": text, DOCUMENT: {"cancelled": cancelled}}))
     }),
 ];

@@ -21,6 +21,9 @@ pub struct Features {
     /// Messages of one group that a consumer is given at a time
     #[arg(long, requires = "groups")]
     pub group_batch_size: Option<u16>,
+    /// Messages of one group that consumers may hold at once; 0: any number
+    #[arg(long, requires = "groups", conflicts_with = "group_batch_size")]
+    pub group_concurrency: Option<u32>,
     /// Gives each message three headers and a new message_id, as frameworks do (AMQP 0-9-1 only)
     #[arg(long)]
     pub headers: bool,
@@ -41,6 +44,9 @@ impl Features {
         }
         if let Some(size) = self.group_batch_size {
             arguments = arguments.with("x-group-batch-size", i64::from(size));
+        }
+        if let Some(concurrency) = self.group_concurrency {
+            arguments = arguments.with("x-group-concurrency", i64::from(concurrency));
         }
         if self.groups > 0 { arguments.with("x-message-groups", true) } else { arguments }
     }

@@ -133,7 +133,7 @@ impl Run<'_> {
         self.note_flagged_keys(&what, &policy);
 
         let bytes = policy.pattern.len() + Value::Object(policy.definition.clone()).to_string().len() + 100;
-        Ok(Some((policy.set(), bytes)))
+        Ok(Some((self.broker.parameters.with_current_overflow(policy).set(), bytes)))
     }
 
     /// Older nodes store such keys too, so the policy is kept whole.
@@ -181,6 +181,7 @@ impl Run<'_> {
                 let policy = checked_except(Kind::Operator, spec, KEPT_POLICY_KEYS).map_err(Rejection::Setting)?;
                 self.broker.parameters.check_deprecated_keys(&policy)?;
                 self.note_flagged_keys(&what, &policy);
+                let policy = self.broker.parameters.with_current_overflow(policy);
                 Ok(Some((OperatorPolicy(policy).set(), bytes(&of.value))))
             }
             POLICY => Err(Rejection::PolicyAsParameter),

@@ -6,6 +6,7 @@ mod pause;
 mod permission;
 mod protection;
 mod queue;
+mod schedule;
 mod user;
 mod vhost;
 
@@ -54,6 +55,10 @@ pub enum AdminError {
     Contended(String),
     #[error("Queue '{name}' is of type {kind}: only classic and quorum queues can be paused")]
     NotPausable { name: String, kind: &'static str },
+    #[error("'{0}' has no schedule ids: they need a quorum queue or a delayed exchange with x-schedule-ids")]
+    NoScheduleIds(String),
+    #[error("{}", warren_proto::message::directives::InvalidScheduleId)]
+    InvalidScheduleId,
     #[error("the change is stored, but the queue has not applied it yet: {0}")]
     PausePending(BrokerError),
     #[error(transparent)]

@@ -266,6 +266,12 @@ declare namespace Api {
     routing_keys?: string[];
   }
 
+  interface MessageGroup {
+    /** Null if no message with the name could be read. */
+    group: string | null;
+    messages: number;
+  }
+
   interface Holder {
     /** Null for the deliveries that no listed consumer holds. */
     consumer_tag: string | null;

@@ -206,7 +206,7 @@ fn execute(state: &mut State, now_ms: u64, session: SessionRef, request: QueueRe
         }
         // Positions may be used again after a restart, so they mean nothing outside this process.
         QueueRequest::Delete(_) => Response::Unsupported,
-        QueueRequest::Stream(_) => Response::Unsupported,
+        QueueRequest::Stream(_) | QueueRequest::CancelScheduled { .. } => Response::Unsupported,
         // `accept` handles it, because the machine has no response for it.
         QueueRequest::Withhold { .. } => Response::Unsupported,
     }

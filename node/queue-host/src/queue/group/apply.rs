@@ -1,7 +1,7 @@
 //! Applies log entries and replies to the sessions that wait for them.
 
 use warren_proto::ids::{Reference, SessionRef};
-use warren_queues::quorum::{Command, Decoder, Effect, Enqueue, MV4, MV5, Meta, Operation, Reply};
+use warren_queues::quorum::{Command, Decoder, Effect, Enqueue, MV4, MV5, MV6, Meta, Operation, Reply};
 use warren_queues::{ConsumerRef, Origin};
 use warren_raft::machine::{Applied, GroupCx, Role};
 
@@ -27,8 +27,8 @@ impl QuorumMachine {
         let mut confirms = Confirms::default();
         let before = self.queue.gate_counts();
 
-        if self.version < MV4 && entry.version >= MV4 {
-            // The features could not be set until now.
+        if [MV4, MV6].into_iter().any(|version| self.version < version && entry.version >= version) {
+            // The features or the options could not be set until now.
             self.configure_at = 0;
         }
         if self.version < MV5 && entry.version >= MV5 {
@@ -62,6 +62,7 @@ impl QuorumMachine {
                     origin = match &operation {
                         Operation::Enqueue(enqueue, _) | Operation::Put(enqueue, ..) => self.note_publish(enqueue),
                         Operation::Stamped(publish) => self.note_publish(&publish.enqueue),
+                        Operation::Scheduled(publish) => self.note_publish(&publish.enqueue),
                         _ => None,
                     };
                     self.queue.apply_operation(&meta, operation, &mut self.fx)

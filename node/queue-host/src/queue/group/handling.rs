@@ -10,7 +10,9 @@ use warren_proto::message::directives::Directives;
 use warren_proto::table::FieldTable;
 use warren_queues::Origin;
 use warren_queues::outbox::Stamp;
-use warren_queues::quorum::{Deduplication, EncodeError, Encoder, Features, GateCounts, Handling, MV4, MV5, Operation};
+use warren_queues::quorum::{
+    Deduplication, EncodeError, Encoder, Features, GateCounts, Handling, MV4, MV5, MV6, Operation, Options,
+};
 use warren_raft::machine::GroupCx;
 use warren_raft::runtime::clock::{local_ms, max_lag_ms};
 
@@ -48,14 +50,19 @@ pub(super) struct Declared {
     pub hold: Option<Hold>,
     has_groups: bool,
     features: Features,
+    pub options: Options,
 }
 
 impl QuorumMachine {
     /// Sets the features that the queue was declared with.
     pub fn with_features(self, arguments: &FieldTable) -> Self {
         let features = policy::quorum_features(arguments, &Definition::new());
-        let declared =
-            Declared { hold: policy::hold(arguments), has_groups: policy::has_message_groups(arguments), features };
+        let mut options = policy::quorum_options(arguments, &Definition::new());
+        // Only the metadata tells whether the queue is new enough for that overflow.
+        options.dead_letters_rejected = false;
+
+        let has_groups = policy::has_message_groups(arguments);
+        let declared = Declared { hold: policy::hold(arguments), has_groups, features, options };
         QuorumMachine { declared, ..self }
     }
 
@@ -109,6 +116,12 @@ impl QuorumMachine {
     ) -> Result<u16, EncodeError> {
         let encoder = Encoder::for_group(out.effective());
         let QueuedMessage { head, body, attributes } = message;
+        if self.declared.options.schedule_ids
+            && out.effective() >= MV6
+            && let Some(operation) = self.scheduled(origin, message, cx)
+        {
+            return encoder.encode_operation(&operation, out);
+        }
 
         // From another queue's outbox.
         let (stamp, head) = Stamp::split(head);
@@ -142,7 +155,7 @@ impl QuorumMachine {
     }
 
     /// What a message's headers ask of this queue; `None` for a plain publish.
-    fn handling(&self, directives: &Directives<'_>, cx: &GroupCx<'_>) -> Option<Handling> {
+    pub(super) fn handling(&self, directives: &Directives<'_>, cx: &GroupCx<'_>) -> Option<Handling> {
         let delay_ms = match self.declared.hold {
             None => directives.queue_delay_ms(warren_env::time::wall_ms),
             Some(Hold::Delay) => directives.exchange_delay_ms(),

@@ -132,6 +132,9 @@ impl QuorumMachine {
             QueueItem::Command { correlation, request: QueueRequest::Pause(epoch) } => {
                 self.append_operation(&Operation::Pause(epoch), (from, correlation), out, cx);
             }
+            QueueItem::Command { correlation, request: QueueRequest::CancelScheduled { id, call } } => {
+                self.append_operation(&Operation::CancelScheduled { id, call }, (from, correlation), out, cx);
+            }
             QueueItem::Command { correlation, request } => {
                 if let QueueRequest::Settle { ids, .. } = &request {
                     let counts = ids.runs().iter().map(|run| run.count);
@@ -175,8 +178,8 @@ impl QuorumMachine {
             Err(why) => {
                 self.sequencer.reset();
                 self.forget_appended_config();
-                if self.queue.gate_counts().scheduled > 0 {
-                    // The refused batch may have held the timeout for scheduled messages, and the queue sets no new
+                if self.queue.gate_counts().scheduled > 0 || self.queue.options().delivery_rate.is_some() {
+                    // The refused batch may have held the timeout for the next delivery, and the queue sets no new
                     // timer until it has applied a timeout.
                     self.timers.entry(TimerKey::ExpireMessages).or_insert(cx.now_ms);
                 }
@@ -272,6 +275,7 @@ pub(crate) fn command(from: SessionRef, request: QueueRequest) -> Command {
         | QueueRequest::Probe
         | QueueRequest::Stream(_)
         | QueueRequest::Delete(_)
+        | QueueRequest::CancelScheduled { .. }
         | QueueRequest::Pause(_) => Command::Continue,
         QueueRequest::SessionGone { session } => Command::SessionDown { session, loss: SessionLoss::Gone },
     }

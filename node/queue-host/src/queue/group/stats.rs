@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use warren_queues::quorum::Mode;
+use warren_queues::quorum::{GroupSize, Mode};
 use warren_queues::{ConsumerKey, ConsumerRef, Inventory};
 
 use super::QuorumMachine;
@@ -38,6 +38,15 @@ impl QuorumMachine {
                 (key, Delivery { msg_id: message.msg_id, acquired_count, delivery_count, body })
             })
             .collect()
+    }
+
+    /// The sizes of up to `count` of the largest message groups, each with a message that has the group's name.
+    pub fn largest_groups(&self, count: usize) -> Vec<(u64, Body)> {
+        let mut room = Room::new(PEEK_BYTES);
+        let describe = |GroupSize { messages, sample, .. }| {
+            (messages, if room.take(sample.size) { Body::InLog(sample.reference, None) } else { Body::Gone })
+        };
+        self.queue.largest_groups(count).into_iter().map(describe).collect()
     }
 
     /// The replicated state.

@@ -75,7 +75,9 @@ impl Fixture {
             has_disconnected_timeout: Box::new(|_| false),
             dead_letters: Arc::new(DeadLetters::new(tokio::runtime::Handle::current())),
             unused: tokio::sync::mpsc::unbounded_channel().0,
-            configuration: Box::new(move |_| configuration.lock().clone()),
+            configuration: Box::new(move |_| {
+                configuration.lock().clone().map(|config| QuorumSettings { config, ..QuorumSettings::default() })
+            }),
             features: Box::new(|_| None),
             classic_rules: Box::new(|_| None),
             totals: Arc::default(),

@@ -1,7 +1,7 @@
 //! The leader's periodic work: timers, queue expiry and configuration changes.
 
 use warren_proto::batch::BatchBuilder;
-use warren_queues::quorum::{Command, MV3, TimerKey};
+use warren_queues::quorum::{Command, Config, MV3, TimerKey};
 use warren_raft::machine::GroupCx;
 
 use super::QuorumMachine;
@@ -46,7 +46,9 @@ impl QuorumMachine {
             self.append(&command, out);
         }
 
-        let waits = |key: &TimerKey| *key == TimerKey::ExpireMessages && crowded;
+        // The delivery rate shares that timer, and its deliveries must go on.
+        let is_delivery_due = self.queue.throttled_until().is_some_and(|at| at <= cx.now_ms);
+        let waits = |key: &TimerKey| *key == TimerKey::ExpireMessages && crowded && !is_delivery_due;
         let due = self.timers.iter().filter(|(key, at)| **at <= cx.now_ms && !waits(key)).map(|(key, _)| *key);
         let due: Vec<TimerKey> = due.collect();
         for key in due {
@@ -96,7 +98,8 @@ impl QuorumMachine {
         let configure = self.unconfigured.then_some(self.configure_at);
 
         // An expiry that waits for the outbox is overdue, and must not keep the group awake.
-        let expiry = self.is_outbox_crowded().then_some(self.rechecked_at + RECHECK_MS);
+        let delivery = self.queue.throttled_until().unwrap_or(u64::MAX);
+        let expiry = self.is_outbox_crowded().then_some(delivery.min(self.rechecked_at + RECHECK_MS));
         let timers = self.timers.iter().map(|(key, at)| match (key, expiry) {
             (TimerKey::ExpireMessages, Some(later)) => later.max(*at),
             _ => *at,
@@ -113,10 +116,14 @@ impl QuorumMachine {
         }
     }
 
-    /// When a scheduled message may be due. Other timers can wait for Raft's tick, and so share log entries.
+    /// When a scheduled message may be due, or the delivery rate allows the next delivery. Other timers can wait for
+    /// Raft's tick, and so share log entries.
     pub(super) fn next_delivery_at(&self) -> Option<u64> {
-        let is_awaited = self.queue.gate_counts().scheduled > 0 && !self.is_paused() && !self.is_outbox_crowded();
-        is_awaited.then(|| self.timers.get(&TimerKey::ExpireMessages).copied()).flatten()
+        let timer = || self.timers.get(&TimerKey::ExpireMessages).copied().filter(|_| !self.is_paused());
+        if self.queue.gate_counts().scheduled > 0 && !self.is_outbox_crowded() {
+            return timer();
+        }
+        self.queue.throttled_until().and_then(|at| Some(at.max(timer()?)))
     }
 
     /// `x-expires` starts again with each leader, which cannot know for how long the queue had none.
@@ -178,6 +185,7 @@ impl QuorumMachine {
         self.configure_at = 0;
         self.appended_config = None;
         self.appended_features = None;
+        self.options.forget_appended();
     }
 
     /// Appends the configuration that the queue should have, unless it has it.
@@ -189,19 +197,32 @@ impl QuorumMachine {
         }
         self.configure_rules(out, cx);
 
-        let wanted = (self.context.configuration)(cx.group);
-        self.unconfigured = wanted.is_none();
+        let settings = (self.context.configuration)(cx.group);
+        self.unconfigured = settings.is_none();
         self.configure_at = cx.now_ms + if self.unconfigured { RECHECK_MS } else { CONFIGURE_MS };
         self.configure_features(out, cx);
-        if let Some(wanted) =
-            wanted.filter(|wanted| wanted != self.appended_config.as_ref().unwrap_or(self.queue.config()))
-        {
+
+        // A queue that rejects by its options has `drop-head` in its configuration. It must not have that configuration
+        // alone for even one command, so the option is switched on before it, and off after it.
+        let options = self.wanted_options(settings.as_ref());
+        if options.dead_letters_rejected {
+            self.configure_options(options, out);
+        }
+        if let Some(settings) = settings {
+            self.warn_of_unused_options(&settings, out);
+            self.append_config(settings.config, out, cx);
+        }
+        self.configure_options(options, out);
+
+        self.attach_legacy_worker(out);
+    }
+
+    fn append_config(&mut self, wanted: Config, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
+        if wanted != *self.appended_config.as_ref().unwrap_or(self.queue.config()) {
             tracing::debug!(group = %cx.group, ?wanted, "the queue gets another configuration");
             if self.append(&Command::UpdateConfig(wanted.clone()), out).is_some() {
                 self.appended_config = Some(wanted);
             }
         }
-
-        self.attach_legacy_worker(out);
     }
 }

@@ -21,7 +21,7 @@ use warren_broker::stats::{Meter, Metric, RatesMode, Subject};
 
 use crate::attention::{self, Thresholds};
 use crate::wire::{LOCAL_STATS, Request};
-use crate::{Code, Error, Process, Result, disk, peers, unacknowledged};
+use crate::{Code, Error, Process, Result, disk, message_groups, peers, unacknowledged};
 
 pub use node::{PROCESS_LIMIT, client_sockets, link_key};
 pub use queues::consumer_capacity;
@@ -59,6 +59,8 @@ pub enum Kind {
     Clients,
     /// By the queue's key, with one field: `holders`. Only those that are asked for.
     Unacknowledged,
+    /// By the queue's key, with one field: `largest_groups`. Only those that are asked for.
+    MessageGroups,
     /// By the node's name, with the fields of [`disk::Usage`].
     Disk,
 }
@@ -198,6 +200,11 @@ async fn local(process: &dyn Process, query: Query) -> Result<Vec<Row>> {
             let led = broker.local_queue_stats(Some(&groups)).await;
             return Ok(unacknowledged::rows(&broker, &query, &led).await);
         }
+        Kind::MessageGroups => {
+            let groups = queues::groups(&query).unwrap_or_default();
+            let led = broker.local_queue_stats(Some(&groups)).await;
+            return Ok(message_groups::rows(&broker, &query, &led).await);
+        }
         Kind::Vhosts => broker.local_queue_stats(None).await,
         Kind::Queues | Kind::QueueDetails | Kind::Consumers | Kind::Attention | Kind::Publishers => {
             broker.local_queue_stats(queues::groups(&query).as_deref()).await
@@ -222,7 +229,12 @@ async fn local(process: &dyn Process, query: Query) -> Result<Vec<Row>> {
             Kind::Flows => flows::rows(&broker, &query),
             Kind::Publishers => queues::publishers(&broker, &query, &led),
             Kind::Clients => clients::of_sessions(&broker, &query),
-            Kind::Nodes | Kind::Exchanges | Kind::Attention | Kind::Unacknowledged | Kind::Disk => Vec::new(),
+            Kind::Nodes
+            | Kind::Exchanges
+            | Kind::Attention
+            | Kind::Unacknowledged
+            | Kind::MessageGroups
+            | Kind::Disk => Vec::new(),
         };
         rows.extend(heads);
         if matches!(query.kind, Kind::Queues | Kind::QueueDetails) {

@@ -44,6 +44,7 @@ pub struct Queue {
     /// All its `messages` are dead letters on their way to other queues of the source.
     pub has_only_outbox: bool,
     pub is_paused: bool,
+    pub has_delivery_rate: bool,
     /// It holds the messages of an exchange, which stands as its dead-letter exchange.
     pub is_holding: bool,
     pub has_groups: bool,
@@ -78,6 +79,7 @@ impl Queue {
             is_warren: is_of_warren(queue),
             has_only_outbox: queue[ONLY_OUTBOX] == true,
             is_paused: queue["paused"] == true,
+            has_delivery_rate: setting(queue, "delivery-rate").is_some(),
             is_holding: queue["arguments"].get(Hold::ARGUMENT).is_some(),
             has_groups: queue["arguments"]["x-message-groups"] == true,
             message_ttl_ms: least(queue, "message-ttl"),

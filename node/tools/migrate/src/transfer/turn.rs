@@ -118,7 +118,7 @@ impl Turn<'_> {
         }
 
         // A delivery keeps clients from the same message, so a take is worth it only where it keeps or reaches more.
-        let is_useful = queue.is_warren && (self.destination.is_exact || queue.is_paused);
+        let is_useful = queue.is_warren && (self.destination.is_exact || queue.is_paused || queue.has_delivery_rate);
         let is_owned = queue.has_single_consumer && self.count(name)?.consumer_count > 0;
         if is_useful && !is_owned && self.held.waiting.is_empty() {
             let delivered = std::mem::take(self.held);

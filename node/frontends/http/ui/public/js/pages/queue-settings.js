@@ -15,6 +15,7 @@ const RETRIES = {
   "delayed-retry-max": "number",
 };
 const CACHE = { "cache-size": "number", "cache-ttl": "number" };
+const RATE = { "delivery-rate": "number", "delivery-rate-period": "number" };
 const COMMON = { ...LIMITS, ...DEAD_LETTERS, "single-active-consumer": "boolean" };
 
 /** @type {Record<string, Record<string, string>>} */
@@ -26,7 +27,10 @@ const BY_TYPE = {
     "dead-letter-strategy": "string",
     "message-deduplication": "boolean",
     ...CACHE,
+    ...RATE,
     "message-groups": "boolean",
+    "group-concurrency": "number",
+    "schedule-ids": "boolean",
     "priority-mode": "string",
     "quorum-initial-group-size": "number",
   },
@@ -46,6 +50,7 @@ export const queueArguments = (type) =>
 
 export const OPERATOR_POLICY_KEYS = {
   ...LIMITS,
+  ...RATE,
   ...RETRIES,
   ...CACHE,
   "target-group-size": "number",

@@ -130,6 +130,16 @@ async function holdersCard({ vhost, name }) {
   return when(holders.length, card("Unacknowledged messages", table("holders", holders, HOLDER_COLUMNS)));
 }
 
+/** @type {Column<Api.MessageGroup>[]} */
+const GROUP_COLUMNS = [textColumn("Group", "group"), numberColumn("Messages", "messages")];
+
+/** @param {Api.Queue} queue */
+async function groupsCard({ vhost, name }) {
+  /** @type {Api.MessageGroup[]} */
+  const groups = await get(path`queues/${vhost}/${name}/groups`);
+  return when(groups.length, card("Largest groups", table("groups", groups, GROUP_COLUMNS)));
+}
+
 /** @type {Page} */
 export const queuePage = async (vhost, name) => {
   const charts = new Charts("queue");
@@ -140,9 +150,10 @@ export const queuePage = async (vhost, name) => {
     getCached(`${resource}/bindings`),
     get(path`attention/${vhost}/${name}`).catch(() => null),
   ]);
-  const [jobs, holders, publishers, replicas] = await Promise.all([
+  const [jobs, holders, groups, publishers, replicas] = await Promise.all([
     isWorkQueue(queue) ? part("Jobs", jobsCard(queue)) : null,
     queue.messages_unacknowledged && !queue.exclusive ? part("Unacknowledged messages", holdersCard(queue)) : null,
+    queue.messages_blocked ? part("Largest groups", groupsCard(queue)) : null,
     part("Publishers", publishersCard(queue)),
     queue.members ? replicasCard(queue) : null,
   ]);
@@ -170,6 +181,7 @@ export const queuePage = async (vhost, name) => {
     ),
     consumersCard(queue.consumer_details),
     holders,
+    groups,
     sideBySide(publishers, dropsCard(queue)),
     sideBySide(detailsCard(queue), lanesCard(queue)),
     flowCards(["From exchanges", queue.incoming, "publish"], ["To channels", queue.deliveries, "deliver_get"]),

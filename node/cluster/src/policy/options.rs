@@ -1,0 +1,154 @@
+//! Fair groups, the delivery rate, schedule ids and `reject-publish-dlx` of quorum queues, from arguments and policies.
+
+use std::sync::Arc;
+
+use serde_json::Value;
+use warren_metastore::projections::Applied;
+use warren_metastore::records::{Definition, Hold, Queue, QueueKind};
+use warren_proto::table::{FieldTable, FieldValue};
+use warren_queues::quorum::{Config, DeliveryRate, MV6, Options};
+
+use super::effective::Sources;
+
+/// The policy keys of a delivery rate. They count only as a pair.
+pub const RATE_KEYS: [&str; 2] = ["delivery-rate", "delivery-rate-period"];
+/// The highest rate, the longest period in ms, and the highest concurrency of a group.
+pub const MAX_OPTION: i64 = i32::MAX as i64;
+const DEFAULT_PERIOD_MS: u64 = 1_000;
+const REJECT_PUBLISH_DLX: &str = "reject-publish-dlx";
+
+/// What the leader of a replicated queue has to put into its log. All of it is from one state of the metadata.
+#[derive(Debug, Clone, Default)]
+pub struct QuorumSettings {
+    /// The queue's virtual host, for warnings.
+    pub vhost: Arc<str>,
+    /// The queue's name, for warnings.
+    pub name: Arc<str>,
+    /// The settings of machine version 1.
+    pub config: Config,
+    /// The settings of machine version 6.
+    pub options: Options,
+    /// Its overflow has been `reject-publish-dlx` since before that worked, so it goes on dropping its head.
+    pub has_outdated_overflow: bool,
+}
+
+impl QuorumSettings {
+    /// The settings of a quorum queue or a mirrored queue. What neither arguments nor policies say is as in `default`.
+    pub fn new(queue: &Queue, applied: &Applied, default: &Config) -> Self {
+        let arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
+        let policies = super::merged(applied);
+        let (config, mut options) = match queue.kind {
+            QueueKind::Classic => (Config::mirrored(&super::classic_config(&arguments, &policies)), Options::default()),
+            _ => (super::quorum_config(&arguments, &policies, default), quorum_options(&arguments, &policies)),
+        };
+
+        // Its publishers have never been refused, and an upgrade alone must not change that.
+        let mut both = applied.policy.iter().chain(&applied.operator_policy);
+        let has_outdated_overflow = options.dead_letters_rejected
+            && predates_options(queue)
+            && !both.any(|policy| policy.rejects_in_older_queues());
+        options.dead_letters_rejected &= !has_outdated_overflow;
+
+        let vhost = Arc::clone(&queue.vhost);
+        QuorumSettings { vhost, name: Arc::clone(&queue.name), config, options, has_outdated_overflow }
+    }
+}
+
+/// Whether it is a quorum queue that was created below machine version 6.
+pub fn predates_options(queue: &Queue) -> bool {
+    queue.kind == QueueKind::Quorum && queue.machine_version < MV6.0
+}
+
+/// Whether a policy sets the overflow `reject-publish-dlx`.
+pub fn dead_letters_rejected(definition: &Definition) -> bool {
+    definition.get("overflow").is_some_and(|overflow| overflow == REJECT_PUBLISH_DLX)
+}
+
+/// Whether a quorum queue or a delayed exchange has opted in to schedule ids.
+pub fn has_schedule_ids(arguments: &FieldTable) -> bool {
+    arguments.get(Hold::SCHEDULE_IDS).and_then(FieldValue::as_bool) == Some(true)
+}
+
+/// The options that a quorum queue asks for. `policies` is its [effective definition](super::merged).
+pub fn quorum_options(arguments: &FieldTable, policies: &Definition) -> Options {
+    let number = |name: &str| arguments.get(name)?.as_int().and_then(|number| u64::try_from(number).ok());
+    let declared_rate = rate(number("x-delivery-rate"), number("x-delivery-rate-period"));
+    let concurrency = number("x-group-concurrency").filter(|_| super::has_message_groups(arguments));
+
+    let mut options = Options::default();
+    options.group_concurrency = concurrency.and_then(|number| u32::try_from(number).ok()).unwrap_or(1);
+    options.delivery_rate =
+        declared_rate.into_iter().chain(policy_rate(policies)).max_by_key(|rate| rate.interval_ns());
+    options.schedule_ids = has_schedule_ids(arguments);
+    options.dead_letters_rejected =
+        Sources { arguments, policies }.policy_first("overflow") == Some(REJECT_PUBLISH_DLX);
+    options
+}
+
+/// The delivery rate that one policy sets.
+pub(super) fn policy_rate(definition: &Definition) -> Option<DeliveryRate> {
+    let [messages, period_ms] = RATE_KEYS.map(|key| definition.get(key).and_then(Value::as_u64));
+    rate(messages, period_ms)
+}
+
+fn rate(messages: Option<u64>, period_ms: Option<u64>) -> Option<DeliveryRate> {
+    DeliveryRate::new(messages?, period_ms.unwrap_or(DEFAULT_PERIOD_MS))
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+    use serde_json::json;
+    use warren_metastore::records::{Policy, Stored};
+    use warren_proto::ids::Reference;
+
+    use super::*;
+
+    fn policy(definition: Value) -> Policy {
+        Policy { definition: definition.as_object().unwrap().clone(), ..Policy::default() }
+    }
+
+    fn settings(machine_version: u16, arguments: &FieldTable, policies: [Option<Policy>; 2]) -> QuorumSettings {
+        let mut bare = BytesMut::new();
+        arguments.encode_bare(&mut bare);
+        let queue = Queue { kind: QueueKind::Quorum, machine_version, arguments: bare[..].into(), ..Queue::default() };
+        let stored = |record| Arc::new(Stored { record, create_revision: Reference(1), mod_revision: Reference(1) });
+        let [policy, operator_policy] = policies.map(|policy| policy.map(stored));
+        QuorumSettings::new(&queue, &Applied { policy, operator_policy }, &Config::default())
+    }
+
+    #[test]
+    fn the_lowest_rate_wins_with_its_own_period() {
+        let declared = FieldTable::new().with("x-delivery-rate", 10_i64);
+        let slow = || Some(policy(json!({"delivery-rate": 60, "delivery-rate-period": 60_000})));
+        let fast = || Some(policy(json!({"delivery-rate": 20})));
+        for (policies, expected) in [
+            ([None, None], (10, 1_000)),
+            ([fast(), None], (10, 1_000)),
+            ([slow(), fast()], (60, 60_000)),
+            ([fast(), slow()], (60, 60_000)),
+        ] {
+            assert_eq!(
+                settings(6, &declared, policies).options.delivery_rate,
+                DeliveryRate::new(expected.0, expected.1)
+            );
+        }
+    }
+
+    #[test]
+    fn an_older_queue_rejects_only_once_its_policy_is_set_again() {
+        let declared = FieldTable::new().with("x-overflow", REJECT_PUBLISH_DLX);
+        let old = policy(json!({"overflow": REJECT_PUBLISH_DLX}));
+        let renewed = old.clone().rejecting_in_older_queues();
+        for (version, arguments, policy, rejects) in [
+            (5, &declared, None, false),
+            (6, &declared, None, true),
+            (5, &FieldTable::new(), Some(old.clone()), false),
+            (6, &FieldTable::new(), Some(old), true),
+            (5, &FieldTable::new(), Some(renewed), true),
+        ] {
+            let found = settings(version, arguments, [policy, None]);
+            assert_eq!((found.options.dead_letters_rejected, found.has_outdated_overflow), (rejects, !rejects));
+        }
+    }
+}
