@@ -115,7 +115,8 @@ impl Plan {
     /// Whether tasks may read the old time after a pause. They may not if a delay has to count from the time of its
     /// publish.
     pub fn wakes_before_clock(&self) -> bool {
-        !self.has_delays && !self.workloads.contains(&Workload::Delays)
+        !self.has_delays
+            && !self.workloads.iter().any(|workload| matches!(workload, Workload::Delays | Workload::JobQueues))
     }
 
     /// Consecutive seeds take their first workload in turn, so that a few of them run every workload.

@@ -127,11 +127,23 @@ impl History<'_> {
         }
     }
 
+    /// Consumers hold no more messages of a fair group than its concurrency.
+    fn check_share<'a>(&self, delivery: &'a Delivery, concurrency: usize, holdings: &mut Holdings<'a>) {
+        let held = holdings.entry((self.consumer(delivery).stage, delivery.message % GROUPS)).or_default();
+        held.retain(|other| other.settled.is_none_or(|(_, at)| at > delivery.at));
+        held.retain(|other| !self.may_be_returned(other, delivery.at));
+        if held.len() >= concurrency && !self.may_be_stale(delivery) {
+            violation!("{} came while consumers held {} of its group", self.describe(delivery), held.len());
+        }
+        held.push(delivery);
+    }
+
     /// One consumer at a time holds the messages of a group, or of a queue with a single active consumer.
     fn check_owner<'a>(&self, delivery: &'a Delivery, holdings: &mut Holdings<'a>) {
         let stage = self.consumer(delivery).stage;
         let (group, what) = match self.ledger.promises.stages[stage].ownership {
             Ownership::Message => return,
+            Ownership::Share(concurrency) => return self.check_share(delivery, concurrency, holdings),
             Ownership::Group => (delivery.message % GROUPS, "of its group"),
             Ownership::Queue => (0, "as the active consumer"),
         };

@@ -23,7 +23,7 @@ use crate::trace::{note, violation};
 use crate::world::World;
 use causes::History;
 pub use losses::Loss;
-pub use promises::{Arrival, Promises, Stage};
+pub use promises::{Arrival, Ownership, Promises, Stage};
 use subscription::{Consumer, Delivery};
 pub use subscription::{Held, Subscription};
 

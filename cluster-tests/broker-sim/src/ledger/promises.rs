@@ -26,6 +26,8 @@ pub enum Ownership {
     Message,
     Group,
     Queue,
+    /// A message, and all consumers together hold at most so many of a group.
+    Share(usize),
 }
 
 /// One queue on the messages' way.

@@ -4,6 +4,7 @@
 mod bindings;
 mod channel_order;
 pub mod gates;
+mod job_queues;
 mod mirroring;
 mod mqtt;
 mod operator;
@@ -56,10 +57,12 @@ pub enum Workload {
     Redrive,
     /// A queue is paused and resumed.
     Resume,
+    /// Fair groups, a delivery rate, schedule ids and `reject-publish-dlx`.
+    JobQueues,
 }
 
 impl Workload {
-    /// As many as `make test` runs seeds. Two are listed twice.
+    /// As many as `make test` runs seeds. One is listed twice.
     pub const ALL: &[Workload] = &[
         Workload::Features,
         Workload::Quorum,
@@ -84,7 +87,7 @@ impl Workload {
         Workload::Resume,
         Workload::ChannelOrder,
         Workload::Teardown,
-        Workload::Features,
+        Workload::JobQueues,
     ];
 }
 
@@ -125,6 +128,9 @@ pub async fn start(world: Rc<World>) {
             Workload::Mirrored => mirroring::start_mirrored(world, name).await,
             Workload::Conversion => mirroring::start_conversion(world, name).await,
             Workload::Groups => gates::start_groups(world, name).await,
+            Workload::JobQueues if world.is_upgraded() => job_queues::start(world, name).await,
+            // Their arguments need the newest feature flag.
+            Workload::JobQueues => queues::start_features(world, name).await,
         }
     }
     if let Some(upgrade) = world.plan.upgrade {
