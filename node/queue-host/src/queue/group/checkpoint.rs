@@ -128,7 +128,7 @@ impl QuorumMachine {
     /// `None` for a short queue.
     pub(super) fn freeze_long_queue(&mut self) -> Option<FrozenBacklog> {
         let CheckpointConfig { min_backlog, block_len } = self.context.checkpoints;
-        if self.queue.depth().ready < min_backlog {
+        if self.queue.overview().ready < min_backlog {
             return None;
         }
         if let Some(block_len) = block_len {
