@@ -144,21 +144,24 @@ impl RocksStore {
     /// Bytes of a closed segment's staged entries, and of its alive ones above an index for each group.
     pub(super) fn entry_bytes(&self, number: u32, above: impl Fn(GroupId, &Index) -> u64) -> Result<u64, StoreError> {
         let indexes: Vec<_> = self.groups.read().iter().map(|(group, index)| (*group, index.clone())).collect();
+        let here = |run: &&Run| run.segment == number;
+        // In files with shortened index keys, the bare prefix stands for the block before the entry.
+        let key = |group, index| [keys::entries_from(number, group, index), vec![0]].concat();
+
         let mut bounds = Vec::new();
+        for (group, staging) in &self.writer.lock().staging {
+            let staged = staging.runs.iter().filter(here);
+            bounds.extend(staged.map(|run| (key(*group, run.first), key(*group, run.last + 1))));
+        }
+
         let mut in_blobs = 0;
         for (group, index) in indexes {
-            let here = |run: &&Run| run.segment == number;
             let first = above(group, &index) + 1;
             in_blobs += self.shared.catalog.lock().bytes_of(number, group, first - 1);
 
             let logged =
                 index.runs.iter().filter(here).flat_map(|run| index.alive_within(run.first.max(first), run.last));
-            let staged = index.staging.iter().flat_map(|staging| &staging.runs).filter(here);
-            // In files with shortened index keys, the bare prefix stands for the block before the entry.
-            let key = |index| [keys::entries_from(number, group, index), vec![0]].concat();
-            bounds.extend(
-                logged.chain(staged.map(|run| run.first..=run.last)).map(|r| (key(*r.start()), key(r.end() + 1))),
-            );
+            bounds.extend(logged.map(|range| (key(group, *range.start()), key(group, range.end() + 1))));
         }
 
         let ranges: Vec<_> = bounds.iter().map(|(from, to)| Range::new(from, to)).collect();

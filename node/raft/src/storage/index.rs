@@ -48,11 +48,9 @@ pub(super) struct Index {
     pub has_snapshot: bool,
     /// The index of the newest snapshot that was received from a leader.
     pub installed: u64,
-    /// Entries received for a snapshot that is not installed yet.
-    pub staging: Option<Arc<Staging>>,
 }
 
-/// Entries staged for one snapshot.
+/// Entries received for a snapshot that is not installed yet. No reader sees them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Staging {
     pub snapshot: u64,

@@ -112,6 +112,8 @@ struct Writer {
     open_bytes: FxHashMap<GroupId, u64>,
     /// The number of pages of each alive entry in the open segment that has any: they are deleted with it.
     open_pages: FxHashMap<keys::EntryKey, u32>,
+    /// Not part of the indexes, which each write copies: a scattered backlog has a run for nearly every entry.
+    staging: FxHashMap<GroupId, index::Staging>,
     /// Bytes written since the last flush, to all column families and blob files.
     unflushed: usize,
     /// Entries of any segment that died since this one was opened.
@@ -210,6 +212,7 @@ impl RocksStore {
                 open_groups: FxHashSet::default(),
                 open_bytes: FxHashMap::default(),
                 open_pages: FxHashMap::default(),
+                staging: FxHashMap::default(),
                 unflushed: 0,
                 died: 0,
                 idle_mark: (now, 0),

@@ -275,7 +275,7 @@ fn write_rows(
     let mut batch = WriteBatch::default();
     batch.put_cf(meta, keys::OPEN_SEGMENT, values::open_segment(open));
     let row = |batch: &mut WriteBatch, segment: u32, group: GroupId| {
-        let row = groups.get(&group).map(|index| stored_runs(index, segment)).unwrap_or_default();
+        let row = groups.get(&group).map(|index| stored_runs(index, None, segment)).unwrap_or_default();
         match row.runs.is_empty() {
             true => batch.delete_cf(meta, keys::runs(segment, group)),
             false => batch.put_cf(meta, keys::runs(segment, group), values::message(&row)),

@@ -13,7 +13,7 @@ use warren_proto::ids::GroupId;
 use warren_proto::peer::{StoredGroup, StoredRun, StoredRuns, StoredSegment, StoredTombstone};
 
 use super::blobs::Pointers;
-use super::index::{self, Index, Run};
+use super::index::{self, Index, Run, Staging};
 use super::keys::{self, ENTRY_KEY, EntryKey, GroupKey};
 use super::pages::Layout;
 use super::split::Parts;
@@ -301,6 +301,13 @@ impl Batch<'_> {
         self.note_row(run.segment, group);
     }
 
+    /// Removes what was staged for a group.
+    fn drop_staging(&mut self, group: GroupId) {
+        for run in self.writer.staging.remove(&group).into_iter().flat_map(|staging| staging.runs) {
+            self.drop_run(group, &run, vec![run.first..=run.last]);
+        }
+    }
+
     /// Schedules a row to be rewritten. The open segment has no rows.
     pub fn note_row(&mut self, segment: u32, group: GroupId) {
         if segment != self.writer.open {
@@ -384,9 +391,7 @@ impl Batch<'_> {
             let alive = index.alive_within(run.first, run.last);
             self.drop_run(group, run, alive);
         }
-        for run in index.staging.iter().flat_map(|s| &s.runs) {
-            self.drop_run(group, run, vec![run.first..=run.last]);
-        }
+        self.drop_staging(group);
 
         store.liveness.forget(group);
         self.changed.insert(group, None);
@@ -430,7 +435,7 @@ impl Batch<'_> {
                     published.as_deref()
                 }
             };
-            match index.map(|i| stored_runs(i, segment)) {
+            match index.map(|i| stored_runs(i, self.writer.staging.get(&group), segment)) {
                 Some(row) if !row.runs.is_empty() => self.batch.put_cf(self.meta, key, values::message(&row)),
                 _ => self.batch.delete_cf(self.meta, key),
             }
@@ -441,8 +446,8 @@ impl Batch<'_> {
 
 /// What a segment holds of a group. Entries staged for a snapshot that is not installed are listed too: until then
 /// recovery takes no notice of them.
-pub(super) fn stored_runs(index: &Index, segment: u32) -> StoredRuns {
-    let staged = index.staging.iter().flat_map(|s| &s.runs);
+pub(super) fn stored_runs(index: &Index, staging: Option<&Staging>, segment: u32) -> StoredRuns {
+    let staged = staging.into_iter().flat_map(|s| &s.runs);
     let runs = index.runs.iter().chain(staged).filter(|r| r.segment == segment);
     StoredRuns {
         runs: runs.map(|r| StoredRun { first: r.first, last: r.last, term: r.term, staged: r.staged }).collect(),

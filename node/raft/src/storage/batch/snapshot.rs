@@ -48,13 +48,12 @@ impl Batch<'_> {
         );
         self.put_snapshot(group, &old, meta, live, state, old.installed);
 
-        let index = self.index(store, group)?;
-        // A transfer is obsolete once the log has reached its snapshot.
-        let abandoned = index.staging.take_if(|staging| staging.snapshot <= meta.index);
-        let forgotten = index.forget_dead();
+        let forgotten = self.index(store, group)?.forget_dead();
         forgotten.iter().for_each(|run| self.note_row(run.segment, group));
-        for run in abandoned.iter().flat_map(|staging| &staging.runs) {
-            self.drop_run(group, run, vec![run.first..=run.last]);
+
+        // A transfer is obsolete once the log has reached its snapshot.
+        if self.writer.staging.get(&group).is_some_and(|staging| staging.snapshot <= meta.index) {
+            self.drop_staging(group);
         }
         Ok(())
     }
@@ -91,7 +90,8 @@ impl Batch<'_> {
 
         // An earlier attempt may have staged entries that the member has applied since.
         let needed: ranges::Ranges = ranges::within(&live, held + 1, meta.index).collect();
-        for run in old.staging.iter().flat_map(|staging| &staging.runs) {
+        let staging = self.writer.staging.remove(&group);
+        for run in staging.iter().flat_map(|staging| &staging.runs) {
             let is_used = run.staged == meta.index && run.last > held;
             let keep = if is_used { &needed[..] } else { &[] };
             self.drop_run(group, run, ranges::difference([run.first..=run.last], keep));
@@ -114,7 +114,6 @@ impl Batch<'_> {
 
         self.put_snapshot(group, &old, meta, live, state, meta.index);
         let index = self.index(store, group)?;
-        index.staging = None;
         index.runs = runs;
         let forgotten = index.forget_dead();
         index.join();
@@ -223,23 +222,19 @@ impl Batch<'_> {
         snapshot: u64,
         entries: &[Entry],
     ) -> Result<(), StoreError> {
-        if self.check_exists(store, group).is_err() {
+        let Some(index) = store.index(group) else {
             // It was deleted while this piece of a transfer waited.
             return Ok(());
-        }
-        let index = self.index(store, group)?;
+        };
         if index.has_snapshot && snapshot <= index.floor {
             return Ok(());
         }
 
         // A transfer of another snapshot replaces the one under way.
-        let mut staging = index.staging.take().map(|s| Staging::clone(&s)).unwrap_or_default();
-        if staging.snapshot != snapshot {
-            for run in &staging.runs {
-                self.drop_run(group, run, vec![run.first..=run.last]);
-            }
-            staging = Staging { snapshot, runs: Vec::new() };
+        if self.writer.staging.get(&group).is_some_and(|staging| staging.snapshot != snapshot) {
+            self.drop_staging(group);
         }
+        let mut staging = self.writer.staging.remove(&group).unwrap_or(Staging { snapshot, runs: Vec::new() });
 
         for entry in entries {
             // A transfer that starts again sends the same committed entries again.
@@ -249,7 +244,7 @@ impl Batch<'_> {
         }
 
         self.writer.open_groups.insert(group);
-        self.index(store, group)?.staging = Some(Arc::new(staging));
+        self.writer.staging.insert(group, staging);
         Ok(())
     }
 }
