@@ -16,6 +16,7 @@ use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
 use warren_queue_host::error::BrokerError;
+use warren_raft::driver::STAGING_BYTES;
 use warren_raft::log_store::{LogStore, LogStoreStats};
 use warren_raft::machine::EntryReader;
 use warren_raft::runtime::Host;
@@ -261,6 +262,13 @@ impl Broker {
     pub fn log_segments(&self, group: GroupId) -> u64 {
         let [_, queues] = &self.stores;
         queues.segments_of(group)
+    }
+
+    /// Whether this node's disk is so near the limit of its alarm that catching up and repairing wait.
+    pub fn lacks_room_to_catch_up(&self) -> bool {
+        const PIECE_BYTES: usize = 4 << 20;
+        let [_, queues] = &self.stores;
+        !queues.has_room_above_limit(PIECE_BYTES, STAGING_BYTES) || self.hosts.streams.lacks_room()
     }
 
     /// The node to ask about a queue: its leader as this node knows it, else its members in turn.

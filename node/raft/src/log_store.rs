@@ -238,6 +238,11 @@ pub trait LogStore: Send + Sync + 'static {
         true
     }
 
+    /// Like [`has_room_for`](Self::has_room_for), for writes that can wait, and so must not set the disk alarm.
+    fn has_room_above_limit(&self, bytes: usize, waiting: usize) -> bool {
+        self.has_room_for(bytes, waiting)
+    }
+
     /// Entries `from..to` above the floor, in order, stopping early once their data exceed `max_bytes` (one at least).
     fn entries(&self, group: GroupId, from: u64, to: u64, max_bytes: u64) -> Result<Vec<Entry>, StoreError>;
 

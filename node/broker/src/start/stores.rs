@@ -21,6 +21,7 @@ use warren_raft::storage::{self, Database, StoreConfig};
 use super::membership::is_alone;
 use crate::config::NodeConfig;
 use crate::fault_injection::Fault;
+use crate::node::Broker;
 use crate::queue_supervisor::QueueChange;
 
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
@@ -133,6 +134,14 @@ pub(super) fn disk_demand(stores: &[Arc<dyn LogStore>; 2], hosts: &Arc<QueueHost
         }
         total
     })
+}
+
+/// Keeps catching up and repairing above the limit of the disk alarm, which an operator can change at any time.
+pub(super) fn follow_disk_limit(broker: &Broker) {
+    let alarms = Arc::downgrade(&broker.alarms);
+    let limit = move || alarms.upgrade().map_or(0, |alarms| alarms.stats().disk_limit);
+    broker.replicas.quarantine.store.follow_disk_limit(Box::new(limit.clone()));
+    broker.hosts.streams.follow_disk_limit(Box::new(limit));
 }
 
 /// Names the queues and streams that have a replica in a database that lost writes. The metadata has to be current.

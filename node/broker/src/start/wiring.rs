@@ -71,6 +71,7 @@ impl Boot {
         broker.dead_letters().connect(Arc::downgrade(&broker.router), Arc::downgrade(&broker.hosts));
         broker.flags.connect(broker.metadata.clone(), broker.hosts.clone());
 
+        super::stores::follow_disk_limit(&broker);
         register_calls(&broker, &calls);
         broker
     }

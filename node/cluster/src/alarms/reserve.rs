@@ -31,9 +31,9 @@ pub fn release_if_needed(directory: &Path) -> bool {
 }
 
 /// Whether a data directory has room for writes that no alarm stops and that can wait. The size of its reserve stands
-/// for what the node has yet to write. Blocks.
-pub fn has_room_for_bulk(directory: &Path) -> bool {
-    !fs::free_space(directory).is_ok_and(|free| free < held(directory) + BULK_MARGIN)
+/// for what the node has yet to write, and `limit` is that of the disk alarm. Blocks.
+pub fn has_room_for_bulk(directory: &Path, limit: u64) -> bool {
+    !fs::free_space(directory).is_ok_and(|free| free.saturating_sub(limit) < held(directory) + BULK_MARGIN)
 }
 
 fn held(directory: &Path) -> u64 {

@@ -69,6 +69,7 @@ impl Streams {
         let replica = Arc::clone(replica);
         self.runtime.spawn(async move {
             streams.repair_all(&replica).await;
+            replica.lacks_room.store(false, Relaxed);
             replica.repairing.store(false, SeqCst);
             // A segment may have been marked while the flag was still set.
             streams.repair(&replica);
@@ -108,9 +109,14 @@ impl Streams {
                 Repair::Missing(cursor) => cursor,
             };
 
-            // The disk alarm stops only publishers, and a full disk would end the process.
+            // The disk alarm stops only publishers, and those of the whole cluster.
             let directory = self.directory.clone();
-            if !replica.run(move |_| Ok(directory.parent().is_none_or(reserve::has_room_for_bulk))).await? {
+            let limit = self.disk_limit.get().map_or(0, |limit| limit());
+            let has_room = replica
+                .run(move |_| Ok(directory.parent().is_none_or(|data| reserve::has_room_for_bulk(data, limit))))
+                .await?;
+            replica.lacks_room.store(!has_room, Relaxed);
+            if !has_room {
                 return Err(io::Error::new(io::ErrorKind::StorageFull, "disk nearly full"));
             }
 

@@ -2,8 +2,8 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
@@ -43,6 +43,8 @@ pub struct Replica {
     /// Held by the leader while it removes a member.
     pub removal: Arc<tokio::sync::Mutex<()>>,
     pub(super) repairing: AtomicBool,
+    /// Its repair waits for disk space.
+    pub(super) lacks_room: AtomicBool,
 }
 
 impl Replica {
@@ -73,6 +75,7 @@ pub struct Streams {
     pub(super) budget: Meter,
     pub(super) readers: Mutex<FxHashMap<GroupId, u64>>,
     pub(super) copied_bytes: AtomicU64,
+    pub(super) disk_limit: OnceLock<Box<dyn Fn() -> u64 + Send + Sync>>,
     /// The first offsets of the segments that each replica lacked when it was recovered, until that is logged.
     pub(super) incomplete_at_boot: Mutex<FxHashMap<GroupId, Vec<u64>>>,
     pub(crate) transport: Transport,
@@ -107,6 +110,7 @@ impl Streams {
             budget,
             readers: Mutex::default(),
             copied_bytes: AtomicU64::new(0),
+            disk_limit: OnceLock::new(),
             incomplete_at_boot: Mutex::default(),
             transport,
             runtime: Handle::current(),
@@ -130,6 +134,7 @@ impl Streams {
             end: watch::Sender::new(0),
             removal: Arc::default(),
             repairing: AtomicBool::new(false),
+            lacks_room: AtomicBool::new(false),
         });
         self.replicas.lock().insert(group, Arc::clone(&replica));
         replica
@@ -212,6 +217,16 @@ impl Streams {
     /// Whether this node has a replica of the stream that lacks part of its history.
     pub fn is_incomplete(&self, group: GroupId) -> bool {
         self.replica(group).is_some_and(|replica| !replica.store.marked().is_empty())
+    }
+
+    /// Says where to learn the limit of the disk alarm, above which repairs stop. It must not block. Set once.
+    pub fn follow_disk_limit(&self, limit: Box<dyn Fn() -> u64 + Send + Sync>) {
+        let _ = self.disk_limit.set(limit);
+    }
+
+    /// Whether a repair waits for disk space.
+    pub fn lacks_room(&self) -> bool {
+        self.replicas.lock().values().any(|replica| replica.lacks_room.load(Ordering::Relaxed))
     }
 
     /// The streams with a replica on this node.

@@ -20,6 +20,7 @@ pub struct MemStore {
     /// The disk stands still.
     stalled: AtomicBool,
     room: Mutex<Option<usize>>,
+    at_limit: AtomicBool,
 }
 
 #[derive(Default)]
@@ -59,6 +60,11 @@ impl MemStore {
     /// Makes the store report only `room` free bytes. Writes still succeed.
     pub fn set_room(&self, room: Option<usize>) {
         *self.room.lock() = room;
+    }
+
+    /// Sets whether the free space is down to the limit of the disk alarm.
+    pub fn set_at_limit(&self, at_limit: bool) {
+        self.at_limit.store(at_limit, Ordering::Relaxed);
     }
 
     /// How many entries are staged for each snapshot.
@@ -251,6 +257,10 @@ impl LogStore for MemStore {
 
     fn has_room_for(&self, bytes: usize, waiting: usize) -> bool {
         bytes == 0 || self.room.lock().is_none_or(|room| bytes + waiting <= room)
+    }
+
+    fn has_room_above_limit(&self, bytes: usize, waiting: usize) -> bool {
+        self.has_room_for(bytes, waiting) && (bytes == 0 || !self.at_limit.load(Ordering::Relaxed))
     }
 
     fn write(&self, writes: &[Write]) -> Result<(), StoreError> {

@@ -182,6 +182,7 @@ impl<M: StateMachine> Group<M> {
         self.tick_machine(shared);
         self.tick_sending(shared);
         self.tick_receiving(shared);
+        self.tick_dead_entries(shared);
         self.tick_retention(shared);
 
         if does_upkeep {

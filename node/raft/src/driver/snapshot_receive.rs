@@ -50,6 +50,10 @@ impl Receiving {
     pub fn bytes(&self) -> usize {
         self.state.len()
     }
+
+    pub fn snapshot(&self) -> &SnapshotMeta {
+        &self.meta
+    }
 }
 
 /// Ticks of silence after which a partial snapshot is discarded. This exceeds the sender's longest retry delay.
@@ -137,7 +141,7 @@ impl<M: StateMachine> Group<M> {
             receiving.last_seen = false;
             receiving.heard_tick = shared.tick;
             tracing::info!(group = self.id.0, index = meta.index, "snapshot transfer resumed");
-            self.drop_stale_staging(shared);
+            self.make_room_for_transfer(shared);
             self.ack(from, transfer, SnapshotAckStatus::SnapshotContinue, shared);
             return;
         }
@@ -158,17 +162,20 @@ impl<M: StateMachine> Group<M> {
             held,
             heard_tick: shared.tick,
         });
-        self.drop_stale_staging(shared);
+        self.make_room_for_transfer(shared);
         self.ack(from, transfer, SnapshotAckStatus::SnapshotContinue, shared);
     }
 
-    /// Stages an empty piece if disk space is low. The store drops the entries staged for another snapshot when it gets
-    /// the first piece of this one. If they fill the disk, every real piece would be refused before that.
-    fn drop_stale_staging(&mut self, shared: &mut Shared) {
-        let Some(receiving) = self.receiving.as_mut().filter(|receiving| receiving.entries == 0) else { return };
-        if shared.store.has_room_for(AMPLE_ROOM, 0) {
+    /// Frees what a transfer makes obsolete, if disk space is low.
+    fn make_room_for_transfer(&mut self, shared: &mut Shared) {
+        if shared.store.has_room_above_limit(AMPLE_ROOM, 0) {
             return;
         }
+        self.free_dead_entries(shared);
+
+        // The store drops the entries staged for another snapshot when it gets the first piece of this one. If they
+        // fill the disk, every real piece would be refused before that, so it gets an empty one.
+        let Some(receiving) = self.receiving.as_mut().filter(|receiving| receiving.entries == 0) else { return };
         receiving.staging += 1;
         receiving.arrived.push_back(0);
         shared.work.push(Work::Stage {

@@ -209,7 +209,7 @@ impl<M: StateMachine> Group<M> {
 
     fn can_snapshot(&self) -> bool {
         let busy = self.snapshots.is_writing() || self.installing.is_some() || !self.sending.is_empty();
-        self.stop.is_none() && !busy && self.state.applied > self.snapshot_index()
+        self.stop.is_none() && !busy && (self.state.applied > self.snapshot_index() || !self.dead_entries.is_empty())
     }
 
     /// The machine's state as it is now, and its number.
@@ -248,7 +248,7 @@ impl<M: StateMachine> Group<M> {
         let Checkpoint { state, state_len, state_crc, live, live_commands } = checkpoint;
         debug_assert!(live.iter().all(|r| r.start() <= r.end() && *r.end() <= meta.index));
         shared.cache.release(self.id, live.first().map_or(meta.index + 1, |live| *live.start()));
-        meta.live = live;
+        meta.live = self.entries_to_keep(live, meta.index);
         meta.state_len = state_len;
         meta.state_crc = state_crc;
         self.snapshots.live_commands = live_commands;

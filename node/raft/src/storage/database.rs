@@ -34,6 +34,9 @@ pub trait Database: LogStore {
     /// Lets a snapshot share blocks of its state with the one before from the time that `allowed` says so.
     fn share_blocks_if(&self, allowed: Box<dyn Fn() -> bool + Send + Sync>);
 
+    /// Says where to learn the limit of the disk alarm, for [`LogStore::has_room_above_limit`]. It must not block.
+    fn follow_disk_limit(&self, _limit: Box<dyn Fn() -> u64 + Send + Sync>) {}
+
     /// Tells `hook` of every group whose data cannot be read.
     fn on_corruption(&self, hook: OnCorruption);
 
@@ -85,6 +88,10 @@ impl Database for RocksStore {
 
     fn share_blocks_if(&self, allowed: Box<dyn Fn() -> bool + Send + Sync>) {
         self.share_blocks_if(allowed);
+    }
+
+    fn follow_disk_limit(&self, limit: Box<dyn Fn() -> u64 + Send + Sync>) {
+        let _ = self.disk_limit.set(limit);
     }
 
     fn on_corruption(&self, hook: OnCorruption) {

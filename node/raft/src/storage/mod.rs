@@ -152,6 +152,7 @@ pub struct RocksStore {
     may_split: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     may_page: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     may_share_blocks: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
+    disk_limit: OnceLock<Box<dyn Fn() -> u64 + Send + Sync>>,
     liveness: sparse::Liveness,
     lost_writes: bool,
     blobs: Blobs,
@@ -227,6 +228,7 @@ impl RocksStore {
             may_split: OnceLock::new(),
             may_page: OnceLock::new(),
             may_share_blocks: OnceLock::new(),
+            disk_limit: OnceLock::new(),
             liveness: sparse::Liveness::default(),
             lost_writes,
             blobs: Blobs::open(path)?,
@@ -418,6 +420,10 @@ impl LogStore for RocksStore {
 
     fn has_room_for(&self, bytes: usize, waiting: usize) -> bool {
         self.space.has_room_for(bytes, waiting)
+    }
+
+    fn has_room_above_limit(&self, bytes: usize, waiting: usize) -> bool {
+        self.space.has_room_above(self.disk_limit.get().map_or(0, |limit| limit()), bytes, waiting)
     }
 
     fn make_room(&self) {

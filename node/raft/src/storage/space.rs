@@ -18,6 +18,8 @@ const MIN_SEGMENT: usize = 1 << 20;
 const MARGIN: u64 = 2 << 20;
 /// Writes up to this size may use the margin.
 const SMALL_WRITE: usize = 16 << 10;
+/// Kept above the limit of the disk alarm, since the alarm also counts the growth of the reserve and the other stores.
+const HEADROOM: u64 = 16 << 20;
 
 /// The free bytes that are left once the store has written all that it must.
 pub(super) struct Space(AtomicU64);
@@ -63,6 +65,12 @@ impl Space {
     /// Assumes that the bytes are written twice, although those that go to a blob file are not.
     pub fn has_room_for(&self, bytes: usize, waiting: usize) -> bool {
         bytes <= SMALL_WRITE || bytes.saturating_add(waiting) as u64 <= self.spare().saturating_sub(MARGIN) / 2
+    }
+
+    /// Whether `limit` bytes stay free afterwards.
+    pub fn has_room_above(&self, limit: u64, bytes: usize, waiting: usize) -> bool {
+        let kept = limit.saturating_add(HEADROOM.min(limit));
+        self.has_room_for(bytes, waiting.saturating_add(usize::try_from(kept / 2).unwrap_or(usize::MAX)))
     }
 }
 
@@ -116,5 +124,12 @@ mod tests {
         space.wrote(39 << 20);
         assert_eq!((space.max_segment(), space.max_copy()), (MIN_SEGMENT, 0));
         assert!(space.has_room_for(SMALL_WRITE, 1) && !space.has_room_for(SMALL_WRITE + 1, 0));
+    }
+
+    #[test]
+    fn a_write_that_can_wait_leaves_the_limit_free() {
+        let space = Space(AtomicU64::new(80 << 20));
+        assert!(space.has_room_above(50 << 20, 6 << 20, 0) && !space.has_room_above(50 << 20, 6 << 20, 1));
+        assert!(space.has_room_above(0, 39 << 20, 0) && !space.has_room_above(u64::MAX, 1 << 20, 0));
     }
 }

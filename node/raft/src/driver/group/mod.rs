@@ -15,6 +15,7 @@ use super::applier::Applier;
 use super::catch_up::Followers;
 use super::change::PendingChange;
 use super::commit_latency::CommitLatency;
+use super::dead_entries::DeadEntries;
 use super::election::Election;
 use super::full_disk::DroppedAppend;
 use super::hibernation::Sleep;
@@ -109,6 +110,7 @@ pub(crate) struct Group<M: StateMachine> {
     pub last_append: u64,
     /// The last append that the disk had no room for.
     pub dropped_append: Option<DroppedAppend>,
+    pub dead_entries: DeadEntries,
     /// It was forced to be the only member, and no snapshot records that yet.
     pub alone: bool,
     /// The machine was told that the group stopped.
@@ -177,6 +179,7 @@ impl<M: StateMachine> Group<M> {
             tail_kept: 0,
             last_append: shared.tick,
             dropped_append: None,
+            dead_entries: DeadEntries::default(),
             alone: false,
             stopped: false,
             dirty: false,

@@ -192,3 +192,83 @@ fn a_store_without_room_for_a_piece_still_learns_which_snapshot_is_staged() {
     c.wait_equal();
     c.check_bodies(behind);
 }
+
+/// Replicates a backlog, and replaces all of it while one follower is down. Returns that follower, which is at the
+/// limit of its disk and still down.
+fn replace_backlog(c: &mut Cluster, has_snapshot: bool) -> usize {
+    let leader = c.wait_leader();
+    let behind = (leader + 1) % 3;
+    churn(c, 100, 0);
+    c.wait_equal();
+    if has_snapshot {
+        c.driver(behind).force_snapshot(GROUP);
+        c.poll(behind);
+        c.run(100);
+    }
+    c.crash(behind);
+    c.nodes[behind].store.set_at_limit(true);
+
+    c.ask(leader, &[Ask::Pop; 100]);
+    churn(c, 100, 1000);
+    c.run(100);
+    c.driver(leader).force_snapshot(GROUP);
+    c.run(200);
+    behind
+}
+
+#[test]
+fn a_follower_at_its_disk_limit_drops_its_dead_backlog_and_waits_with_its_vote_and_its_log() {
+    for has_snapshot in [false, true] {
+        let mut c = Cluster::new(3, 3, 8, small_snapshots);
+        let behind = replace_backlog(&mut c, has_snapshot);
+        let store = c.nodes[behind].store.clone();
+        let before = store.durable_record(GROUP).unwrap();
+        assert!(store.durable_entries(GROUP).len() >= 50);
+
+        c.start(behind);
+        c.run(10_000);
+
+        let after = store.durable_record(GROUP).unwrap();
+        assert!(store.durable_entries(GROUP).len() <= 2);
+        assert_eq!(store.staged_counts().iter().sum::<usize>(), 0);
+        assert_eq!((after.last_index, after.hard_state.vote), (before.last_index, before.hard_state.vote));
+
+        c.crash(behind);
+        store.set_at_limit(false);
+        c.start(behind);
+        c.run_for_equal(60_000).unwrap();
+        c.check_bodies(behind);
+    }
+}
+
+#[test]
+fn a_follower_crosses_its_disk_limit_if_the_group_has_no_majority_without_it() {
+    let mut c = Cluster::new(3, 3, 9, small_snapshots);
+    let behind = replace_backlog(&mut c, true);
+    c.start(behind);
+    c.run(3_000);
+
+    c.crash((behind + 1) % 3);
+    c.run_for_equal(60_000).unwrap();
+    c.check_bodies(behind);
+}
+
+#[test]
+fn a_follower_at_its_disk_limit_takes_new_entries_and_no_old_ones() {
+    let mut c = Cluster::new(3, 3, 10, plain);
+    let behind = (c.wait_leader() + 1) % 3;
+    c.nodes[behind].store.set_at_limit(true);
+    churn(&mut c, 20, 0);
+    c.wait_equal();
+
+    c.cut_off(behind);
+    churn(&mut c, 20, 1000);
+    c.run(11_000);
+    let last_index = c.status(behind).unwrap().last_index;
+    c.heal();
+    c.run(12_000);
+    assert_eq!(c.status(behind).unwrap().last_index, last_index);
+
+    c.nodes[behind].store.set_at_limit(false);
+    c.wait_equal();
+}

@@ -57,6 +57,8 @@ pub enum Problem {
     SoleRelay,
     /// Replicas do not run, although their node does.
     ReplicaDown,
+    /// Replicas cannot catch up or be repaired without setting their node's disk alarm.
+    NoRoomToCatchUp,
     /// Replicas are catching up.
     ReplicaBehind,
     /// Groups are one failure from stopping.
@@ -81,7 +83,7 @@ pub enum Problem {
 
 impl Problem {
     /// Each has a sample in the metrics at all times.
-    pub const ALL: [Problem; 22] = [
+    pub const ALL: [Problem; 23] = [
         Problem::NoMetadataLeader,
         Problem::Alarm,
         Problem::Unavailable,
@@ -94,6 +96,7 @@ impl Problem {
         Problem::LinkDown,
         Problem::SoleRelay,
         Problem::ReplicaDown,
+        Problem::NoRoomToCatchUp,
         Problem::ReplicaBehind,
         Problem::AtRisk,
         Problem::OutboxStalled,
@@ -121,6 +124,7 @@ impl Problem {
             Problem::LinkDown => "link_down",
             Problem::SoleRelay => "sole_relay",
             Problem::ReplicaDown => "replica_down",
+            Problem::NoRoomToCatchUp => "no_room_to_catch_up",
             Problem::ReplicaBehind => "replica_behind",
             Problem::AtRisk => "at_risk",
             Problem::OutboxStalled => "outbox_stalled",

@@ -27,6 +27,8 @@ pub(crate) struct Signs {
     pub stalled_outboxes: Vec<u64>,
     /// Releases before 0.5 report none.
     pub shortfall: Shortfall,
+    /// Catching up and repairing wait for disk space. Releases before 0.5 do not report it.
+    pub lacks_room: bool,
 }
 
 impl Signs {
@@ -44,6 +46,7 @@ impl Signs {
             duplicates: transport.duplicates(),
             stalled_outboxes: stalled.iter().map(|outbox| outbox.group.0).collect(),
             shortfall: Shortfall::read(process, broker),
+            lacks_room: broker.lacks_room_to_catch_up(),
         }
     }
 }

@@ -349,7 +349,13 @@ impl<'a> Rules<'a> {
         }
 
         let behind = self.groups(|group| group.member(node.id).is_some_and(Member::is_behind));
-        if let Some(first) = behind.first() {
+        if !behind.is_empty() && node.signs().is_some_and(|signs| signs.lacks_room) {
+            let reason = format!("Replicas on node {name} are behind, and wait rather than set its disk alarm.");
+            let remedy = "Free disk space, consume backlogs, or lower the limit with set_disk_free_limit. See what \
+                          fills the disk:";
+            let command = format!("warren diagnostics -n {name} list_disk_usage");
+            self.add(Problem::NoRoomToCatchUp, &[node], &behind, reason, remedy, command);
+        } else if let Some(first) = behind.first() {
             let reason = format!("Replicas on node {name} are behind, and cannot stand in for others yet.");
             let remedy = "They catch up by themselves. Stop no other node meanwhile, and follow their progress:";
             self.add(Problem::ReplicaBehind, &[node], &behind, reason, remedy, status_command(first));
