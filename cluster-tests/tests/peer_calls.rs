@@ -17,7 +17,7 @@ const NAMES: &str = "
     queues/evicted queues/stopping recent-history/fetch recent-history/push streams/clients streams/endpoints streams/holes
     streams/read streams/status
     deduplication/evict standby/append standby/drains standby/outboxes standby/outflows standby/read queues/browse
-    broker/quota local_history
+    broker/quota local_history queues/repair
 ";
 
 /// The text of the Rust files in a directory and below it.

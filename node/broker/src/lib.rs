@@ -29,6 +29,7 @@ pub mod plugins;
 pub mod publisher;
 mod queue_supervisor;
 pub mod quota;
+pub mod repair;
 mod sampler;
 pub mod session_state;
 pub mod start;

@@ -36,6 +36,7 @@ use crate::operations::policy::Parameters;
 use crate::operations::reply_address::ReplyAddresses;
 use crate::plugins::Plugins;
 use crate::quota::Quotas;
+use crate::repair::Repairs;
 pub use warren_cluster::policy::LeaderLocator;
 use warren_cluster::tasks::Tasks;
 use warren_queue_host::queue::classic::ClassicHost;
@@ -88,6 +89,7 @@ pub struct Broker {
     pub(crate) maintenance: Arc<Maintenance>,
     pub(crate) legacy: Arc<Legacy>,
     pub(crate) replicas: Arc<Replicas>,
+    pub(crate) repairs: Arc<Repairs>,
     pub(crate) topology: Arc<Topology>,
     pub(crate) node_removal: Arc<NodeRemoval>,
     pub(crate) reply_addresses: Arc<ReplyAddresses>,
@@ -122,6 +124,11 @@ impl Broker {
     /// Starts, adds, removes and repairs the members of replicated queues.
     pub fn replicas(&self) -> &Arc<Replicas> {
         &self.replicas
+    }
+
+    /// Mends the damaged entries of this node's replicas.
+    pub fn repairs(&self) -> &Repairs {
+        &self.repairs
     }
 
     /// Declares, binds and deletes queues, streams and exchanges.

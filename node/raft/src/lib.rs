@@ -9,6 +9,7 @@
 //! | [`driver`] | Raft for the groups of one shard, without I/O or a clock |
 //! | [`runtime`] | feeds the drivers and carries out their output, on threads or in a simulation |
 //! | [`log_store`], [`storage`] | the interface of the log, and its implementation in RocksDB |
+//! | [`repair`] | what members ask of each other to replace damaged entries |
 //! | [`transport`] | connections between nodes: ordered lanes, heartbeats and calls |
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files, sockets and threads"))]
@@ -21,6 +22,7 @@ pub mod log_store;
 pub mod machine;
 pub mod meter;
 mod ranges;
+pub mod repair;
 #[allow(clippy::disallowed_types, reason = "runs in real time, in an order of its own")]
 pub mod runtime;
 pub mod split_state;

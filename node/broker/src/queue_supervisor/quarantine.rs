@@ -32,9 +32,9 @@ impl Replicas {
         Ok(files)
     }
 
-    /// Has the replicas replaced that lack message files. An old backlog may never be read, and its replica would
+    /// Has the replicas repaired that lack message files. An old backlog may not be read for long, and its replica would
     /// count as a copy until then. The metadata has to be current.
-    pub(crate) fn replace_incomplete(&self) {
+    pub(crate) fn report_incomplete(&self) {
         let store = &self.quarantine.store;
         for record in store.incomplete_groups().into_iter().filter_map(|group| self.metadata.queue_of_group(group)) {
             let queue = &*record.name;

@@ -63,6 +63,8 @@ pub(super) fn spawn(
             queue_supervisor::run(replicas, &mut *changes.lock().await).await;
         },
     );
+    let state = (Arc::clone(&broker.repairs), Arc::clone(&broker.replicas));
+    tasks.spawn("log repair", state, |(repairs, replicas)| repairs.run(replicas));
     tasks.spawn("pause detection", Arc::clone(&broker.hosts), |hosts| {
         Arc::clone(&hosts.pauses).run(hosts.metadata.clone(), move || hosts.has_peers())
     });

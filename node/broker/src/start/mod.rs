@@ -30,6 +30,7 @@ use crate::config::NodeConfig;
 use crate::limits;
 use crate::node::Broker;
 use crate::operations::members;
+use crate::repair::Repairs;
 use warren_cluster::alarms;
 use warren_cluster::clock::ClusterClock;
 use warren_cluster::feature_flags::{FeatureFlags, FlagsError};
@@ -79,7 +80,7 @@ impl Broker {
 
         classic::report_corruption(&corruption, &broker.metadata, broker.me);
         broker.hosts.streams.report_incomplete(&broker.queues);
-        broker.replicas.replace_incomplete();
+        broker.replicas.report_incomplete();
         if lost_writes {
             stores::report_lost_writes(&broker.metadata, broker.me);
         }
@@ -137,7 +138,9 @@ impl Broker {
         let (supervisor, changes) = mpsc::unbounded_channel();
         // Before the metadata log is replayed, so that the supervisor sees every deletion in it.
         boot.metadata.observe(Arc::new(crate::queue_supervisor::Changes(supervisor.clone())));
-        stores::watch_corruption(&*meta_store, &*queue_store, &quarantine, supervisor);
+        let repairs = Arc::new(Repairs::new(Arc::clone(&quarantine), supervisor));
+        repairs.register_calls(&boot.calls);
+        stores::watch_corruption(&*meta_store, &*queue_store, &repairs);
 
         let meta_host = raft::start_metadata_host(&boot, meta_store.clone())?;
         let (hosts, reports) = queues::start_hosts(&boot, queue_store.clone(), classic_store, &quarantine)?;
@@ -149,7 +152,7 @@ impl Broker {
         let member = membership::join(&mut boot, &meta_host).await?;
         boot.clock.joined(member.cluster.id);
         let calls = Arc::clone(&boot.calls);
-        let broker = boot.assemble(member, hosts, router, [meta_store, queue_store], quarantine);
+        let broker = boot.assemble(member, hosts, router, [meta_store, queue_store], quarantine, repairs);
         background::follow_peers(&broker);
         background::keep_time(&broker);
         broker.legacy.start_legacy_store(&calls).await?;

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::mpsc;
 use warren_classic_store as classic_store;
 use warren_cluster::abandon::{EXIT_LOG_WRITE_FAILED, EXIT_NEEDS_OPERATOR, abandon};
 use warren_cluster::alarms::disk;
@@ -14,7 +13,6 @@ use warren_proto::ids::NodeId;
 use warren_queue_host::budget::{Budget, Part};
 use warren_queue_host::queue::classic;
 use warren_queue_host::queue::hosts::QueueHosts;
-use warren_queue_host::queue::quarantine::Quarantine;
 use warren_raft::log_store::{DiskDemand, LogStore, StoreError};
 use warren_raft::storage::{self, Database, StoreConfig};
 
@@ -22,7 +20,7 @@ use super::membership::is_alone;
 use crate::config::NodeConfig;
 use crate::fault_injection::Fault;
 use crate::node::Broker;
-use crate::queue_supervisor::QueueChange;
+use crate::repair::Repairs;
 
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -154,22 +152,15 @@ pub(super) fn report_lost_writes(metadata: &Metadata, me: NodeId) {
     }
 }
 
-/// Has members with corrupt data stopped and replaced. Corrupt metadata exits the process.
-pub(super) fn watch_corruption(
-    metadata: &dyn Database,
-    queues: &dyn Database,
-    quarantine: &Arc<Quarantine>,
-    changes: mpsc::UnboundedSender<QueueChange>,
-) {
-    let quarantine = Arc::downgrade(quarantine);
-    queues.on_corruption(Box::new(move |group, error| {
-        // Every reader hits the same corruption; report it once.
-        if quarantine.upgrade().is_some_and(|quarantine| quarantine.note_corruption(group)) {
-            tracing::error!(%group, %error, "corrupt replica data, stopping and replacing the replica");
-            let _ = changes.send(QueueChange::Corrupted(group));
+/// Has the damage of queues repaired. Corrupt metadata exits the process.
+pub(super) fn watch_corruption(metadata: &dyn Database, queues: &dyn Database, repairs: &Arc<Repairs>) {
+    let repairs = Arc::downgrade(repairs);
+    queues.on_corruption(Box::new(move |group, damage, error| {
+        if let Some(repairs) = repairs.upgrade() {
+            repairs.report(group, damage, error);
         }
     }));
-    metadata.on_corruption(Box::new(|_, error| {
+    metadata.on_corruption(Box::new(|_, _, error| {
         let error = error.clone();
         abandon(EXIT_NEEDS_OPERATOR, move || tracing::error!(%error, "corrupt metadata, exiting"));
     }));

@@ -34,6 +34,7 @@ use crate::operations::maintenance::Maintenance;
 use crate::operations::members::Replicas;
 use crate::operations::policy::Parameters;
 use crate::operations::reply_address::ReplyAddresses;
+use crate::repair::Repairs;
 use crate::uri_cipher::UriCipher;
 
 impl Boot {
@@ -45,6 +46,7 @@ impl Boot {
         router: Arc<QueueRouter>,
         stores: [Arc<dyn LogStore>; 2],
         quarantine: Arc<Quarantine>,
+        repairs: Arc<Repairs>,
     ) -> Arc<Broker> {
         let Boot { config, identity, flags, transport, calls, clock, sessions, metadata, .. } = self;
         let directories = vec![config.data.clone(), config.queues_data.clone(), config.streams_data.clone()];
@@ -65,7 +67,7 @@ impl Boot {
             hosts,
             router,
         };
-        let broker = Arc::new(shared.into_broker(clock, stores, quarantine));
+        let broker = Arc::new(shared.into_broker(clock, stores, quarantine, repairs));
 
         // These two were built before the components that they call.
         broker.dead_letters().connect(Arc::downgrade(&broker.router), Arc::downgrade(&broker.hosts));
@@ -117,6 +119,7 @@ impl Shared {
         clock: Arc<ClusterClock>,
         stores: [Arc<dyn LogStore>; 2],
         quarantine: Arc<Quarantine>,
+        repairs: Arc<Repairs>,
     ) -> Broker {
         // A service holds only those that were built before it, so there is no cycle of references.
         let access = self.access();
@@ -163,6 +166,7 @@ impl Shared {
             may_grow: self.may_grow,
             clock,
             stores,
+            repairs,
         }
     }
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use warren_proto::ids::{GroupId, Reference};
 use warren_proto::message::Message;
 use warren_queues::quorum::Annotations;
+use warren_raft::log_store::StoreError;
 use warren_raft::machine::EntryReader;
 
 use super::protocol::Delivery;
@@ -50,7 +51,10 @@ pub(crate) fn load(group: GroupId, bodies: &mut [&mut Body], entries: &Arc<dyn E
     let mut commands = match entries.read_commands(group, &references) {
         Ok(commands) => commands.into_iter(),
         Err(error) => {
-            tracing::error!(%group, %error, "failed to read message bodies");
+            // Damage is reported once by its repair, and readers keep asking until that is done.
+            if !matches!(error.0, StoreError::Corrupt(_)) {
+                tracing::error!(%group, %error, "failed to read message bodies");
+            }
             bodies.iter_mut().filter(|body| body.in_log().is_some()).for_each(|body| **body = Body::Unreadable);
             return;
         }

@@ -29,7 +29,7 @@ use super::client_ids::ClientIds;
 use super::evictions::Evictions;
 use super::mailbox::{MailBatch, Mailboxes};
 use super::pacing::{self, ReadWaits};
-use super::protocol::{QueueItem, ToQueue, ToSession};
+use super::protocol::{QueueEvent, QueueItem, ToQueue, ToSession};
 use super::read_ahead::{self, Loaded, READ_AHEAD_BYTES, ReadAhead};
 use super::{shared_frame, wire};
 use crate::direct_reply::NO_QUEUE;
@@ -561,11 +561,21 @@ struct Backlog {
 }
 
 impl Backlog {
-    /// Gives a message the bodies that it left in the log. `None` if they could not be read: the session asks again.
+    /// Gives a message the bodies that it left in the log. If they cannot be read, the session asks again.
     async fn load(&mut self, outgoing: Outgoing) -> Option<Outgoing> {
         let Outgoing::Session(mut to) = outgoing else { return Some(outgoing) };
         if to.event.needs_bodies() {
-            to = self.read(to).await.filter(|to| !to.event.is_unreadable())?;
+            to = self.read(to).await?;
+        }
+        if to.event.is_unreadable() {
+            // A get is repeated for want of a reply. A consumer has to be told, since no later delivery may show the gap.
+            let QueueEvent::Deliver { .. } = to.event else { return None };
+            to.event = QueueEvent::NotLeader {
+                leader: Some(to.leader),
+                correlations: Vec::new(),
+                first_seq: None,
+                busy: true,
+            };
         }
         Some(Outgoing::Session(to))
     }

@@ -186,7 +186,7 @@ impl QueueRouter {
                     loading.await.map_err(|e| BrokerError::from(Failure::TaskFailed { cause: e.to_string() }))?;
             }
 
-            // A member whose log is unreadable steps down, and its successor gives the same reply.
+            // The leader gives the same reply once its log is repaired, and so does a successor.
             if !response.event.is_unreadable() || tokio::time::Instant::now() >= deadline {
                 break;
             }

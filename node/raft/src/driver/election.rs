@@ -134,6 +134,7 @@ impl<M: StateMachine> Group<M> {
         let durable = raft.raft_log.persisted == raft.raft_log.last_index();
         self.stop.is_none()
             && self.lost_writes.is_none()
+            && !self.has_gap()
             && self.installing.is_none()
             && !shared.stalled
             // Raft checks this when an election times out, but not in an explicit campaign.

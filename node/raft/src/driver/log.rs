@@ -8,18 +8,21 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use raft::eraftpb::{self, Snapshot};
+use bytes::Bytes;
+use raft::eraftpb::{self, EntryType, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 use warren_proto::ids::{GroupId, MemberUid};
 
 use super::read_quota::ReadQuota;
 use super::wire;
-use crate::log_store::{LogStore, SnapshotMeta};
+use crate::log_store::{Entry, LogStore, SnapshotMeta, StoreError};
 
 /// Bytes that an entry costs beside its data.
 const ENTRY_OVERHEAD: usize = 128;
 /// A [`GroupLog::newest_run`] that covers no entry.
 const NO_RUN: (u64, u64) = (u64::MAX, 0);
+/// The data of a [stand-in](is_stand_in). No membership change is encoded like this.
+const STAND_IN: &[u8] = b"damaged";
 
 pub(crate) struct GroupLog {
     group: GroupId,
@@ -42,6 +45,8 @@ pub(crate) struct GroupLog {
     snapshot: Option<Arc<SnapshotMeta>>,
     /// Raft wanted a snapshot for this member and there was none that serves it.
     wanted: Cell<Option<u64>>,
+    /// The index of an entry that was found damaged.
+    damaged: Cell<Option<u64>>,
     /// Members whose last transfer failed, and the tick before which none is started again.
     backoff: Vec<Backoff>,
     now_tick: u64,
@@ -78,6 +83,7 @@ impl GroupLog {
             initial,
             snapshot,
             wanted: Cell::new(None),
+            damaged: Cell::new(None),
             backoff: Vec::new(),
             now_tick: 0,
         }
@@ -98,6 +104,16 @@ impl GroupLog {
     /// Takes the member for which Raft last wanted a snapshot and found none.
     pub(crate) fn take_wanted(&self) -> Option<u64> {
         self.wanted.take()
+    }
+
+    /// Takes the index of the entry that was last found damaged.
+    pub(crate) fn take_damaged(&self) -> Option<u64> {
+        self.damaged.take()
+    }
+
+    /// The first entries of `low..high`, up to about `max` bytes. `None` if the one at `low` cannot be read.
+    pub(crate) fn try_read(&self, low: u64, high: u64, max: u64) -> Option<Vec<eraftpb::Entry>> {
+        self.read(low, high, max, None).ok().filter(|entries| !entries.is_empty())
     }
 
     pub(crate) fn tail_start(&self) -> u64 {
@@ -269,9 +285,7 @@ impl GroupLog {
         max: u64,
         quota: Option<&ReadQuota>,
     ) -> raft::Result<Vec<eraftpb::Entry>> {
-        let mut entries = self
-            .store
-            .entries(self.group, low, high, max)
+        let mut entries = readable_prefix(&*self.store, self.group, low, high, max)
             .map_err(|e| raft::Error::Store(StorageError::Other(Box::new(e))))?;
         let consecutive = entries.iter().zip(low..).all(|(e, i)| e.index == i);
         if entries.is_empty() || !consecutive {
@@ -334,6 +348,18 @@ impl Storage for GroupLog {
         }
 
         match self.read(low, high, max_size.into().unwrap_or(u64::MAX), quota) {
+            Err(raft::Error::Store(StorageError::Other(error)))
+                if matches!(error.downcast_ref(), Some(StoreError::Corrupt(_))) =>
+            {
+                self.damaged.set(Some(low));
+                if context.can_async() {
+                    return Err(raft::Error::Store(StorageError::LogTemporarilyUnavailable));
+                }
+                let mut stand_in = eraftpb::Entry { index: low, term: self.term(low)?, ..eraftpb::Entry::default() };
+                stand_in.set_entry_type(EntryType::EntryConfChangeV2);
+                stand_in.data = Bytes::from_static(STAND_IN);
+                Ok(vec![stand_in])
+            }
             // Report the failed read as temporary, so that only this follower waits and the leader keeps running.
             Err(error) if context.can_async() => {
                 tracing::error!(group = self.group.0, low, high, %error, "cannot read entries for a follower");
@@ -371,6 +397,38 @@ impl Storage for GroupLog {
         };
         Ok(raft_snapshot(meta))
     }
+}
+
+/// Whether an entry takes the place of a damaged one, in a read that Raft cannot repeat and would panic on. It is never
+/// sent or applied. It poses as a membership change, which the damaged entry may be, so Raft does not campaign past it.
+pub(crate) fn is_stand_in(entry: &eraftpb::Entry) -> bool {
+    entry.get_entry_type() == EntryType::EntryConfChangeV2 && entry.data == STAND_IN
+}
+
+/// Like [`LogStore::entries`], but ends before a damaged entry. It fails with corruption only if that is the first.
+pub(crate) fn readable_prefix(
+    store: &dyn LogStore,
+    group: GroupId,
+    low: u64,
+    high: u64,
+    max_bytes: u64,
+) -> Result<Vec<Entry>, StoreError> {
+    match store.entries(group, low, high, max_bytes) {
+        Err(StoreError::Corrupt(_)) if high > low + 1 => {}
+        read => return read,
+    }
+
+    let mut entries = store.entries(group, low, low + 1, max_bytes)?;
+    let mut bytes = 0;
+    for index in low + 1..high {
+        bytes += entries.last().map_or(0, |entry| entry.data.len() as u64);
+        if bytes >= max_bytes {
+            break;
+        }
+        let Ok(next) = store.entries(group, index, index + 1, max_bytes) else { break };
+        entries.extend(next);
+    }
+    Ok(entries)
 }
 
 /// A snapshot's metadata as Raft wants it. The state never goes through Raft.

@@ -1,6 +1,6 @@
 //! A log store in memory, for tests and the simulation: it can lose what was not synced.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -49,6 +49,8 @@ struct Stored {
     entries: BTreeMap<u64, Entry>,
     state: SplitState,
     staged: BTreeMap<u64, BTreeMap<u64, Entry>>,
+    /// The indexes and terms of the entries that cannot be read.
+    damaged: BTreeSet<(u64, u64)>,
 }
 
 impl MemStore {
@@ -123,6 +125,33 @@ impl MemStore {
         self.inner.lock().durable = then.0.clone();
     }
 
+    /// Makes an entry unreadable until it is replaced.
+    pub fn damage(&self, group: GroupId, index: u64) {
+        if let Ok(stored) = self.inner.lock().durable.stored(group) {
+            stored.damaged.extend(stored.entries.get(&index).map(|entry| (index, entry.term)));
+        }
+    }
+
+    /// The indexes and terms of a group's entries that cannot be read.
+    pub fn damaged(&self, group: GroupId) -> Vec<(u64, u64)> {
+        let inner = self.inner.lock();
+        let Some(stored) = inner.durable.groups.get(&group) else { return Vec::new() };
+        let is_held = |(index, term): &(u64, u64)| stored.entries.get(index).is_some_and(|entry| entry.term == *term);
+        stored.damaged.iter().copied().filter(is_held).collect()
+    }
+
+    /// Puts a copy in the place of the entry with its index and term. Returns whether there is one.
+    pub fn replace(&self, group: GroupId, copy: &Entry) -> bool {
+        let mut inner = self.inner.lock();
+        let Ok(stored) = inner.durable.stored(group) else { return false };
+        let Some(entry) = stored.entries.get_mut(&copy.index).filter(|entry| entry.term == copy.term) else {
+            return false;
+        };
+        *entry = copy.clone();
+        stored.damaged.remove(&(copy.index, copy.term));
+        true
+    }
+
     /// From now on every write fails.
     pub fn break_writes(&self) {
         self.inner.lock().broken = true;
@@ -186,6 +215,7 @@ impl Disk {
                     entries: BTreeMap::new(),
                     state: SplitState::default(),
                     staged: BTreeMap::new(),
+                    damaged: BTreeSet::new(),
                 };
                 self.groups.insert(record.group, stored);
             }
@@ -245,6 +275,13 @@ impl Stored {
         Ok(())
     }
 
+    fn read(&self, entry: &Entry) -> Result<Entry, StoreError> {
+        if self.damaged.contains(&(entry.index, entry.term)) {
+            return Err(StoreError::Corrupt(format!("entry {} is damaged", entry.index)));
+        }
+        Ok(entry.clone())
+    }
+
     fn keep_live(&mut self, meta: &SnapshotMeta) {
         self.entries.retain(|i, _| *i > meta.index || meta.live.iter().any(|r| r.contains(i)));
     }
@@ -285,7 +322,7 @@ impl LogStore for MemStore {
             if bytes > max_bytes && !out.is_empty() {
                 break;
             }
-            out.push(entry.clone());
+            out.push(stored.read(entry)?);
         }
         Ok(out)
     }
@@ -303,7 +340,7 @@ impl LogStore for MemStore {
     fn read(&self, group: GroupId, indexes: &[u64]) -> Result<Vec<Option<Entry>>, StoreError> {
         let inner = self.inner.lock();
         let stored = inner.durable.groups.get(&group);
-        Ok(indexes.iter().map(|i| stored.and_then(|s| s.entries.get(i).cloned())).collect())
+        indexes.iter().map(|i| stored.and_then(|s| Some(s.read(s.entries.get(i)?))).transpose()).collect()
     }
 
     /// Prunes at once, so that a test notices any read of a command that is not listed.

@@ -56,16 +56,18 @@ pub use counters::Counters;
 pub use entry_cache::{EntryCache, shard_of};
 pub use fault::Fault;
 pub use full_disk::STAGING_BYTES;
+pub use group::AdoptError;
 pub(crate) use membership::{decode_change, encode_change};
 pub use open::{GroupSpec, OpenError};
 pub use output::{ChangeError, Event, Lane, MemberChange, Outgoing, Output, StopReason, Work, WorkDone, WriteBatch};
 pub use read_quota::ReadQuota;
 pub use slow_disk::DiskHealth;
 pub(crate) use snapshot_receive::meta_of as snapshot_of_offer;
+pub(crate) use snapshot_send::offer_of;
 pub use stats::DriverStats;
 pub use status::{GroupStatus, MemberStatus};
 
-use crate::log_store::{LogStore, Write};
+use crate::log_store::{LogStore, SnapshotMeta, Write};
 use crate::machine::StateMachine;
 use crate::meter::Meter;
 use group::Group;
@@ -396,6 +398,11 @@ impl<M: StateMachine> Driver<M> {
     /// Takes a snapshot now, whatever it frees.
     pub fn force_snapshot(&mut self, group: GroupId) {
         self.with(group, |g, shared| g.maybe_snapshot(true, shared));
+    }
+
+    /// Has a member that waits for a damaged entry take its state from another member's snapshot beyond that entry.
+    pub fn adopt_snapshot(&mut self, group: GroupId, meta: &SnapshotMeta, state: &[u8]) -> Result<(), AdoptError> {
+        self.with(group, |g, shared| g.adopt(meta, state, shared)).unwrap_or(Err(AdoptError::NotNow))
     }
 
     /// A node is reported down: groups that it led elect another leader soon.

@@ -10,7 +10,7 @@ use warren_proto::ids::{GroupId, MachineVersion, MemberUid};
 
 use super::applier::{Applier, Effect};
 use super::group::Group;
-use super::log::GroupLog;
+use super::log::{GroupLog, readable_prefix};
 use super::output::{Event, StopReason};
 use super::read_quota::ReadQuota;
 use super::shared::Shared;
@@ -140,9 +140,10 @@ impl<M: StateMachine> Driver<M> {
         let rebuilt = rebuilt.map_err(|panic| OpenError::Machine(panic_text(&*panic)))??;
         let Rebuilt { mut state, commit, replayed, blocked } = rebuilt;
 
-        // The stored membership differs from the replayed one only after a forced change.
-        let alone = record.membership.index >= state.membership.index && record.membership != state.membership;
-        if alone {
+        // The stored membership differs from the replayed one after a forced change, or if the replay ended early.
+        let differs = record.membership.index >= state.membership.index && record.membership != state.membership;
+        let alone = differs && record.membership.members.len() == 1;
+        if differs {
             state.membership = record.membership;
         }
 
@@ -372,7 +373,11 @@ fn replay<M: StateMachine>(
     cx: &GroupCx<'_>,
 ) -> Result<Option<MachineVersion>, OpenError> {
     while state.applied < commit {
-        let entries = store.entries(group, state.applied + 1, commit + 1, REPLAY_BYTES)?;
+        let entries = match readable_prefix(store, group, state.applied + 1, commit + 1, REPLAY_BYTES) {
+            // Raft hands the rest out again, and the member then waits for the damaged entry.
+            Err(StoreError::Corrupt(_)) => break,
+            read => read?,
+        };
         if entries.is_empty() {
             return Err(missing(group, state.applied + 1).into());
         }

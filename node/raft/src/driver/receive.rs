@@ -109,7 +109,9 @@ impl<M: StateMachine> Group<M> {
         match message.kind() {
             // The leader may be missing from this member's outdated membership, so only Raft's term check applies.
             RaftMessageKind::RaftAppend | RaftMessageKind::RaftHeartbeat | RaftMessageKind::RaftSnapshot => true,
-            RaftMessageKind::RaftTimeoutNow => member.is_some() && !blocked && self.lost_writes.is_none(),
+            RaftMessageKind::RaftTimeoutNow => {
+                member.is_some() && !blocked && self.lost_writes.is_none() && !self.has_gap()
+            }
             // A candidate may be missing from it too, and may need this vote. But only a known member may send a
             // context, which marks a leadership transfer and overrides a live leader's lease.
             RaftMessageKind::RaftVote | RaftMessageKind::RaftPreVote => {
@@ -186,6 +188,7 @@ impl<M: StateMachine> Group<M> {
         self.tick_retention(shared);
 
         if does_upkeep {
+            self.tick_gap();
             self.maybe_promote();
             self.maybe_raise_version();
             self.maybe_snapshot(false, shared);
@@ -196,7 +199,7 @@ impl<M: StateMachine> Group<M> {
         }
 
         self.tick_sleep(shared);
-        self.sleep.asleep || self.raw.has_ready() || self.has_waiting()
+        self.sleep.asleep || self.raw.has_ready() || self.has_waiting() || self.has_gap()
     }
 
     /// Whether anything was appended lately.

@@ -361,23 +361,31 @@ impl<M: StateMachine> Group<M> {
         installing.restored = true;
         let meta = installing.meta.clone();
         let state = std::mem::take(&mut installing.state);
-        let cx = self.cx(shared);
-        if let Err(error) = self.state.machine.restore(&state, meta.index, meta.version, &cx) {
-            self.fault(error.to_string(), shared);
+        if !self.restore_machine(&meta, &state, shared) {
             return;
         }
 
         self.state.membership = meta.membership.clone();
+        shared.counters.snapshots_installed += 1;
+        shared.events.push(Event::Membership { group: self.id, membership: meta.membership.clone() });
+        tracing::info!(group = self.id.0, index = meta.index, "snapshot installed");
+    }
+
+    /// Replaces the machine's state by that of another member's snapshot. False: the group has faulted.
+    pub fn restore_machine(&mut self, meta: &SnapshotMeta, state: &[u8], shared: &mut Shared) -> bool {
+        let cx = self.cx(shared);
+        if let Err(error) = self.state.machine.restore(state, meta.index, meta.version, &cx) {
+            self.fault(error.to_string(), shared);
+            return false;
+        }
+
         self.state.version = meta.version;
         self.state.applied = meta.index;
         self.state.applied_term = meta.term;
         self.state.last_ts = self.state.last_ts.max(meta.time_ms);
         self.follow_time(shared);
         self.snapshot_replaced(meta.index, meta.state_len, shared);
-
-        shared.counters.snapshots_installed += 1;
-        shared.events.push(Event::Membership { group: self.id, membership: meta.membership.clone() });
-        tracing::info!(group = self.id.0, index = meta.index, "snapshot installed");
+        true
     }
 
     /// Tells the sender that the snapshot is installed. Call it after Raft has been told that the snapshot is durable.

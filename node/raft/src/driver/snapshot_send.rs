@@ -402,7 +402,7 @@ impl Sending {
     }
 }
 
-fn offer_of(meta: &SnapshotMeta) -> SnapshotOffer {
+pub(crate) fn offer_of(meta: &SnapshotMeta) -> SnapshotOffer {
     SnapshotOffer {
         index: meta.index,
         term: meta.term,

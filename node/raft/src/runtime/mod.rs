@@ -33,11 +33,12 @@ use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::peer::{RaftBatch, RaftMessage};
 
 use crate::driver::{
-    ChangeError, DiskHealth, DriverConfig, EntryCache, Event, GroupSpec, GroupStatus, Lane, MemberChange, MemberStatus,
-    OpenError, shard_of,
+    AdoptError, ChangeError, DiskHealth, DriverConfig, EntryCache, Event, GroupSpec, GroupStatus, Lane, MemberChange,
+    MemberStatus, OpenError, shard_of,
 };
 use crate::log_store::{GroupRecord, StoreError};
 use crate::machine::{EntryReader, Role, StateMachine};
+use crate::repair::PeerSnapshot;
 use backlog::Backlog;
 pub use bulk::perform;
 use mailbox::{MailSender, Waker};
@@ -414,6 +415,13 @@ impl<M: StateMachine> Host<M> {
     /// Takes a snapshot of the group now.
     pub fn force_snapshot(&self, group: GroupId) -> Result<(), HostError> {
         self.post(group, Mail::Snapshot(group))
+    }
+
+    /// See [`Driver::adopt_snapshot`](crate::driver::Driver::adopt_snapshot).
+    pub async fn adopt_snapshot(&self, group: GroupId, snapshot: PeerSnapshot) -> Result<(), AdoptError> {
+        let (send, receive) = oneshot::channel();
+        self.post(group, Mail::Adopt(group, Box::new(snapshot), send)).map_err(|_| AdoptError::NotNow)?;
+        receive.await.unwrap_or(Err(AdoptError::NotNow))
     }
 
     /// Makes the local member stand for election now.

@@ -21,11 +21,12 @@ use super::registry::Registry;
 use super::writer::{self, PendingWrite};
 use super::{HostHooks, PeerSink};
 use crate::driver::{
-    ChangeError, Counters, Driver, DriverStats, Event, GroupSpec, MemberChange, MemberStatus, OpenError, Output, Work,
-    WorkDone,
+    AdoptError, ChangeError, Counters, Driver, DriverStats, Event, GroupSpec, MemberChange, MemberStatus, OpenError,
+    Output, Work, WorkDone,
 };
 use crate::machine::StateMachine;
 use crate::meter::{Charge, Meter};
+use crate::repair::PeerSnapshot;
 
 /// The most ticks that a shard skips while all its groups hibernate.
 const MAX_IDLE_TICKS: u32 = 50;
@@ -48,6 +49,7 @@ pub(super) enum Mail<M: StateMachine> {
     Transfer(GroupId, Option<NodeId>, oneshot::Sender<Result<(), ChangeError>>),
     Members(GroupId, oneshot::Sender<Vec<MemberStatus>>),
     Snapshot(GroupId),
+    Adopt(GroupId, Box<PeerSnapshot>, oneshot::Sender<Result<(), AdoptError>>),
     Campaign(GroupId),
     Abstain(bool),
     Stats(oneshot::Sender<(DriverStats, Counters)>),
@@ -387,6 +389,15 @@ impl<M: StateMachine> Core<M> {
             Mail::Alone(group, reply) => {
                 // The asker may have gone away.
                 let _ = reply.send(self.driver.make_alone(group));
+            }
+            Mail::Adopt(group, snapshot, reply) => {
+                let is_meant = self.driver.status(group).is_some_and(|status| status.me == snapshot.asked_by);
+                let adopted = if is_meant {
+                    self.driver.adopt_snapshot(group, &snapshot.meta, &snapshot.state)
+                } else {
+                    Err(AdoptError::NotNow)
+                };
+                let _ = reply.send(adopted);
             }
             Mail::Campaign(group) => self.driver.campaign(group),
             Mail::Abstain(abstains) => self.driver.set_abstains(abstains),

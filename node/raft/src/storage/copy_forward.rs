@@ -193,9 +193,9 @@ impl RocksStore {
                 match copy_run(store, batch, group, segment, &mut bytes)? {
                     Copied::Some => {}
                     Copied::Nothing => drop(groups.pop_front()),
-                    Copied::Unreadable(error) => {
+                    Copied::Unreadable(near, error) => {
                         groups.pop_front();
-                        unreadable.push((group, error));
+                        unreadable.push((group, near, error));
                     }
                 }
             }
@@ -203,9 +203,9 @@ impl RocksStore {
         })?;
 
         // Reported after the write lock is released.
-        for (group, error) in unreadable {
-            let error = self.report_corruption(group, Err::<(), _>(error));
-            tracing::error!(group = group.0, segment, ?error, "entries cannot be copied to a newer segment");
+        for (group, near, error) in unreadable {
+            tracing::warn!(group = group.0, segment, %error, "entries cannot be copied to a newer segment");
+            let _ = self.report_corruption(group, Some(&[near]), Err::<(), _>(error));
         }
         Ok(bytes)
     }
@@ -217,8 +217,8 @@ enum Copied {
     Some,
     /// There are none.
     Nothing,
-    /// They stay where they are.
-    Unreadable(StoreError),
+    /// They stay where they are, since the one with this index cannot be read.
+    Unreadable(u64, StoreError),
 }
 
 /// Copies the alive entries of a group's first run in a segment, without their dead commands. Adds the work to `bytes`,
@@ -233,6 +233,12 @@ fn copy_run(
     let Ok(index) = batch.index(store, group).cloned() else { return Ok(Copied::Nothing) };
     let Some(run) = index.runs.iter().find(|r| r.segment == segment).copied() else { return Ok(Copied::Nothing) };
 
+    let first_unread = |entries: &[Entry]| {
+        let mut read = entries.iter().map(|entry| entry.index);
+        let mut alive = index.alive_within(run.first, run.last).into_iter().flatten();
+        alive.find(|alive| read.next() != Some(*alive)).unwrap_or(run.first)
+    };
+
     let mut entries: Vec<Entry> = Vec::new();
     for range in index.alive_within(run.first, run.last) {
         if *bytes >= COPY_BATCH {
@@ -245,7 +251,7 @@ fn copy_run(
             *bytes < COPY_BATCH
         });
         if let Err(error) = read {
-            return Ok(Copied::Unreadable(error));
+            return Ok(Copied::Unreadable(first_unread(&entries), error));
         }
     }
 
@@ -253,7 +259,7 @@ fn copy_run(
     let done = if *bytes >= COPY_BATCH { entries.last().map_or(run.last, |e| e.index) } else { run.last };
     if index.alive_in(&Run { last: done, ..run }) != entries.len() as u64 {
         let missing = format_args!("group {group}: entries of segment {segment} are missing");
-        return Ok(Copied::Unreadable(values::corrupt(missing)));
+        return Ok(Copied::Unreadable(first_unread(&entries), values::corrupt(missing)));
     }
 
     batch.prepare(store, entries.iter());

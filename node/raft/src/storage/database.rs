@@ -6,8 +6,8 @@ use std::sync::Arc;
 use warren_proto::ids::{GroupId, MemberUid};
 
 use super::values::corrupt;
-use super::{OnCorruption, Quarantined, RocksStore, StoreConfig};
-use crate::log_store::{LogStore, StoreError};
+use super::{OnCorruption, Quarantined, RocksStore, StoreConfig, Verified};
+use crate::log_store::{Entry, LogStore, StoreError};
 
 /// A [`LogStore`] in a directory of its own. [`RocksStore`] documents the methods.
 pub trait Database: LogStore {
@@ -43,6 +43,17 @@ pub trait Database: LogStore {
     /// The member of a group here, if its record can be read.
     fn member(&self, group: GroupId) -> Option<MemberUid>;
 
+    /// The index of a group's durable snapshot, or 0. The entries above it have all their commands.
+    fn floor(&self, group: GroupId) -> u64;
+
+    /// Reads about `max_bytes` of a group's alive entries from an index on, and lists those that cannot be read. The
+    /// [hook](Self::on_corruption) is not told.
+    fn verify(&self, group: GroupId, from: u64, max_bytes: u64) -> Result<Verified, StoreError>;
+
+    /// Durably puts copies in the place of the alive entries that have their index and term, if `member` is still the
+    /// local one. Returns how many it has replaced.
+    fn replace(&self, group: GroupId, member: MemberUid, entries: &[Entry]) -> Result<u64, StoreError>;
+
     /// Copies what can be read of a group into a new file in `directory`.
     fn set_aside(
         &self,
@@ -71,11 +82,14 @@ impl Database for RocksStore {
     }
 
     fn incomplete_groups(&self) -> Vec<GroupId> {
-        self.shared.incomplete.iter().copied().collect()
+        self.shared.incomplete.keys().copied().collect()
     }
 
     fn report_incomplete(&self, group: GroupId) {
-        let _ = self.report_corruption::<()>(group, Err(corrupt("a blob file is missing or too short")));
+        if let Some(entries) = self.shared.incomplete.get(&group) {
+            let _ =
+                self.report_corruption::<()>(group, Some(entries), Err(corrupt("a blob file is missing or too short")));
+        }
     }
 
     fn split_entries_if(&self, allowed: Box<dyn Fn() -> bool + Send + Sync>) {
@@ -100,6 +114,18 @@ impl Database for RocksStore {
 
     fn member(&self, group: GroupId) -> Option<MemberUid> {
         self.member(group)
+    }
+
+    fn floor(&self, group: GroupId) -> u64 {
+        self.index(group).map_or(0, |index| index.floor)
+    }
+
+    fn verify(&self, group: GroupId, from: u64, max_bytes: u64) -> Result<Verified, StoreError> {
+        self.verify_entries(group, from, max_bytes)
+    }
+
+    fn replace(&self, group: GroupId, member: MemberUid, entries: &[Entry]) -> Result<u64, StoreError> {
+        self.replace_entries(group, member, entries)
     }
 
     fn set_aside(

@@ -90,6 +90,17 @@ impl Index {
         find(&self.runs, index)
     }
 
+    /// The first consecutive alive entries from an index on, as a part of one run.
+    pub fn next_alive(&self, from: u64) -> Option<Run> {
+        let at = self.runs.partition_point(|run| run.last < from);
+        self.runs[at..].iter().find_map(|run| {
+            let first = run.first.max(from);
+            let below = ranges::within(&self.live, first, run.last.min(self.floor)).next();
+            let alive = below.unwrap_or(first.max(self.floor + 1)..=run.last);
+            (!alive.is_empty()).then(|| Run { first: *alive.start(), last: *alive.end(), ..*run })
+        })
+    }
+
     /// Whether this is the key of an alive entry, rather than of a dead, superseded or moved one.
     pub fn holds(&self, key: &EntryKey) -> bool {
         let place = self.run_of(key.index).map(|run| (run.segment, run.term, run.staged));

@@ -20,12 +20,14 @@
 //! - [`copy_forward`]: emptying segments that are mostly dead.
 //! - [`space`]: staying within the free space of the disk.
 //! - [`sparse`]: what a copy can leave out of an entry.
+//! - [`damage`]: finding and replacing entries that cannot be read.
 //! - [`quarantine`]: setting a group's data aside.
 
 mod batch;
 mod blobs;
 mod config;
 mod copy_forward;
+mod damage;
 mod database;
 mod directory;
 #[doc(hidden)]
@@ -77,6 +79,7 @@ use crate::log_store::{
 use crate::ranges;
 use blobs::Blobs;
 pub use config::StoreConfig;
+pub use damage::{Damage, Verified};
 pub use database::{Database, open};
 use directory::{CORRUPTED, lock, open_database};
 use index::Index;
@@ -163,8 +166,8 @@ pub struct RocksStore {
     _lock: File,
 }
 
-/// Called with a group whose data cannot be read, and the reason.
-pub type OnCorruption = Box<dyn Fn(GroupId, &StoreError) + Send + Sync>;
+/// Called with a group whose data cannot be read, with what is damaged, and with the error that the reader gets.
+pub type OnCorruption = Box<dyn Fn(GroupId, Damage, &StoreError) + Send + Sync>;
 
 /// Errors of RocksDB while writing.
 fn write_error(error: rocksdb::Error) -> StoreError {
@@ -247,19 +250,24 @@ impl RocksStore {
     }
 
     /// Calls `hook` whenever a read meets corrupt data. It runs on the reading thread and must not block. Set once.
-    pub fn on_corruption(&self, hook: impl Fn(GroupId, &StoreError) + Send + Sync + 'static) {
+    pub fn on_corruption(&self, hook: impl Fn(GroupId, Damage, &StoreError) + Send + Sync + 'static) {
         let _ = self.on_corruption.set(Box::new(hook));
     }
 
     /// Passes a read's result on. Corruption is reported to the hook, and its error gains the directory and the repair.
-    fn report_corruption<T>(&self, group: GroupId, read: Result<T, StoreError>) -> Result<T, StoreError> {
-        read.map_err(|error| {
-            let error = with_repair(&self.path, &self.config, error);
-            if let (StoreError::Corrupt(_), Some(hook)) = (&error, self.on_corruption.get()) {
-                hook(group, &error);
-            }
-            error
-        })
+    /// `near` has the indexes at which entries were read, and is `None` for a snapshot.
+    fn report_corruption<T>(
+        &self,
+        group: GroupId,
+        near: Option<&[u64]>,
+        read: Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        let Err(StoreError::Corrupt(cause)) = read else { return read };
+        let error = with_repair(&self.path, &self.config, StoreError::Corrupt(cause.clone()));
+        if let Some(hook) = self.on_corruption.get() {
+            hook(group, near.map_or(Damage::Snapshot, |near| Damage::Entries { near: near.to_vec(), cause }), &error);
+        }
+        Err(error)
     }
 
     /// The database's directory.
@@ -438,7 +446,8 @@ impl LogStore for RocksStore {
     }
 
     fn entries(&self, group: GroupId, from: u64, to: u64, max_bytes: u64) -> Result<Vec<Entry>, StoreError> {
-        let entries = self.report_corruption(group, READS.time(|| self.read_entries(group, from, to, max_bytes)))?;
+        let read = READS.time(|| self.read_entries(group, from, to, max_bytes));
+        let entries = self.report_corruption(group, Some(&[from]), read)?;
         READS.add_bytes(entries.iter().map(|entry| entry.data.len()).sum());
         Ok(entries)
     }
@@ -454,17 +463,17 @@ impl LogStore for RocksStore {
     }
 
     fn read(&self, group: GroupId, indexes: &[u64]) -> Result<Vec<Option<Entry>>, StoreError> {
-        let entries = self.report_corruption(group, READS.time(|| self.read_indexes(group, indexes)))?;
+        let entries = self.report_corruption(group, Some(indexes), READS.time(|| self.read_indexes(group, indexes)))?;
         READS.add_bytes(entries.iter().flatten().map(|entry| entry.data.len()).sum());
         Ok(entries)
     }
 
     fn read_commands(&self, group: GroupId, index: u64, positions: &[u16]) -> Result<Option<CommandsRead>, StoreError> {
-        self.report_corruption(group, READS.time(|| self.read_positions(group, index, positions)))
+        self.report_corruption(group, Some(&[index]), READS.time(|| self.read_positions(group, index, positions)))
     }
 
     fn snapshot(&self, group: GroupId) -> Result<Option<(SnapshotMeta, Bytes)>, StoreError> {
-        let snapshot = self.report_corruption(group, READS.time(|| self.read_snapshot(group)))?;
+        let snapshot = self.report_corruption(group, None, READS.time(|| self.read_snapshot(group)))?;
         READS.add_bytes(snapshot.as_ref().map_or(0, |(_, state)| state.len()));
         Ok(snapshot)
     }

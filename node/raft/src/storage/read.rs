@@ -128,7 +128,7 @@ impl RocksStore {
         last: u64,
         mut take: impl FnMut(&EntryKey, &[u8]) -> Result<bool, StoreError>,
     ) -> Result<(), StoreError> {
-        let mut options = ReadOptions::default();
+        let mut options = split::uncached();
         options.set_iterate_upper_bound(keys::entries_from(run.segment, group, last.saturating_add(1)));
         let mut iterator = self.db.raw_iterator_cf_opt(self.family(keys::LOG)?, options);
         iterator.seek(keys::entries_from(run.segment, group, first));

@@ -1,4 +1,4 @@
-//! What takes RocksDB's place on a simulated host: logs in memory, which are never corrupt.
+//! What takes RocksDB's place on a simulated host: logs in memory, whose entries can be damaged on purpose.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -11,7 +11,7 @@ use warren_files as fs;
 use warren_proto::ids::{GroupId, MemberUid};
 
 use super::quarantine::EXTENSION;
-use super::{Database, OnCorruption, Quarantined};
+use super::{Damage, Database, OnCorruption, Quarantined, Verified};
 use crate::driver::mem_store::MemStore;
 use crate::live_commands::LiveCommands;
 use crate::log_store::{Entry, GroupRecord, LogStore, SnapshotMeta, StoreError, Write};
@@ -57,6 +57,14 @@ impl Databases {
         self.0.lock().values().for_each(|database| database.traffic.lock().room = room);
     }
 
+    /// Damages the entries of a group whose indexes `select` chooses, and returns how many are damaged then.
+    pub fn damage(&self, path: &Path, group: GroupId, select: impl Fn(u64) -> bool) -> usize {
+        let Some(Simulated { log, .. }) = self.0.lock().get(path).cloned() else { return 0 };
+        let indexes = log.durable_entries(group).into_iter().map(|entry| entry.index);
+        indexes.filter(|index| select(*index)).for_each(|index| log.damage(group, index));
+        log.damaged(group).len()
+    }
+
     /// All zero if there is no database at `path`.
     pub fn usage(&self, path: &Path) -> Usage {
         let Some(Simulated { log, traffic, .. }) = self.0.lock().get(path).cloned() else { return Usage::default() };
@@ -82,7 +90,7 @@ impl Databases {
             all.entry(path.to_owned()).or_insert_with(|| Simulated { path: path.to_owned(), ..Simulated::default() });
         // Recovery discards the entries of snapshots that were half received.
         database.log.crash(0);
-        Ok(Simulated { may_share_blocks: Arc::default(), ..database.clone() })
+        Ok(Simulated { may_share_blocks: Arc::default(), on_corruption: Arc::default(), ..database.clone() })
     }
 }
 
@@ -101,6 +109,7 @@ pub(super) struct Simulated {
     traffic: Arc<Mutex<Traffic>>,
     /// Each process sets its own.
     may_share_blocks: Arc<OnceLock<Allowed>>,
+    on_corruption: Arc<OnceLock<OnCorruption>>,
 }
 
 impl Simulated {
@@ -114,6 +123,12 @@ impl Simulated {
         let stored: BTreeSet<_> = stored.blocks().iter().map(|(_, block)| block.digest()).collect();
         let new = state.blocks().iter().filter(|(_, block)| !stored.contains(block.digest()));
         (state.rest().len() + new.map(|(_, block)| block.bytes().len()).sum::<usize>()) as u64
+    }
+
+    fn report(&self, group: GroupId, near: &[u64], error: &StoreError) {
+        if let Some(hook) = self.on_corruption.get() {
+            hook(group, Damage::Entries { near: near.to_vec(), cause: error.to_string() }, error);
+        }
     }
 
     fn count_write(&self, bytes: u64) -> Result<(), StoreError> {
@@ -143,7 +158,37 @@ impl Database for Simulated {
         let _ = self.may_share_blocks.set(allowed);
     }
 
-    fn on_corruption(&self, _: OnCorruption) {}
+    fn on_corruption(&self, hook: OnCorruption) {
+        let _ = self.on_corruption.set(hook);
+    }
+
+    fn floor(&self, group: GroupId) -> u64 {
+        self.log.durable_record(group).and_then(|record| record.snapshot).map_or(0, |snapshot| snapshot.index)
+    }
+
+    fn verify(&self, group: GroupId, from: u64, max_bytes: u64) -> Result<Verified, StoreError> {
+        let mut verified = Verified::default();
+        for entry in self.log.durable_entries(group).into_iter().filter(|entry| entry.index >= from) {
+            if verified.bytes >= max_bytes {
+                verified.next = Some(entry.index);
+                break;
+            }
+            verified.bytes += entry.data.len() as u64;
+            if let Err(error) = self.log.read(group, &[entry.index]) {
+                verified.damaged.push((entry.index, entry.term));
+                verified.cause = error.to_string();
+            }
+        }
+        Ok(verified)
+    }
+
+    fn replace(&self, group: GroupId, member: MemberUid, entries: &[Entry]) -> Result<u64, StoreError> {
+        if self.member(group) != Some(member) {
+            return Ok(0);
+        }
+        self.count_write(size(entries))?;
+        Ok(entries.iter().filter(|entry| self.log.replace(group, entry)).count() as u64)
+    }
 
     fn member(&self, group: GroupId) -> Option<MemberUid> {
         self.log.durable_record(group).map(|record| record.me)
@@ -179,7 +224,8 @@ impl LogStore for Simulated {
     }
 
     fn entries(&self, group: GroupId, from: u64, to: u64, max_bytes: u64) -> Result<Vec<Entry>, StoreError> {
-        self.log.entries(group, from, to, max_bytes).inspect(|entries| self.traffic.lock().read += size(entries))
+        let read = self.log.entries(group, from, to, max_bytes).inspect_err(|error| self.report(group, &[from], error));
+        read.inspect(|entries| self.traffic.lock().read += size(entries))
     }
 
     fn term(&self, group: GroupId, index: u64) -> Result<Option<u64>, StoreError> {
@@ -187,7 +233,8 @@ impl LogStore for Simulated {
     }
 
     fn read(&self, group: GroupId, indexes: &[u64]) -> Result<Vec<Option<Entry>>, StoreError> {
-        self.log.read(group, indexes).inspect(|entries| self.traffic.lock().read += size(entries.iter().flatten()))
+        let read = self.log.read(group, indexes).inspect_err(|error| self.report(group, indexes, error));
+        read.inspect(|entries| self.traffic.lock().read += size(entries.iter().flatten()))
     }
 
     fn retain(&self, group: GroupId, live: LiveCommands) {

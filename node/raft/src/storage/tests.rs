@@ -5,6 +5,7 @@ mod corruption;
 mod huge;
 mod paged;
 mod pruned;
+mod repair;
 mod segment_size;
 mod shared_blobs;
 mod state_blocks;

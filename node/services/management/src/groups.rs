@@ -123,7 +123,7 @@ pub struct Replica {
     pub applied: Option<u64>,
     /// Whether it votes.
     pub voter: Option<bool>,
-    /// Whether it lacks part of a stream's history.
+    /// Whether it lacks part of a stream's history, or has damaged entries.
     #[serde(default)]
     pub incomplete: bool,
     /// How much. Releases before 0.4 do not report it.
@@ -178,6 +178,7 @@ pub fn local_replicas(broker: &Broker, request: &Request) -> Vec<Replica> {
         None => broker.queues().groups(),
     };
     let streams = broker.router().streams();
+    let damaged = broker.repairs().damaged_groups();
     let statuses = groups.into_iter().filter_map(|group| broker.queues().status(group));
     statuses
         .map(|status| Replica {
@@ -188,7 +189,7 @@ pub fn local_replicas(broker: &Broker, request: &Request) -> Vec<Replica> {
             last_index: Some(status.last_index),
             applied: Some(status.applied),
             voter: status.membership.member(status.me).map(|own| own.role == MemberRole::Voter),
-            incomplete: streams.is_incomplete(status.group),
+            incomplete: streams.is_incomplete(status.group) || damaged.binary_search(&status.group).is_ok(),
             missing_bytes: streams.local_status(status.group).map(|stream| stream.missing_bytes),
             supported: (status.supported.0.0, status.supported.1.0),
         })

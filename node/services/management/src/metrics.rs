@@ -146,6 +146,14 @@ fn recent_history(page: &mut Page, broker: &Broker) {
     page.family("warren_recent_history_evicted_total", "Messages that histories had no room for.", one(usage.evicted));
 }
 
+fn repairs(page: &mut Page, broker: &Broker) {
+    let stats = broker.repairs().stats();
+    let replicas = broker.repairs().damaged_groups().len() as u64;
+    page.family("warren_damaged_replicas", "Replicas here with log entries that cannot be read.", one(replicas));
+    page.family("warren_damaged_entries_total", "Log entries that were found damaged.", one(stats.damaged_entries));
+    page.family("warren_repaired_entries_total", "Log entries that a peer has replaced.", one(stats.repaired_entries));
+}
+
 fn standby(page: &mut Page, broker: &Broker) {
     let Some(lag) = Lag::read(broker) else { return };
     let is_following = one((lag.state == State::Following).into());
@@ -178,6 +186,7 @@ pub fn render_with(process: &dyn Process, databases: &[Database]) -> Result<Stri
     gates(&mut page, broker);
     classic_store(&mut page, broker);
     streams(&mut page, broker);
+    repairs(&mut page, broker);
     recent_history(&mut page, broker);
     for family in process.frontend_metrics(broker) {
         page.family(family.name, family.help, family.samples);

@@ -168,9 +168,14 @@ impl Session {
                 break;
             }
             if matches!(message.body, Body::Unreadable) {
-                // This node cannot read the body, so the session asks the leader for the message.
+                // This node cannot read the body, so the session asks the leader for the message. If this is the
+                // leader's answer, it asks at each tick until the log is repaired.
                 consumer.next_msg_id = message.msg_id;
-                consumer.request_missed(self.me, leader, &mut self.requests);
+                if again {
+                    consumer.resync = Some(Resync { asked: Instant::now(), node: None, passed_over: false });
+                } else {
+                    consumer.request_missed(self.me, leader, &mut self.requests);
+                }
                 is_cut_short = true;
                 break;
             }

@@ -26,11 +26,16 @@ impl Session {
             self.resync(group, leader);
             return self.send();
         }
+        self.resync_later(group);
+    }
 
-        // No leader is known, so a later tick sends the request.
+    /// Has a later tick ask for what the consumers of a queue may have missed.
+    pub(in crate::session) fn resync_later(&mut self, group: GroupId) {
         let resync = Resync { asked: Instant::now(), node: None, passed_over: true };
         self.consumers.update_live(group, |consumer| {
-            consumer.resync.get_or_insert(resync);
+            if consumer.feed.is_none() {
+                consumer.resync.get_or_insert(resync);
+            }
         });
     }
 

@@ -36,8 +36,12 @@ impl Session {
                 self.on_consumer_timeout(group, ConsumerHandle { tag, key }, &ids, dequeue, out);
             }
             // Only a request for missed deliveries has neither commands nor publishes.
-            QueueEvent::NotLeader { correlations, first_seq: None, .. } if correlations.is_empty() => {
+            QueueEvent::NotLeader { correlations, first_seq: None, busy, .. } if correlations.is_empty() => {
                 self.resync_refused(group, leader);
+                if busy {
+                    // A leader says the same in place of deliveries that it cannot read.
+                    self.resync_later(group);
+                }
             }
             QueueEvent::ActivityChanged { tag } => {
                 self.activity_changed(group, &tag);

@@ -19,6 +19,9 @@ impl<M: StateMachine> Group<M> {
 
         self.update_role(shared);
         for entry in &entries {
+            if self.passes_over(entry) {
+                continue;
+            }
             self.apply_entry(entry, shared);
             if self.stop.is_some() {
                 break;
@@ -36,7 +39,8 @@ impl<M: StateMachine> Group<M> {
     fn trim_tail(&mut self, shared: &mut Shared) {
         let others = shared.tails.saturating_sub(self.tail_kept);
         let keep = shared.tail_keep.min(shared.config.tails_bytes.saturating_sub(others));
-        self.raw.mut_store().trim(self.state.applied, keep);
+        // Entries behind a gap would fill the memory, and can be read from the store again.
+        self.raw.mut_store().trim(self.state.applied.max(self.gap.passed_over()), keep);
         self.tail_kept = self.raw.store().tail_bytes().min(keep);
         shared.tails = others + self.tail_kept;
     }

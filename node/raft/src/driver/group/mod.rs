@@ -1,6 +1,7 @@
 //! One group's local member: Raft, the state it leads to, and what is on its way to the disk.
 
 mod apply;
+mod gap;
 mod ready;
 
 use std::collections::VecDeque;
@@ -32,6 +33,8 @@ use super::verified_prefix::VerifiedPrefix;
 use super::versions::Ranges;
 use crate::log_store::HardState;
 use crate::machine::{GroupCx, Role, StateMachine};
+pub use gap::AdoptError;
+use gap::Gap;
 use ready::PendingReady;
 
 /// Readies handled before other groups get their turn.
@@ -51,6 +54,7 @@ pub(crate) struct Group<M: StateMachine> {
     /// The log lost entries up to this index that were acknowledged.
     pub lost_writes: Option<u64>,
     pub verified: VerifiedPrefix,
+    gap: Gap,
     /// The member id and node of the last leader that sent a message, and below of the last candidate. Replies need
     /// them if the membership does not list the sender yet.
     contact: Option<(u64, NodeId)>,
@@ -142,6 +146,7 @@ impl<M: StateMachine> Group<M> {
             stop: None,
             lost_writes: None,
             verified: VerifiedPrefix::default(),
+            gap: Gap::default(),
             contact: None,
             candidate: None,
             queue: VecDeque::new(),
@@ -205,6 +210,7 @@ impl<M: StateMachine> Group<M> {
     /// Whether its next run will be quick, and read nothing from disk.
     pub fn is_brief(&self, shared: &Shared) -> bool {
         self.lengthy <= self.state.applied
+            && !self.has_gap()
             && self.receiving.is_none()
             && self.installing.is_none()
             && self.has_little_queued()
@@ -282,6 +288,7 @@ impl<M: StateMachine> Group<M> {
                 return false;
             }
 
+            let has_more_to_apply = self.work_on_gap(shared);
             self.update_role(shared);
             self.snapshot_forced_membership(shared);
             self.count_candidacy(shared);
@@ -293,7 +300,7 @@ impl<M: StateMachine> Group<M> {
 
             if !self.raw.has_ready() {
                 self.reseed_election_timeout(shared);
-                return false;
+                return has_more_to_apply;
             }
             self.handle_ready(shared);
             self.reseed_election_timeout(shared);

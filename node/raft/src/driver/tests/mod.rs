@@ -5,6 +5,7 @@ mod byte_limits;
 mod catch_up;
 mod cluster;
 mod counters;
+mod damage;
 mod forgetful_disks;
 mod hibernation;
 mod light_load;

@@ -12,7 +12,7 @@ mod catalog;
 mod record;
 mod worker;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -84,8 +84,8 @@ pub(super) struct SharedBlobs {
     sync: bool,
     /// Never held during I/O, so that the disk alarm and metrics do not wait for a write.
     pub catalog: Mutex<Catalog>,
-    /// The groups with an alive record in a file that was missing or too short at the start.
-    pub incomplete: BTreeSet<GroupId>,
+    /// The alive entries whose file was missing or too short at the start.
+    pub incomplete: BTreeMap<GroupId, Vec<u64>>,
     /// One for each stripe of a write but the first, which the caller writes itself.
     writers: Vec<Worker<Append>>,
     /// Deleting a file frees its cached pages, which takes too long for the log writer.
@@ -116,7 +116,10 @@ impl SharedBlobs {
             let end = pointer.offset.saturating_add(pointer.record_bytes());
             lengths.get(&(key.segment, pointer.stripe)).is_some_and(|length| end <= *length)
         };
-        let incomplete = alive.iter().filter(|blob| !is_whole(blob)).map(|blob| blob.key.group).collect();
+        let mut incomplete: BTreeMap<GroupId, Vec<u64>> = BTreeMap::new();
+        for Blob { key, .. } in alive.iter().filter(|blob| !is_whole(blob)) {
+            incomplete.entry(key.group).or_default().push(key.index);
+        }
 
         let writers =
             (1..config.blob_writers).map(|number| Worker::start(format!("blob-writer-{number}"), Append::run));

@@ -379,7 +379,7 @@ fn corruption_of_a_closed_segment_is_told_of_its_group_and_stops_neither_writes_
     let store = open(&dir);
     let told = Arc::new(Mutex::new(Vec::new()));
     let hook = told.clone();
-    store.on_corruption(move |group, error| hook.lock().push((group, error.to_string())));
+    store.on_corruption(move |group, _, error| hook.lock().push((group, error.to_string())));
     assert!(matches!(store.read(G, &[3]), Err(StoreError::Corrupt(_))));
     assert_eq!(store.read(G, &[100]).unwrap().iter().flatten().count(), 1);
     let said = std::mem::take(&mut *told.lock());

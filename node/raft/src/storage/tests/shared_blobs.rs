@@ -261,6 +261,27 @@ fn a_changed_swapped_short_or_missing_file_is_corruption() {
 }
 
 #[test]
+fn a_damaged_entry_of_the_open_segment_is_found_and_replaced_by_its_own_copy_alone() {
+    let dir = TempDir::new().unwrap();
+    let store = with_log(&dir);
+    let path = shared::path(dir.path(), 1, 0);
+    let mut content = fs::read(&path).unwrap();
+    content[1_000_000] ^= 1;
+    fs::write(&path, content).unwrap();
+    assert_eq!(store.verify(G, 0, u64::MAX).unwrap().damaged, [(5, 1)]);
+    assert_eq!(store.verify(G, 0, 500_000).unwrap().next, Some(3));
+
+    let me = record(G).me;
+    let copy = &log()[4..5];
+    assert_eq!(store.replace(G, MemberUid(99), copy).unwrap(), 0);
+    assert_eq!(store.replace(G, me, &[Entry { term: 2, ..copy[0].clone() }]).unwrap(), 0);
+    assert_eq!(store.replace(G, me, copy).unwrap(), 1);
+
+    assert_holds(&store, &log());
+    assert_holds(&open_shared(&image(&dir), true), &log());
+}
+
+#[test]
 fn a_short_or_missing_file_is_noticed_at_the_start() {
     let dir = TempDir::new().unwrap();
     close_segment(&with_log(&dir));

@@ -57,6 +57,8 @@ pub enum Problem {
     SoleRelay,
     /// Replicas do not run, although their node does.
     ReplicaDown,
+    /// Replicas have entries that cannot be read.
+    ReplicaDamaged,
     /// Replicas cannot catch up or be repaired without setting their node's disk alarm.
     NoRoomToCatchUp,
     /// Replicas are catching up.
@@ -83,7 +85,7 @@ pub enum Problem {
 
 impl Problem {
     /// Each has a sample in the metrics at all times.
-    pub const ALL: [Problem; 23] = [
+    pub const ALL: [Problem; 24] = [
         Problem::NoMetadataLeader,
         Problem::Alarm,
         Problem::Unavailable,
@@ -96,6 +98,7 @@ impl Problem {
         Problem::LinkDown,
         Problem::SoleRelay,
         Problem::ReplicaDown,
+        Problem::ReplicaDamaged,
         Problem::NoRoomToCatchUp,
         Problem::ReplicaBehind,
         Problem::AtRisk,
@@ -124,6 +127,7 @@ impl Problem {
             Problem::LinkDown => "link_down",
             Problem::SoleRelay => "sole_relay",
             Problem::ReplicaDown => "replica_down",
+            Problem::ReplicaDamaged => "replica_damaged",
             Problem::NoRoomToCatchUp => "no_room_to_catch_up",
             Problem::ReplicaBehind => "replica_behind",
             Problem::AtRisk => "at_risk",

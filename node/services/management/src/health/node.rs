@@ -1,5 +1,6 @@
 //! A node in the model, and what it reports for it.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -29,6 +30,8 @@ pub(crate) struct Signs {
     pub shortfall: Shortfall,
     /// Catching up and repairing wait for disk space. Releases before 0.5 do not report it.
     pub lacks_room: bool,
+    /// The groups whose replica has damaged entries. Releases before 0.5 report none.
+    pub damaged: BTreeSet<u64>,
 }
 
 impl Signs {
@@ -47,6 +50,7 @@ impl Signs {
             stalled_outboxes: stalled.iter().map(|outbox| outbox.group.0).collect(),
             shortfall: Shortfall::read(process, broker),
             lacks_room: broker.lacks_room_to_catch_up(),
+            damaged: broker.repairs().damaged_groups().iter().map(|group| group.0).collect(),
         }
     }
 }

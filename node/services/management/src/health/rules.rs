@@ -348,8 +348,20 @@ impl<'a> Rules<'a> {
             self.add(Problem::ReplicaDown, &[node], &stopped, reason, remedy, status_command(first));
         }
 
-        let behind = self.groups(|group| group.member(node.id).is_some_and(Member::is_behind));
-        if !behind.is_empty() && node.signs().is_some_and(|signs| signs.lacks_room) {
+        let is_behind = |group: &Group| group.member(node.id).is_some_and(Member::is_behind);
+        let is_damaged = |group: &Group| node.signs().is_some_and(|signs| signs.damaged.contains(&group.group.0));
+        // The signs are older than the replica's report, and most repairs take a moment.
+        let damaged = self.groups(|group| is_behind(group) && is_damaged(group));
+        if let Some(first) = damaged.first() {
+            let reason = format!("Replicas on node {name} have damaged entries, which no peer has replaced yet.");
+            let remedy = "Start the nodes of their other replicas, and check this node's disk. Its log says what the \
+                          repair waits for. See the replicas:";
+            self.add(Problem::ReplicaDamaged, &[node], &damaged, reason, remedy, status_command(first));
+        }
+
+        let lacks_room = node.signs().is_some_and(|signs| signs.lacks_room);
+        let behind = self.groups(|group| is_behind(group) && (lacks_room || !is_damaged(group)));
+        if !behind.is_empty() && lacks_room {
             let reason = format!("Replicas on node {name} are behind, and wait rather than set its disk alarm.");
             let remedy = "Free disk space, consume backlogs, or lower the limit with set_disk_free_limit. See what \
                           fills the disk:";
