@@ -147,6 +147,10 @@ pub async fn force_checkpoint(broker: &Arc<Broker>, request: &Request, progress:
     outcomes(request, bulk(broker, request, progress)?.force_snapshot().await)
 }
 
+pub async fn scrub(broker: &Broker, request: &Request) -> CommandResult {
+    rows(warren_management::scrub::run(broker, &selector(request)?).await?)
+}
+
 pub async fn rebalance(
     broker: &Arc<Broker>,
     request: &Request,

@@ -173,7 +173,7 @@ const OTHERS: &str = "
     prometheus.path prometheus.return_per_object_metrics prometheus.ssl. prometheus.tcp.compress
     prometheus.tcp.idle_timeout prometheus.tcp.port queue_leader_locator queue_master_locator quorum_queue.
     queue_leader_return. rabbitmq_compatibility
-    raft.disk_stall_timeout server_properties. shovel. shutdown. ssl_cert_login_san_ ssl_options statistics.
+    raft.disk_stall_timeout scrub. server_properties. shovel. shutdown. ssl_cert_login_san_ ssl_options statistics.
     stomp.default_nack_requeue stomp.default_topic_exchange stomp.default_vhost stomp.hide_server_info
     stomp.implicit_connect stomp.listeners.ssl stomp.ssl_cert_login stomp.tcp_listen_options. stomp.trailing_lf
     stream.advertised_ stream.credits_ stream.heartbeat stream.initial_credits stream.listeners.ssl

@@ -72,6 +72,8 @@ pub struct Settings {
     pub stream_data_dir: Option<PathBuf>,
     /// A write to disk that takes longer costs the node its leaderships; six times that ends it.
     pub disk_stall: Duration,
+    /// Bytes a second that the scrubber reads; 0 turns it off.
+    pub scrub_rate: u64,
     /// A peer that is silent for so long is gone.
     pub net_ticktime: Duration,
     /// Replaces the detected number of cores, by which the node sizes its pools of threads.
@@ -584,6 +586,7 @@ impl Default for Settings {
             net_ticktime: Default::default(),
             cpu_cores: None,
             disk_stall: Default::default(),
+            scrub_rate: Default::default(),
             shutdown_timeout: Default::default(),
         }
     }

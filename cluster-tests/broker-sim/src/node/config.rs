@@ -89,6 +89,7 @@ pub fn config(node: usize, plan: &Plan) -> NodeConfig {
         metadata_snapshot_interval: plan.metadata_snapshot_interval,
         net_ticktime: Duration::from_millis(plan.net_ticktime_ms),
         disk_stall: Duration::from_secs(10),
+        scrub_rate: 4 << 20,
         discovery_pause: Duration::from_secs(1),
         leader_locator: LeaderLocator::ClientLocal,
         member_placement_tag: None,

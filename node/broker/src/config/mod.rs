@@ -109,6 +109,8 @@ pub struct NodeConfig {
     pub metadata_snapshot_interval: u64,
     /// A write to disk that takes longer costs the node its leaderships; six times that ends the process.
     pub disk_stall: Duration,
+    /// Bytes a second that the scrubber reads; 0 turns it off.
+    pub scrub_rate: u64,
     /// Delay between two attempts to find the cluster.
     pub discovery_pause: Duration,
     /// Where a new quorum queue's leader is placed unless its arguments say otherwise.

@@ -2,12 +2,14 @@
 //!
 //! A read that fails makes its entries [`suspects`]. One task verifies them and has them replaced ([`mend`]) by copies
 //! from [`peers`], while the replica keeps running and voting. Streams repair their segment files by themselves.
+//! [`scrub`] reads what nobody else does.
 //!
 //! A replica is stopped and rebuilt whole only if no other can help: its snapshot is damaged, it is the only one, or
 //! the other nodes may run a release that supplies no entries.
 
 mod mend;
 mod peers;
+mod scrub;
 mod suspects;
 
 use std::sync::Arc;
@@ -23,6 +25,7 @@ use warren_raft::storage::{Damage, Database};
 
 use crate::operations::members::Replicas;
 use crate::queue_supervisor::QueueChange;
+pub use scrub::{ScrubError, Scrubbed};
 use suspects::Suspects;
 
 /// Replicas that are mended at once. Each holds one reply of a peer in memory.
@@ -38,6 +41,12 @@ pub struct RepairStats {
     pub damaged_entries: u64,
     /// Log entries that were replaced by a peer's copy. Others ceased to be needed.
     pub repaired_entries: u64,
+    /// Bytes that were scrubbed, in the background or on demand.
+    pub scrubbed_bytes: u64,
+    /// Log entries and stream segments that scrubbing found damaged.
+    pub scrub_finds: u64,
+    /// Background passes over all replicas that have ended.
+    pub scrub_passes: u64,
 }
 
 /// The damage in this node's log of queues.

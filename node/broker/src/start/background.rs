@@ -1,6 +1,7 @@
 //! The broker's background tasks.
 
 use std::collections::HashSet;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use tokio::sync::{Mutex, mpsc};
@@ -64,7 +65,10 @@ pub(super) fn spawn(
         },
     );
     let state = (Arc::clone(&broker.repairs), Arc::clone(&broker.replicas));
-    tasks.spawn("log repair", state, |(repairs, replicas)| repairs.run(replicas));
+    tasks.spawn("log repair", state.clone(), |(repairs, replicas)| repairs.run(replicas));
+    if let Some(rate) = NonZeroU64::new(broker.config.scrub_rate) {
+        tasks.spawn("scrubber", state, move |(repairs, replicas)| repairs.keep_scrubbing(replicas, rate));
+    }
     tasks.spawn("pause detection", Arc::clone(&broker.hosts), |hosts| {
         Arc::clone(&hosts.pauses).run(hosts.metadata.clone(), move || hosts.has_peers())
     });

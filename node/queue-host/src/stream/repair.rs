@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use warren_cluster::alarms::reserve;
 use warren_proto::ids::GroupId;
+use warren_proto::peer::StreamCursor;
 use warren_raft::runtime::{Host, HostError};
-use warren_stream_store::{READ_BYTES, Repair};
+use warren_stream_store::{READ_BYTES, Repair, Scrubbed};
 
 use super::{Replica, Streams};
 use crate::queue::machine::GroupMachine;
@@ -58,6 +59,14 @@ impl Streams {
                 "stream segments are missing or incomplete; only another replica can supply them"
             );
         }
+    }
+
+    /// Verifies one read's worth of a replica's chunks, and starts the repair of what is damaged. `None` at the end.
+    #[warren_env::boxed]
+    pub async fn scrub(self: &Arc<Self>, replica: &Arc<Replica>, cursor: StreamCursor) -> io::Result<Option<Scrubbed>> {
+        let scrubbed = replica.run(move |store| store.scrub(&cursor)).await;
+        self.repair(replica);
+        scrubbed
     }
 
     /// Starts repairing the replica's marked segments, unless a repair is under way.

@@ -49,6 +49,7 @@ pub mod queues;
 pub mod raft;
 pub mod rebalance;
 pub mod routing;
+pub mod scrub;
 pub mod standby;
 pub mod stats;
 pub mod streams;

@@ -152,6 +152,13 @@ fn repairs(page: &mut Page, broker: &Broker) {
     page.family("warren_damaged_replicas", "Replicas here with log entries that cannot be read.", one(replicas));
     page.family("warren_damaged_entries_total", "Log entries that were found damaged.", one(stats.damaged_entries));
     page.family("warren_repaired_entries_total", "Log entries that a peer has replaced.", one(stats.repaired_entries));
+    page.family("warren_scrub_bytes_total", "Bytes that were scrubbed.", one(stats.scrubbed_bytes));
+    page.family(
+        "warren_scrub_damaged_total",
+        "Damaged entries and segments that scrubs found.",
+        one(stats.scrub_finds),
+    );
+    page.family("warren_scrub_passes_total", "Background scrubs of all replicas here.", one(stats.scrub_passes));
 }
 
 fn standby(page: &mut Page, broker: &Broker) {

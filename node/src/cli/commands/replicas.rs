@@ -137,6 +137,17 @@ pub const COMMANDS: &[Command] = &[
     .about("Makes every replica of matching queues take a snapshot")
     .runs(&async |c| queues::force_checkpoint(c.broker()?, c.request, c.progress).await),
     command(
+        "scrub",
+        &[],
+        "Verifying the replicas on node {node} ...",
+        Kind::Listing { columns: &["vhost", "name", "bytes", "damaged"], default: &[] },
+    )
+    .of(QUEUES)
+    .options(&["vhost-pattern", "queue-pattern"])
+    .within(86_400)
+    .about("Reads the node's replicas of matching queues, and repairs damage")
+    .runs(&async |c| queues::scrub(c.broker()?, c.request).await),
+    command(
         "reclaim_quorum_memory",
         &["queue"],
         "Will have the members of quorum queue {queue} take a snapshot and free memory ...",

@@ -150,6 +150,13 @@ pub(super) const STORAGE: &[Key] = &[
     .interval(|s| &mut s.disk_stall)
     .shown_parsed(),
     key(
+        "scrub.rate",
+        "4MiB",
+        "bytes a second that the [scrubber](recovery.md#scrubbing) reads in the background; 0 turns it off",
+    )
+    .parsed(|d, _, v| set(&mut d.settings.scrub_rate, value::bytes(v)))
+    .shown(|s| s.scrub_rate.into()),
+    key(
         "prevent_startup_if_node_was_reset",
         "false",
         "a node without data exits with status 78 if `NODE.initialized` in the data directory shows that it had \

@@ -26,7 +26,7 @@ mod stub;
 mod tests;
 
 pub use read::{Chunks, READ_BYTES};
-pub use repair::Repair;
+pub use repair::{Repair, Scrubbed};
 pub use salvage::Salvage;
 pub use store::Store;
 pub use stub::Blob;

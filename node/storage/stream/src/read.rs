@@ -78,7 +78,7 @@ impl Store {
             && self.segment_at(cursor).is_some_and(|segment| self.state.lock().stalled.contains(&segment.first_offset))
     }
 
-    fn segment_at(&self, cursor: &StreamCursor) -> Option<StreamSegment> {
+    pub(crate) fn segment_at(&self, cursor: &StreamCursor) -> Option<StreamSegment> {
         let segments = &self.state.lock().segments;
         segments.get(segments.partition_point(|s| precedes(s.next_offset, s.last_timestamp_ms, cursor))).copied()
     }

@@ -23,7 +23,37 @@ pub enum Repair {
     Missing(StreamCursor),
 }
 
+/// The outcome of a step of scrubbing.
+#[derive(Debug, PartialEq)]
+pub struct Scrubbed {
+    /// The bytes that were found intact.
+    pub bytes: u64,
+    /// Whether it has marked a segment.
+    pub found_damage: bool,
+    /// Where the next step begins.
+    pub next: StreamCursor,
+}
+
 impl Store {
+    /// Verifies one read's worth of chunks. It skips marked segments, which their repair verifies. `None` at the end.
+    pub fn scrub(&self, cursor: &StreamCursor) -> io::Result<Option<Scrubbed>> {
+        let Some(segment) = self.segment_at(cursor) else { return Ok(None) };
+        let skip =
+            |found_damage| Scrubbed { bytes: 0, found_damage, next: StreamCursor { position: None, ..segment.end() } };
+        if self.state.lock().marked.contains_key(&segment.first_offset) {
+            return Ok(Some(skip(false)));
+        }
+
+        Ok(Some(match self.read(cursor, READ_BYTES) {
+            Ok(read) => {
+                let bytes = read.chunks.iter().map(|chunk| chunk.stored().len() as u64).sum();
+                Scrubbed { bytes, found_damage: false, next: read.next }
+            }
+            Err(error) if is_transient(&error) => return Err(error),
+            Err(_) => skip(true),
+        }))
+    }
+
     /// The first offsets of the marked segments.
     pub fn marked(&self) -> Vec<u64> {
         self.state.lock().marked.keys().copied().collect()

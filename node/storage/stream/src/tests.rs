@@ -210,3 +210,21 @@ fn a_corrupt_short_or_missing_blob_file_is_repaired_from_another_replica() {
         repair(&store, &peer);
     }
 }
+
+#[test]
+fn a_scrub_marks_a_damaged_segment_once_and_goes_on_behind_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = Store::new(directory.path().join("a"));
+    let [_, damaged, _] = [0, 10, 20].map(|first| append(&store, StreamSegment::starting_at(first), 5));
+    store.files.open_to_write(10, SEGMENT).unwrap().write_all_at(b"?", damaged.bytes - 1).unwrap();
+
+    let scrub = || {
+        let steps = std::iter::successors(store.scrub(&StreamCursor::default()).unwrap(), |step| {
+            store.scrub(&step.next).unwrap()
+        });
+        steps.map(|step| (step.next.offset, step.found_damage)).collect::<Vec<_>>()
+    };
+    assert_eq!(scrub(), [(10, false), (18, false), (20, true), (30, false)]);
+    assert_eq!(store.marked(), [10]);
+    assert_eq!(scrub(), [(10, false), (20, false), (30, false)]);
+}
