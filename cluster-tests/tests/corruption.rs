@@ -82,6 +82,15 @@ fn file_name(file: &Path) -> String {
     file.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
+/// Waits until the node has mended the damage in `file`, with the replica that it had.
+fn wait_repaired(node: &Node, queue: &str, file: &Path) {
+    let logged =
+        |what: &str| node.log().lines().find(|line| line.contains(what) && line.contains(queue)).map(str::to_owned);
+    wait_for("the repair", SOON, || logged("replica repaired"));
+    assert!(logged("replica has corrupt entries").unwrap().contains(&file_name(file)), "the file is not named");
+    assert!(node.quarantine().is_empty(), "the replica was rebuilt");
+}
+
 /// A cluster whose first queue has a snapshot and a log, all of it in table files.
 fn with_table_files(queue: &str, count: u32) -> Cluster {
     let mut cluster = Cluster::start(3);
@@ -158,17 +167,15 @@ fn a_missing_or_shortened_write_ahead_log_is_reported_with_its_queues() {
 }
 
 #[test]
-fn a_bit_in_entries_that_a_start_replays_costs_the_member_which_is_replaced() {
+fn a_bit_in_entries_that_a_start_replays_is_repaired_from_a_peer() {
     let queue = "replayed";
     let count = 300;
     let mut cluster = with_table_files(queue, count);
     cluster[2].stop(Stop::Kill);
     let file = corrupted(&cluster[2], "queues", "log");
     assert!(start(&mut cluster[2]).is_none(), "one group's damage costs the whole node");
-    wait_for("the damaged data to be set aside", SOON, || (!cluster[2].quarantine().is_empty()).then_some(()));
-    assert!(cluster[2].log().contains(&file_name(&file)), "the file is not named");
-    wait_member(&cluster, queue, 2);
-    // The new member counts: without it there is no majority.
+    wait_repaired(&cluster[2], queue, &file);
+    // The member counts: without it there is no majority.
     cluster[0].stop(Stop::Kill);
     runtime().block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[2]).await.unwrap();
@@ -176,15 +183,10 @@ fn a_bit_in_entries_that_a_start_replays_costs_the_member_which_is_replaced() {
         assert_eq!(confirmed.unwrap(), Some(true));
         drain(&channel, queue, count + 1).await;
     });
-    // It stays as it is over a restart.
-    let before = cluster[2].quarantine();
-    cluster.flush();
-    wait_member(&cluster, queue, 2);
-    assert_eq!(cluster[2].quarantine(), before);
 }
 
 #[test]
-fn a_bit_in_a_message_that_the_leader_reads_at_run_time_costs_its_member_and_no_message() {
+fn a_bit_in_a_message_is_repaired_when_the_leader_or_a_scrub_reads_it() {
     let queue = "read-late";
     let count = 300;
     let mut cluster = with_table_files(queue, count);
@@ -196,6 +198,15 @@ fn a_bit_in_a_message_that_the_leader_reads_at_run_time_costs_its_member_and_no_
     let file = corrupted(&cluster[2], "queues", "log");
     assert!(start(&mut cluster[2]).is_none());
     wait_member(&cluster, queue, 2);
+
+    cluster[1].stop(Stop::Kill);
+    let scrubbed = corrupted(&cluster[1], "queues", "log");
+    assert!(start(&mut cluster[1]).is_none());
+    let scrub = || cluster[1].ctl_rows(&["scrub"]).expect("an answer")[0]["damaged"].as_u64();
+    assert!(scrub() > Some(0));
+    wait_repaired(&cluster[1], queue, &scrubbed);
+    assert_eq!(scrub(), Some(0));
+
     wait_for("the damaged member to lead", SOON, || {
         let moved = cluster[0].ctl(&["transfer_leadership", queue, cluster[2].name()]);
         moved.status.success().then_some(())
@@ -204,11 +215,7 @@ fn a_bit_in_a_message_that_the_leader_reads_at_run_time_costs_its_member_and_no_
         let (_connection, channel) = amqp::confirm_channel(&cluster[2]).await.unwrap();
         drain(&channel, queue, count).await;
     });
-    assert!(cluster[2].log().contains(&file_name(&file)), "the file is not named");
-    wait_for("the damaged data to be set aside", SOON, || (!cluster[2].quarantine().is_empty()).then_some(()));
-    let names_queue = |line: &str| line.contains("stopping corrupt replica") && line.contains(queue);
-    assert!(cluster[2].log().lines().any(names_queue), "the queue is not named");
-    wait_member(&cluster, queue, 2);
+    wait_repaired(&cluster[2], queue, &file);
     assert!(!cluster.iter().any(|node| node.log().contains("panicked")));
 }
 

@@ -12,6 +12,7 @@ mod bystanders;
 mod clients;
 mod controls;
 mod costs;
+mod damage;
 mod defects;
 mod departure;
 mod drawn;

@@ -64,6 +64,14 @@ pub enum Script {
     LateRemovalOfMirror,
     /// A replica that had no room for a message catches up as soon as its disk has some
     DiskFullBriefly,
+    /// A queue comes back without a leader's help if each entry is whole on only one replica
+    DamageEverywhere,
+    /// A consumer on a node without a replica gets the messages that were damaged at the leader
+    DamageAtLeader,
+    /// A replica stays itself although its peers have dropped an entry that it cannot replay
+    DamageBehindSnapshots,
+    /// A scrub has damage repaired while the queue hibernates
+    Scrub,
     /// A deleted classic queue passes on its dead letters after a stop or crash of its node, and then leaves the store
     DeletedSourceRestarts,
     /// A deletion waits for its channel's rejections while the queue's node is paused
@@ -107,6 +115,10 @@ impl Script {
             Script::ChainOfRelays => chain_of_relays(&world).await,
             Script::LateRemovalOfMirror => late_removal_of_mirror(&world).await,
             Script::DiskFullBriefly => disk_full_briefly(&world).await,
+            Script::DamageEverywhere => crate::damage::everywhere(&world).await,
+            Script::DamageAtLeader => crate::damage::at_leader(&world).await,
+            Script::DamageBehindSnapshots => crate::damage::behind_snapshots(&world).await,
+            Script::Scrub => crate::damage::scrub(&world).await,
             Script::DeletedSourceRestarts => deleted_source_restarts(&world).await,
             Script::DeletionBehindRejections => deletion_behind_rejections(&world).await,
             Script::DeletedSourceAwaitsRoom => deleted_source_awaits_room().await,

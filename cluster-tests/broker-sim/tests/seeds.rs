@@ -195,6 +195,13 @@ fn a_replica_catches_up_as_soon_as_its_full_disk_has_room() {
 }
 
 #[test]
+fn damaged_entries_are_fetched_from_whichever_replica_has_them() {
+    for script in ["damage-everywhere", "damage-at-leader", "damage-behind-snapshots", "scrub"] {
+        passes(&format!("run 1 --script {script}"));
+    }
+}
+
+#[test]
 fn a_deleted_classic_queue_passes_on_its_dead_letters_after_a_restart() {
     passes("run 1 --script deleted-source-restarts");
 }

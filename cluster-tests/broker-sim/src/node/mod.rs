@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 use warren_broker::Broker;
 use warren_files::simulation::Disk;
 use warren_net::tcp::simulation::Network;
-use warren_proto::ids::NodeId;
+use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::storage::simulation::{Databases, Usage};
 
 use crate::faults::Fault;
@@ -247,6 +247,11 @@ impl Node {
     /// Calls `each` with every file of the unreplicated queues, and with how many of its first bytes are synced.
     pub fn inspect_classic_store(&self, each: impl FnMut(&[u8], usize)) {
         self.disk.inspect(&Path::new(DATA).join("classic"), each);
+    }
+
+    /// Damages the entries of a queue's log that `select` chooses by index. Returns how many are damaged then.
+    pub fn damage_log(&self, group: GroupId, select: impl Fn(u64) -> bool) -> usize {
+        self.databases.damage(&Path::new(DATA).join("queues"), group, select)
     }
 
     /// The logs of the replicated queues.

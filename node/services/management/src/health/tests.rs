@@ -67,6 +67,16 @@ fn a_member_that_trails_a_busy_leader_counts_and_one_that_catches_up_does_not() 
     assert_eq!(verdict(nodes(3, &[]), queue(&[200, 190, 100])), "");
     assert_eq!(verdict(nodes(3, &[]), queue(&[200, 190, 99])), "n1 n2 replica_behind at_risk");
     assert_eq!(verdict(nodes(5, &[]), queue(&[100, 100, 100, 100, 9])), "replica_behind");
+
+    let with_signs = |signs: Signs, last_applied| {
+        let mut nodes = nodes(5, &[]);
+        nodes[4].facts.as_mut().unwrap().signs = signs;
+        verdict(nodes, queue(&[100, 100, 100, 100, last_applied]))
+    };
+    let short = Signs { lacks_room: true, ..Signs::default() };
+    assert_eq!(with_signs(short.clone(), 9), "no_room_to_catch_up");
+    assert_eq!(with_signs(short, 100), "");
+    assert_eq!(with_signs(Signs { damaged: [7].into(), ..Signs::default() }, 9), "replica_damaged");
 }
 
 #[test]
