@@ -4,6 +4,7 @@
 
 mod defects;
 #[path = "../../../../node/raft/tests/history/mod.rs"]
+#[allow(dead_code, reason = "only the real store is damaged")]
 mod history;
 mod replays;
 mod seeds;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
 use warren_raft::log_store::{
-    Entry, EntryKind, GroupRecord, HardState, LogStore, Member, MemberRole, Membership, SnapshotMeta, Write,
+    Entry, EntryKind, GroupRecord, HardState, LogStore, Member, MemberRole, Membership, SnapshotMeta, StoreError, Write,
 };
 use warren_raft::split_state::{SplitState, StateBlock};
 use warren_raft::storage::{RocksStore, StoreConfig};
@@ -19,6 +19,11 @@ const STRETCH: usize = 50;
 
 /// Segments are small, so that several close and die in a round. About half of the entries go to blob files.
 pub fn open(dir: &Path) -> RocksStore {
+    try_open(dir).unwrap()
+}
+
+/// The same for a store that may be refused.
+pub fn try_open(dir: &Path) -> Result<RocksStore, StoreError> {
     let config = StoreConfig {
         segment_bytes: 48 << 10,
         short_segment_bytes: 32 << 10,
@@ -28,10 +33,10 @@ pub fn open(dir: &Path) -> RocksStore {
         blob_writers: 2,
         ..StoreConfig::queues()
     };
-    let store = RocksStore::open(dir, config).unwrap();
+    let store = RocksStore::open(dir, config)?;
     store.page_entries_if(|| true);
     store.share_blocks_if(|| true);
-    store
+    Ok(store)
 }
 
 /// A small generator.
@@ -194,6 +199,11 @@ impl Model {
             group.record.membership = membership(n);
             step.writes.push(Write::Membership(id, membership(n)));
         }
+    }
+
+    /// Each group with its member and its readable entries.
+    pub fn logs(&self) -> impl Iterator<Item = (GroupId, MemberUid, &BTreeMap<u64, Entry>)> {
+        self.groups.values().map(|group| (group.record.group, group.record.me, &group.log))
     }
 
     /// What a store holds.
