@@ -277,7 +277,7 @@ impl Server {
         let blank_flags = FeatureFlags::open(
             &node_config.name,
             &node_config.data,
-            node_config.machine_version.0,
+            node_config.queues.machine_version.0,
             &node_config.flags,
             false,
             true,

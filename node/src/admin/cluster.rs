@@ -19,7 +19,8 @@ use crate::config::settings::{NodeName, PEER_PORT};
 
 pub async fn join(state: &NodeState, request: &Request) -> CommandResult {
     let member = parse_peer(state, request.text("member")?)?;
-    match lifecycle::join_cluster(state, OPERATOR, &member, state.configuration.settings.metadata.timeout).await? {
+    let timeout = state.configuration.settings.metadata.limits.timeout;
+    match lifecycle::join_cluster(state, OPERATOR, &member, timeout).await? {
         Some(expected) => value(expected),
         None => text("already_member: the node is already a member of this cluster"),
     }

@@ -10,14 +10,12 @@ use warren_broker::alarms::AlarmSettings;
 use warren_broker::feature_flags::FlagSettings;
 use warren_broker::feature_flags::first_start::Forced;
 use warren_broker::membership::formation::Peer;
-use warren_broker::metadata::WriteLimits;
 use warren_broker::{Broker, FaultInjection, Limits, NodeConfig};
-use warren_metastore::records::{Cluster, QueueKind};
+use warren_metastore::records::Cluster;
 use warren_proto::amqp091::{FieldTable, FieldValue, Tuning};
-use warren_proto::ids::MachineVersion;
 
 use super::Configuration;
-use super::settings::{Mechanism, QueueType, Seed, Settings};
+use super::settings::{Mechanism, Seed, Settings};
 use crate::admin::state::address;
 use crate::listeners::any_address;
 use crate::memory;
@@ -44,20 +42,13 @@ pub fn node_config(configuration: &Configuration, node_dir: &Path, secret: &str,
         cluster_name: settings.cluster.name.clone(),
         cluster_tags: settings.cluster.tags.clone(),
         node_tags: settings.cluster.node_tags.clone(),
-        metadata_limits: WriteLimits {
-            timeout: settings.metadata.timeout,
-            fail_fast_after: settings.metadata.fail_fast_after,
-        },
-        legacy: settings.metadata.legacy,
-        leader_wait: settings.metadata.leader_wait_timeout,
-        visibility_wait: settings.metadata.visibility_wait,
-        voter_replacement: settings.metadata.voter_replacement,
-        metadata_snapshot_interval: settings.metadata.snapshot_interval,
+        metadata: settings.metadata.clone(),
+        queues: settings.queues.clone(),
+        defaults: settings.defaults.clone(),
         disk_stall: settings.disk_stall,
         scrub_rate: settings.scrub_rate,
         net_ticktime: settings.net_ticktime,
         discovery_pause: settings.cluster.retry_interval,
-        leader_locator: settings.queues.leader_locator,
         limits: Limits {
             vhosts: count(settings.limits.vhosts),
             queues: count(settings.limits.queues),
@@ -66,7 +57,6 @@ pub fn node_config(configuration: &Configuration, node_dir: &Path, secret: &str,
         parameter_limits: settings.limits.parameters.clone(),
         max_global_parameter_size: settings.limits.global_parameter_size,
         disabled_queue_types: settings.limits.disabled_queue_types.clone(),
-        machine_version: MachineVersion(settings.queues.machine_version),
         flags: FlagSettings {
             // Checked when it was read.
             forced: settings.flags.forced.as_deref().and_then(|text| Forced::parse(text).ok()).unwrap_or_default(),
@@ -75,33 +65,9 @@ pub fn node_config(configuration: &Configuration, node_dir: &Path, secret: &str,
             version: settings.flags.test_product_version.clone(),
             recreate: configuration.recreate_flags.clone(),
         },
-        reconciliation: settings.queues.reconciliation.clone(),
-        consumer_timeout_ms: u64::try_from(settings.queues.consumer_timeout.as_millis()).ok(),
-        consumer_disconnected_timeout_ms: settings
-            .queues
-            .consumer_disconnected_timeout
-            .map(|timeout| u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX)),
-        classic_fsync: settings.queues.classic_fsync,
-        dead_letter_prefetch: u32::try_from(settings.queues.dead_letter_prefetch).unwrap_or(u32::MAX),
-        dead_letter_retry: settings.queues.dead_letter_retry,
-        member_placement_tag: settings.queues.member_placement_tag.clone(),
-        relaxed_redeclaration: settings.queues.relaxed_redeclaration,
-        default_priority_mode: settings.queues.default_priority_mode,
-        quorum_size: u32::try_from(settings.queues.initial_cluster_size).unwrap_or(u32::MAX),
-        default_queue_type: match settings.queues.default_type {
-            QueueType::Classic => QueueKind::Classic,
-            QueueType::Quorum => QueueKind::Quorum,
-            QueueType::Stream => QueueKind::Stream,
-        },
         loads_definitions: !settings.definitions.paths.is_empty(),
         target_cluster_size: usize::try_from(settings.cluster.target_size_hint).unwrap_or(usize::MAX),
-        default_vhost: settings.defaults.vhost.clone(),
-        default_user: settings.defaults.user.clone(),
-        default_pass: settings.defaults.pass.clone(),
         passwords: settings.passwords.clone(),
-        default_user_tags: settings.defaults.tags.clone(),
-        default_permissions: settings.defaults.permissions.clone(),
-        vhost_defaults: settings.defaults.new_vhosts.clone(),
         statistics: settings.statistics,
         interceptors: settings.interceptors,
         event_vhost: settings.event_vhost.clone().unwrap_or_else(|| settings.defaults.vhost.clone()),

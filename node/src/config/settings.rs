@@ -10,10 +10,8 @@ use super::tls::Tls;
 use super::value::Listen;
 
 pub use warren_broker::LeaderLocator;
-use warren_broker::MACHINE_VERSIONS;
 pub use warren_broker::alarms::{DiskLimit, MemoryLimit};
-use warren_broker::operations::reconcile::Reconciliation;
-use warren_broker::operations::vhost::VhostDefaults;
+use warren_broker::{Defaults, MetadataSettings, QueueSettings};
 
 /// Everything that a node's configuration says.
 #[derive(Clone, Debug)]
@@ -53,9 +51,11 @@ pub struct Settings {
     /// How a blank node finds its cluster.
     pub cluster: Cluster,
     /// The metadata group.
-    pub metadata: Metadata,
+    pub metadata: MetadataSettings,
     /// Queues.
-    pub queues: Queues,
+    pub queues: QueueSettings,
+    /// Has no effect. Only `environment` shows it.
+    pub commands_soft_limit: u64,
     /// The node's own peer and admin listener.
     pub peer: Peer,
     /// The plugins that are enabled at boot.
@@ -170,23 +170,6 @@ pub struct Limits {
     pub exchanges: Option<u64>,
 }
 
-/// What a blank node creates at its first boot.
-#[derive(Clone, Debug, Default)]
-pub struct Defaults {
-    /// The user's name.
-    pub user: String,
-    /// The user's password.
-    pub pass: String,
-    /// The virtual host.
-    pub vhost: String,
-    /// The user's permissions: configure, write, read.
-    pub permissions: [String; 3],
-    /// The user's tags.
-    pub tags: Vec<String>,
-    /// What every new virtual host gets.
-    pub new_vhosts: VhostDefaults,
-}
-
 /// Definitions that are imported at boot.
 #[derive(Clone, Debug, Default)]
 pub struct Definitions {
@@ -288,74 +271,6 @@ pub struct Cluster {
     pub node_tags: BTreeMap<String, String>,
     /// How many nodes the cluster is meant to have.
     pub target_size_hint: u64,
-}
-
-/// The metadata group.
-#[derive(Clone, Debug, Default)]
-pub struct Metadata {
-    /// How long a command may take.
-    pub timeout: Duration,
-    /// Without a leader for so long, changes fail at once; `None`: each waits for its time.
-    pub fail_fast_after: Option<Duration>,
-    /// Commands between two snapshots.
-    pub snapshot_interval: u64,
-    /// How long a booting node waits for a leader.
-    pub leader_wait_timeout: Duration,
-    /// Used while `khepri_db` is disabled.
-    pub legacy: warren_broker::legacy_store::LegacySettings,
-    /// How long a reply waits for other nodes to have seen the change.
-    pub visibility_wait: Duration,
-    /// A voter whose node is away for so long gives its vote to a follower.
-    pub voter_replacement: Duration,
-}
-
-/// The queue type of a declare without `x-queue-type`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum QueueType {
-    /// Not replicated.
-    #[default]
-    Classic,
-    /// Replicated by Raft.
-    Quorum,
-    /// A replicated log.
-    Stream,
-}
-
-/// Queues.
-#[derive(Clone, Debug, Default)]
-pub struct Queues {
-    /// The type of a declare that names none.
-    pub default_type: QueueType,
-    /// Members of a new quorum queue.
-    pub initial_cluster_size: u64,
-    /// The node tag over whose values the replicas of queues and streams are spread.
-    pub member_placement_tag: Option<String>,
-    /// Whether a quorum queue may be declared again as a classic one.
-    pub relaxed_redeclaration: bool,
-    /// Of quorum queues without `x-priority-mode`.
-    pub default_priority_mode: warren_broker::PriorityMode,
-    /// Commands that a queue client sends ahead of their confirmation.
-    pub commands_soft_limit: u64,
-    /// How long a quorum queue's consumer may hold a message, where neither it nor the queue says so.
-    pub consumer_timeout: Duration,
-    /// How long it keeps its messages while its node cannot be reached, where the queue does not say.
-    pub consumer_disconnected_timeout: Option<Duration>,
-    /// Dead messages of one queue that may be on their way to queues that confirm them.
-    pub dead_letter_prefetch: u64,
-    /// Whether classic queues sync before they confirm.
-    pub classic_fsync: bool,
-    /// Pause before such a message that was refused, or had no queue to go to, is tried again.
-    pub dead_letter_retry: Duration,
-    /// Where a new queue's leader is placed.
-    pub leader_locator: LeaderLocator,
-    /// Whether this node gives leaderships back to the nodes that lost them.
-    pub leader_return: bool,
-    /// How long such a node has to be steady first.
-    pub leader_return_delay: Duration,
-    /// The newest machine version that this node's members of quorum queues support.
-    pub machine_version: u16,
-    /// Whether and how queues get the members that they lack.
-    pub reconciliation: Reconciliation,
 }
 
 /// When the node is short of memory or disk.
@@ -539,11 +454,7 @@ impl Default for Settings {
             shovel: warren_shovel::Settings::default(),
             handshake: Default::default(),
             limits: Default::default(),
-            defaults: Defaults {
-                permissions: [".*"; 3].map(str::to_owned),
-                tags: vec!["administrator".to_owned()],
-                ..Default::default()
-            },
+            defaults: Default::default(),
             definitions: Default::default(),
             auth: Auth {
                 backends: warren_auth::Chain::default(),
@@ -555,7 +466,8 @@ impl Default for Settings {
             },
             cluster: Default::default(),
             metadata: Default::default(),
-            queues: Queues { machine_version: MACHINE_VERSIONS.end().0, ..Default::default() },
+            queues: Default::default(),
+            commands_soft_limit: 0,
             peer: Peer { ip: None, port: PEER_PORT },
             log: Log {
                 console: output(true),

@@ -3,12 +3,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::pattern::expanded;
-use super::settings::{
-    DiskLimit, LeaderLocator, LogFormat, LogLevel, Mechanism, MemoryLimit, MemoryStrategy, QueueType,
-};
+use super::settings::{DiskLimit, LeaderLocator, LogFormat, LogLevel, Mechanism, MemoryLimit, MemoryStrategy};
 use super::*;
 use warren_broker::operations::policy::PolicySpec;
 use warren_broker::operations::vhost::{DefaultLimits, DefaultPolicy};
+use warren_metastore::records::QueueKind;
 
 pub(super) fn load_text(text: &str, variables: &[(&str, &str)]) -> Result<Configuration, Vec<String>> {
     let directory = tempfile::tempdir().unwrap();
@@ -62,7 +61,7 @@ fn a_cluster_of_three_on_one_host_is_read() {
     let seeds: Vec<&str> = found.cluster.seeds.iter().map(|seed| seed.node.as_str()).collect();
     assert_eq!(seeds, ["w1@localhost", "w2@localhost", "w3@localhost"]);
     assert_eq!(found.peer.port, 25673);
-    assert_eq!(found.queues.default_type, QueueType::Quorum);
+    assert_eq!(found.queues.default_type, QueueKind::Quorum);
     assert_eq!(found.handshake.heartbeat, Duration::from_secs(30));
     assert_eq!(found.metadata.leader_wait_timeout, Duration::from_secs(10));
     assert_eq!(found.limits.max_message_size, 1 << 20);
@@ -128,7 +127,7 @@ fn what_rabbitmq_accepts_keeps_no_node_from_starting() {
     assert!(found.warnings.is_empty(), "{:?}", found.warnings);
     assert_eq!(found.settings.queues.consumer_timeout, Duration::from_secs(366 * 86_400));
     assert_eq!(found.settings.peer.ip, Some("::1".parse().unwrap()));
-    assert_eq!(found.settings.queues.default_type, QueueType::Quorum);
+    assert_eq!(found.settings.queues.default_type, QueueKind::Quorum);
     let without = "
         amqp_client.ssl_options.verify = verify_none
         amqp10_client.ssl_options = none
@@ -421,10 +420,11 @@ fn environment_lists_every_default_of_the_reference() {
 }
 
 #[test]
-fn the_rows_agree_with_the_defaults_that_components_have_in_their_own_tests() {
+fn the_rows_agree_with_the_defaults_that_components_have_in_their_tests_and_the_simulation() {
     let components = |settings: Settings| {
-        let Settings { frontends, management, prometheus, shovel, statistics, metadata, queues, .. } = settings;
-        format!("{:?}", (frontends, management, prometheus, shovel, statistics, metadata.legacy, queues.reconciliation))
+        let Settings { frontends, management, prometheus, shovel, statistics, metadata, queues, defaults, .. } =
+            settings;
+        format!("{:?}", (frontends, management, prometheus, shovel, statistics, metadata, queues, defaults))
     };
     assert_eq!(components(Draft::new(String::new()).settings), components(Settings::default()));
 }

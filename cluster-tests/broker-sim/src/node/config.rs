@@ -10,13 +10,11 @@ use warren_broker::feature_flags::FlagSettings;
 use warren_broker::feature_flags::first_start::Forced;
 use warren_broker::membership::discovery::Discovery;
 use warren_broker::membership::formation::Peer;
-use warren_broker::metadata::WriteLimits;
 use warren_broker::plugins::Plugins;
 use warren_broker::start::simulation::{CheckpointConfig, Tuning};
-use warren_broker::{LeaderLocator, MACHINE_VERSIONS, NodeConfig};
+use warren_broker::{MetadataSettings, NodeConfig, QueueSettings};
 use warren_classic_store::StoreConfig;
 use warren_env::simulation::Host;
-use warren_metastore::records::QueueKind;
 use warren_raft::runtime::HostConfig;
 
 use super::{DATA, HOSTS, PEER_PORT, name};
@@ -62,6 +60,22 @@ pub fn shrink_stores(host: &Host, bytes: usize) {
     }))));
 }
 
+fn queue_settings(plan: &Plan) -> QueueSettings {
+    let timeout_ms = Some(plan.consumer_disconnected_timeout_ms).filter(|ms| *ms != DEFAULT_TIMEOUT_MS);
+    let mut queues = QueueSettings {
+        consumer_disconnected_timeout: timeout_ms.map(Duration::from_millis),
+        dead_letter_retry: Duration::from_millis(plan.dead_letter_retry_ms),
+        classic_fsync: plan.classic_fsync,
+        ..Default::default()
+    };
+
+    // A small window makes an outbox take longer to drain than its queue takes to be deleted.
+    if plan.workloads.contains(&Workload::Teardown) {
+        queues.dead_letter_prefetch = 8;
+    }
+    queues
+}
+
 pub fn config(node: usize, plan: &Plan) -> NodeConfig {
     let peer = |node: usize| Peer { name: name(node), address: format!("{}:{PEER_PORT}", HOSTS[node]) };
     let without = |flag| Forced::parse(&format!("-{flag}")).expect("one name");
@@ -81,48 +95,24 @@ pub fn config(node: usize, plan: &Plan) -> NodeConfig {
         cluster_name: None,
         cluster_tags: Default::default(),
         node_tags: Default::default(),
-        metadata_limits: WriteLimits { timeout: Duration::from_secs(30), fail_fast_after: None },
-        visibility_wait: Duration::from_millis(50),
-        legacy: Default::default(),
-        leader_wait: Duration::from_secs(300),
-        voter_replacement: Duration::from_secs(600),
-        metadata_snapshot_interval: plan.metadata_snapshot_interval,
         net_ticktime: Duration::from_millis(plan.net_ticktime_ms),
         disk_stall: Duration::from_secs(10),
         scrub_rate: 4 << 20,
         discovery_pause: Duration::from_secs(1),
-        leader_locator: LeaderLocator::ClientLocal,
-        member_placement_tag: None,
-        relaxed_redeclaration: false,
-        default_priority_mode: Default::default(),
         limits: Default::default(),
         parameter_limits: Vec::new(),
         max_global_parameter_size: None,
         disabled_queue_types: Vec::new(),
-        machine_version: *MACHINE_VERSIONS.end(),
         flags: FlagSettings {
             forced: plan.upgrade.map(|upgrade| without(upgrade.flag())).unwrap_or_default(),
             ..FlagSettings::default()
         },
-        reconciliation: Default::default(),
-        consumer_timeout_ms: Some(30 * 60 * 1000),
-        consumer_disconnected_timeout_ms: Some(plan.consumer_disconnected_timeout_ms)
-            .filter(|ms| *ms != DEFAULT_TIMEOUT_MS),
-        // A small window makes an outbox take longer to drain than its queue takes to be deleted.
-        dead_letter_prefetch: if plan.workloads.contains(&Workload::Teardown) { 8 } else { 32 },
-        dead_letter_retry: Duration::from_millis(plan.dead_letter_retry_ms),
-        quorum_size: 3,
-        classic_fsync: plan.classic_fsync,
-        default_queue_type: QueueKind::Classic,
+        metadata: MetadataSettings { snapshot_interval: plan.metadata_snapshot_interval, ..Default::default() },
+        queues: queue_settings(plan),
+        defaults: Default::default(),
         loads_definitions: false,
         target_cluster_size: 1,
-        default_vhost: "/".into(),
-        default_user: "guest".into(),
-        default_pass: "guest".into(),
         passwords: Default::default(),
-        default_user_tags: vec!["administrator".into()],
-        default_permissions: [".*"; 3].map(String::from),
-        vhost_defaults: Default::default(),
         interceptors: Default::default(),
         event_vhost: "/".into(),
         statistics: Default::default(),

@@ -36,7 +36,7 @@ pub struct LogLine {
 /// Creates the exchange in the default virtual host, and publishes to it what is put into the returned backlog.
 #[warren_env::boxed]
 pub async fn start(broker: &Broker) -> Arc<Backlog<LogLine>> {
-    let vhost = Arc::<str>::from(broker.config.default_vhost.as_str());
+    let vhost = Arc::<str>::from(broker.config.defaults.vhost.as_str());
     // A node that imports definitions at its first boot has no virtual host yet, and they may bind to the exchange.
     if broker.metadata.vhost(&vhost).is_none()
         && let Err(error) = broker.accounts.add_vhost(&Actor::Operator, &vhost, &VhostChange::default()).await

@@ -37,7 +37,7 @@ impl Replicas {
     /// Where a classic queue is to have members, if anywhere.
     pub fn wanted_mirrors(&self, queue: &Queue) -> Option<Mirrors> {
         if queue.conversion().to_quorum {
-            return Some(Mirrors::Exactly(queue.members.len().max(self.config.quorum_size as usize)));
+            return Some(Mirrors::Exactly(queue.members.len().max(self.config.queues.initial_cluster_size)));
         }
         // Denying the feature mirrors no further queue, and takes no replicas from those that have some.
         let is_allowed = || !queue.members.is_empty() || check_enabled(&self.router.flags, &self.metadata).is_ok();
@@ -60,7 +60,7 @@ impl Replicas {
         if queue.conversion().handover.is_some() {
             return Some(Step::Recover);
         }
-        self.wanted_mirrors(queue).filter(|_| self.config.machine_version >= MV4)?;
+        self.wanted_mirrors(queue).filter(|_| self.config.queues.machine_version >= MV4)?;
         // The supervisor deletes the member of an earlier conversion, and must not get the new one instead.
         Some(if self.queues.has_group(queue.group) { Step::Wait } else { Step::HandOver(Handover::ToLog) })
     }
@@ -104,7 +104,7 @@ impl Replicas {
             // A member that the group has not accepted is dropped from the record later, and a quorum queue would not
             // replace it.
             let joined = kept.iter().filter(|member| group.member(member.uid).is_some()).count();
-            let needed = self.metadata.nodes().len().min(self.config.quorum_size as usize);
+            let needed = self.metadata.nodes().len().min(self.config.queues.initial_cluster_size);
             return (joined >= needed).then_some(Step::BecomeQuorum);
         }
 

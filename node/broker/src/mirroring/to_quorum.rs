@@ -140,7 +140,7 @@ impl Replicas {
             (route(&old) != route(&new), Setting("dead-letter exchange or key")),
             (deduplication != policy::quorum_features(&arguments, &policies).deduplication, Setting("deduplication")),
             (
-                serving.max(queue.members.len()) < nodes.len().min(self.config.quorum_size as usize),
+                serving.max(queue.members.len()) < nodes.len().min(self.config.queues.initial_cluster_size),
                 Obstacle::TooFewNodes,
             ),
             (nodes.iter().any(|node| !self.knows_version(node.id, MV4)), Obstacle::OldNode),

@@ -217,7 +217,7 @@ impl NodeRemoval {
     #[warren_env::boxed]
     pub async fn check_forgettable(&self, name: &str) -> Result<(), ForgetError> {
         self.metadata
-            .fence_membership(self.config.metadata_limits.timeout)
+            .fence_membership(self.config.metadata.limits.timeout)
             .await
             .map_err(|_| ForgetError::NoMajority)?;
 
@@ -298,7 +298,7 @@ impl NodeRemoval {
     }
 
     async fn leave_metadata_group(&self, node: NodeId) -> Result<(), ForgetError> {
-        let deadline = Instant::now() + self.config.metadata_limits.timeout;
+        let deadline = Instant::now() + self.config.metadata.limits.timeout;
         let mut why = "the metadata store timed out".to_owned();
         loop {
             let removals = metadata_removals(&self.metadata, node);

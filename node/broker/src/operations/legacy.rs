@@ -49,7 +49,7 @@ impl Legacy {
             name: self.config.name.clone(),
             cluster: self.member.cluster.id,
             data: self.config.data.clone(),
-            partition_handling: self.config.legacy.partition_handling.unwrap_or_default(),
+            partition_handling: self.config.metadata.legacy.partition_handling.unwrap_or_default(),
             transport: self.transport.clone(),
             metadata: self.metadata.clone(),
             alarms: Arc::clone(&self.alarms),

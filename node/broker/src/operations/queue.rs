@@ -247,7 +247,7 @@ impl Topology {
                 _ => None,
             })
         });
-        let kind = of_vhost.unwrap_or(self.config.default_queue_type);
+        let kind = of_vhost.unwrap_or(self.config.queues.default_type);
 
         // Only a classic queue can be temporary or server-named.
         let fits = spec.durable && !spec.exclusive && !spec.auto_delete && !spec.name.is_empty();

@@ -84,7 +84,7 @@ fn differences(record: &Queue, membership: &Membership, is_away: impl Fn(NodeId)
 /// Runs until the broker is gone.
 pub(crate) async fn run(replicas: Weak<Replicas>) {
     let Some((settings, may_grow)) =
-        replicas.upgrade().map(|b| (b.config.reconciliation.clone(), Arc::clone(&b.may_grow)))
+        replicas.upgrade().map(|b| (b.config.queues.reconciliation.clone(), Arc::clone(&b.may_grow)))
     else {
         return;
     };
@@ -115,7 +115,7 @@ pub(crate) async fn regrow_internal(replicas: Weak<Replicas>) {
         }
         let Some(replicas) = replicas.upgrade() else { return };
 
-        let size = replicas.metadata.nodes().len().min(replicas.config.quorum_size as usize);
+        let size = replicas.metadata.nodes().len().min(replicas.config.queues.initial_cluster_size);
         let mut short = replicas.metadata.queues();
         short.retain(|queue| queue.kind == QueueKind::Quorum && queue.members.len() < size && is_internal(queue));
 

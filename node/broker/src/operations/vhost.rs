@@ -99,7 +99,7 @@ impl Accounts {
     /// Creates a virtual host; see [`VhostDefaults::create`]. As in an import, `ha-*` keys that would not be honoured
     /// are left out with a warning.
     pub fn new_vhost(&self, vhost: Vhost) -> Write {
-        let mut defaults = self.config.vhost_defaults.clone();
+        let mut defaults = self.config.defaults.new_vhosts.clone();
         let nodes: Vec<_> = self.metadata.nodes().iter().map(|node| node.id).collect();
         for default in &mut defaults.operator_policies {
             if !default.mirrors() || !matches(&default.vhosts, &vhost) {

@@ -77,7 +77,7 @@ impl Replicas {
             .get(POLICY_KEY)
             .and_then(Value::as_str)
             .or_else(|| arguments.get(ARGUMENT).and_then(FieldValue::as_str))
-            .or(self.config.member_placement_tag.as_deref());
+            .or(self.config.queues.member_placement_tag.as_deref());
         let Some(tag) = tag else { return Zones::default() };
         let value = |pair: &String| Some(pair.strip_prefix(tag)?.strip_prefix('=')?.to_owned());
         let nodes = self.metadata.nodes();

@@ -56,7 +56,7 @@ pub(super) fn spawn(
     leftovers: HashSet<GroupId>,
 ) {
     let tasks = &broker.tasks;
-    let replace_after = broker.config.voter_replacement;
+    let replace_after = broker.config.metadata.voter_replacement;
     tasks.spawn(
         "queue supervisor",
         (Arc::downgrade(&broker.replicas), inbox(changes)),

@@ -154,7 +154,7 @@ async fn join_or_form(boot: &mut Boot, own: &Peer, host: &Host<MetaMachine>) -> 
 pub(super) async fn wait_for_metadata(broker: &Broker) -> Result<(), StartError> {
     let Broker { member, flags, config, .. } = broker;
     let started = Instant::now();
-    let timeout = config.leader_wait;
+    let timeout = config.metadata.leader_wait_timeout;
     loop {
         let removed = async {
             tokio::time::sleep(REMOVAL_CHECK_DELAY).await;
@@ -164,7 +164,7 @@ pub(super) async fn wait_for_metadata(broker: &Broker) -> Result<(), StartError>
         };
         tokio::select! {
             fenced = member.metadata.fence(PROGRESS_INTERVAL) => if fenced.is_ok() {
-                let unsupported = member.metadata.is_legacy() && config.legacy.partition_handling.is_none();
+                let unsupported = member.metadata.is_legacy() && config.metadata.legacy.partition_handling.is_none();
                 return if unsupported { Err(StartError::PartitionHandling) } else { Ok(()) };
             },
             () = removed => return Err(StartError::Removed),
@@ -178,7 +178,7 @@ pub(super) async fn wait_for_metadata(broker: &Broker) -> Result<(), StartError>
         if member.metadata.is_legacy() {
             let missing = Some(broker.legacy.nodes_out_of_sync()).filter(|nodes| !nodes.is_empty());
             let missing = missing.unwrap_or_else(|| member.missing_members());
-            let within = config.legacy.load_timeout.saturating_mul(config.legacy.load_attempts);
+            let within = config.metadata.legacy.load_timeout.saturating_mul(config.metadata.legacy.load_attempts);
             if started.elapsed() >= within {
                 return Err(StartError::NoTables { within, missing });
             }

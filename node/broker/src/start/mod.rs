@@ -109,7 +109,7 @@ impl Broker {
         let metadata = broker.metadata.clone();
         let reserve = move || SNAPSHOT_COPIES * metadata.projections().peek().size().bytes;
         alarms::start(&broker.alarms, broker.sessions.budget().exhaustion.clone(), reserve, &broker.tasks).await;
-        broker.metadata.show_to_others(broker.transport.clone(), broker.config.visibility_wait);
+        broker.metadata.show_to_others(broker.transport.clone(), broker.config.metadata.visibility_wait);
         progress("running");
         Ok(broker)
     }
@@ -275,10 +275,10 @@ impl Boot {
         let sessions = Arc::new(Sessions::new(me, random::id()).with_budget(budget));
         transport.limit_waiting(sessions.budget().peer_lanes());
         let mut queue_defaults = Config::default();
-        if let Some(timeout_ms) = config.consumer_disconnected_timeout_ms {
-            queue_defaults.consumer_disconnected_timeout_ms = timeout_ms;
+        if let Some(timeout) = config.queues.consumer_disconnected_timeout {
+            queue_defaults.consumer_disconnected_timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
         }
-        let metadata = Metadata::new(me, sessions.incarnation(), config.metadata_limits, queue_defaults);
+        let metadata = Metadata::new(me, sessions.incarnation(), config.metadata.limits, queue_defaults);
         Ok(Boot {
             config,
             identity,
@@ -321,5 +321,5 @@ impl NodeConfig {
 fn open_flags(identity: &NodeIdentity, config: &NodeConfig) -> Result<FeatureFlags, FlagsError> {
     let alone = membership::is_alone(identity, config);
     let belongs = identity.cluster.is_some();
-    FeatureFlags::open(&config.name, &config.data, config.machine_version.0, &config.flags, belongs, alone)
+    FeatureFlags::open(&config.name, &config.data, config.queues.machine_version.0, &config.flags, belongs, alone)
 }

@@ -57,7 +57,7 @@ pub(super) fn start_hosts(
     let deleted = metadata.clone();
     let sealed = metadata.clone();
     let timed = metadata.clone();
-    let has_timeout_key = config.consumer_disconnected_timeout_ms.is_some();
+    let has_timeout_key = config.queues.consumer_disconnected_timeout.is_some();
     let configured = metadata.clone();
     let nodes = metadata.clone();
     let featured = metadata.clone();
@@ -69,13 +69,13 @@ pub(super) fn start_hosts(
     let feature_flags = Arc::clone(&boot.flags);
     let groups = Arc::new(GroupContext {
         takeovers: Default::default(),
-        default_priority_mode: config.default_priority_mode,
+        default_priority_mode: config.queues.default_priority_mode,
         me,
         sessions: Arc::clone(sessions),
         queue_transport: Arc::clone(&queue_transport),
         confirm_on_append: config.faults.has(Fault::ConfirmOnAppend),
         checkpoints,
-        supported: *SUPPORTED.start()..=config.machine_version.min(LATEST),
+        supported: *SUPPORTED.start()..=config.queues.machine_version.min(LATEST),
         all_nodes_support: Box::new(move |version| {
             // A node that is starting may know of no nodes yet. Version 0 means that a node has recorded none.
             let recorded = versions.nodes().into_iter().map(|node| node.machine_version).filter(|known| *known > 0);
@@ -180,9 +180,9 @@ pub(super) fn connect(boot: &Boot, hosts: &Arc<QueueHosts>) -> Arc<QueueRouter> 
         stats: Arc::new(Stats::new(boot.config.statistics).with_login_sources(boot.config.track_login_sources)),
         entries,
         settings: ClientSettings {
-            consumer_timeout_ms: boot.config.consumer_timeout_ms,
-            dead_letter_prefetch: boot.config.dead_letter_prefetch,
-            dead_letter_retry: boot.config.dead_letter_retry,
+            consumer_timeout_ms: boot.config.queues.consumer_timeout_ms(),
+            dead_letter_prefetch: boot.config.queues.dead_letter_prefetch,
+            dead_letter_retry: boot.config.queues.dead_letter_retry,
         },
         locator: hosts.clone(),
         streams: Arc::clone(&hosts.streams),

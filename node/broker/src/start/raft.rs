@@ -31,7 +31,7 @@ pub(super) fn start_metadata_host(boot: &Boot, store: Arc<dyn LogStore>) -> Resu
     let Boot { config, transport, .. } = boot;
     let metadata = boot.metadata.clone();
     let mut settings = HostConfig { shards: 1, name: "meta".into(), cache_bytes: METADATA_CACHE, ..host_config(boot) };
-    settings.driver.snapshot_max_entries = config.metadata_snapshot_interval;
+    settings.driver.snapshot_max_entries = config.metadata.snapshot_interval;
     if !config.queues_data.starts_with(&config.data) {
         // These may be two disks, and quick writes to one say nothing of the other.
         settings.disk = Arc::default();

@@ -16,7 +16,7 @@ impl Broker {
             id: self.me,
             incarnation: Incarnation(self.incarnation),
             address: self.config.peer_address.clone(),
-            machine_version: self.config.machine_version.0,
+            machine_version: self.config.queues.machine_version.0,
             tags: self.config.node_tags.iter().map(|(key, value)| format!("{key}={value}")).collect(),
             ..records::Node::default()
         };
@@ -47,19 +47,19 @@ impl Broker {
             };
         }
 
-        let tags = self.config.default_user_tags.clone();
-        let mut user = User { name: self.config.default_user.as_str().into(), tags, ..User::default() };
-        user.set_password_with(self.config.passwords.hashing, self.config.default_pass.as_bytes(), access::salt());
-        let [configure, write, read] = self.config.default_permissions.clone();
+        let tags = self.config.defaults.tags.clone();
+        let mut user = User { name: self.config.defaults.user.as_str().into(), tags, ..User::default() };
+        user.set_password_with(self.config.passwords.hashing, self.config.defaults.pass.as_bytes(), access::salt());
+        let [configure, write, read] = self.config.defaults.permissions.clone();
         let permission = records::Permission {
-            user: self.config.default_user.as_str().into(),
-            vhost: self.config.default_vhost.as_str().into(),
+            user: self.config.defaults.user.as_str().into(),
+            vhost: self.config.defaults.vhost.as_str().into(),
             configure,
             write,
             read,
             ..records::Permission::default()
         };
-        let vhost = self.accounts.new_vhost(Vhost::named(&self.config.default_vhost));
+        let vhost = self.accounts.new_vhost(Vhost::named(&self.config.defaults.vhost));
 
         // All or nothing, and only once: several nodes of a new cluster come here at the same time.
         let defaults = founded.and(user.create()).and(vhost).and(permission.set());

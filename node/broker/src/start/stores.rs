@@ -93,7 +93,7 @@ pub(super) async fn open_classic(
     budget: &Budget,
 ) -> Result<(classic_store::Store, classic::Machines), StoreError> {
     let path = config.data.join("classic");
-    let fsync = config.classic_fsync && !config.faults.has(Fault::NoFsync);
+    let fsync = config.queues.classic_fsync && !config.faults.has(Fault::NoFsync);
     let settings =
         classic_store::StoreConfig { fsync, cache_bytes: budget.share(Part::ClassicCache), ..Default::default() };
     #[cfg(feature = "simulation")]

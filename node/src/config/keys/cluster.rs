@@ -79,7 +79,7 @@ pub(super) const FORMATION: &[Key] = &[
 
 pub(super) const METADATA: &[Key] = &[
     key("metadata_store.default_timeout", "30s", "how long a change waits for a quorum")
-        .duration(|s| &mut s.metadata.timeout)
+        .duration(|s| &mut s.metadata.limits.timeout)
         .also(&["metadata_store.khepri.default_timeout"])
         .shown_parsed(),
     key(
@@ -89,9 +89,9 @@ pub(super) const METADATA: &[Key] = &[
     )
     .parsed(|d, _, v| {
         let limit = if v == "off" { Ok(None) } else { more_than_zero(v).map(Some) };
-        set(&mut d.settings.metadata.fail_fast_after, limit)
+        set(&mut d.settings.metadata.limits.fail_fast_after, limit)
     })
-    .shown(|s| s.metadata.fail_fast_after.map_or(json!("off"), millis)),
+    .shown(|s| s.metadata.limits.fail_fast_after.map_or(json!("off"), millis)),
     key("net_ticktime", "60", "seconds of silence after which a node is [gone](clustering.md#paused-and-lost-nodes)")
         .parsed(|d, _, v| {
             set(

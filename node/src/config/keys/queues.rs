@@ -2,25 +2,27 @@
 
 use serde_json::json;
 use warren_broker::{MACHINE_VERSIONS, PriorityMode, QuorumConfig};
+use warren_metastore::records::QueueKind;
+use warren_proto::ids::MachineVersion;
 
 use super::{Key, key, millis, more_than_zero, set};
-use crate::config::settings::{LeaderLocator, QueueType};
+use crate::config::settings::LeaderLocator;
 use crate::config::value::{self, ValueError};
 
 pub(super) const KEYS: &[Key] = &[
     key("default_queue_type", "classic", "or `quorum` or `stream`; used if neither client nor virtual host names one")
         .parsed(|d, _, v| {
             let choices = [
-                ("classic", QueueType::Classic),
-                ("rabbit_classic_queue", QueueType::Classic),
-                ("quorum", QueueType::Quorum),
-                ("rabbit_quorum_queue", QueueType::Quorum),
-                ("stream", QueueType::Stream),
-                ("rabbit_stream_queue", QueueType::Stream),
+                ("classic", QueueKind::Classic),
+                ("rabbit_classic_queue", QueueKind::Classic),
+                ("quorum", QueueKind::Quorum),
+                ("rabbit_quorum_queue", QueueKind::Quorum),
+                ("stream", QueueKind::Stream),
+                ("rabbit_stream_queue", QueueKind::Stream),
             ];
             set(&mut d.settings.queues.default_type, value::word(v, &choices))
         })
-        .shown(|s| format!("{:?}", s.queues.default_type).to_lowercase().into()),
+        .shown(|s| s.queues.default_type.name().into()),
     key("queue_leader_locator", "client-local", "or `balanced`")
         .parsed(|d, _, v| set(&mut d.leader_locator, leader_locator(v).map(Some)))
         .shown(|s| match s.queues.leader_locator {
@@ -70,7 +72,9 @@ pub(super) const KEYS: &[Key] = &[
         set(&mut d.settings.queues.default_priority_mode, value::word(v, &choices))
     }),
     key("quorum_queue.initial_cluster_size", "3", "replicas of a new queue")
-        .parsed(|d, _, v| set(&mut d.settings.queues.initial_cluster_size, value::integer(v, 1..=99)))
+        .parsed(|d, _, v| {
+            set(&mut d.settings.queues.initial_cluster_size, value::integer(v, 1..=99).map(|n| n as usize))
+        })
         .shown(|s| s.queues.initial_cluster_size.into()),
     key(
         "quorum_queue.member_placement_tag",
@@ -98,16 +102,18 @@ pub(super) const KEYS: &[Key] = &[
         let oldest = MACHINE_VERSIONS.start().0;
         let newest = MACHINE_VERSIONS.end().0;
         let limit = value::integer(v, oldest.into()..=newest.into())?;
-        set(&mut d.settings.queues.machine_version, u16::try_from(limit).map_err(ValueError::rejected))
+        set(&mut d.settings.queues.machine_version, Ok(MachineVersion(limit as u16)))
     })
     .unset("the newest")
-    .shown(|s| s.queues.machine_version.into()),
+    .shown(|s| s.queues.machine_version.0.into()),
     key(
         "quorum_queue.dead_letter_worker_consumer_prefetch",
         "32",
         "at-least-once dead letters in flight from a queue to each target",
     )
-    .parsed(|d, _, v| set(&mut d.settings.queues.dead_letter_prefetch, value::integer(v, 1..=65_535))),
+    .parsed(|d, _, v| {
+        set(&mut d.settings.queues.dead_letter_prefetch, value::integer(v, 1..=65_535).map(|n| n as u32))
+    }),
     key(
         "quorum_queue.dead_letter_worker_publisher_confirm_timeout",
         "180s",
@@ -115,9 +121,9 @@ pub(super) const KEYS: &[Key] = &[
     )
     .interval(|s| &mut s.queues.dead_letter_retry),
     key("quorum_queue.commands_soft_limit", "32", "no effect; logs a warning")
-        .parsed(|d, _, v| set(&mut d.settings.queues.commands_soft_limit, value::integer(v, 1..=1_000_000)))
+        .parsed(|d, _, v| set(&mut d.settings.commands_soft_limit, value::integer(v, 1..=1_000_000)))
         .warns("is read but has no effect in this version")
-        .shown(|s| s.queues.commands_soft_limit.into()),
+        .shown(|s| s.commands_soft_limit.into()),
     key(
         "quorum_queue.continuous_membership_reconciliation.enabled",
         "false",

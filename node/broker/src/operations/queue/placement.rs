@@ -30,7 +30,7 @@ impl Topology {
         owner: Option<SessionOwner>,
     ) -> Queue {
         let policies = policy::merged(&self.metadata.queue_policies(vhost, &spec.name, kind));
-        let locator = policy::leader_locator(&spec.arguments, &policies).unwrap_or(self.config.leader_locator);
+        let locator = policy::leader_locator(&spec.arguments, &policies).unwrap_or(self.config.queues.leader_locator);
         let home = match locator {
             LeaderLocator::Balanced if !spec.exclusive => self.node_to_lead(kind),
             LeaderLocator::ClientLocal if Capabilities::of(kind).replicated && self.maintenance.is_in_maintenance() => {
@@ -138,7 +138,7 @@ impl Topology {
     /// decides. Within that, it prefers nodes in service, then this node, then running nodes, then those with the
     /// fewest members.
     fn place(&self, home: NodeId, size: Option<usize>, zones: &Zones, fits: impl Fn(NodeId) -> bool) -> Vec<Member> {
-        let size = size.unwrap_or(self.config.quorum_size as usize).max(1);
+        let size = size.unwrap_or(self.config.queues.initial_cluster_size).max(1);
         let mut nodes = self.metadata.nodes();
         nodes.retain(|node| fits(node.id));
 
@@ -173,7 +173,7 @@ impl Topology {
         let nodes = self.metadata.nodes();
         let supported = |node| nodes.iter().find(|n| n.id == node).map_or(0, |n| n.machine_version);
         let newest = members.iter().map(|m| supported(m.node)).min().unwrap_or_default();
-        newest.clamp(SUPPORTED.start().0, self.config.machine_version.0)
+        newest.clamp(SUPPORTED.start().0, self.config.queues.machine_version.0)
     }
 }
 

@@ -100,7 +100,7 @@ impl Topology {
 
     /// Adds the node's default priority mode to arguments that name none, so that they compare as they take effect.
     fn with_priority_mode<'a>(&self, arguments: &'a FieldTable) -> Cow<'a, FieldTable> {
-        match (arguments.get("x-priority-mode"), self.config.default_priority_mode) {
+        match (arguments.get("x-priority-mode"), self.config.queues.default_priority_mode) {
             (None, PriorityMode::Fair) => Cow::Owned(arguments.clone().with("x-priority-mode", "fair")),
             _ => Cow::Borrowed(arguments),
         }
@@ -119,7 +119,8 @@ impl Topology {
             return Err(locked(existing));
         }
 
-        if self.config.relaxed_redeclaration && (existing.kind, kind) == (QueueKind::Quorum, QueueKind::Classic) {
+        if self.config.queues.relaxed_redeclaration && (existing.kind, kind) == (QueueKind::Quorum, QueueKind::Classic)
+        {
             let current = FieldTable::decode_bare(&existing.arguments).unwrap_or_default();
             return arguments::equivalent_across_types(&current, &spec.arguments, named);
         }

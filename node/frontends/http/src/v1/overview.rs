@@ -124,7 +124,7 @@ fn facts(call: &Call) -> Result<Value> {
         "disable_stats": call.api.settings.disable_stats,
         "enable_queue_totals": call.api.settings.enable_queue_totals,
         "exchange_types": exchange_types(),
-        "default_queue_type": call.broker.config().default_queue_type.name(),
+        "default_queue_type": call.broker.config().queues.default_type.name(),
         "is_op_policy_updating_enabled": !call.api.settings.restrict_operator_policies,
         "require_definition_json_extension": call.api.settings.require_json_extension,
     }))

@@ -150,7 +150,7 @@ impl Connection {
             mqtt.apply_deadlines(vhost, client_id).await
         };
         if !clean_start || self.expiry > 0 {
-            metadata.fence(mqtt.broker.config().metadata_limits.timeout).await?;
+            metadata.fence(mqtt.broker.config().metadata.limits.timeout).await?;
             apply_deadlines.await?;
         } else {
             if metadata.has_majority() {

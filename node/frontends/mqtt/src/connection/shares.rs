@@ -228,6 +228,6 @@ impl Connection {
     /// A queue's node can learn of its replacement before this one does.
     async fn catch_up(&mut self) -> Result<(), Fault> {
         let broker = &self.mqtt.broker;
-        Ok(broker.metadata().fence(broker.config().metadata_limits.timeout).await?)
+        Ok(broker.metadata().fence(broker.config().metadata.limits.timeout).await?)
     }
 }

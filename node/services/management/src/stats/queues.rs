@@ -150,7 +150,8 @@ fn consumer(broker: &Broker, queue: &QueueTarget, stats: &ConsumerStats) -> Valu
     let of_queue = [declared.get("x-consumer-timeout"), policy.get("consumer-timeout")];
     let of_queue = of_queue.into_iter().flatten().filter_map(Value::as_u64).min();
     let own = view["arguments"].get("x-consumer-timeout").and_then(Value::as_u64);
-    view["consumer_timeout"] = own.or(of_queue).or(broker.config().consumer_timeout_ms).unwrap_or_default().into();
+    view["consumer_timeout"] =
+        own.or(of_queue).or(broker.config().queues.consumer_timeout_ms()).unwrap_or_default().into();
     if let Some(held) = stats.unacknowledged {
         view["messages_unacknowledged"] = held.into();
     }

@@ -1,0 +1,102 @@
+//! The settings of queues and their consumers.
+
+use std::time::Duration;
+
+use warren_cluster::policy::LeaderLocator;
+use warren_metastore::records::QueueKind;
+use warren_proto::ids::MachineVersion;
+
+use crate::{MACHINE_VERSIONS, PriorityMode};
+
+/// What holds for a queue unless its arguments or a policy say otherwise.
+#[derive(Debug, Clone)]
+pub struct QueueSettings {
+    /// The type where neither the client nor the virtual host names one.
+    pub default_type: QueueKind,
+    /// Members of a new quorum queue.
+    pub initial_cluster_size: usize,
+    /// The node tag over whose values the replicas of queues and streams are spread.
+    pub member_placement_tag: Option<String>,
+    /// Whether and how quorum queues get the members that they lack.
+    pub reconciliation: Reconciliation,
+    /// Where a new queue's leader is placed.
+    pub leader_locator: LeaderLocator,
+    /// Whether this node gives leaderships back to the nodes that lost them.
+    pub leader_return: bool,
+    /// How long such a node has to be steady first.
+    pub leader_return_delay: Duration,
+    /// The newest machine version of quorum queues that this node supports.
+    pub machine_version: MachineVersion,
+    /// Whether a quorum queue may be declared again as a classic one.
+    pub relaxed_redeclaration: bool,
+    /// The priority mode of quorum queues without `x-priority-mode`.
+    pub default_priority_mode: PriorityMode,
+    /// Whether classic queues sync a persistent message before they confirm it.
+    pub classic_fsync: bool,
+    /// How long a consumer may hold a message.
+    pub consumer_timeout: Duration,
+    /// How long a consumer keeps its messages while its node is unreachable. `None` stands for a minute, or until the
+    /// node is evicted if that is sooner.
+    pub consumer_disconnected_timeout: Option<Duration>,
+    /// The most unconfirmed dead letters that one queue may have in flight.
+    pub dead_letter_prefetch: u32,
+    /// Longest delay before a dead letter that was refused or unroutable is sent again.
+    pub dead_letter_retry: Duration,
+}
+
+impl QueueSettings {
+    /// The consumer timeout as queues count it. `None` is no limit.
+    pub fn consumer_timeout_ms(&self) -> Option<u64> {
+        u64::try_from(self.consumer_timeout.as_millis()).ok()
+    }
+}
+
+impl Default for QueueSettings {
+    fn default() -> Self {
+        QueueSettings {
+            default_type: QueueKind::Classic,
+            initial_cluster_size: 3,
+            member_placement_tag: None,
+            reconciliation: Reconciliation::default(),
+            leader_locator: LeaderLocator::ClientLocal,
+            leader_return: true,
+            leader_return_delay: Duration::from_secs(30),
+            machine_version: *MACHINE_VERSIONS.end(),
+            relaxed_redeclaration: false,
+            default_priority_mode: PriorityMode::Strict,
+            classic_fsync: false,
+            consumer_timeout: Duration::from_secs(30 * 60),
+            consumer_disconnected_timeout: None,
+            dead_letter_prefetch: 32,
+            dead_letter_retry: Duration::from_secs(180),
+        }
+    }
+}
+
+/// Continuous membership reconciliation (`quorum_queue.continuous_membership_reconciliation`).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reconciliation {
+    /// Whether reconciliation runs.
+    pub enabled: bool,
+    /// The number of members that every quorum queue should have. A higher `x-quorum-target-group-size` or
+    /// `target-group-size` of a queue overrides it.
+    pub target_size: Option<usize>,
+    /// Whether members on nodes that left the cluster are removed.
+    pub auto_remove: bool,
+    /// Time between two rounds.
+    pub interval: Duration,
+    /// Delay of the round that a change triggers, such as a new node or queue.
+    pub trigger_interval: Duration,
+}
+
+impl Default for Reconciliation {
+    fn default() -> Self {
+        Reconciliation {
+            enabled: false,
+            target_size: None,
+            auto_remove: false,
+            interval: Duration::from_secs(3600),
+            trigger_interval: Duration::from_secs(10),
+        }
+    }
+}
