@@ -341,6 +341,13 @@ def commit_after_a_delete(difference: Difference) -> bool:
     return difference.steps[-1].method == "tx.commit" and answered(difference, "506 .*not_found", "200")
 
 
+@rule("A full quorum queue")
+def rejected_sooner(difference: Difference) -> bool:
+    is_nacked = difference.aspect.startswith("confirm") and (difference.rabbitmq, difference.warren) == (["basic.ack"], ["basic.nack"])
+    is_rejected = is_nacked or answered(difference, "200", "406 .*partial tx")
+    return is_rejected and mentions(difference.steps, "quorum", "reject-publish", "max-length")
+
+
 @rule("Turns of consumers")
 def other_consumer(difference: Difference) -> bool:
     if not (difference.aspect.startswith("consumer") and difference.same_messages):

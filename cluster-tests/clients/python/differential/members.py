@@ -104,6 +104,12 @@ def transient_from_a_stream(member: Member) -> bool:
     return member.is_at("persistent") and (member.rabbitmq, member.warren) == ("1", ABSENT) and member.follows("'stream'")
 
 
+@member_rule("Properties from a stream")
+def dead_letter_from_a_stream(member: Member) -> bool:
+    is_acquired = member.is_at("first_acquirer") and member.warren == "False"
+    return is_acquired and member.follows("'stream'") and member.was_published("key': 'wait'")
+
+
 @member_rule("Expiry across protocols")
 def timestamp_of_an_mqtt_expiry(member: Member) -> bool:
     return member.is_at("timestamp") and member.warren == ABSENT and member.was_published("MessageExpiryInterval")
