@@ -43,7 +43,8 @@ enum Command {
     /// Makes a run and judges it
     ///
     /// Without --workload and --nemesis this is the standard test: the workloads queue, dead-letter and meta-set under
-    /// crashes, pauses and partitions, with --time-limit 120 --calm 20 --rate 10 --nemesis-interval 25 as defaults.
+    /// crashes, pauses and partitions, with --time-limit 120 --calm 20 --rate 10 --fault-duration 10 --fault-spacing 8
+    /// as defaults.
     Run {
         #[command(flatten)]
         options: Box<Options>,

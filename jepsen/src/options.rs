@@ -143,6 +143,9 @@ pub enum OptionsError {
         /// The fewest nodes that it works with.
         needed: usize,
     },
+    /// The mix has its own schedule.
+    #[error("--fault-spacing does not work with --nemesis all, whose faults overlap")]
+    SpacedMix,
     /// An upgrade has no version to start from.
     #[error("--nemesis rolling-upgrade needs --old-bin")]
     MissingOldBinary,
@@ -222,6 +225,9 @@ pub struct Options {
     /// Seconds that every fault lasts once it has taken effect, instead of a drawn time
     #[arg(long, conflicts_with = "partition_duration")]
     pub fault_duration: Option<u32>,
+    /// The nemeses take turns, with so many seconds between one fault and the next, instead of overlapping at random
+    #[arg(long, conflicts_with_all = ["nemesis_interval", "time_before_partition"])]
+    pub fault_spacing: Option<u32>,
     /// Inject only the first so many faults of the schedule
     #[arg(long)]
     pub max_faults: Option<usize>,
@@ -247,7 +253,7 @@ pub struct Options {
     /// Your configuration file; the nodes get its keys for queues, replication, limits and timeouts
     #[arg(long)]
     pub config: Option<PathBuf>,
-    /// Your exported definitions; the nodes import their topology and policies
+    /// Your exported definitions; the nodes import their topology and policies, and your queues get a load
     #[arg(long)]
     pub definitions: Option<PathBuf>,
     /// Use no test features, even if the program has them
@@ -348,6 +354,7 @@ impl Options {
             say(name, path.as_ref().map_or(String::new(), |path| path.display().to_string()), "");
         }
         say("fault-duration", self.fault_duration.map_or(String::new(), |seconds| seconds.to_string()), "");
+        say("fault-spacing", self.fault_spacing.map_or(String::new(), |seconds| seconds.to_string()), "");
         say("max-faults", self.max_faults.map_or(String::new(), |number| number.to_string()), "");
         say("replicas", self.replicas.map_or(String::new(), |number| number.to_string()), "");
         self.node_option.iter().for_each(|option| say("node-option", option.clone(), ""));
@@ -419,7 +426,7 @@ mod tests {
 
     #[test]
     fn a_run_can_be_made_again_from_its_command() {
-        let typed = "--workload=queue,sac --nodes=5 --peer-tls --rate=2.5 --disk=xfs --node-option=--unsafe-no-fsync --expect=invalid:order,logs --seed=7 --config=a --definitions=b --fault-duration=3 --max-faults=1";
+        let typed = "--workload=queue,sac --nodes=5 --peer-tls --rate=2.5 --disk=xfs --node-option=--unsafe-no-fsync --expect=invalid:order,logs --seed=7 --config=a --definitions=b --fault-duration=3 --fault-spacing=4 --max-faults=1";
         let options = Run::parse_from(typed.split(' ')).options;
         let line = options.command_line();
         assert!(line.ends_with("--seed=7 --peer-tls") && !line.contains("time-limit"), "{line}");

@@ -93,17 +93,23 @@ fn asked(text: &str, nodes: usize) -> Result<Asked, OptionsError> {
 /// The schedule of a run. An error says what is wrong with `--nemesis`.
 pub fn plan(options: &Options, streams: &Streams) -> Result<Vec<Planned>, OptionsError> {
     let mut plan = Vec::new();
+    let mut taking_turns = Vec::new();
     for text in &options.nemesis {
         let asked = asked(text, options.nodes)?;
         draw::possible(asked.name, options)?;
         match asked.name {
             "none" => {}
+            "all" if options.fault_spacing.is_some() => return Err(OptionsError::SpacedMix),
             "all" => plan.extend(mixed(options, streams)),
+            _ if options.fault_spacing.is_some() => taking_turns.push(asked),
             name => {
                 let random = streams.stream(&format!("nemesis/{name}"));
                 plan.extend(series(&asked, name, options, random, Duration::ZERO, options.faults_limit()));
             }
         }
+    }
+    if let Some(seconds) = options.fault_spacing {
+        plan.extend(in_turns(&taking_turns, Duration::from_secs(seconds.into()), options, streams));
     }
     plan.sort_by(|a, b| (a.at, &a.id).cmp(&(b.at, &b.id)));
     plan.truncate(options.max_faults.unwrap_or(usize::MAX));
@@ -151,6 +157,26 @@ fn series(
         now = (at + lasts).max(now + Duration::from_millis(1));
         plan.push(Planned { id, nemesis: asked.name.to_owned(), at, lasts, optional: false, fault: drawn.fault });
     }
+}
+
+/// One fault of each nemesis after the other, again and again, with `spacing` between them.
+fn in_turns(nemeses: &[Asked], spacing: Duration, options: &Options, streams: &Streams) -> Vec<Planned> {
+    let mut random = streams.stream("nemesis/turns");
+    let mut plan = Vec::new();
+    let mut at = Duration::ZERO;
+    for (turn, asked) in nemeses.iter().cycle().enumerate() {
+        let left = options.faults_limit().saturating_sub(at);
+        if left < SHORTEST {
+            break;
+        }
+        let round = turn / nemeses.len();
+        let drawn = draw::fault(asked.name, asked.aim.as_ref(), round, options, &mut random);
+        let lasts = whole(drawn.lasts.min(left));
+        let id = format!("{}-{}", asked.name, turn + 1);
+        plan.push(Planned { id, nemesis: asked.name.to_owned(), at, lasts, optional: false, fault: drawn.fault });
+        at += (lasts + spacing).max(SHORTEST);
+    }
+    plan
 }
 
 fn whole(time: Duration) -> Duration {
@@ -297,9 +323,17 @@ mod tests {
     }
 
     #[test]
+    fn spaced_faults_come_one_at_a_time_and_in_turns() {
+        let plan = planned("--nemesis kill,pause --fault-duration 10 --fault-spacing 8 --time-limit 60", 1);
+        let turns: Vec<_> = plan.iter().map(|one| (one.id.as_str(), one.at.as_secs(), one.end().as_secs())).collect();
+        assert_eq!(turns, [("kill-1", 0, 10), ("pause-2", 18, 28), ("kill-3", 36, 45)]);
+    }
+
+    #[test]
     fn what_is_not_known_is_said_with_what_may_be_meant() {
         let error = |line: &str| plan(&options(line), &Streams::new(1)).unwrap_err().to_string();
         assert!(error("--nemesis partition-halfs").contains("did you mean `partition-halves`"));
+        assert!(error("--nemesis all --fault-spacing 1").contains("overlap"));
         assert!(error("--nemesis kill:4").contains("no node 4"));
         assert!(error("--nemesis kill:lots").contains("`lots`"));
         assert!(error("--nemesis rolling-restart:one").contains("by itself"));
