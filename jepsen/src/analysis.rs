@@ -10,12 +10,14 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::check::availability::{self, Queues};
+use crate::check::conditions::Conditions;
 use crate::check::dead_letter::Strategy;
 use crate::check::faults::Faults;
 use crate::check::outcome::{CheckResult, Validity};
 use crate::check::run_rules::LogLine;
 use crate::check::{
-    append, dead_letter, flags, membership, migration, ownership, propagation, queue_records, references,
+    append, dead_letter, flags, membership, migration, neighbours, ownership, propagation, queue_records, references,
     register_records, remains, run_rules, set_full, single_active_rules, unique_create,
 };
 use crate::coverage;
@@ -199,25 +201,48 @@ pub fn analyse(test: &TestInfo, history: &[Record], logs: &[LogLine]) -> Results
     if crate::nemesis::upgrades(&test.options) {
         results.add("upgrade", crate::check::upgrade::check(history));
     }
+
+    let conditions = Conditions::of(test.options.nodes, history, &faults);
+    let run = Run { test, faults: &faults, conditions: &conditions };
+    let records_of = |workload: &str| history.iter().filter(|record| record.workload == workload).collect::<Vec<_>>();
     for workload in &test.options.workload {
-        let records: Vec<&Record> = history.iter().filter(|record| record.workload == *workload).collect();
-        for (name, outcome) in of_workload(workload, test, &records, &faults) {
+        for (name, outcome) in of_workload(workload, &records_of(workload), &run) {
             results.add(format!("{workload}/{name}"), outcome);
         }
+    }
+
+    // A history that an earlier release stored has no bystanders.
+    let bystanders = records_of(neighbours::WORKLOAD);
+    if !bystanders.is_empty() {
+        results.add("bystanders/neighbours", neighbours::check(&bystanders, &conditions, &faults));
     }
     results
 }
 
-fn of_workload(
-    workload: &str,
-    test: &TestInfo,
-    records: &[&Record],
-    faults: &Faults,
-) -> Vec<(&'static str, CheckResult)> {
+/// What the checkers of all workloads share.
+struct Run<'a> {
+    test: &'a TestInfo,
+    faults: &'a Faults,
+    conditions: &'a Conditions,
+}
+
+fn of_workload(workload: &str, records: &[&Record], run: &Run<'_>) -> Vec<(&'static str, CheckResult)> {
+    let Run { test, faults, conditions } = *run;
+    let replicas = test.options.replicas();
+    let failovers = |may_refuse| {
+        ("availability", availability::failovers(records, Queues { replicas, may_refuse }, conditions, faults))
+    };
+    let dead_letters = |strategy| {
+        vec![
+            ("dead-letter", dead_letter::check(records, strategy)),
+            ("coverage", coverage::death_reasons(records)),
+            failovers(true),
+        ]
+    };
     let queue = |with: Vec<(&'static str, CheckResult)>| {
         let mut all = vec![
             ("total-queue", queue_records::total_queue(records, faults)),
-            ("availability", run_rules::availability(test.options.nodes, records, faults)),
+            ("availability", availability::check(records, Queues { replicas, may_refuse: false }, conditions, faults)),
             ("redelivery", queue_records::redelivery(records, faults)),
         ];
         all.extend(with);
@@ -241,18 +266,12 @@ fn of_workload(
             ("liveness", single_active_rules::liveness(records, faults)),
             ("late-answers", single_active_rules::late_settlements(records)),
         ]),
-        "log" => vec![("offsets", crate::check::log::check(records))],
+        "log" => vec![("offsets", crate::check::log::check(records)), failovers(false)],
         // A classic queue is unavailable while its node is down, and a crash may bring acknowledged messages back.
         "classic" | "classic-fsync" | "backlog" => vec![("total-queue", queue_records::total_queue(records, faults))],
-        "shovel" => vec![("shovel", crate::check::shovel::check(records))],
-        "dead-letter" => vec![
-            ("dead-letter", dead_letter::check(records, Strategy::AtLeastOnce)),
-            ("coverage", coverage::death_reasons(records)),
-        ],
-        "dead-letter-once" => vec![
-            ("dead-letter", dead_letter::check(records, Strategy::AtMostOnce)),
-            ("coverage", coverage::death_reasons(records)),
-        ],
+        "shovel" => vec![("shovel", crate::check::shovel::check(records)), failovers(false)],
+        "dead-letter" => dead_letters(Strategy::AtLeastOnce),
+        "dead-letter-once" => dead_letters(Strategy::AtMostOnce),
         "register" | "register-local" => registers(records),
         "meta-append" => vec![("append", append::check(records))],
         "meta-set" => vec![("set-full", set_full::check(records, faults))],

@@ -53,7 +53,7 @@ pub fn shorten(run: &mut Options, seconds: u64) {
 
 /// Faults begin early and come often, so that a short run has some.
 const OFTEN: &str = "--time-before-partition 3 --partition-duration 8 --nemesis-interval 6";
-/// Cuts outlast the time for which publishers may have to wait, so that the rest of each is judged.
+/// Cuts last so long that in their last seconds not even a second may pass without a confirm.
 const LONG_CUTS: &str = "--time-before-partition 3 --partition-duration 16";
 /// The same with time for several changes of bindings.
 const RELAYED_CUTS: &str = "--time-before-partition 3 --partition-duration 24";

@@ -29,8 +29,8 @@ fn a_partition_is_seen_and_survived_without_root() {
     [harness, &tested].into_iter().for_each(|program| lend(program, directory.path()));
     let mut command = Command::new(directory.path().join("warren-jepsen"));
     command.args(["run", "--net", "userns", "--workload", "queue", "--nemesis", "partition-halves", "--seed", "5"]);
-    // The cut outlasts the time for which publishers may have to wait, so that the rest of it is judged.
-    command.args(["--rate", "10", "--time-limit", "17", "--time-before-partition", "1", "--partition-duration", "15"]);
+    // The cut outlasts a failover, so that availability is judged during it.
+    command.args(["--rate", "10", "--time-limit", "12", "--time-before-partition", "1", "--partition-duration", "10"]);
     command.args(["--calm", "0"]);
     command.args(["--bin", "./warren-tested", "--store", "store"]).current_dir(directory.path());
     command.env_remove("HOME").uid(NOBODY).gid(NOBODY);

@@ -17,7 +17,9 @@ pub struct Fault {
     pub targets: Vec<usize>,
     /// The links that a partition cuts, from one node to another.
     pub cut: Vec<(usize, usize)>,
-    /// When it began, in ns.
+    /// When the harness set about it, in ns. It took effect between then and `start_ns`.
+    pub asked_ns: u64,
+    /// When it was seen to have begun, in ns.
     pub start_ns: u64,
     /// When it ended, if it did.
     pub stop_ns: Option<u64>,
@@ -140,11 +142,14 @@ impl Faults {
 impl Fault {
     fn begun(nemesis: &str, record: &Record) -> Self {
         let id = &record.value["id"];
+        // The record has whole milliseconds, and is written a moment after they were measured.
+        let took_ms = number(&record.value, "took_ms").map_or(0, |ms| ms + 1);
         Fault {
             nemesis: nemesis.to_owned(),
             id: id.as_str().map_or_else(|| id.to_string(), str::to_owned),
             targets: targets(record),
             cut: serde_json::from_value(record.value["cut"].clone()).unwrap_or_default(),
+            asked_ns: record.time.saturating_sub(took_ms * 1_000_000),
             start_ns: record.time,
             stop_ns: None,
             effective: record.value["effective"].as_bool(),

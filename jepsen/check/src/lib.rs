@@ -18,9 +18,11 @@
 //! | checker | what must hold |
 //! |---|---|
 //! | [`queue_records`] | the above of recorded queues, and that they are empty in the end |
+//! | [`availability`] | publishers whose node is with a majority get confirms; [`conditions`] says when that is |
+//! | [`neighbours`] | a client whose own node and queue are well is served |
 //! | [`single_active_rules`] | order over all consumers, no standstill, the best consumer is served |
 //! | [`shovel`] | what is confirmed by one queue is delivered by the one behind a shovel |
-//! | [`dead_letter`] | what leaves a queue arrives in another one, and tells the truth about it |
+//! | [`dead_letter`] | what leaves a queue arrives in another one exactly once, and tells the truth about it |
 //! | [`log`] | all readers of a stream see the same value at each offset, and all that was confirmed |
 //! | [`register_records`] | registers are linearizable; local reads do not go back |
 //! | [`append`] | transactions on lists are strictly serializable |
@@ -33,9 +35,11 @@
 //! | [`upgrade`] | new features are refused beside an old node, and accepted once their flag is enabled |
 //! | [`membership`] | groups end with the members that were asked for |
 //! | [`remains`] | at rest nodes hold little, and of each queue one group with its members |
-//! | [`run_rules`] | the cluster recovers, faults have effects, nodes do not panic, somebody can publish |
+//! | [`run_rules`] | the cluster recovers, faults have effects, nodes do not panic |
 
 pub mod append;
+pub mod availability;
+pub mod conditions;
 pub mod dead_letter;
 mod examples;
 pub mod faults;
@@ -46,6 +50,7 @@ pub mod log;
 pub mod membership;
 pub mod migration;
 pub mod mqtt;
+pub mod neighbours;
 pub mod order;
 pub mod outcome;
 pub mod ownership;
@@ -68,6 +73,7 @@ pub mod total_queue;
 pub mod unique_create;
 pub mod upgrade;
 mod verdict;
+pub mod waits;
 
 pub use faults::{Fault, Faults};
 pub use history::{Consumer, Event, Operation, Process, Queue, Reason, Value};

@@ -1,5 +1,5 @@
-//! What holds of every run, whatever its clients do: it recovers, its faults have effects, its nodes go on without
-//! panic, and clients can publish while a majority lives.
+//! What holds of every run, whatever its clients do: it recovers, its faults have effects, and its nodes go on
+//! without panic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -117,51 +117,6 @@ pub fn duration(history: &[Record], faults: &Faults) -> CheckResult {
     outcome
 }
 
-/// Whether in every second somebody could publish, other than shortly after a fault began or ended, and while too few
-/// nodes work. Where that leaves no second after the first fault, nobody knows.
-pub fn availability(nodes: usize, records: &[&Record], faults: &Faults) -> CheckResult {
-    let mut outcome = CheckResult::new();
-    let oks: Vec<u64> = records
-        .iter()
-        .filter(|record| record.f == "enqueue" && record.kind == Kind::Ok)
-        .map(|record| record.time)
-        .collect();
-    let invokes = records.iter().filter(|record| record.f == "enqueue" && record.kind == Kind::Invoke);
-    let Some(first) = invokes.map(|record| record.time).min() else {
-        outcome.unsure("nothing was published");
-        return outcome;
-    };
-    let stop = faults.clients_stop_ns();
-    let buckets: BTreeSet<u64> = oks.iter().map(|time| time / SECOND_NS).collect();
-    let broken_ns = faults.all.iter().map(|fault| fault.start_ns).filter(|start| *start < stop).min();
-    let mut looked = 0;
-    let mut looked_later = 0;
-    let mut silent = Vec::new();
-    for second in first / SECOND_NS + 1..stop / SECOND_NS {
-        if excused(nodes, second, faults) {
-            continue;
-        }
-        looked += 1;
-        looked_later += u64::from(broken_ns.is_some_and(|broken| second * SECOND_NS > broken));
-        if !buckets.contains(&second) {
-            silent.push(second);
-        }
-    }
-    outcome.tell("seconds", looked).tell("unavailable-seconds", silent.len());
-    outcome.tell("seconds-after-the-first-fault", looked_later);
-    if looked == 0 || broken_ns.is_some() && looked_later == 0 {
-        outcome.unsure("faults explain every second after the first one: clients need some time without any");
-    }
-    for run in runs(&silent) {
-        let at = records.iter().find(|record| record.time >= run.0 * SECOND_NS).map(|record| record.index);
-        outcome.wrong(
-            format!("no publish is confirmed from second {} to {}, and no fault explains it", run.0, run.1 + 1),
-            at,
-        );
-    }
-    outcome
-}
-
 /// Whether each queue confirms publishes again within a limit, while faults whose names begin so are there: with one
 /// node at a time away, a new leader serves. Silence that another fault explains is passed over.
 pub fn served_within(limit: Duration, nemesis: &str, records: &[&Record], faults: &Faults) -> CheckResult {
@@ -213,6 +168,11 @@ pub(crate) fn stops(fault: &Fault) -> bool {
     effect(fault) == Effect::Stops
 }
 
+/// Whether the fault may slow everything down, so that no time is promised for a confirm.
+pub(crate) fn slows(fault: &Fault) -> bool {
+    effect(fault) == Effect::Slows
+}
+
 /// Whether a second may pass without a confirm.
 fn excused(nodes: usize, second: u64, faults: &Faults) -> bool {
     let begin = second * SECOND_NS;
@@ -259,16 +219,4 @@ fn effect(fault: &Fault) -> Effect {
 fn overlapping_cuts(faults: &Faults, at_ns: u64) -> bool {
     faults.at(at_ns).filter(|fault| fault.nemesis.starts_with("partition") || effect(fault) == Effect::Stops).count()
         > 1
-}
-
-/// Numbers in sequence as runs, first to last.
-fn runs(numbers: &[u64]) -> Vec<(u64, u64)> {
-    let mut runs: Vec<(u64, u64)> = Vec::new();
-    for number in numbers {
-        match runs.last_mut() {
-            Some((_, last)) if *last + 1 == *number => *last = *number,
-            _ => runs.push((*number, *number)),
-        }
-    }
-    runs
 }

@@ -126,18 +126,24 @@ async fn limited<T>(
 impl Session {
     /// Connects as `guest` and opens a channel.
     pub async fn open(address: SocketAddr) -> Result<Session, SessionError> {
+        Session::open_in(address, "/").await
+    }
+
+    /// The same in another virtual host.
+    pub async fn open_in(address: SocketAddr, vhost: &str) -> Result<Session, SessionError> {
         let socket = Arc::<Socket>::default();
-        let opened = limited(CONNECT_LIMIT, "connect", Session::connect(address, socket.clone())).await;
+        let opened = limited(CONNECT_LIMIT, "connect", Session::connect(address, vhost, socket.clone())).await;
         if opened.is_err() {
             socket.cut();
         }
         opened
     }
 
-    async fn connect(address: SocketAddr, socket: Arc<Socket>) -> lapin::Result<Session> {
-        let uri: AMQPUri = format!("amqp://guest:guest@{address}/%2f?heartbeat={HEARTBEAT}")
+    async fn connect(address: SocketAddr, vhost: &str, socket: Arc<Socket>) -> lapin::Result<Session> {
+        let mut uri: AMQPUri = format!("amqp://guest:guest@{address}/%2f?heartbeat={HEARTBEAT}")
             .parse()
             .map_err(|error: String| std::io::Error::other(error))?;
+        uri.vhost = vhost.to_owned();
         let runtime = lapin::runtime::default_runtime()?;
         let kept = socket.clone();
         let own = runtime.clone();

@@ -97,7 +97,9 @@ impl Driver {
 async fn carry_out(field: Arc<Field>, planned: Planned, began: Instant) -> (Planned, Effect) {
     let mut action = Action::new(field.clone(), planned.clone(), began + planned.end());
     field.active.fetch_add(1, Ordering::Relaxed);
+    let asked = Instant::now();
     let done = act(&mut action).await;
+    let took_ms = asked.elapsed().as_millis() as u64;
     field.active.fetch_sub(1, Ordering::Relaxed);
     let effect = match done {
         Ok(()) if action.course.wrong.is_empty() => Effect::Effective,
@@ -114,7 +116,9 @@ async fn carry_out(field: Arc<Field>, planned: Planned, began: Instant) -> (Plan
         "id": planned.id, "nemesis": planned.nemesis, "action": what, "planned": planned, "why": why,
         "time": field.context.recorder.now(), "effective": false,
     });
-    field.context.note(&format!("{}-{what}", planned.nemesis), json!({"id": planned.id, "why": why}));
+    field
+        .context
+        .note(&format!("{}-{what}", planned.nemesis), json!({"id": planned.id, "why": why, "took_ms": took_ms}));
     match field.journal.write(&line) {
         Ok(()) => (planned, effect),
         Err(error) => (planned, Effect::Broken(error.to_string())),

@@ -7,6 +7,7 @@ mod metrics;
 mod progress;
 mod remains;
 mod skip;
+mod stalls;
 mod user_files;
 
 use std::io;
@@ -19,6 +20,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::analysis::{Results, Skipped, TestInfo};
+use crate::check::conditions::FLAGS_OFF;
 use crate::cluster::tls::require_peer_tls;
 use crate::cluster::{Cluster, Program, Settings, is_program};
 use crate::context::Context;
@@ -28,7 +30,7 @@ use crate::nemesis::{self, Driver};
 use crate::options::{Options, OptionsError};
 use crate::random::Streams;
 use crate::report;
-use crate::workload::{self, Workload};
+use crate::workload::{self, Bystanders, Workload};
 
 pub use directory::utc;
 
@@ -173,7 +175,7 @@ async fn on_host(
     options: Options,
     subject: Subject,
     streams: Streams,
-    workloads: Vec<Arc<dyn Workload>>,
+    mut workloads: Vec<Arc<dyn Workload>>,
     plan: Vec<nemesis::Planned>,
     directory: &std::path::Path,
     host: &Host,
@@ -187,8 +189,11 @@ async fn on_host(
         return Err(Failure::Lacking("RabbitMQ nodes need network namespaces".to_owned()));
     }
 
+    workloads.push(Arc::new(Bystanders::new(options.nodes)));
+
     // Later lines win, so a workload gets what it depends on whatever the user's file says.
     lines.extend(workloads.iter().flat_map(|workload| workload.settings()).chain(options.node_setting.clone()));
+    let has_flags_off = nemesis::upgrades(&options) || lines.iter().any(|line| line.contains("forced_on_init"));
     let mut arguments = options.node_option.clone();
     arguments.retain(|argument| !argument.is_empty());
     let mut settings = Settings {
@@ -210,6 +215,9 @@ async fn on_host(
     let cluster = Cluster::lay_out(settings, options.nodes, host.network.clone(), host.disks.clone())?;
     let recorder = Recorder::create(&directory.join("history.jsonl"))?;
     let context = Context::new(options, streams, cluster, recorder, directory.to_owned());
+    if has_flags_off {
+        context.note(FLAGS_OFF, json!({}));
+    }
     let made = phases(&context, &workloads, plan, definitions).await;
     if context.options.leave_running && made.is_ok() {
         context.cluster.nodes.iter().for_each(|node| node.let_go());
@@ -265,6 +273,7 @@ async fn phases(
     }
     let shown = progress::show(context.clone());
     let kept = metrics::keep(context.clone());
+    let watched = stalls::watch(context.clone());
     sleep(QUIET).await;
     phase(context, "faults");
     set_failpoints(context).await?;
@@ -281,6 +290,7 @@ async fn phases(
     let ended = timeout(CLIENT_LIMIT, async { while clients.join_next().await.is_some() {} }).await;
     shown.abort();
     kept.abort();
+    watched.abort();
     clients.abort_all();
     if ended.is_err() {
         context.note("stuck", json!({"clients": clients.len()}));

@@ -3,6 +3,7 @@
 mod amqp10;
 mod backlog;
 mod broken;
+mod bystanders;
 mod caller;
 mod classic;
 mod command;
@@ -41,6 +42,7 @@ use crate::context::Context;
 use crate::options::{Options, OptionsError, Reads};
 
 pub use broken::Broken;
+pub use bystanders::Bystanders;
 pub use error::OperationError;
 pub use exclusive::Exclusive;
 pub use flag_enable::FlagEnable;
@@ -120,7 +122,7 @@ const ALL: &[(&str, &str, Make)] = &[
     ("dead-letter", "messages that expire, are rejected or returned too often, and the queue they go to", |options| {
         Arc::new(dead_letter::DeadLetter::at_least_once(options))
     }),
-    ("dead-letter-once", "the same where the queue publishes them once: what is lost is counted", |options| {
+    ("dead-letter-once", "the same with the default strategy, at-most-once", |options| {
         Arc::new(dead_letter::DeadLetter::at_most_once(options))
     }),
     ("shovel", "a shovel between two quorum queues", |options| Arc::new(shovel::Shovel::new(options))),

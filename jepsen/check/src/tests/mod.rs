@@ -1,5 +1,6 @@
 //! Tests the checkers: histories that are in order, and others that are not.
 
+mod availability;
 mod linearizable;
 mod mutations;
 mod order;

@@ -8,7 +8,7 @@ use crate::dead_letter::Strategy;
 use crate::faults::Faults;
 use crate::outcome::{CheckResult, Validity};
 use crate::record::{Actor, Kind, Record};
-use crate::run_rules::{LogLine, availability, logs, nemesis_effect, recovery, served_within};
+use crate::run_rules::{LogLine, logs, nemesis_effect, recovery, served_within};
 use crate::{dead_letter, queue_records, single_active_rules};
 
 /// Records of clients, a second apart; process 0 asks and gets a reply.
@@ -111,7 +111,7 @@ fn a_dead_letter_arrives_once_for_a_reason_that_there_was() {
     assert_eq!(verdict_for(vec![rejected]).count("lost"), 1);
     assert_eq!(verdict_for(vec![]).count("lost"), 1);
 
-    // One of two messages arrived: only a queue that keeps its dead promises more.
+    // One of two messages arrived: only the default strategy of an older release promises no more.
     let history = told(&[enqueued(1), enqueued(2), dead("expired", 1), drained()].concat());
     let verdict_with = |strategy| dead_letter::check(&refs(&history), strategy);
     assert_eq!(verdict_with(Strategy::AtLeastOnce).valid, Validity::Invalid);
@@ -272,54 +272,6 @@ fn a_gate_that_was_not_passed_and_states_that_differ_are_found() {
 fn a_panic_is_found_except_in_a_negative_control() {
     let lines = [LogLine { node: "1".to_owned(), text: "thread panicked at".to_owned() }];
     assert_eq!((logs(&lines, false).valid, logs(&lines, true).valid), (Validity::Invalid, Validity::Valid));
-}
-
-#[test]
-fn seconds_without_a_confirm_are_excused_shortly_after_a_fault_alone() {
-    let ok = |n| enqueued(n).into_iter().map(|(kind, f, value)| (1, kind, f, value)).collect::<Vec<_>>();
-    let last = ok(90).split_off(1);
-    let verdict_for = |parts: Vec<Vec<(u64, Kind, &str, Json)>>| {
-        let history = told_by(&parts.concat());
-        availability(3, &refs(&history), &Faults::of(&history))
-    };
-    let steady = (1..20).flat_map(|n| ok(n).split_off(1)).collect::<Vec<_>>();
-    let steady = [vec![(1, Kind::Invoke, "enqueue", message(1))], steady].concat();
-    assert_eq!(verdict_for(vec![steady.clone(), last.clone()]).count("unavailable-seconds"), 0);
-    assert_eq!(verdict_for(vec![steady.clone(), idle(5), last.clone()]).valid, Validity::Invalid);
-    let broken = |idle_s, after: &[(u64, Kind, &'static str, Json)]| {
-        verdict_for(vec![steady.clone(), fault(true).to_vec(), idle(idle_s), after.to_vec()]).valid
-    };
-    assert_eq!(broken(20, &last), Validity::Invalid);
-    // Nothing but excused seconds says nothing.
-    assert_eq!(broken(8, &last), Validity::Unknown);
-    assert_eq!(broken(8, &[steady[1..].to_vec(), last.clone()].concat()), Validity::Valid);
-}
-
-#[test]
-fn no_shape_of_partition_excuses_publishers_of_several_queues() {
-    let verdict_for = |queues: u64, cut: Json| {
-        let publish = |kind, n: u64| (1, kind, "enqueue", json!({"queue": n % queues, "value": n}));
-        let partition = |f| vec![(99, Kind::Info, f, json!({"id": "partition-0", "cut": cut}))];
-        let begun = vec![publish(Kind::Invoke, 0), publish(Kind::Ok, 0)];
-        let steady = (0..20).map(|n| publish(Kind::Ok, n)).collect();
-        let parts = [
-            begun,
-            partition("partition-start"),
-            vec![publish(Kind::Invoke, 1)],
-            idle(20),
-            partition("partition-stop"),
-            steady,
-        ];
-        let history = told_by(&parts.concat());
-        availability(3, &refs(&history), &Faults::of(&history)).valid
-    };
-    let bridge = json!([[0, 2], [2, 0]]);
-    let isolated = json!([[0, 2], [2, 0], [1, 2], [2, 1]]);
-    let deaf = json!([[0, 2], [1, 2]]);
-    assert_eq!(
-        [verdict_for(1, bridge.clone()), verdict_for(2, bridge), verdict_for(2, isolated), verdict_for(2, deaf)],
-        [Validity::Invalid; 4]
-    );
 }
 
 #[test]

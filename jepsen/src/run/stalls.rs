@@ -1,0 +1,57 @@
+//! Records when the host keeps the harness or a node from running, so that this is not taken for an outage.
+
+use std::collections::HashMap;
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+use tokio::task::AbortHandle;
+use tokio::time::sleep;
+
+use crate::check::conditions::STALL;
+use crate::context::Context;
+
+const INTERVAL: Duration = Duration::from_millis(500);
+/// A shorter delay in one interval makes a node at most twice as slow, for which the checkers' limits have room.
+const NOTICEABLE: Duration = Duration::from_millis(250);
+
+/// Watches until it is aborted.
+///
+/// A late timer shows that the harness or the whole machine stood still. It does not show that a node was starved,
+/// because the scheduler favours a process that mostly sleeps. The kernel's count of each thread's wait for a processor
+/// does, and it does not grow while a node is paused, blocked or computing.
+pub(super) fn watch(context: Arc<Context>) -> AbortHandle {
+    let watching = async move {
+        let mut before = run_queue_waits(&context);
+        let mut looked = Instant::now();
+        loop {
+            sleep(INTERVAL).await;
+            let waits = run_queue_waits(&context);
+            let late = looked.elapsed().saturating_sub(INTERVAL);
+            looked = Instant::now();
+
+            let growth =
+                waits.iter().map(|(thread, wait)| wait.saturating_sub(before.get(thread).copied().unwrap_or_default()));
+            let stalled = growth.fold(late, Duration::max);
+            if stalled >= NOTICEABLE {
+                context.note(STALL, json!({"ms": stalled.as_millis() as u64}));
+            }
+            before = waits;
+        }
+    };
+    tokio::spawn(watching).abort_handle()
+}
+
+/// How long each thread of the nodes has been ready to run without running.
+fn run_queue_waits(context: &Context) -> HashMap<PathBuf, Duration> {
+    let processes = context.cluster.nodes.iter().filter_map(|node| node.pid());
+    let threads = processes.filter_map(|pid| fs::read_dir(format!("/proc/{pid}/task")).ok()).flatten().flatten();
+    let wait_of = |thread: PathBuf| {
+        let counts = fs::read_to_string(thread.join("schedstat")).ok()?;
+        let ns = counts.split_whitespace().nth(1)?.parse().ok()?;
+        Some((thread, Duration::from_nanos(ns)))
+    };
+    threads.filter_map(|thread| wait_of(thread.path())).collect()
+}
