@@ -11,14 +11,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::check::availability::{self, Queues};
-use crate::check::conditions::Conditions;
+use crate::check::conditions::{self, Conditions};
 use crate::check::dead_letter::Strategy;
 use crate::check::faults::Faults;
 use crate::check::outcome::{CheckResult, Validity};
 use crate::check::run_rules::LogLine;
 use crate::check::{
     append, dead_letter, flags, membership, migration, neighbours, ownership, propagation, queue_records, references,
-    register_records, remains, run_rules, set_full, single_active_rules, unique_create,
+    register_records, remains, repeats, run_rules, set_full, single_active_rules, unique_create,
 };
 use crate::coverage;
 use crate::history::Record;
@@ -203,7 +203,7 @@ pub fn analyse(test: &TestInfo, history: &[Record], logs: &[LogLine]) -> Results
     }
 
     let conditions = Conditions::of(test.options.nodes, history, &faults);
-    let run = Run { test, faults: &faults, conditions: &conditions };
+    let run = Run { test, faults: &faults, conditions: &conditions, has_flags_off: conditions::has_flags_off(history) };
     let records_of = |workload: &str| history.iter().filter(|record| record.workload == workload).collect::<Vec<_>>();
     for workload in &test.options.workload {
         for (name, outcome) in of_workload(workload, &records_of(workload), &run) {
@@ -224,15 +224,17 @@ struct Run<'a> {
     test: &'a TestInfo,
     faults: &'a Faults,
     conditions: &'a Conditions,
+    has_flags_off: bool,
 }
 
 fn of_workload(workload: &str, records: &[&Record], run: &Run<'_>) -> Vec<(&'static str, CheckResult)> {
-    let Run { test, faults, conditions } = *run;
+    let Run { test, faults, conditions, has_flags_off } = *run;
     let replicas = test.options.replicas();
     let failovers = |may_refuse| {
         ("availability", availability::failovers(records, Queues { replicas, may_refuse }, conditions, faults))
     };
-    let dead_letters = |strategy| {
+    let dead_letters = |without_flag| {
+        let strategy = if has_flags_off { without_flag } else { Strategy::ExactlyOnce };
         vec![
             ("dead-letter", dead_letter::check(records, strategy)),
             ("coverage", coverage::death_reasons(records)),
@@ -249,9 +251,10 @@ fn of_workload(workload: &str, records: &[&Record], run: &Run<'_>) -> Vec<(&'sta
         all
     };
     match workload {
-        "queue" | "queue-multi" | "queue-order" | "amqp10" => {
-            queue(vec![("order", queue_records::order(records, faults))])
-        }
+        "queue" | "queue-multi" | "queue-order" | "amqp10" => queue(vec![
+            ("order", queue_records::order(records, faults)),
+            ("repeats", repeats::check(records, replicas, conditions)),
+        ]),
         "rolling" => queue(vec![
             ("order", queue_records::order(records, faults)),
             ("served", run_rules::served_within(ROLLING_LIMIT, "rolling", records, faults)),

@@ -218,6 +218,11 @@ impl Conditions {
         periods
     }
 
+    /// Whether a node was well and with a majority throughout. The start of a fault elsewhere makes no difference.
+    pub(crate) fn kept_majority(&self, node: usize, replicas: usize, from_ns: u64, to_ns: u64) -> bool {
+        self.ticks[self.range(from_ns, to_ns)].iter().all(|tick| self.has_majority(tick, node, replicas))
+    }
+
     /// Whether the host stalled in a tick.
     pub(crate) fn is_stalled(&self, tick: usize) -> bool {
         self.ticks[tick].is_stalled

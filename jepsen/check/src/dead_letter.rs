@@ -1,4 +1,4 @@
-//! Messages that leave a queue without being consumed arrive in another one.
+//! Messages that leave a queue without being consumed arrive in another one, exactly once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,14 +25,22 @@ struct MessageTrace {
     settled: bool,
     /// Deliveries by another queue.
     at_target: u64,
+    /// For each of those, how often that queue had handed the message out before. One copy has each count once.
+    counts_at_target: BTreeSet<u64>,
+    /// The history of deaths that the first of those had.
+    deaths: Option<Json>,
+    settled_at_target: bool,
 }
 
 /// What a queue promises of its dead letters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Strategy {
-    /// It keeps them until they have arrived.
+    /// Each arrives once. With `warren_0.4.0` both strategies promise this, between replicated queues that have a route
+    /// and room.
+    ExactlyOnce,
+    /// Without that flag: it keeps them until they have arrived, and copies are only counted.
     AtLeastOnce,
-    /// It publishes them once: those that are lost are counted.
+    /// Without that flag: it publishes them once, and losses are only counted.
     AtMostOnce,
 }
 
@@ -65,6 +73,12 @@ pub fn check(records: &[&Record], strategy: Strategy) -> CheckResult {
         if record.f == "dequeue" && record.kind == Kind::Ok && !sources.contains(&queue) {
             let ended = ends.len() - ends.partition_point(|end| *end < trace.asked_at);
             death(record, value, trace, ended, &mut outcome);
+            if is_copy(record, trace) {
+                outcome.add("copies", 1);
+                if strategy == Strategy::ExactlyOnce {
+                    outcome.wrong(format!("message {value} arrives as a dead letter twice"), record.index);
+                }
+            }
         }
     }
     check_traces(&traces, strategy, &mut outcome);
@@ -81,8 +95,19 @@ fn take(record: &Record, is_source: bool, trace: &mut MessageTrace) {
         ("dequeue", Kind::Ok) => trace.at_target += 1,
         ("reject", _) if is_source => trace.rejected = true,
         ("ack", _) if is_source => trace.settled = true,
+        ("ack", _) => trace.settled_at_target = true,
         _ => {}
     }
+}
+
+/// Whether a delivery by the target is of another copy than the earlier ones, rather than a redelivery.
+fn is_copy(delivery: &Record, trace: &mut MessageTrace) -> bool {
+    let count = if delivery.value["redelivered"] == true { number(&delivery.value, "acquired") } else { Some(0) };
+    let repeats_a_count = count.is_some_and(|count| !trace.counts_at_target.insert(count));
+
+    let deaths = &delivery.value["deaths"];
+    let died_otherwise = trace.deaths.get_or_insert_with(|| deaths.clone()) != deaths;
+    repeats_a_count || died_otherwise
 }
 
 /// A dead letter left its queue once, for a reason that there was. Each of the consumers that have `ended` since it was
@@ -132,12 +157,16 @@ fn check_traces(traces: &BTreeMap<Value, MessageTrace>, strategy: Strategy, outc
             outcome.add("aborted", 1);
             outcome.wrong(format!("message {value} is delivered and was refused"), trace.asked_at);
         }
-        let settled = trace.at_target > 0 || trace.settled;
+        let settled = trace.settled_at_target || trace.settled;
         if trace.confirmed && !settled {
             outcome.add("lost", 1);
-            if strategy == Strategy::AtLeastOnce {
+            if strategy != Strategy::AtMostOnce {
                 let place = place(*value, &last);
-                let seen = if found { "was seen in its queue and left it for nowhere" } else { "is in neither queue" };
+                let seen = match (trace.at_source, trace.at_target) {
+                    (0, 0) => "is in neither queue",
+                    (_, 0) => "was seen in its queue and left it for nowhere",
+                    _ => "was given back as a dead letter, and is lost",
+                };
                 let what = format!("message {value} {seen} ({})", format!("{place:?}").to_lowercase());
                 outcome.wrong(what, trace.asked_at);
             }

@@ -18,6 +18,7 @@
 //! | checker | what must hold |
 //! |---|---|
 //! | [`queue_records`] | the above of recorded queues, and that they are empty in the end |
+//! | [`repeats`] | a message is not taken from a consumer that is well |
 //! | [`availability`] | publishers whose node is with a majority get confirms; [`conditions`] says when that is |
 //! | [`neighbours`] | a client whose own node and queue are well is served |
 //! | [`single_active_rules`] | order over all consumers, no standstill, the best consumer is served |
@@ -62,6 +63,7 @@ pub mod references;
 pub mod register_records;
 pub mod registers;
 pub mod remains;
+pub mod repeats;
 pub mod run_rules;
 mod runs;
 pub mod set_full;

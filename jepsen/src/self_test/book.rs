@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::check::remains;
+use crate::check::{neighbours, remains};
 use crate::history::{Actor, Kind, Record, Settle};
 
 /// Time from one record to the next, in ns.
@@ -47,6 +47,15 @@ impl Book {
             record.settle = Some(Settle::Sent);
         }
         self.add(record);
+    }
+
+    /// The bystander of each node is served once.
+    pub fn bystanders(&mut self) {
+        let workload = std::mem::replace(&mut self.workload, neighbours::WORKLOAD);
+        for node in 0..3 {
+            self.done(60 + node, neighbours::ROUND_TRIP, json!({}), json!({}));
+        }
+        self.workload = workload;
     }
 
     pub fn failed(&mut self, process: u64, f: &str, value: Value, error: &str) {

@@ -12,7 +12,7 @@ use crate::history::{Kind, Record};
 use crate::random::Streams;
 
 /// The workloads, one for each number of a clean history.
-const WORKLOADS: [&str; 20] = [
+pub(super) const WORKLOADS: [&str; 25] = [
     "queue",
     "queue-multi",
     "queue-order",
@@ -33,6 +33,11 @@ const WORKLOADS: [&str; 20] = [
     "register",
     "meta-append",
     "meta-set",
+    "dead-letter-once",
+    "classic",
+    "log",
+    "shovel",
+    "mqtt",
 ];
 
 /// A history of a number, the same each time.
@@ -47,8 +52,11 @@ fn history(workload: &'static str, random: &mut ChaCha8Rng) -> Vec<Record> {
     match workload {
         "queue-multi" => queues(&mut book, random, 3, false),
         "sac" => queues(&mut book, random, 1, true),
-        "queue" | "queue-order" => queues(&mut book, random, 1, false),
-        "dead-letter" => dead_letters(&mut book, random),
+        "queue" | "queue-order" | "classic" => queues(&mut book, random, 1, false),
+        "dead-letter" | "dead-letter-once" => dead_letters(&mut book, random),
+        "log" => stream(&mut book),
+        "shovel" => shovel(&mut book),
+        "mqtt" => mqtt(&mut book),
         "register" => registers(&mut book, random, false),
         "register-local" => registers(&mut book, random, true),
         "meta-append" => lists(&mut book, random),
@@ -74,7 +82,10 @@ fn queues(book: &mut Book, random: &mut ChaCha8Rng, count: u64, single: bool) {
     let mut queues: Vec<Model> = (0..count).map(|queue| Model { consumer: queue * 1000, ..Model::default() }).collect();
     let mut counters: BTreeMap<u64, u64> = BTreeMap::new();
     (0..count).for_each(|queue| consume(book, queue, queue * 1000));
-    for _ in 0..400 {
+    for step in 0..400 {
+        if step % 20 == 0 {
+            book.bystanders();
+        }
         let queue = random.random_range(0..count);
         let model = &mut queues[queue as usize];
         match random.random_range(0..20) {
@@ -188,6 +199,37 @@ fn dead_letters(book: &mut Book, random: &mut ChaCha8Rng) {
             json!({"queue": queue, "messages_ready": 0, "messages_unacknowledged": 0, "node": 0}),
         );
     }
+}
+
+fn stream(book: &mut Book) {
+    let mut entries = Vec::new();
+    for offset in 0..20 {
+        let value = format!("1-{offset}");
+        let asked = json!({"queue": 0, "value": value});
+        book.done(1, "enqueue", asked.clone(), asked);
+        entries.push(json!([offset, value]));
+    }
+    book.healed();
+    book.client(2, Kind::Ok, "replay", json!({"entries": entries}));
+}
+
+fn shovel(book: &mut Book) {
+    for counter in 0..20 {
+        let at = |queue: u64| json!({"queue": queue, "value": format!("1-{counter}")});
+        book.done(1, "enqueue", at(0), at(0));
+        book.client(2, Kind::Ok, "dequeue", at(1));
+    }
+    book.healed();
+}
+
+fn mqtt(book: &mut Book) {
+    for counter in 0..20 {
+        for f in ["publish", "acknowledged", "receive"] {
+            book.client(1, Kind::Ok, f, json!({"message": format!("1-{counter}"), "qos": 1 + counter % 2}));
+        }
+    }
+    book.healed();
+    book.client(1, Kind::Ok, "drained", json!({}));
 }
 
 fn registers(book: &mut Book, random: &mut ChaCha8Rng, local: bool) {

@@ -3,6 +3,7 @@
 
 mod book;
 mod clean;
+mod guarantees;
 mod mutations;
 
 use std::fmt;
@@ -15,9 +16,10 @@ use crate::history::Record;
 use crate::options::Options;
 
 /// Histories that are in order.
-const CLEAN: u64 = 20;
-/// Histories with something wrong.
-const MUTATED: usize = 60;
+const CLEAN: u64 = clean::WORKLOADS.len() as u64;
+/// Histories with something wrong: each mutation once, and the first ones at a second place.
+const MUTATED: usize = 80;
+const _: () = assert!(MUTATED >= mutations::ALL.len());
 
 /// A history with what it is called.
 struct Case {
@@ -129,9 +131,9 @@ mod tests {
     fn every_mutation_is_caught_by_the_checker_named_and_every_clean_history_is_valid() {
         let report = run();
         assert!(report.is_good(), "{report}");
-        assert!(report.to_string().contains("60 of 60") && report.to_string().contains("20 of 20"));
+        assert!(report.to_string().contains("80 of 80") && report.to_string().contains("25 of 25"));
         let checkers: BTreeSet<&String> = report.mutations.iter().map(|(_, checker)| checker).collect();
-        assert!(checkers.len() >= 14, "{checkers:?}");
+        assert!(checkers.len() >= 19, "{checkers:?}");
     }
 
     #[test]

@@ -3,6 +3,10 @@
 use serde_json::{Value, json};
 
 use super::book::renumber;
+use super::guarantees::{
+    abandon_dead_letter, copy_dead_letter, hold_up, remove, repeat, take_back, truncate_replay, turn_away,
+};
+use crate::check::neighbours::ROUND_TRIP;
 use crate::history::{Actor, Kind, Record, Settle};
 
 /// A change of a history that is in order.
@@ -73,6 +77,20 @@ pub(super) const ALL: &[Mutation] = mutations! {
     "a removed member works", &["members"], "groups", |all, n| change_nth(all, n, is_leading, |r| r.value["groups"][1]["members"] = json!(["n1", "n2"]));
     "a queue has two groups", &["queue", "members"], "groups", |all, _| change_last(all, |r| r.f == "remains", |r| r.value["groups"][1]["group"] = json!(77));
     "the cluster does not recover", &["queue", "register"], "recovery", |all, _| set_last(all, "gate", "passed", json!(false));
+    "a publisher with a majority waits for 7 s during a fault", QUEUES, "availability", |all, n| hold_up(all, n, "enqueue");
+    "a source of dead letters confirms nothing for 7 s", &["dead-letter"], "availability", |all, n| hold_up(all, n, "enqueue");
+    "a bystander waits for another node", QUEUES, "neighbours", |all, n| hold_up(all, n, ROUND_TRIP);
+    "a bystander is turned away", QUEUES, "neighbours", |all, _| turn_away(all);
+    "a message is taken from a consumer that is well", &["queue"], "repeats", take_back;
+    "a dead letter arrives twice", &["dead-letter"], "dead-letter", copy_dead_letter;
+    "a dead letter arrives twice with the default strategy", &["dead-letter-once"], "dead-letter", copy_dead_letter;
+    "one dead letter is lost with the default strategy", &["dead-letter-once"], "dead-letter", lose_dead;
+    "a dead letter that was given back is lost", &["dead-letter"], "dead-letter", abandon_dead_letter;
+    "a classic queue loses a message", &["classic"], "total-queue", lose;
+    "a stream loses its tail", &["log"], "offsets", |all, _| truncate_replay(all);
+    "a shovel loses a message", &["shovel"], "shovel", |all, n| remove(all, n, |r| r.f == "dequeue");
+    "an MQTT session loses a message", &["mqtt"], "delivery", |all, n| remove(all, n, |r| r.f == "receive");
+    "a message with QoS 2 comes twice", &["mqtt"], "delivery", |all, n| repeat(all, n, |r| r.f == "receive" && r.value["qos"] == 2);
 };
 
 fn is_read(record: &Record) -> bool {
@@ -101,7 +119,7 @@ fn places(all: &[Record], is_it: impl Fn(&Record) -> bool) -> Vec<usize> {
 }
 
 /// One of these places, another one for another number.
-fn nth(all: &[Record], number: usize, is_it: impl Fn(&Record) -> bool) -> Option<usize> {
+pub(super) fn nth(all: &[Record], number: usize, is_it: impl Fn(&Record) -> bool) -> Option<usize> {
     let places = places(all, is_it);
     (!places.is_empty()).then(|| places[(number * 7 + places.len() / 3) % places.len()])
 }
@@ -133,7 +151,7 @@ fn push(list: &mut Value, value: Value) {
     }
 }
 
-fn insert(all: &mut Vec<Record>, at: usize, record: Record) -> bool {
+pub(super) fn insert(all: &mut Vec<Record>, at: usize, record: Record) -> bool {
     all.insert(at, record);
     renumber(all);
     true

@@ -8,6 +8,7 @@ mod recorded;
 mod recorded_meta;
 mod redelivery;
 mod remains;
+mod repeats;
 mod single_active;
 mod total_queue;
 

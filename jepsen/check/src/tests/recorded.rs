@@ -115,9 +115,36 @@ fn a_dead_letter_arrives_once_for_a_reason_that_there_was() {
     let history = told(&[enqueued(1), enqueued(2), dead("expired", 1), drained()].concat());
     let verdict_with = |strategy| dead_letter::check(&refs(&history), strategy);
     assert_eq!(verdict_with(Strategy::AtLeastOnce).valid, Validity::Invalid);
+    assert_eq!(verdict_with(Strategy::ExactlyOnce).valid, Validity::Invalid);
     let once = verdict_with(Strategy::AtMostOnce);
     assert_eq!((once.valid, once.count("lost")), (Validity::Valid, 1));
     assert_eq!(verdict_for(vec![consumed(1)]).valid, Validity::Unknown);
+}
+
+#[test]
+fn a_second_copy_of_a_dead_letter_is_told_from_a_redelivery() {
+    let dead = |acquired: u64, reason: &str| {
+        let deaths = json!([{"queue": "q", "reason": reason, "count": 1}]);
+        let told =
+            json!({"queue": 1, "value": "1-1", "redelivered": acquired > 0, "acquired": acquired, "deaths": deaths});
+        (Kind::Ok, "dequeue", told)
+    };
+    let result = |deliveries: Vec<(Kind, &'static str, Json)>, strategy| {
+        let rejected = vec![(Kind::Ok, "dequeue", message(1)), (Kind::Ok, "reject", message(1))];
+        let ack = vec![(Kind::Ok, "ack", json!({"queue": 1, "value": "1-1"}))];
+        let history = told(&[enqueued(1), rejected, deliveries, ack, drained()].concat());
+        let outcome = dead_letter::check(&refs(&history), strategy);
+        (outcome.valid, outcome.count("copies"))
+    };
+    assert_eq!(result(vec![dead(0, "expired"), dead(1, "expired")], Strategy::ExactlyOnce), (Validity::Valid, 0));
+    for copies in [
+        vec![dead(0, "expired"), dead(0, "expired")],
+        vec![dead(1, "expired"), dead(1, "expired")],
+        vec![dead(0, "expired"), dead(1, "rejected")],
+    ] {
+        assert_eq!(result(copies.clone(), Strategy::ExactlyOnce), (Validity::Invalid, 1));
+        assert_eq!(result(copies, Strategy::AtLeastOnce), (Validity::Valid, 1));
+    }
 }
 
 /// A consumer of queue 0 that is there, with some more that is known of it.
