@@ -18,7 +18,7 @@ use crate::check::outcome::{CheckResult, Validity};
 use crate::check::run_rules::LogLine;
 use crate::check::{
     append, dead_letter, flags, membership, migration, neighbours, ownership, propagation, queue_records, references,
-    register_records, remains, repeats, run_rules, set_full, single_active_rules, unique_create,
+    register_records, remains, repeats, run_rules, set_full, single_active_rules, unique_create, user_queues,
 };
 use crate::coverage;
 use crate::history::Record;
@@ -209,6 +209,11 @@ pub fn analyse(test: &TestInfo, history: &[Record], logs: &[LogLine]) -> Results
         for (name, outcome) in of_workload(workload, &records_of(workload), &run) {
             results.add(format!("{workload}/{name}"), outcome);
         }
+    }
+    if let Some(queues) = user_queues::listed(history) {
+        let records = records_of(user_queues::WORKLOAD);
+        results.add("definitions/messages", user_queues::check(&queues, &records, &faults));
+        results.add("definitions/availability", user_queues::failovers(&queues, &records, &conditions, &faults));
     }
 
     // A history that an earlier release stored has no bystanders.

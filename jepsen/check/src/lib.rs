@@ -21,6 +21,7 @@
 //! | [`repeats`] | a message is not taken from a consumer that is well |
 //! | [`availability`] | publishers whose node is with a majority get confirms; [`conditions`] says when that is |
 //! | [`neighbours`] | a client whose own node and queue are well is served |
+//! | [`user_queues`] | imported queues lose only what their type and their rules allow |
 //! | [`single_active_rules`] | order over all consumers, no standstill, the best consumer is served |
 //! | [`shovel`] | what is confirmed by one queue is delivered by the one behind a shovel |
 //! | [`dead_letter`] | what leaves a queue arrives in another one exactly once, and tells the truth about it |
@@ -74,6 +75,7 @@ pub mod spans;
 pub mod total_queue;
 pub mod unique_create;
 pub mod upgrade;
+pub mod user_queues;
 mod verdict;
 pub mod waits;
 

@@ -30,7 +30,7 @@ use crate::nemesis::{self, Driver};
 use crate::options::{Options, OptionsError};
 use crate::random::Streams;
 use crate::report;
-use crate::workload::{self, Bystanders, Workload};
+use crate::workload::{self, Bystanders, Definitions, Workload};
 
 pub use directory::utc;
 
@@ -189,6 +189,9 @@ async fn on_host(
         return Err(Failure::Lacking("RabbitMQ nodes need network namespaces".to_owned()));
     }
 
+    if let Some(load) = definitions.as_ref().and_then(Definitions::new).filter(|_| program != Program::RabbitMq) {
+        workloads.push(Arc::new(load));
+    }
     workloads.push(Arc::new(Bystanders::new(options.nodes)));
 
     // Later lines win, so a workload gets what it depends on whatever the user's file says.

@@ -49,6 +49,9 @@ pub(super) fn restrict(options: &mut Options, program: Program) -> Result<Skippe
         nemeses.extend(WARREN_NEMESES);
         checkers.extend(["leaks", "logs"]);
     }
+    if is_rabbitmq && options.definitions.is_some() {
+        skipped.insert("load on the queues of --definitions".to_owned(), reason.to_owned());
+    }
     skipped.extend(checkers.iter().map(|name| (format!("checker {name}"), reason.to_owned())));
 
     for (kind, asked, unsupported) in

@@ -9,6 +9,7 @@ mod classic;
 mod command;
 mod consumer;
 mod dead_letter;
+mod definitions;
 mod drain;
 mod error;
 mod exclusive;
@@ -43,6 +44,7 @@ use crate::options::{Options, OptionsError, Reads};
 
 pub use broken::Broken;
 pub use bystanders::Bystanders;
+pub use definitions::Definitions;
 pub use error::OperationError;
 pub use exclusive::Exclusive;
 pub use flag_enable::FlagEnable;

@@ -11,6 +11,7 @@ mod remains;
 mod repeats;
 mod single_active;
 mod total_queue;
+mod user_queues;
 
 use super::{Consumer, Event, Operation, Process, Queue, Reason, Value};
 
