@@ -23,6 +23,7 @@ use crate::check::{
 use crate::coverage;
 use crate::history::Record;
 use crate::options::{Expect, Options};
+use crate::overview::Overview;
 
 /// Words in a node's log that must not be there.
 const ALARMS: [&str; 4] = ["panicked at", "PANIC", "assertion", "FATAL"];
@@ -92,6 +93,9 @@ pub struct Results {
     /// What the verdict does not cover.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub skipped: Skipped,
+    /// What the run cost its clients.
+    #[serde(default)]
+    pub overview: Overview,
 }
 
 impl Results {
@@ -103,11 +107,10 @@ impl Results {
         }
     }
 
-    /// The verdict for a reader who does not know the checkers.
-    pub fn in_plain_words(&self) -> String {
-        let count = |checker: &str, name: &str| self.checkers.get(checker).map_or(0, |outcome| outcome.count(name));
+    /// The verdict in one sentence, for a reader who does not know the checkers.
+    pub fn verdict(&self) -> String {
         let outcomes = self.checkers.values();
-        let verdict = match self.valid {
+        match self.valid {
             Validity::Valid => "PASSED: the cluster kept every guarantee that was checked, and recovered.".to_owned(),
             Validity::Unknown => {
                 let why = outcomes.flat_map(|outcome| &outcome.unknown).next().cloned().unwrap_or_default();
@@ -118,7 +121,16 @@ impl Results {
                 let what: String = example.into_iter().flat_map(|example| example.what.chars()).take(SHOWN).collect();
                 format!("FAILED: the cluster broke a guarantee. For example: {what}.")
             }
-        };
+        }
+    }
+
+    /// The same with its warnings, and with how much was done.
+    pub fn in_plain_words(&self) -> String {
+        let count = |checker: &str, name: &str| self.checkers.get(checker).map_or(0, |outcome| outcome.count(name));
+        let mut verdict = self.verdict();
+        for warning in self.overview.warnings() {
+            verdict += &format!("\nWARNING: {warning}");
+        }
 
         let faults = count("nemesis-effect", "faults");
         format!("{verdict}\nFaults injected: {faults}. Client operations completed: {}.", count("duration", "ok"))
@@ -160,7 +172,7 @@ impl Results {
     /// The same with no more examples than results show.
     pub fn shown(&self) -> Self {
         let checkers = self.checkers.iter().map(|(name, outcome)| (name.clone(), outcome.shown())).collect();
-        Results { valid: self.valid, checkers, skipped: self.skipped.clone() }
+        Results { valid: self.valid, checkers, skipped: self.skipped.clone(), overview: self.overview.clone() }
     }
 }
 
@@ -221,6 +233,7 @@ pub fn analyse(test: &TestInfo, history: &[Record], logs: &[LogLine]) -> Results
     if !bystanders.is_empty() {
         results.add("bystanders/neighbours", neighbours::check(&bystanders, &conditions, &faults));
     }
+    results.overview = Overview::of(history, &faults, &conditions, &results);
     results
 }
 

@@ -15,6 +15,7 @@
 //! | [`nemesis`] | faults from a seeded schedule |
 //! | [`run`], [`sets`] | the phases of a run, and sets of runs |
 //! | [`analysis`] | the verdict of a run |
+//! | [`overview`] | what the run cost its clients, for operators |
 //! | [`report`] | what is left of a run for people to read |
 //! | [`self_test`] | whether the checkers find what is wrong |
 //! | [`random`] | one stream of random numbers for each part of a run, from one seed |
@@ -30,6 +31,7 @@ pub mod history;
 pub mod host;
 pub mod nemesis;
 pub mod options;
+pub mod overview;
 pub mod random;
 pub mod report;
 pub mod run;

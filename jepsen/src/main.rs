@@ -239,7 +239,7 @@ async fn once(options: Options) -> Ended {
             println!("{}", made.results);
             // For a negative control, "FAILED" would say the opposite of its exit status.
             if options.expect.verdict == Validity::Valid {
-                println!("\n{} The report:", made.results.in_plain_words());
+                println!("\n{}\n\n{} The report:", made.results.overview, made.results.in_plain_words());
             }
             println!("{}", made.directory.join("index.html").display());
 

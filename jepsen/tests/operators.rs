@@ -20,9 +20,15 @@ fn a_run_takes_the_users_files_and_names_what_it_leaves_out() {
     let real_data = path.join("real-data");
     fs::write(path.join("my.conf"), format!("heartbeat = 17\nraft.data_dir = {}\n", real_data.display())).unwrap();
     let arguments = json!({"x-queue-type": "quorum"});
+    let one_replica = json!({"x-queue-type": "quorum", "x-quorum-initial-group-size": 1});
     let definitions = json!({
         "users": [{"name": "guest", "password": "changed", "tags": []}],
-        "queues": [{"vhost": "/", "name": "jepsen.mine", "durable": true, "auto_delete": false, "arguments": arguments}],
+        "vhosts": [{"name": "shop"}],
+        "queues": [
+            {"vhost": "/", "name": "jepsen.mine", "durable": true, "auto_delete": false, "arguments": arguments},
+            {"vhost": "shop", "name": "<b>cart", "durable": false},
+            {"vhost": "shop", "name": "single", "durable": true, "arguments": one_replica},
+        ],
         "parameters": [{"vhost": "/", "component": "shovel", "name": "out", "value": {}}],
     });
     fs::write(path.join("my.json"), definitions.to_string()).unwrap();
@@ -40,11 +46,22 @@ fn a_run_takes_the_users_files_and_names_what_it_leaves_out() {
         "skipped  parts of --definitions: shovel parameters, users",
         "PASSED",
         "Faults injected: 1.",
+        "valid    bystanders/neighbours",
+        "valid    definitions/messages",
+        "WARNING: 2 of your 3 queues would not outlast the loss of a node",
+        r#"queue "<b>cart" in "shop" is transient"#,
+        r#"queue "single" in "shop" is on one node"#,
     ] {
         assert!(output.contains(expected), "{expected}: {output}");
     }
     assert!(Path::new(output.lines().next_back().unwrap()).is_file(), "{output}");
     assert!(!real_data.exists());
+
+    let of_run = |name: &str| fs::read_to_string(path.join("store/latest").join(name)).unwrap();
+    let results: Value = of_run("results.json").parse().unwrap();
+    let queues = results["overview"]["queues"].as_array().unwrap();
+    assert!(queues.iter().all(|row| row["confirmed"].as_u64() > Some(0)), "{queues:?}");
+    assert!(of_run("index.html").contains("&lt;b&gt;cart") && !of_run("index.html").contains("<b>cart"));
 
     let of_node = |name: &str| fs::read_to_string(path.join("store/latest/nodes/n2").join(name)).unwrap();
     assert!(of_node("warren.conf").contains("heartbeat = 17"));
@@ -62,6 +79,7 @@ fn the_standard_test_is_chosen_and_a_value_that_the_nodes_refuse_is_named() {
     let test: Value =
         serde_json::from_slice(&fs::read(directory.path().join("store/latest/test.json")).unwrap()).unwrap();
     assert_eq!(test["options"]["time_limit"], 120);
+    assert_eq!(test["options"]["fault_spacing"], 8);
     assert_eq!(test["options"]["nemesis"], json!(["kill", "pause", "partition-random-node"]));
     assert_eq!(test["options"]["bin"], env!("CARGO_BIN_EXE_warren-jepsen").trim_end_matches("-jepsen"));
 }

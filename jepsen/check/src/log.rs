@@ -16,6 +16,7 @@ pub fn check(records: &[&Record]) -> CheckResult {
     let mut outcome = CheckResult::new();
     let mut sent = BTreeSet::<&str>::new();
     let mut owed = BTreeSet::<&str>::new();
+    let mut lost = BTreeSet::<&str>::new();
     let mut values = BTreeMap::new();
     let mut offsets = BTreeMap::new();
     for record in records {
@@ -41,12 +42,16 @@ pub fn check(records: &[&Record]) -> CheckResult {
             ("poll", _) => owed.extend(read),
             ("replay", Kind::Ok) => {
                 outcome.add("replays", 1);
-                owed.difference(&read).for_each(|value| outcome.wrong(format!("{value} is lost"), record.index));
+                for value in owed.difference(&read) {
+                    lost.insert(*value);
+                    outcome.wrong(format!("{value} is lost"), record.index);
+                }
             }
             ("replay", _) => outcome.unsure("a final replay failed"),
             _ => {}
         }
     }
+    outcome.tell("lost", lost.len());
     outcome.add("offsets", values.len() as u64);
     if owed.is_empty() || outcome.count("replays") == 0 {
         outcome.unsure("nothing was confirmed and replayed");

@@ -29,6 +29,7 @@ pub fn check(records: &[&Record]) -> CheckResult {
         return outcome;
     }
     for (message, record) in all("acknowledged").filter(|(message, _)| !received.contains(message)) {
+        outcome.add("lost", 1);
         outcome.wrong(format!("{message} was acknowledged and lost"), record.index);
     }
     outcome

@@ -35,6 +35,9 @@ impl Impact {
             repeated += usize::from(!acknowledged.insert(message));
         }
 
+        repeated +=
+            results.checkers.values().map(|outcome| outcome.count("repeated-with-qos-1") as usize).sum::<usize>();
+
         let faults = Faults::of(history);
         let stop = faults.clients_stop_ns();
         // A fault is recorded only once its effect is verified, and a quick failover is over by then.
@@ -50,7 +53,8 @@ impl Impact {
         }
         let last = stop.saturating_sub(previous);
         let unavailable = Duration::from_nanos(longest.max(last));
-        Impact { confirmed: times.len(), lost, repeated, unavailable, still_unavailable: last > longest }
+        let over_mqtt = history.iter().filter(|record| record.f == "acknowledged").count();
+        Impact { confirmed: times.len() + over_mqtt, lost, repeated, unavailable, still_unavailable: last > longest }
     }
 }
 

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `results.json`, `results.edn` | the verdict, and each checker's with counts and examples; further examples are in `examples/` |
 //! | `history.edn` | the history for programs that read EDN |
-//! | `index.html` | the verdict, the faults and the plots on one page that needs nothing else |
+//! | `index.html` | the figures, the verdict and a timeline, then the details, on one page that needs nothing else |
 //! | `timeline.html` | who did what when |
 //! | `*.svg` | the plots alone |
 
@@ -12,6 +12,7 @@ mod edn;
 mod impact;
 mod page;
 mod plots;
+mod summary;
 mod svg;
 mod timeline;
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Run;
 use super::svg::{Mark, Plot, Scale, Series};
+use crate::check::neighbours::ROUND_TRIP;
 use crate::check::spans::text;
 use crate::history::{Actor, Kind, Record};
 
@@ -12,6 +13,9 @@ const INFO: &str = "#d99100";
 const FAIL: &str = "#d1382c";
 /// Colours of words, quantiles and what else has no meaning of its own.
 const COLOURS: [&str; 8] = ["#2f6db5", "#2b8a4b", "#9a4fb0", "#d99100", "#1797a6", "#d1382c", "#6d6a75", "#8a6d3b"];
+
+/// The name of the plot that the report opens with.
+pub(super) const CONFIRMS: &str = "confirms";
 
 /// A plot that is drawn.
 pub(super) struct Drawn {
@@ -37,6 +41,7 @@ pub(super) fn all(run: &Run<'_>) -> Vec<Drawn> {
     let timed = timed(run.history);
     let draw = |name, plot: Plot| Drawn { name, svg: plot.svg(run.faults) };
     vec![
+        draw(CONFIRMS, confirms(run)),
         draw("rate", rate(run.history)),
         draw("latency-quantiles", quantiles(&timed)),
         draw("latency-raw", raw(&timed)),
@@ -107,6 +112,36 @@ fn quantiles(timed: &[Timed]) -> Plot {
         title: "Latency quantiles of operations that succeeded, each second",
         axis: "latency (ms)",
         scale: Scale::Log,
+        rows: Vec::new(),
+        series: series.collect(),
+    }
+}
+
+/// What publishers and bystanders got in each second while they worked.
+fn confirms(run: &Run<'_>) -> Plot {
+    let mut counts: BTreeMap<&str, BTreeMap<u64, f64>> = BTreeMap::new();
+    for record in run.history.iter().filter(|record| record.kind == Kind::Ok) {
+        if ["enqueue", "acknowledged", ROUND_TRIP].contains(&record.f.as_str()) {
+            *counts.entry(&record.workload).or_default().entry(record.time / 1_000_000_000).or_default() += 1.0;
+        }
+    }
+
+    // Whole seconds only: a part of one at either end would look like a drop.
+    let seconds =
+        run.faults.phase("quiet").unwrap_or(0) / 1_000_000_000 + 1..run.faults.clients_stop_ns() / 1_000_000_000;
+    let series = counts.into_iter().zip(COLOURS.into_iter().cycle()).map(|((workload, counts), colour)| Series {
+        name: workload.to_owned(),
+        colour,
+        mark: Mark::Line,
+        points: seconds
+            .clone()
+            .map(|second| (second as f64 + 0.5, counts.get(&second).copied().unwrap_or(0.0)))
+            .collect(),
+    });
+    Plot {
+        title: "Confirms and faults",
+        axis: "confirms a second",
+        scale: Scale::Linear,
         rows: Vec::new(),
         series: series.collect(),
     }

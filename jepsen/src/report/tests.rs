@@ -91,17 +91,39 @@ fn pages_need_nothing_else_and_name_faults_and_what_is_wrong() {
         !outside.contains("http://") && !outside.contains("https://") && !outside.contains("src="),
         "an external resource"
     );
-    assert_eq!(index.matches("<svg").count(), 5);
+    assert_eq!(index.matches("<svg").count(), 6);
     assert!(index.contains("partition-halves-0") && index.contains("message 0-700 is lost (middle)"));
     let timeline = fs::read_to_string(directory.path().join("timeline.html")).unwrap();
     assert!(timeline.contains("class=\"o ok bad\"") && timeline.contains("process 9"));
-    for plot in ["rate", "latency-raw", "latency-quantiles", "unavailability", "lost"] {
+    for plot in ["confirms", "rate", "latency-raw", "latency-quantiles", "unavailability", "lost"] {
         let svg = fs::read_to_string(directory.path().join(format!("{plot}.svg"))).unwrap();
         assert!(svg.contains("width=\"900\" height=\"400\"") && svg.contains(">kill</text>"), "{plot}");
     }
     let edn = fs::read_to_string(directory.path().join("history.edn")).unwrap();
     assert_eq!(edn.lines().count(), story().len());
     assert!(edn.contains(":type :invoke") && edn.contains(":process :nemesis"));
+}
+
+#[test]
+fn the_page_opens_with_four_figures_and_a_timeline_and_folds_the_checkers_away() {
+    let directory = directory();
+    let overview = write(directory.path()).unwrap().overview;
+    assert_eq!((overview.lost, overview.repeated, overview.faults.len()), (1, 0, 3));
+    let outages: Vec<u64> = overview.faults.iter().map(|fault| fault.outage.unwrap().ms / 1000).collect();
+    assert_eq!(outages, [1, 1, 0]);
+
+    let index = fs::read_to_string(directory.path().join("index.html")).unwrap();
+    let parts = [
+        "</b>confirmed",
+        ">1</b>lost",
+        "</b>repeated",
+        "</b>longest outage",
+        "FAILED",
+        "Confirms and faults",
+        "<details>",
+        "lost-postfix",
+    ];
+    assert!(parts.map(|part| index.find(part).expect(part)).is_sorted());
 }
 
 fn chromium() -> Option<PathBuf> {
@@ -129,7 +151,7 @@ fn a_browser_shows_the_pages() {
     let directory = directory();
     write(directory.path()).unwrap();
     let index = rendered(&browser, &directory.path().join("index.html"));
-    assert!(index.contains("Latency quantiles") && index.matches("</svg>").count() == 5, "{index}");
+    assert!(index.contains("Latency quantiles") && index.matches("</svg>").count() == 6, "{index}");
     assert!(rendered(&browser, &directory.path().join("timeline.html")).contains("process 9"));
     if let Some(keep) = env::var_os("WARREN_KEEP_REPORT") {
         fs::create_dir_all(&keep).unwrap();
