@@ -275,11 +275,11 @@ fn of_workload(workload: &str, records: &[&Record], run: &Run<'_>) -> Vec<(&'sta
         ]),
         "rolling" => queue(vec![
             ("order", queue_records::order(records, faults)),
-            ("served", run_rules::served_within(ROLLING_LIMIT, "rolling", records, faults)),
+            ("served", run_rules::served_within(ROLLING_LIMIT, "rolling", records, conditions, faults)),
         ]),
         "disk" => queue(vec![
             ("order", queue_records::order(records, faults)),
-            ("served", run_rules::served_within(DISK_LIMIT, "disk", records, faults)),
+            ("served", run_rules::served_within(DISK_LIMIT, "disk", records, conditions, faults)),
         ]),
         "sac" => queue(vec![
             ("single-active", queue_records::single_active(records, faults)),

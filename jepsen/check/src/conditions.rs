@@ -142,6 +142,8 @@ impl Conditions {
             .filter_map(|record| Some((tick_of(record.time), record.node?)))
             .collect();
         let minority_may_stop = has_flags_off(history);
+        // A node that boots during the migration of the metadata serves only when that is over.
+        let boot_ticks = if minority_may_stop { 2 * RETURN_TICKS } else { RETURN_TICKS };
 
         // For each node, the ticks that it has left to boot, and those in which it may still stop itself.
         let mut booting = vec![0; self.nodes];
@@ -154,7 +156,7 @@ impl Conditions {
                 let passed = usize::from(has_majority && !tick.is_stalled);
 
                 booting[node] = if tick.down.contains(&node) {
-                    RETURN_TICKS
+                    boot_ticks
                 } else if served.contains(&(at, node)) {
                     0
                 } else {

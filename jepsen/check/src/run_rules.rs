@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::conditions::Conditions;
 use super::faults::{Fault, Faults};
 use super::outcome::CheckResult;
 use super::spans::{number, text};
@@ -118,8 +119,14 @@ pub fn duration(history: &[Record], faults: &Faults) -> CheckResult {
 }
 
 /// Whether each queue confirms publishes again within a limit, while faults whose names begin so are there: with one
-/// node at a time away, a new leader serves. Silence that another fault explains is passed over.
-pub fn served_within(limit: Duration, nemesis: &str, records: &[&Record], faults: &Faults) -> CheckResult {
+/// node at a time away, a new leader serves. Silence that another fault or a stall of the host explains is passed over.
+pub fn served_within(
+    limit: Duration,
+    nemesis: &str,
+    records: &[&Record],
+    conditions: &Conditions,
+    faults: &Faults,
+) -> CheckResult {
     let mut outcome = CheckResult::new();
     let mut queues: BTreeMap<u64, Vec<&Record>> = BTreeMap::new();
     for record in records.iter().filter(|record| record.f == "enqueue" && record.kind == Kind::Ok) {
@@ -147,7 +154,7 @@ pub fn served_within(limit: Duration, nemesis: &str, records: &[&Record], faults
             for pair in moments.windows(2).filter(|pair| !others(pair[0], pair[1])) {
                 let silence = Duration::from_nanos(pair[1].saturating_sub(pair[0]));
                 longest = longest.max(silence.as_millis() as u64);
-                if silence > limit {
+                if silence > limit + Duration::from_nanos(conditions.stalled_ns(pair[0], pair[1])) {
                     let at = records.iter().find(|record| record.time >= pair[0]).map(|record| record.index);
                     outcome.wrong(format!("queue {queue} confirms nothing for {silence:.1?} of {}", fault.id), at);
                 }

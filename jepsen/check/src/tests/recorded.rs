@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value as Json, json};
 
+use crate::conditions::{Conditions, STALL};
 use crate::dead_letter::Strategy;
 use crate::faults::Faults;
 use crate::outcome::{CheckResult, Validity};
@@ -337,12 +338,15 @@ fn a_queue_that_is_not_served_again_in_time_while_nodes_restart_is_found() {
     let verdict_for = |parts: Vec<Vec<(u64, Kind, &str, Json)>>| {
         let history = told_by(&parts.concat());
         let limit = Duration::from_secs(10);
-        served_within(limit, "rolling", &refs(&history), &Faults::of(&history)).valid
+        let faults = Faults::of(&history);
+        served_within(limit, "rolling", &refs(&history), &Conditions::of(3, &history, &faults), &faults).valid
     };
     let start = vec![restart("rolling-restart-start")];
     let stop = vec![restart("rolling-restart-stop")];
     let parts = |idle_s| vec![ok(1), start.clone(), idle(6), ok(2), idle(idle_s), ok(3), stop.clone(), idle(20), ok(4)];
     assert_eq!((verdict_for(parts(6)), verdict_for(parts(12))), (Validity::Valid, Validity::Invalid));
+    let stall = vec![(99, Kind::Info, STALL, json!({"ms": 6000}))];
+    assert_eq!(verdict_for(vec![ok(1), start.clone(), idle(12), stall, ok(2), stop.clone()]), Validity::Valid);
     let excused = vec![ok(1), start.clone(), fault(true).to_vec(), idle(12), ok(2), stop.clone()];
     assert_eq!((verdict_for(excused), verdict_for(vec![start, stop])), (Validity::Valid, Validity::Unknown));
 }
