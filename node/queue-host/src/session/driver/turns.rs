@@ -54,7 +54,9 @@ impl Turns {
     /// Whether the session may send publishes, of which the first are for `target`. If not, it is in line, and is woken
     /// for its turn. Room that only time makes is found by its ticks.
     pub fn take(&mut self, router: &QueueRouter, session: SessionRef, target: &QueueTarget, load: Load) -> bool {
-        if matches!(self.state, State::Sending | State::Exempt) || weigh(load.memory) <= SPARSE_BYTES {
+        // A lone publish is not weighed, or the simulation would have no sparse session at all.
+        let bytes = if load.publishes > 1 { weigh(load.memory) } else { load.memory };
+        if matches!(self.state, State::Sending | State::Exempt) || bytes <= SPARSE_BYTES {
             return true;
         }
 
