@@ -348,6 +348,11 @@ def rejected_sooner(difference: Difference) -> bool:
     return is_rejected and mentions(difference.steps, "quorum", "reject-publish", "max-length")
 
 
+@rule("`reject-publish-dlx` in a quorum queue")
+def kept_its_head(difference: Difference) -> bool:
+    return about_messages(difference) and mentions(difference.steps, "quorum", "reject-publish-dlx", "max-length")
+
+
 @rule("Turns of consumers")
 def other_consumer(difference: Difference) -> bool:
     if not (difference.aspect.startswith("consumer") and difference.same_messages):
