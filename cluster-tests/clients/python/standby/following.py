@@ -131,6 +131,7 @@ def test_the_standby_serves_nobody_and_expires_nothing(east: Region, west: Regio
         ("PUT", "queues/%2F/local", '{"durable": true}'),
         ("DELETE", "queues/%2F/quorum", ""),
         ("DELETE", "queues/%2F/quorum/contents", ""),
+        ("DELETE", "queues/%2F/quorum/scheduled/id", ""),
         ("DELETE", "vhosts/shop", ""),
         ("DELETE", "users/app", ""),
         ("PUT", "policies/%2F/p", '{"pattern": "", "definition": {"max-length": 1}}'),

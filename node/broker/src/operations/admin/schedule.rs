@@ -1,5 +1,6 @@
 //! Cancelling a delayed message by its schedule id.
 
+use warren_cluster::metadata::WriteError;
 use warren_cluster::policy::has_schedule_ids;
 use warren_metastore::records::QueueKind;
 use warren_proto::message::directives::{InvalidScheduleId, schedule_digest};
@@ -9,7 +10,7 @@ use warren_queue_host::queue::protocol::{QueueReply, QueueRequest};
 
 use super::AdminError;
 use crate::access::Permission;
-use crate::operations::{Actor, Topology};
+use crate::operations::{Actor, Topology, write_failed};
 
 impl Topology {
     /// Drops the delayed message with this id from a queue, which may be the holding queue of an exchange. Returns
@@ -17,6 +18,9 @@ impl Topology {
     #[warren_env::boxed]
     pub async fn cancel_scheduled(&self, actor: &Actor, vhost: &str, name: &str, id: &str) -> Result<bool, AdminError> {
         let queue = self.authorised_queue(actor, Permission::Read, vhost, name)?;
+        if self.metadata.is_standby_vhost(vhost) {
+            return Err(write_failed(WriteError::Standby, "cancelling a message of queue", name).into());
+        }
         self.flags.require_warren_0_5("cancelling a delayed message").map_err(BrokerError::from)?;
         let arguments = FieldTable::decode_bare(&queue.record().arguments).unwrap_or_default();
         if queue.kind != QueueKind::Quorum || !has_schedule_ids(&arguments) {
