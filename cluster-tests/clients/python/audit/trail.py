@@ -100,7 +100,7 @@ def test_every_change_is_recorded_and_routine_has_room_of_its_own(node):
         channel = connection.channel()
         channel.confirm_delivery()
         channel.queue_declare("orders", durable=True)
-        for _ in range(3):
+        for _ in range(4):
             channel.basic_publish("", "orders", b"hunter2")
         channel.queue_declare("replies", exclusive=True)
         channel.queue_purge("replies")
@@ -120,6 +120,8 @@ def test_every_change_is_recorded_and_routine_has_room_of_its_own(node):
     assert [(entry["category"], entry["details"]) for entry in taken] == [("routine", {"messages": 1}), ("deletion", {"messages": 1})]
     assert [entry["category"] for entry in node.history(event="operation.get_messages")] == ["routine", "admin"]
     assert names(node.history(event="operation.take")) == ["orders"]
+    node.api("POST", "queues/%2F/orders/get", {"count": 1, "ackmode": "ack_requeue_false", "encoding": "auto"})
+    assert node.history(event="operation.get_messages")[0]["category"] == "admin"
 
     node.api("GET", "queues/%2F/orders/export")
     assert node.history(event="operation.export", vhost="/")

@@ -71,10 +71,11 @@ impl Operation {
     }
 
     /// Records an operation that programs repeat all day, so that only the first of a series takes room from others.
-    /// A series has one event, user, virtual host and name.
+    /// A series has one event, user, virtual host and name. Gets also have one mode, so that one which removes messages
+    /// does not pass for a repeat of one which only looked.
     pub fn record_in_series(self, broker: &Broker, repeats: Repeats) {
         let mut hasher = DefaultHasher::new();
-        let subject = ["vhost", "vhosts", "name"].map(|name| self.fields.get(name).map(Value::to_string));
+        let subject = ["vhost", "vhosts", "name", "ackmode"].map(|name| self.fields.get(name).map(Value::to_string));
         (&self.event, &self.user, subject).hash(&mut hasher);
 
         let history = &broker.metadata().events().history;
