@@ -134,6 +134,10 @@ def test_every_change_is_recorded_and_routine_has_room_of_its_own(node):
     node.api("POST", "queues/%2F/orders/jobs", {"action": "delete", "count": 1, "headers": {"key": "hunter2"}})
     assert node.history(event="operation.start_job")[0]["details"].items() >= {"action": "delete", "count": 1}.items()
 
+    half_valid = {"users": [{"name": "eve", "password": "hunter2", "tags": ""}], "exchanges": [{"name": "x", "vhost": "/", "type": "odd"}]}
+    node.api("POST", "definitions", half_valid, status=400)
+    assert "error" in node.history(event="operation.import_definitions")[0]["details"]
+
     before = node.history(category="admin")
     for command in ("status", "cluster_status", "list_queues", "check_running"):
         node.ctl(command)

@@ -17,13 +17,15 @@ const MAX_BODY: usize = 4 << 10;
 pub struct Operation {
     broker: Arc<Broker>,
     entry: history::Operation,
-    is_repeated: bool,
+    audit: Audit,
 }
 
 impl Operation {
     /// `None` for a request that is not recorded.
     pub fn of(route: &Route, call: &Call) -> Option<Self> {
-        let (Audit::Operation(command) | Audit::Repeated(command)) = route.audit else { return None };
+        let (Audit::Operation(command) | Audit::Repeated(command) | Audit::Stepwise(command)) = route.audit else {
+            return None;
+        };
         let mut entry = history::Operation::new(command, &call.user.name)
             .with("peer_host", call.peer.address.ip().to_string())
             .with("route", (command == UNNAMED).then(|| format!("{} {}", route.method, route.path)));
@@ -37,20 +39,19 @@ impl Operation {
         let parameters = route.segments.iter().copied().filter_map(parameter);
         entry = parameters.fold(entry, |entry, name| entry.with(name, call.param(name)));
 
-        let is_repeated = matches!(route.audit, Audit::Repeated(_));
-        Some(Operation { broker: Arc::clone(&call.broker), entry, is_repeated })
+        Some(Operation { broker: Arc::clone(&call.broker), entry, audit: route.audit })
     }
 
     /// Keeps only the kind of an error, since its reason may quote the request. A request that was turned down did
-    /// nothing.
+    /// nothing, unless it has steps.
     pub fn record(self, outcome: &Result) {
         let error = outcome.as_ref().err();
-        if error.is_some_and(|error| !error.status.is_server_error()) {
+        if error.is_some_and(|error| !error.status.is_server_error()) && !matches!(self.audit, Audit::Stepwise(_)) {
             return;
         }
 
         let entry = self.entry.with("error", error.map(|error| error.error));
-        if self.is_repeated {
+        if matches!(self.audit, Audit::Repeated(_)) {
             entry.record_in_series(&self.broker, Repeats::Routine);
         } else {
             entry.record(&self.broker);

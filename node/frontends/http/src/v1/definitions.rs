@@ -18,7 +18,7 @@ use warren_proto::ids::GroupId;
 use crate::Role::Administrator;
 use crate::body::missing;
 use crate::reply::with_header;
-use crate::{ApiError, Call, Result, Route, no_content, ok};
+use crate::{ApiError, Audit, Call, Result, Route, no_content, ok};
 
 /// Bytes of the address that an upload redirects to.
 const MAX_REDIRECT: usize = 2048;
@@ -40,7 +40,7 @@ pub fn routes() -> Vec<Route> {
         |pattern| Route::new(pattern, Administrator, "Export definitions", export).query(&["download:string?"]);
     let import = |pattern| {
         Route::new(pattern, Administrator, "Import definitions", import)
-            .recorded_as("import_definitions")
+            .audit(Audit::Stepwise("import_definitions"))
             .body(SECTIONS)
             .query(&["summary:boolean?"])
     };
