@@ -145,7 +145,7 @@ async fn change(call: &Call, status: &PluginStatus) -> CliResult {
     let previous = std::fs::read(file);
     write(file, &names).map_err(unwritable)?;
     if status.running.is_some() {
-        let reply = call.call("reload_plugins", call.timeout).await;
+        let reply = call.call_with("reload_plugins", call.timeout, [("action", json!(call.command.name))]).await;
         if reply.as_ref().is_ok_and(|reply| reply.refusal.is_some()) {
             previous
                 .map_or_else(|_| std::fs::remove_file(file), |bytes| std::fs::write(file, bytes))

@@ -39,8 +39,8 @@ class Broker(Node):
     def console(self):
         return (self.home / "console").read_text()
 
-    def ctl(self, *words, check=True):
-        command = [self.server[0], "ctl", "-q", "-n", self.name, *words]
+    def ctl(self, *words, check=True, tool="ctl"):
+        command = [self.server[0], tool, "-q", "-n", self.name, *words]
         environment = self.environment | {"WARREN_CONFIG_FILE": str(self.home / "node.conf")}
         done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=TIMEOUT, check=False)
         assert done.returncode == 0 or not check, done.stderr

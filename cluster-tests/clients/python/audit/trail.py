@@ -138,6 +138,10 @@ def test_every_change_is_recorded_and_routine_has_room_of_its_own(node):
     node.api("POST", "definitions", half_valid, status=400)
     assert "error" in node.history(event="operation.import_definitions")[0]["details"]
 
+    for action in ("enable", "disable"):
+        node.ctl(action, "rabbitmq_event_exchange", tool="plugins")
+        assert node.history(event="operation.reload_plugins")[0]["details"] == {"action": action, "plugin": ["rabbitmq_event_exchange"]}
+
     before = node.history(category="admin")
     for command in ("status", "cluster_status", "list_queues", "check_running"):
         node.ctl(command)
