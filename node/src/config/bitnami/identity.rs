@@ -52,7 +52,11 @@ impl Identity {
 
         let host = host_name(overrides.long_names || environment.flag("USE_LONGNAME"));
         let directory_of = |name: &str, dir: &Path| Some(node_dir(dir, &NodeName::parse(name, &host).ok()?));
-        let mut candidates = directories.iter().flat_map(|&dir| names.iter().map(move |name| (name, dir)));
+        // The volume's node may be named after a value that the variable no longer has.
+        let searched = volume.as_deref().filter(|_| own_name.is_none() && overrides.node.is_none());
+        let former = searched.and_then(|dir| Some((only_node(dir)?, dir)));
+        let named = directories.iter().flat_map(|&dir| names.iter().map(move |name| (name, dir)));
+        let mut candidates = named.chain(former.iter().map(|(name, dir)| (name, *dir)));
         let existing = candidates.find(|(name, dir)| directory_of(name, dir).is_some_and(|own| has_node(&own)));
         let (name, dir) = existing.unwrap_or((&names[0], directories[0]));
 
@@ -83,4 +87,12 @@ impl Identity {
             warnings,
         }
     }
+}
+
+/// The name of the node that has data in a directory, unless several have.
+fn only_node(dir: &Path) -> Option<String> {
+    // `has_node` would also count what cannot be searched, such as `lost+found`.
+    let mut nodes = dir.read_dir().ok()?.flatten().filter(|entry| entry.path().join("node.json").is_file());
+    let name = nodes.next()?.file_name().into_string().ok()?;
+    nodes.next().is_none().then_some(name)
 }

@@ -105,3 +105,13 @@ fn a_node_with_data_keeps_its_name_and_secret() {
     let marked = boot(&[(&identity, b""), (&marker, b""), ("volume/mnesia/empty", b"")], &variables).unwrap();
     assert_eq!(marked.secret.as_deref(), Some("shared"));
 }
+
+#[test]
+fn the_node_of_a_volume_outlasts_a_change_of_its_variable() {
+    let identity: (&str, &[u8]) = ("volume/mnesia/first@localhost/node.json", b"");
+    assert_eq!(boot(&[identity], &[PASSWORD]).unwrap().node.as_str(), "first@localhost");
+
+    let renamed = boot(&[identity], &[PASSWORD, ("RABBITMQ_NODE_NAME", "second@localhost")]).unwrap();
+    assert_eq!(renamed.node.as_str(), "first@localhost");
+    assert!(renamed.warnings.iter().any(|warning| warning.text.contains("NODE_NAME has no effect")));
+}
