@@ -21,6 +21,11 @@ def test_a_policy_that_misses_its_queues_is_set_with_a_warning_and_a_finding(nod
     node.api("PUT", "queues/%2F/orders.eu", {"durable": True, "arguments": {"x-queue-type": "quorum"}})
     assert findings() == []
 
+    retries = ("set_policy", "limit", "^orders", '{"delayed-retry-type": "all"}')
+    assert "lack a delayed-retry-min" in node.ctl(*retries).stderr
+    node.api("PUT", "queues/%2F/orders.us", {"durable": True, "arguments": {"x-queue-type": "quorum", "x-delayed-retry-min": 5}})
+    assert findings() == []
+
 
 def test_two_containers_for_bitnamis_image_form_a_cluster_in_their_volumes(nodes):
     first, second, _ = nodes

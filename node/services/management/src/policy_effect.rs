@@ -1,9 +1,10 @@
 //! Finds the keys of a policy that do nothing on what it names, or that keep it from applying at all.
 
 use warren_broker::Broker;
-use warren_broker::policy::{Kind, dead_letters_rejected, predates_options};
+use warren_broker::policy::{Kind, QuorumSettings, dead_letters_rejected, predates_options};
 use warren_metastore::projections::{Policies, View};
 use warren_metastore::records::{ApplyTo, Definition, Hold, OperatorPolicy, Policy, QueueKind};
+use warren_queues::quorum::Config;
 
 use Target::{Classic, Exchange, Quorum, Stream};
 
@@ -147,7 +148,9 @@ fn judge(view: &View, kind: Kind, policy: &Policy, budget: &mut usize) -> Option
         }
     }
 
-    let reason = reason(policy, &targets).or_else(|| outdated_overflow(view, policy, budget))?;
+    let reason = reason(policy, &targets)
+        .or_else(|| outdated_overflow(view, policy, budget))
+        .or_else(|| missing_prerequisite(view, kind, policy, budget))?;
     Some(Ineffective { vhost: policy.vhost.to_string(), kind, name: policy.name.to_string(), reason })
 }
 
@@ -168,6 +171,52 @@ fn outdated_overflow(view: &View, policy: &Policy, budget: &mut usize) -> Option
          with the feature flag warren_0.5.0 enabled"
             .to_owned()
     })
+}
+
+/// A value that works only together with other settings.
+struct Dependent {
+    key: &'static str,
+    values: &'static [&'static str],
+    needs: &'static str,
+    works: fn(&Config) -> bool,
+}
+
+const DEPENDENTS: [Dependent; 2] = [
+    Dependent {
+        key: "dead-letter-strategy",
+        values: &["at-least-once"],
+        needs: "a dead-letter exchange and the overflow reject-publish",
+        works: Config::at_least_once,
+    },
+    Dependent {
+        key: "delayed-retry-type",
+        values: &["all", "failed", "returned"],
+        needs: "a delayed-retry-min above 0",
+        works: |config| config.delayed_retry.is_some(),
+    },
+];
+
+/// What is wrong with a policy that has a [`Dependent`] which works on none of its quorum queues. The other settings may
+/// come from a queue's arguments or its other policy, so each queue is asked.
+fn missing_prerequisite(view: &View, kind: Kind, policy: &Policy, budget: &mut usize) -> Option<String> {
+    let is_set = |dependent: &&Dependent| {
+        policy.definition.get(dependent.key).is_some_and(|value| dependent.values.iter().any(|one| value == *one))
+    };
+    let dependents: Vec<&Dependent> = DEPENDENTS.iter().filter(is_set).collect();
+    let vhost = view.vhost(&policy.vhost).filter(|_| !dependents.is_empty())?;
+    *budget = budget.checked_sub(vhost.queue_count())?;
+
+    let configs = vhost.queues().filter(|queue| queue.kind == QueueKind::Quorum).filter_map(|queue| {
+        let applied = vhost.policies().of_queue(&queue.name, queue.kind);
+        let taken = if kind == Kind::Operator { &applied.operator_policy } else { &applied.policy };
+        let is_ours = taken.as_ref().is_some_and(|taken| taken.name == policy.name);
+        is_ours.then(|| QuorumSettings::new(&queue.record(), &applied, &Config::default()).config)
+    });
+    let configs: Vec<Config> = warren_env::blocking::in_place(|| configs.collect());
+
+    let is_idle = |dependent: &&Dependent| !configs.is_empty() && !configs.iter().any(dependent.works);
+    let Dependent { key, needs, .. } = dependents.into_iter().find(is_idle)?;
+    Some(format!("sets {key} without effect on quorum queues that lack {needs}"))
 }
 
 /// What is wrong with a policy that names these targets.
