@@ -132,7 +132,7 @@ def test_every_change_is_recorded_and_routine_has_room_of_its_own(node):
     node.api("PUT", "vhost-limits/%2F/max-bytes", {"value": 1 << 40})
     assert node.history(event="parameter.set", vhost="/")[0]["details"]["value"] == {"max-bytes": 1 << 40}
     node.api("POST", "queues/%2F/orders/jobs", {"action": "delete", "count": 1, "headers": {"key": "hunter2"}})
-    assert node.history(event="operation.start_job")[0]["details"].items() >= {"action": "delete", "count": 1}.items()
+    assert node.history(event="operation.start_job")[0]["details"].items() >= {"action": "delete", "count": 1, "omitted": ["headers"]}.items()
 
     half_valid = {"users": [{"name": "eve", "password": "hunter2", "tags": ""}], "exchanges": [{"name": "x", "vhost": "/", "type": "odd"}]}
     node.api("POST", "definitions", half_valid, status=400)

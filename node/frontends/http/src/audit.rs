@@ -34,6 +34,8 @@ impl Operation {
         if call.body.len() <= MAX_BODY {
             let body: Value = serde_json::from_slice(&call.body).unwrap_or_default();
             entry = names(route.body).fold(entry, |entry, name| entry.with(name, body[name].clone()));
+        } else {
+            entry = entry.with("truncated", true);
         }
         entry = names(&route.query).fold(entry, |entry, name| entry.with(name, call.query(name)));
         let parameters = route.segments.iter().copied().filter_map(parameter);

@@ -50,17 +50,24 @@ impl Operation {
         Operation { event: event.to_owned(), user: user.to_owned(), fields: Map::new() }
     }
 
-    /// Adds an argument, unless it is null or its name suggests a secret. Of documents, only lists of texts are kept.
+    /// Adds an argument, unless it is null. Of documents, only lists of texts are kept. Another document, or an argument
+    /// whose name suggests a secret, is only named in the field `omitted`.
     pub fn with(mut self, name: &str, value: impl Into<Value>) -> Self {
         let value = value.into();
         let is_plain = match &value {
-            Value::Null | Value::Object(_) => false,
+            Value::Null => return self,
+            Value::Object(members) if members.is_empty() => return self,
+            Value::Object(_) => false,
             Value::Array(items) => items.iter().all(Value::is_string),
             Value::Bool(_) | Value::Number(_) | Value::String(_) => true,
         };
         let is_secret = name.split(['-', '_']).any(|word| SECRET_WORDS.contains(&word.trim_end_matches('s')));
         if is_plain && !is_secret {
             self.fields.insert(if name == "queue" { "name" } else { name }.to_owned(), value);
+        } else if value.as_array().is_none_or(|items| !items.is_empty())
+            && let Value::Array(omitted) = self.fields.entry("omitted").or_insert(Value::Array(Vec::new()))
+        {
+            omitted.push(name.into());
         }
         self
     }
@@ -118,7 +125,8 @@ mod tests {
             .with("more-urls", json!(["x"]))
             .with("users", json!([{"password": "x"}]))
             .with("value", json!({"uri": "x"}));
-        assert_eq!(Value::from(operation.fields), json!({"name": "orders", "vhosts": ["a"]}));
+        let omitted = ["password_hash", "own-url", "more-urls", "users", "value"];
+        assert_eq!(Value::from(operation.fields), json!({"name": "orders", "vhosts": ["a"], "omitted": omitted}));
     }
 
     #[test]
