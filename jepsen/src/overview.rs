@@ -60,7 +60,7 @@ pub struct FaultRow {
     pub id: String,
     /// The longest time in which a queue confirmed nothing to any publisher.
     pub outage: Option<Gap>,
-    /// The longest wait for one confirm on a node with a majority. `None` if it left none for long enough.
+    /// The longest wait for one confirm on a node with a majority. `None` if publishers used none for long enough.
     pub majority_wait_ms: Option<u64>,
     /// The longest round trip of a bystander whose node the fault spared. `None` if it spared none for long enough.
     pub bystander_wait_ms: Option<u64>,

@@ -60,6 +60,9 @@ pub fn failovers(records: &[&Record], queues: Queues, conditions: &Conditions, f
 
     let mut outcome = CheckResult::new();
     let mut periods = conditions.majority_periods(queues.replicas);
+    for period in &mut periods {
+        period.ticks.start = waits::first_asked(&requests, period);
+    }
     periods.retain(|period| period.ticks.len() as u64 * TICK_NS >= FAILOVER_NS);
     for period in &periods {
         for (queue, requests) in &by_queue {

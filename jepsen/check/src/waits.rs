@@ -56,6 +56,17 @@ pub(crate) fn requests<'a>(records: &[&'a Record], word: &str) -> Vec<Request<'a
     requests
 }
 
+/// The first tick of a period in which a request was open on one of its nodes, or else the period's end. No outage can
+/// be seen before that, as when all clients wait on the node that a fault has hit.
+pub(crate) fn first_asked(requests: &[Request<'_>], period: &Period) -> usize {
+    let Range { start, end } = period.ticks;
+    requests
+        .iter()
+        .filter(|request| period.nodes.contains(&request.node))
+        .find(|request| tick_of(request.ended_ns().max(request.asked.time + RETRY_NS)) >= start)
+        .map_or(end, |request| tick_of(request.asked.time).clamp(start, end))
+}
+
 /// A time in which clients asked, and none was served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Wait {

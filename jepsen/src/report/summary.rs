@@ -85,7 +85,8 @@ pub(super) fn faults(run: &Run<'_>, page: &mut String) {
          because they all were on the nodes that the fault hit. A <i>wait with majority</i> is the longest that a \
          publisher on one of the other nodes waited for a confirm, and 5 s fail the run. A <i>bystander</i> uses only its \
          own node, which the fault spared, and 3 s fail the run. Time in which the host stalled is shown, but fails \
-         nothing. A fault is <i>judged</i> if it left a majority for 5 s besides such time.</p>\n",
+         nothing. A fault is <i>judged</i> if it left a majority, and publishers used that majority for 5 s besides \
+         such time.</p>\n",
     );
 }
 

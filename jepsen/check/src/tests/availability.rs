@@ -166,6 +166,19 @@ fn a_fault_that_passes_during_a_stall_is_not_judged() {
 }
 
 #[test]
+fn a_fault_is_not_judged_while_all_publishers_are_on_the_node_that_it_hit() {
+    let moving_at = |second: u64| {
+        let mut paused = story().stop("pause", &[0], 10.0..20.0).clients(PUBLISH, &[0], 10.0..20.0);
+        paused.0.retain(|record| record.node.is_none_or(|node| node == 0) || record.time >= second * 1_000_000_000);
+        paused.availability()
+    };
+    let (early, late) = (moving_at(12), moving_at(17));
+    assert_eq!(early.counts[JUDGED_FAULTS], json!(["pause-10"]));
+    assert_eq!((&late.counts[JUDGED_FAULTS], &late.counts[BY_FAULT]), (&json!([]), &json!({})));
+    assert_eq!(early.count("seconds") - late.count("seconds"), 5);
+}
+
+#[test]
 fn a_run_whose_faults_leave_no_time_is_inconclusive() {
     let hurried = (1..20).map(|n| f64::from(n) * 3.0).fold(story(), |story, at| story.isolate_node_0(at..at + 1.0));
     assert_eq!(hurried.clients(PUBLISH, &[], 0.0..0.0).availability().valid, Validity::Unknown);
