@@ -62,6 +62,7 @@ fn a_run_takes_the_users_files_and_names_what_it_leaves_out() {
     let queues = results["overview"]["queues"].as_array().unwrap();
     assert!(queues.iter().all(|row| row["confirmed"].as_u64() > Some(0)), "{queues:?}");
     assert!(of_run("index.html").contains("&lt;b&gt;cart") && !of_run("index.html").contains("<b>cart"));
+    assert!(of_run("index.html").contains("does not count towards the longest outage"));
 
     let of_node = |name: &str| fs::read_to_string(path.join("store/latest/nodes/n2").join(name)).unwrap();
     assert!(of_node("warren.conf").contains("heartbeat = 17"));

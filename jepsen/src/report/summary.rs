@@ -17,7 +17,7 @@ pub(super) fn head(run: &Run<'_>, page: &mut String) {
         ("confirmed", overview.confirmed.to_string(), "accepted by the cluster", false),
         ("lost", overview.lost.to_string(), "confirmed, and never consumed", overview.lost > 0),
         ("repeated", overview.repeated.to_string(), "acknowledged more than once", false),
-        ("longest outage", or_dash(overview.longest_outage), "a queue confirmed nothing", false),
+        ("longest outage", or_dash(overview.longest_outage), "a test queue confirmed nothing", false),
     ];
     page.push_str("<div class=\"figures\">\n");
     for (name, figure, meaning, is_bad) in figures {
@@ -81,12 +81,12 @@ pub(super) fn faults(run: &Run<'_>, page: &mut String) {
         );
     }
     page.push_str(
-        "</table>\n<p class=\"meta\">In an <i>outage</i>, a queue confirmed nothing to any of its publishers, perhaps \
-         because they all were on the nodes that the fault hit. A <i>wait with majority</i> is the longest that a \
-         publisher on one of the other nodes waited for a confirm, and 5 s fail the run. A <i>bystander</i> uses only its \
-         own node, which the fault spared, and 3 s fail the run. Time in which the host stalled is shown, but fails \
-         nothing. A fault is <i>judged</i> if it left a majority, and publishers used that majority for 5 s besides \
-         such time.</p>\n",
+        "</table>\n<p class=\"meta\">In an <i>outage</i>, one of the test's own queues confirmed nothing to any of its \
+         publishers, perhaps because the fault left no majority, or because they all were on the nodes that it hit. \
+         A <i>wait with majority</i> is the longest that a publisher on one of the other nodes waited for a confirm, \
+         and 5 s fail the run. A <i>bystander</i> uses only its own node, which the fault spared, and 3 s fail the \
+         run. Time in which the host stalled is shown, but fails nothing. A fault is <i>judged</i> if it left a \
+         majority, and publishers used that majority for 5 s besides such time.</p>\n",
     );
 }
 
@@ -119,7 +119,11 @@ pub(super) fn queues(run: &Run<'_>, page: &mut String) {
             numbers([queue.named_replicas.unwrap_or(queue.replicas).to_string()]),
         );
     }
-    page.push_str("</table>\n");
+    page.push_str(
+        "</table>\n<p class=\"meta\">Each loaded queue has only one publisher, so its <i>outage</i> includes the time that \
+         this publisher spent on a node that was paused or cut off. It does not count towards the longest outage \
+         above.</p>\n",
+    );
 }
 
 fn numbers(cells: impl IntoIterator<Item = String>) -> String {
