@@ -133,7 +133,7 @@ fn closed_segments(db: &DB) -> Result<BTreeMap<u32, Segment>, StoreError> {
 }
 
 /// Adds the runs of closed segments to the indexes. Returns the stale rows: those of dropped segments, of deleted
-/// groups, and with entries of an abandoned transfer.
+/// groups, and with entries of an abandoned transfer or a dead run.
 fn read_rows(
     db: &DB,
     segments: &BTreeMap<u32, Segment>,
@@ -153,7 +153,8 @@ fn read_rows(
                 return Err(corrupt(format_args!("group {group}: invalid row in segment {segment}")));
             }
             let run = Run { first: run.first, last: run.last, term: run.term, segment, staged: run.staged };
-            if is_in_log(index, &run) {
+            // A row that the index forgets would outlast the group's deletion, and add its entries to the next member.
+            if is_in_log(index, &run) && index.alive_in(&run) > 0 {
                 index.runs.push(run);
             } else if stale.last() != Some(&(segment, group)) {
                 stale.push((segment, group));
