@@ -37,6 +37,7 @@ def explain(difference: Difference) -> str | None:
 SETTINGS: list[tuple[str, str]] = [
     ("Restrictions that Warren cannot enforce", r"(exchange_types\.local_random|runtime_parameters\.limits)\..*cannot enforce"),
     ("Certificate revocation", r"[\w.]+\.crl_check = .*needs crlfile"),
+    ("Default mirroring that makes no policy", r"default_policies\.operator\.[\w.]+\.ha_params = .*(needs ha-mode|node names with commas)"),
     ("Log levels with an operator", r"log\.file\.level = [=!<]"),
     ("Address in `prometheus.tcp.listener`", r"prometheus\.tcp\.listener = .*:5000"),
 ]
