@@ -17,3 +17,12 @@ pub mod simulation;
 pub mod time;
 
 pub use warren_macros::boxed;
+
+/// Whether the caller runs in the simulation, which has time for checks that walk a component's whole state.
+#[inline]
+pub fn is_simulated() -> bool {
+    #[cfg(feature = "simulation")]
+    return simulation::is_active();
+    #[cfg(not(feature = "simulation"))]
+    false
+}
