@@ -35,7 +35,7 @@ pub(super) struct Totals {
 
 /// The ready messages of one priority.
 #[derive(Debug, Default)]
-struct Lane {
+struct Band {
     priority: u8,
     /// Requeued, by position: all of them before the fresh ones.
     returned: Returned,
@@ -44,7 +44,7 @@ struct Lane {
     marked_end: u64,
 }
 
-impl Lane {
+impl Band {
     fn push(&mut self, entry: Entry) {
         if entry.redelivered {
             self.marked_end = entry.position + 1;
@@ -64,7 +64,7 @@ impl Lane {
 #[derive(Debug, Default)]
 pub(super) struct Messages {
     /// The priorities that were ever used, descending.
-    lanes: Vec<Lane>,
+    bands: Vec<Band>,
     totals: Totals,
 }
 
@@ -74,14 +74,14 @@ impl Messages {
     }
 
     pub fn returned(&self) -> u64 {
-        self.lanes.iter().map(|lane| lane.returned.len() as u64).sum()
+        self.bands.iter().map(|band| band.returned.len() as u64).sum()
     }
 
-    /// An upper bound on the ready messages up to each lane's last redelivered one. It is computed from ranges of
+    /// An upper bound on the ready messages up to each band's last redelivered one. It is computed from ranges of
     /// positions, which may include deleted messages and those of other priorities.
     pub fn up_to_last_marked(&self) -> u64 {
-        let fresh = |lane: &Lane| lane.fresh.front().map_or(0, |first| lane.marked_end.saturating_sub(first.position));
-        self.ready().min(self.returned() + self.lanes.iter().map(fresh).sum::<u64>())
+        let fresh = |band: &Band| band.fresh.front().map_or(0, |first| band.marked_end.saturating_sub(first.position));
+        self.ready().min(self.returned() + self.bands.iter().map(fresh).sum::<u64>())
     }
 
     pub fn totals(&self) -> &Totals {
@@ -94,9 +94,9 @@ impl Messages {
 
     /// Takes over a ready message of another machine.
     pub fn restore_ready(&mut self, entry: Entry) {
-        let lane = self.admit(&entry);
+        let band = self.admit(&entry);
         // A message that was marked as redelivered when it was published keeps its place among the fresh ones.
-        if entry.redelivered && lane.fresh.front().is_none() { lane.returned.insert(entry) } else { lane.push(entry) }
+        if entry.redelivered && band.fresh.front().is_none() { band.returned.insert(entry) } else { band.push(entry) }
     }
 
     /// Counts a message that a consumer got from another machine.
@@ -104,19 +104,19 @@ impl Messages {
         self.totals.held.count(1, entry);
     }
 
-    /// Counts a message as ready, and returns the lane to put it in.
-    fn admit(&mut self, entry: &Entry) -> &mut Lane {
+    /// Counts a message as ready, and returns the band to put it in.
+    fn admit(&mut self, entry: &Entry) -> &mut Band {
         self.totals.ready.count(1, entry);
-        let at = self.lanes.binary_search_by(|lane| entry.priority.cmp(&lane.priority)).unwrap_or_else(|at| {
-            self.lanes.insert(at, Lane { priority: entry.priority, ..Lane::default() });
+        let at = self.bands.binary_search_by(|band| entry.priority.cmp(&band.priority)).unwrap_or_else(|at| {
+            self.bands.insert(at, Band { priority: entry.priority, ..Band::default() });
             at
         });
-        &mut self.lanes[at]
+        &mut self.bands[at]
     }
 
     /// Removes the head of the highest priority whose head is `wanted`.
     pub fn pop_if(&mut self, wanted: impl Fn(&Entry) -> bool) -> Option<Entry> {
-        let entry = self.lanes.iter_mut().find(|lane| lane.front().is_some_and(&wanted))?.pop()?;
+        let entry = self.bands.iter_mut().find(|band| band.front().is_some_and(&wanted))?.pop()?;
         self.totals.ready.count(-1, &entry);
         Some(entry)
     }
@@ -153,18 +153,18 @@ impl Messages {
 
     /// Offers the ready messages to a page.
     pub fn fill(&self, page: &mut Page<Entry>) {
-        for lane in &self.lanes {
-            lane.returned.fill(page);
-            lane.fresh.fill(page);
+        for band in &self.bands {
+            band.returned.fill(page);
+            band.fresh.fill(page);
         }
     }
 
     /// Removes those of the selected messages that are ready.
     pub fn delete(&mut self, selection: &Selection) -> Vec<Entry> {
         let mut deleted = Vec::new();
-        for lane in &mut self.lanes {
-            lane.returned.delete(selection, &mut deleted);
-            lane.fresh.delete(selection, &mut deleted);
+        for band in &mut self.bands {
+            band.returned.delete(selection, &mut deleted);
+            band.fresh.delete(selection, &mut deleted);
         }
         deleted.iter().for_each(|entry| self.totals.ready.count(-1, entry));
         deleted
@@ -172,16 +172,16 @@ impl Messages {
 
     /// The position of the ready message that was published first.
     pub fn lowest_position(&self) -> Option<u64> {
-        self.lanes.iter().filter_map(Lane::front).map(|entry| entry.position).min()
+        self.bands.iter().filter_map(Band::front).map(|entry| entry.position).min()
     }
 
     /// When the first head expires.
     pub fn next_expiry(&self) -> u64 {
-        self.lanes.iter().filter_map(Lane::front).map(|entry| entry.expires_at_ms).min().unwrap_or(Entry::NEVER)
+        self.bands.iter().filter_map(Band::front).map(|entry| entry.expires_at_ms).min().unwrap_or(Entry::NEVER)
     }
 
     /// Ready messages in the order in which they will leave.
     pub fn iter(&self) -> impl Iterator<Item = Entry> {
-        self.lanes.iter().flat_map(|lane| lane.returned.iter().chain(lane.fresh.iter()))
+        self.bands.iter().flat_map(|band| band.returned.iter().chain(band.fresh.iter()))
     }
 }

@@ -15,9 +15,9 @@ impl Queue {
 
     /// The arrival of the oldest message that is ready or unacknowledged.
     pub fn oldest_arrival(&self) -> Option<Arrival> {
-        let lanes = self.messages.lanes();
-        let fresh = lanes.iter().filter_map(|(_, fifo)| fifo.head());
-        let admitted = lanes.admitted().take(SEARCH_DEPTH).map(|(_, _, message)| message.reference);
+        let bands = self.messages.bands();
+        let fresh = bands.iter().filter_map(|(_, fifo)| fifo.head());
+        let admitted = bands.admitted().take(SEARCH_DEPTH).map(|(_, _, message)| message.reference);
         let returned = self.messages.returns().iter().take(SEARCH_DEPTH).map(|message| message.reference);
         let held = self.consumers.iter().flat_map(|c| c.held.iter().take(SEARCH_DEPTH)).map(|(_, m)| m.reference);
         fresh.chain(admitted).chain(returned).chain(held).min().map(|oldest| Arrival::InLog(oldest.index()))

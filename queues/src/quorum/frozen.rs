@@ -9,11 +9,11 @@ use super::state::Queue;
 /// What a snapshot needs of a [`Queue`], as that was when it was [frozen](Queue::freeze).
 #[derive(Debug)]
 pub struct FrozenQueue {
-    /// The encoded state without the lanes' FIFOs, which belong at the offset `lanes_at`.
+    /// The encoded state without the bands' FIFOs, which belong at the offset `bands_at`.
     rest: Vec<u8>,
-    lanes_at: usize,
+    bands_at: usize,
     /// By descending priority. They share their blocks with the queue.
-    lanes: Vec<(u8, PackedFifo)>,
+    bands: Vec<(u8, PackedFifo)>,
     /// The reference and body size of every other message.
     outside_fifos: Vec<(Reference, u32)>,
 }
@@ -34,10 +34,10 @@ impl Queue {
     /// Captures the state. A backlog of messages that were never delivered or delayed costs one step for each block,
     /// and every other message costs one of its own.
     pub fn freeze(&self) -> FrozenQueue {
-        let mut lanes_at = 0;
-        let rest = self.encode_around_lanes(Vec::new(), |out| lanes_at = out.len());
-        let lanes = self.messages.lanes().iter().map(|(priority, fifo)| (priority, fifo.clone())).collect();
-        FrozenQueue { rest, lanes_at, lanes, outside_fifos: self.outside_fifos().collect() }
+        let mut bands_at = 0;
+        let rest = self.encode_around_bands(Vec::new(), |out| bands_at = out.len());
+        let bands = self.messages.bands().iter().map(|(priority, fifo)| (priority, fifo.clone())).collect();
+        FrozenQueue { rest, bands_at, bands, outside_fifos: self.outside_fifos().collect() }
     }
 
     /// Puts the ready messages that are in no block yet into blocks of about `block_len`, so that a short queue of a
@@ -48,15 +48,15 @@ impl Queue {
 }
 
 impl FrozenQueue {
-    /// Encodes the ends of the lanes, and decodes no block between them.
+    /// Encodes the ends of the bands, and decodes no block between them.
     pub fn split(&self) -> SplitQueue {
-        let (before, after) = self.rest.split_at(self.lanes_at);
+        let (before, after) = self.rest.split_at(self.bands_at);
         let mut rest = before.to_vec();
         let mut blocks = Vec::new();
         let mut other_messages = self.outside_fifos.clone();
 
-        let lanes = self.lanes.iter().map(|(priority, fifo)| (*priority, fifo));
-        snapshot::put_lanes(&mut rest, lanes, |out, part| match part {
+        let bands = self.bands.iter().map(|(priority, fifo)| (*priority, fifo));
+        snapshot::put_bands(&mut rest, bands, |out, part| match part {
             Encoded::Record(record) => other_messages.push((record.reference, record.size)),
             Encoded::Block(block) => blocks.push((out.len(), block.clone())),
         });

@@ -34,7 +34,7 @@ impl Queue {
             Queue { applied, last_active_ms, purges, receipts, ..Queue::new(Config::mirrored(machine.config())) };
         queue.set_mirror(Mirror { custody: Custody::Imported, key_base: last_key, rejections, ..Mirror::new(rules) });
 
-        // Lanes cannot store the redelivered flag, so a marked message joins the requeued ones. Those are served first,
+        // Bands cannot store the redelivered flag, so a marked message joins the requeued ones. Those are served first,
         // so all earlier messages of its priority join them too, to keep the order.
         let mut returned_below = [0; 256];
         for entry in machine.peek().filter(|entry| entry.redelivered) {
@@ -64,9 +64,9 @@ impl Queue {
         if is_returned {
             return self.messages.push_returned(message_of(entry));
         }
-        let lane = rules.lane(Some(entry.priority));
+        let band = rules.band(Some(entry.priority));
         let reference = Reference(entry.position);
-        self.messages.enqueue(lane, MV4, reference, entry.body_size, entry.delivery_count, expiry_of(entry));
+        self.messages.enqueue(band, MV4, reference, entry.body_size, entry.delivery_count, expiry_of(entry));
     }
 
     fn adopt(&mut self, moved: MovedConsumer, copies: &mut Copies) -> Result<(), NotCopied> {
@@ -143,8 +143,8 @@ impl Queue {
 
     fn ready_entries(&self) -> impl Iterator<Item = Entry> {
         let max_priority = self.classic_rules().map_or(0, |rules| rules.max_priority);
-        let fresh = self.messages.lanes().iter().flat_map(move |(lane, fifo)| {
-            fifo.iter().map(move |message| Entry { priority: lane.min(max_priority), ..entry_of(&message) })
+        let fresh = self.messages.bands().iter().flat_map(move |(band, fifo)| {
+            fifo.iter().map(move |message| Entry { priority: band.min(max_priority), ..entry_of(&message) })
         });
         self.messages.returns().iter().map(entry_of).chain(fresh)
     }

@@ -67,8 +67,8 @@ impl Queue {
     }
 
     fn check_all(&self) -> Result<(), Violation> {
-        let lanes = self.check_single_place()?;
-        self.check_counters(&lanes)?;
+        let bands = self.check_single_place()?;
+        self.check_counters(&bands)?;
         self.check_counts()?;
         self.check_gates()?;
         self.check_options()?;
@@ -82,7 +82,7 @@ impl Queue {
     pub fn references(&self) -> impl Iterator<Item = Reference> {
         let pending = self.messages.gates().into_iter().flat_map(Gates::messages).map(|pending| pending.reference);
         self.messages
-            .lanes()
+            .bands()
             .messages()
             .map(|m| m.reference)
             .chain(self.scattered().map(|m| m.reference))
@@ -120,7 +120,7 @@ impl Queue {
 
         let scheduled = gates.scheduled.iter().map(|pending| pending.reference);
         let delayed = sorted(scheduled.chain(self.messages.delayed().values().map(|m| m.reference)));
-        let offered = sorted(self.messages.lanes().admitted().map(|(.., m)| m.reference));
+        let offered = sorted(self.messages.bands().admitted().map(|(.., m)| m.reference));
         let held = sorted(self.held_by_consumers().map(|m| m.reference));
         let is_elsewhere = |(reference, place): &(Reference, Place)| {
             let expected = match place {
@@ -143,7 +143,7 @@ impl Queue {
     }
 
     /// Messages and bytes equal the sums over the containers.
-    fn check_counters(&self, ready: &Lanes) -> Result<(), Violation> {
+    fn check_counters(&self, ready: &BandTotals) -> Result<(), Violation> {
         let sum = |messages: &mut dyn Iterator<Item = &Message>| {
             messages.fold((0u64, 0u64), |(n, bytes), m| (n + 1, bytes + u64::from(m.size)))
         };
@@ -175,7 +175,7 @@ impl Queue {
         self.consumers.iter().flat_map(|c| c.held.iter().map(|(_, m)| m))
     }
 
-    /// Messages outside the lanes.
+    /// Messages outside the bands.
     fn scattered(&self) -> impl Iterator<Item = &Message> {
         let dead = self.dlx.iter().map(|(_, m)| m);
         self.messages
@@ -204,28 +204,28 @@ impl Queue {
         Ok(())
     }
 
-    /// Checks that each message is in one place and is no newer than the last command. Returns the totals of the lanes,
+    /// Checks that each message is in one place and is no newer than the last command. Returns the totals of the bands,
     /// which saves a second pass over most messages.
-    fn check_single_place(&self) -> Result<Lanes, Violation> {
+    fn check_single_place(&self) -> Result<BandTotals, Violation> {
         let mut places: Vec<_> =
             self.scattered().map(|m| m.reference).chain(self.messages.gated_references()).collect();
         places.extend(self.outbox_messages().map(|(reference, _)| reference));
         let mut newest = places.iter().copied().max().unwrap_or_default();
         places.sort_unstable();
 
-        let mut lanes = Lanes::default();
-        for (.., message) in self.messages.lanes().admitted() {
-            lanes.add(message.size, message.expiry);
+        let mut bands = BandTotals::default();
+        for (.., message) in self.messages.bands().admitted() {
+            bands.add(message.size, message.expiry);
         }
 
-        // Most queues have one lane, which is in order by itself: only what lies beside it has to be sorted.
-        let one_lane = self.messages.lanes().iter().count() <= 1;
+        // Most queues have one band, which is in order by itself: only what lies beside it has to be sorted.
+        let one_band = self.messages.bands().iter().count() <= 1;
         let mut all = Vec::new();
-        for (_, lane) in self.messages.lanes().iter() {
+        for (_, band) in self.messages.bands().iter() {
             let mut last = Reference::default();
             let mut beside = places.iter().copied().peekable();
-            lane.outlines().try_for_each(|(reference, size, expiry)| {
-                lanes.add(size, expiry);
+            band.outlines().try_for_each(|(reference, size, expiry)| {
+                bands.add(size, expiry);
                 if reference <= last {
                     return Err(Violation::OutOfOrder { reference, last });
                 }
@@ -234,7 +234,7 @@ impl Queue {
                 if beside.peek() == Some(&reference) {
                     return Err(Violation::ReadyAndElsewhere(reference));
                 }
-                if !one_lane {
+                if !one_band {
                     all.push(reference);
                 }
                 Ok(())
@@ -247,7 +247,7 @@ impl Queue {
         if let Some(twice) = all.windows(2).find(|pair| pair[0] == pair[1]) {
             return Err(Violation::InTwoPlaces(twice[0]));
         }
-        if newest > self.applied { Err(Violation::FutureMessage { newest, applied: self.applied }) } else { Ok(lanes) }
+        if newest > self.applied { Err(Violation::FutureMessage { newest, applied: self.applied }) } else { Ok(bands) }
     }
 
     /// One consumer of a single active queue is served at most; in other queues none waits or makes way.
@@ -329,15 +329,15 @@ impl Queue {
     }
 }
 
-/// What lies in all lanes.
+/// What lies in all bands.
 #[derive(Default)]
-struct Lanes {
+struct BandTotals {
     messages: u64,
     bytes: u64,
     expiring: u64,
 }
 
-impl Lanes {
+impl BandTotals {
     fn add(&mut self, size: u32, expiry: When) {
         self.messages += 1;
         self.bytes += u64::from(size);

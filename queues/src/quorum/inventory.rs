@@ -17,7 +17,7 @@ impl Queue {
         all.extend(self.dlx.iter().map(|(_, message)| listed(message, Standing::Dead, None)));
         all.extend(held.into_iter().map(|message| listed(message, Standing::Unacknowledged, None)));
         all.extend(self.messages.returns().iter().map(|message| listed(message, Standing::Ready, None)));
-        all.extend(self.messages.lanes().messages().map(|message| listed(&message, Standing::Ready, None)));
+        all.extend(self.messages.bands().messages().map(|message| listed(&message, Standing::Ready, None)));
         all.extend(self.messages.delayed().iter().map(|((at, _), m)| listed(m, Standing::Delayed, Some(*at))));
         if let Some(gates) = self.messages.gates() {
             all.extend(gates.optional.fair.messages().map(|message| listed(message, Standing::Ready, None)));

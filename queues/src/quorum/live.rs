@@ -13,20 +13,20 @@ use super::state::Queue;
 impl Queue {
     /// The log indexes whose entries hold a message that is still in the queue: ascending, disjoint, not adjacent.
     pub fn live(&self) -> Vec<RangeInclusive<u64>> {
-        live_entries(self.outside_fifos(), self.messages.lanes().iter().map(|(_, lane)| lane))
+        live_entries(self.outside_fifos(), self.messages.bands().iter().map(|(_, band)| band))
     }
 
     /// The reference and body size of each message that is still in the queue, in the order of the log.
     pub fn live_messages(&self) -> impl Iterator<Item = (Reference, u32)> + '_ {
-        live_messages(self.outside_fifos(), self.messages.lanes().iter().map(|(_, lane)| lane))
+        live_messages(self.outside_fifos(), self.messages.bands().iter().map(|(_, band)| band))
     }
 
-    /// The reference and body size of each message that is in no lane's FIFO.
+    /// The reference and body size of each message that is in no band's FIFO.
     pub(super) fn outside_fifos(&self) -> impl Iterator<Item = (Reference, u32)> + '_ {
         let returned = self.messages.returns().iter().chain(self.messages.delayed().values());
         let dead = self.dlx.iter().map(|(_, m)| m);
         let held = self.consumers.iter().flat_map(|consumer| consumer.held.iter()).map(|(_, m)| m);
-        let admitted = self.messages.lanes().admitted().map(|(.., m)| m);
+        let admitted = self.messages.bands().admitted().map(|(.., m)| m);
         let gated = self.messages.gates().into_iter().flat_map(|gates| gates.messages());
         let others = returned.chain(dead).chain(held).chain(admitted).map(|m| (m.reference, m.size));
         others.chain(gated.map(|pending| (pending.reference, pending.size))).chain(self.outbox_messages())

@@ -111,8 +111,8 @@ impl ClassicRules {
         ClassicRules { max_priority: config.max_priority, dead_letters_rejected, auto_delete }
     }
 
-    /// A plain queue uses the lane of messages without a priority, so its order holds when it becomes a quorum queue.
-    pub(super) fn lane(self, priority: Option<u8>) -> Option<u8> {
+    /// A plain queue uses the band of messages without a priority, so its order holds when it becomes a quorum queue.
+    pub(super) fn band(self, priority: Option<u8>) -> Option<u8> {
         (self.max_priority > 0).then(|| priority.unwrap_or(0).min(self.max_priority))
     }
 }
@@ -247,7 +247,7 @@ impl Queue {
 
         if overflow == Overflow::DropHead || !retention::exceeds(length(), max_length, max_length_bytes) {
             let expiry = self.expiry(meta, enqueue.ttl_ms);
-            let priority = rules.lane(enqueue.priority);
+            let priority = rules.band(enqueue.priority);
             match handling.filter(|handling| handling.key.is_some() && meta.version >= MV5) {
                 // A classic queue has neither delays nor groups.
                 Some(handling) => {

@@ -90,9 +90,9 @@ pub enum ConsumerStatus {
 }
 
 impl Queue {
-    /// The ready messages: those that were requeued, then the lanes by descending priority.
+    /// The ready messages: those that were requeued, then the bands by descending priority.
     pub fn peek(&self) -> impl Iterator<Item = super::Delivered> + '_ {
-        let ready = self.messages.returns().iter().cloned().chain(self.messages.lanes().messages());
+        let ready = self.messages.returns().iter().cloned().chain(self.messages.bands().messages());
         ready.map(|message| super::consumer::unnumbered(&message))
     }
 
@@ -122,7 +122,7 @@ impl Queue {
 
     /// Ready messages by priority, the highest first, without those that were held before.
     pub fn ready_by_priority(&self) -> impl Iterator<Item = (u8, u64)> + '_ {
-        self.messages.lanes().lengths()
+        self.messages.bands().lengths()
     }
 
     /// When the first and the last delayed message get ready, ms.
@@ -152,7 +152,7 @@ impl Queue {
             messages: self.messages.waiting() + totals.held,
             ready,
             ready_returned: self.messages.returns().len() as u64,
-            ready_high: self.messages.lanes().high(),
+            ready_high: self.messages.bands().high(),
             delayed: self.messages.delayed().len() as u64 + gated.scheduled,
             dead,
             unacked: totals.held,

@@ -1,11 +1,11 @@
 //! The encoded state: the same state always gives the same bytes, on every member.
 //!
 //! Format 2, in this order (integers are LEB128, see `wire.rs`; lists start with their count): format byte;
-//! configuration; the last applied reference; last active; sessions; whose turn it is among the lanes, and each lane
+//! configuration; the last applied reference; last active; sessions; whose turn it is among the bands, and each band
 //! that is not empty with its priority; returned messages; delayed messages with their times; dead messages that are
 //! kept, the next message id of their worker, and the worker with what it holds; consumers with what they hold; the
 //! service queue's keys. A message's reference is the distance from the one before it in its list. Indexes and counters
-//! that follow from these are not stored. `messages/block.rs` describes the messages of a lane.
+//! that follow from these are not stored. `messages/block.rs` describes the messages of a band.
 //!
 //! Format 3 appends the priority mode, whether the queue has expired, and recent purges (id, count, time). It is
 //! written only once a command of machine version 3 has changed one of these, so members that know version 2 alone
@@ -31,7 +31,7 @@
 //!
 //! Format 5 is that of a queue that is or was mirrored: its rules, custody, base of consumer keys, exclusive consumer,
 //! whether it has had a consumer, and rejected publishes, followed by a whole state of another format. A message
-//! outside the lanes has its priority above the 32 bits of its size.
+//! outside the bands has its priority above the 32 bits of its size.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -44,7 +44,7 @@ use super::consumer::{Consumer, Kind, Lifecycle};
 use super::dlx::{Dead, Dlx, Worker};
 use super::effects::DeadReason;
 use super::messages::{
-    Annotations, Cursor, Encoded, Gates, Lanes, MAX_PRIORITY, Message, Messages, OptionalState, PackedFifo, When,
+    Annotations, Bands, Cursor, Encoded, Gates, MAX_PRIORITY, Message, Messages, OptionalState, PackedFifo, When,
 };
 use super::mirror::Mirror;
 use super::moved::Moves;
@@ -78,16 +78,16 @@ impl Queue {
     /// The state without bodies.
     pub fn encode_state(&self) -> Vec<u8> {
         let out = Vec::with_capacity(256 + 4 * self.messages.ready() as usize);
-        self.encode_around_lanes(out, |out| {
-            put_lanes(out, self.messages.lanes().iter(), |out, part| match part {
+        self.encode_around_bands(out, |out| {
+            put_bands(out, self.messages.bands().iter(), |out, part| match part {
                 Encoded::Record(_) => {}
                 Encoded::Block(block) => out.extend_from_slice(block.as_ref()),
             });
         })
     }
 
-    /// Appends the state to `out`, but leaves the lanes' FIFOs to `at_lanes`.
-    pub(super) fn encode_around_lanes(&self, mut out: Vec<u8>, at_lanes: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+    /// Appends the state to `out`, but leaves the bands' FIFOs to `at_bands`.
+    pub(super) fn encode_around_bands(&self, mut out: Vec<u8>, at_bands: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
         if let Some(last) = self.moves.last {
             out.put_u8(FORMAT_MOVES);
             put_varint(&mut out, last.0);
@@ -127,10 +127,10 @@ impl Queue {
             put_known_session(&mut out, session, state);
         }
 
-        let lanes = self.messages.lanes();
-        out.put_u8(lanes.turn());
-        put_varint(&mut out, lanes.iter().count() as u64);
-        at_lanes(&mut out);
+        let bands = self.messages.bands();
+        out.put_u8(bands.turn());
+        put_varint(&mut out, bands.iter().count() as u64);
+        at_bands(&mut out);
 
         put_varint(&mut out, self.messages.returns().len() as u64);
         let mut last = 0;
@@ -167,7 +167,7 @@ impl Queue {
             put_varint(&mut out, gates.groups.requeued.len() as u64);
             let mut last = 0;
             gates.groups.requeued.values().for_each(|message| put_message(&mut out, &mut last, message));
-            put_admitted(&mut out, lanes);
+            put_admitted(&mut out, bands);
         }
         out
     }
@@ -223,19 +223,19 @@ impl Queue {
             sessions.restore(session, state);
         }
 
-        let mut lanes = Lanes::default();
-        lanes.max_priority = mirror.as_ref().and_then(|mirror| mirror.rules).map(|rules| rules.max_priority);
-        lanes.converted_at = mirror.as_ref().and_then(|mirror| mirror.converted_at);
-        lanes.restore_turn(r.u8()?);
+        let mut bands = Bands::default();
+        bands.max_priority = mirror.as_ref().and_then(|mirror| mirror.rules).map(|rules| rules.max_priority);
+        bands.converted_at = mirror.as_ref().and_then(|mirror| mirror.converted_at);
+        bands.restore_turn(r.u8()?);
         let mut above = None;
         for _ in 0..r.count(2)? {
             let priority = r.u8()?;
-            if priority > MAX_PRIORITY.max(lanes.max_priority.unwrap_or(0))
+            if priority > MAX_PRIORITY.max(bands.max_priority.unwrap_or(0))
                 || above.replace(priority).is_some_and(|above| above <= priority)
             {
                 return Err(DecodeError::Value("order of priorities"));
             }
-            lanes.restore(priority, lane(&mut r)?);
+            bands.restore(priority, band(&mut r)?);
         }
 
         let mut returns = VecDeque::new();
@@ -255,7 +255,7 @@ impl Queue {
             }
         }
         let dlx = dlx(&mut r, &bytes)?;
-        let mut messages = Messages::restore(lanes, returns, delayed);
+        let mut messages = Messages::restore(bands, returns, delayed);
 
         let mut consumers = Consumers::default();
         let mut last_key = None;
@@ -355,21 +355,21 @@ fn known_session(r: &mut Reader<'_>) -> Result<Session, DecodeError> {
     Ok(Session { suspected, consumers, enqueuer: (next_seq > 0).then_some(Enqueuer { next_seq, blocked }) })
 }
 
-/// Writes the lanes, except for the blocks that it leaves to `visit`.
-pub(super) fn put_lanes<'a>(
+/// Writes the bands, except for the blocks that it leaves to `visit`.
+pub(super) fn put_bands<'a>(
     out: &mut Vec<u8>,
-    lanes: impl Iterator<Item = (u8, &'a PackedFifo)>,
+    bands: impl Iterator<Item = (u8, &'a PackedFifo)>,
     mut visit: impl FnMut(&mut Vec<u8>, Encoded<'a>),
 ) {
-    for (priority, lane) in lanes {
+    for (priority, band) in bands {
         out.put_u8(priority);
-        put_varint(out, lane.len() as u64);
-        lane.encode(out, &mut visit);
+        put_varint(out, band.len() as u64);
+        band.encode(out, &mut visit);
     }
 }
 
-fn lane(r: &mut Reader<'_>) -> Result<PackedFifo, DecodeError> {
-    let mut lane = PackedFifo::default();
+fn band(r: &mut Reader<'_>) -> Result<PackedFifo, DecodeError> {
+    let mut band = PackedFifo::default();
     let mut cursor = Cursor::default();
     for _ in 0..r.count(2)? {
         let last = cursor.reference;
@@ -377,17 +377,17 @@ fn lane(r: &mut Reader<'_>) -> Result<PackedFifo, DecodeError> {
         if record.reference <= last {
             return Err(DecodeError::Value("order of references"));
         }
-        lane.push(record.reference, record.size, record.carried, record.expiry);
+        band.push(record.reference, record.size, record.carried, record.expiry);
     }
-    Ok(lane)
+    Ok(band)
 }
 
-fn put_admitted(out: &mut Vec<u8>, lanes: &Lanes) {
-    put_varint(out, lanes.admitted().count() as u64);
+fn put_admitted(out: &mut Vec<u8>, bands: &Bands) {
+    put_varint(out, bands.admitted().count() as u64);
     let mut last = 0;
     let mut last_position = 0;
-    for (lane, position, message) in lanes.admitted() {
-        out.put_u8(lane);
+    for (band, position, message) in bands.admitted() {
+        out.put_u8(band);
         put_zigzag(out, position.0.wrapping_sub(last_position) as i64);
         last_position = position.0;
         put_message(out, &mut last, message);
@@ -398,14 +398,14 @@ fn admitted(r: &mut Reader<'_>, bytes: &Bytes, messages: &mut Messages) -> Resul
     let mut last = 0;
     let mut position = 0u64;
     for _ in 0..r.count(10)? {
-        let lane = r.u8()?;
+        let band = r.u8()?;
         position = position.wrapping_add_signed(r.zigzag()?);
         let message = message(r, bytes, &mut last)?;
         // In a fair queue, requeued messages are among them.
-        if lane > MAX_PRIORITY || message.deadline != When::NEVER || message.delivery_count > message.acquired_count {
+        if band > MAX_PRIORITY || message.deadline != When::NEVER || message.delivery_count > message.acquired_count {
             return Err(DecodeError::Value("admitted message"));
         }
-        messages.admit(lane, Reference(position), message);
+        messages.admit(band, Reference(position), message);
     }
     Ok(())
 }

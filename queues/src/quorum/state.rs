@@ -441,7 +441,7 @@ impl Queue {
 
     /// How priorities order messages from version 2 on.
     pub fn priority_mode(&self) -> PriorityMode {
-        self.messages.lanes().mode
+        self.messages.bands().mode
     }
 
     /// Whether the queue has expired. That is final: it takes no consumers, and its host is to delete it.

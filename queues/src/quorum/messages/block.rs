@@ -32,7 +32,7 @@ impl Record {
     }
 }
 
-/// The values from which the next record's distances count. A lane begins with zeroes.
+/// The values from which the next record's distances count. A band begins with zeroes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(in crate::quorum) struct Cursor {
     pub reference: Reference,
@@ -40,7 +40,7 @@ pub(in crate::quorum) struct Cursor {
 }
 
 impl Cursor {
-    /// The cursor behind the first record of a lane.
+    /// The cursor behind the first record of a band.
     #[inline]
     pub fn behind(first: Record) -> Self {
         Cursor { reference: first.reference, expiry_ms: first.expiry.get().unwrap_or(0) as i64 }
@@ -118,7 +118,7 @@ pub(in crate::quorum) struct Position {
     pub cursor: Cursor,
 }
 
-/// Consecutive records of a lane, encoded.
+/// Consecutive records of a band, encoded.
 #[derive(Debug, Clone, Default)]
 pub(in crate::quorum) struct Run {
     bytes: Vec<u8>,

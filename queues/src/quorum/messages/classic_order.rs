@@ -17,12 +17,12 @@ fn rank(message: &Message) -> (Reverse<u8>, Reference) {
 impl Messages {
     /// `None` gives the order of a quorum queue.
     pub fn set_max_priority(&mut self, max_priority: Option<u8>) {
-        self.lanes.max_priority = max_priority;
+        self.bands.max_priority = max_priority;
     }
 
     /// Serves the messages from before this place in the log ahead of all priorities.
     pub fn set_converted_at(&mut self, converted_at: Option<Reference>) {
-        self.lanes.converted_at = converted_at;
+        self.bands.converted_at = converted_at;
     }
 
     /// [`Message::carry_over_failures`] for all that are requeued. A mirrored queue delays none.
@@ -51,8 +51,8 @@ impl Messages {
 
     /// The next message of a queue with priorities. It remembers its priority, in case it comes back.
     pub(super) fn take_by_priority(&mut self, version: MachineVersion) -> Option<Message> {
-        let highest = self.lanes.lengths().next().map_or(0, |(priority, _)| priority);
+        let highest = self.bands.lengths().next().map_or(0, |(priority, _)| priority);
         let returned = self.returns.pop_front_if(|message| message.priority() >= highest);
-        returned.or_else(|| Some(self.lanes.take(version)?.with_priority(highest)))
+        returned.or_else(|| Some(self.bands.take(version)?.with_priority(highest)))
     }
 }

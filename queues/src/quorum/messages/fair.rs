@@ -1,7 +1,7 @@
 //! The groups of a fair queue, which take turns in a round robin.
 //!
-//! A group has a *line* for each priority, and each line *offers* one message at a time to the lane of that priority.
-//! When a consumer takes that message, the line offers its next one at the end of the lane. The lane thus is the round
+//! A group has a *line* for each priority, and each line *offers* one message at a time to the band of that priority.
+//! When a consumer takes that message, the line offers its next one at the end of the band. The band thus is the round
 //! robin, and dispatch never has to skip a message. All other messages of a line are *blocked* in its backlog.
 //!
 //! Offered and held messages are *active*, and a group has no more of them than its concurrency. A delayed message is
@@ -16,7 +16,7 @@ use smallvec::SmallVec;
 use warren_proto::ids::Reference;
 
 use super::ascending::AscendingMap;
-use super::lanes::MAX_PRIORITY;
+use super::bands::MAX_PRIORITY;
 use super::lazy_index::{Index, LazyIndex};
 use super::message::{Message, When};
 use crate::quorum::snapshot::{message, put_message};
@@ -35,7 +35,7 @@ type Map<K, V> = HashMap<K, V, foldhash::fast::RandomState>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::quorum) struct LineId {
     pub group: u64,
-    pub lane: u8,
+    pub band: u8,
 }
 
 /// Where a group's message is while it is not blocked.
@@ -43,7 +43,7 @@ pub(in crate::quorum) struct LineId {
 pub(in crate::quorum) enum Place {
     /// It waits for its time, or for a retry.
     Delayed = 0,
-    /// It is in a lane.
+    /// It is in a band.
     Offered = 1,
     /// A consumer has it.
     Held = 2,
@@ -51,7 +51,7 @@ pub(in crate::quorum) enum Place {
 
 #[derive(Debug)]
 struct Line {
-    lane: u8,
+    band: u8,
     has_offer: bool,
     backlog: AscendingMap<Reference, Message>,
 }
@@ -60,7 +60,7 @@ struct Line {
 struct Group {
     active: u32,
     blocked: u64,
-    /// By descending lane.
+    /// By descending band.
     lines: SmallVec<[Line; 1]>,
 }
 
@@ -82,25 +82,25 @@ pub(in crate::quorum) struct FairGroups {
 }
 
 impl Group {
-    fn line(&self, lane: u8) -> Option<&Line> {
-        self.lines.iter().find(|line| line.lane == lane)
+    fn line(&self, band: u8) -> Option<&Line> {
+        self.lines.iter().find(|line| line.band == band)
     }
 
-    fn line_or_insert(&mut self, lane: u8) -> &mut Line {
-        let at = self.lines.partition_point(|line| line.lane > lane);
-        if self.lines.get(at).is_none_or(|line| line.lane != lane) {
-            self.lines.insert(at, Line { lane, has_offer: false, backlog: AscendingMap::default() });
+    fn line_or_insert(&mut self, band: u8) -> &mut Line {
+        let at = self.lines.partition_point(|line| line.band > band);
+        if self.lines.get(at).is_none_or(|line| line.band != band) {
+            self.lines.insert(at, Line { band, has_offer: false, backlog: AscendingMap::default() });
         }
         &mut self.lines[at]
     }
 
-    /// The lane and the message that it has to offer now, of the highest priority first.
+    /// The band and the message that it has to offer now, of the highest priority first.
     fn owed_offer(&self, concurrency: u32) -> Option<(u8, Reference)> {
         if concurrency > 0 && self.active >= concurrency {
             return None;
         }
         let mut without_offer = self.lines.iter().filter(|line| !line.has_offer);
-        without_offer.find_map(|line| Some((line.lane, line.backlog.first_key()?)))
+        without_offer.find_map(|line| Some((line.band, line.backlog.first_key()?)))
     }
 
     fn messages(&self) -> impl Iterator<Item = &Message> {
@@ -144,14 +144,14 @@ impl FairGroups {
         self.blocked_bytes += u64::from(message.size);
 
         let group = self.by_id.entry(line.group).or_default();
-        group.line_or_insert(line.lane).backlog.insert(message.reference, message);
+        group.line_or_insert(line.band).backlog.insert(message.reference, message);
         group.blocked += 1;
         rank(&mut self.by_length, line.group, group.blocked - 1, group.blocked);
     }
 
     fn unblock(&mut self, line: LineId, reference: Reference) -> Option<Message> {
         let group = self.by_id.get_mut(&line.group)?;
-        let message = group.line_or_insert(line.lane).backlog.remove(&reference)?;
+        let message = group.line_or_insert(line.band).backlog.remove(&reference)?;
         group.blocked -= 1;
         rank(&mut self.by_length, line.group, group.blocked + 1, group.blocked);
 
@@ -171,7 +171,7 @@ impl FairGroups {
             let group = self.by_id.entry(line.group).or_default();
             group.active += 1;
             if place == Place::Offered {
-                group.line_or_insert(line.lane).has_offer = true;
+                group.line_or_insert(line.band).has_offer = true;
             }
         }
     }
@@ -189,7 +189,7 @@ impl FairGroups {
             let group = self.by_id.get_mut(&line.group)?;
             group.active -= 1;
             if place == Place::Offered {
-                group.line_or_insert(line.lane).has_offer = false;
+                group.line_or_insert(line.band).has_offer = false;
             }
         }
         Some(line)
@@ -204,15 +204,15 @@ impl FairGroups {
 
         let (line, place) = self.members.get_mut(&reference)?;
         *place = Place::Held;
-        self.by_id.get_mut(&line.group)?.line_or_insert(line.lane).has_offer = false;
+        self.by_id.get_mut(&line.group)?.line_or_insert(line.band).has_offer = false;
         Some(line.group)
     }
 
-    /// A message that the caller has to put at the end of this lane. Once there is none, the group's idle lines are
+    /// A message that the caller has to put at the end of this band. Once there is none, the group's idle lines are
     /// forgotten, and so is a group without messages.
     pub fn next_offer(&mut self, id: u64, concurrency: u32) -> Option<(u8, Message)> {
         let group = self.by_id.get_mut(&id)?;
-        let Some((lane, reference)) = group.owed_offer(concurrency) else {
+        let Some((band, reference)) = group.owed_offer(concurrency) else {
             group.lines.retain(|line| line.has_offer || line.backlog.len() > 0);
             if group.active == 0 {
                 debug_assert_eq!(group.blocked, 0);
@@ -222,10 +222,10 @@ impl FairGroups {
             return None;
         };
 
-        let line = LineId { group: id, lane };
+        let line = LineId { group: id, band };
         let message = self.unblock(line, reference)?;
         self.add(reference, line, Place::Offered);
-        Some((lane, message))
+        Some((band, message))
     }
 
     /// Takes the oldest message of the lowest priority from the longest backlog, so that a flood evicts only its own.
@@ -237,8 +237,8 @@ impl FairGroups {
         let lengths = self.by_id.iter().filter(|(_, group)| group.blocked > 0).map(|(id, group)| (group.blocked, *id));
         let (_, group) = *self.by_length.get_or_insert_with(|| lengths.collect()).last()?;
         let mut lines = self.by_id.get(&group)?.lines.iter().rev();
-        let (lane, reference) = lines.find_map(|line| Some((line.lane, line.backlog.first_key()?)))?;
-        self.unblock(LineId { group, lane }, reference)
+        let (band, reference) = lines.find_map(|line| Some((line.band, line.backlog.first_key()?)))?;
+        self.unblock(LineId { group, band }, reference)
     }
 
     /// When the first blocked message expires.
@@ -256,7 +256,7 @@ impl FairGroups {
     fn backlogs(&self) -> impl Iterator<Item = (LineId, &AscendingMap<Reference, Message>)> {
         let lines = self.by_id.iter().flat_map(|(id, group)| group.lines.iter().map(move |line| (*id, line)));
         let filled = lines.filter(|(_, line)| line.backlog.len() > 0);
-        filled.map(|(group, line)| (LineId { group, lane: line.lane }, &line.backlog))
+        filled.map(|(group, line)| (LineId { group, band: line.band }, &line.backlog))
     }
 
     fn sorted_backlogs(&self) -> Vec<(LineId, &AscendingMap<Reference, Message>)> {
@@ -300,7 +300,7 @@ impl FairGroups {
     /// Offers the blocked messages to a page.
     pub fn fill(&self, page: &mut Page<Message>) {
         self.index().fill(page, |reference, line| {
-            self.by_id.get(&line.group)?.line(line.lane)?.backlog.get(&reference).cloned()
+            self.by_id.get(&line.group)?.line(line.band)?.backlog.get(&reference).cloned()
         });
     }
 
@@ -338,7 +338,7 @@ impl FairGroups {
                 && group.blocked == group.messages().count() as u64
         };
         let has_offer = |line: &LineId| {
-            self.by_id.get(&line.group).and_then(|group| group.line(line.lane)).is_some_and(|line| line.has_offer)
+            self.by_id.get(&line.group).and_then(|group| group.line(line.band)).is_some_and(|line| line.has_offer)
         };
         let lines = self.by_id.values().flat_map(|group| &group.lines);
         let blocked = || self.by_id.values().flat_map(Group::messages);
@@ -401,12 +401,12 @@ impl FairGroups {
 impl LineId {
     fn encode(self, out: &mut Vec<u8>) {
         out.put_u64_le(self.group);
-        out.put_u8(self.lane);
+        out.put_u8(self.band);
     }
 
     fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let line = LineId { group: r.u64_le()?, lane: r.u8()? };
-        if line.lane <= MAX_PRIORITY { Ok(line) } else { Err(DecodeError::Value("priority")) }
+        let line = LineId { group: r.u64_le()?, band: r.u8()? };
+        if line.band <= MAX_PRIORITY { Ok(line) } else { Err(DecodeError::Value("priority")) }
     }
 }
 

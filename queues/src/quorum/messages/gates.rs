@@ -212,7 +212,7 @@ impl Messages {
     pub fn enqueue_gated(&mut self, meta: &Meta, pending: Pending, handling: &Handling, id: Option<Key>) {
         let Pending { reference, size, carried, expiry, priority, not_before_ms } = pending;
         let is_delayed = not_before_ms > meta.ts_ms;
-        let lane = self.lanes.lane_of(priority);
+        let band = self.bands.band_of(priority);
         let gates = self.gates_or_insert(meta);
 
         if let Some((key, deduplication)) = handling.key.zip(gates.features.deduplication) {
@@ -229,7 +229,7 @@ impl Messages {
         }
 
         if let Some(group) = handling.group {
-            let line = LineId { group, lane };
+            let line = LineId { group, band };
             if !gates.optional.options.is_fair() {
                 // A message behind an earlier one of its group waits until the earlier one has left.
                 if !gates.groups.join(group, pending) {
@@ -259,7 +259,7 @@ impl Messages {
         due.expiry = When::from(due.expiry.get().map(|at| at.saturating_add(meta.ts_ms - due.not_before_ms)));
         gates.optional.ids.remove(due.reference);
         if let Some(message) = self.rejoin_line(due.message()) {
-            self.admit(self.lanes.lane_of(due.priority), meta.reference, message);
+            self.admit(self.bands.band_of(due.priority), meta.reference, message);
         }
         true
     }
@@ -271,11 +271,11 @@ impl Messages {
         gates.groups.take_expired(gates.now_ms).or_else(|| gates.optional.fair.take_expired(gates.now_ms))
     }
 
-    /// Puts a message at the end of a lane, as if the command at `position` had published it.
-    pub fn admit(&mut self, lane: u8, position: Reference, message: Message) {
+    /// Puts a message at the end of a band, as if the command at `position` had published it.
+    pub fn admit(&mut self, band: u8, position: Reference, message: Message) {
         self.totals.ready_bytes += u64::from(message.size);
         self.expiring += u64::from(message.expiry != When::NEVER);
-        self.lanes.admit(lane, position, message);
+        self.bands.admit(band, position, message);
     }
 
     /// A message has left the queue, consumed or not: its key may expire, its id is free, and its group goes on.
@@ -304,7 +304,7 @@ impl Messages {
             None if due.is_some() => gates.schedule(next),
             // The group's next message goes behind all ready messages, so groups take turns however long one of them
             // is.
-            None => self.admit(self.lanes.lane_of(next.priority), position, next.message()),
+            None => self.admit(self.bands.band_of(next.priority), position, next.message()),
         }
     }
 
@@ -313,7 +313,7 @@ impl Messages {
         self.restore_held(message);
         let Some((gates, group)) = self.gates.as_mut().zip(group) else { return };
         if gates.optional.options.is_fair() {
-            gates.optional.fair.add(message.reference, LineId { group, lane: self.lanes.lane_of(None) }, Place::Held);
+            gates.optional.fair.add(message.reference, LineId { group, band: self.bands.band_of(None) }, Place::Held);
         } else {
             gates.groups.add_head(message.reference, group);
         }

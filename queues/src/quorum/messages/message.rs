@@ -1,4 +1,4 @@
-//! One message outside the packed lanes.
+//! One message outside the packed bands.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,7 +56,7 @@ pub(in crate::quorum) struct Extra {
     pub priority: u8,
 }
 
-/// A message outside the packed lanes.
+/// A message outside the packed bands.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::quorum) struct Message {
     pub reference: Reference,

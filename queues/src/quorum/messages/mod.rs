@@ -4,6 +4,7 @@
 //! here on its way to them and back, so that the counters are kept in one place.
 
 mod ascending;
+mod bands;
 mod block;
 mod classic_order;
 mod fair;
@@ -12,7 +13,6 @@ mod gates;
 mod groups;
 mod key_set;
 mod keys;
-mod lanes;
 mod lazy_index;
 mod message;
 mod optional;
@@ -29,6 +29,7 @@ use warren_proto::ids::{MachineVersion, Reference};
 use super::config::{DelayedRetry, PriorityMode, RetryOn};
 use crate::defect::{Defect, broken};
 
+pub(super) use bands::{Bands, MAX_PRIORITY};
 pub use block::Block;
 pub(super) use block::Cursor;
 use block::RecordTotals;
@@ -36,7 +37,6 @@ pub(super) use fair::Place;
 use fifo::IndexedFifo;
 pub(super) use gates::Gates;
 pub(crate) use keys::Keys;
-pub(super) use lanes::{Lanes, MAX_PRIORITY};
 use lazy_index::LazyIndex;
 pub use message::Annotations;
 pub(super) use message::{Message, When};
@@ -112,8 +112,8 @@ pub(super) struct Totals {
 #[derive(Debug, Default)]
 pub(super) struct Messages {
     /// Never handed out.
-    lanes: Lanes,
-    /// Requeued, in the order of their return; served before the lanes.
+    bands: Bands,
+    /// Requeued, in the order of their return; served before the bands.
     returns: IndexedFifo<Message>,
     /// Requeued and not ready before their time.
     delayed: BTreeMap<(u64, Reference), Message>,
@@ -121,7 +121,7 @@ pub(super) struct Messages {
     delayed_index: LazyIndex<u64>,
     gates: Option<Box<Gates>>,
     totals: Totals,
-    /// How many messages in `lanes` and `returns` have an expiry time. It is recounted when a snapshot is read.
+    /// How many messages in `bands` and `returns` have an expiry time. It is recounted when a snapshot is read.
     expiring: u64,
     /// An estimate of the log bytes that a new snapshot would free. Members may differ in it.
     reclaimable: u64,
@@ -131,10 +131,10 @@ pub(super) struct Messages {
 
 impl Messages {
     /// As decoded from a snapshot: what consumers hold is added with [`restore_held`](Self::restore_held).
-    pub fn restore(lanes: Lanes, returns: VecDeque<Message>, delayed: BTreeMap<(u64, Reference), Message>) -> Self {
+    pub fn restore(bands: Bands, returns: VecDeque<Message>, delayed: BTreeMap<(u64, Reference), Message>) -> Self {
         let mut ready = RecordTotals::default();
-        lanes.iter().for_each(|(_, fifo)| ready.add(fifo.totals()));
-        let unpacked = lanes.admitted().map(|(.., message)| message).chain(&returns);
+        bands.iter().for_each(|(_, fifo)| ready.add(fifo.totals()));
+        let unpacked = bands.admitted().map(|(.., message)| message).chain(&returns);
         unpacked.for_each(|message| ready.count(message.size, message.expiry));
 
         let totals = Totals {
@@ -143,7 +143,7 @@ impl Messages {
             ..Totals::default()
         };
         let expiring = ready.expiring;
-        Messages { lanes, returns: returns.into(), delayed, totals, expiring, ..Messages::default() }
+        Messages { bands, returns: returns.into(), delayed, totals, expiring, ..Messages::default() }
     }
 
     pub fn restore_held(&mut self, message: &Message) {
@@ -152,7 +152,7 @@ impl Messages {
     }
 
     pub fn ready(&self) -> u64 {
-        (self.lanes.len() + self.returns.len()) as u64
+        (self.bands.len() + self.returns.len()) as u64
     }
 
     /// The number of messages that no consumer holds, ready or not.
@@ -168,36 +168,36 @@ impl Messages {
     /// Bytes of memory, with the messages that consumers hold.
     pub fn memory(&self) -> usize {
         let unpacked = self.delayed.len() + self.totals.held as usize;
-        let lists = self.lanes.memory() + self.returns.memory() + self.delayed_index.memory();
+        let lists = self.bands.memory() + self.returns.memory() + self.delayed_index.memory();
         lists + unpacked * size_of::<Message>() + self.gates().map_or(0, Gates::memory)
     }
 
     /// The part of that for delays and groups.
     pub fn delay_and_group_memory(&self) -> usize {
         let retries = self.delayed.len() * size_of::<Message>() + self.delayed_index.memory();
-        retries + self.lanes.admitted_memory() + self.gates().map_or(0, Gates::message_memory)
+        retries + self.bands.admitted_memory() + self.gates().map_or(0, Gates::message_memory)
     }
 
-    /// The messages that wait at a gate, or did so and are in a lane now.
+    /// The messages that wait at a gate, or did so and are in a band now.
     pub fn gated_references(&self) -> impl Iterator<Item = Reference> + '_ {
         let pending = self.gates().into_iter().flat_map(Gates::messages).map(|pending| pending.reference);
-        pending.chain(self.lanes.admitted().map(|(.., message)| message.reference))
+        pending.chain(self.bands.admitted().map(|(.., message)| message.reference))
     }
 
     pub fn totals(&self) -> &Totals {
         &self.totals
     }
 
-    pub fn lanes(&self) -> &Lanes {
-        &self.lanes
+    pub fn bands(&self) -> &Bands {
+        &self.bands
     }
 
     pub fn shorten_blocks(&mut self, block_len: usize) {
-        self.lanes.shorten_blocks(block_len);
+        self.bands.shorten_blocks(block_len);
     }
 
     pub fn set_priority_mode(&mut self, mode: PriorityMode) {
-        self.lanes.mode = mode;
+        self.bands.mode = mode;
     }
 
     pub fn returns(&self) -> &IndexedFifo<Message> {
@@ -218,7 +218,7 @@ impl Messages {
         carried: u32,
         expiry: When,
     ) {
-        self.lanes.push(priority, version, reference, size, carried, expiry);
+        self.bands.push(priority, version, reference, size, carried, expiry);
         self.totals.ready_bytes += u64::from(size);
         self.expiring += u64::from(expiry != When::NEVER);
     }
@@ -239,9 +239,9 @@ impl Messages {
 
     /// Takes the next message out of the queue.
     pub fn take_ready(&mut self, version: MachineVersion) -> Option<Message> {
-        let message = match self.lanes.max_priority {
+        let message = match self.bands.max_priority {
             Some(1..) => self.take_by_priority(version)?,
-            Some(0) | None => self.returns.pop_front().or_else(|| self.lanes.take(version))?,
+            Some(0) | None => self.returns.pop_front().or_else(|| self.bands.take(version))?,
         };
         self.uncount_ready(&message);
         Some(message)
@@ -254,7 +254,7 @@ impl Messages {
             return Some(message);
         }
         if broken(Defect::DropPassesReturns)
-            && let Some(message) = self.lanes.take(version)
+            && let Some(message) = self.bands.take(version)
         {
             self.uncount_ready(&message);
             return Some(message);
@@ -262,7 +262,7 @@ impl Messages {
         self.take_ready(version).or_else(|| self.take_delayed()).or_else(|| self.gates.as_mut()?.take_dropped())
     }
 
-    /// Takes a message out of the queue that has expired and is at a head: of the returned ones, then of the lanes from
+    /// Takes a message out of the queue that has expired and is at a head: of the returned ones, then of the bands from
     /// the highest to the lowest.
     pub fn take_expired(&mut self, now_ms: u64) -> Option<Message> {
         if self.expiring == 0 {
@@ -270,7 +270,7 @@ impl Messages {
         }
         let message = match self.returns.pop_front_if(|m| m.expiry.is_past(now_ms)) {
             Some(message) => message,
-            None => self.lanes.take_expired(now_ms)?,
+            None => self.bands.take_expired(now_ms)?,
         };
         self.uncount_ready(&message);
         Some(message)
@@ -308,7 +308,7 @@ impl Messages {
     pub fn next_due(&self) -> Option<u64> {
         let expiry = match self.expiring {
             0 => None,
-            _ => self.returns.front().and_then(|m| m.expiry.get()).into_iter().chain(self.lanes.next_expiry()).min(),
+            _ => self.returns.front().and_then(|m| m.expiry.get()).into_iter().chain(self.bands.next_expiry()).min(),
         };
         let delayed = self.delayed.first_key_value().map(|((at, _), _)| *at);
         expiry.into_iter().chain(delayed).chain(self.gates().and_then(Gates::next_due)).min()
@@ -371,9 +371,9 @@ impl Messages {
         if broken(Defect::ReturnToLane) {
             let carried = message.carried();
             let expiry = message.expiry;
-            return self.lanes.push(None, MachineVersion(2), message.reference, message.size, carried, expiry);
+            return self.bands.push(None, MachineVersion(2), message.reference, message.size, carried, expiry);
         }
-        match self.lanes.max_priority {
+        match self.bands.max_priority {
             Some(_) => self.return_in_order(message),
             None => self.returns.push_back(message),
         }
@@ -383,7 +383,7 @@ impl Messages {
     pub fn purge(&mut self) -> u64 {
         let count = self.ready();
         self.reclaimed(self.totals.ready_bytes + count * ENQUEUE_OVERHEAD);
-        self.lanes.clear();
+        self.bands.clear();
         self.returns = IndexedFifo::default();
         self.totals.ready_bytes = 0;
         self.expiring = 0;

@@ -90,14 +90,14 @@ impl Messages {
         }
     }
 
-    /// Puts what a fair group has to offer at the end of the lanes.
+    /// Puts what a fair group has to offer at the end of the bands.
     pub(super) fn admit_offers(&mut self, group: u64) {
         while let Some(gates) = &mut self.gates
-            && let Some((lane, message)) =
+            && let Some((band, message)) =
                 gates.optional.fair.next_offer(group, gates.optional.options.group_concurrency)
         {
             let position = gates.applying;
-            self.admit(lane, position, message);
+            self.admit(band, position, message);
         }
     }
 

@@ -1,6 +1,6 @@
 //! Finding and deleting waiting messages by their references.
 //!
-//! The packed lanes are searched. All other messages are in no order of references, and are found through
+//! The packed bands are searched. All other messages are in no order of references, and are found through
 //! [indexes](super::lazy_index), so a call costs in proportion to its page or selection.
 
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ impl Messages {
 
     /// Offers the messages that nobody holds to a page.
     pub fn fill(&self, page: &mut Page<Message>) {
-        self.lanes.fill(page);
+        self.bands.fill(page);
         self.returns.fill(page, |message| message);
         self.delayed_index().fill(page, |reference, at| self.delayed.get(&(*at, reference)).cloned());
         if let Some(gates) = self.gates() {
@@ -53,7 +53,7 @@ impl Messages {
 
     /// Takes them out of their lists. They keep their keys, and the heads among them their groups.
     fn take_selected(&mut self, selection: &Selection) -> Vec<Message> {
-        let mut deleted = self.lanes.delete(selection);
+        let mut deleted = self.bands.delete(selection);
         deleted.extend(self.returns.delete(selection));
         deleted.iter().for_each(|message| self.uncount_ready(message));
 

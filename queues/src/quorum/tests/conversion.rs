@@ -30,7 +30,7 @@ fn the_backlog_goes_first_from_version_5_and_new_messages_have_their_priorities(
         send(&mut m, 4, 9);
         send(&mut m, 5, 4);
 
-        assert_eq!(Vec::from_iter(m.queue.messages.lanes().messages().map(|message| message.size)), expected);
+        assert_eq!(Vec::from_iter(m.queue.messages.bands().messages().map(|message| message.size)), expected);
         assert_eq!(["a", "b", "c", "d", "e"].map(|tag| m.get(tag).1.size), expected);
     }
 }

@@ -103,7 +103,7 @@ fn a_new_time_of_the_queue_is_for_later_messages() {
 }
 
 #[test]
-fn returned_messages_expire_before_those_of_the_lanes() {
+fn returned_messages_expire_before_those_of_the_bands() {
     let mut m = queue(None);
     publish_for(&mut m, Some(50), Some(1));
     publish_for(&mut m, Some(10), Some(9));

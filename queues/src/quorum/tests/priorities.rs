@@ -49,7 +49,7 @@ fn version_1_lets_no_younger_normal_message_overtake_a_high_one() {
 }
 
 #[test]
-fn the_lanes_of_version_1_are_priorities_9_and_4_of_version_2() {
+fn the_bands_of_version_1_are_priorities_9_and_4_of_version_2() {
     let mut m = Member::new(MV1);
     let mut published: Vec<_> = [None, Some(31), Some(0), Some(5)].map(|p| publish_at(&mut m, p)).into();
     m.version = MV2;

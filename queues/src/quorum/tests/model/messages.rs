@@ -47,9 +47,9 @@ impl Model {
         let highest = self.ready.iter().map(|(priority, _)| *priority).max()?;
         let mut at = self.ready.iter().position(|(priority, _)| *priority == highest)?;
         if !self.mv2() || self.fair {
-            // Messages from before fair mode began keep their lanes.
-            let lane = self.ready.iter().map(|(priority, _)| *priority).filter(|priority| *priority < 5).max();
-            let normal = self.ready.iter().position(|(priority, _)| Some(*priority) == lane);
+            // Messages from before fair mode began keep their bands.
+            let band = self.ready.iter().map(|(priority, _)| *priority).filter(|priority| *priority < 5).max();
+            let normal = self.ready.iter().position(|(priority, _)| Some(*priority) == band);
             // The list is in the order of arrival: the one further to the front is older.
             if let Some(normal) = normal.filter(|normal| self.turn == 2 && *normal < at) {
                 at = normal;
@@ -98,8 +98,8 @@ impl Model {
             let msg = self.returns.remove(0);
             self.dead_letter(DeadReason::Expired, msg);
         }
-        for lane in (0..32).rev() {
-            while let Some(at) = self.ready.iter().position(|(priority, _)| *priority == lane)
+        for band in (0..32).rev() {
+            while let Some(at) = self.ready.iter().position(|(priority, _)| *priority == band)
                 && self.expired(&self.ready[at].1)
             {
                 let (_, msg) = self.ready.remove(at);
@@ -110,7 +110,7 @@ impl Model {
 
     /// When time has something to do next.
     pub fn next_due(&self) -> Option<u64> {
-        let heads = (0..32).filter_map(|lane| self.ready.iter().find(|(priority, _)| *priority == lane));
+        let heads = (0..32).filter_map(|band| self.ready.iter().find(|(priority, _)| *priority == band));
         let heads = heads.map(|(_, msg)| msg).chain(self.returns.first());
         heads.filter_map(|msg| msg.expiry).chain(self.delayed.iter().map(|(at, _)| *at)).min()
     }

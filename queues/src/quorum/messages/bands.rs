@@ -23,7 +23,7 @@ const FIRST_HIGH: u8 = 5;
 const TURNS: u8 = 3;
 
 #[derive(Debug)]
-struct Lane {
+struct Band {
     priority: u8,
     fifo: PackedFifo,
     /// Messages that waited for their group or their time, so their references do not ascend. Each has the place in the
@@ -31,7 +31,7 @@ struct Lane {
     admitted: IndexedFifo<(Reference, Message)>,
 }
 
-impl Lane {
+impl Band {
     fn len(&self) -> usize {
         self.fifo.len() + self.admitted.len()
     }
@@ -67,21 +67,21 @@ impl Lane {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::quorum) struct Lanes {
+pub(in crate::quorum) struct Bands {
     /// Descending by priority; only those that were ever used.
-    lanes: Vec<Lane>,
+    bands: Vec<Band>,
     len: usize,
     /// Fair mode: whose turn it is.
     turn: u8,
     pub mode: PriorityMode,
-    /// Set in a mirrored queue, whose priorities are its lanes.
+    /// Set in a mirrored queue, whose priorities are its bands.
     pub max_priority: Option<u8>,
     /// Set in a queue that was mirrored. It *inherited* the messages before this place, and they go first.
     pub converted_at: Option<Reference>,
 }
 
-/// The lane of a message.
-fn lane_of(priority: Option<u8>, strict: bool) -> u8 {
+/// The band of a message.
+fn band_of(priority: Option<u8>, strict: bool) -> u8 {
     let priority = priority.unwrap_or(NORMAL).min(MAX_PRIORITY);
     match strict {
         true => priority,
@@ -90,14 +90,14 @@ fn lane_of(priority: Option<u8>, strict: bool) -> u8 {
     }
 }
 
-impl Lanes {
+impl Bands {
     pub fn memory(&self) -> usize {
-        self.lanes.iter().map(|lane| lane.fifo.memory() + lane.admitted.memory()).sum()
+        self.bands.iter().map(|band| band.fifo.memory() + band.admitted.memory()).sum()
     }
 
     /// The part of that for messages that waited at a gate.
     pub fn admitted_memory(&self) -> usize {
-        self.lanes.iter().map(|lane| lane.admitted.memory()).sum()
+        self.bands.iter().map(|band| band.admitted.memory()).sum()
     }
 
     pub fn len(&self) -> usize {
@@ -114,14 +114,14 @@ impl Lanes {
 
     /// The FIFOs that are not empty, by descending priority.
     pub fn iter(&self) -> impl Iterator<Item = (u8, &PackedFifo)> {
-        self.lanes.iter().filter(|lane| lane.fifo.len() > 0).map(|lane| (lane.priority, &lane.fifo))
+        self.bands.iter().filter(|band| band.fifo.len() > 0).map(|band| (band.priority, &band.fifo))
     }
 
     /// All messages: the inherited ones, and then by descending priority.
     pub fn messages(&self) -> impl Iterator<Item = Message> + '_ {
         let is_inherited = move |message: &Message| self.is_inherited(message.reference);
-        let inherited = self.inherited_lane().into_iter().flat_map(move |at| self.lanes[at].messages());
-        let others = self.lanes.iter().flat_map(move |lane| lane.messages().skip_while(is_inherited));
+        let inherited = self.inherited_band().into_iter().flat_map(move |at| self.bands[at].messages());
+        let others = self.bands.iter().flat_map(move |band| band.messages().skip_while(is_inherited));
         inherited.take_while(is_inherited).chain(others)
     }
 
@@ -129,21 +129,21 @@ impl Lanes {
         self.converted_at.is_some_and(|converted_at| reference < converted_at)
     }
 
-    /// The lane that begins with inherited messages. Only a queue without priorities is converted, so there is one at
+    /// The band that begins with inherited messages. Only a queue without priorities is converted, so there is one at
     /// most.
-    fn inherited_lane(&self) -> Option<usize> {
+    fn inherited_band(&self) -> Option<usize> {
         self.converted_at?;
-        self.lanes.iter().position(|lane| lane.head().is_some_and(|head| self.is_inherited(head)))
+        self.bands.iter().position(|band| band.head().is_some_and(|head| self.is_inherited(head)))
     }
 
-    /// Lane, position and message of those that are in no FIFO.
+    /// Band, position and message of those that are in no FIFO.
     pub fn admitted(&self) -> impl Iterator<Item = (u8, Reference, &Message)> {
-        self.lanes.iter().flat_map(|lane| lane.admitted.iter().map(|(at, message)| (lane.priority, *at, message)))
+        self.bands.iter().flat_map(|band| band.admitted.iter().map(|(at, message)| (band.priority, *at, message)))
     }
 
-    /// The lengths of the lanes that are not empty, by descending priority.
+    /// The lengths of the bands that are not empty, by descending priority.
     pub fn lengths(&self) -> impl Iterator<Item = (u8, u64)> + '_ {
-        self.lanes.iter().filter(|lane| lane.len() > 0).map(|lane| (lane.priority, lane.len() as u64))
+        self.bands.iter().filter(|band| band.len() > 0).map(|band| (band.priority, band.len() as u64))
     }
 
     /// Messages of a high priority.
@@ -153,8 +153,8 @@ impl Lanes {
 
     pub fn restore(&mut self, priority: u8, fifo: PackedFifo) {
         self.len += fifo.len();
-        let at = self.lanes.partition_point(|lane| lane.priority > priority);
-        self.lanes.insert(at, Lane { priority, fifo, admitted: IndexedFifo::default() });
+        let at = self.bands.partition_point(|band| band.priority > priority);
+        self.bands.insert(at, Band { priority, fifo, admitted: IndexedFifo::default() });
     }
 
     #[allow(clippy::too_many_arguments)]
@@ -167,37 +167,37 @@ impl Lanes {
         carried: u32,
         expiry: When,
     ) {
-        let priority = self.max_priority.and(priority).unwrap_or_else(|| lane_of(priority, self.is_strict(version)));
-        self.lane_or_insert(priority).fifo.push(reference, size, carried, expiry);
+        let priority = self.max_priority.and(priority).unwrap_or_else(|| band_of(priority, self.is_strict(version)));
+        self.band_or_insert(priority).fifo.push(reference, size, carried, expiry);
         self.len += 1;
     }
 
-    /// The lane of a priority, from version 2 on.
-    pub fn lane_of(&self, priority: Option<u8>) -> u8 {
-        lane_of(priority, self.is_strict(MV2))
+    /// The band of a priority, from version 2 on.
+    pub fn band_of(&self, priority: Option<u8>) -> u8 {
+        band_of(priority, self.is_strict(MV2))
     }
 
-    pub fn admit(&mut self, lane: u8, position: Reference, message: Message) {
-        self.lane_or_insert(lane).admitted.push_back((position, message));
+    pub fn admit(&mut self, band: u8, position: Reference, message: Message) {
+        self.band_or_insert(band).admitted.push_back((position, message));
         self.len += 1;
     }
 
-    fn lane_or_insert(&mut self, priority: u8) -> &mut Lane {
-        let at = self.lanes.partition_point(|lane| lane.priority > priority);
-        if self.lanes.get(at).is_none_or(|lane| lane.priority != priority) {
-            self.lanes.insert(at, Lane { priority, fifo: PackedFifo::default(), admitted: IndexedFifo::default() });
+    fn band_or_insert(&mut self, priority: u8) -> &mut Band {
+        let at = self.bands.partition_point(|band| band.priority > priority);
+        if self.bands.get(at).is_none_or(|band| band.priority != priority) {
+            self.bands.insert(at, Band { priority, fifo: PackedFifo::default(), admitted: IndexedFifo::default() });
         }
-        &mut self.lanes[at]
+        &mut self.bands[at]
     }
 
     /// Takes the next message: an inherited one, else of the highest priority, or as fair mode shares turns.
     pub fn take(&mut self, version: MachineVersion) -> Option<Message> {
-        let at = match self.inherited_lane() {
+        let at = match self.inherited_band() {
             Some(at) => at,
             None if self.is_strict(version) => self.first()?,
             None => self.fair()?,
         };
-        let message = self.lanes[at].pop()?;
+        let message = self.bands[at].pop()?;
         self.len -= 1;
         Some(message)
     }
@@ -209,62 +209,62 @@ impl Lanes {
 
     /// Offers the messages to a page.
     pub fn fill(&self, page: &mut Page<Message>) {
-        for lane in &self.lanes {
-            lane.fifo.fill(page);
-            lane.admitted.fill(page, |(_, message)| message);
+        for band in &self.bands {
+            band.fifo.fill(page);
+            band.admitted.fill(page, |(_, message)| message);
         }
     }
 
     /// Removes the selected messages.
     pub fn delete(&mut self, selection: &Selection) -> Vec<Message> {
         let mut deleted = Vec::new();
-        for lane in &mut self.lanes {
-            lane.fifo.delete(selection, &mut deleted);
-            deleted.extend(lane.admitted.delete(selection).into_iter().map(|(_, message)| message));
+        for band in &mut self.bands {
+            band.fifo.delete(selection, &mut deleted);
+            deleted.extend(band.admitted.delete(selection).into_iter().map(|(_, message)| message));
         }
         self.len -= deleted.len();
         deleted
     }
 
     pub fn shorten_blocks(&mut self, block_len: usize) {
-        self.lanes.iter_mut().for_each(|lane| lane.fifo.shorten_blocks(block_len));
+        self.bands.iter_mut().for_each(|band| band.fifo.shorten_blocks(block_len));
     }
 
     /// Drops all messages.
     pub fn clear(&mut self) {
-        self.lanes = Vec::new();
+        self.bands = Vec::new();
         self.len = 0;
     }
 
     fn first(&self) -> Option<usize> {
-        self.lanes.iter().position(|lane| lane.len() > 0)
+        self.bands.iter().position(|band| band.len() > 0)
     }
 
-    /// The lane to serve in fair mode: two high messages for each normal one, which never passes an older high one.
+    /// The band to serve in fair mode: two high messages for each normal one, which never passes an older high one.
     fn fair(&mut self) -> Option<usize> {
         let first = self.first()?;
         let next = (self.turn + 1) % TURNS;
         let turn = mem::replace(&mut self.turn, next);
-        let high = &self.lanes[first];
+        let high = &self.bands[first];
         if turn + 1 < TURNS || high.priority < FIRST_HIGH {
             return Some(first);
         }
 
         // It is a normal message's turn.
-        let normal = self.lanes.iter().position(|lane| lane.priority < FIRST_HIGH && lane.len() > 0);
-        Some(normal.filter(|at| self.lanes[*at].head() < high.head()).unwrap_or(first))
+        let normal = self.bands.iter().position(|band| band.priority < FIRST_HIGH && band.len() > 0);
+        Some(normal.filter(|at| self.bands[*at].head() < high.head()).unwrap_or(first))
     }
 
-    /// Takes the head of a lane that has expired, the highest lane first.
+    /// Takes the head of a band that has expired, the highest band first.
     pub fn take_expired(&mut self, now_ms: u64) -> Option<Message> {
-        let lane = self.lanes.iter_mut().find(|lane| lane.head_expiry().is_past(now_ms))?;
-        let message = lane.pop()?;
+        let band = self.bands.iter_mut().find(|band| band.head_expiry().is_past(now_ms))?;
+        let message = band.pop()?;
         self.len -= 1;
         Some(message)
     }
 
     /// When the first head expires.
     pub fn next_expiry(&self) -> Option<u64> {
-        self.lanes.iter().filter_map(|lane| lane.head_expiry().get()).min()
+        self.bands.iter().filter_map(|band| band.head_expiry().get()).min()
     }
 }
