@@ -13,7 +13,7 @@ use warren_proto::ids::GroupId;
 use super::letter::{Envelope, Letter};
 use super::snapshot::{letter, put_letter};
 use super::stamp::Epoch;
-use super::state::{Backlog, Outbox, Routed, Slot, Step};
+use super::state::{Outbox, Routed, Slot, Step, TargetBacklog};
 use crate::wire::{DecodeError, Reader, put_varint};
 
 /// Envelopes that have left an outbox, oldest first. The content of their letters must stay readable.
@@ -102,7 +102,7 @@ impl Outbox {
         let mut ids: BTreeMap<u64, u64> =
             self.routed.iter().map(|(id, routed)| (routed.letter.position, *id)).collect();
         for Settled { target, envelope: Envelope { seq, epoch, letter }, .. } in settled.0 {
-            let empty = Backlog { next_seq: self.issued, slots: BTreeMap::new() };
+            let empty = TargetBacklog { next_seq: self.issued, slots: BTreeMap::new() };
             let Entry::Vacant(slot) = self.backlogs.entry(target).or_insert(empty).slots.entry(seq) else { continue };
             let id = *ids.entry(letter.position).or_insert(self.next_id);
             if id == self.next_id {

@@ -8,7 +8,7 @@ use warren_proto::ids::GroupId;
 
 use super::letter::{Address, Letter, SourceName};
 use super::stamp::Epoch;
-use super::state::{Backlog, Outbox, Routed, Slot};
+use super::state::{Outbox, Routed, Slot, TargetBacklog};
 use crate::quorum::{Annotations, DeadReason};
 use crate::wire::{DecodeError, Reader, put_bytes, put_varint};
 
@@ -164,9 +164,9 @@ fn put_slot(out: &mut Vec<u8>, slot: &Slot) {
     out.put_u64_le(slot.epoch.0);
 }
 
-fn backlog(r: &mut Reader<'_>) -> Result<(GroupId, Backlog), DecodeError> {
+fn backlog(r: &mut Reader<'_>) -> Result<(GroupId, TargetBacklog), DecodeError> {
     let target = GroupId(r.u64_le()?);
     let next_seq = counter(r)?;
     let slots = map(r, |r| Ok(Slot { id: r.varint()?, epoch: Epoch(r.u64_le()?) }))?;
-    Ok((target, Backlog { next_seq, slots }))
+    Ok((target, TargetBacklog { next_seq, slots }))
 }

@@ -64,7 +64,7 @@ pub struct Outbox {
     pub(super) unrouted: BTreeMap<u64, Letter>,
     pub(super) routed: BTreeMap<u64, Routed>,
     /// None of them is empty.
-    pub(super) backlogs: BTreeMap<GroupId, Backlog>,
+    pub(super) backlogs: BTreeMap<GroupId, TargetBacklog>,
     /// The number of envelopes ever issued. A new backlog starts at this number, so it reuses no number of an earlier
     /// backlog for the same target.
     pub(super) issued: u64,
@@ -91,7 +91,7 @@ pub(super) struct Routed {
 
 /// The envelopes for one target.
 #[derive(Debug)]
-pub(super) struct Backlog {
+pub(super) struct TargetBacklog {
     pub next_seq: u64,
     /// By the envelopes' numbers.
     pub slots: BTreeMap<u64, Slot>,
@@ -214,7 +214,8 @@ impl Outbox {
     }
 
     fn add_envelope(&mut self, target: GroupId, slot: Slot) {
-        let backlog = self.backlogs.entry(target).or_insert(Backlog { next_seq: self.issued, slots: BTreeMap::new() });
+        let backlog =
+            self.backlogs.entry(target).or_insert(TargetBacklog { next_seq: self.issued, slots: BTreeMap::new() });
         backlog.slots.insert(backlog.next_seq, slot);
         backlog.next_seq += 1;
         self.issued += 1;
@@ -325,7 +326,7 @@ impl Outbox {
         for slot in self.backlogs.values().flat_map(|backlog| backlog.slots.values()) {
             *envelopes.entry(slot.id).or_default() += 1;
         }
-        let is_numbered = |backlog: &Backlog| {
+        let is_numbered = |backlog: &TargetBacklog| {
             let highest = backlog.slots.keys().next_back();
             backlog.next_seq <= self.issued && highest.is_some_and(|seq| *seq < backlog.next_seq)
         };

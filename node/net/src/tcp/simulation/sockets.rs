@@ -53,9 +53,9 @@ impl Listener {
 
     pub fn poll_accept(&self, cx: &Context<'_>) -> Poll<Stream> {
         let accepted = self.network.with(|state| {
-            let backlog = state.listeners.get_mut(&self.port).expect("kept until the listener is dropped");
-            let Some(id) = backlog.waiting.pop_front() else {
-                register(&mut backlog.wakers, cx);
+            let queue = state.listeners.get_mut(&self.port).expect("kept until the listener is dropped");
+            let Some(id) = queue.waiting.pop_front() else {
+                register(&mut queue.wakers, cx);
                 return Poll::Pending;
             };
             // A SYN may have waited for this room.

@@ -33,7 +33,7 @@ pub(super) struct State {
     /// By the sending and the receiving host.
     pub paths: BTreeMap<(IpAddr, IpAddr), Path>,
     pub bytes_received: BTreeMap<IpAddr, u64>,
-    pub listeners: BTreeMap<Port, Backlog>,
+    pub listeners: BTreeMap<Port, AcceptQueue>,
     /// Tasks to wake once the lock is released.
     pub woken: Vec<Waker>,
     /// A connection stays until both its ends are closed.
@@ -51,7 +51,7 @@ pub(super) struct Path {
 }
 
 /// Connections that wait for a listener to accept them.
-pub(super) struct Backlog {
+pub(super) struct AcceptQueue {
     bound_to: IpAddr,
     limit: usize,
     pub waiting: VecDeque<EndId>,
@@ -161,13 +161,14 @@ impl State {
             return Err(io::ErrorKind::AddrInUse.into());
         }
         let limit = backlog.max(1) as usize;
-        self.listeners.insert((host, port), Backlog { bound_to, limit, waiting: VecDeque::new(), wakers: Vec::new() });
+        self.listeners
+            .insert((host, port), AcceptQueue { bound_to, limit, waiting: VecDeque::new(), wakers: Vec::new() });
         Ok(port)
     }
 
     /// Closes a listener, and resets the connections that it has not accepted.
     pub fn stop_listening(&mut self, port: Port) {
-        for id in self.listeners.remove(&port).into_iter().flat_map(|backlog| backlog.waiting) {
+        for id in self.listeners.remove(&port).into_iter().flat_map(|queue| queue.waiting) {
             self.end(id).reset_on_close = true;
             self.close(id);
         }
@@ -310,12 +311,12 @@ impl State {
     fn admit(&mut self, server: EndId) -> bool {
         let host = self.end(server).host;
         let address = self.end(server).address;
-        let serves = |backlog: &&mut Backlog| backlog.bound_to.is_unspecified() || backlog.bound_to == address.ip();
+        let serves = |queue: &&mut AcceptQueue| queue.bound_to.is_unspecified() || queue.bound_to == address.ip();
         match self.listeners.get_mut(&(host, address.port())).filter(serves) {
-            Some(backlog) if backlog.waiting.len() >= backlog.limit => return false,
-            Some(backlog) => {
-                backlog.waiting.push_back(server);
-                self.woken.append(&mut backlog.wakers);
+            Some(queue) if queue.waiting.len() >= queue.limit => return false,
+            Some(queue) => {
+                queue.waiting.push_back(server);
+                self.woken.append(&mut queue.wakers);
                 self.end(server).established = true;
                 self.enqueue(server, Segment::SynAck);
             }
