@@ -3,6 +3,7 @@
 import asyncio
 import datetime
 import decimal
+import json
 import queue
 import random
 import uuid
@@ -10,8 +11,10 @@ from typing import Any
 
 import paho.mqtt.client as mqtt
 import paho_thread
+import pika
 import proton
 import proton.utils
+import pytest
 import rstream
 from scenario import HOST, eventually, get_within
 
@@ -68,6 +71,31 @@ def fill_delayed(site: Site) -> None:
     site.channel.queue_bind("delayed", "later")
     site.publish("", ["held"], "later", headers={"x-delay": HOUR})
     site.await_depth("delayed", 1)
+
+
+def fill_job_queues(site: Site) -> None:
+    site.declare("fair", "quorum", message_groups=True, group_concurrency=0)
+    for group in ("aaa", "b"):
+        site.publish("fair", group, headers={"x-group-id": group})
+    site.publish(site.declare("rated", "quorum", delivery_rate=1, delivery_rate_period=HOUR), "abc")
+    site.declare("scheduled", "quorum", schedule_ids=True)
+    site.publish("scheduled", ["replaced", "waiting"], headers={"x-schedule-id": "order", "x-opt-delivery-delay": HOUR})
+    route = {"dead_letter_exchange": "", "dead_letter_routing_key": "rated"}
+    site.publish(site.declare("capped", "quorum", max_length=1, overflow="reject-publish-dlx", **route), ["kept"])
+
+
+def check_job_queues(site: Site) -> None:
+    cancellations = [json.loads(site.http("DELETE", "queues/%2F/scheduled/scheduled/order")) for _ in range(2)]
+    assert [reply["cancelled"] for reply in cancellations] == [True, False]
+    with site.channel.connection.channel() as channel:
+        assert [channel.basic_get("fair")[2] for _ in range(3)] == [b"a", b"b", b"a"]
+        assert [channel.basic_get("rated", auto_ack=True)[2] for _ in range(2)] == [b"a", None]
+
+        channel.confirm_delivery()
+        with pytest.raises(pika.exceptions.NackError):
+            channel.basic_publish("", "capped", "refused")
+        site.await_depth("rated", 3)
+        assert channel.basic_get("capped")[2] == b"kept"
 
 
 def stream_address(site: Site) -> dict[str, Any]:
@@ -156,6 +184,7 @@ def fill(site: Site) -> None:
     fill_mqtt(site)
     fill_queues(site)
     fill_delayed(site)
+    fill_job_queues(site)
     asyncio.run(fill_streams(site))
     site.run("ctl", "add_vhost", "shop")
     site.run("ctl", "add_user", "app", "app")

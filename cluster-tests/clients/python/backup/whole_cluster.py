@@ -129,6 +129,7 @@ def test_everything_is_restored(site: Site) -> None:
     for name, found in seen_by_clients(site).items():
         assert found == seen[name], (name, [str(pair)[:600] for pair in zip(found, seen[name], strict=False) if pair[0] != pair[1]][:2])
     contents.check_mqtt(site)
+    contents.check_job_queues(site)
     assert site.channel.basic_get("paused")[0] is None
     assert [site.channel.basic_get("groups")[2] for _ in range(2)] == [b"a", None]
     site.publish("trimmed", ["next"])
