@@ -137,6 +137,8 @@ def test_every_change_is_recorded_and_routine_has_room_of_its_own(node):
     half_valid = {"users": [{"name": "eve", "password": "hunter2", "tags": ""}], "exchanges": [{"name": "x", "vhost": "/", "type": "odd"}]}
     node.api("POST", "definitions", half_valid, status=400)
     assert "error" in node.history(event="operation.import_definitions")[0]["details"]
+    node.api("POST", "definitions", {"users": ["eve:hunter2"]}, status=400)
+    assert "hunter2" not in str(node.history(event="operation.import_definitions"))
 
     for action in ("enable", "disable"):
         node.ctl(action, "rabbitmq_event_exchange", tool="plugins")

@@ -31,11 +31,11 @@ impl Operation {
             .with("route", (command == UNNAMED).then(|| format!("{} {}", route.method, route.path)));
 
         // Only documented fields are kept, since a client may send anything. The path comes last, and wins.
-        if call.body.len() <= MAX_BODY {
+        if call.body.len() > MAX_BODY {
+            entry = entry.with("truncated", true);
+        } else if !matches!(route.audit, Audit::Stepwise(_)) {
             let body: Value = serde_json::from_slice(&call.body).unwrap_or_default();
             entry = names(route.body).fold(entry, |entry, name| entry.with(name, body[name].clone()));
-        } else {
-            entry = entry.with("truncated", true);
         }
         entry = names(&route.query).fold(entry, |entry, name| entry.with(name, call.query(name)));
         let parameters = route.segments.iter().copied().filter_map(parameter);

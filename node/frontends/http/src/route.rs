@@ -54,7 +54,8 @@ pub enum Audit {
     Operation(&'static str),
     /// The same, but programs repeat it, so all but the first of a series are routine.
     Repeated(&'static str),
-    /// As an operation, and also if it is turned down, since it may have done some of its steps by then.
+    /// As an operation, and also if it is turned down, since it may have done some of its steps by then. The body is
+    /// left out, because a malformed one may have a secret in any field.
     Stepwise(&'static str),
     /// What it does has entries of its own, such as `user.created`.
     OwnEntries,
