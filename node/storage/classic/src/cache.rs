@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use rustc_hash::FxHashMap;
 
 use crate::record::{BodyId, Key, Prepared, Record};
+use crate::segment::Location;
 
 /// Bytes of bookkeeping per record, about.
 const OVERHEAD: usize = 192;
@@ -128,6 +129,36 @@ impl Cache {
         match self.records.get_mut(&key) {
             Some(cached) if cached.age.is_some() => cached.stage = Stage::Written,
             _ => self.remove(key),
+        }
+    }
+
+    /// Panics unless the accounts and orders agree with the records, and those with the index's `live` records.
+    pub fn check_invariants(&self, live: &FxHashMap<Key, Location>) {
+        let mut bytes = 0;
+        let mut spilling_bytes = 0;
+        let mut resident = 0;
+        for (key, cached) in &self.records {
+            let is_on_disk = live.get(key).map(|location| location.is_on_disk());
+            assert_eq!(is_on_disk, Some(cached.stage == Stage::Written), "index and cache disagree on {key:?}");
+
+            if let Some(age) = cached.age {
+                assert_eq!(self.by_age.get(&age), Some(key), "a record is missing from the order of eviction");
+                bytes += cached.cost();
+                resident += 1;
+            } else {
+                assert_eq!(cached.stage, Stage::Queued, "{key:?} is evicted and waits for no write");
+                spilling_bytes += cached.cost();
+            }
+        }
+        assert_eq!((self.bytes, self.spilling_bytes), (bytes, spilling_bytes), "the cache's accounts have drifted");
+        assert_eq!(self.by_age.len(), resident, "the order of eviction has records that are gone");
+
+        for (key, location) in live {
+            assert!(location.is_on_disk() || self.records.contains_key(key), "{key:?} was dropped before its write");
+        }
+        for (digest, id) in &self.by_digest {
+            let found = self.records.get(&Key::Body(*id)).and_then(|cached| cached.digest);
+            assert_eq!(found, Some(*digest), "a digest has outlived body {id}");
         }
     }
 }

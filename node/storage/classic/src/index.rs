@@ -65,6 +65,15 @@ impl Blocks {
             self.list.shrink_to(self.list.len() * 2);
         }
     }
+
+    fn check_invariants(&self) {
+        assert!(self.list.iter().is_sorted_by(|a, b| a.first < b.first), "a queue's blocks are out of order");
+        assert!(self.list.front().is_some_and(|block| block.live != 0), "a queue begins with no live block");
+
+        let dead = self.list.iter().filter(|block| block.live == 0).count();
+        assert_eq!(self.dead, dead, "the count of dead blocks has drifted");
+        assert!(dead <= self.list.len() / 2, "most of a queue's blocks are dead");
+    }
 }
 
 #[derive(Debug, Default)]
@@ -299,6 +308,48 @@ impl Index {
         if let Some(usage) = self.segments.get_mut(&location.segment) {
             usage.live = usage.live + after - before;
             self.has_garbage |= after < before;
+        }
+    }
+
+    /// Panics unless blocks, bodies, segments and cache agree. No append may be under way, since it references a body
+    /// before it adds the block.
+    pub fn check_invariants(&self) {
+        let mut live = FxHashMap::default();
+        let mut live_bytes = BTreeMap::<SegmentId, u64>::new();
+        let mut references = FxHashMap::<BodyId, u32>::default();
+        for (&queue, blocks) in &self.queues {
+            blocks.check_invariants();
+            for block in blocks.list.iter().filter(|block| block.live != 0) {
+                live.insert(Key::Block { queue, first: block.first }, block.location);
+                *live_bytes.entry(block.location.segment).or_default() += block.live_bytes();
+
+                let Some(id) = block.body else { continue };
+                *references.entry(id).or_default() += 1;
+                let body = self.bodies.get(&id).expect("a live block has its body");
+                if block.durable && block.location.is_on_disk() {
+                    assert!(body.location.is_on_disk(), "a durable block was written before body {id}");
+                }
+            }
+        }
+
+        for (id, body) in &self.bodies {
+            assert_eq!(Some(&body.references), references.get(id), "the references to body {id} have drifted");
+            live.insert(Key::Body(*id), body.location);
+            *live_bytes.entry(body.location.segment).or_default() += u64::from(body.location.len);
+        }
+        self.cache.check_invariants(&live);
+
+        // A segment is deleted by its account alone, so one that is too low loses messages.
+        for (id, usage) in &self.segments {
+            assert_eq!(usage.live, live_bytes.remove(id).unwrap_or(0), "the account of segment {id} has drifted");
+            assert!(usage.live <= usage.total, "segment {id} has more live bytes than bytes");
+        }
+        assert!(live_bytes.values().all(|bytes| *bytes == 0), "deleted segments have live bytes: {live_bytes:?}");
+
+        // Such a removal would create a file that nothing deletes.
+        let originals = self.originals.values().flatten().map(|location| location.segment);
+        for id in originals.chain(self.removals.iter().map(|removal| removal.segment)) {
+            assert!(self.segments.contains_key(&id), "removals would go to the deleted segment {id}");
         }
     }
 }

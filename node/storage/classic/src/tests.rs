@@ -56,6 +56,7 @@ impl Fixture {
             next.insert(found.queue.0, found.next_position);
         };
         let store = Store::open(directory.path(), config.clone(), restore, |error| panic!("{error}")).unwrap();
+        store.shared.state.lock().index.check_invariants();
         Fixture { store, directory, config, model, next }
     }
 
@@ -109,6 +110,8 @@ impl Fixture {
     }
 
     fn check(&self) {
+        self.store.shared.state.lock().index.check_invariants();
+
         let mut readers = BTreeMap::new();
         for (&(queue, position), (entry, _)) in &self.model {
             let reader = readers.entry(queue).or_insert_with(|| self.store.reader(GroupId(queue)));

@@ -27,6 +27,8 @@ const REMOVAL_DELAY: Duration = Duration::from_millis(20);
 const QUARANTINE_INTERVAL: Duration = Duration::from_secs(3600);
 /// The active segment is not compacted below this fraction of its full size.
 const SMALL_SEGMENT: u32 = 32;
+/// Rounds between the simulation's checks, which visit every block. The first check sees what recovery has built.
+const CHECK_INTERVAL: u64 = 32;
 
 /// What one round does. It is taken under one lock, so that no removal overtakes an earlier append.
 pub(crate) struct Round {
@@ -56,6 +58,7 @@ pub(crate) struct Writer {
     after_removals: Vec<Callback>,
     collect_at: Option<Instant>,
     expire_at: Instant,
+    rounds: u64,
 }
 
 impl Writer {
@@ -76,6 +79,7 @@ impl Writer {
             after_removals: Vec::new(),
             collect_at: Some(now),
             expire_at: now,
+            rounds: 0,
         }
     }
 
@@ -117,6 +121,11 @@ impl Writer {
             self.expire_at = Instant::now() + QUARANTINE_INTERVAL;
             self.shared.directory.expire_quarantine();
         }
+
+        if warren_env::is_simulated() && self.rounds.is_multiple_of(CHECK_INTERVAL) {
+            self.check_invariants();
+        }
+        self.rounds += 1;
         Ok(ControlFlow::Continue(()))
     }
 
@@ -249,5 +258,18 @@ impl Writer {
             directory::sync(&shared.directory.path(segment, Part::Removals))?;
         }
         shared.directory.sync()
+    }
+
+    /// Panics unless the index is consistent, and describes the files. That holds only after a round without an error.
+    fn check_invariants(&self) {
+        let index = &self.shared.state.lock().index;
+        index.check_invariants();
+
+        assert!(self.listed.iter().eq(index.segments.keys()), "the manifest and the index list different segments");
+        if let Some(active) = &self.active {
+            let last = index.segments.last_key_value().map(|(id, usage)| (*id, usage.total));
+            let written = (active.id, u64::from(active.checkpoint.bytes));
+            assert_eq!(last, Some(written), "the index does not end where the active segment does");
+        }
     }
 }
