@@ -105,6 +105,9 @@ impl Writer {
         let fsync = self.shared.config.fsync;
 
         self.write(&records, fsync)?;
+        if !records.is_empty() {
+            self.check_synced();
+        }
         callbacks.into_iter().for_each(|done| done());
         self.collect(garbage, fsync && !after_removals.is_empty())?;
         after_removals.into_iter().for_each(|done| done());
@@ -171,6 +174,7 @@ impl Writer {
 
         // The manifest changes first, or a crash in between would look like a lost segment.
         if !garbage.segments.is_empty() {
+            self.check_synced();
             for segment in &garbage.segments {
                 self.listed.remove(segment);
             }
@@ -258,6 +262,19 @@ impl Writer {
             directory::sync(&shared.directory.path(segment, Part::Removals))?;
         }
         shared.directory.sync()
+    }
+
+    /// With `fsync`, panics if a simulated disk could still lose part of the active segment. It comes before publishes
+    /// are confirmed, and before the originals of copied records are deleted.
+    fn check_synced(&self) {
+        #[cfg(feature = "simulation")]
+        if self.shared.config.fsync
+            && let Some(active) = &self.active
+            && let Some(disk) = warren_files::simulation::Disk::current()
+        {
+            let path = self.shared.directory.path(active.id, Part::Records);
+            assert!(!disk.is_dirty(&path), "segment {} is relied on before it is synced", active.id);
+        }
     }
 
     /// Panics unless the index is consistent, and describes the files. That holds only after a round without an error.

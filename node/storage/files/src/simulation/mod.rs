@@ -112,6 +112,15 @@ impl Disk {
         }
     }
 
+    /// Whether `path` is a file with bytes, or a name in its directory, that no sync has covered.
+    pub fn is_dirty(&self, path: &Path) -> bool {
+        let Ok((directory, name)) = self.parent(path) else { return false };
+        let Ok(inode) = directory.child(name) else { return false };
+
+        let keeps_name = directory.synced_child(name).is_some_and(|synced| synced.number == inode.number);
+        inode.data().is_ok_and(|data| !keeps_name || data.clean_len < data.current.len())
+    }
+
     /// The bytes of all files. A deleted file takes no space, even while it is open.
     pub fn used_space(&self) -> u64 {
         let mut used = 0;

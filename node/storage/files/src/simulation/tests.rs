@@ -31,7 +31,9 @@ fn a_crash_loses_what_was_written_since_the_last_sync() {
     file.write_all(b"one two").unwrap();
     file.sync_data().unwrap();
     file.write_all_at(b"TWO", 4).unwrap();
+    assert!(disk.is_dirty(Path::new("/log")));
     file.sync_data().unwrap();
+    assert!(!disk.is_dirty(Path::new("/log")));
     file.set_len(2).unwrap();
     file.write_all(b" three").unwrap();
     disk.crash();
