@@ -249,4 +249,29 @@ impl Store {
             readers: 0,
         }
     }
+
+    /// Panics unless the segments are in order, and each repair has its segment. For tests and the simulation: on
+    /// another thread, a step of repair can outlast its segment.
+    pub fn check_invariants(&self) {
+        let is_open = *self.open.read();
+        let state = self.state.lock();
+
+        // Reads find their segment by a binary search.
+        assert!(state.segments.is_sorted_by(|a, b| a.next_offset <= b.first_offset), "segments are out of order");
+        for segment in &state.segments {
+            assert!(segment.first_offset < segment.next_offset, "{segment:?} spans no offset");
+            assert_eq!(segment.bytes == 0, segment.chunks == 0, "{segment:?} is partly discarded");
+        }
+
+        // No repair would ever remove such a mark.
+        for (first, verified) in &state.marked {
+            assert!(state.segment(*first).is_some(), "segment {first} is gone and still marked");
+            assert_eq!(verified.first_offset, *first, "a verified prefix is of another segment");
+        }
+
+        // Readers are told that a stalled segment's chunks are lost. Closing drops only the marks.
+        for first in state.stalled.iter().filter(|_| is_open) {
+            assert!(state.marked.contains_key(first), "segment {first} is stalled without a repair");
+        }
+    }
 }

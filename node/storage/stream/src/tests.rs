@@ -14,12 +14,14 @@ fn append(store: &Store, mut segment: StreamSegment, chunks: usize) -> StreamSeg
         (0..2).for_each(|_| builder.push(Entry::read(&mut &b"\0\0\0\x01m"[..]).unwrap(), b"", 16));
         let chunk = builder.finish(segment.next_offset, segment.next_offset * 10, 1).unwrap();
         store.append(&segment, chunk.clone()).unwrap();
+        store.check_invariants();
         segment.push(&chunk);
     }
     segment
 }
 
 fn first_read(store: &Store, offset: u64, timestamp_ms: u64) -> Option<u64> {
+    store.check_invariants();
     Some(
         store
             .read(&StreamCursor { offset, timestamp_ms, position: None }, READ_BYTES)
@@ -36,6 +38,7 @@ fn repair(store: &Store, from: &Store) {
         if let Repair::Missing(cursor) = store.verify(0).unwrap() {
             assert!(store.fill(0, from.read(&cursor, READ_BYTES).unwrap().chunks).unwrap());
         }
+        store.check_invariants();
     }
     for kind in [SEGMENT, INDEX] {
         assert_eq!(fs::read(store.files.path(0, kind)).unwrap(), fs::read(from.files.path(0, kind)).unwrap());
@@ -101,6 +104,7 @@ fn a_chunk_is_lacking_once_repair_stops_at_it_and_skipped_once_discarded() {
         assert_eq!((store.holes()[0].1.offset, first_read(&store, 0, 0)), (cursor.offset, Some(0)));
     }
     store.discard(0).unwrap();
+    store.check_invariants();
     assert_eq!(store.read(&StreamCursor::default(), READ_BYTES).unwrap().next.offset, 6);
     store.restore(vec![StreamSegment { bytes: 0, chunks: 0, ..segment }]).unwrap();
     assert!(store.marked().is_empty() && !store.files.path(0, SEGMENT).exists());
@@ -155,6 +159,7 @@ fn append_large(store: &Store, segment: &mut StreamSegment, shared: bool) -> Chu
 }
 
 fn read_all(store: &Store, max_bytes: u64) -> Vec<Chunk> {
+    store.check_invariants();
     let mut all = Vec::new();
     let mut cursor = StreamCursor::default();
     loop {

@@ -86,6 +86,10 @@ impl StreamMachine {
     }
 
     fn wake_readers(&self, replica: &Replica) {
+        if warren_env::is_simulated() {
+            replica.store.check_invariants();
+        }
+
         let next = self.stream.extent().next_offset;
         replica.end.send_if_modified(|end| std::mem::replace(end, next.max(*end)) < next);
     }
