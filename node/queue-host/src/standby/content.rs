@@ -88,6 +88,11 @@ pub trait Content: StateMachine<Request = GroupRequest> {
         std::iter::empty()
     }
 
+    /// The index of each message's entry. Unlike [`Self::live_references`], it does not mark pins as in a snapshot.
+    fn message_entries(&self) -> impl Iterator<Item = u64> {
+        std::iter::empty()
+    }
+
     /// All of a stream's segments as one.
     fn extent(&self) -> Option<StreamSegment> {
         None

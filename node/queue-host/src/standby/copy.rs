@@ -457,6 +457,37 @@ impl CopyLog {
         let map = SharedMap::new(prefix.map.into());
         Ok(Some((CopyLog { state: prefix.state, map, kept, reclaimable: 0 }, prefix.head)))
     }
+
+    /// Panics unless the state fits the group's role, and the map has every body that a promotion would need.
+    pub fn check_invariants(&self, head: Head, machine: &impl Content) {
+        let state = &self.state;
+        let map = self.map.read();
+        map.check_invariants();
+        for index in machine.message_entries().chain(self.kept.entries()) {
+            assert!(map.get(index).is_some(), "the index map lacks entry {index}, which holds a message");
+        }
+
+        if !state.is_copy {
+            let next = head.position.index + 1;
+            let renumbered = map.get(next).map(|location| self.renumber((location.index, 0)).0);
+            assert_eq!(renumbered, Some(next), "the index map and the index shift disagree");
+            assert!(state.other_states().next().is_none(), "a promotion has left a transfer or a fallback");
+            assert_eq!(self.kept.oldest_ms(), None, "a promotion has left kept messages");
+            assert_eq!(state.shift_ms, 0, "a promotion has left the primary's clock");
+            return;
+        }
+
+        assert!(map.ends_by(head.position.index), "a copy has entries beyond its head");
+        assert!(self.kept.oldest_ms() <= Some(state.fetched_ms), "a message is kept since after the last fetch");
+        if let Some(transfer) = &state.transfer {
+            transfer.check_invariants();
+        }
+        if let Some(fallback) = &state.fallback {
+            fallback.entries.check_invariants();
+            assert!(fallback.entries.ends_by(fallback.head.position.index), "a fallback has entries beyond its head");
+            assert!(fallback.until_ms <= state.fetched_ms, "a fallback dates from after the last fetch");
+        }
+    }
 }
 
 /// Where the primary's entry at `position` is, now that `entry` holds it.
@@ -513,6 +544,17 @@ impl Transfer {
         {
             self.missing.extend((index < span.last).then_some(Span { first: index + 1, ..span }));
             self.entries.insert(index, location);
+        }
+    }
+
+    fn check_invariants(&self) {
+        self.entries.check_invariants();
+        assert!(self.has_state || !self.is_verified, "a transfer is verified before its state has arrived");
+
+        assert!(self.missing.is_sorted_by(|a, b| a.first > b.last), "missing entries are out of order");
+        for &Span { first, last } in &self.missing {
+            assert!(first <= last, "a span of missing entries is empty");
+            assert_eq!(self.entries.translate(first..=last).next(), None, "entries are both present and missing");
         }
     }
 }

@@ -57,6 +57,18 @@ impl Tail {
             self.entries.shrink_to_fit();
         }
     }
+
+    fn check_invariants(&self) {
+        let bytes: usize = self.entries.iter().map(|(_, batch)| cost(batch)).sum();
+        assert_eq!(self.charge.bytes(), bytes, "a feed's charge has drifted");
+
+        let mut end = self.end;
+        for (entry, _) in self.entries.iter().rev() {
+            assert_eq!(entry.head.position, end, "a feed has a gap");
+            assert!(entry.previous.index < end.index, "a feed's entries are out of order");
+            end = entry.previous;
+        }
+    }
 }
 
 impl Feed {
@@ -136,6 +148,10 @@ impl Feed {
     /// the feed does not have that position.
     pub fn read(&self, position: Position, allowance: &mut Allowance) -> Option<(Vec<Step>, u64)> {
         let mut tail = self.tail.lock();
+        if cfg!(test) || warren_env::is_simulated() {
+            tail.check_invariants();
+        }
+
         let next = tail.entries.partition_point(|(entry, _)| entry.previous.index < position.index);
         if tail.entries.get(next).map_or(tail.end, |(entry, _)| entry.previous) != position {
             return None;

@@ -117,6 +117,17 @@ impl IndexMap {
     pub fn translate_all(&self) -> impl Iterator<Item = RangeInclusive<u64>> {
         self.translate(0..=OPEN_END)
     }
+
+    /// Whether it has no index above `last`.
+    pub fn ends_by(&self, last: u64) -> bool {
+        self.runs.last_key_value().is_none_or(|(_, run)| run.last <= last)
+    }
+
+    /// Panics if a run is empty or overlaps the next.
+    pub fn check_invariants(&self) {
+        assert!(self.indexes().all(|run| !run.is_empty()), "the index map has an empty run");
+        assert!(self.indexes().is_sorted_by(|a, b| a.end() < b.start()), "runs of the index map overlap");
+    }
 }
 
 /// The union of ranges: ascending, and neither overlapping nor adjacent.
@@ -164,6 +175,8 @@ mod tests {
             let mut map = IndexMap::default();
             shifts.keys().for_each(|index| map.insert(*index, location(*index).unwrap()));
             map.truncate(last);
+            map.check_invariants();
+            prop_assert!(map.ends_by(last));
 
             let kept = |index: u64| location(index).filter(|_| index <= last);
             let live = merge(map.translate(from..=from + count));

@@ -25,13 +25,15 @@ use super::copy::{CopyLog, Target};
 use super::feed::Feed;
 use super::index_map::Location;
 use super::reader::MappedLog;
-use super::wire::{Head, Position, Record, Status, Succession, without_record};
+use super::wire::{Action, Head, Position, Record, Status, Succession, without_record};
 use crate::queue::group::{GroupContext, GroupRequest};
 use crate::queue::machine::MemberRequest;
 use crate::queue::protocol::{QueueItem, QueueRequest};
 
 /// Among a member's arguments: it was started in a standby's virtual host.
 const COPY_ARGUMENT: &str = "x-warren-standby-copy";
+/// The simulation's check of a copy visits every message, so it follows only one in so many copied entries.
+const CHECK_INTERVAL: u64 = 32;
 
 /// Adds to a member's arguments whether it is to be a copy, whatever a client has declared under that name.
 pub(crate) fn mark_as_copy(arguments: Bytes, is_copy: bool) -> Bytes {
@@ -205,7 +207,12 @@ impl<M: Content> Member<M> {
 
         let log = mapped_log(standby, cx, true);
         let passive = GroupCx { role: Role::Follower, entries: &log, ..*cx };
+        let is_copied_entry = matches!(record.step.action, Some(Action::Apply(_) | Action::Body(_)));
+        let is_check_due = !is_copied_entry || entry.index.is_multiple_of(CHECK_INTERVAL);
         copy.apply(record, entry, Target { machine: &mut self.machine, head: &mut self.head, cx: &passive });
+        if is_check_due && warren_env::is_simulated() {
+            copy.check_invariants(self.head, &self.machine);
+        }
 
         if self.head.position != previous {
             self.feed(previous, fed);

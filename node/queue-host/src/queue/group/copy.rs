@@ -105,6 +105,10 @@ impl Content for QuorumMachine {
         self.freeze_long_queue()
     }
 
+    fn message_entries(&self) -> impl Iterator<Item = u64> {
+        self.queue.live_messages().map(|(reference, _)| reference.index())
+    }
+
     fn live_references(&self) -> impl Iterator<Item = (Reference, u64)> {
         super::checkpoint::unpinned(self.queue.live_messages(), self.pins.add_to(Vec::new()))
     }
