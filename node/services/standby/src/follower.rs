@@ -95,6 +95,9 @@ pub async fn run(broker: &Arc<Broker>, began: &Standby) -> Result {
         let is_idle = follower.quiet_rounds >= ROUNDS_UNTIL_IDLE;
         let next_round = tokio::time::sleep(if is_idle { IDLE_POLL_INTERVAL } else { POLL_INTERVAL });
         let error = follower.round().await.err();
+        if warren_env::is_simulated() {
+            follower.check_invariants();
+        }
         if matches!(error, Some(Error::Superseded)) {
             return Err(Error::Superseded);
         }
@@ -186,6 +189,14 @@ impl Follower<'_> {
         self.obsolete = obsolete;
         self.warn_of_long_drain(reading.is_draining, received_ms);
         Ok(())
+    }
+
+    /// Panics if a pending checkpoint protects fewer records than the complete time needs, since [`Self::apply`] goes
+    /// by the checkpoint alone. That holds after a failed round too.
+    fn check_invariants(&self) {
+        let Some(checkpoint) = &self.checkpoint else { return };
+        let is_later = self.complete_revision.is_some_and(|revision| revision <= checkpoint.revision);
+        assert!(is_later, "a checkpoint is older than the complete time");
     }
 
     /// The lag grows during a drain although every copy is current, so no queue in the status explains it.

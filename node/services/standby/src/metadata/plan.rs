@@ -127,6 +127,10 @@ impl<'a> Planner<'a> {
 
     /// Also returns the paths that differ.
     pub fn finish(mut self) -> (Plan, BTreeSet<Path>) {
+        if warren_env::is_simulated() {
+            self.check_invariants();
+        }
+
         let obsolete = self.deferred.by_path.keys().filter_map(|path| replicated_group(self.local(path)?)).collect();
         let mut differing = self.renamed;
         for steps in [&mut self.immediate, &mut self.deferred] {
@@ -138,6 +142,14 @@ impl<'a> Planner<'a> {
         let commands = into_commands(self.immediate.by_path.into_values().collect());
         let deferred = into_commands(self.deferred.by_path.into_values().collect());
         (Plan { commands, deferred, obsolete }, differing)
+    }
+
+    /// Panics if a record that a promotion may need would go before the next checkpoint.
+    fn check_invariants(&self) {
+        let deletions = self.immediate.by_path.iter().filter(|(_, step)| step.stage == Stage::Deletion);
+        for path in deletions.map(|(path, _)| path).chain(&self.immediate.replaced) {
+            assert!(!self.is_needed(path), "{path:?} is deleted while a promotion may need it");
+        }
     }
 
     fn local(&self, path: &Path) -> Option<&'a Payload> {

@@ -67,7 +67,22 @@ impl Records {
         if self.earlier.len() > KEPT_READINGS {
             self.earlier.pop_front();
         }
+
+        if cfg!(test) || warren_env::is_simulated() {
+            self.check_invariants();
+        }
         Ok(paths)
+    }
+
+    /// Panics unless the earlier readings are bounded, and the newest of them undoes only what has changed.
+    fn check_invariants(&self) {
+        assert!(self.earlier.len() <= KEPT_READINGS, "too many readings are kept");
+
+        let Some((revision, undo)) = self.earlier.back() else { return };
+        assert_ne!(Some(*revision), self.revision, "the current reading is also an earlier one");
+        for (path, before) in undo {
+            assert!(self.current.get(path) != before.as_ref(), "{path:?} has an undo record and no change");
+        }
     }
 
     /// The changes that lead to the records which the reading's rows apply to.
