@@ -71,7 +71,9 @@ pub struct Admission {
 impl Drop for Admission {
     fn drop(&mut self) {
         let mut waiting = self.admissions.0.lock();
-        if let Some(at) = waiting.iter().position(|(user, vhost)| *user == self.user && *vhost == self.vhost) {
+        let own = waiting.iter().position(|(user, vhost)| *user == self.user && *vhost == self.vhost);
+        debug_assert!(own.is_some(), "an admitted connection was not counted");
+        if let Some(at) = own {
             waiting.swap_remove(at);
         }
     }
@@ -89,7 +91,8 @@ pub struct ClientClaim {
 
 impl Drop for ClientClaim {
     fn drop(&mut self) {
-        self.claims.lock().remove(&self.key);
+        let was_claimed = self.claims.lock().remove(&self.key);
+        debug_assert!(was_claimed, "two connections held one client identifier");
     }
 }
 

@@ -134,6 +134,7 @@ impl<'a> Copier<'a> {
         let chunk;
         (chunk, self.backlog) = blocking(self.classic, read).await?;
         let chunk = chunk?;
+        debug_assert!(chunk.len() <= CHUNK_MESSAGES, "a chunk has too many messages for one log entry");
         self.copied += chunk.len() as u64;
         match direction {
             Handover::ToLog => self.write_log(chunk).await,
@@ -186,6 +187,7 @@ impl<'a> Copier<'a> {
     /// Builds the successor of the frozen source, all of whose messages are copied. Returns the step that commits to
     /// it.
     pub async fn prepare(self) -> Result<HandoverStep, StepError> {
+        debug_assert_eq!(self.backlog.messages(), 0, "a handover would commit before all is copied");
         let Copier { queue, classic, mut copies, next_position, .. } = self;
         let group = queue.group;
         if self.direction == Handover::ToLog {

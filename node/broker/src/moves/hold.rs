@@ -77,6 +77,10 @@ impl Mover {
     /// they have [arrived](Self::arrived).
     pub fn try_release(&mut self, unconfirmed: usize) -> bool {
         let mut state = self.hold.0.lock();
+        if cfg!(test) || warren_env::is_simulated() {
+            self.check_invariants(&state);
+        }
+
         state.leases.retain(|_, until| *until > Instant::now());
         if !state.leases.is_empty() {
             return false;
@@ -103,6 +107,14 @@ impl Mover {
             self.in_transit -= count;
             self.hold.0.lock().end_transit(&self.name, count);
         }
+    }
+
+    /// Panics unless a backup would wait for this mover's messages, and for no mover without any.
+    fn check_invariants(&self, state: &State) {
+        // Movers may share a name.
+        let counted = state.in_transit.get(&self.name).copied().unwrap_or(0);
+        assert!(self.in_transit <= counted, "{} has uncounted messages in transit", self.name);
+        assert!(state.in_transit.values().all(|count| *count > 0), "a mover is listed with nothing in transit");
     }
 }
 

@@ -18,6 +18,10 @@ pub(super) struct Flag {
 }
 
 impl Flag {
+    pub fn is_set(&self) -> bool {
+        self.is_reached.load(Ordering::Relaxed)
+    }
+
     /// Returns whether that is a change.
     pub fn set(&self, is_reached: bool) -> bool {
         let has_changed = self.is_reached.swap(is_reached, Ordering::Relaxed) != is_reached;

@@ -162,5 +162,10 @@ impl Quotas {
                 );
             }
         }
+
+        debug_assert!(
+            self.flags.lock().iter().all(|(vhost, flag)| !flag.is_set() || ledger.usage(vhost).is_some()),
+            "a virtual host is blocked without a quota"
+        );
     }
 }

@@ -24,6 +24,13 @@ pub(super) struct Case {
     is_stalled: bool,
 }
 
+impl Case {
+    fn check_invariants(&self) {
+        assert!(self.confirmed.is_subset(&self.open), "a damaged entry is no longer a suspect");
+        assert!(self.confirmed.len() as u64 <= self.found, "a damaged entry was not counted");
+    }
+}
+
 impl Suspects {
     /// Returns whether any of the indexes is new.
     pub fn add(&self, group: GroupId, indexes: Vec<u64>, cause: String) -> bool {
@@ -61,6 +68,9 @@ impl Suspects {
 
         let earlier = case.found;
         case.found += new;
+        if warren_env::is_simulated() {
+            case.check_invariants();
+        }
         (new, earlier)
     }
 
@@ -82,7 +92,11 @@ impl Suspects {
     /// Takes a group off the list if it has no suspect left.
     pub fn close(&self, group: GroupId) -> Option<Case> {
         let mut cases = self.0.lock();
-        cases.get(&group)?.open.is_empty().then(|| cases.remove(&group))?
+        let case = cases.get(&group)?;
+        if warren_env::is_simulated() {
+            case.check_invariants();
+        }
+        case.open.is_empty().then(|| cases.remove(&group))?
     }
 
     /// Takes a group off the list, whatever it has left.
