@@ -84,6 +84,8 @@ pub(crate) async fn gather<T: DeserializeOwned>(
         }
         unresponsive.retain(|other| *other != node);
     }
+
+    debug_assert!(replies.iter().all(|(node, _)| !unresponsive.contains(node)), "a node that replied counts as silent");
     Gathered { replies, unresponsive }
 }
 

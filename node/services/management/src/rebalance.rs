@@ -173,6 +173,8 @@ fn moves(
             moves.push((at, to));
         }
     }
+
+    debug_assert_eq!(counts.values().sum::<usize>(), leaders.iter().flatten().count(), "the plan miscounts leaders");
     moves
 }
 

@@ -105,7 +105,10 @@ impl Series {
         if latest.len() >= MAX_SERIES {
             latest.clear();
         }
-        latest.insert(series, now).is_some_and(|last| now < last + SERIES_GAP)
+
+        let last = latest.insert(series, now);
+        debug_assert!(latest.len() <= MAX_SERIES, "too many series are kept");
+        last.is_some_and(|last| now < last + SERIES_GAP)
     }
 }
 

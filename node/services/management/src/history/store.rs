@@ -69,6 +69,7 @@ impl Store {
             text.push('\n');
         }
         for line in lines {
+            debug_assert!(!line.contains('\n'), "readers would skip an entry of several lines");
             if segment.bytes + (text.len() + line.len()) as u64 >= segment_bytes {
                 self.write(category, &segment, &std::mem::take(&mut text))?;
                 segment = Segment { number: segment.number + 1, bytes: 0 };
