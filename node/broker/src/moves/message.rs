@@ -10,6 +10,7 @@ use warren_proto::message::{Content, Message, Record};
 use warren_queue_host::queue::put::Mark;
 use warren_queues::Put;
 
+use super::legacy;
 use crate::{Attributes, QueuedMessage};
 
 /// Some 4,000 years from now. A tool may name any time, and the queue must be able to add to it.
@@ -55,13 +56,10 @@ impl Moved {
 
         let due_at_ms = due_at.map_or(0, |at| clock::from_wall(at.min(LATEST_DUE_MS)));
         let (head, body) = message.into_parts();
-        // An older node would store a mark that it does not know.
         let head = match kind {
-            QueueKind::Classic | QueueKind::Quorum if flags.has_warren_0_4() => {
-                Mark { due_at_ms, put: Some(put) }.prefix(&head)
-            }
-            QueueKind::Quorum if flags.has_warren_0_3() => Mark { due_at_ms, put: None }.prefix(&head),
-            QueueKind::Classic | QueueKind::Quorum | QueueKind::Stream | QueueKind::MqttQos0 => head,
+            _ if !flags.has_warren_0_4() => legacy::mark(head, kind, due_at_ms, flags),
+            QueueKind::Classic | QueueKind::Quorum => Mark { due_at_ms, put: Some(put) }.prefix(&head),
+            QueueKind::Stream | QueueKind::MqttQos0 => head,
         };
         QueuedMessage { head, body, attributes }
     }

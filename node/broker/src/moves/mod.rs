@@ -1,6 +1,7 @@
 //! What all tools that move or restore messages share inside a node.
 
 mod hold;
+mod legacy;
 mod mark;
 mod message;
 mod room;

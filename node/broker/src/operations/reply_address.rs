@@ -1,5 +1,7 @@
 //! Resolves direct reply-to addresses, and finds out whether their requester is still there. Only its own node knows.
 
+mod legacy;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,8 +14,6 @@ use warren_queue_host::session::registry::Sessions;
 use warren_raft::transport::{CallTarget, Replies, Transport};
 
 const IS_ALIVE: &str = "addresses/reply-address";
-/// The name of the same call in 0.2.
-const IS_ALIVE_0_2: &str = "broker/reply-address";
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Checks the addresses of direct replies.
@@ -27,10 +27,7 @@ pub struct ReplyAddresses {
 impl ReplyAddresses {
     /// Decodes a direct reply-to address. `None` if the name is no address, or belongs to another virtual host.
     pub fn reply_address(&self, vhost: &str, name: &[u8]) -> Option<ReplyAddress> {
-        // The addresses of nodes before 0.3.0 do not tell their virtual host.
-        let may_be_older =
-            |address: &ReplyAddress| address.session.node != self.router.me() && !self.flags.has_warren_0_3();
-        ReplyAddress::decode(name).filter(|address| address.is_in(vhost) || may_be_older(address))
+        ReplyAddress::decode(name).filter(|address| address.is_in(vhost) || self.may_lack_vhost(address))
     }
 
     /// Whether the session of an address exists. Assumes so if its node does not reply and is not gone.
@@ -45,7 +42,7 @@ impl ReplyAddresses {
             return None;
         }
         match self.call(IS_ALIVE, address).await {
-            None if !self.flags.has_warren_0_3() => self.call(IS_ALIVE_0_2, address).await,
+            None => self.ask_by_old_name(address).await,
             answer => answer,
         }
     }
@@ -58,7 +55,7 @@ impl ReplyAddresses {
 
     pub(crate) fn register_reply_calls(self: &Arc<Self>, calls: &PeerCalls) {
         calls.register(IS_ALIVE, Callers::Nodes, Arc::downgrade(self), Self::serve);
-        calls.register(IS_ALIVE_0_2, Callers::Nodes, Arc::downgrade(self), Self::serve);
+        calls.register(legacy::IS_ALIVE, Callers::Nodes, Arc::downgrade(self), Self::serve);
     }
 
     async fn serve(self: Arc<Self>, name: Bytes, replies: Replies) {

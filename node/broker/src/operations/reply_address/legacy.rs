@@ -1,0 +1,23 @@
+//! Direct reply-to while a node of Warren 0.2 may be in the cluster.
+
+use warren_queue_host::direct_reply::ReplyAddress;
+
+use super::ReplyAddresses;
+
+/// That release's name for [`super::IS_ALIVE`].
+pub(super) const IS_ALIVE: &str = "broker/reply-address";
+
+impl ReplyAddresses {
+    /// Whether the address may come from such a node, whose addresses do not tell their virtual host.
+    pub(super) fn may_lack_vhost(&self, address: &ReplyAddress) -> bool {
+        address.session.node != self.router.me() && !self.flags.has_warren_0_3()
+    }
+
+    /// Repeats a failed call under its old name, unless all nodes know the new one.
+    pub(super) async fn ask_by_old_name(&self, address: &ReplyAddress) -> Option<bool> {
+        if self.flags.has_warren_0_3() {
+            return None;
+        }
+        self.call(IS_ALIVE, address).await
+    }
+}
