@@ -12,7 +12,7 @@ use warren_broker::operations::{Denied, rules};
 use warren_metastore::records;
 use warren_metastore::tree::{AbortCode, MetaError};
 
-use crate::definitions::IMPORT_FAILED;
+use crate::legacy;
 
 /// The result of a management operation.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -40,10 +40,8 @@ pub enum Cause {
     ImportRejected,
 }
 
-/// The causes that travel, each with its word and with the start of its message in Warren 0.3. That release takes the
-/// words for `unavailable`, and sends only that one.
-const WIRE_CAUSES: [(Cause, &str, &str); 2] =
-    [(Cause::NotMember, "not_member", "not_a_cluster_node"), (Cause::ImportRejected, "import_rejected", IMPORT_FAILED)];
+/// The causes that travel, each with its word.
+const WIRE_CAUSES: [(Cause, &str); 2] = [(Cause::NotMember, "not_member"), (Cause::ImportRejected, "import_rejected")];
 
 impl Error {
     /// An error of the given class.
@@ -62,15 +60,14 @@ impl Error {
 
     /// The word that stands for its class and cause on the wire.
     pub fn word(&self) -> &'static str {
-        WIRE_CAUSES.iter().find(|(cause, ..)| self.cause == Some(*cause)).map_or(self.code.word(), |(_, word, _)| word)
+        WIRE_CAUSES.iter().find(|(cause, _)| self.cause == Some(*cause)).map_or(self.code.word(), |(_, word)| word)
     }
 
     /// The error that a node has sent.
     pub fn from_wire(word: &str, message: String) -> Self {
-        let may_be_from_0_3 = word == Code::Unavailable.word();
-        let found =
-            WIRE_CAUSES.iter().find(|(_, own, start)| *own == word || (may_be_from_0_3 && message.starts_with(*start)));
-        Error { code: Code::from_word(word), cause: found.map(|(cause, ..)| *cause), message }
+        let named = WIRE_CAUSES.iter().find(|(_, own)| *own == word).map(|(cause, _)| *cause);
+        let cause = named.or_else(|| legacy::cause_of(word, &message));
+        Error { code: Code::from_word(word), cause, message }
     }
 
     /// A fault inside the node.

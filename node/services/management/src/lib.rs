@@ -24,6 +24,7 @@ pub mod groups;
 pub mod health;
 pub mod history;
 pub mod leader_return;
+mod legacy;
 pub mod lifecycle;
 pub mod listener_health;
 pub mod listings;
