@@ -2,6 +2,7 @@
 
 pub(super) mod barrier;
 mod events;
+mod legacy;
 pub(super) mod table;
 pub(super) mod transmit;
 pub(super) mod turns;
@@ -51,9 +52,7 @@ impl Session {
             if self.waits_for_leaders {
                 stream.wait_for_leader();
             }
-            if target.is_replicated() && !self.router.flags.has_warren_0_4() {
-                stream.allow_for_old_leaders();
-            }
+            legacy::prepare(&mut stream, &self.router.flags);
             // An empty stream has no events.
             stream.set_home_lost(self.router.home_is_lost(target), &mut Events::new());
             stream

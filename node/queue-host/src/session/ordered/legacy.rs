@@ -7,8 +7,8 @@
 //!
 //! So the stream sends no second request with publishes until the first has a reply. That costs one round trip.
 
-use super::OrderedStream;
 use super::buffer::FIRST_SEQ;
+use super::{Event, Events, OrderedStream};
 
 /// When publishes may follow others that have no reply yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,5 +28,17 @@ impl OrderedStream {
         self.pipelining == Pipelining::AfterFirstReply
             && self.buffer.head_seq() == FIRST_SEQ
             && self.buffer.has_publishes_in_flight()
+    }
+
+    /// The index of the first publish that the precaution holds back, while it does.
+    pub(super) fn held_for_first_reply(&self) -> Option<u64> {
+        self.awaits_first_reply().then(|| self.buffer.cursor())
+    }
+
+    /// Lets the held publishes go if an event has ended the wait. `was_waiting` is the state before that event.
+    pub(super) fn unblock_after_first_reply(&self, was_waiting: bool, events: &mut Events) {
+        if was_waiting && !self.awaits_first_reply() {
+            events.push(Event::Unblocked);
+        }
     }
 }

@@ -224,7 +224,7 @@ impl OrderedStream {
 
     /// The index of the first publish that must wait for a reply. All operations behind it wait too.
     fn send_limit(&self) -> u64 {
-        if self.awaits_first_reply() { self.buffer.cursor() } else { self.limit.held_from() }
+        self.held_for_first_reply().unwrap_or_else(|| self.limit.held_from())
     }
 
     /// The next request, and the node to send it to. Call this until it returns `None`.

@@ -67,9 +67,7 @@ impl OrderedStream {
             | QueueEvent::Eol => {}
         }
 
-        if awaited_first_reply && !self.awaits_first_reply() {
-            events.push(Event::Unblocked);
-        }
+        self.unblock_after_first_reply(awaited_first_reply, events);
 
         // Replies to later operations do not count, or steady traffic would hide a lost reply for good.
         if self.buffer.oldest() != oldest {
