@@ -10,13 +10,13 @@
 //! | `driver` | Connects those machines to the transport, the clock, the memory budget and admission control. |
 //! | `publish` | Hands a message to its queues, and joins their replies into one confirm. |
 //! | `consume` | Consumers, deliveries and settlements. |
-//! | `flow` | Credit and prefetch. |
 //! | `report` | Statistics, events and traces. |
 
+mod barrier;
 mod close;
 mod consume;
 mod driver;
-mod flow;
+mod events;
 mod ordered;
 mod outstanding;
 mod publish;
@@ -35,24 +35,24 @@ use crate::queue_rpc::protocol::{QueueReply, ToQueue};
 pub use crate::queue_rpc::registry;
 use crate::queue_rpc::router::QueueRouter;
 use consume::consumers::Consumers;
+use consume::flow::overdraft::Overdraft;
+use consume::flow::window::SharedWindow;
 use consume::unacked::UnackedDeliveries;
 use driver::table::StreamTable;
 use driver::turns::Turns;
-use flow::overdraft::Overdraft;
-use flow::window::SharedWindow;
 use ordered::{InDoubt, OrderedStream};
 use publish::confirms::{Confirms, Token};
 use registry::EventSender;
 use transaction::Transaction;
 
+pub use barrier::{Barrier, Checkpoint};
 pub use consume::consumer::{ConsumerSpec, client_tag};
 pub use consume::deliver::{Delivered, Output};
+pub use consume::flow::credit::{CreditEvent, CreditGrant};
 pub use consume::unacked;
-pub use driver::barrier::{Barrier, Checkpoint};
-pub use flow::credit::{CreditEvent, CreditGrant};
 pub use outstanding::Outstanding;
 pub use publish::{PublishOptions, confirms};
-pub use report::reporting::Owner;
+pub use report::events::Owner;
 
 /// One channel's publishes, consumers and unacknowledged deliveries.
 pub struct Session {
@@ -84,7 +84,7 @@ pub struct Session {
     /// The numbers of the consumers that have not ended, by their clients' tags.
     by_tag: FxHashMap<Bytes, u32>,
     window: SharedWindow,
-    reporting: report::reporting::Reporting,
+    reporting: report::events::Reporting,
     symptoms: report::symptoms::Symptoms,
     recorder: Option<Box<crate::stats::Recorder>>,
     /// If set, metrics count the session as one consumer (`true`) or as none, however many it has.

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};
 
+use super::flow::credit::Credit;
 use crate::queue_rpc::protocol::{QueueItem, QueueRequest, ToQueue};
-use crate::session::flow::credit::Credit;
 
 /// What a client asks of `basic.consume` and its likes.
 #[derive(Debug, Clone)]

@@ -9,12 +9,12 @@ use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, NodeId, Reference};
 
 use super::consumer::{ConsumerHandle, Resync, redeliver};
+use super::flow::credit::CreditEvent;
 use super::unacked::Unacked;
 use crate::queue_rpc::protocol::{Body, Delivery, QueueRequest, Settlement};
 use crate::session::Session;
-use crate::session::flow::credit::CreditEvent;
 use crate::session::report::counting::count_many;
-use crate::session::report::reporting::is_traced;
+use crate::session::report::events::is_traced;
 use crate::session::report::symptoms::Redelivery;
 use crate::stats::Metric;
 

@@ -14,9 +14,9 @@ use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{Reference, SessionRef};
 use warren_proto::message::Record;
 
+use super::flow::credit::CreditGrant;
 use crate::queue_rpc::protocol::{Body, DELIVERY_BYTES, Delivery, NO_TERM, QueueEvent, ToSession};
 use crate::queue_rpc::router::QueueRouter;
-use crate::session::flow::credit::CreditGrant;
 use crate::stream::{ReadError, ReadOptions, Reader};
 
 /// Messages examined before other tasks get a turn.

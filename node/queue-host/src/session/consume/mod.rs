@@ -4,6 +4,7 @@ pub(super) mod consumer;
 pub(super) mod consumers;
 pub(super) mod deliver;
 pub(super) mod feed;
+pub(super) mod flow;
 pub(super) mod get;
 mod resync;
 pub(super) mod settle;

@@ -1,11 +1,11 @@
 //! Settles deliveries: acknowledges, requeues or discards them.
 
 use super::consumers::Consumers;
+use super::flow::window::SharedWindow;
 use super::unacked::{Unacked, UnknownTag};
 use crate::queue_rpc::protocol::Settlement;
 use crate::session::Session;
 use crate::session::driver::table::StreamTable;
-use crate::session::flow::window::SharedWindow;
 use crate::session::report::counting::count;
 use crate::stats::{Metric, Recorder};
 

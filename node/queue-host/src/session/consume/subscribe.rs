@@ -10,11 +10,11 @@ use warren_queues::{MsgIds, Run};
 
 use super::consumer::{ConsumerHandle, ConsumerSpec, SessionConsumer, client_tag};
 use super::deliver::Output;
+use super::flow::credit::{Credit, CreditEvent};
 use crate::capabilities::Capabilities;
 use crate::error::{BrokerError, Refusal, Unsupported, no_queue};
 use crate::queue_rpc::protocol::{QueueReply, QueueRequest, Settlement};
-use crate::session::driver::barrier::Barrier;
-use crate::session::flow::credit::{Credit, CreditEvent};
+use crate::session::barrier::Barrier;
 use crate::session::{Session, unexpected};
 
 impl Session {
@@ -48,7 +48,7 @@ impl Session {
 
         let budget = self.router.sessions().budget();
         budget.check_room_beyond_allowance("a consumer", self.consumers.len())?;
-        if usize::from(self.window.cap(spec.prefetch)) > crate::session::flow::overdraft::RESERVE && !spec.no_ack {
+        if usize::from(self.window.cap(spec.prefetch)) > super::flow::overdraft::RESERVE && !spec.no_ack {
             // Its queue assigns that many at once, and the session cannot withhold them.
             budget.check_room("a consumer with so large a prefetch")?;
         }

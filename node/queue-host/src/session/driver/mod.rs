@@ -1,7 +1,5 @@
 //! Connects a session's [ordered streams](super::ordered) to the transport, the clock and the node's memory budget.
 
-pub(super) mod barrier;
-mod events;
 mod legacy;
 pub(super) mod table;
 pub(super) mod transmit;
@@ -77,7 +75,7 @@ impl Session {
         self.act_on(group, events, now);
     }
 
-    fn act_on(&mut self, group: GroupId, events: Events, now: Instant) {
+    pub(super) fn act_on(&mut self, group: GroupId, events: Events, now: Instant) {
         let mut is_unblocked = false;
         let mut resync_with = None;
         for event in events {
