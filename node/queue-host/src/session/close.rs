@@ -32,7 +32,7 @@ impl Session {
         self.mail = Default::default();
         self.transaction = None;
         self.by_tag.clear();
-        self.report_consumers();
+        self.reporting.report_consumers(self.router.metadata(), 0, |_| false);
         self.consumers = Default::default();
         self.unacked = Default::default();
 

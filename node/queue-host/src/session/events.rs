@@ -163,9 +163,7 @@ impl Session {
             return;
         }
         self.consumers.remove_of(group);
-        if let Some(recorder) = &mut self.recorder {
-            recorder.forget(group);
-        }
+        self.reporting.forget(group);
         self.remove_stream(group);
     }
 

@@ -12,6 +12,7 @@
 //! | `consume` | Consumers, deliveries and settlements. |
 //! | `report` | Statistics, events and traces. |
 
+mod api;
 mod barrier;
 mod close;
 mod consume;
@@ -43,6 +44,7 @@ use driver::turns::Turns;
 use ordered::{InDoubt, OrderedStream};
 use publish::confirms::{Confirms, Token};
 use registry::EventSender;
+use report::Reporting;
 use transaction::Transaction;
 
 pub use barrier::{Barrier, Checkpoint};
@@ -84,11 +86,7 @@ pub struct Session {
     /// The numbers of the consumers that have not ended, by their clients' tags.
     by_tag: FxHashMap<Bytes, u32>,
     window: SharedWindow,
-    reporting: report::events::Reporting,
-    symptoms: report::symptoms::Symptoms,
-    recorder: Option<Box<crate::stats::Recorder>>,
-    /// If set, metrics count the session as one consumer (`true`) or as none, however many it has.
-    counted_consumers: Option<bool>,
+    reporting: Reporting,
     /// Consumers whose queues may be due for credit.
     credit_due: Vec<u32>,
     /// Makes the tags of subscriptions and gets unique at their queues, and numbers the requests to withhold.
@@ -123,10 +121,7 @@ impl Session {
             consumers: Consumers::default(),
             by_tag: FxHashMap::default(),
             window: SharedWindow::default(),
-            recorder: None,
-            counted_consumers: None,
-            reporting: Default::default(),
-            symptoms: Default::default(),
+            reporting: Reporting::default(),
             credit_due: Vec::new(),
             last_tag: 1,
             requests: Vec::new(),
@@ -164,7 +159,7 @@ impl Session {
         self.request_credit();
         self.flush_counts();
         self.mail.flush(self.router.queue_transport());
-        self.report_consumers();
+        self.reporting.report_consumers(self.router.metadata(), self.by_tag.len(), |tag| self.by_tag.contains_key(tag));
 
         self.streams.recount();
         if self.streams.has_dirty() || self.backlog.is_some() {
@@ -173,6 +168,10 @@ impl Session {
             self.serve_backlog(now);
         }
         self.send();
+    }
+
+    fn flush_counts(&mut self) {
+        self.reporting.flush_counts(&self.router.stats, self.by_tag.len(), &self.confirms);
     }
 }
 

@@ -158,12 +158,11 @@ impl Session {
         if !tx.settlements.is_empty() {
             let mut queues = Vec::new();
             for (_, delivery, settlement) in std::mem::take(&mut tx.settlements) {
-                self.symptoms.settled(delivery, settlement);
                 settle_one(
                     &mut self.streams,
                     &mut self.consumers,
                     &mut self.window,
-                    &mut self.recorder,
+                    &mut self.reporting,
                     delivery,
                     settlement,
                 );

@@ -13,7 +13,6 @@ use super::flow::credit::CreditEvent;
 use super::unacked::Unacked;
 use crate::queue_rpc::protocol::{Body, Delivery, QueueRequest, Settlement};
 use crate::session::Session;
-use crate::session::report::counting::count_many;
 use crate::session::report::events::is_traced;
 use crate::session::report::symptoms::Redelivery;
 use crate::stats::Metric;
@@ -216,7 +215,7 @@ impl Session {
                 if let acquired_count @ 1.. = message.acquired_count {
                     let tag = &consumer.tag[..];
                     let again = Redelivery { delivery, acquired_count, container: &container, session: self.me, tag };
-                    self.symptoms.redelivered(&self.router.stats, again, self.unacked.len());
+                    self.reporting.symptoms.redelivered(&self.router.stats, again, self.unacked.len());
                 }
                 self.unacked.deliver(Some(delivery))
             };
@@ -238,8 +237,8 @@ impl Session {
         }
 
         let metric = if consumer.presettled { Metric::DeliverNoAck } else { Metric::Deliver };
-        count_many(&mut self.recorder, stream.target(), metric, delivered);
-        count_many(&mut self.recorder, stream.target(), Metric::Redeliver, redelivered);
+        self.reporting.count(stream.target(), metric, delivered);
+        self.reporting.count(stream.target(), Metric::Redeliver, redelivered);
 
         // Each kind of consumer has its own way to ask for more.
         if let Some(feed) = &consumer.feed {

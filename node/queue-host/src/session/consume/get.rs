@@ -13,7 +13,6 @@ use super::unacked::Unacked;
 use crate::error::{BrokerError, Failure, Lock, no_queue, not_for_streams};
 use crate::queue_rpc::protocol::{Body, Delivery, QueueReply, QueueRequest, Settlement};
 use crate::session::barrier::MAX_REPEATED_ACKS;
-use crate::session::report::counting::count;
 use crate::session::report::events::is_traced;
 use crate::session::report::symptoms::Redelivery;
 use crate::session::{Session, unexpected};
@@ -48,7 +47,7 @@ impl Session {
                 QueueReply::Got { key, message, ready } => break (tag, key, message, ready),
                 QueueReply::NotFound => return Err(no_queue(&target.vhost, &target.name)),
                 QueueReply::Empty => {
-                    count(&mut self.recorder, target, Metric::GetEmpty, false);
+                    self.reporting.count(target, Metric::GetEmpty, 1);
                     self.flush_counts();
                     return Ok(None);
                 }
@@ -101,11 +100,12 @@ impl Session {
 
         if let (Some(delivery), acquired_count @ 1..) = (delivery, message.acquired_count) {
             let again = Redelivery { delivery, acquired_count, container: &container, session: self.me, tag: &[] };
-            self.symptoms.redelivered(&self.router.stats, again, self.unacked.len());
+            self.reporting.symptoms.redelivered(&self.router.stats, again, self.unacked.len());
         }
 
         let metric = if no_ack { Metric::GetNoAck } else { Metric::Get };
-        count(&mut self.recorder, target, metric, message.acquired_count > 0);
+        self.reporting.count(target, metric, 1);
+        self.reporting.count(target, Metric::Redeliver, (message.acquired_count > 0).into());
         self.flush_counts();
         if is_traced(self.router.metadata(), target) {
             self.reporting.trace_delivery(self.router.metadata(), target, &container, message.acquired_count > 0);

@@ -6,8 +6,8 @@ use super::unacked::{Unacked, UnknownTag};
 use crate::queue_rpc::protocol::Settlement;
 use crate::session::Session;
 use crate::session::driver::table::StreamTable;
-use crate::session::report::counting::count;
-use crate::stats::{Metric, Recorder};
+use crate::session::report::Reporting;
+use crate::stats::Metric;
 
 impl Session {
     /// Deliveries that the client has not settled.
@@ -27,12 +27,11 @@ impl Session {
 
     fn settle_now(&mut self, delivery_tag: u64, multiple: bool, settlement: Settlement) -> Result<(), UnknownTag> {
         let settled = self.unacked.settle(delivery_tag, multiple, |_, delivery| {
-            self.symptoms.settled(delivery, settlement);
             settle_one(
                 &mut self.streams,
                 &mut self.consumers,
                 &mut self.window,
-                &mut self.recorder,
+                &mut self.reporting,
                 delivery,
                 settlement,
             );
@@ -52,10 +51,11 @@ pub(in crate::session) fn settle_one(
     streams: &mut StreamTable,
     consumers: &mut Consumers,
     window: &mut SharedWindow,
-    recorder: &mut Option<Box<Recorder>>,
+    reporting: &mut Reporting,
     delivery: Unacked,
     settlement: Settlement,
 ) {
+    reporting.symptoms.settled(delivery, settlement);
     let Some(consumer) = consumers.get_mut(delivery.consumer as usize) else { return };
     consumer.unsettled -= 1;
     if consumer.shares_window {
@@ -67,12 +67,12 @@ pub(in crate::session) fn settle_one(
     if let Some(feed) = &consumer.feed {
         feed.settled();
         if acknowledged && let Some(stream) = streams.get(&delivery.group) {
-            count(recorder, stream.target(), Metric::Ack, false);
+            reporting.count(stream.target(), Metric::Ack, 1);
         }
     } else if let Some(stream) = streams.get_mut(&delivery.group).filter(|stream| !stream.is_closed()) {
         stream.settle(consumer.handle.key, settlement, delivery.msg_id);
         if acknowledged {
-            count(recorder, stream.target(), Metric::Ack, false);
+            reporting.count(stream.target(), Metric::Ack, 1);
         }
     }
 

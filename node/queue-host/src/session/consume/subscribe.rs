@@ -99,7 +99,7 @@ impl Session {
         };
 
         self.flush();
-        self.note_consumer(target, &spec);
+        self.reporting.note_consumer(self.router.metadata(), target, &spec);
 
         self.last_tag += 1;
         let tag = Bytes::from([&spec.tag, &b"\0"[..], self.last_tag.to_string().as_bytes()].concat());

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::GroupId;
 
-use self::confirms::{Cause, Resolved, Token, UNREPORTED, Unroutable};
+use self::confirms::{Cause, Resolved, Token, Unroutable};
 use self::fanout::Backlog;
 use self::reroute::Addressing;
 use super::Session;
@@ -24,7 +24,7 @@ use crate::error::BrokerError;
 use crate::queue::put::is_put;
 use crate::queue_rpc::protocol::QueuedMessage;
 use crate::route::Route;
-use crate::stats::{ExchangeSlot, Metric};
+use crate::stats::ExchangeSlot;
 
 /// What a publisher wants to hear about a message.
 #[derive(Debug, Clone, Copy)]
@@ -91,9 +91,9 @@ impl Session {
 
     /// Counts and traces a client's message, and hands it to all destinations of its route.
     pub(super) fn dispatch(&mut self, route: &Route, message: QueuedMessage, options: PublishOptions) {
-        let exchange = self.count_publish(route, message.body.len(), options);
+        let exchange = self.reporting.count_publish(route, message.body.len(), options);
         if let Some(traced) = &route.traced {
-            self.trace_publish(traced, route, &message);
+            self.reporting.trace_publish(self.router.metadata(), traced, route, &message);
         }
         self.router.history.record(&route.history, &message.head, &message.body);
 
@@ -103,7 +103,7 @@ impl Session {
                 self.confirms.unroutable(Unroutable { token: options.token, container });
                 return;
             }
-            self.symptoms.dropped(&self.router.stats, route, &message.head);
+            self.reporting.symptoms.dropped(&self.router.stats, route, &message.head);
         }
 
         for address in &route.replies {
@@ -235,11 +235,7 @@ impl Session {
             tx.rejected |= self.confirms.discard_tokens();
         }
         let resolved = self.confirms.take()?;
-        if let Some(recorder) = &mut self.recorder {
-            self.confirms.take_acks_by_exchange().for_each(|(exchange, acks)| recorder.confirmed_at(exchange, acks));
-            recorder.add(Metric::Confirm, resolved.acks.partition_point(|token| *token < UNREPORTED) as u64);
-            recorder.flush();
-        }
+        self.reporting.count_confirms(&mut self.confirms, &resolved);
         Some(resolved)
     }
 

@@ -3,31 +3,30 @@
 use std::sync::Arc;
 
 use warren_metastore::projections::QueueTarget;
+use warren_proto::ids::{GroupId, SessionRef};
 
+use super::Reporting;
 use super::symptoms::Symptoms;
 use crate::route::Route;
-use crate::session::publish::confirms::UNREPORTED;
-use crate::session::{PublishOptions, Session};
-use crate::stats::{ExchangeSlot, Metric, Protocol, Recorder};
+use crate::session::PublishOptions;
+use crate::session::publish::confirms::{Confirms, Resolved, UNREPORTED};
+use crate::stats::{ExchangeSlot, Metric, Protocol, Recorder, Stats};
 
-impl Session {
-    /// Counts the session's traffic from now on. The broker's own sessions are not counted.
-    pub fn count_as(&mut self, protocol: Protocol, vhost: &Arc<str>) {
+impl Reporting {
+    /// Starts to count the traffic of a client's session.
+    pub fn count_as(&mut self, stats: &Arc<Stats>, session: SessionRef, protocol: Protocol, vhost: &Arc<str>) {
         self.symptoms = Symptoms::of_client(protocol, vhost);
-        if !self.router.stats.is_enabled() {
+        if !stats.is_enabled() {
             return;
         }
-        let recorder =
-            Recorder::new(&self.router.stats, protocol, vhost, protocol.has_channels().then_some(self.me.id));
+        let recorder = Recorder::new(stats, protocol, vhost, protocol.has_channels().then_some(session.id));
         self.recorder = Some(Box::new(recorder));
     }
 
-    /// Counts the client as one consumer or as none from the next flush on, however many queues it consumes.
     pub fn count_as_consumer(&mut self, consumes: bool) {
         self.counted_consumers = Some(consumes);
     }
 
-    /// Reports how many publishers share the session.
     pub fn count_publishers(&mut self, publishers: usize) {
         if let Some(recorder) = &mut self.recorder {
             recorder.set_publishers(publishers);
@@ -36,12 +35,7 @@ impl Session {
 
     /// Returns the exchange that the message's confirm counts for.
     #[inline]
-    pub(in crate::session) fn count_publish(
-        &mut self,
-        route: &Route,
-        size: usize,
-        options: PublishOptions,
-    ) -> Option<ExchangeSlot> {
+    pub fn count_publish(&mut self, route: &Route, size: usize, options: PublishOptions) -> Option<ExchangeSlot> {
         let recorder = self.recorder.as_mut()?;
         let exchange = route.exchange.as_ref().and_then(|name| recorder.exchange(name));
         let (outcome, count) = match route.queues.len() + route.replies.len() {
@@ -59,36 +53,37 @@ impl Session {
         exchange.filter(|_| wants_confirm)
     }
 
-    pub(in crate::session) fn flush_counts(&mut self) {
-        self.symptoms.flush(&self.router.stats);
+    /// Counts the confirms in `resolved`, which was just taken from `confirms`.
+    pub fn count_confirms(&mut self, confirms: &mut Confirms, resolved: &Resolved) {
         if let Some(recorder) = &mut self.recorder {
-            recorder.set_consumers(self.counted_consumers.map_or(self.by_tag.len(), usize::from));
+            confirms.take_acks_by_exchange().for_each(|(exchange, acks)| recorder.confirmed_at(exchange, acks));
+            recorder.add(Metric::Confirm, resolved.acks.partition_point(|token| *token < UNREPORTED) as u64);
             recorder.flush();
-            recorder.trim(|exchange| self.confirms.refers_to(exchange));
         }
     }
-}
 
-/// Counts one delivery, fetch or acknowledgement.
-#[inline]
-pub(in crate::session) fn count(
-    recorder: &mut Option<Box<Recorder>>,
-    queue: &QueueTarget,
-    metric: Metric,
-    redelivered: bool,
-) {
-    count_many(recorder, queue, metric, 1);
-    count_many(recorder, queue, Metric::Redeliver, redelivered.into());
-}
+    /// Counts deliveries, fetches or acknowledgements.
+    #[inline]
+    pub fn count(&mut self, queue: &QueueTarget, metric: Metric, count: u64) {
+        if let Some(recorder) = self.recorder.as_mut().filter(|_| count > 0) {
+            recorder.add_at(queue, metric, count);
+        }
+    }
 
-#[inline]
-pub(in crate::session) fn count_many(
-    recorder: &mut Option<Box<Recorder>>,
-    queue: &QueueTarget,
-    metric: Metric,
-    count: u64,
-) {
-    if let Some(recorder) = recorder.as_mut().filter(|_| count > 0) {
-        recorder.add_at(queue, metric, count);
+    /// Frees the counters of a deleted queue.
+    pub fn forget(&mut self, group: GroupId) {
+        if let Some(recorder) = &mut self.recorder {
+            recorder.forget(group);
+        }
+    }
+
+    /// Adds what was counted to the node's statistics. An exchange keeps its slot while `confirms` refers to it.
+    pub fn flush_counts(&mut self, stats: &Stats, consumers: usize, confirms: &Confirms) {
+        self.symptoms.flush(stats);
+        if let Some(recorder) = &mut self.recorder {
+            recorder.set_consumers(self.counted_consumers.map_or(consumers, usize::from));
+            recorder.flush();
+            recorder.trim(|exchange| confirms.refers_to(exchange));
+        }
     }
 }

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use warren_cluster::events::{ACTOR, EventKind, Events, Trace, table, texts};
+use warren_cluster::events::{ACTOR, Trace, table, texts};
 use warren_cluster::metadata::Metadata;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::table::FieldTable;
 
+use super::Reporting;
 use crate::queue_rpc::protocol::QueuedMessage;
 use crate::route::{Route, Traced};
-use crate::session::{ConsumerSpec, Session};
+use crate::session::ConsumerSpec;
 
 /// The connection that a session belongs to, as events and traces name it.
 pub trait Owner: Send + Sync {
@@ -20,30 +21,11 @@ pub trait Owner: Send + Sync {
     fn user(&self) -> &str;
 }
 
-#[derive(Default)]
-pub(in crate::session) struct Reporting {
-    channel: Option<(Arc<dyn Owner>, u16)>,
-    consumers: Vec<ReportedConsumer>,
-    /// The session's number of consumers when they were last compared.
-    compared: usize,
-}
-
-/// Reports the consumer's end when it is dropped, if its start was reported.
-struct ReportedConsumer {
-    tag: Bytes,
-    fields: FieldTable,
-    reported_to: Option<Arc<Events>>,
-}
-
-impl Drop for ReportedConsumer {
-    fn drop(&mut self) {
-        if let Some(events) = &self.reported_to {
-            events.emit(EventKind::ConsumerDeleted, || std::mem::take(&mut self.fields));
-        }
-    }
-}
-
 impl Reporting {
+    pub fn report_as(&mut self, connection: &Arc<impl Owner + 'static>, channel: u16) {
+        self.channel = Some((Arc::clone(connection) as Arc<dyn Owner>, channel));
+    }
+
     fn fields(&self, vhost: &str) -> FieldTable {
         let fields = FieldTable::new().with("vhost", vhost);
         let Some((connection, number)) = &self.channel else { return fields };
@@ -59,31 +41,11 @@ impl Reporting {
             (fields.len() + container.len(), Trace { vhost, queue: Some(Arc::clone(&queue.name)), fields, container })
         });
     }
-}
-
-/// Whether the queue's virtual host is traced.
-pub(in crate::session) fn is_traced(metadata: &Metadata, queue: &QueueTarget) -> bool {
-    metadata.projections().peek().vhost(&queue.vhost).and_then(|view| view.record()).is_some_and(|vhost| vhost.tracing)
-}
-
-impl Session {
-    /// Names the session's connection and channel in events and traces.
-    pub fn report_as(&mut self, connection: &Arc<impl Owner + 'static>, channel: u16) {
-        self.reporting.channel = Some((Arc::clone(connection) as Arc<dyn Owner>, channel));
-    }
-
-    /// Traces deliveries that bypass the session, if the queue's virtual host is traced.
-    pub fn trace_deliveries<'a>(&self, queue: &QueueTarget, containers: impl Iterator<Item = &'a [u8]>) {
-        let metadata = self.router.metadata();
-        if is_traced(metadata, queue) {
-            containers.for_each(|container| self.reporting.trace_delivery(metadata, queue, container, false));
-        }
-    }
 
     #[cold]
-    pub(in crate::session) fn trace_publish(&self, traced: &Traced, route: &Route, message: &QueuedMessage) {
-        self.router.metadata().events().traces.push(|| {
-            let mut fields = self.reporting.fields(&traced.vhost);
+    pub fn trace_publish(&self, metadata: &Metadata, traced: &Traced, route: &Route, message: &QueuedMessage) {
+        metadata.events().traces.push(|| {
+            let mut fields = self.fields(&traced.vhost);
             fields.set("user", &*traced.user);
             let fields = fields.with("routed_queues", texts(route.queues.iter().map(|queue| &queue.name))).to_bytes();
             let head = crate::queue::put::Mark::split(&message.head).map_or(&message.head[..], |(_, head)| head);
@@ -93,10 +55,9 @@ impl Session {
     }
 
     /// The next flush reports the consumer, unless its queue has refused it by then.
-    pub(in crate::session) fn note_consumer(&mut self, queue: &QueueTarget, spec: &ConsumerSpec) {
-        if self.router.metadata().events().is_enabled() {
+    pub fn note_consumer(&mut self, metadata: &Metadata, queue: &QueueTarget, spec: &ConsumerSpec) {
+        if metadata.events().is_enabled() {
             let fields = self
-                .reporting
                 .fields(&queue.vhost)
                 .with("queue", &*queue.name)
                 .with("consumer_tag", &*String::from_utf8_lossy(&spec.tag))
@@ -105,22 +66,17 @@ impl Session {
                 .with("prefetch_count", i64::from(spec.prefetch))
                 .with("arguments", table(&spec.arguments))
                 .with(ACTOR, &*spec.user);
-            self.reporting.consumers.push(ReportedConsumer { tag: spec.tag.clone(), fields, reported_to: None });
+            self.consumers.add(spec.tag.clone(), fields);
         }
     }
 
-    /// Reports the consumers that have started or ended since the last flush.
-    pub(in crate::session) fn report_consumers(&mut self) {
-        let Reporting { consumers, compared, .. } = &mut self.reporting;
-        if consumers.last().is_none_or(|last| last.reported_to.is_some() && *compared == self.by_tag.len()) {
-            return;
-        }
-
-        *compared = self.by_tag.len();
-        consumers.retain(|consumer| self.by_tag.contains_key(&consumer.tag));
-        for consumer in consumers.iter_mut().filter(|consumer| consumer.reported_to.is_none()) {
-            let events = consumer.reported_to.insert(Arc::clone(self.router.metadata().events()));
-            events.emit(EventKind::ConsumerCreated, || consumer.fields.clone());
-        }
+    /// Reports the consumers that have started or ended since the last call. The session has `count` of them now.
+    pub fn report_consumers(&mut self, metadata: &Metadata, count: usize, exists: impl Fn(&[u8]) -> bool) {
+        self.consumers.report(metadata.events(), count, exists);
     }
+}
+
+/// Whether the queue's virtual host is traced.
+pub(in crate::session) fn is_traced(metadata: &Metadata, queue: &QueueTarget) -> bool {
+    metadata.projections().peek().vhost(&queue.vhost).and_then(|view| view.record()).is_some_and(|vhost| vhost.tracing)
 }

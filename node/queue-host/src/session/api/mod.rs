@@ -1,0 +1,3 @@
+//! What a session's owner calls. Each method passes the call to the parts that it concerns, in the right order.
+
+mod report;
