@@ -47,7 +47,7 @@ impl Session {
     /// [`handle`](Self::handle) and [`tick`](Self::tick).
     pub fn barrier(&mut self, group: GroupId) -> Barrier {
         self.flush();
-        self.streams.get(&group).map_or(Barrier { group, command: 0, repeated_acks: 0 }, Barrier::at_end)
+        self.driver.streams.get(&group).map_or(Barrier { group, command: 0, repeated_acks: 0 }, Barrier::at_end)
     }
 
     /// Whether the queue has applied what came before the barrier, was deleted, or has lost its only node.
@@ -55,25 +55,25 @@ impl Session {
         let is_waiting = |stream: &OrderedStream| {
             !stream.is_home_lost() && (stream.pending().publishes() > 0 || barrier.awaits_commands(stream))
         };
-        !self.has_backlog_for(barrier.group) && !self.streams.get(&barrier.group).is_some_and(is_waiting)
+        !self.has_backlog_for(barrier.group) && !self.driver.streams.get(&barrier.group).is_some_and(is_waiting)
     }
 
     /// Whether the barrier's queue has yet to apply a rejection.
     pub fn awaits_rejection(&self, barrier: Barrier) -> bool {
-        let stream = self.streams.get(&barrier.group);
+        let stream = self.driver.streams.get(&barrier.group);
         stream.is_some_and(|stream| stream.pending().commands.iter().any(|command| command.is_rejection()))
     }
 
     /// A point behind all settlements so far, for [`has_settled`](Self::has_settled).
     pub fn checkpoint(&mut self) -> Checkpoint {
-        let busy = self.streams.select(|stream| !stream.pending().is_empty());
+        let busy = self.driver.streams.select(|stream| !stream.pending().is_empty());
         self.checkpoint_of(&busy)
     }
 
     /// Like [`Self::checkpoint`], for the queues in `groups` only.
     pub(in crate::session) fn checkpoint_of(&mut self, groups: &[GroupId]) -> Checkpoint {
         self.flush();
-        Checkpoint(groups.iter().filter_map(|group| self.streams.get(group)).map(Barrier::at_end).collect())
+        Checkpoint(groups.iter().filter_map(|group| self.driver.streams.get(group)).map(Barrier::at_end).collect())
     }
 
     /// Whether all queues that still exist have applied the settlements before a checkpoint.
@@ -86,9 +86,8 @@ impl Session {
         &'a self,
         checkpoint: &'a Checkpoint,
     ) -> impl Iterator<Item = &'a OrderedStream> {
-        checkpoint
-            .0
-            .iter()
-            .filter_map(|barrier| self.streams.get(&barrier.group).filter(|stream| barrier.awaits_commands(stream)))
+        checkpoint.0.iter().filter_map(|barrier| {
+            self.driver.streams.get(&barrier.group).filter(|stream| barrier.awaits_commands(stream))
+        })
     }
 }

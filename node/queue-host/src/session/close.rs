@@ -8,8 +8,9 @@ use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
 
 use super::Session;
+use super::driver::Driver;
 use super::ordered::OrderedStream;
-use super::registry::{EventReceiver, SessionEvent, Sessions};
+use super::registry::{EventReceiver, SessionEvent};
 use crate::queue_rpc::protocol::{QueueEvent, QueueRequest, ToSession};
 
 /// How long an ended session goes on resending what its queues have not applied.
@@ -32,27 +33,26 @@ impl Session {
         self.mail = Default::default();
         self.transaction = None;
         self.by_tag.clear();
-        self.reporting.report_consumers(self.router.metadata(), 0, |_| false);
+        self.reporting.report_consumers(self.driver.router.metadata(), 0, |_| false);
         self.consumers = Default::default();
         self.unacked = Default::default();
 
         let (done, closed) = oneshot::channel();
-        if self.stranded.is_none() && self.backlog.is_none() && self.streams.values().all(OrderedStream::is_closed) {
+        if self.stranded.is_none()
+            && self.backlog.is_none()
+            && self.driver.streams.values().all(OrderedStream::is_closed)
+        {
             drop(self);
             let _ = done.send(());
             return closed;
         }
 
         // The connection reads no more events, so the session gets a channel of its own.
-        let (events, receiver) = Sessions::channel(self.router.entry_reader());
-        for session in self.identities() {
-            self.router.sessions().reroute(session, events.clone());
-        }
-        self.events = events;
+        let receiver = self.driver.redirect_events();
 
         // Replies that were on their way to the connection are lost to the session.
         let now = Instant::now();
-        for group in self.streams.select(|stream| !stream.pending().is_empty()) {
+        for group in self.driver.streams.select(|stream| !stream.pending().is_empty()) {
             self.drive(group, now, |stream, _, events| stream.handle_lost_replies(now, events));
         }
         tokio::spawn(self.linger(receiver, done));
@@ -77,7 +77,7 @@ impl Session {
             // The caller need not wait for queues whose node is gone, although the session goes on trying them.
             if self.stranded.is_none()
                 && self.backlog.is_none()
-                && self.streams.values().all(|stream| stream.pending().is_empty() || stream.is_home_lost())
+                && self.driver.streams.values().all(|stream| stream.pending().is_empty() || stream.is_home_lost())
                 && let Some(done) = done.take()
             {
                 let _ = done.send(());
@@ -106,10 +106,10 @@ impl Session {
             self.flush();
         }
 
-        let dropped = self.streams.load().publishes
+        let dropped = self.driver.streams.load().publishes
             + self.backlog.as_ref().map_or(0, |backlog| backlog.copies())
             + self.stranded.as_ref().map_or(0, |stranded| stranded.len());
-        self.router.sessions().count_dropped_publishes(dropped as u64);
+        self.driver.router.sessions().count_dropped_publishes(dropped as u64);
         drop(self);
         if let Some(done) = done {
             let _ = done.send(());
@@ -117,7 +117,8 @@ impl Session {
     }
 
     fn waits_for_paused_queue(&self) -> bool {
-        self.streams.values().any(|stream| !stream.pending().is_empty() && self.router.is_paused(stream.target()))
+        let Driver { streams, router, .. } = &self.driver;
+        streams.values().any(|stream| !stream.pending().is_empty() && router.is_paused(stream.target()))
     }
 
     fn handle_while_closing(&mut self, event: SessionEvent) {
@@ -142,35 +143,27 @@ impl Session {
             return self.flush();
         }
 
-        for group in self.streams.select(|stream| stream.pending().is_empty()) {
+        let session = self.driver.id();
+        for group in self.driver.streams.select(|stream| stream.pending().is_empty()) {
             if self.has_backlog_for(group) {
                 continue;
             }
-            let Some(stream) = self.streams.get_mut(&group) else { continue };
+            let Some(stream) = self.driver.streams.get_mut(&group) else { continue };
 
             // Clients that connect for each publish go on coming while a node is down, and none must wait for it.
             let is_unknown_there = stream.is_home_lost() && !stream.has_reached_queue();
             if leaving.remove(&group) || is_unknown_there || stream.is_closed() {
-                self.remove_stream(group);
+                self.driver.remove_stream(group);
                 continue;
             }
 
             leaving.insert(group);
-            stream.command(QueueRequest::SessionGone { session: self.me });
-            if stream.enqueuer() != self.me {
+            stream.command(QueueRequest::SessionGone { session });
+            if stream.enqueuer() != session {
                 stream.command(QueueRequest::SessionGone { session: stream.enqueuer() });
             }
         }
         leaving.shrink_to(2 * leaving.len());
         self.flush();
-    }
-}
-
-impl Drop for Session {
-    fn drop(&mut self) {
-        self.turns.leave(&self.router, self.me);
-        for session in self.identities() {
-            self.router.sessions().unregister(session);
-        }
     }
 }

@@ -4,8 +4,9 @@ use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, NodeId};
 
 use crate::queue_rpc::protocol::{EnqueueOutcome, QueueEvent, QueueReply, ToSession};
+use crate::queue_rpc::router::QueueRouter;
 use crate::session::consume::consumer::ConsumerHandle;
-use crate::session::ordered::{Events, OrderedStream};
+use crate::session::ordered::{Event, Events, OrderedStream};
 use crate::session::publish::fanout::WIDE;
 use crate::session::{Output, Session};
 
@@ -66,12 +67,12 @@ impl Session {
     /// Lets the queue's stream handle an event first. `None` if the stream found it outdated.
     fn pass_through_stream(&mut self, to: ToSession) -> Option<ToSession> {
         let group = to.group;
-        let has_many_queues = self.streams.len() >= WIDE;
-        let Some(stream) = self.streams.get_mut(&group) else { return Some(to) };
+        let has_many_queues = self.driver.streams.len() >= WIDE;
+        let Some(stream) = self.driver.streams.get_mut(&group) else { return Some(to) };
 
         let now = Instant::now();
         let mut events = Events::new();
-        let to = stream.handle_event(to, now, &*self.router, &mut events);
+        let to = stream.handle_event(to, now, &*self.driver.router, &mut events);
         if has_many_queues {
             // Otherwise an empty buffer of a few kilobytes would remain for each pair of a channel and a queue.
             stream.release_memory();
@@ -83,7 +84,7 @@ impl Session {
     /// A node is reachable again.
     pub fn node_up(&mut self, node: NodeId) {
         let now = Instant::now();
-        for group in self.streams.select(|_| true) {
+        for group in self.driver.streams.select(|_| true) {
             self.drive(group, now, |stream, _, events| stream.handle_node_up(node, now, events));
         }
         self.send();
@@ -95,17 +96,18 @@ impl Session {
         let now = Instant::now();
 
         // The event that announced a queue's deletion may have been lost, so the metadata is checked too.
-        let metadata = self.router.metadata();
-        for group in self.streams.select(|stream| !stream.is_closed() && !metadata.has_queue(stream.target().group)) {
+        let metadata = self.driver.router.metadata();
+        let is_deleted = |stream: &OrderedStream| !stream.is_closed() && !metadata.has_queue(stream.target().group);
+        for group in self.driver.streams.select(is_deleted) {
             self.queue_gone(group, out);
         }
         if self.stranded.is_some() || self.backlog.is_some() || self.mail.is_held_up() {
             self.flush();
         }
 
-        let due = self.streams.select(|stream| {
+        let due = self.driver.streams.select(|stream| {
             stream.poll_timeout().is_some_and(|at| at <= now)
-                || stream.is_home_lost() != self.router.home_is_lost(stream.target())
+                || stream.is_home_lost() != self.driver.router.home_is_lost(stream.target())
         });
         for group in due {
             self.drive(group, now, |stream, router, events| {
@@ -126,18 +128,21 @@ impl Session {
 
     /// Whether something waits for a reply, or for a congested node.
     pub fn is_waiting(&self) -> bool {
-        self.stranded.is_some() || self.backlog.is_some() || self.mail.is_held_up() || self.streams.load().busy > 0
+        self.stranded.is_some()
+            || self.backlog.is_some()
+            || self.mail.is_held_up()
+            || self.driver.streams.load().busy > 0
     }
 
     /// Whether something waits for a reply, or for messages.
     pub fn needs_tick(&self) -> bool {
-        !self.by_tag.is_empty() || self.is_waiting() || self.streams.load().rejecting > 0
+        !self.by_tag.is_empty() || self.is_waiting() || self.driver.streams.load().rejecting > 0
     }
 
     /// Ends the stream and the consumers of a deleted queue. Its unconfirmed publishes are routed again.
     fn queue_gone(&mut self, group: GroupId, out: &mut Vec<Output>) {
         self.strand_pending(group);
-        let Some(stream) = self.streams.get_mut(&group) else { return };
+        let Some(stream) = self.driver.streams.get_mut(&group) else { return };
         stream.close();
 
         self.consumers.update_live(group, |consumer| {
@@ -151,7 +156,7 @@ impl Session {
     }
 
     pub(in crate::session) fn forget_all_gone(&mut self) {
-        for group in self.streams.select(OrderedStream::is_closed) {
+        for group in self.driver.streams.select(OrderedStream::is_closed) {
             self.forget_gone(group);
         }
     }
@@ -164,14 +169,76 @@ impl Session {
         }
         self.consumers.remove_of(group);
         self.reporting.forget(group);
-        self.remove_stream(group);
+        self.driver.remove_stream(group);
     }
 
-    pub(in crate::session) fn remove_stream(&mut self, group: GroupId) {
-        if let Some(stream) = self.streams.remove(&group)
-            && stream.enqueuer() != self.me
-        {
-            self.router.sessions().unregister(stream.enqueuer());
+    /// Calls a queue's stream, and acts on its events.
+    pub(super) fn drive(
+        &mut self,
+        group: GroupId,
+        now: Instant,
+        call: impl FnOnce(&mut OrderedStream, &QueueRouter, &mut Events),
+    ) {
+        let Some(stream) = self.driver.streams.get_mut(&group) else { return };
+        let mut events = Events::new();
+        call(stream, &self.driver.router, &mut events);
+        self.act_on(group, events, now);
+    }
+
+    fn act_on(&mut self, group: GroupId, events: Events, now: Instant) {
+        let mut is_unblocked = false;
+        let mut resync_with = None;
+        for event in events {
+            match event {
+                Event::Confirmed(numbers) => numbers.for_each(|number| self.confirms.ack(number)),
+                Event::Refused { confirm, cause } => self.refuse(confirm, group, cause),
+                Event::SequenceBroken => self.driver.renew_enqueuer(group),
+                Event::Resync(node) => resync_with = Some(node),
+                Event::Unblocked => is_unblocked = true,
+            }
         }
+
+        // Transmitting comes after the loop, because `SequenceBroken` must give the stream its new identity first.
+        if is_unblocked {
+            self.transmit(group, now);
+        }
+        if let Some(node) = resync_with {
+            self.resync(group, node);
+        }
+    }
+
+    /// Transmits what was gathered for each queue.
+    pub(super) fn flush_streams(&mut self, now: Instant) {
+        self.driver.streams.recount();
+        while let Some(group) = self.driver.streams.pop_dirty() {
+            self.transmit(group, now);
+        }
+    }
+
+    /// Transmits what a stream has, now or in its turn.
+    fn transmit(&mut self, group: GroupId, now: Instant) {
+        if self.driver.admit_or_defer(group) {
+            self.transmit_now(group, now);
+        }
+    }
+
+    /// Serves the streams that wait for their turn, while there is room.
+    pub(super) fn admit(&mut self) {
+        self.driver.streams.recount();
+        while let Some(group) = self.driver.admit_deferred() {
+            self.transmit_now(group, Instant::now());
+        }
+    }
+
+    fn transmit_now(&mut self, group: GroupId, now: Instant) {
+        let Some(events) = self.driver.transmit(group, now) else { return };
+        self.act_on(group, events, now);
+        self.driver.streams.recount();
+    }
+
+    /// Hands the requests to the transport. Every call that may have made some ends with this.
+    pub(super) fn send(&mut self) {
+        self.admit();
+        self.driver.send();
     }
 }

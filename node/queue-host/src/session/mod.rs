@@ -29,19 +29,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use warren_env::time::Instant;
-use warren_proto::ids::{NodeId, SessionRef};
+use warren_proto::ids::SessionRef;
 
 use crate::error::{BrokerError, Failure};
-use crate::queue_rpc::protocol::{QueueReply, ToQueue};
+use crate::queue_rpc::protocol::QueueReply;
 pub use crate::queue_rpc::registry;
 use crate::queue_rpc::router::QueueRouter;
 use consume::consumers::Consumers;
 use consume::flow::overdraft::Overdraft;
 use consume::flow::window::SharedWindow;
 use consume::unacked::UnackedDeliveries;
-use driver::table::StreamTable;
-use driver::turns::Turns;
-use ordered::{InDoubt, OrderedStream};
+use driver::Driver;
 use publish::confirms::{Confirms, Token};
 use registry::EventSender;
 use report::Reporting;
@@ -58,13 +56,7 @@ pub use report::events::Owner;
 
 /// One channel's publishes, consumers and unacknowledged deliveries.
 pub struct Session {
-    router: Arc<QueueRouter>,
-    me: SessionRef,
-    events: EventSender,
-    streams: StreamTable,
-    turns: Turns,
-    /// Copies of messages, one for each queue, that were gathered since all were last sent.
-    gathered: usize,
+    driver: Driver,
     /// Publishes to many queues that have not been handed to all of their streams yet.
     backlog: Option<Box<publish::fanout::Backlog>>,
     confirms: Confirms,
@@ -73,10 +65,6 @@ pub struct Session {
     stranded: Option<Box<publish::reroute::Stranded>>,
     /// The generation of the newest route that a client's message took.
     routed_at: u64,
-    /// See [`wait_for_leaders`](Self::wait_for_leaders).
-    waits_for_leaders: bool,
-    /// See [`resend_after_restarts`](Self::resend_after_restarts).
-    in_doubt: InDoubt,
     /// The last sequence number given out; `None` outside confirm mode.
     last_token: Option<Token>,
     transaction: Option<Box<Transaction>>,
@@ -91,29 +79,18 @@ pub struct Session {
     credit_due: Vec<u32>,
     /// Makes the tags of subscriptions and gets unique at their queues, and numbers the requests to withhold.
     last_tag: u64,
-    /// Requests that the current call has yet to hand to the transport.
-    requests: Vec<(NodeId, ToQueue)>,
-    /// See [`wait_for_crashed_nodes`](Self::wait_for_crashed_nodes).
-    waits_for_homes: bool,
 }
 
 impl Session {
     /// A session whose events go to `events`.
     pub fn open(router: &Arc<QueueRouter>, events: EventSender) -> Self {
         Session {
-            router: Arc::clone(router),
-            me: router.sessions().register(events.clone()),
-            events,
-            streams: StreamTable::default(),
-            turns: Turns::default(),
-            gathered: 0,
+            driver: Driver::open(router, events),
             backlog: None,
             confirms: Confirms::default(),
             mail: publish::mail::Mail::default(),
             stranded: None,
             routed_at: 0,
-            waits_for_leaders: false,
-            in_doubt: InDoubt::Refuse,
             last_token: None,
             transaction: None,
             unacked: UnackedDeliveries::default(),
@@ -124,32 +101,28 @@ impl Session {
             reporting: Reporting::default(),
             credit_due: Vec::new(),
             last_tag: 1,
-            requests: Vec::new(),
-            waits_for_homes: false,
         }
     }
 
     /// Makes `consume` and `get` wait up to a minute for a classic queue whose node has crashed. It is for callers that
     /// hold up nothing else meanwhile.
     pub fn wait_for_crashed_nodes(&mut self) {
-        self.waits_for_homes = true;
+        self.driver.options.waits_for_homes = true;
     }
 
     /// Its identity at queues.
     pub fn id(&self) -> SessionRef {
-        self.me
+        self.driver.id()
     }
 
     /// Whether an event for `session` is this session's.
     pub fn owns(&self, session: SessionRef) -> bool {
-        session == self.me || self.streams.values().any(|stream| stream.enqueuer() == session)
+        session == self.driver.id() || self.driver.streams.values().any(|stream| stream.enqueuer() == session)
     }
 
     /// All identities that it has at queues by now.
     pub fn identities(&self) -> Vec<SessionRef> {
-        let mut all = vec![self.me];
-        all.extend(self.streams.values().map(OrderedStream::enqueuer).filter(|e| *e != self.me));
-        all
+        self.driver.identities()
     }
 
     /// Sends every queue what was gathered for it.
@@ -158,11 +131,12 @@ impl Session {
         self.review_overdraft();
         self.request_credit();
         self.flush_counts();
-        self.mail.flush(self.router.queue_transport());
-        self.reporting.report_consumers(self.router.metadata(), self.by_tag.len(), |tag| self.by_tag.contains_key(tag));
+        self.mail.flush(self.driver.router.queue_transport());
+        self.reporting
+            .report_consumers(self.driver.router.metadata(), self.by_tag.len(), |tag| self.by_tag.contains_key(tag));
 
-        self.streams.recount();
-        if self.streams.has_dirty() || self.backlog.is_some() {
+        self.driver.streams.recount();
+        if self.driver.streams.has_dirty() || self.backlog.is_some() {
             let now = Instant::now();
             self.flush_streams(now);
             self.serve_backlog(now);
@@ -171,7 +145,7 @@ impl Session {
     }
 
     fn flush_counts(&mut self) {
-        self.reporting.flush_counts(&self.router.stats, self.by_tag.len(), &self.confirms);
+        self.reporting.flush_counts(&self.driver.router.stats, self.by_tag.len(), &self.confirms);
     }
 }
 

@@ -137,7 +137,7 @@ impl Session {
                 && let Some(BufferedPublish { mut route, message, mandatory, .. }) = tx.next_publish()
             {
                 // A mailbox never replies, so nothing else would show that it was deleted since the message was routed.
-                route.queues.retain(|queue| !is_mailbox(queue) || self.router.metadata().has_queue(queue.group));
+                route.queues.retain(|queue| !is_mailbox(queue) || self.driver.router.metadata().has_queue(queue.group));
                 // A transaction's publishes succeed or fail together, so one token serves for all.
                 self.dispatch(&route, message, PublishOptions { token: Some(0), mandatory });
             }
@@ -159,7 +159,7 @@ impl Session {
             let mut queues = Vec::new();
             for (_, delivery, settlement) in std::mem::take(&mut tx.settlements) {
                 settle_one(
-                    &mut self.streams,
+                    &mut self.driver.streams,
                     &mut self.consumers,
                     &mut self.window,
                     &mut self.reporting,

@@ -11,7 +11,7 @@ use crate::stats::Protocol;
 impl Session {
     /// Counts the session's traffic from now on. The broker's own sessions are not counted.
     pub fn count_as(&mut self, protocol: Protocol, vhost: &Arc<str>) {
-        self.reporting.count_as(&self.router.stats, self.me, protocol, vhost);
+        self.reporting.count_as(&self.driver.router.stats, self.driver.id(), protocol, vhost);
     }
 
     /// Counts the client as one consumer or as none from the next flush on, however many queues it consumes.
@@ -31,7 +31,7 @@ impl Session {
 
     /// Traces deliveries that bypass the session, if the queue's virtual host is traced.
     pub fn trace_deliveries<'a>(&self, queue: &QueueTarget, containers: impl Iterator<Item = &'a [u8]>) {
-        let metadata = self.router.metadata();
+        let metadata = self.driver.router.metadata();
         if is_traced(metadata, queue) {
             containers.for_each(|container| self.reporting.trace_delivery(metadata, queue, container, false));
         }

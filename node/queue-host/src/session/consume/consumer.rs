@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 use warren_env::time::Instant;
-use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};
+use warren_proto::ids::{GroupId, NodeId, Reference};
 
 use super::flow::credit::Credit;
-use crate::queue_rpc::protocol::{QueueItem, QueueRequest, ToQueue};
+use crate::queue_rpc::protocol::QueueRequest;
+use crate::session::driver::Requests;
 
 /// What a client asks of `basic.consume` and its likes.
 #[derive(Debug, Clone)]
@@ -101,16 +102,12 @@ pub(in crate::session) struct Resync {
 
 impl SessionConsumer {
     /// Asks the queue for what it holds from the next expected message on.
-    pub fn request_missed(&mut self, from: SessionRef, leader: NodeId, requests: &mut Vec<(NodeId, ToQueue)>) {
+    pub fn request_missed(&mut self, leader: NodeId, requests: &mut Requests) {
         if let Some(feed) = &self.feed {
             return feed.resend();
         }
         tracing::debug!(group = %self.group, %leader, from = self.next_msg_id, "asking for missed deliveries");
         self.resync = Some(Resync { asked: Instant::now(), node: Some(leader), passed_over: false });
-        requests.push((leader, redeliver(self.group, from, self.handle.tag.clone(), self.next_msg_id)));
+        requests.redeliver(leader, self.group, self.handle.tag.clone(), self.next_msg_id);
     }
-}
-
-pub(in crate::session) fn redeliver(group: GroupId, from: SessionRef, tag: Bytes, from_msg_id: u64) -> ToQueue {
-    ToQueue::new(group, from, vec![QueueItem::Redeliver { tag, from_msg_id }])
 }

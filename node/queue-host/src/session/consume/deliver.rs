@@ -8,7 +8,7 @@ use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, NodeId, Reference};
 
-use super::consumer::{ConsumerHandle, Resync, redeliver};
+use super::consumer::{ConsumerHandle, Resync};
 use super::flow::credit::CreditEvent;
 use super::unacked::Unacked;
 use crate::queue_rpc::protocol::{Body, Delivery, QueueRequest, Settlement};
@@ -106,7 +106,7 @@ impl Session {
             let consumer = &mut self.consumers[number as usize];
             consumer.handle.key = key;
             consumer.next_msg_id = 0;
-            consumer.request_missed(self.me, leader, &mut self.requests);
+            consumer.request_missed(leader, &mut self.driver.requests);
             return;
         }
 
@@ -122,7 +122,7 @@ impl Session {
             if again && key == Reference::default() {
                 self.reattach(number);
             } else if again && consumer.resync.take().is_some_and(|resync| resync.passed_over) {
-                consumer.request_missed(self.me, leader, &mut self.requests);
+                consumer.request_missed(leader, &mut self.driver.requests);
             } else if again && let Some(credit) = &mut consumer.credit {
                 credit.nothing_missed(leader, &mut consumer.next_msg_id);
                 self.advance_credit(number, out);
@@ -145,12 +145,13 @@ impl Session {
     ) {
         let consumer = &mut self.consumers[number as usize];
         let group = consumer.group;
-        let Some(stream) = self.streams.get_mut(&group) else { return };
+        let session = self.driver.id();
+        let Some(stream) = self.driver.streams.get_mut(&group) else { return };
         if consumer.feed.is_none() {
             stream.heard_from(leader);
         }
 
-        let traced = is_traced(self.router.metadata(), stream.target());
+        let traced = is_traced(self.driver.router.metadata(), stream.target());
         let mut sent = 0;
         let mut delivered = 0;
         let mut redelivered = 0;
@@ -163,7 +164,7 @@ impl Session {
             }
             // A gap in an answer is no loss: the consumer no longer holds those messages.
             if message.msg_id > consumer.next_msg_id && !again {
-                consumer.request_missed(self.me, leader, &mut self.requests);
+                consumer.request_missed(leader, &mut self.driver.requests);
                 break;
             }
             if matches!(message.body, Body::Unreadable) {
@@ -173,7 +174,7 @@ impl Session {
                 if again {
                     consumer.resync = Some(Resync { asked: Instant::now(), node: None, passed_over: false });
                 } else {
-                    consumer.request_missed(self.me, leader, &mut self.requests);
+                    consumer.request_missed(leader, &mut self.driver.requests);
                 }
                 is_cut_short = true;
                 break;
@@ -196,7 +197,7 @@ impl Session {
             redelivered += u64::from(message.acquired_count > 0);
             if traced {
                 self.reporting.trace_delivery(
-                    self.router.metadata(),
+                    self.driver.router.metadata(),
                     stream.target(),
                     &container,
                     message.acquired_count > 0,
@@ -214,8 +215,8 @@ impl Session {
                 let delivery = Unacked { group, consumer: number, msg_id: message.msg_id };
                 if let acquired_count @ 1.. = message.acquired_count {
                     let tag = &consumer.tag[..];
-                    let again = Redelivery { delivery, acquired_count, container: &container, session: self.me, tag };
-                    self.reporting.symptoms.redelivered(&self.router.stats, again, self.unacked.len());
+                    let again = Redelivery { delivery, acquired_count, container: &container, session, tag };
+                    self.reporting.symptoms.redelivered(&self.driver.router.stats, again, self.unacked.len());
                 }
                 self.unacked.deliver(Some(delivery))
             };
@@ -246,7 +247,7 @@ impl Session {
         }
         if again && sent > 0 && !is_cut_short {
             // An answer is limited in size, so the session keeps asking until it gets an empty one.
-            consumer.request_missed(self.me, leader, &mut self.requests);
+            consumer.request_missed(leader, &mut self.driver.requests);
         }
         if consumer.reports_sent {
             consumer.unreported += sent;
@@ -264,7 +265,7 @@ impl Session {
         messages: &[Delivery],
         again: bool,
     ) {
-        let Some(stream) = self.streams.get_mut(&group) else { return };
+        let Some(stream) = self.driver.streams.get_mut(&group) else { return };
         let Some(last) = messages.last() else { return };
 
         let number = self.consumers.of(group).find_map(|(number, c)| (c.handle == handle).then_some(number));
@@ -279,7 +280,7 @@ impl Session {
         }
 
         if again {
-            self.requests.push((leader, redeliver(group, self.me, handle.tag, last.msg_id + 1)));
+            self.driver.requests.redeliver(leader, group, handle.tag, last.msg_id + 1);
         } else if !stream.is_cancelling(&handle.tag) {
             // A late copy of the attach may have subscribed the consumer again after its cancel.
             stream.command(QueueRequest::Cancel { tag: handle.tag });

@@ -30,7 +30,7 @@ impl Session {
             return Err(not_for_streams("basic.get", &target.vhost, &target.name));
         }
         if !no_ack {
-            let budget = self.router.sessions().budget();
+            let budget = self.driver.router.sessions().budget();
             budget.check_room_beyond_allowance("an unacknowledged message", self.consumers.len())?;
         }
 
@@ -39,7 +39,7 @@ impl Session {
             self.last_tag += 1;
             // A tag of its own for each get, so that asking again after a leader change gives the same message.
             let tag = Bytes::from(format!("\0get-{}", self.last_tag));
-            let default_timeout_ms = self.router.settings.consumer_timeout_ms;
+            let default_timeout_ms = self.driver.router.settings.consumer_timeout_ms;
             let request = QueueRequest::Dequeue { tag: tag.clone(), default_timeout_ms };
             match self.dequeue(target, request).await? {
                 // The message was corrupt, and the queue has dropped it.
@@ -65,7 +65,7 @@ impl Session {
             return Err(Failure::UnreadableMessage.into());
         };
 
-        let stream = self.stream_to(target);
+        let stream = self.driver.stream_to(target);
         if no_ack {
             // The queue must hold the message until its reply has arrived, or a lost reply would lose it.
             stream.settle(key, Settlement::Ack, message.msg_id);
@@ -99,16 +99,22 @@ impl Session {
         });
 
         if let (Some(delivery), acquired_count @ 1..) = (delivery, message.acquired_count) {
-            let again = Redelivery { delivery, acquired_count, container: &container, session: self.me, tag: &[] };
-            self.reporting.symptoms.redelivered(&self.router.stats, again, self.unacked.len());
+            let again =
+                Redelivery { delivery, acquired_count, container: &container, session: self.driver.id(), tag: &[] };
+            self.reporting.symptoms.redelivered(&self.driver.router.stats, again, self.unacked.len());
         }
 
         let metric = if no_ack { Metric::GetNoAck } else { Metric::Get };
         self.reporting.count(target, metric, 1);
         self.reporting.count(target, Metric::Redeliver, (message.acquired_count > 0).into());
         self.flush_counts();
-        if is_traced(self.router.metadata(), target) {
-            self.reporting.trace_delivery(self.router.metadata(), target, &container, message.acquired_count > 0);
+        if is_traced(self.driver.router.metadata(), target) {
+            self.reporting.trace_delivery(
+                self.driver.router.metadata(),
+                target,
+                &container,
+                message.acquired_count > 0,
+            );
         }
 
         let delivered = Delivered {
@@ -125,13 +131,13 @@ impl Session {
     /// Asks a queue for a message. If this future is dropped, the queue may still hand one out. The session keeps a
     /// stream to it then, so that the queue hears of the session's end and takes the message back.
     async fn dequeue(&mut self, target: &Arc<QueueTarget>, request: QueueRequest) -> Result<QueueReply, BrokerError> {
-        let is_new = self.streams.get(&target.group).is_none();
+        let is_new = self.driver.streams.get(&target.group).is_none();
         // The get does not wait for replies to recent acknowledgements. It repeats them, so that it cannot overtake one
         // that was lost.
-        let acks = self.stream_to(target).repeat_acks(MAX_REPEATED_ACKS);
-        let outcome = self.router.call_queue_waiting(self.me, target, &acks, request, self.waits_for_homes).await;
+        let acks = self.driver.stream_to(target).repeat_acks(MAX_REPEATED_ACKS);
+        let outcome = self.driver.call(target, &acks, request).await;
         if is_new {
-            self.streams.remove(&target.group);
+            self.driver.streams.remove(&target.group);
         }
         outcome.map(|(_, reply)| reply)
     }
@@ -139,7 +145,7 @@ impl Session {
     /// Requeues the message of a reply to `basic.get` that came late or twice, unless the client holds it.
     pub(in crate::session) fn requeue_late_get(&mut self, group: GroupId, key: Reference, message: &Delivery) {
         let has_it = self.consumers.of(group).any(|(_, c)| c.handle.key == key);
-        let Some(stream) = self.streams.get_mut(&group).filter(|_| !has_it) else { return };
+        let Some(stream) = self.driver.streams.get_mut(&group).filter(|_| !has_it) else { return };
         stream.settle(key, Settlement::Requeue { failed: false }, message.msg_id);
     }
 }

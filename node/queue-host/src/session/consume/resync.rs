@@ -22,7 +22,7 @@ impl Session {
         if self.resend_feeds(group) {
             return;
         }
-        if let Some(leader) = self.streams.get(&group).and_then(OrderedStream::leader) {
+        if let Some(leader) = self.driver.streams.get(&group).and_then(OrderedStream::leader) {
             self.resync(group, leader);
             return self.send();
         }
@@ -41,7 +41,7 @@ impl Session {
 
     /// Has all consumers of a queue ask its leader for what they may have missed.
     pub(in crate::session) fn resync(&mut self, group: GroupId, leader: NodeId) {
-        self.consumers.update_live(group, |consumer| consumer.request_missed(self.me, leader, &mut self.requests));
+        self.consumers.update_live(group, |consumer| consumer.request_missed(leader, &mut self.driver.requests));
     }
 
     /// Notes that `node` has refused a request for missed deliveries. The next tick asks again.
@@ -60,19 +60,19 @@ impl Session {
         let mut moved = Vec::new();
         for (_, consumer) in self.consumers.iter_mut().filter(|(_, c)| !(c.cancelled || c.shares_window && is_full)) {
             let Some(resync) = consumer.resync else { continue };
-            let Some(stream) = self.streams.get_mut(&consumer.group) else { continue };
+            let Some(stream) = self.driver.streams.get_mut(&consumer.group) else { continue };
             let is_overdue = now.duration_since(resync.asked) >= ASK_AFTER;
 
             // A node before 0.3.0 does not reply unless it leads. After a timeout, the session therefore asks the
             // leader that this node's member follows.
-            let known = is_overdue.then(|| self.router.known_leader(stream.target())).flatten();
-            let known = known.filter(|node| self.router.queue_transport().is_up(*node));
+            let known = is_overdue.then(|| self.driver.router.known_leader(stream.target())).flatten();
+            let known = known.filter(|node| self.driver.router.queue_transport().is_up(*node));
             moved.extend(known.map(|leader| (consumer.group, leader)));
 
-            if let Some(leader) = known.or_else(|| stream.guess_leader(&*self.router))
+            if let Some(leader) = known.or_else(|| stream.guess_leader(&*self.driver.router))
                 && (is_overdue || resync.node != Some(leader) && !failpoint::is_set("defect.former_leader"))
             {
-                consumer.request_missed(self.me, leader, &mut self.requests);
+                consumer.request_missed(leader, &mut self.driver.requests);
             }
         }
 

@@ -28,7 +28,7 @@ impl Session {
     fn settle_now(&mut self, delivery_tag: u64, multiple: bool, settlement: Settlement) -> Result<(), UnknownTag> {
         let settled = self.unacked.settle(delivery_tag, multiple, |_, delivery| {
             settle_one(
-                &mut self.streams,
+                &mut self.driver.streams,
                 &mut self.consumers,
                 &mut self.window,
                 &mut self.reporting,

@@ -31,7 +31,7 @@ impl Session {
         }
 
         let options = ReadOptions::from_arguments(&spec.arguments)?;
-        let reader = self.router.read_stream(target, options.offset).await?;
+        let reader = self.driver.router.read_stream(target, options.offset).await?;
         let demand = Demand { limit: spec.prefetch.into(), ..Demand::default() };
         tokio::spawn(self.add_feed(target, spec, options, demand).run(reader));
         self.flush();
@@ -54,7 +54,7 @@ impl Session {
     ) -> Feeder {
         let presettled = spec.no_ack;
         let (number, attach) = self.add_consumer(target, ConsumerSpec { no_ack: false, ..spec }, None);
-        self.command(target.group, attach);
+        self.driver.command(target.group, attach);
 
         let (demands, demand) = watch::channel(demand);
         let (reports, reported) = mpsc::channel(1);
@@ -62,10 +62,10 @@ impl Session {
         consumer.presettled = presettled;
         consumer.feed = Some(Feed { demand: demands, reports: reported });
 
-        let router = Arc::clone(&self.router);
+        let router = Arc::clone(&self.driver.router);
         let target = Arc::clone(target);
         let tag = consumer.handle.tag.clone();
-        Feeder { router, target, session: self.me, tag, options, demand, reports }
+        Feeder { router, target, session: self.driver.id(), tag, options, demand, reports }
     }
 
     /// Passes a feed's report on to the client. The reply to a grant counts only if no later grant has replaced it.
@@ -102,11 +102,11 @@ impl Session {
     /// Stores a consumer's offset in a stream. The next flush sends it, and it is resent until it is applied.
     pub fn store_offset(&mut self, target: &Arc<QueueTarget>, reference: String, offset: u64) {
         let operation = Operation::StoreOffset(StreamTracked { reference, value: offset, updated_ms: 0 });
-        self.stream_to(target).command(QueueRequest::Stream(Box::new(operation)));
+        self.driver.stream_to(target).command(QueueRequest::Stream(Box::new(operation)));
     }
 
     /// Commands that their queues have not applied yet.
     pub fn pending_commands(&self) -> usize {
-        self.streams.values().map(|stream| stream.pending().commands.len()).sum()
+        self.driver.streams.values().map(|stream| stream.pending().commands.len()).sum()
     }
 }

@@ -31,7 +31,7 @@ impl Session {
     /// The tags of consumers that were not cancelled, with their queues.
     pub fn consumed(&self) -> impl Iterator<Item = (&Bytes, &Arc<QueueTarget>)> {
         self.by_tag.iter().filter_map(|(tag, number)| {
-            let stream = self.streams.get(&self.consumers[*number as usize].group)?;
+            let stream = self.driver.streams.get(&self.consumers[*number as usize].group)?;
             Some((tag, stream.target()))
         })
     }
@@ -46,7 +46,7 @@ impl Session {
             );
         }
 
-        let budget = self.router.sessions().budget();
+        let budget = self.driver.router.sessions().budget();
         budget.check_room_beyond_allowance("a consumer", self.consumers.len())?;
         if usize::from(self.window.cap(spec.prefetch)) > super::flow::overdraft::RESERVE && !spec.no_ack {
             // Its queue assigns that many at once, and the session cannot withhold them.
@@ -59,10 +59,10 @@ impl Session {
 
         let tag = spec.tag.clone();
         let (number, request) = self.add_consumer(target, spec, None);
-        let failure = match self.router.call_queue_waiting(self.me, target, &[], request, self.waits_for_homes).await {
+        let failure = match self.driver.call(target, &[], request).await {
             Ok((leader, QueueReply::Attached { key, .. })) => {
                 // The session must know which node to ask if it misses the first delivery.
-                if let Some(stream) = self.streams.get_mut(&target.group) {
+                if let Some(stream) = self.driver.streams.get_mut(&target.group) {
                     stream.heard_from(leader);
                 }
                 // The reply may be the one to a second attempt: what was delivered since the first waits in the
@@ -99,7 +99,7 @@ impl Session {
         };
 
         self.flush();
-        self.reporting.note_consumer(self.router.metadata(), target, &spec);
+        self.reporting.note_consumer(self.driver.router.metadata(), target, &spec);
 
         self.last_tag += 1;
         let tag = Bytes::from([&spec.tag, &b"\0"[..], self.last_tag.to_string().as_bytes()].concat());
@@ -114,7 +114,7 @@ impl Session {
             user: spec.user,
             // With `no_ack` a delivery counts as acknowledged once it is sent, so it must never time out.
             timeout_ms: if spec.no_ack { Some(u64::MAX) } else { spec.timeout_ms },
-            default_timeout_ms: self.router.settings.consumer_timeout_ms,
+            default_timeout_ms: self.driver.router.settings.consumer_timeout_ms,
         };
 
         let number = self.consumers.insert(SessionConsumer {
@@ -140,7 +140,7 @@ impl Session {
             feed: None,
         }) as u32;
         self.by_tag.insert(spec.tag.clone(), number);
-        self.stream_to(target);
+        self.driver.stream_to(target);
         (number, request)
     }
 
@@ -155,7 +155,7 @@ impl Session {
         consumer.cancelling = true;
         let group = consumer.group;
         let tag = consumer.handle.tag.clone();
-        self.command(group, QueueRequest::Cancel { tag });
+        self.driver.command(group, QueueRequest::Cancel { tag });
         Some(self.barrier(group))
     }
 
@@ -172,7 +172,7 @@ impl Session {
         let mut ids = MsgIds::new();
         ids.push_run(Run { start: consumer.next_msg_id, count: u64::MAX - consumer.next_msg_id });
         let settlement = Settlement::Requeue { failed: false };
-        self.command(consumer.group, QueueRequest::Settle { key: consumer.handle.key, settlement, ids });
+        self.driver.command(consumer.group, QueueRequest::Settle { key: consumer.handle.key, settlement, ids });
 
         self.retire(number);
         self.serve_waiting();
@@ -198,7 +198,7 @@ impl Session {
     pub(in crate::session) fn reattach(&mut self, number: u32) {
         let consumer = &self.consumers[number as usize];
         let Some(attach) = consumer.attach.clone().filter(|_| !consumer.cancelling) else { return };
-        let Some(correlation) = self.command(consumer.group, *attach) else { return };
+        let Some(correlation) = self.driver.command(consumer.group, *attach) else { return };
         let number = self.replace_consumer(number);
         self.consumers[number as usize].attaching = Some(correlation);
     }
@@ -275,7 +275,7 @@ impl Session {
         }
 
         // Deliveries that came before this reply were ignored.
-        consumer.request_missed(self.me, leader, &mut self.requests);
+        consumer.request_missed(leader, &mut self.driver.requests);
     }
 
     /// Handles deliveries that the queue has requeued after the consumer timeout. The consumer is cancelled, unless it
@@ -288,7 +288,7 @@ impl Session {
         dequeue: bool,
         out: &mut Vec<Output>,
     ) {
-        let Some(stream) = self.streams.get_mut(&group) else { return };
+        let Some(stream) = self.driver.streams.get_mut(&group) else { return };
         let count = ids.runs().iter().map(|run| run.count).sum();
         let queue = Arc::clone(stream.target());
         if dequeue {

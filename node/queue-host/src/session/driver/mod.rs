@@ -3,17 +3,20 @@
 mod legacy;
 pub(super) mod table;
 pub(super) mod transmit;
-pub(super) mod turns;
+mod turns;
 
 use std::sync::Arc;
 
-use warren_env::time::Instant;
+use bytes::Bytes;
 use warren_metastore::projections::QueueTarget;
-use warren_proto::ids::{GroupId, NodeId};
+use warren_proto::ids::{GroupId, NodeId, SessionRef};
 
-use super::Session;
-use super::ordered::{ClusterView, Event, Events, Limit, OrderedStream};
-use crate::queue_rpc::protocol::QueueRequest;
+use self::table::StreamTable;
+use self::turns::Turns;
+use super::ordered::{ClusterView, Events, InDoubt, Limit, OrderedStream};
+use crate::error::BrokerError;
+use crate::queue_rpc::protocol::{QueueItem, QueueReply, QueueRequest, ToQueue};
+use crate::queue_rpc::registry::{EventReceiver, EventSender, Sessions};
 use crate::queue_rpc::router::QueueRouter;
 
 impl ClusterView for QueueRouter {
@@ -38,16 +41,80 @@ impl ClusterView for QueueRouter {
     }
 }
 
-impl Session {
+/// How patient a session is with its queues. A stream keeps the options with which it was opened.
+pub(super) struct Options {
+    /// See [`wait_for_leaders`](super::Session::wait_for_leaders).
+    pub waits_for_leaders: bool,
+    /// See [`wait_for_crashed_nodes`](super::Session::wait_for_crashed_nodes).
+    pub waits_for_homes: bool,
+    /// See [`resend_after_restarts`](super::Session::resend_after_restarts).
+    pub in_doubt: InDoubt,
+}
+
+/// Requests that the current call has yet to hand to the transport.
+pub(super) struct Requests {
+    session: SessionRef,
+    list: Vec<(NodeId, ToQueue)>,
+}
+
+impl Requests {
+    /// Asks `leader` for a consumer's deliveries from a message id on. That changes nothing, so it needs no stream.
+    pub fn redeliver(&mut self, leader: NodeId, group: GroupId, tag: Bytes, from_msg_id: u64) {
+        self.list.push((leader, ToQueue::new(group, self.session, vec![QueueItem::Redeliver { tag, from_msg_id }])));
+    }
+}
+
+/// A session's way to its queues. The other parts borrow it to add operations, and it decides when those are sent.
+///
+/// Invariant: after [`send`](Self::send), the session has no turn, and is in line for one only if a stream waits.
+pub(super) struct Driver {
+    pub router: Arc<QueueRouter>,
+    /// Where the events for all of the session's identities go.
+    events: EventSender,
+    // A delivery borrows the next two at once, so they are fields. Each guards its own state.
+    pub streams: StreamTable,
+    pub requests: Requests,
+    pub options: Options,
+    turns: Turns,
+    /// Copies of messages, one for each queue, that were gathered since all were last sent.
+    gathered: usize,
+}
+
+impl Driver {
+    /// Registers a session with the node, until the driver is dropped.
+    pub fn open(router: &Arc<QueueRouter>, events: EventSender) -> Self {
+        Driver {
+            router: Arc::clone(router),
+            streams: StreamTable::default(),
+            requests: Requests { session: router.sessions().register(events.clone()), list: Vec::new() },
+            options: Options { waits_for_leaders: false, waits_for_homes: false, in_doubt: InDoubt::Refuse },
+            events,
+            turns: Turns::default(),
+            gathered: 0,
+        }
+    }
+
+    /// The session's identity at queues.
+    pub fn id(&self) -> SessionRef {
+        self.requests.session
+    }
+
+    /// That identity, and those under which streams have restarted their sequences.
+    pub fn identities(&self) -> Vec<SessionRef> {
+        let mut all = vec![self.id()];
+        all.extend(self.streams.values().map(OrderedStream::enqueuer).filter(|e| *e != self.id()));
+        all
+    }
+
     /// The stream to a queue, which is opened on first use.
     #[inline]
-    pub(super) fn stream_to(&mut self, target: &Arc<QueueTarget>) -> &mut OrderedStream {
+    pub fn stream_to(&mut self, target: &Arc<QueueTarget>) -> &mut OrderedStream {
         self.streams.get_or_insert(target.group, self.router.sessions().budget(), || {
             let limit = if self.router.may_refuse_publishes(target) { Limit::Unknown } else { Limit::Absent };
 
-            let mut stream = OrderedStream::new(Arc::clone(target), self.me, limit);
-            stream.set_in_doubt(self.in_doubt);
-            if self.waits_for_leaders {
+            let mut stream = OrderedStream::new(Arc::clone(target), self.requests.session, limit);
+            stream.set_in_doubt(self.options.in_doubt);
+            if self.options.waits_for_leaders {
                 stream.wait_for_leader();
             }
             legacy::prepare(&mut stream, &self.router.flags);
@@ -58,51 +125,54 @@ impl Session {
     }
 
     /// Adds an idempotent command to the next flush and returns its correlation. `None` if the queue is gone.
-    pub(super) fn command(&mut self, group: GroupId, request: QueueRequest) -> Option<u64> {
+    pub fn command(&mut self, group: GroupId, request: QueueRequest) -> Option<u64> {
         self.streams.get_mut(&group)?.command(request)
     }
 
-    /// Calls a queue's stream, and acts on its events.
-    pub(super) fn drive(
-        &mut self,
-        group: GroupId,
-        now: Instant,
-        call: impl FnOnce(&mut OrderedStream, &QueueRouter, &mut Events),
-    ) {
-        let Some(stream) = self.streams.get_mut(&group) else { return };
-        let mut events = Events::new();
-        call(stream, &self.router, &mut events);
-        self.act_on(group, events, now);
-    }
-
-    pub(super) fn act_on(&mut self, group: GroupId, events: Events, now: Instant) {
-        let mut is_unblocked = false;
-        let mut resync_with = None;
-        for event in events {
-            match event {
-                Event::Confirmed(numbers) => numbers.for_each(|number| self.confirms.ack(number)),
-                Event::Refused { confirm, cause } => self.refuse(confirm, group, cause),
-                Event::SequenceBroken => self.renew_enqueuer(group),
-                Event::Resync(node) => resync_with = Some(node),
-                Event::Unblocked => is_unblocked = true,
-            }
-        }
-
-        // Transmitting comes after the loop, because `SequenceBroken` must give the stream its new identity first.
-        if is_unblocked {
-            self.transmit(group, now);
-        }
-        if let Some(node) = resync_with {
-            self.resync(group, node);
-        }
-    }
-
     /// Gives a stream a new identity for its publishes, whose replies still reach this session.
-    fn renew_enqueuer(&mut self, group: GroupId) {
+    pub fn renew_enqueuer(&mut self, group: GroupId) {
         let Some(stream) = self.streams.get_mut(&group) else { return };
-        if stream.enqueuer() != self.me {
+        if stream.enqueuer() != self.requests.session {
             self.router.sessions().unregister(stream.enqueuer());
         }
         stream.renew(self.router.sessions().register(self.events.clone()));
+    }
+
+    /// Drops a queue's stream, and the identity that only it has used.
+    pub fn remove_stream(&mut self, group: GroupId) {
+        if let Some(stream) = self.streams.remove(&group)
+            && stream.enqueuer() != self.id()
+        {
+            self.router.sessions().unregister(stream.enqueuer());
+        }
+    }
+
+    /// Sends a request outside the queue's stream, behind copies of the commands in `repeated`, and awaits the reply.
+    pub async fn call(
+        &self,
+        target: &Arc<QueueTarget>,
+        repeated: &[(u64, QueueRequest)],
+        request: QueueRequest,
+    ) -> Result<(NodeId, QueueReply), BrokerError> {
+        self.router.call_queue_waiting(self.id(), target, repeated, request, self.options.waits_for_homes).await
+    }
+
+    /// Has all further events go to a new channel, and returns its receiver.
+    pub fn redirect_events(&mut self) -> EventReceiver {
+        let (events, receiver) = Sessions::channel(self.router.entry_reader());
+        for session in self.identities() {
+            self.router.sessions().reroute(session, events.clone());
+        }
+        self.events = events;
+        receiver
+    }
+}
+
+impl Drop for Driver {
+    fn drop(&mut self) {
+        self.turns.leave(&self.router, self.id());
+        for session in self.identities() {
+            self.router.sessions().unregister(session);
+        }
     }
 }

@@ -7,8 +7,8 @@
 use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
 
+use super::Driver;
 use super::turns::Turns;
-use crate::session::Session;
 use crate::session::ordered::{Events, OrderedStream};
 
 /// Copies of messages, one for each queue, that a session gathers before it sends them.
@@ -16,7 +16,7 @@ const MAX_GATHERED: usize = 32_768;
 /// Copies without a reply at which a session takes no more publishes.
 pub(in crate::session) const MAX_PENDING: usize = 65_536;
 
-impl Session {
+impl Driver {
     fn has_room(&self) -> bool {
         !self.router.sessions().budget().publishes.is_spent() || self.streams.load().memory_in_flight == 0
     }
@@ -25,30 +25,36 @@ impl Session {
     fn take_turn(&mut self, group: GroupId) -> bool {
         // A queue that was forgotten since it was deferred has nothing to send.
         let Some(stream) = self.streams.get(&group) else { return true };
-        self.turns.take(&self.router, self.me, stream.target(), self.streams.load())
+        self.turns.take(&self.router, self.id(), stream.target(), self.streams.load())
     }
 
-    /// Lets publishes pass admission control. It is for messages that are in the cluster already, whose senders bound
-    /// them. Call it before the session uses a queue.
-    pub(crate) fn skip_admission(&mut self) {
+    /// Exempts the session from taking turns.
+    pub fn skip_admission(&mut self) {
         self.turns = Turns::exempt();
     }
 
-    /// Whether the session holds too many copies of messages to take another publish before a flush. If the flush makes
-    /// no room, a reply or a tick will. Cheap enough to call for each message.
+    /// Counts a copy of a message that was appended to a stream.
     #[inline]
-    pub fn is_saturated(&self) -> bool {
-        self.is_saturated_for_all_queues() || (self.streams.is_holding() && !self.may_hold_more())
+    pub fn note_gathered(&mut self) {
+        self.gathered += 1;
     }
 
-    /// Like [`Self::is_saturated`], for a caller that skips the queues at which the session [is
-    /// blocked](Self::is_blocked_at).
+    /// Whether so many copies were gathered since all were last sent.
     #[inline]
-    pub(crate) fn is_saturated_for_all_queues(&self) -> bool {
-        self.gathered >= MAX_GATHERED
-            || self.mail.is_held_up()
-            || self.streams.counted_publishes() >= MAX_PENDING
-            || self.backlog.as_ref().is_some_and(|backlog| backlog.is_full())
+    pub fn has_gathered(&self, copies: usize) -> bool {
+        self.gathered >= copies
+    }
+
+    /// Whether too many copies are unsent or have no reply.
+    #[inline]
+    pub fn is_saturated(&self) -> bool {
+        self.has_gathered(MAX_GATHERED) || self.streams.counted_publishes() >= MAX_PENDING
+    }
+
+    /// Whether publishes wait for a queue that cannot be reached, and the node has no room for more of those.
+    #[inline]
+    pub fn holds_too_much(&self) -> bool {
+        self.streams.is_holding() && !self.may_hold_more()
     }
 
     /// Whether publishes to this queue should wait.
@@ -56,7 +62,6 @@ impl Session {
         let is_blocked =
             |stream: &OrderedStream| stream.pending().is_full() || (stream.memory_held() > 0 && !self.may_hold_more());
         self.streams.get(&queue).is_some_and(is_blocked)
-            || self.backlog.as_ref().is_some_and(|backlog| backlog.is_full())
     }
 
     /// Whether the node has room for more publishes to queues that cannot be reached. Without it, only the sessions
@@ -66,43 +71,31 @@ impl Session {
     }
 
     /// Whether further publishes would have to wait.
-    pub(in crate::session) fn is_over_budget(&self) -> bool {
+    pub fn is_over_budget(&self) -> bool {
         self.streams.has_deferred() || !self.has_room()
     }
 
-    /// Transmits what was gathered for each queue.
-    pub(in crate::session) fn flush_streams(&mut self, now: Instant) {
+    /// Whether a stream has something that it may transmit now. One whose publishes have to wait is put in line.
+    pub fn admit_or_defer(&mut self, group: GroupId) -> bool {
         self.streams.recount();
-        while let Some(group) = self.streams.pop_dirty() {
-            self.transmit(group, now);
-        }
-    }
-
-    /// Transmits what a stream has, now or in its turn.
-    pub(super) fn transmit(&mut self, group: GroupId, now: Instant) {
-        self.streams.recount();
-        let Some(stream) = self.streams.get(&group).filter(|stream| stream.wants_transmit()) else { return };
-        if stream.pending().has_unsent_publishes() && (self.is_over_budget() || !self.take_turn(group)) {
+        let Some(stream) = self.streams.get(&group).filter(|stream| stream.wants_transmit()) else { return false };
+        let waits = stream.pending().has_unsent_publishes() && (self.is_over_budget() || !self.take_turn(group));
+        if waits {
             self.streams.defer(group);
-        } else {
-            self.transmit_now(group, now);
         }
+        !waits
     }
 
-    /// Serves the streams that wait for their turn, while there is room.
-    pub(in crate::session) fn admit(&mut self) {
-        self.streams.recount();
-        while let Some(group) = self.streams.first_deferred()
-            && self.has_room()
-            && self.take_turn(group)
-        {
-            self.streams.pop_deferred();
-            self.transmit_now(group, Instant::now());
-        }
+    /// Takes the stream that is first in line, if it may transmit now.
+    pub fn admit_deferred(&mut self) -> Option<GroupId> {
+        let group = self.streams.first_deferred().filter(|group| self.has_room() && self.take_turn(*group))?;
+        self.streams.pop_deferred();
+        Some(group)
     }
 
-    fn transmit_now(&mut self, group: GroupId, now: Instant) {
-        let Some(stream) = self.streams.get_mut(&group) else { return };
+    /// Makes requests of what an admitted stream has, and returns its events. `None` if the queue is forgotten.
+    pub fn transmit(&mut self, group: GroupId, now: Instant) -> Option<Events> {
+        let stream = self.streams.get_mut(&group)?;
 
         // One stream leaves half of the budget to the others.
         let is_local = stream.target().sole_node() == Some(self.router.me);
@@ -111,19 +104,17 @@ impl Session {
 
         let mut events = Events::new();
         while let Some(request) = stream.poll_transmit(now, &*self.router, &mut events) {
-            self.requests.push(request);
+            self.requests.list.push(request);
         }
-        self.act_on(group, events, now);
-        self.streams.recount();
+        Some(events)
     }
 
-    /// Hands the requests to the transport. Every call that may have made some ends with this.
-    pub(in crate::session) fn send(&mut self) {
-        self.admit();
-        self.router.queue_transport().to_queues(&mut self.requests, &self.router.flags);
+    /// Hands the requests to the transport, which ends the session's turn.
+    pub fn send(&mut self) {
+        self.router.queue_transport().to_queues(&mut self.requests.list, &self.router.flags);
 
         let waits = self.streams.has_deferred();
-        self.turns.report(&self.router, self.me, self.streams.load().memory_in_flight, waits);
+        self.turns.report(&self.router, self.id(), self.streams.load().memory_in_flight, waits);
         if !waits && !self.streams.has_dirty() {
             self.gathered = 0;
         }

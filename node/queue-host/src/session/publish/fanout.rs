@@ -123,11 +123,15 @@ impl Session {
     /// their order.
     #[inline]
     pub(in crate::session) fn needs_backlog(&self, targets: usize) -> bool {
-        self.backlog.is_some() || (targets >= WIDE && (self.gathered >= DIRECT_COPIES || self.is_saturated()))
+        self.backlog.is_some() || (targets >= WIDE && (self.driver.has_gathered(DIRECT_COPIES) || self.is_saturated()))
     }
 
     pub(in crate::session) fn has_backlog_for(&self, group: GroupId) -> bool {
         self.backlog.as_ref().is_some_and(|backlog| backlog.holds(group))
+    }
+
+    pub(super) fn is_backlog_full(&self) -> bool {
+        self.backlog.as_ref().is_some_and(|backlog| backlog.is_full())
     }
 
     /// Gives queues their turns while there is room. It stops only for something whose reply wakes the session.
@@ -137,15 +141,15 @@ impl Session {
         self.admit();
 
         for _ in 0..backlog.turns.len() {
-            self.streams.recount();
-            let has_room = self.streams.counted_publishes() < MAX_PENDING;
-            if self.is_over_budget() || !(has_room || is_stalled) {
+            self.driver.streams.recount();
+            let has_room = self.driver.streams.counted_publishes() < MAX_PENDING;
+            if self.driver.is_over_budget() || !(has_room || is_stalled) {
                 break;
             }
 
             let group = backlog.turns[0];
-            let stream = self.streams.get(&group);
-            if stream.is_some_and(|stream| stream.is_closed()) || !self.router.metadata().has_queue(group) {
+            let stream = self.driver.streams.get(&group);
+            if stream.is_some_and(|stream| stream.is_closed()) || !self.driver.router.metadata().has_queue(group) {
                 let has_room = self.stranded.as_ref().is_none_or(|stranded| stranded.len() < MAX_PENDING);
                 self.strand_share(&mut backlog, if has_room { usize::MAX } else { 0 });
                 continue;
@@ -173,7 +177,7 @@ impl Session {
     pub(in crate::session) fn strand_deleted_shares(&mut self) {
         let Some(mut backlog) = self.backlog.take() else { return };
         for _ in 0..backlog.turns.len() {
-            if self.router.metadata().has_queue(backlog.turns[0]) {
+            if self.driver.router.metadata().has_queue(backlog.turns[0]) {
                 backlog.turns.rotate_left(1);
             } else {
                 self.strand_share(&mut backlog, usize::MAX);

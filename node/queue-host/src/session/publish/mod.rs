@@ -49,13 +49,13 @@ impl Session {
     /// Lets even a first publish wait for its queue to have a leader, for callers that have nobody to pass a rejection
     /// on to. Call it before the session uses a queue.
     pub fn wait_for_leaders(&mut self) {
-        self.waits_for_leaders = true;
+        self.driver.options.waits_for_leaders = true;
     }
 
     /// Sends again, marked as redelivered, what an unreplicated queue had not confirmed when it restarted. Later
     /// messages would overtake a retry that followed a rejection. Call it before the session uses a queue.
     pub fn resend_after_restarts(&mut self) {
-        self.in_doubt = InDoubt::Resend;
+        self.driver.options.in_doubt = InDoubt::Resend;
     }
 
     /// Whether the session is in confirm mode.
@@ -93,9 +93,9 @@ impl Session {
     pub(super) fn dispatch(&mut self, route: &Route, message: QueuedMessage, options: PublishOptions) {
         let exchange = self.reporting.count_publish(route, message.body.len(), options);
         if let Some(traced) = &route.traced {
-            self.reporting.trace_publish(self.router.metadata(), traced, route, &message);
+            self.reporting.trace_publish(self.driver.router.metadata(), traced, route, &message);
         }
-        self.router.history.record(&route.history, &message.head, &message.body);
+        self.driver.router.history.record(&route.history, &message.head, &message.body);
 
         if route.is_empty() {
             if options.mandatory {
@@ -103,11 +103,11 @@ impl Session {
                 self.confirms.unroutable(Unroutable { token: options.token, container });
                 return;
             }
-            self.reporting.symptoms.dropped(&self.router.stats, route, &message.head);
+            self.reporting.symptoms.dropped(&self.driver.router.stats, route, &message.head);
         }
 
         for address in &route.replies {
-            address.send(&message, &self.router);
+            address.send(&message, &self.driver.router);
             self.mail.replied_to(address.session.node);
         }
 
@@ -163,7 +163,7 @@ impl Session {
             self.confirms.add_targets(number, 0, true);
         }
 
-        let charge = self.router.sessions().budget().intake.charge(message.len());
+        let charge = self.driver.router.sessions().budget().intake.charge(message.len());
         self.enqueue_at_all(targets, PendingPublish { confirm, message, addressing, charge });
     }
 
@@ -183,12 +183,12 @@ impl Session {
 
     /// Appends a publish to one queue's stream, unless the stream refuses publishes.
     pub(super) fn enqueue_at(&mut self, target: &Arc<QueueTarget>, publish: PendingPublish) {
-        let stream = self.stream_to(target);
+        let stream = self.driver.stream_to(target);
         // A put is sent even to a full queue, which decides for each put whether the limit applies.
         match stream.refusal().filter(|cause| *cause != Cause::Full || !is_put(&publish.message.head)) {
             None => {
                 stream.publish(publish);
-                self.gathered += 1;
+                self.driver.note_gathered();
             }
             Some(Cause::Deleted) => self.strand(target, None, publish),
             Some(cause) => {
@@ -203,9 +203,9 @@ impl Session {
 
     /// Tells the node's intake which large messages wait for a paused queue.
     pub(super) fn report_paused_publishes(&self) {
-        let intake = &self.router.sessions().budget().intake;
-        for stream in self.streams.values().filter(|stream| stream.pending().may_have_large()) {
-            let is_paused = self.router.is_paused(stream.target());
+        let intake = &self.driver.router.sessions().budget().intake;
+        for stream in self.driver.streams.values().filter(|stream| stream.pending().may_have_large()) {
+            let is_paused = self.driver.router.is_paused(stream.target());
             if is_paused || intake.has_paused() {
                 stream.pending().charges().for_each(|charge| intake.set_paused(charge, is_paused));
             }
@@ -216,7 +216,7 @@ impl Session {
     pub(super) fn refuse(&mut self, confirm: Option<u64>, group: GroupId, cause: Cause) {
         match confirm {
             Some(number) => self.confirms.nack(number, group, cause),
-            None => self.router.sessions().count_dropped_publishes(1),
+            None => self.driver.router.sessions().count_dropped_publishes(1),
         }
     }
 
@@ -224,9 +224,9 @@ impl Session {
     /// session's turn, or the node's budget is spent.
     pub fn is_blocked(&self) -> bool {
         self.is_saturated()
-            || self.is_over_budget()
+            || self.driver.is_over_budget()
             || self.stranded.as_ref().is_some_and(|stranded| stranded.is_full())
-            || self.streams.load().blocked > 0
+            || self.driver.streams.load().blocked > 0
     }
 
     /// Publishes that were resolved since the last call; `None` if none was.
@@ -242,5 +242,30 @@ impl Session {
     /// Publishes whose confirm is owed.
     pub fn unconfirmed(&self) -> usize {
         self.confirms.unresolved()
+    }
+
+    /// Lets publishes pass admission control. It is for messages that are in the cluster already, whose senders bound
+    /// them. Call it before the session uses a queue.
+    pub(crate) fn skip_admission(&mut self) {
+        self.driver.skip_admission();
+    }
+
+    /// Whether the session holds too many copies of messages to take another publish before a flush. If the flush makes
+    /// no room, a reply or a tick will. Cheap enough to call for each message.
+    #[inline]
+    pub fn is_saturated(&self) -> bool {
+        self.is_saturated_for_all_queues() || self.driver.holds_too_much()
+    }
+
+    /// Like [`Self::is_saturated`], for a caller that skips the queues at which the session [is
+    /// blocked](Self::is_blocked_at).
+    #[inline]
+    pub(crate) fn is_saturated_for_all_queues(&self) -> bool {
+        self.driver.is_saturated() || self.mail.is_held_up() || self.is_backlog_full()
+    }
+
+    /// Whether publishes to this queue should wait.
+    pub fn is_blocked_at(&self, queue: GroupId) -> bool {
+        self.driver.is_blocked_at(queue) || self.is_backlog_full()
     }
 }

@@ -109,7 +109,7 @@ impl StrandedPublish {
 impl Session {
     /// Whether a publish to this queue has no outcome yet.
     pub fn has_publishes_for(&self, group: GroupId) -> bool {
-        self.streams.get(&group).is_some_and(|stream| stream.pending().publishes() > 0)
+        self.driver.streams.get(&group).is_some_and(|stream| stream.pending().publishes() > 0)
             || self.has_backlog_for(group)
             || self.stranded.iter().flat_map(|all| &all.publishes).any(|stranded| stranded.target.group == group)
     }
@@ -129,7 +129,7 @@ impl Session {
 
     /// Takes back what a deleted queue has not confirmed.
     pub(in crate::session) fn strand_pending(&mut self, group: GroupId) {
-        let Some(stream) = self.streams.get_mut(&group) else { return };
+        let Some(stream) = self.driver.streams.get_mut(&group) else { return };
         let target = Arc::clone(stream.target());
         let enqueuer = stream.enqueuer();
         for (seq, publish) in stream.take_publishes() {
@@ -140,11 +140,12 @@ impl Session {
     /// Takes back the unconfirmed publishes of all queues that this node knows to be deleted.
     pub(in crate::session) fn strand_deleted(&mut self) {
         self.strand_deleted_shares();
-        if self.streams.load().publishes == 0 {
+        if self.driver.streams.load().publishes == 0 {
             return;
         }
-        let metadata = self.router.metadata();
+        let metadata = self.driver.router.metadata();
         let deleted = self
+            .driver
             .streams
             .select(|stream| stream.pending().publishes() > 0 && !metadata.has_queue(stream.target().group));
         deleted.into_iter().for_each(|group| self.strand_pending(group));
@@ -171,7 +172,7 @@ impl Session {
     /// of the message that follows them.
     pub(in crate::session) fn reroute_to_successors(&mut self, next: &[Arc<QueueTarget>]) {
         let Some(all) = &mut self.stranded else { return };
-        for stranded in all.take_if(|stranded| stranded.has_successor(&self.router, next)) {
+        for stranded in all.take_if(|stranded| stranded.has_successor(&self.driver.router, next)) {
             self.route_again(stranded);
         }
     }
@@ -206,8 +207,8 @@ impl Session {
 
         let (done, fence) = oneshot::channel();
         all.fence = Some(fence);
-        let router = Arc::clone(&self.router);
-        let session = self.me;
+        let router = Arc::clone(&self.driver.router);
+        let session = self.driver.id();
         let group = all.publishes[0].target.group;
         tokio::spawn(async move {
             let _ = done.send(router.metadata().fence(FENCE_TIMEOUT).await.is_ok());
@@ -224,7 +225,7 @@ impl Session {
 
     fn route_again(&mut self, stranded: StrandedPublish) {
         let Addressing::Routed { sole, mandatory } = stranded.publish.addressing else { return };
-        let route = stranded.new_route(&self.router);
+        let route = stranded.new_route(&self.driver.router);
         let StrandedPublish { target, publish, .. } = stranded;
 
         let mailboxes = self.mail.add(&route, &publish.message);

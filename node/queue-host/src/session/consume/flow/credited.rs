@@ -30,7 +30,7 @@ impl Session {
         let single_active =
             TableRef::new(&target.record().arguments).get("x-single-active-consumer") == Some(ValueRef::Bool(true));
         let (number, request) = self.add_consumer(target, spec, Some(Box::new(Credit::new(batch, single_active))));
-        self.consumers[number as usize].attaching = self.command(target.group, request);
+        self.consumers[number as usize].attaching = self.driver.command(target.group, request);
     }
 
     /// Replaces a consumer's credit. The next flush tells its queue.
@@ -47,7 +47,7 @@ impl Session {
     pub fn remove_consumer(&mut self, tag: &[u8]) {
         if let Some(number) = self.by_tag.remove(tag) {
             let consumer = &self.consumers[number as usize];
-            self.command(consumer.group, QueueRequest::Remove { tag: consumer.handle.tag.clone() });
+            self.driver.command(consumer.group, QueueRequest::Remove { tag: consumer.handle.tag.clone() });
         }
         self.unacked.retain(|_, delivery| self.consumers.get(delivery.consumer as usize).is_some_and(|c| c.tag != tag));
         self.consumers.remove_if(|consumer| consumer.tag == tag);
@@ -69,7 +69,7 @@ impl Session {
             let key = consumer.handle.key;
             let ids = run.iter().map(|delivery| delivery.msg_id).collect();
             let modification = Box::new(modification.clone());
-            self.command(run[0].group, QueueRequest::Modify { key, ids, modification });
+            self.driver.command(run[0].group, QueueRequest::Modify { key, ids, modification });
         }
     }
 
@@ -80,10 +80,10 @@ impl Session {
             let Some(since) = consumer.credit.as_mut().and_then(|credit| credit.attaching_since.as_mut()) else {
                 continue;
             };
-            let Some(target) = self.streams.get(&consumer.group).map(OrderedStream::target) else { continue };
-            if self.router.is_paused(target) {
+            let Some(target) = self.driver.streams.get(&consumer.group).map(OrderedStream::target) else { continue };
+            if self.driver.router.is_paused(target) {
                 *since = now;
-            } else if now >= *since + QUEUE_TIMEOUT && !self.router.waits_for_home(target, *since) {
+            } else if now >= *since + QUEUE_TIMEOUT && !self.driver.router.waits_for_home(target, *since) {
                 let error = Unavailable::NoLeader { queue: target.name.to_string(), vhost: target.vhost.to_string() };
                 overdue.push((consumer.tag.clone(), error.to_string()));
             }
@@ -114,7 +114,7 @@ impl Session {
                 && !(credit.only_tops_up(consumer.next_msg_id)
                     && self.overdraft.holds_back(number as u32, consumer.unsettled))
                 && let Some(request) = credit.next_request(consumer.handle.key, consumer.next_msg_id)
-                && let Some(correlation) = self.command(group, request)
+                && let Some(correlation) = self.driver.command(group, request)
                 && let Some(credit) = &mut self.consumers[number].credit
             {
                 credit.sent(correlation);
@@ -158,9 +158,9 @@ impl Session {
     pub(in crate::session) fn ask_for_credited(&mut self, now: Instant) {
         for (_, consumer) in self.consumers.iter_mut().filter(|(_, c)| !c.cancelled && c.resync.is_none()) {
             if consumer.credit.as_ref().is_some_and(|credit| credit.misses_deliveries(now))
-                && let Some(leader) = self.streams.get(&consumer.group).and_then(|stream| stream.leader())
+                && let Some(leader) = self.driver.streams.get(&consumer.group).and_then(|stream| stream.leader())
             {
-                consumer.request_missed(self.me, leader, &mut self.requests);
+                consumer.request_missed(leader, &mut self.driver.requests);
             }
         }
     }
@@ -182,7 +182,8 @@ impl Session {
         if !unseen.is_empty() {
             let key = consumer.handle.key;
             let settlement = Settlement::Requeue { failed: false };
-            self.command(consumer.group, QueueRequest::Settle { key, settlement, ids: unseen.into_iter().collect() });
+            self.driver
+                .command(consumer.group, QueueRequest::Settle { key, settlement, ids: unseen.into_iter().collect() });
         }
     }
 }

@@ -71,7 +71,7 @@ impl Session {
             let key = consumer.handle.key;
             let count = std::mem::take(&mut consumer.unreported);
             let group = consumer.group;
-            self.command(group, QueueRequest::Sent { key, count });
+            self.driver.command(group, QueueRequest::Sent { key, count });
         }
     }
 }

@@ -24,7 +24,7 @@ impl Session {
     /// Limits the unacknowledged deliveries of all consumers of classic queues together, running ones included; 0 is
     /// no limit. Returns false, and changes nothing, if the deprecated feature `global_qos` is denied.
     pub fn limit_all(&mut self, limit: u16) -> bool {
-        if self.router.feature_flags().permits(Feature::GlobalQos).is_err() {
+        if self.driver.router.feature_flags().permits(Feature::GlobalQos).is_err() {
             return false;
         }
 
@@ -59,7 +59,7 @@ impl Session {
 
         let group = consumer.group;
         let attach = attach.clone();
-        let correlation = self.command(group, attach);
+        let correlation = self.driver.command(group, attach);
         // This attach supersedes a reattachment in progress.
         let attaching = &mut self.consumers[number as usize].attaching;
         *attaching = attaching.and(correlation);
@@ -101,8 +101,8 @@ impl Session {
     /// already, or cannot be.
     pub(in crate::session) fn withhold(&mut self, number: u32) -> bool {
         let consumer = &mut self.consumers[number as usize];
-        let Some(stream) = self.streams.get_mut(&consumer.group) else { return false };
-        let is_supported = stream.target().kind == QueueKind::Classic && self.router.flags.has_warren_0_5();
+        let Some(stream) = self.driver.streams.get_mut(&consumer.group) else { return false };
+        let is_supported = stream.target().kind == QueueKind::Classic && self.driver.router.flags.has_warren_0_5();
         // An attach in progress may change the key.
         if !is_supported || !consumer.shares_window || consumer.is_withheld || consumer.attaching.is_some() {
             return false;
@@ -140,7 +140,7 @@ impl Session {
         }
         // If it has resumed before this reply came, its new deliveries were ignored.
         if !consumer.is_withheld && !consumer.cancelled && consumer.attaching.is_none() {
-            consumer.request_missed(self.me, leader, &mut self.requests);
+            consumer.request_missed(leader, &mut self.driver.requests);
         }
     }
 
@@ -156,7 +156,7 @@ impl Session {
             && let Some(number) = self.window.next_waiting()
         {
             let Some(consumer) = self.consumers.get_mut(number as usize).filter(|c| !c.cancelled) else { continue };
-            let Some(stream) = self.streams.get_mut(&consumer.group) else { continue };
+            let Some(stream) = self.driver.streams.get_mut(&consumer.group) else { continue };
 
             if consumer.is_withheld {
                 // An attach would undo a cancel.
@@ -165,7 +165,7 @@ impl Session {
                 consumer.is_withheld = false;
                 has_resumed = true;
             } else if let Some(leader) = stream.leader().filter(|_| consumer.resync.is_some()) {
-                consumer.request_missed(self.me, leader, &mut self.requests);
+                consumer.request_missed(leader, &mut self.driver.requests);
             } else {
                 continue;
             }
