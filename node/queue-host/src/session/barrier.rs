@@ -5,7 +5,7 @@
 
 use warren_proto::ids::GroupId;
 
-use crate::session::Session;
+use super::driver::table::StreamTable;
 use crate::session::ordered::OrderedStream;
 
 /// Acknowledgements that a get repeats rather than waits for. A loop of get and ack has one.
@@ -22,10 +22,32 @@ pub struct Barrier {
 }
 
 impl Barrier {
-    /// The barrier for a [get](Session::get), which repeats the last acknowledgements and so need not wait for them.
-    /// Otherwise a loop of get and ack would take two commits for each message.
+    /// The barrier for a [get](super::Session::get), which repeats the last acknowledgements and so need not wait for
+    /// them. Otherwise a loop of get and ack would take two commits for each message.
     pub fn for_get(self) -> Self {
         Barrier { repeated_acks: MAX_REPEATED_ACKS, ..self }
+    }
+
+    /// The point behind all operations on a queue so far.
+    pub(super) fn behind(streams: &StreamTable, group: GroupId) -> Self {
+        streams.get(&group).map_or(Barrier { group, command: 0, repeated_acks: 0 }, Barrier::at_end)
+    }
+
+    pub(super) fn group(self) -> GroupId {
+        self.group
+    }
+
+    /// Whether the queue's stream holds nothing that the caller has to wait for.
+    pub(super) fn has_passed(self, streams: &StreamTable) -> bool {
+        let is_waiting = |stream: &OrderedStream| {
+            !stream.is_home_lost() && (stream.pending().publishes() > 0 || self.awaits_commands(stream))
+        };
+        !streams.get(&self.group).is_some_and(is_waiting)
+    }
+
+    pub(super) fn awaits_rejection(self, streams: &StreamTable) -> bool {
+        let stream = streams.get(&self.group);
+        stream.is_some_and(|stream| stream.pending().commands.iter().any(|command| command.is_rejection()))
     }
 
     fn at_end(stream: &OrderedStream) -> Self {
@@ -42,52 +64,14 @@ impl Barrier {
 #[derive(Debug, Default)]
 pub struct Checkpoint(Vec<Barrier>);
 
-impl Session {
-    /// A barrier behind everything sent to the queue so far. Publish nothing until it has passed, and keep calling
-    /// [`handle`](Self::handle) and [`tick`](Self::tick).
-    pub fn barrier(&mut self, group: GroupId) -> Barrier {
-        self.flush();
-        self.driver.streams.get(&group).map_or(Barrier { group, command: 0, repeated_acks: 0 }, Barrier::at_end)
+impl Checkpoint {
+    /// The point behind all commands to these queues so far.
+    pub(super) fn behind(streams: &StreamTable, groups: &[GroupId]) -> Self {
+        Checkpoint(groups.iter().filter_map(|group| streams.get(group)).map(Barrier::at_end).collect())
     }
 
-    /// Whether the queue has applied what came before the barrier, was deleted, or has lost its only node.
-    pub fn has_passed(&self, barrier: Barrier) -> bool {
-        let is_waiting = |stream: &OrderedStream| {
-            !stream.is_home_lost() && (stream.pending().publishes() > 0 || barrier.awaits_commands(stream))
-        };
-        !self.has_backlog_for(barrier.group) && !self.driver.streams.get(&barrier.group).is_some_and(is_waiting)
-    }
-
-    /// Whether the barrier's queue has yet to apply a rejection.
-    pub fn awaits_rejection(&self, barrier: Barrier) -> bool {
-        let stream = self.driver.streams.get(&barrier.group);
-        stream.is_some_and(|stream| stream.pending().commands.iter().any(|command| command.is_rejection()))
-    }
-
-    /// A point behind all settlements so far, for [`has_settled`](Self::has_settled).
-    pub fn checkpoint(&mut self) -> Checkpoint {
-        let busy = self.driver.streams.select(|stream| !stream.pending().is_empty());
-        self.checkpoint_of(&busy)
-    }
-
-    /// Like [`Self::checkpoint`], for the queues in `groups` only.
-    pub(in crate::session) fn checkpoint_of(&mut self, groups: &[GroupId]) -> Checkpoint {
-        self.flush();
-        Checkpoint(groups.iter().filter_map(|group| self.driver.streams.get(group)).map(Barrier::at_end).collect())
-    }
-
-    /// Whether all queues that still exist have applied the settlements before a checkpoint.
-    pub fn has_settled(&self, checkpoint: &Checkpoint) -> bool {
-        self.unsettled(checkpoint).next().is_none()
-    }
-
-    /// The streams whose queues have yet to apply the settlements before `checkpoint`.
-    pub(in crate::session) fn unsettled<'a>(
-        &'a self,
-        checkpoint: &'a Checkpoint,
-    ) -> impl Iterator<Item = &'a OrderedStream> {
-        checkpoint.0.iter().filter_map(|barrier| {
-            self.driver.streams.get(&barrier.group).filter(|stream| barrier.awaits_commands(stream))
-        })
+    /// The streams whose queues have yet to apply the settlements before it.
+    pub(super) fn unsettled<'a>(&'a self, streams: &'a StreamTable) -> impl Iterator<Item = &'a OrderedStream> {
+        self.0.iter().filter_map(|barrier| streams.get(&barrier.group).filter(|stream| barrier.awaits_commands(stream)))
     }
 }

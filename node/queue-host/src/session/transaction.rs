@@ -7,12 +7,10 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::consume::settle::settle_one;
+use super::Checkpoint;
 use super::consume::unacked::Unacked;
+use super::driver::table::StreamTable;
 use super::ordered::OrderedStream;
-use super::publish::PublishOptions;
-use super::publish::mail::is_mailbox;
-use super::{Checkpoint, Session};
 use crate::error::{BrokerError, Precondition};
 use crate::queue_rpc::protocol::{QueuedMessage, Settlement};
 use crate::route::Route;
@@ -21,6 +19,8 @@ use crate::route::Route;
 const COMMIT_CHUNK_BYTES: usize = 128 << 10;
 
 /// The current transaction of a session.
+///
+/// Invariant: the buffered publishes are within both limits, except that a single one may have any size.
 #[derive(Debug)]
 pub(super) struct Transaction {
     publishes: VecDeque<BufferedPublish>,
@@ -29,23 +29,40 @@ pub(super) struct Transaction {
     max_bytes: usize,
     max_messages: usize,
     /// The buffered settlements with their delivery tags. Their number is bounded by the unacknowledged deliveries.
-    pub settlements: Vec<(u64, Unacked, Settlement)>,
+    settlements: Vec<(u64, Unacked, Settlement)>,
     /// The point behind the commit's settlements.
     settling: Checkpoint,
     /// A queue has rejected a publish of the commit.
-    pub rejected: bool,
+    rejected: bool,
 }
 
 #[derive(Debug)]
-struct BufferedPublish {
-    route: Route,
-    message: QueuedMessage,
-    mandatory: bool,
+pub(super) struct BufferedPublish {
+    pub route: Route,
+    pub message: QueuedMessage,
+    pub mandatory: bool,
     /// Memory that it takes.
     bytes: usize,
 }
 
 impl Transaction {
+    pub fn new(max_bytes: usize, max_messages: usize) -> Self {
+        Transaction {
+            publishes: VecDeque::new(),
+            bytes: 0,
+            max_bytes,
+            max_messages,
+            settlements: Vec::new(),
+            settling: Checkpoint::default(),
+            rejected: false,
+        }
+    }
+
+    /// The numbers of buffered publishes and settlements.
+    pub fn uncommitted(&self) -> (usize, usize) {
+        (self.publishes.len(), self.settlements.len())
+    }
+
     /// Buffers a publish. The first always fits, so that any message the node accepts can be committed.
     pub fn publish(&mut self, route: &Route, message: QueuedMessage, mandatory: bool) -> Result<(), BrokerError> {
         let route_bytes = size_of_val(&route.queues[..]) + size_of_val(&route.replies[..]);
@@ -66,126 +83,58 @@ impl Transaction {
         Ok(())
     }
 
-    fn next_publish(&mut self) -> Option<BufferedPublish> {
-        let publish = self.publishes.pop_front()?;
-        self.bytes -= publish.bytes;
-        Some(publish)
-    }
-}
-
-impl Session {
-    /// Makes the session transactional, with a buffer of `max_bytes` for publishes. Repeatable. Fails in confirm mode.
-    pub fn select_transactions(&mut self, max_bytes: usize, max_messages: usize) -> Result<(), BrokerError> {
-        if self.confirms_selected() {
-            return Err(Precondition::ConfirmMode.into());
-        }
-        self.transaction.get_or_insert_with(|| {
-            Box::new(Transaction {
-                publishes: VecDeque::new(),
-                bytes: 0,
-                max_bytes,
-                max_messages,
-                settlements: Vec::new(),
-                settling: Checkpoint::default(),
-                rejected: false,
-            })
-        });
-        Ok(())
+    /// Buffers the settlement of the delivery with this tag.
+    pub fn settle(&mut self, tag: u64, delivery: Unacked, settlement: Settlement) {
+        self.settlements.push((tag, delivery, settlement));
     }
 
-    /// Whether publishes and settlements wait for a commit.
-    pub fn is_transactional(&self) -> bool {
-        self.transaction.is_some()
+    /// Drops what is buffered. Returns the deliveries that are unacknowledged again, with their tags.
+    pub fn rollback(&mut self) -> impl Iterator<Item = (u64, Unacked)> + use<> {
+        self.publishes = VecDeque::new();
+        self.bytes = 0;
+        std::mem::take(&mut self.settlements).into_iter().map(|(tag, delivery, _)| (tag, delivery))
     }
 
-    /// The numbers of publishes and of settlements that wait for a commit.
-    pub fn uncommitted(&self) -> (usize, usize) {
-        self.transaction.as_ref().map_or((0, 0), |tx| (tx.publishes.len(), tx.settlements.len()))
+    pub fn has_publishes(&self) -> bool {
+        !self.publishes.is_empty()
     }
 
-    /// Drops the buffered publishes. Settled deliveries become unacknowledged again; they are not redelivered.
-    pub fn rollback(&mut self) -> Result<(), BrokerError> {
-        let tx = self.transaction.as_mut().ok_or_else(not_transactional)?;
-        tx.publishes = VecDeque::new();
-        tx.bytes = 0;
-        for (tag, delivery, _) in std::mem::take(&mut tx.settlements) {
-            self.unacked.restore(tag, delivery);
-        }
-        Ok(())
+    /// The oldest publishes, up to [`COMMIT_CHUNK_BYTES`]. Those that the caller does not take stay buffered.
+    pub fn next_chunk(&mut self) -> impl Iterator<Item = BufferedPublish> {
+        let rest = self.bytes.saturating_sub(COMMIT_CHUNK_BYTES);
+        std::iter::from_fn(move || {
+            let publish = self.publishes.pop_front_if(|_| self.bytes > rest)?;
+            self.bytes -= publish.bytes;
+            Some(publish)
+        })
     }
 
-    /// Starts or advances a commit, and returns whether it is complete. Until it is, call this again after
-    /// [`handle`](Self::handle) and [`tick`](Self::tick), and neither publish nor settle.
-    ///
-    /// Fails with `PreconditionFailed` if a queue rejects a publish or has lost its only node. Close the session then.
-    pub fn poll_commit(&mut self) -> Result<bool, BrokerError> {
-        let mut tx = self.transaction.take().ok_or_else(not_transactional)?;
-        let outcome = match self.commit_publishes(&mut tx) {
-            Ok(true) => self.commit_settlements(&mut tx),
-            unfinished => unfinished,
-        };
-        self.transaction = Some(tx);
-        outcome
+    /// Notes whether a queue has rejected a publish. One rejection fails the commit.
+    pub fn note_outcomes(&mut self, any_rejected: bool) {
+        self.rejected |= any_rejected;
     }
 
-    /// Publishes as far as back-pressure allows. Returns whether all queues have accepted everything.
-    fn commit_publishes(&mut self, tx: &mut Transaction) -> Result<bool, BrokerError> {
-        while !tx.publishes.is_empty() && !self.is_blocked() {
-            let rest = tx.bytes.saturating_sub(COMMIT_CHUNK_BYTES);
-            while tx.bytes > rest
-                && !self.is_saturated()
-                && let Some(BufferedPublish { mut route, message, mandatory, .. }) = tx.next_publish()
-            {
-                // A mailbox never replies, so nothing else would show that it was deleted since the message was routed.
-                route.queues.retain(|queue| !is_mailbox(queue) || self.driver.router.metadata().has_queue(queue.group));
-                // A transaction's publishes succeed or fail together, so one token serves for all.
-                self.dispatch(&route, message, PublishOptions { token: Some(0), mandatory });
-            }
-            self.strand_deleted();
-            self.flush();
-        }
-
-        tx.rejected |= self.confirms.discard_tokens();
-        if !tx.publishes.is_empty() || self.confirms.unresolved() > 0 {
+    /// Whether all queues have accepted all publishes, of which `unconfirmed` are still on their way.
+    pub fn poll_published(&mut self, unconfirmed: usize) -> Result<bool, BrokerError> {
+        if self.has_publishes() || unconfirmed > 0 {
             return Ok(false);
         }
-        tx.publishes.shrink_to_fit();
-        if tx.rejected { Err(partial_completion()) } else { Ok(true) }
+        self.publishes.shrink_to_fit();
+        if self.rejected { Err(Precondition::PartialCommit.into()) } else { Ok(true) }
     }
 
-    /// Sends the settlements on the first call. Returns whether all queues have applied them.
-    fn commit_settlements(&mut self, tx: &mut Transaction) -> Result<bool, BrokerError> {
-        if !tx.settlements.is_empty() {
-            let mut queues = Vec::new();
-            for (_, delivery, settlement) in std::mem::take(&mut tx.settlements) {
-                settle_one(
-                    &mut self.driver.streams,
-                    &mut self.consumers,
-                    &mut self.window,
-                    &mut self.reporting,
-                    delivery,
-                    settlement,
-                );
-                queues.push(delivery.group);
-            }
-
-            queues.sort_unstable();
-            queues.dedup();
-            self.serve_waiting();
-            tx.settling = self.checkpoint_of(&queues);
+    /// Gives the buffered settlements, if there are any, to `send`, which returns the point behind them.
+    pub fn send_settlements(&mut self, send: impl FnOnce(Vec<(u64, Unacked, Settlement)>) -> Checkpoint) {
+        if !self.settlements.is_empty() {
+            self.settling = send(std::mem::take(&mut self.settlements));
         }
-
-        if self.unsettled(&tx.settling).any(OrderedStream::is_home_lost) {
-            return Err(partial_completion());
-        }
-        Ok(self.has_settled(&tx.settling))
     }
-}
 
-fn not_transactional() -> BrokerError {
-    BrokerError::from(Precondition::NotTransactional)
-}
-
-fn partial_completion() -> BrokerError {
-    BrokerError::from(Precondition::PartialCommit)
+    /// Whether all queues have applied the settlements that were sent.
+    pub fn poll_settled(&self, streams: &StreamTable) -> Result<bool, BrokerError> {
+        if self.settling.unsettled(streams).any(OrderedStream::is_home_lost) {
+            return Err(Precondition::PartialCommit.into());
+        }
+        Ok(self.settling.unsettled(streams).next().is_none())
+    }
 }

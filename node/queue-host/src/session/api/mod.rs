@@ -1,3 +1,5 @@
 //! What a session's owner calls. Each method passes the call to the parts that it concerns, in the right order.
 
+mod commit;
 mod report;
+mod wait;

@@ -18,9 +18,9 @@ impl Session {
     /// Settles deliveries; see [`UnackedDeliveries::settle`]. Sent by the next flush, or by a transaction's commit.
     pub fn settle(&mut self, delivery_tag: u64, multiple: bool, settlement: Settlement) -> Result<(), UnknownTag> {
         match &mut self.transaction {
-            Some(tx) => self
-                .unacked
-                .settle(delivery_tag, multiple, |tag, delivery| tx.settlements.push((tag, delivery, settlement))),
+            Some(tx) => {
+                self.unacked.settle(delivery_tag, multiple, |tag, delivery| tx.settle(tag, delivery, settlement))
+            }
             None => self.settle_now(delivery_tag, multiple, settlement),
         }
     }

@@ -232,7 +232,7 @@ impl Session {
     /// Publishes that were resolved since the last call; `None` if none was.
     pub fn take_confirms(&mut self) -> Option<Resolved> {
         if let Some(tx) = &mut self.transaction {
-            tx.rejected |= self.confirms.discard_tokens();
+            tx.note_outcomes(self.confirms.discard_tokens());
         }
         let resolved = self.confirms.take()?;
         self.reporting.count_confirms(&mut self.confirms, &resolved);

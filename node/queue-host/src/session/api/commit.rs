@@ -1,0 +1,99 @@
+//! Starts, commits and rolls back a [transaction](crate::session::transaction).
+
+use crate::error::{BrokerError, Precondition};
+use crate::session::consume::settle::settle_one;
+use crate::session::publish::mail::is_mailbox;
+use crate::session::transaction::{BufferedPublish, Transaction};
+use crate::session::{PublishOptions, Session};
+
+impl Session {
+    /// Makes the session transactional, with a buffer of `max_bytes` for publishes. Repeatable. Fails in confirm mode.
+    pub fn select_transactions(&mut self, max_bytes: usize, max_messages: usize) -> Result<(), BrokerError> {
+        if self.confirms_selected() {
+            return Err(Precondition::ConfirmMode.into());
+        }
+        self.transaction.get_or_insert_with(|| Box::new(Transaction::new(max_bytes, max_messages)));
+        Ok(())
+    }
+
+    /// Whether publishes and settlements wait for a commit.
+    pub fn is_transactional(&self) -> bool {
+        self.transaction.is_some()
+    }
+
+    /// The numbers of publishes and of settlements that wait for a commit.
+    pub fn uncommitted(&self) -> (usize, usize) {
+        self.transaction.as_ref().map_or((0, 0), |tx| tx.uncommitted())
+    }
+
+    /// Drops the buffered publishes. Settled deliveries become unacknowledged again; they are not redelivered.
+    pub fn rollback(&mut self) -> Result<(), BrokerError> {
+        let tx = self.transaction.as_mut().ok_or_else(not_transactional)?;
+        for (tag, delivery) in tx.rollback() {
+            self.unacked.restore(tag, delivery);
+        }
+        Ok(())
+    }
+
+    /// Starts or advances a commit, and returns whether it is complete. Until it is, call this again after
+    /// [`handle`](Self::handle) and [`tick`](Self::tick), and neither publish nor settle.
+    ///
+    /// Fails with `PreconditionFailed` if a queue rejects a publish or has lost its only node. Close the session then.
+    pub fn poll_commit(&mut self) -> Result<bool, BrokerError> {
+        let mut tx = self.transaction.take().ok_or_else(not_transactional)?;
+        let outcome = match self.commit_publishes(&mut tx) {
+            Ok(true) => self.commit_settlements(&mut tx),
+            unfinished => unfinished,
+        };
+        self.transaction = Some(tx);
+        outcome
+    }
+
+    /// Publishes as far as back-pressure allows. Returns whether all queues have accepted everything.
+    fn commit_publishes(&mut self, tx: &mut Transaction) -> Result<bool, BrokerError> {
+        while tx.has_publishes() && !self.is_blocked() {
+            let mut chunk = tx.next_chunk();
+            while !self.is_saturated()
+                && let Some(BufferedPublish { mut route, message, mandatory, .. }) = chunk.next()
+            {
+                // A mailbox never replies, so nothing else would show that it was deleted since the message was routed.
+                route.queues.retain(|queue| !is_mailbox(queue) || self.driver.router.metadata().has_queue(queue.group));
+                // A transaction's publishes succeed or fail together, so one token serves for all.
+                self.dispatch(&route, message, PublishOptions { token: Some(0), mandatory });
+            }
+            self.strand_deleted();
+            self.flush();
+        }
+
+        tx.note_outcomes(self.confirms.discard_tokens());
+        tx.poll_published(self.confirms.unresolved())
+    }
+
+    /// Sends the settlements on the first call. Returns whether all queues have applied them.
+    fn commit_settlements(&mut self, tx: &mut Transaction) -> Result<bool, BrokerError> {
+        tx.send_settlements(|settlements| {
+            let mut queues = Vec::new();
+            for (_, delivery, settlement) in settlements {
+                settle_one(
+                    &mut self.driver.streams,
+                    &mut self.consumers,
+                    &mut self.window,
+                    &mut self.reporting,
+                    delivery,
+                    settlement,
+                );
+                queues.push(delivery.group);
+            }
+
+            queues.sort_unstable();
+            queues.dedup();
+            self.serve_waiting();
+            self.checkpoint_of(&queues)
+        });
+        tx.poll_settled(&self.driver.streams)
+    }
+}
+
+fn not_transactional() -> BrokerError {
+    BrokerError::from(Precondition::NotTransactional)
+}
