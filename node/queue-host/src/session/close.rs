@@ -30,7 +30,7 @@ impl Session {
         self.flush();
 
         // From here on only publishes and commands matter.
-        self.mail = Default::default();
+        self.publishing.close();
         self.transaction = None;
         self.by_tag.clear();
         self.reporting.report_consumers(self.driver.router.metadata(), 0, |_| false);
@@ -38,10 +38,7 @@ impl Session {
         self.unacked = Default::default();
 
         let (done, closed) = oneshot::channel();
-        if self.stranded.is_none()
-            && self.backlog.is_none()
-            && self.driver.streams.values().all(OrderedStream::is_closed)
-        {
+        if !self.publishing.has_unplaced() && self.driver.streams.values().all(OrderedStream::is_closed) {
             drop(self);
             let _ = done.send(());
             return closed;
@@ -70,13 +67,12 @@ impl Session {
             if !self.is_waiting() {
                 break;
             }
-            if let Some(backlog) = &self.backlog {
-                deadline = deadline.max(backlog.served_at() + LINGER);
+            if let Some(served_at) = self.publishing.backlog_served_at() {
+                deadline = deadline.max(served_at + LINGER);
             }
 
             // The caller need not wait for queues whose node is gone, although the session goes on trying them.
-            if self.stranded.is_none()
-                && self.backlog.is_none()
+            if !self.publishing.has_unplaced()
                 && self.driver.streams.values().all(|stream| stream.pending().is_empty() || stream.is_home_lost())
                 && let Some(done) = done.take()
             {
@@ -106,9 +102,7 @@ impl Session {
             self.flush();
         }
 
-        let dropped = self.driver.streams.load().publishes
-            + self.backlog.as_ref().map_or(0, |backlog| backlog.copies())
-            + self.stranded.as_ref().map_or(0, |stranded| stranded.len());
+        let dropped = self.publishing.pending_copies(&self.driver.streams);
         self.driver.router.sessions().count_dropped_publishes(dropped as u64);
         drop(self);
         if let Some(done) = done {
@@ -139,13 +133,13 @@ impl Session {
     /// that was resent afterwards would be enqueued twice.
     fn leave_idle_queues(&mut self, leaving: &mut FxHashSet<GroupId>) {
         // A publish to a deleted queue will be routed again, possibly to any of the session's other queues.
-        if self.stranded.is_some() {
+        if self.publishing.has_stranded() {
             return self.flush();
         }
 
         let session = self.driver.id();
         for group in self.driver.streams.select(|stream| stream.pending().is_empty()) {
-            if self.has_backlog_for(group) {
+            if self.publishing.has_backlog_for(group) {
                 continue;
             }
             let Some(stream) = self.driver.streams.get_mut(&group) else { continue };

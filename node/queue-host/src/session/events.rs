@@ -22,7 +22,7 @@ impl Session {
                 self.share_window(usize::from(again));
             }
             QueueEvent::Enqueued { first_seq, last_seq, outcome: EnqueueOutcome::Enqueued } => {
-                self.confirm_stranded(group, session, first_seq..=last_seq);
+                self.publishing.confirm_stranded(group, session, first_seq..=last_seq);
             }
             QueueEvent::Replied { reply: QueueReply::Done, .. } => {}
             QueueEvent::Replied { reply: QueueReply::Got { key, message, .. }, .. } => {
@@ -57,7 +57,7 @@ impl Session {
             | QueueEvent::Ping => {}
         }
 
-        if self.stranded.is_some() {
+        if self.publishing.has_stranded() {
             self.flush();
         }
         self.send();
@@ -101,7 +101,7 @@ impl Session {
         for group in self.driver.streams.select(is_deleted) {
             self.queue_gone(group, out);
         }
-        if self.stranded.is_some() || self.backlog.is_some() || self.mail.is_held_up() {
+        if self.publishing.needs_flush() {
             self.flush();
         }
 
@@ -116,7 +116,7 @@ impl Session {
             });
         }
 
-        self.report_paused_publishes();
+        self.driver.report_paused_publishes();
         // A consumer whose queue does not answer must not keep the others waiting for their turns.
         self.share_window(usize::MAX);
         self.retry_resyncs(now);
@@ -128,10 +128,7 @@ impl Session {
 
     /// Whether something waits for a reply, or for a congested node.
     pub fn is_waiting(&self) -> bool {
-        self.stranded.is_some()
-            || self.backlog.is_some()
-            || self.mail.is_held_up()
-            || self.driver.streams.load().busy > 0
+        self.publishing.needs_flush() || self.driver.streams.load().busy > 0
     }
 
     /// Whether something waits for a reply, or for messages.
@@ -141,7 +138,7 @@ impl Session {
 
     /// Ends the stream and the consumers of a deleted queue. Its unconfirmed publishes are routed again.
     fn queue_gone(&mut self, group: GroupId, out: &mut Vec<Output>) {
-        self.strand_pending(group);
+        self.publishing.strand_pending(&mut self.driver, group);
         let Some(stream) = self.driver.streams.get_mut(&group) else { return };
         stream.close();
 
@@ -190,8 +187,8 @@ impl Session {
         let mut resync_with = None;
         for event in events {
             match event {
-                Event::Confirmed(numbers) => numbers.for_each(|number| self.confirms.ack(number)),
-                Event::Refused { confirm, cause } => self.refuse(confirm, group, cause),
+                Event::Confirmed(numbers) => self.publishing.confirm(numbers),
+                Event::Refused { confirm, cause } => self.publishing.refuse(&self.driver, confirm, group, cause),
                 Event::SequenceBroken => self.driver.renew_enqueuer(group),
                 Event::Resync(node) => resync_with = Some(node),
                 Event::Unblocked => is_unblocked = true,

@@ -40,7 +40,7 @@ use consume::flow::overdraft::Overdraft;
 use consume::flow::window::SharedWindow;
 use consume::unacked::UnackedDeliveries;
 use driver::Driver;
-use publish::confirms::{Confirms, Token};
+use publish::Publishing;
 use registry::EventSender;
 use report::Reporting;
 use transaction::Transaction;
@@ -57,16 +57,7 @@ pub use report::events::Owner;
 /// One channel's publishes, consumers and unacknowledged deliveries.
 pub struct Session {
     driver: Driver,
-    /// Publishes to many queues that have not been handed to all of their streams yet.
-    backlog: Option<Box<publish::fanout::Backlog>>,
-    confirms: Confirms,
-    mail: publish::mail::Mail,
-    /// Publishes whose queue was deleted before it replied.
-    stranded: Option<Box<publish::reroute::Stranded>>,
-    /// The generation of the newest route that a client's message took.
-    routed_at: u64,
-    /// The last sequence number given out; `None` outside confirm mode.
-    last_token: Option<Token>,
+    publishing: Publishing,
     transaction: Option<Box<Transaction>>,
     unacked: UnackedDeliveries,
     overdraft: Overdraft,
@@ -86,12 +77,7 @@ impl Session {
     pub fn open(router: &Arc<QueueRouter>, events: EventSender) -> Self {
         Session {
             driver: Driver::open(router, events),
-            backlog: None,
-            confirms: Confirms::default(),
-            mail: publish::mail::Mail::default(),
-            stranded: None,
-            routed_at: 0,
-            last_token: None,
+            publishing: Publishing::default(),
             transaction: None,
             unacked: UnackedDeliveries::default(),
             overdraft: Overdraft::new(router.sessions().budget()),
@@ -127,16 +113,16 @@ impl Session {
 
     /// Sends every queue what was gathered for it.
     pub fn flush(&mut self) {
-        self.reroute();
+        self.publishing.reroute(&mut self.driver);
         self.review_overdraft();
         self.request_credit();
         self.flush_counts();
-        self.mail.flush(self.driver.router.queue_transport());
+        self.publishing.flush_mail(&self.driver);
         self.reporting
             .report_consumers(self.driver.router.metadata(), self.by_tag.len(), |tag| self.by_tag.contains_key(tag));
 
         self.driver.streams.recount();
-        if self.driver.streams.has_dirty() || self.backlog.is_some() {
+        if self.driver.streams.has_dirty() || self.publishing.has_backlog() {
             let now = Instant::now();
             self.flush_streams(now);
             self.serve_backlog(now);
@@ -145,7 +131,16 @@ impl Session {
     }
 
     fn flush_counts(&mut self) {
-        self.reporting.flush_counts(&self.driver.router.stats, self.by_tag.len(), &self.confirms);
+        self.reporting.flush_counts(&self.driver.router.stats, self.by_tag.len(), self.publishing.confirms());
+    }
+
+    /// Gives queues their turns while there is room. It stops only for something whose reply wakes the session.
+    fn serve_backlog(&mut self, now: Instant) {
+        let Some(mut round) = self.publishing.start_round(now) else { return };
+        self.admit();
+        while self.publishing.serve_turn(&mut self.driver, &mut round, now) {
+            self.flush_streams(now);
+        }
     }
 }
 

@@ -59,14 +59,15 @@ impl Session {
                 // A mailbox never replies, so nothing else would show that it was deleted since the message was routed.
                 route.queues.retain(|queue| !is_mailbox(queue) || self.driver.router.metadata().has_queue(queue.group));
                 // A transaction's publishes succeed or fail together, so one token serves for all.
-                self.dispatch(&route, message, PublishOptions { token: Some(0), mandatory });
+                let options = PublishOptions { token: Some(0), mandatory };
+                self.publishing.dispatch(&mut self.driver, &mut self.reporting, &route, message, options);
             }
-            self.strand_deleted();
+            self.publishing.strand_deleted(&mut self.driver);
             self.flush();
         }
 
-        tx.note_outcomes(self.confirms.discard_tokens());
-        tx.poll_published(self.confirms.unresolved())
+        tx.note_outcomes(self.publishing.discard_tokens());
+        tx.poll_published(self.publishing.confirms().unresolved())
     }
 
     /// Sends the settlements on the first call. Returns whether all queues have applied them.

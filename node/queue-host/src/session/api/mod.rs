@@ -1,5 +1,6 @@
 //! What a session's owner calls. Each method passes the call to the parts that it concerns, in the right order.
 
 mod commit;
+mod publish;
 mod report;
 mod wait;

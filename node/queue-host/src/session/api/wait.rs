@@ -15,7 +15,7 @@ impl Session {
 
     /// Whether the queue has applied what came before the barrier, was deleted, or has lost its only node.
     pub fn has_passed(&self, barrier: Barrier) -> bool {
-        !self.has_backlog_for(barrier.group()) && barrier.has_passed(&self.driver.streams)
+        !self.publishing.has_backlog_for(barrier.group()) && barrier.has_passed(&self.driver.streams)
     }
 
     /// Whether the barrier's queue has yet to apply a rejection.

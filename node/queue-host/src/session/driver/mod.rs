@@ -166,6 +166,17 @@ impl Driver {
         self.events = events;
         receiver
     }
+
+    /// Tells the node's intake which large messages wait for a paused queue.
+    pub fn report_paused_publishes(&self) {
+        let intake = &self.router.sessions().budget().intake;
+        for stream in self.streams.values().filter(|stream| stream.pending().may_have_large()) {
+            let is_paused = self.router.is_paused(stream.target());
+            if is_paused || intake.has_paused() {
+                stream.pending().charges().for_each(|charge| intake.set_paused(charge, is_paused));
+            }
+        }
+    }
 }
 
 impl Drop for Driver {

@@ -87,7 +87,7 @@ pub struct Confirms {
     resolved: Resolved,
     by_exchange: Vec<Tally>,
     /// A rejected publish waits for its other queues, so that it has a [`Failure`] for each queue without it.
-    pub(in crate::session) all_failures: bool,
+    pub(super) all_failures: bool,
 }
 
 impl Confirms {
@@ -145,7 +145,7 @@ impl Confirms {
     }
 
     /// Makes a publish wait for `queues` more replies. `mailed`: a mailbox, which does not reply, has the message too.
-    pub(in crate::session) fn add_targets(&mut self, number: u64, queues: u32, mailed: bool) {
+    pub(super) fn add_targets(&mut self, number: u64, queues: u32, mailed: bool) {
         if let Some(waiting) = self.waiting.get_mut(number) {
             waiting.queues = waiting.queues.saturating_add(queues);
             waiting.stored |= mailed;
@@ -154,7 +154,7 @@ impl Confirms {
 
     /// Records that a queue is deleted and nothing took its place. If no other queue has or may get the message either,
     /// and it is `mandatory`, it is returned.
-    pub(in crate::session) fn no_route(&mut self, number: u64, group: GroupId, mandatory: Option<&QueuedMessage>) {
+    pub(super) fn no_route(&mut self, number: u64, group: GroupId, mandatory: Option<&QueuedMessage>) {
         let Some(waiting) = self.waiting.get_mut(number) else { return };
         let nowhere = !waiting.stored && !waiting.rejected && waiting.queues.get() == 1;
         let Some(message) = mandatory.filter(|_| nowhere) else {

@@ -13,7 +13,8 @@ use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::GroupId;
 
-use crate::session::Session;
+use super::Publishing;
+use crate::session::driver::Driver;
 use crate::session::driver::transmit::MAX_PENDING;
 use crate::session::ordered::{BYTES_SOFT_LIMIT, PendingPublish};
 
@@ -38,7 +39,7 @@ struct Share {
 }
 
 /// Publishes that some of their queues' streams do not have yet. They are newer than all that those streams hold.
-pub(in crate::session) struct Backlog {
+pub(super) struct Backlog {
     publishes: Vec<PendingPublish>,
     shares: FxHashMap<GroupId, Share>,
     /// The queues with a share, in the order of their turns.
@@ -97,10 +98,6 @@ impl Backlog {
         self.shares.values().flat_map(|share| &share.runs).map(ExactSizeIterator::len).sum()
     }
 
-    pub fn served_at(&self) -> Instant {
-        self.served_at
-    }
-
     /// Gives `take` up to `limit` of the oldest publishes for the queue whose turn it is, and passes the turn on.
     fn serve_next(&mut self, limit: usize, mut take: impl FnMut(&Arc<QueueTarget>, PendingPublish)) {
         debug_assert_eq!(self.turns.len(), self.shares.len(), "each share has exactly one turn");
@@ -118,40 +115,62 @@ impl Backlog {
     }
 }
 
-impl Session {
+/// One pass over the queues of a backlog.
+pub(in crate::session) struct Round {
+    turns_left: usize,
+    /// No queue had got a full turn for [`STALL_TIMEOUT`] when the pass began.
+    is_stalled: bool,
+}
+
+impl Publishing {
     /// Whether a message for `targets` queues goes to the backlog. While a backlog exists every message does, to keep
     /// their order.
     #[inline]
-    pub(in crate::session) fn needs_backlog(&self, targets: usize) -> bool {
-        self.backlog.is_some() || (targets >= WIDE && (self.driver.has_gathered(DIRECT_COPIES) || self.is_saturated()))
+    pub(super) fn needs_backlog(&self, driver: &Driver, targets: usize) -> bool {
+        self.backlog.is_some() || (targets >= WIDE && (driver.has_gathered(DIRECT_COPIES) || self.is_saturated(driver)))
     }
 
-    pub(in crate::session) fn has_backlog_for(&self, group: GroupId) -> bool {
+    pub fn has_backlog_for(&self, group: GroupId) -> bool {
         self.backlog.as_ref().is_some_and(|backlog| backlog.holds(group))
     }
 
-    pub(super) fn is_backlog_full(&self) -> bool {
+    pub fn is_backlog_full(&self) -> bool {
         self.backlog.as_ref().is_some_and(|backlog| backlog.is_full())
     }
 
-    /// Gives queues their turns while there is room. It stops only for something whose reply wakes the session.
-    pub(in crate::session) fn serve_backlog(&mut self, now: Instant) {
-        let Some(mut backlog) = self.backlog.take() else { return };
-        let is_stalled = now.duration_since(backlog.served_at) >= STALL_TIMEOUT;
-        self.admit();
+    pub fn has_backlog(&self) -> bool {
+        self.backlog.is_some()
+    }
 
-        for _ in 0..backlog.turns.len() {
-            self.driver.streams.recount();
-            let has_room = self.driver.streams.counted_publishes() < MAX_PENDING;
-            if self.driver.is_over_budget() || !(has_room || is_stalled) {
+    /// When a queue last got a full turn, if there is a backlog.
+    pub fn backlog_served_at(&self) -> Option<Instant> {
+        self.backlog.as_ref().map(|backlog| backlog.served_at)
+    }
+
+    /// Begins to give each queue of the backlog one turn. `None` without a backlog.
+    pub fn start_round(&self, now: Instant) -> Option<Round> {
+        let backlog = self.backlog.as_ref()?;
+        let is_stalled = now.duration_since(backlog.served_at) >= STALL_TIMEOUT;
+        Some(Round { turns_left: backlog.turns.len(), is_stalled })
+    }
+
+    /// Gives the next queue its turn. Returns false once the round is over or there is no room. Until then, flush the
+    /// streams and call it again: the last call frees a backlog that has become empty.
+    pub fn serve_turn(&mut self, driver: &mut Driver, round: &mut Round, now: Instant) -> bool {
+        let Some(mut backlog) = self.backlog.take() else { return false };
+        while round.turns_left > 0 {
+            round.turns_left -= 1;
+            driver.streams.recount();
+            let has_room = driver.streams.counted_publishes() < MAX_PENDING;
+            if driver.is_over_budget() || !(has_room || round.is_stalled) {
                 break;
             }
 
             let group = backlog.turns[0];
-            let stream = self.driver.streams.get(&group);
-            if stream.is_some_and(|stream| stream.is_closed()) || !self.driver.router.metadata().has_queue(group) {
+            let stream = driver.streams.get(&group);
+            if stream.is_some_and(|stream| stream.is_closed()) || !driver.router.metadata().has_queue(group) {
                 let has_room = self.stranded.as_ref().is_none_or(|stranded| stranded.len() < MAX_PENDING);
-                self.strand_share(&mut backlog, if has_room { usize::MAX } else { 0 });
+                self.strand_share(driver, &mut backlog, if has_room { usize::MAX } else { 0 });
                 continue;
             }
 
@@ -166,29 +185,32 @@ impl Session {
                 Some(stream) if stream.pending().publishes() > 0 => 0,
                 _ => STALLED_BATCH,
             };
-            backlog.serve_next(limit, |target, publish| self.enqueue_at(target, publish));
-            self.flush_streams(now);
+            backlog.serve_next(limit, |target, publish| self.enqueue_at(driver, target, publish));
+            self.backlog = Some(backlog);
+            return true;
         }
+
         self.backlog = Some(backlog).filter(|backlog| !backlog.turns.is_empty());
+        false
     }
 
     /// Sets aside the publishes to deleted queues for rerouting, so that a newer message to a redeclared queue cannot
     /// overtake them.
-    pub(in crate::session) fn strand_deleted_shares(&mut self) {
+    pub(super) fn strand_deleted_shares(&mut self, driver: &mut Driver) {
         let Some(mut backlog) = self.backlog.take() else { return };
         for _ in 0..backlog.turns.len() {
-            if self.driver.router.metadata().has_queue(backlog.turns[0]) {
+            if driver.router.metadata().has_queue(backlog.turns[0]) {
                 backlog.turns.rotate_left(1);
             } else {
-                self.strand_share(&mut backlog, usize::MAX);
+                self.strand_share(driver, &mut backlog, usize::MAX);
             }
         }
         self.backlog = Some(backlog).filter(|backlog| !backlog.turns.is_empty());
     }
 
     /// Sets aside up to `limit` publishes of the deleted queue whose turn it is, after the older ones in its stream.
-    fn strand_share(&mut self, backlog: &mut Backlog, limit: usize) {
-        self.strand_pending(backlog.turns[0]);
+    fn strand_share(&mut self, driver: &mut Driver, backlog: &mut Backlog, limit: usize) {
+        self.strand_pending(driver, backlog.turns[0]);
         backlog.serve_next(limit, |target, publish| self.strand(target, None, publish));
     }
 }

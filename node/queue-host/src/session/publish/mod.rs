@@ -10,17 +10,21 @@ pub(super) mod fanout;
 pub(super) mod mail;
 pub(super) mod reroute;
 
+use std::num::NonZeroU64;
+use std::ops::Range;
 use std::sync::Arc;
 
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::GroupId;
 
-use self::confirms::{Cause, Resolved, Token, Unroutable};
+use self::confirms::{Cause, Confirms, Resolved, Token, Unroutable};
 use self::fanout::Backlog;
-use self::reroute::Addressing;
-use super::Session;
-use super::ordered::{InDoubt, PendingPublish};
-use crate::error::BrokerError;
+use self::mail::Mail;
+use self::reroute::{Addressing, Stranded};
+use super::driver::Driver;
+use super::driver::table::StreamTable;
+use super::ordered::PendingPublish;
+use super::report::Reporting;
 use crate::queue::put::is_put;
 use crate::queue_rpc::protocol::QueuedMessage;
 use crate::route::Route;
@@ -35,67 +39,58 @@ pub struct PublishOptions {
     pub mandatory: bool,
 }
 
-impl Session {
-    /// Enters confirm mode, in which [`next_token`](Self::next_token) numbers publishes from 1. Repeatable.
+/// The part of a session that follows each publish to its outcome.
+///
+/// Invariant: a publish without an outcome has a copy in a stream, in the backlog or among the stranded ones, so a
+/// reply or a timeout will resolve it.
+#[derive(Default)]
+pub(super) struct Publishing {
+    /// Publishes to many queues that have not been handed to all of their streams yet.
+    backlog: Option<Box<Backlog>>,
+    confirms: Confirms,
+    mail: Mail,
+    /// Publishes whose queue was deleted before it replied.
+    stranded: Option<Box<Stranded>>,
+    /// The generation of the newest route that a client's message took.
+    routed_at: u64,
+    /// The sequence number of the next publish; `None` outside confirm mode.
+    next_token: Option<NonZeroU64>,
+}
+
+impl Publishing {
     pub fn select_confirms(&mut self) {
-        self.last_token.get_or_insert(0);
+        self.next_token.get_or_insert(NonZeroU64::MIN);
     }
 
-    /// Reports every queue that does not take a publish, with its nack or earlier, rather than only the first.
     pub fn report_all_failures(&mut self) {
         self.confirms.all_failures = true;
     }
 
-    /// Lets even a first publish wait for its queue to have a leader, for callers that have nobody to pass a rejection
-    /// on to. Call it before the session uses a queue.
-    pub fn wait_for_leaders(&mut self) {
-        self.driver.options.waits_for_leaders = true;
-    }
-
-    /// Sends again, marked as redelivered, what an unreplicated queue had not confirmed when it restarted. Later
-    /// messages would overtake a retry that followed a rejection. Call it before the session uses a queue.
-    pub fn resend_after_restarts(&mut self) {
-        self.driver.options.in_doubt = InDoubt::Resend;
-    }
-
-    /// Whether the session is in confirm mode.
     pub fn confirms_selected(&self) -> bool {
-        self.last_token.is_some()
+        self.next_token.is_some()
     }
 
-    /// The sequence number of the next publish in confirm mode, for callers without tokens of their own.
     #[inline]
     pub fn next_token(&mut self) -> Option<Token> {
-        let last = self.last_token.as_mut()?;
-        *last += 1;
-        Some(*last)
-    }
-
-    /// Publishes a client's message. Its outcome arrives in [`take_confirms`](Self::take_confirms).
-    ///
-    /// A transaction buffers it instead, and reports no token. Fails with `PreconditionFailed` if that buffer is full.
-    #[inline]
-    pub fn submit(
-        &mut self,
-        route: &Route,
-        mut message: QueuedMessage,
-        options: PublishOptions,
-    ) -> Result<(), BrokerError> {
-        route.stamp(&mut message);
-        if let Some(tx) = &mut self.transaction {
-            return tx.publish(route, message, options.mandatory);
-        }
-        self.dispatch(route, message, options);
-        Ok(())
+        let token = self.next_token?;
+        self.next_token = Some(token.saturating_add(1));
+        Some(token.get())
     }
 
     /// Counts and traces a client's message, and hands it to all destinations of its route.
-    pub(super) fn dispatch(&mut self, route: &Route, message: QueuedMessage, options: PublishOptions) {
-        let exchange = self.reporting.count_publish(route, message.body.len(), options);
+    pub fn dispatch(
+        &mut self,
+        driver: &mut Driver,
+        reporting: &mut Reporting,
+        route: &Route,
+        message: QueuedMessage,
+        options: PublishOptions,
+    ) {
+        let exchange = reporting.count_publish(route, message.body.len(), options);
         if let Some(traced) = &route.traced {
-            self.reporting.trace_publish(self.driver.router.metadata(), traced, route, &message);
+            reporting.trace_publish(driver.router.metadata(), traced, route, &message);
         }
-        self.driver.router.history.record(&route.history, &message.head, &message.body);
+        driver.router.history.record(&route.history, &message.head, &message.body);
 
         if route.is_empty() {
             if options.mandatory {
@@ -103,19 +98,19 @@ impl Session {
                 self.confirms.unroutable(Unroutable { token: options.token, container });
                 return;
             }
-            self.reporting.symptoms.dropped(&self.driver.router.stats, route, &message.head);
+            reporting.symptoms.dropped(&driver.router.stats, route, &message.head);
         }
 
         for address in &route.replies {
-            address.send(&message, &self.driver.router);
+            address.send(&message, &driver.router);
             self.mail.replied_to(address.session.node);
         }
 
         if route.generation > self.routed_at {
             // This message may be for the successor of a queue that earlier ones wait for, and must not overtake them.
             self.routed_at = route.generation;
-            self.strand_deleted();
-            self.reroute_to_successors(&route.queues);
+            self.strand_deleted(driver);
+            self.reroute_to_successors(driver, &route.queues);
         }
 
         // If its queue turns out to be deleted, only a message without other destinations can take a whole new route.
@@ -126,24 +121,13 @@ impl Session {
         } else {
             Addressing::Routed { sole, mandatory: options.mandatory && route.replies.is_empty() }
         };
-        self.enqueue(&route.queues, message, addressing, options.token, exchange);
-    }
-
-    /// Publishes a message to these very queues; one that is deleted rejects it. Returns its token in confirm mode.
-    pub fn publish(&mut self, targets: &[Arc<QueueTarget>], message: QueuedMessage) -> Option<Token> {
-        let token = self.next_token();
-        self.enqueue(targets, message, Addressing::Direct, token, None);
-        token
-    }
-
-    /// Like [`Self::publish`], to one queue and with a token that the caller chooses.
-    pub fn publish_as(&mut self, token: Token, target: &Arc<QueueTarget>, message: QueuedMessage) {
-        self.enqueue(std::slice::from_ref(target), message, Addressing::Direct, Some(token), None);
+        self.enqueue(driver, &route.queues, message, addressing, options.token, exchange);
     }
 
     /// Starts tracking a message's confirm, and hands the message to its mailboxes and queues.
-    fn enqueue(
+    pub fn enqueue(
         &mut self,
+        driver: &mut Driver,
         targets: &[Arc<QueueTarget>],
         message: QueuedMessage,
         addressing: Addressing,
@@ -163,32 +147,32 @@ impl Session {
             self.confirms.add_targets(number, 0, true);
         }
 
-        let charge = self.driver.router.sessions().budget().intake.charge(message.len());
-        self.enqueue_at_all(targets, PendingPublish { confirm, message, addressing, charge });
+        let charge = driver.router.sessions().budget().intake.charge(message.len());
+        self.enqueue_at_all(driver, targets, PendingPublish { confirm, message, addressing, charge });
     }
 
     /// Hands a message to those of `targets` that are no mailboxes.
-    pub(super) fn enqueue_at_all(&mut self, targets: &[Arc<QueueTarget>], publish: PendingPublish) {
+    fn enqueue_at_all(&mut self, driver: &mut Driver, targets: &[Arc<QueueTarget>], publish: PendingPublish) {
         let mut others = targets.iter().filter(|target| !mail::is_mailbox(target));
         let Some(last) = others.next_back() else { return };
-        if self.needs_backlog(targets.len()) {
+        if self.needs_backlog(driver, targets.len()) {
             return self.backlog.get_or_insert_with(|| Box::new(Backlog::new())).push(others.chain([last]), publish);
         }
 
         for target in others {
-            self.enqueue_at(target, publish.clone());
+            self.enqueue_at(driver, target, publish.clone());
         }
-        self.enqueue_at(last, publish);
+        self.enqueue_at(driver, last, publish);
     }
 
     /// Appends a publish to one queue's stream, unless the stream refuses publishes.
-    pub(super) fn enqueue_at(&mut self, target: &Arc<QueueTarget>, publish: PendingPublish) {
-        let stream = self.driver.stream_to(target);
+    fn enqueue_at(&mut self, driver: &mut Driver, target: &Arc<QueueTarget>, publish: PendingPublish) {
+        let stream = driver.stream_to(target);
         // A put is sent even to a full queue, which decides for each put whether the limit applies.
         match stream.refusal().filter(|cause| *cause != Cause::Full || !is_put(&publish.message.head)) {
             None => {
                 stream.publish(publish);
-                self.driver.note_gathered();
+                driver.note_gathered();
             }
             Some(Cause::Deleted) => self.strand(target, None, publish),
             Some(cause) => {
@@ -196,76 +180,83 @@ impl Session {
                 if warren_raft::failpoint::is_set("defect.send_refused") {
                     stream.publish(PendingPublish { confirm: None, ..publish });
                 }
-                self.refuse(confirm, target.group, cause);
+                self.refuse(driver, confirm, target.group, cause);
             }
         }
     }
 
-    /// Tells the node's intake which large messages wait for a paused queue.
-    pub(super) fn report_paused_publishes(&self) {
-        let intake = &self.driver.router.sessions().budget().intake;
-        for stream in self.driver.streams.values().filter(|stream| stream.pending().may_have_large()) {
-            let is_paused = self.driver.router.is_paused(stream.target());
-            if is_paused || intake.has_paused() {
-                stream.pending().charges().for_each(|charge| intake.set_paused(charge, is_paused));
-            }
-        }
+    /// Records that one queue has the publishes with these confirm numbers.
+    pub fn confirm(&mut self, numbers: Range<u64>) {
+        numbers.for_each(|number| self.confirms.ack(number));
     }
 
     /// Tells the publisher that a queue did not take its message. If it asked for no confirm, only a counter tells.
-    pub(super) fn refuse(&mut self, confirm: Option<u64>, group: GroupId, cause: Cause) {
+    pub fn refuse(&mut self, driver: &Driver, confirm: Option<u64>, group: GroupId, cause: Cause) {
         match confirm {
             Some(number) => self.confirms.nack(number, group, cause),
-            None => self.driver.router.sessions().count_dropped_publishes(1),
+            None => driver.router.sessions().count_dropped_publishes(1),
         }
     }
 
-    /// Whether the connection should stop reading publishes: too many are waiting for their queues, it is not the
-    /// session's turn, or the node's budget is spent.
-    pub fn is_blocked(&self) -> bool {
-        self.is_saturated()
-            || self.driver.is_over_budget()
+    /// Whether the publisher should wait, for any reason.
+    pub fn is_blocked(&self, driver: &Driver) -> bool {
+        self.is_saturated(driver)
+            || driver.is_over_budget()
             || self.stranded.as_ref().is_some_and(|stranded| stranded.is_full())
-            || self.driver.streams.load().blocked > 0
+            || driver.streams.load().blocked > 0
     }
 
-    /// Publishes that were resolved since the last call; `None` if none was.
-    pub fn take_confirms(&mut self) -> Option<Resolved> {
-        if let Some(tx) = &mut self.transaction {
-            tx.note_outcomes(self.confirms.discard_tokens());
-        }
+    /// Takes and counts the outcomes since the last call.
+    pub fn take_confirms(&mut self, reporting: &mut Reporting) -> Option<Resolved> {
         let resolved = self.confirms.take()?;
-        self.reporting.count_confirms(&mut self.confirms, &resolved);
+        reporting.count_confirms(&mut self.confirms, &resolved);
         Some(resolved)
     }
 
-    /// Publishes whose confirm is owed.
-    pub fn unconfirmed(&self) -> usize {
-        self.confirms.unresolved()
-    }
-
-    /// Lets publishes pass admission control. It is for messages that are in the cluster already, whose senders bound
-    /// them. Call it before the session uses a queue.
-    pub(crate) fn skip_admission(&mut self) {
-        self.driver.skip_admission();
-    }
-
-    /// Whether the session holds too many copies of messages to take another publish before a flush. If the flush makes
-    /// no room, a reply or a tick will. Cheap enough to call for each message.
+    /// Whether no further publish fits before a flush.
     #[inline]
-    pub fn is_saturated(&self) -> bool {
-        self.is_saturated_for_all_queues() || self.driver.holds_too_much()
+    pub fn is_saturated(&self, driver: &Driver) -> bool {
+        self.is_saturated_for_all_queues(driver) || driver.holds_too_much()
     }
 
-    /// Like [`Self::is_saturated`], for a caller that skips the queues at which the session [is
-    /// blocked](Self::is_blocked_at).
+    /// Like [`Self::is_saturated`], whatever the queue.
     #[inline]
-    pub(crate) fn is_saturated_for_all_queues(&self) -> bool {
-        self.driver.is_saturated() || self.mail.is_held_up() || self.is_backlog_full()
+    pub fn is_saturated_for_all_queues(&self, driver: &Driver) -> bool {
+        driver.is_saturated() || self.mail.is_held_up() || self.is_backlog_full()
     }
 
-    /// Whether publishes to this queue should wait.
-    pub fn is_blocked_at(&self, queue: GroupId) -> bool {
-        self.driver.is_blocked_at(queue) || self.is_backlog_full()
+    /// Drops the outcomes so far, which a transaction does not report. Returns whether any was a rejection.
+    pub fn discard_tokens(&mut self) -> bool {
+        self.confirms.discard_tokens()
+    }
+
+    pub fn confirms(&self) -> &Confirms {
+        &self.confirms
+    }
+
+    /// Whether some publishes have yet to be given to a stream.
+    pub fn has_unplaced(&self) -> bool {
+        self.stranded.is_some() || self.backlog.is_some()
+    }
+
+    /// Whether something waits that only a later flush moves on.
+    pub fn needs_flush(&self) -> bool {
+        self.has_unplaced() || self.mail.is_held_up()
+    }
+
+    /// The copies of messages, one for each queue, that have no reply.
+    pub fn pending_copies(&self, streams: &StreamTable) -> usize {
+        streams.load().publishes
+            + self.backlog.as_ref().map_or(0, |backlog| backlog.copies())
+            + self.stranded.as_ref().map_or(0, |stranded| stranded.len())
+    }
+
+    pub fn flush_mail(&mut self, driver: &Driver) {
+        self.mail.flush(driver.router.queue_transport());
+    }
+
+    /// Stops waiting for congested nodes, since no publisher is left to slow down.
+    pub fn close(&mut self) {
+        self.mail = Mail::default();
     }
 }

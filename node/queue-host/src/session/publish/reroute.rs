@@ -14,10 +14,11 @@ use warren_proto::ids::{GroupId, SessionRef};
 use warren_proto::message::{KeysHeader, Message};
 use warren_raft::failpoint;
 
+use super::Publishing;
 use super::confirms::Cause;
 use crate::queue_rpc::protocol::{NO_TERM, QueueEvent, ToSession};
 use crate::queue_rpc::router::QueueRouter;
-use crate::session::Session;
+use crate::session::driver::Driver;
 use crate::session::ordered::{BYTES_SOFT_LIMIT, PendingPublish};
 
 /// How long publishes wait for this node's metadata to catch up before they are rejected.
@@ -49,7 +50,7 @@ struct StrandedPublish {
 
 /// A session's publishes whose queues are deleted, in publish order for each queue.
 #[derive(Default)]
-pub(in crate::session) struct Stranded {
+pub(super) struct Stranded {
     publishes: Vec<StrandedPublish>,
     bytes: usize,
     /// The result of the running *fence*, which is a wait for this node's metadata to catch up. False if it failed.
@@ -106,16 +107,20 @@ impl StrandedPublish {
     }
 }
 
-impl Session {
-    /// Whether a publish to this queue has no outcome yet.
-    pub fn has_publishes_for(&self, group: GroupId) -> bool {
-        self.driver.streams.get(&group).is_some_and(|stream| stream.pending().publishes() > 0)
+impl Publishing {
+    pub fn has_publishes_for(&self, driver: &Driver, group: GroupId) -> bool {
+        driver.streams.get(&group).is_some_and(|stream| stream.pending().publishes() > 0)
             || self.has_backlog_for(group)
             || self.stranded.iter().flat_map(|all| &all.publishes).any(|stranded| stranded.target.group == group)
     }
 
+    /// Whether publishes wait to be routed again, or a fence for them is running.
+    pub fn has_stranded(&self) -> bool {
+        self.stranded.is_some()
+    }
+
     /// Keeps a publish whose queue is deleted.
-    pub(in crate::session) fn strand(
+    pub(super) fn strand(
         &mut self,
         target: &Arc<QueueTarget>,
         sent_as: Option<(SessionRef, u64)>,
@@ -128,8 +133,8 @@ impl Session {
     }
 
     /// Takes back what a deleted queue has not confirmed.
-    pub(in crate::session) fn strand_pending(&mut self, group: GroupId) {
-        let Some(stream) = self.driver.streams.get_mut(&group) else { return };
+    pub fn strand_pending(&mut self, driver: &mut Driver, group: GroupId) {
+        let Some(stream) = driver.streams.get_mut(&group) else { return };
         let target = Arc::clone(stream.target());
         let enqueuer = stream.enqueuer();
         for (seq, publish) in stream.take_publishes() {
@@ -138,27 +143,21 @@ impl Session {
     }
 
     /// Takes back the unconfirmed publishes of all queues that this node knows to be deleted.
-    pub(in crate::session) fn strand_deleted(&mut self) {
-        self.strand_deleted_shares();
-        if self.driver.streams.load().publishes == 0 {
+    pub fn strand_deleted(&mut self, driver: &mut Driver) {
+        self.strand_deleted_shares(driver);
+        if driver.streams.load().publishes == 0 {
             return;
         }
-        let metadata = self.driver.router.metadata();
-        let deleted = self
-            .driver
+        let metadata = driver.router.metadata();
+        let deleted = driver
             .streams
             .select(|stream| stream.pending().publishes() > 0 && !metadata.has_queue(stream.target().group));
-        deleted.into_iter().for_each(|group| self.strand_pending(group));
+        deleted.into_iter().for_each(|group| self.strand_pending(driver, group));
     }
 
     /// Handles a confirm that arrives after the news of its queue's deletion. The publishes are not routed again,
     /// because a consumer may already have received them.
-    pub(in crate::session) fn confirm_stranded(
-        &mut self,
-        group: GroupId,
-        enqueuer: SessionRef,
-        seqs: RangeInclusive<u64>,
-    ) {
+    pub fn confirm_stranded(&mut self, group: GroupId, enqueuer: SessionRef, seqs: RangeInclusive<u64>) {
         let Some(all) = &mut self.stranded else { return };
         let is_confirmed = |(from, seq): (SessionRef, u64)| from == enqueuer && seqs.contains(&seq);
         let confirmed =
@@ -170,16 +169,16 @@ impl Session {
 
     /// Moves publishes to the queues that took their queue's place, without waiting for the fence. `next`: the targets
     /// of the message that follows them.
-    pub(in crate::session) fn reroute_to_successors(&mut self, next: &[Arc<QueueTarget>]) {
+    pub(super) fn reroute_to_successors(&mut self, driver: &mut Driver, next: &[Arc<QueueTarget>]) {
         let Some(all) = &mut self.stranded else { return };
-        for stranded in all.take_if(|stranded| stranded.has_successor(&self.driver.router, next)) {
-            self.route_again(stranded);
+        for stranded in all.take_if(|stranded| stranded.has_successor(&driver.router, next)) {
+            self.route_again(driver, stranded);
         }
     }
 
     /// Decides the publishes that a finished fence covers, and starts a fence for the others.
     #[inline]
-    pub(in crate::session) fn reroute(&mut self) {
+    pub fn reroute(&mut self, driver: &mut Driver) {
         let Some(all) = &mut self.stranded else { return };
         if let Some(fence) = &mut all.fence {
             let caught_up = match fence.try_recv() {
@@ -190,25 +189,25 @@ impl Session {
 
             for stranded in all.take_if(|stranded| stranded.fenced) {
                 match stranded.publish.addressing {
-                    Addressing::Routed { .. } if caught_up => self.route_again(stranded),
-                    Addressing::Routed { .. } => self.reject(&stranded, Cause::Unavailable),
-                    Addressing::Direct => self.reject(&stranded, Cause::Deleted),
+                    Addressing::Routed { .. } if caught_up => self.route_again(driver, stranded),
+                    Addressing::Routed { .. } => self.reject(driver, &stranded, Cause::Unavailable),
+                    Addressing::Direct => self.reject(driver, &stranded, Cause::Deleted),
                 }
             }
         }
-        self.start_fence();
+        self.start_fence(driver);
     }
 
     /// Has this node's metadata catch up in the background, for all publishes that are stranded by now.
-    fn start_fence(&mut self) {
+    fn start_fence(&mut self, driver: &Driver) {
         self.stranded.take_if(|all| all.publishes.is_empty());
         let Some(all) = &mut self.stranded else { return };
         all.publishes.iter_mut().for_each(|stranded| stranded.fenced = true);
 
         let (done, fence) = oneshot::channel();
         all.fence = Some(fence);
-        let router = Arc::clone(&self.driver.router);
-        let session = self.driver.id();
+        let router = Arc::clone(&driver.router);
+        let session = driver.id();
         let group = all.publishes[0].target.group;
         tokio::spawn(async move {
             let _ = done.send(router.metadata().fence(FENCE_TIMEOUT).await.is_ok());
@@ -219,13 +218,13 @@ impl Session {
         });
     }
 
-    fn reject(&mut self, stranded: &StrandedPublish, cause: Cause) {
-        self.refuse(stranded.publish.confirm, stranded.target.group, cause);
+    fn reject(&mut self, driver: &Driver, stranded: &StrandedPublish, cause: Cause) {
+        self.refuse(driver, stranded.publish.confirm, stranded.target.group, cause);
     }
 
-    fn route_again(&mut self, stranded: StrandedPublish) {
+    fn route_again(&mut self, driver: &mut Driver, stranded: StrandedPublish) {
         let Addressing::Routed { sole, mandatory } = stranded.publish.addressing else { return };
-        let route = stranded.new_route(&self.driver.router);
+        let route = stranded.new_route(&driver.router);
         let StrandedPublish { target, publish, .. } = stranded;
 
         let mailboxes = self.mail.add(&route, &publish.message);
@@ -236,6 +235,6 @@ impl Session {
         }
 
         let addressing = Addressing::Routed { sole: sole && route.len() == 1, mandatory };
-        self.enqueue_at_all(&route, PendingPublish { addressing, ..publish });
+        self.enqueue_at_all(driver, &route, PendingPublish { addressing, ..publish });
     }
 }

@@ -1,0 +1,129 @@
+//! Publishing, confirms and back-pressure.
+
+use std::sync::Arc;
+
+use warren_metastore::projections::QueueTarget;
+use warren_proto::ids::GroupId;
+
+use crate::error::BrokerError;
+use crate::queue_rpc::protocol::QueuedMessage;
+use crate::route::Route;
+use crate::session::ordered::InDoubt;
+use crate::session::publish::confirms::{Resolved, Token};
+use crate::session::publish::reroute::Addressing;
+use crate::session::{PublishOptions, Session};
+
+impl Session {
+    /// Enters confirm mode, in which [`next_token`](Self::next_token) numbers publishes from 1. Repeatable.
+    pub fn select_confirms(&mut self) {
+        self.publishing.select_confirms();
+    }
+
+    /// Reports every queue that does not take a publish, with its nack or earlier, rather than only the first.
+    pub fn report_all_failures(&mut self) {
+        self.publishing.report_all_failures();
+    }
+
+    /// Lets even a first publish wait for its queue to have a leader, for callers that have nobody to pass a rejection
+    /// on to. Call it before the session uses a queue.
+    pub fn wait_for_leaders(&mut self) {
+        self.driver.options.waits_for_leaders = true;
+    }
+
+    /// Sends again, marked as redelivered, what an unreplicated queue had not confirmed when it restarted. Later
+    /// messages would overtake a retry that followed a rejection. Call it before the session uses a queue.
+    pub fn resend_after_restarts(&mut self) {
+        self.driver.options.in_doubt = InDoubt::Resend;
+    }
+
+    /// Lets publishes pass admission control. It is for messages that are in the cluster already, whose senders bound
+    /// them. Call it before the session uses a queue.
+    pub(crate) fn skip_admission(&mut self) {
+        self.driver.skip_admission();
+    }
+
+    /// Whether the session is in confirm mode.
+    pub fn confirms_selected(&self) -> bool {
+        self.publishing.confirms_selected()
+    }
+
+    /// The sequence number of the next publish in confirm mode, for callers without tokens of their own.
+    #[inline]
+    pub fn next_token(&mut self) -> Option<Token> {
+        self.publishing.next_token()
+    }
+
+    /// Publishes a client's message. Its outcome arrives in [`take_confirms`](Self::take_confirms).
+    ///
+    /// A transaction buffers it instead, and reports no token. Fails with `PreconditionFailed` if that buffer is full.
+    #[inline]
+    pub fn submit(
+        &mut self,
+        route: &Route,
+        mut message: QueuedMessage,
+        options: PublishOptions,
+    ) -> Result<(), BrokerError> {
+        route.stamp(&mut message);
+        if let Some(tx) = &mut self.transaction {
+            return tx.publish(route, message, options.mandatory);
+        }
+        self.publishing.dispatch(&mut self.driver, &mut self.reporting, route, message, options);
+        Ok(())
+    }
+
+    /// Publishes a message to these very queues; one that is deleted rejects it. Returns its token in confirm mode.
+    pub fn publish(&mut self, targets: &[Arc<QueueTarget>], message: QueuedMessage) -> Option<Token> {
+        let token = self.next_token();
+        self.publishing.enqueue(&mut self.driver, targets, message, Addressing::Direct, token, None);
+        token
+    }
+
+    /// Like [`Self::publish`], to one queue and with a token that the caller chooses.
+    pub fn publish_as(&mut self, token: Token, target: &Arc<QueueTarget>, message: QueuedMessage) {
+        let targets = std::slice::from_ref(target);
+        self.publishing.enqueue(&mut self.driver, targets, message, Addressing::Direct, Some(token), None);
+    }
+
+    /// Whether the session holds too many copies of messages to take another publish before a flush. If the flush makes
+    /// no room, a reply or a tick will. Cheap enough to call for each message.
+    #[inline]
+    pub fn is_saturated(&self) -> bool {
+        self.publishing.is_saturated(&self.driver)
+    }
+
+    /// Like [`Self::is_saturated`], for a caller that skips the queues at which the session [is
+    /// blocked](Self::is_blocked_at).
+    #[inline]
+    pub(crate) fn is_saturated_for_all_queues(&self) -> bool {
+        self.publishing.is_saturated_for_all_queues(&self.driver)
+    }
+
+    /// Whether publishes to this queue should wait.
+    pub fn is_blocked_at(&self, queue: GroupId) -> bool {
+        self.driver.is_blocked_at(queue) || self.publishing.is_backlog_full()
+    }
+
+    /// Whether the connection should stop reading publishes: too many are waiting for their queues, it is not the
+    /// session's turn, or the node's budget is spent.
+    pub fn is_blocked(&self) -> bool {
+        self.publishing.is_blocked(&self.driver)
+    }
+
+    /// Whether a publish to this queue has no outcome yet.
+    pub fn has_publishes_for(&self, group: GroupId) -> bool {
+        self.publishing.has_publishes_for(&self.driver, group)
+    }
+
+    /// Publishes that were resolved since the last call; `None` if none was.
+    pub fn take_confirms(&mut self) -> Option<Resolved> {
+        if let Some(tx) = &mut self.transaction {
+            tx.note_outcomes(self.publishing.discard_tokens());
+        }
+        self.publishing.take_confirms(&mut self.reporting)
+    }
+
+    /// Publishes whose confirm is owed.
+    pub fn unconfirmed(&self) -> usize {
+        self.publishing.confirms().unresolved()
+    }
+}
