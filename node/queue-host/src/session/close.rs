@@ -32,7 +32,6 @@ impl Session {
         // From here on only publishes and commands matter.
         self.publishing.close();
         self.transaction = None;
-        self.by_tag.clear();
         self.reporting.report_consumers(self.driver.router.metadata(), 0, |_| false);
         self.consumers = Default::default();
         self.unacked = Default::default();

@@ -133,7 +133,7 @@ impl Session {
 
     /// Whether something waits for a reply, or for messages.
     pub fn needs_tick(&self) -> bool {
-        !self.by_tag.is_empty() || self.is_waiting() || self.driver.streams.load().rejecting > 0
+        self.consumer_count() > 0 || self.is_waiting() || self.driver.streams.load().rejecting > 0
     }
 
     /// Ends the stream and the consumers of a deleted queue. Its unconfirmed publishes are routed again.
@@ -142,13 +142,7 @@ impl Session {
         let Some(stream) = self.driver.streams.get_mut(&group) else { return };
         stream.close();
 
-        self.consumers.update_live(group, |consumer| {
-            consumer.cancelled = true;
-            self.by_tag.remove(&consumer.tag);
-            if !consumer.cancelling {
-                out.push(Output::Cancelled { tag: consumer.tag.clone() });
-            }
-        });
+        self.consumers.cancel_of(group, |tag| out.push(Output::Cancelled { tag }));
         self.forget_gone(group);
     }
 

@@ -26,8 +26,6 @@ mod transaction;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use rustc_hash::FxHashMap;
 use warren_env::time::Instant;
 use warren_proto::ids::SessionRef;
 
@@ -62,8 +60,6 @@ pub struct Session {
     unacked: UnackedDeliveries,
     overdraft: Overdraft,
     consumers: Consumers,
-    /// The numbers of the consumers that have not ended, by their clients' tags.
-    by_tag: FxHashMap<Bytes, u32>,
     window: SharedWindow,
     reporting: Reporting,
     /// Consumers whose queues may be due for credit.
@@ -82,7 +78,6 @@ impl Session {
             unacked: UnackedDeliveries::default(),
             overdraft: Overdraft::new(router.sessions().budget()),
             consumers: Consumers::default(),
-            by_tag: FxHashMap::default(),
             window: SharedWindow::default(),
             reporting: Reporting::default(),
             credit_due: Vec::new(),
@@ -118,8 +113,9 @@ impl Session {
         self.request_credit();
         self.flush_counts();
         self.publishing.flush_mail(&self.driver);
-        self.reporting
-            .report_consumers(self.driver.router.metadata(), self.by_tag.len(), |tag| self.by_tag.contains_key(tag));
+        self.reporting.report_consumers(self.driver.router.metadata(), self.consumers.tags().len(), |tag| {
+            self.consumers.number_of(tag).is_some()
+        });
 
         self.driver.streams.recount();
         if self.driver.streams.has_dirty() || self.publishing.has_backlog() {
@@ -131,7 +127,7 @@ impl Session {
     }
 
     fn flush_counts(&mut self) {
-        self.reporting.flush_counts(&self.driver.router.stats, self.by_tag.len(), self.publishing.confirms());
+        self.reporting.flush_counts(&self.driver.router.stats, self.consumers.tags().len(), self.publishing.confirms());
     }
 
     /// Gives queues their turns while there is room. It stops only for something whose reply wakes the session.

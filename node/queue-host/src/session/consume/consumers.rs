@@ -1,18 +1,25 @@
-//! A session's consumers, by their numbers and by their queues.
+//! A session's consumers, by their numbers, their queues and their tags.
 
 use std::collections::BTreeSet;
 use std::ops::{Deref, Index, IndexMut};
 
+use bytes::Bytes;
+use rustc_hash::FxHashMap;
 use slab::Slab;
 use smallvec::SmallVec;
 use warren_proto::ids::GroupId;
 
-use super::consumer::SessionConsumer;
+use super::consumer::{SessionConsumer, client_tag};
 
+/// A consumer outlives its subscription for as long as its client holds deliveries.
+///
+/// Invariant: every consumer is listed under its queue, and a tag leads to a consumer of that tag that has not ended.
 #[derive(Default)]
 pub(in crate::session) struct Consumers {
     all: Slab<SessionConsumer>,
     by_queue: BTreeSet<(GroupId, usize)>,
+    /// The numbers of the consumers that have not ended, by their clients' tags.
+    by_tag: FxHashMap<Bytes, u32>,
 }
 
 impl Consumers {
@@ -60,6 +67,81 @@ impl Consumers {
     pub fn remove_of(&mut self, group: GroupId) {
         let numbers: SmallVec<[usize; 4]> = self.of(group).map(|(number, _)| number).collect();
         numbers.into_iter().for_each(|number| drop(self.remove(number)));
+    }
+
+    /// Adds a consumer that its tag leads to, and returns its number.
+    pub fn subscribe(&mut self, consumer: SessionConsumer) -> u32 {
+        let tag = consumer.tag.clone();
+        let number = self.insert(consumer) as u32;
+        self.by_tag.insert(tag, number);
+        number
+    }
+
+    /// Frees a tag, and returns the number of its consumer, which the caller goes on to retire or remove.
+    pub fn unsubscribe(&mut self, tag: &[u8]) -> Option<u32> {
+        self.by_tag.remove(tag)
+    }
+
+    /// The tags that are in use, with the numbers of their consumers.
+    pub fn tags(&self) -> impl ExactSizeIterator<Item = (&Bytes, u32)> {
+        self.by_tag.iter().map(|(tag, number)| (tag, *number))
+    }
+
+    /// The consumer that has this tag of the client's, unless it has ended.
+    pub fn number_of(&self, tag: &[u8]) -> Option<u32> {
+        self.by_tag.get(tag).copied()
+    }
+
+    /// The subscription that a queue knows by that tag, unless it was cancelled.
+    pub fn subscription(&self, group: GroupId, tag: &Bytes) -> Option<u32> {
+        let number = *self.by_tag.get(client_tag(tag))?;
+        let consumer = &self.all[number as usize];
+        (consumer.group == group && consumer.handle.tag == *tag).then_some(number)
+    }
+
+    /// Keeps a consumer only for as long as it has unacknowledged deliveries.
+    pub fn retire(&mut self, number: u32) {
+        let consumer = &mut self.all[number as usize];
+        consumer.cancelled = true;
+        if consumer.unsettled == 0 {
+            self.remove(number as usize);
+        }
+    }
+
+    /// Continues a subscription under a new number. Earlier deliveries stay with the old one and its key, so that a
+    /// late acknowledgement cannot settle a new delivery with the same message id.
+    pub fn replace(&mut self, number: u32) -> u32 {
+        let old = &mut self.all[number as usize];
+        let new = SessionConsumer {
+            tag: old.tag.clone(),
+            handle: old.handle.clone(),
+            unsettled: 0,
+            unreported: std::mem::take(&mut old.unreported),
+            resync: None,
+            is_withheld: false,
+            withholding: None,
+            attach: old.attach.take(),
+            credit: old.credit.take(),
+            feed: old.feed.take(),
+            ..*old
+        };
+
+        self.retire(number);
+        self.subscribe(new)
+    }
+
+    /// Ends the consumers of a deleted queue. `notify` gets the tags of those that the client was not cancelling.
+    pub fn cancel_of(&mut self, group: GroupId, mut notify: impl FnMut(Bytes)) {
+        for (_, number) in self.by_queue.range((group, 0)..=(group, usize::MAX)) {
+            let consumer = &mut self.all[*number];
+            if std::mem::replace(&mut consumer.cancelled, true) {
+                continue;
+            }
+            self.by_tag.remove(&consumer.tag);
+            if !consumer.cancelling {
+                notify(consumer.tag.clone());
+            }
+        }
     }
 }
 

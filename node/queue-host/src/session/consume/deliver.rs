@@ -85,7 +85,7 @@ impl Session {
         again: bool,
         out: &mut Vec<Output>,
     ) {
-        let Some(number) = self.subscription(group, &handle.tag) else {
+        let Some(number) = self.consumers.subscription(group, &handle.tag) else {
             return self.requeue_unwanted(group, leader, handle, &messages, again);
         };
 

@@ -70,7 +70,7 @@ impl Session {
 
     /// Passes a feed's report on to the client. The reply to a grant counts only if no later grant has replaced it.
     pub(in crate::session) fn feed_reported(&mut self, group: GroupId, tag: &Bytes, out: &mut Vec<Output>) {
-        let Some(number) = self.subscription(group, tag) else { return };
+        let Some(number) = self.consumers.subscription(group, tag) else { return };
         let consumer = &mut self.consumers[number as usize];
         let Some(feed) = &mut consumer.feed else { return };
         let tag = consumer.tag.clone();

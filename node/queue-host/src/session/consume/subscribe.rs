@@ -8,7 +8,7 @@ use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, NodeId, Reference};
 use warren_queues::{MsgIds, Run};
 
-use super::consumer::{ConsumerHandle, ConsumerSpec, SessionConsumer, client_tag};
+use super::consumer::{ConsumerHandle, ConsumerSpec, SessionConsumer};
 use super::deliver::Output;
 use super::flow::credit::{Credit, CreditEvent};
 use crate::capabilities::Capabilities;
@@ -20,18 +20,18 @@ use crate::session::{Session, unexpected};
 impl Session {
     /// Consumers that were not cancelled.
     pub fn consumer_count(&self) -> usize {
-        self.by_tag.len()
+        self.consumers.tags().len()
     }
 
     /// Whether the tag is in use.
     pub fn has_consumer(&self, tag: &[u8]) -> bool {
-        self.by_tag.contains_key(tag)
+        self.consumers.number_of(tag).is_some()
     }
 
     /// The tags of consumers that were not cancelled, with their queues.
     pub fn consumed(&self) -> impl Iterator<Item = (&Bytes, &Arc<QueueTarget>)> {
-        self.by_tag.iter().filter_map(|(tag, number)| {
-            let stream = self.driver.streams.get(&self.consumers[*number as usize].group)?;
+        self.consumers.tags().filter_map(|(tag, number)| {
+            let stream = self.driver.streams.get(&self.consumers[number as usize].group)?;
             Some((tag, stream.target()))
         })
     }
@@ -79,7 +79,7 @@ impl Session {
             Err(error) => error,
         };
 
-        self.by_tag.remove(&tag);
+        self.consumers.unsubscribe(&tag);
         self.consumers.remove(number as usize);
         Err(failure)
     }
@@ -117,7 +117,7 @@ impl Session {
             default_timeout_ms: self.driver.router.settings.consumer_timeout_ms,
         };
 
-        let number = self.consumers.insert(SessionConsumer {
+        let number = self.consumers.subscribe(SessionConsumer {
             group: target.group,
             tag: spec.tag.clone(),
             handle: ConsumerHandle { tag, key: Reference::default() },
@@ -138,8 +138,7 @@ impl Session {
             attaching: None,
             credit,
             feed: None,
-        }) as u32;
-        self.by_tag.insert(spec.tag.clone(), number);
+        });
         self.driver.stream_to(target);
         (number, request)
     }
@@ -149,7 +148,7 @@ impl Session {
     /// This cannot fail: the cancel is resent until the queue has applied it or is gone. Deliveries keep arriving until
     /// [`cancelled`](Self::cancelled) is called, normally once the barrier has passed.
     pub fn cancel(&mut self, tag: &[u8]) -> Option<Barrier> {
-        let number = *self.by_tag.get(tag)?;
+        let number = self.consumers.number_of(tag)?;
         self.flush();
         let consumer = &mut self.consumers[number as usize];
         consumer.cancelling = true;
@@ -161,7 +160,7 @@ impl Session {
 
     /// Forgets a consumer that was [cancelled](Self::cancel), and requeues what has not reached the client.
     pub fn cancelled(&mut self, tag: &[u8]) {
-        let Some(number) = self.by_tag.remove(tag) else { return };
+        let Some(number) = self.consumers.unsubscribe(tag) else { return };
         if self.window.limit() > 0 {
             // What the shared window has held back must not be marked by the requeue below.
             self.withhold(number);
@@ -174,24 +173,8 @@ impl Session {
         let settlement = Settlement::Requeue { failed: false };
         self.driver.command(consumer.group, QueueRequest::Settle { key: consumer.handle.key, settlement, ids });
 
-        self.retire(number);
+        self.consumers.retire(number);
         self.serve_waiting();
-    }
-
-    /// Keeps a consumer only for as long as it has unacknowledged deliveries.
-    fn retire(&mut self, number: u32) {
-        let consumer = &mut self.consumers[number as usize];
-        consumer.cancelled = true;
-        if consumer.unsettled == 0 {
-            self.consumers.remove(number as usize);
-        }
-    }
-
-    /// The subscription that a queue knows by that tag, unless it was cancelled.
-    pub(in crate::session) fn subscription(&self, group: GroupId, tag: &Bytes) -> Option<u32> {
-        let number = *self.by_tag.get(client_tag(tag))?;
-        let consumer = &self.consumers[number as usize];
-        (consumer.group == group && consumer.handle.tag == *tag).then_some(number)
     }
 
     /// Reattaches a consumer that its queue has forgotten: the queue restarted, or took the session for lost.
@@ -203,28 +186,9 @@ impl Session {
         self.consumers[number as usize].attaching = Some(correlation);
     }
 
-    /// Continues a subscription under a new number. Earlier deliveries stay with the old one and its key, so that a
-    /// late acknowledgement cannot settle a new delivery with the same message id.
+    /// [Replaces](super::consumers::Consumers::replace) a consumer, and tells its queue what the old one was sent.
     pub(in crate::session) fn replace_consumer(&mut self, number: u32) -> u32 {
-        let old = &mut self.consumers[number as usize];
-        let new = SessionConsumer {
-            tag: old.tag.clone(),
-            handle: old.handle.clone(),
-            unsettled: 0,
-            unreported: std::mem::take(&mut old.unreported),
-            resync: None,
-            is_withheld: false,
-            withholding: None,
-            attach: old.attach.take(),
-            credit: old.credit.take(),
-            feed: old.feed.take(),
-            ..*old
-        };
-
-        self.retire(number);
-        let tag = new.tag.clone();
-        let number = self.consumers.insert(new) as u32;
-        self.by_tag.insert(tag, number);
+        let number = self.consumers.replace(number);
         self.report_sent(number);
         number
     }
@@ -253,7 +217,7 @@ impl Session {
 
         let QueueReply::Attached { key, .. } = reply else {
             let consumer = self.consumers.remove(number);
-            self.by_tag.remove(&consumer.tag);
+            self.consumers.unsubscribe(&consumer.tag);
             out.push(match (reply, consumer.credit) {
                 (QueueReply::ExclusiveUse, Some(_)) => Output::Credit { tag: consumer.tag, event: CreditEvent::Locked },
                 _ => Output::Cancelled { tag: consumer.tag },
@@ -297,7 +261,7 @@ impl Session {
         }
 
         // The next leader repeats the event, by when the consumer has ended.
-        let Some(number) = self.subscription(group, &handle.tag) else { return };
+        let Some(number) = self.consumers.subscription(group, &handle.tag) else { return };
         match queue.kind {
             QueueKind::Quorum if self.consumers[number as usize].credit.is_some() => {
                 return self.credited_timed_out(number, ids, out);

@@ -35,7 +35,7 @@ impl Session {
 
     /// Replaces a consumer's credit. The next flush tells its queue.
     pub fn grant(&mut self, tag: &[u8], grant: CreditGrant) {
-        if let Some(&number) = self.by_tag.get(tag) {
+        if let Some(number) = self.consumers.number_of(tag) {
             if let Some(feed) = &self.consumers[number as usize].feed {
                 return feed.grant(grant);
             }
@@ -45,7 +45,7 @@ impl Session {
 
     /// Ends a consumer, and requeues what it holds in its original order without counting a failure.
     pub fn remove_consumer(&mut self, tag: &[u8]) {
-        if let Some(number) = self.by_tag.remove(tag) {
+        if let Some(number) = self.consumers.unsubscribe(tag) {
             let consumer = &self.consumers[number as usize];
             self.driver.command(consumer.group, QueueRequest::Remove { tag: consumer.handle.tag.clone() });
         }
@@ -149,7 +149,7 @@ impl Session {
     }
 
     pub(in crate::session) fn activity_changed(&mut self, group: GroupId, tag: &Bytes) {
-        if let Some(number) = self.subscription(group, tag) {
+        if let Some(number) = self.consumers.subscription(group, tag) {
             self.update_credit(number, Credit::refresh);
         }
     }

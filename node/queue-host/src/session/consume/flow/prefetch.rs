@@ -30,7 +30,7 @@ impl Session {
 
         self.flush();
         self.window.set_limit(limit);
-        for number in self.by_tag.values().copied().collect::<Vec<_>>() {
+        for number in self.consumers.tags().map(|(_, number)| number).collect::<Vec<_>>() {
             self.update_prefetch(number);
         }
         self.serve_waiting();
@@ -81,13 +81,13 @@ impl Session {
     /// Returns whether it was time to withhold the consumers.
     fn withhold_all(&mut self) -> bool {
         // The prefetch of a lone consumer already stops its queue, unless earlier consumers fill part of the window.
-        let is_contended = self.by_tag.len() > 1 || self.window.has_waiting();
+        let is_contended = self.consumers.tags().len() > 1 || self.window.has_waiting();
         if !is_contended || !self.window.start_withholding(Instant::now()) {
             return false;
         }
 
         // Those that hold the least get the first turns. The sort also makes the order the same in every run.
-        let mut numbers: Vec<u32> = self.by_tag.values().copied().collect();
+        let mut numbers: Vec<u32> = self.consumers.tags().map(|(_, number)| number).collect();
         numbers.sort_unstable_by_key(|number| (self.consumers[*number as usize].unsettled, *number));
         for number in numbers {
             if self.withhold(number) {
