@@ -66,7 +66,13 @@ impl Consumers {
 
     pub fn remove_of(&mut self, group: GroupId) {
         let numbers: SmallVec<[usize; 4]> = self.of(group).map(|(number, _)| number).collect();
-        numbers.into_iter().for_each(|number| drop(self.remove(number)));
+        for number in numbers {
+            // One that subscribed after the news of the queue's deletion still has its tag.
+            let tag = self.remove(number).tag;
+            if self.number_of(&tag) == Some(number as u32) {
+                self.by_tag.remove(&tag);
+            }
+        }
     }
 
     /// Adds a consumer that its tag leads to, and returns its number.
