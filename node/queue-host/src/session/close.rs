@@ -26,15 +26,14 @@ impl Session {
     /// The returned receiver resolves when every queue has done so. Await it with a timeout.
     pub fn close(mut self) -> oneshot::Receiver<()> {
         self.tick(&mut Vec::new());
-        self.credit_due.clear();
+        self.consuming.drop_credit_requests();
         self.flush();
 
         // From here on only publishes and commands matter.
         self.publishing.close();
         self.transaction = None;
         self.reporting.report_consumers(self.driver.router.metadata(), 0, |_| false);
-        self.consumers = Default::default();
-        self.unacked = Default::default();
+        self.consuming.close();
 
         let (done, closed) = oneshot::channel();
         if !self.publishing.has_unplaced() && self.driver.streams.values().all(OrderedStream::is_closed) {

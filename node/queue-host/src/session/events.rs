@@ -1,8 +1,10 @@
-//! What reaches a session from outside: events of its queues, the return of a node, and time.
+//! What reaches a session from outside: events of its queues, the return of a node, and time. The session passes
+//! these, and the events of its own streams, to the parts that they concern.
 
 use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, NodeId};
 
+use super::consume::deliver::DeliveryBatch;
 use crate::queue_rpc::protocol::{EnqueueOutcome, QueueEvent, QueueReply, ToSession};
 use crate::queue_rpc::router::QueueRouter;
 use crate::session::consume::consumer::ConsumerHandle;
@@ -18,7 +20,9 @@ impl Session {
 
         match event {
             QueueEvent::Deliver { tag, key, messages, again } => {
-                self.deliver(group, leader, ConsumerHandle { tag, key }, messages, again, out);
+                let batch = DeliveryBatch { leader, messages, again };
+                let handle = ConsumerHandle { tag, key };
+                self.consuming.deliver(&mut self.driver, &mut self.reporting, group, handle, batch, out);
                 self.share_window(usize::from(again));
             }
             QueueEvent::Enqueued { first_seq, last_seq, outcome: EnqueueOutcome::Enqueued } => {
@@ -26,27 +30,30 @@ impl Session {
             }
             QueueEvent::Replied { reply: QueueReply::Done, .. } => {}
             QueueEvent::Replied { reply: QueueReply::Got { key, message, .. }, .. } => {
-                self.requeue_late_get(group, key, &message);
+                self.consuming.requeue_late_get(&mut self.driver, group, key, &message);
             }
             QueueEvent::Replied { correlation, reply } => {
-                self.on_withhold_reply(group, correlation, leader, &reply);
-                self.on_attach_reply(group, correlation, leader, &reply, out);
-                self.credit_replied(group, correlation, leader, &reply, out);
+                self.consuming.handle_reply(&mut self.driver, group, correlation, leader, &reply, out);
             }
             QueueEvent::Released { tag, key, ids, dequeue } => {
-                self.on_consumer_timeout(group, ConsumerHandle { tag, key }, &ids, dequeue, out);
+                let handle = ConsumerHandle { tag, key };
+                let ended = self.consuming.on_consumer_timeout(&mut self.driver, group, handle, &ids, dequeue, out);
+                if let Some(tag) = ended {
+                    self.cancel(&tag);
+                    self.cancelled(&tag);
+                }
             }
             // Only a request for missed deliveries has neither commands nor publishes.
             QueueEvent::NotLeader { correlations, first_seq: None, busy, .. } if correlations.is_empty() => {
-                self.resync_refused(group, leader);
+                self.consuming.resync_refused(group, leader);
                 if busy {
                     // A leader says the same in place of deliveries that it cannot read.
-                    self.resync_later(group);
+                    self.consuming.resync_later(group);
                 }
             }
             QueueEvent::ActivityChanged { tag } => {
-                self.activity_changed(group, &tag);
-                self.feed_reported(group, &tag, out);
+                self.consuming.activity_changed(group, &tag);
+                self.consuming.feed_reported(&mut self.driver, &mut self.reporting, group, &tag, out);
             }
             QueueEvent::Eol => self.queue_gone(group, out),
             QueueEvent::Enqueued { .. }
@@ -79,6 +86,18 @@ impl Session {
         }
         self.act_on(group, events, now);
         to
+    }
+
+    /// Deliveries of a queue were dropped before they reached the session.
+    pub fn missed(&mut self, group: GroupId) {
+        if self.consuming.resend_feeds(group) {
+            return;
+        }
+        if let Some(leader) = self.driver.streams.get(&group).and_then(OrderedStream::leader) {
+            self.consuming.resync(&mut self.driver, group, leader);
+            return self.send();
+        }
+        self.consuming.resync_later(group);
     }
 
     /// A node is reachable again.
@@ -119,9 +138,11 @@ impl Session {
         self.driver.report_paused_publishes();
         // A consumer whose queue does not answer must not keep the others waiting for their turns.
         self.share_window(usize::MAX);
-        self.retry_resyncs(now);
-        self.ask_for_credited(now);
-        self.expire_attaches(now, out);
+        for (group, leader) in self.consuming.retry_resyncs(&mut self.driver, now) {
+            self.drive(group, now, |stream, _, events| stream.follow(leader, events));
+        }
+        self.consuming.ask_for_credited(&mut self.driver, now);
+        self.consuming.expire_attaches(&mut self.driver, &mut self.reporting, now, out);
         self.flush_streams(now);
         self.send();
     }
@@ -136,31 +157,19 @@ impl Session {
         self.consumer_count() > 0 || self.is_waiting() || self.driver.streams.load().rejecting > 0
     }
 
+    #[inline]
+    fn share_window(&mut self, turns: usize) {
+        if self.consuming.share_window(&mut self.driver, turns) {
+            self.flush();
+        }
+    }
+
     /// Ends the stream and the consumers of a deleted queue. Its unconfirmed publishes are routed again.
     fn queue_gone(&mut self, group: GroupId, out: &mut Vec<Output>) {
         self.publishing.strand_pending(&mut self.driver, group);
         let Some(stream) = self.driver.streams.get_mut(&group) else { return };
         stream.close();
-
-        self.consumers.cancel_of(group, |tag| out.push(Output::Cancelled { tag }));
-        self.forget_gone(group);
-    }
-
-    pub(in crate::session) fn forget_all_gone(&mut self) {
-        for group in self.driver.streams.select(OrderedStream::is_closed) {
-            self.forget_gone(group);
-        }
-    }
-
-    /// Forgets a queue that is gone, unless the client still has deliveries of it: a channel may outlive any number of
-    /// queues.
-    fn forget_gone(&mut self, group: GroupId) {
-        if self.consumers.of(group).any(|(_, consumer)| consumer.unsettled > 0) {
-            return;
-        }
-        self.consumers.remove_of(group);
-        self.reporting.forget(group);
-        self.driver.remove_stream(group);
+        self.consuming.queue_gone(&mut self.driver, &mut self.reporting, group, out);
     }
 
     /// Calls a queue's stream, and acts on its events.
@@ -194,7 +203,7 @@ impl Session {
             self.transmit(group, now);
         }
         if let Some(node) = resync_with {
-            self.resync(group, node);
+            self.consuming.resync(&mut self.driver, group, node);
         }
     }
 

@@ -33,10 +33,7 @@ use crate::error::{BrokerError, Failure};
 use crate::queue_rpc::protocol::QueueReply;
 pub use crate::queue_rpc::registry;
 use crate::queue_rpc::router::QueueRouter;
-use consume::consumers::Consumers;
-use consume::flow::overdraft::Overdraft;
-use consume::flow::window::SharedWindow;
-use consume::unacked::UnackedDeliveries;
+use consume::Consuming;
 use driver::Driver;
 use publish::Publishing;
 use registry::EventSender;
@@ -57,15 +54,8 @@ pub struct Session {
     driver: Driver,
     publishing: Publishing,
     transaction: Option<Box<Transaction>>,
-    unacked: UnackedDeliveries,
-    overdraft: Overdraft,
-    consumers: Consumers,
-    window: SharedWindow,
+    consuming: Consuming,
     reporting: Reporting,
-    /// Consumers whose queues may be due for credit.
-    credit_due: Vec<u32>,
-    /// Makes the tags of subscriptions and gets unique at their queues, and numbers the requests to withhold.
-    last_tag: u64,
 }
 
 impl Session {
@@ -75,13 +65,8 @@ impl Session {
             driver: Driver::open(router, events),
             publishing: Publishing::default(),
             transaction: None,
-            unacked: UnackedDeliveries::default(),
-            overdraft: Overdraft::new(router.sessions().budget()),
-            consumers: Consumers::default(),
-            window: SharedWindow::default(),
+            consuming: Consuming::new(router.sessions().budget()),
             reporting: Reporting::default(),
-            credit_due: Vec::new(),
-            last_tag: 1,
         }
     }
 
@@ -109,13 +94,15 @@ impl Session {
     /// Sends every queue what was gathered for it.
     pub fn flush(&mut self) {
         self.publishing.reroute(&mut self.driver);
-        self.review_overdraft();
-        self.request_credit();
+        let (_, uncommitted) = self.uncommitted();
+        self.consuming.review_overdraft(&mut self.driver, uncommitted);
+        self.consuming.request_credit(&mut self.driver);
         self.flush_counts();
         self.publishing.flush_mail(&self.driver);
-        self.reporting.report_consumers(self.driver.router.metadata(), self.consumers.tags().len(), |tag| {
-            self.consumers.number_of(tag).is_some()
-        });
+
+        let consumers = self.consuming.consumers();
+        let exists = |tag: &[u8]| consumers.number_of(tag).is_some();
+        self.reporting.report_consumers(self.driver.router.metadata(), consumers.tags().len(), exists);
 
         self.driver.streams.recount();
         if self.driver.streams.has_dirty() || self.publishing.has_backlog() {
@@ -127,7 +114,7 @@ impl Session {
     }
 
     fn flush_counts(&mut self) {
-        self.reporting.flush_counts(&self.driver.router.stats, self.consumers.tags().len(), self.publishing.confirms());
+        self.reporting.flush_counts(&self.driver.router.stats, self.consumer_count(), self.publishing.confirms());
     }
 
     /// Gives queues their turns while there is room. It stops only for something whose reply wakes the session.

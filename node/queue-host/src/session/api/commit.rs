@@ -1,7 +1,6 @@
 //! Starts, commits and rolls back a [transaction](crate::session::transaction).
 
 use crate::error::{BrokerError, Precondition};
-use crate::session::consume::settle::settle_one;
 use crate::session::publish::mail::is_mailbox;
 use crate::session::transaction::{BufferedPublish, Transaction};
 use crate::session::{PublishOptions, Session};
@@ -29,9 +28,7 @@ impl Session {
     /// Drops the buffered publishes. Settled deliveries become unacknowledged again; they are not redelivered.
     pub fn rollback(&mut self) -> Result<(), BrokerError> {
         let tx = self.transaction.as_mut().ok_or_else(not_transactional)?;
-        for (tag, delivery) in tx.rollback() {
-            self.unacked.restore(tag, delivery);
-        }
+        self.consuming.restore(tx.rollback());
         Ok(())
     }
 
@@ -73,22 +70,7 @@ impl Session {
     /// Sends the settlements on the first call. Returns whether all queues have applied them.
     fn commit_settlements(&mut self, tx: &mut Transaction) -> Result<bool, BrokerError> {
         tx.send_settlements(|settlements| {
-            let mut queues = Vec::new();
-            for (_, delivery, settlement) in settlements {
-                settle_one(
-                    &mut self.driver.streams,
-                    &mut self.consumers,
-                    &mut self.window,
-                    &mut self.reporting,
-                    delivery,
-                    settlement,
-                );
-                queues.push(delivery.group);
-            }
-
-            queues.sort_unstable();
-            queues.dedup();
-            self.serve_waiting();
+            let queues = self.consuming.commit(&mut self.driver, &mut self.reporting, settlements);
             self.checkpoint_of(&queues)
         });
         tx.poll_settled(&self.driver.streams)

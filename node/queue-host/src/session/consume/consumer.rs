@@ -101,6 +101,32 @@ pub(in crate::session) struct Resync {
 }
 
 impl SessionConsumer {
+    /// The holder of a message from `basic.get`. It is already cancelled, so settling the message removes it.
+    pub fn holder(group: GroupId, handle: ConsumerHandle, msg_id: u64) -> Self {
+        SessionConsumer {
+            group,
+            tag: Bytes::new(),
+            handle,
+            no_ack: false,
+            presettled: false,
+            reports_sent: false,
+            unreported: 0,
+            unsettled: 1,
+            next_msg_id: msg_id + 1,
+            resync: None,
+            cancelling: false,
+            cancelled: true,
+            prefetch: 0,
+            shares_window: false,
+            is_withheld: false,
+            withholding: None,
+            attach: None,
+            attaching: None,
+            credit: None,
+            feed: None,
+        }
+    }
+
     /// Asks the queue for what it holds from the next expected message on.
     pub fn request_missed(&mut self, leader: NodeId, requests: &mut Requests) {
         if let Some(feed) = &self.feed {

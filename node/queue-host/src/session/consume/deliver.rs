@@ -8,11 +8,13 @@ use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, NodeId, Reference};
 
+use super::Consuming;
 use super::consumer::{ConsumerHandle, Resync};
 use super::flow::credit::CreditEvent;
 use super::unacked::Unacked;
 use crate::queue_rpc::protocol::{Body, Delivery, QueueRequest, Settlement};
-use crate::session::Session;
+use crate::session::driver::Driver;
+use crate::session::report::Reporting;
 use crate::session::report::events::is_traced;
 use crate::session::report::symptoms::Redelivery;
 use crate::stats::Metric;
@@ -69,24 +71,34 @@ pub struct Delivered {
     pub container: Bytes,
 }
 
-impl Session {
-    /// Takes the next delivery tag for a message that needs no settlement and came from no queue.
+/// The deliveries of one event, which are all for one consumer.
+pub(in crate::session) struct DeliveryBatch {
+    /// The node to ask for any that are missing.
+    pub leader: NodeId,
+    pub messages: Vec<Delivery>,
+    /// They answer the consumer's request for missed ones.
+    pub again: bool,
+}
+
+impl Consuming {
+    /// Uses up a delivery tag.
     pub fn deliver_settled(&mut self) -> u64 {
         self.unacked.deliver(None)
     }
 
-    /// Handles a queue's deliveries to one consumer. With `again`, they answer its request for missed ones.
-    pub(in crate::session) fn deliver(
+    /// Handles a queue's deliveries to one consumer.
+    pub fn deliver(
         &mut self,
+        driver: &mut Driver,
+        reporting: &mut Reporting,
         group: GroupId,
-        leader: NodeId,
         handle: ConsumerHandle,
-        messages: Vec<Delivery>,
-        again: bool,
+        batch: DeliveryBatch,
         out: &mut Vec<Output>,
     ) {
+        let DeliveryBatch { leader, ref messages, again } = batch;
         let Some(number) = self.consumers.subscription(group, &handle.tag) else {
-            return self.requeue_unwanted(group, leader, handle, &messages, again);
+            return self.requeue_unwanted(driver, group, leader, handle, messages, again);
         };
 
         // Message ids count only under the key of the current attach.
@@ -102,11 +114,11 @@ impl Session {
         }
         if consumer.shares_window && key != consumer.handle.key && key != Reference::default() {
             // A prefetch update reached a queue that had forgotten the consumer, and made a new one.
-            let number = self.replace_consumer(number);
+            let number = self.replace_consumer(driver, number);
             let consumer = &mut self.consumers[number as usize];
             consumer.handle.key = key;
             consumer.next_msg_id = 0;
-            consumer.request_missed(leader, &mut self.driver.requests);
+            consumer.request_missed(leader, &mut driver.requests);
             return;
         }
 
@@ -120,9 +132,9 @@ impl Session {
         // An empty answer ends the resync. Without a key, it says that the queue has forgotten the consumer.
         if messages.is_empty() {
             if again && key == Reference::default() {
-                self.reattach(number);
+                self.reattach(driver, number);
             } else if again && consumer.resync.take().is_some_and(|resync| resync.passed_over) {
-                consumer.request_missed(leader, &mut self.driver.requests);
+                consumer.request_missed(leader, &mut driver.requests);
             } else if again && let Some(credit) = &mut consumer.credit {
                 credit.nothing_missed(leader, &mut consumer.next_msg_id);
                 self.advance_credit(number, out);
@@ -131,27 +143,28 @@ impl Session {
         }
 
         consumer.handle.key = key;
-        self.deliver_in_order(number, leader, messages, again, out);
+        self.deliver_in_order(driver, reporting, number, batch, out);
     }
 
     /// Gives the client the messages that are next for a consumer, up to the first that has to be asked for again.
     fn deliver_in_order(
         &mut self,
+        driver: &mut Driver,
+        reporting: &mut Reporting,
         number: u32,
-        leader: NodeId,
-        messages: Vec<Delivery>,
-        again: bool,
+        batch: DeliveryBatch,
         out: &mut Vec<Output>,
     ) {
+        let DeliveryBatch { leader, messages, again } = batch;
         let consumer = &mut self.consumers[number as usize];
         let group = consumer.group;
-        let session = self.driver.id();
-        let Some(stream) = self.driver.streams.get_mut(&group) else { return };
+        let session = driver.id();
+        let Some(stream) = driver.streams.get_mut(&group) else { return };
         if consumer.feed.is_none() {
             stream.heard_from(leader);
         }
 
-        let traced = is_traced(self.driver.router.metadata(), stream.target());
+        let traced = is_traced(driver.router.metadata(), stream.target());
         let mut sent = 0;
         let mut delivered = 0;
         let mut redelivered = 0;
@@ -164,7 +177,7 @@ impl Session {
             }
             // A gap in an answer is no loss: the consumer no longer holds those messages.
             if message.msg_id > consumer.next_msg_id && !again {
-                consumer.request_missed(leader, &mut self.driver.requests);
+                consumer.request_missed(leader, &mut driver.requests);
                 break;
             }
             if matches!(message.body, Body::Unreadable) {
@@ -174,7 +187,7 @@ impl Session {
                 if again {
                     consumer.resync = Some(Resync { asked: Instant::now(), node: None, passed_over: false });
                 } else {
-                    consumer.request_missed(leader, &mut self.driver.requests);
+                    consumer.request_missed(leader, &mut driver.requests);
                 }
                 is_cut_short = true;
                 break;
@@ -196,8 +209,8 @@ impl Session {
             delivered += 1;
             redelivered += u64::from(message.acquired_count > 0);
             if traced {
-                self.reporting.trace_delivery(
-                    self.driver.router.metadata(),
+                reporting.trace_delivery(
+                    driver.router.metadata(),
                     stream.target(),
                     &container,
                     message.acquired_count > 0,
@@ -216,7 +229,7 @@ impl Session {
                 if let acquired_count @ 1.. = message.acquired_count {
                     let tag = &consumer.tag[..];
                     let again = Redelivery { delivery, acquired_count, container: &container, session, tag };
-                    self.reporting.symptoms.redelivered(&self.driver.router.stats, again, self.unacked.len());
+                    reporting.symptoms.redelivered(&driver.router.stats, again, self.unacked.len());
                 }
                 self.unacked.deliver(Some(delivery))
             };
@@ -238,8 +251,8 @@ impl Session {
         }
 
         let metric = if consumer.presettled { Metric::DeliverNoAck } else { Metric::Deliver };
-        self.reporting.count(stream.target(), metric, delivered);
-        self.reporting.count(stream.target(), Metric::Redeliver, redelivered);
+        reporting.count(stream.target(), metric, delivered);
+        reporting.count(stream.target(), Metric::Redeliver, redelivered);
 
         // Each kind of consumer has its own way to ask for more.
         if let Some(feed) = &consumer.feed {
@@ -247,11 +260,11 @@ impl Session {
         }
         if again && sent > 0 && !is_cut_short {
             // An answer is limited in size, so the session keeps asking until it gets an empty one.
-            consumer.request_missed(leader, &mut self.driver.requests);
+            consumer.request_missed(leader, &mut driver.requests);
         }
         if consumer.reports_sent {
             consumer.unreported += sent;
-            self.report_sent(number);
+            self.report_sent(driver, number);
         }
         self.advance_credit(number, out);
     }
@@ -259,13 +272,14 @@ impl Session {
     /// Requeues deliveries to a consumer that has ended, except those that its client has already seen.
     fn requeue_unwanted(
         &mut self,
+        driver: &mut Driver,
         group: GroupId,
         leader: NodeId,
         handle: ConsumerHandle,
         messages: &[Delivery],
         again: bool,
     ) {
-        let Some(stream) = self.driver.streams.get_mut(&group) else { return };
+        let Some(stream) = driver.streams.get_mut(&group) else { return };
         let Some(last) = messages.last() else { return };
 
         let number = self.consumers.of(group).find_map(|(number, c)| (c.handle == handle).then_some(number));
@@ -280,7 +294,7 @@ impl Session {
         }
 
         if again {
-            self.driver.requests.redeliver(leader, group, handle.tag, last.msg_id + 1);
+            driver.requests.redeliver(leader, group, handle.tag, last.msg_id + 1);
         } else if !stream.is_cancelling(&handle.tag) {
             // A late copy of the attach may have subscribed the consumer again after its cancel.
             stream.command(QueueRequest::Cancel { tag: handle.tag });

@@ -1,13 +1,108 @@
 //! Consumers: how they start and end, their deliveries, and the client's settlements.
 
 pub(super) mod consumer;
-pub(super) mod consumers;
+mod consumers;
 pub(super) mod deliver;
 pub(super) mod feed;
 pub(super) mod flow;
-pub(super) mod get;
+mod get;
 mod resync;
-pub(super) mod settle;
-pub(super) mod streams;
-pub(super) mod subscribe;
+mod settle;
+mod streams;
+mod subscribe;
 pub mod unacked;
+
+use warren_proto::ids::{GroupId, NodeId};
+
+use self::consumers::Consumers;
+use self::flow::overdraft::Overdraft;
+use self::flow::window::SharedWindow;
+use self::unacked::UnackedDeliveries;
+use super::Output;
+use super::driver::Driver;
+use super::ordered::OrderedStream;
+use super::report::Reporting;
+use crate::budget::Budget;
+use crate::queue_rpc::protocol::QueueReply;
+
+/// The part of a session that follows each delivery to its settlement.
+///
+/// Invariant: the consumers count exactly the deliveries that are unacknowledged or wait for a commit, and each
+/// consumer's queue has a stream that can carry their settlements.
+pub(super) struct Consuming {
+    unacked: UnackedDeliveries,
+    overdraft: Overdraft,
+    consumers: Consumers,
+    window: SharedWindow,
+    /// Consumers whose queues may be due for credit.
+    credit_due: Vec<u32>,
+    /// Makes the tags of subscriptions and gets unique at their queues, and numbers the requests to withhold.
+    last_tag: u64,
+}
+
+impl Consuming {
+    pub fn new(budget: &Budget) -> Self {
+        Consuming {
+            unacked: UnackedDeliveries::default(),
+            overdraft: Overdraft::new(budget),
+            consumers: Consumers::default(),
+            window: SharedWindow::default(),
+            credit_due: Vec::new(),
+            last_tag: 1,
+        }
+    }
+
+    pub fn consumers(&self) -> &Consumers {
+        &self.consumers
+    }
+
+    /// Completes the withholding, attach or credit request that a reply answers.
+    pub fn handle_reply(
+        &mut self,
+        driver: &mut Driver,
+        group: GroupId,
+        correlation: u64,
+        leader: NodeId,
+        reply: &QueueReply,
+        out: &mut Vec<Output>,
+    ) {
+        self.on_withhold_reply(driver, group, correlation, leader, reply);
+        self.on_attach_reply(driver, group, correlation, leader, reply, out);
+        self.credit_replied(driver, group, correlation, leader, reply, out);
+    }
+
+    /// Ends the consumers of a deleted queue.
+    pub fn queue_gone(
+        &mut self,
+        driver: &mut Driver,
+        reporting: &mut Reporting,
+        group: GroupId,
+        out: &mut Vec<Output>,
+    ) {
+        self.consumers.cancel_of(group, |tag| out.push(Output::Cancelled { tag }));
+        self.forget_gone(driver, reporting, group);
+    }
+
+    fn forget_all_gone(&mut self, driver: &mut Driver, reporting: &mut Reporting) {
+        for group in driver.streams.select(OrderedStream::is_closed) {
+            self.forget_gone(driver, reporting, group);
+        }
+    }
+
+    /// Forgets a queue that is gone, unless the client still has deliveries of it: a channel may outlive any number of
+    /// queues.
+    fn forget_gone(&mut self, driver: &mut Driver, reporting: &mut Reporting, group: GroupId) {
+        if self.consumers.of(group).any(|(_, consumer)| consumer.unsettled > 0) {
+            return;
+        }
+        self.consumers.remove_of(group);
+        reporting.forget(group);
+        driver.remove_stream(group);
+    }
+
+    /// Forgets all consumers and deliveries. The queues requeue those when they learn that the session has ended.
+    pub fn close(&mut self) {
+        self.consumers = Consumers::default();
+        self.unacked = UnackedDeliveries::default();
+    }
+}

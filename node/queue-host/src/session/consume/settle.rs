@@ -1,53 +1,77 @@
 //! Settles deliveries: acknowledges, requeues or discards them.
 
+use warren_proto::ids::GroupId;
+
+use super::Consuming;
 use super::consumers::Consumers;
 use super::flow::window::SharedWindow;
 use super::unacked::{Unacked, UnknownTag};
 use crate::queue_rpc::protocol::Settlement;
-use crate::session::Session;
+use crate::session::driver::Driver;
 use crate::session::driver::table::StreamTable;
 use crate::session::report::Reporting;
+use crate::session::transaction::Transaction;
 use crate::stats::Metric;
 
-impl Session {
-    /// Deliveries that the client has not settled.
+impl Consuming {
     pub fn unacknowledged(&self) -> usize {
         self.unacked.len()
     }
 
-    /// Settles deliveries; see [`UnackedDeliveries::settle`]. Sent by the next flush, or by a transaction's commit.
-    pub fn settle(&mut self, delivery_tag: u64, multiple: bool, settlement: Settlement) -> Result<(), UnknownTag> {
-        match &mut self.transaction {
-            Some(tx) => {
-                self.unacked.settle(delivery_tag, multiple, |tag, delivery| tx.settle(tag, delivery, settlement))
-            }
-            None => self.settle_now(delivery_tag, multiple, settlement),
-        }
-    }
-
-    fn settle_now(&mut self, delivery_tag: u64, multiple: bool, settlement: Settlement) -> Result<(), UnknownTag> {
+    /// Settles one delivery, or with `multiple` all up to it. The next flush tells their queues.
+    pub fn settle(
+        &mut self,
+        driver: &mut Driver,
+        reporting: &mut Reporting,
+        delivery_tag: u64,
+        multiple: bool,
+        settlement: Settlement,
+    ) -> Result<(), UnknownTag> {
         let settled = self.unacked.settle(delivery_tag, multiple, |_, delivery| {
-            settle_one(
-                &mut self.driver.streams,
-                &mut self.consumers,
-                &mut self.window,
-                &mut self.reporting,
-                delivery,
-                settlement,
-            );
+            settle_one(&mut driver.streams, &mut self.consumers, &mut self.window, reporting, delivery, settlement);
         });
-        self.serve_waiting();
+        self.serve_waiting(driver);
         settled
     }
 
-    /// Requeues every unsettled delivery (`basic.recover`), at once even in a transaction.
-    pub fn recover(&mut self, failed: bool) {
-        let _ = self.settle_now(0, true, Settlement::Requeue { failed });
+    /// Like [`Self::settle`], but leaves the settlements with a transaction. Their consumers go on counting them.
+    pub fn defer_settlement(
+        &mut self,
+        tx: &mut Transaction,
+        delivery_tag: u64,
+        multiple: bool,
+        settlement: Settlement,
+    ) -> Result<(), UnknownTag> {
+        self.unacked.settle(delivery_tag, multiple, |tag, delivery| tx.settle(tag, delivery, settlement))
+    }
+
+    /// Passes a transaction's settlements on, and returns their queues.
+    pub fn commit(
+        &mut self,
+        driver: &mut Driver,
+        reporting: &mut Reporting,
+        settlements: Vec<(u64, Unacked, Settlement)>,
+    ) -> Vec<GroupId> {
+        let mut queues = Vec::new();
+        for (_, delivery, settlement) in settlements {
+            settle_one(&mut driver.streams, &mut self.consumers, &mut self.window, reporting, delivery, settlement);
+            queues.push(delivery.group);
+        }
+
+        queues.sort_unstable();
+        queues.dedup();
+        self.serve_waiting(driver);
+        queues
+    }
+
+    /// Makes deliveries unacknowledged again after a rollback.
+    pub fn restore(&mut self, deliveries: impl Iterator<Item = (u64, Unacked)>) {
+        deliveries.for_each(|(tag, delivery)| self.unacked.restore(tag, delivery));
     }
 }
 
-/// Passes one settlement on to its queue. It takes the session's fields singly, since callers borrow another.
-pub(in crate::session) fn settle_one(
+/// Passes one settlement on to its queue. It takes the fields singly, since callers borrow another.
+fn settle_one(
     streams: &mut StreamTable,
     consumers: &mut Consumers,
     window: &mut SharedWindow,

@@ -8,37 +8,26 @@ use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, NodeId, Reference};
 use warren_queues::{MsgIds, Run};
 
+use super::Consuming;
 use super::consumer::{ConsumerHandle, ConsumerSpec, SessionConsumer};
 use super::deliver::Output;
 use super::flow::credit::{Credit, CreditEvent};
+use crate::budget::Budget;
 use crate::capabilities::Capabilities;
 use crate::error::{BrokerError, Refusal, Unsupported, no_queue};
 use crate::queue_rpc::protocol::{QueueReply, QueueRequest, Settlement};
-use crate::session::barrier::Barrier;
-use crate::session::{Session, unexpected};
+use crate::session::driver::Driver;
+use crate::session::report::Reporting;
+use crate::session::unexpected;
 
-impl Session {
-    /// Consumers that were not cancelled.
-    pub fn consumer_count(&self) -> usize {
-        self.consumers.tags().len()
-    }
-
-    /// Whether the tag is in use.
-    pub fn has_consumer(&self, tag: &[u8]) -> bool {
-        self.consumers.number_of(tag).is_some()
-    }
-
-    /// The tags of consumers that were not cancelled, with their queues.
-    pub fn consumed(&self) -> impl Iterator<Item = (&Bytes, &Arc<QueueTarget>)> {
-        self.consumers.tags().filter_map(|(tag, number)| {
-            let stream = self.driver.streams.get(&self.consumers[number as usize].group)?;
-            Some((tag, stream.target()))
-        })
-    }
-
-    /// Subscribes to a queue. Deliveries follow through [`handle`](Self::handle).
-    #[warren_env::boxed]
-    pub async fn consume(&mut self, target: &Arc<QueueTarget>, spec: ConsumerSpec) -> Result<(), BrokerError> {
+impl Consuming {
+    /// Fails if the shared window or the memory budget does not allow this consumer.
+    pub fn check_consumer(
+        &self,
+        budget: &Budget,
+        target: &QueueTarget,
+        spec: &ConsumerSpec,
+    ) -> Result<(), BrokerError> {
         let shares_window = Capabilities::of(target.kind).global_qos;
         if self.window.limit() > 0 && !shares_window {
             return Err(
@@ -46,23 +35,28 @@ impl Session {
             );
         }
 
-        let budget = self.driver.router.sessions().budget();
         budget.check_room_beyond_allowance("a consumer", self.consumers.len())?;
         if usize::from(self.window.cap(spec.prefetch)) > super::flow::overdraft::RESERVE && !spec.no_ack {
             // Its queue assigns that many at once, and the session cannot withhold them.
             budget.check_room("a consumer with so large a prefetch")?;
         }
+        Ok(())
+    }
 
-        if target.kind == QueueKind::Stream {
-            return Box::pin(self.consume_stream(target, spec)).await;
-        }
-
+    /// Adds a consumer and waits until its queue has it. One that the queue refuses is removed again.
+    pub async fn subscribe(
+        &mut self,
+        driver: &mut Driver,
+        reporting: &mut Reporting,
+        target: &Arc<QueueTarget>,
+        spec: ConsumerSpec,
+    ) -> Result<(), BrokerError> {
         let tag = spec.tag.clone();
-        let (number, request) = self.add_consumer(target, spec, None);
-        let failure = match self.driver.call(target, &[], request).await {
+        let (number, request) = self.add_consumer(driver, reporting, target, spec, None);
+        let failure = match driver.call(target, &[], request).await {
             Ok((leader, QueueReply::Attached { key, .. })) => {
                 // The session must know which node to ask if it misses the first delivery.
-                if let Some(stream) = self.driver.streams.get_mut(&target.group) {
+                if let Some(stream) = driver.streams.get_mut(&target.group) {
                     stream.heard_from(leader);
                 }
                 // The reply may be the one to a second attempt: what was delivered since the first waits in the
@@ -85,8 +79,12 @@ impl Session {
     }
 
     /// Registers a consumer. Returns its number and the request that attaches it.
-    pub(in crate::session) fn add_consumer(
+    ///
+    /// The session flushes first, so that the request follows what was gathered, and a reused tag is reported anew.
+    pub(super) fn add_consumer(
         &mut self,
+        driver: &mut Driver,
+        reporting: &mut Reporting,
         target: &Arc<QueueTarget>,
         spec: ConsumerSpec,
         credit: Option<Box<Credit>>,
@@ -98,8 +96,7 @@ impl Session {
             QueueKind::Quorum | QueueKind::Stream => false,
         };
 
-        self.flush();
-        self.reporting.note_consumer(self.driver.router.metadata(), target, &spec);
+        reporting.note_consumer(driver.router.metadata(), target, &spec);
 
         self.last_tag += 1;
         let tag = Bytes::from([&spec.tag, &b"\0"[..], self.last_tag.to_string().as_bytes()].concat());
@@ -114,7 +111,7 @@ impl Session {
             user: spec.user,
             // With `no_ack` a delivery counts as acknowledged once it is sent, so it must never time out.
             timeout_ms: if spec.no_ack { Some(u64::MAX) } else { spec.timeout_ms },
-            default_timeout_ms: self.driver.router.settings.consumer_timeout_ms,
+            default_timeout_ms: driver.router.settings.consumer_timeout_ms,
         };
 
         let number = self.consumers.subscribe(SessionConsumer {
@@ -139,31 +136,27 @@ impl Session {
             credit,
             feed: None,
         });
-        self.driver.stream_to(target);
+        driver.stream_to(target);
         (number, request)
     }
 
-    /// Cancels a consumer; its deliveries can still be settled. `None` for an unknown tag.
-    ///
-    /// This cannot fail: the cancel is resent until the queue has applied it or is gone. Deliveries keep arriving until
-    /// [`cancelled`](Self::cancelled) is called, normally once the barrier has passed.
-    pub fn cancel(&mut self, tag: &[u8]) -> Option<Barrier> {
+    /// Adds a consumer's cancel to the next flush, and returns its queue. `None` for an unknown tag.
+    pub fn cancel(&mut self, driver: &mut Driver, tag: &[u8]) -> Option<GroupId> {
         let number = self.consumers.number_of(tag)?;
-        self.flush();
         let consumer = &mut self.consumers[number as usize];
         consumer.cancelling = true;
         let group = consumer.group;
         let tag = consumer.handle.tag.clone();
-        self.driver.command(group, QueueRequest::Cancel { tag });
-        Some(self.barrier(group))
+        driver.command(group, QueueRequest::Cancel { tag });
+        Some(group)
     }
 
-    /// Forgets a consumer that was [cancelled](Self::cancel), and requeues what has not reached the client.
-    pub fn cancelled(&mut self, tag: &[u8]) {
+    /// Ends a subscription, and requeues what has not reached the client.
+    pub fn cancelled(&mut self, driver: &mut Driver, tag: &[u8]) {
         let Some(number) = self.consumers.unsubscribe(tag) else { return };
         if self.window.limit() > 0 {
             // What the shared window has held back must not be marked by the requeue below.
-            self.withhold(number);
+            self.withhold(driver, number);
         }
         let consumer = &self.consumers[number as usize];
 
@@ -171,31 +164,32 @@ impl Session {
         let mut ids = MsgIds::new();
         ids.push_run(Run { start: consumer.next_msg_id, count: u64::MAX - consumer.next_msg_id });
         let settlement = Settlement::Requeue { failed: false };
-        self.driver.command(consumer.group, QueueRequest::Settle { key: consumer.handle.key, settlement, ids });
+        driver.command(consumer.group, QueueRequest::Settle { key: consumer.handle.key, settlement, ids });
 
         self.consumers.retire(number);
-        self.serve_waiting();
+        self.serve_waiting(driver);
     }
 
     /// Reattaches a consumer that its queue has forgotten: the queue restarted, or took the session for lost.
-    pub(in crate::session) fn reattach(&mut self, number: u32) {
+    pub(super) fn reattach(&mut self, driver: &mut Driver, number: u32) {
         let consumer = &self.consumers[number as usize];
         let Some(attach) = consumer.attach.clone().filter(|_| !consumer.cancelling) else { return };
-        let Some(correlation) = self.driver.command(consumer.group, *attach) else { return };
-        let number = self.replace_consumer(number);
+        let Some(correlation) = driver.command(consumer.group, *attach) else { return };
+        let number = self.replace_consumer(driver, number);
         self.consumers[number as usize].attaching = Some(correlation);
     }
 
     /// [Replaces](super::consumers::Consumers::replace) a consumer, and tells its queue what the old one was sent.
-    pub(in crate::session) fn replace_consumer(&mut self, number: u32) -> u32 {
+    pub(super) fn replace_consumer(&mut self, driver: &mut Driver, number: u32) -> u32 {
         let number = self.consumers.replace(number);
-        self.report_sent(number);
+        self.report_sent(driver, number);
         number
     }
 
     /// Completes the attach that this reply answers, if there is one. A consumer that the queue refuses ends.
-    pub(in crate::session) fn on_attach_reply(
+    pub(super) fn on_attach_reply(
         &mut self,
+        driver: &mut Driver,
         group: GroupId,
         correlation: u64,
         leader: NodeId,
@@ -210,7 +204,7 @@ impl Session {
         let consumer = &self.consumers[number];
         let is_known = matches!(reply, QueueReply::Attached { key, .. } if *key == consumer.handle.key);
         if !is_known && consumer.unsettled > 0 {
-            number = self.replace_consumer(number as u32) as usize;
+            number = self.replace_consumer(driver, number as u32) as usize;
         }
         let consumer = &mut self.consumers[number];
         consumer.attaching = None;
@@ -239,39 +233,41 @@ impl Session {
         }
 
         // Deliveries that came before this reply were ignored.
-        consumer.request_missed(leader, &mut self.driver.requests);
+        consumer.request_missed(leader, &mut driver.requests);
     }
 
-    /// Handles deliveries that the queue has requeued after the consumer timeout. The consumer is cancelled, unless it
-    /// grants credit to a quorum queue. Late settlements have no effect on the messages.
-    pub(in crate::session) fn on_consumer_timeout(
+    /// Handles deliveries that the queue has requeued after the consumer timeout. Returns the tag of the consumer if
+    /// the session has to cancel it, as it does unless that grants credit to a quorum queue. Late settlements have no
+    /// effect on the messages.
+    pub fn on_consumer_timeout(
         &mut self,
+        driver: &mut Driver,
         group: GroupId,
         handle: ConsumerHandle,
         ids: &MsgIds,
         dequeue: bool,
         out: &mut Vec<Output>,
-    ) {
-        let Some(stream) = self.driver.streams.get_mut(&group) else { return };
+    ) -> Option<Bytes> {
+        let stream = driver.streams.get_mut(&group)?;
         let count = ids.runs().iter().map(|run| run.count).sum();
         let queue = Arc::clone(stream.target());
         if dequeue {
             out.push(Output::TimedOut { tag: None, queue, count });
-            return;
+            return None;
         }
 
         // The next leader repeats the event, by when the consumer has ended.
-        let Some(number) = self.consumers.subscription(group, &handle.tag) else { return };
+        let number = self.consumers.subscription(group, &handle.tag)?;
         match queue.kind {
             QueueKind::Quorum if self.consumers[number as usize].credit.is_some() => {
-                return self.credited_timed_out(number, ids, out);
+                self.credited_timed_out(driver, number, ids, out);
+                return None;
             }
             QueueKind::Quorum | QueueKind::Classic | QueueKind::MqttQos0 | QueueKind::Stream => {}
         }
 
         let tag = self.consumers[number as usize].tag.clone();
-        self.cancel(&tag);
-        self.cancelled(&tag);
-        out.push(Output::TimedOut { tag: Some(tag), queue, count });
+        out.push(Output::TimedOut { tag: Some(tag.clone()), queue, count });
+        Some(tag)
     }
 }

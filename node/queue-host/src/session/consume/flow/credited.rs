@@ -13,27 +13,30 @@ use super::credit::{Credit, CreditEvent, CreditGrant};
 use crate::error::Unavailable;
 use crate::queue_rpc::protocol::{Modification, QueueReply, QueueRequest, Settlement};
 use crate::queue_rpc::router::QUEUE_TIMEOUT;
-use crate::session::Session;
+use crate::session::consume::Consuming;
 use crate::session::consume::consumer::{ConsumerSpec, SessionConsumer};
 use crate::session::consume::deliver::Output;
+use crate::session::driver::Driver;
 use crate::session::ordered::OrderedStream;
+use crate::session::report::Reporting;
 
-impl Session {
-    /// Subscribes without waiting; [`CreditEvent::Attached`] follows, or [`Output::Failed`] if the queue does not
-    /// reply. The queue holds at most `batch` credit at a time. The caller settles every delivery, also with `no_ack`.
-    pub fn consume_with_credit(&mut self, target: &Arc<QueueTarget>, spec: ConsumerSpec, batch: u32) {
-        if target.kind == warren_metastore::records::QueueKind::Stream {
-            let options = crate::stream::ReadOptions::from_arguments(&spec.arguments).unwrap_or_default();
-            return self.consume_stream_with_credit(target, spec, options);
-        }
-
+impl Consuming {
+    /// Adds a consumer whose queue holds at most `batch` credit at a time. The next flush attaches it.
+    pub fn subscribe_with_credit(
+        &mut self,
+        driver: &mut Driver,
+        reporting: &mut Reporting,
+        target: &Arc<QueueTarget>,
+        spec: ConsumerSpec,
+        batch: u32,
+    ) {
         let single_active =
             TableRef::new(&target.record().arguments).get("x-single-active-consumer") == Some(ValueRef::Bool(true));
-        let (number, request) = self.add_consumer(target, spec, Some(Box::new(Credit::new(batch, single_active))));
-        self.consumers[number as usize].attaching = self.driver.command(target.group, request);
+        let (number, request) =
+            self.add_consumer(driver, reporting, target, spec, Some(Box::new(Credit::new(batch, single_active))));
+        self.consumers[number as usize].attaching = driver.command(target.group, request);
     }
 
-    /// Replaces a consumer's credit. The next flush tells its queue.
     pub fn grant(&mut self, tag: &[u8], grant: CreditGrant) {
         if let Some(number) = self.consumers.number_of(tag) {
             if let Some(feed) = &self.consumers[number as usize].feed {
@@ -43,19 +46,19 @@ impl Session {
         }
     }
 
-    /// Ends a consumer, and requeues what it holds in its original order without counting a failure.
-    pub fn remove_consumer(&mut self, tag: &[u8]) {
+    /// Forgets a consumer together with its deliveries, and has its queue do the same.
+    pub fn remove_consumer(&mut self, driver: &mut Driver, reporting: &mut Reporting, tag: &[u8]) {
         if let Some(number) = self.consumers.unsubscribe(tag) {
             let consumer = &self.consumers[number as usize];
-            self.driver.command(consumer.group, QueueRequest::Remove { tag: consumer.handle.tag.clone() });
+            driver.command(consumer.group, QueueRequest::Remove { tag: consumer.handle.tag.clone() });
         }
         self.unacked.retain(|_, delivery| self.consumers.get(delivery.consumer as usize).is_some_and(|c| c.tag != tag));
         self.consumers.remove_if(|consumer| consumer.tag == tag);
-        self.forget_all_gone();
+        self.forget_all_gone(driver, reporting);
     }
 
-    /// Requeues or dead-letters deliveries with annotations. Unknown tags are ignored.
-    pub fn modify(&mut self, delivery_tags: &[u64], modification: &Modification) {
+    /// Settles deliveries with annotations.
+    pub fn modify(&mut self, driver: &mut Driver, delivery_tags: &[u64], modification: &Modification) {
         let mut taken = Vec::new();
         for tag in delivery_tags {
             let _ = self.unacked.settle(*tag, false, |_, delivery| taken.push(delivery));
@@ -69,21 +72,27 @@ impl Session {
             let key = consumer.handle.key;
             let ids = run.iter().map(|delivery| delivery.msg_id).collect();
             let modification = Box::new(modification.clone());
-            self.driver.command(run[0].group, QueueRequest::Modify { key, ids, modification });
+            driver.command(run[0].group, QueueRequest::Modify { key, ids, modification });
         }
     }
 
     /// Ends the consumers whose queues have not answered their attach in the time that any request has.
-    pub(in crate::session) fn expire_attaches(&mut self, now: Instant, out: &mut Vec<Output>) {
+    pub fn expire_attaches(
+        &mut self,
+        driver: &mut Driver,
+        reporting: &mut Reporting,
+        now: Instant,
+        out: &mut Vec<Output>,
+    ) {
         let mut overdue = Vec::new();
         for (_, consumer) in self.consumers.iter_mut().filter(|(_, consumer)| !consumer.cancelled) {
             let Some(since) = consumer.credit.as_mut().and_then(|credit| credit.attaching_since.as_mut()) else {
                 continue;
             };
-            let Some(target) = self.driver.streams.get(&consumer.group).map(OrderedStream::target) else { continue };
-            if self.driver.router.is_paused(target) {
+            let Some(target) = driver.streams.get(&consumer.group).map(OrderedStream::target) else { continue };
+            if driver.router.is_paused(target) {
                 *since = now;
-            } else if now >= *since + QUEUE_TIMEOUT && !self.driver.router.waits_for_home(target, *since) {
+            } else if now >= *since + QUEUE_TIMEOUT && !driver.router.waits_for_home(target, *since) {
                 let error = Unavailable::NoLeader { queue: target.name.to_string(), vhost: target.vhost.to_string() };
                 overdue.push((consumer.tag.clone(), error.to_string()));
             }
@@ -91,7 +100,7 @@ impl Session {
 
         for (tag, reason) in overdue {
             // The attach may still be applied, so the queue has to hear of this.
-            self.remove_consumer(&tag);
+            self.remove_consumer(driver, reporting, &tag);
             out.push(Output::Failed { tag, reason });
         }
     }
@@ -106,7 +115,7 @@ impl Session {
     }
 
     /// Sends the credit requests that are due.
-    pub(in crate::session) fn request_credit(&mut self) {
+    pub fn request_credit(&mut self, driver: &mut Driver) {
         for at in 0..self.credit_due.len() {
             let number = self.credit_due[at] as usize;
             if let Some(consumer) = self.consumers.get_mut(number).filter(|c| c.attaching.is_none() && !c.cancelled)
@@ -114,7 +123,7 @@ impl Session {
                 && !(credit.only_tops_up(consumer.next_msg_id)
                     && self.overdraft.holds_back(number as u32, consumer.unsettled))
                 && let Some(request) = credit.next_request(consumer.handle.key, consumer.next_msg_id)
-                && let Some(correlation) = self.driver.command(group, request)
+                && let Some(correlation) = driver.command(group, request)
                 && let Some(credit) = &mut self.consumers[number].credit
             {
                 credit.sent(correlation);
@@ -123,8 +132,13 @@ impl Session {
         self.credit_due.clear();
     }
 
+    /// Keeps the next flush from asking for deliveries that nobody would take.
+    pub fn drop_credit_requests(&mut self) {
+        self.credit_due.clear();
+    }
+
     /// After deliveries or a reply: reports what has completed, and has the next flush top up the queue's credit.
-    pub(in crate::session) fn advance_credit(&mut self, number: u32, out: &mut Vec<Output>) {
+    pub(in crate::session::consume) fn advance_credit(&mut self, number: u32, out: &mut Vec<Output>) {
         let next_msg_id = self.consumers[number as usize].next_msg_id;
         if let Some(event) = self.update_credit(number, |credit| credit.complete(next_msg_id)).flatten() {
             out.push(Output::Credit { tag: self.consumers[number as usize].tag.clone(), event });
@@ -132,8 +146,9 @@ impl Session {
     }
 
     /// Completes the credit request that this reply answers, if there is one.
-    pub(in crate::session) fn credit_replied(
+    pub(in crate::session::consume) fn credit_replied(
         &mut self,
+        driver: &mut Driver,
         group: GroupId,
         correlation: u64,
         leader: NodeId,
@@ -143,30 +158,36 @@ impl Session {
         let awaits =
             |c: &SessionConsumer| !c.cancelled && c.credit.as_ref().is_some_and(|credit| credit.awaits(correlation));
         let Some(number) = self.consumers.of(group).find_map(|(n, c)| awaits(c).then_some(n as u32)) else { return };
-        let QueueReply::Credited(state) = reply else { return self.reattach(number) };
+        let QueueReply::Credited(state) = reply else { return self.reattach(driver, number) };
         self.update_credit(number, |credit| credit.replied(*state, leader));
         self.advance_credit(number, out);
     }
 
-    pub(in crate::session) fn activity_changed(&mut self, group: GroupId, tag: &Bytes) {
+    pub fn activity_changed(&mut self, group: GroupId, tag: &Bytes) {
         if let Some(number) = self.consumers.subscription(group, tag) {
             self.update_credit(number, Credit::refresh);
         }
     }
 
     /// Asks for deliveries that used credit and never arrived. No later one would reveal the gap.
-    pub(in crate::session) fn ask_for_credited(&mut self, now: Instant) {
+    pub fn ask_for_credited(&mut self, driver: &mut Driver, now: Instant) {
         for (_, consumer) in self.consumers.iter_mut().filter(|(_, c)| !c.cancelled && c.resync.is_none()) {
             if consumer.credit.as_ref().is_some_and(|credit| credit.misses_deliveries(now))
-                && let Some(leader) = self.driver.streams.get(&consumer.group).and_then(|stream| stream.leader())
+                && let Some(leader) = driver.streams.get(&consumer.group).and_then(|stream| stream.leader())
             {
-                consumer.request_missed(leader, &mut self.driver.requests);
+                consumer.request_missed(leader, &mut driver.requests);
             }
         }
     }
 
     /// A quorum queue took back overdue deliveries, and pauses the consumer until each is settled.
-    pub(in crate::session) fn credited_timed_out(&mut self, number: u32, ids: &MsgIds, out: &mut Vec<Output>) {
+    pub(in crate::session::consume) fn credited_timed_out(
+        &mut self,
+        driver: &mut Driver,
+        number: u32,
+        ids: &MsgIds,
+        out: &mut Vec<Output>,
+    ) {
         let mut unseen: std::collections::BTreeSet<u64> =
             ids.runs().iter().flat_map(|run| run.start..run.start + run.count).collect();
         let mut delivery_tags = Vec::new();
@@ -182,8 +203,7 @@ impl Session {
         if !unseen.is_empty() {
             let key = consumer.handle.key;
             let settlement = Settlement::Requeue { failed: false };
-            self.driver
-                .command(consumer.group, QueueRequest::Settle { key, settlement, ids: unseen.into_iter().collect() });
+            driver.command(consumer.group, QueueRequest::Settle { key, settlement, ids: unseen.into_iter().collect() });
         }
     }
 }

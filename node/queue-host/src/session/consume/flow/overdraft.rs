@@ -8,7 +8,8 @@ use warren_raft::meter::Charge;
 
 use crate::budget::Budget;
 use crate::queue_rpc::protocol::QueueRequest;
-use crate::session::Session;
+use crate::session::consume::Consuming;
+use crate::session::driver::Driver;
 
 /// What an unacknowledged delivery costs in its session and its queue, with the spare room of their buffers.
 const UNACKNOWLEDGED_BYTES: usize = 128;
@@ -47,10 +48,11 @@ impl Overdraft {
     }
 }
 
-impl Session {
+impl Consuming {
     /// Counts the unacknowledged deliveries in the budget, and lets the consumers go on that need not wait any more.
-    pub(in crate::session) fn review_overdraft(&mut self) {
-        let bytes = (self.unacked.len() + self.uncommitted().1) * UNACKNOWLEDGED_BYTES;
+    /// `uncommitted` counts those whose settlements a transaction holds.
+    pub fn review_overdraft(&mut self, driver: &mut Driver, uncommitted: usize) {
+        let bytes = (self.unacked.len() + uncommitted) * UNACKNOWLEDGED_BYTES;
         if bytes != self.overdraft.charge.bytes() {
             self.overdraft.charge.set(bytes);
         }
@@ -58,20 +60,20 @@ impl Session {
         for number in std::mem::take(&mut self.overdraft.waiting) {
             match self.consumers.get(number as usize).map(|consumer| consumer.credit.is_some()) {
                 Some(true) => self.credit_due.push(number),
-                Some(false) => self.report_sent(number),
+                Some(false) => self.report_sent(driver, number),
                 None => {}
             }
         }
     }
 
     /// Tells the queue of a consumer without a prefetch limit how many deliveries were sent, unless it has to wait.
-    pub(in crate::session) fn report_sent(&mut self, number: u32) {
+    pub(in crate::session::consume) fn report_sent(&mut self, driver: &mut Driver, number: u32) {
         let consumer = &mut self.consumers[number as usize];
         if consumer.unreported > 0 && !self.overdraft.holds_back(number, consumer.unsettled) {
             let key = consumer.handle.key;
             let count = std::mem::take(&mut consumer.unreported);
             let group = consumer.group;
-            self.driver.command(group, QueueRequest::Sent { key, count });
+            driver.command(group, QueueRequest::Sent { key, count });
         }
     }
 }

@@ -7,39 +7,30 @@
 //! Until the cluster is upgraded, queues lack that command. What they send beyond the limit then stays assigned until
 //! there is room.
 
-use warren_cluster::feature_flags::Feature;
 use warren_env::time::Instant;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, NodeId};
 
 use crate::queue_rpc::protocol::{QueueReply, QueueRequest};
-use crate::session::Session;
+use crate::session::consume::Consuming;
+use crate::session::driver::Driver;
 
-impl Session {
-    /// The limit that [`limit_all`](Self::limit_all) set.
+impl Consuming {
     pub fn shared_limit(&self) -> u16 {
         self.window.limit()
     }
 
-    /// Limits the unacknowledged deliveries of all consumers of classic queues together, running ones included; 0 is
-    /// no limit. Returns false, and changes nothing, if the deprecated feature `global_qos` is denied.
-    pub fn limit_all(&mut self, limit: u16) -> bool {
-        if self.driver.router.feature_flags().permits(Feature::GlobalQos).is_err() {
-            return false;
-        }
-
-        self.flush();
+    /// Sets the shared limit, and applies it to the running consumers.
+    pub fn limit_all(&mut self, driver: &mut Driver, limit: u16) {
         self.window.set_limit(limit);
         for number in self.consumers.tags().map(|(_, number)| number).collect::<Vec<_>>() {
-            self.update_prefetch(number);
+            self.update_prefetch(driver, number);
         }
-        self.serve_waiting();
-        self.flush();
-        true
+        self.serve_waiting(driver);
     }
 
     /// Tells a consumer's queue its new prefetch, by attaching it again under the same tag.
-    fn update_prefetch(&mut self, number: u32) {
+    fn update_prefetch(&mut self, driver: &mut Driver, number: u32) {
         let consumer = &mut self.consumers[number as usize];
         if !consumer.shares_window || consumer.no_ack || consumer.cancelling {
             return;
@@ -59,27 +50,25 @@ impl Session {
 
         let group = consumer.group;
         let attach = attach.clone();
-        let correlation = self.driver.command(group, attach);
+        let correlation = driver.command(group, attach);
         // This attach supersedes a reattachment in progress.
         let attaching = &mut self.consumers[number as usize].attaching;
         *attaching = attaching.and(correlation);
     }
 
     /// Withholds the consumers if the window is full. Otherwise gives up to `turns` waiting consumers their turn.
+    /// Returns whether that made commands, which the session should flush at once.
     #[inline]
-    pub(in crate::session) fn share_window(&mut self, turns: usize) {
+    pub fn share_window(&mut self, driver: &mut Driver, turns: usize) -> bool {
         if self.window.limit() == 0 {
-            return;
+            return false;
         }
 
-        let has_commands = if self.window.is_full() { self.withhold_all() } else { self.give_turns(turns) };
-        if has_commands {
-            self.flush();
-        }
+        if self.window.is_full() { self.withhold_all(driver) } else { self.give_turns(driver, turns) }
     }
 
     /// Returns whether it was time to withhold the consumers.
-    fn withhold_all(&mut self) -> bool {
+    fn withhold_all(&mut self, driver: &mut Driver) -> bool {
         // The prefetch of a lone consumer already stops its queue, unless earlier consumers fill part of the window.
         let is_contended = self.consumers.tags().len() > 1 || self.window.has_waiting();
         if !is_contended || !self.window.start_withholding(Instant::now()) {
@@ -90,7 +79,7 @@ impl Session {
         let mut numbers: Vec<u32> = self.consumers.tags().map(|(_, number)| number).collect();
         numbers.sort_unstable_by_key(|number| (self.consumers[*number as usize].unsettled, *number));
         for number in numbers {
-            if self.withhold(number) {
+            if self.withhold(driver, number) {
                 self.window.wait(number);
             }
         }
@@ -99,10 +88,10 @@ impl Session {
 
     /// Gives back what a consumer's client has not seen, and stops its deliveries. Returns false if it is withheld
     /// already, or cannot be.
-    pub(in crate::session) fn withhold(&mut self, number: u32) -> bool {
+    pub(in crate::session::consume) fn withhold(&mut self, driver: &mut Driver, number: u32) -> bool {
         let consumer = &mut self.consumers[number as usize];
-        let Some(stream) = self.driver.streams.get_mut(&consumer.group) else { return false };
-        let is_supported = stream.target().kind == QueueKind::Classic && self.driver.router.flags.has_warren_0_5();
+        let Some(stream) = driver.streams.get_mut(&consumer.group) else { return false };
+        let is_supported = stream.target().kind == QueueKind::Classic && driver.router.flags.has_warren_0_5();
         // An attach in progress may change the key.
         if !is_supported || !consumer.shares_window || consumer.is_withheld || consumer.attaching.is_some() {
             return false;
@@ -121,8 +110,9 @@ impl Session {
     }
 
     /// Completes the withholding that this reply answers, if there is one.
-    pub(in crate::session) fn on_withhold_reply(
+    pub(in crate::session::consume) fn on_withhold_reply(
         &mut self,
+        driver: &mut Driver,
         group: GroupId,
         correlation: u64,
         leader: NodeId,
@@ -140,23 +130,23 @@ impl Session {
         }
         // If it has resumed before this reply came, its new deliveries were ignored.
         if !consumer.is_withheld && !consumer.cancelled && consumer.attaching.is_none() {
-            consumer.request_missed(leader, &mut self.driver.requests);
+            consumer.request_missed(leader, &mut driver.requests);
         }
     }
 
     /// Gives as many waiting consumers their turn as the window has room for.
-    pub(in crate::session) fn serve_waiting(&mut self) {
-        self.give_turns(self.window.room());
+    pub(in crate::session::consume) fn serve_waiting(&mut self, driver: &mut Driver) {
+        self.give_turns(driver, self.window.room());
     }
 
     /// Resumes waiting consumers, or fetches the deliveries that were held back. Returns whether any has resumed.
-    fn give_turns(&mut self, mut turns: usize) -> bool {
+    fn give_turns(&mut self, driver: &mut Driver, mut turns: usize) -> bool {
         let mut has_resumed = false;
         while turns > 0
             && let Some(number) = self.window.next_waiting()
         {
             let Some(consumer) = self.consumers.get_mut(number as usize).filter(|c| !c.cancelled) else { continue };
-            let Some(stream) = self.driver.streams.get_mut(&consumer.group) else { continue };
+            let Some(stream) = driver.streams.get_mut(&consumer.group) else { continue };
 
             if consumer.is_withheld {
                 // An attach would undo a cancel.
@@ -165,7 +155,7 @@ impl Session {
                 consumer.is_withheld = false;
                 has_resumed = true;
             } else if let Some(leader) = stream.leader().filter(|_| consumer.resync.is_some()) {
-                consumer.request_missed(leader, &mut self.driver.requests);
+                consumer.request_missed(leader, &mut driver.requests);
             } else {
                 continue;
             }
