@@ -2,19 +2,15 @@
 
 use std::time::Duration;
 
-use rustc_hash::FxHashSet;
 use tokio::sync::oneshot;
 use warren_env::time::Instant;
-use warren_proto::ids::GroupId;
 
 use super::Session;
 use super::driver::Driver;
+use super::linger::Linger;
 use super::ordered::OrderedStream;
 use super::registry::{EventReceiver, SessionEvent};
-use crate::queue_rpc::protocol::{QueueEvent, QueueRequest, ToSession};
-
-/// How long an ended session goes on resending what its queues have not applied.
-const LINGER: Duration = Duration::from_secs(60);
+use crate::queue_rpc::protocol::{QueueEvent, ToSession};
 
 /// How often an ended session looks at what is pending.
 const LINGER_TICK: Duration = Duration::from_millis(100);
@@ -56,25 +52,22 @@ impl Session {
 
     /// Runs the session without its connection until its queues have everything, or the time is up.
     async fn linger(mut self, mut receiver: EventReceiver, done: oneshot::Sender<()>) {
-        let mut deadline = Instant::now() + LINGER;
+        let mut linger = Linger::new(Instant::now(), done);
         let mut tick = tokio::time::interval(LINGER_TICK);
-        let mut done = Some(done);
-        let mut leaving = FxHashSet::default();
         loop {
-            self.leave_idle_queues(&mut leaving);
+            self.leave_idle_queues(&mut linger);
             if !self.is_waiting() {
                 break;
             }
             if let Some(served_at) = self.publishing.backlog_served_at() {
-                deadline = deadline.max(served_at + LINGER);
+                linger.extend(served_at);
             }
 
             // The caller need not wait for queues whose node is gone, although the session goes on trying them.
             if !self.publishing.has_unplaced()
                 && self.driver.streams.values().all(|stream| stream.pending().is_empty() || stream.is_home_lost())
-                && let Some(done) = done.take()
             {
-                let _ = done.send(());
+                linger.release_caller();
             }
 
             tokio::select! {
@@ -87,10 +80,10 @@ impl Session {
                     // Publishes may be dropped only once their queue's node is gone, so the session waits while it is
                     // merely suspected. Suspicion ends in bounded time.
                     if self.waits_for_paused_queue() {
-                        deadline = Instant::now() + LINGER;
+                        linger.extend(Instant::now());
                     }
                 }
-                () = tokio::time::sleep_until(deadline) => break,
+                () = tokio::time::sleep_until(linger.deadline()) => break,
             }
 
             // Each round looks at all queues, so it takes all the replies that have come.
@@ -103,9 +96,7 @@ impl Session {
         let dropped = self.publishing.pending_copies(&self.driver.streams);
         self.driver.router.sessions().count_dropped_publishes(dropped as u64);
         drop(self);
-        if let Some(done) = done {
-            let _ = done.send(());
-        }
+        linger.release_caller();
     }
 
     fn waits_for_paused_queue(&self) -> bool {
@@ -123,13 +114,9 @@ impl Session {
         }
     }
 
-    /// Sends `SessionGone` to each queue that has replied to all operations, and keeps that queue in `leaving` until it
-    /// has replied to this too. Its stream is then dropped, so that a wait for one absent queue holds nothing of the
-    /// others.
-    ///
-    /// The command must wait for those replies. It makes the queue forget the session's sequence numbers, so a publish
-    /// that was resent afterwards would be enqueued twice.
-    fn leave_idle_queues(&mut self, leaving: &mut FxHashSet<GroupId>) {
+    /// Leaves each queue that has replied to all operations. Its stream is dropped once it has replied to that too, so
+    /// that a wait for one absent queue holds nothing of the others.
+    fn leave_idle_queues(&mut self, linger: &mut Linger) {
         // A publish to a deleted queue will be routed again, possibly to any of the session's other queues.
         if self.publishing.has_stranded() {
             return self.flush();
@@ -141,21 +128,10 @@ impl Session {
                 continue;
             }
             let Some(stream) = self.driver.streams.get_mut(&group) else { continue };
-
-            // Clients that connect for each publish go on coming while a node is down, and none must wait for it.
-            let is_unknown_there = stream.is_home_lost() && !stream.has_reached_queue();
-            if leaving.remove(&group) || is_unknown_there || stream.is_closed() {
+            if linger.leave(stream, session) {
                 self.driver.remove_stream(group);
-                continue;
-            }
-
-            leaving.insert(group);
-            stream.command(QueueRequest::SessionGone { session });
-            if stream.enqueuer() != session {
-                stream.command(QueueRequest::SessionGone { session: stream.enqueuer() });
             }
         }
-        leaving.shrink_to(2 * leaving.len());
         self.flush();
     }
 }

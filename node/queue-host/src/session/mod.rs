@@ -4,13 +4,19 @@
 //! sends each queue what it got since the last flush as one request. Replies of queues arrive through the connection's
 //! [`EventReceiver`](registry::EventReceiver) and are given to [`Session::handle`].
 //!
-//! | Module | Its part |
-//! |---|---|
-//! | `ordered` | The state machine that brings operations to one queue, once and in order. Start here. |
-//! | `driver` | Connects those machines to the transport, the clock, the memory budget and admission control. |
-//! | `publish` | Hands a message to its queues, and joins their replies into one confirm. |
-//! | `consume` | Consumers, deliveries and settlements. |
-//! | `report` | Statistics, events and traces. |
+//! The state is in the parts below, each with its invariant. [`Session`] passes calls (`api`, `close`) and events
+//! (`events`) between them, and is the only one that flushes.
+//!
+//! | Module | Type | Its part |
+//! |---|---|---|
+//! | `ordered` | `OrderedStream` | Brings operations to one queue, once and in order. Start here. |
+//! | `driver` | `Driver` | Connects the streams to the transport, the memory budget and admission control. |
+//! | `publish` | `Publishing` | Hands a message to its queues, and joins their replies into one confirm. |
+//! | `consume` | `Consuming` | Consumers, gets, deliveries and settlements, with credit and prefetch. |
+//! | `transaction` | `Transaction` | Holds publishes and settlements until a commit. |
+//! | `barrier` | [`Barrier`], [`Checkpoint`] | Points in the streams that a caller can wait for. |
+//! | `report` | `Reporting` | Statistics, events and traces. |
+//! | `linger` | `Linger` | Leaves the queues once the session has ended. |
 
 mod api;
 mod barrier;
@@ -18,6 +24,7 @@ mod close;
 mod consume;
 mod driver;
 mod events;
+mod linger;
 mod ordered;
 mod outstanding;
 mod publish;
@@ -51,6 +58,7 @@ pub use report::events::Owner;
 
 /// One channel's publishes, consumers and unacknowledged deliveries.
 pub struct Session {
+    /// Dropped first, so that the session is unregistered before its end is reported.
     driver: Driver,
     publishing: Publishing,
     transaction: Option<Box<Transaction>>,

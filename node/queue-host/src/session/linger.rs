@@ -1,0 +1,69 @@
+//! What an ended session keeps track of until its queues have everything.
+
+use std::time::Duration;
+
+use rustc_hash::FxHashSet;
+use tokio::sync::oneshot;
+use warren_env::time::Instant;
+use warren_proto::ids::{GroupId, SessionRef};
+
+use super::ordered::OrderedStream;
+use crate::queue_rpc::protocol::QueueRequest;
+
+/// How long an ended session goes on resending what its queues have not applied.
+const LINGER: Duration = Duration::from_secs(60);
+
+/// The state of an ended session. It lives in the task that runs it, so an open session does not pay for it.
+///
+/// Invariant: a queue is sent `SessionGone` only when it has replied to all operations. The command makes it forget the
+/// session's sequence numbers, so a publish that was resent afterwards would be enqueued twice.
+pub(super) struct Linger {
+    deadline: Instant,
+    /// `None` once the caller of `close` was told not to wait any longer.
+    done: Option<oneshot::Sender<()>>,
+    /// The queues that were sent `SessionGone`.
+    leaving: FxHashSet<GroupId>,
+}
+
+impl Linger {
+    pub fn new(now: Instant, done: oneshot::Sender<()>) -> Self {
+        Linger { deadline: now + LINGER, done: Some(done), leaving: FxHashSet::default() }
+    }
+
+    /// When the session gives up what is still pending.
+    pub fn deadline(&self) -> Instant {
+        self.deadline
+    }
+
+    /// Counts the time from `start`, unless that would shorten it.
+    pub fn extend(&mut self, start: Instant) {
+        self.deadline = self.deadline.max(start + LINGER);
+    }
+
+    /// Lets the caller of `close` go on. Repeatable.
+    pub fn release_caller(&mut self) {
+        if let Some(done) = self.done.take() {
+            let _ = done.send(());
+        }
+    }
+
+    /// Takes the next step in leaving a queue that has replied to everything. Returns whether its stream can go.
+    pub fn leave(&mut self, stream: &mut OrderedStream, session: SessionRef) -> bool {
+        debug_assert!(stream.pending().is_empty(), "a session leaves a queue that owes it replies");
+        let group = stream.target().group;
+
+        // Clients that connect for each publish go on coming while a node is down, and none must wait for it.
+        let is_unknown_there = stream.is_home_lost() && !stream.has_reached_queue();
+        if self.leaving.remove(&group) || is_unknown_there || stream.is_closed() {
+            self.leaving.shrink_to(2 * self.leaving.len());
+            return true;
+        }
+
+        self.leaving.insert(group);
+        stream.command(QueueRequest::SessionGone { session });
+        if stream.enqueuer() != session {
+            stream.command(QueueRequest::SessionGone { session: stream.enqueuer() });
+        }
+        false
+    }
+}
