@@ -145,6 +145,11 @@ impl Session {
         self.consuming.expire_attaches(&mut self.driver, &mut self.reporting, now, out);
         self.flush_streams(now);
         self.send();
+
+        // A tick walks all streams and consumers anyway, and closing a session begins with one.
+        if warren_env::is_simulated() {
+            self.check_invariants();
+        }
     }
 
     /// Whether something waits for a reply, or for a congested node.

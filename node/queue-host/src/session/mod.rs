@@ -133,6 +133,18 @@ impl Session {
             self.flush_streams(now);
         }
     }
+
+    /// Checks each part, and that the parts agree. Holds after [`send`](Self::send), outside a commit.
+    fn check_invariants(&self) {
+        let (_, uncommitted) = self.uncommitted();
+        self.driver.check_invariants();
+        self.publishing.check_invariants(&self.driver.streams);
+        self.consuming.check_invariants(&self.driver.streams, uncommitted);
+        self.reporting.check_invariants();
+        if let Some(transaction) = &self.transaction {
+            transaction.check_invariants();
+        }
+    }
 }
 
 fn unexpected(reply: &QueueReply) -> BrokerError {

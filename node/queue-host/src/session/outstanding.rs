@@ -164,6 +164,11 @@ impl<T> Outstanding<T> {
             crate::budget::shrink(&mut self.ring);
         }
     }
+
+    pub(super) fn check_invariants(&self) {
+        assert!(self.ring.front().is_none_or(Option::is_some), "the ring begins with an empty slot");
+        assert!(self.old.last_key_value().is_none_or(|(last, _)| *last < self.base), "the map overlaps the ring");
+    }
 }
 
 #[cfg(test)]
@@ -246,6 +251,7 @@ mod tests {
                         map = later;
                     }
                 }
+                waiting.check_invariants();
                 prop_assert_eq!((waiting.len(), waiting.next_number()), (map.len(), next));
                 prop_assert_eq!(waiting.lowest(), map.keys().next().copied().unwrap_or(next));
                 prop_assert!(waiting.holes <= MIN_HOLES.max(MAX_SPARSENESS * map.len()));

@@ -137,4 +137,11 @@ impl Transaction {
         }
         Ok(self.settling.unsettled(streams).next().is_none())
     }
+
+    pub fn check_invariants(&self) {
+        let bytes: usize = self.publishes.iter().map(|publish| publish.bytes).sum();
+        assert_eq!(self.bytes, bytes, "wrong size of the buffered publishes");
+        assert!(self.bytes <= self.max_bytes || self.publishes.len() == 1, "a transaction is too large");
+        assert!(self.publishes.len() <= self.max_messages, "a transaction is too long");
+    }
 }

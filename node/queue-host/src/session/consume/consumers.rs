@@ -149,6 +149,18 @@ impl Consumers {
             }
         }
     }
+
+    pub fn check_invariants(&self) {
+        assert_eq!(self.by_queue.len(), self.all.len(), "each consumer is listed under one queue");
+        for (group, number) in &self.by_queue {
+            assert_eq!(self.all.get(*number).map(|c| c.group), Some(*group), "a queue lists a wrong consumer");
+        }
+
+        for (tag, number) in self.tags() {
+            let consumer = self.all.get(number as usize).filter(|c| c.tag == *tag && !c.cancelled);
+            assert!(consumer.is_some(), "the tag {tag:?} has outlived its consumer");
+        }
+    }
 }
 
 impl Deref for Consumers {

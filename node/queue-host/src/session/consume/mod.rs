@@ -20,6 +20,7 @@ use self::flow::window::SharedWindow;
 use self::unacked::UnackedDeliveries;
 use super::Output;
 use super::driver::Driver;
+use super::driver::table::StreamTable;
 use super::ordered::OrderedStream;
 use super::report::Reporting;
 use crate::budget::Budget;
@@ -104,5 +105,21 @@ impl Consuming {
     pub fn close(&mut self) {
         self.consumers = Consumers::default();
         self.unacked = UnackedDeliveries::default();
+    }
+
+    /// `uncommitted` counts the settlements that a transaction holds.
+    pub fn check_invariants(&self, streams: &StreamTable, uncommitted: usize) {
+        self.consumers.check_invariants();
+        self.unacked.check_invariants();
+
+        let mut unsettled = 0;
+        let mut in_window = 0;
+        for (_, consumer) in self.consumers.iter() {
+            assert!(streams.get(&consumer.group).is_some(), "a consumer's queue has no stream");
+            unsettled += consumer.unsettled;
+            in_window += if consumer.shares_window { consumer.unsettled } else { 0 };
+        }
+        assert_eq!(unsettled, self.unacked.len() + uncommitted, "the consumers miscount their deliveries");
+        self.window.check_invariants(in_window);
     }
 }

@@ -62,6 +62,10 @@ impl UnackedDeliveries {
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
+
+    pub(super) fn check_invariants(&self) {
+        self.0.check_invariants();
+    }
 }
 
 /// The client settles a delivery that it does not have.

@@ -177,6 +177,12 @@ impl Driver {
             }
         }
     }
+
+    /// Holds after [`send`](Self::send).
+    pub fn check_invariants(&self) {
+        self.streams.check_invariants();
+        self.turns.check_invariants(self.streams.load().memory_in_flight, self.streams.has_deferred());
+    }
 }
 
 impl Drop for Driver {

@@ -92,6 +92,8 @@ impl Sums {
     }
 }
 
+/// Invariant: each stream is either counted, in the sums and in the node's budget, or listed as changing. A counted
+/// stream with something to transmit is dirty or deferred, so none is forgotten.
 #[derive(Default)]
 pub(in crate::session) struct StreamTable {
     /// Boxed, because a table keeps its size and a stream is large.
@@ -225,6 +227,23 @@ impl StreamTable {
         if let Some(slot) = self.deferred.pop_front().and_then(|group| self.slots.get_mut(&group)) {
             slot.is_deferred = false;
         }
+    }
+
+    pub fn check_invariants(&self) {
+        let mut sums = Load::default();
+        let mut counted = 0;
+        for Slot { stream, in_flight, held, is_dirty, is_deferred, .. } in
+            self.slots.values().map(Box::as_ref).filter(|slot| slot.is_counted)
+        {
+            sums = sums.combine(Load::of(stream), |a, b| a + b);
+            counted += 1;
+            assert_eq!(in_flight.bytes(), stream.pending().memory_in_flight(), "wrong charge for publishes in flight");
+            assert_eq!(held.bytes(), stream.memory_held(), "wrong charge for held publishes");
+            assert!(*is_dirty || *is_deferred || !stream.wants_transmit(), "no flush would transmit a stream");
+        }
+
+        assert_eq!(self.sums.counted, sums, "the sums differ from the streams");
+        assert_eq!(counted + self.sums.changing.len(), self.slots.len(), "a stream is counted twice or not at all");
     }
 }
 

@@ -113,4 +113,11 @@ impl Turns {
         }
         has_turn
     }
+
+    /// Holds between a session's calls, given the streams' bytes in flight and whether any stream is deferred.
+    pub fn check_invariants(&self, in_flight: usize, waits: bool) {
+        assert_ne!(self.state, State::Sending, "a session keeps its turn after sending");
+        assert!(waits || self.state != State::Waiting, "a session is in line with nothing to send");
+        assert!(self.window.is_none() || self.reported == in_flight, "the window has outdated bytes in flight");
+    }
 }

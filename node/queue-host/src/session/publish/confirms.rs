@@ -214,6 +214,12 @@ impl Confirms {
         *oldest_unresolved = self.waiting.get_mut(self.waiting.lowest()).map(|waiting| waiting.token);
         Some(std::mem::take(&mut self.resolved))
     }
+
+    pub(super) fn check_invariants(&self) {
+        self.waiting.check_invariants();
+        let tallied: usize = self.by_exchange.iter().map(|tally| tally.waiting as usize).sum();
+        assert!(tallied <= self.waiting.len(), "an exchange waits for a publish that has its outcome");
+    }
 }
 
 #[cfg(test)]

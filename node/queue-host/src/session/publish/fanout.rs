@@ -39,6 +39,8 @@ struct Share {
 }
 
 /// Publishes that some of their queues' streams do not have yet. They are newer than all that those streams hold.
+///
+/// Invariant: a queue has a share and one turn exactly while it is owed a publish.
 pub(super) struct Backlog {
     publishes: Vec<PendingPublish>,
     shares: FxHashMap<GroupId, Share>,
@@ -111,6 +113,15 @@ impl Backlog {
             self.shares.remove(&group);
         } else {
             self.turns.push_back(group);
+        }
+    }
+
+    pub fn check_invariants(&self) {
+        assert!(!self.turns.is_empty(), "an empty backlog is kept, and takes all later publishes");
+        assert_eq!(self.turns.len(), self.shares.len(), "each share has exactly one turn");
+        for group in &self.turns {
+            let next = self.shares.get(group).and_then(|share| share.runs.front());
+            assert!(next.is_some_and(|run| run.start < run.end), "a queue has a turn, but is owed nothing");
         }
     }
 }

@@ -259,4 +259,16 @@ impl Publishing {
     pub fn close(&mut self) {
         self.mail = Mail::default();
     }
+
+    pub fn check_invariants(&self, streams: &StreamTable) {
+        self.confirms.check_invariants();
+        if let Some(backlog) = &self.backlog {
+            backlog.check_invariants();
+        }
+        if let Some(stranded) = &self.stranded {
+            stranded.check_invariants();
+        }
+
+        assert!(self.confirms.unresolved() <= self.pending_copies(streams), "a publish will never get an outcome");
+    }
 }

@@ -49,6 +49,8 @@ struct StrandedPublish {
 }
 
 /// A session's publishes whose queues are deleted, in publish order for each queue.
+///
+/// Invariant: a publish is marked as fenced only while the fence that will decide it is running.
 #[derive(Default)]
 pub(super) struct Stranded {
     publishes: Vec<StrandedPublish>,
@@ -76,6 +78,13 @@ impl Stranded {
         let taken: Vec<_> = self.publishes.extract_if(.., |stranded| wanted(stranded)).collect();
         self.bytes -= taken.iter().map(|stranded| stranded.publish.message.len()).sum::<usize>();
         taken
+    }
+
+    pub fn check_invariants(&self) {
+        let bytes: usize = self.publishes.iter().map(|stranded| stranded.publish.message.len()).sum();
+        assert_eq!(self.bytes, bytes, "wrong size of the stranded publishes");
+        let any_fenced = self.publishes.iter().any(|stranded| stranded.fenced);
+        assert!(self.fence.is_some() || !any_fenced, "a stranded publish has outlived its fence");
     }
 }
 

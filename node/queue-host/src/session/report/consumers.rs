@@ -49,4 +49,9 @@ impl ConsumerEvents {
             events.emit(EventKind::ConsumerCreated, || consumer.fields.clone());
         }
     }
+
+    pub fn check_invariants(&self) {
+        let is_ordered = self.consumers.is_sorted_by_key(|consumer| consumer.reported_to.is_none());
+        assert!(is_ordered, "the start of a consumer would never be reported");
+    }
 }

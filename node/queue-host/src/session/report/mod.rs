@@ -24,3 +24,10 @@ pub(super) struct Reporting {
     /// If set, metrics count the session as one consumer (`true`) or as none, however many it has.
     counted_consumers: Option<bool>,
 }
+
+impl Reporting {
+    pub fn check_invariants(&self) {
+        self.consumers.check_invariants();
+        self.symptoms.check_invariants();
+    }
+}

@@ -129,6 +129,12 @@ impl Symptoms {
             self.followed = None;
         }
     }
+
+    pub fn check_invariants(&self) {
+        if let Some(followed) = &self.followed {
+            assert!((1..=MAX_FOLLOWED).contains(&followed.deliveries.len()), "none or too many are followed");
+        }
+    }
 }
 
 impl Followed {

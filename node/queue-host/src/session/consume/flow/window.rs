@@ -85,6 +85,11 @@ impl SharedWindow {
     pub fn next_waiting(&mut self) -> Option<u32> {
         self.waiting.pop_front()
     }
+
+    /// `unsettled` counts the deliveries of the consumers that share the window.
+    pub fn check_invariants(&self, unsettled: usize) {
+        assert!(self.held >= unsettled, "the shared window misses a delivery, and would exceed its limit");
+    }
 }
 
 #[cfg(test)]
