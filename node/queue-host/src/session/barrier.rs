@@ -75,3 +75,36 @@ impl Checkpoint {
         self.0.iter().filter_map(|barrier| streams.get(&barrier.group).filter(|stream| barrier.awaits_commands(stream)))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use warren_proto::ids::Reference;
+
+    use super::*;
+    use crate::queue_rpc::protocol::Settlement;
+    use crate::session::fixtures::{GROUP, stream};
+
+    #[test]
+    fn only_earlier_commands_hold_up_a_barrier_or_a_checkpoint() {
+        let mut streams = StreamTable::default();
+        stream(&mut streams);
+        let barrier = Barrier::behind(&streams, GROUP);
+        let checkpoint = Checkpoint::behind(&streams, &[GROUP]);
+        stream(&mut streams).settle(Reference(1), Settlement::Ack, 0);
+
+        assert!(barrier.has_passed(&streams));
+        assert_eq!(checkpoint.unsettled(&streams).count(), 0);
+        assert!(!Barrier::behind(&streams, GROUP).has_passed(&streams));
+        assert_eq!(Checkpoint::behind(&streams, &[GROUP]).unsettled(&streams).count(), 1);
+    }
+
+    #[test]
+    fn a_get_waits_for_a_requeue_but_not_for_an_acknowledgement() {
+        let mut streams = StreamTable::default();
+        stream(&mut streams).settle(Reference(1), Settlement::Ack, 0);
+        assert!(Barrier::behind(&streams, GROUP).for_get().has_passed(&streams));
+
+        stream(&mut streams).settle(Reference(1), Settlement::Requeue { failed: false }, 1);
+        assert!(!Barrier::behind(&streams, GROUP).for_get().has_passed(&streams));
+    }
+}

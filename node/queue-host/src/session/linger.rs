@@ -67,3 +67,28 @@ impl Linger {
         false
     }
 }
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+    use crate::session::driver::table::StreamTable;
+    use crate::session::fixtures::{SESSION, stream};
+
+    #[test]
+    fn a_queue_hears_of_the_end_of_both_identities() {
+        let mut linger = Linger::new(Instant::now(), oneshot::channel().0);
+        let mut streams = StreamTable::default();
+        stream(&mut streams).renew(SessionRef { id: 2, ..SESSION });
+        assert!(!linger.leave(stream(&mut streams), SESSION));
+        assert_eq!(stream(&mut streams).pending().commands.len(), 2);
+    }
+
+    #[test]
+    fn a_deleted_queue_is_left_at_once() {
+        let mut linger = Linger::new(Instant::now(), oneshot::channel().0);
+        let mut streams = StreamTable::default();
+        stream(&mut streams).close();
+        assert!(linger.leave(stream(&mut streams), SESSION));
+    }
+}

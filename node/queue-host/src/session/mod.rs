@@ -24,6 +24,8 @@ mod close;
 mod consume;
 mod driver;
 mod events;
+#[cfg(test)]
+mod fixtures;
 mod linger;
 mod ordered;
 mod outstanding;

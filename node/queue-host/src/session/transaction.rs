@@ -145,3 +145,38 @@ impl Transaction {
         assert!(self.publishes.len() <= self.max_messages, "a transaction is too long");
     }
 }
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+    use crate::session::fixtures::message;
+
+    #[test]
+    fn only_the_first_publish_may_exceed_the_size_limit() {
+        let mut tx = Transaction::new(100, 10);
+        for _ in 0..2 {
+            assert!(tx.publish(&Route::default(), message(1000), false).is_ok());
+            assert!(tx.publish(&Route::default(), message(1), false).is_err());
+            tx.check_invariants();
+            assert_eq!(tx.rollback().count(), 0);
+        }
+    }
+
+    #[test]
+    fn a_commit_publishes_in_chunks_and_fails_after_one_rejection() {
+        let mut tx = Transaction::new(usize::MAX, 10);
+        for _ in 0..3 {
+            tx.publish(&Route::default(), message(COMMIT_CHUNK_BYTES / 2), false).unwrap();
+        }
+        assert_eq!(tx.next_chunk().count(), 2);
+        assert!(!tx.poll_published(0).unwrap());
+        tx.check_invariants();
+
+        tx.note_outcomes(true);
+        assert_eq!(tx.next_chunk().count(), 1);
+        assert!(!tx.poll_published(1).unwrap());
+        tx.note_outcomes(false);
+        assert!(tx.poll_published(0).is_err());
+    }
+}

@@ -184,3 +184,48 @@ impl IndexMut<usize> for Consumers {
         &mut self.all[number]
     }
 }
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+    use crate::session::fixtures::{GROUP, consumer};
+
+    #[test]
+    fn a_replaced_consumer_keeps_its_deliveries_and_passes_its_tag_on() {
+        let mut consumers = Consumers::default();
+        let old = consumers.subscribe(consumer("a", 2));
+        let new = consumers.replace(old);
+
+        assert_eq!(consumers.subscription(GROUP, &consumers[old as usize].handle.tag), Some(new));
+        assert_eq!((consumers[old as usize].unsettled, consumers[new as usize].unsettled), (2, 0));
+        consumers.check_invariants();
+    }
+
+    #[test]
+    fn a_deletion_is_announced_once_and_not_to_a_client_that_cancels() {
+        let mut consumers = Consumers::default();
+        consumers.subscribe(consumer("a", 1));
+        consumers.subscribe(SessionConsumer { cancelling: true, ..consumer("b", 0) });
+
+        let mut told = Vec::new();
+        for _ in 0..2 {
+            consumers.cancel_of(GROUP, |tag| told.push(tag));
+        }
+        assert_eq!(told, ["a"]);
+        consumers.check_invariants();
+    }
+
+    #[test]
+    fn forgetting_a_queue_frees_its_tags_unless_they_were_reused() {
+        let mut consumers = Consumers::default();
+        consumers.subscribe(consumer("reused", 0));
+        consumers.cancel_of(GROUP, drop);
+        consumers.subscribe(consumer("late", 0));
+        let reused = consumers.subscribe(SessionConsumer { group: GroupId(8), ..consumer("reused", 0) });
+
+        consumers.remove_of(GROUP);
+        assert_eq!((consumers.number_of(b"late"), consumers.number_of(b"reused")), (None, Some(reused)));
+        consumers.check_invariants();
+    }
+}

@@ -104,3 +104,51 @@ fn settle_one(
         consumers.remove(delivery.consumer as usize);
     }
 }
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+    use crate::session::fixtures::{GROUP, budget, consumer, stream};
+
+    /// One consumer with the delivery tags 1 and 2.
+    fn with_two_deliveries() -> (Consuming, StreamTable) {
+        let mut streams = StreamTable::default();
+        stream(&mut streams);
+        let mut consuming = Consuming::new(&budget());
+        let number = consuming.consumers.subscribe(consumer("a", 2));
+        for msg_id in 0..2 {
+            consuming.unacked.deliver(Some(Unacked { group: GROUP, consumer: number, msg_id }));
+        }
+        (consuming, streams)
+    }
+
+    #[test]
+    fn a_cancelled_consumer_goes_with_its_last_delivery() {
+        let (mut consuming, mut streams) = with_two_deliveries();
+        consuming.consumers.cancel_of(GROUP, drop);
+
+        for (tag, left) in [(2, 1), (1, 0)] {
+            let Consuming { unacked, consumers, window, .. } = &mut consuming;
+            let ack = |_, delivery| {
+                settle_one(&mut streams, consumers, window, &mut Reporting::default(), delivery, Settlement::Ack);
+            };
+            unacked.settle(tag, false, ack).unwrap();
+            assert_eq!(consumers.len(), left);
+            consuming.check_invariants(&streams, 0);
+        }
+    }
+
+    #[test]
+    fn a_rollback_lets_deliveries_be_settled_again() {
+        let (mut consuming, streams) = with_two_deliveries();
+        let mut tx = Transaction::new(0, 0);
+        assert_eq!(consuming.defer_settlement(&mut tx, 2, true, Settlement::Ack), Ok(()));
+        assert_eq!(consuming.defer_settlement(&mut tx, 1, false, Settlement::Ack), Err(UnknownTag(1)));
+        consuming.check_invariants(&streams, 2);
+
+        consuming.restore(tx.rollback());
+        assert_eq!(consuming.defer_settlement(&mut tx, 1, false, Settlement::Ack), Ok(()));
+        consuming.check_invariants(&streams, 1);
+    }
+}

@@ -253,3 +253,42 @@ fn update(charge: &mut Charge, bytes: usize) {
         charge.set(bytes);
     }
 }
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+    use crate::session::fixtures::{GROUP, publish, stream};
+
+    #[test]
+    fn the_sums_include_a_stream_while_it_changes_and_not_after_its_removal() {
+        let mut streams = StreamTable::default();
+        stream(&mut streams).publish(publish(1));
+        assert_eq!((streams.load().publishes, streams.counted_publishes()), (1, 0));
+        streams.check_invariants();
+
+        streams.recount();
+        assert_eq!((streams.load().publishes, streams.counted_publishes()), (1, 1));
+        streams.check_invariants();
+
+        stream(&mut streams).publish(publish(2));
+        streams.remove(&GROUP);
+        assert_eq!(streams.load(), Load::default());
+        streams.check_invariants();
+    }
+
+    #[test]
+    fn a_stream_is_listed_once_for_a_flush_and_once_for_a_turn() {
+        let mut streams = StreamTable::default();
+        for confirm in 1..=2 {
+            stream(&mut streams).publish(publish(confirm));
+            streams.recount();
+            streams.defer(GROUP);
+        }
+        assert_eq!((streams.pop_dirty(), streams.pop_dirty()), (Some(GROUP), None));
+        streams.check_invariants();
+
+        streams.pop_deferred();
+        assert!(!streams.has_deferred());
+    }
+}

@@ -225,3 +225,28 @@ impl Publishing {
         backlog.serve_next(limit, |target, publish| self.strand(target, None, publish));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use warren_metastore::records::QueueKind;
+
+    use super::*;
+    use crate::session::fixtures::{publish, target};
+
+    #[test]
+    fn queues_take_turns_and_each_gets_its_publishes_in_order() {
+        let targets = [1, 2].map(|group| target(QueueKind::Quorum, GroupId(group)));
+        let mut backlog = Backlog::new();
+        backlog.push(targets.iter(), publish(10));
+        backlog.push(targets[..1].iter(), publish(11));
+        backlog.push(targets.iter(), publish(12));
+
+        let mut served = Vec::new();
+        for owed in [5, 3, 1] {
+            backlog.check_invariants();
+            assert_eq!(backlog.copies(), owed);
+            backlog.serve_next(2, |target, publish| served.push((target.group.0, publish.confirm.unwrap())));
+        }
+        assert_eq!(served, [(1, 10), (1, 11), (2, 10), (2, 12), (1, 12)]);
+    }
+}

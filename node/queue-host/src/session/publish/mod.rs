@@ -272,3 +272,44 @@ impl Publishing {
         assert!(self.confirms.unresolved() <= self.pending_copies(streams), "a publish will never get an outcome");
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use warren_metastore::records::QueueKind;
+    use warren_proto::ids::SessionRef;
+
+    use super::*;
+    use crate::session::fixtures::{GROUP, SESSION, publish, target};
+
+    #[test]
+    fn tokens_count_from_one_however_often_confirms_are_selected() {
+        let mut publishing = Publishing::default();
+        assert_eq!(publishing.next_token(), None);
+        for token in 1..=2 {
+            publishing.select_confirms();
+            assert_eq!(publishing.next_token(), Some(token));
+        }
+    }
+
+    #[test]
+    fn a_late_confirm_resolves_only_the_stranded_publishes_that_it_names() {
+        let mut publishing = Publishing::default();
+        for seq in 1..=2 {
+            let number = publishing.confirms.track(10 * seq, 1, None).unwrap();
+            publishing.strand(&target(QueueKind::Quorum, GROUP), Some((SESSION, seq)), publish(number));
+        }
+
+        publishing.confirm_stranded(GROUP, SessionRef { id: 2, ..SESSION }, 1..=2);
+        publishing.confirm_stranded(GROUP, SESSION, 1..=1);
+        assert_eq!(publishing.take_confirms(&mut Reporting::default()).unwrap().acks, [10]);
+        publishing.check_invariants(&StreamTable::default());
+    }
+
+    #[test]
+    #[should_panic(expected = "never get an outcome")]
+    fn a_publish_without_a_copy_fails_the_check() {
+        let mut publishing = Publishing::default();
+        publishing.confirms.track(1, 1, None);
+        publishing.check_invariants(&StreamTable::default());
+    }
+}

@@ -55,3 +55,27 @@ impl ConsumerEvents {
         assert!(is_ordered, "the start of a consumer would never be reported");
     }
 }
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    #[test]
+    fn a_consumer_is_reported_once_at_each_end_and_a_refused_one_never() {
+        let events = Arc::new(Events::default());
+        events.set_enabled(true);
+        let reported = || Vec::from_iter(events.backlog.take_all().iter().map(|event| event.kind));
+        let mut consumers = ConsumerEvents::default();
+
+        for tag in ["accepted", "refused"] {
+            consumers.add(tag.into(), FieldTable::new());
+            consumers.check_invariants();
+            consumers.report(&events, 1, |tag| tag == b"accepted");
+        }
+        assert_eq!(reported(), [EventKind::ConsumerCreated]);
+
+        consumers.report(&events, 0, |_| false);
+        assert_eq!(reported(), [EventKind::ConsumerDeleted]);
+    }
+}

@@ -7,35 +7,18 @@ mod restart;
 
 use std::time::Duration;
 
-use warren_metastore::machine::{Machine, Meta};
-use warren_metastore::projections::Projections;
-use warren_metastore::records::{Queue, QueueKind, Vhost};
-use warren_proto::ids::{GroupId, MachineVersion};
+use warren_metastore::records::QueueKind;
 
 use super::*;
 use crate::queue_rpc::protocol::{
     EnqueueOutcome, NO_TERM, QueueEvent, QueueItem, QueueReply, QueuedMessage, ToSession,
 };
+use crate::session::fixtures::{A, GROUP, SESSION, target};
 use crate::session::publish::reroute::Addressing;
 
-const A: NodeId = NodeId(1);
 const B: NodeId = NodeId(2);
-const GROUP: GroupId = GroupId(7);
-const SESSION: SessionRef = SessionRef { node: NodeId(9), incarnation: 1, id: 1 };
 /// The interval of a session's ticks.
 const TICK: Duration = Duration::from_millis(100);
-
-fn target(kind: QueueKind) -> Arc<QueueTarget> {
-    let mut machine = Machine::new();
-    let queue = Queue { vhost: "/".into(), name: "q".into(), kind, group: GROUP, home: A, ..Queue::default() };
-    for (index, write) in (1..).zip([Vhost::named("/").create(None), queue.create_or_get()]) {
-        let meta = Meta { reference: Reference::new(index, 0), ts_ms: 0, version: MachineVersion(1) };
-        machine.apply(meta, &write.to_bytes(None)).reply.unwrap();
-    }
-    let projections = Projections::new();
-    projections.install(machine.tree(), machine.applied());
-    projections.load().queue("/", "q").cloned().unwrap()
-}
 
 struct View {
     leader: Option<NodeId>,
@@ -78,7 +61,7 @@ struct Client {
 impl Client {
     fn new(kind: QueueKind, limit: Limit) -> Self {
         Client {
-            stream: OrderedStream::new(target(kind), SESSION, limit),
+            stream: OrderedStream::new(target(kind, GROUP), SESSION, limit),
             view: View { leader: Some(A), suspected: None, restarts: 0 },
             now: Instant::now(),
             published: 0,
