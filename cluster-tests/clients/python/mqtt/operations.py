@@ -106,6 +106,30 @@ def test_a_quota_blocks_publishers(case: Case) -> None:
     publisher.expect(PUBACK)
 
 
+def reach_quota(case: Case) -> None:
+    """Returns once node 1 enforces it."""
+    case.ctl("set_vhost_limits", "-p", case.vhost, '{"max-bytes": 0}')
+    case.raw("witness").publish("t")
+    await_blocked(case, "witness")
+
+
+def await_blocked(case: Case, client_id: str) -> None:
+    blocked = {"vhost": case.vhost, "client_id": client_id, "connection_state": "blocked"}
+    becomes(lambda: blocked in case.rows("list_mqtt_connections", *blocked), True)
+
+
+def test_a_quota_lets_a_large_message_leave_the_intake(case: Case) -> None:
+    publisher, large = case.raw("p", version=4), packet(0x32, b"\0\1t\0\1" + bytes(1_000_000))
+    publisher.publish("t")
+    publisher.send(large[:600_000])
+    becomes(lambda: case.rows("memory_breakdown")["budget"]["intake"]["used"] >= 600_000, True)
+    reach_quota(case)
+    publisher.send(large[600_000:])
+    publisher.expect(PUBACK)
+    await_blocked(case, "p")
+    case.ctl("clear_vhost_limits", "-p", case.vhost)
+
+
 def test_an_alarm_on_another_node_blocks_publishers(case: Case) -> None:
     case.raw("p").publish("t")
     case.callback(case.ctl, "set_vm_memory_high_watermark", "0.6", node=0)

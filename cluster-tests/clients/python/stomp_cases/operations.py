@@ -40,6 +40,20 @@ def test_a_quota_blocks_senders_until_subscribers_have_drained(case: Case) -> No
     sender.expect("RECEIPT")
 
 
+def test_a_quota_lets_a_large_message_leave_the_intake(case: Case) -> None:
+    def intake() -> int:
+        return json.loads(case.ctl("memory_breakdown", "--formatter", "json"))["budget"]["intake"]["used"]
+
+    sender, large = case.raw(), frame("SEND", b"x" * 1_000_000, destination="q", receipt="r")
+    sender.socket.sendall(large[:600_000])
+    becomes(lambda: intake() > 500_000, True)
+    case.api("PUT", "vhost-limits/{}/max-bytes", {"value": 0})
+    becomes(lambda: states(case), ["blocking"])
+    sender.socket.sendall(large[600_000:])
+    sender.expect("RECEIPT")
+    case.api("DELETE", "vhost-limits/{}/max-bytes")
+
+
 def test_what_a_client_sent_before_it_left_arrives(case: Case) -> None:
     client = case.raw()
     client.socket.sendall(frame("SEND", b"x" * 100, destination="q", x_queue_type="quorum") * 20_000)

@@ -14,7 +14,8 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use tokio::time::timeout;
-use warren_broker::intake::{Inflow, Intake, Stalled};
+use warren_broker::intake::{Inflow, Intake, LARGE, Stalled};
+use warren_broker::quota::Blockers;
 use warren_broker::{ConnectionInfo, Traffic};
 use warren_env::time::Instant;
 use warren_net::Socket;
@@ -293,6 +294,13 @@ impl Transport {
     #[inline]
     pub fn check_progress(&mut self, reading: bool) -> Result<(), Stalled> {
         self.inflow.check_progress(reading)
+    }
+
+    /// Whether `blockers` stop the publish at the start of the input. A quota lets a large one finish, which would
+    /// otherwise keep its room and its turn in the intake from the other virtual hosts.
+    #[inline]
+    pub fn is_blocked_by(&self, blockers: Blockers) -> bool {
+        !blockers.alarms.is_empty() || (blockers.quota && self.input.len() <= LARGE)
     }
 
     /// Whether the latest [`admit_input`](Self::admit_input) said no.

@@ -46,7 +46,7 @@ impl Connection {
 
         loop {
             let throttled = self.flush().await?;
-            let reading = self.apply_back_pressure(!gate.now().is_empty());
+            let reading = self.apply_back_pressure(self.transport.is_blocked_by(gate.now()));
             self.transport.check_progress(reading).map_err(|why| Fault::new(Reason::QUOTA_EXCEEDED, why))?;
             let due = self.next_tick();
             if due < timer.deadline() {

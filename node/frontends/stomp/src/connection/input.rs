@@ -68,10 +68,10 @@ impl Connection {
     }
 
     fn message_hold(&self) -> Hold {
-        match self.gate.now().is_empty() {
-            false => Hold::Alarm,
-            true if self.session.is_blocked() => Hold::Queues,
-            true => Hold::Nothing,
+        match self.socket.transport.is_blocked_by(self.gate.now()) {
+            true => Hold::Alarm,
+            false if self.session.is_blocked() => Hold::Queues,
+            false => Hold::Nothing,
         }
     }
 
