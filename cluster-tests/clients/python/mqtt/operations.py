@@ -130,6 +130,17 @@ def test_a_quota_lets_a_large_message_leave_the_intake(case: Case) -> None:
     case.ctl("clear_vhost_limits", "-p", case.vhost)
 
 
+def test_a_quota_holds_the_first_publish_of_a_connection(case: Case) -> None:
+    reach_quota(case)
+    publisher = case.raw("p")
+    publisher.ping()
+    publisher.publish("t", b"held", 1)
+    await_blocked(case, "p")
+    equal(select.select([publisher.socket], [], [], 0)[0], [])
+    case.ctl("clear_vhost_limits", "-p", case.vhost)
+    publisher.expect(PUBACK)
+
+
 def test_an_alarm_on_another_node_blocks_publishers(case: Case) -> None:
     case.raw("p").publish("t")
     case.callback(case.ctl, "set_vm_memory_high_watermark", "0.6", node=0)

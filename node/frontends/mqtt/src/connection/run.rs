@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use warren_broker::access::{Permission, Revoked};
 use warren_broker::events::Attributed;
+use warren_broker::intake::LARGE;
 use warren_broker::queue_rpc::client_ids::Takeover;
 use warren_broker::{CloseReason, Hold, Output, SessionEvent};
 use warren_connection::close_text;
@@ -123,9 +124,22 @@ impl Connection {
         self.expiry > 0 && self.acks.qos2() as u64 >= WINDOW
     }
 
+    /// Makes the connection's first publish wait at the quota, and returns whether it does. Clients that connect for
+    /// each message would otherwise never be blocked.
+    fn hold_first_publish(&mut self) -> bool {
+        if self.has_published || !matches!(self.transport.input.first(), Some(kind::PUBLISH..kind::PUBACK)) {
+            return false;
+        }
+        self.has_published =
+            self.transport.input.len() <= LARGE && self.mqtt.broker.quotas().is_reached(&self.caller.vhost);
+        self.has_published && self.pacing.pause()
+    }
+
     /// Handles the packets that were read, until the session can take no more publishes.
     async fn handle_input(&mut self) -> Result<(), End> {
-        while let Some(frame) = Frame::split(&mut self.transport.input, self.mqtt.settings.max_packet_size)? {
+        while !self.hold_first_publish()
+            && let Some(frame) = Frame::split(&mut self.transport.input, self.mqtt.settings.max_packet_size)?
+        {
             self.transport.took(frame.body.len());
             match frame.packet(self.version)? {
                 Packet::Publish(publish) => {
