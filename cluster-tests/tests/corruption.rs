@@ -202,6 +202,7 @@ fn a_bit_in_a_message_is_repaired_when_the_leader_or_a_scrub_reads_it() {
     cluster[1].stop(Stop::Kill);
     let scrubbed = corrupted(&cluster[1], "queues", "log");
     assert!(start(&mut cluster[1]).is_none());
+    wait_member(&cluster, queue, 1);
     let scrub = || cluster[1].ctl_rows(&["scrub"]).expect("an answer")[0]["damaged"].as_u64();
     assert!(scrub() > Some(0));
     wait_repaired(&cluster[1], queue, &scrubbed);
