@@ -33,8 +33,9 @@ def test_recovers_use_up_the_delivery_limit(case):
 def test_a_consumer_timeout_closes_the_channel(case):
     case.queue(messages=1, consumer_timeout=100)
     channel = case.pika(1)
-    channel.basic_consume("q", lambda *_: None)
     with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="406"):
+        # A slow client reads the close together with the reply to this.
+        channel.basic_consume("q", lambda *_: None)
         channel.start_consuming()
 
 

@@ -34,8 +34,9 @@ def finish(channel, got, count):
 def test_what_a_full_channel_cannot_take_waits_in_its_queue(case):
     case.queue("reports", messages=1, queue_type="classic")
     case.queue("mail", messages=3, queue_type="classic")
-    busy, running = worker(case, "reports", "mail")
+    busy, running = worker(case, "reports")
     collect(busy.connection, running, 1, 60)
+    busy.basic_consume("mail", print)
     becomes(lambda: case.depth("mail"), 3)
     equal(finish(*worker(case, "mail"), 3), ["0", "1", "2"])
 
