@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio::time::sleep;
 use warren_client::amqp091::Client;
 use warren_metastore::records::QueueKind;
-use warren_proto::amqp091::{BasicConsume, ConfirmSelect, QueueBind, QueueDeclare};
+use warren_proto::amqp091::{BasicAck, BasicConsume, BasicQos, ConfirmSelect, QueueBind, QueueDeclare};
 use warren_proto::mqtt::{Packet, Publish, Qos};
 
 use crate::clients::{Queue, connect_without_heartbeats as connect, mqtt, publisher, short};
@@ -98,6 +98,33 @@ pub async fn crash_frees_consumers(world: &World) -> Attempt {
         assert!((from_ms..from_ms + EVICTION_MS).contains(&waited_ms), "{queue} took {waited_ms} ms");
     }
     await_return(world).await
+}
+
+pub async fn full_channel_reattaches(world: &World) -> Attempt {
+    const EXPIRES_MS: u64 = 15_000;
+    Queue::new("reports", QueueKind::Classic, 1).declare_at(0).await?;
+    Queue::new("mail", QueueKind::Classic, 1).with("x-expires", EXPIRES_MS as i64).declare_at(AWAY).await?;
+
+    let mut worker = connect(0).await?;
+    worker.call(BasicQos { prefetch_count: 1, global: true, ..Default::default() }).await?;
+    for queue in ["reports", "mail"] {
+        worker.call(BasicConsume { queue: short(queue), ..Default::default() }).await?;
+    }
+    publisher::publish(&mut worker, "", "reports", &Bytes::from("long"));
+    worker.flush()?;
+    let running = delivery(&mut worker).await?;
+    sleep(Duration::from_secs(1)).await;
+
+    crash(world).await;
+    await_return(world).await?;
+    sleep(Duration::from_millis(EXPIRES_MS + 5_000)).await;
+    assert!(world.group_at(0, "mail").is_some(), "the queue expired although it had a consumer");
+
+    publisher::publish(&mut worker, "", "mail", &Bytes::from("short"));
+    worker.send(BasicAck { delivery_tag: running.method.delivery_tag, multiple: false });
+    worker.flush()?;
+    assert_eq!(&delivery(&mut worker).await?.body[..], b"short");
+    Ok(())
 }
 
 pub async fn closed_sessions_end(world: &World) -> Attempt {

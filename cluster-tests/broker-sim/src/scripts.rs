@@ -84,6 +84,8 @@ pub enum Script {
     CrashFreesQueues,
     /// Its single active consumers make way at once, except where their queue has set a timeout
     CrashFreesConsumers,
+    /// Its queue gets back a consumer whose channel is at its shared prefetch limit, and so does not expire
+    FullChannelReattaches,
     /// Sessions that publish to its queue and close leave nothing behind
     ClosedSessionsEnd,
     /// A paused node's QoS 0 subscriber holds up no other, and loses nothing
@@ -125,6 +127,7 @@ impl Script {
             Script::JobAtStaleReplica => job_at_stale_replica(&world).await,
             Script::CrashFreesQueues => absence::crash_frees_queues(&world).await,
             Script::CrashFreesConsumers => absence::crash_frees_consumers(&world).await,
+            Script::FullChannelReattaches => absence::full_channel_reattaches(&world).await,
             Script::ClosedSessionsEnd => absence::closed_sessions_end(&world).await,
             Script::Qos0ToSilentNode => absence::qos_0_to_silent_node(&world).await,
             Script::FanOut => crate::costs::fan_out(&world).await,

@@ -217,6 +217,11 @@ fn a_deletion_waits_for_its_channels_rejections() {
 }
 
 #[test]
+fn a_restarted_queue_keeps_the_consumer_of_a_full_channel() {
+    passes("run 1 --script full-channel-reattaches");
+}
+
+#[test]
 fn a_node_that_is_away_holds_up_no_client_of_the_others() {
     for script in ["crash-frees-queues", "crash-frees-consumers", "closed-sessions-end", "qos0-to-silent-node"] {
         passes(&format!("run 1 --script {script}"));

@@ -98,6 +98,14 @@ pub(in crate::session) struct Resync {
     pub node: Option<NodeId>,
     /// Later deliveries were ignored meanwhile. The reply may lack them, so another request has to follow.
     pub passed_over: bool,
+    /// The queue has sent them, but the shared window was full. Asking again is useless until there is room.
+    pub awaits_room: bool,
+}
+
+impl Resync {
+    pub fn new(node: Option<NodeId>) -> Self {
+        Resync { asked: Instant::now(), node, passed_over: false, awaits_room: false }
+    }
 }
 
 impl SessionConsumer {
@@ -133,7 +141,7 @@ impl SessionConsumer {
             return feed.resend();
         }
         tracing::debug!(group = %self.group, %leader, from = self.next_msg_id, "asking for missed deliveries");
-        self.resync = Some(Resync { asked: Instant::now(), node: Some(leader), passed_over: false });
+        self.resync = Some(Resync::new(Some(leader)));
         requests.redeliver(leader, self.group, self.handle.tag.clone(), self.next_msg_id);
     }
 }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, NodeId, Reference};
@@ -185,7 +184,7 @@ impl Consuming {
                 // leader's answer, it asks at each tick until the log is repaired.
                 consumer.next_msg_id = message.msg_id;
                 if again {
-                    consumer.resync = Some(Resync { asked: Instant::now(), node: None, passed_over: false });
+                    consumer.resync = Some(Resync::new(None));
                 } else {
                     consumer.request_missed(leader, &mut driver.requests);
                 }
@@ -194,7 +193,7 @@ impl Consuming {
             }
             if consumer.shares_window && self.window.is_full() {
                 // The message is asked for once there is room, unless `share_window` gives it back before that.
-                consumer.resync = Some(Resync { asked: Instant::now(), node: Some(leader), passed_over: false });
+                consumer.resync = Some(Resync { awaits_room: true, ..Resync::new(Some(leader)) });
                 self.window.wait(number);
                 is_cut_short = true;
                 break;

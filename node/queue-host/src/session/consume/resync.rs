@@ -19,7 +19,7 @@ const ASK_AFTER: Duration = Duration::from_secs(5);
 impl Consuming {
     /// Has a later tick ask for what the consumers of a queue may have missed.
     pub fn resync_later(&mut self, group: GroupId) {
-        let resync = Resync { asked: Instant::now(), node: None, passed_over: true };
+        let resync = Resync { passed_over: true, ..Resync::new(None) };
         self.consumers.update_live(group, |consumer| {
             if consumer.feed.is_none() {
                 consumer.resync.get_or_insert(resync);
@@ -44,11 +44,12 @@ impl Consuming {
     /// Repeats the requests for missed deliveries that are overdue, or went to a node that does not lead. Returns the
     /// queues whose streams should follow another leader.
     pub fn retry_resyncs(&mut self, driver: &mut Driver, now: Instant) -> Vec<(GroupId, NodeId)> {
-        // Consumers that wait for room in the shared window are skipped until there is room.
+        // An unanswered request is repeated even while the shared window is full. Its answer may be that a restarted
+        // queue has forgotten the consumer, and without one the queue could expire.
         let is_full = self.window.is_full();
         let mut moved = Vec::new();
-        for (_, consumer) in self.consumers.iter_mut().filter(|(_, c)| !(c.cancelled || c.shares_window && is_full)) {
-            let Some(resync) = consumer.resync else { continue };
+        for (_, consumer) in self.consumers.iter_mut().filter(|(_, c)| !c.cancelled) {
+            let Some(resync) = consumer.resync.filter(|resync| !(resync.awaits_room && is_full)) else { continue };
             let Some(stream) = driver.streams.get_mut(&consumer.group) else { continue };
             let is_overdue = now.duration_since(resync.asked) >= ASK_AFTER;
 

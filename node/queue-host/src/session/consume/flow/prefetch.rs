@@ -128,8 +128,10 @@ impl Consuming {
         if let QueueReply::Credited(state) = reply {
             consumer.next_msg_id = consumer.next_msg_id.max(state.next_msg_id);
         }
-        // If it has resumed before this reply came, its new deliveries were ignored.
-        if !consumer.is_withheld && !consumer.cancelled && consumer.attaching.is_none() {
+        // If it has resumed before this reply came, its new deliveries were ignored. If its queue has forgotten it, the
+        // answer makes it attach again.
+        let must_ask = !consumer.is_withheld || matches!(reply, QueueReply::NotFound);
+        if must_ask && !consumer.cancelled && consumer.attaching.is_none() {
             consumer.request_missed(leader, &mut driver.requests);
         }
     }
