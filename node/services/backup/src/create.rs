@@ -26,8 +26,9 @@ use crate::error::at;
 use crate::format::manifest::{self, CHECKSUM, DEFINITIONS, FORMAT, MANIFEST, Manifest, QueueEntry, RECORDS};
 use crate::format::pages::Summary;
 use crate::leases::{Gap, OutboxLeases, holding};
+use crate::protocol::answers::{CatalogPart, Moves};
 use crate::protocol::{Cursor, Hold, Operation, Purpose, retry};
-use crate::{Error, Link, Progress, QueueName, Reply, Result};
+use crate::{Error, Link, Progress, QueueName, Result};
 
 /// Pages under way at a time, so that the node reads while the tool writes and syncs.
 const CONCURRENT_PAGES: usize = 4;
@@ -95,7 +96,7 @@ fn names_or(names: Vec<String>, unknown: &str) -> Vec<String> {
 }
 
 /// A clause with the last mover of each node whose count of moves has changed, or nothing if none is known.
-fn name_latest_movers(before: &BTreeMap<String, u64>, after: &Reply) -> String {
+fn name_latest_movers(before: &BTreeMap<String, u64>, after: &Moves) -> String {
     let changed = after.moves.iter().flatten().filter(|(node, count)| before.get(*node) != Some(*count));
     let names: Vec<&str> = changed.filter_map(|(node, _)| after.latest_movers.get(node)).map(String::as_str).collect();
     if names.is_empty() { String::new() } else { format!(", such as those of {}", names.join(" and ")) }
@@ -118,7 +119,7 @@ impl Backup<'_> {
         let copied = self.copy_all(definitions, manifest, &mut copies);
         for copy in copies {
             let scan = copy.scan.into_inner();
-            scan.cursor.into_iter().for_each(|cursor| drop(self.link.ask(Operation::Close(cursor))));
+            scan.cursor.into_iter().for_each(|cursor| drop(self.link.run(Operation::Close(cursor))));
             manifest.warnings.extend(scan.warnings);
             self.progress.account(|balance| {
                 balance.find(scan.found.unwrap_or(scan.messages));
@@ -146,20 +147,20 @@ impl Backup<'_> {
         manifest.queues.clear();
         manifest.warnings.clear();
 
-        self.link.scan(Operation::Catalog, &mut |reply| {
-            self.check_current(&reply)?;
-            manifest.warnings.extend(reply.stale.then(|| Error::StaleMetadata.to_string()));
-            definitions.write_all(reply.definitions.as_bytes()).map_err(at(&path))?;
+        self.link.scan_catalog(Operation::Catalog, &mut |part, page| {
+            self.check_current(&part)?;
+            manifest.warnings.extend(part.stale.then(|| Error::StaleMetadata.to_string()));
+            definitions.write_all(part.definitions.as_bytes()).map_err(at(&path))?;
             manifest.definitions_crc32c =
-                crc32c::crc32c_append(manifest.definitions_crc32c, reply.definitions.as_bytes());
-            manifest.queues.extend(reply.queues);
-            records.append(&reply.page).map(drop)
+                crc32c::crc32c_append(manifest.definitions_crc32c, part.definitions.as_bytes());
+            manifest.queues.extend(part.queues);
+            records.append(&page).map(drop)
         })?;
         manifest.records = records.finish()?;
         Ok(())
     }
 
-    fn check_current(&self, catalog: &Reply) -> Result<()> {
+    fn check_current(&self, catalog: &CatalogPart) -> Result<()> {
         if catalog.stale && !self.options.skip_unavailable {
             return Err(Error::Unavailable(Error::StaleMetadata.into()));
         }
@@ -169,9 +170,9 @@ impl Backup<'_> {
     /// The queues as they are now.
     fn list_queues(&self) -> Result<Vec<QueueEntry>> {
         let mut queues = Vec::new();
-        self.link.scan(Operation::Queues, &mut |reply| {
-            self.check_current(&reply)?;
-            queues.extend(reply.queues);
+        self.link.scan_catalog(Operation::Queues, &mut |part, _| {
+            self.check_current(&part)?;
+            queues.extend(part.queues);
             Ok(())
         })?;
         Ok(queues)
@@ -186,14 +187,14 @@ impl Backup<'_> {
     /// Fills `copies`, whose scans the caller closes, also after an error.
     fn copy_all(&self, definitions: &File, manifest: &mut Manifest, copies: &mut Vec<QueueCopy>) -> Result<()> {
         let hold = Hold::Moves(manifest.id);
-        let has_leases = self.link.ask(Operation::Survey)?.has_warren_0_4;
+        let has_leases = self.link.survey()?.has_warren_0_4;
 
         // A hold can lapse, and there is none without the flag. So the moves are also counted around the openings.
         let mut moves_before = None;
-        let mut after = Reply::default();
+        let mut after = Moves::default();
         let mut carriers = Vec::new();
         let mut open_all = || -> Result<()> {
-            let start = self.link.ask(Operation::Moves).unwrap_or_default();
+            let start = self.link.moves().unwrap_or_default();
             carriers = self.await_arrivals(&start, if has_leases { TRANSIT_TIMEOUT } else { Duration::ZERO })?;
             moves_before = start.moves;
             if has_leases {
@@ -259,13 +260,13 @@ impl Backup<'_> {
     }
 
     /// How often shovels and jobs have moved messages on each node, if the cluster can tell.
-    fn moves(&self) -> Reply {
-        self.link.ask(Operation::Moves).unwrap_or_default()
+    fn moves(&self) -> Moves {
+        self.link.moves().unwrap_or_default()
     }
 
     /// Waits for the messages that were in transit at the `start` of the hold. Names the shovels and links whose
     /// messages may not have arrived.
-    fn await_arrivals(&self, start: &Reply, timeout: Duration) -> Result<Vec<String>> {
+    fn await_arrivals(&self, start: &Moves, timeout: Duration) -> Result<Vec<String>> {
         if start.in_transit == 0 {
             return Ok(Vec::new());
         }
@@ -274,7 +275,7 @@ impl Backup<'_> {
         let mut carriers = start.carriers.clone();
         while Instant::now() < deadline {
             std::thread::sleep(TRANSIT_POLL);
-            let latest = self.link.ask(Operation::Moves)?;
+            let latest = self.link.moves()?;
             // The counts differ if the node that has them did not answer.
             if latest.moves == start.moves {
                 if latest.in_transit == 0 {
@@ -341,11 +342,11 @@ impl Backup<'_> {
     /// A node that is down is not waited for.
     fn await_drains(&self, warnings: &mut Vec<String>) -> Result<bool> {
         let deadline = Instant::now() + DRAIN_TIMEOUT;
-        let mut drains = self.link.ask(Operation::Drains)?;
+        let mut drains = self.link.drains()?;
         let was_draining = drains.is_draining;
         while drains.is_draining && Instant::now() < deadline {
             std::thread::sleep(DRAIN_PAUSE);
-            drains = self.link.ask(Operation::Drains)?;
+            drains = self.link.drains()?;
         }
 
         if drains.is_draining {
@@ -420,24 +421,24 @@ impl Backup<'_> {
     }
 
     fn fetch(&self, copy: &QueueCopy, mut scan: MutexGuard<'_, ScanState>, operation: Operation) -> Result<()> {
-        let reply = self.link.ask(operation)?;
-        scan.cursor = reply.cursor;
-        scan.is_complete = reply.cursor.is_none();
-        scan.found = scan.found.or(reply.found);
-        scan.messages += reply.messages;
-        scan.warnings.extend(reply.notices.iter().map(|notice| format!("{}: {notice}", copy.queue)));
+        let (part, page) = self.link.read_queue(operation)?;
+        scan.cursor = part.cursor;
+        scan.is_complete = part.cursor.is_none();
+        scan.found = scan.found.or(part.found);
+        scan.messages += part.messages;
+        scan.warnings.extend(part.notices.iter().map(|notice| format!("{}: {notice}", copy.queue)));
         self.progress.update(|status| status.queues_done += usize::from(scan.is_complete));
 
         // The file is locked before the next page can be asked for, which keeps the pages in order.
         let mut file = copy.file.lock();
         drop(scan);
-        let unsynced = file.append(&reply.page)?;
+        let unsynced = file.append(&page)?;
         drop(file);
 
         if let Some(file) = unsynced {
             file.sync_data().map_err(at(self.directory))?;
         }
-        self.progress.add(reply.messages, reply.page.len())
+        self.progress.add(part.messages, page.len())
     }
 
     /// Enters a copy in the manifest. One that is incomplete starts anew, as of a later moment.
@@ -468,7 +469,7 @@ impl Backup<'_> {
             }
             Err(error) => {
                 // If the node itself is gone, all queues would be skipped.
-                self.link.ask(Operation::Survey)?;
+                self.link.survey()?;
                 self.progress.warn(format!("the backup lacks the messages of {}: {error}", copy.queue));
                 entry.skipped = Some(error.to_string());
             }

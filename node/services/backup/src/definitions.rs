@@ -8,7 +8,8 @@ use warren_broker::quota::MAX_BYTES;
 use warren_metastore::records::MqttShare;
 
 use crate::format::manifest::{Limits, QueueEntry};
-use crate::{Error, Progress, Reply, Result};
+use crate::protocol::answers::Survey;
+use crate::{Error, Progress, Result};
 
 const MAX_QUEUES: &str = "max-queues";
 
@@ -42,7 +43,7 @@ impl Definitions {
     }
 
     /// Drops the permissions of users that the cluster lacks.
-    pub fn keep_known_users(&mut self, existing: &Reply, progress: &Progress) {
+    pub fn keep_known_users(&mut self, existing: &Survey, progress: &Progress) {
         let is_unknown = |item: &Value| !existing.users.iter().any(|user| item["user"] == *user);
         self.remove("topic_permissions", &is_unknown);
         for permission in self.remove("permissions", &is_unknown) {
@@ -51,7 +52,7 @@ impl Definitions {
     }
 
     /// Of a virtual host, keeps a queue, its bindings and their exchanges. None of them replaces anything.
-    pub fn keep_queue(&mut self, queue: &QueueEntry, existing: &Reply) {
+    pub fn keep_queue(&mut self, queue: &QueueEntry, existing: &Survey) {
         self.0.retain(|section, _| ["vhosts", "queues", "bindings", "exchanges"].contains(&section.as_str()));
         self.remove("vhosts", &|_| existing.vhosts.contains(&queue.vhost));
         self.remove("queues", &|item| item["name"] != queue.name);

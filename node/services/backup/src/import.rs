@@ -50,7 +50,7 @@ pub fn import(
     options: &ImportOptions,
     progress: &Progress,
 ) -> Result<()> {
-    let last_import = || retry(|| link.ask(Operation::LastImport(queue.clone()))).map(|reply| reply.imported);
+    let last_import = || retry(|| link.last_import(queue)).map(|reply| reply.imported);
     let mut import = Import { link, queue, options, progress, skip: options.skip, earlier: None, is_unrecorded: false };
     if options.resume {
         let earlier = last_import()?.ok_or(Error::NothingToResume)?;
@@ -96,10 +96,7 @@ impl Import<'_> {
         self.announce_missing_route();
         let mut record = ImportProgress { mark, unverified: skip, ..ImportProgress::default() };
         // Without the flag, a record outlasts no restart. Then the depth has to do.
-        if self.is_unrecorded
-            && mark.is_some_and(|mark| mark.depth >= skip)
-            && !link.ask(Operation::Survey)?.has_warren_0_4
-        {
+        if self.is_unrecorded && mark.is_some_and(|mark| mark.depth >= skip) && !link.survey()?.has_warren_0_4 {
             record.mark = mark.map(|mark| QueueMark { depth: mark.depth - skip, ..mark });
             record.unverified = 0;
         }
@@ -146,9 +143,10 @@ impl Import<'_> {
 
     /// Lines do not tell whether their queue had a route, so a missing one is named but stops nothing.
     fn announce_missing_route(&self) {
-        let check = Operation::CheckRoutes { queues: vec![self.queue.clone()], needs_exchange: false };
         // Warren 0.3 does not know the question.
-        for (queue, reason) in self.link.ask(check).unwrap_or_default().missing_routes {
+        for (queue, reason) in
+            self.link.check_routes(vec![self.queue.clone()], false).unwrap_or_default().missing_routes
+        {
             self.progress.notify(format!("{queue} has no dead-letter route: {reason}"));
         }
     }
@@ -178,7 +176,7 @@ impl Import<'_> {
             Operation::Import { queue: queue.clone(), admission, record: Some(Box::new(*record)), mark: None };
 
         progress.account(|balance| balance.find((page.messages.len() as u64).saturating_sub(balance.left_behind())));
-        let reply = link.send(&operation, &page.encode_to_vec().into(), progress)?;
+        let reply = link.publish(&operation, &page.encode_to_vec().into(), progress)?;
         progress.account(|balance| {
             balance.remove(reply.expired, Some(TIME_TO_LIVE));
             balance.remove(reply.overflowed, Some(LENGTH_LIMIT));

@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 use warren_management::Code;
 
 use crate::format::manifest::QueueEntry;
+use crate::protocol::answers::Leased;
 use crate::protocol::{Hold, Operation};
-use crate::{Link, QueueName, Reply, Result};
+use crate::{Link, QueueName, Result};
 
 const HOLD_TTL_MS: u32 = 10_000;
 const HOLD_RENEWAL: Duration = Duration::from_secs(1);
@@ -19,7 +20,7 @@ const LEASE_RENEWAL: Duration = Duration::from_secs(40);
 
 /// Does `work` under a hold.
 pub fn holding(link: &dyn Link, hold: Hold, work: impl FnOnce() -> Result<()>) -> Result<()> {
-    let renew = move || link.ask(Operation::Hold { hold, ttl_ms: HOLD_TTL_MS });
+    let renew = move || link.run(Operation::Hold { hold, ttl_ms: HOLD_TTL_MS });
     renew()?;
 
     let outcome = std::thread::scope(|scope| {
@@ -35,7 +36,7 @@ pub fn holding(link: &dyn Link, hold: Hold, work: impl FnOnce() -> Result<()>) -
 
     // Concurrent restores share their hold, so none of them ends it.
     if let Hold::Moves(_) = hold {
-        let _ = link.ask(Operation::Hold { hold, ttl_ms: 0 });
+        let _ = link.run(Operation::Hold { hold, ttl_ms: 0 });
     }
     outcome
 }
@@ -133,8 +134,8 @@ impl<'a> OutboxLeases<'a> {
         }
     }
 
-    fn set(&self, queue: &QueueName, ttl_ms: u32) -> Result<Reply> {
-        self.link.ask(Operation::Lease { queue: queue.clone(), backup: self.backup, ttl_ms })
+    fn set(&self, queue: &QueueName, ttl_ms: u32) -> Result<Leased> {
+        self.link.lease(queue, self.backup, ttl_ms)
     }
 }
 

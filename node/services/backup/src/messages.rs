@@ -6,7 +6,6 @@ use prost::Message as _;
 
 use crate::format::line::Line;
 use crate::format::page::Page;
-use crate::protocol::{Operation, Purpose};
 use crate::{Error, Link, Progress, QueueName, Result};
 
 /// Counts the bytes that are written.
@@ -55,14 +54,11 @@ pub fn export(link: &dyn Link, queue: &QueueName, out: &mut dyn Write, progress:
     progress.begin("exporting", 0, None);
     let mut lines = Lines { out, queue: queue.clone(), progress };
     link.logged_in(Some(&queue.vhost), "export", queue, progress, &mut || {
-        link.scan(
-            Operation::Scan { queue: queue.clone(), purpose: Purpose::Export, only_open: false },
-            &mut |reply| {
-                progress.account(|balance| balance.find(reply.found.unwrap_or(0)));
-                reply.notices.into_iter().for_each(|notice| progress.warn(notice));
-                lines.write_page(&Page::decode(reply.page).map_err(warren_management::Error::internal)?)
-            },
-        )?;
+        link.export(queue, &mut |part, page| {
+            progress.account(|balance| balance.find(part.found.unwrap_or(0)));
+            part.notices.into_iter().for_each(|notice| progress.warn(notice));
+            lines.write_page(&Page::decode(page).map_err(warren_management::Error::internal)?)
+        })?;
         let balance = progress.status().balance;
         if balance.left_behind() > 0 {
             return Err(Error::Short { found: balance.found(), copied: balance.arrived() }.of(queue));

@@ -14,7 +14,8 @@ use crate::definitions::{Definitions, ExceededLimits, Steps};
 use crate::format::line;
 use crate::format::manifest::{Limits, QueueEntry, RECORDS};
 use crate::leases::holding;
-use crate::protocol::{Admission, Hold, Marking, Operation, Put, SourceLimits, Start, retry};
+use crate::protocol::answers::Start;
+use crate::protocol::{Admission, Hold, Marking, Operation, Put, SourceLimits, retry};
 use crate::receipts::Filled;
 use crate::routes::Routes;
 use crate::{Archive, Error, Link, Progress, QueueName, Result};
@@ -70,7 +71,7 @@ pub fn restore(link: &dyn Link, directory: &Path, options: &RestoreOptions, prog
             archive: &archive,
             options,
             progress,
-            has_warren_0_4: link.ask(Operation::Survey)?.has_warren_0_4,
+            has_warren_0_4: link.survey()?.has_warren_0_4,
             declared_limits: BTreeMap::new(),
             filled: Mutex::default(),
             failure: Mutex::default(),
@@ -102,7 +103,7 @@ impl Restore<'_> {
         progress.account(|balance| queues.iter().for_each(|entry| balance.find(entry.messages)));
         self.archive.verify_queues(&queues, progress)?;
         for some in queues.chunks(QUEUES_PER_REQUEST) {
-            link.ask(Operation::Check { backup, queues: some.to_vec(), append: options.append, again: options.again })?;
+            link.run(Operation::Check { backup, queues: some.to_vec(), append: options.append, again: options.again })?;
         }
 
         progress.begin("restoring", queues.len(), options.rate);
@@ -112,8 +113,7 @@ impl Restore<'_> {
         holding(link, Hold::Expiry, || {
             let changed = self.change_cluster(definitions, &queues);
             // Clients get each queue's whole time to come back.
-            let renew =
-                |some: &[QueueEntry]| link.ask(Operation::Renew(some.iter().map(QueueName::from).collect())).map(drop);
+            let renew = |some: &[QueueEntry]| link.run(Operation::Renew(some.iter().map(QueueName::from).collect()));
             let renewed = queues.chunks(QUEUES_PER_REQUEST).try_for_each(renew);
             changed.and(renewed)
         })
@@ -135,9 +135,8 @@ impl Restore<'_> {
         self.fill_all(work)?;
         quotas.iter().try_for_each(|quotas| self.define(quotas))?;
         if options.queue.is_none() {
-            let records = Operation::Records { vhost: options.vhost.clone() };
             self.archive.read(RECORDS, self.archive.manifest.records, &mut |_, page| {
-                retry(|| link.send(&records, &page, progress)).map(drop)
+                retry(|| link.store_records(options.vhost.clone(), &page, progress))
             })?;
         }
         // Before the links, which take messages.
@@ -170,16 +169,14 @@ impl Restore<'_> {
         let Restore { link, backup, options, .. } = *self;
         self.define(&steps.objects)?;
         for queue in &steps.own_queues {
-            link.ask(Operation::Declare(queue.clone()))?;
+            link.run(Operation::Declare(queue.clone()))?;
         }
         self.compare_retention(queues)?;
 
         // All queues are noted before any is filled: a repeat must not refuse one for the dead letters of another.
         let mut work = Vec::new();
         for some in queues.chunks(QUEUES_PER_REQUEST) {
-            work.extend(some.iter().zip(
-                retry(|| link.ask(Operation::Begin { backup, again: options.again, queues: some.to_vec() }))?.starts,
-            ));
+            work.extend(some.iter().zip(retry(|| link.begin(backup, some, options.again))?.starts));
         }
         Ok(work)
     }
@@ -190,7 +187,7 @@ impl Restore<'_> {
             return Ok(());
         }
         for some in queues.chunks(QUEUES_PER_REQUEST) {
-            let notices = self.link.ask(Operation::CompareRetention(some.to_vec()))?.notices;
+            let notices = self.link.compare_retention(some)?.notices;
             notices.into_iter().for_each(|notice| self.progress.warn(notice));
         }
         Ok(())
@@ -230,7 +227,7 @@ impl Restore<'_> {
     fn missing_routes(&self, queues: &[QueueName]) -> Result<BTreeMap<QueueName, String>> {
         let mut missing = BTreeMap::new();
         for some in queues.chunks(QUEUES_PER_REQUEST) {
-            match self.link.ask(Operation::CheckRoutes { queues: some.to_vec(), needs_exchange: true }) {
+            match self.link.check_routes(some.to_vec(), true) {
                 Ok(reply) => missing.extend(reply.missing_routes),
                 Err(error) if self.has_warren_0_4 || error.is_transient() => return Err(error),
                 Err(_) => {
@@ -248,7 +245,7 @@ impl Restore<'_> {
         let mut queues = self.archive.manifest.queues.clone();
         let RestoreOptions { vhost, queue, .. } = self.options;
         if let Some(vhost) = vhost.as_deref().or(queue.as_ref().map(|_| "/")) {
-            let existing = self.link.ask(Operation::Survey)?;
+            let existing = self.link.survey()?;
             definitions.keep_vhost(vhost)?;
             queues.retain(|entry| entry.vhost == vhost && queue.as_ref().is_none_or(|name| *name == entry.name));
             match (queue, queues.first()) {
@@ -263,7 +260,7 @@ impl Restore<'_> {
     }
 
     fn define(&self, document: &Value) -> Result<()> {
-        let reply = self.link.send(&Operation::Define, &document.to_string().into(), self.progress)?;
+        let reply = self.link.define(&document.to_string().into(), self.progress)?;
         reply.notices.into_iter().for_each(|notice| self.progress.warn(notice));
         Ok(())
     }
@@ -284,7 +281,7 @@ impl Restore<'_> {
 
     /// One queue's failure keeps no other from being filled, unless the restore is cancelled or its node is gone.
     fn go_on_after(&self, error: Error) -> Result<()> {
-        if self.progress.add(0, 0).is_err() || self.link.ask(Operation::Survey).is_err() {
+        if self.progress.add(0, 0).is_err() || self.link.survey().is_err() {
             return Err(error);
         }
         match &mut *self.failure.lock() {
@@ -384,7 +381,7 @@ impl Restore<'_> {
             let page = if joined == 0 { pages.remove(0) } else { std::mem::take(&mut pages).concat().into() };
             let put = Put { queue: entry.into(), backup: self.backup, number: number - joined, joined, admission };
             let put = Operation::Put(put);
-            given.now += retry(|| self.link.send(&put, &page, self.progress))?.messages;
+            given.now += retry(|| self.link.publish(&put, &page, self.progress))?.messages;
             Ok(())
         })
     }

@@ -1,7 +1,22 @@
 //! Backups of a model cluster, whose one message is dead-lettered into a new queue between any two requests.
 
 use super::*;
-use crate::{Archive, Request, Status};
+use crate::protocol::answers::{Done, Drains, Leased, QueuePart, Survey};
+use crate::{Archive, Reply, Request, Status};
+
+/// The reply of a cluster that has leases, and neither shovels nor deleted queues.
+fn idle(operation: &Operation) -> Reply {
+    match operation {
+        Operation::Survey => Reply::new(Survey { has_warren_0_4: true, ..Survey::default() }),
+        Operation::Moves => Reply::new(Moves { moves: Some(BTreeMap::new()), ..Moves::default() }),
+        Operation::Drains => Reply::new(Drains::default()),
+        _ => Reply::new(Done {}),
+    }
+}
+
+fn scanned(has_message: bool) -> Reply {
+    Reply::new(QueuePart { messages: has_message.into(), ..QueuePart::default() })
+}
 
 struct ModelQueue {
     is_leased: bool,
@@ -32,21 +47,20 @@ impl Model {
             self.queues.push(ModelQueue { is_leased: false, lists_message: true });
         }
 
-        let mut reply = Reply { has_warren_0_4: true, moves: Some(BTreeMap::new()), ..Reply::default() };
         match operation {
             Operation::Catalog | Operation::Queues => {
                 let passes_on = self.requests >= self.policy_at;
                 let entry = |index: usize| QueueEntry { name: index.to_string(), passes_on, ..QueueEntry::default() };
-                reply.queues = (0..self.queues.len()).map(entry).collect();
-                reply.definitions = "{}".to_owned();
+                let queues = (0..self.queues.len()).map(entry).collect();
+                Reply::new(CatalogPart { queues, definitions: "{}".to_owned(), ..CatalogPart::default() })
             }
             Operation::Lease { queue, ttl_ms, .. } => {
-                reply.unbroken = std::mem::replace(&mut self.queue(&queue).is_leased, ttl_ms > 0);
+                let unbroken = std::mem::replace(&mut self.queue(&queue).is_leased, ttl_ms > 0);
+                Reply::new(Leased { unbroken, ..Leased::default() })
             }
-            Operation::Scan { queue, .. } => reply.messages = self.queue(&queue).lists_message.into(),
-            _ => {}
+            Operation::Scan { queue, .. } => scanned(self.queue(&queue).lists_message),
+            other => idle(&other),
         }
-        reply
     }
 }
 
@@ -102,22 +116,21 @@ impl Link for Mutex<Departure> {
         let is_deleted = model.requests >= model.deleted_at;
         let has_arrived = model.requests >= model.deleted_at + 2;
 
-        let mut reply = Reply { has_warren_0_4: true, moves: Some(BTreeMap::new()), ..Reply::default() };
-        match request.operation {
+        Ok(match request.operation {
             Operation::Catalog | Operation::Queues => {
                 let entry = |name: &str| QueueEntry { name: name.to_owned(), passes_on: true, ..QueueEntry::default() };
-                reply.queues.push(entry("dead"));
-                reply.queues.extend((!is_deleted).then(|| QueueEntry { is_origin: model.is_origin, ..entry("brief") }));
+                let mut queues = vec![entry("dead")];
+                queues.extend((!is_deleted).then(|| QueueEntry { is_origin: model.is_origin, ..entry("brief") }));
+                Reply::new(CatalogPart { queues, ..CatalogPart::default() })
             }
             Operation::Lease { queue, .. } | Operation::Scan { queue, .. } if queue.name == "brief" && is_deleted => {
                 return Err(warren_management::Error::new(Code::NotFound, "no queue"));
             }
-            Operation::Lease { .. } => reply.unbroken = true,
-            Operation::Scan { queue, .. } => reply.messages = (queue.name == "brief" || has_arrived).into(),
-            Operation::Drains => reply.is_draining = is_deleted && !has_arrived,
-            _ => {}
-        }
-        Ok(reply)
+            Operation::Lease { .. } => Reply::new(Leased { unbroken: true, ..Leased::default() }),
+            Operation::Scan { queue, .. } => scanned(queue.name == "brief" || has_arrived),
+            Operation::Drains => Reply::new(Drains { is_draining: is_deleted && !has_arrived, ..Drains::default() }),
+            other => idle(&other),
+        })
     }
 }
 

@@ -13,14 +13,14 @@ use warren_metastore::projections::{QueueTarget, View};
 use warren_metastore::records::{MqttRetained, MqttSession, QueueKind};
 
 use super::destinations::Destinations;
-use crate::Reply;
 use crate::format::manifest::{Limits, QueueEntry, Retention};
 use crate::format::page::{ITEM_BYTES, PAGE_BYTES, Page, Retained};
+use crate::protocol::answers::CatalogPart;
 
 const QUEUES_PER_REPLY: usize = 2048;
 
-/// The catalog's replies. `None` marks their end, which a reader that failed never reaches.
-pub type Replies = mpsc::Receiver<Result<Option<Reply>>>;
+/// The catalog's parts, each with its page. `None` marks their end, which a reader that failed never reaches.
+pub type Parts = mpsc::Receiver<Result<Option<(CatalogPart, Bytes)>>>;
 
 /// How much of the metadata is read.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -30,23 +30,23 @@ pub enum Scope {
 }
 
 /// Starts to read what this node has applied now.
-pub fn read(broker: Arc<Broker>, scope: Scope) -> Result<Replies> {
-    let (replies, receiver) = mpsc::channel(1);
+pub fn read(broker: Arc<Broker>, scope: Scope) -> Result<Parts> {
+    let (parts, receiver) = mpsc::channel(1);
     let read = move || {
         let view = broker.metadata().projections().load();
-        let send = |reply| replies.blocking_send(Ok(Some(reply))).is_ok();
-        let piece = |definitions| send(Reply { definitions, ..Reply::default() });
+        let send = |part, page| parts.blocking_send(Ok(Some((part, page)))).is_ok();
+        let piece = |definitions| send(CatalogPart { definitions, ..CatalogPart::default() }, Bytes::new());
         let exported = match scope {
             Scope::All => export(&view, broker.parameters().uri_cipher(), piece),
             Scope::Queues => Ok(()),
         };
         for some in queues(&broker, &view).chunks(QUEUES_PER_REPLY) {
-            send(Reply { queues: some.to_vec(), ..Reply::default() });
+            send(CatalogPart { queues: some.to_vec(), ..CatalogPart::default() }, Bytes::new());
         }
         if scope == Scope::All {
-            records(&view, &|page| _ = send(Reply { page: page.encode_to_vec().into(), ..Reply::default() }));
+            records(&view, &|page| _ = send(CatalogPart::default(), page.encode_to_vec().into()));
         }
-        let _ = replies.blocking_send(exported.map(|()| None).map_err(NodeError::internal));
+        let _ = parts.blocking_send(exported.map(|()| None).map_err(NodeError::internal));
     };
     warren_env::blocking::thread("backup-catalog", read).map_err(NodeError::internal)?;
     Ok(receiver)

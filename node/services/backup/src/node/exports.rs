@@ -15,6 +15,7 @@ use warren_proto::ids::NodeId;
 
 use super::Node;
 use crate::protocol::Cursor;
+use crate::protocol::answers::QueuePart;
 use crate::{Error, Reply, Request};
 
 /// Longer than a stalled download keeps its page, and shorter than an idle scan stays open.
@@ -50,8 +51,11 @@ impl Node {
         let _turn = tokio::time::timeout(TURN_TIMEOUT, turns.take(node, pages)).await.map_err(|_| Error::Busy)?;
 
         let reply = self.carry_out_on(node, request).await?;
-        let charge = Some(Arc::new(pages.charge(reply.page.len())));
-        let cursor = reply.cursor.map(|cursor| Cursor { is_export: true, ..cursor });
-        Ok(Reply { charge, cursor, ..reply })
+        let part: QueuePart = reply.answer()?;
+        let cursor = part.cursor.map(|cursor| Cursor { is_export: true, ..cursor });
+
+        let mut reply = Reply::with_page(QueuePart { cursor, ..part }, reply.page);
+        reply.charge = Some(Arc::new(pages.charge(reply.page.len())));
+        Ok(reply)
     }
 }

@@ -14,7 +14,8 @@ use warren_metastore::records::ImportProgress;
 use warren_proto::ids::GroupId;
 
 use super::Node;
-use crate::{QueueName, Reply};
+use crate::QueueName;
+use crate::protocol::answers::LastImport;
 
 /// Bounds the wait of a page that is sent before this node has noticed the loss of the majority.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,7 +44,7 @@ impl Node {
         Some(record)
     }
 
-    pub(super) async fn last_import(&self, queue: &QueueName) -> Result<Reply> {
+    pub(super) async fn last_import(&self, queue: &QueueName) -> Result<LastImport> {
         let metadata = self.broker.metadata();
         if metadata.has_majority() {
             self.fence().await?;
@@ -54,7 +55,7 @@ impl Node {
         let stored = ImportProgress::get(&metadata.tree(), &queue.vhost, &queue.name)?;
         // Another node may have stored a later one. Each record is true in itself, so a wrong clock hides no loss.
         let imported = stored.into_iter().chain(*unstored).max_by_key(|record| record.written_ms);
-        Ok(Reply { imported, ..Reply::default() })
+        Ok(LastImport { imported })
     }
 
     fn unstored_import(&self, group: GroupId) -> Unstored {

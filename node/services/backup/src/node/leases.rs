@@ -10,8 +10,9 @@ use warren_management::Result;
 use warren_proto::ids::NodeId;
 
 use super::Node;
+use crate::protocol::answers::{Drains, Leased, Moves, Survey};
 use crate::protocol::{Hold, Operation};
-use crate::{Error, QueueName, Reply, Request};
+use crate::{Error, QueueName, Request};
 
 /// Well below a hold's time, so that one silent peer does not let it lapse on the others.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(3);
@@ -37,38 +38,37 @@ impl Node {
         }
     }
 
-    pub(super) fn own_moves(&self) -> Reply {
+    pub(super) fn own_moves(&self) -> Moves {
         // In this order, a message that leaves in between shows in both this reply and the next count.
         let hold = self.broker.service::<MoveHold>();
         let count = hold.moves();
         let in_transit = hold.in_transit();
 
         let node = || self.broker.name().to_owned();
-        Reply {
+        Moves {
             moves: Some((count > 0).then(|| (node(), count)).into_iter().collect()),
             in_transit: in_transit.values().sum(),
             carriers: in_transit.keys().map(ToString::to_string).collect(),
             latest_movers: hold.latest_mover().map(|mover| (node(), mover.to_string())).into_iter().collect(),
-            ..Reply::default()
         }
     }
 
     /// Has no counts if a node is too old to tell. One that does not answer is left out, so its moves show as a change
     /// if it answers only one of a backup's two questions.
-    pub(super) async fn cluster_moves(&self) -> Reply {
+    pub(super) async fn cluster_moves(&self) -> Moves {
         let mut total = self.own_moves();
-        for survey in self.survey_peers().await {
-            let Some(moves) = survey.moves else { return Reply::default() };
+        for Survey { own_moves: peer, .. } in self.survey_peers().await {
+            let Some(moves) = peer.moves else { return Moves::default() };
             total.moves.get_or_insert_default().extend(moves);
-            total.in_transit += survey.in_transit;
-            total.carriers.extend(survey.carriers);
-            total.latest_movers.extend(survey.latest_movers);
+            total.in_transit += peer.in_transit;
+            total.carriers.extend(peer.carriers);
+            total.latest_movers.extend(peer.latest_movers);
         }
         total
     }
 
     /// Whether a deleted queue still passes messages on. It has no name to lease or scan it by.
-    pub(super) async fn drains(&self) -> Reply {
+    pub(super) async fn drains(&self) -> Drains {
         let view = self.broker.metadata().projections().load();
         let vhosts: Vec<String> = view.vhosts().map(|vhost| vhost.name.to_string()).collect();
 
@@ -83,7 +83,7 @@ impl Node {
         let homes = view.nodes().filter(|node| report.homes.contains(&node.id));
         let draining = queues.chain(homes.map(|node| format!("a classic queue on node {}", node.name))).collect();
 
-        let mut reply = Reply { draining, ..Reply::default() };
+        let mut reply = Drains { draining, ..Drains::default() };
         for (kind, state) in
             [("replicated queue or exchange", report.replicated), ("classic queue", report.unreplicated)]
         {
@@ -99,7 +99,7 @@ impl Node {
     }
 
     /// The surveys of the peers that answer.
-    async fn survey_peers(&self) -> Vec<Reply> {
+    async fn survey_peers(&self) -> Vec<Survey> {
         let mut surveys = Vec::new();
         for peer in self.broker.peers() {
             let node = NodeId::of_name(&peer.name);
@@ -107,19 +107,21 @@ impl Node {
                 continue;
             }
             let survey = self.forward(node, Request::new(Operation::Survey, Bytes::new()));
-            if let Ok(Ok(reply)) = tokio::time::timeout(QUEUE_TIMEOUT, survey).await {
-                surveys.push(reply);
+            if let Ok(Ok(reply)) = tokio::time::timeout(QUEUE_TIMEOUT, survey).await
+                && let Ok(survey) = reply.answer()
+            {
+                surveys.push(survey);
             }
         }
         surveys
     }
 
-    pub(super) async fn lease(&self, queue: &QueueName, backup: u64, ttl_ms: u32) -> Result<Reply> {
+    pub(super) async fn lease(&self, queue: &QueueName, backup: u64, ttl_ms: u32) -> Result<Leased> {
         let target = self.target(queue).await?;
         let leased = self.broker.lease_outbox(&target, backup, Duration::from_millis(ttl_ms.into())).await;
         match leased {
-            Ok(unbroken) => Ok(Reply { unbroken, ..Reply::default() }),
-            Err(LeaseError::OldVersion) => Ok(Reply { has_no_outbox: true, ..Reply::default() }),
+            Ok(unbroken) => Ok(Leased { unbroken, ..Leased::default() }),
+            Err(LeaseError::OldVersion) => Ok(Leased { has_no_outbox: true, ..Leased::default() }),
             Err(LeaseError::Unavailable) => Err(Error::NoLeader.into()),
         }
     }

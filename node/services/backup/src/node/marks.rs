@@ -5,14 +5,15 @@ use warren_management::Result;
 use warren_metastore::records::QueueMark;
 
 use super::Node;
+use crate::QueueName;
 use crate::protocol::Marking;
-use crate::{QueueName, Reply};
+use crate::protocol::answers::Marked;
 
 /// The name of a restore's mark in the metadata.
 const TOOL: &str = "restore";
 
 impl Node {
-    pub(super) async fn mark(&self, queue: &QueueName, which: Marking) -> Result<Reply> {
+    pub(super) async fn mark(&self, queue: &QueueName, which: Marking) -> Result<Marked> {
         let target = self.target(queue).await?;
         let metadata = self.broker.metadata();
         let mark = match which {
@@ -28,6 +29,6 @@ impl Node {
                 tracing::warn!(%queue, %error, "failed to store queue mark");
             }
         }
-        Ok(Reply { mark, ..Reply::default() })
+        Ok(Marked { mark })
     }
 }

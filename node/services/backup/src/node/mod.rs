@@ -28,6 +28,7 @@ use warren_proto::ids::NodeId;
 use warren_raft::transport::CallTarget;
 
 use crate::format::page::Page;
+use crate::protocol::answers::{Alarm, Done};
 use crate::protocol::{Cursor, Operation, Purpose};
 use crate::{Error, METHOD, QueueName, Reply, Request};
 
@@ -65,7 +66,7 @@ impl Node {
         self.check_not_standby(&request.operation)?;
         self.check_quota(&request)?;
         if !request.page.is_empty() && !self.broker.alarms().now().is_empty() {
-            return Ok(Reply { blocked: true, ..Reply::default() });
+            return Ok(Reply::new(Alarm { blocked: true }));
         }
         let _charge = self.broker.sessions().budget().forwarding.charge(request.page.len());
         let node = match &request.operation {
@@ -147,24 +148,30 @@ impl Node {
             Operation::Queues => return self.open_catalog(catalog::Scope::Queues).await,
             Operation::Scan { queue, purpose, only_open } => return self.open_scan(&queue, purpose, only_open).await,
             Operation::Take(queue, take) => return self.take_here(&queue, take).await,
-            Operation::Lease { queue, backup, ttl_ms } => return self.lease(&queue, backup, ttl_ms).await,
-            Operation::Read(cursor) => return self.read_scan(cursor.id).await,
-            Operation::Survey => return self.survey(),
-            Operation::Drains => return Ok(self.drains().await),
-            Operation::Moves => return Ok(self.cluster_moves().await),
-            Operation::Define => return self.define(page).await,
-            Operation::Begin { backup, queues, again } => return self.begin(backup, &queues, again).await,
-            Operation::Put(put) => return self.put(&put, decoded(page)?).await,
-            Operation::Import { queue, mark: Some(which), .. } => return self.mark(&queue, which).await,
-            Operation::Import { queue, admission, record, .. } => {
-                return self.import(&queue, decoded(page)?, admission, record.as_deref()).await;
+            Operation::Lease { queue, backup, ttl_ms } => {
+                return self.lease(&queue, backup, ttl_ms).await.map(Reply::new);
             }
-            Operation::LastImport(queue) => return self.last_import(&queue).await,
+            Operation::Read(cursor) => return self.read_scan(cursor.id).await,
+            Operation::Survey => return self.survey().map(Reply::new),
+            Operation::Drains => return Ok(Reply::new(self.drains().await)),
+            Operation::Moves => return Ok(Reply::new(self.cluster_moves().await)),
+            Operation::Define => return self.define(page).await.map(Reply::new),
+            Operation::Begin { backup, queues, again } => {
+                return self.begin(backup, &queues, again).await.map(Reply::new);
+            }
+            Operation::Put(put) => return self.put(&put, decoded(page)?).await.map(Reply::new),
+            Operation::Import { queue, mark: Some(which), .. } => {
+                return self.mark(&queue, which).await.map(Reply::new);
+            }
+            Operation::Import { queue, admission, record, .. } => {
+                return self.import(&queue, decoded(page)?, admission, record.as_deref()).await.map(Reply::new);
+            }
+            Operation::LastImport(queue) => return self.last_import(&queue).await.map(Reply::new),
             Operation::Close(cursor) => self.close_scan(cursor.id),
             Operation::Check { backup, queues, append, again } => self.check(backup, &queues, append, again).await?,
-            Operation::CompareRetention(queues) => return Ok(self.compare_retention(&queues)),
+            Operation::CompareRetention(queues) => return Ok(Reply::new(self.compare_retention(&queues))),
             Operation::CheckRoutes { queues, needs_exchange } => {
-                return self.check_routes(queues, needs_exchange).await;
+                return self.check_routes(queues, needs_exchange).await.map(Reply::new);
             }
             Operation::Declare(definition) => self.declare(&definition).await?,
             Operation::Hold { hold, ttl_ms } => self.hold(hold, ttl_ms, forwarded).await,
@@ -182,7 +189,7 @@ impl Node {
                     .record(&self.broker);
             }
         }
-        Ok(Reply::default())
+        Ok(Reply::new(Done {}))
     }
 
     async fn forward(&self, node: NodeId, request: Request) -> Result<Reply> {

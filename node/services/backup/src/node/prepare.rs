@@ -17,8 +17,8 @@ use warren_proto::message::Message;
 use super::Node;
 use crate::format::manifest::QueueEntry;
 use crate::format::page::{Page, Retained};
-use crate::protocol::Start;
-use crate::{Error, QueueName, Reply};
+use crate::protocol::answers::{Begun, Notices, Start, Survey};
+use crate::{Error, QueueName};
 
 /// An MQTT session's encoded flows when it has none: a packet identifier and three empty lists.
 const NO_FLOWS: [u8; 8] = [0; 8];
@@ -26,15 +26,15 @@ const NO_FLOWS: [u8; 8] = [0; 8];
 const WRITE_BYTES: usize = 2048;
 
 impl Node {
-    pub(super) fn survey(&self) -> Result<Reply> {
+    pub(super) fn survey(&self) -> Result<Survey> {
         let view = self.broker.metadata().projections().load();
         let users = User::list(view.tree())?.iter().map(|user| user.name.to_string()).collect();
         let has_warren_0_4 = self.broker.feature_flags().has_warren_0_4();
-        Ok(Reply {
+        Ok(Survey {
             users,
             has_warren_0_4,
             vhosts: view.vhosts().map(|vhost| vhost.name.to_string()).collect(),
-            ..self.own_moves()
+            own_moves: self.own_moves(),
         })
     }
 
@@ -64,7 +64,7 @@ impl Node {
         Ok(())
     }
 
-    pub(super) fn compare_retention(&self, queues: &[QueueEntry]) -> Reply {
+    pub(super) fn compare_retention(&self, queues: &[QueueEntry]) -> Notices {
         let notice = |entry: &QueueEntry| {
             let queue = QueueName::from(entry);
             let target = self.broker.metadata().queue_target(&queue.vhost, &queue.name)?;
@@ -72,17 +72,14 @@ impl Node {
             keeps_less
                 .then(|| format!("{queue} has a lower message-ttl or retention than it had, and may remove messages"))
         };
-        Reply {
-            notices: queues.iter().filter(|entry| entry.messages > 0).filter_map(notice).collect(),
-            ..Reply::default()
-        }
+        Notices { notices: queues.iter().filter(|entry| entry.messages > 0).filter_map(notice).collect() }
     }
 
-    pub(super) async fn define(&self, text: Bytes) -> Result<Reply> {
+    pub(super) async fn define(&self, text: Bytes) -> Result<Notices> {
         let parsed = warren_env::blocking::spawn(move || Document::parse(&text)).await.map_err(NodeError::internal)?;
         let document = parsed.map_err(NodeError::internal)?;
         let summary = definitions::import(&self.broker, &self.actor, document, None, &Default::default()).await?;
-        Ok(Reply { notices: summary.notices, ..Reply::default() })
+        Ok(Notices { notices: summary.notices })
     }
 
     /// Only classic queues are named by the server or transient.
@@ -107,7 +104,7 @@ impl Node {
         Ok(())
     }
 
-    pub(super) async fn begin(&self, backup: u64, queues: &[QueueEntry], again: bool) -> Result<Reply> {
+    pub(super) async fn begin(&self, backup: u64, queues: &[QueueEntry], again: bool) -> Result<Begun> {
         self.fence().await?;
         let mut starts = Vec::new();
         let mut writes = Vec::new();
@@ -140,7 +137,7 @@ impl Node {
             writes.push((begin, 0));
         }
         self.write(writes).await?;
-        Ok(Reply { starts, ..Reply::default() })
+        Ok(Begun { starts })
     }
 
     /// What the cluster has is newer than the backup, and stays.

@@ -19,8 +19,9 @@ use super::Node;
 use crate::format::line;
 use crate::format::manifest::Limits;
 use crate::format::page::{Item, Page, State};
+use crate::protocol::answers::Published;
 use crate::protocol::{Admission, SourceLimits};
-use crate::{Error, QueueName, Reply};
+use crate::{Error, QueueName};
 
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(60);
 const TICK: Duration = Duration::from_millis(100);
@@ -35,7 +36,7 @@ impl Node {
         page: Page,
         admission: Admission,
         record: Option<&ImportProgress>,
-    ) -> Result<Reply> {
+    ) -> Result<Published> {
         let target = self.target(queue).await?;
         let limit = self.max_message_size;
         let body_size = |item: &Item| line::message(item).map_or(item.content.len(), |message| message.body_size());
@@ -57,7 +58,7 @@ impl Node {
         target: &Arc<QueueTarget>,
         items: &[Item],
         admission: Admission,
-    ) -> Result<Reply> {
+    ) -> Result<Published> {
         let now_ms = warren_env::time::wall_ms();
         let put = self.choose_put(target, admission);
         let messages: Vec<_> =
@@ -88,7 +89,7 @@ impl Node {
         }
 
         self.publish(target, messages).await?;
-        Ok(Reply { messages: items.len() as u64, expired, revived, overflowed, ..Reply::default() })
+        Ok(Published { messages: items.len() as u64, expired, revived, overflowed })
     }
 
     fn choose_put(&self, target: &QueueTarget, admission: Admission) -> Put {

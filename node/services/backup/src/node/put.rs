@@ -20,8 +20,9 @@ use warren_queues::stream::{self, Restored};
 
 use super::Node;
 use crate::format::page::{Item, PAGE_BYTES, Page};
+use crate::protocol::answers::Published;
 use crate::protocol::{Operation, Put};
-use crate::{Error, QueueName, Reply, Request};
+use crate::{Error, QueueName, Request};
 
 /// Held during a put. In between it has the progress that this process wrote last, unless the next page is in doubt.
 type Turn = Arc<tokio::sync::Mutex<Option<RestoreProgress>>>;
@@ -47,7 +48,7 @@ impl Node {
         Ok(())
     }
 
-    pub(super) async fn put(&self, put: &Put, mut page: Page) -> Result<Reply> {
+    pub(super) async fn put(&self, put: &Put, mut page: Page) -> Result<Published> {
         let queue = &put.queue;
         let me = self.broker.me();
         let target = self.target(&put.queue).await?;
@@ -63,7 +64,7 @@ impl Node {
             self.progress(queue, put.backup)?.filter(|stored| stored.pages >= put.number).ok_or(Error::Superseded)?;
         let end = put.number + 1 + put.joined;
         if stored.pages >= end {
-            return Ok(Reply::default());
+            return Ok(Published::default());
         }
         // Another run divides the file in other places.
         if stored.pages > put.number {
@@ -113,7 +114,7 @@ impl Node {
         Ok(items)
     }
 
-    async fn put_chunks(&self, put: &Put, target: &Arc<QueueTarget>, page: Page) -> Result<Reply> {
+    async fn put_chunks(&self, put: &Put, target: &Arc<QueueTarget>, page: Page) -> Result<Published> {
         let publish = |head, body| QueuedMessage { head, body, attributes: Attributes::default() };
         let reference = format!("warren-restore-{}", put.backup);
         let router = self.broker.router();
@@ -135,7 +136,7 @@ impl Node {
                 .collect();
             self.publish(target, rows).await?;
         }
-        Ok(Reply { messages, ..Reply::default() })
+        Ok(Published { messages, ..Published::default() })
     }
 }
 

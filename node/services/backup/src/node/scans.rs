@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::task::AbortHandle;
@@ -22,6 +23,7 @@ use warren_queues::stream::Operation;
 use super::take::Taking;
 use super::{Node, catalog};
 use crate::format::page::{ITEM_BYTES, Item, PAGE_BYTES, Page};
+use crate::protocol::answers::{CatalogPart, QueuePart};
 use crate::protocol::{Cursor, Purpose};
 use crate::{Error, QueueName, Reply};
 
@@ -40,7 +42,7 @@ struct Open {
 }
 
 enum Source {
-    Catalog(catalog::Replies),
+    Catalog(catalog::Parts),
     Queue(Box<Scan>),
     Take(Box<Taking>),
     /// With the stream's status at the scan's moment.
@@ -65,8 +67,8 @@ impl Node {
         // Without a majority, what this node knows is the best that can still be saved.
         let is_current = self.broker.metadata().has_majority() && self.fence().await.is_ok();
         let charge = self.admit(Purpose::Backup)?;
-        let source = Source::Catalog(catalog::read(Arc::clone(&self.broker), scope)?);
-        Ok(Reply { stale: !is_current, ..self.advance(Open { source, charge }).await? })
+        let parts = catalog::read(Arc::clone(&self.broker), scope)?;
+        self.advance_catalog(parts, charge, !is_current).await
     }
 
     pub(super) async fn open_scan(&self, queue: &QueueName, purpose: Purpose, only_open: bool) -> Result<Reply> {
@@ -74,7 +76,7 @@ impl Node {
         let mut charge = self.admit(purpose)?;
         let mut found = None;
         let source = match target.kind {
-            QueueKind::MqttQos0 => return Ok(Reply::default()),
+            QueueKind::MqttQos0 => return Ok(Reply::new(QueuePart::default())),
             QueueKind::Stream => self.scan_stream(&target).await?,
             QueueKind::Classic | QueueKind::Quorum => {
                 let scan = self.scan_queue(&target).await?;
@@ -87,9 +89,9 @@ impl Node {
         let open = Open { source, charge };
         // Retention does not wait for a stream's copy, so that begins at once.
         if only_open && found > Some(0) {
-            return Ok(Reply { found, cursor: Some(self.park(open)), ..Reply::default() });
+            return Ok(Reply::new(QueuePart { found, cursor: Some(self.park(open)), ..QueuePart::default() }));
         }
-        Ok(Reply { found, ..self.advance(open).await? })
+        self.advance_queue(open, found).await
     }
 
     pub(super) fn park_take(&self, taking: Box<Taking>) -> Cursor {
@@ -106,7 +108,10 @@ impl Node {
 
     pub(super) async fn read_scan(&self, id: u64) -> Result<Reply> {
         let open = self.broker.service::<Scans>().take(id).ok_or(Error::ScanLost)?;
-        self.advance(open).await
+        match open.source {
+            Source::Catalog(parts) => self.advance_catalog(parts, open.charge, false).await,
+            _ => self.advance_queue(open, None).await,
+        }
     }
 
     pub(super) fn close_scan(&self, id: u64) {
@@ -142,20 +147,26 @@ impl Node {
 
     /// Reads a page, and keeps the scan if it has more. Each page has a new cursor, so a lost reply leaves no silent
     /// gap.
-    async fn advance(&self, Open { source, charge }: Open) -> Result<Reply> {
+    async fn advance_queue(&self, Open { source, charge }: Open, found: Option<u64>) -> Result<Reply> {
         let _page = self.broker.sessions().budget().forwarding.charge(PAGE_BYTES);
-        let (reply, rest) = match source {
-            Source::Catalog(mut replies) => match replies.recv().await.ok_or(Error::ScanLost)?? {
-                Some(reply) => (reply, Some(Source::Catalog(replies))),
-                None => (Reply::default(), None),
-            },
+        let (part, page, rest) = match source {
             Source::Queue(scan) => {
                 warren_env::blocking::spawn(|| read_queue(scan)).await.map_err(NodeError::internal)??
             }
             Source::Stream(reader, status) => read_stream(reader, status).await?,
-            Source::Take(_) => return Err(Error::ScanLost.into()),
+            Source::Catalog(_) | Source::Take(_) => return Err(Error::ScanLost.into()),
         };
-        Ok(Reply { cursor: rest.map(|source| self.park(Open { source, charge })), ..reply })
+        let cursor = rest.map(|source| self.park(Open { source, charge }));
+        Ok(Reply::with_page(QueuePart { cursor, found, ..part }, page))
+    }
+
+    /// The same for the catalog, whose last part is empty.
+    async fn advance_catalog(&self, mut parts: catalog::Parts, charge: Charge, stale: bool) -> Result<Reply> {
+        let _page = self.broker.sessions().budget().forwarding.charge(PAGE_BYTES);
+        let next = parts.recv().await.ok_or(Error::ScanLost)??;
+        let cursor = next.is_some().then(|| self.park(Open { source: Source::Catalog(parts), charge }));
+        let (part, page) = next.unwrap_or_default();
+        Ok(Reply::with_page(CatalogPart { cursor, stale, ..part }, page))
     }
 
     /// Keeps a scan until its next read.
@@ -172,17 +183,20 @@ impl Node {
     }
 }
 
-fn read_queue(mut scan: Box<Scan>) -> Result<(Reply, Option<Source>), Error> {
+fn read_queue(mut scan: Box<Scan>) -> Result<(QueuePart, Bytes, Option<Source>), Error> {
     let read = scan.read(PAGE_BYTES)?.into_iter();
     let page = Page {
         messages: read.map(|(listed, content)| Item::new(&listed, content, clock::to_wall)).collect(),
         ..Page::default()
     };
-    let reply = Reply { messages: page.messages.len() as u64, page: page.encode_to_vec().into(), ..Reply::default() };
-    Ok((reply, (scan.inventory().len() > 0).then_some(Source::Queue(scan))))
+    let part = QueuePart { messages: page.messages.len() as u64, ..QueuePart::default() };
+    Ok((part, page.encode_to_vec().into(), (scan.inventory().len() > 0).then_some(Source::Queue(scan))))
 }
 
-async fn read_stream(mut reader: Reader, mut status: Box<StreamReply>) -> Result<(Reply, Option<Source>), Error> {
+async fn read_stream(
+    mut reader: Reader,
+    mut status: Box<StreamReply>,
+) -> Result<(QueuePart, Bytes, Option<Source>), Error> {
     let end = status.extent.unwrap_or_default().next_offset;
     let mut page = Page::default();
     let mut bytes = 0;
@@ -209,6 +223,6 @@ async fn read_stream(mut reader: Reader, mut status: Box<StreamReply>) -> Result
         // They come last, so that a restored stream never has an offset beyond its end.
         (page.offsets, page.sequences) = (std::mem::take(&mut status.offsets), std::mem::take(&mut status.sequences));
     }
-    let reply = Reply { messages, notices, page: page.encode_to_vec().into(), ..Reply::default() };
-    Ok((reply, has_more.then_some(Source::Stream(reader, status))))
+    let part = QueuePart { messages, notices, ..QueuePart::default() };
+    Ok((part, page.encode_to_vec().into(), has_more.then_some(Source::Stream(reader, status))))
 }

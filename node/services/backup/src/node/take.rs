@@ -27,6 +27,7 @@ use warren_queues::{Listed, Standing};
 
 use super::Node;
 use crate::format::page::{Item, PAGE_BYTES, Page};
+use crate::protocol::answers::Taken;
 use crate::protocol::{Cursor, Operation};
 use crate::{Error, QueueName, Reply, Request};
 
@@ -107,9 +108,10 @@ impl Node {
     pub async fn take(&self, queue: QueueName, take: Take) -> Result<Value> {
         let deletes = !take.moved.is_empty();
         let outcome = self.clone().serve(Request::new(Operation::Take(queue.clone(), take), Bytes::new())).await;
+        let outcome = outcome.and_then(|reply| Ok((reply.answer()?, reply.page)));
         self.record_take(&queue, deletes, &outcome);
 
-        let reply = outcome?;
+        let (taken, page) = outcome?;
         let show = |item: &Item| {
             json!({
                 "content": BASE64_STANDARD.encode(&item.content),
@@ -120,10 +122,9 @@ impl Node {
         };
         // A node before 0.5.0 knows only whole node ids, and the next step may come through one.
         let bits = if self.broker.feature_flags().has_warren_0_5() { Cursor::EXACT_BITS } else { u64::MAX };
-        let cursor = reply.cursor.map(|cursor| Cursor { node: cursor.node & bits, ..cursor });
-        let mut shown =
-            json!({"cursor": cursor, "deleted": reply.messages, "left": reply.found, "shared": reply.shared});
-        shown["messages"] = Page::decode(reply.page).map_err(NodeError::internal)?.messages.iter().map(show).collect();
+        let cursor = taken.cursor.map(|cursor| Cursor { node: cursor.node & bits, ..cursor });
+        let mut shown = json!({"cursor": cursor, "deleted": taken.deleted, "left": taken.left, "shared": taken.shared});
+        shown["messages"] = Page::decode(page).map_err(NodeError::internal)?.messages.iter().map(show).collect();
         Ok(shown)
     }
 
@@ -135,16 +136,16 @@ impl Node {
     }
 
     /// Records that a step has read messages, and how many it has deleted. One that failed may have deleted some.
-    fn record_take(&self, queue: &QueueName, deletes: bool, outcome: &Result<Reply>) {
+    fn record_take(&self, queue: &QueueName, deletes: bool, outcome: &Result<(Taken, Bytes)>) {
         let entry = |event| {
             history::Operation::event(event, self.actor.name()).with("vhost", &*queue.vhost).with("name", &*queue.name)
         };
-        if outcome.as_ref().is_ok_and(|reply| !reply.page.is_empty()) {
+        if outcome.as_ref().is_ok_and(|(_, page)| !page.is_empty()) {
             entry("operation.take").record_in_series(&self.broker, Repeats::Omitted);
         }
 
         let taken = match outcome {
-            Ok(reply) if reply.messages > 0 => entry("queue.taken").with("messages", reply.messages),
+            Ok((taken, _)) if taken.deleted > 0 => entry("queue.taken").with("messages", taken.deleted),
             Err(error) if deletes => entry("queue.taken").with("error", error.code.word()),
             _ => return,
         };
@@ -158,27 +159,27 @@ impl Node {
         }
 
         let taking = take.cursor.map(|cursor| self.resume_take(cursor.id)).transpose()?;
-        let mut reply = Reply::default();
+        let mut taken = Taken::default();
         if let Some(taking) = &taking {
             if taking.group != target.group {
                 return Err(Error::ScanLost.into());
             }
             let ids: Option<_> = take.moved.iter().map(|at| taking.sent.get(*at).copied()).collect();
             let deleting = taking.cursor.delete(ids.ok_or(Error::NotOnPage)?);
-            reply.messages = deleting.await.map_err(Error::from)?;
+            taken.deleted = deleting.await.map_err(Error::from)?;
         } else if !take.moved.is_empty() {
             return Err(Error::NotOnPage.into());
         }
 
         // If messages were gone, somebody else takes or purges, and the rest of the list is out of date as well.
-        let is_outdated = reply.messages < take.moved.len() as u64;
+        let is_outdated = taken.deleted < take.moved.len() as u64;
         let stats = self.broker.queue_stats(&target, QUEUE_TIMEOUT).await?;
         let reach = reach(&target, &stats, take.shared || is_outdated);
-        reply.shared = reach == Reach::DelayedHead;
-        reply.found = Some(stats.ready + stats.delayed);
+        taken.shared = reach == Reach::DelayedHead;
+        taken.left = Some(stats.ready + stats.delayed);
         if take.count == 0 || is_outdated || reach != Reach::Waiting && stats.delayed == 0 {
             warren_env::blocking::spawn(move || drop(taking));
-            return Ok(reply);
+            return Ok(Reply::new(taken));
         }
 
         let mut taking = match taking {
@@ -192,10 +193,11 @@ impl Node {
             if target.record().holds_for().is_some() {
                 messages.iter_mut().for_each(|item| _ = item.due_at.get_or_insert_with(warren_env::time::wall_ms));
             }
-            reply.page = Page { messages, ..Page::default() }.encode_to_vec().into();
-            reply.cursor = Some(self.park_take(taking));
+            let page = Page { messages, ..Page::default() }.encode_to_vec().into();
+            taken.cursor = Some(self.park_take(taking));
+            return Ok(Reply::with_page(taken, page));
         }
-        Ok(reply)
+        Ok(Reply::new(taken))
     }
 
     async fn begin_take(&self, target: &Arc<QueueTarget>) -> Result<Box<Taking>> {

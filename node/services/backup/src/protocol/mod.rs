@@ -1,27 +1,29 @@
 //! What tools ask of a node, and nodes of each other. Either direction is a line of JSON followed by an encoded page.
 
-use std::collections::BTreeMap;
+pub mod answers;
+mod link;
+#[cfg(test)]
+mod tests;
+
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use warren_broker::meter::Charge;
 use warren_management::{Code, Error as NodeError};
-use warren_metastore::records::{ImportProgress, QueueMark};
+use warren_metastore::records::ImportProgress;
 use warren_raft::transport::CallError;
 
+use self::answers::Answer;
 use crate::format::manifest::{Limits, QueueEntry};
-use crate::{Progress, Result, Take};
+use crate::{Result, Take};
+
+pub use link::{Link, retry};
 
 /// The method on the admin socket and the peer port.
 pub const METHOD: &str = "backup/1";
-/// Attempts at a step that a change of leader may have interrupted.
-const ATTEMPTS: usize = 3;
-const PAUSE: Duration = Duration::from_secs(1);
 
 /// Names a queue or stream.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -196,15 +198,6 @@ pub enum Operation {
     Take(QueueName, Take),
 }
 
-/// Where a queue's restore goes on.
-#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-pub struct Start {
-    /// The pages that it was given before.
-    pub pages: u64,
-    /// The messages that it has now, if it was given any.
-    pub depth: Option<u64>,
-}
-
 /// Which mark of a queue a tool asks for.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub enum Marking {
@@ -227,61 +220,13 @@ pub struct Request {
     pub(crate) page: Bytes,
 }
 
-/// A node's reply. Each operation fills in a few of its fields.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
+/// A node's reply, as links and forwarding nodes carry it. Only the caller knows the type of its answer.
+#[derive(Debug, Clone)]
 pub struct Reply {
-    /// Set while a scan has more.
-    pub(crate) cursor: Option<Cursor>,
-    /// Messages that were read or published.
-    pub(crate) messages: u64,
-    /// Those of them whose time to live was over.
-    pub(crate) expired: u64,
-    /// Those that were on their way to a dead-letter exchange, and are ready again.
-    pub(crate) revived: u64,
-    /// Those for which the queue had no room.
-    pub(crate) overflowed: u64,
-    /// All messages of the queue that a scan or a take has opened.
-    pub(crate) found: Option<u64>,
-    /// The lease has had no break.
-    pub(crate) unbroken: bool,
-    /// The queue's machine version is too old for a lease.
-    pub(crate) has_no_outbox: bool,
-    /// Clients take from the queue too.
-    pub(crate) shared: bool,
-    /// Whether `warren_0.4.0` is enabled, in the reply to a survey.
-    pub(crate) has_warren_0_4: bool,
-    /// A resource alarm is in effect, and nothing was done.
-    pub(crate) blocked: bool,
-    /// The catalog is from a node that may be behind.
-    pub(crate) stale: bool,
-    /// How often shovels and jobs have moved messages, for each node on which they have. Warren 0.3 cannot tell.
-    pub(crate) moves: Option<BTreeMap<String, u64>>,
-    /// The messages that shovels and links have acknowledged at their sources, and whose copies are unconfirmed.
-    pub(crate) in_transit: usize,
-    /// The names of those shovels and links. Warren 0.4 tells neither them nor the next, nor `draining`.
-    pub(crate) carriers: Vec<String>,
-    /// By node, the name of the shovel, link or job that has made the last of its `moves`.
-    pub(crate) latest_movers: BTreeMap<String, String>,
-    /// A deleted queue still passes messages on.
-    pub(crate) is_draining: bool,
-    /// Names those queues, as far as they are known.
-    pub(crate) draining: Vec<String>,
-    /// How far the latest import has come.
-    pub(crate) imported: Option<ImportProgress>,
-    pub(crate) mark: Option<QueueMark>,
-    /// Each with what its route lacks.
-    pub(crate) missing_routes: Vec<(QueueName, String)>,
-    pub(crate) definitions: String,
-    pub(crate) queues: Vec<QueueEntry>,
-    pub(crate) starts: Vec<Start>,
-    pub(crate) users: Vec<String>,
-    pub(crate) vhosts: Vec<String>,
-    pub(crate) notices: Vec<String>,
-    #[serde(skip)]
+    /// One of the [`answers`], as JSON.
+    head: Bytes,
     pub(crate) page: Bytes,
     /// Counts the page of an export for as long as the reply or its encoding lives.
-    #[serde(skip)]
     pub(crate) charge: Option<Arc<Charge>>,
 }
 
@@ -296,13 +241,14 @@ impl AsRef<[u8]> for EncodedReply {
     }
 }
 
-fn encode(head: &impl Serialize, page: &[u8]) -> Bytes {
-    [&serde_json::to_vec(head).unwrap_or_default()[..], b"\n", page].concat().into()
+fn join(head: &[u8], page: &[u8]) -> Bytes {
+    [head, b"\n", page].concat().into()
 }
 
-fn decode<T: DeserializeOwned>(bytes: &Bytes) -> Result<(T, Bytes), NodeError> {
-    let end = bytes.iter().position(|byte| *byte == b'\n').map_or(0, |at| at + 1);
-    Ok((serde_json::from_slice(&bytes[..end]).map_err(NodeError::internal)?, bytes.slice(end..)))
+/// The head and the page. Without a line break the head is empty, which is not valid JSON.
+fn split(bytes: &Bytes) -> (Bytes, Bytes) {
+    let end = bytes.iter().position(|byte| *byte == b'\n');
+    end.map(|end| (bytes.slice(..end), bytes.slice(end + 1..))).unwrap_or_default()
 }
 
 impl Request {
@@ -312,133 +258,43 @@ impl Request {
 
     /// The payload of a call of [`METHOD`].
     pub fn encode(&self) -> Bytes {
-        encode(self, &self.page)
+        join(&serde_json::to_vec(self).unwrap_or_default(), &self.page)
     }
 
     /// The other way.
     pub fn decode(bytes: &Bytes) -> Result<Self, NodeError> {
-        decode(bytes).map(|(head, page)| Request { page, ..head })
+        let (head, page) = split(bytes);
+        Ok(Request { page, ..serde_json::from_slice(&head).map_err(NodeError::internal)? })
     }
 }
 
 impl Reply {
+    pub(crate) fn new(answer: impl Answer) -> Self {
+        Reply::with_page(answer, Bytes::new())
+    }
+
+    pub(crate) fn with_page(answer: impl Answer, page: Bytes) -> Self {
+        Reply { head: serde_json::to_vec(&answer).unwrap_or_default().into(), page, charge: None }
+    }
+
+    pub(crate) fn answer<A: Answer>(&self) -> Result<A, NodeError> {
+        serde_json::from_slice(&self.head).map_err(NodeError::internal)
+    }
+
     /// The payload of the call's one reply.
     pub fn encode(&self) -> Bytes {
-        Bytes::from_owner(EncodedReply { bytes: encode(self, &self.page), _charge: self.charge.clone() })
+        Bytes::from_owner(EncodedReply { bytes: join(&self.head, &self.page), _charge: self.charge.clone() })
     }
 
     /// Reads the outcome of a call.
     pub fn decode(outcome: Result<Bytes, CallError>) -> Result<Self, NodeError> {
         match outcome {
-            Ok(bytes) => decode(&bytes).map(|(head, page)| Reply { page, ..head }),
+            Ok(bytes) => {
+                let (head, page) = split(&bytes);
+                Ok(Reply { head, page, charge: None })
+            }
             Err(CallError::Failed { code, message }) => Err(NodeError::from_wire(&code, message)),
             Err(error) => Err(NodeError::new(Code::Unavailable, error.to_string())),
         }
     }
-}
-
-/// A tool's way to a node.
-pub trait Link: Sync {
-    /// Blocks until the node has replied.
-    fn call(&self, request: Request) -> Result<Reply, NodeError>;
-
-    /// Whether the operator has asked the tool's process to end.
-    fn is_interrupted(&self) -> bool {
-        false
-    }
-
-    /// Whether the tool's process was started without a standard output.
-    fn is_stdout_closed(&self) -> bool {
-        false
-    }
-}
-
-impl dyn Link + '_ {
-    pub(crate) fn ask(&self, operation: Operation) -> Result<Reply> {
-        Ok(self.call(Request::new(operation, Bytes::new()))?)
-    }
-
-    /// `None` if none is stored, or the release of a node has no marks.
-    pub(crate) fn mark(&self, queue: &QueueName, which: Marking) -> Result<Option<QueueMark>> {
-        let admission = Admission::default();
-        Ok(retry(|| self.ask(Operation::Import { queue: queue.clone(), admission, record: None, mark: Some(which) }))?
-            .mark)
-    }
-
-    /// Sends a page, and waits out resource alarms as a publisher does.
-    pub(crate) fn send(&self, operation: &Operation, page: &Bytes, progress: &Progress) -> Result<Reply> {
-        loop {
-            let reply = self.call(Request::new(operation.clone(), page.clone()))?;
-            progress.update(|status| status.blocked = reply.blocked);
-            if !reply.blocked {
-                progress.update(|status| {
-                    status.expired += reply.expired;
-                    status.revived += reply.revived;
-                    status.balance.arrive(reply.messages);
-                });
-                return progress.add(reply.messages, page.len()).map(|()| reply);
-            }
-            progress.add(0, 0)?;
-            std::thread::sleep(PAUSE);
-        }
-    }
-
-    /// Opens a scan and reads it to its end.
-    pub(crate) fn scan(&self, mut operation: Operation, each: &mut dyn FnMut(Reply) -> Result<()>) -> Result<()> {
-        loop {
-            let reply = self.ask(operation)?;
-            let Some(cursor) = reply.cursor else { return each(reply) };
-            each(reply).inspect_err(|_| drop(self.ask(Operation::Close(cursor))))?;
-            operation = Operation::Read(cursor);
-        }
-    }
-
-    /// Does `work` between two lines in the node's log.
-    pub(crate) fn logged(
-        &self,
-        action: &str,
-        subject: &dyn fmt::Display,
-        progress: &Progress,
-        work: &mut dyn FnMut() -> Result<()>,
-    ) -> Result<()> {
-        self.logged_in(None, action, subject, progress, work)
-    }
-
-    /// The same for work that may be limited to one virtual host, under which the history then lists it.
-    pub(crate) fn logged_in(
-        &self,
-        vhost: Option<&str>,
-        action: &str,
-        subject: &dyn fmt::Display,
-        progress: &Progress,
-        work: &mut dyn FnMut() -> Result<()>,
-    ) -> Result<()> {
-        let log = |outcome, messages| {
-            let vhost = vhost.map(str::to_owned);
-            self.ask(Operation::Log {
-                action: action.to_owned(),
-                subject: subject.to_string(),
-                outcome,
-                messages,
-                vhost,
-            })
-        };
-        log("started".to_owned(), 0)?;
-        let result = work();
-        let outcome = result.as_ref().map_or_else(|error| format!("failed: {error}"), |()| "finished".to_owned());
-        // The work counts even if the node has gone since.
-        let _ = log(outcome, progress.status().messages);
-        result
-    }
-}
-
-/// Repeats a step that is safe to repeat while it fails for a reason that may pass.
-pub fn retry<T>(mut step: impl FnMut() -> Result<T>) -> Result<T> {
-    for _ in 1..ATTEMPTS {
-        match step() {
-            Err(error) if error.is_transient() => std::thread::sleep(PAUSE),
-            outcome => return outcome,
-        }
-    }
-    step()
 }

@@ -1,0 +1,193 @@
+//! What a node answers to each [`Operation`](super::Operation).
+//!
+//! An answer is a JSON object that does not name its type. Warren 0.4 sends the fields of all answers in each, and an
+//! older release lacks the newer fields. So every type ignores unknown fields and has a default for each of its own.
+
+use std::collections::BTreeMap;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use warren_metastore::records::{ImportProgress, QueueMark};
+
+use super::{Cursor, QueueName};
+use crate::format::manifest::QueueEntry;
+
+/// What the head of a reply may be.
+pub trait Answer: Serialize + DeserializeOwned {}
+
+impl Answer for Alarm {}
+impl Answer for Begun {}
+impl Answer for CatalogPart {}
+impl Answer for CheckedRoutes {}
+impl Answer for Done {}
+impl Answer for Drains {}
+impl Answer for LastImport {}
+impl Answer for Leased {}
+impl Answer for Marked {}
+impl Answer for Moves {}
+impl Answer for Notices {}
+impl Answer for Published {}
+impl Answer for QueuePart {}
+impl Answer for Survey {}
+impl Answer for Taken {}
+
+/// Answers the operations that only succeed or fail.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Done {}
+
+/// Comes in place of the answer to any request with a page.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Alarm {
+    /// A resource alarm is in effect, and nothing was done.
+    pub blocked: bool,
+}
+
+/// Answers `Catalog`, `Queues` and each `Read` of their scans. Its page has MQTT's sessions and retained messages.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CatalogPart {
+    /// Set while the scan has more.
+    pub cursor: Option<Cursor>,
+    /// The catalog is from a node that may be behind. Only the first part tells.
+    pub stale: bool,
+    /// The next piece of their JSON text.
+    pub definitions: String,
+    pub queues: Vec<QueueEntry>,
+}
+
+/// Answers `Scan` and each `Read` of that scan.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct QueuePart {
+    /// Set while the scan has more.
+    pub cursor: Option<Cursor>,
+    /// All messages of the queue. Only the first part tells, and not for a stream.
+    pub found: Option<u64>,
+    /// The messages in the page.
+    pub messages: u64,
+    pub notices: Vec<String>,
+}
+
+/// Answers `Survey`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Survey {
+    pub users: Vec<String>,
+    pub vhosts: Vec<String>,
+    /// Whether `warren_0.4.0` is enabled.
+    pub has_warren_0_4: bool,
+    /// Those of the answering node alone.
+    #[serde(flatten)]
+    pub own_moves: Moves,
+}
+
+/// Answers `Moves`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Moves {
+    /// How often shovels and jobs have moved messages, for each node on which they have. Warren 0.3 cannot tell.
+    pub moves: Option<BTreeMap<String, u64>>,
+    /// The messages that shovels and links have acknowledged at their sources, and whose copies are unconfirmed.
+    pub in_transit: usize,
+    /// The names of those shovels and links. Warren 0.4 tells neither them nor `latest_movers`.
+    pub carriers: Vec<String>,
+    /// By node, the name of the shovel, link or job that has made the last of its `moves`.
+    pub latest_movers: BTreeMap<String, String>,
+}
+
+/// Answers `Drains`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Drains {
+    /// A deleted queue still passes messages on.
+    pub is_draining: bool,
+    /// Names those queues, as far as they are known. Warren 0.4 names none.
+    pub draining: Vec<String>,
+    pub notices: Vec<String>,
+}
+
+/// Answers `Lease`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Leased {
+    /// The lease has had no break.
+    pub unbroken: bool,
+    /// The queue's machine version is too old for a lease.
+    pub has_no_outbox: bool,
+}
+
+/// Answers `Define` and `CompareRetention`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Notices {
+    pub notices: Vec<String>,
+}
+
+/// Answers `Begin`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Begun {
+    /// In the order of the request's queues.
+    pub starts: Vec<Start>,
+}
+
+/// Where a queue's restore goes on.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub struct Start {
+    /// The pages that it was given before.
+    pub pages: u64,
+    /// The messages that it has now, if it was given any.
+    pub depth: Option<u64>,
+}
+
+/// Answers `Put`, and the `Import` of a page.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Published {
+    pub messages: u64,
+    /// Those of them whose time to live was over.
+    pub expired: u64,
+    /// Those that were on their way to a dead-letter exchange, and are ready again.
+    pub revived: u64,
+    /// Those for which the queue had no room.
+    pub overflowed: u64,
+}
+
+/// Answers an `Import` that asks for a mark.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Marked {
+    pub mark: Option<QueueMark>,
+}
+
+/// Answers `LastImport`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LastImport {
+    pub imported: Option<ImportProgress>,
+}
+
+/// Answers `CheckRoutes`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CheckedRoutes {
+    /// Each queue with what its route lacks.
+    pub missing_routes: Vec<(QueueName, String)>,
+}
+
+/// Answers `Take`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Taken {
+    /// Set if the page has messages.
+    pub cursor: Option<Cursor>,
+    /// The messages that this step has deleted.
+    #[serde(rename = "messages")]
+    pub deleted: u64,
+    /// The ready and delayed messages that the queue has after that.
+    #[serde(rename = "found")]
+    pub left: Option<u64>,
+    /// Clients take from the queue too.
+    pub shared: bool,
+}

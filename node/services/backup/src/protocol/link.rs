@@ -1,0 +1,208 @@
+//! The tool's side of the protocol, which pairs each operation with the type of its answer.
+
+use std::fmt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use warren_management::Error as NodeError;
+use warren_metastore::records::QueueMark;
+
+use super::answers::{
+    Alarm, Answer, Begun, CatalogPart, CheckedRoutes, Done, Drains, LastImport, Leased, Marked, Moves, Notices,
+    Published, QueuePart, Survey,
+};
+use super::{Admission, Cursor, Marking, Operation, Purpose, QueueName, Reply, Request};
+use crate::format::manifest::QueueEntry;
+use crate::{Progress, Result};
+
+/// Attempts at a step that a change of leader may have interrupted.
+const ATTEMPTS: usize = 3;
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// A tool's way to a node.
+pub trait Link: Sync {
+    /// Blocks until the node has replied.
+    fn call(&self, request: Request) -> Result<Reply, NodeError>;
+
+    /// Whether the operator has asked the tool's process to end.
+    fn is_interrupted(&self) -> bool {
+        false
+    }
+
+    /// Whether the tool's process was started without a standard output.
+    fn is_stdout_closed(&self) -> bool {
+        false
+    }
+}
+
+impl dyn Link + '_ {
+    fn ask<A: Answer>(&self, operation: Operation) -> Result<A> {
+        Ok(self.call(Request::new(operation, Bytes::new()))?.answer()?)
+    }
+
+    /// Has the node carry out an operation that only succeeds or fails.
+    pub(crate) fn run(&self, operation: Operation) -> Result<()> {
+        self.ask(operation).map(|Done {}| ())
+    }
+
+    pub(crate) fn survey(&self) -> Result<Survey> {
+        self.ask(Operation::Survey)
+    }
+
+    pub(crate) fn moves(&self) -> Result<Moves> {
+        self.ask(Operation::Moves)
+    }
+
+    pub(crate) fn drains(&self) -> Result<Drains> {
+        self.ask(Operation::Drains)
+    }
+
+    pub(crate) fn lease(&self, queue: &QueueName, backup: u64, ttl_ms: u32) -> Result<Leased> {
+        self.ask(Operation::Lease { queue: queue.clone(), backup, ttl_ms })
+    }
+
+    pub(crate) fn begin(&self, backup: u64, queues: &[QueueEntry], again: bool) -> Result<Begun> {
+        self.ask(Operation::Begin { backup, again, queues: queues.to_vec() })
+    }
+
+    pub(crate) fn compare_retention(&self, queues: &[QueueEntry]) -> Result<Notices> {
+        self.ask(Operation::CompareRetention(queues.to_vec()))
+    }
+
+    pub(crate) fn check_routes(&self, queues: Vec<QueueName>, needs_exchange: bool) -> Result<CheckedRoutes> {
+        self.ask(Operation::CheckRoutes { queues, needs_exchange })
+    }
+
+    pub(crate) fn last_import(&self, queue: &QueueName) -> Result<LastImport> {
+        self.ask(Operation::LastImport(queue.clone()))
+    }
+
+    /// `None` if none is stored, or the release of a node has no marks.
+    pub(crate) fn mark(&self, queue: &QueueName, which: Marking) -> Result<Option<QueueMark>> {
+        let admission = Admission::default();
+        let Marked { mark } =
+            retry(|| self.ask(Operation::Import { queue: queue.clone(), admission, record: None, mark: Some(which) }))?;
+        Ok(mark)
+    }
+
+    pub(crate) fn define(&self, definitions: &Bytes, progress: &Progress) -> Result<Notices> {
+        let notices = self.send(&Operation::Define, definitions, progress)?;
+        progress.add(0, definitions.len()).map(|()| notices)
+    }
+
+    pub(crate) fn store_records(&self, vhost: Option<String>, page: &Bytes, progress: &Progress) -> Result<()> {
+        let Done {} = self.send(&Operation::Records { vhost }, page, progress)?;
+        progress.add(0, page.len())
+    }
+
+    /// Sends the page of a `Put` or an `Import`, and counts its messages.
+    pub(crate) fn publish(&self, operation: &Operation, page: &Bytes, progress: &Progress) -> Result<Published> {
+        let published: Published = self.send(operation, page, progress)?;
+        progress.update(|status| {
+            status.expired += published.expired;
+            status.revived += published.revived;
+            status.balance.arrive(published.messages);
+        });
+        progress.add(published.messages, page.len()).map(|()| published)
+    }
+
+    /// Sends a page, and waits out resource alarms as a publisher does.
+    fn send<A: Answer>(&self, operation: &Operation, page: &Bytes, progress: &Progress) -> Result<A> {
+        loop {
+            let reply = self.call(Request::new(operation.clone(), page.clone()))?;
+            let Alarm { blocked } = reply.answer()?;
+            progress.update(|status| status.blocked = blocked);
+            if !blocked {
+                return Ok(reply.answer()?);
+            }
+            progress.add(0, 0)?;
+            std::thread::sleep(PAUSE);
+        }
+    }
+
+    /// One step of a queue's scan: its `Scan` or a `Read`.
+    pub(crate) fn read_queue(&self, operation: Operation) -> Result<(QueuePart, Bytes)> {
+        let reply = self.call(Request::new(operation, Bytes::new()))?;
+        Ok((reply.answer()?, reply.page))
+    }
+
+    /// Reads all parts of a `Catalog` or of `Queues`.
+    pub(crate) fn scan_catalog(
+        &self,
+        operation: Operation,
+        each: &mut dyn FnMut(CatalogPart, Bytes) -> Result<()>,
+    ) -> Result<()> {
+        self.scan(operation, |part: &CatalogPart| part.cursor, each)
+    }
+
+    pub(crate) fn export(&self, queue: &QueueName, each: &mut dyn FnMut(QueuePart, Bytes) -> Result<()>) -> Result<()> {
+        let operation = Operation::Scan { queue: queue.clone(), purpose: Purpose::Export, only_open: false };
+        self.scan(operation, |part: &QueuePart| part.cursor, each)
+    }
+
+    /// Opens a scan and reads it to its end.
+    fn scan<A: Answer>(
+        &self,
+        mut operation: Operation,
+        cursor_of: fn(&A) -> Option<Cursor>,
+        each: &mut dyn FnMut(A, Bytes) -> Result<()>,
+    ) -> Result<()> {
+        loop {
+            // The reply outlives `each`, so an export's page is charged until it is written.
+            let reply = self.call(Request::new(operation, Bytes::new()))?;
+            let part = reply.answer()?;
+            let Some(cursor) = cursor_of(&part) else { return each(part, reply.page) };
+            each(part, reply.page).inspect_err(|_| drop(self.run(Operation::Close(cursor))))?;
+            operation = Operation::Read(cursor);
+        }
+    }
+
+    /// Does `work` between two lines in the node's log.
+    pub(crate) fn logged(
+        &self,
+        action: &str,
+        subject: &dyn fmt::Display,
+        progress: &Progress,
+        work: &mut dyn FnMut() -> Result<()>,
+    ) -> Result<()> {
+        self.logged_in(None, action, subject, progress, work)
+    }
+
+    /// The same for work that may be limited to one virtual host, under which the history then lists it.
+    pub(crate) fn logged_in(
+        &self,
+        vhost: Option<&str>,
+        action: &str,
+        subject: &dyn fmt::Display,
+        progress: &Progress,
+        work: &mut dyn FnMut() -> Result<()>,
+    ) -> Result<()> {
+        let log = |outcome, messages| {
+            let vhost = vhost.map(str::to_owned);
+            self.run(Operation::Log {
+                action: action.to_owned(),
+                subject: subject.to_string(),
+                outcome,
+                messages,
+                vhost,
+            })
+        };
+        log("started".to_owned(), 0)?;
+        let result = work();
+        let outcome = result.as_ref().map_or_else(|error| format!("failed: {error}"), |()| "finished".to_owned());
+        // The work counts even if the node has gone since.
+        let _ = log(outcome, progress.status().messages);
+        result
+    }
+}
+
+/// Repeats a step that is safe to repeat while it fails for a reason that may pass.
+pub fn retry<T>(mut step: impl FnMut() -> Result<T>) -> Result<T> {
+    for _ in 1..ATTEMPTS {
+        match step() {
+            Err(error) if error.is_transient() => std::thread::sleep(PAUSE),
+            outcome => return outcome,
+        }
+    }
+    step()
+}
