@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use warren_broker::{Broker, ChannelStats, Connection};
 use warren_management::Pid;
+use warren_management::metrics::page::{Column, Page};
 
-use crate::page::{Column, Page};
 use crate::selection::Selection;
 
 const BYTES: &[Column<Arc<Connection>>] = &[

@@ -2,8 +2,7 @@
 
 use warren_broker::Broker;
 use warren_files::stats::{INDEX_READS, INDEX_WRITES, READS, REOPENS, SEEKS, SYNCS, WRITES};
-
-use crate::page::Page;
+use warren_management::metrics::page::Page;
 
 pub fn write(page: &mut Page, broker: &Broker) {
     for (kind, operations) in [("read", &READS), ("write", &WRITES), ("sync", &SYNCS), ("seek", &SEEKS)] {

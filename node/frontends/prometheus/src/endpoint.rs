@@ -11,9 +11,9 @@ use base64::engine::general_purpose::STANDARD;
 use tokio::sync::Semaphore;
 use warren_broker::access::Client;
 use warren_http::Peer;
+use warren_management::metrics::page::Page;
 use warren_management::{Code, Error, Process, Result, metrics};
 
-use crate::page::Page;
 use crate::selection::{Registry, Selection};
 use crate::{clients, flows, node, queues, raft, streams, topology, topology_requests, traffic};
 

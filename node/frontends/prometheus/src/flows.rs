@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use warren_broker::Broker;
 use warren_broker::stats::{Flow, Meter, Metric};
+use warren_management::metrics::page::{Counter, Page, labels};
 
 use crate::clients::pid;
-use crate::page::{Counter, Page, labels};
 use crate::selection::Selection;
 use crate::topology::has_exchange;
 use crate::traffic::{self, DELIVERIES, PUBLISHES};

@@ -9,7 +9,6 @@ mod endpoint;
 mod flows;
 mod logs;
 mod node;
-mod page;
 mod queues;
 mod raft;
 mod selection;

@@ -3,10 +3,9 @@
 use std::ops::RangeInclusive;
 
 use warren_management::metrics::Database;
+use warren_management::metrics::page::{Column, Page, labels};
 use warren_raft::driver::Counters;
 use warren_raft::histogram::Histogram;
-
-use crate::page::{Column, Page, labels};
 
 pub const METADATA: &[(&str, &str)] = &[("module", "rabbit_khepri"), ("ra_system", "coordination")];
 

@@ -6,11 +6,11 @@ use rustix::process::{Resource, getrlimit};
 use warren_broker::stats::{LoginCounts, Metric, ProtocolStats};
 use warren_broker::{Broker, identity};
 use warren_management::Process;
+use warren_management::metrics::page::{Column, Counter, Page, labels};
 use warren_management::node::{MemoryBreakdown, NOT_APPLICABLE};
 use warren_management::stats::{PROCESS_LIMIT, client_sockets};
 use warren_metastore::records::Cluster;
 
-use crate::page::{Column, Counter, Page, labels};
 use crate::selection::{Registry, Selection};
 use crate::traffic::protocols;
 

@@ -4,12 +4,12 @@ use warren_broker::Broker;
 use warren_broker::identity::queue_type;
 use warren_broker::queue::protocol::QueueStats;
 use warren_broker::stats::Subject;
+use warren_management::metrics::page::{Column, Page, Row, labels};
 use warren_management::stats::consumer_capacity;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::GroupId;
 
-use crate::page::{Column, Page, Row, labels};
 use crate::selection::Selection;
 use crate::traffic::{self, DELIVERIES};
 

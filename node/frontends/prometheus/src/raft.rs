@@ -2,11 +2,11 @@
 
 use warren_broker::Broker;
 use warren_management::metrics::Database;
+use warren_management::metrics::page::{Column, Page, Row, labels};
 use warren_proto::ids::GroupId;
 use warren_raft::driver::GroupStatus;
 
 use crate::logs::{self, METADATA};
-use crate::page::{Column, Page, Row, labels};
 use crate::queues::{labelled, labels_of};
 use crate::selection::{Registry, Selection};
 

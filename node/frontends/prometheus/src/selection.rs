@@ -1,8 +1,7 @@
 //! What a scrape asks for.
 
 use regex::{Regex, RegexBuilder};
-
-use crate::page::{Column, Page, Row, labels};
+use warren_management::metrics::page::{Column, Page, Row, labels};
 
 /// Bytes of a `queue` pattern, and of its compiled form.
 const MAX_PATTERN: usize = 2000;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use warren_broker::Broker;
 use warren_broker::stream::{ClientInfo, ClientRole};
+use warren_management::metrics::page::{Page, labels};
 
-use crate::page::{Page, labels};
 use crate::queues::labels_of;
 use crate::selection::Selection;
 

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use warren_broker::Broker;
 use warren_broker::stats::{Meter, Subject};
+use warren_management::metrics::page::{Page, labels};
 use warren_metastore::records::{Binding, Exchange};
 
-use crate::page::{Page, labels};
 use crate::selection::Selection;
 use crate::traffic::{self, PUBLISHES};
 

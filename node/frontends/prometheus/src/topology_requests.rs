@@ -1,8 +1,7 @@
 //! Requests to the topology API.
 
 use warren_broker::stats::Stats;
-
-use crate::page::{Page, labels};
+use warren_management::metrics::page::{Page, labels};
 
 const COUNT: &str = "management_requests_total";
 const DURATION: &str = "management_request_duration_seconds";

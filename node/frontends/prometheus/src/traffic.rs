@@ -5,9 +5,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use warren_broker::identity::queue_type;
 use warren_broker::stats::{Meter, Metric, Protocol, ProtocolStats, SIZE_BUCKETS, Stats};
+use warren_management::metrics::page::{Column, Counter, Page, Row, labels};
 use warren_metastore::records::QueueKind;
 
-use crate::page::{Column, Counter, Page, Row, labels};
 use crate::selection::Selection;
 
 const QUEUE_KINDS: &[QueueKind] = &[QueueKind::Classic, QueueKind::Quorum, QueueKind::Stream, QueueKind::MqttQos0];

@@ -21,14 +21,17 @@ pub fn labels(pairs: &[(&str, &str)]) -> String {
     format!("{{{}}}", pairs.join(","))
 }
 
+/// The text of one scrape. Of several metrics with one name, it has the first.
 pub struct Page {
     /// Goes before the names of the metrics that follow.
     pub prefix: &'static str,
+    /// All lines so far.
     pub text: String,
     names: BTreeSet<String>,
 }
 
 impl Page {
+    /// An empty page.
     pub fn new(prefix: &'static str) -> Self {
         Page { prefix, text: String::new(), names: BTreeSet::new() }
     }
@@ -42,10 +45,12 @@ impl Page {
         self.names.insert(name)
     }
 
+    /// One line of the metric whose [`header`](Self::header) came last.
     pub fn sample(&mut self, name: &str, labels: impl Display, value: impl Display) {
         let _ = writeln!(self.text, "{}{name}{labels} {value}", self.prefix);
     }
 
+    /// A counter if the name ends in `_total`, and otherwise a gauge.
     pub fn metric<L: Display>(&mut self, name: &str, help: &str, samples: impl IntoIterator<Item = (L, u64)>) {
         if self.header(name, if name.ends_with("_total") { "counter" } else { "gauge" }, help) {
             samples.into_iter().for_each(|(labels, value)| self.sample(name, labels, value));
@@ -88,12 +93,14 @@ impl Page {
         self.metric(name, help, value.into().map(|value| ("", value)));
     }
 
+    /// A metric for each column, with a sample for each row.
     pub fn table<T>(&mut self, columns: &[Column<T>], rows: &[Row<T>]) {
         for (name, help, value) in columns {
             self.metric(name, help, rows.iter().map(|(labels, object)| (labels, value(object))));
         }
     }
 
+    /// A metric for each column, with the sum over all rows.
     pub fn sums<T>(&mut self, columns: &[Column<T>], rows: &[Row<T>]) {
         for (name, help, value) in columns {
             self.single(name, help, rows.iter().map(|(_, object)| value(object)).sum::<u64>());

@@ -1,5 +1,7 @@
 //! This node's metrics in Prometheus' text format.
 
+pub mod page;
+
 use std::fmt::Write as _;
 
 use warren_broker::Broker;
