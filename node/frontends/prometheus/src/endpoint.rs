@@ -125,7 +125,9 @@ async fn render(process: Arc<dyn Process>, selection: Selection) -> Result<Strin
         traffic::write(&mut page, broker.stats());
         topology_requests::write(&mut page, broker.stats());
         streams::write_errors(&mut page, &broker);
-        page.merge(&metrics::render_with(&*process, &databases)?);
+        page.prefix = "";
+        metrics::write(&mut page, &*process, &databases)?;
+        page.prefix = "rabbitmq_";
     }
     let write_objects = move || {
         let _permit = permit;

@@ -2,8 +2,6 @@
 
 pub mod page;
 
-use std::fmt::Write as _;
-
 use warren_broker::Broker;
 use warren_broker::alarms::Resource;
 use warren_broker::dead_letter::{REASONS, Treatment};
@@ -13,31 +11,10 @@ use warren_raft::log_store::LogStoreStats;
 use warren_raft::runtime::RuntimeStats;
 use warren_raft::transport::Lane;
 
+use self::page::{Column, Page, labels};
 use crate::health::{Health, NodeSummary, Problem};
 use crate::standby::{Lag, State};
 use crate::{Process, Result, peers};
-
-/// A family of metrics: its lines, and the two before them.
-struct Page(String);
-
-impl Page {
-    fn family(&mut self, name: &str, help: &str, samples: impl IntoIterator<Item = (String, u64)>) {
-        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
-        let _ = writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}");
-        for (labels, value) in samples {
-            let _ = writeln!(self.0, "{name}{labels} {value}");
-        }
-    }
-}
-
-fn one(value: u64) -> [(String, u64); 1] {
-    [(String::new(), value)]
-}
-
-/// A label's value with what would end it escaped.
-fn escaped(text: &str) -> String {
-    text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
-}
 
 /// One of a database's two sets of groups.
 pub struct Database {
@@ -49,10 +26,8 @@ pub struct Database {
     pub store: LogStoreStats,
 }
 
-type Family = (&'static str, &'static str, fn(&Database) -> u64);
-
 /// Families with a sample for each database.
-const FAMILIES: &[Family] = &[
+const FAMILIES: &[Column<Database>] = &[
     ("warren_raft_groups", "Raft groups with a member here.", |d| d.host.groups.groups),
     ("warren_raft_groups_awake", "Groups that are not hibernating.", |d| d.host.groups.awake),
     ("warren_raft_groups_led", "Groups that are led here.", |d| d.host.groups.leading),
@@ -104,32 +79,30 @@ pub async fn databases(broker: &Broker) -> [Database; 2] {
 /// Renders all metrics.
 #[warren_env::boxed]
 pub async fn render(process: &dyn Process) -> Result<String> {
-    render_with(process, &databases(process.broker()?).await)
+    let databases = databases(process.broker()?).await;
+    let mut page = Page::new("");
+    write(&mut page, process, &databases)?;
+    Ok(page.text)
 }
 
 /// Renders the health of the whole cluster. Unlike the other metrics, it waits for other nodes.
 #[warren_env::boxed]
 pub async fn render_health(process: &dyn Process) -> Result<String> {
     let health = Health::survey(process).await?;
-    let mut page = Page(String::new());
+    let mut page = Page::new("");
 
     let findings = health.findings();
     let of = |problem: Problem| findings.iter().filter(move |finding| finding.problem == problem);
-    let labels =
-        |problem: Problem| format!("{{problem=\"{}\",severity=\"{}\"}}", problem.name(), problem.severity().name());
-    let counts = Problem::ALL.map(|problem| (labels(problem), of(problem).count() as u64));
-    page.family("warren_health_findings", "Findings about the cluster.", counts);
-    let queues =
-        Problem::ALL.map(|problem| (labels(problem), of(problem).map(|found| found.queue_count as u64).sum::<u64>()));
-    page.family("warren_health_affected_queues", "Queues that the findings affect, once for each.", queues);
+    let labels_of = |problem: Problem| labels(&[("problem", problem.name()), ("severity", problem.severity().name())]);
+    let counts = Problem::ALL.map(|problem| (labels_of(problem), of(problem).count() as u64));
+    page.metric("warren_health_findings", "Findings about the cluster.", counts);
+    let queues = Problem::ALL
+        .map(|problem| (labels_of(problem), of(problem).map(|found| found.queue_count as u64).sum::<u64>()));
+    page.metric("warren_health_affected_queues", "Queues that the findings affect, once for each.", queues);
 
     let nodes = health.node_summaries();
     let mut by_node = |name: &str, help: &str, value: fn(&NodeSummary) -> u64| {
-        page.family(
-            name,
-            help,
-            nodes.iter().map(|node| (format!("{{member=\"{}\"}}", escaped(&node.name)), value(node))),
-        );
+        page.metric(name, help, nodes.iter().map(|node| (labels(&[("member", &node.name)]), value(node))));
     };
     by_node("warren_health_safe_to_stop", "Whether every group keeps a majority without the node.", |node| {
         node.safe_to_stop.into()
@@ -138,94 +111,86 @@ pub async fn render_health(process: &dyn Process) -> Result<String> {
     by_node("warren_health_max_lag_entries", "The most log entries that a replica on the node lacks.", |node| {
         node.max_lag
     });
-    Ok(page.0)
+    Ok(page.text)
 }
 
 fn recent_history(page: &mut Page, broker: &Broker) {
     let usage = broker.router().history.usage();
-    page.family("warren_recent_history_bytes", "Memory of the exchanges' histories.", one(usage.bytes as u64));
-    page.family("warren_recent_history_limit_bytes", "The most memory that histories take.", one(usage.limit as u64));
-    page.family("warren_recent_history_evicted_total", "Messages that histories had no room for.", one(usage.evicted));
+    page.single("warren_recent_history_bytes", "Memory of the exchanges' histories.", usage.bytes as u64);
+    page.single("warren_recent_history_limit_bytes", "The most memory that histories take.", usage.limit as u64);
+    page.single("warren_recent_history_evicted_total", "Messages that histories had no room for.", usage.evicted);
 }
 
 fn repairs(page: &mut Page, broker: &Broker) {
     let stats = broker.repairs().stats();
     let replicas = broker.repairs().damaged_groups().len() as u64;
-    page.family("warren_damaged_replicas", "Replicas here with log entries that cannot be read.", one(replicas));
-    page.family("warren_damaged_entries_total", "Log entries that were found damaged.", one(stats.damaged_entries));
-    page.family("warren_repaired_entries_total", "Log entries that a peer has replaced.", one(stats.repaired_entries));
-    page.family("warren_scrub_bytes_total", "Bytes that were scrubbed.", one(stats.scrubbed_bytes));
-    page.family(
-        "warren_scrub_damaged_total",
-        "Damaged entries and segments that scrubs found.",
-        one(stats.scrub_finds),
-    );
-    page.family("warren_scrub_passes_total", "Background scrubs of all replicas here.", one(stats.scrub_passes));
+    page.single("warren_damaged_replicas", "Replicas here with log entries that cannot be read.", replicas);
+    page.single("warren_damaged_entries_total", "Log entries that were found damaged.", stats.damaged_entries);
+    page.single("warren_repaired_entries_total", "Log entries that a peer has replaced.", stats.repaired_entries);
+    page.single("warren_scrub_bytes_total", "Bytes that were scrubbed.", stats.scrubbed_bytes);
+    page.single("warren_scrub_damaged_total", "Damaged entries and segments that scrubs found.", stats.scrub_finds);
+    page.single("warren_scrub_passes_total", "Background scrubs of all replicas here.", stats.scrub_passes);
 }
 
 fn standby(page: &mut Page, broker: &Broker) {
     let Some(lag) = Lag::read(broker) else { return };
-    let is_following = one((lag.state == State::Following).into());
-    page.family(
+    let is_following = u64::from(lag.state == State::Following);
+    page.single(
         "warren_standby_following",
         "1 while the standby has a complete copy and reaches its primary.",
         is_following,
     );
-    page.family("warren_standby_lag_bytes", "What the standby lacked at its last contact.", one(lag.lag_bytes));
-
-    // The only sample that is not an integer.
-    page.family("warren_standby_lag_seconds", "How much of the primary's latest work a promotion would lose.", []);
-    let _ = writeln!(page.0, "warren_standby_lag_seconds {}", lag.lag_seconds);
+    page.single("warren_standby_lag_bytes", "What the standby lacked at its last contact.", lag.lag_bytes);
+    page.gauge(
+        "warren_standby_lag_seconds",
+        "How much of the primary's latest work a promotion would lose.",
+        [("", lag.lag_seconds)],
+    );
 }
 
-/// The same, for a caller that has the [`databases`] already.
-pub fn render_with(process: &dyn Process, databases: &[Database]) -> Result<String> {
+/// Adds the metrics of [`render`] that the page lacks. Their names are complete, so its prefix must be empty.
+pub fn write(page: &mut Page, process: &dyn Process, databases: &[Database]) -> Result<()> {
     let broker = process.broker()?;
-    let mut page = Page(String::new());
     for (name, help, value) in FAMILIES {
-        page.family(name, help, databases.iter().map(|d| (format!("{{database=\"{}\"}}", d.name), value(d))));
+        page.metric(name, help, databases.iter().map(|d| (labels(&[("database", d.name)]), value(d))));
     }
-    of_peers(&mut page, broker);
-    let reaches_leader = one(broker.metadata().reaches_leader().into());
-    page.family("warren_metadata_leader_reachable", "Whether changes of the metadata reach this node.", reaches_leader);
-    page.family("rabbitmq_connections", "Client connections.", one(broker.connections().len() as u64));
+    of_peers(page, broker);
+    let reaches_leader = u64::from(broker.metadata().reaches_leader());
+    page.single("warren_metadata_leader_reachable", "Whether changes of the metadata reach this node.", reaches_leader);
+    page.single("rabbitmq_connections", "Client connections.", broker.connections().len() as u64);
     let queues = broker.metadata().projections().load().queues().count();
-    page.family("rabbitmq_queues", "Queues of the cluster.", one(queues as u64));
-    dead_letters(&mut page, broker);
-    gates(&mut page, broker);
-    classic_store(&mut page, broker);
-    streams(&mut page, broker);
-    repairs(&mut page, broker);
-    recent_history(&mut page, broker);
+    page.single("rabbitmq_queues", "Queues of the cluster.", queues as u64);
+    dead_letters(page, broker);
+    gates(page, broker);
+    classic_store(page, broker);
+    streams(page, broker);
+    repairs(page, broker);
+    recent_history(page, broker);
     for family in process.frontend_metrics(broker) {
-        page.family(family.name, family.help, family.samples);
+        page.metric(family.name, family.help, family.samples);
     }
     let [events, traces] = broker.metadata().events().dropped();
-    page.family("warren_events_dropped_total", "Events that missed a bound queue for lack of room.", one(events));
-    page.family(
-        "warren_traces_dropped_total",
-        "Traced messages that missed a bound queue for lack of room.",
-        one(traces),
-    );
+    page.single("warren_events_dropped_total", "Events that missed a bound queue for lack of room.", events);
+    page.single("warren_traces_dropped_total", "Traced messages that missed a bound queue for lack of room.", traces);
     let entries = broker.metadata().events().history.dropped();
-    page.family("warren_history_dropped_total", "Entries that the history could not store.", one(entries));
-    let lines = process.dropped_log_lines().into_iter().map(|(name, lines)| (format!("{{output=\"{name}\"}}"), lines));
-    page.family("warren_log_lines_dropped_total", "Lines that an output of the log could not take.", lines);
+    page.single("warren_history_dropped_total", "Entries that the history could not store.", entries);
+    let lines = process.dropped_log_lines().into_iter().map(|(name, lines)| (labels(&[("output", name)]), lines));
+    page.metric("warren_log_lines_dropped_total", "Lines that an output of the log could not take.", lines);
     let refused = broker.stats().flows().refused();
-    page.family("warren_stats_flows_refused_total", "Times that a pair of objects got no counters.", one(refused));
-    alarms(&mut page, broker);
-    quotas(&mut page, broker);
-    shovels(&mut page, broker);
-    standby(&mut page, broker);
+    page.single("warren_stats_flows_refused_total", "Times that a pair of objects got no counters.", refused);
+    alarms(page, broker);
+    quotas(page, broker);
+    shovels(page, broker);
+    standby(page, broker);
     let resident = process.resident_memory().unwrap_or_default();
-    page.family("rabbitmq_process_resident_memory_bytes", "Memory of the process.", one(resident));
+    page.single("rabbitmq_process_resident_memory_bytes", "Memory of the process.", resident);
     let allocated = process.allocator_stats();
-    page.family(
+    page.metric(
         "warren_memory_bytes",
         "Allocator statistics.",
-        allocated.into_iter().map(|(kind, bytes)| (format!("{{kind=\"{kind}\"}}"), bytes)),
+        allocated.into_iter().map(|(kind, bytes)| (labels(&[("kind", kind)]), bytes)),
     );
-    Ok(page.0)
+    Ok(())
 }
 
 /// This node's alarms and what they go by, under RabbitMQ's names. What cannot be told has no sample.
@@ -236,9 +201,9 @@ fn alarms(page: &mut Page, broker: &Broker) {
         ("rabbitmq_alarms_memory_used_watermark", "Whether the memory alarm of this node is set.", Resource::Memory),
         ("rabbitmq_alarms_free_disk_space_watermark", "Whether the disk alarm of this node is set.", Resource::Disk),
     ] {
-        page.family(name, help, one(u64::from(short.contains(resource))));
+        page.single(name, help, u64::from(short.contains(resource)));
     }
-    page.family("rabbitmq_alarms_file_descriptor_limit", "Always 0: file descriptors raise no alarm.", one(0));
+    page.single("rabbitmq_alarms_file_descriptor_limit", "Always 0: file descriptors raise no alarm.", 0);
     for (name, help, bytes) in [
         ("rabbitmq_resident_memory_limit_bytes", "Memory above which the alarm is set.", Some(stats.memory_limit)),
         ("rabbitmq_disk_space_available_bytes", "Free disk space.", stats.disk_free),
@@ -248,48 +213,48 @@ fn alarms(page: &mut Page, broker: &Broker) {
             Some(stats.disk_limit),
         ),
     ] {
-        page.family(name, help, bytes.map(|bytes| (String::new(), bytes)));
+        page.single(name, help, bytes);
     }
 }
 
 /// Only virtual hosts with a quota have samples. All nodes report the same.
 fn quotas(page: &mut Page, broker: &Broker) {
     let quotas = broker.quotas().all();
-    let label = |vhost: &str| format!("{{vhost=\"{}\"}}", escaped(vhost));
+    let label = |vhost: &str| labels(&[("vhost", vhost)]);
     let limits = quotas.iter().map(|(vhost, usage)| (label(vhost), usage.limit));
-    page.family("warren_vhost_quota_bytes", "The virtual host's limit max-bytes.", limits);
+    page.metric("warren_vhost_quota_bytes", "The virtual host's limit max-bytes.", limits);
     let used = quotas.iter().map(|(vhost, usage)| (label(vhost), usage.used));
-    page.family("warren_vhost_quota_used_bytes", "Bytes in the whole cluster that count against it.", used);
+    page.metric("warren_vhost_quota_used_bytes", "Bytes in the whole cluster that count against it.", used);
 }
 
 /// Messages that left queues unconsumed, under RabbitMQ's names.
 fn dead_letters(page: &mut Page, broker: &Broker) {
     let dead = broker.dead_letters();
-    let labels = |kind: QueueKind, strategy: Treatment| {
-        format!("{{queue_type=\"{}\",dead_letter_strategy=\"{}\"}}", queue_type(kind), strategy.name())
+    let labels_of = |kind: QueueKind, strategy: Treatment| {
+        labels(&[("queue_type", queue_type(kind)), ("dead_letter_strategy", strategy.name())])
     };
     for reason in REASONS {
         let name = format!("rabbitmq_global_messages_dead_lettered_{}_total", reason.name());
         let mut samples = Vec::new();
         for kind in [QueueKind::Quorum, QueueKind::Classic] {
             let of_reason = dead.counts(kind).filter(|(other, ..)| *other == reason);
-            samples.extend(of_reason.map(|(_, treatment, count)| (labels(kind, treatment), count)));
+            samples.extend(of_reason.map(|(_, treatment, count)| (labels_of(kind, treatment), count)));
         }
         if reason.name() == "maxlen" {
             samples.push((
-                labels(QueueKind::MqttQos0, Treatment::Disabled),
+                labels_of(QueueKind::MqttQos0, Treatment::Disabled),
                 broker.queue_transport().mailboxes().dropped(),
             ));
         }
-        page.family(&name, "Messages that left queues led by this node unconsumed, for this reason.", samples);
+        page.metric(&name, "Messages that left queues led by this node unconsumed, for this reason.", samples);
     }
-    page.family(
+    page.metric(
         "rabbitmq_global_messages_dead_lettered_confirmed_total",
         "Dead-lettered messages that all of their targets have confirmed.",
-        [(labels(QueueKind::Quorum, Treatment::AtLeastOnce), dead.confirmed())],
+        [(labels_of(QueueKind::Quorum, Treatment::AtLeastOnce), dead.confirmed())],
     );
-    let drops = dead.drops().counts().map(|(cause, count)| (format!("{{cause=\"{cause}\"}}"), count));
-    page.family("warren_dead_letters_dropped_total", "Dead-lettered messages that were dropped, by cause.", drops);
+    let drops = dead.drops().counts().map(|(cause, count)| (labels(&[("cause", cause)]), count));
+    page.metric("warren_dead_letters_dropped_total", "Dead-lettered messages that were dropped, by cause.", drops);
 }
 
 fn gates(page: &mut Page, broker: &Broker) {
@@ -300,25 +265,21 @@ fn gates(page: &mut Page, broker: &Broker) {
         ("warren_held_messages_routed_total", "Messages that exchanges held and then routed.", &totals.routed),
         ("warren_held_messages_unroutable_total", "Held messages that had no route when due.", &totals.unroutable),
     ] {
-        page.family(name, help, one(counter.load(std::sync::atomic::Ordering::Relaxed)));
+        page.single(name, help, counter.load(std::sync::atomic::Ordering::Relaxed));
     }
     let paced = broker.sessions().paced_publishes();
-    page.family("warren_paced_publishes_total", "Publishes whose confirm waited for consumers.", one(paced));
-    let dropped = one(broker.sessions().dropped_publishes());
-    page.family("warren_publishes_dropped_total", "Publishes without a confirm that a queue did not take.", dropped);
+    page.single("warren_paced_publishes_total", "Publishes whose confirm waited for consumers.", paced);
+    let dropped = broker.sessions().dropped_publishes();
+    page.single("warren_publishes_dropped_total", "Publishes without a confirm that a queue did not take.", dropped);
     let replies = broker.sessions().dropped_replies();
-    page.family(
-        "warren_direct_replies_dropped_total",
-        "Direct replies that did not reach their requester.",
-        one(replies),
-    );
+    page.single("warren_direct_replies_dropped_total", "Direct replies that did not reach their requester.", replies);
 }
 
 fn classic_store(page: &mut Page, broker: &Broker) {
     let stats = broker.classic().store_stats();
-    page.family("warren_classic_store_disk_bytes", "Size of the classic queues' segments.", one(stats.disk_bytes));
-    page.family("warren_classic_store_live_bytes", "Segment bytes that still hold messages.", one(stats.live_bytes));
-    page.family("warren_classic_store_memory_bytes", "Classic queue messages in memory.", one(stats.memory_bytes));
+    page.single("warren_classic_store_disk_bytes", "Size of the classic queues' segments.", stats.disk_bytes);
+    page.single("warren_classic_store_live_bytes", "Segment bytes that still hold messages.", stats.live_bytes);
+    page.single("warren_classic_store_memory_bytes", "Classic queue messages in memory.", stats.memory_bytes);
 }
 
 fn streams(page: &mut Page, broker: &Broker) {
@@ -331,14 +292,10 @@ fn streams(page: &mut Page, broker: &Broker) {
         segments += status.segments;
         missing += status.missing_bytes;
     }
-    page.family("warren_stream_bytes", "Size of the stream replicas here.", one(bytes));
-    page.family("warren_stream_segments", "Segments of the stream replicas here.", one(segments));
-    page.family("warren_stream_missing_bytes", "Stream bytes yet to be verified or copied.", one(missing));
-    page.family(
-        "warren_stream_copied_bytes_total",
-        "Stream bytes copied from other replicas.",
-        one(streams.copied_bytes()),
-    );
+    page.single("warren_stream_bytes", "Size of the stream replicas here.", bytes);
+    page.single("warren_stream_segments", "Segments of the stream replicas here.", segments);
+    page.single("warren_stream_missing_bytes", "Stream bytes yet to be verified or copied.", missing);
+    page.single("warren_stream_copied_bytes_total", "Stream bytes copied from other replicas.", streams.copied_bytes());
 }
 
 fn shovels(page: &mut Page, broker: &Broker) {
@@ -351,17 +308,16 @@ fn shovels(page: &mut Page, broker: &Broker) {
         let count = |status: &str| {
             workers.iter().filter(|(kind, state)| kinds.contains(kind) && *state == status).count() as u64
         };
-        page.family(
+        page.metric(
             name,
             help,
-            ["starting", "running", failed].map(|status| (format!("{{status=\"{status}\"}}"), count(status))),
+            ["starting", "running", failed].map(|status| (labels(&[("status", status)]), count(status))),
         );
     }
 }
 
 fn of_peers(page: &mut Page, broker: &Broker) {
     let transport = broker.transport();
-    let label = |node| escaped(&peers::name(broker, node));
     let lane = |lane: Lane| match lane {
         Lane::Control => "control",
         Lane::Append => "append",
@@ -371,21 +327,22 @@ fn of_peers(page: &mut Page, broker: &Broker) {
     let up = transport
         .peers()
         .into_iter()
-        .map(|(node, name, _)| (format!("{{peer=\"{}\"}}", escaped(&name)), u64::from(transport.is_up(node))));
-    page.family("warren_peer_up", "Whether the peer is up.", up);
-    let relayed = transport.peers().into_iter().map(|(node, name, _)| {
-        (format!("{{peer=\"{}\"}}", escaped(&name)), u64::from(!transport.relays_to(node).is_empty()))
-    });
-    page.family("warren_peer_relayed", "Whether the peer is reached through another node.", relayed);
+        .map(|(node, name, _)| (labels(&[("peer", &name)]), u64::from(transport.is_up(node))));
+    page.metric("warren_peer_up", "Whether the peer is up.", up);
+    let relayed = transport
+        .peers()
+        .into_iter()
+        .map(|(node, name, _)| (labels(&[("peer", &name)]), u64::from(!transport.relays_to(node).is_empty())));
+    page.metric("warren_peer_relayed", "Whether the peer is reached through another node.", relayed);
     let waiting = transport.waiting().into_iter().flat_map(|(node, lanes)| {
-        let peer = label(node);
+        let peer = peers::name(broker, node);
         Lane::ALL
             .into_iter()
             .zip(lanes)
-            .map(move |(of, bytes)| (format!("{{peer=\"{peer}\",lane=\"{}\"}}", lane(of)), bytes as u64))
+            .map(move |(of, bytes)| (labels(&[("peer", &peer), ("lane", lane(of))]), bytes as u64))
     });
-    page.family("warren_peer_waiting_bytes", "Bytes queued for the peer.", waiting.collect::<Vec<_>>());
+    page.metric("warren_peer_waiting_bytes", "Bytes queued for the peer.", waiting.collect::<Vec<_>>());
     let deliveries = broker.queue_transport().waiting().into_iter();
-    let deliveries = deliveries.map(|(node, bytes)| (format!("{{peer=\"{}\"}}", label(node)), bytes as u64));
-    page.family("warren_peer_waiting_deliveries_bytes", "Bodies of deliveries that wait for the peer.", deliveries);
+    let deliveries = deliveries.map(|(node, bytes)| (labels(&[("peer", &peers::name(broker, node))]), bytes as u64));
+    page.metric("warren_peer_waiting_deliveries_bytes", "Bodies of deliveries that wait for the peer.", deliveries);
 }

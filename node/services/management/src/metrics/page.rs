@@ -117,17 +117,18 @@ impl Page {
             );
         }
     }
+}
 
-    /// Appends the metrics of another page that this one lacks.
-    pub fn merge(&mut self, other: &str) {
-        let mut is_new = false;
-        for line in other.split_inclusive('\n') {
-            if let Some((name, _)) = line.strip_prefix("# HELP ").and_then(|rest| rest.split_once(' ')) {
-                is_new = self.names.insert(name.to_owned());
-            }
-            if is_new {
-                self.text.push_str(line);
-            }
-        }
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_metric_is_written_once_under_whichever_prefix() {
+        let mut page = Page::new("rabbitmq_");
+        page.single("queues", "First.", 1);
+        page.prefix = "";
+        page.single("rabbitmq_queues", "Second.", 2);
+        assert_eq!(page.text, "# HELP rabbitmq_queues First.\n# TYPE rabbitmq_queues gauge\nrabbitmq_queues 1\n");
     }
 }
