@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, value_parser};
 use tokio::task::JoinSet;
+use warren_client::mqtt::Client;
 use warren_proto::mqtt::Qos;
 
-use super::client::{Client, Target, parse_qos, topic};
+use super::target::{Target, parse_qos, subscribe_to, topic};
 use crate::{Error, Report, UsageError, process};
 
 /// Time for the broker to free the buffers of the handshakes.
@@ -70,9 +71,9 @@ async fn measure(options: &Options) -> io::Result<(Duration, Option<u64>)> {
 async fn open_share(options: Options, first: u32) -> io::Result<Vec<Client>> {
     let mut clients = Vec::new();
     for number in (first..options.connections).step_by(options.concurrency as usize) {
-        let mut client = Client::open(&options.target, number, true).await?;
+        let mut client = options.target.connect(number, true).await?;
         if let Some(qos) = options.subscribe {
-            client.subscribe(&topic(number), qos).await?;
+            subscribe_to(&mut client, &topic(number), qos).await?;
         }
         clients.push(client);
     }

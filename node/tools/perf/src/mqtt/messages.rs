@@ -15,13 +15,13 @@ use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
+use warren_client::mqtt::Client;
 use warren_proto::mqtt::{Ack, Packet, Publish, Qos, Reason, write};
 
-use super::client::{Client, Target, VERSION, parse_qos, topic};
+use super::target::{Target, VERSION, parse_qos, subscribe_to, topic};
 use crate::clock::Clock;
 use crate::{Error, Report, process};
 
-const READ_SIZE: usize = 64 << 10;
 /// Bytes of publishes that are encoded ahead of the socket.
 const WRITE_AHEAD: usize = 64 << 10;
 /// A payload begins with its sequence number and the time at which it was sent.
@@ -107,7 +107,7 @@ async fn measure(run: &Arc<Run>) -> io::Result<String> {
     let clients = tasks.len() as u32;
     tasks.shutdown().await;
     for number in (0..clients).filter(|_| options.persistent) {
-        Client::open(&options.target, number, true).await?;
+        options.target.connect(number, true).await?;
     }
     Ok(report)
 }
@@ -120,14 +120,14 @@ async fn start(run: &Arc<Run>) -> io::Result<JoinSet<io::Result<()>>> {
         let received = (0..options.subscribers).map(|_| AtomicU64::new(0)).collect();
         let topic = Arc::new(Topic { name: topic(number.into()), received, progress: Notify::new() });
         for index in 0..topic.received.len() {
-            let mut client = Client::open(&options.target, tasks.len() as u32, !options.persistent).await?;
-            client.subscribe(&topic.name, options.qos).await?;
+            let mut client = options.target.connect(tasks.len() as u32, !options.persistent).await?;
+            subscribe_to(&mut client, &topic.name, options.qos).await?;
             tasks.spawn(subscribe(Arc::clone(run), Arc::clone(&topic), index, client));
         }
         topics.push(topic);
     }
     for topic in topics {
-        let client = Client::open(&options.target, tasks.len() as u32, true).await?;
+        let client = options.target.connect(tasks.len() as u32, true).await?;
         tasks.spawn(publish(Arc::clone(run), topic, client));
     }
     Ok(tasks)
@@ -150,7 +150,7 @@ async fn publish(run: Arc<Run>, topic: Arc<Topic>, mut client: Client) -> io::Re
         while let Some(frame) = client.next_frame()? {
             match frame.packet(VERSION).map_err(io::Error::other)? {
                 Packet::Ack { kind: Ack::Pubrec, packet_id, reason } => {
-                    write::ack(&mut client.output, VERSION, Ack::Pubrel, packet_id, reason)
+                    write::ack(client.output(), VERSION, Ack::Pubrel, packet_id, reason)
                 }
                 _ => completed += 1,
             }
@@ -159,21 +159,21 @@ async fn publish(run: Arc<Run>, topic: Arc<Topic>, mut client: Client) -> io::Re
         let done = topic.received.iter().map(|last| last.load(Relaxed)).fold(acknowledged, u64::min);
         let before = sent;
         payload[STAMP / 2..STAMP].copy_from_slice(&run.clock.now().to_be_bytes());
-        while sent < done + u64::from(window) && client.output.len() < WRITE_AHEAD {
+        while sent < done + u64::from(window) && client.output().len() < WRITE_AHEAD {
             sent += 1;
             payload[..STAMP / 2].copy_from_slice(&sent.to_be_bytes());
             let packet_id = (sent % u64::from(u16::MAX)) as u16 + 1;
             write::publish_head(
-                &mut client.output,
+                client.output(),
                 VERSION,
                 &Publish { qos, topic: &topic.name, packet_id, payload: &payload, ..Publish::default() },
             );
-            client.output.extend_from_slice(&payload);
+            client.output().extend_from_slice(&payload);
         }
         run.totals.lock().published += sent - before;
         tokio::select! {
             biased;
-            result = client.exchange(READ_SIZE) => result?,
+            result = client.exchange() => result?,
             () = topic.progress.notified() => {}
         }
     }
@@ -182,7 +182,7 @@ async fn publish(run: Arc<Run>, topic: Arc<Topic>, mut client: Client) -> io::Re
 async fn subscribe(run: Arc<Run>, topic: Arc<Topic>, index: usize, mut client: Client) -> io::Result<()> {
     let mut last = 0;
     loop {
-        client.exchange(READ_SIZE).await?;
+        client.exchange().await?;
         let now = run.clock.now();
         let mut totals = run.totals.lock();
         while let Some(frame) = client.next_frame()? {
@@ -198,9 +198,7 @@ async fn subscribe(run: Arc<Run>, topic: Arc<Topic>, index: usize, mut client: C
                 Packet::Ack { packet_id, .. } => (Some(Ack::Pubcomp), packet_id),
                 _ => return Err(io::Error::other("a subscriber got an unexpected packet")),
             };
-            reply
-                .into_iter()
-                .for_each(|kind| write::ack(&mut client.output, VERSION, kind, packet_id, Reason::SUCCESS));
+            reply.into_iter().for_each(|kind| write::ack(client.output(), VERSION, kind, packet_id, Reason::SUCCESS));
         }
         // Publishers refill a quarter of the window at a time, not in the small steps of a subscriber's prefetch.
         let step = u64::from(run.options.window).div_ceil(4);

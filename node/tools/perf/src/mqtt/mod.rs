@@ -1,5 +1,5 @@
 //! Load for any MQTT broker.
 
-mod client;
 pub mod connections;
 pub mod messages;
+mod target;

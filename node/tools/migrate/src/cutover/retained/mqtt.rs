@@ -78,11 +78,12 @@ pub async fn retain(uri: &Uri, topics: &[&String], wanted: &Retained) -> io::Res
         let topic = &format!("{RETAIN_ONLY}{topic}");
         write::publish_head(client.output(), VERSION, &Publish { topic, dup: false, packet_id: 1, ..publish });
         client.output().extend_from_slice(publish.payload);
-        while publish.qos != Qos::Zero && client.next().await?.kind != kind::PUBACK {}
+        if publish.qos != Qos::Zero {
+            client.reply(kind::PUBACK).await?;
+        }
     }
 
-    write::frame(client.output(), kind::PINGREQ, &[]);
-    while client.next().await?.kind != kind::PINGRESP {}
+    client.ping().await?;
     client.close();
     Ok(())
 }
