@@ -8,6 +8,7 @@ mod effects;
 mod handling;
 mod headers;
 mod legacy_outbox;
+mod legacy_put;
 mod mirror;
 mod options;
 mod outbox;

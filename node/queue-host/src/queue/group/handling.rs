@@ -16,7 +16,7 @@ use warren_queues::quorum::{
 use warren_raft::machine::GroupCx;
 use warren_raft::runtime::clock::{local_ms, max_lag_ms};
 
-use super::QuorumMachine;
+use super::{QuorumMachine, legacy_put};
 use crate::queue::protocol::QueuedMessage;
 use crate::queue::put::Mark;
 
@@ -132,16 +132,11 @@ impl QuorumMachine {
 
         // From a restore, an import or a move, which brings its own due time.
         if let Some((Mark { due_at_ms, put }, head)) = Mark::split(head) {
-            if out.effective() < MV4 {
-                return encoder.encode_publish(origin, attributes, head, body, out);
-            }
-            let asked = Directives::of(head).and_then(|directives| self.handling(&directives, cx)).unwrap_or_default();
-            let handling = Handling { not_before_ms: Some(due_at_ms).filter(|at| *at > 0), ..asked };
-            if let Some(put) = put.filter(|_| out.effective() >= MV5) {
-                return encoder.encode_put(origin, attributes, (&handling, put), head, body, out);
-            }
-            let handling = Handling { key: None, key_ttl_ms: None, ..handling };
-            return encoder.encode_handled(origin, attributes, &handling, head, body, out);
+            let Some(put) = put.filter(|_| out.effective() >= MV5) else {
+                return legacy_put::append(origin, message, head, || self.put_handling(head, due_at_ms, cx), out);
+            };
+            let handling = self.put_handling(head, due_at_ms, cx);
+            return encoder.encode_put(origin, attributes, (&handling, put), head, body, out);
         }
 
         // From a client.
@@ -152,6 +147,11 @@ impl QuorumMachine {
             return encoder.encode_handled(origin, attributes, &handling, head, body, out);
         }
         encoder.encode_publish(origin, attributes, head, body, out)
+    }
+
+    fn put_handling(&self, head: &[u8], due_at_ms: u64, cx: &GroupCx<'_>) -> Handling {
+        let asked = Directives::of(head).and_then(|directives| self.handling(&directives, cx)).unwrap_or_default();
+        Handling { not_before_ms: Some(due_at_ms).filter(|at| *at > 0), ..asked }
     }
 
     /// What a message's headers ask of this queue; `None` for a plain publish.

@@ -11,15 +11,16 @@ use std::time::Duration;
 use warren_env::time::Instant;
 use warren_metastore::records::QueueKind;
 use warren_proto::batch::BatchBuilder;
-use warren_proto::ids::SessionRef;
+use warren_proto::ids::{GroupId, SessionRef};
 use warren_queues::MsgIds;
-use warren_queues::outbox::{Letter, Outbox, Step};
+use warren_queues::outbox::{Letter, Outbox, SourceName, Step};
 use warren_queues::quorum::{Command, DeadReason, Delivered, Encoder, MV5};
 use warren_raft::machine::{GroupCx, Refusal};
 
-use super::QuorumMachine;
+use super::outbox::{MemberSource, OutboxRequest, worker_spec};
+use super::{GroupContext, QuorumMachine};
 use crate::dead_letter::DropCause;
-use crate::outbox::{Call, WorkerHandle};
+use crate::outbox::{Call, WorkerHandle, WorkerSpec};
 use crate::queue::pins::Pinned;
 
 /// Letters beyond which more are dropped, unless the queue keeps them. Version 5 has the same bound.
@@ -52,6 +53,15 @@ struct Checkout {
 }
 
 impl LegacyOutbox {
+    /// Starts or wakes the worker if letters are owed.
+    pub fn ensure_worker(&mut self, context: &GroupContext, group: GroupId, name: Option<&SourceName>) {
+        self.worker.ensure(&self.outbox, 0, || {
+            let source =
+                MemberSource { node: Arc::clone(&context.dead_letters), group, request: OutboxRequest::LegacyCall };
+            WorkerSpec { source: Arc::new(source), is_replicated: false, ..worker_spec(context, group, name) }
+        });
+    }
+
     pub fn has_commands(&self) -> bool {
         self.checkout.as_ref().is_some_and(|checkout| checkout.commands.len() > checkout.staged)
     }
@@ -249,7 +259,7 @@ impl QuorumMachine {
 
 #[cfg(test)]
 mod tests {
-    use warren_proto::ids::{GroupId, NodeId};
+    use warren_proto::ids::NodeId;
     use warren_queues::outbox::Epoch;
     use warren_queues::quorum::MV4;
 

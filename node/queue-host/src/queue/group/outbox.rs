@@ -36,10 +36,10 @@ pub(super) struct OutboxLeader {
     proposed: Vec<((u64, u64), Call)>,
 }
 
-struct MemberSource {
-    node: Arc<DeadLetters>,
-    group: GroupId,
-    request: fn(Call) -> OutboxRequest,
+pub(super) struct MemberSource {
+    pub node: Arc<DeadLetters>,
+    pub group: GroupId,
+    pub request: fn(Call) -> OutboxRequest,
 }
 
 impl Source for MemberSource {
@@ -59,7 +59,7 @@ pub(crate) fn member_source(context: &GroupContext, group: GroupId) -> Arc<dyn S
     Arc::new(MemberSource { node: Arc::clone(&context.dead_letters), group, request: OutboxRequest::Call })
 }
 
-fn worker_spec(context: &GroupContext, group: GroupId, name: Option<&SourceName>) -> WorkerSpec {
+pub(super) fn worker_spec(context: &GroupContext, group: GroupId, name: Option<&SourceName>) -> WorkerSpec {
     WorkerSpec {
         node: Arc::clone(&context.dead_letters),
         totals: Arc::clone(&context.totals),
@@ -68,11 +68,6 @@ fn worker_spec(context: &GroupContext, group: GroupId, name: Option<&SourceName>
         name: name.cloned(),
         is_replicated: true,
     }
-}
-
-fn legacy_worker_spec(context: &GroupContext, group: GroupId, name: Option<&SourceName>) -> WorkerSpec {
-    let source = MemberSource { node: Arc::clone(&context.dead_letters), group, request: OutboxRequest::LegacyCall };
-    WorkerSpec { source: Arc::new(source), is_replicated: false, ..worker_spec(context, group, name) }
 }
 
 impl QuorumMachine {
@@ -162,7 +157,7 @@ impl QuorumMachine {
             self.outbox.worker.ensure(self.queue.outbox(), 0, || worker_spec(&self.context, cx.group, name));
         }
         if let Some(legacy) = self.legacy.as_deref_mut() {
-            legacy.worker.ensure(&legacy.outbox, 0, || legacy_worker_spec(&self.context, cx.group, name));
+            legacy.ensure_worker(&self.context, cx.group, name);
         }
     }
 
