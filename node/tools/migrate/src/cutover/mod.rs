@@ -5,6 +5,7 @@ mod changes;
 mod checks;
 mod copies;
 mod federation;
+mod legacy;
 mod link_checks;
 mod link_receipts;
 mod looks;

@@ -10,6 +10,7 @@ mod departures;
 mod destination;
 mod history;
 mod journal;
+mod legacy;
 mod lifetimes;
 mod limits;
 mod marks;
@@ -33,7 +34,7 @@ use serde_json::Value;
 use warren_client::Loss;
 
 use crate::amqp::Amqp;
-use crate::api::{Api, Name, SHOVEL, name_of, parameter, text};
+use crate::api::{Api, Name, SHOVEL, parameter, text};
 use crate::cli::Console;
 use crate::error::{Error, Result, Status};
 pub use account::{Account, Moved, check_all};
@@ -367,18 +368,7 @@ impl<'a, 'c> Transfer<'a, 'c> {
     fn clean_up(&mut self, snapshot: &Snapshot) -> Result<()> {
         let api = self.api;
         let options = self.options;
-        let holds_queue =
-            |name: &Name| snapshot.queues.get(name).is_some_and(|q| q.auto_delete && q.messages != Some(0));
-        let (kept, ours): (BTreeSet<_>, BTreeSet<_>) = snapshot.shovels.iter().partition(|name| holds_queue(name));
-        for name in kept {
-            let shovel = show(&shovel_name(name));
-            self.console.note(&format!("Warning: shovel {shovel} stays: its auto-delete queue would go with it"));
-        }
-        let ours: BTreeSet<_> = ours.into_iter().map(shovel_name).collect();
-        if !options.dry_run && !ours.is_empty() {
-            ours.iter().try_for_each(|shovel| api.delete(&parameter(SHOVEL, shovel)))?;
-            self.await_none("shovels", |status| status["state"] != "terminated" && ours.contains(&name_of(status)))?;
-        }
+        self.delete_legacy_shovels(snapshot)?;
         for (name, upstream) in snapshot.upstreams.iter().filter(|(_, upstream)| upstream.copy().is_some()) {
             self.change(format!("restore upstream {}", show(name)), || upstream.restore(api, name, options.prefer))?;
         }
