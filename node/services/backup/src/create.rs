@@ -8,6 +8,7 @@
 //! Reply queues come and go all the time, and a deleted queue keeps nothing. But such a queue is an *origin*: no other
 //! passes messages to it. Origins are opened first, so what one has passed on is in a queue that is opened later.
 
+mod legacy;
 #[cfg(test)]
 mod tests;
 
@@ -102,6 +103,18 @@ fn name_latest_movers(before: &BTreeMap<String, u64>, after: &Moves) -> String {
     if names.is_empty() { String::new() } else { format!(", such as those of {}", names.join(" and ")) }
 }
 
+/// Without counts, only a single queue is safe from moves.
+fn may_have_moved(before: &Moves, after: &Moves, queues: usize) -> bool {
+    before.moves != after.moves || (before.moves.is_none() && queues > 1)
+}
+
+fn transit_warning(carrier: String) -> String {
+    format!(
+        "{carrier} has the ack-mode on-publish or no-ack, and had taken messages that its destination had not \
+         confirmed, which may be missing: repeat the backup once its destination takes messages"
+    )
+}
+
 fn now() -> String {
     format!("{:.3}", jiff::Timestamp::now())
 }
@@ -186,36 +199,43 @@ impl Backup<'_> {
 
     /// Fills `copies`, whose scans the caller closes, also after an error.
     fn copy_all(&self, definitions: &File, manifest: &mut Manifest, copies: &mut Vec<QueueCopy>) -> Result<()> {
-        let hold = Hold::Moves(manifest.id);
-        let has_leases = self.link.survey()?.has_warren_0_4;
+        if !self.link.survey()?.has_warren_0_4 {
+            return self.copy_without_leases(definitions, manifest, copies);
+        }
 
-        // A hold can lapse, and there is none without the flag. So the moves are also counted around the openings.
-        let mut moves_before = None;
+        // A hold can lapse, so the moves are also counted around the openings.
+        let mut before = Moves::default();
         let mut after = Moves::default();
         let mut carriers = Vec::new();
-        let mut open_all = || -> Result<()> {
-            let start = self.link.moves().unwrap_or_default();
-            carriers = self.await_arrivals(&start, if has_leases { TRANSIT_TIMEOUT } else { Duration::ZERO })?;
-            moves_before = start.moves;
-            if has_leases {
-                self.cut(definitions, manifest, copies)?;
-            } else {
-                self.copy_metadata(definitions, manifest)?;
-                *copies = self.plan_copies(manifest);
-                copies.iter().try_for_each(|copy| self.open(copy))?;
-            }
+        holding(self.link, Hold::Moves(manifest.id), || {
+            before = self.moves();
+            carriers = self.await_arrivals(&before, TRANSIT_TIMEOUT)?;
+            self.cut(definitions, manifest, copies)?;
             after = self.moves();
             Ok(())
-        };
-        if has_leases {
-            holding(self.link, hold, open_all)?;
-        } else {
-            open_all()?;
+        })?;
+        let gaps = self.finish_all(&mut manifest.queues, copies, &mut after)?;
+
+        manifest.warnings.extend(gaps);
+        manifest.warnings.extend(carriers.into_iter().map(transit_warning));
+        if may_have_moved(&before, &after, copies.len()) {
+            manifest.warnings.push(format!(
+                "a shovel, a link or the backup was interrupted, so messages that were moved meanwhile may be \
+                 missing{}: repeat the backup",
+                name_latest_movers(&before.moves.unwrap_or_default(), &after)
+            ));
         }
+        Ok(())
+    }
+
+    /// Reads the open queues to their ends, and returns a warning for each gap in the cut. If a queue has to be opened
+    /// anew, the moves `after` the openings are counted again.
+    fn finish_all(&self, queues: &mut [QueueEntry], copies: &[QueueCopy], after: &mut Moves) -> Result<Vec<String>> {
         self.copy_in_turns(copies)?;
 
+        let mut gaps = Vec::new();
         let mut has_reopened = false;
-        for (entry, copy) in manifest.queues.iter_mut().zip(copies.iter()) {
+        for (entry, copy) in queues.iter_mut().zip(copies) {
             let was_complete = copy.scan.lock().is_complete;
             self.finish(entry, copy)?;
 
@@ -224,39 +244,21 @@ impl Backup<'_> {
             has_reopened |= is_reopened;
 
             // A backup does not answer for the messages of a transient queue.
-            if has_leases && entry.passes_on && !entry.is_transient && entry.skipped.is_none() {
+            if entry.passes_on && !entry.is_transient && entry.skipped.is_none() {
                 let gap = match copy.gap {
                     _ if is_reopened && !copy.was_deleted => Some(Gap::Interrupted),
                     Some(_) if !scan.is_complete => Some(Gap::Deleted),
                     gap => gap,
                 };
-                manifest.warnings.extend(gap.map(|gap| format!("{} {gap}", copy.queue)));
+                gaps.extend(gap.map(|gap| format!("{} {gap}", copy.queue)));
             }
             entry.is_transient = false;
             entry.is_origin = false;
         }
         if has_reopened {
-            after = self.moves();
+            *after = self.moves();
         }
-
-        for carrier in carriers {
-            manifest.warnings.push(format!(
-                "{carrier} has the ack-mode on-publish or no-ack, and had taken messages that its destination had not \
-                 confirmed, which may be missing: repeat the backup once its destination takes messages"
-            ));
-        }
-        let may_have_moved = moves_before != after.moves || (moves_before.is_none() && copies.len() > 1);
-        if !has_leases && (may_have_moved || manifest.queues.iter().any(|entry| entry.passes_on)) {
-            let warning = "until warren_0.4.0 is enabled, a backup can miss messages that move between queues meanwhile: enable that feature flag";
-            manifest.warnings.push(warning.to_owned());
-        } else if may_have_moved {
-            manifest.warnings.push(format!(
-                "a shovel, a link or the backup was interrupted, so messages that were moved meanwhile may be \
-                 missing{}: repeat the backup",
-                name_latest_movers(&moves_before.unwrap_or_default(), &after)
-            ));
-        }
-        Ok(())
+        Ok(gaps)
     }
 
     /// How often shovels and jobs have moved messages on each node, if the cluster can tell.
@@ -384,10 +386,6 @@ impl Backup<'_> {
             }
         }
         Ok(())
-    }
-
-    fn open(&self, copy: &QueueCopy) -> Result<()> {
-        self.start(copy).or_else(|error| copy.postpone(error))
     }
 
     fn copy_in_turns(&self, copies: &[QueueCopy]) -> Result<()> {

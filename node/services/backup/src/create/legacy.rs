@@ -1,0 +1,37 @@
+//! Backs up a cluster without `warren_0.4.0`. It has neither holds nor leases, so the backup is no consistent cut.
+
+use std::fs::File;
+use std::time::Duration;
+
+use super::{Backup, QueueCopy, may_have_moved, transit_warning};
+use crate::Result;
+use crate::format::manifest::Manifest;
+
+const NO_CUT: &str = "until warren_0.4.0 is enabled, a backup can miss messages that move between queues meanwhile: \
+                      enable that feature flag";
+
+impl Backup<'_> {
+    pub(super) fn copy_without_leases(
+        &self,
+        definitions: &File,
+        manifest: &mut Manifest,
+        copies: &mut Vec<QueueCopy>,
+    ) -> Result<()> {
+        // Nothing holds the shovels, so waiting for their messages would not help.
+        let before = self.moves();
+        let carriers = self.await_arrivals(&before, Duration::ZERO)?;
+
+        self.copy_metadata(definitions, manifest)?;
+        *copies = self.plan_copies(manifest);
+        copies.iter().try_for_each(|copy| self.start(copy).or_else(|error| copy.postpone(error)))?;
+        let mut after = self.moves();
+        // Every queue that passes messages on has a gap, and one warning covers them all.
+        self.finish_all(&mut manifest.queues, copies, &mut after)?;
+
+        manifest.warnings.extend(carriers.into_iter().map(transit_warning));
+        if may_have_moved(&before, &after, copies.len()) || manifest.queues.iter().any(|entry| entry.passes_on) {
+            manifest.warnings.push(NO_CUT.to_owned());
+        }
+        Ok(())
+    }
+}
