@@ -31,12 +31,12 @@ impl<M: StateMachine> Group<M> {
     /// Takes a snapshot after a forced change, and drops the log before it. The change is not in the log, so a new
     /// member that replayed it would count the lost members.
     pub fn snapshot_forced_membership(&mut self, shared: &mut Shared) {
-        if !self.alone || self.role != Role::Leader {
+        if !self.alone || self.replica.role != Role::Leader {
             return;
         }
-        if self.snapshot_index() > self.state.membership.index {
-            let applied = self.state.applied;
-            self.raw.mut_store().trim(applied, 0);
+        if self.replica.snapshot_index() > self.replica.state.membership.index {
+            let applied = self.replica.state.applied;
+            self.replica.raw.mut_store().trim(applied, 0);
             self.alone = false;
         } else {
             self.maybe_snapshot(true, shared);
@@ -45,44 +45,44 @@ impl<M: StateMachine> Group<M> {
 
     /// Makes this member the only one of its group, and has it lead. Refused where the group has a leader.
     pub fn make_alone(&mut self, shared: &mut Shared) -> Result<(), ChangeError> {
-        if self.stop.is_some() {
+        if self.replica.stop.is_some() {
             return Err(ChangeError::NoSuchGroup);
         }
-        let led = self.raw.raft.leader_id != raft::INVALID_ID;
-        if led || self.is_raft_leader() || self.installing.is_some() {
+        let led = self.replica.raw.raft.leader_id != raft::INVALID_ID;
+        if led || self.replica.is_raft_leader() || self.installing.is_some() {
             return Err(ChangeError::NotPermitted);
         }
 
-        let next = only(self.me, shared.config.node, self.last_index());
-        let others = self.state.membership.members.iter().filter(|m| m.uid != self.me);
+        let next = only(self.replica.me, shared.config.node, self.replica.last_index());
+        let others = self.replica.state.membership.members.iter().filter(|m| m.uid != self.replica.me);
         let mut change: Vec<MemberChange> = others.map(|m| MemberChange::Remove(m.uid)).collect();
         if !change.is_empty() {
             change.extend(next.members.iter().copied().map(MemberChange::Add));
             // An empty change makes Raft leave a joint configuration. One follows this change, and another precedes it
             // if the group is in a joint configuration already.
             let mut steps = vec![conf_change(&change), ConfChangeV2::default()];
-            if self.state.membership.is_joint() {
+            if self.replica.state.membership.is_joint() {
                 steps.insert(0, ConfChangeV2::default());
             }
             for step in steps {
-                if self.raw.apply_conf_change(&step).is_err() {
+                if self.replica.raw.apply_conf_change(&step).is_err() {
                     self.fault("the membership cannot be replaced".to_owned(), shared);
                     return Err(ChangeError::NoSuchGroup);
                 }
             }
         }
 
-        tracing::warn!(group = self.id.0, last_index = next.index, "forcing single-member group");
+        tracing::warn!(group = self.replica.id.0, last_index = next.index, "forcing single-member group");
         self.alone = true;
-        self.state.membership = next.clone();
+        self.replica.state.membership = next.clone();
         // No other member is left to supply the lost writes.
         if self.lost_writes.take().is_some() {
             self.remember_commit(shared);
         }
         self.receiving = None;
 
-        shared.write(self.id, Write::Membership(self.id, next.clone()));
-        shared.events.push(Event::Membership { group: self.id, membership: next });
+        shared.write(self.replica.id, Write::Membership(self.replica.id, next.clone()));
+        shared.events.push(Event::Membership { group: self.replica.id, membership: next });
         self.wake(shared);
         self.campaign(shared);
         Ok(())

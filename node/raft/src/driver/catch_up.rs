@@ -98,7 +98,7 @@ impl<M: StateMachine> Group<M> {
 
         // The bytes already transferred do not count against the bound. A backlog of any size then gets through a link
         // that is faster than the queue's traffic, and no bound would help on a slower link.
-        let reclaimable = self.state.machine.reclaimable_bytes().min(self.snapshots.log_bytes());
+        let reclaimable = self.replica.state.machine.reclaimable_bytes().min(self.snapshots.log_bytes());
         let bytes = reclaimable.saturating_sub(transferred);
         let charge = self.followers.retained.get_or_insert_with(|| shared.catch_up.retained.charge(0));
         charge.set(bytes as usize);
@@ -121,7 +121,9 @@ impl<M: StateMachine> Group<M> {
     /// Records that a follower has acknowledged its log up to `index`. Call it before Raft sees the response, since it
     /// compares `index` with the previous matched index.
     pub fn note_progress(&mut self, uid: u64, index: u64, shared: &Shared) {
-        if self.is_raft_leader() && self.raw.raft.prs().get(uid).is_some_and(|progress| progress.matched < index) {
+        if self.replica.is_raft_leader()
+            && self.replica.raw.raft.prs().get(uid).is_some_and(|progress| progress.matched < index)
+        {
             self.followers.entry(uid).progress_tick = Some(shared.tick);
         }
     }
@@ -135,11 +137,11 @@ impl<M: StateMachine> Group<M> {
 
     /// Whether a follower still has to be sent entries that are only on disk, and can be expected to take them.
     fn is_catching_up(&self, follower: &Follower, shared: &Shared) -> bool {
-        let Some(progress) = self.raw.raft.prs().get(follower.uid) else { return false };
+        let Some(progress) = self.replica.raw.raft.prs().get(follower.uid) else { return false };
         if progress.state == ProgressState::Snapshot {
             return true;
         }
-        if progress.next_idx >= self.raw.store().tail_start() {
+        if progress.next_idx >= self.replica.raw.store().tail_start() {
             return false;
         }
 
@@ -148,6 +150,7 @@ impl<M: StateMachine> Group<M> {
             // The follower keeps a partial snapshot while its link is broken, but can resume only that same snapshot.
             return idle_ticks <= KEPT_TICKS;
         }
-        idle_ticks <= PROGRESS_TICKS && self.node_of(follower.uid).is_some_and(|node| !shared.down.contains(&node))
+        idle_ticks <= PROGRESS_TICKS
+            && self.replica.node_of(follower.uid).is_some_and(|node| !shared.down.contains(&node))
     }
 }

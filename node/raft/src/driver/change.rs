@@ -1,8 +1,6 @@
 //! Changes of members and of leadership, as the leader makes them.
 
 use raft::eraftpb::EntryType;
-use raft::{ProgressState, StateRole};
-use warren_proto::ids::{MemberUid, NodeId};
 
 use super::group::Group;
 use super::membership::{conf_change, encode_change};
@@ -25,22 +23,22 @@ impl<M: StateMachine> Group<M> {
         match outcome {
             Ok((index, term)) => self.changes.push(PendingChange { token, index, term }),
             Err(error) => {
-                shared.events.push(Event::Changed { group: self.id, token, outcome: Err(error) });
+                shared.events.push(Event::Changed { group: self.replica.id, token, outcome: Err(error) });
             }
         }
     }
 
     fn try_change(&mut self, mut change: Vec<MemberChange>) -> Result<(u64, u64), ChangeError> {
-        if self.stop.is_some() {
+        if self.replica.stop.is_some() {
             return Err(ChangeError::NoSuchGroup);
         }
-        match self.role {
-            Role::Follower => return Err(ChangeError::NotLeader(self.leader)),
+        match self.replica.role {
+            Role::Follower => return Err(ChangeError::NotLeader(self.replica.leader)),
             Role::Elected => return Err(ChangeError::NotPermitted),
             Role::Leader => {}
         }
-        let raft = &self.raw.raft;
-        let membership = &self.state.membership;
+        let raft = &self.replica.raw.raft;
+        let membership = &self.replica.state.membership;
         if self.alone {
             return Err(ChangeError::NotPermitted);
         }
@@ -49,7 +47,7 @@ impl<M: StateMachine> Group<M> {
         }
 
         // A new learner has caught up once it has the entry that adds it.
-        let index = self.last_index() + 1;
+        let index = self.replica.last_index() + 1;
         for op in &mut change {
             match op {
                 MemberChange::Add(member) => {
@@ -68,18 +66,18 @@ impl<M: StateMachine> Group<M> {
     }
 
     fn append_change(&mut self, change: &[MemberChange]) -> Option<(u64, u64)> {
-        let index = self.last_index() + 1;
-        let term = self.raw.raft.term;
-        self.raw.propose_conf_change(encode_change(change), conf_change(change)).ok()?;
+        let index = self.replica.last_index() + 1;
+        let term = self.replica.raw.raft.term;
+        self.replica.raw.propose_conf_change(encode_change(change), conf_change(change)).ok()?;
         // Raft turns a change that it does not permit into an empty entry.
-        let appended = self.raw.raft.raft_log.unstable_entries().last()?;
+        let appended = self.replica.raw.raft.raft_log.unstable_entries().last()?;
         (appended.index == index && appended.get_entry_type() == EntryType::EntryConfChangeV2).then_some((index, term))
     }
 
     /// The membership entry at `index` was applied.
     pub fn change_applied(&mut self, index: u64, term: u64, shared: &mut Shared) {
-        let group = self.id;
-        let joint = self.state.membership.is_joint();
+        let group = self.replica.id;
+        let joint = self.replica.state.membership.is_joint();
         // A joint change is complete only with the later entry that leaves the joint configuration.
         for change in self.changes.extract_if(.., |c| c.index <= index && !joint) {
             let ours = change.index < index || change.term == term;
@@ -91,7 +89,7 @@ impl<M: StateMachine> Group<M> {
 
     /// Fails the pending changes with an unknown outcome, because this member no longer leads.
     pub fn changes_lost(&mut self, shared: &mut Shared) {
-        let group = self.id;
+        let group = self.replica.id;
         shared.events.extend(self.changes.drain(..).map(|c| Event::Changed {
             group,
             token: c.token,
@@ -101,16 +99,16 @@ impl<M: StateMachine> Group<M> {
 
     /// Makes a learner that has caught up a voter. Looked at after append replies, snapshot installs and on ticks.
     pub fn maybe_promote(&mut self) {
-        if self.role != Role::Leader || self.stop.is_some() {
+        if self.replica.role != Role::Leader || self.replica.stop.is_some() {
             return;
         }
-        let raft = &self.raw.raft;
-        if raft.has_pending_conf() || self.state.membership.is_joint() || raft.lead_transferee.is_some() {
+        let raft = &self.replica.raw.raft;
+        if raft.has_pending_conf() || self.replica.state.membership.is_joint() || raft.lead_transferee.is_some() {
             return;
         }
 
         let version = self.appended_version.0;
-        let ready = self.state.membership.members.iter().find(|m| {
+        let ready = self.replica.state.membership.members.iter().find(|m| {
             let MemberRole::Promotable { target } = m.role else { return false };
             let caught_up = raft.prs().get(m.uid.0).is_some_and(|p| p.matched >= target);
             let able = self.ranges.of(m.uid).is_some_and(|(min, max)| (min..=max).contains(&version));
@@ -119,45 +117,5 @@ impl<M: StateMachine> Group<M> {
         if let Some(uid) = ready.map(|m| m.uid) {
             self.append_change(&[MemberChange::Promote(uid)]);
         }
-    }
-
-    /// Hands leadership to the voter on `node`.
-    pub fn transfer_leader(&mut self, node: NodeId) -> Result<(), ChangeError> {
-        if self.stop.is_some() {
-            return Err(ChangeError::NoSuchGroup);
-        }
-        if self.raw.raft.state != StateRole::Leader {
-            return Err(ChangeError::NotLeader(self.leader));
-        }
-        let uid = self.voter_on(node).ok_or(ChangeError::NoSuchMember)?;
-        if uid != self.me {
-            self.raw.transfer_leader(uid.0);
-        }
-        Ok(())
-    }
-
-    /// Hands leadership to the voter that has most of the log, on a node other than this one.
-    pub fn step_down(&mut self) -> Result<(), ChangeError> {
-        if !self.is_raft_leader() {
-            return Err(ChangeError::NotLeader(self.leader));
-        }
-
-        let prs = self.raw.raft.prs();
-        let best = self
-            .state
-            .membership
-            .voters()
-            .filter(|m| m.uid != self.me)
-            .filter_map(|m| Some((prs.get(m.uid.0)?, m)))
-            .filter(|(p, _)| p.recent_active && p.state == ProgressState::Replicate)
-            .max_by_key(|(p, m)| (p.matched, m.uid))
-            .map(|(_, m)| m.uid)
-            .ok_or(ChangeError::NoSuchMember)?;
-        self.raw.transfer_leader(best.0);
-        Ok(())
-    }
-
-    fn voter_on(&self, node: NodeId) -> Option<MemberUid> {
-        self.state.membership.voters().find(|m| m.node == node).map(|m| m.uid)
     }
 }

@@ -36,7 +36,8 @@ impl<M: StateMachine> Group<M> {
     pub fn free_dead_entries(&mut self, shared: &mut Shared) {
         let Some(offered) = self.receiving.as_ref().map(|receiving| receiving.snapshot()) else { return };
         if std::mem::replace(&mut self.dead_entries.compared, offered.index) != offered.index {
-            self.dead_entries.indexes = ranges::difference(dead_in(offered, self.state.applied), &self.dropped());
+            self.dead_entries.indexes =
+                ranges::difference(dead_in(offered, self.replica.state.applied), &self.dropped());
             self.tick_dead_entries(shared);
         }
     }
@@ -49,7 +50,7 @@ impl<M: StateMachine> Group<M> {
         if self.dead_entries.is_empty() {
             return;
         }
-        let state_len = self.raw.store().snapshot_meta().map_or(0, |meta| meta.state_len);
+        let state_len = self.replica.raw.store().snapshot_meta().map_or(0, |meta| meta.state_len);
         if shared.store.has_room_for(state_len as usize, 0) {
             self.maybe_snapshot(true, shared);
         }
@@ -65,6 +66,6 @@ impl<M: StateMachine> Group<M> {
     }
 
     fn dropped(&self) -> Ranges {
-        self.raw.store().snapshot_meta().map(|own| dead_in(own, u64::MAX)).unwrap_or_default()
+        self.replica.raw.store().snapshot_meta().map(|own| dead_in(own, u64::MAX)).unwrap_or_default()
     }
 }

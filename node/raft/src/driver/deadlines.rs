@@ -30,11 +30,14 @@ impl<M: StateMachine> Driver<M> {
 
     pub(super) fn note_deadline(&mut self, slot: usize) {
         let group = self.groups.get_mut(slot).and_then(Option::as_mut);
-        let Some(group) = group.filter(|group| group.role == Role::Leader && group.stop.is_none()) else { return };
-        let Some(at) = group.state.machine.deadline() else { return };
+        let Some(group) = group.filter(|group| group.replica.role == Role::Leader && group.replica.stop.is_none())
+        else {
+            return;
+        };
+        let Some(at) = group.replica.state.machine.deadline() else { return };
         // The deadline is kept in the future. Otherwise a machine that cannot be ticked, as during a leadership
         // transfer, would keep its shard spinning.
-        let at = at.saturating_add_signed(-group.offset_ms).max(self.shared.now_ms + 1);
+        let at = at.saturating_add_signed(-group.replica.offset_ms).max(self.shared.now_ms + 1);
         if group.deadline_ms.is_none_or(|known| at < known) {
             if let Some(later) = group.deadline_ms.replace(at) {
                 self.deadlines.remove(&(later, slot));

@@ -67,14 +67,14 @@ impl<M: StateMachine> Group<M> {
         let committed = append.entries.last().filter(|last| last.index <= append.commit);
         let batch = committed.and_then(|last| Batch::parse(last.data.clone()).ok());
         let is_catch_up =
-            batch.is_some_and(|batch| self.now_ms(shared).saturating_sub(batch.ts_ms()) > CATCH_UP_AGE_MS);
+            batch.is_some_and(|batch| self.replica.now_ms(shared).saturating_sub(batch.ts_ms()) > CATCH_UP_AGE_MS);
         if self.has_disk_room(bytes, 0, is_catch_up, shared) {
             return false;
         }
 
         let dropped = DroppedAppend { bytes, is_catch_up, retry_at: shared.tick + RETRY_TICKS };
         if self.dropped_append.replace(dropped).is_none() {
-            tracing::warn!(group = self.id.0, "disk nearly full; replica stays behind until there is space");
+            tracing::warn!(group = self.replica.id.0, "disk nearly full; replica stays behind until there is space");
         }
         true
     }
@@ -89,9 +89,9 @@ impl<M: StateMachine> Group<M> {
     }
 
     fn is_needed_for_majority(&self, shared: &Shared) -> bool {
-        let voters = || self.state.membership.voters();
-        let others_up = voters().filter(|m| m.uid != self.me && !shared.down.contains(&m.node)).count();
-        voters().any(|m| m.uid == self.me) && others_up <= voters().count() / 2
+        let voters = || self.replica.state.membership.voters();
+        let others_up = voters().filter(|m| m.uid != self.replica.me && !shared.down.contains(&m.node)).count();
+        voters().any(|m| m.uid == self.replica.me) && others_up <= voters().count() / 2
     }
 }
 

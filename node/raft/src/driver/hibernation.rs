@@ -17,6 +17,7 @@ use warren_proto::peer::{RaftMessage, RaftMessageKind};
 use super::Driver;
 use super::fault::Fault;
 use super::group::Group;
+use super::replica::Replica;
 use super::shared::Shared;
 use crate::log_store::MemberRole;
 use crate::machine::{Role, StateMachine};
@@ -53,12 +54,12 @@ impl<M: StateMachine> Group<M> {
             return;
         }
 
-        self.raw.mut_store().set_tick(shared.tick);
+        self.replica.raw.mut_store().set_tick(shared.tick);
         // The time asleep does not count towards the election timeout.
-        self.raw.raft.election_elapsed = 0;
+        self.replica.raw.raft.election_elapsed = 0;
         self.reseed_election_timeout(shared);
-        if self.is_raft_leader() {
-            self.raw.ping();
+        if self.replica.is_raft_leader() {
+            self.replica.raw.ping();
         }
     }
 
@@ -68,51 +69,20 @@ impl<M: StateMachine> Group<M> {
             return;
         }
         self.wake(shared);
-        self.wake_leader(message.from_uid, shared);
+        wake_leader(&self.replica, message.from_uid, shared);
     }
 
     /// A leader's heartbeat to a member that has everything, or the reply to one.
     fn is_idle_heartbeat(&self, message: &RaftMessage) -> bool {
-        let raft = &self.raw.raft;
+        let raft = &self.replica.raw.raft;
         message.term == raft.term
             && match message.kind() {
                 RaftMessageKind::RaftHeartbeat => {
                     raft.leader_id == message.from_uid && message.commit <= raft.raft_log.committed
                 }
-                RaftMessageKind::RaftHeartbeatResponse => self.is_raft_leader() && !message.reject,
+                RaftMessageKind::RaftHeartbeatResponse => self.replica.is_raft_leader() && !message.reject,
                 _ => false,
             }
-    }
-
-    /// Asks the leader for heartbeats, unless it was the leader that woke this member.
-    fn wake_leader(&mut self, told_by: u64, shared: &mut Shared) {
-        let leader = self.raw.raft.leader_id;
-        if leader != raft::INVALID_ID && leader != told_by && leader != self.me.0 {
-            self.send_plain(leader, RaftMessageKind::RaftWake, shared);
-        }
-    }
-
-    /// Wakes all other members, so that they notice that there is no leader.
-    pub fn wake_members(&mut self, shared: &mut Shared) {
-        let others: Vec<u64> =
-            self.state.membership.members.iter().map(|m| m.uid.0).filter(|u| *u != self.me.0).collect();
-        for uid in others {
-            self.send_plain(uid, RaftMessageKind::RaftWake, shared);
-        }
-    }
-
-    fn send_plain(&mut self, to: u64, kind: RaftMessageKind, shared: &mut Shared) {
-        let raft = &self.raw.raft;
-        let message = RaftMessage {
-            group: self.id.0,
-            from_uid: self.me.0,
-            to_uid: to,
-            kind: kind.into(),
-            term: raft.term,
-            commit: raft.raft_log.committed,
-            ..RaftMessage::default()
-        };
-        self.send(to, message, 0, shared);
     }
 
     /// Handles a request to sleep, the response to one, or a request to wake.
@@ -122,28 +92,28 @@ impl<M: StateMachine> Group<M> {
             RaftMessageKind::RaftHibernateResponse => self.on_hibernate_response(message, shared),
             RaftMessageKind::RaftWake if self.sleep.asleep => {
                 self.wake(shared);
-                self.wake_leader(message.from_uid, shared);
+                wake_leader(&self.replica, message.from_uid, shared);
             }
-            RaftMessageKind::RaftWake if self.is_raft_leader() => self.raw.ping(),
+            RaftMessageKind::RaftWake if self.replica.is_raft_leader() => self.replica.raw.ping(),
             _ => {}
         }
     }
 
     fn on_hibernate_request(&mut self, message: &RaftMessage, shared: &mut Shared) {
-        let raft = &self.raw.raft;
+        let raft = &self.replica.raw.raft;
         let of_leader = raft.state == StateRole::Follower
             && message.term == raft.term
             && message.from_uid == raft.leader_id
-            && self.node_of(message.from_uid).is_some_and(|node| !shared.down.contains(&node));
+            && self.replica.node_of(message.from_uid).is_some_and(|node| !shared.down.contains(&node));
         // A follower refuses by not replying, and the leader asks again later.
-        if of_leader && self.has_nothing_to_do() && message.commit == self.last_index() {
+        if of_leader && self.has_nothing_to_do() && message.commit == self.replica.last_index() {
             self.fall_asleep();
-            self.send_plain(message.from_uid, RaftMessageKind::RaftHibernateResponse, shared);
+            send_plain(&self.replica, message.from_uid, RaftMessageKind::RaftHibernateResponse, shared);
         }
     }
 
     fn on_hibernate_response(&mut self, message: &RaftMessage, shared: &mut Shared) {
-        if message.term != self.raw.raft.term {
+        if message.term != self.replica.raw.raft.term {
             return;
         }
         if let Some(request) = self.sleep.asked.as_mut().filter(|q| q.commit == message.commit) {
@@ -157,12 +127,12 @@ impl<M: StateMachine> Group<M> {
 
     /// Everything that the log holds is durable, committed and applied here, and nobody waits for anything.
     fn has_nothing_to_do(&self) -> bool {
-        let log = &self.raw.raft.raft_log;
+        let log = &self.replica.raw.raft.raft_log;
         let last = log.last_index();
-        self.stop.is_none()
+        self.replica.stop.is_none()
             && self.lost_writes.is_none()
             && !self.alone
-            && (log.committed, log.persisted, self.state.applied) == (last, last, last)
+            && (log.committed, log.persisted, self.replica.state.applied) == (last, last, last)
             && self.queue.is_empty()
             && self.reads.is_idle()
             && self.changes.is_empty()
@@ -172,9 +142,9 @@ impl<M: StateMachine> Group<M> {
             && self.installing.is_none()
             && !self.snapshots.is_writing()
             && !self.waits_for_disk()
-            && !self.raw.raft.has_pending_conf()
-            && !self.state.membership.is_joint()
-            && !self.raw.has_ready()
+            && !self.replica.raw.raft.has_pending_conf()
+            && !self.replica.state.membership.is_joint()
+            && !self.replica.raw.has_ready()
     }
 
     /// Puts a group that has nothing to do to sleep.
@@ -182,7 +152,7 @@ impl<M: StateMachine> Group<M> {
         if shared.config.hibernate_ticks == 0 || self.sleep.asleep {
             return;
         }
-        if self.is_raft_leader() {
+        if self.replica.is_raft_leader() {
             self.ask_to_sleep(shared);
         } else if self.cannot_elect(shared) {
             self.fall_asleep();
@@ -195,12 +165,12 @@ impl<M: StateMachine> Group<M> {
             return;
         }
 
-        let commit = self.last_index();
+        let commit = self.replica.last_index();
         let waits = |q: &HibernateRequest| q.commit == commit && shared.tick < q.at + ASK_AGAIN_TICKS;
         if !self.sleep.asked.as_ref().is_some_and(waits) {
             self.sleep.asked = Some(HibernateRequest { commit, at: shared.tick, agreed: Vec::new() });
             for uid in self.others_up(shared) {
-                self.send_plain(uid.0, RaftMessageKind::RaftHibernate, shared);
+                send_plain(&self.replica, uid.0, RaftMessageKind::RaftHibernate, shared);
             }
         }
         self.sleep_if_agreed(shared);
@@ -208,41 +178,42 @@ impl<M: StateMachine> Group<M> {
 
     /// The other members whose nodes are up. The return of a node wakes the leader.
     fn others_up(&self, shared: &Shared) -> Vec<MemberUid> {
-        let others =
-            self.state.membership.members.iter().filter(|m| m.uid != self.me && !shared.down.contains(&m.node));
+        let others = self
+            .replica
+            .state
+            .membership
+            .members
+            .iter()
+            .filter(|m| m.uid != self.replica.me && !shared.down.contains(&m.node));
         others.map(|m| m.uid).collect()
     }
 
     fn may_sleep(&self, shared: &Shared) -> bool {
-        let raft = &self.raw.raft;
-        let quiet = self.role == Role::Leader
+        let raft = &self.replica.raw.raft;
+        let quiet = self.replica.role == Role::Leader
             && shared.tick >= self.sleep.active_at + shared.config.hibernate_ticks
             && raft.lead_transferee.is_none()
             && self.uncommitted.is_empty()
             && !shared.stalled
             && self.has_nothing_to_do();
 
-        let members = &self.state.membership.members;
+        let members = &self.replica.state.membership.members;
         let settled = |uid: MemberUid, role: MemberRole| {
-            let has_all = raft.prs().get(uid.0).is_some_and(|p| p.matched == self.last_index());
+            let has_all = raft.prs().get(uid.0).is_some_and(|p| p.matched == self.replica.last_index());
             // The leader stays awake until it has promoted the member and knows its machine versions.
             has_all && !matches!(role, MemberRole::Promotable { .. }) && self.ranges.of(uid).is_some()
         };
         quiet
-            && self.has_quorum_up(shared)
+            && self.replica.has_quorum_up(shared)
             && self.version_to_raise().is_none()
-            && members.iter().all(|m| m.uid == self.me || shared.down.contains(&m.node) || settled(m.uid, m.role))
-    }
-
-    fn has_quorum_up(&self, shared: &Shared) -> bool {
-        let voters = self.state.membership.voters().count();
-        let up = self.state.membership.voters().filter(|m| m.uid == self.me || !shared.down.contains(&m.node)).count();
-        up > voters / 2
+            && members
+                .iter()
+                .all(|m| m.uid == self.replica.me || shared.down.contains(&m.node) || settled(m.uid, m.role))
     }
 
     fn sleep_if_agreed(&mut self, shared: &Shared) {
         let Some(request) = &self.sleep.asked else { return };
-        let agreed = request.commit == self.last_index()
+        let agreed = request.commit == self.replica.last_index()
             && self.others_up(shared).iter().all(|uid| request.agreed.contains(uid))
             && self.may_sleep(shared);
         if agreed {
@@ -253,20 +224,20 @@ impl<M: StateMachine> Group<M> {
     /// Whether the group has no leader, and too many nodes are down to elect one. Only a message or a change of peer
     /// status ends this state.
     fn cannot_elect(&self, shared: &Shared) -> bool {
-        self.stop.is_none()
-            && self.raw.raft.leader_id == raft::INVALID_ID
-            && !self.state.membership.is_joint()
+        self.replica.stop.is_none()
+            && self.replica.raw.raft.leader_id == raft::INVALID_ID
+            && !self.replica.state.membership.is_joint()
             && self.installing.is_none()
             && self.reads.is_idle()
             && !self.waits_for_disk()
-            && !self.has_quorum_up(shared)
+            && !self.replica.has_quorum_up(shared)
     }
 
     fn fall_asleep(&mut self) {
         self.sleep.asleep = true;
         self.sleep.asked = None;
-        let applied = self.state.applied;
-        self.raw.mut_store().trim(applied, 0);
+        let applied = self.replica.state.applied;
+        self.replica.raw.mut_store().trim(applied, 0);
         self.queue.shrink_to_fit();
         self.uncommitted.shrink_to_fit();
     }
@@ -274,14 +245,14 @@ impl<M: StateMachine> Group<M> {
     /// The peer status of a node changed. Returns whether that concerns this member.
     pub fn node_changed(&mut self, node: NodeId, up: bool, shared: &mut Shared) -> bool {
         let is_ignored = shared.config.injects(Fault::IgnorePeerStatus) && self.sleep.asleep;
-        if is_ignored || self.is_faulted() || self.state.membership.on_node(node).is_none() {
+        if is_ignored || self.replica.is_faulted() || self.replica.state.membership.on_node(node).is_none() {
             return false;
         }
 
-        if self.is_raft_leader() {
+        if self.replica.is_raft_leader() {
             self.wake(shared);
             if up {
-                self.peer_reachable(node);
+                self.replica.peer_reachable(node);
             } else {
                 self.peer_unreachable(node);
                 self.stop_sending(node, shared);
@@ -290,7 +261,7 @@ impl<M: StateMachine> Group<M> {
         }
 
         // A node that returns may complete a majority.
-        let leader = self.raw.raft.leader_id;
+        let leader = self.replica.raw.raft.leader_id;
         if leader == raft::INVALID_ID {
             if up {
                 self.wake(shared);
@@ -299,7 +270,7 @@ impl<M: StateMachine> Group<M> {
             return up;
         }
 
-        let led = !up && self.node_of(leader) == Some(node);
+        let led = !up && self.replica.node_of(leader) == Some(node);
         if led {
             self.wake(shared);
             self.start_fast_election(shared);
@@ -309,10 +280,10 @@ impl<M: StateMachine> Group<M> {
 
     /// Returns the leader's node if that node is down while this follower still hibernates.
     fn unreachable_leader(&self, shared: &Shared) -> Option<NodeId> {
-        if !self.sleep.asleep || self.is_raft_leader() {
+        if !self.sleep.asleep || self.replica.is_raft_leader() {
             return None;
         }
-        self.node_of(self.raw.raft.leader_id).filter(|node| shared.down.contains(node))
+        self.replica.node_of(self.replica.raw.raft.leader_id).filter(|node| shared.down.contains(node))
     }
 }
 
@@ -335,12 +306,13 @@ impl<M: StateMachine> Driver<M> {
     pub(super) fn schedule(&mut self, slot: usize) {
         let Some(group) = self.groups.get_mut(slot).and_then(Option::as_mut) else { return };
         if !group.sleep.asleep {
-            if !group.sleep.listed && !group.is_faulted() {
+            if !group.sleep.listed && !group.replica.is_faulted() {
                 group.sleep.listed = true;
                 self.awake.push(slot);
             }
-        } else if group.role == Role::Leader
-            && let Some(at) = group.state.machine.wake_at().map(|at| at.saturating_add_signed(-group.offset_ms))
+        } else if group.replica.role == Role::Leader
+            && let Some(at) =
+                group.replica.state.machine.wake_at().map(|at| at.saturating_add_signed(-group.replica.offset_ms))
             && group.sleep.timer_ms.is_none_or(|known| at < known)
         {
             group.sleep.timer_ms = Some(at);
@@ -373,4 +345,35 @@ impl<M: StateMachine> Driver<M> {
             }
         }
     }
+}
+
+/// Asks the leader for heartbeats, unless it was the leader that woke this member.
+pub(super) fn wake_leader(replica: &Replica<impl StateMachine>, told_by: u64, shared: &mut Shared) {
+    let leader = replica.raw.raft.leader_id;
+    if leader != raft::INVALID_ID && leader != told_by && leader != replica.me.0 {
+        send_plain(replica, leader, RaftMessageKind::RaftWake, shared);
+    }
+}
+
+/// Wakes all other members, so that they notice that there is no leader.
+pub(super) fn wake_members(replica: &Replica<impl StateMachine>, shared: &mut Shared) {
+    let others: Vec<u64> =
+        replica.state.membership.members.iter().map(|m| m.uid.0).filter(|u| *u != replica.me.0).collect();
+    for uid in others {
+        send_plain(replica, uid, RaftMessageKind::RaftWake, shared);
+    }
+}
+
+fn send_plain(replica: &Replica<impl StateMachine>, to: u64, kind: RaftMessageKind, shared: &mut Shared) {
+    let raft = &replica.raw.raft;
+    let message = RaftMessage {
+        group: replica.id.0,
+        from_uid: replica.me.0,
+        to_uid: to,
+        kind: kind.into(),
+        term: raft.term,
+        commit: raft.raft_log.committed,
+        ..RaftMessage::default()
+    };
+    shared.messages.extend(replica.address(to, message));
 }

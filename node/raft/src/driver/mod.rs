@@ -29,6 +29,7 @@ mod propose;
 mod read_quota;
 mod reads;
 mod receive;
+mod replica;
 mod shared;
 mod slow_disk;
 mod snapshot_receive;
@@ -213,11 +214,14 @@ impl<M: StateMachine> Driver<M> {
         match catch_unwind(AssertUnwindSafe(|| f(group, shared))) {
             Ok(result) => Some(result),
             Err(panic) => {
-                let reason = format!("{} (applied index {})", panic_text(&*panic), group.state.applied);
+                let reason = format!("{} (applied index {})", panic_text(&*panic), group.replica.state.applied);
                 group.fault(reason, shared);
                 // Lets the machine reply to its pending requests, which may panic again.
                 if catch_unwind(AssertUnwindSafe(|| group.stop_machine(shared))).is_err() {
-                    tracing::error!(group = group.id.0, "stopped state machine failed to reply to pending requests");
+                    tracing::error!(
+                        group = group.replica.id.0,
+                        "stopped state machine failed to reply to pending requests"
+                    );
                 }
                 None
             }
@@ -260,7 +264,7 @@ impl<M: StateMachine> Driver<M> {
         if stalled {
             // A hibernating leader has to wake in order to step down, or its followers would trust it for ever.
             self.each(|group, shared| {
-                let leads = group.is_raft_leader() && group.sleep.asleep;
+                let leads = group.replica.is_raft_leader() && group.sleep.asleep;
                 if leads {
                     group.wake(shared);
                 }
@@ -287,7 +291,7 @@ impl<M: StateMachine> Driver<M> {
             // Staggered by slot, so that no tick has the upkeep of all groups.
             let does_upkeep = (tick + slot as u64).is_multiple_of(10);
             let Some(group) = self.groups.get_mut(slot).and_then(Option::as_mut) else { return false };
-            if group.sleep.asleep || group.is_faulted() {
+            if group.sleep.asleep || group.replica.is_faulted() {
                 group.sleep.listed = false;
                 return false;
             }
@@ -303,7 +307,7 @@ impl<M: StateMachine> Driver<M> {
     /// Limits the elections that may begin in this tick. Thousands at once would time out together, again and again.
     fn budget_elections(&mut self) {
         let held = self.awake.iter().filter_map(|slot| self.groups.get(*slot)?.as_ref());
-        let held = held.filter(|g| g.is_candidate()).count();
+        let held = held.filter(|g| g.replica.is_candidate()).count();
         self.shared.elections = self.shared.config.max_elections.saturating_sub(held);
     }
 
@@ -330,7 +334,7 @@ impl<M: StateMachine> Driver<M> {
 
         self.shared.tails = 0;
         for group in self.groups.iter_mut().flatten() {
-            group.tail_kept = group.tail_kept.min(group.raw.store().tail_bytes());
+            group.tail_kept = group.tail_kept.min(group.replica.raw.store().tail_bytes());
             self.shared.tails += group.tail_kept;
         }
     }
@@ -378,8 +382,8 @@ impl<M: StateMachine> Driver<M> {
         self.with(group, |g, shared| {
             g.wake(shared);
             match to {
-                Some(node) => g.transfer_leader(node),
-                None => g.step_down(),
+                Some(node) => g.replica.transfer_leader(node),
+                None => g.replica.step_down(),
             }
         })
         .unwrap_or(Err(ChangeError::NoSuchGroup))
@@ -462,7 +466,7 @@ impl<M: StateMachine> Driver<M> {
             let Some(slot) = self.dirty.pop_front() else { break };
             let Some(group) = self.groups.get_mut(slot).and_then(Option::as_mut) else { continue };
             group.dirty = false;
-            out.touched.push(group.id);
+            out.touched.push(group.replica.id);
             let unfinished = self.guarded(slot, |group, shared| {
                 let from = shared.messages.len();
                 let unfinished = group.run(shared);

@@ -4,12 +4,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raft::eraftpb;
-use raft::{RaftState, RawNode, ReadOnlyOption};
+use raft::{RaftState, RawNode, ReadOnlyOption, eraftpb};
 use warren_proto::ids::{GroupId, MachineVersion, MemberUid};
 
 use super::applier::{Applier, Effect};
 use super::group::Group;
+use super::hibernation::wake_members;
 use super::log::{GroupLog, readable_prefix};
 use super::output::{Event, StopReason};
 use super::read_quota::ReadQuota;
@@ -99,8 +99,8 @@ impl<M: StateMachine> Driver<M> {
             self.step(from, message);
         }
         self.with(spec.group, |group, shared| {
-            let version = group.state.version;
-            if !group.state.supports(version) {
+            let version = group.replica.state.version;
+            if !group.replica.state.supports(version) {
                 group.stop_on_version(version, shared);
             } else if campaign {
                 group.campaign(shared);
@@ -160,7 +160,7 @@ impl<M: StateMachine> Driver<M> {
 
         self.with(record.group, |group, shared| {
             group.count_applied(replayed);
-            group.follow_time(shared);
+            group.replica.follow_time(shared);
             group.alone = alone;
             if let Some(version) = blocked {
                 group.stop_on_version(version, shared);
@@ -241,9 +241,9 @@ impl<M: StateMachine> Driver<M> {
     /// removed. False: no such group.
     pub fn close_group(&mut self, group: GroupId) -> bool {
         self.with(group, |group, shared| {
-            if group.is_raft_leader() {
+            if group.replica.is_raft_leader() {
                 // Hibernating followers run no election timer, so they would never replace this leader.
-                group.wake_members(shared);
+                wake_members(&group.replica, shared);
             }
         });
         self.take_out(group) && self.unopened.insert(group)
@@ -265,7 +265,7 @@ impl<M: StateMachine> Driver<M> {
     /// writes.
     pub fn prepare_to_stop(&mut self) {
         self.each(|group, shared| {
-            if !group.is_faulted() {
+            if !group.replica.is_faulted() {
                 group.snapshot_to_stop(shared);
             }
             false
@@ -282,9 +282,9 @@ impl<M: StateMachine> Driver<M> {
 
 impl<M: StateMachine> Group<M> {
     pub fn stop_on_version(&mut self, version: MachineVersion, shared: &mut Shared) {
-        self.stop = Some(StopReason::BlockedOnVersion(version.0));
+        self.replica.stop = Some(StopReason::BlockedOnVersion(version.0));
         let reason = StopReason::BlockedOnVersion(version.0);
-        shared.events.push(Event::Stopped { group: self.id, reason });
+        shared.events.push(Event::Stopped { group: self.replica.id, reason });
         self.stop_machine(shared);
     }
 
@@ -294,13 +294,13 @@ impl<M: StateMachine> Group<M> {
         if std::mem::replace(&mut self.stopped, true) {
             return;
         }
-        self.role = Role::Follower;
-        self.leader = None;
+        self.replica.role = Role::Follower;
+        self.replica.leader = None;
         self.changes_lost(shared);
         self.fail_reads(shared);
         self.refuse_waiting(shared);
-        let cx = self.cx(shared);
-        self.state.machine.stopped(&cx);
+        let cx = self.replica.cx(shared);
+        self.replica.state.machine.stopped(&cx);
     }
 }
 

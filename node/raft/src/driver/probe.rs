@@ -15,7 +15,7 @@ impl<M: StateMachine> Group<M> {
     /// Some appends to a follower may be lost: it gets no more entries until it has said whether it has the last one
     /// sent.
     pub fn probe_after_drop(&mut self, uid: u64) {
-        let progress = self.raw.raft.mut_prs().get_mut(uid);
+        let progress = self.replica.raw.raft.mut_prs().get_mut(uid);
         let Some(progress) = progress.filter(|progress| progress.state == ProgressState::Replicate) else { return };
 
         let next = progress.next_idx;
@@ -36,8 +36,10 @@ impl<M: StateMachine> Group<M> {
 
     /// Looks at an acknowledgement from a follower that is being probed. Returns whether Raft must not see it.
     pub fn intercept_probe_ack(&mut self, ack: &Message) -> bool {
-        let Some(probed) = self.probed_index(ack.from).filter(|_| ack.term == self.raw.raft.term) else { return false };
-        let raft = &mut self.raw.raft;
+        let Some(probed) = self.probed_index(ack.from).filter(|_| ack.term == self.replica.raw.raft.term) else {
+            return false;
+        };
+        let raft = &mut self.replica.raw.raft;
         let Some(progress) = raft.mut_prs().get_mut(ack.from) else { return false };
 
         // This response answers an earlier append. Raft would resume from here, and repeat what is still on its way.
@@ -59,7 +61,7 @@ impl<M: StateMachine> Group<M> {
 
     /// The index of the entry that this leader is asking a follower about.
     fn probed_index(&self, uid: u64) -> Option<u64> {
-        let progress = self.raw.raft.prs().get(uid).filter(|_| self.is_raft_leader())?;
+        let progress = self.replica.raw.raft.prs().get(uid).filter(|_| self.replica.is_raft_leader())?;
         (progress.state == ProgressState::Probe).then(|| progress.next_idx - 1)
     }
 }

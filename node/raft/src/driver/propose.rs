@@ -38,22 +38,22 @@ impl<M: StateMachine> Group<M> {
     }
 
     fn refusal(&self) -> Option<Refusal> {
-        match (&self.stop, self.role) {
+        match (&self.replica.stop, self.replica.role) {
             (Some(StopReason::Faulted(_) | StopReason::BlockedOnVersion(_)), _) => Some(Refusal::Stopped),
-            (None, Role::Follower) => Some(Refusal::NotLeader(self.leader)),
+            (None, Role::Follower) => Some(Refusal::NotLeader(self.replica.leader)),
             // A newly elected leader queues requests until the first entry of its term is applied.
             (None, Role::Elected | Role::Leader) => None,
         }
     }
 
     fn refuse(&mut self, request: M::Request, why: Refusal, shared: &Shared) {
-        let cx = self.cx(shared);
-        self.state.machine.refuse(request, why, &cx);
+        let cx = self.replica.cx(shared);
+        self.replica.state.machine.refuse(request, why, &cx);
     }
 
     /// Gives all queued requests back to the state machine as refused.
     pub fn refuse_waiting(&mut self, shared: &Shared) {
-        let why = self.refusal().unwrap_or(Refusal::NotLeader(self.leader));
+        let why = self.refusal().unwrap_or(Refusal::NotLeader(self.replica.leader));
         for request in std::mem::take(&mut self.queue) {
             self.refuse(request, why, shared);
         }
@@ -61,18 +61,19 @@ impl<M: StateMachine> Group<M> {
 
     /// A ready leader appends what waits, as far as the limits on uncommitted entries allow.
     pub fn propose_waiting(&mut self, shared: &mut Shared) {
-        if self.queue.is_empty() || self.role != Role::Leader || self.raw.raft.lead_transferee.is_some() {
+        if self.queue.is_empty() || self.replica.role != Role::Leader || self.replica.raw.raft.lead_transferee.is_some()
+        {
             return;
         }
         if self.waits_for_more(shared) {
             return;
         }
-        let cx = self.cx(shared);
+        let cx = self.replica.cx(shared);
         while !self.queue.is_empty() && self.has_room(shared) {
             while !self.batch_is_full() && self.builder.bytes_len() < shared.config.max_entry_bytes {
                 let Some(request) = self.queue.pop_front() else { break };
-                self.state.machine.prepare(request, &mut self.builder, &cx);
-                for data in self.state.machine.take_entries() {
+                self.replica.state.machine.prepare(request, &mut self.builder, &cx);
+                for data in self.replica.state.machine.take_entries() {
                     // The commands of earlier requests go first.
                     self.propose_batch(shared);
                     self.propose_entry(eraftpb::Entry { data, ..eraftpb::Entry::default() });
@@ -81,7 +82,7 @@ impl<M: StateMachine> Group<M> {
             self.propose_batch(shared);
         }
         if self.deferred_since_ms.take().is_some() {
-            shared.lingering.remove(&self.id);
+            shared.lingering.remove(&self.replica.id);
         }
         if self.queue.is_empty() && self.queue.capacity() > 4096 {
             self.queue.shrink_to(64);
@@ -90,14 +91,16 @@ impl<M: StateMachine> Group<M> {
 
     /// Whether the queued requests should wait, to share an entry with those that follow.
     fn waits_for_more(&mut self, shared: &mut Shared) -> bool {
-        if !self.has_little_queued() || !self.queue.iter().all(|request| self.state.machine.is_deferrable(request)) {
+        if !self.has_little_queued()
+            || !self.queue.iter().all(|request| self.replica.state.machine.is_deferrable(request))
+        {
             return false;
         }
 
         let until_ms = self.linger_ms(shared) + *self.deferred_since_ms.get_or_insert(shared.now_ms);
         let lingers = shared.now_ms < until_ms;
         if lingers {
-            shared.lingering.insert(self.id, until_ms);
+            shared.lingering.insert(self.replica.id, until_ms);
         }
         lingers
     }
@@ -123,16 +126,6 @@ impl<M: StateMachine> Group<M> {
             && (self.uncommitted_bytes as u64) < scale * shared.config.max_uncommitted_bytes
     }
 
-    /// Lets as many appends be in flight to each follower as the distance calls for. Their bytes are bounded by the
-    /// publishers' windows, and for a follower that catches up by its [quota](super::ReadQuota).
-    pub fn resize_windows(&mut self, shared: &Shared) {
-        if self.is_raft_leader() {
-            for (_, progress) in self.raw.raft.mut_prs().iter_mut() {
-                progress.ins.set_cap(shared.window_scale * shared.config.max_inflight_messages);
-            }
-        }
-    }
-
     fn batch_is_full(&self) -> bool {
         self.builder.is_full() || self.builder.len() + MAX_COMMANDS_PER_REQUEST > MAX_COMMANDS
     }
@@ -142,29 +135,29 @@ impl<M: StateMachine> Group<M> {
         if self.builder.is_empty() {
             return;
         }
-        self.state.last_ts = self.state.last_ts.max(self.now_ms(shared));
-        let data = self.builder.finish(self.state.last_ts);
+        self.replica.state.last_ts = self.replica.state.last_ts.max(self.replica.now_ms(shared));
+        let data = self.builder.finish(self.replica.state.last_ts);
         let entry = eraftpb::Entry { data, ..eraftpb::Entry::default() };
         let outcome = self.propose_entry(entry).ok_or(Refusal::Busy);
         if let Ok((index, _)) = &outcome {
             self.commit_latency.appended(*index, shared.now_ms);
             self.disk.appended(*index, shared.now_ms);
         }
-        let cx = self.cx(shared);
-        self.state.machine.proposed(outcome, &cx);
+        let cx = self.replica.cx(shared);
+        self.replica.state.machine.proposed(outcome, &cx);
     }
 
     /// Appends one entry; its index and term, or `None` where Raft would not take it.
     pub fn propose_entry(&mut self, entry: eraftpb::Entry) -> Option<(u64, u64)> {
-        let index = self.last_index() + 1;
-        let term = self.raw.raft.term;
+        let index = self.replica.last_index() + 1;
+        let term = self.replica.raw.raft.term;
         let bytes = entry.data.len();
         let mut message = eraftpb::Message::default();
         message.set_msg_type(MessageType::MsgPropose);
-        message.from = self.me.0;
+        message.from = self.replica.me.0;
         message.set_entries(vec![entry].into());
-        self.raw.step(message).ok()?;
-        debug_assert_eq!(self.last_index(), index);
+        self.replica.raw.step(message).ok()?;
+        debug_assert_eq!(self.replica.last_index(), index);
         self.uncommitted.push_back((index, bytes));
         self.uncommitted_bytes += bytes;
         Some((index, term))
@@ -172,17 +165,20 @@ impl<M: StateMachine> Group<M> {
 
     /// Ticks a ready leader's state machine if its timer is due, and proposes the resulting commands.
     pub fn tick_machine(&mut self, shared: &mut Shared) {
-        if self.role != Role::Leader || self.stop.is_some() || self.raw.raft.lead_transferee.is_some() {
+        if self.replica.role != Role::Leader
+            || self.replica.stop.is_some()
+            || self.replica.raw.raft.lead_transferee.is_some()
+        {
             return;
         }
-        let now = self.now_ms(shared);
-        let due = now >= self.next_machine_tick || self.state.machine.wake_at().is_some_and(|at| now >= at);
+        let now = self.replica.now_ms(shared);
+        let due = now >= self.next_machine_tick || self.replica.state.machine.wake_at().is_some_and(|at| now >= at);
         if due {
             self.next_machine_tick = now + MACHINE_TICK_MS;
             let current = self.keeping_up(shared);
-            let cx = self.cx(shared);
-            self.state.machine.followers(&current, &cx);
-            self.state.machine.tick(&mut self.builder, &cx);
+            let cx = self.replica.cx(shared);
+            self.replica.state.machine.followers(&current, &cx);
+            self.replica.state.machine.tick(&mut self.builder, &cx);
             self.propose_batch(shared);
         }
     }
@@ -193,22 +189,22 @@ impl<M: StateMachine> Group<M> {
     /// Marks are at least [`KEEPING_UP_MS`] apart. The list is empty until the second mark of a term.
     fn keeping_up(&mut self, shared: &Shared) -> Vec<NodeId> {
         let mark = self.commit_mark;
-        if mark.term != self.raw.raft.term || shared.now_ms >= mark.at_ms + KEEPING_UP_MS {
+        if mark.term != self.replica.raw.raft.term || shared.now_ms >= mark.at_ms + KEEPING_UP_MS {
             let next = CommitMark {
-                term: self.raw.raft.term,
+                term: self.replica.raw.raft.term,
                 at_ms: shared.now_ms,
-                commit: self.raw.raft.raft_log.committed,
-                before: if mark.term == self.raw.raft.term { mark.commit } else { u64::MAX },
+                commit: self.replica.raw.raft.raft_log.committed,
+                before: if mark.term == self.replica.raw.raft.term { mark.commit } else { u64::MAX },
             };
             self.commit_mark = next;
         }
         let needed = self.commit_mark.before;
-        let raft = &self.raw.raft;
-        let version = self.state.version.0;
+        let raft = &self.replica.raw.raft;
+        let version = self.replica.state.version.0;
         let applies = |uid: MemberUid| self.ranges.of(uid).is_none_or(|(min, max)| (min..=max).contains(&version));
         let holds = |uid| applies(uid) && raft.prs().get(uid.0).is_some_and(|p| p.matched >= needed);
-        let voters = self.state.membership.voters();
-        voters.filter(|m| m.uid != self.me && holds(m.uid)).map(|m| m.node).collect()
+        let voters = self.replica.state.membership.voters();
+        voters.filter(|m| m.uid != self.replica.me && holds(m.uid)).map(|m| m.node).collect()
     }
 }
 

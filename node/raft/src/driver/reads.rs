@@ -77,8 +77,8 @@ impl Reads {
 impl<M: StateMachine> Group<M> {
     /// Asks for a point in the log that covers everything committed before now.
     pub fn read_index(&mut self, ctx: u64, shared: &mut Shared) {
-        if self.stop.is_some() || self.reads.waiting.len() >= MAX_WAITING {
-            shared.events.push(Event::Read { group: self.id, ctx, index: None });
+        if self.replica.stop.is_some() || self.reads.waiting.len() >= MAX_WAITING {
+            shared.events.push(Event::Read { group: self.replica.id, ctx, index: None });
         } else {
             self.wake(shared);
             self.reads.waiting.push(Waiting { ctx, since: shared.tick });
@@ -91,36 +91,36 @@ impl<M: StateMachine> Group<M> {
             return;
         }
         let reads = std::mem::take(&mut self.reads.waiting);
-        let at = self.raw.store().tick();
+        let at = self.replica.raw.store().tick();
         let key = self.ask_read();
         self.reads.asked.push_back(Asked { keys: vec![key], at, reads });
     }
 
     fn can_serve_reads(&self) -> bool {
-        let raft = &self.raw.raft;
-        if self.is_raft_leader() { raft.commit_to_current_term() } else { raft.leader_id != raft::INVALID_ID }
+        let raft = &self.replica.raw.raft;
+        if self.replica.is_raft_leader() { raft.commit_to_current_term() } else { raft.leader_id != raft::INVALID_ID }
     }
 
     fn ask_read(&mut self) -> u64 {
         let key = self.reads.next;
         self.reads.next += 1;
         let ctx = self.reads.key(key);
-        self.raw.read_index(ctx);
+        self.replica.raw.read_index(ctx);
         key
     }
 
     /// Replies to the reads whose index is applied.
     pub fn finish_reads(&mut self, shared: &mut Shared) {
-        let applied = self.state.applied;
+        let applied = self.replica.state.applied;
         for (index, reads) in self.reads.confirmed.extract_if(.., |(index, _)| *index <= applied) {
-            let group = self.id;
+            let group = self.replica.id;
             shared.events.extend(reads.iter().map(|r| Event::Read { group, ctx: r.ctx, index: Some(index) }));
         }
     }
 
     /// The group stops: nobody will confirm anything.
     pub fn fail_reads(&mut self, shared: &mut Shared) {
-        let group = self.id;
+        let group = self.replica.id;
         let reads = &mut self.reads;
         let asked = reads.asked.drain(..).flat_map(|a| a.reads);
         let confirmed = reads.confirmed.drain(..).flat_map(|(_, r)| r);
@@ -133,7 +133,7 @@ impl<M: StateMachine> Group<M> {
         if self.reads.is_idle() {
             return;
         }
-        let group = self.id;
+        let group = self.replica.id;
         let oldest = shared.tick.saturating_sub(shared.config.read_deadline_ticks);
         let reads = &mut self.reads;
         let asked = reads.asked.iter_mut().map(|asked| &mut asked.reads);

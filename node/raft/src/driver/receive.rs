@@ -26,8 +26,8 @@ impl<M: StateMachine> Driver<M> {
 
 impl<M: StateMachine> Group<M> {
     fn receive(&mut self, from: NodeId, mut message: RaftMessage, shared: &mut Shared) {
-        if self.is_faulted() || !self.admits(from, &message) {
-            tracing::debug!(group = self.id.0, from = from.0, kind = message.kind, "raft message dropped");
+        if self.replica.is_faulted() || !self.admits(from, &message) {
+            tracing::debug!(group = self.replica.id.0, from = from.0, kind = message.kind, "raft message dropped");
             return;
         }
 
@@ -35,10 +35,10 @@ impl<M: StateMachine> Group<M> {
         let kind = message.kind();
         if matches!(kind, RaftMessageKind::RaftAppend | RaftMessageKind::RaftHeartbeat | RaftMessageKind::RaftSnapshot)
         {
-            self.heard_from_leader(uid, from);
+            self.replica.heard_from_leader(uid, from);
         }
         if matches!(kind, RaftMessageKind::RaftVote | RaftMessageKind::RaftPreVote) {
-            self.heard_from_candidate(uid, from);
+            self.replica.heard_from_candidate(uid, from);
         }
         if kind == RaftMessageKind::RaftAppendResponse && !message.reject {
             self.note_progress(uid, message.index, shared);
@@ -70,10 +70,10 @@ impl<M: StateMachine> Group<M> {
         }
 
         if message.applied > 0 {
-            self.state.machine.applied_by(from, message.applied);
+            self.replica.state.machine.applied_by(from, message.applied);
         }
         let Some(mut message) = wire::message_from_wire(message) else {
-            shared.events.push(Event::Malformed { group: self.id, from });
+            shared.events.push(Event::Malformed { group: self.replica.id, from });
             return;
         };
         match message.get_msg_type() {
@@ -87,7 +87,7 @@ impl<M: StateMachine> Group<M> {
         let acknowledges = message.get_msg_type() == MessageType::MsgAppendResponse;
         let appends = VerifiedPrefix::end_of(&message);
         // An error only means that the message does not fit Raft's state, and needs no handling.
-        let _ = self.raw.step(message);
+        let _ = self.replica.raw.step(message);
         self.reseed_election_timeout(shared);
         self.extend_verified_prefix(appends);
         if acknowledges {
@@ -97,15 +97,15 @@ impl<M: StateMachine> Group<M> {
 
     /// Whether a message is for this member, and its sender may send it. Votes and replies of non-members do not count.
     fn admits(&self, from: NodeId, message: &RaftMessage) -> bool {
-        if message.to_uid != self.me.0 || message.from_uid == self.me.0 || message.from_uid == 0 {
+        if message.to_uid != self.replica.me.0 || message.from_uid == self.replica.me.0 || message.from_uid == 0 {
             return false;
         }
-        let member = self.state.membership.member(MemberUid(message.from_uid));
+        let member = self.replica.state.membership.member(MemberUid(message.from_uid));
         if member.is_some_and(|m| m.node != from) {
             return false;
         }
 
-        let blocked = matches!(self.stop, Some(StopReason::BlockedOnVersion(_)));
+        let blocked = matches!(self.replica.stop, Some(StopReason::BlockedOnVersion(_)));
         match message.kind() {
             // The leader may be missing from this member's outdated membership, so only Raft's term check applies.
             RaftMessageKind::RaftAppend | RaftMessageKind::RaftHeartbeat | RaftMessageKind::RaftSnapshot => true,
@@ -135,10 +135,10 @@ impl<M: StateMachine> Group<M> {
     /// raft 0.7.0 believes a rejection that comes late and then probes at or below what the member is known to have
     /// (tikv/raft-rs #557). Such a rejection says nothing new.
     fn is_stale_rejection(&mut self, message: &raft::eraftpb::Message) -> bool {
-        if message.term != self.raw.raft.term || message.request_snapshot != raft::INVALID_INDEX {
+        if message.term != self.replica.raw.raft.term || message.request_snapshot != raft::INVALID_INDEX {
             return false;
         }
-        let Some(progress) = self.raw.raft.mut_prs().get_mut(message.from) else { return false };
+        let Some(progress) = self.replica.raw.raft.mut_prs().get_mut(message.from) else { return false };
         let stale = message.index <= progress.matched || message.reject_hint < progress.matched;
         if stale {
             progress.recent_active = true;
@@ -148,37 +148,25 @@ impl<M: StateMachine> Group<M> {
 
     /// Messages to a node were dropped, so a leader probes its members there. Returns whether it has any.
     pub fn peer_unreachable(&mut self, node: NodeId) -> bool {
-        if !self.is_raft_leader() || self.is_faulted() {
+        if !self.replica.is_raft_leader() || self.replica.is_faulted() {
             return false;
         }
-        let lost = self.members_on(node);
+        let lost = self.replica.members_on(node);
         for uid in &lost {
             self.probe_after_drop(uid.0);
         }
         !lost.is_empty()
     }
 
-    fn members_on(&self, node: NodeId) -> Vec<MemberUid> {
-        self.state.membership.members.iter().filter(|m| m.node == node).map(|m| m.uid).collect()
-    }
-
-    /// A node replies again.
-    pub fn peer_reachable(&mut self, node: NodeId) {
-        for uid in self.members_on(node) {
-            self.raw.mut_store().reset_backoff(uid.0);
-        }
-        self.raw.ping();
-    }
-
     /// Runs one tick, and returns whether the group has work. It `does_upkeep` on every tenth.
     pub fn tick(&mut self, does_upkeep: bool, shared: &mut Shared) -> bool {
-        if self.is_faulted() {
+        if self.replica.is_faulted() {
             return false;
         }
-        self.raw.mut_store().set_tick(shared.tick);
+        self.replica.raw.mut_store().set_tick(shared.tick);
         self.tick_raft(shared);
         self.tick_slow_disk(shared);
-        self.resize_windows(shared);
+        self.replica.resize_windows(shared);
         self.broadcast_commit();
         self.tick_reads(shared);
         self.tick_machine(shared);
@@ -193,13 +181,13 @@ impl<M: StateMachine> Group<M> {
             self.maybe_raise_version();
             self.maybe_snapshot(false, shared);
             if !self.is_busy(shared.tick) {
-                let applied = self.state.applied;
-                self.raw.mut_store().trim(applied, 0);
+                let applied = self.replica.state.applied;
+                self.replica.raw.mut_store().trim(applied, 0);
             }
         }
 
         self.tick_sleep(shared);
-        self.sleep.asleep || self.raw.has_ready() || self.has_waiting() || self.has_gap()
+        self.sleep.asleep || self.replica.raw.has_ready() || self.has_waiting() || self.has_gap()
     }
 
     /// Whether anything was appended lately.

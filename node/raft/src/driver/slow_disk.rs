@@ -116,7 +116,7 @@ impl<M: StateMachine> Group<M> {
     /// Looks whether the timed entry is committed or durable by now.
     pub fn compare_disks(&mut self, shared: &Shared) {
         let Some(timed) = &mut self.disk.timed else { return };
-        let log = &self.raw.raft.raft_log;
+        let log = &self.replica.raw.raft.raft_log;
         let elapsed_ms = shared.now_ms.saturating_sub(timed.appended_ms);
         if log.committed >= timed.index {
             timed.majority_ms.get_or_insert(elapsed_ms);
@@ -136,7 +136,7 @@ impl<M: StateMachine> Group<M> {
 
     /// Hands leadership over if that is due, as soon as a voter can take it.
     pub fn tick_slow_disk(&mut self, shared: &Shared) {
-        if self.disk.steps_down && (!shared.disk_is_slow || self.step_down().is_ok()) {
+        if self.disk.steps_down && (!shared.disk_is_slow || self.replica.step_down().is_ok()) {
             self.disk.steps_down = false;
         }
     }
@@ -152,7 +152,7 @@ impl<M: StateMachine> Driver<M> {
         }
 
         self.each(|group, shared| {
-            group.disk.steps_down = group.is_raft_leader() && !group.is_faulted();
+            group.disk.steps_down = group.replica.is_raft_leader() && !group.replica.is_faulted();
             if group.disk.steps_down {
                 group.wake(shared);
             }

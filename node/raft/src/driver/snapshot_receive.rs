@@ -12,10 +12,10 @@ use warren_proto::peer::{
 
 use super::group::Group;
 use super::log::raft_snapshot;
-use super::membership;
 use super::output::{Event, Work, WorkDone};
 use super::shared::Shared;
-use super::wire;
+use super::snapshot_send::send_step;
+use super::{membership, wire};
 use crate::log_store::{Entry, SnapshotMeta, Write};
 use crate::machine::StateMachine;
 use crate::ranges;
@@ -91,11 +91,11 @@ impl<M: StateMachine> Group<M> {
             _ => (0, 0, 0),
         };
         let ack = SnapshotAck { status: status.into(), state, entries, applied };
-        self.send_step(to, transfer, snapshot_step::Step::Ack(ack), shared);
+        send_step(&self.replica, to, transfer, snapshot_step::Step::Ack(ack), shared);
     }
 
     fn on_offer(&mut self, from: u64, term: u64, transfer: u64, offer: &SnapshotOffer, shared: &mut Shared) {
-        if term < self.raw.raft.term || self.installing.is_some() || self.is_faulted() {
+        if term < self.replica.raw.raft.term || self.installing.is_some() || self.replica.is_faulted() {
             self.ack(from, transfer, SnapshotAckStatus::SnapshotFailed, shared);
             return;
         }
@@ -103,19 +103,23 @@ impl<M: StateMachine> Group<M> {
         let meta = match meta_of(offer) {
             Some(meta) if meta.state_len <= shared.config.snapshot_max_state => meta,
             _ => {
-                tracing::error!(group = self.id.0, "invalid snapshot offer");
+                tracing::error!(group = self.replica.id.0, "invalid snapshot offer");
                 self.ack(from, transfer, SnapshotAckStatus::SnapshotFailed, shared);
                 return;
             }
         };
-        if meta.index <= self.commit() {
+        if meta.index <= self.replica.commit() {
             // Raft tells the leader how far this member is.
             self.step_snapshot(from, term, &meta);
             self.ack(from, transfer, SnapshotAckStatus::SnapshotDone, shared);
             return;
         }
-        if !self.state.supports(meta.version) {
-            tracing::error!(group = self.id.0, version = meta.version.0, "snapshot is of a newer machine version");
+        if !self.replica.state.supports(meta.version) {
+            tracing::error!(
+                group = self.replica.id.0,
+                version = meta.version.0,
+                "snapshot is of a newer machine version"
+            );
             self.ack(from, transfer, SnapshotAckStatus::SnapshotFailed, shared);
             return;
         }
@@ -140,14 +144,14 @@ impl<M: StateMachine> Group<M> {
             receiving.staging = 0;
             receiving.last_seen = false;
             receiving.heard_tick = shared.tick;
-            tracing::info!(group = self.id.0, index = meta.index, "snapshot transfer resumed");
+            tracing::info!(group = self.replica.id.0, index = meta.index, "snapshot transfer resumed");
             self.make_room_for_transfer(shared);
             self.ack(from, transfer, SnapshotAckStatus::SnapshotContinue, shared);
             return;
         }
 
         // What this member has applied is committed, so it stays, and the leader sends only the rest.
-        let held = self.state.applied.min(shared.store.keepable_up_to(self.id));
+        let held = self.replica.state.applied.min(shared.store.keepable_up_to(self.replica.id));
         self.receiving = Some(Receiving {
             transfer,
             from,
@@ -179,7 +183,7 @@ impl<M: StateMachine> Group<M> {
         receiving.staging += 1;
         receiving.arrived.push_back(0);
         shared.work.push(Work::Stage {
-            group: self.id,
+            group: self.replica.id,
             transfer: receiving.transfer,
             snapshot_index: receiving.meta.index,
             entries: Vec::new(),
@@ -203,7 +207,7 @@ impl<M: StateMachine> Group<M> {
 
     /// Forgets a transfer that nobody goes on with, or that the log has overtaken.
     pub fn tick_receiving(&mut self, shared: &Shared) {
-        let commit = self.commit();
+        let commit = self.replica.commit();
         self.receiving.take_if(|r| r.meta.index <= commit || shared.tick > r.heard_tick + KEPT_TICKS);
     }
 
@@ -236,7 +240,7 @@ impl<M: StateMachine> Group<M> {
     }
 
     fn on_entries(&mut self, from: u64, transfer: u64, step: SnapshotEntries, shared: &mut Shared) {
-        let group = self.id;
+        let group = self.replica.id;
         let Some(receiving) = self.current(from, transfer, shared) else { return };
         if step.offset > receiving.entries || (receiving.state.len() as u64) < receiving.meta.state_len {
             return self.report_gap(from, transfer, shared);
@@ -278,7 +282,7 @@ impl<M: StateMachine> Group<M> {
                 self.complete_receiving(shared);
             }
             WorkDone::Failed(error) => {
-                tracing::error!(group = self.id.0, error, "cannot stage entries of a snapshot");
+                tracing::error!(group = self.replica.id.0, error, "cannot stage entries of a snapshot");
                 self.abandon(from, transfer, shared);
             }
             WorkDone::State(_) | WorkDone::Entries(_) | WorkDone::Encoded(_) => {}
@@ -298,13 +302,13 @@ impl<M: StateMachine> Group<M> {
         let from = received.from;
         let transfer = received.transfer;
         if crc32c::crc32c(&received.state) != received.meta.state_crc {
-            tracing::error!(group = self.id.0, "snapshot state does not match its checksum");
+            tracing::error!(group = self.replica.id.0, "snapshot state does not match its checksum");
             self.ack(from, transfer, SnapshotAckStatus::SnapshotFailed, shared);
             return;
         }
 
         self.step_snapshot(from, received.term, &received.meta);
-        if self.raw.snap().is_some_and(|s| s.get_metadata().index == received.meta.index) {
+        if self.replica.raw.snap().is_some_and(|s| s.get_metadata().index == received.meta.index) {
             self.installing = Some(Installing {
                 transfer,
                 from,
@@ -324,7 +328,7 @@ impl<M: StateMachine> Group<M> {
     /// Removes from a snapshot's live ranges the entries up to `held` that this member has already discarded. The
     /// leader may have kept them for a local reader, but the replicated state never needs a discarded entry again.
     fn without_dead_entries(&self, mut meta: SnapshotMeta, held: u64) -> SnapshotMeta {
-        for own in self.raw.store().snapshot_meta().into_iter().chain(self.snapshots.being_written()) {
+        for own in self.replica.raw.store().snapshot_meta().into_iter().chain(self.snapshots.being_written()) {
             let dead = ranges::difference([1..=own.index.min(held)], &own.live);
             meta.live = ranges::difference(meta.live, &dead);
         }
@@ -335,11 +339,11 @@ impl<M: StateMachine> Group<M> {
         let mut message = eraftpb::Message::default();
         message.set_msg_type(MessageType::MsgSnapshot);
         message.from = from;
-        message.to = self.me.0;
+        message.to = self.replica.me.0;
         message.term = term;
         message.set_snapshot(raft_snapshot(meta));
         // Raft ignores a snapshot that it cannot use.
-        let _ = self.raw.step(message);
+        let _ = self.replica.raw.step(message);
     }
 
     /// Raft hands the snapshot over to be written.
@@ -350,9 +354,12 @@ impl<M: StateMachine> Group<M> {
         };
         let meta = installing.meta.clone();
         crate::failpoint!("snap.install");
-        shared.write(self.id, Write::Install(self.id, (*meta).clone(), installing.state.clone(), installing.held));
-        installing.write = shared.write(self.id, Write::Membership(self.id, meta.membership.clone()));
-        self.raw.mut_store().install(meta);
+        shared.write(
+            self.replica.id,
+            Write::Install(self.replica.id, (*meta).clone(), installing.state.clone(), installing.held),
+        );
+        installing.write = shared.write(self.replica.id, Write::Membership(self.replica.id, meta.membership.clone()));
+        self.replica.raw.mut_store().install(meta);
     }
 
     /// The snapshot is durable: it becomes the state.
@@ -365,25 +372,25 @@ impl<M: StateMachine> Group<M> {
             return;
         }
 
-        self.state.membership = meta.membership.clone();
+        self.replica.state.membership = meta.membership.clone();
         shared.counters.snapshots_installed += 1;
-        shared.events.push(Event::Membership { group: self.id, membership: meta.membership.clone() });
-        tracing::info!(group = self.id.0, index = meta.index, "snapshot installed");
+        shared.events.push(Event::Membership { group: self.replica.id, membership: meta.membership.clone() });
+        tracing::info!(group = self.replica.id.0, index = meta.index, "snapshot installed");
     }
 
     /// Replaces the machine's state by that of another member's snapshot. False: the group has faulted.
     pub fn restore_machine(&mut self, meta: &SnapshotMeta, state: &[u8], shared: &mut Shared) -> bool {
-        let cx = self.cx(shared);
-        if let Err(error) = self.state.machine.restore(state, meta.index, meta.version, &cx) {
+        let cx = self.replica.cx(shared);
+        if let Err(error) = self.replica.state.machine.restore(state, meta.index, meta.version, &cx) {
             self.fault(error.to_string(), shared);
             return false;
         }
 
-        self.state.version = meta.version;
-        self.state.applied = meta.index;
-        self.state.applied_term = meta.term;
-        self.state.last_ts = self.state.last_ts.max(meta.time_ms);
-        self.follow_time(shared);
+        self.replica.state.version = meta.version;
+        self.replica.state.applied = meta.index;
+        self.replica.state.applied_term = meta.term;
+        self.replica.state.last_ts = self.replica.state.last_ts.max(meta.time_ms);
+        self.replica.follow_time(shared);
         self.snapshot_replaced(meta.index, meta.state_len, shared);
         true
     }
@@ -391,7 +398,7 @@ impl<M: StateMachine> Group<M> {
     /// Tells the sender that the snapshot is installed. Call it after Raft has been told that the snapshot is durable.
     pub fn acknowledge_install(&mut self, shared: &mut Shared) {
         if let Some(done) = self.installing.take_if(|i| i.restored) {
-            self.raw.advance_apply_to(done.meta.index);
+            self.replica.raw.advance_apply_to(done.meta.index);
             self.covered_to(done.meta.index);
             self.installed = Some(done.transfer);
             self.ack(done.from, done.transfer, SnapshotAckStatus::SnapshotDone, shared);

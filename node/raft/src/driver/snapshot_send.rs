@@ -20,11 +20,11 @@ use warren_proto::peer::{
 
 use super::fault::Fault;
 use super::group::Group;
-use super::membership;
 use super::output::{Event, Work, WorkDone, live_len};
 use super::read_quota::ReadQuota;
+use super::replica::Replica;
 use super::shared::Shared;
-use super::wire;
+use super::{membership, wire};
 use crate::log_store::{Entry, SnapshotMeta};
 use crate::machine::StateMachine;
 use crate::meter::{Charge, Meter};
@@ -76,13 +76,13 @@ struct Unacknowledged {
 impl<M: StateMachine> Group<M> {
     /// Raft wants this member to have the snapshot at `index`.
     pub fn start_sending(&mut self, uid: u64, index: u64, shared: &mut Shared) {
-        if !self.is_raft_leader() {
+        if !self.replica.is_raft_leader() {
             // This member has lost leadership since Raft asked for the snapshot, earlier in the same round.
             return;
         }
-        let meta = self.raw.store().snapshot_meta().filter(|m| m.index == index).cloned();
-        let Some((meta, node)) = meta.zip(self.node_of(uid)) else {
-            self.raw.report_snapshot(uid, SnapshotStatus::Failure);
+        let meta = self.replica.raw.store().snapshot_meta().filter(|m| m.index == index).cloned();
+        let Some((meta, node)) = meta.zip(self.replica.node_of(uid)) else {
+            self.replica.raw.report_snapshot(uid, SnapshotStatus::Failure);
             return;
         };
         self.sending.retain(|s| s.uid != uid);
@@ -94,9 +94,9 @@ impl<M: StateMachine> Group<M> {
         // A transfer to a node that is not reachable would only take a place from the others, and pin the log.
         if crowded || shared.down.contains(&node) {
             // The delay varies by group and member, so that the retries do not all fall into one tick.
-            let pause = CROWDED_PAUSE / 2 + (self.id.0 ^ uid) % CROWDED_PAUSE;
-            self.raw.mut_store().hold_off(uid, pause);
-            self.raw.report_snapshot(uid, SnapshotStatus::Failure);
+            let pause = CROWDED_PAUSE / 2 + (self.replica.id.0 ^ uid) % CROWDED_PAUSE;
+            self.replica.raw.mut_store().hold_off(uid, pause);
+            self.replica.raw.report_snapshot(uid, SnapshotStatus::Failure);
             return;
         }
 
@@ -134,34 +134,23 @@ impl<M: StateMachine> Group<M> {
         (self.sending.len(), self.sending.iter().map(|s| s.meta.state_len).sum())
     }
 
-    pub fn send_step(&mut self, to: u64, transfer: u64, step: snapshot_step::Step, shared: &mut Shared) {
-        let message = RaftMessage {
-            group: self.id.0,
-            from_uid: self.me.0,
-            to_uid: to,
-            kind: RaftMessageKind::RaftSnapshot.into(),
-            term: self.raw.raft.term,
-            snapshot: Some(SnapshotStep { transfer, step: Some(step) }),
-            ..RaftMessage::default()
-        };
-        self.send(to, message, 0, shared);
-    }
-
     /// The follower says how far it is.
     pub fn on_snapshot_ack(&mut self, from: u64, transfer: u64, ack: &SnapshotAck, shared: &mut Shared) {
         let Some(at) = self.sending.iter().position(|s| s.transfer == transfer && s.uid == from) else { return };
         match ack.status() {
             SnapshotAckStatus::SnapshotDone => {
                 self.sending.remove(at);
-                self.raw.mut_store().reset_backoff(from);
-                self.raw.report_snapshot(from, SnapshotStatus::Finish);
-                shared.events.extend(self.node_of(from).map(|to| Event::SnapshotSent { group: self.id, to }));
+                self.replica.raw.mut_store().reset_backoff(from);
+                self.replica.raw.report_snapshot(from, SnapshotStatus::Finish);
+                shared
+                    .events
+                    .extend(self.replica.node_of(from).map(|to| Event::SnapshotSent { group: self.replica.id, to }));
             }
             // The follower knows of no such transfer: the offer was lost, as when the lane had not connected yet.
             SnapshotAckStatus::SnapshotFailed if self.sending[at].offer_probed => {
                 self.sending[at].offer_probed = false;
                 let offer = offer_of(&self.sending[at].meta);
-                self.send_step(from, transfer, snapshot_step::Step::Offer(offer), shared);
+                send_step(&self.replica, from, transfer, snapshot_step::Step::Offer(offer), shared);
             }
             SnapshotAckStatus::SnapshotFailed => self.fail_sending(at, shared),
             SnapshotAckStatus::SnapshotContinue => {
@@ -186,7 +175,7 @@ impl<M: StateMachine> Group<M> {
                     send.left = missing(&send.meta, ack.applied);
                     send.entries_total = send.left.iter().map(|(a, b)| b - a + 1).sum();
                     send.resume(ack);
-                    shared.work.push(Work::LoadState { group: self.id, transfer });
+                    shared.work.push(Work::LoadState { group: self.replica.id, transfer });
                 }
                 self.pump(at, shared);
             }
@@ -266,7 +255,13 @@ impl<M: StateMachine> Group<M> {
                         let indexes = first_indexes(&send.left, send.load_count);
                         let max_bytes = shared.config.max_piece_bytes;
                         let quota = send.quota.clone();
-                        shared.work.push(Work::LoadEntries { group: self.id, transfer, indexes, max_bytes, quota });
+                        shared.work.push(Work::LoadEntries {
+                            group: self.replica.id,
+                            transfer,
+                            indexes,
+                            max_bytes,
+                            quota,
+                        });
                     }
                     return;
                 };
@@ -286,24 +281,26 @@ impl<M: StateMachine> Group<M> {
         let state = send.state_sent;
         let entries = send.entries_sent;
         send.window.push_back(Unacknowledged { state, entries, charge: send.link.charge(step.encoded_len()) });
-        self.send_step(uid, transfer, step, shared);
+        send_step(&self.replica, uid, transfer, step, shared);
     }
 
     fn fail_sending(&mut self, at: usize, shared: &mut Shared) {
         let send = self.sending.remove(at);
-        shared.events.extend(self.node_of(send.uid).map(|to| Event::SnapshotFailed { group: self.id, to }));
+        shared
+            .events
+            .extend(self.replica.node_of(send.uid).map(|to| Event::SnapshotFailed { group: self.replica.id, to }));
         if send.has_advanced && !send.window.is_empty() {
             // The transfer broke off halfway. The pause grows only between attempts that achieve nothing, or are
             // refused when whole.
-            self.raw.mut_store().reset_backoff(send.uid);
+            self.replica.raw.mut_store().reset_backoff(send.uid);
         }
-        self.raw.mut_store().back_off(send.uid, FIRST_PAUSE, MAX_PAUSE);
-        self.raw.report_snapshot(send.uid, SnapshotStatus::Failure);
+        self.replica.raw.mut_store().back_off(send.uid, FIRST_PAUSE, MAX_PAUSE);
+        self.replica.raw.report_snapshot(send.uid, SnapshotStatus::Failure);
     }
 
     /// Ends transfers to a node that is down: another begins when it is back.
     pub fn stop_sending(&mut self, node: NodeId, shared: &mut Shared) {
-        let there = |s: &Sending, group: &Self| group.node_of(s.uid) == Some(node);
+        let there = |s: &Sending, group: &Self| group.replica.node_of(s.uid) == Some(node);
         while let Some(at) = self.sending.iter().position(|s| there(s, self)) {
             self.fail_sending(at, shared);
         }
@@ -338,7 +335,7 @@ impl<M: StateMachine> Group<M> {
             let transfer = send.transfer;
             send.offer_probed = send.state.is_none() && !send.loading;
             let probe = send.probe();
-            self.send_step(uid, transfer, probe, shared);
+            send_step(&self.replica, uid, transfer, probe, shared);
         }
     }
 }
@@ -439,4 +436,23 @@ fn missing(meta: &SnapshotMeta, applied: u64) -> VecDeque<(u64, u64)> {
         meta.live.iter().filter(|r| *r.end() > applied).map(|r| ((*r.start()).max(applied + 1), *r.end())).collect();
     debug_assert!(above.iter().map(|(a, b)| b - a + 1).sum::<u64>() <= live_len(&meta.live));
     above
+}
+
+pub(super) fn send_step(
+    replica: &Replica<impl StateMachine>,
+    to: u64,
+    transfer: u64,
+    step: snapshot_step::Step,
+    shared: &mut Shared,
+) {
+    let message = RaftMessage {
+        group: replica.id.0,
+        from_uid: replica.me.0,
+        to_uid: to,
+        kind: RaftMessageKind::RaftSnapshot.into(),
+        term: replica.raw.raft.term,
+        snapshot: Some(SnapshotStep { transfer, step: Some(step) }),
+        ..RaftMessage::default()
+    };
+    shared.messages.extend(replica.address(to, message));
 }

@@ -169,9 +169,9 @@ impl<M: StateMachine> Group<M> {
             return;
         }
 
-        let applied = self.state.applied;
+        let applied = self.replica.state.applied;
         if !force {
-            let reclaimable = self.state.machine.reclaimable_bytes();
+            let reclaimable = self.replica.state.machine.reclaimable_bytes();
             let many = applied - self.snapshots.at >= shared.config.snapshot_max_entries;
             // With a backlog there may be nothing to reclaim; a restart is not to replay all of it. Costly snapshots
             // are rarer, so that together they cost a fraction of what the log does.
@@ -183,7 +183,7 @@ impl<M: StateMachine> Group<M> {
             let worth = (frees_enough && reclaimable >= MIN_GAIN * cost) || long;
 
             let eager = reclaimable.min(self.snapshots.replayed) >= self.snapshots.eager_bytes(cost, shared)
-                && !self.has_follower_below(self.snapshots.at, shared);
+                && !self.replica.has_follower_below(self.snapshots.at, shared);
             if !eager && (!worth || shared.now_ms < self.snapshots.last_ms + Snapshots::pause(cost, config)) {
                 return;
             }
@@ -191,7 +191,7 @@ impl<M: StateMachine> Group<M> {
 
         match self.take_snapshot(shared) {
             (number, Taken::Ready(checkpoint)) => self.write_snapshot(number, checkpoint, shared),
-            (number, Taken::Frozen(state)) => shared.work.push(Work::Encode { group: self.id, number, state }),
+            (number, Taken::Frozen(state)) => shared.work.push(Work::Encode { group: self.replica.id, number, state }),
         }
     }
 
@@ -199,32 +199,34 @@ impl<M: StateMachine> Group<M> {
     /// that counts while one is absent.
     fn snapshot_cost(&self, shared: &Shared) -> u64 {
         let StateSize { whole, rewritten } = self.snapshots.size;
-        let is_down = |uid: u64| self.node_of(uid).is_some_and(|node| shared.down.contains(&node));
+        let is_down = |uid: u64| self.replica.node_of(uid).is_some_and(|node| shared.down.contains(&node));
         let has_absent_follower = || {
-            let mut followers = self.raw.raft.prs().iter().filter(|(uid, _)| **uid != self.me.0);
+            let mut followers = self.replica.raw.raft.prs().iter().filter(|(uid, _)| **uid != self.replica.me.0);
             followers.any(|(uid, follower)| follower.state != ProgressState::Replicate || is_down(*uid))
         };
-        if rewritten < whole && self.is_raft_leader() && has_absent_follower() { whole } else { rewritten }
+        if rewritten < whole && self.replica.is_raft_leader() && has_absent_follower() { whole } else { rewritten }
     }
 
     fn can_snapshot(&self) -> bool {
         let busy = self.snapshots.is_writing() || self.installing.is_some() || !self.sending.is_empty();
-        self.stop.is_none() && !busy && (self.state.applied > self.snapshot_index() || !self.dead_entries.is_empty())
+        self.replica.stop.is_none()
+            && !busy
+            && (self.replica.state.applied > self.replica.snapshot_index() || !self.dead_entries.is_empty())
     }
 
     /// The machine's state as it is now, and its number.
     fn take_snapshot(&mut self, shared: &Shared) -> (u64, Taken) {
-        let applied = self.state.applied;
-        let snapshot = Taken::of(&mut self.state.machine);
+        let applied = self.replica.state.applied;
+        let snapshot = Taken::of(&mut self.replica.state.machine);
         let meta = SnapshotMeta {
             index: applied,
-            term: self.state.applied_term,
-            membership: self.state.membership.clone(),
-            version: self.state.version,
+            term: self.replica.state.applied_term,
+            membership: self.replica.state.membership.clone(),
+            version: self.replica.state.version,
             live: Vec::new(),
             state_len: 0,
             state_crc: 0,
-            time_ms: self.state.last_ts,
+            time_ms: self.replica.state.last_ts,
         };
 
         self.snapshots.taken += 1;
@@ -233,7 +235,7 @@ impl<M: StateMachine> Group<M> {
         self.snapshots.replayed = 0;
         self.snapshots.last_ms = shared.now_ms;
         self.snapshots.at = applied;
-        self.snapshots.draw_threshold(&shared.config, self.id);
+        self.snapshots.draw_threshold(&shared.config, self.replica.id);
         (self.snapshots.taken, snapshot)
     }
 
@@ -241,13 +243,13 @@ impl<M: StateMachine> Group<M> {
     /// about to.
     pub fn write_snapshot(&mut self, number: u64, checkpoint: Checkpoint, shared: &mut Shared) {
         let Some((_, mut meta)) = self.snapshots.encoding.take_if(|(taken, _)| *taken == number) else { return };
-        if self.stop.is_some() || self.installing.is_some() {
+        if self.replica.stop.is_some() || self.installing.is_some() {
             return;
         }
 
         let Checkpoint { state, state_len, state_crc, live, live_commands } = checkpoint;
         debug_assert!(live.iter().all(|r| r.start() <= r.end() && *r.end() <= meta.index));
-        shared.cache.release(self.id, live.first().map_or(meta.index + 1, |live| *live.start()));
+        shared.cache.release(self.replica.id, live.first().map_or(meta.index + 1, |live| *live.start()));
         meta.live = self.entries_to_keep(live, meta.index);
         meta.state_len = state_len;
         meta.state_crc = state_crc;
@@ -255,10 +257,10 @@ impl<M: StateMachine> Group<M> {
 
         crate::failpoint!("snap.write");
         let write = match state.blocks() {
-            [] => Write::Snapshot(self.id, meta.clone(), state.to_bytes()),
-            _ => Write::SplitSnapshot(self.id, meta.clone(), state),
+            [] => Write::Snapshot(self.replica.id, meta.clone(), state.to_bytes()),
+            _ => Write::SplitSnapshot(self.replica.id, meta.clone(), state),
         };
-        let write = shared.write(self.id, write);
+        let write = shared.write(self.replica.id, write);
         shared.counters.snapshots_written += 1;
         self.snapshots.writing = Some((write, Arc::new(meta)));
     }
@@ -283,9 +285,9 @@ impl<M: StateMachine> Group<M> {
     pub fn finish_snapshot(&mut self, number: u64, shared: &Shared) {
         if let Some((_, meta)) = self.snapshots.writing.take_if(|(write, _)| *write <= number) {
             crate::failpoint!("snap.rename");
-            self.snapshots.size = StateSize::of(&meta, self.id, shared);
-            self.raw.mut_store().compact(meta);
-            shared.store.retain(self.id, std::mem::take(&mut self.snapshots.live_commands));
+            self.snapshots.size = StateSize::of(&meta, self.replica.id, shared);
+            self.replica.raw.mut_store().compact(meta);
+            shared.store.retain(self.replica.id, std::mem::take(&mut self.snapshots.live_commands));
         }
     }
 
@@ -294,7 +296,7 @@ impl<M: StateMachine> Group<M> {
         self.snapshots.encoding = None;
         self.snapshots.writing = None;
         self.snapshots.live_commands = LiveCommands::default();
-        shared.store.retain(self.id, self.state.machine.live_commands());
+        shared.store.retain(self.replica.id, self.replica.state.machine.live_commands());
         self.snapshots.replayed = 0;
         self.snapshots.size = StateSize { whole: state_len, rewritten: state_len };
         self.snapshots.at = applied;
@@ -303,7 +305,7 @@ impl<M: StateMachine> Group<M> {
 
     /// Raft found no snapshot for a member that the log no longer serves: takes one.
     pub fn snapshot_if_wanted(&mut self, shared: &mut Shared) {
-        if self.raw.store().take_wanted().is_some() {
+        if self.replica.raw.store().take_wanted().is_some() {
             self.maybe_snapshot(true, shared);
         }
     }

@@ -87,18 +87,18 @@ impl<M: StateMachine> Driver<M> {
         for group in self.groups.iter().flatten() {
             let (sending, sending_bytes) = group.sending_stats();
             let receiving = group.receiving.as_ref().map(|r| r.bytes());
-            let active = group.role == Role::Leader && !group.sleep.asleep;
+            let active = group.replica.role == Role::Leader && !group.sleep.asleep;
             sum += DriverStats {
                 groups: 1,
                 awake: u64::from(!group.sleep.asleep),
-                leading: u64::from(group.role == Role::Leader),
-                candidates: u64::from(group.is_candidate()),
-                stopped: u64::from(group.stop.is_some()),
+                leading: u64::from(group.replica.role == Role::Leader),
+                candidates: u64::from(group.replica.is_candidate()),
+                stopped: u64::from(group.replica.stop.is_some()),
                 lost_writes: u64::from(group.lost_writes.is_some()),
                 uncommitted_entries: group.uncommitted.len() as u64,
                 uncommitted_bytes: group.uncommitted_bytes as u64,
                 waiting_requests: group.queue.len() as u64,
-                tail_bytes: group.raw.store().tail_bytes() as u64,
+                tail_bytes: group.replica.raw.store().tail_bytes() as u64,
                 sending: sending as u64,
                 sending_bytes,
                 receiving: u64::from(receiving.is_some()),

@@ -69,49 +69,50 @@ pub struct MemberStatus {
 impl<M: StateMachine> Driver<M> {
     /// The groups here.
     pub fn groups(&self) -> impl Iterator<Item = GroupId> + '_ {
-        self.groups.iter().flatten().map(|g| g.id)
+        self.groups.iter().flatten().map(|g| g.replica.id)
     }
 
     /// A group's status.
     pub fn status(&self, group: GroupId) -> Option<GroupStatus> {
         let group = self.groups.get(*self.index.get(&group)?)?.as_ref()?;
-        let log = group.raw.store();
-        let supported = group.state.supported();
+        let log = group.replica.raw.store();
+        let supported = group.replica.state.supported();
         Some(GroupStatus {
-            group: group.id,
-            me: group.me,
-            role: group.role,
-            term: group.raw.raft.term,
-            leader: group.leader,
-            commit: group.raw.raft.raft_log.committed,
-            applied: group.state.applied,
+            group: group.replica.id,
+            me: group.replica.me,
+            role: group.replica.role,
+            term: group.replica.raw.raft.term,
+            leader: group.replica.leader,
+            commit: group.replica.raw.raft.raft_log.committed,
+            applied: group.replica.state.applied,
             last_index: log.last(),
             last_written: log.written(),
-            snapshot_index: group.snapshot_index(),
+            snapshot_index: group.replica.snapshot_index(),
             log_bytes: group.snapshots.log_bytes(),
-            offset_ms: group.offset_ms,
-            version: group.state.version,
+            offset_ms: group.replica.offset_ms,
+            version: group.replica.state.version,
             supported: (*supported.start(), *supported.end()),
-            membership: group.state.membership.clone(),
+            membership: group.replica.state.membership.clone(),
             asleep: group.sleep.asleep,
             lost_writes: group.lost_writes,
-            stopped: group.stop.clone(),
+            stopped: group.replica.stop.clone(),
         })
     }
 
     /// What a leader knows of its group's members; empty elsewhere.
     pub fn members(&self, group: GroupId) -> Vec<MemberStatus> {
         let group = self.index.get(&group).and_then(|slot| self.groups.get(*slot)?.as_ref());
-        let Some(group) = group.filter(|g| g.is_raft_leader()) else { return Vec::new() };
-        let raft = &group.raw.raft;
+        let Some(group) = group.filter(|g| g.replica.is_raft_leader()) else { return Vec::new() };
+        let raft = &group.replica.raw.raft;
         group
+            .replica
             .state
             .membership
             .members
             .iter()
             .map(|m| {
                 let progress = raft.prs().get(m.uid.0);
-                let mine = m.uid == group.me;
+                let mine = m.uid == group.replica.me;
                 MemberStatus {
                     uid: m.uid,
                     node: m.node,
@@ -119,7 +120,7 @@ impl<M: StateMachine> Driver<M> {
                     matched: progress.map_or(0, |p| p.matched),
                     active: mine || progress.is_some_and(|p| p.recent_active),
                     supported: if mine {
-                        let own = group.state.supported();
+                        let own = group.replica.state.supported();
                         Some((own.start().0, own.end().0))
                     } else {
                         group.ranges.of(m.uid)
@@ -132,12 +133,12 @@ impl<M: StateMachine> Driver<M> {
     /// The index that a group has applied, and the digest of its state there. Costs as much as a snapshot.
     pub fn digest(&self, group: GroupId) -> Option<(u64, u64)> {
         let group = self.groups.get(*self.index.get(&group)?)?.as_ref()?;
-        Some((group.state.applied, group.state.machine.digest()?))
+        Some((group.replica.state.applied, group.replica.state.machine.digest()?))
     }
 
     /// Reads a machine.
     pub fn machine(&self, group: GroupId) -> Option<&M> {
         let group = self.groups.get(*self.index.get(&group)?)?.as_ref()?;
-        Some(&group.state.machine)
+        Some(&group.replica.state.machine)
     }
 }

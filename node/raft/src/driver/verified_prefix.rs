@@ -58,7 +58,7 @@ impl<M: StateMachine> Group<M> {
     /// Extends the prefix to the end of an append, if Raft has accepted it.
     pub fn extend_verified_prefix(&mut self, end: Option<AppendEnd>) {
         let Some(AppendEnd { leader_term: term, index, entry_term }) = end else { return };
-        let raft = &self.raw.raft;
+        let raft = &self.replica.raw.raft;
         if raft.term != term || !raft.raft_log.match_term(index, entry_term) {
             return;
         }
@@ -75,7 +75,7 @@ impl<M: StateMachine> Group<M> {
     /// The leader's log or snapshot covers what was lost up to this index.
     pub fn covered_to(&mut self, index: u64) {
         if let Some(lost) = self.lost_writes.take_if(|lost| *lost <= index) {
-            tracing::info!(group = self.id.0, lost, "lost writes recovered from the leader");
+            tracing::info!(group = self.replica.id.0, lost, "lost writes recovered from the leader");
         }
     }
 
@@ -84,10 +84,10 @@ impl<M: StateMachine> Group<M> {
         if shared.config.injects(Fault::TrustCommitIndex) {
             return;
         }
-        if message.commit > self.last_index() {
+        if message.commit > self.replica.last_index() {
             self.lost_entries(message.commit, shared);
         }
-        let verified = self.verified.in_term(message.term).max(self.commit());
+        let verified = self.verified.in_term(message.term).max(self.replica.commit());
         self.verified.is_commit_unverified = message.commit > verified;
         message.commit = message.commit.min(verified);
     }
@@ -96,19 +96,19 @@ impl<M: StateMachine> Group<M> {
     pub fn flag_unverified_commit(&self, response: &mut RaftMessage) {
         if self.verified.is_commit_unverified {
             response.reject = true;
-            response.reject_hint = self.last_index();
+            response.reject_hint = self.replica.last_index();
         }
     }
 
     /// Probes a follower that could not verify what it once acknowledged. Meanwhile none of its log counts as matched.
     pub fn reverify_follower(&mut self, response: &eraftpb::Message, shared: &Shared) {
         let is_ignored = shared.config.injects(Fault::SkipLogVerification);
-        if is_ignored || !self.is_raft_leader() || response.term != self.raw.raft.term {
+        if is_ignored || !self.replica.is_raft_leader() || response.term != self.replica.raw.raft.term {
             return;
         }
         self.wake(shared);
-        let end = response.reject_hint.min(self.last_index());
-        let Some(progress) = self.raw.raft.mut_prs().get_mut(response.from) else { return };
+        let end = response.reject_hint.min(self.replica.last_index());
+        let Some(progress) = self.replica.raw.raft.mut_prs().get_mut(response.from) else { return };
         progress.matched = 0;
         // A snapshot on its way covers the member better than entries would.
         if progress.state != ProgressState::Snapshot {
@@ -122,8 +122,8 @@ impl<M: StateMachine> Group<M> {
         if self.lost_writes.is_some_and(|known| known >= commit) {
             return;
         }
-        let last_index = self.last_index();
-        shared.events.push(Event::LostWrites { group: self.id, commit, last_index });
+        let last_index = self.replica.last_index();
+        shared.events.push(Event::LostWrites { group: self.replica.id, commit, last_index });
         if !shared.config.injects(Fault::VoteAfterLostWrites) {
             self.lost_writes = Some(commit);
             self.remember_commit(shared);
@@ -133,6 +133,6 @@ impl<M: StateMachine> Group<M> {
     /// The commit index to persist. After lost writes it lies beyond the log, so the loss is still known after a
     /// restart.
     pub fn commit_to_remember(&self) -> u64 {
-        self.commit().max(self.lost_writes.unwrap_or(0))
+        self.replica.commit().max(self.lost_writes.unwrap_or(0))
     }
 }

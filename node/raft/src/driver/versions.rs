@@ -50,7 +50,7 @@ impl Ranges {
 impl<M: StateMachine> Group<M> {
     /// A member said which versions it supports.
     pub fn note_range(&mut self, uid: u64, range: VersionRange) {
-        if self.role == Role::Follower {
+        if self.replica.role == Role::Follower {
             return;
         }
         let (Ok(min), Ok(max)) = (u16::try_from(range.min), u16::try_from(range.max)) else { return };
@@ -61,32 +61,33 @@ impl<M: StateMachine> Group<M> {
 
     /// Whether a candidate with these versions could go on with this group's log.
     pub fn may_lead(&self, range: VersionRange) -> bool {
-        let version = u32::from(self.state.version.0);
+        let version = u32::from(self.replica.state.version.0);
         (range.min..=range.max).contains(&version)
     }
 
     /// The version that a ready leader is to raise its group to: all members are known to support more than it has.
     pub fn version_to_raise(&self) -> Option<MachineVersion> {
-        if self.role != Role::Leader || self.appended_version != self.state.version {
+        if self.replica.role != Role::Leader || self.appended_version != self.replica.state.version {
             return None;
         }
 
-        let own = self.state.supported();
+        let own = self.replica.state.supported();
         let mut lowest = own.start().0;
         let mut highest = own.end().0;
-        for member in self.state.membership.members.iter().filter(|m| m.uid != self.me) {
+        for member in self.replica.state.membership.members.iter().filter(|m| m.uid != self.replica.me) {
             let (min, max) = self.ranges.of(member.uid)?;
             lowest = lowest.max(min);
             highest = highest.min(max);
         }
         let target = MachineVersion(highest);
-        (target > self.state.version && highest >= lowest && self.raw.raft.lead_transferee.is_none()).then_some(target)
+        (target > self.replica.state.version && highest >= lowest && self.replica.raw.raft.lead_transferee.is_none())
+            .then_some(target)
     }
 
     /// Appends a version entry where the version is to be raised.
     pub fn maybe_raise_version(&mut self) {
         let Some(target) = self.version_to_raise() else { return };
-        if !self.state.machine.drain_for_upgrade() {
+        if !self.replica.state.machine.drain_for_upgrade() {
             return;
         }
 

@@ -13,7 +13,7 @@ use crate::machine::StateMachine;
 
 impl<M: StateMachine> Group<M> {
     pub(super) fn apply_committed(&mut self, entries: Vec<eraftpb::Entry>, shared: &mut Shared) {
-        if entries.is_empty() || self.stop.is_some() {
+        if entries.is_empty() || self.replica.stop.is_some() {
             return;
         }
 
@@ -23,13 +23,13 @@ impl<M: StateMachine> Group<M> {
                 continue;
             }
             self.apply_entry(entry, shared);
-            if self.stop.is_some() {
+            if self.replica.stop.is_some() {
                 break;
             }
         }
 
-        let applied = self.state.applied;
-        self.raw.advance_apply_to(applied);
+        let applied = self.replica.state.applied;
+        self.replica.raw.advance_apply_to(applied);
         self.update_role(shared);
         self.maybe_snapshot(false, shared);
         self.trim_tail(shared);
@@ -40,8 +40,8 @@ impl<M: StateMachine> Group<M> {
         let others = shared.tails.saturating_sub(self.tail_kept);
         let keep = shared.tail_keep.min(shared.config.tails_bytes.saturating_sub(others));
         // Entries behind a gap would fill the memory, and can be read from the store again.
-        self.raw.mut_store().trim(self.state.applied.max(self.gap.passed_over()), keep);
-        self.tail_kept = self.raw.store().tail_bytes().min(keep);
+        self.replica.raw.mut_store().trim(self.replica.state.applied.max(self.gap.passed_over()), keep);
+        self.tail_kept = self.replica.raw.store().tail_bytes().min(keep);
         shared.tails = others + self.tail_kept;
     }
 
@@ -49,31 +49,31 @@ impl<M: StateMachine> Group<M> {
         let index = entry.index;
         let term = entry.term;
         self.count_applied(entry.data.len());
-        let cx = self.cx(shared);
-        let id = self.id;
+        let cx = self.replica.cx(shared);
+        let id = self.replica.id;
         let cache = &shared.cache;
-        let effect = self.state.apply(wire::entry_from_raft(entry), true, &cx, |batch, size| {
+        let effect = self.replica.state.apply(wire::entry_from_raft(entry), true, &cx, |batch, size| {
             cache.insert(id, index, batch.clone(), size);
             crate::failpoint!("raft.before_apply");
         });
-        self.follow_time(shared);
+        self.replica.follow_time(shared);
 
         match effect {
             Effect::Nothing => {}
-            Effect::Undecodable => shared.events.push(Event::Undecodable { group: self.id, index }),
+            Effect::Undecodable => shared.events.push(Event::Undecodable { group: self.replica.id, index }),
             Effect::Blocked(version) => self.block(version, shared),
             Effect::IgnoredChange => self.change_applied(index, term, shared),
             Effect::Members(change) => {
-                match self.raw.apply_conf_change(&membership::conf_change(&change)) {
+                match self.replica.raw.apply_conf_change(&membership::conf_change(&change)) {
                     Ok(_) => {}
                     Err(error) => {
                         self.fault(format!("membership change at {index} refused: {error}"), shared);
                         return;
                     }
                 }
-                let membership = self.state.membership.clone();
-                shared.write(self.id, Write::Membership(self.id, membership.clone()));
-                shared.events.push(Event::Membership { group: self.id, membership });
+                let membership = self.replica.state.membership.clone();
+                shared.write(self.replica.id, Write::Membership(self.replica.id, membership.clone()));
+                shared.events.push(Event::Membership { group: self.replica.id, membership });
                 self.change_applied(index, term, shared);
                 self.leave_if_removed();
             }
@@ -82,19 +82,19 @@ impl<M: StateMachine> Group<M> {
 
     /// A leader that removed itself stops leading once the removal is applied.
     fn leave_if_removed(&mut self) {
-        let votes = self.state.membership.voters().any(|m| m.uid == self.me)
-            || self.state.membership.outgoing.contains(&self.me);
-        if self.is_raft_leader() && !votes {
-            self.raw.raft.bcast_append();
-            let term = self.raw.raft.term;
-            self.raw.raft.become_follower(term, raft::INVALID_ID);
+        let votes = self.replica.state.membership.voters().any(|m| m.uid == self.replica.me)
+            || self.replica.state.membership.outgoing.contains(&self.replica.me);
+        if self.replica.is_raft_leader() && !votes {
+            self.replica.raw.raft.bcast_append();
+            let term = self.replica.raw.raft.term;
+            self.replica.raw.raft.become_follower(term, raft::INVALID_ID);
         }
     }
 
     fn block(&mut self, version: MachineVersion, shared: &mut Shared) {
-        if self.is_raft_leader() {
-            let term = self.raw.raft.term;
-            self.raw.raft.become_follower(term, raft::INVALID_ID);
+        if self.replica.is_raft_leader() {
+            let term = self.replica.raw.raft.term;
+            self.replica.raw.raft.become_follower(term, raft::INVALID_ID);
         }
         self.stop_on_version(version, shared);
     }

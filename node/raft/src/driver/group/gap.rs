@@ -40,31 +40,36 @@ pub enum AdoptError {
 
 impl<M: StateMachine> Group<M> {
     pub fn has_gap(&self) -> bool {
-        self.gap.unreadable.is_some() || self.gap.passed_over > self.state.applied
+        self.gap.unreadable.is_some() || self.gap.passed_over > self.replica.state.applied
     }
 
     /// Whether a committed entry from Raft is not to be applied now.
     pub(super) fn passes_over(&mut self, entry: &eraftpb::Entry) -> bool {
-        if self.gap.passed_over > self.state.applied || is_stand_in(entry) {
+        if self.gap.passed_over > self.replica.state.applied || is_stand_in(entry) {
             self.gap.passed_over = self.gap.passed_over.max(entry.index);
             return true;
         }
         // An adopted snapshot may include it.
-        entry.index <= self.state.applied
+        entry.index <= self.replica.state.applied
     }
 
     /// Takes note of damage, and applies some of what was passed over. Returns whether there is more of that.
     pub(super) fn work_on_gap(&mut self, shared: &mut Shared) -> bool {
-        let applied = self.state.applied;
-        if let Some(index) = self.raw.store().take_damaged().filter(|index| *index > applied) {
+        let applied = self.replica.state.applied;
+        if let Some(index) = self.replica.raw.store().take_damaged().filter(|index| *index > applied) {
             self.wait_for_entry(index);
         }
         let passed_over = self.gap.passed_over;
-        if passed_over <= applied || self.gap.unreadable.is_some() || self.stop.is_some() || self.installing.is_some() {
+        if passed_over <= applied
+            || self.gap.unreadable.is_some()
+            || self.replica.stop.is_some()
+            || self.installing.is_some()
+        {
             return false;
         }
 
-        let Some(entries) = self.raw.store().try_read(applied + 1, passed_over + 1, shared.config.max_apply_bytes)
+        let Some(entries) =
+            self.replica.raw.store().try_read(applied + 1, passed_over + 1, shared.config.max_apply_bytes)
         else {
             self.wait_for_entry(applied + 1);
             return false;
@@ -73,25 +78,29 @@ impl<M: StateMachine> Group<M> {
         self.apply_committed(entries, shared);
         self.gap.passed_over = passed_over;
         self.finish_reads(shared);
-        passed_over > self.state.applied
+        passed_over > self.replica.state.applied
     }
 
     fn wait_for_entry(&mut self, index: u64) {
         if self.gap.unreadable.is_none() {
-            tracing::warn!(group = self.id.0, index, "log entry is unreadable; the replica votes, and does not lead");
+            tracing::warn!(
+                group = self.replica.id.0,
+                index,
+                "log entry is unreadable; the replica votes, and does not lead"
+            );
             self.gap.unreadable = Some(index);
         }
         // Its heartbeats would keep the others from electing a leader that can do without the entry.
-        if self.is_raft_leader() {
-            let term = self.raw.raft.term;
-            self.raw.raft.become_follower(term, raft::INVALID_ID);
+        if self.replica.is_raft_leader() {
+            let term = self.replica.raw.raft.term;
+            self.replica.raw.raft.become_follower(term, raft::INVALID_ID);
         }
     }
 
     /// Tries the unreadable entry again.
     pub fn tick_gap(&mut self) {
-        let log = self.raw.store();
-        let unapplied = self.state.applied + 1..=log.last();
+        let log = self.replica.raw.store();
+        let unapplied = self.replica.state.applied + 1..=log.last();
         if self.installing.is_none() {
             self.gap.unreadable.take_if(|at| !unapplied.contains(at) || log.try_read(*at, *at + 1, 0).is_some());
         }
@@ -102,14 +111,14 @@ impl<M: StateMachine> Group<M> {
     /// Unlike a snapshot from the leader it replaces no log, so the member keeps all that it has acknowledged. It has
     /// the entries that the state refers to, and those that are damaged can then be replaced by pruned copies.
     pub fn adopt(&mut self, meta: &SnapshotMeta, state: &[u8], shared: &mut Shared) -> Result<(), AdoptError> {
-        let log = self.raw.store();
+        let log = self.replica.raw.store();
         let is_in_log = meta.index <= log.written() && log.term_of(meta.index) == Some(meta.term);
-        let is_busy = self.stop.is_some() || self.installing.is_some() || self.snapshots.is_writing();
-        let is_usable = meta.index > self.state.applied && self.state.supports(meta.version);
+        let is_busy = self.replica.stop.is_some() || self.installing.is_some() || self.snapshots.is_writing();
+        let is_usable = meta.index > self.replica.state.applied && self.replica.state.supports(meta.version);
         if !self.has_gap() || !is_in_log || is_busy || !is_usable {
             return Err(AdoptError::NotNow);
         }
-        if meta.membership.index > self.state.membership.index {
+        if meta.membership.index > self.replica.state.membership.index {
             return Err(AdoptError::MembersChanged);
         }
 
@@ -117,9 +126,9 @@ impl<M: StateMachine> Group<M> {
             return Err(AdoptError::NotNow);
         }
         // A snapshot covers only committed entries, and this log is the same up to there.
-        self.raw.raft.raft_log.commit_to(meta.index);
-        self.raw.advance_apply_to(meta.index);
-        tracing::info!(group = self.id.0, index = meta.index, "state taken from another replica's snapshot");
+        self.replica.raw.raft.raft_log.commit_to(meta.index);
+        self.replica.raw.advance_apply_to(meta.index);
+        tracing::info!(group = self.replica.id.0, index = meta.index, "state taken from another replica's snapshot");
 
         self.wake(shared);
         self.tick_gap();

@@ -2,11 +2,10 @@
 
 use raft::Ready;
 use raft::eraftpb::{self, MessageType};
-use warren_proto::peer::{RaftMessage, RaftMessageKind, VersionRange};
+use warren_proto::peer::{RaftMessage, RaftMessageKind};
 
 use super::Group;
 use crate::driver::fault::Fault;
-use crate::driver::output::Outgoing;
 use crate::driver::shared::Shared;
 use crate::driver::wire;
 use crate::log_store::{Entry, HardState, Write};
@@ -21,8 +20,8 @@ pub(super) struct PendingReady {
 
 impl<M: StateMachine> Group<M> {
     pub(super) fn handle_ready(&mut self, shared: &mut Shared) {
-        let mut ready = self.raw.ready();
-        let leads = self.is_raft_leader();
+        let mut ready = self.replica.raw.ready();
+        let leads = self.replica.is_raft_leader();
         // Writes are gathered first, because each message needs the number of the write that it waits for.
         let wrote = self.gather_writes(&mut ready, shared);
         for state in ready.take_read_states() {
@@ -34,7 +33,7 @@ impl<M: StateMachine> Group<M> {
 
         let committed = ready.take_committed_entries();
         let number = ready.number();
-        self.raw.advance_append_async(ready);
+        self.replica.raw.advance_append_async(ready);
         match (wrote, self.pending.back_mut()) {
             (Some(last), Some(back)) if back.write == shared.number => {
                 back.ready = number;
@@ -43,15 +42,15 @@ impl<M: StateMachine> Group<M> {
             (Some(last), _) => self.pending.push_back(PendingReady { write: shared.number, ready: number, last }),
             // This `Ready` has nothing to write, so it counts as durable as soon as the previous one is.
             (None, Some(back)) => back.ready = number,
-            (None, None) => self.raw.on_persist_ready(number),
+            (None, None) => self.replica.raw.on_persist_ready(number),
         }
         if shared.config.injects(Fault::CountUnsynced) {
-            self.raw.on_persist_ready(number);
+            self.replica.raw.on_persist_ready(number);
         }
 
         self.apply_committed(committed, shared);
         self.finish_reads(shared);
-        debug_assert!(self.raw.raft.prs().iter().all(|(_, p)| p.next_idx > p.matched));
+        debug_assert!(self.replica.raw.raft.prs().iter().all(|(_, p)| p.next_idx > p.matched));
     }
 
     /// Turns a ready's state into writes. `Some` if there are any, with the last entry that they hold.
@@ -66,24 +65,24 @@ impl<M: StateMachine> Group<M> {
         let last = entries.last().map(|e| (e.index, e.term));
         if last.is_some() {
             let stored: Vec<Entry> = entries.iter().map(wire::entry_from_raft).collect();
-            if let Some(lengthy) = stored.iter().rfind(|entry| !self.state.is_brief(entry)) {
+            if let Some(lengthy) = stored.iter().rfind(|entry| !self.replica.state.is_brief(entry)) {
                 self.lengthy = lengthy.index;
             }
-            shared.write(self.id, Write::Append(self.id, stored));
-            self.raw.mut_store().append(&entries);
+            shared.write(self.replica.id, Write::Append(self.replica.id, stored));
+            self.replica.raw.mut_store().append(&entries);
             self.last_append = shared.tick;
             self.wake(shared);
             wrote = true;
         }
 
-        let raft = &self.raw.raft;
+        let raft = &self.replica.raw.raft;
         let hard = HardState { term: raft.term, vote: raft.vote, commit: self.commit_to_remember() };
         let voted = (hard.term, hard.vote) != (self.hard.term, self.hard.vote);
         // A commit index alone is not worth a sync: a restarted member learns it again.
         if voted || (wrote && hard != self.hard) {
             self.hard = hard;
             let written = shared.config.persisted(hard);
-            let number = shared.write(self.id, Write::HardState(self.id, written));
+            let number = shared.write(self.replica.id, Write::HardState(self.replica.id, written));
             if voted {
                 self.vote_write = number;
             }
@@ -100,7 +99,7 @@ impl<M: StateMachine> Group<M> {
     pub fn remember_commit(&mut self, shared: &mut Shared) {
         self.hard.commit = self.commit_to_remember();
         let written = shared.config.persisted(self.hard);
-        self.last_write = shared.write(self.id, Write::HardState(self.id, written));
+        self.last_write = shared.write(self.replica.id, Write::HardState(self.replica.id, written));
     }
 
     /// Sends a message, now or when what it promises is durable.
@@ -124,7 +123,7 @@ impl<M: StateMachine> Group<M> {
         // A leader may send entries while it is still writing them, but only once its term and vote are durable.
         let mut after = if leads && promises_nothing { self.vote_write } else { self.last_write };
         let to = message.to;
-        let Some(mut message) = wire::message_to_wire(self.id, message) else { return };
+        let Some(mut message) = wire::message_to_wire(self.replica.id, message) else { return };
         if kind == MessageType::MsgHeartbeatResponse {
             self.flag_unverified_commit(&mut message);
             // A heartbeat response acknowledges the term and no entry. Held behind a large write, it would make the
@@ -141,24 +140,9 @@ impl<M: StateMachine> Group<M> {
     }
 
     /// Sends a message to a member once write `after` is durable.
-    pub fn send(&mut self, to: u64, mut message: RaftMessage, after: u64, shared: &mut Shared) {
-        let Some(node) = self.node_of(to) else { return };
+    pub fn send(&mut self, to: u64, message: RaftMessage, after: u64, shared: &mut Shared) {
         let kind = message.kind();
-        match kind {
-            RaftMessageKind::RaftVote
-            | RaftMessageKind::RaftPreVote
-            | RaftMessageKind::RaftVoteResponse
-            | RaftMessageKind::RaftPreVoteResponse
-            | RaftMessageKind::RaftAppendResponse
-            | RaftMessageKind::RaftHeartbeatResponse => {
-                let supported = self.state.supported();
-                message.supported =
-                    Some(VersionRange { min: supported.start().0.into(), max: supported.end().0.into() });
-            }
-            _ => {}
-        }
-
-        let out = Outgoing { to: node, lane: wire::lane(kind), message };
+        let Some(out) = self.replica.address(to, message) else { return };
         if after > shared.persisted && !shared.config.sends_unsynced(kind) {
             self.held.push((after, out));
         } else {
@@ -169,10 +153,10 @@ impl<M: StateMachine> Group<M> {
     /// Puts the applied index into this round's append responses: those from position `from` on, and the released ones.
     /// They were made before the entries were applied.
     pub fn report_applied(&mut self, from: usize, shared: &mut Shared) {
-        let applied = self.state.applied;
+        let applied = self.replica.state.applied;
         for range in [std::mem::take(&mut self.released), from..shared.messages.len()] {
             for out in &mut shared.messages[range] {
-                if out.message.group == self.id.0 && out.message.kind() == RaftMessageKind::RaftAppendResponse {
+                if out.message.group == self.replica.id.0 && out.message.kind() == RaftMessageKind::RaftAppendResponse {
                     out.message.applied = applied;
                 }
             }
@@ -181,12 +165,12 @@ impl<M: StateMachine> Group<M> {
 
     /// Writes up to `number` are durable.
     pub fn persisted(&mut self, number: u64, shared: &mut Shared) {
-        if self.is_faulted() {
+        if self.replica.is_faulted() {
             return;
         }
         if self.installing.as_ref().is_some_and(|i| i.write <= number) {
             self.finish_install(shared);
-            if self.is_faulted() {
+            if self.replica.is_faulted() {
                 return;
             }
         }
@@ -195,13 +179,13 @@ impl<M: StateMachine> Group<M> {
         while self.pending.front().is_some_and(|p| p.write <= number) {
             if let Some(p) = self.pending.pop_front() {
                 if let Some((index, term)) = p.last {
-                    self.raw.mut_store().persisted(index, term);
+                    self.replica.raw.mut_store().persisted(index, term);
                 }
                 ready = Some(p.ready);
             }
         }
         if let Some(ready) = ready {
-            self.raw.on_persist_ready(ready);
+            self.replica.raw.on_persist_ready(ready);
         }
 
         self.finish_snapshot(number, shared);
