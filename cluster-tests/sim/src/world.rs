@@ -763,6 +763,7 @@ impl World {
             let life = self.life(node);
             let Some(driver) = self.nodes[node].driver() else { break };
             let more = driver.poll(&mut out);
+            driver.check_invariants(&out);
             if let Some(batch) = out.write.take() {
                 if self.dies_before(node, &batch) {
                     break;

@@ -41,6 +41,13 @@ impl DriverConfig {
         false
     }
 
+    pub(crate) fn injects_any(&self) -> bool {
+        #[cfg(any(test, feature = "fault-injection"))]
+        return self.fault.is_some();
+        #[cfg(not(any(test, feature = "fault-injection")))]
+        false
+    }
+
     /// Whether a fault sends this message before the write that it depends on is synced.
     pub(crate) fn sends_unsynced(&self, kind: RaftMessageKind) -> bool {
         let is_vote = matches!(kind, RaftMessageKind::RaftVote | RaftMessageKind::RaftVoteResponse);

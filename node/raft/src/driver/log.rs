@@ -323,6 +323,15 @@ impl GroupLog {
         }
         Ok(out)
     }
+
+    /// The tail reaches from `below` to the end of the log, and holds all that is not durable.
+    pub(crate) fn check_invariants(&self) {
+        assert_eq!(self.below.0 + self.tail.len() as u64, self.last, "the tail does not reach the end of the log");
+        assert!(self.tail.front().is_none_or(|first| first.index == self.tail_start()), "the tail starts elsewhere");
+        assert!(self.below.0 <= self.written, "an entry is neither in memory nor durable");
+        assert!(self.written <= self.last, "an entry beyond the log counts as durable");
+        assert_eq!(self.tail.is_empty(), self.tail_bytes == 0, "the tail's bytes are miscounted");
+    }
 }
 
 impl Storage for GroupLog {

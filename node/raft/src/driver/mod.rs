@@ -498,7 +498,19 @@ impl<M: StateMachine> Driver<M> {
             self.in_flight.push_back((number, shared.now_ms, writers));
             out.write = Some(WriteBatch { number, writes });
         }
+
+        if warren_env::is_simulated() {
+            self.check_invariants(out);
+        }
         !self.dirty.is_empty()
+    }
+
+    /// Panics if a group that has just run is inconsistent. For tests, directly after the [`poll`](Self::poll) that
+    /// filled `out`.
+    pub fn check_invariants(&self, out: &Output) {
+        for group in out.touched.iter().filter_map(|group| self.groups[*self.index.get(group)?].as_ref()) {
+            group.check_invariants(&self.shared);
+        }
     }
 }
 

@@ -323,4 +323,15 @@ impl<M: StateMachine> Group<M> {
         self.fail_reads(shared);
         shared.events.push(Event::Stopped { group: self.replica.id, reason: StopReason::Faulted(reason) });
     }
+
+    /// Checks what holds after each [run](Self::run).
+    pub fn check_invariants(&self, shared: &Shared) {
+        // A panic may have stopped the group halfway through a change. An injected fault is for other checkers to find.
+        let replica = &self.replica;
+        if replica.stop.is_some() || self.stopped || shared.config.injects_any() {
+            return;
+        }
+
+        replica.raw.store().check_invariants();
+    }
 }

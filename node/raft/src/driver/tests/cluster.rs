@@ -311,6 +311,7 @@ impl Cluster {
             let store = self.nodes[node].store.clone();
             let Some(driver) = &mut self.nodes[node].driver else { return };
             let more = driver.poll(&mut out);
+            driver.check_invariants(&out);
             let mut work = false;
             for piece in out.work.drain(..) {
                 work = true;
