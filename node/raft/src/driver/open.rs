@@ -297,7 +297,7 @@ impl<M: StateMachine> Group<M> {
         self.replica.role = Role::Follower;
         self.replica.leader = None;
         self.changes_lost(shared);
-        self.fail_reads(shared);
+        self.reads.fail(&self.replica, shared);
         self.refuse_waiting(shared);
         let cx = self.replica.cx(shared);
         self.replica.state.machine.stopped(&cx);

@@ -168,7 +168,7 @@ impl<M: StateMachine> Group<M> {
         self.tick_slow_disk(shared);
         self.replica.resize_windows(shared);
         self.broadcast_commit();
-        self.tick_reads(shared);
+        self.reads.tick(&mut self.replica, shared);
         self.tick_machine(shared);
         self.tick_sending(shared);
         self.tick_receiving(shared);

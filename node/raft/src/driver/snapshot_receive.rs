@@ -402,7 +402,7 @@ impl<M: StateMachine> Group<M> {
             self.covered_to(done.meta.index);
             self.installed = Some(done.transfer);
             self.ack(done.from, done.transfer, SnapshotAckStatus::SnapshotDone, shared);
-            self.finish_reads(shared);
+            self.reads.finish(&self.replica, shared);
         }
     }
 }

@@ -77,7 +77,7 @@ impl<M: StateMachine> Group<M> {
         self.gap.passed_over = 0;
         self.apply_committed(entries, shared);
         self.gap.passed_over = passed_over;
-        self.finish_reads(shared);
+        self.reads.finish(&self.replica, shared);
         passed_over > self.replica.state.applied
     }
 

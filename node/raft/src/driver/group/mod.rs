@@ -1,6 +1,7 @@
 //! One group's local member: Raft, the state it leads to, and what is on its way to the disk.
 
 mod apply;
+mod control;
 mod gap;
 mod ready;
 
@@ -209,7 +210,7 @@ impl<M: StateMachine> Group<M> {
             self.commit_latency.committed(self.replica.commit(), shared.now_ms, &mut shared.counters.commit_ms);
             self.compare_disks(shared);
             self.propose_waiting(shared);
-            self.ask_reads();
+            self.reads.ask(&mut self.replica);
             self.announce_commit();
 
             if !self.replica.raw.has_ready() {
@@ -320,7 +321,7 @@ impl<M: StateMachine> Group<M> {
         self.receiving = None;
         self.uncommitted.clear();
         self.changes_lost(shared);
-        self.fail_reads(shared);
+        self.reads.fail(&self.replica, shared);
         shared.events.push(Event::Stopped { group: self.replica.id, reason: StopReason::Faulted(reason) });
     }
 
@@ -333,5 +334,6 @@ impl<M: StateMachine> Group<M> {
         }
 
         replica.raw.store().check_invariants();
+        self.reads.check_invariants();
     }
 }

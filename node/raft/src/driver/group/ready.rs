@@ -49,7 +49,7 @@ impl<M: StateMachine> Group<M> {
         }
 
         self.apply_committed(committed, shared);
-        self.finish_reads(shared);
+        self.reads.finish(&self.replica, shared);
         debug_assert!(self.replica.raw.raft.prs().iter().all(|(_, p)| p.next_idx > p.matched));
     }
 

@@ -6,6 +6,7 @@ mod catch_up;
 mod cluster;
 mod counters;
 mod damage;
+pub(super) mod fixture;
 mod forgetful_disks;
 mod hibernation;
 mod light_load;
