@@ -57,7 +57,7 @@ impl<M: StateMachine> Group<M> {
         self.replica.raw.mut_store().set_tick(shared.tick);
         // The time asleep does not count towards the election timeout.
         self.replica.raw.raft.election_elapsed = 0;
-        self.reseed_election_timeout(shared);
+        self.election.reseed_timeout(&mut self.replica, shared);
         if self.replica.is_raft_leader() {
             self.replica.raw.ping();
         }
@@ -265,7 +265,7 @@ impl<M: StateMachine> Group<M> {
         if leader == raft::INVALID_ID {
             if up {
                 self.wake(shared);
-                self.start_fast_election(shared);
+                self.election.start_fast(&mut self.replica, shared);
             }
             return up;
         }
@@ -273,7 +273,7 @@ impl<M: StateMachine> Group<M> {
         let led = !up && self.replica.node_of(leader) == Some(node);
         if led {
             self.wake(shared);
-            self.start_fast_election(shared);
+            self.election.start_fast(&mut self.replica, shared);
         }
         led
     }

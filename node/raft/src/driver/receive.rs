@@ -65,7 +65,7 @@ impl<M: StateMachine> Group<M> {
             if let Some(step) = message.snapshot.take() {
                 self.on_snapshot_step(uid, term, step, shared);
             }
-            self.reseed_election_timeout(shared);
+            self.election.reseed_timeout(&mut self.replica, shared);
             return;
         }
 
@@ -88,7 +88,7 @@ impl<M: StateMachine> Group<M> {
         let appends = VerifiedPrefix::end_of(&message);
         // An error only means that the message does not fit Raft's state, and needs no handling.
         let _ = self.replica.raw.step(message);
-        self.reseed_election_timeout(shared);
+        self.election.reseed_timeout(&mut self.replica, shared);
         self.extend_verified_prefix(appends);
         if acknowledges {
             self.maybe_promote();
@@ -164,7 +164,8 @@ impl<M: StateMachine> Group<M> {
             return false;
         }
         self.replica.raw.mut_store().set_tick(shared.tick);
-        self.tick_raft(shared);
+        let may_campaign = self.may_campaign(shared);
+        self.election.tick(&mut self.replica, may_campaign, shared);
         self.tick_slow_disk(shared);
         self.replica.resize_windows(shared);
         self.broadcast_commit();

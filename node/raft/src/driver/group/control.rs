@@ -15,4 +15,26 @@ impl<M: StateMachine> Group<M> {
             self.reads.push(ctx, shared.tick);
         }
     }
+
+    /// Campaigns at once, if this member could lead.
+    pub fn campaign(&mut self, shared: &Shared) {
+        if self.may_campaign(shared) {
+            self.election.campaign(&mut self.replica, shared);
+        }
+    }
+
+    pub fn may_campaign(&self, shared: &Shared) -> bool {
+        let raft = &self.replica.raw.raft;
+        // A single voter leads without asking anybody, so nothing else makes sure that its log is durable by then.
+        let sole = raft.prs().is_singleton();
+        let durable = raft.raft_log.persisted == raft.raft_log.last_index();
+        self.replica.stop.is_none()
+            && self.lost_writes.is_none()
+            && !self.has_gap()
+            && self.installing.is_none()
+            && !shared.stalled
+            // Raft checks this when an election times out, but not in an explicit campaign.
+            && raft.promotable()
+            && (durable || !sole)
+    }
 }

@@ -167,7 +167,7 @@ impl<M: StateMachine> Group<M> {
         };
         group.lengthy = group.replica.last_index();
         group.replica.raw.raft.skip_bcast_commit(true);
-        group.reseed_election_timeout(shared);
+        group.election.reseed_timeout(&mut group.replica, shared);
         group
     }
 
@@ -206,7 +206,7 @@ impl<M: StateMachine> Group<M> {
             let has_more_to_apply = self.work_on_gap(shared);
             self.update_role(shared);
             self.snapshot_forced_membership(shared);
-            self.count_candidacy(shared);
+            self.election.count_candidacy(&self.replica, shared);
             self.commit_latency.committed(self.replica.commit(), shared.now_ms, &mut shared.counters.commit_ms);
             self.compare_disks(shared);
             self.propose_waiting(shared);
@@ -214,11 +214,11 @@ impl<M: StateMachine> Group<M> {
             self.announce_commit();
 
             if !self.replica.raw.has_ready() {
-                self.reseed_election_timeout(shared);
+                self.election.reseed_timeout(&mut self.replica, shared);
                 return has_more_to_apply;
             }
             self.handle_ready(shared);
-            self.reseed_election_timeout(shared);
+            self.election.reseed_timeout(&mut self.replica, shared);
         }
         true
     }
@@ -335,5 +335,6 @@ impl<M: StateMachine> Group<M> {
 
         replica.raw.store().check_invariants();
         self.reads.check_invariants();
+        self.election.check_invariants(replica, shared);
     }
 }

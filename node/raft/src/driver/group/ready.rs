@@ -195,6 +195,6 @@ impl<M: StateMachine> Group<M> {
             shared.messages.extend(self.held.extract_if(.., |(after, _)| *after <= number).map(|(_, out)| out));
             self.released = from..shared.messages.len();
         }
-        self.reseed_election_timeout(shared);
+        self.election.reseed_timeout(&mut self.replica, shared);
     }
 }
