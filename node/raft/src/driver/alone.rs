@@ -77,7 +77,8 @@ impl<M: StateMachine> Group<M> {
         self.replica.state.membership = next.clone();
         // No other member is left to supply the lost writes.
         if self.lost_writes.take().is_some() {
-            self.remember_commit(shared);
+            let commit = self.commit_to_remember();
+            self.writes.remember_commit(&self.replica, commit, shared);
         }
         self.receiving = None;
 

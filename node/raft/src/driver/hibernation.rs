@@ -141,7 +141,7 @@ impl<M: StateMachine> Group<M> {
             && self.receiving.is_none()
             && self.installing.is_none()
             && !self.snapshots.is_writing()
-            && !self.waits_for_disk()
+            && !self.writes.waits_for_disk()
             && !self.replica.raw.raft.has_pending_conf()
             && !self.replica.state.membership.is_joint()
             && !self.replica.raw.has_ready()
@@ -229,7 +229,7 @@ impl<M: StateMachine> Group<M> {
             && !self.replica.state.membership.is_joint()
             && self.installing.is_none()
             && self.reads.is_idle()
-            && !self.waits_for_disk()
+            && !self.writes.waits_for_disk()
             && !self.replica.has_quorum_up(shared)
     }
 

@@ -24,6 +24,7 @@ pub mod mem_store;
 mod membership;
 mod open;
 mod output;
+mod pending_writes;
 mod probe;
 mod propose;
 mod read_quota;
@@ -470,7 +471,7 @@ impl<M: StateMachine> Driver<M> {
             let unfinished = self.guarded(slot, |group, shared| {
                 let from = shared.messages.len();
                 let unfinished = group.run(shared);
-                group.report_applied(from, shared);
+                group.writes.report_applied(&group.replica, from, shared);
                 group.snapshot_if_wanted(shared);
                 unfinished
             });

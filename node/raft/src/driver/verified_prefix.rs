@@ -126,7 +126,8 @@ impl<M: StateMachine> Group<M> {
         shared.events.push(Event::LostWrites { group: self.replica.id, commit, last_index });
         if !shared.config.injects(Fault::VoteAfterLostWrites) {
             self.lost_writes = Some(commit);
-            self.remember_commit(shared);
+            let commit = self.commit_to_remember();
+            self.writes.remember_commit(&self.replica, commit, shared);
         }
     }
 

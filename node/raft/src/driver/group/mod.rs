@@ -6,7 +6,6 @@ mod gap;
 mod ready;
 
 use std::collections::VecDeque;
-use std::ops::Range;
 
 use raft::RawNode;
 use warren_proto::batch::BatchBuilder;
@@ -21,7 +20,8 @@ use super::election::Election;
 use super::full_disk::DroppedAppend;
 use super::hibernation::{Sleep, wake_members};
 use super::log::GroupLog;
-use super::output::{Event, Outgoing, StopReason};
+use super::output::{Event, StopReason};
+use super::pending_writes::PendingWrites;
 use super::propose::CommitMark;
 use super::reads::Reads;
 use super::replica::Replica;
@@ -36,7 +36,6 @@ use crate::log_store::HardState;
 use crate::machine::{Role, StateMachine};
 pub use gap::AdoptError;
 use gap::Gap;
-use ready::PendingReady;
 
 /// Readies handled before other groups get their turn.
 const ROUNDS: usize = 16;
@@ -64,16 +63,7 @@ pub(crate) struct Group<M: StateMachine> {
     /// The last entry that may take long to apply.
     lengthy: u64,
 
-    /// Readies whose writes are not durable yet, by write number.
-    pending: VecDeque<PendingReady>,
-    /// Messages that wait for a write.
-    held: Vec<(u64, Outgoing)>,
-    /// The range of [`Shared::messages`] that a durable write has released from `held` in this round.
-    released: Range<usize>,
-    hard: HardState,
-    /// Number of the newest write, and of the newest one that changed the term or the vote.
-    last_write: u64,
-    vote_write: u64,
+    pub writes: PendingWrites,
 
     pub election: Election,
     pub sleep: Sleep,
@@ -136,12 +126,7 @@ impl<M: StateMachine> Group<M> {
             disk: DiskComparison::default(),
             announced: 0,
             lengthy: 0,
-            pending: VecDeque::new(),
-            held: Vec::new(),
-            released: 0..0,
-            hard,
-            last_write: 0,
-            vote_write: 0,
+            writes: PendingWrites::new(hard),
             election: Election::default(),
             sleep: Sleep::default(),
             reads: Reads::new(shared.config.seed, me),
@@ -180,11 +165,6 @@ impl<M: StateMachine> Group<M> {
             && self.has_little_queued()
             // Older entries would be read from disk.
             && !self.replica.has_follower_below(self.replica.raw.store().tail_start() - 1, shared)
-    }
-
-    /// Whether anything that was handed to the disk is not reported durable yet.
-    pub fn waits_for_disk(&self) -> bool {
-        !self.pending.is_empty() || !self.held.is_empty()
     }
 
     /// Cluster time was set. A member that has led does not go back with it, because its machine has set timers by the
@@ -314,8 +294,7 @@ impl<M: StateMachine> Group<M> {
 
         self.replica.stop = Some(StopReason::Faulted(reason.clone()));
         self.replica.role = Role::Follower;
-        self.held.clear();
-        self.released = 0..0;
+        self.writes.discard_messages();
         self.sending.clear();
         self.followers = Followers::default();
         self.receiving = None;
@@ -336,5 +315,6 @@ impl<M: StateMachine> Group<M> {
         replica.raw.store().check_invariants();
         self.reads.check_invariants();
         self.election.check_invariants(replica, shared);
+        self.writes.check_invariants(shared);
     }
 }

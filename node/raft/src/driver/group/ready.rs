@@ -2,21 +2,13 @@
 
 use raft::Ready;
 use raft::eraftpb::{self, MessageType};
-use warren_proto::peer::{RaftMessage, RaftMessageKind};
 
 use super::Group;
 use crate::driver::fault::Fault;
 use crate::driver::shared::Shared;
 use crate::driver::wire;
-use crate::log_store::{Entry, HardState, Write};
+use crate::log_store::{Entry, Write};
 use crate::machine::StateMachine;
-
-pub(super) struct PendingReady {
-    write: u64,
-    ready: u64,
-    /// Last entry that the write holds.
-    last: Option<(u64, u64)>,
-}
 
 impl<M: StateMachine> Group<M> {
     pub(super) fn handle_ready(&mut self, shared: &mut Shared) {
@@ -34,16 +26,7 @@ impl<M: StateMachine> Group<M> {
         let committed = ready.take_committed_entries();
         let number = ready.number();
         self.replica.raw.advance_append_async(ready);
-        match (wrote, self.pending.back_mut()) {
-            (Some(last), Some(back)) if back.write == shared.number => {
-                back.ready = number;
-                back.last = last.or(back.last);
-            }
-            (Some(last), _) => self.pending.push_back(PendingReady { write: shared.number, ready: number, last }),
-            // This `Ready` has nothing to write, so it counts as durable as soon as the previous one is.
-            (None, Some(back)) => back.ready = number,
-            (None, None) => self.replica.raw.on_persist_ready(number),
-        }
+        self.writes.track_ready(&mut self.replica, number, wrote, shared);
         if shared.config.injects(Fault::CountUnsynced) {
             self.replica.raw.on_persist_ready(number);
         }
@@ -75,31 +58,8 @@ impl<M: StateMachine> Group<M> {
             wrote = true;
         }
 
-        let raft = &self.replica.raw.raft;
-        let hard = HardState { term: raft.term, vote: raft.vote, commit: self.commit_to_remember() };
-        let voted = (hard.term, hard.vote) != (self.hard.term, self.hard.vote);
-        // A commit index alone is not worth a sync: a restarted member learns it again.
-        if voted || (wrote && hard != self.hard) {
-            self.hard = hard;
-            let written = shared.config.persisted(hard);
-            let number = shared.write(self.replica.id, Write::HardState(self.replica.id, written));
-            if voted {
-                self.vote_write = number;
-            }
-            wrote = true;
-        }
-
-        if wrote {
-            self.last_write = shared.number;
-        }
-        wrote.then_some(last)
-    }
-
-    /// Persists the commit index that marks lost writes, or clears that mark. The stored term and vote do not change.
-    pub fn remember_commit(&mut self, shared: &mut Shared) {
-        self.hard.commit = self.commit_to_remember();
-        let written = shared.config.persisted(self.hard);
-        self.last_write = shared.write(self.replica.id, Write::HardState(self.replica.id, written));
+        let commit = self.commit_to_remember();
+        self.writes.write_hard_state(&self.replica, commit, wrote, shared).then_some(last)
     }
 
     /// Sends a message, now or when what it promises is durable.
@@ -113,54 +73,17 @@ impl<M: StateMachine> Group<M> {
             self.strip_repeated_probe(&mut message);
         }
 
-        let promises_nothing = matches!(
-            kind,
-            MessageType::MsgAppend
-                | MessageType::MsgHeartbeat
-                | MessageType::MsgTimeoutNow
-                | MessageType::MsgReadIndexResp
-        );
-        // A leader may send entries while it is still writing them, but only once its term and vote are durable.
-        let mut after = if leads && promises_nothing { self.vote_write } else { self.last_write };
         let to = message.to;
         let Some(mut message) = wire::message_to_wire(self.replica.id, message) else { return };
         if kind == MessageType::MsgHeartbeatResponse {
             self.flag_unverified_commit(&mut message);
-            // A heartbeat response acknowledges the term and no entry. Held behind a large write, it would make the
-            // leader step down.
-            if shared.congested && !shared.stalled && !message.reject {
-                after = self.vote_write;
-            }
         }
 
+        let after = self.writes.awaited_write(&message, leads, shared);
         while let Some(part) = wire::split_append(&mut message, shared.config.max_piece_bytes) {
-            self.send(to, part, after, shared);
+            self.writes.send(&self.replica, to, part, after, shared);
         }
-        self.send(to, message, after, shared);
-    }
-
-    /// Sends a message to a member once write `after` is durable.
-    pub fn send(&mut self, to: u64, message: RaftMessage, after: u64, shared: &mut Shared) {
-        let kind = message.kind();
-        let Some(out) = self.replica.address(to, message) else { return };
-        if after > shared.persisted && !shared.config.sends_unsynced(kind) {
-            self.held.push((after, out));
-        } else {
-            shared.messages.push(out);
-        }
-    }
-
-    /// Puts the applied index into this round's append responses: those from position `from` on, and the released ones.
-    /// They were made before the entries were applied.
-    pub fn report_applied(&mut self, from: usize, shared: &mut Shared) {
-        let applied = self.replica.state.applied;
-        for range in [std::mem::take(&mut self.released), from..shared.messages.len()] {
-            for out in &mut shared.messages[range] {
-                if out.message.group == self.replica.id.0 && out.message.kind() == RaftMessageKind::RaftAppendResponse {
-                    out.message.applied = applied;
-                }
-            }
-        }
+        self.writes.send(&self.replica, to, message, after, shared);
     }
 
     /// Writes up to `number` are durable.
@@ -175,26 +98,11 @@ impl<M: StateMachine> Group<M> {
             }
         }
 
-        let mut ready = None;
-        while self.pending.front().is_some_and(|p| p.write <= number) {
-            if let Some(p) = self.pending.pop_front() {
-                if let Some((index, term)) = p.last {
-                    self.replica.raw.mut_store().persisted(index, term);
-                }
-                ready = Some(p.ready);
-            }
-        }
-        if let Some(ready) = ready {
-            self.replica.raw.on_persist_ready(ready);
-        }
+        self.writes.persisted(&mut self.replica, number);
 
         self.finish_snapshot(number, shared);
         self.acknowledge_install(shared);
-        if !self.held.is_empty() {
-            let from = if self.released.is_empty() { shared.messages.len() } else { self.released.start };
-            shared.messages.extend(self.held.extract_if(.., |(after, _)| *after <= number).map(|(_, out)| out));
-            self.released = from..shared.messages.len();
-        }
+        self.writes.release_messages(number, shared);
         self.election.reseed_timeout(&mut self.replica, shared);
     }
 }
