@@ -76,10 +76,7 @@ impl<M: StateMachine> Group<M> {
         self.alone = true;
         self.replica.state.membership = next.clone();
         // No other member is left to supply the lost writes.
-        if self.lost_writes.take().is_some() {
-            let commit = self.commit_to_remember();
-            self.writes.remember_commit(&self.replica, commit, shared);
-        }
+        self.verified.give_up_lost_writes(&self.replica, &mut self.writes, shared);
         self.receiving = None;
 
         shared.write(self.replica.id, Write::Membership(self.replica.id, next.clone()));

@@ -130,7 +130,7 @@ impl<M: StateMachine> Group<M> {
         let log = &self.replica.raw.raft.raft_log;
         let last = log.last_index();
         self.replica.stop.is_none()
-            && self.lost_writes.is_none()
+            && self.verified.lost_writes().is_none()
             && !self.alone
             && (log.committed, log.persisted, self.replica.state.applied) == (last, last, last)
             && self.queue.is_empty()

@@ -167,7 +167,7 @@ impl<M: StateMachine> Driver<M> {
             }
             // A stored commit index beyond the log marks lost writes.
             if known > last {
-                group.lost_entries(known, shared);
+                group.verified.lost_entries(&group.replica, &mut group.writes, known, shared);
             }
         });
         Ok(())

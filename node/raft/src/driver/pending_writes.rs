@@ -71,6 +71,11 @@ impl PendingWrites {
         wrote
     }
 
+    /// The commit index in the last hard state that was handed to the disk.
+    pub fn stored_commit(&self) -> u64 {
+        self.hard.commit
+    }
+
     /// Persists the commit index that marks lost writes, or clears that mark. The stored term and vote do not change.
     pub fn remember_commit(&mut self, replica: &Replica<impl StateMachine>, commit: u64, shared: &mut Shared) {
         self.hard.commit = commit;

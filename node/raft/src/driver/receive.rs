@@ -1,14 +1,15 @@
 //! Messages from other members: checks their senders, and keeps from Raft those that it would mishandle.
 
-use raft::eraftpb::MessageType;
+use raft::eraftpb::{self, MessageType};
 use rustc_hash::FxHashMap;
 use warren_proto::ids::{GroupId, MemberUid, NodeId};
 use warren_proto::peer::{RaftMessage, RaftMessageKind};
 
+use super::fault::Fault;
 use super::group::Group;
 use super::output::{Event, StopReason};
 use super::shared::Shared;
-use super::verified_prefix::VerifiedPrefix;
+use super::verified_prefix::{VerifiedPrefix, reset_progress};
 use super::{Driver, wire};
 use crate::machine::StateMachine;
 
@@ -77,7 +78,9 @@ impl<M: StateMachine> Group<M> {
             return;
         };
         match message.get_msg_type() {
-            MessageType::MsgHeartbeat => self.clamp_commit(&mut message, shared),
+            MessageType::MsgHeartbeat => {
+                self.verified.clamp_commit(&self.replica, &mut self.writes, &mut message, shared)
+            }
             MessageType::MsgHeartbeatResponse if message.reject => self.reverify_follower(&message, shared),
             MessageType::MsgAppendResponse if message.reject && self.is_stale_rejection(&message) => return,
             MessageType::MsgAppendResponse if !message.reject && self.intercept_probe_ack(&message) => return,
@@ -89,7 +92,7 @@ impl<M: StateMachine> Group<M> {
         // An error only means that the message does not fit Raft's state, and needs no handling.
         let _ = self.replica.raw.step(message);
         self.election.reseed_timeout(&mut self.replica, shared);
-        self.extend_verified_prefix(appends);
+        self.verified.extend(&self.replica, appends);
         if acknowledges {
             self.maybe_promote();
         }
@@ -110,14 +113,14 @@ impl<M: StateMachine> Group<M> {
             // The leader may be missing from this member's outdated membership, so only Raft's term check applies.
             RaftMessageKind::RaftAppend | RaftMessageKind::RaftHeartbeat | RaftMessageKind::RaftSnapshot => true,
             RaftMessageKind::RaftTimeoutNow => {
-                member.is_some() && !blocked && self.lost_writes.is_none() && !self.has_gap()
+                member.is_some() && !blocked && self.verified.lost_writes().is_none() && !self.has_gap()
             }
             // A candidate may be missing from it too, and may need this vote. But only a known member may send a
             // context, which marks a leadership transfer and overrides a live leader's lease.
             RaftMessageKind::RaftVote | RaftMessageKind::RaftPreVote => {
                 let able = message.supported.is_some_and(|range| self.may_lead(range));
                 let respects_leader = member.is_some() || message.context.is_empty();
-                respects_leader && able && self.lost_writes.is_none()
+                respects_leader && able && self.verified.lost_writes().is_none()
             }
             RaftMessageKind::RaftAppendResponse
             | RaftMessageKind::RaftVoteResponse
@@ -198,6 +201,16 @@ impl<M: StateMachine> Group<M> {
 
     fn has_waiting(&self) -> bool {
         !self.queue.is_empty() || self.reads.is_waiting()
+    }
+
+    /// Probes a follower that could not verify what it once acknowledged. Meanwhile none of its log counts as matched.
+    pub fn reverify_follower(&mut self, response: &eraftpb::Message, shared: &Shared) {
+        let is_ignored = shared.config.injects(Fault::SkipLogVerification);
+        if is_ignored || !self.replica.is_raft_leader() || response.term != self.replica.raw.raft.term {
+            return;
+        }
+        self.wake(shared);
+        reset_progress(&mut self.replica, response);
     }
 }
 

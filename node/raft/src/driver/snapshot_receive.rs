@@ -399,7 +399,7 @@ impl<M: StateMachine> Group<M> {
     pub fn acknowledge_install(&mut self, shared: &mut Shared) {
         if let Some(done) = self.installing.take_if(|i| i.restored) {
             self.replica.raw.advance_apply_to(done.meta.index);
-            self.covered_to(done.meta.index);
+            self.verified.covered_to(&self.replica, done.meta.index);
             self.installed = Some(done.transfer);
             self.ack(done.from, done.transfer, SnapshotAckStatus::SnapshotDone, shared);
             self.reads.finish(&self.replica, shared);

@@ -94,7 +94,7 @@ impl<M: StateMachine> Driver<M> {
                 leading: u64::from(group.replica.role == Role::Leader),
                 candidates: u64::from(group.replica.is_candidate()),
                 stopped: u64::from(group.replica.stop.is_some()),
-                lost_writes: u64::from(group.lost_writes.is_some()),
+                lost_writes: u64::from(group.verified.lost_writes().is_some()),
                 uncommitted_entries: group.uncommitted.len() as u64,
                 uncommitted_bytes: group.uncommitted_bytes as u64,
                 waiting_requests: group.queue.len() as u64,

@@ -94,7 +94,7 @@ impl<M: StateMachine> Driver<M> {
             supported: (*supported.start(), *supported.end()),
             membership: group.replica.state.membership.clone(),
             asleep: group.sleep.asleep,
-            lost_writes: group.lost_writes,
+            lost_writes: group.verified.lost_writes(),
             stopped: group.replica.stop.clone(),
         })
     }

@@ -15,19 +15,24 @@ use raft::eraftpb::{self, MessageType};
 use warren_proto::peer::RaftMessage;
 
 use super::fault::Fault;
-use super::group::Group;
 use super::output::Event;
+use super::pending_writes::PendingWrites;
+use super::replica::Replica;
 use super::shared::Shared;
 use crate::machine::StateMachine;
 
 /// How far this process has matched its log with a leader's.
-#[derive(Debug, Clone, Copy, Default)]
+///
+/// Invariant: lost writes are marked in the hard state, so that a restart does not forget them.
+#[derive(Debug, Default)]
 pub(crate) struct VerifiedPrefix {
     /// The leader's term.
     term: u64,
     index: u64,
     /// The leader's last commit index was beyond the prefix.
     is_commit_unverified: bool,
+    /// The log lost entries up to this index that were acknowledged.
+    lost_writes: Option<u64>,
 }
 
 /// The last entry that an append covers.
@@ -49,91 +54,143 @@ impl VerifiedPrefix {
         })
     }
 
-    fn in_term(self, term: u64) -> u64 {
+    fn in_term(&self, term: u64) -> u64 {
         if self.term == term { self.index } else { 0 }
     }
-}
 
-impl<M: StateMachine> Group<M> {
+    /// The index up to which acknowledged entries are missing. Meanwhile the member neither votes nor campaigns.
+    pub fn lost_writes(&self) -> Option<u64> {
+        self.lost_writes
+    }
+
     /// Extends the prefix to the end of an append, if Raft has accepted it.
-    pub fn extend_verified_prefix(&mut self, end: Option<AppendEnd>) {
+    pub fn extend(&mut self, replica: &Replica<impl StateMachine>, end: Option<AppendEnd>) {
         let Some(AppendEnd { leader_term: term, index, entry_term }) = end else { return };
-        let raft = &self.replica.raw.raft;
+        let raft = &replica.raw.raft;
         if raft.term != term || !raft.raft_log.match_term(index, entry_term) {
             return;
         }
-        if self.verified.term != term {
-            self.verified = VerifiedPrefix { term, ..VerifiedPrefix::default() };
+        if self.term != term {
+            *self = VerifiedPrefix { term, lost_writes: self.lost_writes, ..VerifiedPrefix::default() };
         }
-        if index >= self.verified.index {
-            self.verified.index = index;
-            self.verified.is_commit_unverified = false;
+        if index >= self.index {
+            self.index = index;
+            self.is_commit_unverified = false;
         }
-        self.covered_to(index);
+        self.covered_to(replica, index);
     }
 
     /// The leader's log or snapshot covers what was lost up to this index.
-    pub fn covered_to(&mut self, index: u64) {
+    pub fn covered_to(&mut self, replica: &Replica<impl StateMachine>, index: u64) {
         if let Some(lost) = self.lost_writes.take_if(|lost| *lost <= index) {
-            tracing::info!(group = self.replica.id.0, lost, "lost writes recovered from the leader");
+            tracing::info!(group = replica.id.0, lost, "lost writes recovered from the leader");
         }
     }
 
     /// Lowers a heartbeat's commit index to this member's verified prefix.
-    pub fn clamp_commit(&mut self, message: &mut eraftpb::Message, shared: &mut Shared) {
+    pub fn clamp_commit(
+        &mut self,
+        replica: &Replica<impl StateMachine>,
+        writes: &mut PendingWrites,
+        message: &mut eraftpb::Message,
+        shared: &mut Shared,
+    ) {
         if shared.config.injects(Fault::TrustCommitIndex) {
             return;
         }
-        if message.commit > self.replica.last_index() {
-            self.lost_entries(message.commit, shared);
+        if message.commit > replica.last_index() {
+            self.lost_entries(replica, writes, message.commit, shared);
         }
-        let verified = self.verified.in_term(message.term).max(self.replica.commit());
-        self.verified.is_commit_unverified = message.commit > verified;
+        let verified = self.in_term(message.term).max(replica.commit());
+        self.is_commit_unverified = message.commit > verified;
         message.commit = message.commit.min(verified);
     }
 
     /// A heartbeat's response says whether the leader's commit index is believed.
-    pub fn flag_unverified_commit(&self, response: &mut RaftMessage) {
-        if self.verified.is_commit_unverified {
+    pub fn flag_unverified_commit(&self, replica: &Replica<impl StateMachine>, response: &mut RaftMessage) {
+        if self.is_commit_unverified {
             response.reject = true;
-            response.reject_hint = self.replica.last_index();
-        }
-    }
-
-    /// Probes a follower that could not verify what it once acknowledged. Meanwhile none of its log counts as matched.
-    pub fn reverify_follower(&mut self, response: &eraftpb::Message, shared: &Shared) {
-        let is_ignored = shared.config.injects(Fault::SkipLogVerification);
-        if is_ignored || !self.replica.is_raft_leader() || response.term != self.replica.raw.raft.term {
-            return;
-        }
-        self.wake(shared);
-        let end = response.reject_hint.min(self.replica.last_index());
-        let Some(progress) = self.replica.raw.raft.mut_prs().get_mut(response.from) else { return };
-        progress.matched = 0;
-        // A snapshot on its way covers the member better than entries would.
-        if progress.state != ProgressState::Snapshot {
-            progress.become_probe();
-            progress.next_idx = end + 1;
+            response.reject_hint = replica.last_index();
         }
     }
 
     /// The log ends before something that this member once acknowledged.
-    pub fn lost_entries(&mut self, commit: u64, shared: &mut Shared) {
+    pub fn lost_entries(
+        &mut self,
+        replica: &Replica<impl StateMachine>,
+        writes: &mut PendingWrites,
+        commit: u64,
+        shared: &mut Shared,
+    ) {
         if self.lost_writes.is_some_and(|known| known >= commit) {
             return;
         }
-        let last_index = self.replica.last_index();
-        shared.events.push(Event::LostWrites { group: self.replica.id, commit, last_index });
+        let last_index = replica.last_index();
+        shared.events.push(Event::LostWrites { group: replica.id, commit, last_index });
         if !shared.config.injects(Fault::VoteAfterLostWrites) {
             self.lost_writes = Some(commit);
-            let commit = self.commit_to_remember();
-            self.writes.remember_commit(&self.replica, commit, shared);
+            let commit = self.commit_to_remember(replica);
+            writes.remember_commit(replica, commit, shared);
+        }
+    }
+
+    /// Accepts that the lost writes will not come back.
+    pub fn give_up_lost_writes(
+        &mut self,
+        replica: &Replica<impl StateMachine>,
+        writes: &mut PendingWrites,
+        shared: &mut Shared,
+    ) {
+        if self.lost_writes.take().is_some() {
+            let commit = self.commit_to_remember(replica);
+            writes.remember_commit(replica, commit, shared);
         }
     }
 
     /// The commit index to persist. After lost writes it lies beyond the log, so the loss is still known after a
     /// restart.
-    pub fn commit_to_remember(&self) -> u64 {
-        self.replica.commit().max(self.lost_writes.unwrap_or(0))
+    pub fn commit_to_remember(&self, replica: &Replica<impl StateMachine>) -> u64 {
+        replica.commit().max(self.lost_writes.unwrap_or(0))
+    }
+
+    pub fn check_invariants(&self, replica: &Replica<impl StateMachine>, writes: &PendingWrites) {
+        assert!(self.term <= replica.raw.raft.term, "the log was verified in a later term");
+        assert!(self.lost_writes.is_none_or(|lost| lost <= writes.stored_commit()), "lost writes are not marked");
+    }
+}
+
+/// Has the leader forget what a follower has acknowledged, and probe from where its response says its log ends.
+pub(super) fn reset_progress(replica: &mut Replica<impl StateMachine>, response: &eraftpb::Message) {
+    let end = response.reject_hint.min(replica.last_index());
+    let Some(progress) = replica.raw.raft.mut_prs().get_mut(response.from) else { return };
+    progress.matched = 0;
+    // A snapshot on its way covers the member better than entries would.
+    if progress.state != ProgressState::Snapshot {
+        progress.become_probe();
+        progress.next_idx = end + 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::driver::tests::fixture;
+
+    #[test]
+    fn lost_writes_outlast_a_new_leader_until_they_are_covered() {
+        let (mut replica, mut shared) = fixture::follower();
+        let mut writes = PendingWrites::new(Default::default());
+        let mut verified = VerifiedPrefix::default();
+        let mut heartbeat = eraftpb::Message { term: 1, commit: 5, ..eraftpb::Message::default() };
+        verified.clamp_commit(&replica, &mut writes, &mut heartbeat, &mut shared);
+        assert_eq!(heartbeat.commit, 0);
+        verified.check_invariants(&replica, &writes);
+
+        replica.raw.raft.become_follower(2, 3);
+        verified.extend(&replica, Some(AppendEnd { leader_term: 2, index: 0, entry_term: 0 }));
+        verified.covered_to(&replica, 4);
+        assert_eq!(verified.lost_writes(), Some(5));
+        verified.covered_to(&replica, 5);
+        assert_eq!(verified.lost_writes(), None);
     }
 }

@@ -29,7 +29,7 @@ impl<M: StateMachine> Group<M> {
         let sole = raft.prs().is_singleton();
         let durable = raft.raft_log.persisted == raft.raft_log.last_index();
         self.replica.stop.is_none()
-            && self.lost_writes.is_none()
+            && self.verified.lost_writes().is_none()
             && !self.has_gap()
             && self.installing.is_none()
             && !shared.stalled

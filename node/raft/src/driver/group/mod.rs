@@ -42,8 +42,6 @@ const ROUNDS: usize = 16;
 
 pub(crate) struct Group<M: StateMachine> {
     pub replica: Replica<M>,
-    /// The log lost entries up to this index that were acknowledged.
-    pub lost_writes: Option<u64>,
     pub verified: VerifiedPrefix,
     gap: Gap,
 
@@ -113,7 +111,6 @@ impl<M: StateMachine> Group<M> {
         let size = raw.store().snapshot_meta().map(|meta| StateSize::of(meta, id, shared)).unwrap_or_default();
         let mut group = Group {
             replica: Replica::new(id, me, raw, state, shared),
-            lost_writes: None,
             verified: VerifiedPrefix::default(),
             gap: Gap::default(),
             queue: VecDeque::new(),
@@ -316,5 +313,6 @@ impl<M: StateMachine> Group<M> {
         self.reads.check_invariants();
         self.election.check_invariants(replica, shared);
         self.writes.check_invariants(shared);
+        self.verified.check_invariants(replica, &self.writes);
     }
 }

@@ -58,7 +58,7 @@ impl<M: StateMachine> Group<M> {
             wrote = true;
         }
 
-        let commit = self.commit_to_remember();
+        let commit = self.verified.commit_to_remember(&self.replica);
         self.writes.write_hard_state(&self.replica, commit, wrote, shared).then_some(last)
     }
 
@@ -76,7 +76,7 @@ impl<M: StateMachine> Group<M> {
         let to = message.to;
         let Some(mut message) = wire::message_to_wire(self.replica.id, message) else { return };
         if kind == MessageType::MsgHeartbeatResponse {
-            self.flag_unverified_commit(&mut message);
+            self.verified.flag_unverified_commit(&self.replica, &mut message);
         }
 
         let after = self.writes.awaited_write(&message, leads, shared);
