@@ -5,11 +5,10 @@
 //! a member without which its group has no majority goes on: nobody could drain the queue otherwise.
 
 use warren_proto::batch::Batch;
-use warren_proto::peer::snapshot_step::Step;
-use warren_proto::peer::{RaftEntry, RaftMessage, RaftMessageKind};
+use warren_proto::peer::{RaftEntry, RaftMessage};
 
 use super::Driver;
-use super::group::Group;
+use super::replica::Replica;
 use super::shared::Shared;
 use crate::machine::StateMachine;
 use crate::meter::Meter;
@@ -22,9 +21,16 @@ pub const STAGING_BYTES: usize = 8 << 20;
 /// Committed entries of this age are a catch-up. Younger ones may have been on their way when an alarm was set.
 const CATCH_UP_AGE_MS: u64 = 10_000;
 
+/// Decides which appends a follower drops for want of disk space.
+#[derive(Default)]
+pub(crate) struct DiskGuard {
+    /// The last append that the disk had no room for.
+    dropped_append: Option<DroppedAppend>,
+}
+
 /// An append that the disk had no room for.
 #[derive(Clone, Copy)]
-pub(crate) struct DroppedAppend {
+struct DroppedAppend {
     bytes: usize,
     is_catch_up: bool,
     /// The tick from which later appends are accepted again if they themselves fit.
@@ -38,27 +44,15 @@ impl<M: StateMachine> Driver<M> {
     }
 }
 
-impl<M: StateMachine> Group<M> {
-    /// Whether a message is to be dropped, as if the network had lost it.
-    pub(super) fn lacks_room_for(&mut self, message: &RaftMessage, shared: &mut Shared) -> bool {
-        if message.kind() == RaftMessageKind::RaftAppend {
-            return self.lacks_room_for_append(message, shared);
-        }
-
-        // A snapshot that fits is accepted even while appends are dropped, since installing it may free disk space.
-        match message.snapshot.as_ref().and_then(|snapshot| snapshot.step.as_ref()) {
-            Some(Step::Offer(offer)) => !self.has_disk_room(offer.state_len as usize, 0, false, shared),
-            Some(Step::Entries(piece)) if !self.has_disk_room(size(&piece.entries), STAGING_BYTES, true, shared) => {
-                self.free_dead_entries(shared);
-                true
-            }
-            Some(Step::Entries(_) | Step::State(_) | Step::Ack(_)) | None => false,
-        }
-    }
-
-    fn lacks_room_for_append(&mut self, append: &RaftMessage, shared: &Shared) -> bool {
+impl DiskGuard {
+    pub fn drops_append(
+        &mut self,
+        replica: &Replica<impl StateMachine>,
+        append: &RaftMessage,
+        shared: &Shared,
+    ) -> bool {
         if let Some(dropped) = self.dropped_append.filter(|dropped| shared.tick < dropped.retry_at)
-            && !self.has_disk_room(dropped.bytes, 0, dropped.is_catch_up, shared)
+            && !has_disk_room(replica, dropped.bytes, 0, dropped.is_catch_up, shared)
         {
             return true;
         }
@@ -67,34 +61,48 @@ impl<M: StateMachine> Group<M> {
         let committed = append.entries.last().filter(|last| last.index <= append.commit);
         let batch = committed.and_then(|last| Batch::parse(last.data.clone()).ok());
         let is_catch_up =
-            batch.is_some_and(|batch| self.replica.now_ms(shared).saturating_sub(batch.ts_ms()) > CATCH_UP_AGE_MS);
-        if self.has_disk_room(bytes, 0, is_catch_up, shared) {
+            batch.is_some_and(|batch| replica.now_ms(shared).saturating_sub(batch.ts_ms()) > CATCH_UP_AGE_MS);
+        if has_disk_room(replica, bytes, 0, is_catch_up, shared) {
             return false;
         }
 
         let dropped = DroppedAppend { bytes, is_catch_up, retry_at: shared.tick + RETRY_TICKS };
         if self.dropped_append.replace(dropped).is_none() {
-            tracing::warn!(group = self.replica.id.0, "disk nearly full; replica stays behind until there is space");
+            tracing::warn!(group = replica.id.0, "disk nearly full; replica stays behind until there is space");
         }
         true
-    }
-
-    fn has_disk_room(&self, bytes: usize, staging: usize, is_catch_up: bool, shared: &Shared) -> bool {
-        let waiting = shared.backlog.used() + staging;
-        if is_catch_up && !self.is_needed_for_majority(shared) {
-            shared.store.has_room_above_limit(bytes, waiting)
-        } else {
-            shared.store.has_room_for(bytes, waiting)
-        }
-    }
-
-    fn is_needed_for_majority(&self, shared: &Shared) -> bool {
-        let voters = || self.replica.state.membership.voters();
-        let others_up = voters().filter(|m| m.uid != self.replica.me && !shared.down.contains(&m.node)).count();
-        voters().any(|m| m.uid == self.replica.me) && others_up <= voters().count() / 2
     }
 }
 
 fn size(entries: &[RaftEntry]) -> usize {
     entries.iter().map(|entry| entry.data.len()).sum()
+}
+
+pub(super) fn has_room_for_state(replica: &Replica<impl StateMachine>, state_len: u64, shared: &Shared) -> bool {
+    has_disk_room(replica, state_len as usize, 0, false, shared)
+}
+
+pub(super) fn has_room_to_stage(replica: &Replica<impl StateMachine>, entries: &[RaftEntry], shared: &Shared) -> bool {
+    has_disk_room(replica, size(entries), STAGING_BYTES, true, shared)
+}
+
+fn has_disk_room(
+    replica: &Replica<impl StateMachine>,
+    bytes: usize,
+    staging: usize,
+    is_catch_up: bool,
+    shared: &Shared,
+) -> bool {
+    let waiting = shared.backlog.used() + staging;
+    if is_catch_up && !is_needed_for_majority(replica, shared) {
+        shared.store.has_room_above_limit(bytes, waiting)
+    } else {
+        shared.store.has_room_for(bytes, waiting)
+    }
+}
+
+fn is_needed_for_majority(replica: &Replica<impl StateMachine>, shared: &Shared) -> bool {
+    let voters = || replica.state.membership.voters();
+    let others_up = voters().filter(|m| m.uid != replica.me && !shared.down.contains(&m.node)).count();
+    voters().any(|m| m.uid == replica.me) && others_up <= voters().count() / 2
 }

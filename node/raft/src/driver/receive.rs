@@ -3,9 +3,11 @@
 use raft::eraftpb::{self, MessageType};
 use rustc_hash::FxHashMap;
 use warren_proto::ids::{GroupId, MemberUid, NodeId};
+use warren_proto::peer::snapshot_step::Step;
 use warren_proto::peer::{RaftMessage, RaftMessageKind};
 
 use super::fault::Fault;
+use super::full_disk::{has_room_for_state, has_room_to_stage};
 use super::group::Group;
 use super::output::{Event, StopReason};
 use super::shared::Shared;
@@ -169,7 +171,7 @@ impl<M: StateMachine> Group<M> {
         self.replica.raw.mut_store().set_tick(shared.tick);
         let may_campaign = self.may_campaign(shared);
         self.election.tick(&mut self.replica, may_campaign, shared);
-        self.tick_slow_disk(shared);
+        self.disk.tick(&mut self.replica, shared);
         self.replica.resize_windows(shared);
         self.broadcast_commit();
         self.reads.tick(&mut self.replica, shared);
@@ -211,6 +213,23 @@ impl<M: StateMachine> Group<M> {
         }
         self.wake(shared);
         reset_progress(&mut self.replica, response);
+    }
+
+    /// Whether a message is to be dropped, as if the network had lost it.
+    fn lacks_room_for(&mut self, message: &RaftMessage, shared: &mut Shared) -> bool {
+        if message.kind() == RaftMessageKind::RaftAppend {
+            return self.disk_guard.drops_append(&self.replica, message, shared);
+        }
+
+        // A snapshot that fits is accepted even while appends are dropped, since installing it may free disk space.
+        match message.snapshot.as_ref().and_then(|snapshot| snapshot.step.as_ref()) {
+            Some(Step::Offer(offer)) => !has_room_for_state(&self.replica, offer.state_len, shared),
+            Some(Step::Entries(piece)) if !has_room_to_stage(&self.replica, &piece.entries, shared) => {
+                self.free_dead_entries(shared);
+                true
+            }
+            Some(Step::Entries(_) | Step::State(_) | Step::Ack(_)) | None => false,
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use parking_lot::Mutex;
 
 use super::Driver;
-use super::group::Group;
+use super::replica::Replica;
 use super::shared::Shared;
 use crate::machine::StateMachine;
 
@@ -110,13 +110,11 @@ impl DiskComparison {
     pub fn appended(&mut self, index: u64, now_ms: u64) {
         self.timed.get_or_insert(TimedEntry { index, appended_ms: now_ms, majority_ms: None });
     }
-}
 
-impl<M: StateMachine> Group<M> {
     /// Looks whether the timed entry is committed or durable by now.
-    pub fn compare_disks(&mut self, shared: &Shared) {
-        let Some(timed) = &mut self.disk.timed else { return };
-        let log = &self.replica.raw.raft.raft_log;
+    pub fn compare(&mut self, replica: &Replica<impl StateMachine>, shared: &Shared) {
+        let Some(timed) = &mut self.timed else { return };
+        let log = &replica.raw.raft.raft_log;
         let elapsed_ms = shared.now_ms.saturating_sub(timed.appended_ms);
         if log.committed >= timed.index {
             timed.majority_ms.get_or_insert(elapsed_ms);
@@ -129,15 +127,15 @@ impl<M: StateMachine> Group<M> {
             && elapsed_ms >= SLOW_WRITE_MS.max(SLOW_FACTOR * majority_ms)
         {
             shared.disk.outrun(elapsed_ms, majority_ms, shared.now_ms);
-            self.disk.steps_down = shared.disk_is_slow;
+            self.steps_down = shared.disk_is_slow;
         }
-        self.disk.timed = None;
+        self.timed = None;
     }
 
     /// Hands leadership over if that is due, as soon as a voter can take it.
-    pub fn tick_slow_disk(&mut self, shared: &Shared) {
-        if self.disk.steps_down && (!shared.disk_is_slow || self.replica.step_down().is_ok()) {
-            self.disk.steps_down = false;
+    pub fn tick(&mut self, replica: &mut Replica<impl StateMachine>, shared: &Shared) {
+        if self.steps_down && (!shared.disk_is_slow || replica.step_down().is_ok()) {
+            self.steps_down = false;
         }
     }
 }

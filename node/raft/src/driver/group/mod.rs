@@ -17,7 +17,7 @@ use super::change::PendingChange;
 use super::commit_latency::CommitLatency;
 use super::dead_entries::DeadEntries;
 use super::election::Election;
-use super::full_disk::DroppedAppend;
+use super::full_disk::DiskGuard;
 use super::hibernation::{Sleep, wake_members};
 use super::log::GroupLog;
 use super::output::{Event, StopReason};
@@ -86,8 +86,7 @@ pub(crate) struct Group<M: StateMachine> {
     pub tail_kept: usize,
     /// The tick of the last append.
     pub last_append: u64,
-    /// The last append that the disk had no room for.
-    pub dropped_append: Option<DroppedAppend>,
+    pub disk_guard: DiskGuard,
     pub dead_entries: DeadEntries,
     /// It was forced to be the only member, and no snapshot records that yet.
     pub alone: bool,
@@ -141,7 +140,7 @@ impl<M: StateMachine> Group<M> {
             commit_mark: CommitMark::default(),
             tail_kept: 0,
             last_append: shared.tick,
-            dropped_append: None,
+            disk_guard: DiskGuard::default(),
             dead_entries: DeadEntries::default(),
             alone: false,
             stopped: false,
@@ -185,7 +184,7 @@ impl<M: StateMachine> Group<M> {
             self.snapshot_forced_membership(shared);
             self.election.count_candidacy(&self.replica, shared);
             self.commit_latency.committed(self.replica.commit(), shared.now_ms, &mut shared.counters.commit_ms);
-            self.compare_disks(shared);
+            self.disk.compare(&self.replica, shared);
             self.propose_waiting(shared);
             self.reads.ask(&mut self.replica);
             self.announce_commit();
