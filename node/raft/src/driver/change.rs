@@ -107,11 +107,11 @@ impl<M: StateMachine> Group<M> {
             return;
         }
 
-        let version = self.appended_version.0;
+        let version = self.proposals.appended_version().0;
         let ready = self.replica.state.membership.members.iter().find(|m| {
             let MemberRole::Promotable { target } = m.role else { return false };
             let caught_up = raft.prs().get(m.uid.0).is_some_and(|p| p.matched >= target);
-            let able = self.ranges.of(m.uid).is_some_and(|(min, max)| (min..=max).contains(&version));
+            let able = self.versions.of(m.uid).is_some_and(|(min, max)| (min..=max).contains(&version));
             caught_up && able
         });
         if let Some(uid) = ready.map(|m| m.uid) {

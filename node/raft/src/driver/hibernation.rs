@@ -133,7 +133,7 @@ impl<M: StateMachine> Group<M> {
             && self.verified.lost_writes().is_none()
             && !self.alone
             && (log.committed, log.persisted, self.replica.state.applied) == (last, last, last)
-            && self.queue.is_empty()
+            && self.proposals.queued() == 0
             && self.reads.is_idle()
             && self.changes.is_empty()
             && self.sending.is_empty()
@@ -193,7 +193,7 @@ impl<M: StateMachine> Group<M> {
         let quiet = self.replica.role == Role::Leader
             && shared.tick >= self.sleep.active_at + shared.config.hibernate_ticks
             && raft.lead_transferee.is_none()
-            && self.uncommitted.is_empty()
+            && self.proposals.uncommitted_entries() == 0
             && !shared.stalled
             && self.has_nothing_to_do();
 
@@ -201,7 +201,7 @@ impl<M: StateMachine> Group<M> {
         let settled = |uid: MemberUid, role: MemberRole| {
             let has_all = raft.prs().get(uid.0).is_some_and(|p| p.matched == self.replica.last_index());
             // The leader stays awake until it has promoted the member and knows its machine versions.
-            has_all && !matches!(role, MemberRole::Promotable { .. }) && self.ranges.of(uid).is_some()
+            has_all && !matches!(role, MemberRole::Promotable { .. }) && self.versions.of(uid).is_some()
         };
         quiet
             && self.replica.has_quorum_up(shared)
@@ -238,8 +238,7 @@ impl<M: StateMachine> Group<M> {
         self.sleep.asked = None;
         let applied = self.replica.state.applied;
         self.replica.raw.mut_store().trim(applied, 0);
-        self.queue.shrink_to_fit();
-        self.uncommitted.shrink_to_fit();
+        self.proposals.shrink_to_fit();
     }
 
     /// The peer status of a node changed. Returns whether that concerns this member.

@@ -20,6 +20,7 @@ mod full_disk;
 mod group;
 mod hibernation;
 mod log;
+mod machine_timer;
 pub mod mem_store;
 mod membership;
 mod open;
@@ -243,7 +244,7 @@ impl<M: StateMachine> Driver<M> {
     /// [`refuse`](StateMachine::refuse); false = no such group, and the requests are dropped.
     pub fn requests(&mut self, group: GroupId, requests: impl IntoIterator<Item = M::Request>) -> bool {
         let requests = requests.into_iter();
-        self.with(group, |g, shared| g.enqueue(requests, shared)).is_some()
+        self.with(group, |g, shared| g.proposals.enqueue(&mut g.replica, requests, shared)).is_some()
     }
 
     /// Whether the oldest write has been under way for too long.

@@ -298,7 +298,7 @@ impl<M: StateMachine> Group<M> {
         self.replica.leader = None;
         self.changes_lost(shared);
         self.reads.fail(&self.replica, shared);
-        self.refuse_waiting(shared);
+        self.proposals.refuse_waiting(&mut self.replica, shared);
         let cx = self.replica.cx(shared);
         self.replica.state.machine.stopped(&cx);
     }

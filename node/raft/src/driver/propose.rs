@@ -1,12 +1,19 @@
 //! Requests on their way into the log: everything that waits becomes as few entries as the limits allow.
 
-use raft::eraftpb::{self, MessageType};
-use warren_proto::batch::MAX_COMMANDS;
-use warren_proto::ids::{MemberUid, NodeId};
+use std::collections::VecDeque;
 
-use super::group::Group;
+use raft::eraftpb::{self, MessageType};
+use warren_proto::batch::{BatchBuilder, MAX_COMMANDS};
+use warren_proto::ids::{MachineVersion, NodeId};
+
+use super::applier::version_data;
+use super::commit_latency::CommitLatency;
 use super::output::StopReason;
+use super::replica::Replica;
 use super::shared::Shared;
+use super::slow_disk::DiskComparison;
+use super::wire;
+use crate::log_store::{Entry, EntryKind};
 use crate::machine::{Refusal, Role, StateMachine};
 
 /// Commands that one request may encode to, at most: a batch is closed with this much room left.
@@ -18,12 +25,87 @@ const MANY_GROUPS: usize = 4;
 /// How many times the configured time they wait then, at most.
 const MAX_LINGER_FACTOR: u64 = 25;
 
-impl<M: StateMachine> Group<M> {
+/// A leader's requests, from their arrival until the followers know that they are committed.
+///
+/// Invariant: a request is queued or in the log, and never left in a half-built batch. A follower holds none.
+pub(crate) struct Proposals<M: StateMachine> {
+    queue: VecDeque<M::Request>,
+    builder: BatchBuilder,
+    /// Machine version at the end of the log, while leading.
+    appended_version: MachineVersion,
+    /// Index and bytes of entries appended and not yet committed, while leading.
+    uncommitted: VecDeque<(u64, usize)>,
+    uncommitted_bytes: usize,
+    /// Since when only deferrable requests have been queued.
+    deferred_since_ms: Option<u64>,
+    commit_latency: CommitLatency,
+    /// The commit index that followers were told.
+    announced: u64,
+}
+
+impl<M: StateMachine> Proposals<M> {
+    pub fn new(version: MachineVersion) -> Self {
+        Proposals {
+            queue: VecDeque::new(),
+            builder: BatchBuilder::new(version),
+            appended_version: version,
+            uncommitted: VecDeque::new(),
+            uncommitted_bytes: 0,
+            deferred_since_ms: None,
+            commit_latency: CommitLatency::default(),
+            announced: 0,
+        }
+    }
+
+    /// The number of requests that wait to be appended.
+    pub fn queued(&self) -> usize {
+        self.queue.len()
+    }
+
+    pub fn uncommitted_entries(&self) -> usize {
+        self.uncommitted.len()
+    }
+
+    pub fn uncommitted_bytes(&self) -> usize {
+        self.uncommitted_bytes
+    }
+
+    pub fn commit_latency_ms(&self, now_ms: u64) -> u64 {
+        self.commit_latency.millis(now_ms)
+    }
+
+    pub fn appended_version(&self) -> MachineVersion {
+        self.appended_version
+    }
+
+    /// Sets the machine version of the commands that follow.
+    pub fn encode_in(&mut self, version: MachineVersion) {
+        self.appended_version = version;
+        self.builder = BatchBuilder::new(version);
+    }
+
+    /// The followers have been told no commit index in the new term.
+    pub fn won_leadership(&mut self) {
+        self.announced = 0;
+    }
+
+    pub fn lost_leadership(&mut self, replica: &mut Replica<M>, shared: &Shared) {
+        self.refuse_waiting(replica, shared);
+        self.uncommitted.clear();
+        self.uncommitted_bytes = 0;
+        self.commit_latency = CommitLatency::default();
+    }
+
     /// Takes requests in, or refuses them.
-    pub fn enqueue(&mut self, requests: impl Iterator<Item = M::Request>, shared: &mut Shared) {
-        if let Some(why) = self.refusal() {
+    pub fn enqueue(
+        &mut self,
+        replica: &mut Replica<M>,
+        requests: impl Iterator<Item = M::Request>,
+        shared: &mut Shared,
+    ) {
+        if let Some(why) = refusal(replica) {
             for request in requests {
-                self.refuse(request, why, shared);
+                refuse(replica, request, why, shared);
             }
             return;
         }
@@ -32,57 +114,42 @@ impl<M: StateMachine> Group<M> {
             if self.queue.len() < limit {
                 self.queue.push_back(request);
             } else {
-                self.refuse(request, Refusal::Busy, shared);
+                refuse(replica, request, Refusal::Busy, shared);
             }
         }
     }
 
-    fn refusal(&self) -> Option<Refusal> {
-        match (&self.replica.stop, self.replica.role) {
-            (Some(StopReason::Faulted(_) | StopReason::BlockedOnVersion(_)), _) => Some(Refusal::Stopped),
-            (None, Role::Follower) => Some(Refusal::NotLeader(self.replica.leader)),
-            // A newly elected leader queues requests until the first entry of its term is applied.
-            (None, Role::Elected | Role::Leader) => None,
-        }
-    }
-
-    fn refuse(&mut self, request: M::Request, why: Refusal, shared: &Shared) {
-        let cx = self.replica.cx(shared);
-        self.replica.state.machine.refuse(request, why, &cx);
-    }
-
     /// Gives all queued requests back to the state machine as refused.
-    pub fn refuse_waiting(&mut self, shared: &Shared) {
-        let why = self.refusal().unwrap_or(Refusal::NotLeader(self.replica.leader));
+    pub fn refuse_waiting(&mut self, replica: &mut Replica<M>, shared: &Shared) {
+        let why = refusal(replica).unwrap_or(Refusal::NotLeader(replica.leader));
         for request in std::mem::take(&mut self.queue) {
-            self.refuse(request, why, shared);
+            refuse(replica, request, why, shared);
         }
     }
 
     /// A ready leader appends what waits, as far as the limits on uncommitted entries allow.
-    pub fn propose_waiting(&mut self, shared: &mut Shared) {
-        if self.queue.is_empty() || self.replica.role != Role::Leader || self.replica.raw.raft.lead_transferee.is_some()
-        {
+    pub fn propose_waiting(&mut self, replica: &mut Replica<M>, disk: &mut DiskComparison, shared: &mut Shared) {
+        if self.queue.is_empty() || replica.role != Role::Leader || replica.raw.raft.lead_transferee.is_some() {
             return;
         }
-        if self.waits_for_more(shared) {
+        if self.waits_for_more(replica, shared) {
             return;
         }
-        let cx = self.replica.cx(shared);
+        let cx = replica.cx(shared);
         while !self.queue.is_empty() && self.has_room(shared) {
             while !self.batch_is_full() && self.builder.bytes_len() < shared.config.max_entry_bytes {
                 let Some(request) = self.queue.pop_front() else { break };
-                self.replica.state.machine.prepare(request, &mut self.builder, &cx);
-                for data in self.replica.state.machine.take_entries() {
+                replica.state.machine.prepare(request, &mut self.builder, &cx);
+                for data in replica.state.machine.take_entries() {
                     // The commands of earlier requests go first.
-                    self.propose_batch(shared);
-                    self.propose_entry(eraftpb::Entry { data, ..eraftpb::Entry::default() });
+                    self.propose_batch(replica, disk, shared);
+                    self.propose_entry(replica, eraftpb::Entry { data, ..eraftpb::Entry::default() });
                 }
             }
-            self.propose_batch(shared);
+            self.propose_batch(replica, disk, shared);
         }
         if self.deferred_since_ms.take().is_some() {
-            shared.lingering.remove(&self.replica.id);
+            shared.lingering.remove(&replica.id);
         }
         if self.queue.is_empty() && self.queue.capacity() > 4096 {
             self.queue.shrink_to(64);
@@ -90,17 +157,15 @@ impl<M: StateMachine> Group<M> {
     }
 
     /// Whether the queued requests should wait, to share an entry with those that follow.
-    fn waits_for_more(&mut self, shared: &mut Shared) -> bool {
-        if !self.has_little_queued()
-            || !self.queue.iter().all(|request| self.replica.state.machine.is_deferrable(request))
-        {
+    fn waits_for_more(&mut self, replica: &Replica<M>, shared: &mut Shared) -> bool {
+        if !self.has_little_queued() || !self.queue.iter().all(|request| replica.state.machine.is_deferrable(request)) {
             return false;
         }
 
         let until_ms = self.linger_ms(shared) + *self.deferred_since_ms.get_or_insert(shared.now_ms);
         let lingers = shared.now_ms < until_ms;
         if lingers {
-            shared.lingering.insert(self.replica.id, until_ms);
+            shared.lingering.insert(replica.id, until_ms);
         }
         lingers
     }
@@ -130,96 +195,177 @@ impl<M: StateMachine> Group<M> {
         self.builder.is_full() || self.builder.len() + MAX_COMMANDS_PER_REQUEST > MAX_COMMANDS
     }
 
+    /// Ticks the machine, and appends the resulting commands. `current` are the nodes whose followers keep up.
+    pub fn propose_tick(
+        &mut self,
+        replica: &mut Replica<M>,
+        disk: &mut DiskComparison,
+        current: &[NodeId],
+        shared: &Shared,
+    ) {
+        let cx = replica.cx(shared);
+        replica.state.machine.followers(current, &cx);
+        replica.state.machine.tick(&mut self.builder, &cx);
+        self.propose_batch(replica, disk, shared);
+    }
+
+    /// Appends a version entry, once the machine is ready for it.
+    pub fn raise_version(&mut self, replica: &mut Replica<M>, target: MachineVersion) {
+        if !replica.state.machine.drain_for_upgrade() {
+            return;
+        }
+
+        let entry = Entry { index: 0, term: 0, kind: EntryKind::Version, data: version_data(target) };
+        let entry: eraftpb::Entry = wire::entry_to_raft(entry);
+        if self.propose_entry(replica, entry).is_some() {
+            self.encode_in(target);
+        }
+    }
+
     /// Appends the batch gathered so far, if there is anything in it.
-    pub fn propose_batch(&mut self, shared: &Shared) {
+    fn propose_batch(&mut self, replica: &mut Replica<M>, disk: &mut DiskComparison, shared: &Shared) {
         if self.builder.is_empty() {
             return;
         }
-        self.replica.state.last_ts = self.replica.state.last_ts.max(self.replica.now_ms(shared));
-        let data = self.builder.finish(self.replica.state.last_ts);
+        replica.state.last_ts = replica.state.last_ts.max(replica.now_ms(shared));
+        let data = self.builder.finish(replica.state.last_ts);
         let entry = eraftpb::Entry { data, ..eraftpb::Entry::default() };
-        let outcome = self.propose_entry(entry).ok_or(Refusal::Busy);
+        let outcome = self.propose_entry(replica, entry).ok_or(Refusal::Busy);
         if let Ok((index, _)) = &outcome {
             self.commit_latency.appended(*index, shared.now_ms);
-            self.disk.appended(*index, shared.now_ms);
+            disk.appended(*index, shared.now_ms);
         }
-        let cx = self.replica.cx(shared);
-        self.replica.state.machine.proposed(outcome, &cx);
+        let cx = replica.cx(shared);
+        replica.state.machine.proposed(outcome, &cx);
     }
 
     /// Appends one entry; its index and term, or `None` where Raft would not take it.
-    pub fn propose_entry(&mut self, entry: eraftpb::Entry) -> Option<(u64, u64)> {
-        let index = self.replica.last_index() + 1;
-        let term = self.replica.raw.raft.term;
+    fn propose_entry(&mut self, replica: &mut Replica<M>, entry: eraftpb::Entry) -> Option<(u64, u64)> {
+        let index = replica.last_index() + 1;
+        let term = replica.raw.raft.term;
         let bytes = entry.data.len();
         let mut message = eraftpb::Message::default();
         message.set_msg_type(MessageType::MsgPropose);
-        message.from = self.replica.me.0;
+        message.from = replica.me.0;
         message.set_entries(vec![entry].into());
-        self.replica.raw.step(message).ok()?;
-        debug_assert_eq!(self.replica.last_index(), index);
+        replica.raw.step(message).ok()?;
+        debug_assert_eq!(replica.last_index(), index);
         self.uncommitted.push_back((index, bytes));
         self.uncommitted_bytes += bytes;
         Some((index, term))
     }
 
-    /// Ticks a ready leader's state machine if its timer is due, and proposes the resulting commands.
-    pub fn tick_machine(&mut self, shared: &mut Shared) {
-        if self.replica.role != Role::Leader
-            || self.replica.stop.is_some()
-            || self.replica.raw.raft.lead_transferee.is_some()
-        {
+    /// Records the latency of the timed entry, if it is committed by now.
+    pub fn time_commit(&mut self, replica: &Replica<M>, shared: &mut Shared) {
+        self.commit_latency.committed(replica.commit(), shared.now_ms, &mut shared.counters.commit_ms);
+    }
+
+    /// Sends the commit index to the followers that should not wait for the next append or tick.
+    pub fn announce_commit(&mut self, replica: &mut Replica<M>) {
+        if !replica.is_raft_leader() {
             return;
         }
-        let now = self.replica.now_ms(shared);
-        let due = now >= self.next_machine_tick || self.replica.state.machine.wake_at().is_some_and(|at| now >= at);
-        if due {
-            self.next_machine_tick = now + MACHINE_TICK_MS;
-            let current = self.keeping_up(shared);
-            let cx = self.replica.cx(shared);
-            self.replica.state.machine.followers(&current, &cx);
-            self.replica.state.machine.tick(&mut self.builder, &cx);
-            self.propose_batch(shared);
+        let committed = replica.commit();
+        while self.uncommitted.front().is_some_and(|(index, _)| *index <= committed) {
+            if let Some((_, bytes)) = self.uncommitted.pop_front() {
+                self.uncommitted_bytes -= bytes;
+            }
+        }
+
+        let Some(urgent) = replica.state.machine.urgent_followers() else { return self.broadcast_commit(replica) };
+        for member in
+            replica.state.membership.members.iter().filter(|m| m.uid != replica.me && urgent.contains(&m.node))
+        {
+            if replica.raw.raft.prs().get(member.uid.0).is_some() {
+                replica.raw.raft.send_append(member.uid.0);
+            }
+        }
+        urgent.clear();
+
+        // A new term or membership concerns every member.
+        if self.announced == 0 || self.announced < replica.state.membership.index {
+            self.broadcast_commit(replica);
+        }
+    }
+
+    /// Sends all followers the commit index, unless an entry is still on its way.
+    pub fn broadcast_commit(&mut self, replica: &mut Replica<M>) {
+        let committed = replica.commit();
+        if replica.is_raft_leader() && committed > self.announced && committed == replica.last_index() {
+            self.announced = committed;
+            replica.raw.raft.bcast_append();
+        }
+    }
+
+    pub fn forget_uncommitted(&mut self) {
+        self.uncommitted.clear();
+    }
+
+    pub fn shrink_to_fit(&mut self) {
+        self.queue.shrink_to_fit();
+        self.uncommitted.shrink_to_fit();
+    }
+
+    pub fn check_invariants(&self, replica: &Replica<M>, shared: &Shared) {
+        assert!(self.builder.is_empty(), "commands were prepared and not appended");
+        assert!(self.queue.len() <= shared.config.max_queued_requests, "too many requests wait");
+
+        let bytes: usize = self.uncommitted.iter().map(|(_, bytes)| bytes).sum();
+        assert_eq!(self.uncommitted_bytes, bytes, "uncommitted bytes are miscounted");
+        assert!(self.uncommitted.iter().is_sorted_by_key(|(index, _)| index), "uncommitted entries are out of order");
+
+        if replica.role == Role::Follower {
+            assert!(self.queue.is_empty(), "a follower has not refused its requests");
+            assert!(self.uncommitted.is_empty(), "entries of an earlier term narrow the window");
         }
     }
 }
 
-impl<M: StateMachine> Group<M> {
-    /// The other nodes whose voters support the machine version and hold all that was committed at the previous mark.
-    /// Marks are at least [`KEEPING_UP_MS`] apart. The list is empty until the second mark of a term.
-    fn keeping_up(&mut self, shared: &Shared) -> Vec<NodeId> {
-        let mark = self.commit_mark;
-        if mark.term != self.replica.raw.raft.term || shared.now_ms >= mark.at_ms + KEEPING_UP_MS {
-            let next = CommitMark {
-                term: self.replica.raw.raft.term,
-                at_ms: shared.now_ms,
-                commit: self.replica.raw.raft.raft_log.committed,
-                before: if mark.term == self.replica.raw.raft.term { mark.commit } else { u64::MAX },
-            };
-            self.commit_mark = next;
-        }
-        let needed = self.commit_mark.before;
-        let raft = &self.replica.raw.raft;
-        let version = self.replica.state.version.0;
-        let applies = |uid: MemberUid| self.ranges.of(uid).is_none_or(|(min, max)| (min..=max).contains(&version));
-        let holds = |uid| applies(uid) && raft.prs().get(uid.0).is_some_and(|p| p.matched >= needed);
-        let voters = self.replica.state.membership.voters();
-        voters.filter(|m| m.uid != self.replica.me && holds(m.uid)).map(|m| m.node).collect()
+fn refusal(replica: &Replica<impl StateMachine>) -> Option<Refusal> {
+    match (&replica.stop, replica.role) {
+        (Some(StopReason::Faulted(_) | StopReason::BlockedOnVersion(_)), _) => Some(Refusal::Stopped),
+        (None, Role::Follower) => Some(Refusal::NotLeader(replica.leader)),
+        // A newly elected leader queues requests until the first entry of its term is applied.
+        (None, Role::Elected | Role::Leader) => None,
     }
 }
 
-/// Where the log was committed to lately, to tell followers that keep up from those that do not.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct CommitMark {
-    term: u64,
-    at_ms: u64,
-    /// The commit index at `at_ms`.
-    commit: u64,
-    /// The commit index at the previous mark, or `u64::MAX` if this is the first mark of the term.
-    before: u64,
+fn refuse<M: StateMachine>(replica: &mut Replica<M>, request: M::Request, why: Refusal, shared: &Shared) {
+    let cx = replica.cx(shared);
+    replica.state.machine.refuse(request, why, &cx);
 }
 
-/// How far a follower may lag and still count as keeping up.
-const KEEPING_UP_MS: u64 = 1000;
-/// How often a leader's machine is ticked when it asks for nothing sooner.
-const MACHINE_TICK_MS: u64 = 1000;
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::driver::tests::fixture;
+    use crate::driver::tests::machine::Ask;
+
+    #[test]
+    fn requests_share_an_entry_and_wait_while_the_window_is_full() {
+        let (mut replica, mut shared) = fixture::leader();
+        shared.config.max_uncommitted_entries = 1;
+        let mut proposals = Proposals::new(MachineVersion(1));
+        for _ in 0..2 {
+            proposals.enqueue(&mut replica, (0..3).map(Ask::Push), &mut shared);
+            proposals.propose_waiting(&mut replica, &mut DiskComparison::default(), &mut shared);
+            proposals.check_invariants(&replica, &shared);
+        }
+        assert_eq!(replica.state.machine.proposed, [Ok((2, 1))]);
+        assert_eq!(proposals.queued(), 3);
+    }
+
+    #[test]
+    fn requests_are_refused_beyond_the_limit_and_when_leadership_ends() {
+        let (mut replica, mut shared) = fixture::leader();
+        shared.config.max_queued_requests = 1;
+        let mut proposals = Proposals::new(MachineVersion(1));
+        proposals.enqueue(&mut replica, (0..2).map(Ask::Push), &mut shared);
+
+        replica.role = Role::Follower;
+        proposals.lost_leadership(&mut replica, &shared);
+        proposals.check_invariants(&replica, &shared);
+        let refused = [(Ask::Push(1), Refusal::Busy), (Ask::Push(0), Refusal::NotLeader(None))];
+        assert_eq!(replica.state.machine.refused, refused);
+    }
+}

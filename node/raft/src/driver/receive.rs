@@ -173,7 +173,7 @@ impl<M: StateMachine> Group<M> {
         self.election.tick(&mut self.replica, may_campaign, shared);
         self.disk.tick(&mut self.replica, shared);
         self.replica.resize_windows(shared);
-        self.broadcast_commit();
+        self.proposals.broadcast_commit(&mut self.replica);
         self.reads.tick(&mut self.replica, shared);
         self.tick_machine(shared);
         self.tick_sending(shared);
@@ -202,7 +202,7 @@ impl<M: StateMachine> Group<M> {
     }
 
     fn has_waiting(&self) -> bool {
-        !self.queue.is_empty() || self.reads.is_waiting()
+        self.proposals.queued() > 0 || self.reads.is_waiting()
     }
 
     /// Probes a follower that could not verify what it once acknowledged. Meanwhile none of its log counts as matched.

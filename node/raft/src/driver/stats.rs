@@ -77,7 +77,7 @@ impl<M: StateMachine> Driver<M> {
     /// A leader's last commit latency, or its wait so far if that is longer; 0 on a follower.
     pub fn commit_latency_ms(&self, group: GroupId) -> Option<u64> {
         let group = self.groups.get(*self.index.get(&group)?)?.as_ref()?;
-        Some(group.commit_latency.millis(self.shared.now_ms))
+        Some(group.proposals.commit_latency_ms(self.shared.now_ms))
     }
 
     /// What the groups hold now. Looks at each of them.
@@ -95,9 +95,9 @@ impl<M: StateMachine> Driver<M> {
                 candidates: u64::from(group.replica.is_candidate()),
                 stopped: u64::from(group.replica.stop.is_some()),
                 lost_writes: u64::from(group.verified.lost_writes().is_some()),
-                uncommitted_entries: group.uncommitted.len() as u64,
-                uncommitted_bytes: group.uncommitted_bytes as u64,
-                waiting_requests: group.queue.len() as u64,
+                uncommitted_entries: group.proposals.uncommitted_entries() as u64,
+                uncommitted_bytes: group.proposals.uncommitted_bytes() as u64,
+                waiting_requests: group.proposals.queued() as u64,
                 tail_bytes: group.replica.raw.store().tail_bytes() as u64,
                 sending: sending as u64,
                 sending_bytes,
@@ -105,7 +105,7 @@ impl<M: StateMachine> Driver<M> {
                 receiving_bytes: receiving.unwrap_or_default() as u64,
                 read_bytes: 0,
                 writes_in_flight: 0,
-                commit_latency_ms: if active { group.commit_latency.millis(self.shared.now_ms) } else { 0 },
+                commit_latency_ms: if active { group.proposals.commit_latency_ms(self.shared.now_ms) } else { 0 },
             };
         }
         sum

@@ -123,7 +123,7 @@ impl<M: StateMachine> Driver<M> {
                         let own = group.replica.state.supported();
                         Some((own.start().0, own.end().0))
                     } else {
-                        group.ranges.of(m.uid)
+                        group.versions.of(m.uid)
                     },
                 }
             })

@@ -1,18 +1,14 @@
 //! The group's machine version: raised by an entry once every member is known to support it.
 
-use raft::eraftpb;
 use warren_proto::ids::{MachineVersion, MemberUid};
 use warren_proto::peer::VersionRange;
 
-use super::applier::version_data;
 use super::group::Group;
-use super::wire;
-use crate::log_store::{Entry, EntryKind};
 use crate::machine::{Role, StateMachine};
 
 /// The machine versions that each member has reported in this term.
 #[derive(Default)]
-pub(crate) struct Ranges(Vec<MemberRange>);
+pub(crate) struct MemberVersions(Vec<MemberRange>);
 
 struct MemberRange {
     uid: u64,
@@ -20,7 +16,7 @@ struct MemberRange {
     max: u16,
 }
 
-impl Ranges {
+impl MemberVersions {
     pub fn clear(&mut self) {
         self.0.clear();
     }
@@ -54,7 +50,7 @@ impl<M: StateMachine> Group<M> {
             return;
         }
         let (Ok(min), Ok(max)) = (u16::try_from(range.min), u16::try_from(range.max)) else { return };
-        if self.ranges.note(uid, min, max) {
+        if self.versions.note(uid, min, max) {
             self.maybe_raise_version();
         }
     }
@@ -67,7 +63,7 @@ impl<M: StateMachine> Group<M> {
 
     /// The version that a ready leader is to raise its group to: all members are known to support more than it has.
     pub fn version_to_raise(&self) -> Option<MachineVersion> {
-        if self.replica.role != Role::Leader || self.appended_version != self.replica.state.version {
+        if self.replica.role != Role::Leader || self.proposals.appended_version() != self.replica.state.version {
             return None;
         }
 
@@ -75,7 +71,7 @@ impl<M: StateMachine> Group<M> {
         let mut lowest = own.start().0;
         let mut highest = own.end().0;
         for member in self.replica.state.membership.members.iter().filter(|m| m.uid != self.replica.me) {
-            let (min, max) = self.ranges.of(member.uid)?;
+            let (min, max) = self.versions.of(member.uid)?;
             lowest = lowest.max(min);
             highest = highest.min(max);
         }
@@ -87,15 +83,6 @@ impl<M: StateMachine> Group<M> {
     /// Appends a version entry where the version is to be raised.
     pub fn maybe_raise_version(&mut self) {
         let Some(target) = self.version_to_raise() else { return };
-        if !self.replica.state.machine.drain_for_upgrade() {
-            return;
-        }
-
-        let entry = Entry { index: 0, term: 0, kind: EntryKind::Version, data: version_data(target) };
-        let entry: eraftpb::Entry = wire::entry_to_raft(entry);
-        if self.propose_entry(entry).is_some() {
-            self.appended_version = target;
-            self.builder = warren_proto::batch::BatchBuilder::new(target);
-        }
+        self.proposals.raise_version(&mut self.replica, target);
     }
 }

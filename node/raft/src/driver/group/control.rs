@@ -3,7 +3,7 @@
 use super::Group;
 use crate::driver::output::Event;
 use crate::driver::shared::Shared;
-use crate::machine::StateMachine;
+use crate::machine::{Role, StateMachine};
 
 impl<M: StateMachine> Group<M> {
     /// Asks for a point in the log that covers everything committed before now.
@@ -36,5 +36,19 @@ impl<M: StateMachine> Group<M> {
             // Raft checks this when an election times out, but not in an explicit campaign.
             && raft.promotable()
             && (durable || !sole)
+    }
+
+    /// Ticks a ready leader's state machine if its timer is due, and proposes the resulting commands.
+    pub fn tick_machine(&mut self, shared: &mut Shared) {
+        if self.replica.role != Role::Leader
+            || self.replica.stop.is_some()
+            || self.replica.raw.raft.lead_transferee.is_some()
+        {
+            return;
+        }
+        if self.machine_timer.fire(self.replica.now_ms(shared), self.replica.state.machine.wake_at()) {
+            let current = self.machine_timer.keeping_up(&self.replica, &self.versions, shared);
+            self.proposals.propose_tick(&mut self.replica, &mut self.disk, &current, shared);
+        }
     }
 }

@@ -5,24 +5,21 @@ mod control;
 mod gap;
 mod ready;
 
-use std::collections::VecDeque;
-
 use raft::RawNode;
-use warren_proto::batch::BatchBuilder;
-use warren_proto::ids::{GroupId, MachineVersion, MemberUid};
+use warren_proto::ids::{GroupId, MemberUid};
 
 use super::applier::Applier;
 use super::catch_up::Followers;
 use super::change::PendingChange;
-use super::commit_latency::CommitLatency;
 use super::dead_entries::DeadEntries;
 use super::election::Election;
 use super::full_disk::DiskGuard;
 use super::hibernation::{Sleep, wake_members};
 use super::log::GroupLog;
+use super::machine_timer::MachineTimer;
 use super::output::{Event, StopReason};
 use super::pending_writes::PendingWrites;
-use super::propose::CommitMark;
+use super::propose::Proposals;
 use super::reads::Reads;
 use super::replica::Replica;
 use super::shared::Shared;
@@ -31,7 +28,7 @@ use super::snapshot_receive::{Installing, Receiving};
 use super::snapshot_send::Sending;
 use super::snapshot_take::{Snapshots, StateSize};
 use super::verified_prefix::VerifiedPrefix;
-use super::versions::Ranges;
+use super::versions::MemberVersions;
 use crate::log_store::HardState;
 use crate::machine::{Role, StateMachine};
 pub use gap::AdoptError;
@@ -45,19 +42,8 @@ pub(crate) struct Group<M: StateMachine> {
     pub verified: VerifiedPrefix,
     gap: Gap,
 
-    pub queue: VecDeque<M::Request>,
-    pub builder: BatchBuilder,
-    /// Machine version at the end of the log, while leading.
-    pub appended_version: MachineVersion,
-    /// Index and bytes of entries appended and not yet committed, while leading.
-    pub uncommitted: VecDeque<(u64, usize)>,
-    pub uncommitted_bytes: usize,
-    /// Since when only deferrable requests have been queued.
-    pub deferred_since_ms: Option<u64>,
-    pub commit_latency: CommitLatency,
+    pub proposals: Proposals<M>,
     pub disk: DiskComparison,
-    /// The commit index that followers were told.
-    announced: u64,
     /// The last entry that may take long to apply.
     lengthy: u64,
 
@@ -66,7 +52,7 @@ pub(crate) struct Group<M: StateMachine> {
     pub election: Election,
     pub sleep: Sleep,
     pub reads: Reads,
-    pub ranges: Ranges,
+    pub versions: MemberVersions,
     pub changes: Vec<PendingChange>,
     pub snapshots: Snapshots,
     pub followers: Followers,
@@ -76,12 +62,9 @@ pub(crate) struct Group<M: StateMachine> {
     /// Term and number of the newest transfer that began here, and the number of the last that was completed.
     pub offered: (u64, u64),
     pub installed: Option<u64>,
-    /// When the machine's timer is due next, in the group's time.
-    pub next_machine_tick: u64,
+    pub machine_timer: MachineTimer,
     /// Its entry among the driver's deadlines.
     pub deadline_ms: Option<u64>,
-    /// Leader: how far the log was committed lately.
-    pub commit_mark: CommitMark,
     /// Its part of [`Shared::tails`].
     pub tail_kept: usize,
     /// The tick of the last append.
@@ -112,21 +95,14 @@ impl<M: StateMachine> Group<M> {
             replica: Replica::new(id, me, raw, state, shared),
             verified: VerifiedPrefix::default(),
             gap: Gap::default(),
-            queue: VecDeque::new(),
-            builder: BatchBuilder::new(version),
-            appended_version: version,
-            uncommitted: VecDeque::new(),
-            uncommitted_bytes: 0,
-            deferred_since_ms: None,
-            commit_latency: CommitLatency::default(),
+            proposals: Proposals::new(version),
             disk: DiskComparison::default(),
-            announced: 0,
             lengthy: 0,
             writes: PendingWrites::new(hard),
             election: Election::default(),
             sleep: Sleep::default(),
             reads: Reads::new(shared.config.seed, me),
-            ranges: Ranges::default(),
+            versions: MemberVersions::default(),
             changes: Vec::new(),
             snapshots: Snapshots::new(&shared.config, id, applied, size),
             followers: Followers::default(),
@@ -135,9 +111,8 @@ impl<M: StateMachine> Group<M> {
             installing: None,
             offered: (0, 0),
             installed: None,
-            next_machine_tick: 0,
+            machine_timer: MachineTimer::default(),
             deadline_ms: None,
-            commit_mark: CommitMark::default(),
             tail_kept: 0,
             last_append: shared.tick,
             disk_guard: DiskGuard::default(),
@@ -158,7 +133,7 @@ impl<M: StateMachine> Group<M> {
             && !self.has_gap()
             && self.receiving.is_none()
             && self.installing.is_none()
-            && self.has_little_queued()
+            && self.proposals.has_little_queued()
             // Older entries would be read from disk.
             && !self.replica.has_follower_below(self.replica.raw.store().tail_start() - 1, shared)
     }
@@ -166,7 +141,7 @@ impl<M: StateMachine> Group<M> {
     /// Cluster time was set. A member that has led does not go back with it, because its machine has set timers by the
     /// old time.
     pub fn follow_cluster_time(&mut self, shared: &Shared) {
-        let has_led = self.next_machine_tick != 0;
+        let has_led = self.machine_timer.was_started();
         self.replica.offset_ms =
             if has_led { self.replica.offset_ms.max(shared.cluster_offset_ms) } else { shared.cluster_offset_ms };
         self.replica.follow_time(shared);
@@ -183,11 +158,11 @@ impl<M: StateMachine> Group<M> {
             self.update_role(shared);
             self.snapshot_forced_membership(shared);
             self.election.count_candidacy(&self.replica, shared);
-            self.commit_latency.committed(self.replica.commit(), shared.now_ms, &mut shared.counters.commit_ms);
+            self.proposals.time_commit(&self.replica, shared);
             self.disk.compare(&self.replica, shared);
-            self.propose_waiting(shared);
+            self.proposals.propose_waiting(&mut self.replica, &mut self.disk, shared);
             self.reads.ask(&mut self.replica);
-            self.announce_commit();
+            self.proposals.announce_commit(&mut self.replica);
 
             if !self.replica.raw.has_ready() {
                 self.election.reseed_timeout(&mut self.replica, shared);
@@ -197,48 +172,6 @@ impl<M: StateMachine> Group<M> {
             self.election.reseed_timeout(&mut self.replica, shared);
         }
         true
-    }
-
-    /// Sends the commit index to the followers that should not wait for the next append or tick.
-    fn announce_commit(&mut self) {
-        if !self.replica.is_raft_leader() {
-            return;
-        }
-        let committed = self.replica.commit();
-        while self.uncommitted.front().is_some_and(|(index, _)| *index <= committed) {
-            if let Some((_, bytes)) = self.uncommitted.pop_front() {
-                self.uncommitted_bytes -= bytes;
-            }
-        }
-
-        let Some(urgent) = self.replica.state.machine.urgent_followers() else { return self.broadcast_commit() };
-        for member in self
-            .replica
-            .state
-            .membership
-            .members
-            .iter()
-            .filter(|m| m.uid != self.replica.me && urgent.contains(&m.node))
-        {
-            if self.replica.raw.raft.prs().get(member.uid.0).is_some() {
-                self.replica.raw.raft.send_append(member.uid.0);
-            }
-        }
-        urgent.clear();
-
-        // A new term or membership concerns every member.
-        if self.announced == 0 || self.announced < self.replica.state.membership.index {
-            self.broadcast_commit();
-        }
-    }
-
-    /// Sends all followers the commit index, unless an entry is still on its way.
-    pub fn broadcast_commit(&mut self) {
-        let committed = self.replica.commit();
-        if self.replica.is_raft_leader() && committed > self.announced && committed == self.replica.last_index() {
-            self.announced = committed;
-            self.replica.raw.raft.bcast_append();
-        }
     }
 
     /// Tells the state machine of a change in this member's role or leader.
@@ -251,13 +184,12 @@ impl<M: StateMachine> Group<M> {
             self.lost_leadership(shared);
         }
         if change.won_leadership {
-            self.ranges.clear();
-            self.announced = 0;
+            self.versions.clear();
+            self.proposals.won_leadership();
         }
         if role == Role::Leader {
-            self.appended_version = self.replica.state.version;
-            self.builder = BatchBuilder::new(self.appended_version);
-            self.next_machine_tick = self.replica.now_ms(shared);
+            self.proposals.encode_in(self.replica.state.version);
+            self.machine_timer.start(self.replica.now_ms(shared));
         }
 
         if self.replica.stop.is_none() {
@@ -268,10 +200,7 @@ impl<M: StateMachine> Group<M> {
     }
 
     fn lost_leadership(&mut self, shared: &mut Shared) {
-        self.refuse_waiting(shared);
-        self.uncommitted.clear();
-        self.uncommitted_bytes = 0;
-        self.commit_latency = CommitLatency::default();
+        self.proposals.lost_leadership(&mut self.replica, shared);
         self.disk = DiskComparison::default();
         self.sending.clear();
         self.followers = Followers::default();
@@ -294,7 +223,7 @@ impl<M: StateMachine> Group<M> {
         self.sending.clear();
         self.followers = Followers::default();
         self.receiving = None;
-        self.uncommitted.clear();
+        self.proposals.forget_uncommitted();
         self.changes_lost(shared);
         self.reads.fail(&self.replica, shared);
         shared.events.push(Event::Stopped { group: self.replica.id, reason: StopReason::Faulted(reason) });
@@ -313,5 +242,6 @@ impl<M: StateMachine> Group<M> {
         self.election.check_invariants(replica, shared);
         self.writes.check_invariants(shared);
         self.verified.check_invariants(replica, &self.writes);
+        self.proposals.check_invariants(replica, shared);
     }
 }

@@ -12,6 +12,7 @@ use crate::driver::replica::Replica;
 use crate::driver::shared::Shared;
 use crate::driver::{Driver, DriverConfig, EntryCache, GroupSpec};
 use crate::log_store::{Member, MemberRole};
+use crate::machine::Role;
 
 /// The first of the voters 1, 2 and 3, each on the node of that number. Its log is empty and it knows no leader.
 pub(crate) fn follower() -> (Replica<TestMachine>, Shared) {
@@ -30,4 +31,13 @@ pub(crate) fn follower() -> (Replica<TestMachine>, Shared) {
     driver.create_group(spec).expect("created");
     driver.shared.writes.clear();
     (driver.groups[0].take().expect("created").replica, driver.shared)
+}
+
+/// The same member as the leader of term 1. Its log holds that term's first entry, which no follower has.
+pub(crate) fn leader() -> (Replica<TestMachine>, Shared) {
+    let (mut replica, shared) = follower();
+    replica.raw.raft.become_candidate();
+    replica.raw.raft.become_leader();
+    replica.role = Role::Leader;
+    (replica, shared)
 }

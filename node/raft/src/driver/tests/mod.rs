@@ -10,7 +10,7 @@ pub(super) mod fixture;
 mod forgetful_disks;
 mod hibernation;
 mod light_load;
-mod machine;
+pub(super) mod machine;
 mod slow_disk;
 
 use std::collections::BTreeMap;
