@@ -1,121 +1,189 @@
-//! Changes of members and of leadership, as the leader makes them.
+//! Changes of members, as the leader makes them.
 
 use raft::eraftpb::EntryType;
+use warren_proto::ids::MachineVersion;
 
-use super::group::Group;
 use super::membership::{conf_change, encode_change};
 use super::output::{ChangeError, Event, MemberChange};
+use super::replica::Replica;
 use super::shared::Shared;
+use super::versions::MemberVersions;
 use crate::log_store::MemberRole;
 use crate::machine::{Role, StateMachine};
 
+/// The changes of members whose callers wait for an outcome.
+///
+/// Invariant: only a leader has any, and they are in the order of its log.
+#[derive(Default)]
+pub(crate) struct Changes {
+    pending: Vec<PendingChange>,
+}
+
 /// A change that is in the log, and whose caller waits for it to be applied.
-pub(crate) struct PendingChange {
+struct PendingChange {
     token: u64,
     index: u64,
     term: u64,
 }
 
-impl<M: StateMachine> Group<M> {
-    /// Appends a change of members; its end is an [`Event::Changed`] with `token`.
-    pub fn change_members(&mut self, token: u64, change: Vec<MemberChange>, shared: &mut Shared) {
-        let outcome = self.try_change(change);
+impl Changes {
+    pub fn is_empty(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    /// Appends a change of members; its end is an [`Event::Changed`] with `token`. It is refused while the
+    /// membership `is_forced`, and no snapshot records that yet.
+    pub fn propose(
+        &mut self,
+        replica: &mut Replica<impl StateMachine>,
+        token: u64,
+        change: Vec<MemberChange>,
+        is_forced: bool,
+        shared: &mut Shared,
+    ) {
+        let outcome = try_change(replica, change, is_forced);
         match outcome {
-            Ok((index, term)) => self.changes.push(PendingChange { token, index, term }),
+            Ok((index, term)) => self.pending.push(PendingChange { token, index, term }),
             Err(error) => {
-                shared.events.push(Event::Changed { group: self.replica.id, token, outcome: Err(error) });
+                shared.events.push(Event::Changed { group: replica.id, token, outcome: Err(error) });
             }
         }
     }
 
-    fn try_change(&mut self, mut change: Vec<MemberChange>) -> Result<(u64, u64), ChangeError> {
-        if self.replica.stop.is_some() {
-            return Err(ChangeError::NoSuchGroup);
-        }
-        match self.replica.role {
-            Role::Follower => return Err(ChangeError::NotLeader(self.replica.leader)),
-            Role::Elected => return Err(ChangeError::NotPermitted),
-            Role::Leader => {}
-        }
-        let raft = &self.replica.raw.raft;
-        let membership = &self.replica.state.membership;
-        if self.alone {
-            return Err(ChangeError::NotPermitted);
-        }
-        if raft.has_pending_conf() || membership.is_joint() || raft.lead_transferee.is_some() || change.is_empty() {
-            return Err(ChangeError::NotPermitted);
-        }
-
-        // A new learner has caught up once it has the entry that adds it.
-        let index = self.replica.last_index() + 1;
-        for op in &mut change {
-            match op {
-                MemberChange::Add(member) => {
-                    if let MemberRole::Promotable { target } = &mut member.role {
-                        *target = index;
-                    }
-                }
-                MemberChange::Remove(uid) | MemberChange::Promote(uid) => {
-                    membership.member(*uid).ok_or(ChangeError::NoSuchMember)?;
-                }
-            }
-        }
-
-        membership.changed(&change, index).ok_or(ChangeError::LastVoter)?;
-        self.append_change(&change).ok_or(ChangeError::NotPermitted)
-    }
-
-    fn append_change(&mut self, change: &[MemberChange]) -> Option<(u64, u64)> {
-        let index = self.replica.last_index() + 1;
-        let term = self.replica.raw.raft.term;
-        self.replica.raw.propose_conf_change(encode_change(change), conf_change(change)).ok()?;
-        // Raft turns a change that it does not permit into an empty entry.
-        let appended = self.replica.raw.raft.raft_log.unstable_entries().last()?;
-        (appended.index == index && appended.get_entry_type() == EntryType::EntryConfChangeV2).then_some((index, term))
-    }
-
-    /// The membership entry at `index` was applied.
-    pub fn change_applied(&mut self, index: u64, term: u64, shared: &mut Shared) {
-        let group = self.replica.id;
-        let joint = self.replica.state.membership.is_joint();
+    /// Reports the changes that the membership entry at `index` has completed or overwritten.
+    pub fn applied(&mut self, replica: &Replica<impl StateMachine>, index: u64, term: u64, shared: &mut Shared) {
+        let group = replica.id;
+        let joint = replica.state.membership.is_joint();
         // A joint change is complete only with the later entry that leaves the joint configuration.
-        for change in self.changes.extract_if(.., |c| c.index <= index && !joint) {
+        for change in self.pending.extract_if(.., |c| c.index <= index && !joint) {
             let ours = change.index < index || change.term == term;
             let outcome = if ours { Ok(()) } else { Err(ChangeError::Unknown) };
             shared.events.push(Event::Changed { group, token: change.token, outcome });
         }
-        self.maybe_raise_version();
     }
 
     /// Fails the pending changes with an unknown outcome, because this member no longer leads.
-    pub fn changes_lost(&mut self, shared: &mut Shared) {
-        let group = self.replica.id;
-        shared.events.extend(self.changes.drain(..).map(|c| Event::Changed {
+    pub fn fail(&mut self, replica: &Replica<impl StateMachine>, shared: &mut Shared) {
+        let group = replica.id;
+        shared.events.extend(self.pending.drain(..).map(|c| Event::Changed {
             group,
             token: c.token,
             outcome: Err(ChangeError::Unknown),
         }));
     }
 
-    /// Makes a learner that has caught up a voter. Looked at after append replies, snapshot installs and on ticks.
-    pub fn maybe_promote(&mut self) {
-        if self.replica.role != Role::Leader || self.replica.stop.is_some() {
-            return;
-        }
-        let raft = &self.replica.raw.raft;
-        if raft.has_pending_conf() || self.replica.state.membership.is_joint() || raft.lead_transferee.is_some() {
-            return;
-        }
+    pub fn check_invariants(&self, replica: &Replica<impl StateMachine>) {
+        assert!(self.is_empty() || replica.role != Role::Follower, "a follower owes the outcome of a change");
+        assert!(self.pending.is_sorted_by(|a, b| a.index < b.index), "changes are out of order");
+    }
+}
 
-        let version = self.proposals.appended_version().0;
-        let ready = self.replica.state.membership.members.iter().find(|m| {
-            let MemberRole::Promotable { target } = m.role else { return false };
-            let caught_up = raft.prs().get(m.uid.0).is_some_and(|p| p.matched >= target);
-            let able = self.versions.of(m.uid).is_some_and(|(min, max)| (min..=max).contains(&version));
-            caught_up && able
-        });
-        if let Some(uid) = ready.map(|m| m.uid) {
-            self.append_change(&[MemberChange::Promote(uid)]);
+fn try_change(
+    replica: &mut Replica<impl StateMachine>,
+    mut change: Vec<MemberChange>,
+    is_forced: bool,
+) -> Result<(u64, u64), ChangeError> {
+    if replica.stop.is_some() {
+        return Err(ChangeError::NoSuchGroup);
+    }
+    match replica.role {
+        Role::Follower => return Err(ChangeError::NotLeader(replica.leader)),
+        Role::Elected => return Err(ChangeError::NotPermitted),
+        Role::Leader => {}
+    }
+    let raft = &replica.raw.raft;
+    let membership = &replica.state.membership;
+    if is_forced {
+        return Err(ChangeError::NotPermitted);
+    }
+    if raft.has_pending_conf() || membership.is_joint() || raft.lead_transferee.is_some() || change.is_empty() {
+        return Err(ChangeError::NotPermitted);
+    }
+
+    // A new learner has caught up once it has the entry that adds it.
+    let index = replica.last_index() + 1;
+    for op in &mut change {
+        match op {
+            MemberChange::Add(member) => {
+                if let MemberRole::Promotable { target } = &mut member.role {
+                    *target = index;
+                }
+            }
+            MemberChange::Remove(uid) | MemberChange::Promote(uid) => {
+                membership.member(*uid).ok_or(ChangeError::NoSuchMember)?;
+            }
         }
+    }
+
+    membership.changed(&change, index).ok_or(ChangeError::LastVoter)?;
+    append_change(replica, &change).ok_or(ChangeError::NotPermitted)
+}
+
+fn append_change(replica: &mut Replica<impl StateMachine>, change: &[MemberChange]) -> Option<(u64, u64)> {
+    let index = replica.last_index() + 1;
+    let term = replica.raw.raft.term;
+    replica.raw.propose_conf_change(encode_change(change), conf_change(change)).ok()?;
+    // Raft turns a change that it does not permit into an empty entry.
+    let appended = replica.raw.raft.raft_log.unstable_entries().last()?;
+    (appended.index == index && appended.get_entry_type() == EntryType::EntryConfChangeV2).then_some((index, term))
+}
+
+/// Appends the promotion of a learner that has caught up and supports the `version` at the end of the log.
+pub(super) fn promote_learner(
+    replica: &mut Replica<impl StateMachine>,
+    versions: &MemberVersions,
+    version: MachineVersion,
+) {
+    if replica.role != Role::Leader || replica.stop.is_some() {
+        return;
+    }
+    let raft = &replica.raw.raft;
+    if raft.has_pending_conf() || replica.state.membership.is_joint() || raft.lead_transferee.is_some() {
+        return;
+    }
+
+    let ready = replica.state.membership.members.iter().find(|m| {
+        let MemberRole::Promotable { target } = m.role else { return false };
+        let caught_up = raft.prs().get(m.uid.0).is_some_and(|p| p.matched >= target);
+        let able = versions.of(m.uid).is_some_and(|(min, max)| (min..=max).contains(&version.0));
+        caught_up && able
+    });
+    if let Some(uid) = ready.map(|m| m.uid) {
+        append_change(replica, &[MemberChange::Promote(uid)]);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use warren_proto::ids::MemberUid;
+
+    use super::*;
+    use crate::driver::tests::fixture;
+
+    #[test]
+    fn a_second_change_is_refused_while_the_first_is_pending() {
+        let (mut replica, mut shared) = fixture::leader();
+        let mut changes = Changes::default();
+        for uid in [2, 3] {
+            changes.propose(&mut replica, uid, vec![MemberChange::Remove(MemberUid(uid))], false, &mut shared);
+        }
+        changes.check_invariants(&replica);
+        assert!(matches!(
+            shared.events[..],
+            [Event::Changed { token: 3, outcome: Err(ChangeError::NotPermitted), .. }]
+        ));
+
+        changes.applied(&replica, 2, 1, &mut shared);
+        assert!(matches!(shared.events[1..], [Event::Changed { token: 2, outcome: Ok(()), .. }]));
+    }
+
+    #[test]
+    fn a_change_that_another_leader_overwrote_has_an_unknown_outcome() {
+        let (mut replica, mut shared) = fixture::leader();
+        let mut changes = Changes::default();
+        changes.propose(&mut replica, 9, vec![MemberChange::Remove(MemberUid(3))], false, &mut shared);
+        changes.applied(&replica, 2, 2, &mut shared);
+        assert!(matches!(shared.events[..], [Event::Changed { token: 9, outcome: Err(ChangeError::Unknown), .. }]));
+        assert!(changes.is_empty());
     }
 }

@@ -205,7 +205,7 @@ impl<M: StateMachine> Group<M> {
         };
         quiet
             && self.replica.has_quorum_up(shared)
-            && self.version_to_raise().is_none()
+            && self.versions.target(&self.replica, self.proposals.appended_version()).is_none()
             && members
                 .iter()
                 .all(|m| m.uid == self.replica.me || shared.down.contains(&m.node) || settled(m.uid, m.role))

@@ -371,7 +371,7 @@ impl<M: StateMachine> Driver<M> {
     pub fn change_members(&mut self, group: GroupId, token: u64, change: Vec<MemberChange>) {
         let asked = self.with(group, |g, shared| {
             g.wake(shared);
-            g.change_members(token, change, shared);
+            g.changes.propose(&mut g.replica, token, change, g.alone, shared);
         });
         if asked.is_none() {
             let outcome = Err(ChangeError::NoSuchGroup);

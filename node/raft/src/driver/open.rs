@@ -296,7 +296,7 @@ impl<M: StateMachine> Group<M> {
         }
         self.replica.role = Role::Follower;
         self.replica.leader = None;
-        self.changes_lost(shared);
+        self.changes.fail(&self.replica, shared);
         self.reads.fail(&self.replica, shared);
         self.proposals.refuse_waiting(&mut self.replica, shared);
         let cx = self.replica.cx(shared);

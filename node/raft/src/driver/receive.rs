@@ -4,7 +4,7 @@ use raft::eraftpb::{self, MessageType};
 use rustc_hash::FxHashMap;
 use warren_proto::ids::{GroupId, MemberUid, NodeId};
 use warren_proto::peer::snapshot_step::Step;
-use warren_proto::peer::{RaftMessage, RaftMessageKind};
+use warren_proto::peer::{RaftMessage, RaftMessageKind, VersionRange};
 
 use super::fault::Fault;
 use super::full_disk::{has_room_for_state, has_room_to_stage};
@@ -12,8 +12,9 @@ use super::group::Group;
 use super::output::{Event, StopReason};
 use super::shared::Shared;
 use super::verified_prefix::{VerifiedPrefix, reset_progress};
+use super::versions::may_lead;
 use super::{Driver, wire};
-use crate::machine::StateMachine;
+use crate::machine::{Role, StateMachine};
 
 impl<M: StateMachine> Driver<M> {
     /// A message from a member on `from`.
@@ -120,7 +121,7 @@ impl<M: StateMachine> Group<M> {
             // A candidate may be missing from it too, and may need this vote. But only a known member may send a
             // context, which marks a leadership transfer and overrides a live leader's lease.
             RaftMessageKind::RaftVote | RaftMessageKind::RaftPreVote => {
-                let able = message.supported.is_some_and(|range| self.may_lead(range));
+                let able = message.supported.is_some_and(|range| may_lead(&self.replica, range));
                 let respects_leader = member.is_some() || message.context.is_empty();
                 respects_leader && able && self.verified.lost_writes().is_none()
             }
@@ -229,6 +230,17 @@ impl<M: StateMachine> Group<M> {
                 true
             }
             Some(Step::Entries(_) | Step::State(_) | Step::Ack(_)) | None => false,
+        }
+    }
+
+    /// A member said which versions it supports.
+    pub fn note_range(&mut self, uid: u64, range: VersionRange) {
+        if self.replica.role == Role::Follower {
+            return;
+        }
+        let (Ok(min), Ok(max)) = (u16::try_from(range.min), u16::try_from(range.max)) else { return };
+        if self.versions.note(uid, min, max) {
+            self.maybe_raise_version();
         }
     }
 }

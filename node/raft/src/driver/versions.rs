@@ -3,7 +3,7 @@
 use warren_proto::ids::{MachineVersion, MemberUid};
 use warren_proto::peer::VersionRange;
 
-use super::group::Group;
+use super::replica::Replica;
 use crate::machine::{Role, StateMachine};
 
 /// The machine versions that each member has reported in this term.
@@ -22,7 +22,7 @@ impl MemberVersions {
     }
 
     /// Records a member's range, and returns whether it has changed.
-    fn note(&mut self, uid: u64, min: u16, max: u16) -> bool {
+    pub fn note(&mut self, uid: u64, min: u16, max: u16) -> bool {
         match self.0.iter_mut().find(|known| known.uid == uid) {
             Some(known) if (known.min, known.max) == (min, max) => false,
             Some(known) => {
@@ -41,48 +41,47 @@ impl MemberVersions {
     pub fn of(&self, uid: MemberUid) -> Option<(u16, u16)> {
         self.0.iter().find(|known| known.uid == uid.0).map(|known| (known.min, known.max))
     }
-}
-
-impl<M: StateMachine> Group<M> {
-    /// A member said which versions it supports.
-    pub fn note_range(&mut self, uid: u64, range: VersionRange) {
-        if self.replica.role == Role::Follower {
-            return;
-        }
-        let (Ok(min), Ok(max)) = (u16::try_from(range.min), u16::try_from(range.max)) else { return };
-        if self.versions.note(uid, min, max) {
-            self.maybe_raise_version();
-        }
-    }
-
-    /// Whether a candidate with these versions could go on with this group's log.
-    pub fn may_lead(&self, range: VersionRange) -> bool {
-        let version = u32::from(self.replica.state.version.0);
-        (range.min..=range.max).contains(&version)
-    }
 
     /// The version that a ready leader is to raise its group to: all members are known to support more than it has.
-    pub fn version_to_raise(&self) -> Option<MachineVersion> {
-        if self.replica.role != Role::Leader || self.proposals.appended_version() != self.replica.state.version {
+    /// `appended` is the version at the end of its log.
+    pub fn target(&self, replica: &Replica<impl StateMachine>, appended: MachineVersion) -> Option<MachineVersion> {
+        if replica.role != Role::Leader || appended != replica.state.version {
             return None;
         }
 
-        let own = self.replica.state.supported();
+        let own = replica.state.supported();
         let mut lowest = own.start().0;
         let mut highest = own.end().0;
-        for member in self.replica.state.membership.members.iter().filter(|m| m.uid != self.replica.me) {
-            let (min, max) = self.versions.of(member.uid)?;
+        for member in replica.state.membership.members.iter().filter(|m| m.uid != replica.me) {
+            let (min, max) = self.of(member.uid)?;
             lowest = lowest.max(min);
             highest = highest.min(max);
         }
         let target = MachineVersion(highest);
-        (target > self.replica.state.version && highest >= lowest && self.replica.raw.raft.lead_transferee.is_none())
+        (target > replica.state.version && highest >= lowest && replica.raw.raft.lead_transferee.is_none())
             .then_some(target)
     }
+}
 
-    /// Appends a version entry where the version is to be raised.
-    pub fn maybe_raise_version(&mut self) {
-        let Some(target) = self.version_to_raise() else { return };
-        self.proposals.raise_version(&mut self.replica, target);
+/// Whether a candidate with these versions could go on with this group's log.
+pub(super) fn may_lead(replica: &Replica<impl StateMachine>, range: VersionRange) -> bool {
+    let version = u32::from(replica.state.version.0);
+    (range.min..=range.max).contains(&version)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::driver::tests::fixture;
+
+    #[test]
+    fn the_version_is_raised_once_and_only_to_what_all_members_support() {
+        let (replica, _) = fixture::leader();
+        let mut versions = MemberVersions::default();
+        versions.note(2, 1, 3);
+        assert_eq!(versions.target(&replica, MachineVersion(1)), None);
+        versions.note(3, 1, 3);
+        assert_eq!(versions.target(&replica, MachineVersion(1)), Some(MachineVersion(2)));
+        assert_eq!(versions.target(&replica, MachineVersion(2)), None);
     }
 }

@@ -98,4 +98,10 @@ impl<M: StateMachine> Group<M> {
         }
         self.stop_on_version(version, shared);
     }
+
+    /// The membership entry at `index` was applied.
+    fn change_applied(&mut self, index: u64, term: u64, shared: &mut Shared) {
+        self.changes.applied(&self.replica, index, term, shared);
+        self.maybe_raise_version();
+    }
 }

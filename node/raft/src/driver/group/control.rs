@@ -1,8 +1,11 @@
 //! What the host and the timers ask of a group: reads, campaigns, and changes of its members or its version.
 
 use super::Group;
-use crate::driver::output::Event;
+use crate::driver::alone::{remove_others, sole_membership};
+use crate::driver::change::promote_learner;
+use crate::driver::output::{ChangeError, Event};
 use crate::driver::shared::Shared;
+use crate::log_store::Write;
 use crate::machine::{Role, StateMachine};
 
 impl<M: StateMachine> Group<M> {
@@ -49,6 +52,62 @@ impl<M: StateMachine> Group<M> {
         if self.machine_timer.fire(self.replica.now_ms(shared), self.replica.state.machine.wake_at()) {
             let current = self.machine_timer.keeping_up(&self.replica, &self.versions, shared);
             self.proposals.propose_tick(&mut self.replica, &mut self.disk, &current, shared);
+        }
+    }
+
+    /// Appends a version entry where the version is to be raised.
+    pub fn maybe_raise_version(&mut self) {
+        let Some(target) = self.versions.target(&self.replica, self.proposals.appended_version()) else { return };
+        self.proposals.raise_version(&mut self.replica, target);
+    }
+
+    /// Makes a learner that has caught up a voter. Looked at after append replies, snapshot installs and on ticks.
+    pub fn maybe_promote(&mut self) {
+        promote_learner(&mut self.replica, &self.versions, self.proposals.appended_version());
+    }
+
+    /// Makes this member the only one of its group, and has it lead. Refused where the group has a leader.
+    pub fn make_alone(&mut self, shared: &mut Shared) -> Result<(), ChangeError> {
+        if self.replica.stop.is_some() {
+            return Err(ChangeError::NoSuchGroup);
+        }
+        let led = self.replica.raw.raft.leader_id != raft::INVALID_ID;
+        if led || self.replica.is_raft_leader() || self.installing.is_some() {
+            return Err(ChangeError::NotPermitted);
+        }
+
+        let next = sole_membership(self.replica.me, shared.config.node, self.replica.last_index());
+        if remove_others(&mut self.replica, &next).is_err() {
+            self.fault("the membership cannot be replaced".to_owned(), shared);
+            return Err(ChangeError::NoSuchGroup);
+        }
+
+        tracing::warn!(group = self.replica.id.0, last_index = next.index, "forcing single-member group");
+        self.alone = true;
+        self.replica.state.membership = next.clone();
+        // No other member is left to supply the lost writes.
+        self.verified.give_up_lost_writes(&self.replica, &mut self.writes, shared);
+        self.receiving = None;
+
+        shared.write(self.replica.id, Write::Membership(self.replica.id, next.clone()));
+        shared.events.push(Event::Membership { group: self.replica.id, membership: next });
+        self.wake(shared);
+        self.campaign(shared);
+        Ok(())
+    }
+
+    /// Takes a snapshot after a forced change, and drops the log before it. The change is not in the log, so a new
+    /// member that replayed it would count the lost members.
+    pub fn snapshot_forced_membership(&mut self, shared: &mut Shared) {
+        if !self.alone || self.replica.role != Role::Leader {
+            return;
+        }
+        if self.replica.snapshot_index() > self.replica.state.membership.index {
+            let applied = self.replica.state.applied;
+            self.replica.raw.mut_store().trim(applied, 0);
+            self.alone = false;
+        } else {
+            self.maybe_snapshot(true, shared);
         }
     }
 }

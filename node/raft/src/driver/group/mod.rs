@@ -10,7 +10,7 @@ use warren_proto::ids::{GroupId, MemberUid};
 
 use super::applier::Applier;
 use super::catch_up::Followers;
-use super::change::PendingChange;
+use super::change::Changes;
 use super::dead_entries::DeadEntries;
 use super::election::Election;
 use super::full_disk::DiskGuard;
@@ -53,7 +53,7 @@ pub(crate) struct Group<M: StateMachine> {
     pub sleep: Sleep,
     pub reads: Reads,
     pub versions: MemberVersions,
-    pub changes: Vec<PendingChange>,
+    pub changes: Changes,
     pub snapshots: Snapshots,
     pub followers: Followers,
     pub sending: Vec<Sending>,
@@ -103,7 +103,7 @@ impl<M: StateMachine> Group<M> {
             sleep: Sleep::default(),
             reads: Reads::new(shared.config.seed, me),
             versions: MemberVersions::default(),
-            changes: Vec::new(),
+            changes: Changes::default(),
             snapshots: Snapshots::new(&shared.config, id, applied, size),
             followers: Followers::default(),
             sending: Vec::new(),
@@ -204,7 +204,7 @@ impl<M: StateMachine> Group<M> {
         self.disk = DiskComparison::default();
         self.sending.clear();
         self.followers = Followers::default();
-        self.changes_lost(shared);
+        self.changes.fail(&self.replica, shared);
         if self.replica.raw.raft.leader_id == raft::INVALID_ID {
             wake_members(&self.replica, shared);
         }
@@ -224,7 +224,7 @@ impl<M: StateMachine> Group<M> {
         self.followers = Followers::default();
         self.receiving = None;
         self.proposals.forget_uncommitted();
-        self.changes_lost(shared);
+        self.changes.fail(&self.replica, shared);
         self.reads.fail(&self.replica, shared);
         shared.events.push(Event::Stopped { group: self.replica.id, reason: StopReason::Faulted(reason) });
     }
@@ -243,5 +243,6 @@ impl<M: StateMachine> Group<M> {
         self.writes.check_invariants(shared);
         self.verified.check_invariants(replica, &self.writes);
         self.proposals.check_invariants(replica, shared);
+        self.changes.check_invariants(replica);
     }
 }
