@@ -75,6 +75,13 @@ impl Followers {
         &mut self.known[at]
     }
 
+    /// Records that a follower has acknowledged a piece of a snapshot.
+    pub fn note_transferred(&mut self, uid: u64, bytes: u64, tick: u64) {
+        let follower = self.entry(uid);
+        follower.transferred += bytes;
+        follower.progress_tick = Some(tick);
+    }
+
     pub fn retains_log(&self) -> bool {
         self.retained.is_some()
     }
@@ -111,7 +118,7 @@ impl<M: StateMachine> Group<M> {
 
         // Low disk space alone does not abort transfers, or a new replica of a busy queue might never get its backlog.
         if exceeds_bound {
-            self.abort_transfers(shared);
+            self.sender.abort_all(&mut self.replica, shared);
             self.followers.known.iter_mut().for_each(|follower| follower.transferred = 0);
         }
         self.followers.retained = None;

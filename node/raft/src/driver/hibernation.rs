@@ -136,7 +136,7 @@ impl<M: StateMachine> Group<M> {
             && self.proposals.queued() == 0
             && self.reads.is_idle()
             && self.changes.is_empty()
-            && self.sending.is_empty()
+            && self.sender.is_idle()
             && !self.followers.retains_log()
             && self.receiving.is_none()
             && self.installing.is_none()
@@ -254,7 +254,7 @@ impl<M: StateMachine> Group<M> {
                 self.replica.peer_reachable(node);
             } else {
                 self.peer_unreachable(node);
-                self.stop_sending(node, shared);
+                self.sender.abort_to(&mut self.replica, node, shared);
             }
             return true;
         }

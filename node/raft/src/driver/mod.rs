@@ -318,7 +318,7 @@ impl<M: StateMachine> Driver<M> {
         self.shared.transfer_budget = self.shared.config.snapshot_tick_bytes.max(1);
         let awake = self.awake.iter().filter_map(|slot| self.groups.get(*slot)?.as_ref());
         let (count, bytes) = awake.fold((0, 0), |(count, bytes), g| {
-            let (more, state) = g.sending_stats();
+            let (more, state) = g.sender.stats();
             (count + more, bytes + state)
         });
         self.shared.sending = count;
@@ -442,7 +442,7 @@ impl<M: StateMachine> Driver<M> {
         self.with(group, |g, shared| {
             if let WorkDone::Encoded(state) = done {
                 g.write_snapshot(number, state, shared);
-            } else if !g.loaded(number, &mut done, shared) {
+            } else if !g.sender.loaded(&mut g.replica, number, &mut done, shared) {
                 g.staged(number, &done, shared);
             }
         });

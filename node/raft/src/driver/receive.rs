@@ -177,7 +177,7 @@ impl<M: StateMachine> Group<M> {
         self.proposals.broadcast_commit(&mut self.replica);
         self.reads.tick(&mut self.replica, shared);
         self.tick_machine(shared);
-        self.tick_sending(shared);
+        self.sender.tick(&mut self.replica, shared);
         self.tick_receiving(shared);
         self.tick_dead_entries(shared);
         self.tick_retention(shared);

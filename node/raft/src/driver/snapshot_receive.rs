@@ -77,7 +77,9 @@ impl<M: StateMachine> Group<M> {
     pub fn on_snapshot_step(&mut self, from: u64, term: u64, step: SnapshotStep, shared: &mut Shared) {
         let transfer = step.transfer;
         match step.step {
-            Some(snapshot_step::Step::Ack(ack)) => self.on_snapshot_ack(from, transfer, &ack, shared),
+            Some(snapshot_step::Step::Ack(ack)) => {
+                self.sender.on_ack(&mut self.replica, &mut self.followers, from, transfer, &ack, shared)
+            }
             Some(snapshot_step::Step::Offer(offer)) => self.on_offer(from, term, transfer, &offer, shared),
             Some(snapshot_step::Step::State(chunk)) => self.on_state(from, transfer, &chunk, shared),
             Some(snapshot_step::Step::Entries(entries)) => self.on_entries(from, transfer, entries, shared),

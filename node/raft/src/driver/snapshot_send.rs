@@ -18,15 +18,15 @@ use warren_proto::peer::{
     SnapshotStep, snapshot_step,
 };
 
+use super::catch_up::Followers;
 use super::fault::Fault;
-use super::group::Group;
 use super::output::{Event, Work, WorkDone, live_len};
 use super::read_quota::ReadQuota;
 use super::replica::Replica;
 use super::shared::Shared;
 use super::{membership, wire};
 use crate::log_store::{Entry, SnapshotMeta};
-use crate::machine::StateMachine;
+use crate::machine::{Role, StateMachine};
 use crate::meter::{Charge, Meter};
 
 /// Pause after a failed transfer, in ticks; doubles with each further failure up to [`MAX_PAUSE`].
@@ -37,9 +37,17 @@ const CROWDED_PAUSE: u64 = 10;
 /// Entries asked of the store at once, at most.
 const MAX_LOADED: usize = 512;
 
-pub(crate) struct Sending {
-    pub transfer: u64,
-    pub uid: u64,
+/// A leader's transfers.
+///
+/// Invariant: a follower has at most one, and each entry that it lacks is sent, ready or still to be read.
+#[derive(Default)]
+pub(crate) struct SnapshotSender {
+    sending: Vec<Sending>,
+}
+
+struct Sending {
+    transfer: u64,
+    uid: u64,
     meta: Arc<SnapshotMeta>,
     state: Option<Bytes>,
     state_sent: u64,
@@ -73,16 +81,20 @@ struct Unacknowledged {
     charge: Charge,
 }
 
-impl<M: StateMachine> Group<M> {
+impl SnapshotSender {
+    pub fn is_idle(&self) -> bool {
+        self.sending.is_empty()
+    }
+
     /// Raft wants this member to have the snapshot at `index`.
-    pub fn start_sending(&mut self, uid: u64, index: u64, shared: &mut Shared) {
-        if !self.replica.is_raft_leader() {
+    pub fn start(&mut self, replica: &mut Replica<impl StateMachine>, uid: u64, index: u64, shared: &mut Shared) {
+        if !replica.is_raft_leader() {
             // This member has lost leadership since Raft asked for the snapshot, earlier in the same round.
             return;
         }
-        let meta = self.replica.raw.store().snapshot_meta().filter(|m| m.index == index).cloned();
-        let Some((meta, node)) = meta.zip(self.replica.node_of(uid)) else {
-            self.replica.raw.report_snapshot(uid, SnapshotStatus::Failure);
+        let meta = replica.raw.store().snapshot_meta().filter(|m| m.index == index).cloned();
+        let Some((meta, node)) = meta.zip(replica.node_of(uid)) else {
+            replica.raw.report_snapshot(uid, SnapshotStatus::Failure);
             return;
         };
         self.sending.retain(|s| s.uid != uid);
@@ -94,9 +106,9 @@ impl<M: StateMachine> Group<M> {
         // A transfer to a node that is not reachable would only take a place from the others, and pin the log.
         if crowded || shared.down.contains(&node) {
             // The delay varies by group and member, so that the retries do not all fall into one tick.
-            let pause = CROWDED_PAUSE / 2 + (self.replica.id.0 ^ uid) % CROWDED_PAUSE;
-            self.replica.raw.mut_store().hold_off(uid, pause);
-            self.replica.raw.report_snapshot(uid, SnapshotStatus::Failure);
+            let pause = CROWDED_PAUSE / 2 + (replica.id.0 ^ uid) % CROWDED_PAUSE;
+            replica.raw.mut_store().hold_off(uid, pause);
+            replica.raw.report_snapshot(uid, SnapshotStatus::Failure);
             return;
         }
 
@@ -126,33 +138,39 @@ impl<M: StateMachine> Group<M> {
             progress_tick: shared.tick,
             moved_tick: shared.tick,
         });
-        self.send_windowed(self.sending.len() - 1, snapshot_step::Step::Offer(offer), shared);
+        self.send_windowed(replica, self.sending.len() - 1, snapshot_step::Step::Offer(offer), shared);
     }
 
     /// Transfers under way from here, and the bytes of their states.
-    pub fn sending_stats(&self) -> (usize, u64) {
+    pub fn stats(&self) -> (usize, u64) {
         (self.sending.len(), self.sending.iter().map(|s| s.meta.state_len).sum())
     }
 
     /// The follower says how far it is.
-    pub fn on_snapshot_ack(&mut self, from: u64, transfer: u64, ack: &SnapshotAck, shared: &mut Shared) {
+    pub fn on_ack(
+        &mut self,
+        replica: &mut Replica<impl StateMachine>,
+        followers: &mut Followers,
+        from: u64,
+        transfer: u64,
+        ack: &SnapshotAck,
+        shared: &mut Shared,
+    ) {
         let Some(at) = self.sending.iter().position(|s| s.transfer == transfer && s.uid == from) else { return };
         match ack.status() {
             SnapshotAckStatus::SnapshotDone => {
                 self.sending.remove(at);
-                self.replica.raw.mut_store().reset_backoff(from);
-                self.replica.raw.report_snapshot(from, SnapshotStatus::Finish);
-                shared
-                    .events
-                    .extend(self.replica.node_of(from).map(|to| Event::SnapshotSent { group: self.replica.id, to }));
+                replica.raw.mut_store().reset_backoff(from);
+                replica.raw.report_snapshot(from, SnapshotStatus::Finish);
+                shared.events.extend(replica.node_of(from).map(|to| Event::SnapshotSent { group: replica.id, to }));
             }
             // The follower knows of no such transfer: the offer was lost, as when the lane had not connected yet.
             SnapshotAckStatus::SnapshotFailed if self.sending[at].offer_probed => {
                 self.sending[at].offer_probed = false;
                 let offer = offer_of(&self.sending[at].meta);
-                send_step(&self.replica, from, transfer, snapshot_step::Step::Offer(offer), shared);
+                send_step(replica, from, transfer, snapshot_step::Step::Offer(offer), shared);
             }
-            SnapshotAckStatus::SnapshotFailed => self.fail_sending(at, shared),
+            SnapshotAckStatus::SnapshotFailed => self.fail(replica, at, shared),
             SnapshotAckStatus::SnapshotContinue => {
                 let send = &mut self.sending[at];
                 send.progress_tick = shared.tick;
@@ -161,9 +179,7 @@ impl<M: StateMachine> Group<M> {
                     // The state is loaded only after the offer is accepted, so this acknowledges data and not the
                     // offer.
                     if send.state.is_some() {
-                        let follower = self.followers.entry(from);
-                        follower.transferred += piece.charge.bytes() as u64;
-                        follower.progress_tick = Some(shared.tick);
+                        followers.note_transferred(from, piece.charge.bytes() as u64, shared.tick);
                         send.has_advanced = true;
                     }
                     send.moved_tick = shared.tick;
@@ -175,15 +191,21 @@ impl<M: StateMachine> Group<M> {
                     send.left = missing(&send.meta, ack.applied);
                     send.entries_total = send.left.iter().map(|(a, b)| b - a + 1).sum();
                     send.resume(ack);
-                    shared.work.push(Work::LoadState { group: self.replica.id, transfer });
+                    shared.work.push(Work::LoadState { group: replica.id, transfer });
                 }
-                self.pump(at, shared);
+                self.pump(replica, at, shared);
             }
         }
     }
 
     /// Handles the result of a read from the store. Returns false if `transfer` is not one that this member sends.
-    pub fn loaded(&mut self, transfer: u64, done: &mut WorkDone, shared: &mut Shared) -> bool {
+    pub fn loaded(
+        &mut self,
+        replica: &mut Replica<impl StateMachine>,
+        transfer: u64,
+        done: &mut WorkDone,
+        shared: &mut Shared,
+    ) -> bool {
         let Some(at) = self.sending.iter().position(|s| s.transfer == transfer) else { return false };
         let send = &mut self.sending[at];
         send.loading = false;
@@ -215,15 +237,15 @@ impl<M: StateMachine> Group<M> {
         };
 
         if usable {
-            self.pump(at, shared);
+            self.pump(replica, at, shared);
         } else {
-            self.fail_sending(at, shared);
+            self.fail(replica, at, shared);
         }
         true
     }
 
     /// Sends what the window has room for.
-    fn pump(&mut self, at: usize, shared: &mut Shared) {
+    fn pump(&mut self, replica: &Replica<impl StateMachine>, at: usize, shared: &mut Shared) {
         let chunk = shared.config.snapshot_chunk_bytes.max(1);
         loop {
             let send = &mut self.sending[at];
@@ -255,25 +277,25 @@ impl<M: StateMachine> Group<M> {
                         let indexes = first_indexes(&send.left, send.load_count);
                         let max_bytes = shared.config.max_piece_bytes;
                         let quota = send.quota.clone();
-                        shared.work.push(Work::LoadEntries {
-                            group: self.replica.id,
-                            transfer,
-                            indexes,
-                            max_bytes,
-                            quota,
-                        });
+                        shared.work.push(Work::LoadEntries { group: replica.id, transfer, indexes, max_bytes, quota });
                     }
                     return;
                 };
                 shared.spend(entries.entries.iter().map(|e| e.data.len()).sum());
                 snapshot_step::Step::Entries(entries)
             };
-            self.send_windowed(at, step, shared);
+            self.send_windowed(replica, at, step, shared);
         }
     }
 
     /// Sends a message and counts it until the follower has it.
-    fn send_windowed(&mut self, at: usize, step: snapshot_step::Step, shared: &mut Shared) {
+    fn send_windowed(
+        &mut self,
+        replica: &Replica<impl StateMachine>,
+        at: usize,
+        step: snapshot_step::Step,
+        shared: &mut Shared,
+    ) {
         let send = &mut self.sending[at];
         let uid = send.uid;
         let transfer = send.transfer;
@@ -281,51 +303,48 @@ impl<M: StateMachine> Group<M> {
         let state = send.state_sent;
         let entries = send.entries_sent;
         send.window.push_back(Unacknowledged { state, entries, charge: send.link.charge(step.encoded_len()) });
-        send_step(&self.replica, uid, transfer, step, shared);
+        send_step(replica, uid, transfer, step, shared);
     }
 
-    fn fail_sending(&mut self, at: usize, shared: &mut Shared) {
+    fn fail(&mut self, replica: &mut Replica<impl StateMachine>, at: usize, shared: &mut Shared) {
         let send = self.sending.remove(at);
-        shared
-            .events
-            .extend(self.replica.node_of(send.uid).map(|to| Event::SnapshotFailed { group: self.replica.id, to }));
+        shared.events.extend(replica.node_of(send.uid).map(|to| Event::SnapshotFailed { group: replica.id, to }));
         if send.has_advanced && !send.window.is_empty() {
             // The transfer broke off halfway. The pause grows only between attempts that achieve nothing, or are
             // refused when whole.
-            self.replica.raw.mut_store().reset_backoff(send.uid);
+            replica.raw.mut_store().reset_backoff(send.uid);
         }
-        self.replica.raw.mut_store().back_off(send.uid, FIRST_PAUSE, MAX_PAUSE);
-        self.replica.raw.report_snapshot(send.uid, SnapshotStatus::Failure);
+        replica.raw.mut_store().back_off(send.uid, FIRST_PAUSE, MAX_PAUSE);
+        replica.raw.report_snapshot(send.uid, SnapshotStatus::Failure);
     }
 
     /// Ends transfers to a node that is down: another begins when it is back.
-    pub fn stop_sending(&mut self, node: NodeId, shared: &mut Shared) {
-        let there = |s: &Sending, group: &Self| group.replica.node_of(s.uid) == Some(node);
-        while let Some(at) = self.sending.iter().position(|s| there(s, self)) {
-            self.fail_sending(at, shared);
+    pub fn abort_to(&mut self, replica: &mut Replica<impl StateMachine>, node: NodeId, shared: &mut Shared) {
+        while let Some(at) = self.sending.iter().position(|s| replica.node_of(s.uid) == Some(node)) {
+            self.fail(replica, at, shared);
         }
     }
 
     /// Ends all transfers, so that a newer snapshot can be taken.
-    pub fn abort_transfers(&mut self, shared: &mut Shared) {
+    pub fn abort_all(&mut self, replica: &mut Replica<impl StateMachine>, shared: &mut Shared) {
         while !self.sending.is_empty() {
-            self.fail_sending(0, shared);
+            self.fail(replica, 0, shared);
         }
     }
 
     /// Asks silent followers how far they are, and ends the transfers of those that do not reply.
-    pub fn tick_sending(&mut self, shared: &mut Shared) {
+    pub fn tick(&mut self, replica: &mut Replica<impl StateMachine>, shared: &mut Shared) {
         if shared.config.injects(Fault::NoSnapshotRetry) {
             return;
         }
         let stall = shared.config.snapshot_stall_ticks;
         while let Some(at) = self.sending.iter().position(|s| s.progress_tick + stall + s.transit_ticks() < shared.tick)
         {
-            self.fail_sending(at, shared);
+            self.fail(replica, at, shared);
         }
 
         for at in 0..self.sending.len() {
-            self.pump(at, shared);
+            self.pump(replica, at, shared);
             let send = &mut self.sending[at];
             if shared.tick < send.moved_tick + PROBE_TICKS {
                 continue;
@@ -335,7 +354,25 @@ impl<M: StateMachine> Group<M> {
             let transfer = send.transfer;
             send.offer_probed = send.state.is_none() && !send.loading;
             let probe = send.probe();
-            send_step(&self.replica, uid, transfer, probe, shared);
+            send_step(replica, uid, transfer, probe, shared);
+        }
+    }
+
+    pub fn check_invariants(&self, replica: &Replica<impl StateMachine>, shared: &Shared) {
+        assert!(self.is_idle() || replica.role != Role::Follower, "a follower sends a snapshot");
+        for (at, send) in self.sending.iter().enumerate() {
+            assert!(self.sending[..at].iter().all(|other| other.uid != send.uid), "a follower has two transfers");
+
+            let unread: u64 = send.left.iter().map(|(first, last)| last - first + 1).sum();
+            let unsent = unread + send.ready.len() as u64;
+            assert_eq!(send.entries_sent + unsent, send.entries_total, "a transfer skips or repeats entries");
+            assert!(!send.last_sent || unsent == 0, "a transfer has ended before its last entry");
+
+            assert!(send.window.len() <= shared.config.snapshot_window.max(1), "a transfer exceeds its window");
+            assert!(
+                send.window.iter().is_sorted_by_key(|piece| (piece.state, piece.entries)),
+                "pieces are out of order"
+            );
         }
     }
 }
@@ -455,4 +492,45 @@ pub(super) fn send_step(
         ..RaftMessage::default()
     };
     shared.messages.extend(replica.address(to, message));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::driver::tests::fixture;
+
+    #[test]
+    fn a_transfer_reads_only_the_entries_that_the_follower_lacks() {
+        let (mut replica, mut shared) = fixture::leader();
+        let meta = fixture::snapshot(&replica, b"state");
+        replica.raw.mut_store().install(Arc::new(meta.clone()));
+        shared.transfer_budget = u64::MAX;
+        let mut sender = SnapshotSender::default();
+        sender.start(&mut replica, 2, meta.index, &mut shared);
+        let transfer = shared.transfers;
+
+        // The follower has applied entry 3, and has kept the state and entry 4 from an earlier attempt.
+        let ack = SnapshotAck { status: SnapshotAckStatus::SnapshotContinue.into(), state: 5, entries: 1, applied: 3 };
+        sender.on_ack(&mut replica, &mut Followers::default(), 2, transfer, &ack, &mut shared);
+        let mut state = WorkDone::State(Some((meta, Bytes::from_static(b"state"))));
+        assert!(sender.loaded(&mut replica, transfer, &mut state, &mut shared));
+
+        sender.check_invariants(&replica, &shared);
+        assert_eq!(shared.messages.len(), 1, "only the offer");
+        assert!(matches!(shared.work.last(), Some(Work::LoadEntries { indexes, .. }) if indexes[..] == [5, 6]));
+    }
+
+    #[test]
+    fn a_transfer_to_a_silent_follower_fails() {
+        let (mut replica, mut shared) = fixture::leader();
+        let meta = Arc::new(fixture::snapshot(&replica, b"state"));
+        replica.raw.mut_store().install(meta.clone());
+        let mut sender = SnapshotSender::default();
+        sender.start(&mut replica, 2, meta.index, &mut shared);
+
+        shared.tick = shared.config.snapshot_stall_ticks + 1;
+        sender.tick(&mut replica, &mut shared);
+        assert!(sender.is_idle());
+        assert!(matches!(shared.events[..], [Event::SnapshotFailed { to: NodeId(2), .. }]));
+    }
 }

@@ -208,7 +208,7 @@ impl<M: StateMachine> Group<M> {
     }
 
     fn can_snapshot(&self) -> bool {
-        let busy = self.snapshots.is_writing() || self.installing.is_some() || !self.sending.is_empty();
+        let busy = self.snapshots.is_writing() || self.installing.is_some() || !self.sender.is_idle();
         self.replica.stop.is_none()
             && !busy
             && (self.replica.state.applied > self.replica.snapshot_index() || !self.dead_entries.is_empty())

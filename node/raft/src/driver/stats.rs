@@ -85,7 +85,7 @@ impl<M: StateMachine> Driver<M> {
         let mut sum = DriverStats { writes_in_flight: self.in_flight.len() as u64, ..DriverStats::default() };
         sum.read_bytes = (self.shared.append_reads.used() + self.shared.transfer_reads.used()) as u64;
         for group in self.groups.iter().flatten() {
-            let (sending, sending_bytes) = group.sending_stats();
+            let (sending, sending_bytes) = group.sender.stats();
             let receiving = group.receiving.as_ref().map(|r| r.bytes());
             let active = group.replica.role == Role::Leader && !group.sleep.asleep;
             sum += DriverStats {

@@ -25,7 +25,7 @@ use super::replica::Replica;
 use super::shared::Shared;
 use super::slow_disk::DiskComparison;
 use super::snapshot_receive::{Installing, Receiving};
-use super::snapshot_send::Sending;
+use super::snapshot_send::SnapshotSender;
 use super::snapshot_take::{Snapshots, StateSize};
 use super::verified_prefix::VerifiedPrefix;
 use super::versions::MemberVersions;
@@ -56,7 +56,7 @@ pub(crate) struct Group<M: StateMachine> {
     pub changes: Changes,
     pub snapshots: Snapshots,
     pub followers: Followers,
-    pub sending: Vec<Sending>,
+    pub sender: SnapshotSender,
     pub receiving: Option<Receiving>,
     pub installing: Option<Installing>,
     /// Term and number of the newest transfer that began here, and the number of the last that was completed.
@@ -106,7 +106,7 @@ impl<M: StateMachine> Group<M> {
             changes: Changes::default(),
             snapshots: Snapshots::new(&shared.config, id, applied, size),
             followers: Followers::default(),
-            sending: Vec::new(),
+            sender: SnapshotSender::default(),
             receiving: None,
             installing: None,
             offered: (0, 0),
@@ -202,7 +202,7 @@ impl<M: StateMachine> Group<M> {
     fn lost_leadership(&mut self, shared: &mut Shared) {
         self.proposals.lost_leadership(&mut self.replica, shared);
         self.disk = DiskComparison::default();
-        self.sending.clear();
+        self.sender = SnapshotSender::default();
         self.followers = Followers::default();
         self.changes.fail(&self.replica, shared);
         if self.replica.raw.raft.leader_id == raft::INVALID_ID {
@@ -220,7 +220,7 @@ impl<M: StateMachine> Group<M> {
         self.replica.stop = Some(StopReason::Faulted(reason.clone()));
         self.replica.role = Role::Follower;
         self.writes.discard_messages();
-        self.sending.clear();
+        self.sender = SnapshotSender::default();
         self.followers = Followers::default();
         self.receiving = None;
         self.proposals.forget_uncommitted();
@@ -244,5 +244,6 @@ impl<M: StateMachine> Group<M> {
         self.verified.check_invariants(replica, &self.writes);
         self.proposals.check_invariants(replica, shared);
         self.changes.check_invariants(replica);
+        self.sender.check_invariants(replica, shared);
     }
 }

@@ -66,7 +66,7 @@ impl<M: StateMachine> Group<M> {
     fn dispatch(&mut self, mut message: eraftpb::Message, leads: bool, shared: &mut Shared) {
         let kind = message.get_msg_type();
         if kind == MessageType::MsgSnapshot {
-            self.start_sending(message.to, message.get_snapshot().get_metadata().index, shared);
+            self.sender.start(&mut self.replica, message.to, message.get_snapshot().get_metadata().index, shared);
             return;
         }
         if kind == MessageType::MsgAppend {

@@ -11,7 +11,7 @@ use crate::driver::mem_store::MemStore;
 use crate::driver::replica::Replica;
 use crate::driver::shared::Shared;
 use crate::driver::{Driver, DriverConfig, EntryCache, GroupSpec};
-use crate::log_store::{Member, MemberRole};
+use crate::log_store::{Member, MemberRole, SnapshotMeta};
 use crate::machine::Role;
 
 /// The first of the voters 1, 2 and 3, each on the node of that number. Its log is empty and it knows no leader.
@@ -40,4 +40,18 @@ pub(crate) fn leader() -> (Replica<TestMachine>, Shared) {
     replica.raw.raft.become_leader();
     replica.role = Role::Leader;
     (replica, shared)
+}
+
+/// A snapshot of the replica's group at index 10, which needs the entries 3 to 6.
+pub(crate) fn snapshot(replica: &Replica<TestMachine>, state: &[u8]) -> SnapshotMeta {
+    SnapshotMeta {
+        index: 10,
+        term: 1,
+        membership: replica.state.membership.clone(),
+        version: MachineVersion(1),
+        live: vec![3..=6],
+        state_len: state.len() as u64,
+        state_crc: crc32c::crc32c(state),
+        time_ms: 0,
+    }
 }
