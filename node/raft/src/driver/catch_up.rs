@@ -11,8 +11,10 @@ use warren_proto::ids::NodeId;
 
 use super::config::DriverConfig;
 use super::group::Group;
+use super::replica::Replica;
 use super::shared::Shared;
 use super::snapshot_receive::KEPT_TICKS;
+use super::snapshot_send::SnapshotSender;
 use crate::machine::StateMachine;
 use crate::meter::{Charge, Meter};
 
@@ -48,6 +50,8 @@ impl CatchUpLimits {
 }
 
 /// What a leader knows of its followers in this term, beside Raft's own progress.
+///
+/// Invariant: the log is kept only for a known follower, and every transferred byte counts as progress.
 #[derive(Default)]
 pub(crate) struct Followers {
     known: Vec<Follower>,
@@ -56,18 +60,18 @@ pub(crate) struct Followers {
 }
 
 #[derive(Default)]
-pub(crate) struct Follower {
+struct Follower {
     uid: u64,
     /// The index of the last probe that needs no entries when it is sent again.
-    pub probed: Option<u64>,
+    probed: Option<u64>,
     /// When it last acknowledged entries or a part of a snapshot.
-    pub progress_tick: Option<u64>,
+    progress_tick: Option<u64>,
     /// Bytes of snapshots that it has acknowledged since it fell behind.
-    pub transferred: u64,
+    transferred: u64,
 }
 
 impl Followers {
-    pub fn entry(&mut self, uid: u64) -> &mut Follower {
+    fn entry(&mut self, uid: u64) -> &mut Follower {
         let at = self.known.iter().position(|follower| follower.uid == uid).unwrap_or_else(|| {
             self.known.push(Follower { uid, ..Follower::default() });
             self.known.len() - 1
@@ -82,32 +86,42 @@ impl Followers {
         follower.progress_tick = Some(tick);
     }
 
+    /// Records a probe of a follower at `index`, and returns whether it repeats the last one.
+    pub fn note_probe(&mut self, uid: u64, index: u64) -> bool {
+        self.entry(uid).probed.replace(index) == Some(index)
+    }
+
     pub fn retains_log(&self) -> bool {
         self.retained.is_some()
     }
-}
 
-impl<M: StateMachine> Group<M> {
-    /// Decides anew whether the log is kept for a follower, and returns the decision.
-    pub fn retain_log(&mut self, shared: &mut Shared) -> bool {
+    /// Decides anew whether the log is kept for a follower, and returns the decision. `log_bytes` were applied since
+    /// the newest snapshot.
+    pub fn retain_log(
+        &mut self,
+        replica: &mut Replica<impl StateMachine>,
+        sender: &mut SnapshotSender,
+        log_bytes: u64,
+        shared: &mut Shared,
+    ) -> bool {
         let mut transferred = None;
-        for at in 0..self.followers.known.len() {
-            if self.is_catching_up(&self.followers.known[at], shared) {
-                transferred = transferred.max(Some(self.followers.known[at].transferred));
+        for at in 0..self.known.len() {
+            if is_catching_up(replica, &self.known[at], shared) {
+                transferred = transferred.max(Some(self.known[at].transferred));
             } else {
-                self.followers.known[at].transferred = 0;
+                self.known[at].transferred = 0;
             }
         }
         let Some(transferred) = transferred else {
-            self.followers.retained = None;
+            self.retained = None;
             return false;
         };
 
         // The bytes already transferred do not count against the bound. A backlog of any size then gets through a link
         // that is faster than the queue's traffic, and no bound would help on a slower link.
-        let reclaimable = self.replica.state.machine.reclaimable_bytes().min(self.snapshots.log_bytes());
+        let reclaimable = replica.state.machine.reclaimable_bytes().min(log_bytes);
         let bytes = reclaimable.saturating_sub(transferred);
-        let charge = self.followers.retained.get_or_insert_with(|| shared.catch_up.retained.charge(0));
+        let charge = self.retained.get_or_insert_with(|| shared.catch_up.retained.charge(0));
         charge.set(bytes as usize);
         let ordinary = shared.config.snapshot_max_bytes;
         let exceeds_bound = charge.is_spent() && bytes > ordinary;
@@ -118,46 +132,76 @@ impl<M: StateMachine> Group<M> {
 
         // Low disk space alone does not abort transfers, or a new replica of a busy queue might never get its backlog.
         if exceeds_bound {
-            self.sender.abort_all(&mut self.replica, shared);
-            self.followers.known.iter_mut().for_each(|follower| follower.transferred = 0);
+            sender.abort_all(replica, shared);
+            self.known.iter_mut().for_each(|follower| follower.transferred = 0);
         }
-        self.followers.retained = None;
+        self.retained = None;
         false
     }
 
     /// Records that a follower has acknowledged its log up to `index`. Call it before Raft sees the response, since it
     /// compares `index` with the previous matched index.
-    pub fn note_progress(&mut self, uid: u64, index: u64, shared: &Shared) {
-        if self.replica.is_raft_leader()
-            && self.replica.raw.raft.prs().get(uid).is_some_and(|progress| progress.matched < index)
+    pub fn note_progress(&mut self, replica: &Replica<impl StateMachine>, uid: u64, index: u64, shared: &Shared) {
+        if replica.is_raft_leader() && replica.raw.raft.prs().get(uid).is_some_and(|progress| progress.matched < index)
         {
-            self.followers.entry(uid).progress_tick = Some(shared.tick);
+            self.entry(uid).progress_tick = Some(shared.tick);
         }
     }
 
+    pub fn check_invariants(&self) {
+        assert!(!self.retains_log() || !self.known.is_empty(), "the log is kept for no follower");
+        for (at, follower) in self.known.iter().enumerate() {
+            assert!(self.known[..at].iter().all(|other| other.uid != follower.uid), "a follower is listed twice");
+            assert!(follower.transferred == 0 || follower.progress_tick.is_some(), "a transfer counts as no progress");
+        }
+    }
+}
+
+impl<M: StateMachine> Group<M> {
     /// Retries a postponed snapshot on every tick, so that the log is released as soon as no follower needs it.
     pub fn tick_retention(&mut self, shared: &mut Shared) {
         if self.followers.retains_log() {
             self.maybe_snapshot(false, shared);
         }
     }
+}
 
-    /// Whether a follower still has to be sent entries that are only on disk, and can be expected to take them.
-    fn is_catching_up(&self, follower: &Follower, shared: &Shared) -> bool {
-        let Some(progress) = self.replica.raw.raft.prs().get(follower.uid) else { return false };
-        if progress.state == ProgressState::Snapshot {
-            return true;
-        }
-        if progress.next_idx >= self.replica.raw.store().tail_start() {
-            return false;
-        }
+/// Whether a follower still has to be sent entries that are only on disk, and can be expected to take them.
+fn is_catching_up(replica: &Replica<impl StateMachine>, follower: &Follower, shared: &Shared) -> bool {
+    let Some(progress) = replica.raw.raft.prs().get(follower.uid) else { return false };
+    if progress.state == ProgressState::Snapshot {
+        return true;
+    }
+    if progress.next_idx >= replica.raw.store().tail_start() {
+        return false;
+    }
 
-        let idle_ticks = follower.progress_tick.map_or(u64::MAX, |tick| shared.tick - tick);
-        if follower.transferred > 0 {
-            // The follower keeps a partial snapshot while its link is broken, but can resume only that same snapshot.
-            return idle_ticks <= KEPT_TICKS;
+    let idle_ticks = follower.progress_tick.map_or(u64::MAX, |tick| shared.tick - tick);
+    if follower.transferred > 0 {
+        // The follower keeps a partial snapshot while its link is broken, but can resume only that same snapshot.
+        return idle_ticks <= KEPT_TICKS;
+    }
+    idle_ticks <= PROGRESS_TICKS && replica.node_of(follower.uid).is_some_and(|node| !shared.down.contains(&node))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::driver::tests::fixture;
+
+    #[test]
+    fn the_log_is_kept_for_as_long_as_a_follower_keeps_its_partial_snapshot() {
+        let (mut replica, mut shared) = fixture::leader();
+        let meta = fixture::snapshot(&replica, b"state");
+        replica.raw.mut_store().install(meta.into());
+        let mut followers = Followers::default();
+        followers.note_transferred(2, 100, 0);
+
+        for (tick, is_kept) in [(KEPT_TICKS, true), (KEPT_TICKS + 1, false)] {
+            shared.tick = tick;
+            assert_eq!(followers.retain_log(&mut replica, &mut SnapshotSender::default(), 0, &mut shared), is_kept);
+            assert_eq!(followers.retains_log(), is_kept);
+            followers.check_invariants();
         }
-        idle_ticks <= PROGRESS_TICKS
-            && self.replica.node_of(follower.uid).is_some_and(|node| !shared.down.contains(&node))
     }
 }

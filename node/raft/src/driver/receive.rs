@@ -10,6 +10,7 @@ use super::fault::Fault;
 use super::full_disk::{has_room_for_state, has_room_to_stage};
 use super::group::Group;
 use super::output::{Event, StopReason};
+use super::probe::{intercept_probe_ack, is_stale_rejection, probe_after_drop};
 use super::shared::Shared;
 use super::verified_prefix::{VerifiedPrefix, reset_progress};
 use super::versions::may_lead;
@@ -45,7 +46,7 @@ impl<M: StateMachine> Group<M> {
             self.replica.heard_from_candidate(uid, from);
         }
         if kind == RaftMessageKind::RaftAppendResponse && !message.reject {
-            self.note_progress(uid, message.index, shared);
+            self.followers.note_progress(&self.replica, uid, message.index, shared);
         }
         if let Some(range) = message.supported {
             self.note_range(uid, range);
@@ -85,8 +86,12 @@ impl<M: StateMachine> Group<M> {
                 self.verified.clamp_commit(&self.replica, &mut self.writes, &mut message, shared)
             }
             MessageType::MsgHeartbeatResponse if message.reject => self.reverify_follower(&message, shared),
-            MessageType::MsgAppendResponse if message.reject && self.is_stale_rejection(&message) => return,
-            MessageType::MsgAppendResponse if !message.reject && self.intercept_probe_ack(&message) => return,
+            MessageType::MsgAppendResponse if message.reject && is_stale_rejection(&mut self.replica, &message) => {
+                return;
+            }
+            MessageType::MsgAppendResponse if !message.reject && intercept_probe_ack(&mut self.replica, &message) => {
+                return;
+            }
             _ => {}
         }
 
@@ -138,20 +143,6 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    /// raft 0.7.0 believes a rejection that comes late and then probes at or below what the member is known to have
-    /// (tikv/raft-rs #557). Such a rejection says nothing new.
-    fn is_stale_rejection(&mut self, message: &raft::eraftpb::Message) -> bool {
-        if message.term != self.replica.raw.raft.term || message.request_snapshot != raft::INVALID_INDEX {
-            return false;
-        }
-        let Some(progress) = self.replica.raw.raft.mut_prs().get_mut(message.from) else { return false };
-        let stale = message.index <= progress.matched || message.reject_hint < progress.matched;
-        if stale {
-            progress.recent_active = true;
-        }
-        stale
-    }
-
     /// Messages to a node were dropped, so a leader probes its members there. Returns whether it has any.
     pub fn peer_unreachable(&mut self, node: NodeId) -> bool {
         if !self.replica.is_raft_leader() || self.replica.is_faulted() {
@@ -159,7 +150,7 @@ impl<M: StateMachine> Group<M> {
         }
         let lost = self.replica.members_on(node);
         for uid in &lost {
-            self.probe_after_drop(uid.0);
+            probe_after_drop(&mut self.replica, &mut self.followers, uid.0);
         }
         !lost.is_empty()
     }

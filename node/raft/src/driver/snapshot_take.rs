@@ -165,7 +165,9 @@ impl Snapshots {
 impl<M: StateMachine> Group<M> {
     /// Takes a snapshot if it would free enough, or if `force` says so.
     pub fn maybe_snapshot(&mut self, force: bool, shared: &mut Shared) {
-        if (!force && self.retain_log(shared)) || !self.can_snapshot() {
+        let log_bytes = self.snapshots.log_bytes();
+        let is_postponed = !force && self.followers.retain_log(&mut self.replica, &mut self.sender, log_bytes, shared);
+        if is_postponed || !self.can_snapshot() {
             return;
         }
 

@@ -245,5 +245,6 @@ impl<M: StateMachine> Group<M> {
         self.proposals.check_invariants(replica, shared);
         self.changes.check_invariants(replica);
         self.sender.check_invariants(replica, shared);
+        self.followers.check_invariants();
     }
 }

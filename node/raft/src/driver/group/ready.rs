@@ -5,6 +5,7 @@ use raft::eraftpb::{self, MessageType};
 
 use super::Group;
 use crate::driver::fault::Fault;
+use crate::driver::probe::strip_repeated_probe;
 use crate::driver::shared::Shared;
 use crate::driver::wire;
 use crate::log_store::{Entry, Write};
@@ -70,7 +71,7 @@ impl<M: StateMachine> Group<M> {
             return;
         }
         if kind == MessageType::MsgAppend {
-            self.strip_repeated_probe(&mut message);
+            strip_repeated_probe(&self.replica, &mut self.followers, &mut message);
         }
 
         let to = message.to;
