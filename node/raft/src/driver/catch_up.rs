@@ -10,7 +10,6 @@ use rustc_hash::FxHashMap;
 use warren_proto::ids::NodeId;
 
 use super::config::DriverConfig;
-use super::group::Group;
 use super::replica::Replica;
 use super::shared::Shared;
 use super::snapshot_receive::KEPT_TICKS;
@@ -153,15 +152,6 @@ impl Followers {
         for (at, follower) in self.known.iter().enumerate() {
             assert!(self.known[..at].iter().all(|other| other.uid != follower.uid), "a follower is listed twice");
             assert!(follower.transferred == 0 || follower.progress_tick.is_some(), "a transfer counts as no progress");
-        }
-    }
-}
-
-impl<M: StateMachine> Group<M> {
-    /// Retries a postponed snapshot on every tick, so that the log is released as soon as no follower needs it.
-    pub fn tick_retention(&mut self, shared: &mut Shared) {
-        if self.followers.retains_log() {
-            self.maybe_snapshot(false, shared);
         }
     }
 }

@@ -5,8 +5,7 @@
 //! the end of its log stay. That state is never served: the offered snapshot is committed, so the member wins no
 //! election without the log up to there, and has applied the end of each dropped message before it acts as the leader.
 
-use super::group::Group;
-use super::shared::Shared;
+use super::replica::Replica;
 use crate::log_store::SnapshotMeta;
 use crate::machine::StateMachine;
 use crate::ranges::{self, Ranges};
@@ -24,6 +23,24 @@ impl DeadEntries {
     pub fn is_empty(&self) -> bool {
         self.indexes.is_empty()
     }
+
+    /// Finds the applied entries that an offered snapshot does not need. Returns false if it was compared before.
+    pub fn compare(&mut self, replica: &Replica<impl StateMachine>, offered: &SnapshotMeta) -> bool {
+        let is_new = std::mem::replace(&mut self.compared, offered.index) != offered.index;
+        if is_new {
+            self.indexes = ranges::difference(dead_in(offered, replica.state.applied), &dropped(replica));
+        }
+        is_new
+    }
+
+    /// What a snapshot at `index` keeps of the entries that its state refers to.
+    pub fn entries_to_keep(&mut self, replica: &Replica<impl StateMachine>, live: Ranges, index: u64) -> Ranges {
+        let dead = std::mem::take(&mut self.indexes);
+        self.indexes = ranges::within(&dead, index + 1, u64::MAX).collect();
+
+        // A follower could not be sent an entry that an earlier snapshot has dropped.
+        ranges::difference(ranges::difference(live, &dead), &dropped(replica))
+    }
 }
 
 /// The entries up to `last` that a snapshot does not need.
@@ -31,41 +48,25 @@ fn dead_in(snapshot: &SnapshotMeta, last: u64) -> Ranges {
     ranges::difference([1..=snapshot.index.min(last)], &snapshot.live)
 }
 
-impl<M: StateMachine> Group<M> {
-    /// Drops the applied entries that the snapshot which is being received does not need.
-    pub fn free_dead_entries(&mut self, shared: &mut Shared) {
-        let Some(offered) = self.receiving.as_ref().map(|receiving| receiving.snapshot()) else { return };
-        if std::mem::replace(&mut self.dead_entries.compared, offered.index) != offered.index {
-            self.dead_entries.indexes =
-                ranges::difference(dead_in(offered, self.replica.state.applied), &self.dropped());
-            self.tick_dead_entries(shared);
-        }
-    }
+fn dropped(replica: &Replica<impl StateMachine>) -> Ranges {
+    replica.raw.store().snapshot_meta().map(|own| dead_in(own, u64::MAX)).unwrap_or_default()
+}
 
-    /// Asks for the snapshot that drops them. An earlier one, or a full disk, may be in its way for a while.
-    pub fn tick_dead_entries(&mut self, shared: &mut Shared) {
-        if self.receiving.is_none() {
-            self.dead_entries = DeadEntries::default();
-        }
-        if self.dead_entries.is_empty() {
-            return;
-        }
-        let state_len = self.replica.raw.store().snapshot_meta().map_or(0, |meta| meta.state_len);
-        if shared.store.has_room_for(state_len as usize, 0) {
-            self.maybe_snapshot(true, shared);
-        }
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::driver::tests::fixture;
 
-    /// What a snapshot at `index` keeps of the entries that its state refers to.
-    pub fn entries_to_keep(&mut self, live: Ranges, index: u64) -> Ranges {
-        let dead = std::mem::take(&mut self.dead_entries.indexes);
-        self.dead_entries.indexes = ranges::within(&dead, index + 1, u64::MAX).collect();
+    #[test]
+    fn a_snapshot_keeps_only_the_applied_entries_that_the_offered_one_needs() {
+        let (mut replica, _) = fixture::follower();
+        replica.state.applied = 8;
+        let offered = fixture::snapshot(&replica, b"state");
+        let mut dead = DeadEntries::default();
+        assert!(dead.compare(&replica, &offered));
+        assert!(!dead.compare(&replica, &offered));
 
-        // A follower could not be sent an entry that an earlier snapshot has dropped.
-        ranges::difference(ranges::difference(live, &dead), &self.dropped())
-    }
-
-    fn dropped(&self) -> Ranges {
-        self.replica.raw.store().snapshot_meta().map(|own| dead_in(own, u64::MAX)).unwrap_or_default()
+        assert_eq!(dead.entries_to_keep(&replica, vec![1..=3, 5..=8], 8), [3..=3, 5..=6]);
+        assert!(dead.is_empty());
     }
 }

@@ -159,7 +159,7 @@ impl<M: StateMachine> Driver<M> {
         self.open(record.group, record.me, state, hard, snapshot, (last, last_term))?;
 
         self.with(record.group, |group, shared| {
-            group.count_applied(replayed);
+            group.snapshots.count_applied(replayed);
             group.replica.follow_time(shared);
             group.alone = alone;
             if let Some(version) = blocked {

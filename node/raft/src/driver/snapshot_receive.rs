@@ -393,7 +393,7 @@ impl<M: StateMachine> Group<M> {
         self.replica.state.applied_term = meta.term;
         self.replica.state.last_ts = self.replica.state.last_ts.max(meta.time_ms);
         self.replica.follow_time(shared);
-        self.snapshot_replaced(meta.index, meta.state_len, shared);
+        self.snapshots.replaced(&self.replica, meta.index, meta.state_len, shared);
         true
     }
 

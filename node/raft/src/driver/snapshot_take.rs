@@ -6,14 +6,14 @@ use raft::ProgressState;
 use warren_proto::ids::GroupId;
 
 use super::config::{DriverConfig, mix};
-use super::group::Group;
-use super::output::Work;
+use super::dead_entries::DeadEntries;
+use super::replica::Replica;
 use super::shared::Shared;
 use crate::live_commands::LiveCommands;
 use crate::log_store::{SnapshotMeta, Write};
 use crate::machine::{Checkpoint, Frozen, MachineSnapshot, State, StateMachine};
 
-/// Bytes of a snapshot's [cost](Group::snapshot_cost) for which a group waits a millisecond longer between two
+/// Bytes of a snapshot's [cost](Snapshots::cost) for which a group waits a millisecond longer between two
 /// snapshots.
 const STATE_PER_MS: u64 = 1024;
 /// A snapshot is due only if it frees this many times its cost, so that what is written grows with the log and not
@@ -30,6 +30,9 @@ const THRESHOLD_GROUPS: usize = 16;
 /// ... down to this fraction each.
 const MAX_THRESHOLD_DIVISOR: usize = 256;
 
+/// The snapshots that a member takes itself. Each is encoded, then written, then durable.
+///
+/// Invariant: at most one is under way, and it is the newest.
 pub(crate) struct Snapshots {
     taken: u64,
     threshold: u64,
@@ -71,7 +74,7 @@ impl StateSize {
 }
 
 /// A snapshot as the machine has handed it over.
-enum Taken {
+pub(crate) enum Taken {
     Ready(Checkpoint),
     Frozen(Frozen<Checkpoint>),
 }
@@ -92,7 +95,7 @@ impl Taken {
         }
     }
 
-    fn encode(self) -> Checkpoint {
+    pub fn encode(self) -> Checkpoint {
         match self {
             Taken::Ready(checkpoint) => checkpoint,
             Taken::Frozen(frozen) => frozen.encode(),
@@ -160,156 +163,133 @@ impl Snapshots {
         let draw = mix(&[config.seed, config.node.0, group.0, self.taken, 0x736e_6170]);
         self.threshold = config.snapshot_min_bytes + draw % span;
     }
-}
 
-impl<M: StateMachine> Group<M> {
-    /// Takes a snapshot if it would free enough, or if `force` says so.
-    pub fn maybe_snapshot(&mut self, force: bool, shared: &mut Shared) {
-        let log_bytes = self.snapshots.log_bytes();
-        let is_postponed = !force && self.followers.retain_log(&mut self.replica, &mut self.sender, log_bytes, shared);
-        if is_postponed || !self.can_snapshot() {
-            return;
-        }
+    /// So many bytes of entries were applied.
+    pub fn count_applied(&mut self, bytes: usize) {
+        self.replayed += bytes as u64;
+    }
 
-        let applied = self.replica.state.applied;
-        if !force {
-            let reclaimable = self.replica.state.machine.reclaimable_bytes();
-            let many = applied - self.snapshots.at >= shared.config.snapshot_max_entries;
-            // With a backlog there may be nothing to reclaim; a restart is not to replay all of it. Costly snapshots
-            // are rarer, so that together they cost a fraction of what the log does.
-            let cost = self.snapshot_cost(shared);
-            let config = &shared.config;
-            let long = self.snapshots.replayed >= config.snapshot_replay_bytes.max(MIN_GAIN * cost);
-            let frees_enough =
-                reclaimable >= self.snapshots.threshold_among(shared.groups) || (many && reclaimable > 0);
-            let worth = (frees_enough && reclaimable >= MIN_GAIN * cost) || long;
+    /// Whether a snapshot would now free enough, or spare a restart enough, to be worth its cost.
+    pub fn is_due(&self, replica: &Replica<impl StateMachine>, shared: &Shared) -> bool {
+        let applied = replica.state.applied;
+        let reclaimable = replica.state.machine.reclaimable_bytes();
+        let many = applied - self.at >= shared.config.snapshot_max_entries;
+        // With a backlog there may be nothing to reclaim; a restart is not to replay all of it. Costly snapshots
+        // are rarer, so that together they cost a fraction of what the log does.
+        let cost = self.cost(replica, shared);
+        let config = &shared.config;
+        let long = self.replayed >= config.snapshot_replay_bytes.max(MIN_GAIN * cost);
+        let frees_enough = reclaimable >= self.threshold_among(shared.groups) || (many && reclaimable > 0);
+        let worth = (frees_enough && reclaimable >= MIN_GAIN * cost) || long;
 
-            let eager = reclaimable.min(self.snapshots.replayed) >= self.snapshots.eager_bytes(cost, shared)
-                && !self.replica.has_follower_below(self.snapshots.at, shared);
-            if !eager && (!worth || shared.now_ms < self.snapshots.last_ms + Snapshots::pause(cost, config)) {
-                return;
-            }
-        }
+        let eager = reclaimable.min(self.replayed) >= self.eager_bytes(cost, shared)
+            && !replica.has_follower_below(self.at, shared);
+        eager || (worth && shared.now_ms >= self.last_ms + Snapshots::pause(cost, config))
+    }
 
-        match self.take_snapshot(shared) {
-            (number, Taken::Ready(checkpoint)) => self.write_snapshot(number, checkpoint, shared),
-            (number, Taken::Frozen(state)) => shared.work.push(Work::Encode { group: self.replica.id, number, state }),
-        }
+    /// Whether the log to replay is long, and at least as large as what a snapshot writes.
+    pub fn is_due_at_stop(&self, config: &DriverConfig) -> bool {
+        self.replayed >= config.snapshot_stop_bytes && self.replayed >= self.size.rewritten
     }
 
     /// The bytes that a snapshot would cost now. A follower that it leaves behind has to be sent the whole state, so
     /// that counts while one is absent.
-    fn snapshot_cost(&self, shared: &Shared) -> u64 {
-        let StateSize { whole, rewritten } = self.snapshots.size;
-        let is_down = |uid: u64| self.replica.node_of(uid).is_some_and(|node| shared.down.contains(&node));
+    fn cost(&self, replica: &Replica<impl StateMachine>, shared: &Shared) -> u64 {
+        let StateSize { whole, rewritten } = self.size;
+        let is_down = |uid: u64| replica.node_of(uid).is_some_and(|node| shared.down.contains(&node));
         let has_absent_follower = || {
-            let mut followers = self.replica.raw.raft.prs().iter().filter(|(uid, _)| **uid != self.replica.me.0);
+            let mut followers = replica.raw.raft.prs().iter().filter(|(uid, _)| **uid != replica.me.0);
             followers.any(|(uid, follower)| follower.state != ProgressState::Replicate || is_down(*uid))
         };
-        if rewritten < whole && self.replica.is_raft_leader() && has_absent_follower() { whole } else { rewritten }
-    }
-
-    fn can_snapshot(&self) -> bool {
-        let busy = self.snapshots.is_writing() || self.installing.is_some() || !self.sender.is_idle();
-        self.replica.stop.is_none()
-            && !busy
-            && (self.replica.state.applied > self.replica.snapshot_index() || !self.dead_entries.is_empty())
+        if rewritten < whole && replica.is_raft_leader() && has_absent_follower() { whole } else { rewritten }
     }
 
     /// The machine's state as it is now, and its number.
-    fn take_snapshot(&mut self, shared: &Shared) -> (u64, Taken) {
-        let applied = self.replica.state.applied;
-        let snapshot = Taken::of(&mut self.replica.state.machine);
+    pub fn take(&mut self, replica: &mut Replica<impl StateMachine>, shared: &Shared) -> (u64, Taken) {
+        let applied = replica.state.applied;
+        let snapshot = Taken::of(&mut replica.state.machine);
         let meta = SnapshotMeta {
             index: applied,
-            term: self.replica.state.applied_term,
-            membership: self.replica.state.membership.clone(),
-            version: self.replica.state.version,
+            term: replica.state.applied_term,
+            membership: replica.state.membership.clone(),
+            version: replica.state.version,
             live: Vec::new(),
             state_len: 0,
             state_crc: 0,
-            time_ms: self.replica.state.last_ts,
+            time_ms: replica.state.last_ts,
         };
 
-        self.snapshots.taken += 1;
-        self.snapshots.costly = matches!(snapshot, Taken::Frozen(_));
-        self.snapshots.encoding = Some((self.snapshots.taken, meta));
-        self.snapshots.replayed = 0;
-        self.snapshots.last_ms = shared.now_ms;
-        self.snapshots.at = applied;
-        self.snapshots.draw_threshold(&shared.config, self.replica.id);
-        (self.snapshots.taken, snapshot)
+        self.taken += 1;
+        self.costly = matches!(snapshot, Taken::Frozen(_));
+        self.encoding = Some((self.taken, meta));
+        self.replayed = 0;
+        self.last_ms = shared.now_ms;
+        self.at = applied;
+        self.draw_threshold(&shared.config, replica.id);
+        (self.taken, snapshot)
     }
 
-    /// Writes the checkpoint of the snapshot with this number, unless one from the leader has replaced it or is
-    /// about to.
-    pub fn write_snapshot(&mut self, number: u64, checkpoint: Checkpoint, shared: &mut Shared) {
-        let Some((_, mut meta)) = self.snapshots.encoding.take_if(|(taken, _)| *taken == number) else { return };
-        if self.replica.stop.is_some() || self.installing.is_some() {
-            return;
-        }
+    /// Returns the metadata of the snapshot with this number, unless another has replaced it.
+    pub fn finish_encoding(&mut self, number: u64) -> Option<SnapshotMeta> {
+        self.encoding.take_if(|(taken, _)| *taken == number).map(|(_, meta)| meta)
+    }
 
+    /// Hands an encoded snapshot to the disk.
+    pub fn write(
+        &mut self,
+        replica: &Replica<impl StateMachine>,
+        dead_entries: &mut DeadEntries,
+        mut meta: SnapshotMeta,
+        checkpoint: Checkpoint,
+        shared: &mut Shared,
+    ) {
         let Checkpoint { state, state_len, state_crc, live, live_commands } = checkpoint;
         debug_assert!(live.iter().all(|r| r.start() <= r.end() && *r.end() <= meta.index));
-        shared.cache.release(self.replica.id, live.first().map_or(meta.index + 1, |live| *live.start()));
-        meta.live = self.entries_to_keep(live, meta.index);
+        shared.cache.release(replica.id, live.first().map_or(meta.index + 1, |live| *live.start()));
+        meta.live = dead_entries.entries_to_keep(replica, live, meta.index);
         meta.state_len = state_len;
         meta.state_crc = state_crc;
-        self.snapshots.live_commands = live_commands;
+        self.live_commands = live_commands;
 
         crate::failpoint!("snap.write");
         let write = match state.blocks() {
-            [] => Write::Snapshot(self.replica.id, meta.clone(), state.to_bytes()),
-            _ => Write::SplitSnapshot(self.replica.id, meta.clone(), state),
+            [] => Write::Snapshot(replica.id, meta.clone(), state.to_bytes()),
+            _ => Write::SplitSnapshot(replica.id, meta.clone(), state),
         };
-        let write = shared.write(self.replica.id, write);
+        let write = shared.write(replica.id, write);
         shared.counters.snapshots_written += 1;
-        self.snapshots.writing = Some((write, Arc::new(meta)));
-    }
-
-    /// So many bytes of entries were applied.
-    pub fn count_applied(&mut self, bytes: usize) {
-        self.snapshots.replayed += bytes as u64;
-    }
-
-    /// Takes a snapshot before an orderly stop, if the log to replay is long and at least as large as what
-    /// that writes.
-    pub fn snapshot_to_stop(&mut self, shared: &mut Shared) {
-        let spared = self.snapshots.replayed;
-        if spared >= shared.config.snapshot_stop_bytes && spared >= self.snapshots.size.rewritten && self.can_snapshot()
-        {
-            let (number, state) = self.take_snapshot(shared);
-            self.write_snapshot(number, state.encode(), shared);
-        }
+        self.writing = Some((write, Arc::new(meta)));
     }
 
     /// Writes up to `number` are durable: Raft's log may begin above the snapshot.
-    pub fn finish_snapshot(&mut self, number: u64, shared: &Shared) {
-        if let Some((_, meta)) = self.snapshots.writing.take_if(|(write, _)| *write <= number) {
+    pub fn persisted(&mut self, replica: &mut Replica<impl StateMachine>, number: u64, shared: &Shared) {
+        if let Some((_, meta)) = self.writing.take_if(|(write, _)| *write <= number) {
             crate::failpoint!("snap.rename");
-            self.snapshots.size = StateSize::of(&meta, self.replica.id, shared);
-            self.replica.raw.mut_store().compact(meta);
-            shared.store.retain(self.replica.id, std::mem::take(&mut self.snapshots.live_commands));
+            self.size = StateSize::of(&meta, replica.id, shared);
+            replica.raw.mut_store().compact(meta);
+            shared.store.retain(replica.id, std::mem::take(&mut self.live_commands));
         }
     }
 
     /// A snapshot from the leader took the place of the state at `applied`.
-    pub fn snapshot_replaced(&mut self, applied: u64, state_len: u64, shared: &Shared) {
-        self.snapshots.encoding = None;
-        self.snapshots.writing = None;
-        self.snapshots.live_commands = LiveCommands::default();
-        shared.store.retain(self.replica.id, self.replica.state.machine.live_commands());
-        self.snapshots.replayed = 0;
-        self.snapshots.size = StateSize { whole: state_len, rewritten: state_len };
-        self.snapshots.at = applied;
-        self.snapshots.last_ms = shared.now_ms;
+    pub fn replaced(&mut self, replica: &Replica<impl StateMachine>, applied: u64, state_len: u64, shared: &Shared) {
+        self.encoding = None;
+        self.writing = None;
+        self.live_commands = LiveCommands::default();
+        shared.store.retain(replica.id, replica.state.machine.live_commands());
+        self.replayed = 0;
+        self.size = StateSize { whole: state_len, rewritten: state_len };
+        self.at = applied;
+        self.last_ms = shared.now_ms;
     }
 
-    /// Raft found no snapshot for a member that the log no longer serves: takes one.
-    pub fn snapshot_if_wanted(&mut self, shared: &mut Shared) {
-        if self.replica.raw.store().take_wanted().is_some() {
-            self.maybe_snapshot(true, shared);
+    pub fn check_invariants(&self, replica: &Replica<impl StateMachine>) {
+        assert!(self.at <= replica.state.applied, "a snapshot is ahead of the state");
+        assert!(self.encoding.is_none() || self.writing.is_none(), "two snapshots are under way");
+        if let Some((number, meta)) = &self.encoding {
+            assert_eq!((*number, meta.index), (self.taken, self.at), "an outdated snapshot is being encoded");
         }
+        assert!(self.being_written().is_none_or(|meta| meta.index == self.at), "an outdated snapshot is being written");
     }
 }
 
@@ -318,6 +298,7 @@ mod tests {
     use warren_proto::ids::NodeId;
 
     use super::*;
+    use crate::driver::tests::fixture;
 
     #[test]
     fn what_idle_groups_may_keep_together_does_not_grow_with_their_number() {
@@ -328,5 +309,33 @@ mod tests {
             let kept: u64 = (0..groups as u64).map(of_group).sum();
             assert!((32 << 20..160 << 20).contains(&kept), "{groups} groups keep {kept} bytes");
         }
+    }
+
+    #[test]
+    fn the_log_is_compacted_only_once_the_snapshot_is_durable() {
+        let (mut replica, mut shared) = fixture::follower();
+        let mut snapshots = Snapshots::new(&shared.config, replica.id, 0, StateSize::default());
+        replica.state.applied = 5;
+        let (number, taken) = snapshots.take(&mut replica, &shared);
+        let meta = snapshots.finish_encoding(number).unwrap();
+        snapshots.write(&replica, &mut DeadEntries::default(), meta, taken.encode(), &mut shared);
+        snapshots.check_invariants(&replica);
+
+        snapshots.persisted(&mut replica, shared.number - 1, &shared);
+        assert_eq!(replica.snapshot_index(), 0);
+        snapshots.persisted(&mut replica, shared.number, &shared);
+        assert_eq!(replica.snapshot_index(), 5);
+    }
+
+    #[test]
+    fn a_snapshot_from_the_leader_cancels_the_one_being_encoded() {
+        let (mut replica, shared) = fixture::follower();
+        let mut snapshots = Snapshots::new(&shared.config, replica.id, 0, StateSize::default());
+        let (number, _) = snapshots.take(&mut replica, &shared);
+
+        replica.state.applied = 10;
+        snapshots.replaced(&replica, 10, 0, &shared);
+        snapshots.check_invariants(&replica);
+        assert_eq!(snapshots.finish_encoding(number), None);
     }
 }

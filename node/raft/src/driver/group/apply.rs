@@ -48,7 +48,7 @@ impl<M: StateMachine> Group<M> {
     fn apply_entry(&mut self, entry: &eraftpb::Entry, shared: &mut Shared) {
         let index = entry.index;
         let term = entry.term;
-        self.count_applied(entry.data.len());
+        self.snapshots.count_applied(entry.data.len());
         let cx = self.replica.cx(shared);
         let id = self.replica.id;
         let cache = &shared.cache;

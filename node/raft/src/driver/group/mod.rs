@@ -4,6 +4,7 @@ mod apply;
 mod control;
 mod gap;
 mod ready;
+mod snapshots;
 
 use raft::RawNode;
 use warren_proto::ids::{GroupId, MemberUid};
@@ -246,5 +247,6 @@ impl<M: StateMachine> Group<M> {
         self.changes.check_invariants(replica);
         self.sender.check_invariants(replica, shared);
         self.followers.check_invariants();
+        self.snapshots.check_invariants(replica);
     }
 }

@@ -101,7 +101,7 @@ impl<M: StateMachine> Group<M> {
 
         self.writes.persisted(&mut self.replica, number);
 
-        self.finish_snapshot(number, shared);
+        self.snapshots.persisted(&mut self.replica, number, shared);
         self.acknowledge_install(shared);
         self.writes.release_messages(number, shared);
         self.election.reseed_timeout(&mut self.replica, shared);
