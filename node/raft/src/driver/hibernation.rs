@@ -138,8 +138,7 @@ impl<M: StateMachine> Group<M> {
             && self.changes.is_empty()
             && self.sender.is_idle()
             && !self.followers.retains_log()
-            && self.receiving.is_none()
-            && self.installing.is_none()
+            && self.receiver.is_idle()
             && !self.snapshots.is_writing()
             && !self.writes.waits_for_disk()
             && !self.replica.raw.raft.has_pending_conf()
@@ -227,7 +226,7 @@ impl<M: StateMachine> Group<M> {
         self.replica.stop.is_none()
             && self.replica.raw.raft.leader_id == raft::INVALID_ID
             && !self.replica.state.membership.is_joint()
-            && self.installing.is_none()
+            && !self.receiver.is_installing()
             && self.reads.is_idle()
             && !self.writes.waits_for_disk()
             && !self.replica.has_quorum_up(shared)

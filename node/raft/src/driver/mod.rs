@@ -438,14 +438,8 @@ impl<M: StateMachine> Driver<M> {
     }
 
     /// Store access for a snapshot transfer was done.
-    pub fn work_done(&mut self, group: GroupId, number: u64, mut done: WorkDone) {
-        self.with(group, |g, shared| {
-            if let WorkDone::Encoded(state) = done {
-                g.write_snapshot(number, state, shared);
-            } else if !g.sender.loaded(&mut g.replica, number, &mut done, shared) {
-                g.staged(number, &done, shared);
-            }
-        });
+    pub fn work_done(&mut self, group: GroupId, number: u64, done: WorkDone) {
+        self.with(group, |g, shared| g.work_done(number, done, shared));
     }
 
     /// Whether the next round will be quick: few groups are awake, and none has long work ahead.

@@ -169,7 +169,7 @@ impl<M: StateMachine> Group<M> {
         self.reads.tick(&mut self.replica, shared);
         self.tick_machine(shared);
         self.sender.tick(&mut self.replica, shared);
-        self.tick_receiving(shared);
+        self.receiver.tick(&self.replica, shared);
         self.tick_dead_entries(shared);
         self.tick_retention(shared);
 

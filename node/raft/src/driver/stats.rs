@@ -86,7 +86,7 @@ impl<M: StateMachine> Driver<M> {
         sum.read_bytes = (self.shared.append_reads.used() + self.shared.transfer_reads.used()) as u64;
         for group in self.groups.iter().flatten() {
             let (sending, sending_bytes) = group.sender.stats();
-            let receiving = group.receiving.as_ref().map(|r| r.bytes());
+            let receiving = group.receiver.received_bytes();
             let active = group.replica.role == Role::Leader && !group.sleep.asleep;
             sum += DriverStats {
                 groups: 1,

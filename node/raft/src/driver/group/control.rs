@@ -34,7 +34,7 @@ impl<M: StateMachine> Group<M> {
         self.replica.stop.is_none()
             && self.verified.lost_writes().is_none()
             && !self.has_gap()
-            && self.installing.is_none()
+            && !self.receiver.is_installing()
             && !shared.stalled
             // Raft checks this when an election times out, but not in an explicit campaign.
             && raft.promotable()
@@ -72,7 +72,7 @@ impl<M: StateMachine> Group<M> {
             return Err(ChangeError::NoSuchGroup);
         }
         let led = self.replica.raw.raft.leader_id != raft::INVALID_ID;
-        if led || self.replica.is_raft_leader() || self.installing.is_some() {
+        if led || self.replica.is_raft_leader() || self.receiver.is_installing() {
             return Err(ChangeError::NotPermitted);
         }
 
@@ -87,7 +87,7 @@ impl<M: StateMachine> Group<M> {
         self.replica.state.membership = next.clone();
         // No other member is left to supply the lost writes.
         self.verified.give_up_lost_writes(&self.replica, &mut self.writes, shared);
-        self.receiving = None;
+        self.receiver.discard();
 
         shared.write(self.replica.id, Write::Membership(self.replica.id, next.clone()));
         shared.events.push(Event::Membership { group: self.replica.id, membership: next });

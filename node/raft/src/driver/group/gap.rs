@@ -63,7 +63,7 @@ impl<M: StateMachine> Group<M> {
         if passed_over <= applied
             || self.gap.unreadable.is_some()
             || self.replica.stop.is_some()
-            || self.installing.is_some()
+            || self.receiver.is_installing()
         {
             return false;
         }
@@ -101,7 +101,7 @@ impl<M: StateMachine> Group<M> {
     pub fn tick_gap(&mut self) {
         let log = self.replica.raw.store();
         let unapplied = self.replica.state.applied + 1..=log.last();
-        if self.installing.is_none() {
+        if !self.receiver.is_installing() {
             self.gap.unreadable.take_if(|at| !unapplied.contains(at) || log.try_read(*at, *at + 1, 0).is_some());
         }
     }
@@ -113,7 +113,7 @@ impl<M: StateMachine> Group<M> {
     pub fn adopt(&mut self, meta: &SnapshotMeta, state: &[u8], shared: &mut Shared) -> Result<(), AdoptError> {
         let log = self.replica.raw.store();
         let is_in_log = meta.index <= log.written() && log.term_of(meta.index) == Some(meta.term);
-        let is_busy = self.replica.stop.is_some() || self.installing.is_some() || self.snapshots.is_writing();
+        let is_busy = self.replica.stop.is_some() || self.receiver.is_installing() || self.snapshots.is_writing();
         let is_usable = meta.index > self.replica.state.applied && self.replica.state.supports(meta.version);
         if !self.has_gap() || !is_in_log || is_busy || !is_usable {
             return Err(AdoptError::NotNow);

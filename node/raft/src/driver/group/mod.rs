@@ -25,7 +25,7 @@ use super::reads::Reads;
 use super::replica::Replica;
 use super::shared::Shared;
 use super::slow_disk::DiskComparison;
-use super::snapshot_receive::{Installing, Receiving};
+use super::snapshot_receive::SnapshotReceiver;
 use super::snapshot_send::SnapshotSender;
 use super::snapshot_take::{Snapshots, StateSize};
 use super::verified_prefix::VerifiedPrefix;
@@ -58,11 +58,7 @@ pub(crate) struct Group<M: StateMachine> {
     pub snapshots: Snapshots,
     pub followers: Followers,
     pub sender: SnapshotSender,
-    pub receiving: Option<Receiving>,
-    pub installing: Option<Installing>,
-    /// Term and number of the newest transfer that began here, and the number of the last that was completed.
-    pub offered: (u64, u64),
-    pub installed: Option<u64>,
+    pub receiver: SnapshotReceiver,
     pub machine_timer: MachineTimer,
     /// Its entry among the driver's deadlines.
     pub deadline_ms: Option<u64>,
@@ -108,10 +104,7 @@ impl<M: StateMachine> Group<M> {
             snapshots: Snapshots::new(&shared.config, id, applied, size),
             followers: Followers::default(),
             sender: SnapshotSender::default(),
-            receiving: None,
-            installing: None,
-            offered: (0, 0),
-            installed: None,
+            receiver: SnapshotReceiver::default(),
             machine_timer: MachineTimer::default(),
             deadline_ms: None,
             tail_kept: 0,
@@ -132,8 +125,7 @@ impl<M: StateMachine> Group<M> {
     pub fn is_brief(&self, shared: &Shared) -> bool {
         self.lengthy <= self.replica.state.applied
             && !self.has_gap()
-            && self.receiving.is_none()
-            && self.installing.is_none()
+            && self.receiver.is_idle()
             && self.proposals.has_little_queued()
             // Older entries would be read from disk.
             && !self.replica.has_follower_below(self.replica.raw.store().tail_start() - 1, shared)
@@ -223,7 +215,7 @@ impl<M: StateMachine> Group<M> {
         self.writes.discard_messages();
         self.sender = SnapshotSender::default();
         self.followers = Followers::default();
-        self.receiving = None;
+        self.receiver.discard();
         self.proposals.forget_uncommitted();
         self.changes.fail(&self.replica, shared);
         self.reads.fail(&self.replica, shared);
@@ -248,5 +240,6 @@ impl<M: StateMachine> Group<M> {
         self.sender.check_invariants(replica, shared);
         self.followers.check_invariants();
         self.snapshots.check_invariants(replica);
+        self.receiver.check_invariants();
     }
 }

@@ -41,7 +41,7 @@ impl<M: StateMachine> Group<M> {
     fn gather_writes(&mut self, ready: &mut Ready, shared: &mut Shared) -> Option<Option<(u64, u64)>> {
         let mut wrote = false;
         if !ready.snapshot().is_empty() {
-            self.begin_install(shared);
+            self.receiver.begin_install(&mut self.replica, shared);
             wrote = true;
         }
 
@@ -92,8 +92,8 @@ impl<M: StateMachine> Group<M> {
         if self.replica.is_faulted() {
             return;
         }
-        if self.installing.as_ref().is_some_and(|i| i.write <= number) {
-            self.finish_install(shared);
+        if let Some((meta, state)) = self.receiver.take_durable(number) {
+            self.finish_install(&meta, &state, shared);
             if self.replica.is_faulted() {
                 return;
             }
@@ -102,7 +102,10 @@ impl<M: StateMachine> Group<M> {
         self.writes.persisted(&mut self.replica, number);
 
         self.snapshots.persisted(&mut self.replica, number, shared);
-        self.acknowledge_install(shared);
+        if let Some(index) = self.receiver.acknowledge_install(&mut self.replica, shared) {
+            self.verified.covered_to(&self.replica, index);
+            self.reads.finish(&self.replica, shared);
+        }
         self.writes.release_messages(number, shared);
         self.election.reseed_timeout(&mut self.replica, shared);
     }
