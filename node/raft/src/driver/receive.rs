@@ -121,7 +121,10 @@ impl<M: StateMachine> Group<M> {
             // The leader may be missing from this member's outdated membership, so only Raft's term check applies.
             RaftMessageKind::RaftAppend | RaftMessageKind::RaftHeartbeat | RaftMessageKind::RaftSnapshot => true,
             RaftMessageKind::RaftTimeoutNow => {
-                member.is_some() && !blocked && self.verified.lost_writes().is_none() && !self.has_gap()
+                member.is_some()
+                    && !blocked
+                    && self.verified.lost_writes().is_none()
+                    && !self.gap.is_open(&self.replica)
             }
             // A candidate may be missing from it too, and may need this vote. But only a known member may send a
             // context, which marks a leadership transfer and overrides a live leader's lease.
@@ -174,7 +177,9 @@ impl<M: StateMachine> Group<M> {
         self.tick_retention(shared);
 
         if does_upkeep {
-            self.tick_gap();
+            if !self.receiver.is_installing() {
+                self.gap.retry(&self.replica);
+            }
             self.maybe_promote();
             self.maybe_raise_version();
             self.maybe_snapshot(false, shared);
@@ -185,7 +190,7 @@ impl<M: StateMachine> Group<M> {
         }
 
         self.tick_sleep(shared);
-        self.sleep.asleep || self.replica.raw.has_ready() || self.has_waiting() || self.has_gap()
+        self.sleep.asleep || self.replica.raw.has_ready() || self.has_waiting() || self.gap.is_open(&self.replica)
     }
 
     /// Whether anything was appended lately.

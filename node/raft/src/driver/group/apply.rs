@@ -19,7 +19,7 @@ impl<M: StateMachine> Group<M> {
 
         self.update_role(shared);
         for entry in &entries {
-            if self.passes_over(entry) {
+            if self.gap.passes_over(&self.replica, entry) {
                 continue;
             }
             self.apply_entry(entry, shared);
@@ -103,5 +103,19 @@ impl<M: StateMachine> Group<M> {
     fn change_applied(&mut self, index: u64, term: u64, shared: &mut Shared) {
         self.changes.applied(&self.replica, index, term, shared);
         self.maybe_raise_version();
+    }
+
+    /// Takes note of damage, and applies some of what was passed over. Returns whether there is more of that.
+    pub(super) fn work_on_gap(&mut self, shared: &mut Shared) -> bool {
+        self.gap.note_damage(&mut self.replica);
+        if self.replica.stop.is_some() || self.receiver.is_installing() {
+            return false;
+        }
+
+        let Some((entries, passed_over)) = self.gap.take_passed_over(&mut self.replica, shared) else { return false };
+        self.apply_committed(entries, shared);
+        self.gap.pass_over_to(passed_over);
+        self.reads.finish(&self.replica, shared);
+        passed_over > self.replica.state.applied
     }
 }

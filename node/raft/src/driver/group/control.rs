@@ -33,7 +33,7 @@ impl<M: StateMachine> Group<M> {
         let durable = raft.raft_log.persisted == raft.raft_log.last_index();
         self.replica.stop.is_none()
             && self.verified.lost_writes().is_none()
-            && !self.has_gap()
+            && !self.gap.is_open(&self.replica)
             && !self.receiver.is_installing()
             && !shared.stalled
             // Raft checks this when an election times out, but not in an explicit campaign.

@@ -2,7 +2,6 @@
 
 mod apply;
 mod control;
-mod gap;
 mod ready;
 mod snapshots;
 
@@ -15,6 +14,7 @@ use super::change::Changes;
 use super::dead_entries::DeadEntries;
 use super::election::Election;
 use super::full_disk::DiskGuard;
+use super::gap::Gap;
 use super::hibernation::{Sleep, wake_members};
 use super::log::GroupLog;
 use super::machine_timer::MachineTimer;
@@ -32,8 +32,6 @@ use super::verified_prefix::VerifiedPrefix;
 use super::versions::MemberVersions;
 use crate::log_store::HardState;
 use crate::machine::{Role, StateMachine};
-pub use gap::AdoptError;
-use gap::Gap;
 
 /// Readies handled before other groups get their turn.
 const ROUNDS: usize = 16;
@@ -41,7 +39,7 @@ const ROUNDS: usize = 16;
 pub(crate) struct Group<M: StateMachine> {
     pub replica: Replica<M>,
     pub verified: VerifiedPrefix,
-    gap: Gap,
+    pub gap: Gap,
 
     pub proposals: Proposals<M>,
     pub disk: DiskComparison,
@@ -124,7 +122,7 @@ impl<M: StateMachine> Group<M> {
     /// Whether its next run will be quick, and read nothing from disk.
     pub fn is_brief(&self, shared: &Shared) -> bool {
         self.lengthy <= self.replica.state.applied
-            && !self.has_gap()
+            && !self.gap.is_open(&self.replica)
             && self.receiver.is_idle()
             && self.proposals.has_little_queued()
             // Older entries would be read from disk.
@@ -241,5 +239,6 @@ impl<M: StateMachine> Group<M> {
         self.followers.check_invariants();
         self.snapshots.check_invariants(replica);
         self.receiver.check_invariants();
+        self.gap.check_invariants(replica);
     }
 }

@@ -4,6 +4,7 @@ use warren_proto::peer::{SnapshotAckStatus, SnapshotStep, snapshot_step};
 
 use super::Group;
 use crate::driver::dead_entries::DeadEntries;
+use crate::driver::gap::AdoptError;
 use crate::driver::output::{Event, Work, WorkDone};
 use crate::driver::shared::Shared;
 use crate::driver::snapshot_take::Taken;
@@ -162,5 +163,35 @@ impl<M: StateMachine> Group<M> {
         } else if !self.sender.loaded(&mut self.replica, number, &mut done, shared) {
             self.receiver.staged(&mut self.replica, &self.snapshots, number, &done, shared);
         }
+    }
+
+    /// Takes the state from another member's snapshot, for when no member has kept the damaged entry whole.
+    ///
+    /// Unlike a snapshot from the leader it replaces no log, so the member keeps all that it has acknowledged. It has
+    /// the entries that the state refers to, and those that are damaged can then be replaced by pruned copies.
+    pub fn adopt(&mut self, meta: &SnapshotMeta, state: &[u8], shared: &mut Shared) -> Result<(), AdoptError> {
+        let log = self.replica.raw.store();
+        let is_in_log = meta.index <= log.written() && log.term_of(meta.index) == Some(meta.term);
+        let is_busy = self.replica.stop.is_some() || self.receiver.is_installing() || self.snapshots.is_writing();
+        let is_usable = meta.index > self.replica.state.applied && self.replica.state.supports(meta.version);
+        if !self.gap.is_open(&self.replica) || !is_in_log || is_busy || !is_usable {
+            return Err(AdoptError::NotNow);
+        }
+        if meta.membership.index > self.replica.state.membership.index {
+            return Err(AdoptError::MembersChanged);
+        }
+
+        if !self.restore_machine(meta, state, shared) {
+            return Err(AdoptError::NotNow);
+        }
+        // A snapshot covers only committed entries, and this log is the same up to there.
+        self.replica.raw.raft.raft_log.commit_to(meta.index);
+        self.replica.raw.advance_apply_to(meta.index);
+        tracing::info!(group = self.replica.id.0, index = meta.index, "state taken from another replica's snapshot");
+
+        self.wake(shared);
+        self.gap.retry(&self.replica);
+        self.maybe_snapshot(true, shared);
+        Ok(())
     }
 }
