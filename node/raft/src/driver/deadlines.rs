@@ -21,7 +21,7 @@ impl<M: StateMachine> Driver<M> {
         {
             // The slot may belong to another group by now.
             let group = self.groups.get_mut(slot).and_then(Option::as_mut);
-            if group.and_then(|group| group.deadline_ms.take_if(|known| *known == at)).is_some() {
+            if group.and_then(|group| group.schedule.deadline_ms.take_if(|known| *known == at)).is_some() {
                 self.guarded(slot, |group, shared| group.tick_machine(shared));
                 self.mark(slot);
             }
@@ -38,8 +38,8 @@ impl<M: StateMachine> Driver<M> {
         // The deadline is kept in the future. Otherwise a machine that cannot be ticked, as during a leadership
         // transfer, would keep its shard spinning.
         let at = at.saturating_add_signed(-group.replica.offset_ms).max(self.shared.now_ms + 1);
-        if group.deadline_ms.is_none_or(|known| at < known) {
-            if let Some(later) = group.deadline_ms.replace(at) {
+        if group.schedule.deadline_ms.is_none_or(|known| at < known) {
+            if let Some(later) = group.schedule.deadline_ms.replace(at) {
                 self.deadlines.remove(&(later, slot));
             }
             self.deadlines.insert((at, slot));

@@ -11,25 +11,22 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use raft::StateRole;
-use warren_proto::ids::{MemberUid, NodeId};
+use warren_proto::ids::MemberUid;
 use warren_proto::peer::{RaftMessage, RaftMessageKind};
 
 use super::Driver;
-use super::fault::Fault;
-use super::group::Group;
 use super::replica::Replica;
 use super::shared::Shared;
+use super::versions::MemberVersions;
 use crate::log_store::MemberRole;
 use crate::machine::{Role, StateMachine};
 
 /// A member's hibernation state, with its open request to sleep if it leads.
+///
+/// Invariant: a request is open only while the member is awake, and has done nothing since it asked.
 #[derive(Default)]
 pub(crate) struct Sleep {
-    pub asleep: bool,
-    /// Whether the driver ticks it.
-    pub listed: bool,
-    /// When the driver looks at its machine's timer, while it sleeps.
-    pub timer_ms: Option<u64>,
+    asleep: bool,
     /// The tick of its last activity.
     active_at: u64,
     asked: Option<HibernateRequest>,
@@ -45,302 +42,69 @@ struct HibernateRequest {
 /// Ticks after which the members that did not agree are asked again.
 const ASK_AGAIN_TICKS: u64 = 10;
 
-impl<M: StateMachine> Group<M> {
-    /// Wakes the member. A leader then wakes its followers with a heartbeat.
-    pub fn wake(&mut self, shared: &Shared) {
-        self.sleep.active_at = shared.tick;
-        self.sleep.asked = None;
-        if !std::mem::replace(&mut self.sleep.asleep, false) {
-            return;
-        }
-
-        self.replica.raw.mut_store().set_tick(shared.tick);
-        // The time asleep does not count towards the election timeout.
-        self.replica.raw.raft.election_elapsed = 0;
-        self.election.reseed_timeout(&mut self.replica, shared);
-        if self.replica.is_raft_leader() {
-            self.replica.raw.ping();
-        }
+impl Sleep {
+    pub fn is_asleep(&self) -> bool {
+        self.asleep
     }
 
-    /// Wakes a sleeping member for any message but an idle heartbeat.
-    pub fn wake_for(&mut self, message: &RaftMessage, shared: &mut Shared) {
-        if !self.sleep.asleep || self.is_idle_heartbeat(message) {
-            return;
-        }
-        self.wake(shared);
-        wake_leader(&self.replica, message.from_uid, shared);
+    /// Records activity, and returns whether the member was asleep.
+    pub fn wake(&mut self, tick: u64) -> bool {
+        self.active_at = tick;
+        self.asked = None;
+        std::mem::replace(&mut self.asleep, false)
     }
 
-    /// A leader's heartbeat to a member that has everything, or the reply to one.
-    fn is_idle_heartbeat(&self, message: &RaftMessage) -> bool {
-        let raft = &self.replica.raw.raft;
-        message.term == raft.term
-            && match message.kind() {
-                RaftMessageKind::RaftHeartbeat => {
-                    raft.leader_id == message.from_uid && message.commit <= raft.raft_log.committed
-                }
-                RaftMessageKind::RaftHeartbeatResponse => self.replica.is_raft_leader() && !message.reject,
-                _ => false,
-            }
+    pub fn fall_asleep(&mut self) {
+        self.asleep = true;
+        self.asked = None;
     }
 
-    /// Handles a request to sleep, the response to one, or a request to wake.
-    pub fn on_sleep_message(&mut self, message: &RaftMessage, shared: &mut Shared) {
-        match message.kind() {
-            RaftMessageKind::RaftHibernate => self.on_hibernate_request(message, shared),
-            RaftMessageKind::RaftHibernateResponse => self.on_hibernate_response(message, shared),
-            RaftMessageKind::RaftWake if self.sleep.asleep => {
-                self.wake(shared);
-                wake_leader(&self.replica, message.from_uid, shared);
-            }
-            RaftMessageKind::RaftWake if self.replica.is_raft_leader() => self.replica.raw.ping(),
-            _ => {}
-        }
+    /// Whether the member has been inactive for long enough to sleep.
+    pub fn is_due(&self, shared: &Shared) -> bool {
+        shared.tick >= self.active_at + shared.config.hibernate_ticks
     }
 
-    fn on_hibernate_request(&mut self, message: &RaftMessage, shared: &mut Shared) {
-        let raft = &self.replica.raw.raft;
-        let of_leader = raft.state == StateRole::Follower
-            && message.term == raft.term
-            && message.from_uid == raft.leader_id
-            && self.replica.node_of(message.from_uid).is_some_and(|node| !shared.down.contains(&node));
-        // A follower refuses by not replying, and the leader asks again later.
-        if of_leader && self.has_nothing_to_do() && message.commit == self.replica.last_index() {
-            self.fall_asleep();
-            send_plain(&self.replica, message.from_uid, RaftMessageKind::RaftHibernateResponse, shared);
-        }
+    pub fn withdraw_request(&mut self) {
+        self.asked = None;
     }
 
-    fn on_hibernate_response(&mut self, message: &RaftMessage, shared: &mut Shared) {
-        if message.term != self.replica.raw.raft.term {
-            return;
-        }
-        if let Some(request) = self.sleep.asked.as_mut().filter(|q| q.commit == message.commit) {
-            let uid = MemberUid(message.from_uid);
-            if !request.agreed.contains(&uid) {
-                request.agreed.push(uid);
-            }
-            self.sleep_if_agreed(shared);
-        }
-    }
-
-    /// Everything that the log holds is durable, committed and applied here, and nobody waits for anything.
-    fn has_nothing_to_do(&self) -> bool {
-        let log = &self.replica.raw.raft.raft_log;
-        let last = log.last_index();
-        self.replica.stop.is_none()
-            && self.verified.lost_writes().is_none()
-            && !self.alone
-            && (log.committed, log.persisted, self.replica.state.applied) == (last, last, last)
-            && self.proposals.queued() == 0
-            && self.reads.is_idle()
-            && self.changes.is_empty()
-            && self.sender.is_idle()
-            && !self.followers.retains_log()
-            && self.receiver.is_idle()
-            && !self.snapshots.is_writing()
-            && !self.writes.waits_for_disk()
-            && !self.replica.raw.raft.has_pending_conf()
-            && !self.replica.state.membership.is_joint()
-            && !self.replica.raw.has_ready()
-    }
-
-    /// Puts a group that has nothing to do to sleep.
-    pub fn tick_sleep(&mut self, shared: &mut Shared) {
-        if shared.config.hibernate_ticks == 0 || self.sleep.asleep {
-            return;
-        }
-        if self.replica.is_raft_leader() {
-            self.ask_to_sleep(shared);
-        } else if self.cannot_elect(shared) {
-            self.fall_asleep();
-        }
-    }
-
-    fn ask_to_sleep(&mut self, shared: &mut Shared) {
-        if !self.may_sleep(shared) {
-            self.sleep.asked = None;
-            return;
-        }
-
-        let commit = self.replica.last_index();
+    /// Asks the reachable followers to sleep, unless they have just been asked.
+    pub fn ask_followers(&mut self, replica: &Replica<impl StateMachine>, shared: &mut Shared) {
+        let commit = replica.last_index();
         let waits = |q: &HibernateRequest| q.commit == commit && shared.tick < q.at + ASK_AGAIN_TICKS;
-        if !self.sleep.asked.as_ref().is_some_and(waits) {
-            self.sleep.asked = Some(HibernateRequest { commit, at: shared.tick, agreed: Vec::new() });
-            for uid in self.others_up(shared) {
-                send_plain(&self.replica, uid.0, RaftMessageKind::RaftHibernate, shared);
+        if !self.asked.as_ref().is_some_and(waits) {
+            self.asked = Some(HibernateRequest { commit, at: shared.tick, agreed: Vec::new() });
+            for uid in others_up(replica, shared) {
+                send_plain(replica, uid.0, RaftMessageKind::RaftHibernate, shared);
             }
         }
-        self.sleep_if_agreed(shared);
     }
 
-    /// The other members whose nodes are up. The return of a node wakes the leader.
-    fn others_up(&self, shared: &Shared) -> Vec<MemberUid> {
-        let others = self
-            .replica
-            .state
-            .membership
-            .members
-            .iter()
-            .filter(|m| m.uid != self.replica.me && !shared.down.contains(&m.node));
-        others.map(|m| m.uid).collect()
-    }
-
-    fn may_sleep(&self, shared: &Shared) -> bool {
-        let raft = &self.replica.raw.raft;
-        let quiet = self.replica.role == Role::Leader
-            && shared.tick >= self.sleep.active_at + shared.config.hibernate_ticks
-            && raft.lead_transferee.is_none()
-            && self.proposals.uncommitted_entries() == 0
-            && !shared.stalled
-            && self.has_nothing_to_do();
-
-        let members = &self.replica.state.membership.members;
-        let settled = |uid: MemberUid, role: MemberRole| {
-            let has_all = raft.prs().get(uid.0).is_some_and(|p| p.matched == self.replica.last_index());
-            // The leader stays awake until it has promoted the member and knows its machine versions.
-            has_all && !matches!(role, MemberRole::Promotable { .. }) && self.versions.of(uid).is_some()
-        };
-        quiet
-            && self.replica.has_quorum_up(shared)
-            && self.versions.target(&self.replica, self.proposals.appended_version()).is_none()
-            && members
-                .iter()
-                .all(|m| m.uid == self.replica.me || shared.down.contains(&m.node) || settled(m.uid, m.role))
-    }
-
-    fn sleep_if_agreed(&mut self, shared: &Shared) {
-        let Some(request) = &self.sleep.asked else { return };
-        let agreed = request.commit == self.replica.last_index()
-            && self.others_up(shared).iter().all(|uid| request.agreed.contains(uid))
-            && self.may_sleep(shared);
-        if agreed {
-            self.fall_asleep();
-        }
-    }
-
-    /// Whether the group has no leader, and too many nodes are down to elect one. Only a message or a change of peer
-    /// status ends this state.
-    fn cannot_elect(&self, shared: &Shared) -> bool {
-        self.replica.stop.is_none()
-            && self.replica.raw.raft.leader_id == raft::INVALID_ID
-            && !self.replica.state.membership.is_joint()
-            && !self.receiver.is_installing()
-            && self.reads.is_idle()
-            && !self.writes.waits_for_disk()
-            && !self.replica.has_quorum_up(shared)
-    }
-
-    fn fall_asleep(&mut self) {
-        self.sleep.asleep = true;
-        self.sleep.asked = None;
-        let applied = self.replica.state.applied;
-        self.replica.raw.mut_store().trim(applied, 0);
-        self.proposals.shrink_to_fit();
-    }
-
-    /// The peer status of a node changed. Returns whether that concerns this member.
-    pub fn node_changed(&mut self, node: NodeId, up: bool, shared: &mut Shared) -> bool {
-        let is_ignored = shared.config.injects(Fault::IgnorePeerStatus) && self.sleep.asleep;
-        if is_ignored || self.replica.is_faulted() || self.replica.state.membership.on_node(node).is_none() {
+    /// Counts a follower's response. Returns whether it answers the open request.
+    pub fn note_agreement(&mut self, replica: &Replica<impl StateMachine>, response: &RaftMessage) -> bool {
+        let Some(request) = &mut self.asked else { return false };
+        if response.term != replica.raw.raft.term || response.commit != request.commit {
             return false;
         }
 
-        if self.replica.is_raft_leader() {
-            self.wake(shared);
-            if up {
-                self.replica.peer_reachable(node);
-            } else {
-                self.peer_unreachable(node);
-                self.sender.abort_to(&mut self.replica, node, shared);
-            }
-            return true;
+        let uid = MemberUid(response.from_uid);
+        if !request.agreed.contains(&uid) {
+            request.agreed.push(uid);
         }
-
-        // A node that returns may complete a majority.
-        let leader = self.replica.raw.raft.leader_id;
-        if leader == raft::INVALID_ID {
-            if up {
-                self.wake(shared);
-                self.election.start_fast(&mut self.replica, shared);
-            }
-            return up;
-        }
-
-        let led = !up && self.replica.node_of(leader) == Some(node);
-        if led {
-            self.wake(shared);
-            self.election.start_fast(&mut self.replica, shared);
-        }
-        led
+        true
     }
 
-    /// Returns the leader's node if that node is down while this follower still hibernates.
-    fn unreachable_leader(&self, shared: &Shared) -> Option<NodeId> {
-        if !self.sleep.asleep || self.replica.is_raft_leader() {
-            return None;
-        }
-        self.replica.node_of(self.replica.raw.raft.leader_id).filter(|node| shared.down.contains(node))
-    }
-}
-
-/// The machine timers of sleeping leaders: the node's time in ms, and the slot.
-#[derive(Default)]
-pub(crate) struct Timers(BinaryHeap<Reverse<(u64, usize)>>);
-
-impl<M: StateMachine> Driver<M> {
-    /// Whether nothing here waits for the clock of Raft: all groups sleep, and no write is under way.
-    pub fn is_quiet(&self) -> bool {
-        self.awake.is_empty() && self.in_flight.is_empty() && self.early.is_empty() && self.dirty.is_empty()
+    /// Whether all reachable followers have agreed to sleep with the log as it is now.
+    pub fn is_agreed(&self, replica: &Replica<impl StateMachine>, shared: &Shared) -> bool {
+        let Some(request) = &self.asked else { return false };
+        request.commit == replica.last_index()
+            && others_up(replica, shared).iter().all(|uid| request.agreed.contains(uid))
     }
 
-    /// The node's time in ms at which a sleeping group's machine is due.
-    pub fn next_timer_ms(&self) -> Option<u64> {
-        self.timers.0.peek().map(|Reverse((at, _))| *at)
-    }
-
-    /// Puts a group among those that are ticked, if it is awake, or notes its machine's timer.
-    pub(super) fn schedule(&mut self, slot: usize) {
-        let Some(group) = self.groups.get_mut(slot).and_then(Option::as_mut) else { return };
-        if !group.sleep.asleep {
-            if !group.sleep.listed && !group.replica.is_faulted() {
-                group.sleep.listed = true;
-                self.awake.push(slot);
-            }
-        } else if group.replica.role == Role::Leader
-            && let Some(at) =
-                group.replica.state.machine.wake_at().map(|at| at.saturating_add_signed(-group.replica.offset_ms))
-            && group.sleep.timer_ms.is_none_or(|known| at < known)
-        {
-            group.sleep.timer_ms = Some(at);
-            self.timers.0.push(Reverse((at, slot)));
-        }
-    }
-
-    /// Lets machines of sleeping groups do what is due.
-    pub(super) fn tick_timers(&mut self) {
-        let now = self.shared.now_ms;
-        while let Some(Reverse((at, slot))) = self.timers.0.peek().copied().filter(|Reverse((at, _))| *at <= now) {
-            self.timers.0.pop();
-            let due = self.groups.get_mut(slot).and_then(Option::as_mut).filter(|g| g.sleep.timer_ms == Some(at));
-            let Some(group) = due else { continue };
-            group.sleep.timer_ms = None;
-            if group.sleep.asleep {
-                self.guarded(slot, |group, shared| group.tick_machine(shared));
-                self.mark(slot);
-            }
-        }
-    }
-
-    /// Wakes the followers that sleep although their leader's node is down.
-    pub(super) fn recheck_leaders(&mut self) {
-        for slot in 0..self.groups.len() {
-            let unreachable = self.groups[slot].as_ref().and_then(|g| g.unreachable_leader(&self.shared));
-            if let Some(node) = unreachable {
-                self.guarded(slot, |group, shared| group.node_changed(node, false, shared));
-                self.mark(slot);
-            }
+    pub fn check_invariants(&self) {
+        if let Some(request) = &self.asked {
+            assert!(!self.asleep, "a sleeping leader waits for responses");
+            assert!(self.active_at <= request.at, "a request to sleep has outlasted activity");
         }
     }
 }
@@ -362,7 +126,7 @@ pub(super) fn wake_members(replica: &Replica<impl StateMachine>, shared: &mut Sh
     }
 }
 
-fn send_plain(replica: &Replica<impl StateMachine>, to: u64, kind: RaftMessageKind, shared: &mut Shared) {
+pub(super) fn send_plain(replica: &Replica<impl StateMachine>, to: u64, kind: RaftMessageKind, shared: &mut Shared) {
     let raft = &replica.raw.raft;
     let message = RaftMessage {
         group: replica.id.0,
@@ -374,4 +138,149 @@ fn send_plain(replica: &Replica<impl StateMachine>, to: u64, kind: RaftMessageKi
         ..RaftMessage::default()
     };
     shared.messages.extend(replica.address(to, message));
+}
+
+/// A leader's heartbeat to a member that has everything, or the reply to one.
+pub(super) fn is_idle_heartbeat(replica: &Replica<impl StateMachine>, message: &RaftMessage) -> bool {
+    let raft = &replica.raw.raft;
+    message.term == raft.term
+        && match message.kind() {
+            RaftMessageKind::RaftHeartbeat => {
+                raft.leader_id == message.from_uid && message.commit <= raft.raft_log.committed
+            }
+            RaftMessageKind::RaftHeartbeatResponse => replica.is_raft_leader() && !message.reject,
+            _ => false,
+        }
+}
+
+/// Whether a message is from the leader that this member follows, on a node that is up.
+pub(super) fn is_from_live_leader(
+    replica: &Replica<impl StateMachine>,
+    message: &RaftMessage,
+    shared: &Shared,
+) -> bool {
+    let raft = &replica.raw.raft;
+    raft.state == StateRole::Follower
+        && message.term == raft.term
+        && message.from_uid == raft.leader_id
+        && replica.node_of(message.from_uid).is_some_and(|node| !shared.down.contains(&node))
+}
+
+/// Whether no reachable follower needs anything more from its leader.
+pub(super) fn are_followers_settled(
+    replica: &Replica<impl StateMachine>,
+    versions: &MemberVersions,
+    shared: &Shared,
+) -> bool {
+    let raft = &replica.raw.raft;
+    let members = &replica.state.membership.members;
+    let settled = |uid: MemberUid, role: MemberRole| {
+        let has_all = raft.prs().get(uid.0).is_some_and(|p| p.matched == replica.last_index());
+        // The leader stays awake until it has promoted the member and knows its machine versions.
+        has_all && !matches!(role, MemberRole::Promotable { .. }) && versions.of(uid).is_some()
+    };
+    members.iter().all(|m| m.uid == replica.me || shared.down.contains(&m.node) || settled(m.uid, m.role))
+}
+
+/// The other members whose nodes are up. The return of a node wakes the leader.
+fn others_up(replica: &Replica<impl StateMachine>, shared: &Shared) -> Vec<MemberUid> {
+    let others =
+        replica.state.membership.members.iter().filter(|m| m.uid != replica.me && !shared.down.contains(&m.node));
+    others.map(|m| m.uid).collect()
+}
+
+/// The machine timers of sleeping leaders: the node's time in ms, and the slot.
+#[derive(Default)]
+pub(crate) struct Timers(BinaryHeap<Reverse<(u64, usize)>>);
+
+impl<M: StateMachine> Driver<M> {
+    /// Whether nothing here waits for the clock of Raft: all groups sleep, and no write is under way.
+    pub fn is_quiet(&self) -> bool {
+        self.awake.is_empty() && self.in_flight.is_empty() && self.early.is_empty() && self.dirty.is_empty()
+    }
+
+    /// The node's time in ms at which a sleeping group's machine is due.
+    pub fn next_timer_ms(&self) -> Option<u64> {
+        self.timers.0.peek().map(|Reverse((at, _))| *at)
+    }
+
+    /// Puts a group among those that are ticked, if it is awake, or notes its machine's timer.
+    pub(super) fn schedule(&mut self, slot: usize) {
+        let Some(group) = self.groups.get_mut(slot).and_then(Option::as_mut) else { return };
+        if !group.sleep.is_asleep() {
+            if !group.schedule.listed && !group.replica.is_faulted() {
+                group.schedule.listed = true;
+                self.awake.push(slot);
+            }
+        } else if group.replica.role == Role::Leader
+            && let Some(at) =
+                group.replica.state.machine.wake_at().map(|at| at.saturating_add_signed(-group.replica.offset_ms))
+            && group.schedule.timer_ms.is_none_or(|known| at < known)
+        {
+            group.schedule.timer_ms = Some(at);
+            self.timers.0.push(Reverse((at, slot)));
+        }
+    }
+
+    /// Lets machines of sleeping groups do what is due.
+    pub(super) fn tick_timers(&mut self) {
+        let now = self.shared.now_ms;
+        while let Some(Reverse((at, slot))) = self.timers.0.peek().copied().filter(|Reverse((at, _))| *at <= now) {
+            self.timers.0.pop();
+            let due = self.groups.get_mut(slot).and_then(Option::as_mut).filter(|g| g.schedule.timer_ms == Some(at));
+            let Some(group) = due else { continue };
+            group.schedule.timer_ms = None;
+            if group.sleep.is_asleep() {
+                self.guarded(slot, |group, shared| group.tick_machine(shared));
+                self.mark(slot);
+            }
+        }
+    }
+
+    /// Wakes the followers that sleep although their leader's node is down.
+    pub(super) fn recheck_leaders(&mut self) {
+        for slot in 0..self.groups.len() {
+            let unreachable = self.groups[slot].as_ref().and_then(|g| g.unreachable_leader(&self.shared));
+            if let Some(node) = unreachable {
+                self.guarded(slot, |group, shared| group.node_changed(node, false, shared));
+                self.mark(slot);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::driver::tests::fixture;
+
+    fn response(from_uid: u64, commit: u64) -> RaftMessage {
+        RaftMessage { from_uid, term: 1, commit, ..RaftMessage::default() }
+    }
+
+    #[test]
+    fn every_reachable_follower_has_to_agree_at_the_end_of_the_log() {
+        let (replica, mut shared) = fixture::leader();
+        let mut sleep = Sleep::default();
+        sleep.ask_followers(&replica, &mut shared);
+        sleep.ask_followers(&replica, &mut shared);
+        assert_eq!(shared.messages.len(), 2, "each is asked once");
+
+        assert!(sleep.note_agreement(&replica, &response(2, 1)));
+        assert!(!sleep.note_agreement(&replica, &response(3, 0)));
+        assert!(!sleep.is_agreed(&replica, &shared));
+        shared.down.insert(warren_proto::ids::NodeId(3));
+        assert!(sleep.is_agreed(&replica, &shared));
+        sleep.check_invariants();
+    }
+
+    #[test]
+    fn activity_voids_a_request_to_sleep() {
+        let (replica, mut shared) = fixture::leader();
+        let mut sleep = Sleep::default();
+        sleep.ask_followers(&replica, &mut shared);
+        assert!(!sleep.wake(1));
+        assert!(!sleep.note_agreement(&replica, &response(2, 1)));
+        sleep.check_invariants();
+    }
 }

@@ -234,9 +234,9 @@ impl<M: StateMachine> Driver<M> {
     /// Has the next poll run the group in `slot`.
     fn mark(&mut self, slot: usize) {
         if let Some(group) = self.groups.get_mut(slot).and_then(Option::as_mut)
-            && !group.dirty
+            && !group.schedule.dirty
         {
-            group.dirty = true;
+            group.schedule.dirty = true;
             self.dirty.push_back(slot);
         }
     }
@@ -267,7 +267,7 @@ impl<M: StateMachine> Driver<M> {
         if stalled {
             // A hibernating leader has to wake in order to step down, or its followers would trust it for ever.
             self.each(|group, shared| {
-                let leads = group.replica.is_raft_leader() && group.sleep.asleep;
+                let leads = group.replica.is_raft_leader() && group.sleep.is_asleep();
                 if leads {
                     group.wake(shared);
                 }
@@ -294,8 +294,8 @@ impl<M: StateMachine> Driver<M> {
             // Staggered by slot, so that no tick has the upkeep of all groups.
             let does_upkeep = (tick + slot as u64).is_multiple_of(10);
             let Some(group) = self.groups.get_mut(slot).and_then(Option::as_mut) else { return false };
-            if group.sleep.asleep || group.replica.is_faulted() {
-                group.sleep.listed = false;
+            if group.sleep.is_asleep() || group.replica.is_faulted() {
+                group.schedule.listed = false;
                 return false;
             }
             let work = self.guarded(slot, |group, shared| group.tick(does_upkeep, shared));
@@ -462,7 +462,7 @@ impl<M: StateMachine> Driver<M> {
         for _ in 0..self.dirty.len() {
             let Some(slot) = self.dirty.pop_front() else { break };
             let Some(group) = self.groups.get_mut(slot).and_then(Option::as_mut) else { continue };
-            group.dirty = false;
+            group.schedule.dirty = false;
             out.touched.push(group.replica.id);
             let unfinished = self.guarded(slot, |group, shared| {
                 let from = shared.messages.len();

@@ -190,7 +190,7 @@ impl<M: StateMachine> Group<M> {
         }
 
         self.tick_sleep(shared);
-        self.sleep.asleep || self.replica.raw.has_ready() || self.has_waiting() || self.gap.is_open(&self.replica)
+        self.sleep.is_asleep() || self.replica.raw.has_ready() || self.has_waiting() || self.gap.is_open(&self.replica)
     }
 
     /// Whether anything was appended lately.

@@ -87,10 +87,10 @@ impl<M: StateMachine> Driver<M> {
         for group in self.groups.iter().flatten() {
             let (sending, sending_bytes) = group.sender.stats();
             let receiving = group.receiver.received_bytes();
-            let active = group.replica.role == Role::Leader && !group.sleep.asleep;
+            let active = group.replica.role == Role::Leader && !group.sleep.is_asleep();
             sum += DriverStats {
                 groups: 1,
-                awake: u64::from(!group.sleep.asleep),
+                awake: u64::from(!group.sleep.is_asleep()),
                 leading: u64::from(group.replica.role == Role::Leader),
                 candidates: u64::from(group.replica.is_candidate()),
                 stopped: u64::from(group.replica.stop.is_some()),

@@ -93,7 +93,7 @@ impl<M: StateMachine> Driver<M> {
             version: group.replica.state.version,
             supported: (*supported.start(), *supported.end()),
             membership: group.replica.state.membership.clone(),
-            asleep: group.sleep.asleep,
+            asleep: group.sleep.is_asleep(),
             lost_writes: group.verified.lost_writes(),
             stopped: group.replica.stop.clone(),
         })

@@ -3,6 +3,7 @@
 mod apply;
 mod control;
 mod ready;
+mod sleep;
 mod snapshots;
 
 use raft::RawNode;
@@ -58,8 +59,6 @@ pub(crate) struct Group<M: StateMachine> {
     pub sender: SnapshotSender,
     pub receiver: SnapshotReceiver,
     pub machine_timer: MachineTimer,
-    /// Its entry among the driver's deadlines.
-    pub deadline_ms: Option<u64>,
     /// Its part of [`Shared::tails`].
     pub tail_kept: usize,
     /// The tick of the last append.
@@ -70,8 +69,20 @@ pub(crate) struct Group<M: StateMachine> {
     pub alone: bool,
     /// The machine was told that the group stopped.
     pub stopped: bool,
+    pub schedule: Schedule,
+}
+
+/// Where the driver has listed a group. The group itself never reads it.
+#[derive(Default)]
+pub(crate) struct Schedule {
     /// Whether the driver has it in its list of groups with work.
     pub dirty: bool,
+    /// Its entry among the driver's deadlines.
+    pub deadline_ms: Option<u64>,
+    /// Whether the driver ticks it.
+    pub listed: bool,
+    /// When the driver looks at its machine's timer, while it sleeps.
+    pub timer_ms: Option<u64>,
 }
 
 impl<M: StateMachine> Group<M> {
@@ -104,14 +115,13 @@ impl<M: StateMachine> Group<M> {
             sender: SnapshotSender::default(),
             receiver: SnapshotReceiver::default(),
             machine_timer: MachineTimer::default(),
-            deadline_ms: None,
             tail_kept: 0,
             last_append: shared.tick,
             disk_guard: DiskGuard::default(),
             dead_entries: DeadEntries::default(),
             alone: false,
             stopped: false,
-            dirty: false,
+            schedule: Schedule::default(),
         };
         group.lengthy = group.replica.last_index();
         group.replica.raw.raft.skip_bcast_commit(true);
@@ -240,5 +250,6 @@ impl<M: StateMachine> Group<M> {
         self.snapshots.check_invariants(replica);
         self.receiver.check_invariants();
         self.gap.check_invariants(replica);
+        self.sleep.check_invariants();
     }
 }
