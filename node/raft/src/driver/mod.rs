@@ -40,6 +40,7 @@ mod snapshot_send;
 mod snapshot_take;
 mod stats;
 mod status;
+mod tail_share;
 #[cfg(test)]
 mod tests;
 mod verified_prefix;
@@ -329,7 +330,7 @@ impl<M: StateMachine> Driver<M> {
     /// Divides the memory for applied entries among the groups that are busy.
     fn share_tails(&mut self) {
         let tick = self.shared.tick;
-        let busy = self.groups.iter().flatten().filter(|g| g.is_busy(tick)).count();
+        let busy = self.groups.iter().flatten().filter(|g| g.tail.is_busy(tick)).count();
         self.shared.busy_groups = busy;
         self.shared.groups = self.groups.iter().flatten().count();
         let config = &self.shared.config;
@@ -337,8 +338,7 @@ impl<M: StateMachine> Driver<M> {
 
         self.shared.tails = 0;
         for group in self.groups.iter_mut().flatten() {
-            group.tail_kept = group.tail_kept.min(group.replica.raw.store().tail_bytes());
-            self.shared.tails += group.tail_kept;
+            self.shared.tails += group.tail.recount(group.replica.raw.store());
         }
     }
 

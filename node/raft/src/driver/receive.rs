@@ -183,7 +183,7 @@ impl<M: StateMachine> Group<M> {
             self.maybe_promote();
             self.maybe_raise_version();
             self.maybe_snapshot(false, shared);
-            if !self.is_busy(shared.tick) {
+            if !self.tail.is_busy(shared.tick) {
                 let applied = self.replica.state.applied;
                 self.replica.raw.mut_store().trim(applied, 0);
             }
@@ -191,11 +191,6 @@ impl<M: StateMachine> Group<M> {
 
         self.tick_sleep(shared);
         self.sleep.is_asleep() || self.replica.raw.has_ready() || self.has_waiting() || self.gap.is_open(&self.replica)
-    }
-
-    /// Whether anything was appended lately.
-    pub fn is_busy(&self, tick: u64) -> bool {
-        tick - self.last_append <= IDLE_TICKS
     }
 
     fn has_waiting(&self) -> bool {
@@ -240,9 +235,6 @@ impl<M: StateMachine> Group<M> {
         }
     }
 }
-
-/// Ticks without an append after which a group's log is no longer kept in memory.
-const IDLE_TICKS: u64 = 50;
 
 /// Vote requests for groups that do not exist here yet, because another node created its member slightly earlier.
 #[derive(Default)]

@@ -32,17 +32,7 @@ impl<M: StateMachine> Group<M> {
         self.replica.raw.advance_apply_to(applied);
         self.update_role(shared);
         self.maybe_snapshot(false, shared);
-        self.trim_tail(shared);
-    }
-
-    /// Keeps applied entries up to the group's share, as far as the other groups leave room.
-    fn trim_tail(&mut self, shared: &mut Shared) {
-        let others = shared.tails.saturating_sub(self.tail_kept);
-        let keep = shared.tail_keep.min(shared.config.tails_bytes.saturating_sub(others));
-        // Entries behind a gap would fill the memory, and can be read from the store again.
-        self.replica.raw.mut_store().trim(self.replica.state.applied.max(self.gap.passed_over()), keep);
-        self.tail_kept = self.replica.raw.store().tail_bytes().min(keep);
-        shared.tails = others + self.tail_kept;
+        self.tail.trim(&mut self.replica, &self.gap, shared);
     }
 
     fn apply_entry(&mut self, entry: &eraftpb::Entry, shared: &mut Shared) {

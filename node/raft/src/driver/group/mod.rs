@@ -29,6 +29,7 @@ use super::slow_disk::DiskComparison;
 use super::snapshot_receive::SnapshotReceiver;
 use super::snapshot_send::SnapshotSender;
 use super::snapshot_take::{Snapshots, StateSize};
+use super::tail_share::TailShare;
 use super::verified_prefix::VerifiedPrefix;
 use super::versions::MemberVersions;
 use crate::log_store::HardState;
@@ -59,10 +60,7 @@ pub(crate) struct Group<M: StateMachine> {
     pub sender: SnapshotSender,
     pub receiver: SnapshotReceiver,
     pub machine_timer: MachineTimer,
-    /// Its part of [`Shared::tails`].
-    pub tail_kept: usize,
-    /// The tick of the last append.
-    pub last_append: u64,
+    pub tail: TailShare,
     pub disk_guard: DiskGuard,
     pub dead_entries: DeadEntries,
     /// It was forced to be the only member, and no snapshot records that yet.
@@ -115,8 +113,7 @@ impl<M: StateMachine> Group<M> {
             sender: SnapshotSender::default(),
             receiver: SnapshotReceiver::default(),
             machine_timer: MachineTimer::default(),
-            tail_kept: 0,
-            last_append: shared.tick,
+            tail: TailShare::new(shared.tick),
             disk_guard: DiskGuard::default(),
             dead_entries: DeadEntries::default(),
             alone: false,

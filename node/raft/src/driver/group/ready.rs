@@ -54,7 +54,7 @@ impl<M: StateMachine> Group<M> {
             }
             shared.write(self.replica.id, Write::Append(self.replica.id, stored));
             self.replica.raw.mut_store().append(&entries);
-            self.last_append = shared.tick;
+            self.tail.appended(shared.tick);
             self.wake(shared);
             wrote = true;
         }
