@@ -11,9 +11,7 @@ use super::applier::{Applier, Effect};
 use super::group::Group;
 use super::hibernation::wake_members;
 use super::log::{GroupLog, readable_prefix};
-use super::output::{Event, StopReason};
 use super::read_quota::ReadQuota;
-use super::shared::Shared;
 use super::{Driver, panic_text};
 use crate::log_store::{
     GroupRecord, HardState, LogStore, Member, MemberRole, Membership, SnapshotMeta, StoreError, Write,
@@ -277,30 +275,6 @@ impl<M: StateMachine> Driver<M> {
         for slot in 0..self.groups.len() {
             self.guarded(slot, |g, shared| g.stop_machine(shared));
         }
-    }
-}
-
-impl<M: StateMachine> Group<M> {
-    pub fn stop_on_version(&mut self, version: MachineVersion, shared: &mut Shared) {
-        self.replica.stop = Some(StopReason::BlockedOnVersion(version.0));
-        let reason = StopReason::BlockedOnVersion(version.0);
-        shared.events.push(Event::Stopped { group: self.replica.id, reason });
-        self.stop_machine(shared);
-    }
-
-    /// Fails all pending changes, reads and requests, and tells the machine that the group has stopped on this node.
-    /// Further calls do nothing.
-    pub fn stop_machine(&mut self, shared: &mut Shared) {
-        if std::mem::replace(&mut self.stopped, true) {
-            return;
-        }
-        self.replica.role = Role::Follower;
-        self.replica.leader = None;
-        self.changes.fail(&self.replica, shared);
-        self.reads.fail(&self.replica, shared);
-        self.proposals.refuse_waiting(&mut self.replica, shared);
-        let cx = self.replica.cx(shared);
-        self.replica.state.machine.stopped(&cx);
     }
 }
 

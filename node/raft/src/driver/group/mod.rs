@@ -1,13 +1,18 @@
-//! One group's local member: Raft, the state it leads to, and what is on its way to the disk.
+//! One group's local member: a [`Replica`], and the parts that work on it.
+//!
+//! Each part is a type in a module beside this one. Its state is private, and its methods borrow the replica and
+//! whatever else they need. The group passes events to the parts in the right order, and decides what depends on
+//! several of them.
 
 mod apply;
 mod control;
 mod ready;
+mod receive;
 mod sleep;
 mod snapshots;
 
 use raft::RawNode;
-use warren_proto::ids::{GroupId, MemberUid};
+use warren_proto::ids::{GroupId, MachineVersion, MemberUid};
 
 use super::applier::Applier;
 use super::catch_up::Followers;
@@ -40,34 +45,38 @@ const ROUNDS: usize = 16;
 
 pub(crate) struct Group<M: StateMachine> {
     pub replica: Replica<M>,
-    pub verified: VerifiedPrefix,
-    pub gap: Gap,
-
-    pub proposals: Proposals<M>,
-    pub disk: DiskComparison,
-    /// The last entry that may take long to apply.
-    lengthy: u64,
-
-    pub writes: PendingWrites,
-
-    pub election: Election,
+    election: Election,
     pub sleep: Sleep,
-    pub reads: Reads,
-    pub versions: MemberVersions,
+    reads: Reads,
+    pub schedule: Schedule,
+
+    // The log.
+    pub writes: PendingWrites,
+    pub verified: VerifiedPrefix,
+    gap: Gap,
+    pub tail: TailShare,
+    disk_guard: DiskGuard,
+
+    // Leading.
+    pub proposals: Proposals<M>,
+    machine_timer: MachineTimer,
     pub changes: Changes,
-    pub snapshots: Snapshots,
+    pub versions: MemberVersions,
     pub followers: Followers,
+    pub disk: DiskComparison,
+
+    // Snapshots.
+    pub snapshots: Snapshots,
     pub sender: SnapshotSender,
     pub receiver: SnapshotReceiver,
-    pub machine_timer: MachineTimer,
-    pub tail: TailShare,
-    pub disk_guard: DiskGuard,
-    pub dead_entries: DeadEntries,
+    dead_entries: DeadEntries,
+
+    /// The last entry that may take long to apply.
+    lengthy: u64,
     /// It was forced to be the only member, and no snapshot records that yet.
     pub alone: bool,
     /// The machine was told that the group stopped.
-    pub stopped: bool,
-    pub schedule: Schedule,
+    stopped: bool,
 }
 
 /// Where the driver has listed a group. The group itself never reads it.
@@ -172,8 +181,48 @@ impl<M: StateMachine> Group<M> {
         true
     }
 
+    /// Runs one tick, and returns whether the group has work. It `does_upkeep` on every tenth.
+    pub fn tick(&mut self, does_upkeep: bool, shared: &mut Shared) -> bool {
+        if self.replica.is_faulted() {
+            return false;
+        }
+
+        self.replica.raw.mut_store().set_tick(shared.tick);
+        let may_campaign = self.may_campaign(shared);
+        self.election.tick(&mut self.replica, may_campaign, shared);
+        self.disk.tick(&mut self.replica, shared);
+        self.replica.resize_windows(shared);
+        self.proposals.broadcast_commit(&mut self.replica);
+        self.reads.tick(&mut self.replica, shared);
+        self.tick_machine(shared);
+        self.sender.tick(&mut self.replica, shared);
+        self.receiver.tick(&self.replica, shared);
+        self.tick_dead_entries(shared);
+        self.tick_retention(shared);
+
+        if does_upkeep {
+            if !self.receiver.is_installing() {
+                self.gap.retry(&self.replica);
+            }
+            self.maybe_promote();
+            self.maybe_raise_version();
+            self.maybe_snapshot(false, shared);
+            if !self.tail.is_busy(shared.tick) {
+                let applied = self.replica.state.applied;
+                self.replica.raw.mut_store().trim(applied, 0);
+            }
+        }
+
+        self.tick_sleep(shared);
+        self.sleep.is_asleep() || self.replica.raw.has_ready() || self.has_waiting() || self.gap.is_open(&self.replica)
+    }
+
+    fn has_waiting(&self) -> bool {
+        self.proposals.queued() > 0 || self.reads.is_waiting()
+    }
+
     /// Tells the state machine of a change in this member's role or leader.
-    pub fn update_role(&mut self, shared: &mut Shared) {
+    fn update_role(&mut self, shared: &mut Shared) {
         let Some(change) = self.replica.refresh_role() else { return };
         let term = self.replica.raw.raft.term;
         let Replica { role, leader, .. } = self.replica;
@@ -225,6 +274,28 @@ impl<M: StateMachine> Group<M> {
         self.changes.fail(&self.replica, shared);
         self.reads.fail(&self.replica, shared);
         shared.events.push(Event::Stopped { group: self.replica.id, reason: StopReason::Faulted(reason) });
+    }
+
+    pub fn stop_on_version(&mut self, version: MachineVersion, shared: &mut Shared) {
+        self.replica.stop = Some(StopReason::BlockedOnVersion(version.0));
+        let reason = StopReason::BlockedOnVersion(version.0);
+        shared.events.push(Event::Stopped { group: self.replica.id, reason });
+        self.stop_machine(shared);
+    }
+
+    /// Fails all pending changes, reads and requests, and tells the machine that the group has stopped on this node.
+    /// Further calls do nothing.
+    pub fn stop_machine(&mut self, shared: &mut Shared) {
+        if std::mem::replace(&mut self.stopped, true) {
+            return;
+        }
+        self.replica.role = Role::Follower;
+        self.replica.leader = None;
+        self.changes.fail(&self.replica, shared);
+        self.reads.fail(&self.replica, shared);
+        self.proposals.refuse_waiting(&mut self.replica, shared);
+        let cx = self.replica.cx(shared);
+        self.replica.state.machine.stopped(&cx);
     }
 
     /// Checks what holds after each [run](Self::run).

@@ -1,4 +1,4 @@
-//! Carries out Raft's `Ready`: hands its state to the disk, and holds each message until what it promises is durable.
+//! Carries out Raft's `Ready`: hands its state to the disk, dispatches its messages and applies its entries.
 
 use raft::Ready;
 use raft::eraftpb::{self, MessageType};

@@ -63,7 +63,7 @@ impl<M: StateMachine> Group<M> {
 
     /// Writes the checkpoint of the snapshot with this number, unless one from the leader has replaced it or is
     /// about to.
-    pub fn write_snapshot(&mut self, number: u64, checkpoint: Checkpoint, shared: &mut Shared) {
+    fn write_snapshot(&mut self, number: u64, checkpoint: Checkpoint, shared: &mut Shared) {
         let Some(meta) = self.snapshots.finish_encoding(number) else { return };
         if self.replica.stop.is_some() || self.receiver.is_installing() {
             return;
@@ -140,7 +140,7 @@ impl<M: StateMachine> Group<M> {
     }
 
     /// Replaces the machine's state by that of another member's snapshot. False: the group has faulted.
-    pub fn restore_machine(&mut self, meta: &SnapshotMeta, state: &[u8], shared: &mut Shared) -> bool {
+    fn restore_machine(&mut self, meta: &SnapshotMeta, state: &[u8], shared: &mut Shared) -> bool {
         let cx = self.replica.cx(shared);
         if let Err(error) = self.replica.state.machine.restore(state, meta.index, meta.version, &cx) {
             self.fault(error.to_string(), shared);
