@@ -189,6 +189,26 @@ impl Index {
         }
         self.runs = runs;
     }
+
+    /// Every entry above the floor is in exactly one run. A live one below it is in at most one, since a damaged store
+    /// may have lost it.
+    #[cfg(test)]
+    pub fn check_invariants(&self) {
+        assert!(self.runs.iter().all(|run| 0 < run.first && run.first <= run.last), "a run is empty");
+        assert!(self.runs.is_sorted_by(|a, b| a.last < b.first), "runs overlap or are out of order");
+        let above_floor: u64 = self.runs.iter().map(|run| run.last.saturating_sub(self.floor.max(run.first - 1))).sum();
+        assert_eq!(above_floor, self.last() - self.floor, "the log has a gap above the floor");
+
+        assert!(ranges::is_valid(&self.live), "live ranges overlap or are out of order");
+        assert!(self.live.last().is_none_or(|live| *live.end() <= self.floor), "a live range is above the floor");
+
+        assert!(self.has_snapshot || self.floor == 0, "the log was cut without a snapshot");
+        assert!(self.installed <= self.floor, "the floor is below a received snapshot");
+        for run in self.runs.iter().filter(|run| run.staged != 0) {
+            assert!(run.last <= run.staged, "an entry was staged for a snapshot before it");
+            assert!(run.staged <= self.installed, "recovery would take a run for that of an abandoned transfer");
+        }
+    }
 }
 
 impl Staging {

@@ -808,6 +808,14 @@ fn random_histories_survive_restarts() {
                 store = open(&dir);
             }
             for (group, (floor, log)) in &model {
+                let index = store.index(*group).unwrap();
+                index.check_invariants();
+                assert_eq!(
+                    index.runs.iter().map(|run| index.alive_in(run)).sum::<u64>(),
+                    log.len() as u64,
+                    "seed {seed}"
+                );
+
                 let last = log.keys().next_back().copied().unwrap_or(0).max(*floor);
                 let indexes: Vec<u64> = (1..=last + 1).collect();
                 let expected: Vec<_> = indexes.iter().map(|i| log.get(i).cloned()).collect();
