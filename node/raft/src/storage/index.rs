@@ -112,13 +112,10 @@ impl Index {
         self.runs.iter().map(|run| run.segment).collect()
     }
 
-    /// The index before the first live entry that has to be received again when a snapshot is installed.
-    ///
-    /// An entry has to be received again if it is missing. Without `keeps_staged`, so does an entry that came with an
-    /// earlier snapshot, because Warren 0.3 finds only the entries that were staged for the newest one.
-    pub fn keepable_up_to(&self, keeps_staged: bool) -> u64 {
-        let keepable = self.runs.iter().filter(|run| keeps_staged || run.staged == 0);
-        let keepable: Ranges = keepable.map(|run| run.first..=run.last).collect();
+    /// The index before the first live entry that is in none of `kept`, which are runs of this log. From there on,
+    /// entries have to be received again when a snapshot is installed.
+    pub fn keepable_up_to<'a>(&self, kept: impl IntoIterator<Item = &'a Run>) -> u64 {
+        let keepable: Ranges = kept.into_iter().map(|run| run.first..=run.last).collect();
         let lacking = ranges::difference(self.live.iter().cloned(), &keepable);
         lacking.first().map_or(self.last(), |range| range.start().saturating_sub(1))
     }

@@ -22,6 +22,7 @@
 //! - [`sparse`]: what a copy can leave out of an entry.
 //! - [`damage`]: finding and replacing entries that cannot be read.
 //! - [`quarantine`]: setting a group's data aside.
+//! - [`legacy`]: staying readable for Warren 0.3.
 
 mod batch;
 mod blobs;
@@ -34,6 +35,7 @@ mod directory;
 pub mod fuzzing;
 mod index;
 mod keys;
+mod legacy;
 mod options;
 mod pages;
 mod quarantine;
@@ -487,7 +489,8 @@ impl LogStore for RocksStore {
     }
 
     fn keepable_up_to(&self, group: GroupId) -> u64 {
-        self.index(group).map_or(0, |index| index.keepable_up_to(self.may_page()))
+        let Some(index) = self.index(group) else { return 0 };
+        if self.may_page() { index.keepable_up_to(&index.runs) } else { legacy::keepable_up_to(&index) }
     }
 
     fn retain(&self, group: GroupId, live: LiveCommands) {
