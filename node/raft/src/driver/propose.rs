@@ -91,8 +91,7 @@ impl<M: StateMachine> Proposals<M> {
 
     pub fn lost_leadership(&mut self, replica: &mut Replica<M>, shared: &Shared) {
         self.refuse_waiting(replica, shared);
-        self.uncommitted.clear();
-        self.uncommitted_bytes = 0;
+        self.forget_uncommitted();
         self.commit_latency = CommitLatency::default();
     }
 
@@ -299,6 +298,7 @@ impl<M: StateMachine> Proposals<M> {
 
     pub fn forget_uncommitted(&mut self) {
         self.uncommitted.clear();
+        self.uncommitted_bytes = 0;
     }
 
     pub fn shrink_to_fit(&mut self) {
