@@ -85,11 +85,12 @@ pub async fn fan_out(world: &World) -> Attempt {
 pub async fn sparse_backlog(world: &World) -> Attempt {
     const MISSED: u64 = 30;
     let classic =
-        Backlog::declare(world, Queue::new("classic", QueueKind::Classic, 1).with("x-max-priority", 9_i64)).await?;
+        MeasuredQueue::declare(world, Queue::new("classic", QueueKind::Classic, 1).with("x-max-priority", 9_i64))
+            .await?;
     classic.publish(60).await?;
     classic.consume(40).await?;
 
-    let quorum = Backlog::declare(world, Queue::new("quorum", QueueKind::Quorum, 3)).await?;
+    let quorum = MeasuredQueue::declare(world, Queue::new("quorum", QueueKind::Quorum, 3)).await?;
     quorum.publish(270).await?;
     sleep(Duration::from_secs(1)).await;
 
@@ -126,16 +127,16 @@ fn check(what: &str, bytes: u64, allowed: u64) {
     }
 }
 
-struct Backlog<'a> {
+struct MeasuredQueue<'a> {
     world: &'a World,
     ledger: Rc<Ledger>,
 }
 
-impl<'a> Backlog<'a> {
+impl<'a> MeasuredQueue<'a> {
     async fn declare(world: &'a World, queue: Queue) -> Attempt<Self> {
         queue.declare_at(0).await?;
         let messages = Messages { priorities: true, ..Messages::default() };
-        Ok(Backlog {
+        Ok(MeasuredQueue {
             world,
             ledger: Ledger::open(world, &queue.name, Promises { messages, ..Promises::of_queue(&queue) }),
         })
@@ -143,7 +144,7 @@ impl<'a> Backlog<'a> {
 
     /// In bursts with one message of each priority, which share an entry or a block.
     async fn publish(&self, count: u64) -> Attempt {
-        let Backlog { world, ledger } = self;
+        let MeasuredQueue { world, ledger } = self;
         let mut sender = Sender::open(0, &ledger.name, sender::Mode::Confirms).await?;
         for _ in 0..count / 3 {
             for _ in 0..3 {
@@ -158,7 +159,7 @@ impl<'a> Backlog<'a> {
     }
 
     async fn consume(&self, count: u64) -> Attempt {
-        let Backlog { world, ledger } = self;
+        let MeasuredQueue { world, ledger } = self;
         let bytes_read = || READS.bytes() + world.nodes[0].borrow().log_usage().read;
         let before = bytes_read();
 

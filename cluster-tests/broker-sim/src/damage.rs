@@ -23,21 +23,21 @@ const MESSAGES: u8 = 30;
 const FAR: usize = 2;
 const BOUND: Duration = Duration::from_millis(PROGRESS_BOUND_MS);
 
-struct Backlog<'a> {
+struct DamagedQueue<'a> {
     world: &'a World,
     group: GroupId,
     /// The member on each node.
     members: Vec<Option<MemberUid>>,
 }
 
-impl<'a> Backlog<'a> {
+impl<'a> DamagedQueue<'a> {
     /// Each message has an entry of its own. Every replica has a snapshot of the first `in_snapshot`.
     async fn publish(world: &'a World, replicas: usize, in_snapshot: u8) -> Attempt<Self> {
         let mut client = connect(0).await?;
         Queue::new(QUEUE, QueueKind::Quorum, replicas).declare(&mut client).await?;
         client.call(ConfirmSelect::default()).await?;
         let group = world.group_at(0, QUEUE).ok_or("the queue is missing")?;
-        let mut backlog = Backlog { world, group, members: Vec::new() };
+        let mut backlog = DamagedQueue { world, group, members: Vec::new() };
 
         for number in 1..=MESSAGES {
             publisher::publish(&mut client, "", QUEUE, &Bytes::from(vec![number]));
@@ -106,7 +106,7 @@ impl<'a> Backlog<'a> {
 }
 
 pub async fn everywhere(world: &World) -> Attempt {
-    let backlog = Backlog::publish(world, 3, MESSAGES / 2).await?;
+    let backlog = DamagedQueue::publish(world, 3, MESSAGES / 2).await?;
     for node in 0..3 {
         assert!(backlog.damage(node, |index| index % 3 != node as u64) > 0);
     }
@@ -115,7 +115,7 @@ pub async fn everywhere(world: &World) -> Attempt {
 }
 
 pub async fn at_leader(world: &World) -> Attempt {
-    let backlog = Backlog::publish(world, 2, MESSAGES).await?;
+    let backlog = DamagedQueue::publish(world, 2, MESSAGES).await?;
     backlog.restart_all().await;
     let leads = |node: &usize| backlog.status(*node).is_some_and(|status| status.role == Role::Leader);
     let leader = (0..3).find(leads).ok_or("the queue has no leader")?;
@@ -128,7 +128,7 @@ pub async fn at_leader(world: &World) -> Attempt {
 }
 
 pub async fn behind_snapshots(world: &World) -> Attempt {
-    let backlog = Backlog::publish(world, 3, 0).await?;
+    let backlog = DamagedQueue::publish(world, 3, 0).await?;
     world.order.set(Some(Order { fault: Fault::Kill, node: FAR, lasts_ms: 2_000 }));
     backlog.take_snapshots().await;
     // The first entry holds no message, and the others are needed only for theirs.
@@ -141,7 +141,7 @@ pub async fn behind_snapshots(world: &World) -> Attempt {
 }
 
 pub async fn scrub(world: &World) -> Attempt {
-    let backlog = Backlog::publish(world, 3, MESSAGES / 2).await?;
+    let backlog = DamagedQueue::publish(world, 3, MESSAGES / 2).await?;
     sleep(BOUND).await;
     let damaged = backlog.damage(FAR, |index| index % 4 == 0);
     let is_asleep = || (0..3).all(|node| backlog.status(node).is_some_and(|status| status.asleep));

@@ -22,15 +22,15 @@ const BATCH: usize = 500;
 const CONFIRM_LIMIT: Duration = Duration::from_secs(60);
 
 /// Fills one queue before the faults, and keeps publishing to it.
-pub struct Backlog {
+pub struct BacklogWorkload {
     publisher: Publisher,
 }
 
-impl Backlog {
+impl BacklogWorkload {
     /// With the options' pipeline.
     pub fn new(options: &Options) -> Self {
         let pipeline = options.pipeline.max(1);
-        Backlog { publisher: Publisher { workload: NAME, queues: vec![0], pipeline, nack: Nack::SaysNothing } }
+        BacklogWorkload { publisher: Publisher { workload: NAME, queues: vec![0], pipeline, nack: Nack::SaysNothing } }
     }
 }
 
@@ -65,7 +65,7 @@ async fn publish(session: &Session, scribe: &Scribe, counters: Range<usize>) -> 
     Ok(())
 }
 
-impl Workload for Backlog {
+impl Workload for BacklogWorkload {
     fn name(&self) -> &'static str {
         NAME
     }

@@ -110,7 +110,7 @@ const ALL: &[(&str, &str, Make)] = &[
         Arc::new(queue::QueueWorkload::disk(options))
     }),
     ("backlog", "publishers of a quorum queue that begins with 20,000 messages of 1 KiB", |options| {
-        Arc::new(backlog::Backlog::new(options))
+        Arc::new(backlog::BacklogWorkload::new(options))
     }),
     ("amqp10", "publishers and consumers of one quorum queue over AMQP 1.0", |_| Arc::new(amqp10::Amqp10)),
     ("classic", "two durable classic queues, one consumed and one with a backlog", |options| {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
-use warren_broker::events::Backlog;
+use warren_broker::events::BoundedQueue;
 use warren_broker::log_exchange::LogLine;
 
 use super::line::{Line, word};
@@ -25,7 +25,7 @@ const FILE_FLUSH_TIMEOUT: Duration = Duration::from_millis(20);
 pub type WriteLine = Box<dyn Fn(&str) -> io::Result<()> + Send + Sync>;
 
 /// Set once the broker runs.
-pub type ExchangeBacklog = OnceLock<Arc<Backlog<LogLine>>>;
+pub type ExchangeBacklog = OnceLock<Arc<BoundedQueue<LogLine>>>;
 
 pub enum Destination {
     /// A regular file. Its file system can hang too.

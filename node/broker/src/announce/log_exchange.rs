@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use warren_cluster::events::{Backlog, INTERNAL_USER};
+use warren_cluster::events::{BoundedQueue, INTERNAL_USER};
 use warren_cluster::metadata::Metadata;
 use warren_metastore::records::{Exchange, ExchangeKind};
 use warren_proto::amqp091::{Properties, ShortStr};
@@ -35,7 +35,7 @@ pub struct LogLine {
 
 /// Creates the exchange in the default virtual host, and publishes to it what is put into the returned backlog.
 #[warren_env::boxed]
-pub async fn start(broker: &Broker) -> Arc<Backlog<LogLine>> {
+pub async fn start(broker: &Broker) -> Arc<BoundedQueue<LogLine>> {
     let vhost = Arc::<str>::from(broker.config.defaults.vhost.as_str());
     // A node that imports definitions at its first boot has no virtual host yet, and they may bind to the exchange.
     if broker.metadata.vhost(&vhost).is_none()
@@ -47,7 +47,7 @@ pub async fn start(broker: &Broker) -> Arc<Backlog<LogLine>> {
     let state = (broker.metadata.clone(), Arc::clone(&vhost));
     broker.tasks.spawn("log exchange", state, |(metadata, vhost)| maintain(metadata, vhost));
 
-    let lines = Arc::<Backlog<LogLine>>::default();
+    let lines = Arc::<BoundedQueue<LogLine>>::default();
     let state = (Arc::clone(&broker.router), Arc::clone(&lines), vhost, Arc::<str>::from(broker.name()));
     broker.tasks.spawn("log lines", state, |(router, lines, vhost, node)| async move {
         relay::run(&router, &lines, |line| Some((Arc::clone(&vhost), message(line, &node)))).await;

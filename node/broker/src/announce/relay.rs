@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use warren_cluster::events::Backlog;
+use warren_cluster::events::BoundedQueue;
 use warren_env::time::Instant;
 use warren_proto::message::Message;
 use warren_queue_host::queue_rpc::protocol::{Attributes, QueuedMessage};
@@ -21,7 +21,7 @@ const MAX_STALL: Duration = Duration::from_secs(5);
 /// `convert` makes an item's message, and names its virtual host.
 pub async fn run<T>(
     router: &Arc<QueueRouter>,
-    backlog: &Backlog<T>,
+    backlog: &BoundedQueue<T>,
     convert: impl Fn(T) -> Option<(Arc<str>, Message)>,
 ) {
     // Most nodes never announce anything, and so never open the session.

@@ -5,7 +5,7 @@ use serde_json::Value;
 use tokio::sync::Notify;
 use warren_metastore::records::Queue;
 
-use super::{ACTOR, Backlog, Event, UNKNOWN_USER};
+use super::{ACTOR, BoundedQueue, Event, UNKNOWN_USER};
 use crate::field_json;
 
 /// Bytes that may wait in each category: some 20,000 entries.
@@ -95,7 +95,7 @@ pub struct PendingEntry {
 /// Takes entries from anywhere in the node, without waiting.
 #[derive(Debug, Default)]
 pub struct History {
-    backlogs: [Backlog<PendingEntry, MAX_WAITING_BYTES>; Category::ALL.len()],
+    backlogs: [BoundedQueue<PendingEntry, MAX_WAITING_BYTES>; Category::ALL.len()],
     latest_us: Mutex<u64>,
     added: Notify,
 }

@@ -4,7 +4,7 @@
 //! Reporting never waits. Each kind has a bounded backlog, which drops and counts what does not fit.
 
 mod attribution;
-mod backlog;
+mod bounded_queue;
 mod deletions;
 mod history;
 mod kind;
@@ -20,7 +20,7 @@ use bytes::Bytes;
 use warren_proto::table::{FieldTable, FieldValue};
 
 pub use attribution::{Attributed, acting_user};
-pub use backlog::Backlog;
+pub use bounded_queue::BoundedQueue;
 pub use deletions::Deletions;
 pub use history::{Category, History, Importance, PendingEntry};
 pub use kind::EventKind;
@@ -65,9 +65,9 @@ pub struct Events {
     enabled: AtomicBool,
     watchers: Watchers,
     /// Events that wait for the event exchange.
-    pub backlog: Backlog<Event>,
+    pub backlog: BoundedQueue<Event>,
     /// Messages that wait for the firehose.
-    pub traces: Backlog<Trace>,
+    pub traces: BoundedQueue<Trace>,
     /// Entries that wait to be stored.
     pub history: History,
     /// Deleted queues that wait for their line in the log.

@@ -6,14 +6,14 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
-use super::{Backlog, Event};
+use super::{BoundedQueue, Event};
 
 /// Each has a backlog of its own, so their number bounds their memory.
 const MAX_WATCHERS: usize = 4;
 
 /// Gets the node's events until it is dropped.
 #[derive(Debug)]
-pub struct Watcher(Arc<Backlog<Event>>);
+pub struct Watcher(Arc<BoundedQueue<Event>>);
 
 impl Watcher {
     /// Waits until there is an event.
@@ -34,7 +34,7 @@ impl Watcher {
 
 #[derive(Debug, Default)]
 pub(super) struct Watchers {
-    backlogs: Mutex<Vec<Weak<Backlog<Event>>>>,
+    backlogs: Mutex<Vec<Weak<BoundedQueue<Event>>>>,
     /// Spares the lock while there are none. It is cleared by the first event after the last one has left.
     any: AtomicBool,
 }

@@ -408,7 +408,7 @@ impl QueueTransport {
             };
             let entries = Arc::clone(entries);
             let waits = ReadWaits::new(Arc::clone(&self.sessions.pacing));
-            let backlog = Backlog {
+            let backlog = ForwardBatch {
                 messages: VecDeque::new(),
                 bytes: Arc::clone(&waiting),
                 retained: Arc::clone(&retained),
@@ -506,7 +506,7 @@ impl Outgoing {
 /// The task of a [`Forwarder`].
 async fn forward(
     mut waiting: mpsc::UnboundedReceiver<Addressed>,
-    mut backlog: Backlog,
+    mut backlog: ForwardBatch,
     queued: Arc<AtomicUsize>,
     mut out: Outlet,
 ) {
@@ -550,7 +550,7 @@ async fn forward(
 }
 
 /// What a forwarder has taken in one wake-up.
-struct Backlog {
+struct ForwardBatch {
     messages: VecDeque<Addressed>,
     /// [`Forwarder::waiting`].
     bytes: Arc<AtomicUsize>,
@@ -560,7 +560,7 @@ struct Backlog {
     waits: ReadWaits,
 }
 
-impl Backlog {
+impl ForwardBatch {
     /// Gives a message the bodies that it left in the log. If they cannot be read, the session asks again.
     async fn load(&mut self, outgoing: Outgoing) -> Option<Outgoing> {
         let Outgoing::Session(mut to) = outgoing else { return Some(outgoing) };

@@ -9,7 +9,7 @@ use warren_proto::ids::{MachineVersion, Reference};
 use warren_proto::peer::StreamSegment;
 use warren_raft::machine::{Applied, GroupCx, StateMachine};
 
-use super::{Backlog, Kept};
+use super::{Kept, SizeIndex};
 use crate::queue::group::{FrozenBacklog, GroupRequest};
 use crate::queue::machine::MemberRequest;
 use crate::queue::protocol::ToQueue;
@@ -57,7 +57,7 @@ pub trait Content: StateMachine<Request = GroupRequest> {
     fn backlog_bytes(&self) -> u64;
 
     /// Where those bytes are. It visits each message of a queue.
-    fn backlog(&self) -> Backlog;
+    fn backlog(&self) -> SizeIndex;
 
     fn image(&self) -> Image;
 

@@ -29,7 +29,6 @@
 //! *lead* over it. A promotion converts them from the original's time to that of the copy's own group. The *shift*
 //! between the two is the difference of the cluster times, plus the original's lead, minus the copy's.
 
-mod backlog;
 mod calls;
 mod content;
 mod copier;
@@ -44,6 +43,7 @@ mod placements;
 mod reader;
 mod resting;
 mod sink;
+mod size_index;
 mod source;
 mod transfer;
 mod window;
@@ -56,7 +56,6 @@ use warren_proto::ids::GroupId;
 use warren_raft::driver::GroupStatus;
 use warren_raft::runtime::clock::cluster_offset_ms;
 
-pub(crate) use backlog::Backlog;
 pub use calls::register_calls;
 pub(crate) use content::{Comparison, Content, Image};
 pub use copier::{Copier, CopyState, Progress, QueueProgress, Upstream};
@@ -65,6 +64,7 @@ pub(crate) use kept::Kept;
 pub use member::{AppendRecords, Member};
 pub(crate) use member::{is_marked, mark_as_copy};
 pub use outflows::Outflow;
+pub(crate) use size_index::SizeIndex;
 
 /// What a node keeps as part of a primary or of a standby.
 #[derive(Default)]

@@ -20,7 +20,7 @@ use super::resting::{digest, is_level};
 use super::transfer::Offer;
 use super::window::Window;
 use super::wire::{Fetch, Head, RestSession, Status, Update, Updates};
-use super::{Backlog, Content, Image, StandbyContext, StandbyError, lead_ms};
+use super::{Content, Image, SizeIndex, StandbyContext, StandbyError, lead_ms};
 use crate::budget::Budget;
 use crate::queue::hosts::QueueHosts;
 use crate::queue::machine::GroupMachine;
@@ -44,7 +44,7 @@ struct Subscription {
     feed: Arc<Feed>,
     offer: Mutex<Option<Arc<Offer>>>,
     /// What the queue held when the feed was restarted. `None` while the feed reaches the copy.
-    backlog: Mutex<Option<Backlog>>,
+    backlog: Mutex<Option<SizeIndex>>,
     used_at: Mutex<Instant>,
     /// The copy's last status, while it [rests](super::resting).
     resting: Mutex<Option<(RestSession, Status)>>,
@@ -56,7 +56,7 @@ impl Subscription {
         self.backlog.lock().as_ref().map_or(0, |backlog| backlog.bytes_from(lacks_from)) + self.feed.lag_bytes()
     }
 
-    fn restart(&self, (index, backlog): (u64, Backlog)) {
+    fn restart(&self, (index, backlog): (u64, SizeIndex)) {
         self.feed.restart(index);
         *self.backlog.lock() = Some(backlog);
     }
@@ -312,7 +312,7 @@ fn backlog_bytes(machine: &GroupMachine) -> u64 {
 }
 
 /// The last applied index, and the backlog up to it.
-fn measure(machine: &GroupMachine) -> (u64, Backlog) {
+fn measure(machine: &GroupMachine) -> (u64, SizeIndex) {
     match machine {
         GroupMachine::Quorum(member) => (member.applied_index(), member.backlog()),
         GroupMachine::Stream(member) => (member.applied_index(), member.backlog()),

@@ -17,14 +17,14 @@ const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// An entry below this size is always copied out of the buffer that it arrived in.
 const SMALL_ENTRY: usize = 64 << 10;
 
-pub(super) struct Backlog {
+pub(super) struct WriteBacklog {
     pub meter: Meter,
     full_since: Mutex<Option<Instant>>,
 }
 
-impl Backlog {
+impl WriteBacklog {
     pub fn new(limit: usize) -> Self {
-        Backlog { meter: Meter::new(limit), full_since: Mutex::default() }
+        WriteBacklog { meter: Meter::new(limit), full_since: Mutex::default() }
     }
 
     fn full_for(&self, now: Instant) -> Option<Duration> {
@@ -71,7 +71,7 @@ mod tests {
 
     #[test]
     fn a_full_backlog_pauses_intake_and_then_drops_only_appends() {
-        let backlog = Backlog::new(10);
+        let backlog = WriteBacklog::new(10);
         let now = Instant::now();
         let mut batch = append_and_heartbeat(Bytes::new());
         let charge = backlog.meter.charge(20);

@@ -39,7 +39,7 @@ use crate::driver::{
 use crate::log_store::{GroupRecord, StoreError};
 use crate::machine::{EntryReader, Role, StateMachine};
 use crate::repair::PeerSnapshot;
-use backlog::Backlog;
+use backlog::WriteBacklog;
 pub use bulk::perform;
 use mailbox::{MailSender, Waker};
 use registry::Registry;
@@ -166,7 +166,7 @@ struct Inner<M: StateMachine> {
     peer_statuses: Vec<(Arc<PeerStatuses>, Arc<dyn Waker>)>,
     registry: Arc<Registry>,
     cache: Arc<EntryCache>,
-    backlog: Backlog,
+    backlog: WriteBacklog,
     unopened: Vec<Unopened>,
     stats: Arc<WriterStats>,
     disk: Arc<DiskHealth>,

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use warren_proto::ids::GroupId;
 
-use super::backlog::Backlog;
+use super::backlog::WriteBacklog;
 use super::bulk::BulkWorker;
 use super::mailbox::{self, Inbox, Mailbox, SharedCore, Waker};
 use super::outgoing::Batcher;
@@ -41,7 +41,7 @@ impl<M: StateMachine> Host<M> {
             records[shard_of(record.group, shards)].push(record);
         }
 
-        let backlog = Backlog::new(config.backlog_bytes);
+        let backlog = WriteBacklog::new(config.backlog_bytes);
         let hooks = Arc::new(hooks);
         let registry = Arc::new(Registry::new());
         let stats = Arc::new(WriterStats::default());

@@ -8,7 +8,7 @@ use warren_raft::machine::{Applied, GroupCx, StateMachine};
 use super::{FrozenBacklog, QuorumMachine};
 use crate::queue::machine::MemberRequest;
 use crate::queue::protocol::ToQueue;
-use crate::standby::{Backlog, Comparison, Content, Image, Kept};
+use crate::standby::{Comparison, Content, Image, Kept, SizeIndex};
 
 impl Content for QuorumMachine {
     // A mirrored queue marks the messages of earlier leaders as redelivered.
@@ -36,9 +36,9 @@ impl Content for QuorumMachine {
         self.log_usage().0
     }
 
-    fn backlog(&self) -> Backlog {
+    fn backlog(&self) -> SizeIndex {
         let parts = self.queue.live_messages().map(|(at, size)| (at.index()..at.index() + 1, u64::from(size)));
-        Backlog::new(parts, self.backlog_bytes())
+        SizeIndex::new(parts, self.backlog_bytes())
     }
 
     fn image(&self) -> Image {

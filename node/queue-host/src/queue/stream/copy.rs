@@ -10,7 +10,7 @@ use warren_raft::machine::{Applied, GroupCx, StateMachine};
 
 use super::StreamMachine;
 use crate::queue::protocol::ToQueue;
-use crate::standby::{Backlog, Comparison, Content, Image, Kept};
+use crate::standby::{Comparison, Content, Image, Kept, SizeIndex};
 
 impl Content for StreamMachine {
     const COMPARES_TERMS: bool = false;
@@ -23,10 +23,10 @@ impl Content for StreamMachine {
         self.stream.extent().bytes
     }
 
-    fn backlog(&self) -> Backlog {
+    fn backlog(&self) -> SizeIndex {
         let segments = self.stream.segments();
         let parts = segments.iter().map(|segment| (segment.first_offset..segment.next_offset, segment.bytes));
-        Backlog::new(parts, self.backlog_bytes())
+        SizeIndex::new(parts, self.backlog_bytes())
     }
 
     fn image(&self) -> Image {

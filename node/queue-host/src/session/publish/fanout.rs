@@ -41,7 +41,7 @@ struct Share {
 /// Publishes that some of their queues' streams do not have yet. They are newer than all that those streams hold.
 ///
 /// Invariant: a queue has a share and one turn exactly while it is owed a publish.
-pub(super) struct Backlog {
+pub(super) struct FanoutBacklog {
     publishes: Vec<PendingPublish>,
     shares: FxHashMap<GroupId, Share>,
     /// The queues with a share, in the order of their turns.
@@ -53,9 +53,9 @@ pub(super) struct Backlog {
     served_at: Instant,
 }
 
-impl Backlog {
+impl FanoutBacklog {
     pub fn new() -> Self {
-        Backlog {
+        FanoutBacklog {
             publishes: Vec::new(),
             shares: FxHashMap::default(),
             turns: VecDeque::new(),
@@ -220,7 +220,7 @@ impl Publishing {
     }
 
     /// Sets aside up to `limit` publishes of the deleted queue whose turn it is, after the older ones in its stream.
-    fn strand_share(&mut self, driver: &mut Driver, backlog: &mut Backlog, limit: usize) {
+    fn strand_share(&mut self, driver: &mut Driver, backlog: &mut FanoutBacklog, limit: usize) {
         self.strand_pending(driver, backlog.turns[0]);
         backlog.serve_next(limit, |target, publish| self.strand(target, None, publish));
     }
@@ -236,7 +236,7 @@ mod tests {
     #[test]
     fn queues_take_turns_and_each_gets_its_publishes_in_order() {
         let targets = [1, 2].map(|group| target(QueueKind::Quorum, GroupId(group)));
-        let mut backlog = Backlog::new();
+        let mut backlog = FanoutBacklog::new();
         backlog.push(targets.iter(), publish(10));
         backlog.push(targets[..1].iter(), publish(11));
         backlog.push(targets.iter(), publish(12));

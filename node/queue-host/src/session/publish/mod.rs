@@ -18,7 +18,7 @@ use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::GroupId;
 
 use self::confirms::{Cause, Confirms, Resolved, Token, Unroutable};
-use self::fanout::Backlog;
+use self::fanout::FanoutBacklog;
 use self::mail::Mail;
 use self::reroute::{Addressing, Stranded};
 use super::driver::Driver;
@@ -46,7 +46,7 @@ pub struct PublishOptions {
 #[derive(Default)]
 pub(super) struct Publishing {
     /// Publishes to many queues that have not been handed to all of their streams yet.
-    backlog: Option<Box<Backlog>>,
+    backlog: Option<Box<FanoutBacklog>>,
     confirms: Confirms,
     mail: Mail,
     /// Publishes whose queue was deleted before it replied.
@@ -156,7 +156,10 @@ impl Publishing {
         let mut others = targets.iter().filter(|target| !mail::is_mailbox(target));
         let Some(last) = others.next_back() else { return };
         if self.needs_backlog(driver, targets.len()) {
-            return self.backlog.get_or_insert_with(|| Box::new(Backlog::new())).push(others.chain([last]), publish);
+            return self
+                .backlog
+                .get_or_insert_with(|| Box::new(FanoutBacklog::new()))
+                .push(others.chain([last]), publish);
         }
 
         for target in others {

@@ -14,10 +14,10 @@ use super::plan::Count;
 use super::{Cutover, Step};
 use crate::api::{Name, text};
 use crate::error::Result;
-use crate::transfer::{Backlog, Finding, Moved, Nodes, Queue, show};
+use crate::transfer::{Finding, Moved, Nodes, Queue, SourceBacklog, show};
 
 /// The source's queues; `None` for one that is unavailable.
-pub(super) type Backlogs = BTreeMap<Name, Option<Backlog>>;
+pub(super) type Backlogs = BTreeMap<Name, Option<SourceBacklog>>;
 
 impl Cutover<'_, '_> {
     /// Looks if the queues may have links, and their messages are not verified yet.
@@ -52,15 +52,16 @@ impl Cutover<'_, '_> {
         let mut is_refused = false;
         for (name, queue) in sources {
             let queue = Queue::read(queue);
-            let backlog = match (!is_refused).then(|| Backlog::read(&mut self.source.amqp, name, &queue, nodes, 0)) {
-                Some(Ok(Some(backlog))) => Some(backlog),
-                // RabbitMQ also answers so for a queue whose node is down.
-                Some(Ok(None)) => None,
-                Some(Err(_)) | None => {
-                    is_refused = true;
-                    queue.messages.map(|_| Backlog::estimate(&queue, nodes))
-                }
-            };
+            let backlog =
+                match (!is_refused).then(|| SourceBacklog::read(&mut self.source.amqp, name, &queue, nodes, 0)) {
+                    Some(Ok(Some(backlog))) => Some(backlog),
+                    // RabbitMQ also answers so for a queue whose node is down.
+                    Some(Ok(None)) => None,
+                    Some(Err(_)) | None => {
+                        is_refused = true;
+                        queue.messages.map(|_| SourceBacklog::estimate(&queue, nodes))
+                    }
+                };
             backlogs.insert(name.clone(), backlog);
         }
         self.source.amqp.disconnect();
@@ -77,7 +78,7 @@ impl Cutover<'_, '_> {
 
             // What went uncounted is as much as the queue lacks, at most.
             let moved = moved.entry(count.queue.clone()).or_default();
-            let lacking = count.ready.saturating_sub(moved.counted + later.flatten().map_or(0, Backlog::depth));
+            let lacking = count.ready.saturating_sub(moved.counted + later.flatten().map_or(0, SourceBacklog::depth));
             moved.counted += moved.uncounted.min(lacking);
 
             if matches!(later, Some(None)) {

@@ -19,7 +19,7 @@ use crate::definitions::Key;
 use crate::error::{Error, Result};
 use crate::file;
 use crate::http::{self, Flags};
-use crate::transfer::{Account, Backlog, Nodes};
+use crate::transfer::{Account, Nodes, SourceBacklog};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -180,7 +180,7 @@ pub struct Count {
     pub ready: u64,
     /// `None` in the state of a cutover that Warren 0.3 has begun.
     #[serde(default)]
-    pub backlog: Option<Backlog>,
+    pub backlog: Option<SourceBacklog>,
     /// What its counterpart has got since the drain began.
     #[serde(default)]
     pub received: u64,
@@ -190,7 +190,7 @@ pub struct Count {
 }
 
 impl Count {
-    pub fn new(queue: Name, backlog: Backlog) -> Self {
+    pub fn new(queue: Name, backlog: SourceBacklog) -> Self {
         Count { queue, ready: backlog.found, backlog: Some(backlog), received: 0, forwarded: None }
     }
 }

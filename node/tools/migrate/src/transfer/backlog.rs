@@ -18,7 +18,7 @@ use crate::error::Result;
 /// A source queue at one moment.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Backlog {
+pub struct SourceBacklog {
     /// The messages that no consumer has.
     pub found: u64,
     /// It releases its messages to other queues, in which they are found again.
@@ -47,11 +47,11 @@ pub enum Finding {
     Loss(SourceLoss),
 }
 
-impl Backlog {
+impl SourceBacklog {
     /// From the statistics alone, for a queue that cannot be asked.
     pub fn estimate(queue: &Queue, nodes: &Nodes) -> Self {
         let depth = queue.messages.unwrap_or(0);
-        Backlog {
+        SourceBacklog {
             found: depth.saturating_sub(queue.unacknowledged),
             is_holding: queue.is_holding,
             mark: QueueMark { depth, ..QueueMark::default() },
@@ -63,7 +63,8 @@ impl Backlog {
     /// `None` if the queue is gone. The tool itself has `held` of its deliveries.
     pub fn read(source: &mut Amqp, name: &Name, queue: &Queue, nodes: &Nodes, held: u64) -> Result<Option<Self>> {
         let Some(counts) = source.with(&name.0, |channel| channel.count(&name.1))? else { return Ok(None) };
-        let mut backlog = Backlog { found: u64::from(counts.message_count) + held, ..Backlog::estimate(queue, nodes) };
+        let mut backlog =
+            SourceBacklog { found: u64::from(counts.message_count) + held, ..SourceBacklog::estimate(queue, nodes) };
         backlog.mark.depth = backlog.found;
 
         if let Some(mark) = source.with(&name.0, |channel| marks::ask(channel, &name.1))? {
@@ -98,7 +99,7 @@ impl Backlog {
         let is_purged = marks.is_some_and(|mark| mark.purge.is_some() && mark.purge != self.mark.purge);
 
         // After either event, the messages that the queue has now are later ones.
-        let kept = later.filter(|_| !is_deleted && !is_purged).map_or(0, Backlog::depth);
+        let kept = later.filter(|_| !is_deleted && !is_purged).map_or(0, SourceBacklog::depth);
         let gone = untaken.saturating_sub(kept);
 
         let has_restarted = match marks.filter(|_| !is_deleted) {
@@ -154,12 +155,12 @@ mod tests {
         Nodes::of(&[json!({"name": "a", "os_pid": pid, "uptime": 1000})])
     }
 
-    fn backlog(mark: QueueMark) -> Backlog {
-        Backlog { found: mark.depth, mark, home: nodes("1").process("a").cloned(), ..Backlog::default() }
+    fn backlog(mark: QueueMark) -> SourceBacklog {
+        SourceBacklog { found: mark.depth, mark, home: nodes("1").process("a").cloned(), ..SourceBacklog::default() }
     }
 
     /// The missing messages and the balance's last words, after the tool has taken two.
-    fn outcome(before: &Backlog, later: Option<QueueMark>, nodes: &Nodes) -> (u64, String) {
+    fn outcome(before: &SourceBacklog, later: Option<QueueMark>, nodes: &Nodes) -> (u64, String) {
         let mut ledger = Ledger::default();
         let missing = match before.settle(&Name::default(), later.map(backlog).as_ref(), 2, nodes, &mut ledger) {
             Some(Finding::Loss(loss)) => loss.missing,
@@ -194,7 +195,7 @@ mod tests {
             assert_eq!([later(8), later(1), None].map(|later| missing(&before, later)), [0, 7, 8]);
             assert_eq!(outcome(&before, None, &Nodes::of(&[json!({"name": "a", "running": false})])).0, 8);
 
-            let transient = Backlog { transient: 6, ..before.clone() };
+            let transient = SourceBacklog { transient: 6, ..before.clone() };
             assert_eq!(missing(&transient, later(50)), 4);
         }
     }

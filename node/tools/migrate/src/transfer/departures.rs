@@ -1,4 +1,4 @@
-//! Follows the [`Backlog`] of each source queue through a run, and on to its repeat.
+//! Follows the [`SourceBacklog`] of each source queue through a run, and on to its repeat.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use warren_client::Ledger;
 
 use super::Transfer;
 use super::account::Account;
-use super::backlog::{Backlog, Finding, SourceLoss};
+use super::backlog::{Finding, SourceBacklog, SourceLoss};
 use super::mover::Mover;
 use super::nodes::Nodes;
 use super::report::show;
@@ -36,14 +36,14 @@ impl Sources {
 /// A queue's backlog before its first turn, raised by what turns have found since.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Watch {
-    backlog: Backlog,
+    backlog: SourceBacklog,
     moved: u64,
     /// After the latest turn.
     left: u64,
 }
 
 impl Watch {
-    fn new(backlog: Backlog) -> Self {
+    fn new(backlog: SourceBacklog) -> Self {
         Watch { moved: 0, left: backlog.found, backlog }
     }
 
@@ -124,7 +124,7 @@ impl Transfer<'_, '_> {
                 // It is unavailable, which fails the run anyway.
                 (Some(queue), _) if queue.messages.is_none() => continue,
                 (Some(queue), Some(mover)) => mover.backlog(name, queue, &nodes),
-                (Some(queue), None) => Some(Backlog::estimate(queue, &nodes)),
+                (Some(queue), None) => Some(SourceBacklog::estimate(queue, &nodes)),
                 (None, _) if self.api.find(&path(&["queues", &name.0, &name.1]))?.is_none() => None,
                 (None, _) => {
                     self.history.watches.remove(name);
@@ -138,10 +138,10 @@ impl Transfer<'_, '_> {
         Ok(())
     }
 
-    fn settle_backlog(&mut self, name: &Name, later: Option<Backlog>, nodes: &Nodes) {
+    fn settle_backlog(&mut self, name: &Name, later: Option<SourceBacklog>, nodes: &Nodes) {
         let history = &mut self.history;
         if let Some(Watch { backlog, moved, .. }) = history.watches.remove(name) {
-            let depth = later.as_ref().map_or(0, Backlog::depth);
+            let depth = later.as_ref().map_or(0, SourceBacklog::depth);
             // The statistics may still have those that have gone.
             if let Some(trend) = history.queues.get_mut(name).filter(|_| depth + moved < backlog.found) {
                 trend.counted = Some(depth);
@@ -165,7 +165,7 @@ mod tests {
 
     #[test]
     fn later_messages_make_up_for_none_that_a_turn_has_missed() {
-        let mut watch = Watch::new(Backlog::default());
+        let mut watch = Watch::new(SourceBacklog::default());
         for (moved, left) in [(2, Some(8)), (0, Some(0)), (5, Some(3)), (3, None)] {
             watch.record_turn(moved, left);
         }

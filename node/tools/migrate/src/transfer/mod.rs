@@ -38,7 +38,7 @@ use crate::api::{Api, Name, SHOVEL, parameter, text};
 use crate::cli::Console;
 use crate::error::{Error, Result, Status};
 pub use account::{Account, Moved, check_all};
-pub use backlog::{Backlog, Finding, SourceLoss};
+pub use backlog::{Finding, SourceBacklog, SourceLoss};
 pub use destination::{has_exact_puts, has_puts};
 use history::{History, Trend};
 pub use journal::{ACCOUNTS, Journal};

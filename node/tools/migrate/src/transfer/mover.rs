@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use warren_client::Ledger;
 use warren_client::amqp091::Error::ChannelClosed;
 
-use super::backlog::Backlog;
+use super::backlog::SourceBacklog;
 use super::destination::Destination;
 use super::limits::Precautions;
 use super::nodes::Nodes;
@@ -97,17 +97,17 @@ impl Mover {
     }
 
     /// `None` if the source queue is gone. The statistics stand in for a queue that cannot be asked.
-    pub fn backlog(&mut self, name: &Name, queue: &Queue, nodes: &Nodes) -> Option<Backlog> {
+    pub fn backlog(&mut self, name: &Name, queue: &Queue, nodes: &Nodes) -> Option<SourceBacklog> {
         let held = self.held(name);
         if !self.unreachable.contains(&name.0) {
-            match Backlog::read(&mut self.source, name, queue, nodes, held) {
+            match SourceBacklog::read(&mut self.source, name, queue, nodes, held) {
                 Ok(backlog) => return backlog,
                 Err(Error::Amqp { source: ChannelClosed(..), .. }) => {}
                 // Each further queue could cost a timeout.
                 Err(_) => _ = self.unreachable.insert(name.0.clone()),
             }
         }
-        Some(Backlog::estimate(queue, nodes))
+        Some(SourceBacklog::estimate(queue, nodes))
     }
 
     /// Closes the connections that hold nothing.

@@ -12,20 +12,20 @@ const MAX_BYTES: usize = 16 << 20;
 
 /// A queue of what waits to be published or stored, which is full at `LIMIT` bytes.
 #[derive(Debug)]
-pub struct Backlog<T, const LIMIT: usize = MAX_BYTES> {
+pub struct BoundedQueue<T, const LIMIT: usize = MAX_BYTES> {
     items: Mutex<VecDeque<(usize, T)>>,
     bytes: AtomicUsize,
     dropped: AtomicU64,
     added: Notify,
 }
 
-impl<T, const LIMIT: usize> Default for Backlog<T, LIMIT> {
+impl<T, const LIMIT: usize> Default for BoundedQueue<T, LIMIT> {
     fn default() -> Self {
-        Backlog { items: Mutex::default(), bytes: 0.into(), dropped: 0.into(), added: Notify::new() }
+        BoundedQueue { items: Mutex::default(), bytes: 0.into(), dropped: 0.into(), added: Notify::new() }
     }
 }
 
-impl<T, const LIMIT: usize> Backlog<T, LIMIT> {
+impl<T, const LIMIT: usize> BoundedQueue<T, LIMIT> {
     /// `make` returns the item's heap size and the item. It does not run if the backlog is full.
     pub fn push(&self, make: impl FnOnce() -> (usize, T)) {
         if self.bytes.load(Relaxed) >= LIMIT {
@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn a_full_backlog_drops_new_items_until_it_is_read() {
-        let backlog = Backlog::<u8>::default();
+        let backlog = BoundedQueue::<u8>::default();
         (1..=3).for_each(|item| backlog.push(|| (MAX_BYTES / 2, item)));
         assert_eq!((backlog.dropped(), backlog.pop()), (1, Some(1)));
         backlog.push(|| (0, 4));

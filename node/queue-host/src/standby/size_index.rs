@@ -8,12 +8,12 @@ const PRECISION: u64 = 100;
 
 /// The sizes of a queue's messages by the index of their entries, or of a stream's by their offsets.
 #[derive(Default)]
-pub struct Backlog {
+pub struct SizeIndex {
     /// Ascending and not empty. Within one, the bytes count as evenly spread.
     runs: Vec<(Range<u64>, u64)>,
 }
 
-impl Backlog {
+impl SizeIndex {
     /// `parts` ascend, and their bytes add up to about `total`.
     pub fn new(parts: impl Iterator<Item = (Range<u64>, u64)>, total: u64) -> Self {
         let mut runs: Vec<(Range<u64>, u64)> = Vec::new();
@@ -28,7 +28,7 @@ impl Backlog {
                 _ => runs.push((part, bytes)),
             }
         }
-        Backlog { runs }
+        SizeIndex { runs }
     }
 
     /// The bytes at this index or offset, and after it.
@@ -49,7 +49,7 @@ mod tests {
     fn the_remainder_is_right_within_a_hundredth_however_the_sizes_vary() {
         let size = |index: u64| if index % 5000 == 7 { 20 << 20 } else { index % 3 * 500 };
         let mut left: u64 = (0..20_000).map(size).sum();
-        let backlog = Backlog::new((0..20_000).map(|index| (index..index + 1, size(index))), left);
+        let backlog = SizeIndex::new((0..20_000).map(|index| (index..index + 1, size(index))), left);
         assert!(backlog.runs.len() < 1000);
 
         for index in 0..20_000 {
