@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use warren_proto::ids::GroupId;
 use warren_proto::peer::RaftMessage;
-use warren_raft::driver::Lane;
+use warren_raft::driver::TrafficClass;
 use warren_raft::machine::Refusal;
 
 use crate::shelf::{Progress, Request};
@@ -12,7 +12,7 @@ use crate::shelf::{Progress, Request};
 #[derive(Debug, Clone)]
 pub enum Envelope {
     /// Between members of a group.
-    Raft(Lane, Box<RaftMessage>),
+    Raft(TrafficClass, Box<RaftMessage>),
     /// For whoever leads the group, sent to the node that is thought to.
     ToGroup(GroupId, Ask),
     /// For the client of a shelf with this number, if it is still on the node.

@@ -86,11 +86,11 @@ impl Network {
 
     /// Sends a message. Returns false if it is lost, which the sender does not notice.
     pub fn send(&mut self, now_us: u64, from: usize, to: usize, envelope: Envelope, out: &mut Arrivals) -> bool {
-        use warren_raft::driver::Lane;
+        use warren_raft::driver::TrafficClass;
         let (stream, raft) = match &envelope {
-            Envelope::Raft(Lane::Control, _) => (Stream::Control, true),
-            Envelope::Raft(Lane::Append, _) => (Stream::Append, true),
-            Envelope::Raft(Lane::Bulk, _) => (Stream::Bulk, true),
+            Envelope::Raft(TrafficClass::Control, _) => (Stream::Control, true),
+            Envelope::Raft(TrafficClass::Append, _) => (Stream::Append, true),
+            Envelope::Raft(TrafficClass::Bulk, _) => (Stream::Bulk, true),
             Envelope::ToGroup(..) | Envelope::ToClient(..) => (Stream::Client, false),
         };
         let open = self.is_open(from, to);

@@ -140,11 +140,11 @@ fn sink(transport: &Transport) -> Arc<dyn PeerSink> {
 struct Sink(Transport);
 
 impl PeerSink for Sink {
-    fn send(&self, to: NodeId, lane: warren_raft::driver::Lane, batch: peer::RaftBatch) -> bool {
+    fn send(&self, to: NodeId, lane: warren_raft::driver::TrafficClass, batch: peer::RaftBatch) -> bool {
         let lane = match lane {
-            warren_raft::driver::Lane::Control => Lane::Control,
-            warren_raft::driver::Lane::Append => Lane::Append,
-            warren_raft::driver::Lane::Bulk => Lane::Bulk,
+            warren_raft::driver::TrafficClass::Control => Lane::Control,
+            warren_raft::driver::TrafficClass::Append => Lane::Append,
+            warren_raft::driver::TrafficClass::Bulk => Lane::Bulk,
         };
         self.0.send(to, lane, peer::Frame { kind: Some(peer::frame::Kind::Raft(batch)) }).is_ok()
     }

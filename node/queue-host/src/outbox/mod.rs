@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!          page                   steps: route           page                      steps: settle
-//! source ───────► intake ─ read ───────────────► source ───────► lanes ─ session ────────────────► source
+//! source ───────► intake ─ read ───────────────► source ───► pipelines ─ session ────────────────► source
 //! ```
 //!
 //! All of this runs at once. One call to the source, which is one log entry, settles earlier envelopes, stores the
@@ -16,7 +16,7 @@
 //! |---|---|
 //! | `source` | what a worker and its queue say to each other |
 //! | `worker` | the task, with `routing` and `sending` as its two stages |
-//! | `intake`, `lane`, `link` | its state, without I/O: letters without targets, the envelopes for one target, and steps for the source |
+//! | `intake`, `pipeline`, `link` | its state, without I/O: letters without targets, the envelopes for one target, and steps for the source |
 //! | `reader`, `quota`, `outgoing`, `released` | a message's content, the memory for it, and its new form |
 //! | `fence` | waits for metadata before a missing route or queue is believed |
 //! | `registry`, `lease`, `deletion` | outboxes for health checks, for backups, and after their queue is deleted |
@@ -24,10 +24,10 @@
 mod deletion;
 mod fence;
 mod intake;
-mod lane;
 mod lease;
 mod link;
 mod outgoing;
+mod pipeline;
 mod quota;
 mod reader;
 mod registry;

@@ -17,7 +17,7 @@ use crate::queue_rpc::protocol::QueuedMessage;
 use crate::queue_rpc::router::QueueRouter;
 use crate::recent_history::{self, Passed};
 
-/// A message in memory, shared by the lanes of its targets.
+/// A message in memory, shared by the pipelines of its targets.
 pub(super) struct Outgoing {
     form: Form,
     delivery_count: u32,

@@ -57,7 +57,7 @@ pub(crate) struct Span {
 pub(crate) struct Query {
     /// The letters without targets, by id.
     pub unrouted: Span,
-    /// The envelopes for each target that the worker has a lane for, by number.
+    /// The envelopes for each target that the worker has a pipeline for, by number.
     pub envelopes: BTreeMap<GroupId, Span>,
     /// The envelopes for each other target.
     pub other_envelopes: Span,

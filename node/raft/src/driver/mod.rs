@@ -64,7 +64,9 @@ pub use full_disk::STAGING_BYTES;
 pub use gap::AdoptError;
 pub(crate) use membership::{decode_change, encode_change};
 pub use open::{GroupSpec, OpenError};
-pub use output::{ChangeError, Event, Lane, MemberChange, Outgoing, Output, StopReason, Work, WorkDone, WriteBatch};
+pub use output::{
+    ChangeError, Event, MemberChange, Outgoing, Output, StopReason, TrafficClass, Work, WorkDone, WriteBatch,
+};
 pub use read_quota::ReadQuota;
 pub use slow_disk::DiskHealth;
 pub(crate) use snapshot_receive::meta_of as snapshot_of_offer;

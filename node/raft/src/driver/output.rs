@@ -12,7 +12,7 @@ use crate::machine::{Checkpoint, Frozen, Role};
 
 /// Traffic classes between nodes, so that small things never wait behind big ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Lane {
+pub enum TrafficClass {
     /// Heartbeats, votes, acknowledgements.
     Control,
     /// Entries on their way to followers.
@@ -63,7 +63,7 @@ pub struct Outgoing {
     /// Where to.
     pub to: NodeId,
     /// On which lane.
-    pub lane: Lane,
+    pub lane: TrafficClass,
     /// The message.
     pub message: RaftMessage,
 }

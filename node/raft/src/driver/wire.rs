@@ -5,7 +5,7 @@ use raft::eraftpb::{self, EntryType, MessageType};
 use warren_proto::ids::GroupId;
 use warren_proto::peer::{RaftEntry, RaftEntryKind, RaftMessage, RaftMessageKind};
 
-use super::output::Lane;
+use super::output::TrafficClass;
 use crate::log_store::{Entry, EntryKind};
 
 /// In a Raft entry's context: marks data that is a machine version. Membership entries carry Warren's own encoding in
@@ -102,11 +102,11 @@ fn kind_from_wire(k: RaftMessageKind) -> Option<MessageType> {
 }
 
 /// The lane of a message.
-pub(crate) fn lane(kind: RaftMessageKind) -> Lane {
+pub(crate) fn lane(kind: RaftMessageKind) -> TrafficClass {
     match kind {
         // A request to hibernate must not overtake the entries that the follower needs in order to agree.
-        RaftMessageKind::RaftAppend | RaftMessageKind::RaftHibernate => Lane::Append,
-        RaftMessageKind::RaftSnapshot => Lane::Bulk,
+        RaftMessageKind::RaftAppend | RaftMessageKind::RaftHibernate => TrafficClass::Append,
+        RaftMessageKind::RaftSnapshot => TrafficClass::Bulk,
         RaftMessageKind::RaftUnspecified
         | RaftMessageKind::RaftAppendResponse
         | RaftMessageKind::RaftVote
@@ -119,7 +119,7 @@ pub(crate) fn lane(kind: RaftMessageKind) -> Lane {
         | RaftMessageKind::RaftReadIndex
         | RaftMessageKind::RaftReadIndexResponse
         | RaftMessageKind::RaftHibernateResponse
-        | RaftMessageKind::RaftWake => Lane::Control,
+        | RaftMessageKind::RaftWake => TrafficClass::Control,
     }
 }
 

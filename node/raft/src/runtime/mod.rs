@@ -33,8 +33,8 @@ use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::peer::{RaftBatch, RaftMessage};
 
 use crate::driver::{
-    AdoptError, ChangeError, DiskHealth, DriverConfig, EntryCache, Event, GroupSpec, GroupStatus, Lane, MemberChange,
-    MemberStatus, OpenError, shard_of,
+    AdoptError, ChangeError, DiskHealth, DriverConfig, EntryCache, Event, GroupSpec, GroupStatus, MemberChange,
+    MemberStatus, OpenError, TrafficClass, shard_of,
 };
 use crate::log_store::{GroupRecord, StoreError};
 use crate::machine::{EntryReader, Role, StateMachine};
@@ -54,7 +54,7 @@ type Fatal = Arc<dyn Fn(StoreError) + Send + Sync>;
 /// Where messages to other nodes go. Implemented over the peer transport.
 pub trait PeerSink: Send + Sync + 'static {
     /// Queues a batch without blocking. Returns false if it was dropped, because the lane is full or the node unknown.
-    fn send(&self, to: NodeId, lane: Lane, batch: RaftBatch) -> bool;
+    fn send(&self, to: NodeId, lane: TrafficClass, batch: RaftBatch) -> bool;
 
     /// See [`Transport::window_scale`](crate::transport::Transport::window_scale).
     fn window_scale(&self) -> usize {

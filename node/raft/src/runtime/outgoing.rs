@@ -4,7 +4,7 @@ use warren_proto::ids::NodeId;
 use warren_proto::peer::{RaftBatch, RaftMessage};
 
 use super::PeerSink;
-use crate::driver::{Lane, Outgoing};
+use crate::driver::{Outgoing, TrafficClass};
 
 /// The most bytes of entries in a batch, unless one message has more.
 const BATCH_BYTES: usize = 4 << 20;
@@ -20,7 +20,7 @@ pub(super) struct Batcher(Vec<PeerBatch>);
 
 struct PeerBatch {
     to: NodeId,
-    lane: Lane,
+    lane: TrafficClass,
     bytes: usize,
     messages: Vec<RaftMessage>,
 }
@@ -51,7 +51,7 @@ impl Batcher {
         }
 
         for PeerBatch { to, lane, messages, .. } in self.0.drain(..) {
-            if !peers.send(to, lane, RaftBatch { messages }) && lane == Lane::Append {
+            if !peers.send(to, lane, RaftBatch { messages }) && lane == TrafficClass::Append {
                 dropped(to);
             }
         }

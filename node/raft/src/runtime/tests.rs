@@ -13,7 +13,7 @@ use warren_proto::peer::RaftBatch;
 
 use super::{Host, HostConfig, HostHooks, PeerSink};
 use crate::driver::mem_store::MemStore;
-use crate::driver::{GroupSpec, Lane};
+use crate::driver::{GroupSpec, TrafficClass};
 use crate::log_store::{LogStore, Member, MemberRole, StoreError};
 use crate::machine::{Applied, GroupCx, MachineSnapshot, Refusal, RestoreError, Role, StateMachine};
 use crate::storage::{RocksStore, StoreConfig};
@@ -89,7 +89,7 @@ struct Wires {
 }
 
 impl PeerSink for Wires {
-    fn send(&self, to: NodeId, _: Lane, batch: RaftBatch) -> bool {
+    fn send(&self, to: NodeId, _: TrafficClass, batch: RaftBatch) -> bool {
         let Some(host) = self.hosts.get().and_then(|h| h.get(to.0 as usize - 1)) else { return false };
         host.deliver(NodeId(self.me), batch)
     }
@@ -522,7 +522,7 @@ struct TestNetwork {
 }
 
 impl PeerSink for TestNetwork {
-    fn send(&self, to: NodeId, _: Lane, batch: RaftBatch) -> bool {
+    fn send(&self, to: NodeId, _: TrafficClass, batch: RaftBatch) -> bool {
         let cut = self.cut.load(Ordering::Acquire);
         if cut == to.0 || cut == self.me {
             return false;

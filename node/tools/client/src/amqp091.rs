@@ -19,7 +19,7 @@ use warren_proto::amqp091::{
 use crate::wire::Wire;
 use crate::{Uri, lower_limit};
 pub use shared::Connection;
-use shared::Lane;
+use shared::Subchannel;
 
 /// The channel that is used on a connection of its own.
 pub const CHANNEL: u16 = 1;
@@ -74,28 +74,28 @@ pub enum Event {
 /// Where a client's frames go.
 enum Transport {
     Socket(Box<Wire>),
-    Lane(Lane),
+    Shared(Subchannel),
 }
 
 impl Transport {
     fn channel(&self) -> u16 {
         match self {
             Transport::Socket(_) => CHANNEL,
-            Transport::Lane(lane) => lane.channel(),
+            Transport::Shared(subchannel) => subchannel.channel(),
         }
     }
 
     fn output(&mut self) -> &mut BytesMut {
         match self {
             Transport::Socket(wire) => &mut wire.output,
-            Transport::Lane(lane) => &mut lane.output,
+            Transport::Shared(subchannel) => &mut subchannel.output,
         }
     }
 
     fn next_frame(&mut self) -> Result<Option<Frame>, ProtocolError> {
         match self {
             Transport::Socket(wire) => FrameLimits::new(FRAME_MAX).decode(&mut wire.input),
-            Transport::Lane(lane) => Ok(lane.next_frame()),
+            Transport::Shared(subchannel) => Ok(subchannel.next_frame()),
         }
     }
 }
@@ -140,7 +140,7 @@ impl Client {
     pub async fn open_socket(uri: &Uri, name: &str) -> Result<(Socket, u32), Error> {
         match Client::open(uri, name).await? {
             Client { transport: Transport::Socket(wire), frame_max, .. } => Ok((wire.socket, frame_max)),
-            Client { transport: Transport::Lane(_), .. } => Err(Error::Unexpected),
+            Client { transport: Transport::Shared(_), .. } => Err(Error::Unexpected),
         }
     }
 
@@ -186,8 +186,8 @@ impl Client {
     /// Opens the channel after the broker has closed it.
     #[warren_env::boxed]
     pub async fn open_channel(&mut self) -> Result<(), Error> {
-        if let Transport::Lane(lane) = &mut self.transport {
-            *lane = Lane::open(Arc::clone(&lane.connection)).await?;
+        if let Transport::Shared(subchannel) = &mut self.transport {
+            *subchannel = Subchannel::open(Arc::clone(&subchannel.connection)).await?;
         }
         self.request_channel().await
     }
@@ -268,7 +268,7 @@ impl Client {
     pub fn pause(&mut self, paused: bool) {
         match &mut self.transport {
             Transport::Socket(wire) => wire.paused = paused,
-            Transport::Lane(lane) => lane.paused = paused,
+            Transport::Shared(subchannel) => subchannel.paused = paused,
         }
     }
 
@@ -276,7 +276,7 @@ impl Client {
     pub fn flush(&mut self) -> io::Result<()> {
         match &mut self.transport {
             Transport::Socket(wire) => wire.flush(),
-            Transport::Lane(lane) => lane.flush(),
+            Transport::Shared(subchannel) => subchannel.flush(),
         }
     }
 
@@ -289,7 +289,7 @@ impl Client {
     pub async fn exchange(&mut self) -> Result<(), Error> {
         match &mut self.transport {
             Transport::Socket(wire) => wire.exchange(FRAME_MAX as usize).await?,
-            Transport::Lane(lane) => lane.exchange().await?,
+            Transport::Shared(subchannel) => subchannel.exchange().await?,
         }
         while let Some(frame) = self.transport.next_frame()? {
             match frame.kind {
@@ -363,7 +363,7 @@ impl Client {
 
     /// Sends what is buffered, and closes the connection unless it is shared.
     pub async fn close(mut self) {
-        if let Transport::Lane(_) = self.transport {
+        if let Transport::Shared(_) = self.transport {
             return;
         }
         self.request_on(0, &ConnectionClose { reply_code: 200, ..Default::default() }.into());

@@ -20,9 +20,9 @@ use warren_queues::outbox::{Epoch, SourceName, Step};
 use super::deletion::DRAIN_TIMEOUT;
 use super::fence::Fence;
 use super::intake::Intake;
-use super::lane::{self, Lane};
 use super::link::{Contents, Link};
 use super::outgoing::Outgoing;
+use super::pipeline::{self, Pipeline};
 use super::reader::Reader;
 use super::registry::{Registration, Status};
 use super::source::{Page, Query, Source, Span, Strategy, Summary};
@@ -78,7 +78,7 @@ struct Worker {
     /// When it last logged that letters have no route.
     warned_at: Option<Instant>,
 
-    lanes: BTreeMap<GroupId, Lane<Arc<Outgoing>>>,
+    pipelines: BTreeMap<GroupId, Pipeline<Arc<Outgoing>>>,
     session: Session,
     /// The target and number of each unconfirmed envelope.
     tokens: FxHashMap<Token, (GroupId, u64)>,
@@ -105,7 +105,7 @@ impl Worker {
             reader: Reader::new(&cx),
             fence: Fence::Needed,
             warned_at: None,
-            lanes: BTreeMap::new(),
+            pipelines: BTreeMap::new(),
             session,
             tokens: FxHashMap::default(),
             generation: 0,
@@ -147,7 +147,7 @@ impl Worker {
                 () = tokio::task::yield_now(), if has_advanced => {}
             }
 
-            // Each round looks at all lanes, so it takes all the replies that have come.
+            // Each round looks at all pipelines, so it takes all the replies that have come.
             while let Some(event) = events.try_recv() {
                 self.handle(event);
             }
@@ -187,7 +187,7 @@ impl Worker {
 
     fn tick(&mut self) {
         self.session.tick(&mut Vec::new());
-        self.review_lanes();
+        self.review_pipelines();
 
         // A lease may have been renewed since the last page, so only the next one decides.
         let has_overdue_lease = self.outbox.leases.values().any(|until_ms| *until_ms <= now_ms());
@@ -210,12 +210,12 @@ impl Worker {
         }
         let now = Instant::now();
 
-        // An empty lane can forget its cursor only now: the source applies these steps before it reads the query.
-        self.lanes.retain(|target, lane| {
-            if let Some(seqs) = lane.take_settled() {
+        // An empty pipeline can forget its cursor only now: the source applies these steps before it reads the query.
+        self.pipelines.retain(|target, pipeline| {
+            if let Some(seqs) = pipeline.take_settled() {
                 self.link.push(Step::Settle { target: *target, seqs });
             }
-            !lane.is_empty()
+            !pipeline.is_empty()
         });
         if !self.fence.is_backing_off() {
             self.intake.sweep_if_due(self.cx.router.metadata().projections().generation(), now);
@@ -229,28 +229,28 @@ impl Worker {
 
         let query = Query {
             unrouted: self.intake.query(),
-            envelopes: self.lanes.iter().map(|(target, lane)| (*target, lane.query())).collect(),
-            other_envelopes: Span { from: 0, limit: lane::CAPACITY },
+            envelopes: self.pipelines.iter().map(|(target, pipeline)| (*target, pipeline.query())).collect(),
+            other_envelopes: Span { from: 0, limit: pipeline::CAPACITY },
             is_idle: self.is_idle(),
         };
         self.is_outdated = false;
         self.link.call(query);
     }
 
-    /// Distributes a page to the intake and the lanes. `contents` are the messages that its call has routed.
+    /// Distributes a page to the intake and the pipelines. `contents` are the messages that its call has routed.
     fn receive(&mut self, Page { unrouted, envelopes, summary }: Page, contents: &Contents) {
         let now = Instant::now();
         // New letters and targets may depend on metadata that this node has yet to apply.
-        if !unrouted.is_empty() || envelopes.iter().any(|(target, _)| !self.lanes.contains_key(target)) {
+        if !unrouted.is_empty() || envelopes.iter().any(|(target, _)| !self.pipelines.contains_key(target)) {
             self.fence.invalidate();
         }
 
         self.intake.receive(unrouted, summary.next_id);
         for (target, envelopes) in envelopes {
-            let lane = self.lanes.entry(target).or_insert_with(|| Lane::new(now));
+            let pipeline = self.pipelines.entry(target).or_insert_with(|| Pipeline::new(now));
             for envelope in envelopes {
                 let content = contents.get(&envelope.letter.position);
-                lane.receive(envelope, content);
+                pipeline.receive(envelope, content);
             }
         }
 
@@ -280,19 +280,21 @@ impl Worker {
 
     /// Tells the source and the node how far the worker is.
     fn report(&self) {
-        if !self.link.is_routing() && !self.lanes.values().any(Lane::has_unsent) {
+        if !self.link.is_routing() && !self.pipelines.values().any(Pipeline::has_unsent) {
             self.cx.source.sent_below(self.intake.position());
         }
 
-        let at_targets = self.lanes.iter().filter_map(|(target, lane)| Some((lane.stalled_since()?, Some(*target))));
+        let at_targets =
+            self.pipelines.iter().filter_map(|(target, pipeline)| Some((pipeline.stalled_since()?, Some(*target))));
         let unrouted = self.intake.parked_since().or((!self.intake.is_empty()).then_some(self.progress_at));
         let stalled = at_targets.chain(unrouted.map(|since| (since, None))).min();
 
         // A replicated outbox loses nothing by leaving a silent target to the next leader.
-        let is_awaited =
-            |lane: &Lane<Arc<Outgoing>>| lane.has_unconfirmed() && (lane.is_flowing() || !self.cx.is_replicated);
-        let has_work = !self.intake.is_empty() || self.lanes.values().any(Lane::is_flowing);
-        let is_busy = !self.link.is_ready() || self.lanes.values().any(is_awaited) || (has_work && self.may_send());
+        let is_awaited = |pipeline: &Pipeline<Arc<Outgoing>>| {
+            pipeline.has_unconfirmed() && (pipeline.is_flowing() || !self.cx.is_replicated)
+        };
+        let has_work = !self.intake.is_empty() || self.pipelines.values().any(Pipeline::is_flowing);
+        let is_busy = !self.link.is_ready() || self.pipelines.values().any(is_awaited) || (has_work && self.may_send());
 
         self.registration.report(Status { group: self.cx.group, messages: self.outbox.len, stalled, is_busy });
     }

@@ -11,9 +11,9 @@ use warren_queues::outbox::Letter;
 use super::Worker;
 use crate::dead_letter::{DropCause, Treatment, WARNING_INTERVAL};
 use crate::outbox::fence::Fence;
-use crate::outbox::lane::Lane;
 use crate::outbox::link::BATCH;
 use crate::outbox::outgoing::{Outgoing, Route};
+use crate::outbox::pipeline::Pipeline;
 use crate::outbox::reader::CHUNK;
 use crate::outbox::source::Strategy;
 
@@ -21,7 +21,7 @@ impl Worker {
     /// Reads and routes the next letters. Returns whether there were any.
     pub(super) async fn route_letters(&mut self) -> bool {
         // Routing waits for targets that keep up, so that their messages need not be read twice.
-        let back_pressure: usize = self.lanes.values().map(Lane::back_pressure).sum();
+        let back_pressure: usize = self.pipelines.values().map(Pipeline::back_pressure).sum();
         if self.intake.is_empty() || self.link.is_full() || back_pressure >= BATCH {
             return false;
         }
@@ -38,7 +38,7 @@ impl Worker {
         }
 
         let letters: Vec<Letter> = self.intake.letters().take(CHUNK).cloned().collect();
-        let is_busy = self.link.is_routing() || self.lanes.values().any(Lane::is_flowing);
+        let is_busy = self.link.is_routing() || self.pipelines.values().any(Pipeline::is_flowing);
         let contents = self.reader.read(&self.cx, &self.outbox, &letters, is_busy).await;
         let has_read = !contents.is_empty();
 

@@ -12,8 +12,8 @@ use warren_raft::failpoint;
 
 use super::Worker;
 use crate::dead_letter::DropCause;
-use crate::outbox::lane::MIN_BACKOFF;
 use crate::outbox::link::BATCH;
+use crate::outbox::pipeline::MIN_BACKOFF;
 use crate::outbox::reader::CHUNK;
 use crate::outbox::source::Strategy;
 use crate::session::confirms::{Cause, Token};
@@ -26,7 +26,7 @@ impl Worker {
     /// Sends each target what it has room for. Returns whether anything changed.
     pub(super) async fn send_envelopes(&mut self) -> bool {
         let targets: Vec<GroupId> =
-            self.lanes.iter().filter(|(_, lane)| lane.has_unsent()).map(|(target, _)| *target).collect();
+            self.pipelines.iter().filter(|(_, pipeline)| pipeline.has_unsent()).map(|(target, _)| *target).collect();
 
         let mut has_advanced = false;
         for target in targets {
@@ -54,18 +54,18 @@ impl Worker {
             Strategy::AtLeastOnce => self.cx.router.settings.dead_letter_prefetch.max(1) as usize,
             Strategy::AtMostOnce | Strategy::Release(_) => WINDOW,
         };
-        self.lanes.get(&target).map_or(0, |lane| lane.room(window, Instant::now()))
+        self.pipelines.get(&target).map_or(0, |pipeline| pipeline.room(window, Instant::now()))
     }
 
     /// Reads the next envelopes of a target that has fallen behind, or that an earlier worker has routed.
     async fn read_for(&mut self, queue: &QueueTarget) -> bool {
         let room = self.room_at(queue.group);
-        let Some(lane) = self.lanes.get_mut(&queue.group) else { return false };
+        let Some(pipeline) = self.pipelines.get_mut(&queue.group) else { return false };
 
-        let letters: Vec<Letter> = lane.unread().take(room.min(CHUNK)).cloned().collect();
-        let contents = self.reader.read(&self.cx, &self.outbox, &letters, lane.has_unconfirmed()).await;
+        let letters: Vec<Letter> = pipeline.unread().take(room.min(CHUNK)).cloned().collect();
+        let contents = self.reader.read(&self.cx, &self.outbox, &letters, pipeline.has_unconfirmed()).await;
         let has_read = !contents.is_empty();
-        lane.fill(contents);
+        pipeline.fill(contents);
         has_read
     }
 
@@ -76,13 +76,13 @@ impl Worker {
         let defect = if self.cx.is_replicated { "defect.settle_dead_letters" } else { "defect.release_dead_letters" };
         let settles_early = failpoint::is_set(defect);
 
-        let Some(lane) = self.lanes.get_mut(&queue.group) else { return false };
-        lane.name = Some(Arc::clone(&queue.name));
+        let Some(pipeline) = self.pipelines.get_mut(&queue.group) else { return false };
+        pipeline.name = Some(Arc::clone(&queue.name));
 
         let mut sent = 0;
         while sent < room
             && !self.session.is_blocked_at(queue.group)
-            && let Some((stamp, content)) = lane.send()
+            && let Some((stamp, content)) = pipeline.send()
         {
             let mut message = content.copy_for(queue);
             if is_stamped {
@@ -92,7 +92,7 @@ impl Worker {
                 self.tokens.insert(token, (queue.group, stamp.seq));
             }
             if settles_early {
-                lane.settle(stamp.seq, Instant::now());
+                pipeline.settle(stamp.seq, Instant::now());
             }
             sent += 1;
         }
@@ -108,17 +108,17 @@ impl Worker {
     async fn redirect_if_deleted(&mut self, target: GroupId) -> bool {
         // The target may yet confirm the envelopes in flight. And an earlier leader may have known of a queue that this
         // node has not heard of.
-        let is_answered = self.lanes.get(&target).is_some_and(|lane| !lane.has_unconfirmed());
+        let is_answered = self.pipelines.get(&target).is_some_and(|pipeline| !pipeline.has_unconfirmed());
         let metadata = self.cx.router.metadata();
         if !is_answered || !self.fence.pass(metadata).await || metadata.has_queue(target) {
             return false;
         }
 
-        let Some(mut lane) = self.lanes.remove(&target) else { return false };
-        if let Some(seqs) = lane.take_settled() {
+        let Some(mut pipeline) = self.pipelines.remove(&target) else { return false };
+        if let Some(seqs) = pipeline.take_settled() {
             self.link.push(Step::Settle { target, seqs });
         }
-        let successor = lane.name.and_then(|name| metadata.queue_target(&self.cx.name.vhost, &name));
+        let successor = pipeline.name.and_then(|name| metadata.queue_target(&self.cx.name.vhost, &name));
         self.link.redirect(target, successor.map(|queue| queue.group));
         true
     }
@@ -129,7 +129,7 @@ impl Worker {
         let now = Instant::now();
 
         for (target, seq) in resolved.acks.iter().filter_map(|token| self.tokens.remove(token)) {
-            self.lanes.entry(target).and_modify(|lane| lane.settle(seq, now));
+            self.pipelines.entry(target).and_modify(|pipeline| pipeline.settle(seq, now));
         }
 
         // A refused envelope is tried again or dropped, by the strategy and the cause.
@@ -139,11 +139,11 @@ impl Worker {
         for token in &resolved.nacks {
             let Some((target, seq)) = self.tokens.remove(token) else { continue };
             let max_backoff = self.max_backoff(target, causes.get(token).copied().unwrap_or(Cause::Unavailable));
-            let Some(lane) = self.lanes.get_mut(&target) else { continue };
+            let Some(pipeline) = self.pipelines.get_mut(&target) else { continue };
             match max_backoff {
-                Some(max_backoff) => lane.retry(seq, max_backoff, now),
+                Some(max_backoff) => pipeline.retry(seq, max_backoff, now),
                 None => {
-                    lane.settle(seq, now);
+                    pipeline.settle(seq, now);
                     dropped += 1;
                 }
             }
@@ -165,20 +165,20 @@ impl Worker {
     }
 
     /// Notices targets that have fallen silent, and policies that may have made room in a full one.
-    pub(super) fn review_lanes(&mut self) {
+    pub(super) fn review_pipelines(&mut self) {
         let now = Instant::now();
         let generation = self.cx.router.metadata().projections().generation();
         let has_changed = std::mem::replace(&mut self.generation, generation) != generation;
         let is_release = matches!(self.outbox.config.strategy, Strategy::Release(_));
 
-        for lane in self.lanes.values_mut() {
+        for pipeline in self.pipelines.values_mut() {
             if has_changed {
-                lane.reset_backoff();
+                pipeline.reset_backoff();
             }
             // An exchange serves many applications, so a silent target must not hold the memory that other targets
             // need. The session's window still bounds what was sent to that target.
-            if lane.detect_silence(now) && is_release {
-                lane.drop_unconfirmed_contents();
+            if pipeline.detect_silence(now) && is_release {
+                pipeline.drop_unconfirmed_contents();
             }
         }
     }

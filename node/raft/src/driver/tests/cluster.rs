@@ -14,7 +14,7 @@ use super::machine::{Ask, TestMachine};
 use crate::driver::config::mix;
 use crate::driver::mem_store::MemStore;
 use crate::driver::{
-    Driver, DriverConfig, EntryCache, Event, GroupSpec, GroupStatus, Lane, MemberChange, Output, WorkDone,
+    Driver, DriverConfig, EntryCache, Event, GroupSpec, GroupStatus, MemberChange, Output, TrafficClass, WorkDone,
 };
 use crate::log_store::{LogStore, Member, MemberRole, Write};
 use crate::machine::{EntryReader, Role};
@@ -57,7 +57,7 @@ pub struct Cluster {
     /// Messages lost, in percent.
     pub loss: u64,
     /// Called for each message that leaves.
-    pub sent: Vec<(NodeId, NodeId, Lane, RaftMessage)>,
+    pub sent: Vec<(NodeId, NodeId, TrafficClass, RaftMessage)>,
     pub record_sent: bool,
     /// Disks that never finish.
     pub stuck: Vec<usize>,
@@ -77,7 +77,7 @@ pub struct Cluster {
     queue: BinaryHeap<Reverse<(u64, u64)>>,
     happenings: BTreeMap<u64, Happening>,
     /// When the last message of a link arrives.
-    links: BTreeMap<(usize, usize, Lane), u64>,
+    links: BTreeMap<(usize, usize, TrafficClass), u64>,
 }
 
 impl Cluster {
@@ -341,7 +341,7 @@ impl Cluster {
         self.after(ms + self.sync_delay.get(&node).unwrap_or(&0), Happening::Synced { node, life });
     }
 
-    fn transmit(&mut self, from: usize, to: NodeId, lane: Lane, message: RaftMessage) {
+    fn transmit(&mut self, from: usize, to: NodeId, lane: TrafficClass, message: RaftMessage) {
         let from_id = self.nodes[from].id;
         let loss = self.loss;
         if self.record_sent {
@@ -351,7 +351,7 @@ impl Cluster {
         if self.cut.contains(&(from, to)) || self.draw(100) < loss {
             return;
         }
-        let queued = self.data_delay.get(&to).copied().filter(|_| lane != Lane::Control);
+        let queued = self.data_delay.get(&to).copied().filter(|_| lane != TrafficClass::Control);
         let delay = 1 + self.draw(10) + queued.unwrap_or(0);
         if self.wild {
             let copies = if self.draw(20) == 0 { 2 } else { 1 };

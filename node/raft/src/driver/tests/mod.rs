@@ -19,7 +19,7 @@ use warren_proto::ids::{MachineVersion, MemberUid, NodeId};
 use warren_proto::peer::{RaftMessage, RaftMessageKind, snapshot_step};
 
 use super::output::{ChangeError, Event, MemberChange, StopReason};
-use super::{DriverConfig, Fault, Lane, make_alone};
+use super::{DriverConfig, Fault, TrafficClass, make_alone};
 use crate::log_store::{LogStore, Member, MemberRole};
 use crate::machine::{Refusal, Role};
 use cluster::{Cluster, GROUP};
@@ -251,7 +251,7 @@ fn a_follower_behind_the_log_is_given_the_snapshot_and_its_live_entries() {
         c.wait_equal();
         assert_eq!(c.machine(behind).waiting.len(), 73);
         c.check_bodies(behind);
-        let state_in_raft = c.sent.iter().any(|(_, _, lane, m)| m.snapshot.is_some() && *lane == Lane::Append);
+        let state_in_raft = c.sent.iter().any(|(_, _, lane, m)| m.snapshot.is_some() && *lane == TrafficClass::Append);
         assert!(!state_in_raft);
         // It can lead, and what it serves is readable after a restart too.
         c.crash(behind);

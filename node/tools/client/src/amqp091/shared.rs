@@ -1,6 +1,6 @@
 //! One connection for many clients, each with a channel of its own.
 //!
-//! A task owns the socket. It passes frames to and from the channels' *lanes*, and does all the closing of channels
+//! A task owns the socket. It passes frames to and from its *subchannels*, and does all the closing of channels
 //! itself, so that a client may be dropped at any moment without breaking the connection for the others.
 
 use std::collections::HashMap;
@@ -20,7 +20,7 @@ use super::{Client, Error, FRAME_MAX, Transport};
 use crate::Uri;
 use crate::wire::Wire;
 
-/// Bytes that wait in the lanes above which the socket is not read.
+/// Bytes that wait in the subchannels above which the socket is not read.
 const MAX_WAITING: usize = 64 << 20;
 const WAITING_POLL: Duration = Duration::from_millis(50);
 /// How long the broker may take to confirm the end of the connection.
@@ -35,15 +35,15 @@ pub struct Connection {
 }
 
 enum Command {
-    Open(oneshot::Sender<Option<LaneId>>, mpsc::UnboundedSender<Waiting>),
+    Open(oneshot::Sender<Option<SubchannelId>>, mpsc::UnboundedSender<Waiting>),
     /// Whole frames. Their amount is not bounded here: a shared connection is for consumers.
-    Write(LaneId, BytesMut),
-    Close(LaneId),
+    Write(SubchannelId, BytesMut),
+    Close(SubchannelId),
 }
 
-/// Channel numbers are used again, so the serial number tells a lane from an earlier one.
+/// Channel numbers are used again, so the serial number tells a subchannel from an earlier one.
 #[derive(Clone, Copy, PartialEq)]
-struct LaneId {
+struct SubchannelId {
     channel: u16,
     serial: u64,
 }
@@ -88,7 +88,7 @@ impl Connection {
 
     /// Opens a channel.
     pub async fn channel(self: &Arc<Self>) -> Result<Client, Error> {
-        let mut client = Client::new(Transport::Lane(Lane::open(Arc::clone(self)).await?));
+        let mut client = Client::new(Transport::Shared(Subchannel::open(Arc::clone(self)).await?));
         (client.frame_max, client.server_properties) = (self.frame_max, self.server_properties.clone());
         client.request_channel().await?;
         Ok(client)
@@ -96,24 +96,24 @@ impl Connection {
 }
 
 /// A client's end of a shared connection. Dropping it closes the channel.
-pub(super) struct Lane {
+pub(super) struct Subchannel {
     pub connection: Arc<Connection>,
     pub output: BytesMut,
     pub paused: bool,
-    id: LaneId,
+    id: SubchannelId,
     frames: mpsc::UnboundedReceiver<Waiting>,
     /// The frame that the last wait ended with.
     first: Option<Waiting>,
 }
 
-impl Lane {
+impl Subchannel {
     #[warren_env::boxed]
     pub async fn open(connection: Arc<Connection>) -> io::Result<Self> {
         let (reply, replied) = oneshot::channel();
         let (sender, frames) = mpsc::unbounded_channel();
         connection.commands.send(Command::Open(reply, sender)).map_err(|_| lost())?;
         let id = replied.await.map_err(|_| lost())?.ok_or_else(|| io::Error::other("all channels are in use"))?;
-        Ok(Lane { connection, output: BytesMut::new(), paused: false, id, frames, first: None })
+        Ok(Subchannel { connection, output: BytesMut::new(), paused: false, id, frames, first: None })
     }
 
     pub fn channel(&self) -> u16 {
@@ -145,7 +145,7 @@ impl Lane {
     }
 }
 
-impl Drop for Lane {
+impl Drop for Subchannel {
     fn drop(&mut self) {
         let _ = self.flush();
         let _ = self.connection.commands.send(Command::Close(self.id));
@@ -167,7 +167,7 @@ struct Task {
 }
 
 impl Task {
-    /// An error ends the task, which every lane notices.
+    /// An error ends the task, which every subchannel notices.
     async fn run(mut self, mut commands: mpsc::UnboundedReceiver<Command>) -> Result<(), Error> {
         loop {
             self.wire.paused = self.waiting.load(Relaxed) > MAX_WAITING;
@@ -201,7 +201,7 @@ impl Task {
         }
     }
 
-    fn is_open(&self, id: LaneId) -> bool {
+    fn is_open(&self, id: SubchannelId) -> bool {
         matches!(self.channels.get(&id.channel), Some(Channel::Open(serial, _)) if *serial == id.serial)
     }
 
@@ -210,7 +210,7 @@ impl Task {
             Command::Open(reply, frames) => {
                 self.serial += 1;
                 let free = (1..=self.channel_max).find(|number| !self.channels.contains_key(number));
-                let id = free.map(|channel| LaneId { channel, serial: self.serial });
+                let id = free.map(|channel| SubchannelId { channel, serial: self.serial });
                 if let (Ok(()), Some(id)) = (reply.send(id), id) {
                     self.channels.insert(id.channel, Channel::Open(id.serial, frames));
                 }
@@ -241,9 +241,9 @@ impl Task {
                 ChannelCloseOk {}.write_frame(number, &mut self.wire.output);
             }
             let ends = match self.channels.get(&number) {
-                Some(Channel::Open(_, lane)) => {
+                Some(Channel::Open(_, subchannel)) => {
                     self.waiting.fetch_add(frame.payload.len(), Relaxed);
-                    let _ = lane.send(Waiting(frame, Arc::clone(&self.waiting)));
+                    let _ = subchannel.send(Waiting(frame, Arc::clone(&self.waiting)));
                     ids == Some(ChannelClose::IDS)
                 }
                 Some(Channel::Closing) => ids == Some(ChannelCloseOk::IDS),

@@ -1,7 +1,7 @@
 //! A worker's window on the envelopes for one target.
 //!
 //! While the target keeps up, its envelopes come with their content, and routing waits when too many do. Once it falls
-//! behind, the lane drops that content and reads it again later, so the other targets go on at their own speed.
+//! behind, the pipeline drops that content and reads it again later, so the other targets go on at their own speed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ struct Item<C> {
 }
 
 /// The envelopes for one target that the worker has fetched. `C` is a message in memory.
-pub(super) struct Lane<C> {
+pub(super) struct Pipeline<C> {
     /// The target's name, once this node's metadata has shown it.
     pub name: Option<Arc<str>>,
     /// The number from which the next page begins.
@@ -50,13 +50,13 @@ pub(super) struct Lane<C> {
     /// The numbers that the next call reports to the source as settled.
     settled: MsgIds,
     state: TargetState,
-    /// When the target last took an envelope, or the lane was opened.
+    /// When the target last took an envelope, or the pipeline was opened.
     progress_at: Instant,
 }
 
-impl<C: Clone> Lane<C> {
+impl<C: Clone> Pipeline<C> {
     pub fn new(now: Instant) -> Self {
-        Lane {
+        Pipeline {
             name: None,
             cursor: 0,
             unsent: BTreeMap::new(),
@@ -150,7 +150,7 @@ impl<C: Clone> Lane<C> {
         let content = first.get().content.clone()?;
         let (seq, item) = first.remove_entry();
 
-        // Pages come in order, so whatever is lower than all that the lane has is settled.
+        // Pages come in order, so whatever is lower than all that the pipeline has is settled.
         let floor = self.unconfirmed.first_key_value().map_or(seq, |(lowest, _)| seq.min(*lowest));
         let stamp = Stamp { epoch: item.envelope.epoch, seq, floor };
         self.unconfirmed.insert(seq, item);
@@ -225,7 +225,7 @@ mod tests {
 
     const WINDOW: usize = 3;
 
-    fn receive(lane: &mut Lane<()>, seqs: std::ops::Range<u64>) {
+    fn receive(pipeline: &mut Pipeline<()>, seqs: std::ops::Range<u64>) {
         let letter = Letter {
             position: 0,
             size: 0,
@@ -235,56 +235,56 @@ mod tests {
             annotations: None,
             awaits_route: false,
         };
-        seqs.for_each(|seq| lane.receive(Envelope { seq, epoch: Epoch(1), letter: letter.clone() }, Some(&())));
+        seqs.for_each(|seq| pipeline.receive(Envelope { seq, epoch: Epoch(1), letter: letter.clone() }, Some(&())));
     }
 
     /// Reads and sends all that may go. Returns each number with its floor.
-    fn send(lane: &mut Lane<()>, now: Instant) -> Vec<(u64, u64)> {
-        let room = lane.room(WINDOW, now);
-        let contents = lane.unread().take(room).map(|_| Some(())).collect();
-        lane.fill(contents);
-        (0..room).filter_map(|_| lane.send()).map(|(stamp, ())| (stamp.seq, stamp.floor)).collect()
+    fn send(pipeline: &mut Pipeline<()>, now: Instant) -> Vec<(u64, u64)> {
+        let room = pipeline.room(WINDOW, now);
+        let contents = pipeline.unread().take(room).map(|_| Some(())).collect();
+        pipeline.fill(contents);
+        (0..room).filter_map(|_| pipeline.send()).map(|(stamp, ())| (stamp.seq, stamp.floor)).collect()
     }
 
     #[test]
     fn a_refused_envelope_holds_the_floor_and_is_probed_alone_with_longer_pauses() {
         let start = Instant::now();
-        let lane = &mut Lane::new(start);
-        receive(lane, 5..10);
-        assert_eq!(send(lane, start), [(5, 5), (6, 5), (7, 5)]);
+        let pipeline = &mut Pipeline::new(start);
+        receive(pipeline, 5..10);
+        assert_eq!(send(pipeline, start), [(5, 5), (6, 5), (7, 5)]);
 
-        lane.settle(6, start);
-        lane.retry(5, Duration::MAX, start);
-        lane.retry(7, Duration::MAX, start);
-        assert!(send(lane, start).is_empty());
-        assert_eq!(send(lane, start + MIN_BACKOFF), [(5, 5)]);
+        pipeline.settle(6, start);
+        pipeline.retry(5, Duration::MAX, start);
+        pipeline.retry(7, Duration::MAX, start);
+        assert!(send(pipeline, start).is_empty());
+        assert_eq!(send(pipeline, start + MIN_BACKOFF), [(5, 5)]);
 
-        lane.retry(5, Duration::MAX, start + MIN_BACKOFF);
-        assert!(send(lane, start + 2 * MIN_BACKOFF).is_empty());
+        pipeline.retry(5, Duration::MAX, start + MIN_BACKOFF);
+        assert!(send(pipeline, start + 2 * MIN_BACKOFF).is_empty());
         let later = start + 3 * MIN_BACKOFF;
-        assert_eq!(send(lane, later), [(5, 5)]);
+        assert_eq!(send(pipeline, later), [(5, 5)]);
 
-        lane.settle(5, later);
-        assert_eq!(send(lane, later), [(7, 7), (8, 7), (9, 7)]);
-        assert_eq!(lane.take_settled(), Some(MsgIds::from_iter([6, 5])));
+        pipeline.settle(5, later);
+        assert_eq!(send(pipeline, later), [(7, 7), (8, 7), (9, 7)]);
+        assert_eq!(pipeline.take_settled(), Some(MsgIds::from_iter([6, 5])));
     }
 
     #[test]
     fn a_silent_target_holds_up_routing_only_once_it_has_caught_up() {
         let start = Instant::now();
-        let lane = &mut Lane::new(start);
-        receive(lane, 0..4);
-        send(lane, start);
-        assert_eq!(lane.back_pressure(), 1);
+        let pipeline = &mut Pipeline::new(start);
+        receive(pipeline, 0..4);
+        send(pipeline, start);
+        assert_eq!(pipeline.back_pressure(), 1);
 
         let later = start + SILENCE_TIMEOUT;
-        assert!(lane.detect_silence(later));
-        (0..3).for_each(|seq| lane.settle(seq, later));
-        receive(lane, 4..5);
-        assert_eq!((lane.back_pressure(), lane.unread().count()), (0, 2));
+        assert!(pipeline.detect_silence(later));
+        (0..3).for_each(|seq| pipeline.settle(seq, later));
+        receive(pipeline, 4..5);
+        assert_eq!((pipeline.back_pressure(), pipeline.unread().count()), (0, 2));
 
-        send(lane, later);
-        receive(lane, 5..6);
-        assert_eq!(lane.back_pressure(), 1);
+        send(pipeline, later);
+        receive(pipeline, 5..6);
+        assert_eq!(pipeline.back_pressure(), 1);
     }
 }
