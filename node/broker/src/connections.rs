@@ -142,7 +142,7 @@ pub trait ProtocolState: std::any::Any + std::fmt::Debug + Send + Sync {
 
 /// What keeps a connection's publishes waiting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Hold {
+pub enum BackPressure {
     /// Publishes flow freely.
     Nothing = 0,
     /// A queue applies back-pressure.
@@ -221,15 +221,15 @@ impl Connection {
     }
 
     /// Called by the frontend when it starts or stops holding publishes back.
-    pub fn set_hold(&self, hold: Hold) {
+    pub fn set_hold(&self, hold: BackPressure) {
         self.hold.store(hold as u8, Ordering::Relaxed);
     }
 
     /// Its state in RabbitMQ's words. Under an alarm or at a quota, a connection is `blocking` until it
     /// publishes, and then `blocked`.
     pub fn state(&self, blockers: crate::quota::Blockers) -> &'static str {
-        const QUEUES: u8 = Hold::Queues as u8;
-        const ALARM: u8 = Hold::Alarm as u8;
+        const QUEUES: u8 = BackPressure::Queues as u8;
+        const ALARM: u8 = BackPressure::Alarm as u8;
         match (self.hold.load(Ordering::Relaxed), blockers.is_empty()) {
             (ALARM, _) => "blocked",
             (_, false) => "blocking",
@@ -304,7 +304,7 @@ impl Connections {
             channels: Mutex::default(),
             stats: Arc::clone(&self.stats),
             events: Arc::clone(&self.events),
-            hold: AtomicU8::new(Hold::Nothing as u8),
+            hold: AtomicU8::new(BackPressure::Nothing as u8),
         });
 
         self.stats.node().add(Metric::ConnectionCreated, 1);

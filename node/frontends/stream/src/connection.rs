@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use warren_broker::access::{Permission, Revoked};
 use warren_broker::stats::{Protocol, Recorder};
-use warren_broker::{Broker, CloseReason, EventReceiver, Hold, Session, SessionEvent, operations};
+use warren_broker::{BackPressure, Broker, CloseReason, EventReceiver, Session, SessionEvent, operations};
 use warren_connection::{OpenConnection, Registration, Slots, close_text};
 use warren_env::time::Instant;
 use warren_net::{Handler, Socket};
@@ -169,14 +169,16 @@ impl Connection {
     async fn take_requests(&mut self) -> Result<(), End> {
         while let Some(request) = self.held.take().map_or_else(|| self.wire.buffered(), |held| Ok(Some(held)))? {
             let hold = match request {
-                _ if self.wire.transport.output.len() > RESPONSE_BACKLOG => Hold::Queues,
+                _ if self.wire.transport.output.len() > RESPONSE_BACKLOG => BackPressure::Queues,
                 Request::Publish { .. } => self.publish_hold(),
-                Request::Call { .. } if self.calls.len() >= MAX_CALLS => Hold::Queues,
-                Request::StoreOffset { .. } if self.session.pending_commands() >= MAX_PENDING_OFFSETS => Hold::Queues,
-                _ => Hold::Nothing,
+                Request::Call { .. } if self.calls.len() >= MAX_CALLS => BackPressure::Queues,
+                Request::StoreOffset { .. } if self.session.pending_commands() >= MAX_PENDING_OFFSETS => {
+                    BackPressure::Queues
+                }
+                _ => BackPressure::Nothing,
             };
             self.cx.connection.set_hold(hold);
-            if hold != Hold::Nothing {
+            if hold != BackPressure::Nothing {
                 self.held = Some(request);
                 break;
             }

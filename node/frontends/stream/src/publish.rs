@@ -8,7 +8,7 @@ use warren_broker::access::Permission;
 use warren_broker::alarms::Resource;
 use warren_broker::stats::Metric;
 use warren_broker::stream::{ClientRole, ListedClient};
-use warren_broker::{Hold, QueuedMessage};
+use warren_broker::{BackPressure, QueuedMessage};
 use warren_metastore::projections::QueueTarget;
 use warren_proto::stream::{Code, FrameWriter, PublishedEntries, key};
 use warren_queues::stream::frame_head;
@@ -88,18 +88,18 @@ impl Connection {
     }
 
     /// What keeps the next `Publish` waiting.
-    pub fn publish_hold(&mut self) -> Hold {
+    pub fn publish_hold(&mut self) -> BackPressure {
         let tuning = &self.cx.settings.tuning;
         let publishers = &mut self.publishers;
         let needed = if publishers.out_of_credit { tuning.credits_required_for_unblocking } else { 0 };
         publishers.out_of_credit =
             publishers.unconfirmed > 0 && publishers.unconfirmed + needed >= tuning.initial_credits;
         if self.has_disk_alarm() || self.cx.gate.now().quota {
-            Hold::Alarm
+            BackPressure::Alarm
         } else if self.publishers.out_of_credit || self.session.is_blocked() {
-            Hold::Queues
+            BackPressure::Queues
         } else {
-            Hold::Nothing
+            BackPressure::Nothing
         }
     }
 

@@ -28,7 +28,7 @@ pub struct Unreadable;
 
 pub(super) enum Content {
     Log { pinned: Option<Arc<PinnedRanges>>, host: Host<GroupMachine> },
-    Store { _hold: warren_classic_store::Hold, queue: Arc<dyn BodySource> },
+    Store { _hold: warren_classic_store::ReadHold, queue: Arc<dyn BodySource> },
 }
 
 /// The messages of one moment. Dropping it may block.

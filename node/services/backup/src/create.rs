@@ -28,7 +28,7 @@ use crate::format::manifest::{self, CHECKSUM, DEFINITIONS, FORMAT, MANIFEST, Man
 use crate::format::pages::Summary;
 use crate::leases::{Gap, OutboxLeases, holding};
 use crate::protocol::answers::{CatalogPart, Moves};
-use crate::protocol::{Cursor, Hold, Operation, Purpose, retry};
+use crate::protocol::{Cursor, Operation, Purpose, Suspension, retry};
 use crate::{Error, Link, Progress, QueueName, Result};
 
 /// Pages under way at a time, so that the node reads while the tool writes and syncs.
@@ -207,7 +207,7 @@ impl Backup<'_> {
         let mut before = Moves::default();
         let mut after = Moves::default();
         let mut carriers = Vec::new();
-        holding(self.link, Hold::Moves(manifest.id), || {
+        holding(self.link, Suspension::Moves(manifest.id), || {
             before = self.moves();
             carriers = self.await_arrivals(&before, TRANSIT_TIMEOUT)?;
             self.cut(definitions, manifest, copies)?;

@@ -9,7 +9,7 @@ use warren_management::Code;
 
 use crate::format::manifest::QueueEntry;
 use crate::protocol::answers::Leased;
-use crate::protocol::{Hold, Operation};
+use crate::protocol::{Operation, Suspension};
 use crate::{Link, QueueName, Result};
 
 const HOLD_TTL_MS: u32 = 10_000;
@@ -19,7 +19,7 @@ const LEASE_TTL_MS: u32 = 120_000;
 const LEASE_RENEWAL: Duration = Duration::from_secs(40);
 
 /// Does `work` under a hold.
-pub fn holding(link: &dyn Link, hold: Hold, work: impl FnOnce() -> Result<()>) -> Result<()> {
+pub fn holding(link: &dyn Link, hold: Suspension, work: impl FnOnce() -> Result<()>) -> Result<()> {
     let renew = move || link.run(Operation::Hold { hold, ttl_ms: HOLD_TTL_MS });
     renew()?;
 
@@ -35,7 +35,7 @@ pub fn holding(link: &dyn Link, hold: Hold, work: impl FnOnce() -> Result<()>) -
     });
 
     // Concurrent restores share their hold, so none of them ends it.
-    if let Hold::Moves(_) = hold {
+    if let Suspension::Moves(_) = hold {
         let _ = link.run(Operation::Hold { hold, ttl_ms: 0 });
     }
     outcome

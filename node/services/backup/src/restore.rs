@@ -15,7 +15,7 @@ use crate::format::line;
 use crate::format::manifest::{Limits, QueueEntry, RECORDS};
 use crate::leases::holding;
 use crate::protocol::answers::Start;
-use crate::protocol::{Admission, Hold, Marking, Operation, Put, SourceLimits, retry};
+use crate::protocol::{Admission, Marking, Operation, Put, SourceLimits, Suspension, retry};
 use crate::receipts::Filled;
 use crate::routes::Routes;
 use crate::{Archive, Error, Link, Progress, QueueName, Result};
@@ -110,7 +110,7 @@ impl Restore<'_> {
         if !self.has_warren_0_4 {
             return self.change_cluster(definitions, &queues);
         }
-        holding(link, Hold::Expiry, || {
+        holding(link, Suspension::Expiry, || {
             let changed = self.change_cluster(definitions, &queues);
             // Clients get each queue's whole time to come back.
             let renew = |some: &[QueueEntry]| link.run(Operation::Renew(some.iter().map(QueueName::from).collect()));

@@ -26,7 +26,7 @@ pub(crate) struct Postponed {
 }
 
 /// Until it is dropped, the messages that a queue had stay readable.
-pub struct Hold {
+pub struct ReadHold {
     shared: Arc<Shared>,
     queue: GroupId,
     number: u64,
@@ -34,16 +34,16 @@ pub struct Hold {
 
 impl Store {
     /// Holds the messages that a queue has. `end` is the position of its next one.
-    pub fn hold(&self, queue: GroupId, end: u64) -> Hold {
+    pub fn hold(&self, queue: GroupId, end: u64) -> ReadHold {
         let index = &mut self.shared.state.lock().index;
         let held = index.held.entry(queue).or_default();
         let number = held.last_key_value().map_or(0, |(last, _)| last + 1);
         held.insert(number, Postponed { end, removed: BTreeMap::new() });
-        Hold { shared: Arc::clone(&self.shared), queue, number }
+        ReadHold { shared: Arc::clone(&self.shared), queue, number }
     }
 }
 
-impl Drop for Hold {
+impl Drop for ReadHold {
     fn drop(&mut self) {
         // The lock is released between batches, so that a large hold does not stall the other queues.
         while self.shared.state.lock().index.release_some(self.queue, self.number) {}

@@ -37,7 +37,7 @@ mod writer;
 
 pub use corruption::Corruption;
 pub use error::StoreError;
-pub use hold::Hold;
+pub use hold::ReadHold;
 pub use reader::Reader;
 pub use record::NewMessage;
 pub use recovery::Recovered;

@@ -19,7 +19,7 @@ use futures_util::stream::FuturesUnordered;
 use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::time::Sleep;
 use warren_broker::quota::{Blockers, PublishGate};
-use warren_broker::{Broker, ConnectionInfo, EventReceiver, EventSender, Hold, Output, operations};
+use warren_broker::{BackPressure, Broker, ConnectionInfo, EventReceiver, EventSender, Output, operations};
 use warren_connection::{OpenConnection, Registration};
 use warren_env::time::Instant;
 use warren_proto::amqp091::{
@@ -112,7 +112,7 @@ pub struct Running {
     /// Whether publishes are held back, by the gate or by back-pressure.
     holding: bool,
     /// Why publishes are held back, as last reported to the listings.
-    hold: Hold,
+    hold: BackPressure,
     /// Set while the socket is not read because the client has published while the gate was shut.
     blocked: bool,
     /// The client understands `connection.blocked`.
@@ -189,7 +189,7 @@ impl Running {
             gate,
             blockers: Blockers::default(),
             holding: false,
-            hold: Hold::Nothing,
+            hold: BackPressure::Nothing,
             blocked: false,
             blocked_notify: client.connection_blocked,
             active: false,

@@ -10,7 +10,7 @@ use rustc_hash::FxHashMap;
 use tokio::time::Instant;
 use warren_broker::access::Revoked;
 use warren_broker::limits::ClientClaim;
-use warren_broker::{Broker, EventReceiver, Hold, SessionEvent, operations};
+use warren_broker::{BackPressure, Broker, EventReceiver, SessionEvent, operations};
 use warren_connection::{Registration, Transport};
 use warren_proto::amqp10::{EMPTY_FRAME, condition};
 use warren_proto::egress::FrameSink as _;
@@ -247,7 +247,7 @@ impl Running {
             || self.live().any(|(_, session)| session.is_saturated())
             || self.live().map(|(_, session)| session.unconfirmed_bytes()).sum::<usize>() >= max_unconfirmed
             || self.io.operations.len() >= MAX_OPERATIONS;
-        self.cx.connection.set_hold(if held { Hold::Queues } else { Hold::Nothing });
+        self.cx.connection.set_hold(if held { BackPressure::Queues } else { BackPressure::Nothing });
         if held {
             // The client's silence is not its fault.
             self.io.transport.last_read = Instant::now();

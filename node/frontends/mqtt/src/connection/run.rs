@@ -9,7 +9,7 @@ use warren_broker::access::{Permission, Revoked};
 use warren_broker::events::Attributed;
 use warren_broker::intake::LARGE;
 use warren_broker::queue_rpc::client_ids::Takeover;
-use warren_broker::{CloseReason, Hold, Output, SessionEvent};
+use warren_broker::{BackPressure, CloseReason, Output, SessionEvent};
 use warren_connection::close_text;
 use warren_proto::egress::FrameSink;
 use warren_proto::mqtt::{Frame, Packet, Reason, Violation, kind, write};
@@ -266,13 +266,13 @@ impl Connection {
         let admitted =
             self.transport.admit_input(&self.mqtt.broker.sessions().budget().intake, 0, !self.pacing.is_waiting());
         let hold = match self.has_published {
-            true if alarm => Hold::Alarm,
-            true if self.session.is_blocked() || self.acks.count() >= MAX_UNCONFIRMED => Hold::Queues,
-            _ if !admitted || self.is_resend_window_full() => Hold::Queues,
-            _ => Hold::Nothing,
+            true if alarm => BackPressure::Alarm,
+            true if self.session.is_blocked() || self.acks.count() >= MAX_UNCONFIRMED => BackPressure::Queues,
+            _ if !admitted || self.is_resend_window_full() => BackPressure::Queues,
+            _ => BackPressure::Nothing,
         };
         self.registration.shared.connection().set_hold(hold);
-        hold == Hold::Nothing && self.transport.output.len() < MAX_UNSENT + self.mqtt.settings.max_packet_size
+        hold == BackPressure::Nothing && self.transport.output.len() < MAX_UNSENT + self.mqtt.settings.max_packet_size
     }
 
     fn check_access(&mut self) -> Result<(), Fault> {

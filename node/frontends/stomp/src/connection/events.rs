@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use warren_broker::queue::protocol::QueueEvent;
-use warren_broker::{Hold, SessionEvent};
+use warren_broker::{BackPressure, SessionEvent};
 use warren_env::time::Instant;
 
 use super::{Connection, Scratch};
@@ -41,7 +41,7 @@ impl Connection {
     pub(super) async fn wait(&mut self, reading: Reading) -> Result<(), Fault> {
         self.socket.admit_input(reading)?;
         if reading == Reading::Frames {
-            let hold = if self.socket.transport.is_throttled() { Hold::Queues } else { Hold::Nothing };
+            let hold = if self.socket.transport.is_throttled() { BackPressure::Queues } else { BackPressure::Nothing };
             self.registration.connection().set_hold(hold);
         }
         self.pace_deliveries();

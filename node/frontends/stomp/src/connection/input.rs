@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use warren_broker::Hold;
+use warren_broker::BackPressure;
 use warren_env::time::Instant;
 use warren_proto::stomp::{Frame, Headers};
 
@@ -15,7 +15,7 @@ impl Connection {
     pub(super) async fn handle_input(&mut self) -> Result<(), End> {
         let mut allowance = 0_usize;
         loop {
-            if self.reply_hold() != Hold::Nothing {
+            if self.reply_hold() != BackPressure::Nothing {
                 self.wait_out(Self::reply_hold).await?;
             }
             // Before the frame is complete, so that the rest of a large one stays in the socket.
@@ -67,16 +67,16 @@ impl Connection {
         }
     }
 
-    fn message_hold(&self) -> Hold {
+    fn message_hold(&self) -> BackPressure {
         match self.socket.transport.is_blocked_by(self.gate.now()) {
-            true => Hold::Alarm,
-            false if self.session.is_blocked() => Hold::Queues,
-            false => Hold::Nothing,
+            true => BackPressure::Alarm,
+            false if self.session.is_blocked() => BackPressure::Queues,
+            false => BackPressure::Nothing,
         }
     }
 
-    fn reply_hold(&self) -> Hold {
-        if self.receipts.is_full() || self.socket.is_full() { Hold::Queues } else { Hold::Nothing }
+    fn reply_hold(&self) -> BackPressure {
+        if self.receipts.is_full() || self.socket.is_full() { BackPressure::Queues } else { BackPressure::Nothing }
     }
 
     /// Whether slow queues no longer hold frames back. A client that has left cannot be slowed down, and its
@@ -85,7 +85,7 @@ impl Connection {
         self.socket.has_been_gone(GRACE) && self.socket.has_bounded_rest()
     }
 
-    async fn wait_out(&mut self, hold: fn(&Self) -> Hold) -> Result<(), End> {
+    async fn wait_out(&mut self, hold: fn(&Self) -> BackPressure) -> Result<(), End> {
         self.session.flush();
         let since = Instant::now();
         loop {
@@ -93,17 +93,17 @@ impl Connection {
             self.registration.connection().set_hold(reason);
             // What a client sent before it left still counts, but an alarm can last for hours.
             let patience = match reason {
-                Hold::Nothing => return Ok(()),
-                Hold::Queues if self.is_abandoned() => return Ok(()),
-                Hold::Queues => CONFIRM_TIMEOUT,
-                Hold::Alarm => GRACE,
+                BackPressure::Nothing => return Ok(()),
+                BackPressure::Queues if self.is_abandoned() => return Ok(()),
+                BackPressure::Queues => CONFIRM_TIMEOUT,
+                BackPressure::Alarm => GRACE,
             };
             let is_overdue = |this: &Self| this.socket.has_been_gone(patience) && since.elapsed() >= patience;
             if is_overdue(self) {
                 return Err(End::Lost(io::Error::other("the client left while it was blocked")));
             }
             let has_changed = |this: &Self| {
-                hold(this) != reason || is_overdue(this) || (reason == Hold::Queues && this.is_abandoned())
+                hold(this) != reason || is_overdue(this) || (reason == BackPressure::Queues && this.is_abandoned())
             };
             Box::pin(self.wait_until(Duration::MAX, has_changed)).await?;
         }

@@ -11,18 +11,18 @@ use warren_proto::ids::NodeId;
 
 use super::Node;
 use crate::protocol::answers::{Drains, Leased, Moves, Survey};
-use crate::protocol::{Hold, Operation};
+use crate::protocol::{Operation, Suspension};
 use crate::{Error, QueueName, Request};
 
 /// Well below a hold's time, so that one silent peer does not let it lapse on the others.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Node {
-    pub(super) async fn hold(&self, hold: Hold, ttl_ms: u32, is_forwarded: bool) {
+    pub(super) async fn hold(&self, hold: Suspension, ttl_ms: u32, is_forwarded: bool) {
         let ttl = Duration::from_millis(ttl_ms.into());
         match hold {
-            Hold::Moves(backup) => self.broker.service::<MoveHold>().lease(backup, ttl),
-            Hold::Expiry => self.broker.queue_transport().hold_expiry(ttl),
+            Suspension::Moves(backup) => self.broker.service::<MoveHold>().lease(backup, ttl),
+            Suspension::Expiry => self.broker.queue_transport().hold_expiry(ttl),
         }
         if is_forwarded {
             return;

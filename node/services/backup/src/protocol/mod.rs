@@ -86,7 +86,7 @@ pub enum SourceLimits {
 
 /// What all nodes are to leave undone for a while.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub enum Hold {
+pub enum Suspension {
     /// Shovels and jobs remove nothing from their sources, for the backup with this id.
     Moves(u64),
     /// No queue expires.
@@ -184,7 +184,7 @@ pub enum Operation {
     Drains,
     /// Begins or renews a hold on every node, or ends it with a `ttl_ms` of 0.
     Hold {
-        hold: Hold,
+        hold: Suspension,
         ttl_ms: u32,
     },
     /// The same for the lease under which a queue keeps what it passes on.

@@ -1,6 +1,6 @@
 //! Takes frames from the socket, and holds them back under back-pressure and alarms.
 
-use warren_broker::Hold;
+use warren_broker::BackPressure;
 use warren_broker::intake::LARGE;
 use warren_proto::amqp091::{
     BasicPublish, ConnectionClose, ConnectionUnblocked, Frame, Frames, ProtocolError, ReplyCode,
@@ -187,9 +187,9 @@ impl Running {
         self.holding = !self.blockers.is_empty() || (!self.blocking.is_empty() && self.left.is_none());
 
         let hold = match (self.blocked, self.blocking.is_empty() && !self.framed.throttled) {
-            (true, _) => Hold::Alarm,
-            (false, false) => Hold::Queues,
-            (false, true) => Hold::Nothing,
+            (true, _) => BackPressure::Alarm,
+            (false, false) => BackPressure::Queues,
+            (false, true) => BackPressure::Nothing,
         };
         if hold != self.hold {
             self.hold = hold;
