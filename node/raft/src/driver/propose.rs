@@ -240,6 +240,11 @@ impl<M: StateMachine> Proposals<M> {
 
     /// Appends one entry; its index and term, or `None` where Raft would not take it.
     fn propose_entry(&mut self, replica: &mut Replica<M>, entry: eraftpb::Entry) -> Option<(u64, u64)> {
+        // The role follows Raft only at the next poll. Until then, Raft would accept the entry for forwarding.
+        if !replica.is_raft_leader() {
+            return None;
+        }
+
         let index = replica.last_index() + 1;
         let term = replica.raw.raft.term;
         let bytes = entry.data.len();
@@ -353,6 +358,13 @@ mod tests {
         }
         assert_eq!(replica.state.machine.proposed, [Ok((2, 1))]);
         assert_eq!(proposals.queued(), 3);
+    }
+
+    #[test]
+    fn a_leader_that_was_just_deposed_reports_no_append() {
+        let (mut replica, _) = fixture::leader();
+        replica.raw.raft.become_follower(2, 2);
+        assert_eq!(Proposals::new(MachineVersion(1)).propose_entry(&mut replica, eraftpb::Entry::default()), None);
     }
 
     #[test]
