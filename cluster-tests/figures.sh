@@ -14,11 +14,13 @@ trap 'exit 130' INT TERM
 
 "$here/setup.sh" clients figures
 rabbitmq=$(BENCH_RABBITMQ_DATA=$BENCH_RESULTS "$here/rabbitmq.sh" version rabbit1)
-export BENCH_SECONDS=${BENCH_SECONDS:-3} BENCH_ROUNDS=${BENCH_ROUNDS:-3} BENCH_WARMUP=1 BENCH_SCALE=${BENCH_SCALE:-100}
+export BENCH_SECONDS=${BENCH_SECONDS:-5} BENCH_ROUNDS=${BENCH_ROUNDS:-3} BENCH_WARMUP=1 BENCH_SCALE=${BENCH_SCALE:-100}
 export BENCH_TIMEOUT=${BENCH_TIMEOUT:-300} BENCH_DEADLINE=$((EPOCHSECONDS + ${FIGURES_SECONDS:-5400}))
 # No figure shows the syncs, and tracing them slows both brokers down.
 export BENCH_SYNCS=0
 drill_mb=${FIGURES_DRILL_MB:-2000}
+# A lone publisher's rate follows the disk's latency, which drifts for seconds at a time.
+lone_seconds=$(awk "BEGIN { print 2 * $BENCH_SECONDS }")
 
 mkdir -p "$BENCH_RESULTS"
 cat >"$BENCH_RESULTS/run.txt" <<END
@@ -29,6 +31,7 @@ cpu=$(LC_ALL=C lscpu | sed -n 's/^Model name: *//p' | head -n 1)
 gib=$(awk '/^MemTotal/ { printf "%.0f", $2 / 1048576 }' /proc/meminfo)
 system=$(sed -n 's/^PRETTY_NAME="\(.*\)"/\1/p' /etc/os-release)
 seconds=$BENCH_SECONDS
+lone_seconds=$lone_seconds
 rounds=$BENCH_ROUNDS
 scale=$BENCH_SCALE
 drill_mb=$drill_mb
@@ -41,7 +44,8 @@ bench() {
 }
 
 # The most important first, in case time runs out. Light loads precede heavy ones, which leave caches full.
-bench 3 rabbit3 limit confirm-only confirm confirm-ack confirm-8k get workers paced declare-classic declare-quorum \
+BENCH_SECONDS=$lone_seconds bench 3 rabbit3 limit confirm-only confirm confirm-ack confirm-8k
+bench 3 rabbit3 get workers paced declare-classic declare-quorum \
   services small headers amqp10-small large tls many huge mebibyte queues200 stream-large fanout-classic fanout failover neighbours
 bench 1 rabbit1 idle mqtt-qos0 mqtt-qos1 classic-small classic-large classic-4k classic-huge small large \
   native-small native-replay native-large stomp-small stomp-classic-small

@@ -16,7 +16,8 @@ All figures are from one run of `make figures`, with Warren {warren} and RabbitM
 {cores} cores ({cpu}), {gib} GiB, {system}. All nodes and the load generator share the cores and the disk.
 [Benchmarking](comparison.md) explains the cases."""
 THROUGHPUT_NOTE = """\
-Messages consumed per second; without a consumer, confirmed. Each figure is the median of {rounds} runs of {seconds} s.
+Messages consumed per second; without a consumer, confirmed. Each figure is the median of {rounds} runs of {seconds} s,
+or of {lone_seconds} s where one publisher waits for each confirm.
 Latency is from publish to confirm; for MQTT, to delivery. Pairs of values are Warren's / RabbitMQ's."""
 LIMIT_NOTE = """\
 One publisher waits for each confirm of three nodes (`confirm-only`). The [limit](comparison.md#the-machines-limit) is a program that
