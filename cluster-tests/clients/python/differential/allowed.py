@@ -324,6 +324,17 @@ def overtaken_publish(difference: Difference) -> bool:
 
 
 @rule("Pipelined methods")
+def overtaken_settlement(difference: Difference) -> bool:
+    """A declare races a requeue in RabbitMQ, and a recover races the delivery that a settlement has made room for."""
+    *earlier, last = pipeline(difference.steps)
+    if not any(step.method in SETTLEMENTS for step in earlier):
+        return False
+    if last.method == "queue.declare":
+        return differs_only_in(difference, ".messages")
+    return last.method == "basic.recover" and difference.aspect.startswith("consumer")
+
+
+@rule("Pipelined methods")
 def confirm_before_a_close(difference: Difference) -> bool:
     return difference.aspect.startswith("confirm") and None in (difference.rabbitmq, difference.warren) and difference.channel_ended
 
@@ -359,6 +370,29 @@ def other_consumer(difference: Difference) -> bool:
     if not (difference.aspect.startswith("consumer") and difference.same_messages):
         return False
     return bodies(difference.rabbitmq) != bodies(difference.warren) and mentions(difference.steps, "quorum")
+
+
+@rule("Turns of consumers")
+def turn_after_a_full_window(difference: Difference) -> bool:
+    """In a classic queue too, a consumer that was at its prefetch limit can have another place in the line."""
+    if not (difference.aspect.startswith("consumer") and difference.same_messages):
+        return False
+    has_regained_room = mentions(difference.steps, "basic.qos", "|".join(SETTLEMENTS))
+    return has_regained_room and bodies(difference.rabbitmq) != bodies(difference.warren) and has_equal(difference)
+
+
+def has_equal(difference: Difference) -> bool:
+    """Whether the consumer that differs shares its queue and its priority with another."""
+    consumers = [step.values for step in difference.steps if step.method == "basic.consume"]
+    ranks = {each["consumer"]: (each["queue"], each.get("arguments", {}).get("x-priority", ("I", 0))[1]) for each in consumers}
+    return ranks.pop(difference.aspect.removeprefix("consumer "), None) in ranks.values()
+
+
+@rule("Requeues without a delivery limit")
+def requeued_to_the_head(difference: Difference) -> bool:
+    pairs = zip(messages(difference.rabbitmq), messages(difference.warren), strict=False)
+    first = next((ours for theirs, ours in pairs if theirs["body"] != ours["body"]), None)
+    return first is not None and first["redelivered"] and mentions(difference.steps, "quorum", r"delivery-limit': (\('.', )?-1")
 
 
 @rule("Order of requeued messages")
