@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::sleep;
+use warren_broker::operations::members::{InitialRole, MemberError};
 use warren_client::amqp091::Client;
 use warren_metastore::records::QueueKind;
 use warren_proto::amqp091::{BasicAck, BasicConsume, BasicQos, ConfirmSelect, QueueBind, QueueDeclare};
@@ -11,7 +12,7 @@ use warren_proto::mqtt::{Packet, Publish, Qos};
 
 use crate::clients::{Queue, connect_without_heartbeats as connect, mqtt, publisher, short};
 use crate::faults::{Fault, Order};
-use crate::node::Status;
+use crate::node::{Status, name};
 use crate::scripts::{confirmed, delivery};
 use crate::system::now;
 use crate::world::{Attempt, World};
@@ -125,6 +126,33 @@ pub async fn full_channel_reattaches(world: &World) -> Attempt {
     worker.flush()?;
     assert_eq!(&delivery(&mut worker).await?.body[..], b"short");
     Ok(())
+}
+
+pub async fn removed_replica_stays_out(world: &World) -> Attempt {
+    let mut near = connect(0).await?;
+    Queue::new("orders", QueueKind::Quorum, 3).declare(&mut near).await?;
+    near.call(ConfirmSelect::default()).await?;
+    sleep(Duration::from_secs(1)).await;
+
+    world.order.set(Some(Order { fault: Fault::Isolate, node: AWAY, lasts_ms: 10_000 }));
+    sleep(Duration::from_secs(3)).await;
+    for node in [AWAY, 1] {
+        let remove = world.operate(0, move |broker| async move {
+            let target = broker.metadata().queue_target("/", "orders").ok_or(MemberError::NotFound)?;
+            broker.replicas().delete_member(&target, &name(node)).await
+        });
+        remove.await?;
+    }
+
+    // The node finds its member in its outdated record, and goes on asking until the partition has healed.
+    let add = world.operate(AWAY, |broker| async move {
+        let target = broker.metadata().queue_target("/", "orders").ok_or(MemberError::NotFound)?;
+        broker.replicas().add_member(&target, &name(AWAY), InitialRole::Voter).await
+    });
+    assert!(add.await.is_err(), "the group took a member that its node deletes");
+
+    publisher::publish(&mut near, "", "orders", &Bytes::from("order"));
+    confirmed(&mut near).await
 }
 
 pub async fn closed_sessions_end(world: &World) -> Attempt {

@@ -88,6 +88,8 @@ pub enum Script {
     FullChannelReattaches,
     /// Sessions that publish to its queue and close leave nothing behind
     ClosedSessionsEnd,
+    /// A node that has missed the removal of its replica cannot add it again, which would cost the queue its majority
+    RemovedReplicaStaysOut,
     /// A paused node's QoS 0 subscriber holds up no other, and loses nothing
     Qos0ToSilentNode,
     /// A message for many classic queues on another node crosses the network once
@@ -129,6 +131,7 @@ impl Script {
             Script::CrashFreesConsumers => absence::crash_frees_consumers(&world).await,
             Script::FullChannelReattaches => absence::full_channel_reattaches(&world).await,
             Script::ClosedSessionsEnd => absence::closed_sessions_end(&world).await,
+            Script::RemovedReplicaStaysOut => absence::removed_replica_stays_out(&world).await,
             Script::Qos0ToSilentNode => absence::qos_0_to_silent_node(&world).await,
             Script::FanOut => crate::costs::fan_out(&world).await,
         };

@@ -185,6 +185,11 @@ fn the_ends_of_a_chain_of_nodes_soon_reach_each_other() {
 }
 
 #[test]
+fn a_node_with_outdated_metadata_cannot_bring_back_its_removed_replica() {
+    passes("run 1 --script removed-replica-stays-out");
+}
+
+#[test]
 fn a_late_removal_of_a_mirror_spares_the_quorum_queue() {
     passes("run 1 --script late-removal-of-mirror");
 }

@@ -296,6 +296,11 @@ impl Replicas {
     }
 
     async fn execute_order(&self, group: GroupId, order: Order) -> Result<(), Refused> {
+        // This can wait, so it comes before the group's status is read.
+        if let Order::Add { uid, .. } = order {
+            self.check_recorded(group, MemberUid(uid)).await?;
+        }
+
         let status = self.queues.status(group).filter(|s| s.role == Role::Leader).ok_or(Refused::Again)?;
         let has = |uid: u64| status.membership.member(MemberUid(uid)).is_some();
 
@@ -337,6 +342,20 @@ impl Replicas {
                 if all && !status.membership.is_joint() { Ok(()) } else { Err(Refused::NonVoters) }
             }
         }
+    }
+
+    /// Refuses a member that its queue's record lacks. A node with outdated metadata can ask to add one that has been
+    /// removed. It deletes that member when it catches up, and a group that needed its vote would never have a leader.
+    async fn check_recorded(&self, group: GroupId, uid: MemberUid) -> Result<(), Refused> {
+        let is_recorded =
+            || self.metadata.queue_of_group(group).is_some_and(|queue| queue.members.iter().any(|m| m.uid == uid));
+
+        // It may be this node that is behind.
+        if is_recorded() || (self.metadata.fence(PAUSE * 10).await.is_ok() && is_recorded()) {
+            return Ok(());
+        }
+        tracing::debug!(%group, uid = uid.0, "refused a replica that the queue's record lacks");
+        Err(Refused::Again)
     }
 
     /// Whether a member has to stay because its queue is a quorum queue, or is to become one. The type can change while
