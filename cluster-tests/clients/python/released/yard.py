@@ -38,8 +38,9 @@ def test_dead_letters_arrive_once_when_their_obstacle_goes(channel, ctl, from_da
     assert depth(channel, "found") == 0
     ctl("clear_policy", "-p", "yard", "narrow")
     channel.queue_bind("found", "nowhere", "lost")
-    for target in ("narrow", "found"):
-        assert numbers(channel, target, 8) == list(range(1, 9))
+    assert numbers(channel, "narrow", 8) == list(range(1, 9))
+    # The binding can appear during a sweep of the outbox, and later letters then overtake those that had no route.
+    assert sorted(numbers(channel, "found", 8)) == list(range(1, 9))
 
 
 def test_dead_letters_for_a_node_that_was_down_reach_it(channel, from_data):
