@@ -141,6 +141,25 @@ def test_a_quota_holds_the_first_publish_of_a_connection(case: Case) -> None:
     publisher.expect(PUBACK)
 
 
+def test_clients_that_publish_and_leave_do_not_pass_a_quota(case: Case) -> None:
+    reach_quota(case)
+    subscriber = case.raw("s")
+    subscriber.subscribe("readings", "will/#")
+    replaced, hasty = case.raw("replaced"), case.raw("hasty", will={})
+    replaced.publish("readings", b"unacknowledged", 1)
+    await_blocked(case, "replaced")
+    successor = case.raw("replaced")
+    hasty.publish("readings", b"unacknowledged")
+    hasty.send(packet(0xE0))
+    hasty.close()
+    becomes(lambda: {"client_id": "hasty"} in case.rows("list_mqtt_connections", "client_id"), False)
+
+    # No will comes either, since the DISCONNECT was read.
+    case.ctl("clear_vhost_limits", "-p", case.vhost)
+    successor.publish("readings", b"first")
+    equal(subscriber.message().payload, b"first")
+
+
 def test_an_alarm_on_another_node_blocks_publishers(case: Case) -> None:
     case.raw("p").publish("t")
     case.callback(case.ctl, "set_vm_memory_high_watermark", "0.6", node=0)

@@ -78,6 +78,8 @@ struct Connection {
 
     publisher: Publisher,
     has_published: bool,
+    /// The client has left at its quota, so the publishes that are still in its input are skipped.
+    skips_publishes: bool,
     pacing: pacing::Pacing,
     /// The client's topic aliases, from 1.
     aliases: Vec<Option<Arc<str>>>,

@@ -237,6 +237,7 @@ impl Connection {
             session,
             events,
             has_published: false,
+            skips_publishes: false,
             pacing: Default::default(),
             aliases: Vec::new(),
             last_publish: None,

@@ -89,6 +89,8 @@ impl Connection {
                     self.tick()?;
                     timer.as_mut().reset(self.next_tick());
                 }
+                // Only a hangup wakes a connection that does not read.
+                Wake::Read if !reading => Box::pin(self.read_remains()).await?,
                 // After a stall of this process, the timer can win against input that waits in the socket.
                 Wake::Read | Wake::Tick => self.read().await?,
                 Wake::Flush => self.pause = Duration::ZERO,
@@ -112,6 +114,13 @@ impl Connection {
         Violation { reason: Reason::KEEP_ALIVE_TIMEOUT, text: "keep alive timeout" }.unless(!self.is_silent())?;
         self.handle_input().await?;
         self.pacing.defer(result).map_err(End::Lost)
+    }
+
+    /// Reads from a client that has left. At the quota, only its acknowledgements and its DISCONNECT matter: storing its
+    /// publishes would let clients that never wait exceed the quota without bound. None of them was acknowledged.
+    async fn read_remains(&mut self) -> Result<(), End> {
+        self.skips_publishes |= self.mqtt.broker.quotas().is_reached(&self.caller.vhost);
+        self.read().await
     }
 
     /// Whether the next publish should wait for the queues.
@@ -142,6 +151,7 @@ impl Connection {
         {
             self.transport.took(frame.body.len());
             match frame.packet(self.version)? {
+                Packet::Publish(_) if self.skips_publishes => {}
                 Packet::Publish(publish) => {
                     if publish.topic.starts_with(super::delayed::PREFIX) {
                         Box::pin(self.ensure_holding_queue()).await?;
@@ -190,7 +200,7 @@ impl Connection {
             if self.is_replaced() {
                 break;
             }
-            if let Err(end) = self.read().await {
+            if let Err(end) = self.read_remains().await {
                 return end;
             }
             if let Err(fault) = self.commit().await {
