@@ -13,6 +13,7 @@ use crate::wire::{DecodeError, Reader, put_varint};
 const WITH_RATE: u8 = 1;
 const SCHEDULE_IDS: u8 = 2;
 const DEAD_LETTERS_REJECTED: u8 = 4;
+const REQUEUES_TO_BACK: u8 = 8;
 
 /// The part of a queue's configuration that came with version 6.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,6 +29,9 @@ pub struct Options {
     pub schedule_ids: bool,
     /// A full queue refuses and dead-letters each publish, whatever its [`Overflow`](super::Overflow).
     pub dead_letters_rejected: bool,
+    /// A message that its consumer [returns](super::Command::Return) as failed goes behind the ready ones of the default
+    /// priority, unless it has a group or waits for a retry.
+    pub requeues_to_back: bool,
 }
 
 /// A number of deliveries that are spread evenly over a period.
@@ -78,7 +82,13 @@ pub struct Scheduled {
 
 impl Default for Options {
     fn default() -> Self {
-        Options { group_concurrency: 1, delivery_rate: None, schedule_ids: false, dead_letters_rejected: false }
+        Options {
+            group_concurrency: 1,
+            delivery_rate: None,
+            schedule_ids: false,
+            dead_letters_rejected: false,
+            requeues_to_back: false,
+        }
     }
 }
 
@@ -89,11 +99,12 @@ impl Options {
     }
 
     pub(super) fn encode(&self, out: &mut impl BufMut) {
-        let Options { group_concurrency, delivery_rate, schedule_ids, dead_letters_rejected } = *self;
+        let Options { group_concurrency, delivery_rate, schedule_ids, dead_letters_rejected, requeues_to_back } = *self;
         out.put_u8(
             delivery_rate.map_or(0, |_| WITH_RATE)
                 | (u8::from(schedule_ids) * SCHEDULE_IDS)
-                | (u8::from(dead_letters_rejected) * DEAD_LETTERS_REJECTED),
+                | (u8::from(dead_letters_rejected) * DEAD_LETTERS_REJECTED)
+                | (u8::from(requeues_to_back) * REQUEUES_TO_BACK),
         );
         put_varint(out, group_concurrency.into());
         if let Some(DeliveryRate { messages, period_ms }) = delivery_rate {
@@ -104,7 +115,7 @@ impl Options {
 
     pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let flags = r.u8()?;
-        if flags & !(WITH_RATE | SCHEDULE_IDS | DEAD_LETTERS_REJECTED) != 0 {
+        if flags & !(WITH_RATE | SCHEDULE_IDS | DEAD_LETTERS_REJECTED | REQUEUES_TO_BACK) != 0 {
             return Err(DecodeError::Value("option flags"));
         }
 
@@ -118,6 +129,7 @@ impl Options {
             delivery_rate,
             schedule_ids: flags & SCHEDULE_IDS != 0,
             dead_letters_rejected: flags & DEAD_LETTERS_REJECTED != 0,
+            requeues_to_back: flags & REQUEUES_TO_BACK != 0,
         })
     }
 }

@@ -401,7 +401,7 @@ fn admitted(r: &mut Reader<'_>, bytes: &Bytes, messages: &mut Messages) -> Resul
         let band = r.u8()?;
         position = position.wrapping_add_signed(r.zigzag()?);
         let message = message(r, bytes, &mut last)?;
-        // In a fair queue, requeued messages are among them.
+        // From version 6, requeued messages can be among them.
         if band > MAX_PRIORITY || message.deadline != When::NEVER || message.delivery_count > message.acquired_count {
             return Err(DecodeError::Value("admitted message"));
         }

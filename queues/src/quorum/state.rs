@@ -172,6 +172,7 @@ impl Queue {
                 self.messages.reclaimed(OUTCOME_BYTES);
                 // Version 1 counts a rejected message as merely returned.
                 let rule = self.return_rule(meta, failed && meta.version >= MV2);
+                let rule = ReturnRule { to_back: failed && self.options().requeues_to_back, ..rule };
                 self.requeue(meta, &consumer, &ids, &rule, &[], fx)
             }
             Command::Discard { consumer, ids } => {
@@ -489,6 +490,7 @@ impl Queue {
             compare: if new { Compare::Deliveries } else { Compare::Acquired },
             retry: self.config.delayed_retry.filter(|_| new),
             deliver_at: None,
+            to_back: false,
             now_ms: meta.ts_ms,
         }
     }

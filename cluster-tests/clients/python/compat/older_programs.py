@@ -2,7 +2,7 @@
 
 import pika
 import pytest
-from gates.clients import quorum, send, take
+from gates.clients import bodies, quorum, send, take
 from mqtt.case import equal
 from scenario import collect, consume_within
 
@@ -27,6 +27,15 @@ def test_recovers_use_up_the_delivery_limit(case):
     take(case, "work", auto_ack=False)
     case.channel.basic_recover(requeue=True)
     equal(take(case, "dead")[1].headers["x-first-death-reason"], "delivery_limit")
+
+
+@pytest.mark.parametrize(("limit", "order"), [(-1, ["good", "poison"]), (20, ["poison", "good"])])
+def test_a_requeue_goes_to_the_back_of_a_queue_without_a_delivery_limit(case, limit, order):
+    quorum(case, "work", delivery_limit=limit)
+    send(case, "poison", "work")
+    send(case, "good", "work")
+    case.channel.basic_nack(take(case, "work", auto_ack=False)[0].delivery_tag)
+    equal(bodies(case, 2, "work"), order)
 
 
 @pytest.mark.parametrize("kind", ["classic", "quorum"])

@@ -388,13 +388,6 @@ def has_equal(difference: Difference) -> bool:
     return ranks.pop(difference.aspect.removeprefix("consumer "), None) in ranks.values()
 
 
-@rule("Requeues without a delivery limit")
-def requeued_to_the_head(difference: Difference) -> bool:
-    pairs = zip(messages(difference.rabbitmq), messages(difference.warren), strict=False)
-    first = next((ours for theirs, ours in pairs if theirs["body"] != ours["body"]), None)
-    return first is not None and first["redelivered"] and mentions(difference.steps, "quorum", r"delivery-limit': (\('.', )?-1")
-
-
 @rule("Order of requeued messages")
 def requeued_together(difference: Difference) -> bool:
     if not about_messages(difference):

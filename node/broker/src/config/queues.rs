@@ -31,6 +31,8 @@ pub struct QueueSettings {
     pub relaxed_redeclaration: bool,
     /// The priority mode of quorum queues without `x-priority-mode`.
     pub default_priority_mode: PriorityMode,
+    /// Whether quorum queues without a delivery limit requeue to the back, as those of RabbitMQ 4.2 do.
+    pub requeues_to_back: bool,
     /// Whether classic queues sync a persistent message before they confirm it.
     pub classic_fsync: bool,
     /// How long a consumer may hold a message.
@@ -64,6 +66,7 @@ impl Default for QueueSettings {
             machine_version: *MACHINE_VERSIONS.end(),
             relaxed_redeclaration: false,
             default_priority_mode: PriorityMode::Strict,
+            requeues_to_back: false,
             classic_fsync: false,
             consumer_timeout: Duration::from_secs(30 * 60),
             consumer_disconnected_timeout: None,

@@ -70,6 +70,7 @@ pub(super) fn start_hosts(
     let groups = Arc::new(GroupContext {
         takeovers: Default::default(),
         default_priority_mode: config.queues.default_priority_mode,
+        requeues_to_back: config.queues.requeues_to_back,
         me,
         sessions: Arc::clone(sessions),
         queue_transport: Arc::clone(&queue_transport),

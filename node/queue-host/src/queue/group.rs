@@ -86,6 +86,8 @@ pub enum GroupRequest {
 pub struct GroupContext {
     /// Of the quorum queues without `x-priority-mode` that this node leads.
     pub default_priority_mode: PriorityMode,
+    /// Whether the quorum queues without a delivery limit that this node leads requeue to the back.
+    pub requeues_to_back: bool,
     /// This node.
     pub me: NodeId,
     /// Sessions of this node.

@@ -53,7 +53,9 @@ pub(super) const KEYS: &[Key] = &[
     )
     .parsed(|d, _, v| {
         let choices = [("none", Compatibility::None), ("4.2", Compatibility::RabbitMq42)];
-        set(&mut d.settings.handshake.compatibility, value::word(v, &choices))
+        let compatibility = value::word(v, &choices);
+        d.settings.queues.requeues_to_back = matches!(compatibility, Ok(Compatibility::RabbitMq42));
+        set(&mut d.settings.handshake.compatibility, compatibility)
     }),
     key("server_properties.*", "", "adds or overrides a property sent to clients")
         .parsed(|d, key, v| {

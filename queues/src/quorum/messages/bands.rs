@@ -26,8 +26,8 @@ const TURNS: u8 = 3;
 struct Band {
     priority: u8,
     fifo: PackedFifo,
-    /// Messages that waited for their group or their time, so their references do not ascend. Each has the place in the
-    /// log at which it got ready, which orders it among those of `fifo`.
+    /// Messages that waited for their group or their time, or were requeued to the back, so their references do not
+    /// ascend. Each has the place in the log at which it got ready, which orders it among those of `fifo`.
     admitted: IndexedFifo<(Reference, Message)>,
 }
 

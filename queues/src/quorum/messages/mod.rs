@@ -61,6 +61,8 @@ pub(super) struct ReturnRule {
     pub retry: Option<DelayedRetry>,
     /// When the consumer wants it to be ready again; wins over `retry`.
     pub deliver_at: Option<u64>,
+    /// See [`Options::requeues_to_back`](super::Options::requeues_to_back).
+    pub to_back: bool,
     pub now_ms: u64,
 }
 
@@ -345,7 +347,12 @@ impl Messages {
         }
 
         let ready_at = rule.ready_at(&message);
-        if !self.block_again(&message, ready_at) {
+        if rule.to_back
+            && ready_at.is_none()
+            && let Some(gates) = self.gates().filter(|gates| gates.group_of(message.reference).is_none())
+        {
+            self.admit(self.bands.band_of(None), gates.applying, message);
+        } else if !self.block_again(&message, ready_at) {
             self.push_returned_at(ready_at, message);
         }
         None

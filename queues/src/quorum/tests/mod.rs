@@ -27,6 +27,7 @@ mod puts;
 mod rate;
 mod recorded;
 mod rejected;
+mod requeue_order;
 mod schedule_ids;
 mod sessions;
 mod single_active;

@@ -16,6 +16,7 @@ fn options([concurrency, rate, overflow]: [u8; 3]) -> Options {
         delivery_rate: DeliveryRate::new(u64::from(rate % 3), 100),
         schedule_ids: true,
         dead_letters_rejected: overflow < 80,
+        requeues_to_back: overflow % 2 == 1,
     }
 }
 

@@ -78,6 +78,7 @@ fn operations() -> Vec<Operation> {
         delivery_rate: DeliveryRate::new(5, 60_000),
         schedule_ids: true,
         dead_letters_rejected: true,
+        requeues_to_back: true,
     };
     let mut all = vec![Operation::SetOptions(options), Operation::CancelScheduled { id: [7; 16], call: u64::MAX }];
     for schedule in [Schedule::Replace([1; 16]), Schedule::Keep([2; 16]), Schedule::Cancel([3; 16]), Schedule::Invalid]

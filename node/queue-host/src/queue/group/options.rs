@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use warren_cluster::policy::QuorumSettings;
+use warren_metastore::records::QueueKind;
 use warren_proto::batch::BatchBuilder;
 use warren_proto::message::directives::Directives;
 use warren_queues::outbox::Stamp;
@@ -38,7 +39,13 @@ impl QuorumMachine {
     /// The options that the queue should have. `settings` is `None` while the node has not caught up with the metadata.
     pub(super) fn wanted_options(&self, settings: Option<&QuorumSettings>) -> Options {
         match (settings, self.latest_options()) {
-            (Some(settings), _) => settings.options,
+            (Some(settings), _) => {
+                let mut options = settings.options;
+                options.requeues_to_back = self.context.requeues_to_back
+                    && settings.config.delivery_limit.is_none()
+                    && self.kind() == QueueKind::Quorum;
+                options
+            }
             // A node that is starting must not undo what policies have set.
             (None, latest) if latest != Options::default() => latest,
             (None, _) => self.declared.options,
@@ -61,7 +68,7 @@ impl QuorumMachine {
         let problem = if settings.has_outdated_overflow {
             "queue is older than its overflow reject-publish-dlx and keeps dropping its head: \
              set a policy with that overflow once warren_0.5.0 is enabled, or create the queue anew"
-        } else if settings.options != Options::default() && out.effective() < MV6 {
+        } else if out.effective() < MV6 && self.wanted_options(Some(settings)) != Options::default() {
             "queue has settings that wait for machine version 6"
         } else {
             self.options.has_warned = false;

@@ -62,6 +62,7 @@ impl Fixture {
         let context = GroupContext {
             takeovers: Default::default(),
             default_priority_mode: Default::default(),
+            requeues_to_back: false,
             me,
             sessions,
             queue_transport: Arc::new(queue_transport),
