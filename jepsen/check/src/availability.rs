@@ -49,7 +49,7 @@ pub fn check(records: &[&Record], queues: Queues, conditions: &Conditions, fault
     outcome
 }
 
-/// Finds the waits for a confirm that outlast a failover: of one node's publishers, or of all that change nodes.
+/// Finds the waits for a confirm that outlast a failover: of one publish, of one node's publishers, or of all.
 pub fn failovers(records: &[&Record], queues: Queues, conditions: &Conditions, faults: &Faults) -> CheckResult {
     let mut requests = waits::requests(records, "enqueue");
     let mut by_queue: BTreeMap<u64, Vec<Request<'_>>> = BTreeMap::new();
@@ -106,6 +106,17 @@ fn judge_queue(
         for wait in waits::overdue(requests.iter(), period, FAILOVER_NS, conditions) {
             let length = wait.describe();
             outcome.wrong(format!("queue {queue} confirms nothing for {length}, though it has a majority"), wait.at);
+        }
+    }
+
+    // The confirms of other publishers must not hide a channel that is stuck.
+    if outcome.wrong == known {
+        for request in requests.iter().filter(|request| request.ended_ns() - request.asked.time >= FAILOVER_NS) {
+            for wait in waits::overdue(std::iter::once(request), period, FAILOVER_NS, conditions) {
+                let through = request.node + 1;
+                let length = wait.describe();
+                outcome.wrong(format!("queue {queue} leaves a publish through node {through} unanswered for {length}, though it confirms others"), wait.at);
+            }
         }
     }
 }

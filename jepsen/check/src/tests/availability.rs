@@ -144,6 +144,18 @@ fn an_outage_is_found_although_its_publishers_give_up_and_change_nodes() {
 }
 
 #[test]
+fn a_stuck_publisher_is_found_beside_others_on_its_node() {
+    let waiting = |story: Story, seconds| {
+        let mut story = story.clients(PUBLISH, &[], 0.0..0.0);
+        story.request(PUBLISH, 0, seconds, Kind::Info);
+        story.availability()
+    };
+    assert!(waiting(story(), 10.0..15.0).examples[0].what.contains("through node 1 unanswered for 5."));
+    assert_eq!(waiting(story(), 10.05..15.0).valid, Validity::Valid);
+    assert_eq!(waiting(story().isolate_node_0(8.0..12.0), 10.0..15.0).valid, Validity::Valid);
+}
+
+#[test]
 fn without_a_recent_fault_every_second_has_a_confirm() {
     let silent = story().clients(PUBLISH, &[0, 1, 2], 10.0..13.0).availability();
     assert_eq!((silent.valid, silent.count("unexplained-seconds")), (Validity::Invalid, 3));
