@@ -13,7 +13,7 @@ use crate::check::waits::{BY_FAULT, JUDGED_FAULTS};
 use crate::history::{Kind, Record};
 use crate::report::Impact;
 
-/// An outage that begins this soon after a fault has ended is put down to that fault, in ns.
+/// An outage that begins this soon after a fault has ended is put down to that fault, unless the next has begun. In ns.
 const AFTERMATH_NS: u64 = 3_000_000_000;
 /// The queues that a warning names. The report has the others.
 const MOST_NAMED: usize = 10;
@@ -112,7 +112,7 @@ impl Overview {
             seconds: clients.end.saturating_sub(clients.start) / 1_000_000_000,
             judged_seconds: judged.min(),
             stalled_seconds: conditions.stalled_ns(clients.start, clients.end) / 1_000_000_000,
-            faults: faults.all.iter().map(|fault| FaultRow::of(fault, &outages, results)).collect(),
+            faults: faults.all.iter().map(|fault| FaultRow::of(fault, faults, &outages, results)).collect(),
             queues: queues.into_iter().map(|queue| QueueRow::of(queue, history, faults, results)).collect(),
         }
     }
@@ -177,8 +177,9 @@ impl Overview {
 }
 
 impl FaultRow {
-    fn of(fault: &Fault, outages: &[Outage], results: &Results) -> Self {
-        let end_ns = fault.end_ns().saturating_add(AFTERMATH_NS);
+    fn of(fault: &Fault, faults: &Faults, outages: &[Outage], results: &Results) -> Self {
+        let later = faults.all.iter().filter(|other| other.start_ns > fault.end_ns()).map(|other| other.asked_ns);
+        let end_ns = later.fold(fault.end_ns().saturating_add(AFTERMATH_NS), u64::min);
         let wait_ms = |checker| {
             results.named(checker).filter_map(|(_, outcome)| outcome.counts.get(BY_FAULT)?[&fault.id].as_u64()).max()
         };

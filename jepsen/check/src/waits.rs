@@ -121,7 +121,7 @@ pub(crate) fn overdue<'a>(
 }
 
 /// For each fault, the longest that one request took on the nodes that were owed service for `limit_ns` of it. Stalls
-/// are included.
+/// are included, but no request whose node another fault hit meanwhile.
 pub(crate) fn longest_by_fault(requests: &[Request<'_>], periods: &[Period], limit_ns: u64, faults: &Faults) -> Value {
     let mut longest = Map::new();
     for fault in &faults.all {
@@ -130,10 +130,17 @@ pub(crate) fn longest_by_fault(requests: &[Request<'_>], periods: &[Period], lim
         let nodes: BTreeSet<usize> = judged.flat_map(|period| period.nodes.iter().copied()).collect();
 
         let end_ns = |request: &Request<'_>| request.ended_ns().min(faults.last_ns);
+        let overlaps = |request: &Request<'_>, fault: &Fault| {
+            request.asked.time < fault.end_ns() && end_ns(request) > fault.asked_ns
+        };
+        let is_hit_by_another = |request: &Request<'_>| {
+            let mut others = faults.all.iter().filter(|other| other.id != fault.id);
+            others.any(|other| other.targets.contains(&request.node) && overlaps(request, other))
+        };
         let took = requests
             .iter()
             .filter(|request| nodes.contains(&request.node))
-            .filter(|request| request.asked.time < fault.end_ns() && end_ns(request) > fault.asked_ns)
+            .filter(|request| overlaps(request, fault) && !is_hit_by_another(request))
             .map(|request| (end_ns(request) - request.asked.time) / 1_000_000);
         if let Some(ms) = took.max() {
             longest.insert(fault.id.clone(), ms.into());

@@ -221,6 +221,13 @@ fn a_bystander_is_served_whatever_happens_to_other_nodes_and_to_links() {
 }
 
 #[test]
+fn a_wait_on_a_node_that_the_next_fault_has_hit_is_not_put_down_to_the_first() {
+    let faults = story().isolate_node_0(10.0..20.0).stop("pause", &[2], 19.5..23.0);
+    let outcome = faults.clients(ROUND_TRIP, &[2], 19.5..23.0).neighbours();
+    assert!(outcome.counts[BY_FAULT]["partition-random-node-10"].as_u64().unwrap() <= 10);
+}
+
+#[test]
 fn a_node_has_time_to_boot_but_not_for_ever() {
     let back_at = |end| story().stop("kill", &[0], 10.0..15.0).clients(ROUND_TRIP, &[0], 10.0..end);
     assert_eq!(back_at(25.0).neighbours().valid, Validity::Valid);
