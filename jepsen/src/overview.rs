@@ -82,6 +82,9 @@ pub struct QueueRow {
     pub confirmed: usize,
     /// Confirmed messages that it lost.
     pub lost: u64,
+    /// Confirmed messages that never arrived, and that its limits or a failed drain may explain.
+    #[serde(default)]
+    pub unjudged: u64,
     /// The longest time in which its one publisher got no confirm.
     pub outage: Option<Gap>,
 }
@@ -166,6 +169,17 @@ impl Overview {
             warnings.push(text);
         }
 
+        let unjudged = self.queues.iter().filter(|row| row.unjudged > 0);
+        let unjudged: Vec<_> =
+            unjudged.map(|row| format!("{} in {}", row.unjudged, user_queues::title(&row.queue))).collect();
+        if !unjudged.is_empty() {
+            warnings.push(format!(
+                "Some confirmed messages never arrived, and do not count as lost. Their queue's limits could have \
+                 removed them, or it could not be drained:\n  {}",
+                unjudged.join("\n  ")
+            ));
+        }
+
         let untested =
             self.queues.iter().filter(|row| !row.queue.is_covered || row.queue.load.is_some() && row.confirmed == 0);
         let untested = untested.count();
@@ -213,19 +227,20 @@ impl FaultRow {
 impl QueueRow {
     fn of(queue: UserQueue, history: &[Record], faults: &Faults, results: &Results) -> Self {
         let risk = queue.risk().map(str::to_owned);
-        let Some(load) = queue.load else { return QueueRow { queue, risk, confirmed: 0, lost: 0, outage: None } };
+        let Some(load) = queue.load else {
+            return QueueRow { queue, risk, confirmed: 0, lost: 0, unjudged: 0, outage: None };
+        };
 
         let own = || {
             history.iter().filter(|record| record.workload == user_queues::WORKLOAD && record.value["queue"] == load)
         };
+        let count = |name: &str| results.named(user_queues::WORKLOAD).map(|(_, outcome)| outcome.count(name)).sum();
         QueueRow {
             queue,
             risk,
             confirmed: own().filter(|record| record.f == "enqueue" && record.kind == Kind::Ok).count(),
-            lost: results
-                .named(user_queues::WORKLOAD)
-                .map(|(_, outcome)| outcome.count(&user_queues::lost_count(load)))
-                .sum(),
+            lost: count(&user_queues::lost_count(load)),
+            unjudged: count(&user_queues::unjudged_count(load)),
             outage: longest(&availability::outages(own(), faults)),
         }
     }
@@ -265,6 +280,13 @@ impl fmt::Display for Overview {
             writeln!(
                 f,
                 "Messages: {confirmed} confirmed, {lost} lost, {repeated} repeated. Longest outage: {outage}."
+            )?;
+        }
+        let lost_at_risk: u64 = self.queues.iter().filter(|row| row.risk.is_some()).map(|row| row.lost).sum();
+        if lost_at_risk > 0 {
+            writeln!(
+                f,
+                "Of the lost messages, {lost_at_risk} were in queues that would not outlast the loss of a node."
             )?;
         }
         write!(f, "{}", self.coverage())

@@ -59,6 +59,8 @@ pub struct Limits {
     pub refuses: bool,
     /// How often a message may be returned.
     pub deliveries: Option<u64>,
+    /// Whether a returned message waits before it is delivered again.
+    pub delays_retries: bool,
 }
 
 impl UserQueue {
@@ -96,23 +98,23 @@ pub fn lost_count(load: u64) -> String {
     format!("lost-in-queue-{load}")
 }
 
+/// The name of the count of a loaded queue's missing messages that its limits or a failed drain may explain.
+pub fn unjudged_count(load: u64) -> String {
+    format!("unjudged-in-queue-{load}")
+}
+
 /// Every confirmed message is delivered unless a rule of its queue may have removed it, and a replicated queue delivers
 /// no second copy. What an unreplicated queue loses within the guarantees is counted, and is no violation.
 pub fn check(queues: &[UserQueue], records: &[&Record], faults: &Faults) -> CheckResult {
     let mut outcome = CheckResult::new();
-    let published: Vec<u64> = records
-        .iter()
-        .filter(|record| record.f == "enqueue" && record.kind == Kind::Invoke)
-        .map(|record| record.index)
-        .collect();
     for queue in queues {
         let Some(load) = queue.load else { continue };
         let own = of_queue(records, load);
         let delivered = deliveries(queue, &own, &mut outcome);
-        let Some(drained) = own.iter().find(|record| record.f == "drain" && record.kind == Kind::Ok) else {
+        let removals = Removals::of(&queue.limits, &own, records);
+        if removals.is_none() {
             outcome.unsure(format!("{} could not be drained", title(queue)));
-            continue;
-        };
+        }
 
         let mut asked = BTreeMap::new();
         for &record in own.iter().filter(|record| record.f == "enqueue") {
@@ -123,15 +125,8 @@ pub fn check(queues: &[UserQueue], records: &[&Record], faults: &Faults) -> Chec
                 continue;
             }
 
-            // Messages of other queues count for the length too, since they can arrive as dead letters.
-            let later = (published.len() - published.partition_point(|index| *index <= publish.index)) as u64;
-            let returns = own.iter().filter(|other| other.f == "end" && other.index > publish.index).count() as u64;
-            let limits = &queue.limits;
-            let may_be_removed = limits.age_ms.is_some_and(|ms| (drained.time - publish.time) / 1_000_000 >= ms)
-                || limits.length.is_some_and(|length| !limits.refuses && later >= length)
-                || limits.deliveries.is_some_and(|limit| returns > limit);
-            if may_be_removed {
-                outcome.add("expired", 1);
+            if removals.as_ref().is_none_or(|removals| removals.may_include(publish)) {
+                outcome.add(&unjudged_count(load), 1);
                 continue;
             }
 
@@ -146,6 +141,61 @@ pub fn check(queues: &[UserQueue], records: &[&Record], faults: &Faults) -> Chec
         outcome.unsure("none of the imported queues confirmed a publish");
     }
     outcome
+}
+
+/// Tells which of a queue's missing messages its limits may have removed.
+struct Removals<'a> {
+    limits: &'a Limits,
+    /// The publishes that count for its length, by their records' indexes.
+    arrivals: Vec<u64>,
+    /// A dead letter can arrive long after its publish.
+    gets_dead_letters: bool,
+    /// The ends of its consumers, by their records' indexes.
+    ends: Vec<u64>,
+    /// The index of a publish and its delivery, for as long as the queue kept its order.
+    in_order: Vec<(u64, &'a Record)>,
+    drained: &'a Record,
+}
+
+impl<'a> Removals<'a> {
+    /// `None` if the queue was not drained. `all` has the records of the other queues too.
+    fn of(limits: &'a Limits, own: &[&'a Record], all: &[&'a Record]) -> Option<Self> {
+        let drained = own.iter().find(|record| record.f == "drain" && record.kind == Kind::Ok)?;
+        let ends: Vec<u64> = own.iter().filter(|record| record.f == "end").map(|record| record.index).collect();
+
+        // Messages of other queues count for the length of one that gets dead letters.
+        let is_publish = |record: &&&Record| record.f == "enqueue" && record.kind == Kind::Invoke;
+        let gets_dead_letters = own.iter().any(|record| !record.value["deaths"].is_null());
+        let sources = if gets_dead_letters { all } else { own };
+        let arrivals = sources.iter().filter(is_publish).map(|record| record.index).collect();
+
+        // Later messages can pass one that waits for a retry, or that went to a consumer whose client has given up.
+        let is_in_order =
+            |record: &&&Record| !limits.delays_retries && ends.first().is_none_or(|end| record.index < *end);
+        let published: BTreeMap<&str, u64> =
+            own.iter().filter(is_publish).map(|record| (text(&record.value, "value"), record.index)).collect();
+        let in_order = own
+            .iter()
+            .take_while(is_in_order)
+            .filter(|record| record.f == "dequeue" && record.value["deaths"].is_null())
+            .filter_map(|&record| Some((*published.get(text(&record.value, "value"))?, record)))
+            .collect();
+        Some(Removals { limits, arrivals, gets_dead_letters, ends, in_order, drained })
+    }
+
+    /// A message had gone by the time a later one was delivered, so only what happened until then can excuse it.
+    fn may_include(&self, publish: &Record) -> bool {
+        let passed = self.in_order.iter().find(|(published, _)| *published > publish.index);
+        let gone = passed.map_or(self.drained, |(_, delivery)| delivery);
+        let is_behind = |index: &&u64| **index < gone.index && (**index > publish.index || self.gets_dead_letters);
+        let later = self.arrivals.iter().filter(is_behind).count() as u64;
+        let returns = self.ends.iter().filter(|end| **end > publish.index).count() as u64;
+
+        let limits = self.limits;
+        limits.age_ms.is_some_and(|ms| (gone.time - publish.time) / 1_000_000 >= ms)
+            || limits.length.is_some_and(|length| !limits.refuses && later >= length)
+            || limits.deliveries.is_some_and(|limit| returns > limit)
+    }
 }
 
 /// The messages that a queue delivered. Reports second copies on the way.

@@ -103,7 +103,7 @@ pub(super) fn queues(run: &Run<'_>, page: &mut String) {
          <th class=\"num\">replicas</th><th class=\"num\">confirmed</th><th class=\"num\">lost</th>\
          <th class=\"num\">outage</th></tr>\n",
     );
-    for QueueRow { queue, risk, confirmed, lost, outage } in rows {
+    for QueueRow { queue, risk, confirmed, lost, outage, .. } in rows {
         let outlasts = risk.as_ref().map_or("yes".to_owned(), |risk| format!("<b class=\"bad\">No.</b> It {risk}."));
         let load = match (queue.load, queue.is_covered) {
             (Some(_), _) => numbers([confirmed.to_string(), lost.to_string(), or_dash(*outage)]),

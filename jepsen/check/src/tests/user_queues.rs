@@ -48,6 +48,40 @@ fn a_limit_excuses_only_what_it_could_have_removed() {
     assert_eq!(with(far), (Validity::Invalid, 1));
 }
 
+/// The lost and the unjudged messages of a queue whose first message is passed after 6 s, and that is drained after 9.
+fn passes_a_message(limits: Limits, before: &str, last: &str) -> (u64, u64) {
+    let message = |queue: u64, value| json!({"queue": queue, "value": value});
+    let history = told_by(&[
+        (1, Kind::Invoke, "enqueue", message(0, "1-1")),
+        (1, Kind::Ok, "enqueue", message(0, "1-1")),
+        (2, Kind::Ok, before, json!({"queue": 0})),
+        (3, Kind::Invoke, "enqueue", message(1, "3-1")),
+        (1, Kind::Invoke, "enqueue", message(0, "1-2")),
+        (1, Kind::Ok, "enqueue", message(0, "1-2")),
+        (2, Kind::Ok, "dequeue", message(0, "1-2")),
+        (2, Kind::Ok, "ack", message(0, "1-2")),
+        (1, Kind::Invoke, "enqueue", message(0, "1-3")),
+        (2, Kind::Ok, last, json!({"queue": 0})),
+    ]);
+    let outcome = user_queues::check(&[UserQueue { limits, ..replicated(3) }], &refs(&history), &Faults::of(&history));
+    (outcome.count("lost"), outcome.count(&user_queues::unjudged_count(0)))
+}
+
+#[test]
+fn a_limit_that_was_reached_after_a_message_had_gone_does_not_excuse_it() {
+    for limits in [Limits { age_ms: Some(8000), ..Limits::default() }, Limits { length: Some(2), ..Limits::default() }]
+    {
+        assert_eq!(passes_a_message(limits.clone(), "ack", "drain"), (1, 0));
+        assert_eq!(passes_a_message(limits.clone(), "end", "drain"), (0, 1));
+        assert_eq!(passes_a_message(Limits { delays_retries: true, ..limits }, "ack", "drain"), (0, 1));
+    }
+}
+
+#[test]
+fn what_an_undrained_queue_has_not_delivered_is_counted() {
+    assert_eq!(passes_a_message(Limits::default(), "ack", "end"), (0, 1));
+}
+
 #[test]
 fn a_queue_needs_three_replicas_to_outlast_a_node() {
     assert!(classic(false).risk().unwrap().contains("transient"));

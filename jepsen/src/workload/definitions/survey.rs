@@ -137,6 +137,7 @@ fn limits(row: &Value) -> Limits {
         length,
         refuses: length.is_some() && overflow != "drop-head",
         deliveries: row["delivery_limit"].as_u64(),
+        delays_retries: lowest("delayed-retry-min").is_some(),
     }
 }
 
