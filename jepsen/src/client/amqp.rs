@@ -62,6 +62,21 @@ pub enum PublishResult {
     Unknown(String),
 }
 
+impl PublishResult {
+    /// Whether the publisher knows what became of it.
+    pub fn is_known(&self) -> bool {
+        !matches!(self, PublishResult::Unknown(_))
+    }
+
+    /// Whether a queue has taken or refused it. A message that was returned has reached none.
+    pub fn has_reached_queue(&self) -> bool {
+        matches!(self, PublishResult::Confirmed) || matches!(self, PublishResult::Refused(why) if why == NACK)
+    }
+}
+
+/// The reason of a publish that got a `basic.nack`.
+const NACK: &str = "nack";
+
 /// What a `basic.nack` says of a publish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Nack {
@@ -232,8 +247,8 @@ pub async fn outcome(confirm: PublisherConfirm, nack: Nack, limit: Duration) -> 
         Ok(Confirmation::Ack(Some(back)) | Confirmation::Nack(Some(back))) => {
             PublishResult::Refused(format!("returned: {} {}", back.reply_code, back.reply_text))
         }
-        Ok(Confirmation::Nack(None)) if nack == Nack::Refuses => PublishResult::Refused("nack".to_owned()),
-        Ok(Confirmation::Nack(None)) => PublishResult::Unknown("nack".to_owned()),
+        Ok(Confirmation::Nack(None)) if nack == Nack::Refuses => PublishResult::Refused(NACK.to_owned()),
+        Ok(Confirmation::Nack(None)) => PublishResult::Unknown(NACK.to_owned()),
         Ok(Confirmation::NotRequested) => PublishResult::Unknown("no confirms on this channel".to_owned()),
         Err(error) => PublishResult::Unknown(error.to_string()),
     }

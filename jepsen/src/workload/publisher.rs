@@ -98,7 +98,7 @@ impl Publisher {
         while known {
             tokio::select! {
                 () = context.stop.cancelled() => break,
-                Some(replied) = open.next() => known &= replied,
+                Some(replied) = open.next() => known &= PublishResult::is_known(&replied),
                 () = sleep_until(next), if open.len() < self.pipeline => {
                     let Step::Publish { queue, value } = script.next(&self.queues) else { break };
                     match self.send(context, scribe, session, queue, value).await {
@@ -110,13 +110,12 @@ impl Publisher {
             }
         }
         while let Some(replied) = open.next().await {
-            known &= replied;
+            known &= replied.is_known();
         }
         known
     }
 
-    /// Publishes one message. What comes back tells whether it is known what became of it, and writes it down; `None`
-    /// if that is unknown already.
+    /// Publishes one message. The future records its outcome and returns it. `None` if it could not be sent.
     async fn send<'a>(
         &'a self,
         context: &Context,
@@ -124,14 +123,14 @@ impl Publisher {
         session: &Session,
         queue: usize,
         value: String,
-    ) -> Option<impl Future<Output = bool> + use<'a>> {
+    ) -> Option<impl Future<Output = PublishResult> + use<'a>> {
         let limit = context.options.confirm_timeout();
         scribe.enqueue(queue, &value);
         match session.publish(&scribe.name_of(queue), &value, limit).await {
             Ok(confirm) => Some(async move {
                 let outcome = amqp::outcome(confirm, self.nack, limit).await;
                 scribe.enqueued(queue, &value, &outcome);
-                !matches!(outcome, PublishResult::Unknown(_))
+                outcome
             }),
             Err(error) => {
                 scribe.enqueued(queue, &value, &PublishResult::Unknown(error.to_string()));
@@ -147,11 +146,11 @@ impl Publisher {
         let scribe = Scribe::new(context, self.workload, node);
         for (counter, queue) in self.queues.iter().enumerate() {
             let value = format!("{}-{counter}", scribe.process);
-            let known = match self.send(context, &scribe, &session, *queue, value).await {
-                Some(reply) => reply.await,
+            let has_arrived = match self.send(context, &scribe, &session, *queue, value).await {
+                Some(reply) => reply.await.has_reached_queue(),
                 None => false,
             };
-            if !known {
+            if !has_arrived {
                 session.cut();
                 return Err(OperationError::Unconfirmed { queue: scribe.name_of(*queue), node });
             }
