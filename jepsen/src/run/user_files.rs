@@ -123,6 +123,9 @@ pub(super) fn definitions(path: &Path, skipped: &mut Skipped) -> Result<Value, F
         }
     });
     name_left_out("parts of --definitions", left_out, skipped);
+    if definitions.get("queues").and_then(Value::as_array).is_none_or(Vec::is_empty) {
+        skipped.insert("load on --definitions".to_owned(), "the file has no queues".to_owned());
+    }
     Ok(Value::Object(definitions))
 }
 
@@ -152,6 +155,15 @@ mod tests {
         let mut skipped = Skipped::new();
         assert_eq!(configuration(&main, &mut skipped).unwrap(), ["heartbeat = 9", "net_ticktime = 5"]);
         assert_eq!(skipped["keys of --config"], "auth_ldap.q, cluster_formation.a, log.dir, raft.data_dir");
+    }
+
+    #[test]
+    fn definitions_without_queues_are_named() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, r#"{"name": "x"}"#).unwrap();
+        let mut skipped = Skipped::new();
+        definitions(file.path(), &mut skipped).unwrap();
+        assert_eq!(skipped["load on --definitions"], "the file has no queues");
     }
 
     #[test]
