@@ -148,11 +148,7 @@ fn one_queue(queue: u64, steps: &[Step], emptied: bool, outcome: &mut CheckResul
     }
     let asked = places(steps);
     for value in checker.lost() {
-        let what = format!(
-            "queue {queue}: message {value} is lost ({})",
-            format!("{:?}", checker.place(value)).to_lowercase()
-        );
-        outcome.wrong(what, asked.get(&value).copied());
+        outcome.wrong(format!("queue {queue}: message {value} is lost"), asked.get(&value).copied());
     }
     if emptied {
         abandoned(queue, steps, &settled, outcome);

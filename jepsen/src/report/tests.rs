@@ -92,7 +92,7 @@ fn pages_need_nothing_else_and_name_faults_and_what_is_wrong() {
         "an external resource"
     );
     assert_eq!(index.matches("<svg").count(), 6);
-    assert!(index.contains("partition-halves-0") && index.contains("message 0-700 is lost (middle)"));
+    assert!(index.contains("partition-halves-0") && index.contains("message 0-700 is lost"));
     let timeline = fs::read_to_string(directory.path().join("timeline.html")).unwrap();
     assert!(timeline.contains("class=\"o ok bad\"") && timeline.contains("process 9"));
     for plot in ["confirms", "rate", "latency-raw", "latency-quantiles", "unavailability", "lost"] {
