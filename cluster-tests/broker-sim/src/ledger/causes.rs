@@ -105,6 +105,8 @@ impl History<'_> {
             Arrival::DeadLettered | Arrival::Retried => {
                 message.sent_at < self.world.upgraded_at.get() && self.health.was_disturbed(message.sent_at, by)
             }
+            // A shovel publishes a rejected message again, and each rejected attempt is a dead letter.
+            Arrival::Shovelled(_) if stages[step].dead_letters_rejected && step < stage => true,
             Arrival::Shovelled(node) => self.may_be_shovelled_again(step, node, message.sent_at, by),
             Arrival::Moved => stages.iter().any(|stage| job_was_interrupted(&stage.queue, message.sent_at, by)),
         };

@@ -38,6 +38,8 @@ pub struct Stage {
     pub ownership: Ownership,
     pub deduplicates: bool,
     pub has_groups: bool,
+    /// Its overflow is `reject-publish-dlx`.
+    pub dead_letters_rejected: bool,
     /// The TTL of a queue without consumers.
     pub longest_stay_ms: Option<u64>,
 }
@@ -51,6 +53,7 @@ impl Stage {
             ownership: Ownership::Message,
             deduplicates: false,
             has_groups: false,
+            dead_letters_rejected: false,
             longest_stay_ms: None,
         }
     }
@@ -65,7 +68,7 @@ impl Stage {
         } else {
             Ownership::Message
         };
-        Stage { queue: queue.name.clone(), arrival, ownership, deduplicates, has_groups, longest_stay_ms: None }
+        Stage { arrival, ownership, deduplicates, has_groups, ..Stage::internal(queue.name.clone()) }
     }
 }
 
