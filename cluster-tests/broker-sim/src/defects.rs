@@ -10,8 +10,10 @@ pub enum Defect {
     NoRelay,
     /// A publish into a deleted queue is confirmed
     ConfirmDeleted,
-    /// Consumers stall when a paused leader resumes
+    /// Clients stall when a paused leader resumes
     FormerLeader,
+    /// A quorum queue sends nothing more to a consumer that has once reached its prefetch limit
+    CreditNotRefilled,
     /// A classic queue removes dead letters before their target has them
     ReleaseDeadLetters,
     /// The last copy of a QoS 2 message is dropped as a duplicate
@@ -66,6 +68,7 @@ impl Defect {
             Defect::FormerLeader => set("defect.former_leader"),
             Defect::ReleaseDeadLetters => set("defect.release_dead_letters"),
             Defect::DropLastCopy => set("defect.drop_last_copy"),
+            Defect::CreditNotRefilled => std::mem::forget(break_rule(Rule::CreditNotRefilled)),
             Defect::ReturnLost => std::mem::forget(break_rule(Rule::ReturnLost)),
             Defect::Duplicates => std::mem::forget(break_rule(Rule::Duplicates)),
             Defect::ReturnToLane => std::mem::forget(break_rule(Rule::ReturnToLane)),

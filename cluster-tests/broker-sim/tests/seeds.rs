@@ -309,8 +309,14 @@ fn a_confirm_into_a_deleted_queue_is_found() {
 
 #[test]
 #[ignore = "searches for a seed: part of make test-full"]
-fn random_seeds_find_a_consumer_that_stalls_after_a_pause() {
-    search("former-leader", "has got none", "[Quorum],[Pause],instances=4,step_ms=10,interval_ms=14000");
+fn random_seeds_find_a_consumer_that_stalls() {
+    search("credit-not-refilled", "has got none", "[Quorum],instances=4,step_ms=10,interval_ms=14000");
+}
+
+#[test]
+#[ignore = "searches for a seed: part of make test-full"]
+fn random_seeds_find_a_publisher_that_stalls_after_a_pause() {
+    search("former-leader", "has no outcome", "[Quorum],[Pause],instances=4,step_ms=10,interval_ms=14000");
 }
 
 #[test]
