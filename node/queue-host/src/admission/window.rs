@@ -1,9 +1,9 @@
 //! How many bytes of publishes one virtual host may have in flight from this node, and whose turn it is.
 //!
-//! The limit follows Little's law: `rate × TARGET_DELAY + BASE_BYTES`, where the rate is that of the replies. While
+//! The limit follows Little's law: `rate × TARGET_DELAY + headroom`, where the rate is that of the replies. While
 //! publishes take less than the target, the limit grows faster than the rate and holds up nobody. Once the cluster is
-//! busy, each flooding virtual host settles at `BASE_BYTES` beyond the target. They all see the same delay, so equal
-//! bytes give them equal rates, as in FAST TCP, however many connections and queues each has.
+//! busy, each flooding virtual host settles at its headroom beyond the target. They all see the same delay, so equal
+//! headroom gives them equal rates, as in FAST TCP, however many connections and queues each has.
 //!
 //! A publish counts only for the [`INTERVAL`] in which it was sent and for the next. One that takes longer waits for its
 //! own queue, which has no majority or paces its publishers, and must not use up what the other sessions share. Its
@@ -19,8 +19,11 @@ use warren_proto::ids::{GroupId, SessionRef};
 /// The delay up to which a window grows. It covers a commit on a local network, so that disks and links stay busy.
 const TARGET_DELAY: Duration = Duration::from_millis(20);
 /// What a virtual host may have in flight at any rate. It is all that keeps a disk busy which takes much longer
-/// than the target, and each flood adds the time that it takes to the delay.
+/// than the target.
 const BASE_BYTES: usize = 1 << 20;
+/// The headroom is this many publishes, up to [`BASE_BYTES`]. Each flood adds the time for it to the delay, and small
+/// publishes take time by their number.
+const HEADROOM_PUBLISHES: usize = 128;
 /// The time over which the rate is measured.
 const INTERVAL: Duration = Duration::from_millis(100);
 
@@ -63,6 +66,8 @@ pub(crate) struct Waiter {
     pub queue: GroupId,
     /// What it will send.
     pub bytes: usize,
+    /// The average size of its publishes.
+    pub publish_bytes: usize,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -140,11 +145,13 @@ impl TenantWindow {
     }
 
     /// The limit is soft: whoever finds room sends all that it has read.
-    fn has_room(&self) -> bool {
+    fn has_room(&self, waiter: &Waiter) -> bool {
         // The unfinished interval counts as soon as it has more, so a new flood grows within its first one.
         let per_interval = self.completed.current.max(self.completed.previous);
         let within_target = per_interval / INTERVAL.as_millis() as usize * TARGET_DELAY.as_millis() as usize;
-        self.charged.total() < within_target + BASE_BYTES * self.scale as usize
+        let headroom = BASE_BYTES.min(waiter.publish_bytes * HEADROOM_PUBLISHES);
+        let scale = self.scale as usize;
+        self.charged.total() < (within_target + headroom * scale).max(BASE_BYTES * scale)
     }
 
     /// Takes the bytes that a session has in flight now. Replies are assumed to come for its oldest publishes.
@@ -168,7 +175,7 @@ impl TenantWindow {
 
     /// Gives the next session its turn if there is room. Call it after any change, until it returns `None`.
     pub fn grant_turn(&mut self) -> Option<Waiter> {
-        let has_room = self.has_room();
+        let has_room = self.has_room(self.line.front()?);
         let waiter = self.line.pop_front_if(|_| has_room)?;
         self.update(waiter.session, |flow| {
             debug_assert_eq!(flow.turn, Turn::Awaited);

@@ -6,6 +6,7 @@ use super::*;
 
 /// What a session sends in one turn.
 const READ: usize = 128 << 10;
+const SMALL: usize = 1000;
 /// The model's rate, in bytes per millisecond.
 const CAPACITY: usize = READ;
 const STEP: Duration = Duration::from_millis(1);
@@ -15,7 +16,7 @@ fn session(id: usize) -> SessionRef {
 }
 
 fn waiter(id: usize, bytes: usize) -> Waiter {
-    Waiter { session: session(id), queue: GroupId(1), bytes }
+    Waiter { session: session(id), queue: GroupId(1), bytes, publish_bytes: bytes }
 }
 
 fn granted(window: &mut TenantWindow) -> Vec<u64> {
@@ -31,7 +32,7 @@ struct Outcome {
 }
 
 /// Runs a flood for each entry of `sessions`, which is its number of sessions. Each always has more to send.
-fn flood(sessions: &[usize], latency_ms: usize, scale: u32) -> Outcome {
+fn flood(sessions: &[usize], publish_bytes: usize, latency_ms: usize, scale: u32) -> Outcome {
     const STEPS: usize = 20_000;
     let start = Instant::now();
     let mut windows: Vec<TenantWindow> = sessions.iter().map(|_| TenantWindow::new(start)).collect();
@@ -48,7 +49,7 @@ fn flood(sessions: &[usize], latency_ms: usize, scale: u32) -> Outcome {
         }
 
         for (tenant, window) in windows.iter_mut().enumerate() {
-            (0..sessions[tenant]).for_each(|id| window.request_turn(waiter(id, READ)));
+            (0..sessions[tenant]).for_each(|id| window.request_turn(Waiter { publish_bytes, ..waiter(id, READ) }));
             while let Some(next) = window.grant_turn() {
                 let id = next.session.id as usize;
                 in_flight[tenant][id] += READ;
@@ -75,22 +76,32 @@ fn flood(sessions: &[usize], latency_ms: usize, scale: u32) -> Outcome {
 fn a_flood_keeps_the_cluster_busy_and_its_queue_short_with_any_number_of_sessions() {
     let allowed = TARGET_DELAY.as_millis() as usize + BASE_BYTES / CAPACITY + 1;
     for sessions in [1, 20, 200] {
-        let Outcome { shares, longest_wait } = flood(&[sessions], 3, 1);
+        let Outcome { shares, longest_wait } = flood(&[sessions], READ, 3, 1);
         assert!(shares[0] > 0.99 && longest_wait <= allowed, "{sessions}: {shares:?}, {longest_wait} ms");
     }
 }
 
 #[test]
+fn a_flood_of_small_publishes_keeps_the_cluster_busy_within_the_target() {
+    let Outcome { shares, longest_wait } = flood(&[20], SMALL, 3, 1);
+    assert!(shares[0] > 0.99 && longest_wait <= TARGET_DELAY.as_millis() as usize, "{shares:?}, {longest_wait} ms");
+}
+
+#[test]
 fn virtual_hosts_get_equal_shares_whatever_their_numbers_of_sessions() {
-    let Outcome { shares, .. } = flood(&[1, 10, 100], 3, 1);
-    assert!(shares.iter().all(|share| (0.3..0.37).contains(share)), "{shares:?}");
+    for size in [SMALL, READ] {
+        let Outcome { shares, .. } = flood(&[1, 10, 100], size, 3, 1);
+        assert!(shares.iter().all(|share| (0.3..0.37).contains(share)), "{size}: {shares:?}");
+    }
 }
 
 #[test]
 fn a_distant_cluster_is_kept_busy() {
     // Two round trips of 40 ms: from the session to the leader, and from there to a follower.
-    let Outcome { shares, .. } = flood(&[4], 80, 8);
-    assert!(shares[0] > 0.99, "{shares:?}");
+    for size in [SMALL, READ] {
+        let Outcome { shares, .. } = flood(&[4], size, 80, 8);
+        assert!(shares[0] > 0.99, "{size}: {shares:?}");
+    }
 }
 
 #[test]

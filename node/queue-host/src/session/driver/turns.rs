@@ -65,7 +65,8 @@ impl Turns {
         let has_turn = self.update(router, session, |window| {
             window.set_in_flight(session, weigh(load.memory_in_flight));
             let bytes = weigh(load.memory - load.memory_in_flight);
-            window.request_turn(Waiter { session, queue: target.group, bytes });
+            let publish_bytes = weigh(load.memory / load.publishes.max(1));
+            window.request_turn(Waiter { session, queue: target.group, bytes, publish_bytes });
         });
         self.state = if has_turn { State::Sending } else { State::Waiting };
         has_turn
