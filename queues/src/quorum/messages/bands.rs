@@ -56,12 +56,13 @@ impl Band {
         self.admitted.pop_front().map(|(_, message)| message)
     }
 
-    fn messages(&self) -> impl Iterator<Item = Message> + '_ {
+    /// Its messages in their order, each with the place in the log at which it got ready.
+    fn messages(&self) -> impl Iterator<Item = (Reference, Message)> + '_ {
         let mut fifo = self.fifo.iter().peekable();
         let mut admitted = self.admitted.iter().peekable();
         std::iter::from_fn(move || {
             let first = admitted.next_if(|(position, _)| fifo.peek().is_none_or(|head| *position <= head.reference));
-            first.map(|(_, message)| message.clone()).or_else(|| fifo.next())
+            first.cloned().or_else(|| fifo.next().map(|message| (message.reference, message)))
         })
     }
 }
@@ -119,10 +120,10 @@ impl Bands {
 
     /// All messages: the inherited ones, and then by descending priority.
     pub fn messages(&self) -> impl Iterator<Item = Message> + '_ {
-        let is_inherited = move |message: &Message| self.is_inherited(message.reference);
+        let is_inherited = move |(position, _): &(Reference, Message)| self.is_inherited(*position);
         let inherited = self.inherited_band().into_iter().flat_map(move |at| self.bands[at].messages());
         let others = self.bands.iter().flat_map(move |band| band.messages().skip_while(is_inherited));
-        inherited.take_while(is_inherited).chain(others)
+        inherited.take_while(is_inherited).chain(others).map(|(_, message)| message)
     }
 
     fn is_inherited(&self, reference: Reference) -> bool {

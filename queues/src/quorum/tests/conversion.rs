@@ -59,3 +59,17 @@ fn the_delivery_limit_counts_from_the_conversion_from_version_5() {
         assert_eq!(deliveries, expected);
     }
 }
+
+#[test]
+fn an_inherited_message_that_is_requeued_to_the_back_is_still_listed() {
+    let mut m = mirrored(MV6);
+    send(&mut m, 1, 4);
+    set_rules(&mut m, None);
+    version_6::operate(&mut m, &Operation::SetOptions(Options { requeues_to_back: true, ..Options::default() }));
+    let (key, message) = m.get("get");
+    m.requeue(key, [message.msg_id], true);
+    send(&mut m, 2, 9);
+
+    assert_eq!(Vec::from_iter(m.queue.inventory().map(|listed| listed.size)), [2, 1]);
+    assert_eq!(version_6::drain(&mut m), [2, 1]);
+}
