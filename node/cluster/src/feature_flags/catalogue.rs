@@ -113,6 +113,12 @@ pub const WARREN_0_4: &str = "warren_0.4.0";
 /// Stored formats and peer messages that Warren 0.4 cannot read.
 pub const WARREN_0_5: &str = "warren_0.5.0";
 
+/// Stored formats and peer messages that Warren 0.5 cannot read.
+pub const WARREN_0_6: &str = "warren_0.6.0";
+
+/// Warren's own flags, one for each minor version, oldest first. Each depends on the one before it.
+const RELEASES: [&str; 6] = ["warren_0.1.0", WARREN_0_2, WARREN_0_3, WARREN_0_4, WARREN_0_5, WARREN_0_6];
+
 /// All flags and deprecated features of the core.
 pub fn core() -> Vec<Entry> {
     let required = |level: RequireLevel| {
@@ -143,30 +149,13 @@ pub fn core() -> Vec<Entry> {
         ..Properties::flag(name, Stability::Stable, desc)
     }));
 
-    all.push(Properties {
-        doc_url: DOCS.to_owned(),
-        ..Properties::flag("warren_0.1.0", Stability::Stable, "Formats and messages of Warren 0.1")
-    });
-    all.push(Properties {
-        depends_on: needs(&["warren_0.1.0"]),
-        doc_url: DOCS.to_owned(),
-        ..Properties::flag(WARREN_0_2, Stability::Stable, "Formats and messages of Warren 0.2")
-    });
-    all.push(Properties {
-        depends_on: needs(&[WARREN_0_2]),
-        doc_url: DOCS.to_owned(),
-        ..Properties::flag(WARREN_0_3, Stability::Stable, "Formats and messages of Warren 0.3")
-    });
-    all.push(Properties {
-        depends_on: needs(&[WARREN_0_3]),
-        doc_url: DOCS.to_owned(),
-        ..Properties::flag(WARREN_0_4, Stability::Stable, "Formats and messages of Warren 0.4")
-    });
-    all.push(Properties {
-        depends_on: needs(&[WARREN_0_4]),
-        doc_url: DOCS.to_owned(),
-        ..Properties::flag(WARREN_0_5, Stability::Stable, "Formats and messages of Warren 0.5")
-    });
+    all.extend(RELEASES.iter().enumerate().map(|(index, name)| {
+        let version = name.trim_start_matches("warren_").trim_end_matches(".0");
+        Properties {
+            depends_on: needs(&RELEASES[index.saturating_sub(1)..index]),
+            ..Properties::flag(name, Stability::Stable, &format!("Formats and messages of Warren {version}"))
+        }
+    }));
 
     all.extend(DEPRECATED.iter().map(|(name, phase, desc)| Properties {
         doc_url: DEPRECATED_DOCS.to_owned(),
