@@ -33,6 +33,7 @@ mod standby;
 mod sweep;
 mod system;
 mod trace;
+mod upgrade;
 mod workloads;
 mod world;
 

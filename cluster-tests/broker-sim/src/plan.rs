@@ -7,28 +7,12 @@ use warren_metastore::records::QueueKind;
 
 use crate::departure::Departure;
 use crate::faults::Fault;
+use crate::upgrade::Upgrade;
 use crate::workloads::Workload;
 
 /// The default of both timeouts for a silent node. Faults go on for less than this.
 pub const DEFAULT_TIMEOUT_MS: u64 = 60_000;
 const SMALLEST_SEGMENT_BYTES: usize = 4 << 10;
-
-/// The feature flag that the cluster starts without, and that an operator enables during the run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Upgrade {
-    /// The cluster starts on the legacy metadata store, and migrates.
-    Khepri,
-    Latest,
-}
-
-impl Upgrade {
-    pub fn flag(self) -> &'static str {
-        match self {
-            Upgrade::Khepri => "khepri_db",
-            Upgrade::Latest => "warren_0.4.0",
-        }
-    }
-}
 
 #[derive(Debug, Clone)]
 pub struct Plan {
@@ -155,7 +139,7 @@ impl Plan {
     fn draw_mixed(rng: &mut Rng, first: Workload) -> Self {
         let upgrade = match rng.u8(..10) {
             0 => Some(Upgrade::Khepri),
-            1 => Some(Upgrade::Latest),
+            1 => Some(Upgrade::draw_releases(rng)),
             _ => None,
         };
 

@@ -1,7 +1,7 @@
 //! What the workloads of a run share.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::Range;
@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use warren_broker::Broker;
+use warren_broker::feature_flags::catalogue::KHEPRI_DB;
 use warren_net::tcp::simulation::Network;
 use warren_proto::ids::GroupId;
 
@@ -20,9 +21,10 @@ use crate::impact::Impact;
 use crate::ledger::Ledger;
 use crate::node::{HOSTS, Node};
 use crate::placements::Placements;
-use crate::plan::{self, Plan, Upgrade};
+use crate::plan::{self, Plan};
 use crate::system::now;
 use crate::trace::{note, violation};
+use crate::upgrade::{BASELINE, Upgrade};
 
 pub const CLIENTS_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 100));
 /// A client that has what it needs makes progress within this time after the last fault began or ended.
@@ -61,8 +63,8 @@ pub struct World {
     pub fault_ends_at: Cell<u64>,
     /// The fault that a script wants next.
     pub order: Cell<Option<Order>>,
-    /// Since when all feature flags are enabled.
-    pub upgraded_at: Cell<u64>,
+    /// The feature flags that the cluster started without, and when each was enabled. Until then, that is [`NEVER`].
+    pub late_flags: RefCell<BTreeMap<&'static str, u64>>,
     /// The queues of which the operator has asked to remove a member.
     pub shrunk: RefCell<BTreeSet<String>>,
     /// Tasks that must end before the run may.
@@ -75,9 +77,10 @@ pub struct World {
 
 impl World {
     pub fn new(plan: Plan, rng: Rng) -> Self {
+        let late_flags = plan.upgrade.into_iter().flat_map(Upgrade::flags).map(|flag| (flag, NEVER));
         World {
             nodes: (0..plan.nodes).map(|number| RefCell::new(Node::new(number))).collect(),
-            upgraded_at: Cell::new(if plan.upgrade.is_some() { NEVER } else { 0 }),
+            late_flags: RefCell::new(late_flags.collect()),
             placements: Placements::default(),
             plan,
             network: Network::default(),
@@ -138,8 +141,18 @@ impl World {
         tokio::time::sleep(Duration::from_millis(self.number(ms))).await;
     }
 
-    pub fn is_upgraded(&self) -> bool {
-        self.upgraded_at.get() != NEVER
+    pub fn has_flag(&self, flag: &str) -> bool {
+        self.late_flags.borrow().get(flag) != Some(&NEVER)
+    }
+
+    /// Since when the flags of the [`BASELINE`] are enabled. The lack of a later flag excuses nothing.
+    pub fn baseline_at(&self) -> u64 {
+        let late_flags = self.late_flags.borrow();
+        BASELINE.iter().filter_map(|flag| late_flags.get(flag).copied()).max().unwrap_or(0)
+    }
+
+    pub fn has_baseline(&self) -> bool {
+        self.baseline_at() != NEVER
     }
 
     pub fn is_rush(&self) -> bool {
@@ -159,7 +172,7 @@ impl World {
     /// Since when a client of `node` has had what it needs.
     pub fn stable_since(&self, node: usize, needs: Needs) -> Option<u64> {
         // The legacy store holds writes back for some seconds while a node is silent.
-        let is_legacy = self.plan.upgrade == Some(Upgrade::Khepri) && !self.is_upgraded();
+        let is_legacy = !self.has_flag(KHEPRI_DB);
         self.health.borrow().stable_since(node, if is_legacy { Needs::AllNodes } else { needs })
     }
 

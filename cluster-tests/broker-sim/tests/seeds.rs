@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
+use warren_broker::feature_flags::catalogue;
+
 /// Runs the simulation, and returns what it printed: as an error if a seed failed.
 fn simulate(arguments: &str) -> Result<String, String> {
     let output = Command::new(env!("CARGO_BIN_EXE_warren-broker-sim")).args(arguments.split(' ')).output().unwrap();
@@ -33,6 +35,13 @@ fn those_seeds_run_every_workload_and_fault_that_others_do() {
         plans.split(|c: char| !c.is_alphabetic()).map(str::to_owned).collect()
     };
     assert_eq!(names(24), names(1_000));
+}
+
+#[test]
+fn those_seeds_enable_the_newest_feature_flag() {
+    let mut flags = catalogue::core().into_iter().map(|entry| entry.properties.name);
+    let newest = flags.rfind(|name| name.starts_with("warren_")).unwrap();
+    assert!(simulate("sweep --from 5 --count 24 --list").unwrap().contains(&newest));
 }
 
 #[test]

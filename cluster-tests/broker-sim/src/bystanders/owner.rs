@@ -52,7 +52,7 @@ impl Owner {
         while world.phase.get() <= Phase::Faults {
             // The name of the exclusive queue, its binding's key, and the body of the job.
             let name = format!("{NAME}.owned{}", world.new_id());
-            if world.is_upgraded()
+            if world.has_baseline()
                 && let Ok(Ok(client)) = timeout(ACQUIRE_TIMEOUT, self.acquire(&name)).await
                 && self.hold(client).await
             {

@@ -41,7 +41,7 @@ fn can_run(world: &World, kind: Kind) -> bool {
     match kind {
         // Nobody would declare it again.
         Kind::Classic => !world.plan.may_lose_a_node(),
-        Kind::Mirrored => world.is_upgraded(),
+        Kind::Mirrored => world.has_baseline(),
         Kind::Quorum => true,
     }
 }

@@ -103,7 +103,7 @@ impl History<'_> {
             Arrival::Published => self.may_be_rerouted(message, by),
             // The guarantees do not apply before the upgrade. Even then, a sound cluster makes no copies.
             Arrival::DeadLettered | Arrival::Retried => {
-                message.sent_at < self.world.upgraded_at.get() && self.health.was_disturbed(message.sent_at, by)
+                message.sent_at < self.world.baseline_at() && self.health.was_disturbed(message.sent_at, by)
             }
             // A shovel publishes a rejected message again, and each rejected attempt is a dead letter.
             Arrival::Shovelled(_) if stages[step].dead_letters_rejected && step < stage => true,

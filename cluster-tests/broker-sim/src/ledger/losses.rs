@@ -48,7 +48,7 @@ impl History<'_> {
             Loss::CutOff => self.missed_deletion(message),
             Loss::RejectionLost => rejection.is_some_and(|rejection| self.was_taken_back(message, rejection)),
             Loss::RejectionUnsynced => rejection.is_some_and(|rejection| self.was_unsynced(rejection)),
-            Loss::BeforeUpgrade => rejection.is_some() && message.sent_at < self.world.upgraded_at.get(),
+            Loss::BeforeUpgrade => rejection.is_some() && message.sent_at < self.world.baseline_at(),
         };
         promises.removals.iter().copied().chain([Loss::Disk, Loss::Unsynced, Loss::TargetGone]).find(applies)
     }

@@ -65,7 +65,7 @@ pub enum Place {
 
 impl Place {
     pub fn any(world: &World) -> Self {
-        if world.is_upgraded() && world.one_in(2) { Place::Exchange } else { Place::Queue }
+        if world.has_baseline() && world.one_in(2) { Place::Exchange } else { Place::Queue }
     }
 
     /// Only a quorum queue has delays and a window for keys. Behind an exchange, any type will do.

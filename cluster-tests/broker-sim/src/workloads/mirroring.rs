@@ -22,7 +22,7 @@ const SETTLE_TIMEOUT_MS: u64 = 140_000;
 
 /// Nothing excuses a loss from a mirrored queue, not even that of a disk.
 pub async fn start_mirrored(world: &Rc<World>, name: &str) {
-    if world.plan.upgrade.is_some() {
+    if !world.has_baseline() {
         return queues::start(world, name, Kind::Classic).await;
     }
     queues::start_clients(world, &mut draw_chain(world, name, Kind::Mirrored), Needs::Majority).await;

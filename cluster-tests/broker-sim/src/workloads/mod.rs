@@ -18,6 +18,7 @@ mod users;
 
 use std::rc::Rc;
 
+use warren_broker::feature_flags::catalogue::WARREN_0_5;
 use warren_metastore::records::QueueKind;
 use warren_queue_features::Kind;
 
@@ -128,13 +129,15 @@ pub async fn start(world: Rc<World>) {
             Workload::Mirrored => mirroring::start_mirrored(world, name).await,
             Workload::Conversion => mirroring::start_conversion(world, name).await,
             Workload::Groups => gates::start_groups(world, name).await,
-            Workload::JobQueues if world.is_upgraded() => job_queues::start(world, name).await,
-            // Their arguments need the newest feature flag.
+            Workload::JobQueues if world.has_baseline() && world.has_flag(WARREN_0_5) => {
+                job_queues::start(world, name).await
+            }
+            // Their arguments need those feature flags.
             Workload::JobQueues => queues::start_features(world, name).await,
         }
     }
     if let Some(upgrade) = world.plan.upgrade {
-        world.spawn_duty(operator::enable_flag(Rc::clone(world), upgrade.flag()));
+        world.spawn_duty(operator::enable_flags(Rc::clone(world), upgrade.flags()));
     }
 }
 

@@ -113,9 +113,23 @@ async fn move_member(world: &World) -> Attempt {
     }
 }
 
-/// Enables a feature flag at some time during the faults, and tries again until it succeeds.
-pub async fn enable_flag(world: Rc<World>, flag: &'static str) {
-    world.sleep(0..world.plan.duration_ms).await;
+/// Enables feature flags in turn, each at some time during the faults. In the end, every node must have them.
+pub async fn enable_flags(world: Rc<World>, flags: Vec<&'static str>) {
+    for &flag in &flags {
+        world.sleep(0..world.plan.duration_ms / flags.len() as u64).await;
+        enable_flag(&world, flag).await;
+    }
+
+    while world.is_publishing() {
+        world.sleep(200..300).await;
+    }
+    for flag in flags {
+        check_enabled(&world, flag).await;
+    }
+}
+
+/// Tries again until it succeeds.
+async fn enable_flag(world: &World, flag: &'static str) {
     loop {
         let node = world.any_node();
         let began = now();
@@ -130,11 +144,11 @@ pub async fn enable_flag(world: Rc<World>, flag: &'static str) {
         world.sleep(200..2_000).await;
     }
     note!("{flag} is enabled");
-    world.upgraded_at.set(now());
+    world.late_flags.borrow_mut().insert(flag, now());
     world.health.borrow_mut().disturb();
-    while world.is_publishing() {
-        world.sleep(200..300).await;
-    }
+}
+
+async fn check_enabled(world: &World, flag: &str) {
     for (node, host) in HOSTS.iter().enumerate().take(world.plan.nodes) {
         let states =
             world.operate(node, |broker| async move { Ok::<_, MemberError>(broker.feature_flags().states().await) });
