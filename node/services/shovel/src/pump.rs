@@ -17,6 +17,7 @@ use warren_proto::message::Message;
 
 use crate::end::{Delivery, End, Event};
 use crate::error::Result;
+use crate::job::Key;
 use crate::status::{Flow, Progress};
 use crate::worker::Worker;
 
@@ -47,6 +48,7 @@ struct Held {
 }
 
 pub struct Pump {
+    worker: Key,
     pub source: Box<dyn End>,
     destination: Box<dyn End>,
     mode: AckMode,
@@ -79,6 +81,7 @@ impl Pump {
         transform: Transform,
     ) -> Self {
         Pump {
+            worker: worker.key.clone(),
             source,
             destination,
             mode,
@@ -227,7 +230,10 @@ impl Pump {
             Event::Rejected(range) => {
                 let rejected = self.resolve(range);
                 self.pending.extend(rejected);
-                self.retry_at.get_or_insert_with(|| Instant::now() + RETRY_DELAY);
+                if self.retry_at.is_none() {
+                    tracing::debug!(worker = %self.worker, "destination rejected a message");
+                    self.retry_at = Some(Instant::now() + RETRY_DELAY);
+                }
             }
         }
         Ok(())
