@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use tokio::time::sleep;
 use warren_broker::operations::Actor;
+use warren_broker::operations::members::MemberError;
 use warren_metastore::records::QueueKind;
 use warren_proto::amqp091::QueueDelete;
 use warren_proto::mqtt::{Publish, Qos, kind};
@@ -20,7 +21,7 @@ use crate::clients::{Queue, connect, mqtt, short};
 use crate::faults::{Fault, Order};
 use crate::health::Needs;
 use crate::ledger::{Arrival, Held, Ledger, Promises, PublishResult, Stage, Subscription};
-use crate::node::ip;
+use crate::node::{ip, name};
 use crate::system::now;
 use crate::trace::violation;
 use crate::workloads::gates::{self, Place};
@@ -40,6 +41,8 @@ pub enum Control {
     Requeue,
     /// A leader dies before its confirm arrives, so the publish is sent again
     Resend,
+    /// A consumer hears of an election only after that of the next leader
+    LateAnnouncement,
     /// A full queue refuses publishes
     Overflow,
     /// A consumer of a higher priority comes while the single active one holds a message
@@ -89,6 +92,7 @@ impl Control {
         let result = match self {
             Control::Requeue => story.requeue().await,
             Control::Resend => story.resend().await,
+            Control::LateAnnouncement => story.late_announcement().await,
             Control::Overflow => story.overflow().await,
             Control::Handover => story.handover().await,
             Control::Redeclare => story.redeclare().await,
@@ -175,6 +179,43 @@ impl Story {
         };
         tokio::join!(self.publish(&mut sender), kill).0?;
         self.drain(self.consumer(QUEUE, 0).await?).await
+    }
+
+    async fn late_announcement(&self) -> Attempt {
+        quorum().declare_at(HOME).await?;
+        let mut sender = sender(HOME).await?;
+        let mut consumer = self.consumer(QUEUE, 0).await?;
+
+        // The cut is too short for a suspicion, at whose end the session would ask for missed deliveries anyway.
+        self.world.network.cut(ip(FAR), ip(NEAR));
+        self.move_leader(HOME, FAR).await?;
+        self.move_leader(FAR, HOME).await?;
+        self.world.network.heal(ip(FAR), ip(NEAR));
+
+        let first_deliveries = async {
+            self.publish(&mut sender).await?;
+            loop {
+                let received = self.receive(&mut consumer).await?;
+                if !received.is_empty() {
+                    return Ok(received);
+                }
+            }
+        };
+        for delivery in self.world.expect("a delivery", NEAR, Some(Needs::Majority), first_deliveries).await? {
+            consumer.settle(delivery, Settlement::Ack);
+        }
+        self.drain(consumer).await
+    }
+
+    /// Returns once the new leader has announced itself to the queue's sessions.
+    async fn move_leader(&self, from: usize, to: usize) -> Attempt {
+        let transfer = self.world.operate(from, |broker| async move {
+            let target = broker.metadata().queue_target("/", QUEUE).ok_or(MemberError::NotFound)?;
+            broker.replicas().transfer_leadership(&target, &name(to)).await
+        });
+        transfer.await?;
+        sleep(Duration::from_millis(8 * self.world.plan.step_ms)).await;
+        Ok(())
     }
 
     async fn overflow(&self) -> Attempt {

@@ -275,18 +275,25 @@ fn search(defect: &str, sign: &str, plan: &str) {
     passes(&format!("run {seed}"));
 }
 
+fn is_full_size() -> bool {
+    std::env::var_os("WARREN_TEST_FULL_SIZE").is_some()
+}
+
 /// Checks that a control shows a defect by a violation that contains `sign`, and passes without the defect.
-///
-/// The random workloads must find it too. Which seed does shifts with the code, so only `make test-full` searches.
-fn is_found(defect: &str, sign: &str, control: &str, plan: &str) {
-    let is_full = std::env::var_os("WARREN_TEST_FULL_SIZE").is_some();
-    for seed in 1..=if is_full { 10 } else { 1 } {
+fn is_shown(defect: &str, sign: &str, control: &str) {
+    for seed in 1..=if is_full_size() { 10 } else { 1 } {
         let run = format!("run {seed} --control {control}");
         assert_eq!(simulate(&run).err(), None, "{run}");
         let outcome = simulate(&format!("{run} --defect {defect}"));
         assert!(outcome.as_ref().is_err_and(|line| line.contains(sign)), "{run} --defect {defect}: {outcome:?}");
     }
-    if is_full {
+}
+
+/// Like [`is_shown`], and the random workloads must find the defect too. Which seed does shifts with the code, so only
+/// `make test-full` searches.
+fn is_found(defect: &str, sign: &str, control: &str, plan: &str) {
+    is_shown(defect, sign, control);
+    if is_full_size() {
         search(defect, sign, plan);
     }
 }
@@ -323,9 +330,8 @@ fn random_seeds_find_a_consumer_that_stalls() {
 }
 
 #[test]
-#[ignore = "searches for a seed: part of make test-full"]
-fn random_seeds_find_a_publisher_that_stalls_after_a_pause() {
-    search("former-leader", "has no outcome", "[Quorum],[Pause],instances=4,step_ms=10,interval_ms=14000");
+fn a_consumer_that_waits_for_a_former_leader_is_found() {
+    is_shown("former-leader", "makes no progress", "late-announcement");
 }
 
 #[test]
