@@ -4,7 +4,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 seed=${1:-$((RANDOM * 32768 + RANDOM))}
-all_steps=(semver raft brokers jepsen tests ignored memory containers plain)
+all_steps=(semver raft brokers pairs jepsen tests ignored memory containers plain)
 programs=$CARGO_TARGET_DIR/debug
 
 # size FULL SHORT
@@ -25,6 +25,8 @@ step_raft() {
 }
 
 step_brokers() { "$programs/warren-broker-sim" sweep --mixed --from "$seed" --count "$(size 1000 6)"; }
+
+step_pairs() { "$programs/warren-broker-sim" sweep --pairs --from "$seed" --count "$(size 1000 3)"; }
 
 step_jepsen() { make jepsen JEPSEN_SEED="$seed"; }
 

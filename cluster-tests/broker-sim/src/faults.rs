@@ -1,5 +1,6 @@
 //! Breaks the cluster at random times, and repairs it again.
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
@@ -120,6 +121,8 @@ pub struct Faults {
     latency: [[u64; HOSTS.len()]; HOSTS.len()],
     has_lost_a_disk: bool,
     pub count: u64,
+    /// How often each fault has struck, by its name.
+    pub struck: BTreeMap<String, u64>,
 }
 
 impl Faults {
@@ -137,6 +140,7 @@ impl Faults {
             latency,
             has_lost_a_disk: false,
             count: 0,
+            struck: BTreeMap::new(),
         };
         faults.apply(world);
         faults
@@ -200,6 +204,13 @@ impl Faults {
             (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to))).filter(|(from, to)| from != to);
         let node = &world.nodes[a];
         note!("{fault:?} at {}", HOSTS[a]);
+        match fault {
+            Fault::DiskLoss if self.has_lost_a_disk => return,
+            // A boot on a full disk fails, and rightly so.
+            Fault::FullDisk if node.borrow().status() != Status::Ready => return,
+            _ => *self.struck.entry(format!("{fault:?}")).or_default() += 1,
+        }
+
         let effect = match fault {
             Fault::Kill => {
                 node.borrow_mut().kill(Unsynced::Kept);
@@ -212,7 +223,6 @@ impl Faults {
                 Some(Effect::Down(a))
             }
             Fault::Cascade => return self.cascade(nodes, a, lasts_ms),
-            Fault::DiskLoss if self.has_lost_a_disk => return,
             Fault::DiskLoss => {
                 self.has_lost_a_disk = true;
                 expose(world, a, Loss::Disk);
@@ -245,8 +255,6 @@ impl Faults {
             Fault::Delay => Some(Effect::Slow(all_links.filter(|_| rng.bool()).collect(), pick(rng, &[30, 200, 900]))),
             Fault::MemoryAlarm => Some(Effect::MemoryFull(a)),
             Fault::DiskAlarm => Some(Effect::DiskLow(a)),
-            // A boot on a full disk fails, and rightly so.
-            Fault::FullDisk if node.borrow().status() != Status::Ready => return,
             Fault::FullDisk => Some(Effect::DiskFull(a)),
             Fault::SlowDisk => Some(Effect::DiskSlow(a, pick(rng, &[20, 150, 900]))),
             Fault::NarrowLinks => {

@@ -22,6 +22,7 @@ mod impact;
 mod interruptions;
 mod ledger;
 mod node;
+mod pairs;
 mod pauses;
 mod placements;
 mod plan;
@@ -108,11 +109,12 @@ impl Run {
         let verdict = violation.as_ref().map_or("passed".into(), |violation| format!("FAILED: {violation}"));
         let seed = self.seed;
         let seconds = system::now() / 1000;
-        let run::Stats { faults, confirmed, probes, excused } = stats;
+        let run::Stats { faults, struck, confirmed, probes, excused } = stats;
+        let struck: String = struck.iter().map(|(fault, count)| format!(" struck.{fault}={count}")).collect();
         let excused: String = excused.iter().map(|(loss, count)| format!(" excused.{loss:?}={count}")).collect();
         println!(
             "seed={seed} hash={hash:016x} seconds={seconds} faults={faults} confirmed={confirmed} probes={probes}\
-             {excused} {verdict}"
+             {struck}{excused} {verdict}"
         );
         violation.is_none()
     }

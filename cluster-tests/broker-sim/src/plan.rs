@@ -103,6 +103,11 @@ impl Plan {
             && !self.workloads.iter().any(|workload| matches!(workload, Workload::Delays | Workload::JobQueues))
     }
 
+    /// The plan that a run of this seed draws.
+    pub fn of_seed(seed: u64) -> Self {
+        Plan::draw(seed, &mut Rng::with_seed(seed))
+    }
+
     /// Consecutive seeds take their first workload in turn, so that a few of them run every workload.
     pub fn draw(seed: u64, rng: &mut Rng) -> Self {
         let first = Workload::ALL[(seed % Workload::ALL.len() as u64) as usize];

@@ -37,6 +37,8 @@ const POLL_MS: u64 = 100;
 #[derive(Debug, Default)]
 pub struct Stats {
     pub faults: u64,
+    /// How often each fault struck, by its name.
+    pub struck: BTreeMap<String, u64>,
     pub confirmed: usize,
     /// The messages of bystanders that were served while a fault was in effect.
     pub probes: u64,
@@ -68,7 +70,12 @@ pub fn run(seed: u64, script: Option<Script>, control: Option<Control>) -> Stats
     world.network.attach(&clients.host, "clients", CLIENTS_IP);
     let mut run = Run { faults: Faults::new(rng.fork(), &world), world, clients, tasks: LocalSet::new() };
     run.phases(script, control);
-    let mut stats = Stats { faults: run.faults.count, probes: run.world.probes_amid_faults.get(), ..Stats::default() };
+    let mut stats = Stats {
+        faults: run.faults.count,
+        struck: run.faults.struck.clone(),
+        probes: run.world.probes_amid_faults.get(),
+        ..Stats::default()
+    };
     for ledger in run.world.ledgers.borrow().iter() {
         stats.confirmed += ledger.confirms_between(0, u64::MAX);
         for loss in ledger.missing(&run.world, u64::MAX).into_iter().filter_map(|(_, loss)| loss) {

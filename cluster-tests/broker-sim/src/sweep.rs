@@ -6,10 +6,10 @@ use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant, SystemTime};
 
 use clap::{Args, ValueEnum};
-use fastrand::Rng;
 use parking_lot::Mutex;
 
 use crate::defects::Defect;
+use crate::pairs::Pairs;
 use crate::plan::Plan;
 use crate::standby::Story;
 
@@ -51,6 +51,9 @@ pub struct Sweep {
     /// Gives about half of the seeds a standby, with a story that is drawn from the seed
     #[arg(long, conflicts_with_all = ["with", "standby"])]
     mixed: bool,
+    /// Chooses seeds for each pair of a workload and a fault in turn, and names the pairs that it did not reach
+    #[arg(long, conflicts_with_all = ["with", "standby", "mixed"])]
+    pairs: bool,
 }
 
 #[derive(Default)]
@@ -65,6 +68,7 @@ struct Totals {
     probes: u64,
     /// By cause.
     excused: BTreeMap<String, u64>,
+    pairs: Option<Pairs>,
 }
 
 impl Sweep {
@@ -73,15 +77,16 @@ impl Sweep {
             self.from.unwrap_or_else(|| SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64);
         let jobs = self.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
         let began = Instant::now();
-        let totals = Mutex::new(Totals::default());
+        let totals = Mutex::new(Totals { pairs: self.pairs.then(|| Pairs::new(first)), ..Totals::default() });
         let next_seed = || {
             let mut totals = totals.lock();
             let is_over = self.count.is_some_and(|count| totals.begun >= count)
                 || self.minutes.is_some_and(|minutes| began.elapsed().as_secs_f64() >= minutes * 60.0)
                 || totals.failed >= self.max_failures;
             (!is_over).then(|| {
+                let consecutive = first + totals.begun;
                 totals.begun += 1;
-                first + totals.begun - 1
+                totals.pairs.as_mut().map_or(consecutive, Pairs::next_seed)
             })
         };
         std::thread::scope(|scope| {
@@ -89,12 +94,21 @@ impl Sweep {
                 scope.spawn(|| std::iter::from_fn(next_seed).for_each(|seed| self.check_seed(seed, &totals)));
             }
         });
-        if self.list {
-            return ExitCode::SUCCESS;
+
+        let totals = totals.into_inner();
+        if !self.list {
+            self.summarise(first, &totals);
         }
-        let Totals { begun, skipped, with_standby, failed, simulated_s, faults, confirmed, probes, excused } =
-            totals.into_inner();
-        let pace = simulated_s as f64 / processor_time_of_runs().as_secs_f64() * if self.twice { 2.0 } else { 1.0 };
+        if let Some(pairs) = &totals.pairs {
+            pairs.report();
+        }
+        if totals.failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    }
+
+    fn summarise(&self, first: u64, totals: &Totals) {
+        let Totals { begun, skipped, with_standby, failed, simulated_s, faults, confirmed, probes, excused, .. } =
+            totals;
+        let pace = *simulated_s as f64 / processor_time_of_runs().as_secs_f64() * if self.twice { 2.0 } else { 1.0 };
         println!(
             "{begun} seeds from {first}, {skipped} skipped, {with_standby} with a standby, {failed} failed: \
              {simulated_s} simulated seconds ({pace:.0} for each processor second), {faults} faults, \
@@ -103,18 +117,21 @@ impl Sweep {
         for (cause, count) in excused {
             println!("excused as {cause}: {count}");
         }
-        if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }
 
     fn check_seed(&self, seed: u64, totals: &Mutex<Totals>) {
-        let plan = format!("{:?}", Plan::draw(seed, &mut Rng::with_seed(seed))).replace(": ", "=");
-        if !self.with.iter().all(|wanted| plan.contains(wanted)) {
+        let plan = Plan::of_seed(seed);
+        let description = format!("{plan:?}").replace(": ", "=");
+        if !self.with.iter().all(|wanted| description.contains(wanted)) {
             totals.lock().skipped += 1;
             return;
         }
         let story = if self.mixed { Story::draw(seed) } else { self.standby };
         if self.list {
-            return println!("seed={seed} {}", story.map_or(plan, |story| format!("{story:?}")));
+            if let Some(pairs) = &mut totals.lock().pairs {
+                pairs.record(&plan, |_| true);
+            }
+            return println!("seed={seed} {}", story.map_or(description, |story| format!("{story:?}")));
         }
 
         let arguments = self.arguments(seed, story);
@@ -133,6 +150,9 @@ impl Sweep {
         totals.probes += field("probes=");
         for (cause, count) in line.split(' ').filter_map(|word| word.strip_prefix("excused.")?.split_once('=')) {
             *totals.excused.entry(cause.to_owned()).or_default() += count.parse::<u64>().unwrap_or(0);
+        }
+        if let Some(pairs) = &mut totals.pairs {
+            pairs.record(&plan, |fault| field(&format!("struck.{fault}=")) > 0);
         }
         if !line.ends_with(" passed") {
             totals.failed += 1;

@@ -45,6 +45,25 @@ fn those_seeds_enable_the_newest_feature_flag() {
 }
 
 #[test]
+fn a_sweep_of_pairs_plans_each_workload_with_each_fault() {
+    let plans = simulate("sweep --from 1 --count 400 --pairs --list").unwrap();
+    let last = plans.lines().last().unwrap();
+    assert!(last.starts_with("reached "), "{last}");
+}
+
+#[test]
+fn a_short_sweep_of_pairs_names_those_that_it_did_not_reach() {
+    let summary = simulate("sweep --from 1 --count 1 --pairs").unwrap();
+    let counts = summary.lines().find(|line| line.starts_with("reached ")).unwrap();
+    let counts: Vec<usize> = counts.split(' ').filter_map(|word| word.parse().ok()).collect();
+    let [reached, all] = counts[..] else { panic!("{summary}") };
+
+    let named = summary.lines().filter(|line| line.starts_with("not reached: ")).flat_map(|line| line.split(','));
+    assert!(reached > 0, "{summary}");
+    assert_eq!(reached + named.count(), all, "{summary}");
+}
+
+#[test]
 fn a_mixed_sweep_gives_half_of_its_seeds_a_standby() {
     let seeds = simulate("sweep --from 1 --count 1000 --mixed --list").unwrap();
     let with_standby = seeds.lines().filter(|line| !line.contains("Plan")).count();
