@@ -29,7 +29,10 @@ fn grow_at(scale: u64, rows: &str) {
     let http = cluster.http_port(0);
     let node = json!({"pid": pid, "amqp": amqp, "http": http, "mqtt": mqtt, "stream": stream, "stomp": stomp});
     // A row's name stands in brackets behind that of its case.
-    let select = |row| if row == "limits" { "bounds:limits".to_owned() } else { format!("bounds:[{row}") };
+    let select = |name: &str| match name {
+        "limits" | "quadratic" => format!("bounds:{name}"),
+        row => format!("bounds:[{row}"),
+    };
     let cases = Pytest::new("growth", &rows.split(',').map(select).collect::<Vec<_>>().join(","));
     cases
         .arg("--ports", amqp)
@@ -38,6 +41,11 @@ fn grow_at(scale: u64, rows: &str) {
         .arg("--total", total)
         .arg("--scale", scale)
         .pass();
+}
+
+#[test]
+fn a_quadratic_step_exceeds_the_bound() {
+    grow("quadratic");
 }
 
 #[test]

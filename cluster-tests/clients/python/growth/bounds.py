@@ -12,10 +12,11 @@ from scenario import Scenario, eventually
 
 from growth.amqp import Amqp
 from growth.node import MIB, Node, Refused, report
-from growth.rows import ROWS, Row, connect_mqtt, until
+from growth.rows import ROWS, Row, Steps, connect_mqtt, until
 
-# Ten times the objects may cost so many times the work.
-MAX_RATIO = 15
+# Ten times the objects cost 10 times the work if a step is linear, and 100 times if it is quadratic. How much a node batches
+# depends on the host's speed, and moves the ratio by a factor of two. So the bound is the geometric mean.
+MAX_RATIO = 32
 # Allocations a second of an idle node's timers. A step that a loaded machine draws out is not charged for them.
 IDLE_RATE = 1000
 # What may stay allocated after a row, outside the caches of the budget.
@@ -74,6 +75,20 @@ def measure(run: Scenario, node: Node, name: str, row: Row, count: int) -> dict[
     return work
 
 
+def superlinear_steps(run: Scenario, node: Node, name: str, row: Row, count: int) -> list[str]:
+    """Runs a row at a tenth of `count` and at `count`, and names the steps whose work grows too fast."""
+    small, large = (measure(run, node, name, row, size) for size in (count // 10, count))
+
+    steps = []
+    for step, (allocations, seconds, elapsed) in large.items():
+        tenth = small[step]
+        # Processor time also shows searches that allocate nothing, but it is too noisy to assert.
+        report(f"{name} {step}: allocations {tenth.allocations} -> {allocations}, seconds {tenth.processor_seconds:.2f} -> {seconds:.2f}")
+        if allocations - IDLE_RATE * elapsed > MAX_RATIO * tenth.allocations:
+            steps.append(step)
+    return steps
+
+
 def flood(run: Scenario, node: Node, name: str, row: Row) -> None:
     before, refusal = outside_caches(node), "none"
     try:
@@ -89,14 +104,21 @@ def test_work_is_linear_and_memory_returns(scenario: Scenario, node: Node, name:
     row = ROWS[name]
     scale = scenario.options.scale
     count = row.quick_count if scale == 1 and row.quick_count else row.count * scale
-    small, large = (measure(scenario, node, name, row, size) for size in (count // 10, count))
-    for step, (allocations, seconds, elapsed) in large.items():
-        tenth = small[step]
-        # Processor time also shows searches that allocate nothing, but it is too noisy to assert.
-        report(f"{name} {step}: allocations {tenth.allocations} -> {allocations}, seconds {tenth.processor_seconds:.2f} -> {seconds:.2f}")
-        scenario.check(f"{name}: {step} takes linear work", allocations - IDLE_RATE * elapsed <= MAX_RATIO * tenth.allocations)
+    scenario.equal(f"the steps of {name} that take more than linear work", superlinear_steps(scenario, node, name, row, count), [])
     if row.floods:
         flood(scenario, node, name, row)
+
+
+def test_a_quadratic_step_is_found(scenario: Scenario, node: Node) -> None:
+    def list_all_for_each(node: Node, count: int, _: str) -> Steps:
+        names = Amqp(node).queues(count)
+        yield "declare"
+        for _name in names:
+            node.api("GET", "bindings")
+        yield "list"
+
+    control = Row(list_all_for_each, 500)
+    scenario.equal("the quadratic steps", superlinear_steps(scenario, node, "control", control, control.count), ["list"])
 
 
 def test_limits_hold_under_concurrency(scenario: Scenario, node: Node) -> None:
