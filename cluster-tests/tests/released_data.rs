@@ -15,6 +15,7 @@ const RELEASE_0_1: &str = "820713d";
 const RELEASE_0_2: &str = "005941a";
 const RELEASE_0_3: &str = "bb77d24";
 const RELEASE_0_4: &str = "789ff0d";
+const RELEASE_0_5: &str = "6bc8ec8";
 
 fn fixture(release: &str, file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("data/warren-{release}")).join(file)
@@ -102,12 +103,13 @@ fn start_on_default_ports(cluster: &mut Cluster) {
 /// This consumes messages, so each check starts from a fresh copy.
 fn check_contents(release: &str, source: &str, cluster: &Cluster) {
     check_listings(release, cluster);
-    let vhosts = match release {
+    let modules = match release {
         RELEASE_0_2 => "shop",
         RELEASE_0_3 => "shop,depot",
-        _ => "shop,depot,yard",
+        RELEASE_0_4 => "shop,depot,yard",
+        _ => "shop,depot,yard,job_queues",
     };
-    Pytest::new("released", vhosts)
+    Pytest::new("released", modules)
         .arg("--ports", cluster.ports())
         .arg("--nodes", crate::http_api::describe(cluster))
         .arg("--source", source)
@@ -161,6 +163,16 @@ fn data_of_0_4_is_whole_after_all_feature_flags_are_enabled() {
     isolated(|| check_data(RELEASE_0_4, enable_all_and_restart));
 }
 
+#[test]
+fn data_of_0_5_is_whole() {
+    isolated(|| check_data(RELEASE_0_5, |_| {}));
+}
+
+#[test]
+fn data_of_0_5_is_whole_after_all_feature_flags_are_enabled() {
+    isolated(|| check_data(RELEASE_0_5, enable_all_and_restart));
+}
+
 fn check_backup(release: &str, status: i32, line: &str) {
     let mut cluster = setup().lay_out(3);
     start_on_default_ports(&mut cluster);
@@ -185,15 +197,20 @@ fn a_backup_of_0_4_is_restored_whole() {
     isolated(|| check_backup(RELEASE_0_4, 1, "13 dead letters had not reached their targets"));
 }
 
+#[test]
+fn a_backup_of_0_5_is_restored_whole() {
+    isolated(|| check_backup(RELEASE_0_5, 1, "13 dead letters had not reached their targets"));
+}
+
 /// Starts one of the standby fixture's two clusters, whose ports are the default ones plus `offset`.
-fn start_site(site: &str, offset: u16) -> Cluster {
+fn start_site(release: &str, site: &str, offset: u16) -> Cluster {
     let mut cluster = Setup::new().http().line("standby.replication.operating_mode = upstream").lay_out(1);
     let ports = [(cluster[0].peer_address().port(), PEER_PORTS[0] + offset), (cluster.http_port(0), 15672 + offset)];
     for (drawn, stored) in ports {
         cluster[0].configure(|text| text.replace(&format!("{drawn}\n"), &format!("{stored}\n")));
     }
     cluster[0].set_secret(&format!("secret-of-the-site-{site}"));
-    extract(RELEASE_0_4, "standby.tar.xz", &["--strip-components=1", site], cluster[0].data_dir().parent().unwrap());
+    extract(release, "standby.tar.xz", &["--strip-components=1", site], cluster[0].data_dir().parent().unwrap());
     cluster[0].start();
     cluster
 }
@@ -211,16 +228,32 @@ fn check_promotion(east: &mut Cluster, options: &[&str], last: u32) {
     Pytest::new("released", &format!("sites:{last}")).arg("--ports", east.ports()).pass();
 }
 
+fn check_standby_alone(release: &str) {
+    check_promotion(&mut start_site(release, "east", 0), &[], 20);
+}
+
+fn check_standby_follows(release: &str) {
+    let mut west = start_site(release, "west", 1);
+    west.wait_ready();
+    check_promotion(&mut start_site(release, "east", 0), &["--planned"], 25);
+}
+
 #[test]
 fn a_standby_of_0_4_is_promoted_alone() {
-    isolated(|| check_promotion(&mut start_site("east", 0), &[], 20));
+    isolated(|| check_standby_alone(RELEASE_0_4));
 }
 
 #[test]
 fn a_standby_of_0_4_goes_on_following() {
-    isolated(|| {
-        let mut west = start_site("west", 1);
-        west.wait_ready();
-        check_promotion(&mut start_site("east", 0), &["--planned"], 25);
-    });
+    isolated(|| check_standby_follows(RELEASE_0_4));
+}
+
+#[test]
+fn a_standby_of_0_5_is_promoted_alone() {
+    isolated(|| check_standby_alone(RELEASE_0_5));
+}
+
+#[test]
+fn a_standby_of_0_5_goes_on_following() {
+    isolated(|| check_standby_follows(RELEASE_0_5));
 }
