@@ -114,10 +114,8 @@ sbom: ## a bill of materials in dist/; needs Syft
 image: ## the container image, with Docker, Podman or buildah (IMAGE, BASE, BUILDER, PLATFORM, BINARY, RABBITMQADMIN, ENGINE)
 	@node/packaging/image.sh $(if $(BINARY),"$(BINARY)")
 
-# With the packages and features of `make build`, which then finds all of this compiled.
-run: setup-build ## three nodes on loopback, until Ctrl-C; builds sooner and optimises less than release
-	$(CARGO) build --locked --workspace --features warren/tested --bin warren --bin warren-jepsen
-	@$(CARGO_TARGET_DIR)/debug/warren local-cluster
+run: setup-build ## three unoptimised nodes on loopback for a trial, until Ctrl-C
+	@CARGO="$(CARGO)" cluster-tests/trial.sh
 
 QUEUES ?= 20000
 BINDINGS ?= 100000

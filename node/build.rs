@@ -1,4 +1,5 @@
 //! Links the C++ library, which RocksDB needs, statically, so that the binary runs on systems older than the builder.
+//! Also tells the crate how far it is optimised.
 
 #![allow(clippy::disallowed_methods, reason = "a build script is not part of a node")]
 
@@ -14,6 +15,7 @@ const ARC4RANDOM: &str = "packaging/arc4random.c";
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed={ARC4RANDOM}");
+    println!("cargo::rustc-env=WARREN_OPT_LEVEL={}", env::var("OPT_LEVEL")?);
     if !env::var("TARGET")?.ends_with("-linux-gnu") {
         return Ok(());
     }

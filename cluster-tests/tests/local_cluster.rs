@@ -91,6 +91,7 @@ fn the_printed_example_works_as_pasted_and_again_after_a_restart() {
             assert!(greeting.contains(&format!("127.0.0.1:{port}")), "{greeting}");
         }
         assert_eq!(greeting.matches("http://127.0.0.1:").count(), 3, "{greeting}");
+        assert!(greeting.ends_with("\nStop:            Ctrl-C\n"), "trial.sh waits for this line: {greeting}");
         // Web MQTT and Web STOMP.
         assert_eq!(greeting.split_whitespace().filter(|word| word.ends_with("/ws")).count(), 6, "{greeting}");
         let printed = Program::paste(&example(&greeting));

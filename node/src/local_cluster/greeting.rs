@@ -52,6 +52,10 @@ Look at it:      {ctl} cluster_status"
         say!("Lose a node:     kill -9 {}     (that is w2; the others carry on)", second.pid());
         say!("Bring it back:   {}", start_command(program, directory, "w2"));
     }
+    if env!("WARREN_OPT_LEVEL") == "0" {
+        say!("Measure it:      not with this build, which is unoptimised: run `make bench`, or use `make release`");
+    }
+    // `make run` takes the last line as the sign that the nodes serve.
     say!("Logs and data:   {}\nStop:            Ctrl-C\n", directory.path().display());
 }
 
