@@ -30,7 +30,7 @@ export ROCKSDB_STATIC ?= 1
 export AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE ?= 16
 
 .DEFAULT_GOAL := help
-.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-nextest setup-jepsen setup-release build release release-jepsen install dist docs sbom image run migration-demo check test test-times test-full semver lint fuzz differential bench figures jepsen jepsen-full jepsen-upgrade simulate
+.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-nextest setup-jepsen setup-release build release release-jepsen install dist docs sbom image run migration-demo check test test-slow test-all test-times test-full semver lint fuzz differential bench figures jepsen jepsen-full jepsen-upgrade simulate
 
 # Where `make install` puts things; DESTDIR before it for packagers.
 PREFIX ?= /usr/local
@@ -127,15 +127,26 @@ migration-demo: setup-clients release ## migrate three local nodes from the lega
 check: setup-nextest lint ## lint, unit and property tests: starts no cluster
 	@cluster-tests/run-tests.sh --quick
 
+TEST_PREREQUISITES = setup-clients setup-browser setup-jepsen setup-nextest build
 # nextest runs no doctests, so cargo does, with the features of `make build`.
-test: setup-clients setup-browser setup-jepsen setup-nextest build ## every test, those with real clusters and clients included
-	$(CARGO) test --quiet --locked --workspace --features warren/tested --doc
+DOCTESTS = $(CARGO) test --quiet --locked --workspace --features warren/tested --doc
+
+test: $(TEST_PREREQUISITES) ## unit tests, some simulations, and real clients of every protocol and queue type
+	$(DOCTESTS)
+	@cluster-tests/run-tests.sh --fast
+	@echo '"make test-slow" runs the other tests: scale, memory and the long scenarios.'
+
+test-slow: $(TEST_PREREQUISITES) ## the other tests: scale, memory and the long scenarios
+	@cluster-tests/run-tests.sh --slow
+
+test-all: $(TEST_PREREQUISITES) ## test and test-slow in one run, with one summary
+	$(DOCTESTS)
 	@cluster-tests/run-tests.sh
 
 test-times: ## the slowest tests of the last run (COUNT)
 	@cluster-tests/test-times.sh $(COUNT)
 
-test-full: setup-clients setup-browser setup-jepsen setup-nextest build ## every test with new seeds, more rounds and at scale: hours (SEED repeats a run; SHORT=1, STEPS)
+test-full: $(TEST_PREREQUISITES) ## every test with new seeds, more rounds and at scale: hours (SEED repeats a run; SHORT=1, STEPS)
 	@SHORT="$(SHORT)" STEPS="$(STEPS)" cluster-tests/test-full.sh $(SEED)
 
 semver: setup-build ## check the three public crates against the last release (BASELINE)

@@ -2,6 +2,8 @@
 # Runs the workspace's tests; the last thing it prints is the test runner's own summary.
 #   run-tests.sh [ARGS...]           all tests; `make build` must have built the binaries that the cluster tests start
 #   run-tests.sh --quick [ARGS...]   unit and property tests only
+#   run-tests.sh --fast [ARGS...]    those, the tests of single crates, and the tests in fast-tests.txt
+#   run-tests.sh --slow [ARGS...]    all that --fast leaves out
 # ARGS go to nextest. Select tests by name: a filterset would be added to this script's own.
 #
 # A Rust test cannot report itself as skipped, so a test fails where the host lacks what it needs. This script finds out
@@ -33,11 +35,34 @@ has_program() {
   esac
 }
 
-quick=false
-if [ "${1:-}" = --quick ]; then
-  quick=true
-  shift
-fi
+# Prints the filterset of the slow tier. A new test in one of its binaries is slow until fast-tests.txt names it.
+slow_tests() {
+  local binaries='(kind(test) & package(/^warren-(cluster-tests|jepsen|broker-sim|sim|raft)$/))'
+  local names name
+  mapfile -t names < <(grep '^[^#]' cluster-tests/fast-tests.txt)
+
+  # A test that was renamed would otherwise change its tier unnoticed.
+  for name in "${names[@]}"; do
+    grep -rqF "fn ${name##*::}(" {cluster-tests{,/sim,/broker-sim},jepsen,node/raft}/tests ||
+      { echo "fast-tests.txt names a test that does not exist: $name" >&2; exit 1; }
+  done
+
+  local IFS='|'
+  echo "$binaries & not test(/^(${names[*]})\$/)"
+}
+
+tier=all
+case ${1:-} in
+  --quick | --fast | --slow) tier=${1#--}; shift ;;
+esac
+
+# Evaluated for every tier, so that CI checks the names too.
+slow=$(slow_tests)
+case $tier in
+  fast) selected="not ($slow)" ;;
+  slow) selected=$slow ;;
+  *) selected='all()' ;;
+esac
 skipped='none()'
 
 # skip WHAT NAME...: skips the tests whose names begin with a NAME
@@ -68,10 +93,10 @@ needed_by_modules() {
   skipped="$others | (binary(clusters) & ($skipped))"
 }
 
-run() { exec cargo nextest run --locked --workspace --features warren/tested --filterset "not ($skipped)" "$@"; }
+run() { exec cargo nextest run --locked --workspace --features warren/tested --filterset "($selected) & not ($skipped)" "$@"; }
 
 needs_program openssl socket_tests:: tls::certificate:: tls::chain_tests:: tls::normalize:: config::protective_tests:: real_faults::
-if $quick; then
+if [ "$tier" = quick ]; then
   # `make test` installs one, and `make check` does not.
   CI='' needs_program chromium report::tests::a_browser_
   run --lib --bins "$@"

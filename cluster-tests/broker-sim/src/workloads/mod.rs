@@ -63,7 +63,7 @@ pub enum Workload {
 }
 
 impl Workload {
-    /// As many as `make test` runs seeds. One is listed twice.
+    /// As many as `make test-all` runs seeds. One is listed twice.
     pub const ALL: &[Workload] = &[
         Workload::Features,
         Workload::Quorum,
