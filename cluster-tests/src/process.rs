@@ -15,6 +15,15 @@ pub fn processor_seconds(pid: u32) -> f64 {
     fields.iter().sum::<f64>() / TICKS
 }
 
+/// How often the running threads of the process have gone to sleep by themselves, and so were woken.
+pub fn wakeups(pid: u32) -> u64 {
+    let switches = |status: String| {
+        status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:")?.trim().parse::<u64>().ok())
+    };
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).expect("the process runs").flatten();
+    threads.flat_map(|thread| fs::read_to_string(thread.path().join("status"))).filter_map(switches).sum()
+}
+
 /// Resident megabytes of the process.
 pub fn resident_megabytes(pid: u32) -> f64 {
     status_megabytes(pid, "VmRSS:")
