@@ -56,7 +56,7 @@ fn a_leader_that_counts_its_own_unsynced_entry_is_found() {
 /// It takes a leader's crash after the commit, and a new leader that is not among the few that had the entry.
 #[test]
 fn a_leader_that_counts_its_own_unsynced_entry_is_found_by_what_is_lost() {
-    is_found(Defect::CountUnsynced, OUTCOMES, Script::UnsyncedLeader, &[""]);
+    is_found(Defect::CountUnsynced, OUTCOMES, Script::UnsyncedLeader, &["with a log up to"]);
 }
 
 /// It takes a leader that dies while its group sleeps, and is not back when the others must serve.
