@@ -15,7 +15,7 @@ use warren_broker::membership::formation::Peer;
 use warren_broker::membership::identity_file::NodeIdentity;
 use warren_broker::membership::reset_or_join::{self, Founder};
 use warren_broker::start::StartError;
-use warren_broker::{Broker, FaultInjection, NodeConfig};
+use warren_broker::{Broker, NodeConfig};
 use warren_management::history::Recorder;
 use warren_management::{App, Listening, Process, Transition};
 use warren_proto::ids::NodeId;
@@ -67,7 +67,7 @@ pub struct Options {
     _verb: Option<String>,
     #[cfg(feature = "unsafe-test")]
     #[command(flatten)]
-    faults: Switches,
+    defects: Switches,
 }
 
 /// Switches that break a guarantee on purpose, to show that the checkers notice.
@@ -88,26 +88,37 @@ struct Switches {
     unsafe_local_reads: bool,
 }
 
-impl Options {
-    #[cfg(feature = "unsafe-test")]
-    fn faults(&self) -> FaultInjection {
-        use warren_broker::Fault;
-        FaultInjection::default()
-            .with(Fault::NoFsync, self.faults.unsafe_no_fsync)
-            .with(Fault::ConfirmOnAppend, self.faults.unsafe_confirm_on_append)
-            .with(Fault::SkipHardState, self.faults.unsafe_skip_hardstate)
-            .with(Fault::LocalReads, self.faults.unsafe_local_reads)
-    }
+#[cfg(feature = "unsafe-test")]
+impl Switches {
+    /// Injects the defect of each switch that is on, and logs a warning for it.
+    fn inject(self) {
+        use warren_broker::defect::Defect;
 
-    #[cfg(not(feature = "unsafe-test"))]
-    fn faults(&self) -> FaultInjection {
-        FaultInjection::default()
+        let switches = [
+            (self.unsafe_no_fsync, Defect::NoFsync, "logs are not synced: a power cut loses confirmed messages"),
+            (
+                self.unsafe_confirm_on_append,
+                Defect::ConfirmOnAppend,
+                "messages are confirmed before a majority has them",
+            ),
+            (
+                self.unsafe_skip_hardstate,
+                Defect::SkipHardState,
+                "terms and votes are not written: two leaders may be elected",
+            ),
+            (self.unsafe_local_reads, Defect::LocalReads, "linearizable reads may be stale"),
+        ];
+        for (is_on, defect, warning) in switches {
+            if is_on {
+                defect.inject_in_process();
+                tracing::warn!("UNSAFE, for tests only: {warning}");
+            }
+        }
     }
 }
 
 /// Runs a node until it is stopped.
 pub fn run(options: Options) -> Exit {
-    let faults = options.faults();
     let overrides = Overrides {
         config: options.config,
         data_dir: options.data_dir,
@@ -132,9 +143,13 @@ pub fn run(options: Options) -> Exit {
         detach::leave_session();
     }
 
-    let exit = match Server::prepare(configuration, faults) {
+    let exit = match Server::prepare(configuration) {
         Ok(server) if options.detached => server.detach(),
-        Ok(server) => server.run(),
+        Ok(server) => {
+            #[cfg(feature = "unsafe-test")]
+            options.defects.inject();
+            server.run()
+        }
         Err(error) => {
             complain!("Error: {error}");
             error.exit()
@@ -178,11 +193,10 @@ struct Server {
     data: DataDir,
     secret: String,
     log_file: Option<LogFile>,
-    faults: FaultInjection,
 }
 
 impl Server {
-    fn prepare(configuration: Configuration, faults: FaultInjection) -> Result<Self, BootError> {
+    fn prepare(configuration: Configuration) -> Result<Self, BootError> {
         first_boot::check_directory(&configuration)?;
         release_reserves(&configuration);
         let dir = &configuration.data_dir;
@@ -198,9 +212,8 @@ impl Server {
             // On standard error, where no log level hides it.
             complain!("Warning: peers without TLS are still accepted; set peer.tls.required = true once all have it");
         }
-        faults.warn();
         let secret = data_dir::secret(dir, configuration.secret.as_deref())?;
-        Ok(Server { configuration, data, secret, log_file, faults })
+        Ok(Server { configuration, data, secret, log_file })
     }
 
     /// Leaves the node to a process in the background. What stops a start early has been reported to the caller by now.
@@ -269,7 +282,7 @@ impl Server {
 
         // Definitions are read first, so that an invalid file stops the boot before the node has any state.
         let definitions = Definitions::read(&settings.definitions)?;
-        let mut node_config = node_config(&self.configuration, &self.data.node, &self.secret, self.faults);
+        let mut node_config = node_config(&self.configuration, &self.data.node, &self.secret);
         reset_or_join::begin(&node_config.data, &node_config.queues_data, &node_config.streams_data)?;
         let identity = NodeIdentity::load_or_create(&node_config.data, &node_config.name)?;
 

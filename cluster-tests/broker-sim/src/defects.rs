@@ -2,6 +2,7 @@
 
 use clap::ValueEnum;
 use warren_queues::{Defect as Rule, break_rule};
+use warren_raft::defect::Defect as NodeDefect;
 use warren_raft::failpoint;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -61,33 +62,32 @@ pub enum Defect {
 impl Defect {
     /// Puts it into all nodes that this thread runs.
     pub fn inject(self) {
-        let set = |point| failpoint::set(point, "return").expect("a valid action");
         match self {
-            Defect::NoRelay => set("peer.relay"),
-            Defect::ConfirmDeleted => set("defect.confirm_deleted"),
-            Defect::FormerLeader => set("defect.former_leader"),
-            Defect::ReleaseDeadLetters => set("defect.release_dead_letters"),
-            Defect::DropLastCopy => set("defect.drop_last_copy"),
+            Defect::NoRelay => failpoint::set("peer.relay", "return").expect("a valid action"),
+            Defect::ConfirmDeleted => NodeDefect::ConfirmDeleted.inject_in_process(),
+            Defect::FormerLeader => NodeDefect::FormerLeader.inject_in_process(),
+            Defect::ReleaseDeadLetters => NodeDefect::ReleaseDeadLetters.inject_in_process(),
+            Defect::DropLastCopy => NodeDefect::DropLastCopy.inject_in_process(),
             Defect::CreditNotRefilled => std::mem::forget(break_rule(Rule::CreditNotRefilled)),
             Defect::ReturnLost => std::mem::forget(break_rule(Rule::ReturnLost)),
             Defect::Duplicates => std::mem::forget(break_rule(Rule::Duplicates)),
             Defect::ReturnToLane => std::mem::forget(break_rule(Rule::ReturnToLane)),
             Defect::TwoActive => std::mem::forget(break_rule(Rule::TwoActive)),
             Defect::QuiescingServed => std::mem::forget(break_rule(Rule::QuiescingServed)),
-            Defect::IgnoreHandling => set("defect.ignore_handling"),
-            Defect::DeleteUnconfirmed => set("defect.delete_unconfirmed"),
-            Defect::UnstampedCopies => set("defect.unstamped_copies"),
-            Defect::ForgetPassedOn => set("defect.forget_passed_on"),
-            Defect::ForgetDeleted => set("defect.forget_deleted"),
-            Defect::DropLostRoutes => set("defect.drop_lost_routes"),
-            Defect::IgnoreLeads => set("defect.ignore_leads"),
-            Defect::StaleCursor => set("defect.stale_cursor"),
-            Defect::WaitForSubscriber => set("defect.wait_for_subscriber"),
-            Defect::NoEviction => set("defect.no_eviction"),
-            Defect::StaleAlarms => set("defect.stale_alarms"),
-            Defect::Unmarked => set("defect.unmarked"),
-            Defect::SendRefused => set("defect.send_refused"),
-            Defect::SettleDeadLetters => set("defect.settle_dead_letters"),
+            Defect::IgnoreHandling => NodeDefect::IgnoreHandling.inject_in_process(),
+            Defect::DeleteUnconfirmed => NodeDefect::DeleteUnconfirmed.inject_in_process(),
+            Defect::UnstampedCopies => NodeDefect::UnstampedCopies.inject_in_process(),
+            Defect::ForgetPassedOn => NodeDefect::ForgetPassedOn.inject_in_process(),
+            Defect::ForgetDeleted => NodeDefect::ForgetDeleted.inject_in_process(),
+            Defect::DropLostRoutes => NodeDefect::DropLostRoutes.inject_in_process(),
+            Defect::IgnoreLeads => NodeDefect::IgnoreLeads.inject_in_process(),
+            Defect::StaleCursor => NodeDefect::StaleCursor.inject_in_process(),
+            Defect::WaitForSubscriber => NodeDefect::WaitForSubscriber.inject_in_process(),
+            Defect::NoEviction => NodeDefect::NoEviction.inject_in_process(),
+            Defect::StaleAlarms => NodeDefect::StaleAlarms.inject_in_process(),
+            Defect::Unmarked => NodeDefect::UnmarkedRedelivery.inject_in_process(),
+            Defect::SendRefused => NodeDefect::SendRefused.inject_in_process(),
+            Defect::SettleDeadLetters => NodeDefect::SettleDeadLetters.inject_in_process(),
         }
     }
 }

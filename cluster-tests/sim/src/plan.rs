@@ -1,7 +1,8 @@
 //! What a seed decides before anything happens: the cluster, its settings, the clients and the faults.
 
 use warren_proto::ids::{GroupId, MemberUid, NodeId};
-use warren_raft::driver::{DriverConfig, Fault as RaftFault};
+use warren_raft::defect::Defect as NodeDefect;
+use warren_raft::driver::DriverConfig;
 use warren_raft::log_store::{Member, MemberRole};
 
 use crate::random::{Random, mix};
@@ -54,6 +55,29 @@ pub enum Defect {
     CutTooFar,
     /// Projections of the metadata stay what they were when a snapshot takes the tree's place.
     StaleProjections,
+}
+
+impl Defect {
+    /// The rule that the Raft driver breaks. `None` if the defect is in the simulation's own members.
+    pub(crate) fn in_driver(self) -> Option<NodeDefect> {
+        match self {
+            Defect::VoteBeforeSync => Some(NodeDefect::VoteBeforeSync),
+            Defect::AckBeforeSync => Some(NodeDefect::AckBeforeSync),
+            Defect::CountUnsynced => Some(NodeDefect::CountUnsynced),
+            Defect::DeafSleepers => Some(NodeDefect::IgnorePeerStatus),
+            Defect::BlindTrust => Some(NodeDefect::TrustCommitIndex),
+            Defect::VotingAmnesiac => Some(NodeDefect::VoteAfterLostWrites),
+            Defect::DeafToDoubt => Some(NodeDefect::SkipLogVerification),
+            Defect::OneSnapshot => Some(NodeDefect::NoSnapshotRetry),
+            Defect::None
+            | Defect::ForgottenRequests
+            | Defect::OldSelf
+            | Defect::LostForEver
+            | Defect::UnfencedReads
+            | Defect::CutTooFar
+            | Defect::StaleProjections => None,
+        }
+    }
 }
 
 /// How messages travel.
@@ -352,7 +376,7 @@ impl Plan {
         let faults = weights(r);
         let core_first = r.chance(300);
         let down_after_ms = r.spread(300, 3_000);
-        let driver = driver_config(seed, defect, r);
+        let driver = driver_config(seed, r);
         let cache_bytes = r.spread(256, 1 << 20) as usize;
         Plan {
             seed,
@@ -408,7 +432,7 @@ fn workload(seed: u64, group: GroupId) -> Workload {
     }
 }
 
-fn driver_config(seed: u64, defect: Defect, r: &mut Random) -> DriverConfig {
+fn driver_config(seed: u64, r: &mut Random) -> DriverConfig {
     let mut config = DriverConfig::new(NodeId(0), mix(&[seed, 0x6472_6976]));
     config.node_down_ticks = r.between(2, 6) as usize;
     config.max_append_bytes = r.spread(256, 1 << 20);
@@ -430,22 +454,5 @@ fn driver_config(seed: u64, defect: Defect, r: &mut Random) -> DriverConfig {
     config.hibernate_ticks = Random::part(seed, "sleep").pick(&[0, 1, 2, 5, 20]);
     config.max_retained_bytes = Random::part(seed, "retention").spread(1, 1 << 20) as usize;
     config.max_catch_up_bytes = Random::part(seed, "catch-up").spread(64 << 10, 8 << 20) as usize;
-    config.fault = match defect {
-        Defect::VoteBeforeSync => Some(RaftFault::VoteBeforeSync),
-        Defect::AckBeforeSync => Some(RaftFault::AckBeforeSync),
-        Defect::CountUnsynced => Some(RaftFault::CountUnsynced),
-        Defect::DeafSleepers => Some(RaftFault::IgnorePeerStatus),
-        Defect::BlindTrust => Some(RaftFault::TrustCommitIndex),
-        Defect::VotingAmnesiac => Some(RaftFault::VoteAfterLostWrites),
-        Defect::DeafToDoubt => Some(RaftFault::SkipLogVerification),
-        Defect::OneSnapshot => Some(RaftFault::NoSnapshotRetry),
-        Defect::None
-        | Defect::ForgottenRequests
-        | Defect::OldSelf
-        | Defect::LostForEver
-        | Defect::UnfencedReads
-        | Defect::CutTooFar
-        | Defect::StaleProjections => None,
-    };
     config
 }

@@ -162,6 +162,7 @@ fn random_faults(world: &mut World) -> Vec<usize> {
 /// `faults` lets the time of faults pass, and returns the nodes that stay down at first after it.
 fn run_plan(plan: Plan, watch: Watch, faults: impl FnOnce(&mut World) -> Vec<usize>) -> Report {
     let seed = plan.seed;
+    let _defect = plan.defect.in_driver().map(|defect| defect.inject_in_thread());
     let mut world = World::new(plan, watch.trace, watch.inside);
     world.add_clients();
     world.run_until(world.now_us + 300_000);

@@ -74,7 +74,6 @@ impl Script {
                 hibernate_ticks: if self == Script::SleepingLeaderDies { 2 } else { 0 },
                 tail_bytes: 256,
                 snapshot_chunk_bytes: 256,
-                fault: drawn.driver.fault,
                 ..DriverConfig::new(NodeId(0), drawn.driver.seed)
             },
             metadata_clients: clients,

@@ -14,6 +14,7 @@ use warren_env::time::Instant;
 use warren_proto::ids::{NodeId, SessionRef};
 use warren_queue_host::queue_rpc::evictions::Losses;
 use warren_queue_host::queue_rpc::registry::CloseReason;
+use warren_raft::defect::Defect;
 use warren_raft::transport::{CallTarget, Replies};
 
 use crate::node::Broker;
@@ -81,7 +82,7 @@ impl Broker {
     }
 
     async fn evict_gone_nodes(&self) {
-        if warren_raft::failpoint::is_set("defect.no_eviction") {
+        if Defect::NoEviction.is_injected() {
             return;
         }
         let evictions = self.queue_transport.evictions();

@@ -18,7 +18,6 @@ pub mod definitions;
 mod definitions_document;
 mod eviction;
 pub mod extension;
-mod fault_injection;
 mod interceptors;
 pub mod limits;
 pub mod mirroring;
@@ -41,7 +40,6 @@ pub use announce::log_exchange;
 pub use config::passwords::{PasswordPolicy, WeakPassword};
 pub use config::{Defaults, Limits, MetadataSettings, NodeConfig, QueueSettings};
 pub use connections::{BackPressure, Channel, ChannelStats, Connection, ConnectionInfo, ProtocolState, Traffic};
-pub use fault_injection::{Fault, FaultInjection};
 pub use interceptors::Interceptors;
 pub use node::Broker;
 pub use publisher::Publisher;
@@ -62,4 +60,4 @@ pub use warren_queue_host::{
     symptoms,
 };
 pub use warren_queues::quorum::{Config as QuorumConfig, PriorityMode, SUPPORTED as MACHINE_VERSIONS};
-pub use warren_raft::{failpoint, meter};
+pub use warren_raft::{defect, failpoint, meter};

@@ -23,22 +23,6 @@
 //! | `handover.prepared`, `handover.committed` | before and after the commit point of a queue's conversion | the step fails |
 //! | `peer.send` | before frames are put on a lane to a peer | they are dropped |
 //! | `peer.relay` | when a peer asks this node to relay a connection | it is refused |
-//!
-//! These put a fault into the broker, so that the simulation can be shown to find it. See [`is_set`].
-//!
-//! | point | `return` |
-//! |---|---|
-//! | `defect.confirm_deleted` | a publish whose queue was deleted is confirmed |
-//! | `defect.former_leader` | a session believes a former leader, which ignores its request for missed deliveries |
-//! | `defect.release_dead_letters` | a classic queue removes dead letters before their targets have them |
-//! | `defect.drop_last_copy` | a redelivered QoS 2 message is acknowledged as a duplicate before its PUBREC |
-//! | `defect.unmarked` | a redelivery does not say that it is one |
-//! | `defect.send_refused` | a publish is refused, and sent to its queue all the same |
-//! | `defect.settle_dead_letters` | a replicated outbox settles envelopes as soon as they are sent |
-//! | `defect.unstamped_copies` | envelopes are sent without stamps, so targets take repeats |
-//! | `defect.wait_for_subscriber` | a publisher waits for the suspected node of a QoS 0 subscriber |
-//! | `defect.no_eviction` | a node that is gone is never evicted |
-//! | `defect.stale_alarms` | the last notice of a suspected peer, and so its alarms, still count |
 
 /// Whether a test has set a point to `return`. Without the feature it is the constant `false`.
 #[inline(always)]

@@ -14,6 +14,7 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files, sockets and threads"))]
 
+pub mod defect;
 pub mod driver;
 pub mod failpoint;
 pub mod histogram;

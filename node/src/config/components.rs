@@ -10,7 +10,7 @@ use warren_broker::alarms::AlarmSettings;
 use warren_broker::feature_flags::FlagSettings;
 use warren_broker::feature_flags::first_start::Forced;
 use warren_broker::membership::formation::Peer;
-use warren_broker::{Broker, FaultInjection, Limits, NodeConfig};
+use warren_broker::{Broker, Limits, NodeConfig};
 use warren_metastore::records::Cluster;
 use warren_proto::amqp091::{FieldTable, FieldValue, Tuning};
 
@@ -21,7 +21,7 @@ use crate::listeners::any_address;
 use crate::memory;
 
 /// The broker's settings. `node_dir` is this node's subdirectory of the data directory, and `secret` the cluster's.
-pub fn node_config(configuration: &Configuration, node_dir: &Path, secret: &str, faults: FaultInjection) -> NodeConfig {
+pub fn node_config(configuration: &Configuration, node_dir: &Path, secret: &str) -> NodeConfig {
     let Configuration { node, settings, .. } = configuration;
     let peers = settings.cluster.seeds.iter().map(peer);
     let queues_data = settings.queues_dir(node, node_dir);
@@ -86,7 +86,6 @@ pub fn node_config(configuration: &Configuration, node_dir: &Path, secret: &str,
             trim_memory: memory::trim,
             disk: settings.alarms.disk,
         },
-        faults,
     }
 }
 

@@ -132,6 +132,5 @@ pub fn config(node: usize, plan: &Plan) -> NodeConfig {
             trim_memory: |_| None,
             disk: DiskLimit::Absolute(DISK_FREE_LIMIT),
         },
-        faults: Default::default(),
     }
 }

@@ -19,7 +19,6 @@ use warren_cluster::alarms::AlarmSettings;
 use warren_cluster::feature_flags::FlagSettings;
 use warren_cluster::membership::formation::Peer;
 
-use crate::fault_injection::FaultInjection;
 pub use defaults::Defaults;
 pub use metadata::MetadataSettings;
 pub use queues::{QueueSettings, Reconciliation};
@@ -118,6 +117,4 @@ pub struct NodeConfig {
     pub max_connections: Option<usize>,
     /// The thresholds of the memory and disk alarms.
     pub alarms: AlarmSettings,
-    /// Injected faults; none outside test builds.
-    pub faults: FaultInjection,
 }

@@ -23,7 +23,6 @@ use warren_raft::driver::OpenError;
 use warren_raft::log_store::{LogStore, StoreError};
 
 use super::{Boot, StartError, raft};
-use crate::fault_injection::Fault;
 use crate::operations::forget::Unreachable;
 
 /// What queues report to background tasks.
@@ -74,7 +73,6 @@ pub(super) fn start_hosts(
         me,
         sessions: Arc::clone(sessions),
         queue_transport: Arc::clone(&queue_transport),
-        confirm_on_append: config.faults.has(Fault::ConfirmOnAppend),
         checkpoints,
         supported: *SUPPORTED.start()..=config.queues.machine_version.min(LATEST),
         all_nodes_support: Box::new(move |version| {

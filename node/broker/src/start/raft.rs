@@ -92,10 +92,6 @@ fn host_config(boot: &Boot) -> HostConfig {
     let Boot { config, sessions, disk, .. } = boot;
     let mut settings = HostConfig::new(sessions.node(), sessions.incarnation());
     settings.driver.disk_stall_ms = config.disk_stall.as_millis() as u64;
-    #[cfg(feature = "fault-injection")]
-    if config.faults.has(crate::fault_injection::Fault::SkipHardState) {
-        settings.driver.fault = Some(warren_raft::driver::Fault::SkipHardState);
-    }
     settings.disk = disk.clone();
     settings.in_place = true;
     settings.stall_limit = config.disk_stall * STALLS_TO_EXIT;

@@ -13,12 +13,12 @@ use warren_proto::ids::NodeId;
 use warren_queue_host::budget::{Budget, Part};
 use warren_queue_host::queue::classic;
 use warren_queue_host::queue::hosts::QueueHosts;
+use warren_raft::defect::Defect;
 use warren_raft::log_store::{DiskDemand, LogStore, StoreError};
 use warren_raft::storage::{self, Database, StoreConfig};
 
 use super::membership::is_alone;
 use crate::config::NodeConfig;
-use crate::fault_injection::Fault;
 use crate::node::Broker;
 use crate::repair::Repairs;
 
@@ -52,7 +52,7 @@ pub(super) async fn open(
     budget: &Budget,
 ) -> Result<(Arc<dyn Database>, Arc<dyn Database>), StoreError> {
     let [metadata, queues] = database_paths(&config.data, &config.queues_data);
-    let sync = !config.faults.has(Fault::NoFsync);
+    let sync = !Defect::NoFsync.is_injected();
     let (metadata_sizes, queue_sizes) = sizes(budget);
     let opened = warren_env::blocking::spawn(move || {
         let metadata = storage::open(&metadata, StoreConfig { sync, ..metadata_sizes })?;
@@ -93,7 +93,7 @@ pub(super) async fn open_classic(
     budget: &Budget,
 ) -> Result<(classic_store::Store, classic::Machines), StoreError> {
     let path = config.data.join("classic");
-    let fsync = config.queues.classic_fsync && !config.faults.has(Fault::NoFsync);
+    let fsync = config.queues.classic_fsync && !Defect::NoFsync.is_injected();
     let settings =
         classic_store::StoreConfig { fsync, cache_bytes: budget.share(Part::ClassicCache), ..Default::default() };
     #[cfg(feature = "simulation")]

@@ -17,9 +17,9 @@ use warren_metastore::machine::{Reply, Write};
 use warren_metastore::tree::MetaError;
 use warren_proto::ids::GroupId;
 use warren_proto::test_service as proto;
+use warren_raft::defect::Defect;
 use warren_raft::transport::MetaKv;
 
-use crate::fault_injection::Fault;
 use crate::node::Broker;
 use registers::{Register, Txn, register};
 
@@ -73,7 +73,7 @@ impl MetaKv for TestService {
         let request = request.into_inner();
         let path = register(&request.key)?;
         let broker = self.broker()?;
-        if request.mode() == proto::ReadMode::Linearizable && !broker.config().faults.has(Fault::LocalReads) {
+        if request.mode() == proto::ReadMode::Linearizable && !Defect::LocalReads.is_injected() {
             let fenced = broker.metadata().fence(LIMIT).await;
             fenced.map_err(|error| Status::deadline_exceeded(error.to_string()))?;
         }

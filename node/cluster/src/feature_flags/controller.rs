@@ -16,8 +16,8 @@ use futures_util::future::{BoxFuture, join_all};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::Instant;
+use warren_raft::defect::Defect;
 
-use super::defect::{Defect, broken};
 use super::inventory::{Inventory, check_compatible, is_hard_of_plugin, merged};
 use super::member::{Ask, AskError, AskReply, Behind, Lease, Member};
 use super::registry::{Properties, Stability};
@@ -280,7 +280,7 @@ impl Controller {
     }
 
     async fn agree(&self, starts: bool, wanted: &[String]) -> Result<(), EnableError> {
-        if broken(Defect::NoSync) {
+        if Defect::NoFlagSync.is_injected() {
             return Ok(());
         }
         let guard = self.acquire_lease(Need::Running).await?;
@@ -335,7 +335,7 @@ impl Controller {
     /// rolled back.
     #[warren_env::boxed]
     pub async fn resolve(&self) -> Result<(), EnableError> {
-        if broken(Defect::NoResolver) {
+        if Defect::NoFlagResolver.is_injected() {
             return Ok(());
         }
         let guard = self.acquire_lease(Need::Running).await?;
@@ -551,14 +551,14 @@ impl Controller {
         let steps = async {
             let begin = || Ask::Begin(guard.lease.clone(), name.to_owned());
             self.step(name, "begin", off, REPLY_TIMEOUT, begin).await?;
-            for dependency in flag.depends_on.iter().filter(|_| !broken(Defect::DependencySkipped)) {
+            for dependency in flag.depends_on.iter().filter(|_| !Defect::SkipFlagDependency.is_injected()) {
                 self.enable_one(guard, dependency).await.map_err(|why| EnableError::Dependency {
                     name: name.to_owned(),
                     dependency: dependency.clone(),
                     why: Box::new(why),
                 })?;
             }
-            if !broken(Defect::CallbackSkipped) {
+            if !Defect::SkipFlagCallback.is_injected() {
                 let run = || Ask::Run(guard.lease.clone(), name.to_owned(), off.to_vec());
                 self.step(name, "callback", off, CALLBACK_TIMEOUT, run).await?;
             }
@@ -567,7 +567,7 @@ impl Controller {
             self.step(name, "check", &guard.nodes, REPLY_TIMEOUT, alive).await
         };
         if let Err(error) = steps.await {
-            if !broken(Defect::NoRollback) {
+            if !Defect::NoFlagRollback.is_injected() {
                 self.roll_back(guard, name, off).await;
             }
             return Err(error);

@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;
+use warren_raft::defect::Defect;
 
-use super::defect::{Defect, broken};
 use super::file::{Enabled, FlagFile};
 use super::inventory::Inventory;
 use super::registry::{Callback, FlagId, Properties, Registry, Run};
@@ -377,7 +377,7 @@ impl Member {
                 if self.states.get(id) != State::Enabled {
                     inner.changing.insert(id, lease);
                     self.states.set(id, State::Changing);
-                    if broken(Defect::ChangingIsWritten) {
+                    if Defect::FlagSavedEarly.is_injected() {
                         self.states.set(id, State::Enabled);
                         self.write(&mut inner);
                         self.states.set(id, State::Changing);
@@ -402,7 +402,7 @@ impl Member {
         let mut inner = self.inner.lock();
         match held(&inner) {
             // A controller may replace its own lease, since it does not wait for a release to arrive.
-            Some(other) if other.owner != lease.owner && !broken(Defect::TurnsOverlap) => {
+            Some(other) if other.owner != lease.owner && !Defect::FlagLeasesOverlap.is_injected() => {
                 return Err(AskError::Busy(other.owner.clone()));
             }
             _ => inner.lease = Some((lease, Instant::now() + LEASE)),
@@ -529,7 +529,7 @@ fn held(inner: &Inner) -> Option<&Lease> {
 }
 
 fn check(inner: &Inner, lease: &Lease) -> Result<(), AskError> {
-    match held(inner) == Some(lease) || broken(Defect::LeaseNotChecked) {
+    match held(inner) == Some(lease) || Defect::FlagLeaseNotChecked.is_injected() {
         true => Ok(()),
         false => Err(AskError::LeaseLost),
     }

@@ -9,7 +9,6 @@
 mod advertised;
 pub mod catalogue;
 pub mod controller;
-mod defect;
 mod definitions;
 pub mod deprecated;
 pub(crate) mod file;

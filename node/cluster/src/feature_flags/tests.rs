@@ -10,9 +10,9 @@ use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
+use warren_raft::defect::Defect;
 
 use super::controller::{Controller, EnableError, Nodes, Planned};
-use super::defect::{Defect, break_rule};
 use super::file::{Enabled, FlagFile};
 use super::member::{Ask, AskError, AskReply, Behind, Description, Host, Member};
 use super::registry::{Callback, Entry, Phase, Properties, Registry, RequireLevel, Run, Running, Stability};
@@ -432,7 +432,7 @@ fn flags() -> Vec<Properties> {
 async fn run(fault: Option<(u64, Fault)>, defect: Option<Defect>) -> (Vec<String>, bool) {
     let world = World::new(&flags());
     sleep(Duration::from_secs(2)).await;
-    let _mended = break_rule(defect);
+    let _defect = defect.map(Defect::inject_in_thread);
     {
         let mut inner = world.inner.lock();
         inner.asked = 0;
@@ -550,13 +550,13 @@ async fn nodes_agree_whatever_goes_wrong_at_any_message() {
 #[ignore = "searches for the fault that shows each: part of make test-full"]
 async fn rules_that_are_broken_are_found() {
     let defects = [
-        Defect::TurnsOverlap,
-        Defect::LeaseNotChecked,
-        Defect::ChangingIsWritten,
-        Defect::NoResolver,
-        Defect::CallbackSkipped,
-        Defect::DependencySkipped,
-        Defect::NoSync,
+        Defect::FlagLeasesOverlap,
+        Defect::FlagLeaseNotChecked,
+        Defect::FlagSavedEarly,
+        Defect::NoFlagResolver,
+        Defect::SkipFlagCallback,
+        Defect::SkipFlagDependency,
+        Defect::NoFlagSync,
     ];
     for defect in defects {
         assert!(!sweep(1, Some(defect)).await.is_empty(), "nothing sees {defect:?}");
@@ -566,14 +566,14 @@ async fn rules_that_are_broken_are_found() {
 #[tokio::test(start_paused = true)]
 async fn a_failed_callback_is_rolled_back() {
     assert_eq!(failed_callback(None).await, Vec::<String>::new());
-    assert!(!failed_callback(Some(Defect::NoRollback)).await.is_empty(), "nothing sees that it is not rolled back");
+    assert!(!failed_callback(Some(Defect::NoFlagRollback)).await.is_empty(), "nothing sees that it is not rolled back");
 }
 
 /// A callback fails on one node: everything is off again, and the callbacks that ran are told.
 async fn failed_callback(defect: Option<Defect>) -> Vec<String> {
     let world = World::new(&flags());
     sleep(Duration::from_secs(2)).await;
-    let _mended = break_rule(defect);
+    let _defect = defect.map(Defect::inject_in_thread);
     world.inner.lock().fails_on = Some(("d".to_owned(), "n2@h".to_owned()));
     let asked = world.enable("n1@h", &["d"]);
     sleep(Duration::from_secs(10)).await;

@@ -12,7 +12,7 @@ use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::MemberUid;
 use warren_queues::Selection;
 use warren_queues::quorum::Queue;
-use warren_raft::failpoint;
+use warren_raft::defect::Defect;
 use warren_raft::runtime::HostError;
 
 use super::classic::ClassicSource;
@@ -144,7 +144,7 @@ impl Cursor {
     /// Waits until this node's member has applied all that is committed. It may have been deposed without knowing, and
     /// would show messages that have long been consumed or moved.
     async fn catch_up(&self) -> Result<(), CursorError> {
-        if failpoint::is_set("defect.stale_cursor") {
+        if Defect::StaleCursor.is_injected() {
             return Ok(());
         }
 

@@ -94,8 +94,6 @@ pub struct GroupContext {
     pub sessions: Arc<Sessions>,
     /// The way to sessions.
     pub queue_transport: Arc<QueueTransport>,
-    /// Publishes are confirmed when they are appended: a broken promise, for tests that must fail.
-    pub confirm_on_append: bool,
     /// Which queues are snapshot off their shard.
     pub checkpoints: CheckpointConfig,
     /// Machine versions that this node supports.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use prost::Message;
 use warren_proto::ids::Reference;
 use warren_queues::quorum::MovedMessages;
+use warren_raft::defect::Defect;
 use warren_raft::live_commands::LiveCommands;
 use warren_raft::machine::{Applied, Checkpoint, Frozen, GroupCx, RestoreError};
 
@@ -245,7 +246,7 @@ impl CopyLog {
         let entry = Applied { index, term: target.head.term, ..entry };
         let shift_ms = std::mem::take(&mut self.state.shift_ms).saturating_neg();
         target.machine.promote(&entry, std::mem::take(&mut self.kept), shift_ms);
-        if round.is_unplanned && !warren_raft::failpoint::is_set("defect.drop_lost_routes") {
+        if round.is_unplanned && !Defect::DropLostRoutes.is_injected() {
             target.machine.await_routes(&entry);
         }
     }
@@ -257,8 +258,7 @@ impl CopyLog {
 
     /// Drops what was kept for the time before `complete_ms`.
     fn release(&mut self, complete_ms: u64) {
-        let complete_ms =
-            if warren_raft::failpoint::is_set("defect.forget_passed_on") { u64::MAX } else { complete_ms };
+        let complete_ms = if Defect::ForgetPassedOn.is_injected() { u64::MAX } else { complete_ms };
         self.reclaimable += self.kept.release(complete_ms);
         if self.state.fallback.take_if(|fallback| fallback.until_ms < complete_ms).is_some() {
             self.reclaimable = REPLACED_BYTES;

@@ -11,6 +11,7 @@ use warren_metastore::projections::View;
 use warren_metastore::records::{Queue, QueueKind};
 use warren_proto::ids::{GroupId, NodeId};
 use warren_queues::quorum::MV5;
+use warren_raft::defect::Defect;
 
 use super::calls::LIST_DRAINS;
 use super::placements::{Home, Undrained};
@@ -148,7 +149,7 @@ impl QueueHosts {
 
     fn replicated_drains(&self, survey: &Survey, view: &View, vhosts: &[String]) -> DrainState {
         let mut silent = survey.silent_majorities();
-        if !silent.is_empty() && warren_raft::failpoint::is_set("defect.forget_deleted") {
+        if !silent.is_empty() && Defect::ForgetDeleted.is_injected() {
             silent.clear();
         }
 

@@ -53,6 +53,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use warren_proto::ids::GroupId;
+use warren_raft::defect::Defect;
 use warren_raft::driver::GroupStatus;
 use warren_raft::runtime::clock::cluster_offset_ms;
 
@@ -85,7 +86,7 @@ impl StandbyContext {
 
 /// How far a group's time is [ahead of cluster time](self#clocks), at this node's member.
 fn lead_ms(member: &GroupStatus) -> u64 {
-    if warren_raft::failpoint::is_set("defect.ignore_leads") {
+    if Defect::IgnoreLeads.is_injected() {
         return 0;
     }
     // When cluster time is set forward, the status follows only with the shard's next round.

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use warren_metastore::projections::View;
 use warren_proto::ids::GroupId;
+use warren_raft::defect::Defect;
 use warren_raft::machine::Role;
 
 use super::calls::LIST_OUTFLOWS;
@@ -93,7 +94,7 @@ impl QueueHosts {
         for (group, reports) in by_group {
             let Some(mut outflow) = combine(&reports) else { continue };
             outflow.targets.retain(|target| queue(target).is_none_or(|queue| queue.is_replicated()));
-            if warren_raft::failpoint::is_set("defect.forget_deleted") {
+            if Defect::ForgetDeleted.is_injected() {
                 outflow.targets.clear();
             }
             outflows.insert(group, outflow);

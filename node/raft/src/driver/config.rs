@@ -92,9 +92,6 @@ pub struct DriverConfig {
     /// Milliseconds after which a write that is not durable yet means that the disk is stuck: the driver gives up
     /// leadership until it moves again.
     pub disk_stall_ms: u64,
-    /// The rule that is broken on purpose.
-    #[cfg(any(test, feature = "fault-injection"))]
-    pub fault: Option<super::Fault>,
 }
 
 impl DriverConfig {
@@ -139,8 +136,6 @@ impl DriverConfig {
             snapshot_stall_ticks: 50,
             snapshot_max_state: 4 << 30,
             disk_stall_ms: 10_000,
-            #[cfg(any(test, feature = "fault-injection"))]
-            fault: None,
         }
     }
 }

@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use warren_proto::peer::{RaftMessage, RaftMessageKind};
 
+use super::defects;
 use super::output::Outgoing;
 use super::replica::Replica;
 use super::shared::Shared;
@@ -57,7 +58,7 @@ impl PendingWrites {
         // A commit index alone is not worth a sync: a restarted member learns it again.
         if voted || (wrote && hard != self.hard) {
             self.hard = hard;
-            let written = shared.config.persisted(hard);
+            let written = defects::persisted(hard);
             let number = shared.write(replica.id, Write::HardState(replica.id, written));
             if voted {
                 self.vote_write = number;
@@ -79,7 +80,7 @@ impl PendingWrites {
     /// Persists the commit index that marks lost writes, or clears that mark. The stored term and vote do not change.
     pub fn remember_commit(&mut self, replica: &Replica<impl StateMachine>, commit: u64, shared: &mut Shared) {
         self.hard.commit = commit;
-        let written = shared.config.persisted(self.hard);
+        let written = defects::persisted(self.hard);
         self.last_write = shared.write(replica.id, Write::HardState(replica.id, written));
     }
 
@@ -131,7 +132,7 @@ impl PendingWrites {
     ) {
         let kind = message.kind();
         let Some(out) = replica.address(to, message) else { return };
-        if after > shared.persisted && !shared.config.sends_unsynced(kind) {
+        if after > shared.persisted && !defects::sends_unsynced(kind) {
             self.held.push((after, out));
         } else {
             shared.messages.push(out);

@@ -19,12 +19,12 @@ use warren_proto::peer::{
 };
 
 use super::catch_up::Followers;
-use super::fault::Fault;
 use super::output::{Event, Work, WorkDone, live_len};
 use super::read_quota::ReadQuota;
 use super::replica::Replica;
 use super::shared::Shared;
 use super::{membership, wire};
+use crate::defect::Defect;
 use crate::log_store::{Entry, SnapshotMeta};
 use crate::machine::{Role, StateMachine};
 use crate::meter::{Charge, Meter};
@@ -334,7 +334,7 @@ impl SnapshotSender {
 
     /// Asks silent followers how far they are, and ends the transfers of those that do not reply.
     pub fn tick(&mut self, replica: &mut Replica<impl StateMachine>, shared: &mut Shared) {
-        if shared.config.injects(Fault::NoSnapshotRetry) {
+        if Defect::NoSnapshotRetry.is_injected() {
             return;
         }
         let stall = shared.config.snapshot_stall_ticks;

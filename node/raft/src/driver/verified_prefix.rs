@@ -14,11 +14,11 @@ use raft::ProgressState;
 use raft::eraftpb::{self, MessageType};
 use warren_proto::peer::RaftMessage;
 
-use super::fault::Fault;
 use super::output::Event;
 use super::pending_writes::PendingWrites;
 use super::replica::Replica;
 use super::shared::Shared;
+use crate::defect::Defect;
 use crate::machine::StateMachine;
 
 /// How far this process has matched its log with a leader's.
@@ -95,7 +95,7 @@ impl VerifiedPrefix {
         message: &mut eraftpb::Message,
         shared: &mut Shared,
     ) {
-        if shared.config.injects(Fault::TrustCommitIndex) {
+        if Defect::TrustCommitIndex.is_injected() {
             return;
         }
         if message.commit > replica.last_index() {
@@ -127,7 +127,7 @@ impl VerifiedPrefix {
         }
         let last_index = replica.last_index();
         shared.events.push(Event::LostWrites { group: replica.id, commit, last_index });
-        if !shared.config.injects(Fault::VoteAfterLostWrites) {
+        if !Defect::VoteAfterLostWrites.is_injected() {
             self.lost_writes = Some(commit);
             let commit = self.commit_to_remember(replica);
             writes.remember_commit(replica, commit, shared);

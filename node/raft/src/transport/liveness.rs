@@ -8,6 +8,7 @@ use std::time::Duration;
 use warren_env::time::Instant;
 
 use super::duplicate::Incumbent;
+use crate::defect::Defect;
 
 /// How often a heartbeat is sent.
 pub const BEAT_INTERVAL: Duration = Duration::from_millis(100);
@@ -223,7 +224,7 @@ impl Detector {
         if !self.is_up() {
             return None;
         }
-        if !crate::failpoint::is_set("defect.stale_alarms") {
+        if !Defect::StaleAlarms.is_injected() {
             self.notice = None;
         }
         self.status = PeerStatus::Suspected;

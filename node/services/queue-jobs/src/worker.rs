@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use warren_broker::Broker;
+use warren_broker::defect::Defect;
 use warren_broker::moves::{Moved, Mover, Put, Room};
 use warren_broker::operations::admin::check_unprotected;
 use warren_broker::queue::cursor::Cursor;
@@ -224,7 +225,7 @@ impl Worker {
             let deleted = self.cursor.delete(ids.into_iter().collect()).await?;
             self.count(deleted, &vec![Skip::Taken; (selected - deleted) as usize]);
         } else {
-            if warren_broker::failpoint::is_set("defect.delete_unconfirmed") {
+            if Defect::DeleteUnconfirmed.is_injected() {
                 self.cursor.delete(ids.into_iter().collect()).await?;
             }
             let (confirmed, skips) = self.sender.send(copies).await;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use twox_hash::XxHash64;
 use warren_broker::clock::now_ms;
 use warren_broker::dead_letter::Treatment;
-use warren_broker::failpoint;
+use warren_broker::defect::Defect;
 use warren_broker::stats::Metric;
 use warren_broker::{Delivered, Settlement};
 use warren_proto::egress::FrameSink;
@@ -307,7 +307,7 @@ impl Connection {
         }
         if publish.qos == Qos::Two
             && let Some(fingerprint) = fingerprint.filter(|fingerprint| self.flows.held(*fingerprint).is_some())
-            && !failpoint::is_set("defect.drop_last_copy")
+            && !Defect::DropLastCopy.is_injected()
         {
             return (self.keep_newer_copy(fingerprint, delivery), false);
         }
@@ -352,7 +352,7 @@ impl Connection {
 
     /// Only the session's owner knows what the client has had, so the acknowledgement waits for a commit.
     pub(super) fn drop_duplicate(&mut self) -> SendStatus {
-        self.staged.needs_owner = self.record.is_some() && !failpoint::is_set("defect.drop_last_copy");
+        self.staged.needs_owner = self.record.is_some() && !Defect::DropLastCopy.is_injected();
         SendStatus::Done
     }
 

@@ -8,7 +8,7 @@ use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::GroupId;
 use warren_queues::outbox::{Letter, Step};
-use warren_raft::failpoint;
+use warren_raft::defect::Defect;
 
 use super::Worker;
 use crate::dead_letter::DropCause;
@@ -73,8 +73,8 @@ impl Worker {
     fn send_to(&mut self, queue: &Arc<QueueTarget>) -> bool {
         let room = self.room_at(queue.group);
         let is_stamped = self.uses_stamps();
-        let defect = if self.cx.is_replicated { "defect.settle_dead_letters" } else { "defect.release_dead_letters" };
-        let settles_early = failpoint::is_set(defect);
+        let defect = if self.cx.is_replicated { Defect::SettleDeadLetters } else { Defect::ReleaseDeadLetters };
+        let settles_early = defect.is_injected();
 
         let Some(pipeline) = self.pipelines.get_mut(&queue.group) else { return false };
         pipeline.name = Some(Arc::clone(&queue.name));
@@ -101,7 +101,7 @@ impl Worker {
 
     /// A node of 0.3 would store a stamp as a part of the message.
     fn uses_stamps(&self) -> bool {
-        self.cx.is_replicated && self.cx.router.flags.has_warren_0_4() && !failpoint::is_set("defect.unstamped_copies")
+        self.cx.is_replicated && self.cx.router.flags.has_warren_0_4() && !Defect::UnstampedCopies.is_injected()
     }
 
     /// Gives up a target that the metadata lacks. Returns whether it did.

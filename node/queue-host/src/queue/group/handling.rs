@@ -13,6 +13,7 @@ use warren_queues::outbox::Stamp;
 use warren_queues::quorum::{
     Deduplication, EncodeError, Encoder, Features, GateCounts, Handling, MV4, MV5, MV6, Operation, Options,
 };
+use warren_raft::defect::Defect;
 use warren_raft::machine::GroupCx;
 use warren_raft::runtime::clock::{local_ms, max_lag_ms};
 
@@ -172,7 +173,6 @@ impl QuorumMachine {
             key_ttl_ms: key.filter(|_| self.kind() == QueueKind::Quorum).and_then(|_| directives.key_ttl_ms()),
             group: self.declared.has_groups.then(|| directives.group()).flatten(),
         };
-        (handling != Handling::default() && !warren_raft::failpoint::is_set("defect.ignore_handling"))
-            .then_some(handling)
+        (handling != Handling::default() && !Defect::IgnoreHandling.is_injected()).then_some(handling)
     }
 }

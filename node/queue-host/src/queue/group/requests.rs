@@ -4,6 +4,7 @@ use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{NodeId, SessionRef};
 use warren_queues::quorum::{Attach, Command, EncodeError, Encoder, MV3, Mirroring, Mode, Modify, Operation, TimerKey};
 use warren_queues::{ConsumerId, ConsumerKey, ConsumerMeta, ConsumerRef, Origin, SessionLoss};
+use warren_raft::defect::Defect;
 use warren_raft::machine::{GroupCx, Refusal};
 
 use super::{Awaited, AwaitedEntry, Awaits, QuorumMachine, Staged};
@@ -171,7 +172,7 @@ impl QuorumMachine {
                     self.awaited.push_back(AwaitedEntry { index, term, replies, acks });
                 }
                 let staged = std::mem::take(&mut self.staged_publishes);
-                if cfg!(feature = "fault-injection") && self.context.confirm_on_append {
+                if Defect::ConfirmOnAppend.is_injected() {
                     self.confirm_appended(&staged, cx);
                 }
             }
@@ -309,7 +310,7 @@ pub fn refuse(
                 correlations.push(*correlation)
             }
             // Its consumer takes no deliveries until a leader has replied.
-            QueueItem::Redeliver { .. } => misdirected = !warren_raft::failpoint::is_set("defect.former_leader"),
+            QueueItem::Redeliver { .. } => misdirected = !Defect::FormerLeader.is_injected(),
             // This needs no refusal, because the session's node repeats it in answer to the queue's next ping.
             QueueItem::Ended => {}
         }

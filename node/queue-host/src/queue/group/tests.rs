@@ -66,7 +66,6 @@ impl Fixture {
             me,
             sessions,
             queue_transport: Arc::new(queue_transport),
-            confirm_on_append: false,
             checkpoints: Default::default(),
             supported: SUPPORTED,
             all_nodes_support: Box::new(|_| true),

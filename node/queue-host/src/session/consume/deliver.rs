@@ -6,6 +6,7 @@ use bytes::Bytes;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, NodeId, Reference};
+use warren_raft::defect::Defect;
 
 use super::Consuming;
 use super::consumer::{ConsumerHandle, Resync};
@@ -239,7 +240,7 @@ impl Consuming {
             out.push(Output::Deliver(Delivered {
                 tag: consumer.tag.clone(),
                 delivery_tag,
-                redelivered: message.acquired_count > 0 && !warren_raft::failpoint::is_set("defect.unmarked"),
+                redelivered: message.acquired_count > 0 && !Defect::UnmarkedRedelivery.is_injected(),
                 acquired_count: counted(stream.target().kind, message.acquired_count),
                 delivery_count: match consumer.credit {
                     Some(_) => message.delivery_count,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, NodeId};
-use warren_raft::failpoint;
+use warren_raft::defect::Defect;
 
 use super::Consuming;
 use super::consumer::Resync;
@@ -60,7 +60,7 @@ impl Consuming {
             moved.extend(known.map(|leader| (consumer.group, leader)));
 
             if let Some(leader) = known.or_else(|| stream.guess_leader(&*driver.router))
-                && (is_overdue || resync.node != Some(leader) && !failpoint::is_set("defect.former_leader"))
+                && (is_overdue || resync.node != Some(leader) && !Defect::FormerLeader.is_injected())
             {
                 consumer.request_missed(leader, &mut driver.requests);
             }

@@ -5,7 +5,7 @@
 //! is full, does not.
 
 use warren_proto::ids::NodeId;
-use warren_raft::failpoint;
+use warren_raft::defect::Defect;
 
 use super::{ClusterView, Event, Events, OrderedStream};
 use crate::queue_rpc::protocol::{EnqueueOutcome, NO_TERM, QueueEvent, QueueReply, ToSession};
@@ -114,7 +114,7 @@ impl OrderedStream {
 
         tracing::debug!(group = %self.target.group, leader = %node, "session follows another leader");
         self.rewind(events);
-        if !failpoint::is_set("defect.former_leader") {
+        if !Defect::FormerLeader.is_injected() {
             events.push(Event::Resync(node));
         }
     }
@@ -135,7 +135,7 @@ impl OrderedStream {
     ) -> Option<ToSession> {
         // Without a reachable leader anybody is believed: terms start lower after a last member was forced to lead.
         if let Some(leader) = self.leader().filter(|leader| *leader != to.leader && cluster.is_up(*leader))
-            && !failpoint::is_set("defect.former_leader")
+            && !Defect::FormerLeader.is_injected()
         {
             let corroborated = cluster.known_leader(&self.target) == Some(leader);
             to = discount_stale(KnownLeader { leader, term: self.leader.term, corroborated }, to)?;

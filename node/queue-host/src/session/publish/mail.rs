@@ -10,6 +10,7 @@ use smallvec::SmallVec;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, NodeId};
+use warren_raft::defect::Defect;
 
 use crate::queue_rpc::mailbox::MailBatch;
 use crate::queue_rpc::protocol::QueuedMessage;
@@ -76,7 +77,7 @@ impl Mail {
             }
         }
 
-        if !self.nodes.is_empty() && warren_raft::failpoint::is_set("defect.wait_for_subscriber") {
+        if !self.nodes.is_empty() && Defect::WaitForSubscriber.is_injected() {
             self.requesters.append(&mut self.nodes);
         }
         self.nodes.retain(|node| queue_transport.is_congested(*node));

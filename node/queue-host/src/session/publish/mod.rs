@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::GroupId;
+use warren_raft::defect::Defect;
 
 use self::confirms::{Cause, Confirms, Resolved, Token, Unroutable};
 use self::fanout::FanoutBacklog;
@@ -180,7 +181,7 @@ impl Publishing {
             Some(Cause::Deleted) => self.strand(target, None, publish),
             Some(cause) => {
                 let confirm = publish.confirm;
-                if warren_raft::failpoint::is_set("defect.send_refused") {
+                if Defect::SendRefused.is_injected() {
                     stream.publish(PendingPublish { confirm: None, ..publish });
                 }
                 self.refuse(driver, confirm, target.group, cause);

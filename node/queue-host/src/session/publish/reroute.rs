@@ -12,7 +12,7 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 use warren_metastore::projections::{QueueTarget, Routed};
 use warren_proto::ids::{GroupId, SessionRef};
 use warren_proto::message::{KeysHeader, Message};
-use warren_raft::failpoint;
+use warren_raft::defect::Defect;
 
 use super::Publishing;
 use super::confirms::Cause;
@@ -136,7 +136,7 @@ impl Publishing {
         publish: PendingPublish,
     ) {
         match publish.confirm {
-            Some(number) if failpoint::is_set("defect.confirm_deleted") => self.confirms.resolve(number, true),
+            Some(number) if Defect::ConfirmDeleted.is_injected() => self.confirms.resolve(number, true),
             _ => self.stranded.get_or_insert_default().add(target, sent_as, publish),
         }
     }

@@ -300,9 +300,9 @@ impl<M: StateMachine> Group<M> {
 
     /// Checks what holds after each [run](Self::run).
     pub fn check_invariants(&self, shared: &Shared) {
-        // A panic may have stopped the group halfway through a change. An injected fault is for other checkers to find.
+        // A panic may have stopped the group halfway through a change. A defect is for other checkers to find.
         let replica = &self.replica;
-        if replica.stop.is_some() || self.stopped || shared.config.injects_any() {
+        if replica.stop.is_some() || self.stopped || super::defects::is_any_injected() {
             return;
         }
 

@@ -4,7 +4,7 @@ use raft::Ready;
 use raft::eraftpb::{self, MessageType};
 
 use super::Group;
-use crate::driver::fault::Fault;
+use crate::defect::Defect;
 use crate::driver::probe::strip_repeated_probe;
 use crate::driver::shared::Shared;
 use crate::driver::wire;
@@ -28,7 +28,7 @@ impl<M: StateMachine> Group<M> {
         let number = ready.number();
         self.replica.raw.advance_append_async(ready);
         self.writes.track_ready(&mut self.replica, number, wrote, shared);
-        if shared.config.injects(Fault::CountUnsynced) {
+        if Defect::CountUnsynced.is_injected() {
             self.replica.raw.on_persist_ready(number);
         }
 

@@ -6,7 +6,7 @@ use warren_proto::peer::snapshot_step::Step;
 use warren_proto::peer::{RaftMessage, RaftMessageKind, VersionRange};
 
 use super::Group;
-use crate::driver::fault::Fault;
+use crate::defect::Defect;
 use crate::driver::full_disk::{has_room_for_state, has_room_to_stage};
 use crate::driver::output::{Event, StopReason};
 use crate::driver::probe::{intercept_probe_ack, is_stale_rejection, probe_after_drop};
@@ -163,7 +163,7 @@ impl<M: StateMachine> Group<M> {
 
     /// Probes a follower that could not verify what it once acknowledged. Meanwhile none of its log counts as matched.
     fn reverify_follower(&mut self, response: &eraftpb::Message, shared: &Shared) {
-        let is_ignored = shared.config.injects(Fault::SkipLogVerification);
+        let is_ignored = Defect::SkipLogVerification.is_injected();
         if is_ignored || !self.replica.is_raft_leader() || response.term != self.replica.raw.raft.term {
             return;
         }

@@ -4,7 +4,7 @@ use warren_proto::ids::NodeId;
 use warren_proto::peer::{RaftMessage, RaftMessageKind};
 
 use super::Group;
-use crate::driver::fault::Fault;
+use crate::defect::Defect;
 use crate::driver::hibernation::{
     are_followers_settled, is_from_live_leader, is_idle_heartbeat, send_plain, wake_leader,
 };
@@ -145,7 +145,7 @@ impl<M: StateMachine> Group<M> {
 
     /// The peer status of a node changed. Returns whether that concerns this member.
     pub fn node_changed(&mut self, node: NodeId, up: bool, shared: &mut Shared) -> bool {
-        let is_ignored = shared.config.injects(Fault::IgnorePeerStatus) && self.sleep.is_asleep();
+        let is_ignored = Defect::IgnorePeerStatus.is_injected() && self.sleep.is_asleep();
         if is_ignored || self.replica.is_faulted() || self.replica.state.membership.on_node(node).is_none() {
             return false;
         }

@@ -1,7 +1,6 @@
 //! Disks that say a write is synced and forget it when power is lost.
 
 use super::*;
-use crate::driver::fault::Fault;
 use crate::driver::mem_store::Memory;
 
 /// A follower crashes and comes back with what its disk had then.
@@ -180,18 +179,18 @@ fn an_honest_member_that_restarts_is_compared_once_and_learns_what_is_committed(
 }
 
 #[test]
-fn a_blindly_trusting_member_panics_and_a_deaf_leader_leaves_the_gap() {
-    let (mut c, _, follower, then) = about_to_forget(206, |config| {
-        awake(config);
-        config.fault = Some(Fault::TrustCommitIndex);
-    });
+fn a_blindly_trusting_member_panics() {
+    let _defect = Defect::TrustCommitIndex.inject_in_thread();
+    let (mut c, _, follower, then) = about_to_forget(206, awake);
     forgets(&mut c, follower, &then);
     c.run(5_000);
     assert!(c.status(follower).unwrap().stopped.is_some());
-    let (mut c, _, follower, then) = about_to_forget(207, |config| {
-        awake(config);
-        config.fault = Some(Fault::SkipLogVerification);
-    });
+}
+
+#[test]
+fn a_deaf_leader_leaves_the_gap() {
+    let _defect = Defect::SkipLogVerification.inject_in_thread();
+    let (mut c, _, follower, then) = about_to_forget(207, awake);
     forgets(&mut c, follower, &then);
     assert!(c.run_for_equal(20_000).is_err());
 }

@@ -19,7 +19,8 @@ use warren_proto::ids::{MachineVersion, MemberUid, NodeId};
 use warren_proto::peer::{RaftMessage, RaftMessageKind, snapshot_step};
 
 use super::output::{ChangeError, Event, MemberChange, StopReason};
-use super::{DriverConfig, Fault, TrafficClass, make_alone};
+use super::{DriverConfig, TrafficClass, make_alone};
+use crate::defect::Defect;
 use crate::log_store::{LogStore, Member, MemberRole};
 use crate::machine::{Refusal, Role};
 use cluster::{Cluster, GROUP};
@@ -806,7 +807,8 @@ fn no_vote_and_no_acknowledgement_leaves_before_it_is_durable() {
 
 #[test]
 fn the_sabotaged_driver_votes_before_its_disk_knows() {
-    let mut c = Cluster::new(3, 3, 22, |config| config.fault = Some(Fault::VoteBeforeSync));
+    let _defect = Defect::VoteBeforeSync.inject_in_thread();
+    let mut c = Cluster::new(3, 3, 22, plain);
     c.stuck = vec![0, 1, 2];
     c.record_sent = true;
     c.run(3_000);
@@ -1010,22 +1012,16 @@ fn nothing_committed_is_lost_under_crashes_loss_and_partitions() {
 #[test]
 #[ignore = "searches for a seed: part of make test-full"]
 fn random_seeds_find_a_member_that_counts_entries_before_they_are_synced() {
-    let sabotaged = |config: &mut DriverConfig| {
-        small_snapshots(config);
-        config.fault = Some(Fault::CountUnsynced);
-    };
-    let found = (0..200).any(|seed| chaos_fails(seed, sabotaged));
+    let _defect = Defect::CountUnsynced.inject_in_thread();
+    let found = (0..200).any(|seed| chaos_fails(seed, small_snapshots));
     assert!(found);
 }
 
 #[test]
 #[ignore = "searches for a seed: part of make test-full"]
 fn random_seeds_find_a_member_that_replies_before_it_is_durable() {
-    let sabotaged = |config: &mut DriverConfig| {
-        small_snapshots(config);
-        config.fault = Some(Fault::AckBeforeSync);
-    };
-    let found = (0..200).any(|seed| chaos_fails(seed, sabotaged));
+    let _defect = Defect::AckBeforeSync.inject_in_thread();
+    let found = (0..200).any(|seed| chaos_fails(seed, small_snapshots));
     assert!(found);
 }
 
