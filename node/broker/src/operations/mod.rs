@@ -12,6 +12,7 @@ pub(crate) mod holding;
 pub mod legacy;
 pub mod maintenance;
 pub mod members;
+pub(crate) mod orders;
 pub(crate) mod orphans;
 mod parameter;
 pub(crate) mod parameter_limits;

@@ -19,7 +19,8 @@ use warren_raft::driver::GroupStatus;
 use warren_raft::log_store::{MemberRole, Membership};
 use warren_raft::machine::Role;
 
-use super::members::{AT_ONCE, InitialRole, MemberError, Order, REMOVE_TIME};
+use super::members::{AT_ONCE, InitialRole, MemberError, REMOVE_TIME};
+use super::orders::Order;
 pub use crate::config::Reconciliation;
 use crate::operations::members::Replicas;
 use warren_cluster::policy;

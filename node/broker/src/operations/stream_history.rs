@@ -12,7 +12,8 @@ use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, MemberUid, NodeId};
 
-use super::members::{MemberError, REMOVE_TIME, Refused};
+use super::members::{MemberError, REMOVE_TIME};
+use super::orders::Refused;
 use crate::operations::members::Replicas;
 
 const CATCH_UP_POLL: Duration = Duration::from_millis(200);

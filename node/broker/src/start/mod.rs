@@ -29,7 +29,7 @@ pub use voter::LeavingVoter;
 use crate::config::NodeConfig;
 use crate::limits;
 use crate::node::Broker;
-use crate::operations::members;
+use crate::operations::orders;
 use crate::repair::Repairs;
 use warren_cluster::alarms;
 use warren_cluster::clock::ClusterClock;
@@ -258,13 +258,7 @@ impl Boot {
         flags.set_transport(&transport);
 
         let calls = Arc::new(PeerCalls::new(admin));
-        calls.reserve(&[
-            formation::JOIN,
-            removal::MEMBERSHIP_STATUS,
-            members::ORDER,
-            visibility::APPLIED,
-            limits::USED,
-        ]);
+        calls.reserve(&[formation::JOIN, removal::MEMBERSHIP_STATUS, orders::ORDER, visibility::APPLIED, limits::USED]);
         flags.register_calls(&calls);
         let founder = config.discovery.founder(&config.name, &config.peers);
         let hello = HelloService::register(&identity, founder, Arc::clone(&flags), &calls);

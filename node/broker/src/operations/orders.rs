@@ -1,0 +1,288 @@
+//! Orders to a replicated queue's leader, which alone can change the group's members or hand the leadership over.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use warren_cluster::peer_calls::{Callers, PeerCalls};
+use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::QueueKind;
+use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
+use warren_raft::driver::{ChangeError, MemberChange};
+use warren_raft::log_store::{Member, MemberRole, Membership};
+use warren_raft::machine::Role;
+use warren_raft::transport::{CallError, CallTarget};
+
+use super::members::{InitialRole, MemberError, PAUSE, REPLY_TIMEOUT, Replicas, TRANSFER_TIME};
+
+/// The peer call that sends an [`Order`] to a queue's leader.
+pub(crate) const ORDER: &str = "queues/order";
+
+/// A request that only a queue's leader can execute.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Order {
+    /// Add a member, in place of the one that its node has in the group, if it has one.
+    Add {
+        /// Its id.
+        uid: u64,
+        /// Its node.
+        node: u64,
+        /// Its initial role.
+        part: InitialRole,
+    },
+    /// Remove a member.
+    Remove {
+        /// Its id.
+        uid: u64,
+        /// The removal was decided for a mirrored classic queue. Such a queue regains members by its policy, and a
+        /// quorum queue does not.
+        #[serde(default)]
+        of_mirror: bool,
+    },
+    /// Hand leadership to the member on a node.
+    Transfer {
+        /// The node.
+        to: u64,
+    },
+    /// Say whether all members vote.
+    Settled,
+}
+
+impl Order {
+    pub(super) fn remove(target: &QueueTarget, uid: MemberUid) -> Self {
+        Order::Remove { uid: uid.0, of_mirror: target.kind == QueueKind::Classic }
+    }
+
+    /// The name of the node that it is about.
+    fn node_name(self, replicas: &Replicas) -> String {
+        let node = match self {
+            Order::Add { node, .. } => node,
+            Order::Transfer { to } => to,
+            Order::Remove { .. } | Order::Settled => return String::new(),
+        };
+        let known = replicas.metadata.nodes().into_iter().find(|n| n.id == NodeId(node));
+        known.map_or_else(|| NodeId(node).to_string(), |n| n.name.to_string())
+    }
+}
+
+/// An order for the leader of a group.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct OrderFor {
+    group: u64,
+    order: Order,
+}
+
+/// Why a leader did not execute an order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Refused {
+    /// Any failure that a retry may overcome.
+    Again,
+    /// The leader is the member to remove, and has transferred its leadership.
+    Moved,
+    LastVoter,
+    NoSuchMember,
+    NonVoters,
+    TooOld,
+    Converted,
+}
+
+/// The codes of refusals in replies to other nodes.
+const CODES: [(Refused, &str); 7] = [
+    (Refused::Moved, "moved"),
+    (Refused::Again, "again"),
+    (Refused::LastVoter, "last_voter"),
+    (Refused::NoSuchMember, "no_such_member"),
+    (Refused::NonVoters, "non_voters"),
+    (Refused::TooOld, "too_old"),
+    (Refused::Converted, "converted"),
+];
+
+impl Refused {
+    pub(crate) fn code(self) -> &'static str {
+        CODES.iter().find(|(refused, _)| *refused == self).map_or("again", |(_, known)| known)
+    }
+}
+
+impl From<ChangeError> for Refused {
+    fn from(error: ChangeError) -> Self {
+        match error {
+            ChangeError::LastVoter => Refused::LastVoter,
+            ChangeError::NoSuchMember => Refused::NoSuchMember,
+            ChangeError::NotLeader(_)
+            | ChangeError::NotPermitted
+            | ChangeError::NoSuchGroup
+            | ChangeError::Unknown
+            | ChangeError::Timeout => Refused::Again,
+        }
+    }
+}
+
+impl Replicas {
+    /// Registers [`ORDER`].
+    pub(crate) fn register_member_calls(self: &Arc<Self>, calls: &PeerCalls) {
+        calls.register(ORDER, Callers::Any, Arc::downgrade(self), |replicas, payload, replies| async move {
+            match replicas.take_order(&payload).await {
+                Ok(()) => drop(replies.send("{}").await),
+                Err(refused) => replies.fail(refused.code(), "membership change failed").await,
+            }
+        });
+    }
+
+    /// Executes an order from another node.
+    async fn take_order(&self, payload: &[u8]) -> Result<(), Refused> {
+        let order: OrderFor = serde_json::from_slice(payload).map_err(|_| Refused::Again)?;
+        self.execute_order(GroupId(order.group), order.order).await
+    }
+
+    async fn execute_order(&self, group: GroupId, order: Order) -> Result<(), Refused> {
+        // This can wait, so it comes before the group's status is read.
+        if let Order::Add { uid, .. } = order {
+            self.check_recorded(group, MemberUid(uid)).await?;
+        }
+
+        let status = self.queues.status(group).filter(|s| s.role == Role::Leader).ok_or(Refused::Again)?;
+        let has = |uid: u64| status.membership.member(MemberUid(uid)).is_some();
+
+        match order {
+            Order::Add { uid, .. } if has(uid) => Ok(()),
+            Order::Add { node, .. } if !self.knows_version(NodeId(node), status.version) => Err(Refused::TooOld),
+            Order::Add { uid, node, part } => {
+                let old = status.membership.on_node(NodeId(node)).map(|old| MemberChange::Remove(old.uid));
+                // A non-voter is replaced by a non-voter.
+                let before = status.membership.on_node(NodeId(node)).map(|old| old.role);
+                let role = match (part, before) {
+                    (InitialRole::Promotable, Some(MemberRole::NonVoter)) => MemberRole::NonVoter,
+                    _ => part.role(),
+                };
+                let new = MemberChange::Add(Member { uid: MemberUid(uid), node: NodeId(node), role });
+                Ok(self.queues.change_members(group, old.into_iter().chain([new]).collect()).await?)
+            }
+            Order::Remove { uid, .. } if !has(uid) => Ok(()),
+            Order::Remove { uid, of_mirror: true }
+                if self.conversion_keeps(group, &status.membership, MemberUid(uid)) =>
+            {
+                Err(Refused::Converted)
+            }
+            Order::Remove { uid, .. } => {
+                if status.me == MemberUid(uid) && status.membership.voters().count() > 1 {
+                    // The order is repeated at the next leader, which is then sure to have the change. The transfer
+                    // fails while no member is ready to lead.
+                    let moved = self.queues.transfer_leadership(group, None, TRANSFER_TIME).await;
+                    return Err(moved.map_or(Refused::Again, |()| Refused::Moved));
+                }
+                let _guard = self.guard_history(group, MemberUid(uid)).await?;
+                Ok(self.queues.change_members(group, vec![MemberChange::Remove(MemberUid(uid))]).await?)
+            }
+            Order::Transfer { to } => {
+                Ok(self.queues.transfer_leadership(group, Some(NodeId(to)), TRANSFER_TIME).await?)
+            }
+            Order::Settled => {
+                let all = status.membership.members.iter().all(|m| m.role == MemberRole::Voter);
+                if all && !status.membership.is_joint() { Ok(()) } else { Err(Refused::NonVoters) }
+            }
+        }
+    }
+
+    /// Refuses a member that its queue's record lacks. A node with outdated metadata can ask to add one that has been
+    /// removed. It deletes that member when it catches up, and a group that needed its vote would never have a leader.
+    async fn check_recorded(&self, group: GroupId, uid: MemberUid) -> Result<(), Refused> {
+        let is_recorded =
+            || self.metadata.queue_of_group(group).is_some_and(|queue| queue.members.iter().any(|m| m.uid == uid));
+
+        // It may be this node that is behind.
+        if is_recorded() || (self.metadata.fence(PAUSE * 10).await.is_ok() && is_recorded()) {
+            return Ok(());
+        }
+        tracing::debug!(%group, uid = uid.0, "refused a replica that the queue's record lacks");
+        Err(Refused::Again)
+    }
+
+    /// Whether a member has to stay because its queue is a quorum queue, or is to become one. The type can change while
+    /// a removal is being committed.
+    fn conversion_keeps(&self, group: GroupId, membership: &Membership, uid: MemberUid) -> bool {
+        let is_in_the_way = blocks_conversion(membership, uid, |node| self.queue_transport.is_up(node));
+        let queue = self.metadata.queue_of_group(group);
+        queue.is_some_and(|queue| queue.kind != QueueKind::Classic || (queue.conversion().to_quorum && !is_in_the_way))
+    }
+
+    /// Whether a node's binary supports a machine version. A node that has recorded none is assumed to.
+    pub(crate) fn knows_version(&self, node: NodeId, version: MachineVersion) -> bool {
+        let known = self.metadata.nodes().into_iter().find(|n| n.id == node).map_or(0, |n| n.machine_version);
+        known == 0 || known >= version.0
+    }
+
+    /// Sends an order to a queue's leader, and retries until it is executed or the time is up.
+    pub(super) async fn order(&self, target: &QueueTarget, order: Order, time: Duration) -> Result<(), MemberError> {
+        let deadline = Instant::now() + time;
+        let mut member = 0;
+        let mut known = None;
+        loop {
+            let leader = known.take().or_else(|| self.router.find_leader(target, &mut member));
+            let outcome = match leader {
+                Some(leader) if leader == self.me => self.execute_order(target.group, order).await,
+                Some(leader) => self.send_order(leader, target.group, order).await,
+                None => Err(Refused::Again),
+            };
+
+            match outcome {
+                Ok(()) => return Ok(()),
+                Err(Refused::LastVoter) => return Err(MemberError::LastNode),
+                Err(Refused::NoSuchMember) => return Err(MemberError::NotVoter),
+                Err(Refused::NonVoters) => return Err(MemberError::NonVoters),
+                Err(Refused::TooOld) => return Err(MemberError::TooOld(order.node_name(self))),
+                Err(Refused::Converted) => return Err(MemberError::Converted),
+                Err(Refused::Again | Refused::Moved) if Instant::now() >= deadline => return Err(MemberError::Timeout),
+                Err(Refused::Moved) => known = self.queue_leader(target).await,
+                Err(Refused::Again) => {
+                    // With jitter, so that two removals do not keep handing the leadership to each other's member.
+                    let pause = PAUSE.as_millis() as u64;
+                    tokio::time::sleep(Duration::from_millis(pause / 2 + warren_env::random::id() % pause)).await;
+                    known = self.queue_leader(target).await;
+                }
+            }
+        }
+    }
+
+    async fn send_order(&self, leader: NodeId, group: GroupId, order: Order) -> Result<(), Refused> {
+        let payload = serde_json::to_vec(&OrderFor { group: group.0, order }).map_err(|_| Refused::Again)?;
+        let replies = self.transport.call(CallTarget::Node(leader), ORDER, Bytes::from(payload), REPLY_TIMEOUT).await;
+        let reply = match replies {
+            Ok(replies) => replies.one().await.map(|_| ()),
+            Err(error) => Err(error),
+        };
+        reply.map_err(|error| match error {
+            CallError::Failed { code, .. } => {
+                CODES.iter().find(|(_, known)| *known == code).map_or(Refused::Again, |(refused, _)| *refused)
+            }
+            _ => Refused::Again,
+        })
+    }
+}
+
+/// Whether member `uid` is down while the group has no running majority. A conversion then cannot end until a member is
+/// back or removed.
+fn blocks_conversion(membership: &Membership, uid: MemberUid, is_up: impl Fn(NodeId) -> bool) -> bool {
+    let running = membership.members.iter().filter(|member| is_up(member.node)).count();
+    running <= membership.members.len() / 2 && membership.member(uid).is_some_and(|member| !is_up(member.node))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_members_that_are_down_and_leave_no_majority_block_a_conversion() {
+        let blocking = |members: u64, running: u64| -> Vec<u64> {
+            let role = |n| if n <= running { MemberRole::Voter } else { MemberRole::Promotable { target: 1 } };
+            let member = |n| Member { uid: MemberUid(n), node: NodeId(n), role: role(n) };
+            let group = Membership { members: (1..=members).map(member).collect(), ..Membership::default() };
+            (1..=members).filter(|n| blocks_conversion(&group, MemberUid(*n), |node| node.0 <= running)).collect()
+        };
+        assert_eq!(blocking(3, 1), [2, 3]);
+        assert_eq!(blocking(2, 1), [2]);
+        assert!(blocking(3, 2).is_empty() && blocking(3, 3).is_empty());
+    }
+}
