@@ -139,7 +139,7 @@ pub async fn removed_replica_stays_out(world: &World) -> Attempt {
     for node in [AWAY, 1] {
         let remove = world.operate(0, move |broker| async move {
             let target = broker.metadata().queue_target("/", "orders").ok_or(MemberError::NotFound)?;
-            broker.replicas().delete_member(&target, &name(node)).await
+            broker.replicas().delete_member(&target, &name(node), Default::default()).await
         });
         remove.await?;
     }

@@ -488,7 +488,9 @@ async fn late_removal_of_mirror(world: &World) -> Attempt {
     let convert = world
         .operate(0, |broker| async move { broker.replicas().convert_to_quorum(group, Duration::from_secs(30)).await });
     convert.await?;
-    let remove = world.operate(0, |broker| async move { broker.replicas().delete_member(&classic, &name(FAR)).await });
+    let remove = world.operate(0, |broker| async move {
+        broker.replicas().delete_member(&classic, &name(FAR), Default::default()).await
+    });
     assert!(remove.await.is_err());
     assert_eq!(broker.metadata().queue("/", QUEUE).map(|queue| queue.members.len()), Some(3));
     Ok(())

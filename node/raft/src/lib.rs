@@ -21,6 +21,7 @@ pub mod histogram;
 pub mod live_commands;
 pub mod log_store;
 pub mod machine;
+pub mod majority;
 pub mod meter;
 mod ranges;
 pub mod repair;

@@ -8,7 +8,7 @@ use warren_broker::Broker;
 use warren_broker::operations::admin::DeleteConditions;
 use warren_broker::operations::members::InitialRole;
 use warren_management::attention::{self, Scope, Thresholds};
-use warren_management::members::{Bulk, QueueOutcome, Strategy};
+use warren_management::members::{Bulk, QueueOutcome, Safety, Strategy};
 use warren_management::messages::{self, Rendering};
 use warren_management::queues::{self, Detail, Filter, QueueCounts, Selector};
 use warren_management::wire::Request;
@@ -130,7 +130,7 @@ pub async fn grow_to_count(broker: &Arc<Broker>, request: &Request, progress: &P
 }
 
 pub async fn shrink(broker: &Arc<Broker>, request: &Request, progress: &Progress) -> CommandResult {
-    outcomes(request, bulk(broker, request, progress)?.shrink(request.text("member")?).await)
+    outcomes(request, bulk(broker, request, progress)?.shrink(request.text("member")?, safety(request)).await)
 }
 
 pub async fn force_shrink(broker: &Arc<Broker>, request: &Request, progress: &Progress) -> CommandResult {
@@ -179,6 +179,10 @@ pub fn role(request: &Request) -> Result<InitialRole> {
     let Some(name) = request.non_empty("membership") else { return Ok(InitialRole::default()) };
     InitialRole::from_name(name)
         .ok_or_else(|| invalid(format!("membership must be promotable, voter or non_voter, not '{name}'")))
+}
+
+pub fn safety(request: &Request) -> Safety {
+    if request.flag("force") { Safety::Force } else { Safety::KeepMajority }
 }
 
 fn strategy(request: &Request) -> Result<Strategy> {

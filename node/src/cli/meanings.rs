@@ -22,6 +22,7 @@ const SHARED: &[(&str, &str)] = &[
     ("enabled", "Lists only the plugins that were enabled by name"),
     ("errors-only", "Lists only the failures"),
     ("experimental", "Alias of `--opt-in`"),
+    ("force", "Removes a replica even if its queue then has no working majority"),
     ("format", "Format of the definitions; the only one is `json`"),
     ("global", "Covers all virtual hosts instead of the one that `--vhost` names"),
     ("hash", "Hash that derives the key: `sha224`, `sha256`, `sha384` or `sha512` (default: sha256)"),

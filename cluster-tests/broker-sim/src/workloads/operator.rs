@@ -87,7 +87,7 @@ async fn change(world: &World, queue: String, change: Change, node: usize) -> At
         match change {
             Change::Lead => broker.replicas().transfer_leadership(&target, &name(node)).await,
             Change::Add => broker.replicas().add_member(&target, &name(node), InitialRole::Promotable).await,
-            Change::Remove => broker.replicas().delete_member(&target, &name(node)).await,
+            Change::Remove => broker.replicas().delete_member(&target, &name(node), Default::default()).await,
         }
     });
     changed.await

@@ -26,7 +26,7 @@ use warren_metastore::records::{Delta, Queue, QueueKind};
 use warren_proto::ids::{GroupId, NodeId};
 
 use self::plan::Step;
-use crate::operations::members::{InitialRole, MemberError, Replicas};
+use crate::operations::members::{InitialRole, MemberError, Replicas, Safety};
 
 pub use differences::Difference;
 pub use to_quorum::{ConvertError, Obstacle};
@@ -216,7 +216,7 @@ impl Replicas {
             Step::Recover => self.conclude_handover(group, None).await?,
             Step::HandOver(direction) => self.hand_over(&queue, direction, memory.ok_or(StepError::Stopped)?).await?,
             Step::Add(node) => self.add_member(&target, &node, InitialRole::Promotable).await?,
-            Step::Remove(member) => self.remove_member(&target, member).await?,
+            Step::Remove(member) => self.remove_member(&target, member, Safety::KeepMajority).await?,
             Step::BecomeQuorum => self.become_quorum(&queue).await?,
         }
         Ok(())

@@ -95,8 +95,10 @@ impl Replicas {
             return None;
         }
 
-        // Members that are down go first, since each removal needs a majority of those that are left.
-        if let Some(member) = surplus.iter().max_by_key(|member| (role(member).is_none(), member.node != self.me)) {
+        // Members that are down go first, and then drained ones, since each removal needs a majority of those that stay.
+        let is_drained = |member: &Member| self.maintenance.nodes_in_maintenance().contains(&member.node);
+        let urgency = |member: &&Member| (role(member).is_none(), is_drained(member), member.node != self.me);
+        if let Some(member) = surplus.iter().max_by_key(urgency) {
             return Some(Step::Remove(member.uid));
         }
 

@@ -27,7 +27,7 @@ use warren_proto::ids::{GroupId, NodeId};
 use warren_queue_host::queue::group::GroupRequest;
 use warren_queue_host::queue::machine::GroupMachine;
 use warren_queue_host::queue::queue_transport::QueueTransport;
-use warren_raft::driver::{ChangeError, MemberChange};
+use warren_raft::driver::{ChangeError, MemberChange, Removal};
 use warren_raft::runtime::Host;
 use warren_raft::transport::{CallTarget, Transport};
 
@@ -301,9 +301,10 @@ impl NodeRemoval {
         let deadline = Instant::now() + self.config.metadata.limits.timeout;
         let mut why = "the metadata store timed out".to_owned();
         loop {
-            let removals = metadata_removals(&self.metadata, node);
-            let Some(host) = self.metadata.host().filter(|_| !removals.is_empty()) else { return Ok(()) };
-            match tokio::time::timeout_at(deadline, host.change_members(GroupId::METADATA, removals)).await {
+            let change = metadata_removals(&self.metadata, node).pop();
+            let Some((host, change)) = self.metadata.host().zip(change) else { return Ok(()) };
+            let removal = Removal { change, stopping: vec![node] };
+            match tokio::time::timeout_at(deadline, host.remove_safely(GroupId::METADATA, removal)).await {
                 Ok(Ok(()) | Err(ChangeError::NoSuchMember)) => continue,
                 Ok(Err(ChangeError::LastVoter)) => return Err(ForgetError::LastVoter),
                 Ok(Err(error)) => why = error.to_string(),

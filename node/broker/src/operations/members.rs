@@ -64,6 +64,9 @@ pub enum MemberError {
     /// A queue needs a member.
     #[error("last_node: the queue's last member cannot be removed")]
     LastNode,
+    /// Without the member, too few voters would be reachable, up to date and not drained.
+    #[error("no_majority: the queue needs this replica for its majority, because {0}")]
+    NoMajority(String),
     /// A member is still catching up.
     #[error("non_voters_found: a member of the queue has not caught up yet")]
     NonVoters,
@@ -142,6 +145,17 @@ impl InitialRole {
             InitialRole::NonVoter => MemberRole::NonVoter,
         }
     }
+}
+
+/// Whether a removal may stop its queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Safety {
+    /// It is refused unless the queue keeps a working majority.
+    #[default]
+    KeepMajority,
+    /// An operator has accepted that the queue may stop.
+    Force,
 }
 
 /// When a queue's preferred leader is replaced.
@@ -282,7 +296,7 @@ impl Replicas {
     /// Rolls back an addition that did not finish in time. If the group may have the member, it stays in the record: a
     /// member that counts towards a majority must not lose its data.
     async fn undo_add(&self, target: &QueueTarget, member: records::Member) {
-        let removed = self.order(target, Order::remove(target, member.uid), REPLY_TIMEOUT).await;
+        let removed = self.order(target, Order::remove(target, member.uid, Safety::KeepMajority), REPLY_TIMEOUT).await;
         let undone = match removed {
             Ok(()) => self.write_members(target, |members| members.retain(|m| m.uid != member.uid)).await,
             Err(error) => Err(error),
@@ -294,7 +308,7 @@ impl Replicas {
 
     /// Removes the member on a node, which may be down. Succeeds if there is none.
     #[warren_env::boxed]
-    pub async fn delete_member(&self, target: &QueueTarget, node: &str) -> Result<(), MemberError> {
+    pub async fn delete_member(&self, target: &QueueTarget, node: &str, safety: Safety) -> Result<(), MemberError> {
         let id = NodeId::of_name(node);
         let stored = self.stored(target)?;
         let Some(member) = stored.members.iter().find(|m| m.node == id).copied() else { return Ok(()) };
@@ -302,12 +316,17 @@ impl Replicas {
             return Err(MemberError::LastNode);
         }
         self.await_history(target, id).await?;
-        self.remove_member(target, member.uid).await
+        self.remove_member(target, member.uid, safety).await
     }
 
     /// Removes a member from the group, and then from the record.
-    pub(crate) async fn remove_member(&self, target: &QueueTarget, uid: MemberUid) -> Result<(), MemberError> {
-        self.order(target, Order::remove(target, uid), REMOVE_TIME).await?;
+    pub(crate) async fn remove_member(
+        &self,
+        target: &QueueTarget,
+        uid: MemberUid,
+        safety: Safety,
+    ) -> Result<(), MemberError> {
+        self.order(target, Order::remove(target, uid, safety), REMOVE_TIME).await?;
         self.write_members(target, |members| members.retain(|m| m.uid != uid)).await
     }
 

@@ -10,12 +10,13 @@ use warren_cluster::peer_calls::{Callers, PeerCalls};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
-use warren_raft::driver::{ChangeError, MemberChange};
+use warren_raft::driver::{ChangeError, GroupStatus, MemberChange, Removal};
 use warren_raft::log_store::{Member, MemberRole, Membership};
 use warren_raft::machine::Role;
+use warren_raft::majority::{Fitness, NoMajority};
 use warren_raft::transport::{CallError, CallTarget};
 
-use super::members::{InitialRole, MemberError, PAUSE, REPLY_TIMEOUT, Replicas, TRANSFER_TIME};
+use super::members::{InitialRole, MemberError, PAUSE, REPLY_TIMEOUT, Replicas, Safety, TRANSFER_TIME};
 
 /// The peer call that sends an [`Order`] to a queue's leader.
 pub(crate) const ORDER: &str = "queues/order";
@@ -41,6 +42,9 @@ pub(crate) enum Order {
         /// quorum queue does not.
         #[serde(default)]
         of_mirror: bool,
+        /// Releases before 0.6 neither send nor read it.
+        #[serde(default)]
+        safety: Safety,
     },
     /// Hand leadership to the member on a node.
     Transfer {
@@ -52,8 +56,8 @@ pub(crate) enum Order {
 }
 
 impl Order {
-    pub(super) fn remove(target: &QueueTarget, uid: MemberUid) -> Self {
-        Order::Remove { uid: uid.0, of_mirror: target.kind == QueueKind::Classic }
+    pub(super) fn remove(target: &QueueTarget, uid: MemberUid, safety: Safety) -> Self {
+        Order::Remove { uid: uid.0, of_mirror: target.kind == QueueKind::Classic, safety }
     }
 
     /// The name of the node that it is about.
@@ -76,7 +80,7 @@ pub(crate) struct OrderFor {
 }
 
 /// Why a leader did not execute an order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Refused {
     /// Any failure that a retry may overcome.
     Again,
@@ -87,6 +91,8 @@ pub(crate) enum Refused {
     NonVoters,
     TooOld,
     Converted,
+    /// The voters that would stay are no working majority, for this reason.
+    NoMajority(String),
 }
 
 /// The codes of refusals in replies to other nodes.
@@ -100,9 +106,24 @@ const CODES: [(Refused, &str); 7] = [
     (Refused::Converted, "converted"),
 ];
 
+/// The code of [`Refused::NoMajority`], whose reason is the reply's message.
+const NO_MAJORITY: &str = "no_majority";
+
 impl Refused {
-    pub(crate) fn code(self) -> &'static str {
-        CODES.iter().find(|(refused, _)| *refused == self).map_or("again", |(_, known)| known)
+    /// The code and the message of its reply.
+    fn into_wire(self) -> (&'static str, String) {
+        if let Refused::NoMajority(reason) = self {
+            return (NO_MAJORITY, reason);
+        }
+        let code = CODES.into_iter().find(|(refused, _)| *refused == self).map_or("again", |(_, code)| code);
+        (code, "membership change failed".to_owned())
+    }
+
+    fn from_wire(code: &str, message: String) -> Self {
+        if code == NO_MAJORITY {
+            return Refused::NoMajority(message);
+        }
+        CODES.into_iter().find(|(_, known)| *known == code).map_or(Refused::Again, |(refused, _)| refused)
     }
 }
 
@@ -113,6 +134,8 @@ impl From<ChangeError> for Refused {
             ChangeError::NoSuchMember => Refused::NoSuchMember,
             ChangeError::NotLeader(_)
             | ChangeError::NotPermitted
+            | ChangeError::NoMajority(_)
+            | ChangeError::RemovesLeader
             | ChangeError::NoSuchGroup
             | ChangeError::Unknown
             | ChangeError::Timeout => Refused::Again,
@@ -126,7 +149,10 @@ impl Replicas {
         calls.register(ORDER, Callers::Any, Arc::downgrade(self), |replicas, payload, replies| async move {
             match replicas.take_order(&payload).await {
                 Ok(()) => drop(replies.send("{}").await),
-                Err(refused) => replies.fail(refused.code(), "membership change failed").await,
+                Err(refused) => {
+                    let (code, message) = refused.into_wire();
+                    replies.fail(code, message).await;
+                }
             }
         });
     }
@@ -161,21 +187,12 @@ impl Replicas {
                 Ok(self.queues.change_members(group, old.into_iter().chain([new]).collect()).await?)
             }
             Order::Remove { uid, .. } if !has(uid) => Ok(()),
-            Order::Remove { uid, of_mirror: true }
+            Order::Remove { uid, of_mirror: true, .. }
                 if self.conversion_keeps(group, &status.membership, MemberUid(uid)) =>
             {
                 Err(Refused::Converted)
             }
-            Order::Remove { uid, .. } => {
-                if status.me == MemberUid(uid) && status.membership.voters().count() > 1 {
-                    // The order is repeated at the next leader, which is then sure to have the change. The transfer
-                    // fails while no member is ready to lead.
-                    let moved = self.queues.transfer_leadership(group, None, TRANSFER_TIME).await;
-                    return Err(moved.map_or(Refused::Again, |()| Refused::Moved));
-                }
-                let _guard = self.guard_history(group, MemberUid(uid)).await?;
-                Ok(self.queues.change_members(group, vec![MemberChange::Remove(MemberUid(uid))]).await?)
-            }
+            Order::Remove { uid, safety, .. } => self.execute_removal(&status, MemberUid(uid), safety).await,
             Order::Transfer { to } => {
                 Ok(self.queues.transfer_leadership(group, Some(NodeId(to)), TRANSFER_TIME).await?)
             }
@@ -183,6 +200,44 @@ impl Replicas {
                 let all = status.membership.members.iter().all(|m| m.role == MemberRole::Voter);
                 if all && !status.membership.is_joint() { Ok(()) } else { Err(Refused::NonVoters) }
             }
+        }
+    }
+
+    async fn execute_removal(&self, status: &GroupStatus, uid: MemberUid, safety: Safety) -> Result<(), Refused> {
+        let group = status.group;
+        let is_own = status.me == uid && status.membership.voters().count() > 1;
+        let _guard = if is_own { None } else { self.guard_history(group, uid).await? };
+
+        let change = MemberChange::Remove(uid);
+        let removed = match safety {
+            Safety::KeepMajority => {
+                let stopping = self.maintenance.nodes_in_maintenance();
+                self.queues.remove_safely(group, Removal { change, stopping }).await
+            }
+            Safety::Force if is_own => Err(ChangeError::RemovesLeader),
+            Safety::Force => self.queues.change_members(group, vec![change]).await,
+        };
+
+        match removed {
+            Ok(()) | Err(ChangeError::NoSuchMember) => Ok(()),
+            Err(ChangeError::NoMajority(shortfall)) => Err(Refused::NoMajority(self.describe(shortfall))),
+            Err(ChangeError::RemovesLeader) => {
+                // The order is repeated at the next leader, which is then sure to have the change. The transfer fails
+                // while no member is ready to lead.
+                let moved = self.queues.transfer_leadership(group, None, TRANSFER_TIME).await;
+                Err(moved.map_or(Refused::Again, |()| Refused::Moved))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn describe(&self, shortfall: NoMajority) -> String {
+        let Some((node, fitness)) = shortfall.nearest else { return "it has no other voter".to_owned() };
+        let name = self.name_of(node).unwrap_or_else(|_| node.to_string());
+        match fitness {
+            Fitness::Unreachable => format!("its replica on {name} does not reply"),
+            Fitness::Behind => format!("its replica on {name} has not caught up"),
+            Fitness::Stopping | Fitness::Fit => format!("node {name} is drained"),
         }
     }
 
@@ -233,6 +288,7 @@ impl Replicas {
                 Err(Refused::NoSuchMember) => return Err(MemberError::NotVoter),
                 Err(Refused::NonVoters) => return Err(MemberError::NonVoters),
                 Err(Refused::TooOld) => return Err(MemberError::TooOld(order.node_name(self))),
+                Err(Refused::NoMajority(reason)) => return Err(MemberError::NoMajority(reason)),
                 Err(Refused::Converted) => return Err(MemberError::Converted),
                 Err(Refused::Again | Refused::Moved) if Instant::now() >= deadline => return Err(MemberError::Timeout),
                 Err(Refused::Moved) => known = self.queue_leader(target).await,
@@ -254,9 +310,7 @@ impl Replicas {
             Err(error) => Err(error),
         };
         reply.map_err(|error| match error {
-            CallError::Failed { code, .. } => {
-                CODES.iter().find(|(_, known)| *known == code).map_or(Refused::Again, |(refused, _)| *refused)
-            }
+            CallError::Failed { code, message } => Refused::from_wire(&code, message),
             _ => Refused::Again,
         })
     }

@@ -19,7 +19,7 @@ use warren_raft::driver::GroupStatus;
 use warren_raft::log_store::{MemberRole, Membership};
 use warren_raft::machine::Role;
 
-use super::members::{AT_ONCE, InitialRole, MemberError, REMOVE_TIME};
+use super::members::{AT_ONCE, InitialRole, MemberError, REMOVE_TIME, Safety};
 use super::orders::Order;
 pub use crate::config::Reconciliation;
 use crate::operations::members::Replicas;
@@ -193,7 +193,7 @@ impl Replicas {
         let listed = target.members();
         for uid in unlisted.iter().filter(|uid| !listed.iter().any(|m| m.uid == **uid)) {
             tracing::warn!(queue = %queue.name, vhost = %queue.vhost, %uid, "removing Raft member that is missing from the queue record");
-            self.order(&target, Order::remove(&target, *uid), REMOVE_TIME).await?;
+            self.order(&target, Order::remove(&target, *uid, Safety::KeepMajority), REMOVE_TIME).await?;
         }
 
         if !ghosts.is_empty() {
@@ -273,7 +273,7 @@ impl Replicas {
 
     async fn remove_for_good(&self, queue: &Queue, uid: MemberUid) -> Result<(), MemberError> {
         let target = self.metadata.queue_target(&queue.vhost, &queue.name).ok_or(MemberError::NotFound)?;
-        self.remove_member(&target, uid).await
+        self.remove_member(&target, uid, Safety::KeepMajority).await
     }
 
     /// The node for the next member of a queue that has too few: the least loaded one in the zone where the queue has

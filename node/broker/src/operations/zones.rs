@@ -11,7 +11,7 @@ use warren_metastore::records::Definition;
 use warren_proto::ids::NodeId;
 use warren_proto::table::{FieldTable, FieldValue};
 
-use super::members::{InitialRole, MemberError, Replicas};
+use super::members::{InitialRole, MemberError, Replicas, Safety};
 
 /// The queue argument that names the tag.
 pub(crate) const ARGUMENT: &str = "x-member-placement-tag";
@@ -131,13 +131,13 @@ impl Replicas {
                 if !self.stored(queue)?.members.iter().any(|member| member.node == NodeId::of_name(to)) {
                     return Err(MemberError::NotFound);
                 }
-                self.delete_member(queue, from).await
+                self.delete_member(queue, from, Safety::KeepMajority).await
             };
             match replaced.await {
                 Ok(()) => break,
-                Err(error @ (MemberError::NonVoters | MemberError::HistoryIncomplete)) => {
+                Err(error @ (MemberError::NonVoters | MemberError::NoMajority(_) | MemberError::HistoryIncomplete)) => {
                     if Instant::now() >= deadline {
-                        return self.delete_member(queue, to).await.and(Err(error));
+                        return self.delete_member(queue, to, Safety::KeepMajority).await.and(Err(error));
                     }
                 }
                 // The old replica may be gone already, so the new one has to stay.
@@ -150,7 +150,7 @@ impl Replicas {
         Ok(())
     }
 
-    fn name_of(&self, id: NodeId) -> Result<String, MemberError> {
+    pub(super) fn name_of(&self, id: NodeId) -> Result<String, MemberError> {
         let name = self.metadata.nodes().iter().find(|node| node.id == id).map(|node| node.name.to_string());
         name.ok_or_else(|| MemberError::NoSuchNode(id.to_string()))
     }

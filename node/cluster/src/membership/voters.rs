@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use warren_proto::ids::{GroupId, MemberUid, NodeId};
-use warren_raft::driver::{ChangeError, MemberChange};
+use warren_raft::driver::{ChangeError, MemberChange, Removal};
 use warren_raft::log_store::{Member, MemberRole, Membership};
 use warren_raft::machine::Role;
 
@@ -101,7 +101,13 @@ pub async fn watch(metadata: Metadata, replace_after: Duration) {
         };
 
         let Some(change) = next_change(&status.membership, status.me, health) else { continue };
-        match host.change_members(GroupId::METADATA, vec![change]).await {
+        let changed = match change {
+            MemberChange::Add(Member { role: MemberRole::NonVoter, .. }) => {
+                host.remove_safely(GroupId::METADATA, Removal { change, stopping: Vec::new() }).await
+            }
+            _ => host.change_members(GroupId::METADATA, vec![change]).await,
+        };
+        match changed {
             Ok(()) => tracing::info!(?change, "metadata voters changed"),
             // Another change is under way, or another member leads.
             Err(ChangeError::NotPermitted | ChangeError::NotLeader(_)) => {}

@@ -1,10 +1,11 @@
 //! Changes of members, as the leader makes them.
 
 use raft::eraftpb::EntryType;
-use warren_proto::ids::MachineVersion;
+use warren_proto::ids::{MachineVersion, MemberUid};
 
 use super::membership::{conf_change, encode_change};
 use super::output::{ChangeError, Event, MemberChange};
+use super::removal::{HeldRemoval, Removal};
 use super::replica::Replica;
 use super::shared::Shared;
 use super::versions::MemberVersions;
@@ -17,6 +18,7 @@ use crate::machine::{Role, StateMachine};
 #[derive(Default)]
 pub(crate) struct Changes {
     pending: Vec<PendingChange>,
+    held: Option<Box<HeldRemoval>>,
 }
 
 /// A change that is in the log, and whose caller waits for it to be applied.
@@ -28,7 +30,7 @@ struct PendingChange {
 
 impl Changes {
     pub fn is_empty(&self) -> bool {
-        self.pending.is_empty()
+        self.pending.is_empty() && self.held.is_none()
     }
 
     /// Appends a change of members; its end is an [`Event::Changed`] with `token`. It is refused while the
@@ -37,16 +39,54 @@ impl Changes {
         &mut self,
         replica: &mut Replica<impl StateMachine>,
         token: u64,
-        change: Vec<MemberChange>,
+        mut change: Vec<MemberChange>,
         is_forced: bool,
         shared: &mut Shared,
     ) {
-        let outcome = try_change(replica, change, is_forced);
+        let outcome = prepare(replica, &mut change, is_forced)
+            .and_then(|()| append_change(replica, &change).ok_or(ChangeError::NotPermitted));
         match outcome {
             Ok((index, term)) => self.pending.push(PendingChange { token, index, term }),
             Err(error) => {
                 shared.events.push(Event::Changed { group: replica.id, token, outcome: Err(error) });
             }
+        }
+    }
+
+    /// Like [`propose`](Self::propose), but [`release`](Self::release) appends the change, and only once it is safe.
+    pub fn hold(
+        &mut self,
+        replica: &mut Replica<impl StateMachine>,
+        token: u64,
+        removal: Removal,
+        is_forced: bool,
+        shared: &mut Shared,
+    ) {
+        let prepared = match self.held {
+            Some(_) => Err(ChangeError::NotPermitted),
+            None => prepare(replica, &mut [removal.change], is_forced),
+        };
+        match prepared {
+            Ok(()) => self.held = Some(Box::new(HeldRemoval::begin(token, removal, replica, shared))),
+            Err(error) => shared.events.push(Event::Changed { group: replica.id, token, outcome: Err(error) }),
+        }
+    }
+
+    /// A member has accepted a heartbeat or an append of this leader.
+    pub fn note_reply(&mut self, member: MemberUid) {
+        if let Some(held) = &mut self.held {
+            held.note_reply(member);
+        }
+    }
+
+    /// Appends or refuses the held removal, if that can be decided. No other change can come between check and append.
+    pub fn release(&mut self, replica: &mut Replica<impl StateMachine>, shared: &mut Shared) {
+        let Some(held) = self.held.take() else { return };
+        let token = held.token;
+        match held.is_safe(replica, shared) {
+            Ok(false) => self.held = Some(held),
+            Ok(true) => self.propose(replica, token, vec![held.removal.change], false, shared),
+            Err(error) => shared.events.push(Event::Changed { group: replica.id, token, outcome: Err(error) }),
         }
     }
 
@@ -65,11 +105,8 @@ impl Changes {
     /// Fails the pending changes with an unknown outcome, because this member no longer leads.
     pub fn fail(&mut self, replica: &Replica<impl StateMachine>, shared: &mut Shared) {
         let group = replica.id;
-        shared.events.extend(self.pending.drain(..).map(|c| Event::Changed {
-            group,
-            token: c.token,
-            outcome: Err(ChangeError::Unknown),
-        }));
+        let tokens = self.pending.drain(..).map(|change| change.token).chain(self.held.take().map(|held| held.token));
+        shared.events.extend(tokens.map(|token| Event::Changed { group, token, outcome: Err(ChangeError::Unknown) }));
     }
 
     pub fn check_invariants(&self, replica: &Replica<impl StateMachine>) {
@@ -78,11 +115,12 @@ impl Changes {
     }
 }
 
-fn try_change(
-    replica: &mut Replica<impl StateMachine>,
-    mut change: Vec<MemberChange>,
+/// Checks that a change could be appended now, and sets the targets of its learners.
+fn prepare(
+    replica: &Replica<impl StateMachine>,
+    change: &mut [MemberChange],
     is_forced: bool,
-) -> Result<(u64, u64), ChangeError> {
+) -> Result<(), ChangeError> {
     if replica.stop.is_some() {
         return Err(ChangeError::NoSuchGroup);
     }
@@ -102,7 +140,7 @@ fn try_change(
 
     // A new learner has caught up once it has the entry that adds it.
     let index = replica.last_index() + 1;
-    for op in &mut change {
+    for op in change.iter_mut() {
         match op {
             MemberChange::Add(member) => {
                 if let MemberRole::Promotable { target } = &mut member.role {
@@ -115,8 +153,7 @@ fn try_change(
         }
     }
 
-    membership.changed(&change, index).ok_or(ChangeError::LastVoter)?;
-    append_change(replica, &change).ok_or(ChangeError::NotPermitted)
+    membership.changed(change, index).map(drop).ok_or(ChangeError::LastVoter)
 }
 
 fn append_change(replica: &mut Replica<impl StateMachine>, change: &[MemberChange]) -> Option<(u64, u64)> {
@@ -155,8 +192,6 @@ pub(super) fn promote_learner(
 
 #[cfg(test)]
 mod tests {
-    use warren_proto::ids::MemberUid;
-
     use super::*;
     use crate::driver::tests::fixture;
 

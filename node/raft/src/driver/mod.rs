@@ -32,6 +32,7 @@ mod propose;
 mod read_quota;
 mod reads;
 mod receive;
+mod removal;
 mod replica;
 mod shared;
 mod slow_disk;
@@ -67,6 +68,7 @@ pub use output::{
     ChangeError, Event, MemberChange, Outgoing, Output, StopReason, TrafficClass, Work, WorkDone, WriteBatch,
 };
 pub use read_quota::ReadQuota;
+pub use removal::Removal;
 pub use slow_disk::DiskHealth;
 pub(crate) use snapshot_receive::meta_of as snapshot_of_offer;
 pub(crate) use snapshot_send::offer_of;
@@ -371,9 +373,18 @@ impl<M: StateMachine> Driver<M> {
     /// Changes members; one change is simple, several at once go through a joint configuration. The reply is
     /// [`Event::Changed`] with `token`.
     pub fn change_members(&mut self, group: GroupId, token: u64, change: Vec<MemberChange>) {
+        self.begin_change(group, token, |g, shared| g.changes.propose(&mut g.replica, token, change, g.alone, shared));
+    }
+
+    /// Like [`change_members`](Self::change_members), but refused unless the group keeps a working majority.
+    pub fn remove_safely(&mut self, group: GroupId, token: u64, removal: Removal) {
+        self.begin_change(group, token, |g, shared| g.changes.hold(&mut g.replica, token, removal, g.alone, shared));
+    }
+
+    fn begin_change(&mut self, group: GroupId, token: u64, begin: impl FnOnce(&mut Group<M>, &mut Shared)) {
         let asked = self.with(group, |g, shared| {
             g.wake(shared);
-            g.changes.propose(&mut g.replica, token, change, g.alone, shared);
+            begin(g, shared);
         });
         if asked.is_none() {
             let outcome = Err(ChangeError::NoSuchGroup);

@@ -259,6 +259,12 @@ pub enum ChangeError {
     /// It would leave no voter.
     #[error("the last voter cannot be removed")]
     LastVoter,
+    /// Too few of the voters that would stay are reachable, up to date and not about to stop.
+    #[error("the other voters are no working majority")]
+    NoMajority(crate::majority::NoMajority),
+    /// The removal is safe, but it is this leader's own: hand the leadership over, and ask the next leader.
+    #[error("the leader cannot remove itself")]
+    RemovesLeader,
     /// There is no such member, or it is not a voter.
     #[error("no such voter")]
     NoSuchMember,

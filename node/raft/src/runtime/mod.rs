@@ -34,7 +34,7 @@ use warren_proto::peer::{RaftBatch, RaftMessage};
 
 use crate::driver::{
     AdoptError, ChangeError, DiskHealth, DriverConfig, EntryCache, Event, GroupSpec, GroupStatus, MemberChange,
-    MemberStatus, OpenError, TrafficClass, shard_of,
+    MemberStatus, OpenError, Removal, TrafficClass, shard_of,
 };
 use crate::log_store::{GroupRecord, StoreError};
 use crate::machine::{EntryReader, Role, StateMachine};
@@ -366,6 +366,13 @@ impl<M: StateMachine> Host<M> {
     pub async fn change_members(&self, group: GroupId, change: Vec<MemberChange>) -> Result<(), ChangeError> {
         let (send, receive) = oneshot::channel();
         self.post(group, Mail::Change(group, change, send)).map_err(|_| ChangeError::NotPermitted)?;
+        receive.await.unwrap_or(Err(ChangeError::Unknown))
+    }
+
+    /// Like [`change_members`](Self::change_members), but refused unless the group keeps a working majority.
+    pub async fn remove_safely(&self, group: GroupId, removal: Removal) -> Result<(), ChangeError> {
+        let (send, receive) = oneshot::channel();
+        self.post(group, Mail::RemoveSafely(group, removal, send)).map_err(|_| ChangeError::NotPermitted)?;
         receive.await.unwrap_or(Err(ChangeError::Unknown))
     }
 

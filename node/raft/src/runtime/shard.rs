@@ -22,7 +22,7 @@ use super::writer::{self, PendingWrite};
 use super::{HostHooks, PeerSink};
 use crate::driver::{
     AdoptError, ChangeError, Counters, Driver, DriverStats, Event, GroupSpec, MemberChange, MemberStatus, OpenError,
-    Output, Work, WorkDone,
+    Output, Removal, Work, WorkDone,
 };
 use crate::machine::StateMachine;
 use crate::meter::{Charge, Meter};
@@ -46,6 +46,7 @@ pub(super) enum Mail<M: StateMachine> {
     Close(GroupId),
     Read(GroupId, oneshot::Sender<Option<u64>>),
     Change(GroupId, Vec<MemberChange>, oneshot::Sender<Result<(), ChangeError>>),
+    RemoveSafely(GroupId, Removal, oneshot::Sender<Result<(), ChangeError>>),
     Transfer(GroupId, Option<NodeId>, oneshot::Sender<Result<(), ChangeError>>),
     Members(GroupId, oneshot::Sender<Vec<MemberStatus>>),
     Snapshot(GroupId),
@@ -366,6 +367,11 @@ impl<M: StateMachine> Core<M> {
                 let ctx = self.replies.number();
                 self.replies.reads.insert(ctx, reply);
                 self.driver.read_index(group, ctx);
+            }
+            Mail::RemoveSafely(group, removal, reply) => {
+                let token = self.replies.number();
+                self.replies.changes.insert(token, reply);
+                self.driver.remove_safely(group, token, removal);
             }
             Mail::Change(group, change, reply) => {
                 let token = self.replies.number();

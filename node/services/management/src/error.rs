@@ -233,6 +233,7 @@ impl From<MemberError> for Error {
             MemberError::NoSuchNode(_)
             | MemberError::NodeNotRunning(_)
             | MemberError::LastNode
+            | MemberError::NoMajority(_)
             | MemberError::NonVoters
             | MemberError::HistoryIncomplete
             | MemberError::NoMemberHere

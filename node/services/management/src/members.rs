@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use serde::{Serialize, Serializer};
 use warren_broker::Broker;
+pub use warren_broker::operations::members::Safety;
 use warren_broker::operations::members::{InitialRole, MemberError, Placement};
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId};
@@ -58,9 +59,9 @@ pub async fn add(broker: &Broker, actor: &Actor, queue: &QueueTarget, node: &str
 
 /// Removes the replica on a node.
 #[warren_env::boxed]
-pub async fn delete(broker: &Broker, actor: &Actor, queue: &QueueTarget, node: &str) -> Result<()> {
+pub async fn delete(broker: &Broker, actor: &Actor, queue: &QueueTarget, node: &str, safety: Safety) -> Result<()> {
     actor.require_administrator()?;
-    Ok(broker.replicas().delete_member(queue, node).await?)
+    Ok(broker.replicas().delete_member(queue, node, safety).await?)
 }
 
 /// Makes the replica on a node the leader, also after that node's restarts.
@@ -128,11 +129,11 @@ impl<'a> Bulk<'a> {
     }
 
     /// Removes the replicas on a node.
-    pub async fn shrink(mut self, node: &str) -> Vec<QueueOutcome> {
+    pub async fn shrink(mut self, node: &str, safety: Safety) -> Vec<QueueOutcome> {
         self.queues.retain(|queue| has_member(queue, NodeId::of_name(node)));
         self.run(|broker, queue| {
             let node = node.to_owned();
-            async move { Ok(broker.replicas().delete_member(&queue, &node).await?) }
+            async move { Ok(broker.replicas().delete_member(&queue, &node, safety).await?) }
         })
         .await
     }

@@ -42,7 +42,10 @@ pub const COMMANDS: &[Command] = &[
     .in_vhost()
     .about("Removes the replica on a node")
     .example("orders w3@host3")
-    .runs(&async |c| reply(members::delete(c.broker()?, OPERATOR, &*c.queue()?, c.arg("member")?).await)),
+    .options(&["force"])
+    .runs(&async |c| {
+        reply(members::delete(c.broker()?, OPERATOR, &*c.queue()?, c.arg("member")?, queues::safety(c.request)).await)
+    }),
     command(
         "grow",
         &["member", "strategy"],
@@ -77,7 +80,7 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(QUEUES)
     .defaults(&[("type", "quorum")])
-    .options(&["vhost-pattern", "queue-pattern", "errors-only"])
+    .options(&["vhost-pattern", "queue-pattern", "errors-only", "force"])
     .within(3600)
     .about("Removes a node's replicas")
     .example("w3@host3")

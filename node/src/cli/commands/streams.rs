@@ -63,7 +63,10 @@ pub const COMMANDS: &[Command] = &[
     .in_vhost()
     .about("Removes a replica if a majority of the others are complete")
     .example("events w3@host3")
-    .runs(&async |c| reply(members::delete(c.broker()?, OPERATOR, &*c.queue()?, c.arg("member")?).await)),
+    .options(&["force"])
+    .runs(&async |c| {
+        reply(members::delete(c.broker()?, OPERATOR, &*c.queue()?, c.arg("member")?, queues::safety(c.request)).await)
+    }),
     // A node serves `grow` and `shrink` by their rows for quorum queues, and goes by `type`.
     command("grow", &["member", "strategy"], "Growing {strategy} streams on {member}...", CHANGED)
         .of(STREAMS)
@@ -74,7 +77,7 @@ pub const COMMANDS: &[Command] = &[
         .example("w3@host3 all --queue-pattern '^events'"),
     command("shrink", &["member"], "Shrinking streams on {member}...", CHANGED)
         .of(STREAMS)
-        .options(SELECTION)
+        .options(&["vhost-pattern", "queue-pattern", "errors-only", "force"])
         .defaults(&[("type", "stream")])
         .within(3600)
         .about("Removes a node's stream replicas")

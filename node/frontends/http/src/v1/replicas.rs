@@ -69,7 +69,7 @@ async fn add(call: Call) -> Result {
 async fn delete(call: Call) -> Result {
     let body = change(&call)?;
     let queue = queues::existing(&call).await?;
-    members::delete(&call.broker, &call.actor(), &queue, body.text("node")?).await?;
+    members::delete(&call.broker, &call.actor(), &queue, body.text("node")?, members::Safety::KeepMajority).await?;
     no_content()
 }
 
@@ -95,7 +95,7 @@ async fn shrink(call: Call) -> Result {
     change(&call)?;
     let progress = Progress::default();
     let bulk = Bulk::new(&call.broker, &call.actor(), &Selector::default().of_kind(QueueKind::Quorum), &progress)?;
-    all_succeeded(&bulk.shrink(nodes::existing(&call)?).await)?;
+    all_succeeded(&bulk.shrink(nodes::existing(&call)?, members::Safety::KeepMajority).await)?;
     Ok(StatusCode::ACCEPTED.into_response())
 }
 

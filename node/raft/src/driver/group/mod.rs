@@ -164,6 +164,7 @@ impl<M: StateMachine> Group<M> {
             let has_more_to_apply = self.work_on_gap(shared);
             self.update_role(shared);
             self.snapshot_forced_membership(shared);
+            self.changes.release(&mut self.replica, shared);
             self.election.count_candidacy(&self.replica, shared);
             self.proposals.time_commit(&self.replica, shared);
             self.disk.compare(&self.replica, shared);
@@ -194,6 +195,7 @@ impl<M: StateMachine> Group<M> {
         self.replica.resize_windows(shared);
         self.proposals.broadcast_commit(&mut self.replica);
         self.reads.tick(&mut self.replica, shared);
+        self.changes.release(&mut self.replica, shared);
         self.tick_machine(shared);
         self.sender.tick(&mut self.replica, shared);
         self.receiver.tick(&self.replica, shared);

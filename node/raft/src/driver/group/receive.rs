@@ -35,6 +35,10 @@ impl<M: StateMachine> Group<M> {
         if kind == RaftMessageKind::RaftAppendResponse && !message.reject {
             self.followers.note_progress(&self.replica, uid, message.index, shared);
         }
+        let is_reply = matches!(kind, RaftMessageKind::RaftAppendResponse | RaftMessageKind::RaftHeartbeatResponse);
+        if is_reply && !message.reject && message.term == self.replica.raw.raft.term {
+            self.changes.note_reply(MemberUid(uid));
+        }
         if let Some(range) = message.supported {
             self.note_range(uid, range);
         }
