@@ -3,6 +3,7 @@
 //! Reads take a [`Tree`] handle; writes give a [`Write`](crate::machine::Write) to propose. A read returns
 //! `Err(Invalid)` for stored bytes that this binary cannot read: never "not there".
 
+mod admissions;
 mod binding;
 mod cluster;
 mod conversion;

@@ -3,6 +3,9 @@
 //! A new member is first written into the queue's record, so that its node starts it. The leader then adds it to the
 //! group as a non-voter, and promotes it once it has caught up. Removal takes the opposite order: a member's data is
 //! deleted when its node sees a record without it, which is after the group has removed it.
+//!
+//! The group must not take a member in between those two steps, or it would count on a voter whose data is deleted. So a
+//! leader changes the record before each addition, and a removal writes only the record that it read before it began.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +32,7 @@ use warren_raft::transport::Transport;
 use crate::config::NodeConfig;
 use crate::operations::legacy::Legacy;
 use crate::operations::maintenance::Maintenance;
-use crate::operations::orders::Order;
+use crate::operations::orders::{ChangeLocks, Order};
 
 /// A member is added within this time, or the change is undone.
 pub const ADD_TIME: Duration = Duration::from_secs(20);
@@ -181,6 +184,7 @@ pub struct Replicas {
     pub(crate) queues: Host<GroupMachine>,
     pub(crate) classic: Arc<ClassicHost>,
     pub(crate) quarantine: Arc<Quarantine>,
+    pub(crate) change_locks: ChangeLocks,
     /// Triggers a round of membership reconciliation.
     pub(crate) may_grow: Arc<Notify>,
     pub(crate) maintenance: Arc<Maintenance>,
@@ -216,8 +220,22 @@ impl Replicas {
         target: &QueueTarget,
         change: impl Fn(&mut Queue),
     ) -> Result<(), MemberError> {
+        self.write_record_after(target, None, change).await
+    }
+
+    /// The same, but in each attempt the leader executes `order` between the read of the record and its write.
+    async fn write_record_after(
+        &self,
+        target: &QueueTarget,
+        order: Option<Order>,
+        change: impl Fn(&mut Queue),
+    ) -> Result<(), MemberError> {
         for _ in 0..10 {
             let stored = self.stored(target)?;
+            if let Some(order) = order {
+                self.order(target, order, REMOVE_TIME).await?;
+            }
+
             let mut record = stored.record.clone();
             change(&mut record);
             if record == stored.record {
@@ -296,12 +314,7 @@ impl Replicas {
     /// Rolls back an addition that did not finish in time. If the group may have the member, it stays in the record: a
     /// member that counts towards a majority must not lose its data.
     async fn undo_add(&self, target: &QueueTarget, member: records::Member) {
-        let removed = self.order(target, Order::remove(target, member.uid, Safety::KeepMajority), REPLY_TIMEOUT).await;
-        let undone = match removed {
-            Ok(()) => self.write_members(target, |members| members.retain(|m| m.uid != member.uid)).await,
-            Err(error) => Err(error),
-        };
-        if let Err(error) = undone {
+        if let Err(error) = self.remove_member(target, member.uid, Safety::KeepMajority).await {
             tracing::warn!(queue = %target.name, vhost = %target.vhost, %error, "failed to roll back adding a replica");
         }
     }
@@ -326,8 +339,8 @@ impl Replicas {
         uid: MemberUid,
         safety: Safety,
     ) -> Result<(), MemberError> {
-        self.order(target, Order::remove(target, uid, safety), REMOVE_TIME).await?;
-        self.write_members(target, |members| members.retain(|m| m.uid != uid)).await
+        let order = Order::remove(target, uid, safety);
+        self.write_record_after(target, Some(order), |record| record.members.retain(|m| m.uid != uid)).await
     }
 
     /// Fails unless every member of a queue is a voter. Bulk changes check this before they add another.

@@ -1,9 +1,11 @@
 //! Orders to a replicated queue's leader, which alone can change the group's members or hand the leadership over.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use warren_cluster::peer_calls::{Callers, PeerCalls};
@@ -143,6 +145,29 @@ impl From<ChangeError> for Refused {
     }
 }
 
+/// The groups whose members this node is changing as their leader.
+#[derive(Default)]
+pub(crate) struct ChangeLocks(Mutex<BTreeSet<GroupId>>);
+
+/// Keeps other changes of a group's members off until it is dropped.
+pub(super) struct ChangeLock<'a> {
+    locks: &'a ChangeLocks,
+    group: GroupId,
+}
+
+impl ChangeLocks {
+    pub(super) fn try_lock(&self, group: GroupId) -> Option<ChangeLock<'_>> {
+        let is_free = self.0.lock().insert(group);
+        is_free.then(|| ChangeLock { locks: self, group })
+    }
+}
+
+impl Drop for ChangeLock<'_> {
+    fn drop(&mut self) {
+        self.locks.0.lock().remove(&self.group);
+    }
+}
+
 impl Replicas {
     /// Registers [`ORDER`].
     pub(crate) fn register_member_calls(self: &Arc<Self>, calls: &PeerCalls) {
@@ -164,29 +189,20 @@ impl Replicas {
     }
 
     async fn execute_order(&self, group: GroupId, order: Order) -> Result<(), Refused> {
-        // This can wait, so it comes before the group's status is read.
-        if let Order::Add { uid, .. } = order {
-            self.check_recorded(group, MemberUid(uid)).await?;
-        }
-
-        let status = self.queues.status(group).filter(|s| s.role == Role::Leader).ok_or(Refused::Again)?;
-        let has = |uid: u64| status.membership.member(MemberUid(uid)).is_some();
+        let _lock = match order {
+            Order::Add { .. } | Order::Remove { .. } => Some(self.change_locks.try_lock(group).ok_or(Refused::Again)?),
+            Order::Transfer { .. } | Order::Settled => None,
+        };
+        let status = self.status_as_leader(group)?;
 
         match order {
-            Order::Add { uid, .. } if has(uid) => Ok(()),
-            Order::Add { node, .. } if !self.knows_version(NodeId(node), status.version) => Err(Refused::TooOld),
-            Order::Add { uid, node, part } => {
-                let old = status.membership.on_node(NodeId(node)).map(|old| MemberChange::Remove(old.uid));
-                // A non-voter is replaced by a non-voter.
-                let before = status.membership.on_node(NodeId(node)).map(|old| old.role);
-                let role = match (part, before) {
-                    (InitialRole::Promotable, Some(MemberRole::NonVoter)) => MemberRole::NonVoter,
-                    _ => part.role(),
-                };
-                let new = MemberChange::Add(Member { uid: MemberUid(uid), node: NodeId(node), role });
-                Ok(self.queues.change_members(group, old.into_iter().chain([new]).collect()).await?)
+            Order::Add { uid, node, part } => self.execute_addition(&status, MemberUid(uid), NodeId(node), part).await,
+            Order::Remove { uid, .. } if status.membership.member(MemberUid(uid)).is_none() => {
+                // A leader that has been deposed does not know whom its successor has added.
+                self.confirm_leadership(&status).await?;
+                // The driver also knows of an addition that is in the log, and not applied yet.
+                self.execute_removal(&status, MemberUid(uid), Safety::KeepMajority).await
             }
-            Order::Remove { uid, .. } if !has(uid) => Ok(()),
             Order::Remove { uid, of_mirror: true, .. }
                 if self.conversion_keeps(group, &status.membership, MemberUid(uid)) =>
             {
@@ -203,10 +219,54 @@ impl Replicas {
         }
     }
 
+    fn status_as_leader(&self, group: GroupId) -> Result<GroupStatus, Refused> {
+        self.queues.status(group).filter(|status| status.role == Role::Leader).ok_or(Refused::Again)
+    }
+
+    /// Fails unless a majority still follows this node, in the term of `status`.
+    async fn confirm_leadership(&self, status: &GroupStatus) -> Result<(), Refused> {
+        self.queues.read_index(status.group).await.map_err(|_| Refused::Again)?;
+        if self.status_as_leader(status.group)?.term == status.term { Ok(()) } else { Err(Refused::Again) }
+    }
+
+    async fn execute_addition(
+        &self,
+        status: &GroupStatus,
+        uid: MemberUid,
+        node: NodeId,
+        part: InitialRole,
+    ) -> Result<(), Refused> {
+        if status.membership.member(uid).is_some() {
+            return Ok(());
+        }
+        if !self.knows_version(node, status.version) {
+            return Err(Refused::TooOld);
+        }
+
+        self.record_admission(status.group, uid).await?;
+        // The lock has kept removals off only if no other member has led meanwhile.
+        if self.status_as_leader(status.group)?.term != status.term {
+            return Err(Refused::Again);
+        }
+
+        // The node's old member has lost its data, so its removal takes no working voter away.
+        let old = status.membership.on_node(node);
+        // A non-voter is replaced by a non-voter.
+        let role = match (part, old.map(|old| old.role)) {
+            (InitialRole::Promotable, Some(MemberRole::NonVoter)) => MemberRole::NonVoter,
+            _ => part.role(),
+        };
+        let removal = old.map(|old| MemberChange::Remove(old.uid));
+        let change = removal.into_iter().chain([MemberChange::Add(Member { uid, node, role })]).collect();
+        Ok(self.queues.change_members(status.group, change).await?)
+    }
+
     async fn execute_removal(&self, status: &GroupStatus, uid: MemberUid, safety: Safety) -> Result<(), Refused> {
         let group = status.group;
         let is_own = status.me == uid && status.membership.voters().count() > 1;
-        let _guard = if is_own { None } else { self.guard_history(group, uid).await? };
+        if !is_own && status.membership.member(uid).is_some() {
+            self.check_history(group, uid).await?;
+        }
 
         let change = MemberChange::Remove(uid);
         let removed = match safety {
@@ -241,18 +301,25 @@ impl Replicas {
         }
     }
 
-    /// Refuses a member that its queue's record lacks. A node with outdated metadata can ask to add one that has been
-    /// removed. It deletes that member when it catches up, and a group that needed its vote would never have a leader.
-    async fn check_recorded(&self, group: GroupId, uid: MemberUid) -> Result<(), Refused> {
-        let is_recorded =
-            || self.metadata.queue_of_group(group).is_some_and(|queue| queue.members.iter().any(|m| m.uid == uid));
+    /// Changes the queue's record, provided that it lists the member. A removal that is under way has then either taken
+    /// the member out of the record already, or fails to and starts over.
+    async fn record_admission(&self, group: GroupId, uid: MemberUid) -> Result<(), Refused> {
+        let listing = || self.metadata.queue_of_group(group).filter(|queue| queue.members.iter().any(|m| m.uid == uid));
 
         // It may be this node that is behind.
-        if is_recorded() || (self.metadata.fence(PAUSE * 10).await.is_ok() && is_recorded()) {
-            return Ok(());
+        if listing().is_none() {
+            self.metadata.fence(PAUSE * 10).await.map_err(|_| Refused::Again)?;
         }
-        tracing::debug!(%group, uid = uid.0, "refused a replica that the queue's record lacks");
-        Err(Refused::Again)
+        let Some(stored) = listing() else {
+            tracing::debug!(%group, uid = uid.0, "refused a replica that the queue's record lacks");
+            return Err(Refused::Again);
+        };
+
+        let mut record = stored.record.clone();
+        if self.router.flags.has_warren_0_6() {
+            record.count_admission();
+        }
+        self.metadata.write(record.update(stored.mod_revision)).await.map(drop).map_err(|_| Refused::Again)
     }
 
     /// Whether a member has to stay because its queue is a quorum queue, or is to become one. The type can change while

@@ -196,6 +196,11 @@ impl Replicas {
             self.order(&target, Order::remove(&target, *uid, Safety::KeepMajority), REMOVE_TIME).await?;
         }
 
+        // An addition that is under way has changed the record, and not yet the group.
+        let _lock = match ghosts {
+            [] => None,
+            _ => Some(self.change_locks.try_lock(queue.group).ok_or(MemberError::Timeout)?),
+        };
         if !ghosts.is_empty() {
             tracing::warn!(queue = %queue.name, vhost = %queue.vhost, ?ghosts, "removing members from the queue record that are missing from the Raft group");
         }

@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use tokio::sync::OwnedMutexGuard;
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
@@ -47,21 +46,15 @@ impl Replicas {
         Ok(())
     }
 
-    /// On the leader: checks that a complete replica stays, and holds other removals off while the result lives.
-    /// Concurrent removals may each have counted on the other's replica.
-    pub(super) async fn guard_history(
-        &self,
-        group: GroupId,
-        leaving: MemberUid,
-    ) -> Result<Option<OwnedMutexGuard<()>>, Refused> {
-        let streams = self.router.streams();
-        let Some(replica) = streams.replica(group) else { return Ok(None) };
-        let guard = replica.removal.clone().try_lock_owned().map_err(|_| Refused::Again)?;
+    /// On the leader, under the group's change lock: checks that a complete replica stays. Concurrent removals may each
+    /// have counted on the other's replica.
+    pub(super) async fn check_history(&self, group: GroupId, leaving: MemberUid) -> Result<(), Refused> {
+        let Some(replica) = self.router.streams().replica(group) else { return Ok(()) };
 
         let members = self.queues.members(group).await.unwrap_or_default();
         let staying: Vec<NodeId> = members.iter().filter(|m| m.uid != leaving).map(|m| m.node).collect();
         let end = *replica.end.borrow();
-        if self.complete_replicas(group, &staying, end).await > 0 { Ok(Some(guard)) } else { Err(Refused::Again) }
+        if self.complete_replicas(group, &staying, end).await > 0 { Ok(()) } else { Err(Refused::Again) }
     }
 
     /// How many of the nodes have every message below an offset.

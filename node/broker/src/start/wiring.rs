@@ -246,6 +246,7 @@ impl Shared {
             queues: self.hosts.quorum.clone(),
             classic: Arc::clone(&self.hosts.classic),
             quarantine,
+            change_locks: Default::default(),
             may_grow: Arc::clone(&self.may_grow),
             maintenance: Arc::clone(maintenance),
             legacy: Arc::clone(legacy),

@@ -40,8 +40,6 @@ pub struct Replica {
     pub store: Store,
     /// The offset after the last readable message.
     pub end: watch::Sender<u64>,
-    /// Held by the leader while it removes a member.
-    pub removal: Arc<tokio::sync::Mutex<()>>,
     pub(super) repairing: AtomicBool,
     /// Its repair waits for disk space.
     pub(super) lacks_room: AtomicBool,
@@ -132,7 +130,6 @@ impl Streams {
             group,
             store,
             end: watch::Sender::new(0),
-            removal: Arc::default(),
             repairing: AtomicBool::new(false),
             lacks_room: AtomicBool::new(false),
         });
