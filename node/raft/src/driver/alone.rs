@@ -1,5 +1,9 @@
 //! Forces a member to be the only one of a group that has lost its majority for good. Its whole log then counts as
 //! committed, and what it lacks is lost.
+//!
+//! The lost members may return, be a majority among themselves and elect a leader. To fence them, a running survivor
+//! moves to the next *era* of terms, and its group ignores strangers from an earlier one. Terms are stored and replicated
+//! anyway, so the fence outlasts restarts and holds for later members too.
 
 use raft::eraftpb::ConfChangeV2;
 use warren_proto::ids::{MemberUid, NodeId};
@@ -9,6 +13,21 @@ use super::output::MemberChange;
 use super::replica::Replica;
 use crate::log_store::{GroupRecord, HardState, Member, MemberRole, Membership, Write};
 use crate::machine::StateMachine;
+
+/// More terms than elections can use up: at one a second, they last for 30 years.
+const TERMS_PER_ERA: u64 = 1_000_000_000;
+
+/// Makes the replica a follower in the first term of the next era.
+pub(super) fn begin_era(replica: &mut Replica<impl StateMachine>) {
+    let raft = &mut replica.raw.raft;
+    let term = (raft.term / TERMS_PER_ERA + 1) * TERMS_PER_ERA;
+    raft.become_follower(term, raft::INVALID_ID);
+}
+
+/// Whether `term` is from before a forced change that this replica knows of.
+pub(super) fn is_of_earlier_era(replica: &Replica<impl StateMachine>, term: u64) -> bool {
+    term / TERMS_PER_ERA < replica.raw.raft.term / TERMS_PER_ERA
+}
 
 /// The membership of a group whose log ends at `last_index` and of which only `uid` is left.
 pub(super) fn sole_membership(uid: MemberUid, node: NodeId, last_index: u64) -> Membership {

@@ -1,7 +1,7 @@
 //! What the host and the timers ask of a group: reads, campaigns, and changes of its members or its version.
 
 use super::Group;
-use crate::driver::alone::{remove_others, sole_membership};
+use crate::driver::alone::{begin_era, remove_others, sole_membership};
 use crate::driver::change::promote_learner;
 use crate::driver::output::{ChangeError, Event};
 use crate::driver::shared::Shared;
@@ -84,6 +84,7 @@ impl<M: StateMachine> Group<M> {
 
         tracing::warn!(group = self.replica.id.0, last_index = next.index, "forcing single-member group");
         self.alone = true;
+        begin_era(&mut self.replica);
         self.replica.state.membership = next.clone();
         // No other member is left to supply the lost writes.
         self.verified.give_up_lost_writes(&self.replica, &mut self.writes, shared);

@@ -7,6 +7,7 @@ use warren_proto::peer::{RaftMessage, RaftMessageKind, VersionRange};
 
 use super::Group;
 use crate::defect::Defect;
+use crate::driver::alone::is_of_earlier_era;
 use crate::driver::full_disk::{has_room_for_state, has_room_to_stage};
 use crate::driver::output::{Event, StopReason};
 use crate::driver::probe::{intercept_probe_ack, is_stale_rejection, probe_after_drop};
@@ -104,6 +105,10 @@ impl<M: StateMachine> Group<M> {
         }
         let member = self.replica.state.membership.member(MemberUid(message.from_uid));
         if member.is_some_and(|m| m.node != from) {
+            return false;
+        }
+        // Even a rejection would tell a fenced member the term that it has to beat.
+        if member.is_none() && is_of_earlier_era(&self.replica, message.term) {
             return false;
         }
 

@@ -615,6 +615,30 @@ fn who_joins_a_member_that_was_left_alone_does_not_count_those_that_are_lost() {
 }
 
 #[test]
+fn lost_members_that_return_as_a_majority_have_no_effect_on_the_one_that_was_left_alone() {
+    let (mut c, left) = one_of_four(960);
+    c.run(5_000);
+    c.driver(left).make_alone(GROUP).unwrap();
+    c.poll(left);
+    serves_alone(&mut c, left);
+    c.ask(left, &pushes(30..40));
+    c.run(1_000);
+    let term = c.status(left).unwrap().term;
+
+    // Each round raises their term.
+    let lost = [0, 2, 3];
+    for _ in 0..3 {
+        lost.into_iter().for_each(|node| c.start(node));
+        c.run(10_000);
+        assert!(lost.into_iter().any(|node| c.status(node).unwrap().role == Role::Leader));
+        lost.into_iter().for_each(|node| c.crash(node));
+    }
+
+    let status = c.status(left).unwrap();
+    assert_eq!((status.role, status.term, c.machine(left).pushed), (Role::Leader, term, 40));
+}
+
+#[test]
 fn a_stopped_member_is_made_the_only_one_on_its_disk() {
     let (mut c, left) = one_of_four(77);
     c.crash(left);
