@@ -75,7 +75,7 @@ const FAULTS: &[Fault] = &[
     Fault {
         name: "a drained node",
         make: |site| site.ctl(2, "drain"),
-        expected: says("ok", &["maintenance"], ALL_SAFE),
+        expected: says("ok", &["maintenance"], [false, false, true]),
         mend: |site| site.ctl(2, "revive"),
     },
     Fault {

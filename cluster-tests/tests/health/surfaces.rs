@@ -90,7 +90,7 @@ impl Expected {
         same("cluster_status", problems(&status), self.problems())?;
         same("cluster_status", status["health"].as_str(), Some(self.status))?;
 
-        // The last is the chart's preStop hook.
+        // The last is what stop hooks wait with.
         let patience = if self.safe_to_stop[0] { "10" } else { "1" };
         for (command, passes) in [
             (&["check_health"][..], self.status == "ok"),

@@ -156,8 +156,11 @@ pub async fn quorum_critical(state: &NodeState) -> CommandResult {
 }
 
 /// One poll of `await_online_quorum_plus_one`.
-pub async fn quorum_plus_one(state: &NodeState) -> CommandResult {
-    let groups = health::at_minimum_quorum(state).await?;
+pub async fn quorum_plus_one(state: &NodeState, request: &Request) -> CommandResult {
+    let groups = match request.flag("stopping") {
+        true => health::announce_stop(state).await?,
+        false => health::at_minimum_quorum(state).await?,
+    };
     value(json!({"waits_for": names(&groups), "warnings": unreplicated(state.broker()?)}))
 }
 

@@ -7,6 +7,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use warren_cluster::clock;
 use warren_cluster::metadata::{Metadata, WriteError};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{MaintenanceStatus, NodeMaintenance};
@@ -25,6 +28,17 @@ const TRANSFERS_AT_ONCE: usize = 8;
 /// Interval at which a node in maintenance checks for leaderships to hand over.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
+/// For how long an announced stop counts unless it is repeated. A stop hook has drained its node by then.
+const ANNOUNCEMENT_LEASE: Duration = Duration::from_secs(30);
+
+/// A stop hook waits for this node's turn, or has just been given it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct AnnouncedStop {
+    /// In ms of cluster time.
+    since: u64,
+    renewed: Instant,
+}
+
 /// What became of the leaders of a node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct HandedOver {
@@ -42,6 +56,7 @@ pub struct Maintenance {
     pub(crate) queue_transport: Arc<QueueTransport>,
     pub(crate) queues: Host<GroupMachine>,
     pub(crate) drained: tokio::sync::Mutex<bool>,
+    pub(crate) announced_stop: Mutex<Option<AnnouncedStop>>,
 }
 
 impl Maintenance {
@@ -56,6 +71,17 @@ impl Maintenance {
     /// Whether this node is out of service.
     pub fn is_in_maintenance(&self) -> bool {
         self.nodes_in_maintenance().contains(&self.me)
+    }
+
+    /// Notes that this node is about to stop. It is not in the metadata, since it must work without a majority.
+    pub fn announce_stop(&self) {
+        let since = self.stopping_since().unwrap_or_else(clock::now_ms);
+        *self.announced_stop.lock() = Some(AnnouncedStop { since, renewed: Instant::now() });
+    }
+
+    /// Since when this node has been announcing its stop, in ms of cluster time.
+    pub fn stopping_since(&self) -> Option<u64> {
+        self.announced_stop.lock().filter(|stop| stop.renewed.elapsed() < ANNOUNCEMENT_LEASE).map(|stop| stop.since)
     }
 
     /// Running nodes other than this one that may take over what it leads.
@@ -79,6 +105,7 @@ impl Maintenance {
     pub async fn end_maintenance(&self) -> Result<(), WriteError> {
         self.metadata.write(NodeMaintenance::delete(&self.config.name)).await?;
         self.set_abstains(false);
+        *self.announced_stop.lock() = None;
         Ok(())
     }
 

@@ -210,6 +210,7 @@ impl Shared {
             queue_transport: Arc::clone(&self.hosts.queue_transport),
             queues: self.hosts.quorum.clone(),
             drained: Default::default(),
+            announced_stop: Default::default(),
         })
     }
 

@@ -16,7 +16,12 @@ pub const COMMANDS: &[Command] = &[
     .of(UPGRADE)
     .within(120)
     .about("Waits until the node is not quorum critical")
-    .runs(&async |c| checks::quorum_plus_one(c.state).await),
+    .options(&["stopping"])
+    .meanings(&[(
+        "stopping",
+        "For stop hooks: takes turns with other nodes' hooks, and ends if all nodes are stopping",
+    )])
+    .runs(&async |c| checks::quorum_plus_one(c.state, c.request).await),
     query(
         "await_online_synchronized_mirror",
         &[],

@@ -149,7 +149,11 @@ spec:
                 command:
                   - sh
                   - -c
-                  - rabbitmq-upgrade await_online_quorum_plus_one -t {{ sub .Values.terminationGracePeriodSeconds 90 }}; rabbitmq-upgrade drain -t 30
+                  - |
+                    await="rabbitmq-upgrade await_online_quorum_plus_one -t {{ sub .Values.terminationGracePeriodSeconds 90 }}"
+                    # Images before 0.6 refuse the option with status 64.
+                    $await --stopping || [ $? != 64 ] || $await
+                    rabbitmq-upgrade drain -t 30
           volumeMounts:
             - { name: data, mountPath: /var/lib/rabbitmq }
             - { name: config, mountPath: /etc/rabbitmq, readOnly: true }

@@ -91,6 +91,21 @@ pub async fn at_minimum_quorum(process: &dyn Process) -> Result<Vec<Affected>> {
     Ok(by_name(health.depending_on(broker.me()).map(|group| &group.id)))
 }
 
+/// Tells the other nodes' checks that this node is about to stop, and returns the groups for which it has to wait. There
+/// are none if the whole cluster is being stopped.
+#[warren_env::boxed]
+pub async fn announce_stop(process: &dyn Process) -> Result<Vec<Affected>> {
+    let broker = process.broker()?;
+    // Before the survey, so that of two nodes that begin together the later one sees the earlier.
+    broker.maintenance().announce_stop();
+
+    let health = Health::survey(process).await?;
+    if health.is_stopping() {
+        return Ok(Vec::new());
+    }
+    Ok(by_name(health.depending_on(broker.me()).map(|group| &group.id)))
+}
+
 /// The queues that are unavailable while this node is stopped, however safe that is for the others.
 pub fn unreplicated_queues(broker: &Broker) -> Vec<Affected> {
     let queues = survey::unreplicated(broker);

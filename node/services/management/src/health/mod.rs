@@ -17,9 +17,9 @@ mod survey;
 mod tests;
 
 pub use checks::{
-    Affected, ClusterSize, NO_METADATA_LEADER, QuorumCheck, at_minimum_quorum, canonical_protocol, has_port_listener,
-    has_protocol_listener, leaderless_queues, metadata_has_data, mirror_sync_critical, quorum_critical,
-    syncing_replicas, unreplicated_queues, vhosts_down,
+    Affected, ClusterSize, NO_METADATA_LEADER, QuorumCheck, announce_stop, at_minimum_quorum, canonical_protocol,
+    has_port_listener, has_protocol_listener, leaderless_queues, metadata_has_data, mirror_sync_critical,
+    quorum_critical, syncing_replicas, unreplicated_queues, vhosts_down,
 };
 pub use findings::{Finding, Problem, Severity, describe, status_of};
 pub use group::{Condition, Group, GroupName, Member};
@@ -35,6 +35,7 @@ use network::Network;
 use warren_broker::quota::Usage;
 use warren_metastore::records::Binding;
 use warren_proto::ids::{GroupId, NodeId};
+use warren_raft::majority::{self, Fitness};
 
 use crate::disk;
 use crate::policy_effect::Ineffective;
@@ -106,15 +107,45 @@ impl Health {
     /// The groups for which it is not safe to stop a node.
     pub fn depending_on(&self, node: NodeId) -> impl Iterator<Item = &Group> {
         let is_up = self.node(node).is_some_and(|node| node.state.is_reachable());
-        self.groups.iter().filter(move |group| is_up && self.needs(group, node))
+        self.groups.iter().filter(move |group| is_up && self.needs_at(group, node, Fitness::Fit))
     }
 
-    /// Whether a group lacks a connected majority of up-to-date voters without a node that votes or relays for it.
+    /// Whether a group would stop at once with a node.
     fn needs(&self, group: &Group, node: NodeId) -> bool {
+        self.needs_at(group, node, Fitness::Stopping)
+    }
+
+    /// Whether a group lacks a connected majority of voters of that fitness without a node that votes or relays for it.
+    fn needs_at(&self, group: &Group, node: NodeId, needed: Fitness) -> bool {
+        let has_majority = |part: &Vec<NodeId>| {
+            let voters = group.voters().map(|voter| (voter.id, self.fitness(voter, part, node)));
+            majority::check(voters, needed).is_ok()
+        };
+        if self.network.parts(Some(node)).iter().any(has_majority) {
+            return false;
+        }
+
         let current = group.current_voters();
-        let remaining = self.network.most_connected(&current, Some(node));
-        let votes = group.member(node).is_some_and(|member| member.voter);
-        remaining < group.quorum() && (votes || remaining < self.network.most_connected(&current, None))
+        let relays = self.network.most_connected(&current, Some(node)) < self.network.most_connected(&current, None);
+        relays || group.member(node).is_some_and(|member| member.voter)
+    }
+
+    /// What a voter is worth to the `connected` nodes by the time that `leaving` stops.
+    fn fitness(&self, voter: &Member, connected: &[NodeId], leaving: NodeId) -> Fitness {
+        if !connected.contains(&voter.id) {
+            Fitness::Unreachable
+        } else if !voter.up_to_date {
+            Fitness::Behind
+        } else if self.node(voter.id).zip(self.node(leaving)).is_some_and(|(node, other)| node.stops_before(other)) {
+            Fitness::Stopping
+        } else {
+            Fitness::Fit
+        }
+    }
+
+    /// Whether every node is down or means to stop, so that no wait could keep a majority.
+    fn is_stopping(&self) -> bool {
+        self.nodes.iter().all(|node| node.state == NodeState::Down || node.is_drained || node.stop_ticket().is_some())
     }
 
     /// Whether a node is connected and did not say what it leads.

@@ -19,7 +19,8 @@ impl Network {
         Network(cases.map(|without| (without, components(nodes, without))).collect())
     }
 
-    fn parts(&self, without: Option<NodeId>) -> &[Vec<NodeId>] {
+    /// The sets of nodes that reach each other.
+    pub fn parts(&self, without: Option<NodeId>) -> &[Vec<NodeId>] {
         self.0.get(&without).map(Vec::as_slice).unwrap_or_default()
     }
 

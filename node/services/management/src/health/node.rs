@@ -32,6 +32,8 @@ pub(crate) struct Signs {
     pub lacks_room: bool,
     /// The groups whose replica has damaged entries. Releases before 0.5 report none.
     pub damaged: BTreeSet<u64>,
+    /// Since when its stop hook has been running, in ms of cluster time. Releases before 0.6 do not report it.
+    pub stopping_since: Option<u64>,
 }
 
 impl Signs {
@@ -49,6 +51,7 @@ impl Signs {
             duplicates: transport.duplicates(),
             stalled_outboxes: stalled.iter().map(|outbox| outbox.group.0).collect(),
             shortfall: Shortfall::read(process, broker),
+            stopping_since: broker.maintenance().stopping_since(),
             lacks_room: broker.lacks_room_to_catch_up(),
             damaged: broker.repairs().damaged_groups().iter().map(|group| group.0).collect(),
         }
@@ -95,6 +98,16 @@ impl Node {
 
     pub(super) fn has_slow_disk(&self) -> bool {
         self.signs().is_some_and(|signs| signs.slow_disk)
+    }
+
+    /// Its place in the line of the nodes that have announced their stop. The lowest goes first.
+    pub(super) fn stop_ticket(&self) -> Option<(u64, NodeId)> {
+        Some((self.signs()?.stopping_since?, self.id))
+    }
+
+    /// Whether `other` has to expect this node to stop first.
+    pub(super) fn stops_before(&self, other: &Node) -> bool {
+        self.is_drained || self.stop_ticket().is_some_and(|own| other.stop_ticket().is_none_or(|theirs| own < theirs))
     }
 
     /// The relays by which it reaches a peer: none for a direct link, and `None` without a known route.

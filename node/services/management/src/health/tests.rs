@@ -91,6 +91,38 @@ fn a_relay_is_needed_by_a_queue_that_has_no_replica_on_it() {
     assert_eq!(verdict(nodes(4, &star), queue(&[100; 3])), "n4 link_down sole_relay at_risk");
 }
 
+/// Which of the voters' nodes may stop, and whether the whole cluster is being stopped.
+fn may_stop(nodes: Vec<Node>) -> (Vec<u64>, bool) {
+    let group = queue(&vec![100; nodes.len()]);
+    let health = Health::new(nodes, vec![group], Vec::new());
+    let safe = health.nodes.iter().filter(|node| health.depending_on(node.id).next().is_none());
+    (safe.map(|node| node.id.0).collect(), health.is_stopping())
+}
+
+#[test]
+fn a_drained_node_stands_in_for_nobody() {
+    for (count, safe) in [(3, vec![2]), (5, vec![1, 2, 3, 4, 5])] {
+        let mut nodes = nodes(count, &[]);
+        nodes[1].is_drained = true;
+        assert_eq!(may_stop(nodes), (safe, false));
+    }
+}
+
+#[test]
+fn stop_hooks_take_turns_unless_all_nodes_stop() {
+    let with_hooks = |count, since: &[u64]| {
+        let mut nodes = nodes(count, &[]);
+        for (node, since) in nodes.iter_mut().zip(since) {
+            node.facts.as_mut().unwrap().signs.stopping_since = Some(*since);
+        }
+        may_stop(nodes)
+    };
+    assert_eq!(with_hooks(3, &[20, 10]), (vec![2], false));
+    assert_eq!(with_hooks(3, &[10, 10]), (vec![1], false));
+    assert_eq!(with_hooks(5, &[30, 20, 10]), (vec![2, 3], false));
+    assert_eq!(with_hooks(3, &[10, 20, 30]), (vec![1], true));
+}
+
 #[test]
 fn a_member_without_a_vote_stands_in_for_nobody() {
     let mut group = queue(&[100; 3]);
