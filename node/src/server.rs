@@ -11,6 +11,7 @@ use warren_broker::alarms::reserve;
 use warren_broker::feature_flags::FeatureFlags;
 use warren_broker::membership::contacts::contacts;
 use warren_broker::membership::discovery::Discovery;
+use warren_broker::membership::fence::Fence;
 use warren_broker::membership::formation::Peer;
 use warren_broker::membership::identity_file::NodeIdentity;
 use warren_broker::membership::reset_or_join::{self, Founder};
@@ -505,6 +506,7 @@ impl Server {
         hangup: &mut Signal,
     ) -> Result<Transition, BootError> {
         state.set_phase("its app is stopped");
+        let flags = Arc::clone(&state.blank_flags) as Arc<dyn Introduction>;
         let transport = Transport::start(TransportConfig {
             me: NodeId::of_name(&config.name),
             name: config.name.clone(),
@@ -515,7 +517,7 @@ impl Server {
             tls: config.peer_tls.clone(),
             suspicion: Suspicion::default(),
             receive_window: config.budget().receive_window(),
-            introduction: Some(Arc::clone(&state.blank_flags) as Arc<dyn Introduction>),
+            introduction: Some(Arc::new(Fence::new(flags, &state.identity, &config.data))),
         })
         .map_err(StartError::from)?;
         state.set_transport(transport.clone());

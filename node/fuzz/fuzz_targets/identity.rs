@@ -12,7 +12,7 @@ static WRITTEN: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let initial_member =
         |name: &str, uid| InitialMember { name: name.into(), incarnation: uid, uid, address: "h:1".into() };
     let initial_members = vec![initial_member("a@h", 2), initial_member("b@h", 3)];
-    let cluster = Cluster { id: 1, initial_members, uid: 2, formed_on_legacy_store: false };
+    let cluster = Cluster { id: 1, initial_members, uid: 2, formed_on_legacy_store: false, recoveries: Vec::new() };
     let identity = NodeIdentity { name: "a@h".into(), incarnation: 2, cluster: Some(cluster), has_databases: true };
     identity.to_json().expect("an identity can be written")
 });

@@ -472,7 +472,7 @@ fn hash_password(call: &Call) -> Exit {
 fn force_standalone(call: &Call) -> Exit {
     if !call.flag("i-accept-data-loss") {
         complain!(
-            "Error:\nData that only the other nodes hold will be lost, and they must never start with their old data again. Pass \
+            "Error:\nData that only the other nodes hold will be lost, and they can only join again without their data. Pass \
              --i-accept-data-loss if the majority is gone for good."
         );
         return Exit::Usage;

@@ -74,7 +74,7 @@ pub(super) async fn join(boot: &mut Boot, host: &Host<MetaMachine>) -> Result<Ar
 
 /// Finds or forms the cluster, and creates this node's member of the metadata group if it has none.
 async fn join_or_form(boot: &mut Boot, own: &Peer, host: &Host<MetaMachine>) -> Result<Cluster, StartError> {
-    let Boot { identity, config, transport, metadata, flags, callers, hello, .. } = boot;
+    let Boot { identity, config, transport, metadata, flags, callers, hello, fence, .. } = boot;
     let callers = Some(&**callers).filter(|_| !contacts::was_reset(&config.data));
     let known = identity.cluster.clone();
     let returns = known.is_some();
@@ -108,6 +108,13 @@ async fn join_or_form(boot: &mut Boot, own: &Peer, host: &Host<MetaMachine>) -> 
     // Written before the member exists: a node that stops here starts the same member again.
     identity.cluster = Some(cluster.clone());
     identity.store(&config.data)?;
+
+    fence.joined(&cluster);
+    if !returns && !cluster.recoveries.is_empty() {
+        // Nodes that were left behind may have connected while this one was blank. A new handshake ends them.
+        let others: Vec<&Peer> = config.peers.iter().filter(|peer| peer.name != own.name).collect();
+        formation::ask_all(&others, transport).await;
+    }
 
     if !host.has_group(GroupId::METADATA) {
         if joined && returns {

@@ -35,6 +35,7 @@ use warren_cluster::alarms;
 use warren_cluster::clock::ClusterClock;
 use warren_cluster::feature_flags::{FeatureFlags, FlagsError};
 use warren_cluster::membership::callers::Callers;
+use warren_cluster::membership::fence::{self, Fence};
 use warren_cluster::membership::formation::Peer;
 use warren_cluster::membership::hello::HelloService;
 use warren_cluster::membership::identity_file::NodeIdentity;
@@ -221,6 +222,7 @@ struct Boot {
     calls: Arc<PeerCalls>,
     hello: Arc<HelloService>,
     callers: Arc<Callers>,
+    fence: Arc<Fence>,
     clock: Arc<ClusterClock>,
     sessions: Arc<Sessions>,
     metadata: Metadata,
@@ -236,11 +238,13 @@ impl Boot {
     ) -> Result<Self, StartError> {
         let me = NodeId::of_name(&config.name);
         let mut identity = NodeIdentity::load_or_create(&config.data, &config.name)?;
+        fence::check(&config.data)?;
         stores::check_databases(&mut identity, &config)?;
         let flags = Arc::new(open_flags(&identity, &config)?);
 
         let own = Peer { name: config.name.clone(), address: config.peer_address.clone() };
         let callers = Arc::new(Callers::new(Arc::clone(&flags) as Arc<dyn Introduction>, own));
+        let fence = Arc::new(Fence::new(Arc::clone(&callers) as Arc<dyn Introduction>, &identity, &config.data));
         let budget = config.budget();
         let settings = TransportConfig {
             me,
@@ -252,7 +256,7 @@ impl Boot {
             tls: config.peer_tls.clone(),
             suspicion: Suspicion { net_ticktime: config.net_ticktime, ..Suspicion::default() },
             receive_window: budget.receive_window(),
-            introduction: Some(Arc::clone(&callers) as Arc<dyn Introduction>),
+            introduction: Some(Arc::clone(&fence) as Arc<dyn Introduction>),
         };
         let transport = open.map_or_else(|| Transport::start(settings), Ok)?;
         flags.set_transport(&transport);
@@ -281,6 +285,7 @@ impl Boot {
             calls,
             hello,
             callers,
+            fence,
             clock,
             sessions,
             metadata,

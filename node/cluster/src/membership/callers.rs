@@ -13,13 +13,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use serde_json::{Map, Value};
+use serde_json::Value;
 use tokio::sync::Notify;
 use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::transport::{Incompatibility, Introduction, Transport};
 
 use super::LocalMember;
+use super::fence::with_field;
 use super::formation::{self, Peer};
 use super::removal::{self, MembershipQuery};
 
@@ -102,10 +103,7 @@ impl Introduction for Callers {
     }
 
     fn handshake_payload(&self) -> Bytes {
-        let said = self.inner.handshake_payload();
-        let Ok(mut fields) = serde_json::from_slice::<Map<String, Value>>(&said) else { return said };
-        fields.insert(ADDRESS.to_owned(), self.own.address.clone().into());
-        serde_json::to_vec(&fields).map_or(said, Bytes::from)
+        with_field(self.inner.handshake_payload(), ADDRESS, self.own.address.clone().into())
     }
 
     fn verify_handshake(&self, name: &str, version: &str, said: &[u8]) -> Result<(), Incompatibility> {

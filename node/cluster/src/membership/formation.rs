@@ -10,6 +10,7 @@
 //! The nodes' lists need not be equal. Each blank node says which node it waits for, and a node founds the cluster only
 //! if all on its list wait for it, directly or through each other. So no node is counted in by two founders.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
@@ -150,7 +151,9 @@ pub async fn find_cluster(
             warn_of_unexpected(peer, hello);
         }
 
-        let member = hellos.iter().find_map(|hello| Some((hello, hello.cluster.as_ref()?)));
+        // Nodes that a forced recovery has left behind may reply too.
+        let members: Vec<_> = hellos.iter().filter_map(|hello| Some((hello, hello.cluster.as_ref()?))).collect();
+        let member = members.iter().copied().min_by_key(|(_, cluster)| Reverse(cluster.recoveries.len()));
         if let Some((hello, cluster)) = member {
             let mine =
                 cluster.initial_members.iter().find(|f| f.name == me.name && f.incarnation == identity.incarnation);
@@ -158,6 +161,12 @@ pub async fn find_cluster(
                 flags.adopt(&hello.enabled.clone().unwrap_or_default())?;
                 return Ok(Membership::InitialMember(Cluster { uid: initial_member.uid, ..cluster.clone() }));
             }
+
+            // The node that admits this one must have the lineage that this one is going to store.
+            let alike = members.iter().filter(|(_, other)| other.recoveries == cluster.recoveries);
+            let alike: Vec<&str> = alike.map(|(hello, _)| hello.name.as_str()).collect();
+            let others: Vec<&Peer> =
+                others.iter().copied().filter(|peer| alike.contains(&peer.name.as_str())).collect();
 
             let uid = warren_env::random::id();
             let joined = match lock_flags(&hello.name, &others, transport, flags).await? {
@@ -256,7 +265,7 @@ pub async fn join_again(
 
 /// The replies of the nodes that have the expected name, and the entries at whose address a node of another name
 /// replied.
-async fn ask_all(others: &[&Peer], transport: &Transport) -> (Vec<Hello>, Vec<(Peer, Hello)>) {
+pub async fn ask_all(others: &[&Peer], transport: &Transport) -> (Vec<Hello>, Vec<(Peer, Hello)>) {
     let mut asking = tokio::task::JoinSet::new();
     for peer in others {
         let transport = transport.clone();
@@ -347,7 +356,13 @@ fn found(identity: &NodeIdentity, me: &Peer, others: &[&Peer], hellos: &[Hello])
             });
         }
     }
-    Cluster { id: warren_env::random::id(), initial_members, uid, formed_on_legacy_store: false }
+    Cluster {
+        id: warren_env::random::id(),
+        initial_members,
+        uid,
+        formed_on_legacy_store: false,
+        recoveries: Vec::new(),
+    }
 }
 
 pub(super) async fn join(

@@ -11,6 +11,12 @@ use warren_proto::ids::Incarnation;
 
 use warren_env::random;
 
+use super::fence::Lineage;
+use super::reset_or_join::{read, write};
+
+/// Holds [`Cluster::recoveries`], since releases before 0.6 refuse a `node.json` with a field that they do not know.
+const LINEAGE_FILE: &str = "lineage.json";
+
 /// A member of the metadata group as the cluster was formed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InitialMember {
@@ -42,6 +48,9 @@ pub struct Cluster {
     /// store. Stays set after the migration.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub formed_on_legacy_store: bool,
+    /// A random id for each forced recovery that it has been through, oldest first. See [`fence`](super::fence).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recoveries: Vec<u64>,
 }
 
 /// Contents of the file.
@@ -86,6 +95,18 @@ pub enum IdentityError {
          node join again as a new member"
     )]
     DatabaseLost(String),
+    /// The cluster has been recovered by force without this node.
+    #[error(
+        "node {by} belongs to a cluster that force_standalone_boot has recovered without this node, so this one serves no \
+         more. Its data is kept: `warren messages salvage {data} FILE` rescues its messages. To have it join again as a new \
+         node, move that directory away and start it"
+    )]
+    LeftBehind {
+        /// The node of that cluster which this one has met.
+        by: String,
+        /// This node's directory.
+        data: String,
+    },
     /// The directory is another node's.
     #[error("the data directory belongs to node {found}, not {wanted}: a node's name cannot change")]
     Renamed {
@@ -119,9 +140,17 @@ impl NodeIdentity {
         let path = directory.join("node.json");
         let file = path.display().to_string();
         let bytes = fs::read(&path).map_err(|error| IdentityError::Io { path: file.clone(), error })?;
-        let identity = NodeIdentity::from_json(&bytes).map_err(|error| IdentityError::Corrupt { path: file, error })?;
+        let mut identity =
+            NodeIdentity::from_json(&bytes).map_err(|error| IdentityError::Corrupt { path: file, error })?;
         if identity.name != name {
             return Err(IdentityError::Renamed { found: identity.name, wanted: name.to_owned() });
+        }
+
+        // The file may be left from a cluster that the node belonged to before a reset.
+        if let Some(cluster) = &mut identity.cluster
+            && let Some(lineage) = read::<Lineage>(directory, LINEAGE_FILE)?.filter(|known| known.cluster == cluster.id)
+        {
+            cluster.recoveries = lineage.recoveries;
         }
         Ok(identity)
     }
@@ -156,9 +185,15 @@ impl NodeIdentity {
 
     /// Writes the identity so that a crash leaves the old or the new one.
     pub fn store(&self, directory: &Path) -> Result<(), IdentityError> {
-        let path = directory.join("node.json");
-        let write = || fs::replace(&path, &self.to_json()?);
-        write().map_err(|error| IdentityError::Io { path: path.display().to_string(), error })
+        // The lineage goes first: a member of a recovered cluster that started without it would be fenced.
+        let mut identity = self.clone();
+        if let Some(cluster) = &mut identity.cluster
+            && (!cluster.recoveries.is_empty() || fs::exists(directory.join(LINEAGE_FILE)))
+        {
+            write(directory, LINEAGE_FILE, &Lineage::of(cluster))?;
+            cluster.recoveries.clear();
+        }
+        write(directory, "node.json", &identity)
     }
 
     /// Draws a new metadata member id after the old member lost its data. The node has to be admitted with it.
@@ -224,7 +259,8 @@ mod tests {
             address: "localhost:25672".to_owned(),
         };
         let initial_members = vec![initial_member("a@h", 11), initial_member("b@h", 12), initial_member("c@h", 13)];
-        let cluster = Cluster { id: u64::MAX, initial_members, uid: 12, formed_on_legacy_store: false };
+        let cluster =
+            Cluster { id: u64::MAX, initial_members, uid: 12, formed_on_legacy_store: false, recoveries: Vec::new() };
         NodeIdentity { name: "b@h".to_owned(), incarnation: 12 << 40, cluster: Some(cluster), has_databases: true }
     }
 
@@ -254,6 +290,19 @@ mod tests {
         assert!(matches!(NodeIdentity::load_or_create(dir.path(), "b@h"), Err(IdentityError::Renamed { .. })));
         fs::remove_file(dir.path().join("node.json")).unwrap();
         assert_ne!(NodeIdentity::load_or_create(dir.path(), "a@h").unwrap().incarnation, first.incarnation);
+    }
+
+    #[test]
+    fn recoveries_are_stored_where_older_releases_do_not_look() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut recovered = identity();
+        recovered.cluster.as_mut().unwrap().recoveries = vec![7, 8];
+
+        for stored in [recovered, identity()] {
+            stored.store(dir.path()).unwrap();
+            assert_eq!(NodeIdentity::load(dir.path(), "b@h").unwrap(), stored);
+            assert_eq!(fs::read(dir.path().join("node.json")).unwrap(), identity().to_json().unwrap());
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@ pub mod callers;
 pub mod contacts;
 pub mod discovery;
 pub mod dns;
+pub mod fence;
 pub mod formation;
 pub mod hello;
 pub mod identity_file;

@@ -6,6 +6,7 @@
 use std::io;
 use std::path::Path;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use warren_files as fs;
 
@@ -94,13 +95,8 @@ impl PendingResetOrJoin {
 pub fn begin(data: &Path, queues_data: &Path, streams_data: &Path) -> Result<(), IdentityError> {
     let path = data.join(PENDING_FILE);
     let failed = |path: &Path, error| IdentityError::Io { path: path.display().to_string(), error };
-    let bytes = match fs::read(&path) {
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(failed(&path, error)),
-    };
+    let Some(next) = read::<PendingResetOrJoin>(data, PENDING_FILE)? else { return Ok(()) };
     let corrupt = |error| IdentityError::Corrupt { path: path.display().to_string(), error };
-    let next: PendingResetOrJoin = serde_json::from_slice(&bytes).map_err(corrupt)?;
     // Validated like `node.json` before anything is deleted.
     let identity = NodeIdentity::from_json(&next.identity.to_json().map_err(corrupt)?).map_err(corrupt)?;
 
@@ -129,6 +125,7 @@ pub fn begin(data: &Path, queues_data: &Path, streams_data: &Path) -> Result<(),
     }
     store_contacts(data, &next.contacts)?;
     identity.store(data)?;
+    super::fence::lift(data)?;
 
     fs::remove_file(&path).and_then(|()| fs::sync_dir(data)).map_err(|error| failed(&path, error))?;
     tracing::info!(
@@ -136,6 +133,17 @@ pub fn begin(data: &Path, queues_data: &Path, streams_data: &Path) -> Result<(),
         "node reset: data deleted"
     );
     Ok(())
+}
+
+/// Reads a file that [`write`] has written. `None` if there is none.
+pub(super) fn read<T: DeserializeOwned>(data: &Path, name: &str) -> Result<Option<T>, IdentityError> {
+    let file = data.join(name);
+    let path = file.display().to_string();
+    match fs::read(&file) {
+        Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|error| IdentityError::Corrupt { path, error }),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(IdentityError::Io { path, error }),
+    }
 }
 
 /// Writes a file so that a crash leaves the old one or the new one.
@@ -153,7 +161,13 @@ mod tests {
 
     fn cluster() -> Cluster {
         let initial_member = InitialMember { name: "a@h".into(), incarnation: 1, uid: 2, address: "h:25672".into() };
-        Cluster { id: 3, initial_members: vec![initial_member], uid: 9, formed_on_legacy_store: false }
+        Cluster {
+            id: 3,
+            initial_members: vec![initial_member],
+            uid: 9,
+            formed_on_legacy_store: false,
+            recoveries: Vec::new(),
+        }
     }
 
     fn with_data() -> (tempfile::TempDir, NodeIdentity) {

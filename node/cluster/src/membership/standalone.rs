@@ -1,12 +1,14 @@
 //! Recovery from the loss of a cluster's majority: a stopped node is made the only member of all of its groups.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use warren_proto::ids::NodeId;
 use warren_raft::driver::make_alone;
 use warren_raft::log_store::{LogStore, StoreError, Write};
-use warren_raft::storage::{RocksStore, StoreConfig};
+use warren_raft::storage::{self, StoreConfig};
 
+use super::fence;
 use super::identity_file::{IdentityError, InitialMember, NodeIdentity, database_paths};
 use crate::legacy_store;
 
@@ -37,7 +39,8 @@ pub enum StandaloneError {
 }
 
 /// Makes a node that is not running, and whose directory the caller has locked, the only member of the metadata group
-/// and of every queue that has a member here. Doing it again changes nothing.
+/// and of every queue that has a member here, and [fences](fence) all other nodes.
+/// Doing it again changes nothing.
 pub fn make_standalone(name: &str, data: &Path, queues_data: &Path) -> Result<Standalone, StandaloneError> {
     let mut identity = NodeIdentity::load(data, name)?;
     let databases = database_paths(data, queues_data);
@@ -52,23 +55,46 @@ pub fn make_standalone(name: &str, data: &Path, queues_data: &Path) -> Result<St
 
     let [metadata, queues] = databases;
     let node = NodeId::of_name(name);
-    let (queues, reduced) = reduce(&RocksStore::open(&queues, StoreConfig::queues())?, node)?;
-    reduce(&RocksStore::open(&metadata, StoreConfig::metadata())?, node)?;
+    let queues = Reduction::plan(&queues, StoreConfig::queues(), node)?;
+    let metadata = Reduction::plan(&metadata, StoreConfig::metadata(), node)?;
+
+    // The fence comes first, so that an interruption leaves no group that goes on alone and still admits the others.
+    let has_peers = !metadata.writes.is_empty() || !queues.writes.is_empty();
+    if has_peers || cluster.recoveries.is_empty() || fence::check(data).is_err() {
+        cluster.recoveries.push(warren_env::random::id());
+    }
+    identity.store(data)?;
+
+    queues.apply()?;
+    metadata.apply()?;
     if legacy_store::exists(data) {
         legacy_store::force_boot(data).map_err(|error| StoreError::Write(error.to_string()))?;
     }
 
-    identity.store(data)?;
-    Ok(Standalone { queues, reduced })
+    fence::lift(data)?;
+    Ok(Standalone { queues: queues.groups, reduced: queues.writes.len() })
 }
 
-/// Returns how many groups there are, and how many were changed.
-fn reduce(store: &dyn LogStore, node: NodeId) -> Result<(usize, usize), StoreError> {
-    let groups = store.groups()?;
-    let writes: Vec<Vec<Write>> = groups.iter().map(|record| make_alone(record, node)).collect();
-    let changed: Vec<Vec<Write>> = writes.into_iter().filter(|writes| !writes.is_empty()).collect();
-    for batch in changed.chunks(BATCH) {
-        store.write(&batch.concat())?;
+/// What makes a node the only member of the groups in one database.
+struct Reduction {
+    store: Arc<dyn LogStore>,
+    groups: usize,
+    /// For each group that has other members.
+    writes: Vec<Vec<Write>>,
+}
+
+impl Reduction {
+    fn plan(path: &Path, config: StoreConfig, node: NodeId) -> Result<Self, StoreError> {
+        let store: Arc<dyn LogStore> = storage::open(path, config)?;
+        let groups = store.groups()?;
+        let writes = groups.iter().map(|record| make_alone(record, node)).filter(|writes| !writes.is_empty()).collect();
+        Ok(Reduction { store, groups: groups.len(), writes })
     }
-    Ok((groups.len(), changed.len()))
+
+    fn apply(&self) -> Result<(), StoreError> {
+        for batch in self.writes.chunks(BATCH) {
+            self.store.write(&batch.concat())?;
+        }
+        Ok(())
+    }
 }

@@ -51,6 +51,8 @@ pub trait Introduction: Send + Sync + fmt::Debug {
     fn verify_handshake(&self, name: &str, version: &str, payload: &[u8]) -> Result<(), Incompatibility>;
     /// Called when a dial has failed because either end found the other incompatible.
     fn refused(&self, reason: &str);
+    /// Called before that if the refusal came from a listener that has proved the secret, with that node's payload.
+    fn refused_by(&self, _name: &str, _payload: &[u8]) {}
 }
 
 /// Why two nodes cannot be in one cluster. The other node is sent its text.

@@ -216,8 +216,14 @@ async fn challenge(client: &mut PeerClient<Channel>, secret: &[u8], me: &Identit
     // The dialer proves first. The listener's payload is trusted only after its own proof.
     let proof = secret::prove(secret, Side::Dialer, &hello, &nonce);
     let step = challenge_request::Step::Proof(proof);
-    let reply = client.challenge(ChallengeRequest { step: Some(step) }).await.map_err(refused)?.into_inner();
-    match reply.step {
+    let reply = client.challenge(ChallengeRequest { step: Some(step) }).await;
+    if let (Err(refusal), Some(introduction)) = (&reply, &me.introduction)
+        && secret::verify(secret, Side::Listener, &hello, &nonce, refusal.details())
+    {
+        introduction.refused_by(&nonce.name, &nonce.introduction);
+    }
+
+    match reply.map_err(refused)?.into_inner().step {
         Some(challenge_reply::Step::Proof(proof)) if secret::verify(secret, Side::Listener, &hello, &nonce, &proof) => {
             me.verify_handshake(&nonce.name, &nonce.version, &nonce.introduction)
                 .map_err(|error| DialError::Incompatible(error.to_string()))?;

@@ -221,15 +221,19 @@ impl PeerService {
             return Err(Status::unauthenticated("wrong cluster secret"));
         }
 
+        // A refusal carries the proof too, so that the dialer may believe what this node has said of itself.
+        let own_proof = secret::prove(&self.inner.secret, Side::Listener, &hello, &nonce);
+        let proved = |refusal: Status| Status::with_details(refusal.code(), refusal.message(), own_proof.clone());
+
         // This check precedes `verify_handshake`, which would make this node dial the duplicate.
-        self.inner.check_unique(&hello, connection.remote)?;
+        self.inner.check_unique(&hello, connection.remote).map_err(proved)?;
         if !hello.name.is_empty()
             && let Err(reason) = self.inner.identity.verify_handshake(&hello.name, &hello.version, &hello.introduction)
         {
             if self.inner.may_log_incompatible(NodeId::of_name(&hello.name)) {
                 warn!(peer = %hello.name, remote = %connection.remote(), %reason, "peer rejected");
             }
-            return Err(Status::out_of_range(reason.to_string()));
+            return Err(proved(Status::out_of_range(reason.to_string())));
         }
 
         *auth = if hello.name.is_empty() {
@@ -245,7 +249,7 @@ impl PeerService {
                 order,
             }))
         };
-        Ok(secret::prove(&self.inner.secret, Side::Listener, &hello, &nonce))
+        Ok(own_proof)
     }
 
     /// The node at the other end. Lanes and relays are for nodes that were not removed.
