@@ -77,13 +77,21 @@ pub enum DataDirError {
 pub struct DataDir {
     /// `<data_dir>/<node name>`.
     pub node: PathBuf,
-    pid_file: PathBuf,
+    pid_file: Option<PathBuf>,
     _lock: File,
 }
 
 impl DataDir {
     /// Creates the directory if need be, locks it and writes the pid file.
     pub fn open(data_dir: &Path, node: &NodeName, pid_file: Option<&Path>) -> Result<Self, DataDirError> {
+        let locked = DataDir::lock(data_dir, node)?;
+        let pid_file = pid_file.map_or_else(|| data_dir.join(format!("{node}.pid")), Path::to_owned);
+        fs::write(&pid_file, format!("{}\n", std::process::id())).map_err(at(&pid_file))?;
+        Ok(DataDir { pid_file: Some(pid_file), ..locked })
+    }
+
+    /// The same without a pid file, for a process that is not the node.
+    pub fn lock(data_dir: &Path, node: &NodeName) -> Result<Self, DataDirError> {
         let dir = node_dir(data_dir, node);
         create_private(&dir)?;
         let lock_path = dir.join("node.lock");
@@ -110,14 +118,14 @@ impl DataDir {
             .and_then(|()| lock.rewind())
             .and_then(|()| lock.write_all(pid.as_bytes()))
             .map_err(at(&lock_path))?;
-        let pid_file = pid_file.map_or_else(|| data_dir.join(format!("{node}.pid")), Path::to_owned);
-        fs::write(&pid_file, &pid).map_err(at(&pid_file))?;
-        Ok(DataDir { node: dir, pid_file, _lock: lock })
+        Ok(DataDir { node: dir, pid_file: None, _lock: lock })
     }
 
     /// Removes the pid file; the lock goes with the process.
     pub fn close(self) {
-        let _ = fs::remove_file(&self.pid_file);
+        if let Some(pid_file) = &self.pid_file {
+            let _ = fs::remove_file(pid_file);
+        }
     }
 }
 

@@ -1,7 +1,6 @@
 //! Brings the commands that change a stopped node into its history.
 //!
-//! A command leaves a note, and the node records it at its next boot. The command may run as root, so files of the
-//! history or an audit file that it created itself could be closed to the node.
+//! A command leaves a note, and the node records it at its next boot, when the history and the audit file are open.
 
 use std::io::{self, Write};
 use std::path::Path;

@@ -12,12 +12,12 @@ mod definitions;
 mod document;
 mod error;
 mod eval;
-mod force_boot;
 mod format;
 mod jobs;
 mod limits;
 mod meanings;
 pub mod migrate;
+mod offline;
 mod own;
 mod plugins;
 #[cfg(test)]

@@ -9,10 +9,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use warren_broker::access::salt;
 use warren_broker::identity;
-use warren_broker::membership::standalone::{Standalone, StandaloneError, make_standalone};
 use warren_management::wire::POLL_TIMEOUT;
 use warren_metastore::records::{HashingAlgorithm, User};
-use warren_raft::log_store::StoreError;
 
 use super::commands::Own;
 use super::error::InputError;
@@ -20,7 +18,6 @@ use super::target::{Failure, NodeReply};
 use super::{Call, alarms, connectivity, definitions, format, limits, report, secrets, usage};
 use crate::config::environment::{self, Environment};
 use crate::config::{self, Configuration, Overrides};
-use crate::data_dir::{DataDir, DataDirError};
 use crate::exit::Exit;
 use crate::output::heard;
 use crate::process_status::{has_ended, start_time};
@@ -52,8 +49,8 @@ pub async fn run(call: &Call, own: Own) -> Exit {
             Exit::Ok
         }
         Own::HashPassword => hash_password(call),
-        Own::ForceBoot => super::force_boot::run(call),
-        Own::ForceStandalone => force_standalone(call),
+        Own::ForceBoot => super::offline::force_boot(call),
+        Own::ForceStandalone => super::offline::force_standalone(call),
         Own::ExportDefinitions => definitions::export(call).await,
         Own::ImportDefinitions => definitions::import(call).await,
         Own::ListLimits => limits::list(call).await,
@@ -469,57 +466,6 @@ fn hash_password(call: &Call) -> Exit {
     Exit::Ok
 }
 
-fn force_standalone(call: &Call) -> Exit {
-    if !call.flag("i-accept-data-loss") {
-        complain!(
-            "Error:\nData that only the other nodes hold will be lost, and they can only join again without their data. Pass \
-             --i-accept-data-loss if the majority is gone for good."
-        );
-        return Exit::Usage;
-    }
-    let configuration = match configuration(call, None) {
-        Ok(configuration) => configuration,
-        Err(exit) => return exit,
-    };
-    let node = &configuration.node;
-    let opened = DataDir::open(&configuration.data_dir, node, configuration.pid_file.as_deref());
-    let data = match opened {
-        Ok(data) => data,
-        Err(error @ DataDirError::InUse { .. }) => {
-            complain!("Error:\nnode {node} must be stopped first: {error}");
-            return Exit::Unavailable;
-        }
-        Err(error) => {
-            complain!("Error:\n{error}");
-            return Exit::Config;
-        }
-    };
-    let queues = configuration.settings.queues_dir(node, &data.node);
-    let done = make_standalone(node.as_str(), &data.node, &queues);
-    if done.is_ok() {
-        crate::offline_operations::note(&data.node, "force_standalone_boot");
-    }
-    data.close();
-    match done {
-        Ok(Standalone { queues, reduced }) => {
-            let text = format!(
-                "Node {node} is the only member of its cluster's metadata and of {reduced} of its {queues} quorum queues that had \
-                 others. Start it, wipe the data of the lost nodes before they join again, and grow the queues. Remove \
-                 the nodes that do not come back with forget_cluster_node."
-            );
-            super::print(&format::text(call.formatter(), &text));
-            Exit::Ok
-        }
-        Err(error) => {
-            complain!("Error:\n{error}");
-            match error {
-                StandaloneError::Store(StoreError::Write(_)) => Exit::Io,
-                _ => Exit::Config,
-            }
-        }
-    }
-}
-
 pub(super) fn overrides(call: &Call, file: Option<PathBuf>) -> Overrides {
     Overrides {
         config: file,
@@ -531,7 +477,7 @@ pub(super) fn overrides(call: &Call, file: Option<PathBuf>) -> Overrides {
 }
 
 /// The configuration, without a node; its problems are printed.
-fn configuration(call: &Call, file: Option<PathBuf>) -> Result<Configuration, Exit> {
+pub(super) fn configuration(call: &Call, file: Option<PathBuf>) -> Result<Configuration, Exit> {
     config::load(&overrides(call, file), &Environment::new(&environment::process)).map_err(|problems| {
         for problem in &problems {
             complain!("Error: {problem}");

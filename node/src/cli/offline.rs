@@ -1,0 +1,121 @@
+//! Commands that work on the files of a stopped node.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use nix::unistd::{self, Gid, Uid};
+use warren_broker::legacy_store;
+use warren_broker::membership::standalone::{Standalone, StandaloneError, make_standalone};
+use warren_raft::log_store::StoreError;
+
+use super::{Call, format, own, print};
+use crate::config::environment::{self, Environment};
+use crate::config::{self, Configuration};
+use crate::data_dir::{DataDir, DataDirError, has_node, node_dir};
+use crate::exit::Exit;
+use crate::offline_operations;
+
+const NO_LEGACY_STORE: &str = "DEPRECATED: found no legacy store, and on the Raft store a node starts with whichever nodes \
+    make a majority. This command does nothing; force_standalone_boot is for a majority that is lost.";
+
+/// Lets the node start from its own legacy tables.
+pub(super) fn force_boot(call: &Call) -> Exit {
+    // Container hooks call this unconditionally, so without a legacy store it succeeds whatever the configuration.
+    let loaded = config::load(&own::overrides(call, None), &Environment::new(&environment::process)).ok();
+    let Some(config) = loaded.filter(|config| legacy_store::exists(&node_dir(&config.data_dir, &config.node))) else {
+        print(&format::text(call.formatter(), NO_LEGACY_STORE));
+        return Exit::Ok;
+    };
+    let node = &config.node;
+    let Ok(data) = lock(&config) else { return Exit::Unavailable };
+    let result = legacy_store::force_boot(&data.node).inspect(|_| offline_operations::note(&data.node, "force_boot"));
+    if let Err(error) = result {
+        complain!("Error:\nfailed to mark node {node} for a forced boot: {error}");
+        return Exit::Io;
+    }
+    let text =
+        format!("Node {node} will start without waiting for other nodes. Changes that only they have will be lost.");
+    print(&format::text(call.formatter(), &text));
+    Exit::Ok
+}
+
+/// Makes the node the only one of its cluster.
+pub(super) fn force_standalone(call: &Call) -> Exit {
+    if !call.flag("i-accept-data-loss") {
+        complain!(
+            "Error:\nData that only the other nodes hold will be lost, and they can only join again without their data. Pass \
+             --i-accept-data-loss if the majority is gone for good."
+        );
+        return Exit::Usage;
+    }
+    let (config, data) = match open(call) {
+        Ok(opened) => opened,
+        Err(exit) => return exit,
+    };
+
+    let node = &config.node;
+    match make_standalone(node.as_str(), &data.node, &config.settings.queues_dir(node, &data.node)) {
+        Ok(Standalone { queues, reduced }) => {
+            offline_operations::note(&data.node, "force_standalone_boot");
+            let text = format!(
+                "Node {node} is the only member of its cluster's metadata and of {reduced} of its {queues} quorum queues that had \
+                 others. Start it, wipe the data of the lost nodes before they join again, and grow the queues. Remove \
+                 the nodes that do not come back with forget_cluster_node."
+            );
+            print(&format::text(call.formatter(), &text));
+            Exit::Ok
+        }
+        Err(error) => {
+            complain!("Error:\n{error}");
+            match error {
+                StandaloneError::Store(StoreError::Write(_)) => Exit::Io,
+                _ => Exit::Config,
+            }
+        }
+    }
+}
+
+fn open(call: &Call) -> Result<(Configuration, DataDir), Exit> {
+    let config = own::configuration(call, None)?;
+    let data = lock(&config)?;
+    Ok((config, data))
+}
+
+/// Locks the node's directory as its owner. A failure is printed.
+fn lock(config: &Configuration) -> Result<DataDir, Exit> {
+    let node = &config.node;
+    let directory = node_dir(&config.data_dir, node);
+    if !has_node(&directory) {
+        complain!("Error:\nnode {node} has no data in {}: run this on its machine", directory.display());
+        return Err(Exit::Config);
+    }
+    if let Err(error) = become_owner(&directory) {
+        complain!("Error:\nfailed to act as the owner of {}: {error}", directory.display());
+        return Err(Exit::Config);
+    }
+
+    DataDir::lock(&config.data_dir, node).map_err(|error| match error {
+        DataDirError::InUse { .. } => {
+            complain!("Error:\nnode {node} must be stopped first: {error}");
+            Exit::Unavailable
+        }
+        _ => {
+            complain!("Error:\n{error}");
+            Exit::Config
+        }
+    })
+}
+
+/// Gives up root for the user that the node runs as, who could not open the files that root creates.
+fn become_owner(directory: &Path) -> std::io::Result<()> {
+    // The node has created this file itself, whereas the directory may be a volume that belongs to root.
+    let owner = directory.join("node.json").metadata()?;
+    if !Uid::effective().is_root() || owner.uid() == 0 {
+        return Ok(());
+    }
+
+    // Only root may change its groups, so they come first. Such a volume is open to the node through its group.
+    unistd::setgroups(&[Gid::from_raw(directory.metadata()?.gid())])?;
+    unistd::setgid(Gid::from_raw(owner.gid()))?;
+    Ok(unistd::setuid(Uid::from_raw(owner.uid()))?)
+}
