@@ -4,11 +4,15 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use nix::unistd::{self, Gid, Uid};
+use warren_backup::StoppedNode;
 use warren_broker::legacy_store;
 use warren_broker::membership::standalone::{Standalone, StandaloneError, make_standalone};
+use warren_proto::ids::NodeId;
 use warren_raft::log_store::StoreError;
 
+use super::format::Formatter;
 use super::{Call, format, own, print};
+use crate::admin::response::to_row;
 use crate::config::environment::{self, Environment};
 use crate::config::{self, Configuration};
 use crate::data_dir::{DataDir, DataDirError, has_node, node_dir};
@@ -71,6 +75,28 @@ pub(super) fn force_standalone(call: &Call) -> Exit {
                 StandaloneError::Store(StoreError::Write(_)) => Exit::Io,
                 _ => Exit::Config,
             }
+        }
+    }
+}
+
+/// Lists where each of the node's logs ends.
+pub(super) fn list_replicas(call: &Call) -> Exit {
+    let (config, data) = match open(call) {
+        Ok(opened) => opened,
+        Err(exit) => return exit,
+    };
+
+    let stopped = StoppedNode::read(&data.node, &config.settings.queues_dir(&config.node, &data.node));
+    match stopped.and_then(|stopped| stopped.replicas(NodeId::of_name(config.node.as_str()))) {
+        Ok(replicas) => {
+            let rows: Vec<_> = replicas.iter().flat_map(to_row).collect();
+            let columns = ["vhost", "name", "type", "term", "index"].map(str::to_owned);
+            print(&format::rows(call.globals.formatter.unwrap_or(Formatter::Table), &columns, &rows, call.headers()));
+            Exit::Ok
+        }
+        Err(error) => {
+            complain!("Error:\n{error}");
+            Exit::Io
         }
     }
 }

@@ -51,6 +51,7 @@ pub async fn run(call: &Call, own: Own) -> Exit {
         Own::HashPassword => hash_password(call),
         Own::ForceBoot => super::offline::force_boot(call),
         Own::ForceStandalone => super::offline::force_standalone(call),
+        Own::ListStoredReplicas => super::offline::list_replicas(call),
         Own::ExportDefinitions => definitions::export(call).await,
         Own::ImportDefinitions => definitions::import(call).await,
         Own::ListLimits => limits::list(call).await,

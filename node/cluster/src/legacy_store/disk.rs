@@ -42,6 +42,12 @@ pub fn force_boot(data: &Path) -> io::Result<()> {
     File::create(data.join(ACTIVE).join(FORCE_LOAD)).map(drop)
 }
 
+/// The tables of the stopped node in `data`, and the number of batches that they have applied.
+pub fn read_tables(data: &Path) -> Result<(Tables, u64), StoreError> {
+    let (tables, header) = Disk::new(data).read()?;
+    Ok((tables, header.position.index))
+}
+
 /// Deletes the tables that a migration left. Returns whether there were any.
 pub fn purge(data: &Path) -> io::Result<bool> {
     existed(fs::remove_dir_all(data.join(MIGRATED)))
@@ -74,13 +80,9 @@ impl Disk {
         Ok(&mut **self.db.insert(db))
     }
 
-    /// Reads and verifies the tables of `node`.
-    pub fn load(&mut self, node: &str) -> Result<State, StoreError> {
+    /// Reads and verifies the tables, which must exist.
+    fn read(&mut self) -> Result<(Tables, Header), StoreError> {
         let path = self.data.join(ACTIVE);
-        if !fs::exists(&path) {
-            return Ok(State::default());
-        }
-
         let corrupt = |why: &dyn std::fmt::Display| {
             let advice = "move it away, and the node loads the tables from a running one";
             StoreError::Corrupt(format!("{}: {why}; {advice}", path.display()))
@@ -97,7 +99,7 @@ impl Disk {
 
         let stored = pairs.iter().find(|(key, _)| key == HEADER_KEY).map_or(FORMAT, |(_, value)| value);
         let newer = || StoreError::Newer(format!("{} has an unknown format", path.display()));
-        let mut header = Header::decode(stored.strip_prefix(FORMAT).ok_or_else(newer)?).map_err(|e| corrupt(&e))?;
+        let header = Header::decode(stored.strip_prefix(FORMAT).ok_or_else(newer)?).map_err(|e| corrupt(&e))?;
 
         let row = |(key, value): Pair| Some(Row { key: key.strip_prefix(ROW_PREFIX)?.to_vec(), value: Some(value) });
         let rows: Vec<Row> = pairs.into_iter().filter_map(row).collect();
@@ -106,6 +108,16 @@ impl Disk {
         if tables.digest() != header.digest {
             return Err(corrupt(&"the rows do not match their digest"));
         }
+        Ok((tables, header))
+    }
+
+    /// Loads the tables for a boot of `node`.
+    pub fn load(&mut self, node: &str) -> Result<State, StoreError> {
+        let path = self.data.join(ACTIVE);
+        if !fs::exists(&path) {
+            return Ok(State::default());
+        }
+        let (tables, mut header) = self.read()?;
 
         let forced = existed(fs::remove_file(path.join(FORCE_LOAD))).map_err(|e| StoreError::Write(e.to_string()))?;
         if forced && !header.view.nodes.is_empty() {

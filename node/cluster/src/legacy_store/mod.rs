@@ -32,7 +32,7 @@ use warren_metastore::migration::{Attempt, Command};
 use warren_metastore::records::Node;
 
 pub use disk::{create, directories, purge};
-pub use disk::{exists, force_boot};
+pub use disk::{exists, force_boot, read_tables};
 pub use progress::MigrationStatus;
 pub use service::{LegacyContext, LegacyService};
 

@@ -50,6 +50,10 @@ pub struct Start {
     pub version: MachineVersion,
     /// The entries that follow, committed or not.
     pub indexes: Vec<u64>,
+    /// The term of the last of them, or else of the snapshot.
+    pub last_term: u64,
+    /// The index of that entry or snapshot.
+    pub last_index: u64,
 }
 
 impl Salvage {
@@ -181,15 +185,17 @@ impl Salvage {
         let keys = self.logs.get(&group).into_iter().flat_map(BTreeMap::values);
         for key in keys.filter(|key| key.index > snapshot.index && key.staged == 0) {
             // A closed segment keeps the end of a log that a later leader replaced by a shorter one.
-            if key.term < std::mem::replace(&mut term, key.term) {
+            if key.term < term {
                 break;
             }
             if key.index - snapshot.index != indexes.len() as u64 + 1 {
                 return None;
             }
             indexes.push(key.index);
+            term = key.term;
         }
-        Some(Start { init, state, version, indexes })
+        let last_index = snapshot.index + indexes.len() as u64;
+        Some(Start { init, state, version, indexes, last_term: term, last_index })
     }
 
     /// An entry, if it can be read.

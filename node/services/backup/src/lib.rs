@@ -41,4 +41,4 @@ pub use node::{Node, Take};
 pub use progress::{Progress, Status};
 pub use protocol::{Link, METHOD, QueueName, Reply, Request};
 pub use restore::{RestoreOptions, restore};
-pub use salvage::{SalvageOptions, salvage};
+pub use salvage::{SalvageOptions, StoppedNode, StoredReplica, salvage};

@@ -55,6 +55,14 @@ pub const COMMANDS: &[Command] = &[
         .example("w3@host3")
         .meanings(&[("offline", "Is refused: removing a node needs a quorum of the metadata store")])
         .runs(&async |c| cluster::forget(c.state, c.request, c.progress).await),
+    query(
+        "list_stored_replicas",
+        &[],
+        "Reading the data of stopped node {node} ...",
+        Kind::Own(Own::ListStoredReplicas),
+    )
+    .of(DIAGNOSTICS)
+    .about("Lists where a stopped node's logs end; the highest term, then index, is the newest"),
     command(
         "force_standalone_boot",
         &[],

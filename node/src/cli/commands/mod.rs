@@ -92,6 +92,8 @@ pub enum Own {
     FollowEvents,
     /// Makes a stopped node the only one of its cluster.
     ForceStandalone,
+    /// Lists where the logs of a stopped node end.
+    ListStoredReplicas,
     /// Lets a stopped node start from its own legacy tables.
     ForceBoot,
     /// Writes the definitions to a file or to standard output.

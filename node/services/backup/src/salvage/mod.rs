@@ -2,6 +2,7 @@
 
 mod replay;
 mod sources;
+mod stopped;
 
 use std::collections::HashMap;
 use std::convert::identity;
@@ -20,6 +21,7 @@ use crate::format::page::{Item, State};
 use crate::messages::Lines;
 use crate::{Archive, Error, Link, Node, Progress, QueueName, Result};
 use sources::Sources;
+pub use stopped::{StoppedNode, StoredReplica};
 
 /// What to salvage.
 #[derive(Debug, Clone, Default, clap::Args)]

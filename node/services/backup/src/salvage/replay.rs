@@ -9,6 +9,7 @@ use warren_broker::queue::protocol::Body;
 use warren_metastore::machine::{self, Machine};
 use warren_metastore::migration::{self, Migration};
 use warren_metastore::records::{self, Definition, QueueKind, Vhost};
+use warren_metastore::tree::Tree;
 use warren_proto::batch::Batch;
 use warren_proto::ids::{GroupId, MachineVersion, Reference};
 use warren_proto::table::{FieldTable, FieldValue};
@@ -42,14 +43,19 @@ fn replay(
 }
 
 pub fn queue_names(database: &Path) -> Option<HashMap<GroupId, QueueName>> {
-    let logs = Logs::of_database(database).ok()?;
+    let tree = metadata(&Logs::of_database(database).ok()?)?;
+    Some(queues_of(&tree)?.iter().map(super::named).collect())
+}
+
+/// The metadata at the end of its log.
+pub fn metadata(logs: &Logs) -> Option<Tree> {
     let start = logs.start(GroupId::METADATA)?;
     let (mut migration, mut machine) = match &start.state {
         Some(state) => Migration::restore(state).ok()?,
         None => (Migration::default(), Machine::new()),
     };
     // The names up to an unreadable entry are better than none.
-    replay(&logs, GroupId::METADATA, &start, &mut |entry, batch, version| {
+    replay(logs, GroupId::METADATA, &start, &mut |entry, batch, version| {
         for (position, command) in batch.iter().enumerate() {
             let meta = machine::Meta {
                 reference: migration.revision(entry.index, position as u16),
@@ -63,9 +69,13 @@ pub fn queue_names(database: &Path) -> Option<HashMap<GroupId, QueueName>> {
             }
         }
     });
-    let vhosts = Vhost::list(&machine.tree()).ok()?;
-    let queues = vhosts.iter().flat_map(|vhost| records::Queue::list(&machine.tree(), &vhost.name).unwrap_or_default());
-    Some(queues.map(|queue| super::named(&queue)).collect())
+    Some(machine.tree())
+}
+
+pub fn queues_of(tree: &Tree) -> Option<Vec<records::Queue>> {
+    let vhosts = Vhost::list(tree).ok()?;
+    let queues = vhosts.iter().flat_map(|vhost| records::Queue::list(tree, &vhost.name).unwrap_or_default());
+    Some(queues.map(|queue| queue.record).collect())
 }
 
 /// A stream's messages are read from its segment files instead.
