@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use serde_json::json;
+use warren_backup::StoppedNode;
 use warren_broker::Broker;
 use warren_broker::definitions::Document;
 use warren_broker::membership::formation::Peer;
 use warren_management::feature_flags::{self, Selection};
-use warren_management::forget::{self, LastReplica};
+use warren_management::forget::{self, Forgotten, LastReplica};
+use warren_management::lifecycle::Expected;
 use warren_management::wire::Request;
 use warren_management::{App, Code, Error, Process, Progress, Result, definitions, lifecycle, migration};
 
@@ -20,9 +22,38 @@ use crate::config::settings::{NodeName, PEER_PORT};
 pub async fn join(state: &NodeState, request: &Request) -> CommandResult {
     let member = parse_peer(state, request.text("member")?)?;
     let timeout = state.configuration.settings.metadata.limits.timeout;
+    let warnings = name_queues_of_lone_node(state).await;
     match lifecycle::join_cluster(state, OPERATOR, &member, timeout).await? {
-        Some(expected) => value(expected),
+        Some(expected) => value(Expected { warnings, ..expected }),
         None => text("already_member: the node is already a member of this cluster"),
+    }
+}
+
+pub async fn reset(state: &NodeState, request: &Request) -> CommandResult {
+    let warnings = name_queues_of_lone_node(state).await;
+    let mut expected = lifecycle::reset(state, OPERATOR, operation_timeout(request)).await?;
+    expected.warnings.extend(warnings);
+    value(expected)
+}
+
+/// The warnings for the deletion of this node's data. A node with peers has none: they name its queues as they remove it.
+async fn name_queues_of_lone_node(state: &NodeState) -> Vec<String> {
+    if !lifecycle::known_peers(state).is_empty() {
+        return Vec::new();
+    }
+    if let Ok(broker) = state.broker() {
+        return forget::name_deleted(broker.metadata().queues().iter().map(|queue| &queue.record), "was");
+    }
+    if !state.identity.has_databases {
+        return Vec::new();
+    }
+
+    let data = state.data();
+    let queues_data = state.configuration.settings.queues_dir(&state.configuration.node, &data);
+    match warren_env::blocking::spawn(move || StoppedNode::read(&data, &queues_data)).await {
+        Ok(Ok(stopped)) => forget::name_deleted(stopped.queues.iter(), "was"),
+        // Damaged data is a reason for a reset, and must not prevent it.
+        _ => vec!["all queues of the node were deleted; their names could not be read".to_owned()],
     }
 }
 
@@ -51,14 +82,30 @@ fn parse_peer(state: &NodeState, text: &str) -> Result<Peer> {
 
 pub async fn forget(state: &NodeState, request: &Request, progress: &Progress) -> CommandResult {
     let broker = state.broker()?;
-    let name = NodeName::parse(request.text("member")?, state.configuration.node.host())
-        .map_err(|error| invalid(error.to_string()))?;
+    let name = member(state, request)?;
     let last = if request.flag(forget::RESETS) { LastReplica::Delete } else { LastReplica::Refuse };
     // Only a request that a peer forwards names no node.
     if request.node.is_empty() {
         return reply(forget::forwarded(broker, name.as_str(), last, progress).await);
     }
-    reply(forget::forget(broker, OPERATOR, name.as_str(), last, operation_timeout(request), progress).await)
+
+    let Forgotten { warnings, result } =
+        forget::forget(broker, OPERATOR, name.as_str(), last, operation_timeout(request), progress).await?;
+    match result {
+        Ok(()) => value(json!({"warnings": warnings})),
+        Err(error) => Err(Error { message: [vec![error.message], warnings].concat().join("\n"), ..error }),
+    }
+}
+
+/// `forget_cluster_node --dry-run`.
+pub async fn plan_forget(state: &NodeState, request: &Request) -> CommandResult {
+    let warnings = forget::plan(state.broker()?, OPERATOR, member(state, request)?.as_str()).await?;
+    value(json!({"warnings": warnings}))
+}
+
+fn member(state: &NodeState, request: &Request) -> Result<NodeName> {
+    NodeName::parse(request.text("member")?, state.configuration.node.host())
+        .map_err(|error| invalid(error.to_string()))
 }
 
 /// Begins or prolongs this node's vote for its own removal.

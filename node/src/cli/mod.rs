@@ -34,7 +34,7 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 pub use warren_arguments::Tool;
 use warren_arguments::{self as arguments, Arguments, Globals};
-use warren_management::wire::{DOCUMENT, LINE, PLAN_CONVERSION, PLAN_FEATURE_FLAG, PROGRESS, Request};
+use warren_management::wire::{DOCUMENT, LINE, PLAN_CONVERSION, PLAN_FEATURE_FLAG, PLAN_FORGET, PROGRESS, Request};
 use warren_management::{Code, Error};
 
 use crate::admin::ZONE_COLUMN;
@@ -256,12 +256,17 @@ impl Call {
         let plan = match self.command.name {
             "enable_feature_flag" => PLAN_FEATURE_FLAG,
             "convert" => PLAN_CONVERSION,
+            "forget_cluster_node" => PLAN_FORGET,
             _ => return Exit::Ok,
         };
         block_on(async {
             match self.call(plan, self.timeout.min(DRY_RUN_TIMEOUT)).await {
+                // A node before 0.6.0 has no such plan, but does have the command.
+                Ok(NodeReply { refusal: Some(refusal), .. }) if plan == PLAN_FORGET => {
+                    complain!("Failed to find out what would be deleted:\n{}", refusal.message);
+                }
                 Ok(NodeReply { refusal: Some(refusal), .. }) => complain!("It would be refused:\n{}", refusal.message),
-                Ok(reply) if plan == PLAN_CONVERSION => self.warn(&reply),
+                Ok(reply) if plan != PLAN_FEATURE_FLAG => self.warn(&reply),
                 Ok(reply) => {
                     let formatter = self.globals.formatter.unwrap_or(Formatter::Table);
                     let columns = ["name", "node", "callbacks"].map(str::to_owned);

@@ -256,6 +256,8 @@ async fn again(call: &Call) -> Exit {
         super::print(&format::text(call.formatter(), text));
         return Exit::Ok;
     }
+    call.warn(&reply);
+
     let app = &reply.value["app"];
     let incarnation = &reply.value["incarnation"];
     let pid = pid_of(&reply.value).filter(|_| call.target.is_local());

@@ -236,11 +236,16 @@ impl NodeRemoval {
         self.check_no_protected_queue(node)
     }
 
+    /// The durable queues of which a node has the only copy.
+    pub fn durable_queues_only_on(&self, node: NodeId) -> Vec<Arc<Stored<Queue>>> {
+        let replicated = self.queues_with_member(node).into_iter().map(|target| target.record());
+        let sole = replicated.filter(|queue| queue.members.len() == 1).chain(self.queues_alone_on(node));
+        sole.filter(|queue| queue.durable).collect()
+    }
+
     /// Fails if a node has the only copy of a durable queue that is protected from deletion.
     fn check_no_protected_queue(&self, node: NodeId) -> Result<(), ForgetError> {
-        let replicated = self.queues_with_member(node).into_iter().map(|target| target.record());
-        let lost = replicated.filter(|queue| queue.members.len() == 1).chain(self.queues_alone_on(node));
-        for queue in lost.filter(|queue| queue.durable) {
+        for queue in self.durable_queues_only_on(node) {
             if let Some(policy) = self.metadata.protecting_policy(&queue) {
                 return Err(ForgetError::Protected {
                     queue: queue.name.to_string(),

@@ -9,6 +9,7 @@ use warren_broker::Broker;
 use warren_broker::events::{Attributed, UNKNOWN_USER};
 use warren_broker::operations::forget::{ForgetError, NodeRemoval};
 use warren_broker::operations::members::{MemberError, Safety};
+use warren_metastore::records::{Queue, Stored};
 use warren_proto::ids::NodeId;
 use warren_raft::transport::CallTarget;
 
@@ -28,6 +29,10 @@ const VOTER_START_TIMEOUT: Duration = Duration::from_secs(120);
 const VOTER_POLL: Duration = Duration::from_millis(100);
 /// Most queues that an error message names.
 const NAMED: usize = 100;
+/// Most deleted queues that a command names, which keeps its reply below the transport's limit.
+const MAX_DELETED: usize = 5_000;
+/// How long a removal waits for current metadata before it lists what the node holds.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Held during a removal. Removals run on the metadata leader, so there is one at a time in the cluster.
 static REMOVING: Mutex<()> = Mutex::const_new(());
@@ -45,6 +50,15 @@ pub(crate) fn request(name: &str, last: LastReplica) -> Request {
     Request::default().with("member", name).with(RESETS, last == LastReplica::Delete)
 }
 
+/// What a removal has done. One that fails may have deleted queues too.
+#[derive(Debug)]
+pub struct Forgotten {
+    /// Names the durable queues that went with the node.
+    pub warnings: Vec<String>,
+    /// Whether the node is removed.
+    pub result: Result<()>,
+}
+
 /// Removes a node and its replicas. Repeating the call finishes an interrupted removal.
 #[warren_env::boxed]
 pub async fn forget(
@@ -54,14 +68,85 @@ pub async fn forget(
     last: LastReplica,
     timeout: Duration,
     progress: &Progress,
-) -> Result<()> {
+) -> Result<Forgotten> {
+    check_request(broker, actor, name)?;
+    let mut held = only_on(broker, name).await;
+    let result = remove_with_vote(broker, name, last, timeout, progress).await;
+
+    // A removal that succeeds may have spared a queue too, if that has gained a replica meanwhile.
+    if !held.is_empty() && (catch_up(broker).await || result.is_err()) {
+        held.retain(|queue| !broker.metadata().has_queue(queue.group));
+    }
+    Ok(Forgotten { warnings: name_deleted(held.iter().map(|queue| &queue.record), "was"), result })
+}
+
+/// Warns of what [`forget`] would delete, and of why it would be refused now.
+#[warren_env::boxed]
+pub async fn plan(broker: &Broker, actor: &Actor, name: &str) -> Result<Vec<String>> {
+    check_request(broker, actor, name)?;
+    let (replicated, deleted): (Vec<_>, Vec<_>) =
+        only_on(broker, name).await.into_iter().partition(|queue| queue.is_replicated());
+    let mut warnings = name_deleted(deleted.iter().map(|queue| &queue.record), "would be");
+
+    let refusal = |reason: String| format!("it would be refused now: {reason}");
+    let blocking = replicated.iter().take(NAMED).map(|queue| format!("{}: {}", describe(queue), MemberError::LastNode));
+    warnings.extend(blocking.map(refusal));
+    // Without a leader the check would only time out, although the node's own vote may make a majority.
+    if !broker.metadata().reaches_leader() {
+        warnings.push("the metadata has no leader, so this node may not know all queues".to_owned());
+    } else if let Err(error) = broker.node_removal().check_forgettable(name).await {
+        warnings.push(refusal(error.to_string()));
+    }
+    Ok(warnings)
+}
+
+/// A warning for each durable queue that goes with a node's data. The `verb` is `was` or `would be`.
+pub fn name_deleted<'a>(queues: impl Iterator<Item = &'a Queue>, verb: &str) -> Vec<String> {
+    // An exclusive queue ends with its connection anyway.
+    let durable = queues.filter(|queue| queue.durable && queue.exclusive_owner.is_none());
+    let mut warnings: Vec<String> =
+        durable.map(|queue| format!("durable {} {verb} deleted with its messages", describe(queue))).collect();
+    warnings.sort();
+
+    if warnings.len() > MAX_DELETED {
+        let more = warnings.split_off(MAX_DELETED).len();
+        warnings.push(format!("the same goes for {more} more queues"));
+    }
+    warnings
+}
+
+fn describe(queue: &Queue) -> String {
+    format!("queue '{}' in vhost '{}'", queue.name.escape_debug(), queue.vhost.escape_debug())
+}
+
+fn check_request(broker: &Broker, actor: &Actor, name: &str) -> Result<()> {
     actor.require_administrator()?;
     if name == broker.name() {
         let why =
             format!("node {name} cannot remove itself: stop it, and run this command on another node of its cluster");
         return Err(Error::new(Code::Unavailable, why));
     }
+    Ok(())
+}
 
+async fn only_on(broker: &Broker, name: &str) -> Vec<Arc<Stored<Queue>>> {
+    catch_up(broker).await;
+    broker.node_removal().durable_queues_only_on(NodeId::of_name(name))
+}
+
+/// Returns whether this node's metadata is current. The other node of a cluster of two has no majority to ask.
+async fn catch_up(broker: &Broker) -> bool {
+    broker.metadata().fence(LISTING_TIMEOUT).await.is_ok()
+}
+
+/// Has the node vote for its own removal, if a group needs that.
+async fn remove_with_vote(
+    broker: &Arc<Broker>,
+    name: &str,
+    last: LastReplica,
+    timeout: Duration,
+    progress: &Progress,
+) -> Result<()> {
     let node = NodeId::of_name(name);
     let needs_vote = broker.feature_flags().has_warren_0_4() && broker.node_removal().needs_vote_of(node);
     if !needs_vote || !request_vote(broker, name).await {

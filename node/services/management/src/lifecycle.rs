@@ -20,7 +20,7 @@ use crate::{Actor, App, Cause, Code, Error, Process, Progress, Result, Transitio
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The state that the node has once the operation is complete.
-#[derive(Debug, Clone, Copy, Serialize)]
+#[derive(Debug, Clone, Serialize)]
 pub struct Expected {
     /// The state of its app.
     pub app: App,
@@ -28,6 +28,8 @@ pub struct Expected {
     pub incarnation: u64,
     /// Its process id, which a restart keeps.
     pub pid: u32,
+    /// Names the durable queues that went with its data.
+    pub warnings: Vec<String>,
 }
 
 /// Shuts the node down.
@@ -48,7 +50,7 @@ pub fn set_app(process: &dyn Process, actor: &Actor, app: App) -> Result<Expecte
         }
         process.request(Transition::Restart(app));
     }
-    Ok(Expected { app, incarnation: process.identity().incarnation, pid: std::process::id() })
+    Ok(Expected { app, incarnation: process.identity().incarnation, pid: std::process::id(), warnings: Vec::new() })
 }
 
 /// Leaves the cluster and deletes all of the node's data. The app must be stopped.
@@ -63,14 +65,13 @@ pub async fn reset(process: &dyn Process, actor: &Actor, timeout: Duration) -> R
         ));
     }
     let others = configured_first(known_peers(process), &process.configured_peers());
-    let next = if others.is_empty() {
-        PendingResetOrJoin::blank_after_last(process.identity())
+    let (next, warnings) = if others.is_empty() {
+        (PendingResetOrJoin::blank_after_last(process.identity()), Vec::new())
     } else {
-        leave(process, &others, timeout.min(LEAVE_TIMEOUT)).await?;
-        PendingResetOrJoin::blank(&name)
+        (PendingResetOrJoin::blank(&name), leave(process, &others, timeout.min(LEAVE_TIMEOUT)).await?)
     };
     tracing::info!(%actor, "resetting node");
-    restart_as(process, &next)
+    Ok(Expected { warnings, ..restart_as(process, &next)? })
 }
 
 /// Joins the cluster of `member`, discarding this node's data. Returns `None` if the node is in that cluster already.
@@ -119,22 +120,22 @@ fn restart_as(process: &dyn Process, next: &PendingResetOrJoin) -> Result<Expect
     next.store(&process.data())
         .map_err(|error| Error::internal(format!("failed to save the pending reset or join: {error}")))?;
     process.request(Transition::Restart(process.app()));
-    Ok(Expected { app: process.app(), incarnation: next.incarnation(), pid: std::process::id() })
+    Ok(Expected { app: process.app(), incarnation: next.incarnation(), pid: std::process::id(), warnings: Vec::new() })
 }
 
-/// Asks one peer after the other to remove this node.
-async fn leave(process: &dyn Process, others: &[Peer], timeout: Duration) -> Result<()> {
+/// Asks one peer after the other to remove this node. Returns that peer's warnings.
+async fn leave(process: &dyn Process, others: &[Peer], timeout: Duration) -> Result<Vec<String>> {
     let transport = process.transport()?;
     let mut why = String::new();
     for peer in others {
         let request = Request { node: peer.name.clone(), ..forget::request(&process.own().name, LastReplica::Delete) };
         let target = CallTarget::Address(peer.address.clone());
         match peers::call(&transport, target, forget::COMMAND, request, timeout, &Progress::default()).await {
-            Ok(Some(_)) => return Ok(()),
+            Ok(Some(reply)) => return Ok(serde_json::from_value(reply["warnings"].clone()).unwrap_or_default()),
             Ok(None) => why = format!("{}: malformed reply", peer.name),
             Err(CallError::Failed { code, message }) => match Error::from_wire(&code, message) {
                 // An earlier attempt got this far.
-                Error { cause: Some(Cause::NotMember), .. } => return Ok(()),
+                Error { cause: Some(Cause::NotMember), .. } => return Ok(Vec::new()),
                 error if error.code == Code::Timeout => return Err(error),
                 error => why = format!("{}: {error}", peer.name),
             },

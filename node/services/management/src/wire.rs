@@ -142,6 +142,9 @@ pub const PLAN_FEATURE_FLAG: &str = "plan_feature_flag";
 /// The command that tells what `convert` would change for clients.
 pub const PLAN_CONVERSION: &str = "plan_conversion";
 
+/// The command that tells what `forget_cluster_node` would delete.
+pub const PLAN_FORGET: &str = "plan_forget";
+
 /// A node's connections.
 pub const LOCAL_CONNECTIONS: &str = "local_connections";
 /// A node's statistics.

@@ -1,10 +1,10 @@
 //! Cluster.
 
-use warren_management::{self as management, groups, lifecycle};
+use warren_management::{self as management, groups};
 
 use super::{Command, DIAGNOSTICS, Kind, MEMBERS, Own, Tool, command, query};
 use crate::admin::response::{Response, reply, rows};
-use crate::admin::{OPERATOR, checks, cluster, metadata, operation_timeout};
+use crate::admin::{OPERATOR, checks, cluster, metadata};
 
 pub const COMMANDS: &[Command] = &[
     query("cluster_status", &[], "Cluster status of node {node} ...", Kind::Document)
@@ -47,7 +47,7 @@ pub const COMMANDS: &[Command] = &[
         .runs_anytime(&async |c| cluster::join(c.state, c.request).await),
     command("reset", &[], "Resetting node {node} ...", Kind::Own(Own::Restart))
         .about("Leaves the cluster and deletes the node's data; needs stop_app first")
-        .runs_anytime(&async |c| reply(lifecycle::reset(c.state, OPERATOR, operation_timeout(c.request)).await)),
+        .runs_anytime(&async |c| cluster::reset(c.state, c.request).await),
     command("forget_cluster_node", &["member"], "Removing node {member} from the cluster", Kind::Done(""))
         .options(&["offline"])
         .within(3600)

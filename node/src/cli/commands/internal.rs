@@ -27,6 +27,7 @@ pub const COMMANDS: &[Command] = &[
     step(wire::LOCAL_VOTE).runs_anytime(&async |c| cluster::vote(c.state, c.request)),
     reads(wire::PLAN_CONVERSION).runs(&async |c| queues::plan_conversion(c.broker()?, &*c.queue()?, c.request).await),
     reads(wire::PLAN_FEATURE_FLAG).runs(&async |c| cluster::plan_flags(c.state, c.request).await),
+    reads(wire::PLAN_FORGET).runs(&async |c| cluster::plan_forget(c.state, c.request).await),
     reads("plugin_status").runs_anytime(&async |c| plugins::status(c.state)),
     changes("reload_plugins", &["action?", "plugin*"]).runs_anytime(&async |c| plugins::reload(c.state).await),
     reads("get_job").runs(&async |c| {
