@@ -17,7 +17,7 @@ use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::NodeId;
 
-use super::response::{CommandResult, listing, rows, rows_with_document, value};
+use super::response::{CommandResult, listing, rows, rows_with_document, rows_with_warnings, value};
 use super::{OPERATOR, ZONE_COLUMN, context, invalid, item_timeout, operation_timeout, unavailable};
 
 /// Bytes of a payload that `peek` shows.
@@ -208,5 +208,11 @@ fn bulk<'a>(broker: &'a Arc<Broker>, request: &Request, progress: &'a Progress) 
 }
 
 fn outcomes(request: &Request, outcomes: Vec<QueueOutcome>) -> CommandResult {
-    rows(outcomes.into_iter().filter(|outcome| outcome.result.is_err() || !request.flag("errors-only")))
+    // The exit status is 0 whatever the rows say, as RabbitMQ's is.
+    let failed = outcomes.iter().filter(|outcome| outcome.result.is_err()).count();
+    let warning =
+        (failed > 0).then(|| format!("failed for {failed} of {} queues: see the column `result`", outcomes.len()));
+
+    let shown = outcomes.into_iter().filter(|outcome| outcome.result.is_err() || !request.flag("errors-only"));
+    rows_with_warnings(shown, warning.into_iter().collect())
 }
