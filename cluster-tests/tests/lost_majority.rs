@@ -95,6 +95,58 @@ fn the_last_node_of_three_is_made_a_cluster_of_its_own_and_takes_in_new_ones() {
 }
 
 #[test]
+fn nodes_that_return_after_a_forced_recovery_stop_and_keep_their_data() {
+    let mut cluster = Cluster::start(3);
+    let runtime = runtime();
+    runtime.block_on(async {
+        let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
+        amqp::declare_quorum(&channel, "orders").await.unwrap();
+    });
+    cluster[0].ctl_ok(&["await_online_quorum_plus_one"]);
+    cluster[2].stop(Stop::Kill);
+    runtime.block_on(publish_numbers(&cluster[0], "orders", 0..10));
+    cluster[1].stop(Stop::Kill);
+    cluster[0].stop(Stop::Kill);
+
+    let end_of_log = |node: &Node| {
+        let rows = node.ctl_rows(&["list_stored_replicas"]).unwrap();
+        let orders = rows.iter().find(|row| row["name"] == "orders").unwrap();
+        (orders["term"].as_u64().unwrap(), orders["index"].as_u64().unwrap())
+    };
+    assert!(end_of_log(&cluster[0]) > end_of_log(&cluster[2]));
+    cluster[0].ctl_ok(&["force_standalone_boot", "--i-accept-data-loss"]);
+    cluster.restart(0);
+
+    // The survivor no longer dials the third node, which learns of the recovery from being refused.
+    cluster[0].ctl_ok(&["forget_cluster_node", "w3@localhost"]);
+    let is_fenced = |node: &mut Node| {
+        let (status, log) = node.refused_start(SOON);
+        assert!(status == Some(78) && log.contains("warren messages salvage"), "{status:?}: {log}");
+    };
+    is_fenced(&mut cluster[1]);
+    is_fenced(&mut cluster[2]);
+    runtime.block_on(publish_numbers(&cluster[0], "orders", 10..20));
+
+    let rescued = cluster.directory().join("rescued.jsonl");
+    let directory = cluster[1].data_dir().join(cluster[1].name());
+    assert!(
+        cluster[1].command().args(["messages", "salvage"]).arg(directory).arg(&rescued).status().unwrap().success()
+    );
+    assert_eq!(std::fs::read_to_string(rescued).unwrap().lines().count(), 10);
+
+    // A node that joins inherits the recovery, also across its restarts.
+    cluster[1].wipe();
+    cluster.restart(1);
+    cluster[1].stop(Stop::Kill);
+    cluster.restart(1);
+    runtime.block_on(holds_numbers(&cluster[1], "orders", 20));
+
+    cluster[0].stop(Stop::Kill);
+    cluster[1].stop(Stop::Kill);
+    is_fenced(&mut cluster[2]);
+}
+
+#[test]
 fn a_queue_whose_majority_is_lost_is_reduced_to_the_member_that_is_left() {
     let mut cluster = Cluster::start(5);
     let queue = "reduced";

@@ -53,6 +53,7 @@ mod network;
 mod node_deaths;
 mod old_message;
 mod online_migration;
+mod operators;
 mod outbox;
 mod peer_calls;
 mod peer_status;

@@ -1,0 +1,112 @@
+//! An operator's commands stop no working queue, and name what they delete.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::process::{Command, Output};
+use std::time::Duration;
+
+use lapin::options::QueueDeclareOptions;
+use lapin::types::FieldTable;
+use warren_cluster_tests::{Cluster, Node, Stop, amqp, runtime, wait_for};
+
+const SOON: Duration = Duration::from_secs(60);
+
+fn stderr(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+/// Has a message confirmed by the quorum queue `orders`.
+fn place_order(node: &Node) {
+    runtime().block_on(async {
+        let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
+        amqp::declare_quorum(&channel, "orders").await.unwrap();
+        assert_eq!(amqp::publish(&channel, "orders", b"order", amqp::REPLY_TIMEOUT).await.unwrap(), Some(true));
+    });
+}
+
+fn declare_classic(node: &Node, queue: &str) {
+    runtime().block_on(async {
+        let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
+        let durable = QueueDeclareOptions { durable: true, ..QueueDeclareOptions::default() };
+        channel.queue_declare(queue.into(), durable, FieldTable::default()).await.unwrap();
+    });
+}
+
+#[test]
+fn a_replica_that_its_queue_needs_is_removed_only_by_force() {
+    let mut cluster = Cluster::start(3);
+    place_order(&cluster[0]);
+    cluster[2].stop(Stop::Kill);
+    place_order(&cluster[0]);
+    let needed = cluster[1].name();
+
+    let refused = cluster[0].ctl(&["delete_member", "orders", needed]);
+    assert_eq!(refused.status.code(), Some(69));
+    assert!(stderr(&refused).contains("w3@localhost does not reply"), "{refused:?}");
+    let shrunk = cluster[0].ctl(&["shrink", needed]);
+    assert!(shrunk.status.success() && stderr(&shrunk).contains("failed for 1 of 1 queues"), "{shrunk:?}");
+    place_order(&cluster[0]);
+
+    let forced = cluster[0].ctl_rows(&["shrink", needed, "--force"]).unwrap();
+    assert!(forced[0]["result"] == "ok" && forced[0]["size"] == 2, "{forced:?}");
+}
+
+#[test]
+fn a_stop_hook_waits_beside_a_drained_node_until_all_nodes_stop() {
+    let cluster = Cluster::start(3);
+    place_order(&cluster[0]);
+    let hook = |node: usize, seconds| cluster[node].ctl(&["await_online_quorum_plus_one", "--stopping", "-t", seconds]);
+
+    cluster[0].ctl_ok(&["drain"]);
+    wait_for("the second node to be critical", SOON, || {
+        stderr(&cluster[1].ctl(&["check_if_node_is_quorum_critical"])).contains("orders").then_some(())
+    });
+    assert_eq!(hook(1, "2").status.code(), Some(69));
+
+    let mut third = cluster[2].start_ctl(&["await_online_quorum_plus_one", "--stopping"]);
+    let second = hook(1, "120");
+    assert!(third.wait().unwrap().success() && second.status.success(), "{second:?}");
+}
+
+#[test]
+fn commands_that_remove_a_node_or_its_data_name_its_durable_queues() {
+    let mut cluster = Cluster::start(3);
+    for (node, queue) in cluster.iter().zip(["first", "second", "third"]) {
+        declare_classic(node, queue);
+    }
+    let names_only = |output: Output, queue: &str, verb: &str| {
+        let said = stderr(&output);
+        assert!(output.status.success() && said.matches("deleted").count() == 1, "{output:?}");
+        assert!(said.contains(&format!("queue '{queue}' in vhost '/' {verb} deleted")), "{said}");
+    };
+
+    names_only(cluster[0].ctl(&["forget_cluster_node", "w3@localhost", "--dry-run"]), "third", "would be");
+    cluster[2].stop(Stop::Kill);
+    names_only(cluster[0].ctl(&["forget_cluster_node", "w3@localhost"]), "third", "was");
+
+    cluster[1].ctl_ok(&["stop_app"]);
+    names_only(cluster[1].ctl(&["reset"]), "second", "was");
+    wait_for("the last node to note that it is alone", SOON, || {
+        cluster[0].own_file("contacts.json").filter(|contacts| !contacts.contains("w2@"))
+    });
+    cluster[0].ctl_ok(&["stop_app"]);
+    names_only(cluster[0].ctl(&["reset"]), "first", "was");
+}
+
+#[test]
+fn root_leaves_a_stopped_nodes_files_to_their_owner() {
+    const NOBODY: u32 = 65534;
+    let mut cluster = Cluster::start(1);
+    place_order(&cluster[0]);
+    cluster[0].stop(Stop::Kill);
+    let directory = cluster.directory();
+    assert!(
+        Command::new("chown").args(["-R", &format!("{NOBODY}:{NOBODY}")]).arg(&directory).status().unwrap().success()
+    );
+
+    cluster[0].ctl_ok(&["list_stored_replicas"]);
+    cluster[0].ctl_ok(&["force_standalone_boot", "--i-accept-data-loss"]);
+
+    assert_eq!(cluster[0].database("lineage.json").metadata().unwrap().uid(), NOBODY);
+    let of_root = Command::new("find").arg(cluster[0].data_dir()).args(["-uid", "0"]).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&of_root.stdout), "");
+}
