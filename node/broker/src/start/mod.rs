@@ -2,6 +2,7 @@
 
 mod background;
 mod error;
+mod group_metadata;
 mod membership;
 mod peers;
 mod queues;

@@ -22,6 +22,7 @@ use warren_queues::quorum::{LATEST, SUPPORTED};
 use warren_raft::driver::OpenError;
 use warren_raft::log_store::{LogStore, StoreError};
 
+use super::group_metadata::NodeMetadata;
 use super::{Boot, StartError, raft};
 use crate::operations::forget::Unreachable;
 
@@ -52,20 +53,12 @@ pub(super) fn start_hosts(
     #[cfg(feature = "simulation")]
     let checkpoints = super::simulation::tune(checkpoints);
 
-    // Each callback owns a handle of its own.
-    let deleted = metadata.clone();
-    let sealed = metadata.clone();
-    let timed = metadata.clone();
-    let has_timeout_key = config.queues.consumer_disconnected_timeout.is_some();
-    let configured = metadata.clone();
-    let nodes = metadata.clone();
-    let featured = metadata.clone();
-    let mirrored = metadata.clone();
-    let versions = metadata.clone();
-    let noted = Arc::clone(&unreachable);
-    let flags = Arc::clone(&boot.flags);
-    let eviction_flags = Arc::clone(&boot.flags);
-    let feature_flags = Arc::clone(&boot.flags);
+    let group_metadata = NodeMetadata {
+        metadata: metadata.clone(),
+        flags: Arc::clone(&boot.flags),
+        has_timeout_key: config.queues.consumer_disconnected_timeout.is_some(),
+        unreachable: Arc::clone(&unreachable),
+    };
     let groups = Arc::new(GroupContext {
         takeovers: Default::default(),
         default_priority_mode: config.queues.default_priority_mode,
@@ -75,39 +68,11 @@ pub(super) fn start_hosts(
         queue_transport: Arc::clone(&queue_transport),
         checkpoints,
         supported: *SUPPORTED.start()..=config.queues.machine_version.min(LATEST),
-        all_nodes_support: Box::new(move |version| {
-            // A node that is starting may know of no nodes yet. Version 0 means that a node has recorded none.
-            let recorded = versions.nodes().into_iter().map(|node| node.machine_version).filter(|known| *known > 0);
-            recorded.min().is_some_and(|lowest| lowest >= version.0)
-        }),
-        has_warren_0_3: Box::new(move || flags.has_warren_0_3()),
-        is_deleted: Box::new(move |group| deleted.is_queue_deleted(group)),
-        is_sealed: Box::new(move |group| sealed.is_queue_sealed(group)),
-        has_disconnected_timeout: Box::new(move |group| {
-            // A node of 0.3 could not be told that its consumer is removed.
-            has_timeout_key
-                || !eviction_flags.has_warren_0_4()
-                || timed.has_own_disconnected_timeout(group).unwrap_or(true)
-        }),
+        metadata: Arc::new(group_metadata),
         dead_letters: Arc::new(DeadLetters::new(Handle::current())),
         unused,
-        configuration: Box::new(move |group| configured.quorum_settings(group)),
-        features: Box::new(move |group| {
-            let mut features = featured.quorum_features(group)?;
-            // A mirrored queue begins to deduplicate when other classic queues do.
-            if !feature_flags.has_warren_0_4() && featured.classic_rules(group)?.is_some() {
-                features.deduplication = None;
-            }
-            Some(features)
-        }),
-        classic_rules: Box::new(move |group| mirrored.classic_rules(group)),
         totals: Arc::default(),
         standby: Arc::new(StandbyContext::open(&config.data, boot.identity.incarnation)),
-        unreachable: Box::new(move |group, node| {
-            if !nodes.has_node(node) {
-                noted.note(group, node);
-            }
-        }),
     });
 
     let directory = config.streams_data.join("streams");

@@ -5,11 +5,11 @@ use std::sync::atomic::Ordering;
 
 use warren_metastore::projections::{Applied, QueueTarget};
 use warren_metastore::records::{
-    Claim, Definition, Exchange, Node, Queue, QueueKind, Standby, StandbyRole, Stored, User, Vhost,
+    Claim, Definition, Exchange, Hold, Node, Queue, QueueKind, Standby, StandbyRole, Stored, User, Vhost,
 };
 use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::table::FieldTable;
-use warren_queues::quorum::{ClassicRules, Config, Features};
+use warren_queues::quorum::{Config, Features};
 
 use super::Metadata;
 use crate::policy;
@@ -79,35 +79,21 @@ impl Metadata {
         self.quorum_settings(group).map(|settings| settings.config)
     }
 
-    /// [`quorum_config`](Self::quorum_config) together with the options of machine version 6.
+    /// [`quorum_config`](Self::quorum_config) together with the queue's other settings.
     pub fn quorum_settings(&self, group: GroupId) -> Option<policy::QuorumSettings> {
         let queue = self.queue_of_group(group).filter(|_| self.shared.current.load(Ordering::Acquire))?;
         let applied = self.queue_policies(&queue.vhost, &queue.name, queue.kind);
-        Some(policy::QuorumSettings::new(&queue, &applied, &self.shared.queue_defaults))
-    }
+        let mut settings = policy::QuorumSettings::new(&queue, &applied, &self.shared.queue_defaults);
 
-    /// [`quorum_config`](Self::quorum_config) for the features of machine version 4.
-    pub fn quorum_features(&self, group: GroupId) -> Option<Features> {
-        let pause = warren_queues::PauseEpoch(self.queue_of_group(group)?.pause().epoch);
-        let (queue, arguments, policies) = self.queue_settings(group)?;
-        if let (Some(exchange), Some(warren_metastore::records::Hold::Deduplication)) =
-            (queue.holds_for(), policy::hold(&arguments))
-        {
-            let applied = self.exchange_policies(&queue.vhost, exchange);
-            return Some(Features { pause, ..policy::exchange_features(arguments, &applied) });
+        // The holding queue of a deduplicating exchange follows the exchange's policies.
+        if let Some(exchange) = queue.holds_for() {
+            let arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
+            if matches!(policy::hold(&arguments), Some(Hold::Deduplication)) {
+                let features = policy::exchange_features(arguments, &self.exchange_policies(&queue.vhost, exchange));
+                settings.features = Features { pause: settings.features.pause, ..features };
+            }
         }
-        if queue.kind == QueueKind::Classic {
-            let deduplication = policy::classic_deduplication(&arguments, &policies);
-            return Some(Features { pause, deduplication, ..Features::default() });
-        }
-        Some(Features { pause, ..policy::quorum_features(&arguments, &policies) })
-    }
-
-    /// [`quorum_config`](Self::quorum_config) for the rules of a mirrored queue. A quorum queue has none.
-    pub fn classic_rules(&self, group: GroupId) -> Option<Option<ClassicRules>> {
-        let (queue, arguments, policies) = self.queue_settings(group)?;
-        let rules = || ClassicRules::new(&policy::classic_config(&arguments, &policies), queue.auto_delete);
-        Some((queue.kind == QueueKind::Classic).then(rules))
+        Some(settings)
     }
 
     fn queue_settings(&self, group: GroupId) -> Option<(Arc<Stored<Queue>>, FieldTable, Definition)> {

@@ -6,7 +6,8 @@ use serde_json::Value;
 use warren_metastore::projections::Applied;
 use warren_metastore::records::{Definition, Hold, Queue, QueueKind};
 use warren_proto::table::{FieldTable, FieldValue};
-use warren_queues::quorum::{Config, DeliveryRate, MV6, Options};
+use warren_queues::PauseEpoch;
+use warren_queues::quorum::{ClassicRules, Config, DeliveryRate, Features, MV6, Options};
 
 use super::effective::Sources;
 
@@ -26,6 +27,10 @@ pub struct QuorumSettings {
     pub name: Arc<str>,
     /// The settings of machine version 1.
     pub config: Config,
+    /// The settings of machine version 4.
+    pub features: Features,
+    /// The rules of a mirrored queue. A quorum queue has none.
+    pub classic_rules: Option<ClassicRules>,
     /// The settings of machine version 6.
     pub options: Options,
     /// Its overflow has been `reject-publish-dlx` since before that worked, so it goes on dropping its head.
@@ -37,10 +42,24 @@ impl QuorumSettings {
     pub fn new(queue: &Queue, applied: &Applied, default: &Config) -> Self {
         let arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
         let policies = super::merged(applied);
-        let (config, mut options) = match queue.kind {
-            QueueKind::Classic => (Config::mirrored(&super::classic_config(&arguments, &policies)), Options::default()),
-            _ => (super::quorum_config(&arguments, &policies, default), quorum_options(&arguments, &policies)),
-        };
+        let pause = PauseEpoch(queue.pause().epoch);
+        let named =
+            QuorumSettings { vhost: Arc::clone(&queue.vhost), name: Arc::clone(&queue.name), ..Self::default() };
+
+        if queue.kind == QueueKind::Classic {
+            let classic = super::classic_config(&arguments, &policies);
+            let deduplication = super::classic_deduplication(&arguments, &policies);
+            return QuorumSettings {
+                config: Config::mirrored(&classic),
+                features: Features { pause, deduplication, ..Features::default() },
+                classic_rules: Some(ClassicRules::new(&classic, queue.auto_delete)),
+                ..named
+            };
+        }
+
+        let config = super::quorum_config(&arguments, &policies, default);
+        let features = Features { pause, ..super::quorum_features(&arguments, &policies) };
+        let mut options = quorum_options(&arguments, &policies);
 
         // Its publishers have never been refused, and an upgrade alone must not change that.
         let mut both = applied.policy.iter().chain(&applied.operator_policy);
@@ -49,8 +68,7 @@ impl QuorumSettings {
             && !both.any(|policy| policy.rejects_in_older_queues());
         options.dead_letters_rejected &= !has_outdated_overflow;
 
-        let vhost = Arc::clone(&queue.vhost);
-        QuorumSettings { vhost, name: Arc::clone(&queue.name), config, options, has_outdated_overflow }
+        QuorumSettings { config, features, options, has_outdated_overflow, ..named }
     }
 }
 

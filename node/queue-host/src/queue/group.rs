@@ -2,6 +2,7 @@
 
 mod apply;
 mod checkpoint;
+mod context;
 mod copy;
 mod delivery;
 mod effects;
@@ -22,31 +23,28 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use warren_cluster::policy::QuorumSettings;
 use warren_metastore::records::QueueKind;
 use warren_proto::batch::{Batch, BatchBuilder};
-use warren_proto::ids::{GroupId, MachineVersion, NodeId, SessionRef};
+use warren_proto::ids::{MachineVersion, NodeId, SessionRef};
 use warren_queues::outbox::SourceName;
-use warren_queues::quorum::{ClassicRules, Command, Config, Effects, Features, MV1, PriorityMode, Queue, TimerKey};
+use warren_queues::quorum::{Command, Config, Effects, Features, MV1, PriorityMode, Queue, TimerKey};
 use warren_raft::live_commands::LiveCommands;
 use warren_raft::machine::{
     Applied, Checkpoint, Frozen, GroupCx, MachineSnapshot, Refusal, RestoreError, Role, StateMachine,
 };
 
 use self::requests::not_leader;
-use crate::dead_letter::DeadLetters;
 use crate::key_budget::KeyCharge;
 use crate::queue::pins::Pins;
 use crate::queue::protocol::{QueueEvent, ToQueue, ToSession};
-use crate::queue::queue_transport::QueueTransport;
 use crate::queue_rpc::pacing::{AckWaits, Acks};
 use crate::queue_rpc::sequencer::Sequencer;
 use crate::queue_rpc::small::{SMALL_BYTES, SMALL_ITEMS};
-use crate::session::registry::Sessions;
-use crate::standby::{Content as _, StandbyContext};
+use crate::standby::Content as _;
 
 pub use checkpoint::CheckpointConfig;
 pub(crate) use checkpoint::{EncodedBacklog, FrozenBacklog};
+pub use context::{GroupContext, GroupMetadata};
 pub use handling::GateTotals;
 pub(super) use mirror::member_arguments;
 pub use mirror::{Exported, HandoverRequest, HandoverStep};
@@ -80,54 +78,6 @@ pub enum GroupRequest {
         /// How many the queue may keep.
         keep: u64,
     },
-}
-
-/// What every member on this node shares.
-pub struct GroupContext {
-    /// Of the quorum queues without `x-priority-mode` that this node leads.
-    pub default_priority_mode: PriorityMode,
-    /// Whether the quorum queues without a delivery limit that this node leads requeue to the back.
-    pub requeues_to_back: bool,
-    /// This node.
-    pub me: NodeId,
-    /// Sessions of this node.
-    pub sessions: Arc<Sessions>,
-    /// The way to sessions.
-    pub queue_transport: Arc<QueueTransport>,
-    /// Which queues are snapshot off their shard.
-    pub checkpoints: CheckpointConfig,
-    /// Machine versions that this node supports.
-    pub supported: RangeInclusive<MachineVersion>,
-    /// Whether the metadata shows that every node of the cluster supports a machine version.
-    pub all_nodes_support: Box<dyn Fn(MachineVersion) -> bool + Send + Sync>,
-    /// Whether every node reads the peer messages of Warren 0.3. For replies only: it must not change what is applied.
-    pub has_warren_0_3: Box<dyn Fn() -> bool + Send + Sync>,
-    /// Whether the metadata says that this group's queue is gone.
-    pub is_deleted: Box<dyn Fn(GroupId) -> bool + Send + Sync>,
-    /// Whether the metadata says that this group's queue is sealed for a conditional deletion.
-    pub is_sealed: Box<dyn Fn(GroupId) -> bool + Send + Sync>,
-    /// Whether an argument, a policy or a key sets this queue's `consumer-disconnected-timeout`, or may. An eviction
-    /// cuts only the default short.
-    pub has_disconnected_timeout: Box<dyn Fn(GroupId) -> bool + Send + Sync>,
-    /// The node's shared state and counters for dead letters.
-    pub dead_letters: Arc<DeadLetters>,
-    /// Takes the groups whose queues have expired and are to be deleted, each with the time of that decision.
-    pub unused: tokio::sync::mpsc::UnboundedSender<(GroupId, warren_env::time::Instant)>,
-    /// How the metadata says that this group's queue is configured; `None` where it does not know.
-    pub configuration: Box<dyn Fn(GroupId) -> Option<QuorumSettings> + Send + Sync>,
-    /// The queue's features according to the metadata.
-    pub features: Box<dyn Fn(GroupId) -> Option<Features> + Send + Sync>,
-    /// The queue's classic rules according to the metadata.
-    pub classic_rules: Box<dyn Fn(GroupId) -> Option<Option<ClassicRules>> + Send + Sync>,
-    /// Counters of deduplication and of holding queues.
-    pub totals: Arc<GateTotals>,
-    /// The queues that this node has come to lead.
-    pub takeovers: crate::symptoms::Takeovers,
-    /// What the node keeps for a standby, or as part of one.
-    pub standby: Arc<StandbyContext>,
-    /// Called by a leader for each unreachable node that has sessions at its queue. If that node has left the cluster,
-    /// the member gets [`GroupRequest::NodesLeft`].
-    pub unreachable: Box<dyn Fn(GroupId, NodeId) + Send + Sync>,
 }
 
 /// A command whose reply somebody waits for.
@@ -317,7 +267,8 @@ impl StateMachine for QuorumMachine {
     fn drain_for_upgrade(&mut self) -> bool {
         // Mirroring begins with one member, and a policy may ask for more at any time. A version never falls, so the
         // queue waits for every node that could become a mirror.
-        if self.kind() == QueueKind::Classic && !(self.context.all_nodes_support)(*self.context.supported.end()) {
+        if self.kind() == QueueKind::Classic && !self.context.metadata.all_nodes_support(*self.context.supported.end())
+        {
             return false;
         }
         self.legacy.as_mut().is_none_or(|legacy| legacy.drain_for_upgrade(warren_env::time::Instant::now()))
@@ -331,7 +282,7 @@ impl StateMachine for QuorumMachine {
 
         match request {
             request if !self.serves() => self.refuse(request, Refusal::Busy, cx),
-            GroupRequest::Session(to) if to.publishes_or_subscribes() && (self.context.is_sealed)(cx.group) => {
+            GroupRequest::Session(to) if to.publishes_or_subscribes() && self.context.metadata.is_sealed(cx.group) => {
                 self.refuse(GroupRequest::Session(to), Refusal::Busy, cx);
             }
             GroupRequest::Session(to) if !self.sequencer.admit(&to, cx.now_ms) => {
@@ -495,7 +446,7 @@ impl StateMachine for QuorumMachine {
         self.retire_log();
         self.outbox = Default::default();
         self.legacy = None;
-        if self.deleted.is_none() && (self.context.is_deleted)(cx.group) {
+        if self.deleted.is_none() && self.context.metadata.is_deleted(cx.group) {
             self.end_sessions(cx);
         }
     }

@@ -267,7 +267,7 @@ impl QueueHosts {
 
     /// Has what was noted outlast a restart. Deleted queues drain only from machine version 5 on.
     pub(crate) fn save_placements(&self) {
-        if (self.groups.all_nodes_support)(MV5) {
+        if self.groups.metadata.all_nodes_support(MV5) {
             self.groups.standby.placements.save_soon();
         }
     }

@@ -77,7 +77,7 @@ impl QuorumMachine {
         let latest = self.latest_features();
         // A node that is starting does not know the policies yet, and must not undo what they have set.
         let fallback = if latest == Features::default() { self.declared.features } else { latest };
-        let wanted = (self.context.features)(cx.group).unwrap_or(fallback);
+        let wanted = self.context.metadata.settings(cx.group).map_or(fallback, |settings| settings.features);
         let wanted = Features { pause: wanted.pause.max(latest.pause), ..wanted };
         if wanted == latest || out.effective() < MV4 {
             return;

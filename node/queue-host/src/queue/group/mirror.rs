@@ -118,14 +118,15 @@ impl QuorumMachine {
             return;
         }
 
-        let wanted = match ((self.context.classic_rules)(cx.group), &self.mirror) {
-            (Some(wanted), _) => wanted,
-            (None, Some(mirror)) if self.queue.custody().is_none() => {
-                append(&Operation::Command(Command::UpdateConfig(Config::mirrored(&mirror.declared))), out);
-                Some(ClassicRules::new(&mirror.declared, false))
-            }
-            (None, _) => return,
-        };
+        let wanted =
+            match (self.context.metadata.settings(cx.group).map(|settings| settings.classic_rules), &self.mirror) {
+                (Some(wanted), _) => wanted,
+                (None, Some(mirror)) if self.queue.custody().is_none() => {
+                    append(&Operation::Command(Command::UpdateConfig(Config::mirrored(&mirror.declared))), out);
+                    Some(ClassicRules::new(&mirror.declared, false))
+                }
+                (None, _) => return,
+            };
         if wanted != self.queue.classic_rules() || self.queue.custody().is_none() {
             append(&Operation::Mirroring(Mirroring::SetRules(wanted)), out);
         }

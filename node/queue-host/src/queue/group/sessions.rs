@@ -42,7 +42,7 @@ impl QuorumMachine {
             // A mirrored queue has requeued their messages already, but they would prevent its deletion.
             Some(rules) if rules.auto_delete || self.queue.config().expires_ms.is_some() => {}
             Some(_) => keys.clear(),
-            None if (self.context.has_disconnected_timeout)(group) => keys.clear(),
+            None if self.context.metadata.has_disconnected_timeout(group) => keys.clear(),
             None => keys.retain(|key| self.queue.disconnected_holder(*key).is_some()),
         }
         keys.into_iter().map(|key| Command::Remove { consumer: key.into() }).collect()
@@ -83,12 +83,12 @@ impl QuorumMachine {
                 Some(SessionLoss::NoConnection) if suspected && away == Some(session.node) => {}
                 Some(SessionLoss::NoConnection) if suspected => {
                     away = Some(session.node);
-                    (self.context.unreachable)(cx.group, session.node);
+                    self.context.metadata.report_unreachable(cx.group, session.node);
                 }
                 Some(loss) => commands.push(Command::SessionDown { session, loss }),
                 // A node that was forgotten before this process started is never declared gone.
                 None if !self.context.queue_transport.is_up(session.node) => {
-                    (self.context.unreachable)(cx.group, session.node)
+                    self.context.metadata.report_unreachable(cx.group, session.node)
                 }
                 // One command for each node is enough, and a node's sessions are adjacent.
                 None if suspected && back != Some(session.node) => {

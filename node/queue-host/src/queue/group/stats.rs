@@ -66,7 +66,7 @@ impl QuorumMachine {
 
     /// The reply to a declare.
     pub(super) fn counts(&self) -> QueueStats {
-        if !(self.context.has_warren_0_3)() {
+        if !self.context.metadata.has_warren_0_3() {
             return self.stats();
         }
         let (ready, consumers) = self.queue.ready_and_consumers();

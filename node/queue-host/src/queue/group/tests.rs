@@ -1,23 +1,61 @@
 //! One member, fed by hand.
 
-use warren_raft::transport::{Suspicion, Transport, TransportConfig};
-
 use bytes::Bytes;
 use parking_lot::Mutex;
+use warren_cluster::policy::QuorumSettings;
 use warren_proto::batch::Batch;
-use warren_proto::ids::Reference;
+use warren_proto::ids::{GroupId, Reference};
 use warren_queues::quorum::{Decoder, Encoder, SUPPORTED};
 use warren_queues::{Origin, SessionLoss};
+use warren_raft::transport::{Suspicion, Transport, TransportConfig};
 
 use super::requests::command;
 use super::timers::{CONFIGURE_MS, RECHECK_MS};
 use super::*;
+use crate::dead_letter::DeadLetters;
 use crate::queue::protocol::{DELIVERY_BYTES, QueueItem, QueueRequest, QueuedMessage, Settlement};
-use crate::session::registry::{EventReceiver, NoLog, SessionEvent};
+use crate::queue::queue_transport::QueueTransport;
+use crate::session::registry::{EventReceiver, NoLog, SessionEvent, Sessions};
 
 const GROUP: GroupId = GroupId(7);
 const LEADER: NodeId = NodeId(99);
 const VERSION: MachineVersion = MachineVersion(2);
+
+#[derive(Default)]
+struct FakeMetadata {
+    config: Mutex<Option<Config>>,
+    unreachable: Mutex<Vec<(GroupId, NodeId)>>,
+}
+
+impl GroupMetadata for FakeMetadata {
+    fn all_nodes_support(&self, _: MachineVersion) -> bool {
+        true
+    }
+
+    fn has_warren_0_3(&self) -> bool {
+        true
+    }
+
+    fn is_deleted(&self, _: GroupId) -> bool {
+        false
+    }
+
+    fn is_sealed(&self, _: GroupId) -> bool {
+        false
+    }
+
+    fn has_disconnected_timeout(&self, _: GroupId) -> bool {
+        false
+    }
+
+    fn settings(&self, _: GroupId) -> Option<QuorumSettings> {
+        self.config.lock().clone().map(|config| QuorumSettings { config, ..QuorumSettings::default() })
+    }
+
+    fn report_unreachable(&self, group: GroupId, node: NodeId) {
+        self.unreachable.lock().push((group, node));
+    }
+}
 
 struct Fixture {
     member: QuorumMachine,
@@ -27,9 +65,7 @@ struct Fixture {
     now_ms: u64,
     session: SessionRef,
     events: EventReceiver,
-    /// What the metadata says.
-    wanted: Arc<parking_lot::Mutex<Option<Config>>>,
-    unreachable: Arc<Mutex<Vec<(GroupId, NodeId)>>>,
+    metadata: Arc<FakeMetadata>,
 }
 
 impl Fixture {
@@ -55,10 +91,7 @@ impl Fixture {
             QueueTransport::new(Arc::clone(&sessions), transport.unwrap(), tokio::runtime::Handle::current());
         let (sender, events) = Sessions::channel(Arc::new(NoLog));
         let session = sessions.register(sender);
-        let wanted = Arc::new(parking_lot::Mutex::new(None));
-        let configuration = Arc::clone(&wanted);
-        let unreachable = Arc::<Mutex<Vec<_>>>::default();
-        let noted = Arc::clone(&unreachable);
+        let metadata = Arc::new(FakeMetadata::default());
         let context = GroupContext {
             takeovers: Default::default(),
             default_priority_mode: Default::default(),
@@ -68,24 +101,14 @@ impl Fixture {
             queue_transport: Arc::new(queue_transport),
             checkpoints: Default::default(),
             supported: SUPPORTED,
-            all_nodes_support: Box::new(|_| true),
-            has_warren_0_3: Box::new(|| true),
-            is_deleted: Box::new(|_| false),
-            is_sealed: Box::new(|_| false),
-            has_disconnected_timeout: Box::new(|_| false),
+            metadata: metadata.clone(),
             dead_letters: Arc::new(DeadLetters::new(tokio::runtime::Handle::current())),
             unused: tokio::sync::mpsc::unbounded_channel().0,
-            configuration: Box::new(move |_| {
-                configuration.lock().clone().map(|config| QuorumSettings { config, ..QuorumSettings::default() })
-            }),
-            features: Box::new(|_| None),
-            classic_rules: Box::new(|_| None),
             totals: Arc::default(),
             standby: Arc::default(),
-            unreachable: Box::new(move |group, node| noted.lock().push((group, node))),
         };
         let member = QuorumMachine::new(Arc::new(context), Config::default());
-        Fixture { member, me, role, index: 0, now_ms: 1_000_000, session, events, wanted, unreachable }
+        Fixture { member, me, role, index: 0, now_ms: 1_000_000, session, events, metadata }
     }
 
     fn cx(&self) -> GroupCx<'static> {
@@ -253,7 +276,7 @@ async fn time_without_a_leader_does_not_expire_a_queue() {
     const EXPIRES_MS: u64 = 600_000;
     let mut f = Fixture::new(Role::Leader).await;
     let config = Config { expires_ms: Some(EXPIRES_MS), ..Config::default() };
-    *f.wanted.lock() = Some(config.clone());
+    *f.metadata.config.lock() = Some(config.clone());
     let mut batch = BatchBuilder::new(VERSION);
     Encoder::for_group(VERSION).encode(&Command::UpdateConfig(config), &mut batch).unwrap();
     f.apply(&mut batch);
@@ -273,13 +296,13 @@ async fn a_leader_appends_the_configuration_that_the_metadata_says_until_the_que
     assert_eq!(f.tick(), []);
     assert!(f.told().is_empty());
     assert_eq!(f.member.wake_at(), Some(f.now_ms + RECHECK_MS), "a sleeping queue's leader looks again");
-    *f.wanted.lock() = Some(Config::default());
+    *f.metadata.config.lock() = Some(Config::default());
     assert!(f.told().is_empty());
     assert_eq!(f.member.wake_at(), None);
-    *f.wanted.lock() = Some(limit(3));
+    *f.metadata.config.lock() = Some(limit(3));
     assert_eq!(f.told(), [Command::UpdateConfig(limit(3))]);
     assert!(f.told().is_empty(), "it is on its way");
-    *f.wanted.lock() = Some(limit(4));
+    *f.metadata.config.lock() = Some(limit(4));
     assert_eq!(f.told(), [Command::UpdateConfig(limit(4))]);
     let cx = f.cx();
     f.member.proposed(Err(Refusal::Busy), &cx);
@@ -302,7 +325,7 @@ async fn a_leader_appends_the_configuration_that_the_metadata_says_until_the_que
     f.apply(&mut batch);
     assert_eq!(f.member.queue.config(), &limit(4));
     assert_eq!(f.member.wake_at(), None);
-    *f.wanted.lock() = Some(limit(5));
+    *f.metadata.config.lock() = Some(limit(5));
     let appended: Vec<Command> = (0..=CONFIGURE_MS / RECHECK_MS).flat_map(|_| f.tick()).collect();
     assert_eq!(appended, [Command::UpdateConfig(limit(5))]);
 }
@@ -316,17 +339,17 @@ async fn a_leader_has_sessions_of_nodes_that_left_the_cluster_purged() {
     for id in [1, 2] {
         f.attach(SessionRef { node: left, incarnation: 1, id });
     }
-    assert!(f.unreachable.lock().is_empty());
+    assert!(f.metadata.unreachable.lock().is_empty());
     let mut batch = BatchBuilder::new(VERSION);
     for command in f.tick() {
         Encoder::for_group(VERSION).encode(&command, &mut batch).unwrap();
     }
-    assert!(f.unreachable.lock().is_empty(), "the queue has to know first that they are cut off");
+    assert!(f.metadata.unreachable.lock().is_empty(), "the queue has to know first that they are cut off");
     f.apply(&mut batch);
     // Whoever knows the cluster is asked again and again, once for all sessions of a node.
     for looks in 1..3 {
         assert_eq!(f.tick(), []);
-        assert_eq!(*f.unreachable.lock(), vec![(GROUP, left); looks]);
+        assert_eq!(*f.metadata.unreachable.lock(), vec![(GROUP, left); looks]);
     }
 
     let me = f.me;

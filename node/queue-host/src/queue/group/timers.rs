@@ -197,7 +197,7 @@ impl QuorumMachine {
         }
         self.configure_rules(out, cx);
 
-        let settings = (self.context.configuration)(cx.group);
+        let settings = self.context.metadata.settings(cx.group);
         self.unconfigured = settings.is_none();
         self.configure_at = cx.now_ms + if self.unconfigured { RECHECK_MS } else { CONFIGURE_MS };
         self.configure_features(out, cx);

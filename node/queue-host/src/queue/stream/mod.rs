@@ -114,7 +114,7 @@ impl StateMachine for StreamMachine {
             self.configure(out, cx);
         }
         match request {
-            GroupRequest::Session(to) if to.publishes_or_subscribes() && (self.context.is_sealed)(cx.group) => {
+            GroupRequest::Session(to) if to.publishes_or_subscribes() && self.context.metadata.is_sealed(cx.group) => {
                 self.refuse(GroupRequest::Session(to), Refusal::Busy, cx);
             }
             GroupRequest::Session(to) if self.leader.sequencer.admit(&to, cx.now_ms) => self.take(to, out, cx),
@@ -243,7 +243,7 @@ impl StateMachine for StreamMachine {
 
     fn stopped(&mut self, cx: &GroupCx<'_>) {
         self.close_replica();
-        if (self.context.is_deleted)(cx.group) {
+        if self.context.metadata.is_deleted(cx.group) {
             self.stream.sessions().into_iter().for_each(|session| self.send_event(session, cx, QueueEvent::Eol));
         }
     }

@@ -67,12 +67,14 @@ impl StreamMachine {
         }
 
         for (&node, &since) in &self.leader.unreachable {
-            (self.context.unreachable)(cx.group, node);
+            self.context.metadata.report_unreachable(cx.group, node);
             let mut grouped = self.stream.consumers().iter().filter(|consumer| !consumer.group.is_empty());
             let is_overdue =
                 cx.now_ms.saturating_sub(since) >= self.streams.metadata.consumer_disconnected_timeout_ms();
-            let is_evicted =
-                || self.context.queue_transport.is_evicted(node) && !(self.context.has_disconnected_timeout)(cx.group);
+            let is_evicted = || {
+                self.context.queue_transport.is_evicted(node)
+                    && !self.context.metadata.has_disconnected_timeout(cx.group)
+            };
             if (is_overdue || is_evicted()) && grouped.any(|consumer| SessionRef::from(consumer.session).node == node) {
                 append(Operation::NodeLost(node.0), out);
             }

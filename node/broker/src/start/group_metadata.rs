@@ -1,0 +1,61 @@
+//! Answers the members of replicated queues from this node's metadata and feature flags.
+
+use std::sync::Arc;
+
+use warren_cluster::feature_flags::FeatureFlags;
+use warren_cluster::metadata::Metadata;
+use warren_cluster::policy::QuorumSettings;
+use warren_proto::ids::{GroupId, MachineVersion, NodeId};
+use warren_queue_host::queue::group::GroupMetadata;
+
+use crate::operations::forget::Unreachable;
+
+pub(super) struct NodeMetadata {
+    pub metadata: Metadata,
+    pub flags: Arc<FeatureFlags>,
+    /// Whether the node's configuration sets a timeout for disconnected consumers.
+    pub has_timeout_key: bool,
+    pub unreachable: Arc<Unreachable>,
+}
+
+impl GroupMetadata for NodeMetadata {
+    fn all_nodes_support(&self, version: MachineVersion) -> bool {
+        // A node that is starting may know of no nodes yet. Version 0 means that a node has recorded none.
+        let recorded = self.metadata.nodes().into_iter().map(|node| node.machine_version).filter(|known| *known > 0);
+        recorded.min().is_some_and(|lowest| lowest >= version.0)
+    }
+
+    fn has_warren_0_3(&self) -> bool {
+        self.flags.has_warren_0_3()
+    }
+
+    fn is_deleted(&self, group: GroupId) -> bool {
+        self.metadata.is_queue_deleted(group)
+    }
+
+    fn is_sealed(&self, group: GroupId) -> bool {
+        self.metadata.is_queue_sealed(group)
+    }
+
+    fn has_disconnected_timeout(&self, group: GroupId) -> bool {
+        // A node of 0.3 could not be told that its consumer is removed.
+        self.has_timeout_key
+            || !self.flags.has_warren_0_4()
+            || self.metadata.has_own_disconnected_timeout(group).unwrap_or(true)
+    }
+
+    fn settings(&self, group: GroupId) -> Option<QuorumSettings> {
+        let mut settings = self.metadata.quorum_settings(group)?;
+        // A mirrored queue begins to deduplicate when other classic queues do.
+        if settings.classic_rules.is_some() && !self.flags.has_warren_0_4() {
+            settings.features.deduplication = None;
+        }
+        Some(settings)
+    }
+
+    fn report_unreachable(&self, group: GroupId, node: NodeId) {
+        if !self.metadata.has_node(node) {
+            self.unreachable.note(group, node);
+        }
+    }
+}

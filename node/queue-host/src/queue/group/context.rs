@@ -1,0 +1,73 @@
+//! What the members of replicated queues use of their node.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use warren_cluster::policy::QuorumSettings;
+use warren_proto::ids::{GroupId, MachineVersion, NodeId};
+use warren_queues::quorum::PriorityMode;
+
+use super::{CheckpointConfig, GateTotals};
+use crate::dead_letter::DeadLetters;
+use crate::queue::queue_transport::QueueTransport;
+use crate::session::registry::Sessions;
+use crate::standby::StandbyContext;
+
+/// What every member on this node shares.
+pub struct GroupContext {
+    /// Of the quorum queues without `x-priority-mode` that this node leads.
+    pub default_priority_mode: PriorityMode,
+    /// Whether the quorum queues without a delivery limit that this node leads requeue to the back.
+    pub requeues_to_back: bool,
+    /// This node.
+    pub me: NodeId,
+    /// What the cluster says of its nodes and queues.
+    pub metadata: Arc<dyn GroupMetadata>,
+    /// Sessions of this node.
+    pub sessions: Arc<Sessions>,
+    /// The way to sessions.
+    pub queue_transport: Arc<QueueTransport>,
+    /// Which queues are snapshot off their shard.
+    pub checkpoints: CheckpointConfig,
+    /// Machine versions that this node supports.
+    pub supported: RangeInclusive<MachineVersion>,
+    /// The node's shared state and counters for dead letters.
+    pub dead_letters: Arc<DeadLetters>,
+    /// Takes the groups whose queues have expired and are to be deleted, each with the time of that decision.
+    pub unused: tokio::sync::mpsc::UnboundedSender<(GroupId, warren_env::time::Instant)>,
+    /// Counters of deduplication and of holding queues.
+    pub totals: Arc<GateTotals>,
+    /// The queues that this node has come to lead.
+    pub takeovers: crate::symptoms::Takeovers,
+    /// What the node keeps for a standby, or as part of one.
+    pub standby: Arc<StandbyContext>,
+}
+
+/// What a member asks of its node's metadata and feature flags. No method blocks.
+///
+/// Nodes may answer differently. So an answer can decide what a leader appends or replies, but never what an entry does
+/// when it is applied.
+pub trait GroupMetadata: Send + Sync {
+    /// Whether every node of the cluster supports a machine version.
+    fn all_nodes_support(&self, version: MachineVersion) -> bool;
+
+    /// Whether every node reads the peer messages of Warren 0.3.
+    fn has_warren_0_3(&self) -> bool;
+
+    /// Whether the group's queue is gone.
+    fn is_deleted(&self, group: GroupId) -> bool;
+
+    /// Whether the group's queue is sealed for a conditional deletion.
+    fn is_sealed(&self, group: GroupId) -> bool;
+
+    /// Whether an argument, a policy or a key sets the queue's `consumer-disconnected-timeout`, or may. An eviction cuts
+    /// only the default short.
+    fn has_disconnected_timeout(&self, group: GroupId) -> bool;
+
+    /// The settings that the queue should have. `None` if it is unknown, or if this node has not caught up.
+    fn settings(&self, group: GroupId) -> Option<QuorumSettings>;
+
+    /// Called by a leader for each unreachable node that has sessions at its queue. If that node has left the cluster,
+    /// the member gets [`NodesLeft`](super::GroupRequest::NodesLeft).
+    fn report_unreachable(&self, group: GroupId, node: NodeId);
+}
