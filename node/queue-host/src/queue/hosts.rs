@@ -3,19 +3,17 @@
 use std::sync::Arc;
 
 use warren_cluster::metadata::{Metadata, Observer};
-use warren_cluster::policy::quorum_config;
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
-use warren_metastore::records::{Definition, Delta, Queue, QueueKind};
+use warren_metastore::records::{Delta, Queue, QueueKind};
 use warren_proto::ids::{GroupId, Incarnation, MachineVersion, NodeId};
-use warren_proto::table::FieldTable;
-use warren_queues::quorum::{Config, LATEST, Overflow};
+use warren_queues::quorum::{LATEST, Overflow};
 use warren_raft::driver::{GroupSpec, GroupStatus, OpenError};
 use warren_raft::log_store::{Member, MemberRole};
 use warren_raft::runtime::{CreateError, Host, HostError};
 
 use super::classic::ClassicHost;
-use super::group::{GroupContext, GroupRequest, QuorumMachine, refuse};
+use super::group::{GroupContext, GroupRequest, refuse};
 use super::machine::{GroupMachine, MemberRequest};
 use super::protocol::{NO_TERM, QueueItem, ToQueue};
 use super::queue_transport::{LocalQueues, QueueTransport};
@@ -227,15 +225,6 @@ impl QueueHosts {
         }
         None
     }
-}
-
-/// The initial state of a quorum queue's member. It depends on the arguments alone: policies arrive through the log.
-pub(crate) fn quorum_machine(context: &Arc<GroupContext>, arguments: &[u8]) -> QuorumMachine {
-    let arguments = FieldTable::decode_bare(arguments).unwrap_or_default();
-    QuorumMachine::new(Arc::clone(context), quorum_config(&arguments, &Definition::new(), &Config::default()))
-        .with_priority_mode(warren_cluster::policy::priority_mode(&arguments).unwrap_or(context.default_priority_mode))
-        .with_features(&arguments)
-        .with_mirroring(&arguments)
 }
 
 /// A classic queue exists as soon as its record does. Replicated queues are left to the supervisor.

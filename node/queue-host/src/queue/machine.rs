@@ -53,7 +53,7 @@ impl GroupMachine {
             let stream = StreamMachine::new(Arc::clone(context), Arc::clone(streams), &table);
             return Self::Stream(Box::new(Member::new(stream, context, is_marked(&table))));
         }
-        let queue = super::hosts::quorum_machine(context, arguments);
+        let queue = QuorumMachine::new(Arc::clone(context), &table);
         Self::Quorum(Box::new(Member::new(queue, context, is_marked(&table))))
     }
 }

@@ -14,7 +14,8 @@ use warren_raft::live_commands::{CommandList, LiveCommands};
 use warren_raft::machine::{Checkpoint, MachineSnapshot};
 use warren_raft::split_state::{SplitState, StateBlock};
 
-use super::{BRIEF_BACKLOG, MIN_MESSAGE_OVERHEAD, QuorumMachine};
+use super::replica::Replica;
+use super::{BRIEF_BACKLOG, MIN_MESSAGE_OVERHEAD};
 use crate::queue::pins;
 
 /// What counts as a long queue. Only tests and the simulation change it.
@@ -34,7 +35,7 @@ impl Default for CheckpointConfig {
 
 /// What is known of the blocks of a queue's last snapshot. Only the thread that encodes a snapshot takes the lock.
 #[derive(Default, Clone)]
-pub(super) struct KnownBlocks(Arc<Mutex<FxHashMap<Block, (StateBlock, LogUse)>>>);
+struct KnownBlocks(Arc<Mutex<FxHashMap<Block, (StateBlock, LogUse)>>>);
 
 /// What some messages need of the log.
 struct LogUse {
@@ -118,10 +119,47 @@ impl FrozenBacklog {
     }
 }
 
-impl QuorumMachine {
+/// What a member carries from one snapshot to the next.
+#[derive(Default)]
+pub(super) struct Snapshots {
+    is_forced: bool,
+    /// Set while the queue is long.
+    known_blocks: Option<KnownBlocks>,
+    /// What snapshots would have freed at most, had nothing been pinned.
+    pinned_bytes: u64,
+    /// Takes over `pinned_bytes` once the pins are gone, for the next snapshot to free.
+    unpinned_bytes: u64,
+}
+
+impl Snapshots {
+    /// Makes the next snapshot due, however little it frees.
+    pub fn force(&mut self) {
+        self.is_forced = true;
+    }
+
+    /// Whether the last snapshot kept entries for dead letters or a scan.
+    pub fn has_kept_pinned(&self) -> bool {
+        self.pinned_bytes > 0
+    }
+
+    /// Lets the next snapshot free those entries.
+    pub fn release_pinned(&mut self) {
+        self.unpinned_bytes = std::mem::take(&mut self.pinned_bytes);
+    }
+}
+
+impl Replica {
+    pub(super) fn reclaimable_bytes(&self) -> u64 {
+        if self.snapshots.is_forced {
+            return u64::MAX;
+        }
+        let departed = self.queue.reclaimable_bytes().saturating_add(self.headers.reclaimable());
+        departed.saturating_add(self.snapshots.unpinned_bytes)
+    }
+
     pub(super) fn take_snapshot(&mut self) -> MachineSnapshot {
         self.reset_reclaimable();
-        self.known_blocks = None;
+        self.snapshots.known_blocks = None;
         MachineSnapshot { state: self.queue.encode_state().into(), live: self.pins.add_to(self.queue.live()) }
     }
 
@@ -141,16 +179,16 @@ impl QuorumMachine {
         Some(FrozenBacklog {
             queue: self.queue.freeze(),
             pinned,
-            known: self.known_blocks.get_or_insert_default().clone(),
+            known: self.snapshots.known_blocks.get_or_insert_default().clone(),
         })
     }
 
     fn reset_reclaimable(&mut self) {
-        self.force_snapshot = false;
+        self.snapshots.is_forced = false;
         let reclaimable = self.queue.reclaimable_bytes().saturating_add(self.headers.take_reclaimable());
-        let kept = self.pinned_bytes.saturating_add(reclaimable);
-        self.pinned_bytes = if self.pins.is_empty() { 0 } else { kept };
-        self.unpinned_bytes = 0;
+        let kept = self.snapshots.pinned_bytes.saturating_add(reclaimable);
+        self.snapshots.pinned_bytes = if self.pins.is_empty() { 0 } else { kept };
+        self.snapshots.unpinned_bytes = 0;
         self.queue.reset_reclaimable_bytes();
     }
 }

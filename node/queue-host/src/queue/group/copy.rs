@@ -7,7 +7,7 @@ use warren_raft::machine::{Applied, GroupCx, StateMachine};
 
 use super::{FrozenBacklog, QuorumMachine};
 use crate::queue::machine::MemberRequest;
-use crate::queue::protocol::ToQueue;
+use crate::queue::protocol::{QueueItem, ToQueue};
 use crate::standby::{Comparison, Content, Image, Kept, SizeIndex};
 
 impl Content for QuorumMachine {
@@ -22,14 +22,16 @@ impl Content for QuorumMachine {
         }
     }
 
-    fn report(&mut self, to: ToQueue, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
+    fn report(&mut self, to: ToQueue, _out: &mut BatchBuilder, cx: &GroupCx<'_>) {
         for item in to.items {
-            self.append_item(to.from, item, out, cx);
+            if let QueueItem::Stat { correlation, renew } = item {
+                self.replica.send_stats(to.from, correlation, renew, cx);
+            }
         }
     }
 
     fn is_source(&self) -> bool {
-        self.has_custody() && !self.is_deleted()
+        self.has_custody() && !self.replica.is_deleted()
     }
 
     fn backlog_bytes(&self) -> u64 {
@@ -37,21 +39,21 @@ impl Content for QuorumMachine {
     }
 
     fn backlog(&self) -> SizeIndex {
-        let parts = self.queue.live_messages().map(|(at, size)| (at.index()..at.index() + 1, u64::from(size)));
+        let parts = self.replica.queue.live_messages().map(|(at, size)| (at.index()..at.index() + 1, u64::from(size)));
         SizeIndex::new(parts, self.backlog_bytes())
     }
 
     fn image(&self) -> Image {
-        let entries = self.queue.live();
-        let pin = self.pins.pin_ranges(entries.clone());
-        Image { state: self.queue.encode_state().into(), entries, _pin: Some(pin), segments: Vec::new() }
+        let entries = self.replica.queue.live();
+        let pin = self.replica.pins.pin_ranges(entries.clone());
+        Image { state: self.replica.queue.encode_state().into(), entries, _pin: Some(pin), segments: Vec::new() }
     }
 
     fn compare(&self, state: &[u8]) -> Option<Comparison> {
         let theirs = Queue::decode_state(state).ok()?;
 
         // Message by message, because the log prunes those that have left from their entries.
-        let mut own = self.queue.live_messages().peekable();
+        let mut own = self.replica.queue.live_messages().peekable();
         let mut entries: Vec<(u64, bool)> = Vec::new();
         for message in theirs.live_messages() {
             while own.next_if(|held| *held < message).is_some() {}
@@ -62,55 +64,55 @@ impl Content for QuorumMachine {
             }
         }
 
-        let outbox = self.queue.outbox();
+        let outbox = self.replica.queue.outbox();
         let skips_letters = !outbox.is_empty() || outbox.next_id() != theirs.outbox().next_id();
-        let skips_departures = skips_letters || self.queue.last_move() != theirs.last_move();
+        let skips_departures = skips_letters || self.replica.queue.last_move() != theirs.last_move();
         Some(Comparison { entries, skips_departures, next_offset: None })
     }
 
     fn install(&mut self, state: &[u8], version: MachineVersion, cx: &GroupCx<'_>) {
-        self.queue = Queue::decode_state(state).expect("the state was decoded before");
-        self.version = version;
-        self.keys.set(cx.group, self.queue.gate_counts().keys);
+        self.replica.queue = Queue::decode_state(state).expect("the state was decoded before");
+        self.replica.version = version;
+        self.replica.charge_keys(cx);
         // This fails the scans of the old state, whose references may mean other messages now.
-        self.pins = Default::default();
+        self.replica.pins = Default::default();
     }
 
     fn promote(&mut self, entry: &Applied, kept: Kept, shift_ms: i64) {
-        self.queue.promote(&meta_of(entry), kept.settled, kept.moved, shift_ms);
-        self.version = entry.version;
+        self.replica.queue.promote(&meta_of(entry), kept.settled, kept.moved, shift_ms);
+        self.replica.version = entry.version;
     }
 
     fn await_routes(&mut self, promotion: &Applied) {
-        self.queue.await_routes(&meta_of(promotion));
+        self.replica.queue.await_routes(&meta_of(promotion));
     }
 
     fn apply_copied(&mut self, entry: Applied, kept: &mut Kept, at_ms: u64, cx: &GroupCx<'_>) {
         // An envelope is sent only once its route is committed, so no entry settles one that it has made.
-        if self.queue.outbox().targets().next().is_some() {
+        if self.replica.queue.outbox().targets().next().is_some() {
             let mut decoder = Decoder::new(entry.version);
             for command in entry.batch.iter() {
                 if let Ok(Operation::Outbox(steps)) = decoder.decode_operation(command) {
-                    kept.settled.keep(self.queue.outbox(), &steps, at_ms);
+                    kept.settled.keep(self.replica.queue.outbox(), &steps, at_ms);
                 }
             }
         }
 
-        self.queue.record_moves();
+        self.replica.queue.record_moves();
         self.apply(entry, cx);
-        self.queue.keep_moved(&mut kept.moved, at_ms);
+        self.replica.queue.keep_moved(&mut kept.moved, at_ms);
     }
 
     fn freeze_backlog(&mut self) -> Option<FrozenBacklog> {
-        self.freeze_long_queue()
+        self.replica.freeze_long_queue()
     }
 
     fn message_entries(&self) -> impl Iterator<Item = u64> {
-        self.queue.live_messages().map(|(reference, _)| reference.index())
+        self.replica.queue.live_messages().map(|(reference, _)| reference.index())
     }
 
     fn live_references(&self) -> impl Iterator<Item = (Reference, u64)> {
-        super::checkpoint::unpinned(self.queue.live_messages(), self.pins.add_to(Vec::new()))
+        super::checkpoint::unpinned(self.replica.queue.live_messages(), self.replica.pins.add_to(Vec::new()))
     }
 }
 

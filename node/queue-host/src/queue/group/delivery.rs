@@ -7,10 +7,10 @@ use warren_queues::quorum::{Delivered, stored_message};
 use warren_queues::{ConsumerId, ConsumerRef, Deliver};
 use warren_raft::machine::GroupCx;
 
-use super::QuorumMachine;
+use super::replica::Replica;
 use crate::queue::protocol::{Body, DELIVERY_BYTES, Delivery, QueueEvent, Room, ToSession};
 
-impl QuorumMachine {
+impl Replica {
     /// Sends deliveries on, in events of a bounded size.
     pub(super) fn deliver(&self, deliver: &Deliver<Delivered>, bodies: &mut Bodies<'_>, cx: &GroupCx<'_>) {
         // The session asks this node for what it misses. If no leader is known, the next will announce itself.

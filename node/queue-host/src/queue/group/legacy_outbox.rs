@@ -11,14 +11,16 @@ use std::time::Duration;
 use warren_env::time::Instant;
 use warren_metastore::records::QueueKind;
 use warren_proto::batch::BatchBuilder;
-use warren_proto::ids::{GroupId, SessionRef};
+use warren_proto::ids::SessionRef;
 use warren_queues::MsgIds;
-use warren_queues::outbox::{Letter, Outbox, SourceName, Step};
-use warren_queues::quorum::{Command, DeadReason, Delivered, Encoder, MV5};
+use warren_queues::outbox::{Letter, Outbox, Step};
+use warren_queues::quorum::{Command, Config, DeadReason, Delivered, Encoder, MV5};
 use warren_raft::machine::{GroupCx, Refusal};
 
+use super::QuorumMachine;
 use super::outbox::{MemberSource, OutboxRequest, worker_spec};
-use super::{GroupContext, QuorumMachine};
+use super::replica::Replica;
+use super::requests::append;
 use crate::dead_letter::DropCause;
 use crate::outbox::{Call, WorkerHandle, WorkerSpec};
 use crate::queue::pins::Pinned;
@@ -53,15 +55,6 @@ struct Checkout {
 }
 
 impl LegacyOutbox {
-    /// Starts or wakes the worker if letters are owed.
-    pub fn ensure_worker(&mut self, context: &GroupContext, group: GroupId, name: Option<&SourceName>) {
-        self.worker.ensure(&self.outbox, 0, || {
-            let source =
-                MemberSource { node: Arc::clone(&context.dead_letters), group, request: OutboxRequest::LegacyCall };
-            WorkerSpec { source: Arc::new(source), is_replicated: false, ..worker_spec(context, group, name) }
-        });
-    }
-
     pub fn has_commands(&self) -> bool {
         self.checkout.as_ref().is_some_and(|checkout| checkout.commands.len() > checkout.staged)
     }
@@ -129,13 +122,61 @@ impl LegacyOutbox {
 }
 
 impl QuorumMachine {
-    /// Leader: checks out all that the queue keeps, if it does so at the end of its log.
-    pub(super) fn attach_legacy_worker(&mut self, out: &mut BatchBuilder) {
-        if out.effective() >= MV5 {
-            return self.leave_kept_to_outbox(out);
+    /// Ends the checkout. If the queue needs another, the leader begins it when it has compared the settings.
+    pub(super) fn detach_legacy_worker(&mut self) {
+        if self.replica.end_legacy_checkout() {
+            self.reconfigure();
+        }
+    }
+
+    /// Answers also after this member has ceased to lead, since nobody else has the forgotten letters.
+    pub(super) fn legacy_call(&mut self, mut call: Call, mut out: Option<&mut BatchBuilder>) {
+        // Version 5 ignores this worker's settlements, so any further letter that it sent would arrive twice.
+        if let Some(out) = out.as_deref_mut()
+            && out.effective() >= MV5
+            && self.replica.legacy_checkout().is_some()
+        {
+            self.detach_legacy_worker();
+            return self.replica.leave_kept_to_outbox(out);
         }
 
-        let config = self.appended_config.as_ref().unwrap_or(self.queue.config());
+        let config = self.replica.source_config();
+        // Any command of these versions lets time pass, which must not happen in a frozen queue.
+        let out = out.filter(|_| self.replica.serves());
+        let Some(legacy) = self.replica.legacy.as_deref_mut() else { return };
+
+        let is_applied = legacy.apply(std::mem::take(&mut call.steps), Instant::now());
+        if let Some(out) = out {
+            legacy.append_commands(out);
+        }
+        // The worker repeats a call that gets no answer, together with its newer settlements.
+        if !is_applied {
+            return;
+        }
+
+        legacy.outbox.set_address(self.replica.queue.config().dead_letter.as_ref());
+        legacy.worker.stop_if_idle(&call, &legacy.outbox, 0);
+        call.answer(&legacy.outbox, config, 0);
+    }
+}
+
+impl Replica {
+    /// Starts or wakes the worker if letters are owed.
+    pub(super) fn ensure_legacy_worker(&mut self, cx: &GroupCx<'_>) {
+        let Some(legacy) = self.legacy.as_deref_mut() else { return };
+        legacy.worker.ensure(&legacy.outbox, 0, || {
+            let node = Arc::clone(&self.context.dead_letters);
+            let source = MemberSource { node, group: cx.group, request: OutboxRequest::LegacyCall };
+            let name = self.deleted.as_deref().or(self.queue.closed());
+            WorkerSpec { source: Arc::new(source), is_replicated: false, ..worker_spec(&self.context, cx.group, name) }
+        });
+    }
+
+    /// Checks out all that the queue keeps, if it does so at the end of the log. `appended` is the last configuration
+    /// that this leader has put there.
+    pub(super) fn attach_legacy_worker(&mut self, appended: Option<&Config>, out: &mut BatchBuilder) {
+        debug_assert!(out.effective() < MV5, "the queue has an outbox of its own");
+        let config = appended.unwrap_or(self.queue.config());
         let keeps = config.at_least_once() || (config.dead_letter.is_some() && self.kind() == QueueKind::Classic);
         if !keeps || self.legacy_checkout().is_some() {
             return;
@@ -152,22 +193,22 @@ impl QuorumMachine {
     }
 
     /// Any command of version 5 moves what the queue keeps to its own outbox, and the queue may be idle.
-    fn leave_kept_to_outbox(&mut self, out: &mut BatchBuilder) {
-        self.detach_legacy_worker();
+    pub(super) fn leave_kept_to_outbox(&self, out: &mut BatchBuilder) {
         if self.has_unclaimed_dead_letters() {
-            self.append(&Command::Continue, out);
+            append(&Command::Continue, out);
         }
     }
 
-    /// Stops the worker, and leaves the dead letters that the queue keeps to the next worker that attaches.
-    pub(super) fn detach_legacy_worker(&mut self) {
-        let Some(legacy) = self.legacy.as_deref_mut() else { return };
-        let Some(checkout) = legacy.checkout.take() else { return };
+    /// Stops the worker, and leaves the dead letters that the queue keeps to the next worker that attaches. Returns
+    /// whether one was attached.
+    pub(super) fn end_legacy_checkout(&mut self) -> bool {
+        let Some(legacy) = self.legacy.as_deref_mut() else { return false };
+        let Some(checkout) = legacy.checkout.take() else { return false };
 
         let returned = legacy.outbox.purge(|letter| checkout.msg_ids.contains_key(&letter.position));
         legacy.release(&returned);
         legacy.worker.stop();
-        self.configure_at = 0;
+        true
     }
 
     /// The queue begins or ceases to keep dead letters. Those that it forgets go on from memory.
@@ -175,7 +216,6 @@ impl QuorumMachine {
         if let Some(legacy) = self.legacy.as_deref_mut().filter(|_| !keeps) {
             legacy.checkout = None;
         }
-        self.configure_at = 0;
     }
 
     /// Takes dead letters that the queue has forgotten.
@@ -217,35 +257,6 @@ impl QuorumMachine {
         }
     }
 
-    /// Answers also after this member has ceased to lead, since nobody else has the forgotten letters.
-    pub(super) fn legacy_call(&mut self, mut call: Call, mut out: Option<&mut BatchBuilder>) {
-        // Version 5 ignores this worker's settlements, so any further letter that it sent would arrive twice.
-        if let Some(out) = out.as_deref_mut()
-            && out.effective() >= MV5
-            && self.legacy_checkout().is_some()
-        {
-            return self.leave_kept_to_outbox(out);
-        }
-
-        let config = self.source_config();
-        // Any command of these versions lets time pass, which must not happen in a frozen queue.
-        let out = out.filter(|_| self.serves());
-        let Some(legacy) = self.legacy.as_deref_mut() else { return };
-
-        let is_applied = legacy.apply(std::mem::take(&mut call.steps), Instant::now());
-        if let Some(out) = out {
-            legacy.append_commands(out);
-        }
-        // The worker repeats a call that gets no answer, together with its newer settlements.
-        if !is_applied {
-            return;
-        }
-
-        legacy.outbox.set_address(self.queue.config().dead_letter.as_ref());
-        legacy.worker.stop_if_idle(&call, &legacy.outbox, 0);
-        call.answer(&legacy.outbox, config, 0);
-    }
-
     /// Whether the queue keeps dead letters that are in neither outbox.
     pub(super) fn has_unclaimed_dead_letters(&self) -> bool {
         self.legacy_checkout().is_none_or(|checkout| !checkout.has_taken_over)
@@ -259,7 +270,7 @@ impl QuorumMachine {
 
 #[cfg(test)]
 mod tests {
-    use warren_proto::ids::NodeId;
+    use warren_proto::ids::{GroupId, NodeId};
     use warren_queues::outbox::Epoch;
     use warren_queues::quorum::MV4;
 

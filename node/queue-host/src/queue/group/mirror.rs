@@ -12,12 +12,13 @@ use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{GroupId, Reference, SessionRef};
 use warren_proto::table::{FieldTable, FieldValue};
 use warren_queues::handover::{Copies, NotCopied};
-use warren_queues::quorum::{ClassicRules, Command, Config, Custody, Encoder, Enqueue, Mirroring, Operation};
+use warren_queues::quorum::{Command, Config, Custody, Encoder, Enqueue, Mirroring, Operation};
 use warren_queues::{ConsumerKey, RecentPurges, StoredMessage, classic};
 use warren_raft::machine::{GroupCx, Refusal, Role, StateMachine as _};
 
 use super::QuorumMachine;
-use super::requests::command;
+use super::replica::Replica;
+use super::requests::{append, command};
 use crate::queue::protocol::{Body, BodySource, Delivery, QueueRequest, load};
 use crate::queue::queue_transport::QueueTransport;
 
@@ -80,21 +81,93 @@ pub(in crate::queue) fn member_arguments(queue: &records::Queue) -> Bytes {
     arguments.to_bytes()
 }
 
-impl QuorumMachine {
-    /// Sets what [`member_arguments`] says of a classic queue.
-    pub(in crate::queue) fn with_mirroring(self, arguments: &FieldTable) -> Self {
+impl MirrorState {
+    /// What [`member_arguments`] says of a classic queue. `None` for a quorum queue.
+    pub fn of(arguments: &FieldTable) -> Option<Self> {
         let kind = arguments.get("x-queue-type").and_then(FieldValue::as_str);
         let standby = kind == Some(STANDBY);
         if !standby && kind != Some(QueueKind::Classic.name()) {
-            return self;
+            return None;
         }
         let declared = classic_config(arguments, &Definition::new());
-        let state = MirrorState { declared, standby, frozen: false, pending: None, retired: Arc::default() };
-        QuorumMachine { mirror: Some(Box::new(state)), declared: Default::default(), ..self }
+        Some(MirrorState { declared, standby, frozen: false, pending: None, retired: Arc::default() })
     }
 
+    /// The configuration that the queue's arguments alone give.
+    pub fn declared(&self) -> &classic::Config {
+        &self.declared
+    }
+}
+
+impl QuorumMachine {
     /// Whether the queue's messages are this group's, and not the classic store's.
     pub fn has_custody(&self) -> bool {
+        self.replica.has_custody()
+    }
+
+    pub(in crate::queue) fn hand_over(&mut self, request: HandoverRequest, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
+        match request {
+            HandoverRequest::Step(step, done) => {
+                let resumes = matches!(step, HandoverStep::Import(_) | HandoverStep::Resume);
+                if let (Some(position), Some(mirror)) = (self.append_step(step, out, cx), &mut self.replica.mirror) {
+                    mirror.pending = Some(PendingStep { position, entry: None, resumes, done });
+                }
+            }
+            // An expired queue is about to be deleted, which the exported classic queue would not know.
+            HandoverRequest::Export(..) if self.replica.queue.is_expired() => {}
+            HandoverRequest::Export(config, next_position, mut copies, done) => {
+                let exported = self.replica.queue.to_classic(cx.now_ms, config, next_position, &mut copies);
+                let _ = done.send(exported.map(|(machine, purges)| (machine, purges, copies)));
+            }
+        }
+    }
+
+    /// Returns the position of the step's last command.
+    fn append_step(&mut self, step: HandoverStep, out: &mut BatchBuilder, cx: &GroupCx<'_>) -> Option<u16> {
+        match step {
+            HandoverStep::Copy(_) | HandoverStep::Import(_) if self.has_custody() => None,
+            HandoverStep::Copy(messages) => {
+                // Neither a limit nor a time to live may drop a copy.
+                let before = append(&Command::UpdateConfig(Config::default()), out)?;
+                messages.into_iter().try_fold(before, |_, message| {
+                    let enqueue = Enqueue { origin: None, delivery_count: 0, priority: None, ttl_ms: None, message };
+                    append(&Command::Enqueue(enqueue), out)
+                })
+            }
+            HandoverStep::Import(state) => {
+                self.leader.as_mut()?.settings().sync_features(&self.replica, out, cx);
+                append_mirroring(Mirroring::Import(state), out)
+            }
+            HandoverStep::Freeze => {
+                self.replica.mirror.as_mut()?.frozen = true;
+                append(&Command::Continue, out)
+            }
+            HandoverStep::Release => append_mirroring(Mirroring::Release, out),
+            HandoverStep::Resume => append(&Command::Continue, out),
+        }
+    }
+
+    /// Called with the index and term of each applied entry. Completes the handover step that the entry holds.
+    pub(super) fn step_applied(&mut self, entry: (u64, u64), cx: &GroupCx<'_>) {
+        if self.replica.queue.custody() == Some(Custody::Released) {
+            self.replica.retire_log();
+        }
+
+        let Some(mirror) = &mut self.replica.mirror else { return };
+        let Some(step) = mirror.pending.take_if(|step| step.entry == Some(entry)) else { return };
+        // The queue thaws when the step is applied, not when it is appended: a release may be ahead of it in the log,
+        // and publishes after the release would be confirmed and lost.
+        mirror.frozen &= !step.resumes;
+        if step.resumes && cx.role == Role::Leader && self.replica.serves() {
+            // Sets the timers, and has the sessions resend what was refused.
+            self.role_changed(cx);
+        }
+        let _ = step.done.send(Reference::new(entry.0, step.position));
+    }
+}
+
+impl Replica {
+    pub(super) fn has_custody(&self) -> bool {
         match self.queue.custody() {
             None => self.mirror.as_ref().is_none_or(|mirror| !mirror.standby),
             Some(custody) => custody != Custody::Released,
@@ -110,26 +183,6 @@ impl QuorumMachine {
     pub(super) fn kind(&self) -> QueueKind {
         let is_new = self.mirror.is_some() && self.queue.custody().is_none();
         if is_new || self.queue.classic_rules().is_some() { QueueKind::Classic } else { QueueKind::Quorum }
-    }
-
-    /// Appends the rules that the queue should have, unless it has them.
-    pub(super) fn configure_rules(&mut self, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
-        if self.kind() != QueueKind::Classic {
-            return;
-        }
-
-        let wanted =
-            match (self.context.metadata.settings(cx.group).map(|settings| settings.classic_rules), &self.mirror) {
-                (Some(wanted), _) => wanted,
-                (None, Some(mirror)) if self.queue.custody().is_none() => {
-                    append(&Operation::Command(Command::UpdateConfig(Config::mirrored(&mirror.declared))), out);
-                    Some(ClassicRules::new(&mirror.declared, false))
-                }
-                (None, _) => return,
-            };
-        if wanted != self.queue.classic_rules() || self.queue.custody().is_none() {
-            append(&Operation::Mirroring(Mirroring::SetRules(wanted)), out);
-        }
     }
 
     /// The operation for a request that means something else to a classic queue.
@@ -158,72 +211,12 @@ impl QuorumMachine {
         }
     }
 
-    pub(in crate::queue) fn hand_over(&mut self, request: HandoverRequest, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
-        match request {
-            HandoverRequest::Step(step, done) => {
-                let resumes = matches!(step, HandoverStep::Import(_) | HandoverStep::Resume);
-                if let (Some(position), Some(mirror)) = (self.append_step(step, out, cx), &mut self.mirror) {
-                    mirror.pending = Some(PendingStep { position, entry: None, resumes, done });
-                }
-            }
-            // An expired queue is about to be deleted, which the exported classic queue would not know.
-            HandoverRequest::Export(..) if self.queue.is_expired() => {}
-            HandoverRequest::Export(config, next_position, mut copies, done) => {
-                let exported = self.queue.to_classic(cx.now_ms, config, next_position, &mut copies);
-                let _ = done.send(exported.map(|(machine, purges)| (machine, purges, copies)));
-            }
-        }
-    }
-
-    /// Returns the position of the step's last command.
-    fn append_step(&mut self, step: HandoverStep, out: &mut BatchBuilder, cx: &GroupCx<'_>) -> Option<u16> {
-        match step {
-            HandoverStep::Copy(_) | HandoverStep::Import(_) if self.has_custody() => None,
-            HandoverStep::Copy(messages) => {
-                // Neither a limit nor a time to live may drop a copy.
-                let before = self.append(&Command::UpdateConfig(Config::default()), out)?;
-                messages.into_iter().try_fold(before, |_, message| {
-                    let enqueue = Enqueue { origin: None, delivery_count: 0, priority: None, ttl_ms: None, message };
-                    self.append(&Command::Enqueue(enqueue), out)
-                })
-            }
-            HandoverStep::Import(state) => {
-                self.configure_features(out, cx);
-                append(&Operation::Mirroring(Mirroring::Import(state)), out)
-            }
-            HandoverStep::Freeze => {
-                self.mirror.as_mut()?.frozen = true;
-                self.append(&Command::Continue, out)
-            }
-            HandoverStep::Release => append(&Operation::Mirroring(Mirroring::Release), out),
-            HandoverStep::Resume => self.append(&Command::Continue, out),
-        }
-    }
-
     pub(super) fn step_proposed(&mut self, outcome: Result<(u64, u64), Refusal>) {
         if let Some(mirror) = &mut self.mirror
             && let Some(step) = mirror.pending.take_if(|step| step.entry.is_none())
         {
             mirror.pending = outcome.ok().map(|entry| PendingStep { entry: Some(entry), ..step });
         }
-    }
-
-    /// Called with the index and term of each applied entry. Completes the handover step that the entry holds.
-    pub(super) fn step_applied(&mut self, entry: (u64, u64), cx: &GroupCx<'_>) {
-        if self.queue.custody() == Some(Custody::Released) {
-            self.retire_log();
-        }
-
-        let Some(mirror) = &mut self.mirror else { return };
-        let Some(step) = mirror.pending.take_if(|step| step.entry == Some(entry)) else { return };
-        // The queue thaws when the step is applied, not when it is appended: a release may be ahead of it in the log,
-        // and publishes after the release would be confirmed and lost.
-        mirror.frozen &= !step.resumes;
-        if step.resumes && cx.role == Role::Leader && self.serves() {
-            // Sets the timers, and has the sessions resend what was refused.
-            self.role_changed(cx);
-        }
-        let _ = step.done.send(Reference::new(entry.0, step.position));
     }
 
     pub(super) fn retire_log(&self) {
@@ -245,8 +238,8 @@ impl QuorumMachine {
     }
 }
 
-fn append(operation: &Operation, out: &mut BatchBuilder) -> Option<u16> {
-    Encoder::for_group(out.effective()).encode_operation(operation, out).ok()
+fn append_mirroring(step: Mirroring, out: &mut BatchBuilder) -> Option<u16> {
+    Encoder::for_group(out.effective()).encode_operation(&Operation::Mirroring(step), out).ok()
 }
 
 /// The log of one member. A delivery can wait for a slow client until that log is gone although its message is not, or

@@ -6,12 +6,13 @@ use warren_metastore::records::QueueKind;
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{GroupId, Reference};
 use warren_queues::outbox::{Letter, SourceName};
-use warren_queues::quorum::{Encoder, MV5, Operation};
-use warren_raft::machine::{GroupCx, Refusal, Role};
+use warren_queues::quorum::{DeadReason, Encoder, MV5, Operation};
+use warren_raft::machine::GroupCx;
 
+use super::replica::Replica;
 use super::{GroupContext, QuorumMachine};
-use crate::dead_letter::DeadLetters;
-use crate::outbox::{Call, DrainProgress, Source, SourceConfig, Strategy, WorkerHandle, WorkerSpec};
+use crate::dead_letter::{DeadLetters, DropCause, Treatment};
+use crate::outbox::{Call, DrainProgress, Source, SourceConfig, Strategy, WorkerSpec};
 use crate::queue::machine::MemberRequest;
 use crate::queue::protocol::Body;
 
@@ -24,16 +25,6 @@ pub enum OutboxRequest {
     LegacyCall(Call),
     /// The queue's record is gone: ends its sessions and, on the leader, closes it. Repeatable.
     Delete(SourceName),
-}
-
-/// What a leader has for its outbox. None of it outlasts its term.
-#[derive(Default)]
-pub(super) struct OutboxLeader {
-    pub worker: WorkerHandle,
-    /// Calls whose steps are in the batch that is being collected.
-    staged: Vec<Call>,
-    /// Calls whose batch was proposed, each with the index and term of its entry.
-    proposed: Vec<((u64, u64), Call)>,
 }
 
 pub(super) struct MemberSource {
@@ -79,29 +70,78 @@ impl QuorumMachine {
         cx: &GroupCx<'_>,
     ) {
         match (request, out) {
-            (OutboxRequest::Call(call), Some(out)) if self.has_custody() => self.append_steps(call, out),
+            (OutboxRequest::Call(call), Some(out)) if self.has_custody() => {
+                if let Some(leader) = &mut self.leader {
+                    leader.outbox().append_steps(&self.replica, call, out);
+                }
+            }
             (OutboxRequest::Call(_), _) => {}
             (OutboxRequest::LegacyCall(call), out) => self.legacy_call(call, out),
             (OutboxRequest::Delete(name), out) => self.delete(name, out, cx),
         }
     }
 
-    /// Appends a call's steps, even while the queue is frozen, since a handover waits for the outbox to drain.
-    fn append_steps(&mut self, mut call: Call, out: &mut BatchBuilder) {
-        if call.steps.is_empty() {
-            return self.answer(call);
-        }
-        let operation = Operation::Outbox(std::mem::take(&mut call.steps));
-        if Encoder::for_group(out.effective()).encode_operation(&operation, out).is_ok() {
-            self.outbox.staged.push(call);
+    /// A purge has taken letters that the workers may have fetched.
+    pub(super) fn outbox_purged(&mut self) {
+        if self.replica.queue.config().at_least_once() {
+            if let Some(leader) = &mut self.leader {
+                leader.outbox().stop_worker();
+            }
+            self.detach_legacy_worker();
         }
     }
 
-    fn answer(&mut self, call: Call) {
-        self.outbox.worker.stop_if_idle(&call, self.queue.outbox(), 0);
-        call.answer(self.queue.outbox(), self.source_config(), 0);
+    /// Starts or wakes a worker for whatever is owed.
+    pub(super) fn ensure_workers(&mut self, cx: &GroupCx<'_>) {
+        if let (replica, Some(leader)) = self.parts(cx) {
+            leader.outbox().ensure_worker(replica, cx);
+        }
+        self.replica.ensure_legacy_worker(cx);
     }
 
+    /// Has the running workers look at their outboxes again.
+    pub(super) fn wake_workers(&mut self) {
+        if let Some(legacy) = &self.replica.legacy {
+            legacy.worker.wake();
+        }
+        if let Some(leader) = &mut self.leader {
+            leader.outbox().worker().wake();
+        }
+    }
+
+    /// Whether dead letters are on their way, for which a handover waits.
+    pub fn has_unanswered_dead_letters(&self) -> bool {
+        self.replica.has_unanswered_dead_letters()
+    }
+
+    fn delete(&mut self, name: SourceName, out: Option<&mut BatchBuilder>, cx: &GroupCx<'_>) {
+        if self.replica.deleted.is_none() {
+            self.replica.deleted = Some(Box::new(name.clone()));
+            self.replica.end_sessions(cx);
+            self.wake_workers();
+        }
+        if let Some(out) = out.filter(|_| self.replica.queue.closed().is_none()) {
+            // A group at an older machine version refuses `Close`. Its leader only finishes what it has in hand.
+            let _ = Encoder::for_group(out.effective()).encode_operation(&Operation::Close(name), out);
+        }
+        self.ensure_workers(cx);
+    }
+
+    /// `None` if the queue owes nothing and never will.
+    pub(crate) fn drain_progress(&self) -> Option<DrainProgress> {
+        let replica = &self.replica;
+        let messages = replica.owed_letters();
+        let may_owe = messages > 0 || replica.is_deleted() || replica.queue.config().dead_letter.is_some();
+        let is_closed = replica.queue.closed().is_some() || replica.version < MV5;
+        (may_owe && self.has_custody()).then_some(DrainProgress {
+            messages,
+            is_closed,
+            applied: replica.queue.applied(),
+        })
+    }
+}
+
+impl Replica {
     pub(super) fn source_config(&self) -> SourceConfig {
         let strategy = match self.declared.hold {
             Some(hold) => Strategy::Release(hold),
@@ -109,60 +149,6 @@ impl QuorumMachine {
             None => Strategy::AtMostOnce,
         };
         SourceConfig { kind: self.kind(), strategy, is_deleted: self.is_deleted() }
-    }
-
-    pub(super) fn outbox_proposed(&mut self, outcome: Result<(u64, u64), Refusal>) {
-        let staged = std::mem::take(&mut self.outbox.staged);
-        if let Ok(entry) = outcome {
-            self.outbox.proposed.extend(staged.into_iter().map(|call| (entry, call)));
-        }
-        if let Some(legacy) = &mut self.legacy {
-            legacy.proposed(outcome);
-        }
-    }
-
-    /// Called with the index and term of each applied entry. Answers the calls whose steps it holds, and drops those
-    /// whose entry another leader has replaced.
-    pub(super) fn outbox_applied(&mut self, entry: (u64, u64), cx: &GroupCx<'_>) {
-        let decided: Vec<_> = self.outbox.proposed.extract_if(.., |((index, _), _)| *index <= entry.0).collect();
-        for (_, call) in decided.into_iter().filter(|(proposed, _)| *proposed == entry) {
-            self.answer(call);
-        }
-        self.ensure_workers(cx);
-    }
-
-    pub(super) fn outbox_role_changed(&mut self, cx: &GroupCx<'_>) {
-        if cx.role != Role::Leader {
-            self.outbox = OutboxLeader::default();
-            // The followers of an older version do not wait for a deleted queue to drain, so it has no next leader.
-            if !self.is_deleted() {
-                self.detach_legacy_worker();
-            }
-        }
-        self.ensure_workers(cx);
-    }
-
-    /// A purge has taken letters that the workers may have fetched.
-    pub(super) fn outbox_purged(&mut self) {
-        if self.queue.config().at_least_once() {
-            self.outbox.worker.stop();
-            self.detach_legacy_worker();
-        }
-    }
-
-    /// Starts or wakes a worker for whatever is owed.
-    pub(super) fn ensure_workers(&mut self, cx: &GroupCx<'_>) {
-        let name = self.deleted.as_deref().or(self.queue.closed());
-        if cx.role == Role::Leader {
-            self.outbox.worker.ensure(self.queue.outbox(), 0, || worker_spec(&self.context, cx.group, name));
-        }
-        if let Some(legacy) = self.legacy.as_deref_mut() {
-            legacy.ensure_worker(&self.context, cx.group, name);
-        }
-    }
-
-    pub(super) fn workers(&self) -> impl Iterator<Item = &WorkerHandle> {
-        self.legacy.iter().map(|legacy| &legacy.worker).chain([&self.outbox.worker])
     }
 
     fn owed_letters(&self) -> u64 {
@@ -179,32 +165,18 @@ impl QuorumMachine {
 
     /// Whether dead letters are on their way, for which the queue's expiry and a handover wait. At-least-once ones do
     /// not count, since they may never get a route.
-    pub fn has_unanswered_dead_letters(&self) -> bool {
+    pub(super) fn has_unanswered_dead_letters(&self) -> bool {
         !self.queue.config().at_least_once() && (self.owed_letters() > 0 || self.has_unclaimed_dead_letters())
     }
 
-    pub(super) fn is_deleted(&self) -> bool {
-        self.deleted.is_some() || self.queue.closed().is_some()
-    }
-
-    fn delete(&mut self, name: SourceName, out: Option<&mut BatchBuilder>, cx: &GroupCx<'_>) {
-        if self.deleted.is_none() {
-            self.deleted = Some(Box::new(name.clone()));
-            self.end_sessions(cx);
-            self.workers().for_each(WorkerHandle::wake);
+    /// Counts messages that died and go nowhere: for want of a dead-letter exchange, or of room in the outbox.
+    pub(super) fn count_dropped(&self, reason: DeadReason, count: u64, cx: &GroupCx<'_>) {
+        let dead_letters = &self.context.dead_letters;
+        if self.queue.config().dead_letter.is_some() && self.is_outbox_crowded() {
+            dead_letters.count(self.kind(), reason, Treatment::Disabled, count);
+            dead_letters.dropped(cx.group, None, DropCause::Overload, count);
+        } else {
+            dead_letters.discarded(cx.group, self.kind(), reason, count);
         }
-        if let Some(out) = out.filter(|_| self.queue.closed().is_none()) {
-            // A group at an older machine version refuses `Close`. Its leader only finishes what it has in hand.
-            let _ = Encoder::for_group(out.effective()).encode_operation(&Operation::Close(name), out);
-        }
-        self.ensure_workers(cx);
-    }
-
-    /// `None` if the queue owes nothing and never will.
-    pub(crate) fn drain_progress(&self) -> Option<DrainProgress> {
-        let messages = self.owed_letters();
-        let may_owe = messages > 0 || self.is_deleted() || self.queue.config().dead_letter.is_some();
-        let is_closed = self.queue.closed().is_some() || self.version < MV5;
-        (may_owe && self.has_custody()).then_some(DrainProgress { messages, is_closed, applied: self.queue.applied() })
     }
 }

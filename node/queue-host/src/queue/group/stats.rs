@@ -2,19 +2,22 @@
 
 use std::sync::Arc;
 
+use warren_proto::ids::SessionRef;
 use warren_queues::quorum::{GroupSize, Mode};
 use warren_queues::{ConsumerKey, ConsumerRef, Inventory};
+use warren_raft::machine::GroupCx;
 
 use super::QuorumMachine;
+use super::replica::Replica;
 use crate::queue::inspect::PEEK_BYTES;
 use crate::queue::pins::PinnedRanges;
-use crate::queue::protocol::{Body, ConsumerStats, Continuity, Delivery, QueueStats, Room};
+use crate::queue::protocol::{Body, ConsumerStats, Continuity, Delivery, QueueEvent, QueueStats, Room};
 
 impl QuorumMachine {
     /// Up to `count` messages from `offset` on: the ready ones, and then those that wait.
     pub fn peek(&self, offset: usize, count: usize) -> Vec<Delivery> {
         let mut room = Room::new(PEEK_BYTES);
-        let all = self.queue.peek().chain(self.queue.peek_waiting());
+        let all = self.replica.queue.peek().chain(self.replica.queue.peek_waiting());
         let messages = all.skip(offset).take(count).take_while(|message| room.take(message.size));
         messages
             .map(|message| Delivery {
@@ -29,8 +32,8 @@ impl QuorumMachine {
     /// The message that each of the first `count` consumers with any has held the longest.
     pub fn peek_held(&self, count: usize) -> Vec<(ConsumerKey, Delivery)> {
         let mut room = Room::new(PEEK_BYTES);
-        let oldest = |key: ConsumerKey| Some((key, self.queue.held(&ConsumerRef::Key(key), 0).next()?));
-        let held = self.queue.consumers().filter_map(|consumer| oldest(consumer.key)).take(count);
+        let oldest = |key: ConsumerKey| Some((key, self.replica.queue.held(&ConsumerRef::Key(key), 0).next()?));
+        let held = self.replica.queue.consumers().filter_map(|consumer| oldest(consumer.key)).take(count);
         held.take_while(|(_, message)| room.take(message.size))
             .map(|(key, message)| {
                 let body = Body::InLog(message.reference, message.annotations);
@@ -46,26 +49,42 @@ impl QuorumMachine {
         let describe = |GroupSize { messages, sample, .. }| {
             (messages, if room.take(sample.size) { Body::InLog(sample.reference, None) } else { Body::Gone })
         };
-        self.queue.largest_groups(count).into_iter().map(describe).collect()
+        self.replica.queue.largest_groups(count).into_iter().map(describe).collect()
     }
 
     /// The replicated state.
     pub fn state(&self) -> &warren_queues::quorum::Queue {
-        &self.queue
+        &self.replica.queue
     }
 
     /// All messages, and what keeps their log entries.
     pub(crate) fn scan(&self) -> (Inventory, Arc<PinnedRanges>) {
-        (self.queue.inventory(), self.pins.pin_ranges(self.queue.live()))
+        (self.replica.queue.inventory(), self.replica.pins.pin_ranges(self.replica.queue.live()))
     }
 
     pub(crate) fn log_usage(&self) -> (u64, u64) {
-        let overview = self.queue.overview();
-        (overview.bytes + overview.bytes_dead.max(self.queue.outbox().bytes()), self.queue.reclaimable_bytes())
+        let overview = self.replica.queue.overview();
+        (
+            overview.bytes + overview.bytes_dead.max(self.replica.queue.outbox().bytes()),
+            self.replica.queue.reclaimable_bytes(),
+        )
+    }
+
+    /// The queue's depths and consumers.
+    pub fn stats(&self) -> QueueStats {
+        self.replica.stats()
+    }
+}
+
+impl Replica {
+    /// Replies to a request for the statistics. A declare needs only the counts.
+    pub(super) fn send_stats(&self, session: SessionRef, correlation: u64, is_declare: bool, cx: &GroupCx<'_>) {
+        let stats = Box::new(if is_declare { self.counts() } else { self.stats() });
+        self.send_event(session, cx, QueueEvent::Stats { correlation, stats });
     }
 
     /// The reply to a declare.
-    pub(super) fn counts(&self) -> QueueStats {
+    fn counts(&self) -> QueueStats {
         if !self.context.metadata.has_warren_0_3() {
             return self.stats();
         }
@@ -73,8 +92,7 @@ impl QuorumMachine {
         QueueStats::of_declare(ready, consumers)
     }
 
-    /// The queue's depths and consumers.
-    pub fn stats(&self) -> QueueStats {
+    fn stats(&self) -> QueueStats {
         let overview = self.queue.overview();
         QueueStats {
             ready: overview.ready,

@@ -4,16 +4,18 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use warren_cluster::policy::QuorumSettings;
 use warren_proto::batch::Batch;
-use warren_proto::ids::{GroupId, Reference};
-use warren_queues::quorum::{Decoder, Encoder, SUPPORTED};
+use warren_proto::ids::{GroupId, Reference, SessionRef};
+use warren_queues::quorum::{Command, Config, Decoder, Encoder, SUPPORTED};
 use warren_queues::{Origin, SessionLoss};
 use warren_raft::transport::{Suspicion, Transport, TransportConfig};
 
+use super::leader::{CONFIGURE_MS, RECHECK_MS};
 use super::requests::command;
-use super::timers::{CONFIGURE_MS, RECHECK_MS};
 use super::*;
 use crate::dead_letter::DeadLetters;
-use crate::queue::protocol::{DELIVERY_BYTES, QueueItem, QueueRequest, QueuedMessage, Settlement};
+use crate::queue::protocol::{
+    DELIVERY_BYTES, QueueEvent, QueueItem, QueueRequest, QueuedMessage, Settlement, ToSession,
+};
 use crate::queue::queue_transport::QueueTransport;
 use crate::session::registry::{EventReceiver, NoLog, SessionEvent, Sessions};
 
@@ -107,8 +109,16 @@ impl Fixture {
             totals: Arc::default(),
             standby: Arc::default(),
         };
-        let member = QuorumMachine::new(Arc::new(context), Config::default());
-        Fixture { member, me, role, index: 0, now_ms: 1_000_000, session, events, metadata }
+        let member = QuorumMachine::new(Arc::new(context), &FieldTable::new());
+        let mut fixture = Fixture { member, me, role, index: 0, now_ms: 1_000_000, session, events, metadata };
+        fixture.set_role(role);
+        fixture
+    }
+
+    fn set_role(&mut self, role: Role) {
+        self.role = role;
+        let cx = self.cx();
+        self.member.role_changed(&cx);
     }
 
     fn cx(&self) -> GroupCx<'static> {
@@ -267,8 +277,26 @@ async fn a_leader_corrects_what_its_queue_believes_of_sessions() {
     assert_eq!(f.tick(), []);
 
     let session = f.session;
-    f.member.context.sessions.unregister(session);
+    f.member.replica.context.sessions.unregister(session);
     assert_eq!(f.tick(), [Command::SessionDown { session, loss: SessionLoss::Gone }]);
+}
+
+#[tokio::test]
+async fn a_leader_that_steps_down_invites_a_retry_only_of_commands_that_can_be_repeated() {
+    let mut f = Fixture::new(Role::Leader).await;
+    let items = vec![
+        QueueItem::Command { correlation: 1, request: QueueRequest::Purge },
+        QueueItem::Command { correlation: 2, request: QueueRequest::Register },
+    ];
+    f.prepare(GroupRequest::Session(ToQueue::new(GROUP, f.session, items)));
+    let cx = f.cx();
+    f.member.proposed(Ok((1, 1)), &cx);
+
+    f.set_role(Role::Follower);
+    let Some(SessionEvent::Queue(ToSession { event, .. })) = f.events.try_recv() else { panic!("no refusal") };
+    assert!(matches!(event, QueueEvent::NotLeader { leader: Some(LEADER), correlations, .. } if correlations == [2]));
+    assert!(f.events.try_recv().is_none());
+    assert!(f.member.leader.is_none());
 }
 
 #[tokio::test]
@@ -323,7 +351,7 @@ async fn a_leader_appends_the_configuration_that_the_metadata_says_until_the_que
     let mut batch = BatchBuilder::new(VERSION);
     Encoder::for_group(VERSION).encode(&Command::UpdateConfig(limit(4)), &mut batch).unwrap();
     f.apply(&mut batch);
-    assert_eq!(f.member.queue.config(), &limit(4));
+    assert_eq!(f.member.replica.queue.config(), &limit(4));
     assert_eq!(f.member.wake_at(), None);
     *f.metadata.config.lock() = Some(limit(5));
     let appended: Vec<Command> = (0..=CONFIGURE_MS / RECHECK_MS).flat_map(|_| f.tick()).collect();
@@ -360,7 +388,7 @@ async fn a_leader_has_sessions_of_nodes_that_left_the_cluster_purged() {
     Encoder::for_group(VERSION).encode(&purge, &mut batch).unwrap();
     f.apply(&mut batch);
     assert_eq!(f.prepare(GroupRequest::NodesLeft(vec![left])), []);
-    assert_eq!(f.member.queue.sessions().map(|(session, _)| session).collect::<Vec<_>>(), [f.session]);
+    assert_eq!(f.member.replica.queue.sessions().map(|(session, _)| session).collect::<Vec<_>>(), [f.session]);
 }
 
 #[tokio::test]
@@ -425,13 +453,13 @@ async fn a_long_queues_snapshot_reads_only_the_blocks_that_are_new() {
     };
     let entries_read = |f: &mut Fixture| {
         let count = std::cell::Cell::new(0);
-        let encoded = f.member.freeze_long_queue().unwrap().encode(|index| {
+        let encoded = f.member.replica.freeze_long_queue().unwrap().encode(|index| {
             count.set(count.get() + 1);
             Some(index)
         });
 
-        assert!(encoded.state.to_bytes() == f.member.queue.encode_state());
-        assert_eq!(crate::queue::pins::union(encoded.entries, &[]), f.member.queue.live());
+        assert!(encoded.state.to_bytes() == f.member.replica.queue.encode_state());
+        assert_eq!(crate::queue::pins::union(encoded.entries, &[]), f.member.replica.queue.live());
         let commands = LiveCommands::of_lists(encoded.commands, Vec::new());
         assert!((1..=f.index).all(|index| commands.positions(index).into_iter().eq(0..200)));
         count.get()

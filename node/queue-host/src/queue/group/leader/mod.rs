@@ -1,0 +1,170 @@
+//! What a queue's leader has and does, for one term.
+//!
+//! Nothing here is replicated. A new leader learns of sessions and timers from the queue's effects, and sessions resend
+//! what its predecessor has not answered.
+
+mod effects;
+mod expiry;
+mod legacy_put;
+mod outbox;
+mod pending;
+mod publish;
+mod replies;
+mod requests;
+mod sessions;
+mod settings;
+mod timers;
+
+use std::collections::BTreeMap;
+
+use warren_proto::ids::NodeId;
+use warren_queues::quorum::{Command, TimerKey};
+use warren_raft::machine::{Applied, GroupCx, Refusal};
+
+use self::expiry::Expiry;
+use self::outbox::OutboxLeader;
+use self::pending::Pending;
+use self::replies::Replies;
+use self::sessions::SessionMonitor;
+use self::settings::SettingsSync;
+use super::replica::Replica;
+use crate::queue_rpc::pacing::AckWaits;
+use crate::queue_rpc::sequencer::Sequencer;
+
+/// Interval at which a leader checks which sessions are alive. A notification may have been refused, or have come while
+/// the queue had no leader.
+pub(super) const RECHECK_MS: u64 = 1_000;
+/// Replaces [`RECHECK_MS`] while the group sleeps.
+const RESTING_RECHECK_MS: u64 = 5_000;
+/// How often a leader compares its queue's configuration with what the metadata says, beside being told of changes.
+pub(super) const CONFIGURE_MS: u64 = 5_000;
+
+/// Made when a member has applied the first entry of its own term, and dropped when it ceases to lead.
+pub(super) struct Leader {
+    term: u64,
+    /// Keeps the requests of each session in order.
+    sequencer: Sequencer,
+    pending: Pending,
+    ack_waits: AckWaits,
+    sessions: SessionMonitor,
+    settings: SettingsSync,
+    expiry: Expiry,
+    outbox: OutboxLeader,
+    /// When each of the queue's timers is due. Like all times here, it is in the group's milliseconds.
+    timers: BTreeMap<TimerKey, u64>,
+    /// Commands that arose outside a batch, to be appended with the next tick.
+    follow_ups: Vec<Command>,
+    /// The other nodes whose own member delivers to their sessions.
+    delivering: Vec<NodeId>,
+    /// When it last checked the sessions, the workers and the pins.
+    rechecked_at: u64,
+}
+
+impl Leader {
+    pub fn new(cx: &GroupCx<'_>) -> Self {
+        Leader {
+            term: cx.term,
+            sequencer: Sequencer::default(),
+            pending: Pending::default(),
+            ack_waits: AckWaits::default(),
+            sessions: SessionMonitor::default(),
+            settings: SettingsSync::default(),
+            expiry: Expiry::new(cx.now_ms),
+            outbox: OutboxLeader::default(),
+            timers: BTreeMap::new(),
+            follow_ups: Vec::new(),
+            delivering: Vec::new(),
+            rechecked_at: 0,
+        }
+    }
+
+    pub fn term(&self) -> u64 {
+        self.term
+    }
+
+    pub fn settings(&mut self) -> &mut SettingsSync {
+        &mut self.settings
+    }
+
+    pub fn outbox(&mut self) -> &mut OutboxLeader {
+        &mut self.outbox
+    }
+
+    /// Takes charge of the queue as it is now: after the election, and again when a handover has thawed or replaced it.
+    pub fn start_serving(&mut self, replica: &mut Replica, cx: &GroupCx<'_>) {
+        // Entries that were proposed earlier in this term will still be applied, and are still to be answered.
+        let Leader { pending, ack_waits, outbox, .. } = std::mem::replace(self, Leader::new(cx));
+        self.pending = pending;
+        self.ack_waits = ack_waits;
+        self.outbox = outbox;
+
+        // The machine's effects set the timers and monitors, and tell the sessions.
+        replica.queue.become_leader(&mut replica.fx);
+        replica.perform(Some(self), None, cx);
+        self.continue_owed_work(replica);
+    }
+
+    /// Ends the term, and refers the sessions that wait for a reply to the next leader.
+    pub fn step_down(self, replica: &mut Replica, cx: &GroupCx<'_>) {
+        self.pending.abandon(replica, cx);
+        // The followers of an older version do not wait for a deleted queue to drain, so it has no next leader.
+        if !replica.is_deleted() {
+            replica.end_legacy_checkout();
+        }
+    }
+
+    /// Notes who waits for the batch's entry, or tells them that it was refused.
+    pub fn proposed(&mut self, replica: &Replica, outcome: Result<(u64, u64), Refusal>, cx: &GroupCx<'_>) {
+        self.outbox.proposed(outcome);
+        match outcome {
+            Ok(entry) => self.pending.proposed(replica, entry, &self.ack_waits, cx),
+            Err(why) => {
+                self.sequencer.reset();
+                self.settings.forget_appended();
+                if replica.queue.gate_counts().scheduled > 0 || replica.queue.options().delivery_rate.is_some() {
+                    // The refused batch may have held the timeout for the next delivery, and the queue sets no new
+                    // timer until it has applied a timeout.
+                    self.timers.entry(TimerKey::ExpireMessages).or_insert(cx.now_ms);
+                }
+
+                self.pending.refused(replica, why, cx);
+            }
+        }
+    }
+
+    /// Called before an entry is applied. The result takes each command's reply, and then goes to
+    /// [`applied`](Self::applied).
+    pub fn begin_replies<'a>(&mut self, replica: &Replica, entry: &Applied, cx: &'a GroupCx<'a>) -> Replies<'a> {
+        Replies::new(replica, entry, self.pending.take_entry(entry.index, entry.term), cx)
+    }
+
+    /// Confirms the publishes of an applied entry, and carries out its effects.
+    pub fn applied(&mut self, replica: &mut Replica, entry: &Applied, replies: Replies<'_>, cx: &GroupCx<'_>) {
+        replies.finish(replica, entry, &mut self.ack_waits, cx);
+        replica.perform(Some(self), Some((entry.index, &entry.batch)), cx);
+        self.continue_owed_work(replica);
+    }
+
+    /// One command does a bounded amount of work, and leaves the rest to the next.
+    fn continue_owed_work(&mut self, replica: &Replica) {
+        if replica.queue.work_owed() && !self.follow_ups.contains(&Command::Continue) {
+            self.follow_ups.push(Command::Continue);
+        }
+    }
+
+    /// Whether the sessions of a node get their deliveries from the leader, for want of a member that keeps up.
+    pub fn delivers_to(&self, node: NodeId) -> bool {
+        !self.delivering.contains(&node)
+    }
+
+    /// Leaves the deliveries on these nodes to their own members, and takes over those on all others.
+    pub fn set_followers(&mut self, replica: &mut Replica, keeping_up: &[NodeId], cx: &GroupCx<'_>) {
+        let before = std::mem::replace(&mut self.delivering, keeping_up.to_vec());
+        for node in before.into_iter().filter(|node| !keeping_up.contains(node)) {
+            // The member on a node that fell behind may not have delivered everything. Sessions drop what they already
+            // have.
+            replica.queue.redeliver(node, &mut replica.fx);
+        }
+        replica.perform(Some(self), None, cx);
+    }
+}

@@ -1,0 +1,67 @@
+//! The worker of the queue's outbox, and its calls on their way through the log.
+
+use warren_proto::batch::BatchBuilder;
+use warren_queues::quorum::{Encoder, Operation};
+use warren_raft::machine::{GroupCx, Refusal};
+
+use crate::outbox::{Call, WorkerHandle};
+use crate::queue::group::outbox::worker_spec;
+use crate::queue::group::replica::Replica;
+
+/// Dropping it ends the worker, and leaves its calls unanswered.
+#[derive(Default)]
+pub(in crate::queue::group) struct OutboxLeader {
+    worker: WorkerHandle,
+    /// Calls whose steps are in the batch that is being collected.
+    staged: Vec<Call>,
+    /// Calls whose batch was proposed, each with the index and term of its entry.
+    proposed: Vec<((u64, u64), Call)>,
+}
+
+impl OutboxLeader {
+    pub fn worker(&self) -> &WorkerHandle {
+        &self.worker
+    }
+
+    /// Starts or wakes the worker if letters are owed.
+    pub fn ensure_worker(&mut self, replica: &Replica, cx: &GroupCx<'_>) {
+        let name = replica.deleted.as_deref().or(replica.queue.closed());
+        self.worker.ensure(replica.queue.outbox(), 0, || worker_spec(&replica.context, cx.group, name));
+    }
+
+    pub fn stop_worker(&mut self) {
+        self.worker.stop();
+    }
+
+    /// Appends a call's steps, even while the queue is frozen, since a handover waits for the outbox to drain.
+    pub fn append_steps(&mut self, replica: &Replica, mut call: Call, out: &mut BatchBuilder) {
+        if call.steps.is_empty() {
+            return self.answer(replica, call);
+        }
+        let operation = Operation::Outbox(std::mem::take(&mut call.steps));
+        if Encoder::for_group(out.effective()).encode_operation(&operation, out).is_ok() {
+            self.staged.push(call);
+        }
+    }
+
+    fn answer(&mut self, replica: &Replica, call: Call) {
+        self.worker.stop_if_idle(&call, replica.queue.outbox(), 0);
+        call.answer(replica.queue.outbox(), replica.source_config(), 0);
+    }
+
+    pub fn proposed(&mut self, outcome: Result<(u64, u64), Refusal>) {
+        let staged = std::mem::take(&mut self.staged);
+        if let Ok(entry) = outcome {
+            self.proposed.extend(staged.into_iter().map(|call| (entry, call)));
+        }
+    }
+
+    /// Called with the index and term of each applied entry. Answers the calls whose steps it holds, and drops those
+    /// whose entry another leader has replaced.
+    pub fn applied(&mut self, replica: &Replica, entry: (u64, u64)) {
+        let decided: Vec<_> = self.proposed.extract_if(.., |((index, _), _)| *index <= entry.0).collect();
+        for (_, call) in decided.into_iter().filter(|(proposed, _)| *proposed == entry) {
+            self.answer(replica, call);
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! The requests that a leader has appended and not answered yet.
+
+use std::collections::VecDeque;
+
+use warren_proto::ids::SessionRef;
+use warren_queues::{ConsumerKey, MsgIds};
+use warren_raft::defect::Defect;
+use warren_raft::machine::{GroupCx, Refusal};
+
+use crate::queue::group::replica::Replica;
+use crate::queue::group::requests::{not_leader, refusal};
+use crate::queue::protocol::{EnqueueOutcome, QueueEvent};
+use crate::queue_rpc::pacing::{AckWaits, Acks};
+
+/// A command whose reply somebody waits for.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Awaited {
+    pub position: u16,
+    pub session: SessionRef,
+    pub correlation: u64,
+    pub awaits: Awaits,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Awaits {
+    Reply,
+    /// The reply to a command that must not be sent twice.
+    ReplyWithoutRetry,
+    /// The state of this consumer's credit.
+    Credit(ConsumerKey),
+    /// The id from which on this withheld consumer's deliveries count again.
+    Withholding(ConsumerKey),
+    /// The queue's stats, once it is renewed.
+    Stats,
+}
+
+/// Publishes of a session in the batch that is being collected.
+#[derive(Debug)]
+pub(super) struct Staged {
+    pub session: SessionRef,
+    pub first_seq: u64,
+    pub count: u64,
+}
+
+/// A proposed entry with commands whose replies sessions wait for.
+#[derive(Debug)]
+pub(super) struct AwaitedEntry {
+    index: u64,
+    term: u64,
+    pub replies: Vec<Awaited>,
+    pub acks: Option<Acks>,
+}
+
+/// What the batch that is being collected holds of sessions.
+#[derive(Default)]
+struct StagedBatch {
+    commands: Vec<Awaited>,
+    /// Needed only for a refusal: in the log, a publish names the session that is to be confirmed.
+    publishes: Vec<Staged>,
+    /// How many messages the batch settles.
+    settled: u64,
+}
+
+/// A request is *staged* until its batch is proposed, and then *awaited* until its entry is applied.
+#[derive(Default)]
+pub(super) struct Pending {
+    staged: StagedBatch,
+    /// In log order. The host's limit on uncommitted entries bounds it.
+    awaited: VecDeque<AwaitedEntry>,
+}
+
+impl Pending {
+    pub fn stage_command(&mut self, command: Awaited) {
+        debug_assert!(self.staged.commands.last().is_none_or(|last| last.position < command.position));
+        self.staged.commands.push(command);
+    }
+
+    pub fn stage_publishes(&mut self, publishes: Staged) {
+        self.staged.publishes.push(publishes);
+    }
+
+    pub fn count_settled(&mut self, ids: &MsgIds) {
+        self.staged.settled = ids.runs().iter().map(|run| run.count).fold(self.staged.settled, u64::saturating_add);
+    }
+
+    /// The batch has become the entry with this index and term.
+    pub fn proposed(&mut self, replica: &Replica, (index, term): (u64, u64), ack_waits: &AckWaits, cx: &GroupCx<'_>) {
+        let StagedBatch { commands, publishes, settled } = std::mem::take(&mut self.staged);
+        if !commands.is_empty() {
+            self.awaited.push_back(AwaitedEntry { index, term, replies: commands, acks: ack_waits.proposed(settled) });
+        }
+
+        if Defect::ConfirmOnAppend.is_injected() {
+            for Staged { session, first_seq, count } in publishes.into_iter().filter(|staged| staged.count > 0) {
+                let last_seq = first_seq + count - 1;
+                let outcome = EnqueueOutcome::Enqueued;
+                replica.confirm(session, cx, QueueEvent::Enqueued { first_seq, last_seq, outcome });
+            }
+        }
+    }
+
+    /// The batch was not appended, so its sessions may send all of it again.
+    pub fn refused(&mut self, replica: &Replica, why: Refusal, cx: &GroupCx<'_>) {
+        let StagedBatch { commands, publishes, .. } = std::mem::take(&mut self.staged);
+        let (leader, busy) = refusal(why);
+        for awaited in commands {
+            replica.send_event(awaited.session, cx, not_leader(leader, vec![awaited.correlation], None, busy));
+        }
+        for Staged { session, first_seq, .. } in publishes {
+            replica.send_event(session, cx, not_leader(leader, Vec::new(), Some(first_seq), busy));
+        }
+    }
+
+    /// Takes the commands that wait for the entry which is about to be applied.
+    pub fn take_entry(&mut self, index: u64, term: u64) -> Option<AwaitedEntry> {
+        // An entry that was passed over, or replaced by one of another term, answers nobody.
+        while self.awaited.front().is_some_and(|entry| entry.index < index) {
+            self.awaited.pop_front();
+        }
+        self.awaited.pop_front_if(|entry| entry.index == index && entry.term == term)
+    }
+
+    /// Tells the waiting sessions that this member no longer leads.
+    pub fn abandon(self, replica: &Replica, cx: &GroupCx<'_>) {
+        let commands = self.awaited.into_iter().flat_map(|entry| entry.replies);
+        // The next leader may still commit the entry, and `NotLeader` invites a retry.
+        for awaited in commands.filter(|awaited| awaited.awaits != Awaits::ReplyWithoutRetry) {
+            replica.send_event(awaited.session, cx, not_leader(cx.leader, vec![awaited.correlation], None, false));
+        }
+    }
+}

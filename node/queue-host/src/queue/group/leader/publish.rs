@@ -1,0 +1,143 @@
+//! Appends publishes. The leader reads the headers for delays, deduplication, groups and schedule ids, so these work
+//! alike for every protocol, for dead letters and for shovels.
+
+use bytes::Bytes;
+use warren_metastore::records::{Hold, QueueKind};
+use warren_proto::batch::BatchBuilder;
+use warren_proto::message::directives::Directives;
+use warren_queues::outbox::Stamp;
+use warren_queues::quorum::{
+    Attributes, EncodeError, Encoder, Enqueue, Handling, MV4, MV5, MV6, Operation, Schedule, Scheduled, Via,
+};
+use warren_queues::{Origin, StoredMessage};
+use warren_raft::defect::Defect;
+use warren_raft::machine::GroupCx;
+use warren_raft::runtime::clock::{local_ms, max_lag_ms};
+
+use super::{Leader, legacy_put};
+use crate::queue::group::replica::Replica;
+use crate::queue::protocol::QueuedMessage;
+use crate::queue::put::Mark;
+
+impl Leader {
+    /// Appends a publish with the command that its prefix, its headers and the machine version call for.
+    #[inline]
+    pub(super) fn append_publish(
+        &self,
+        replica: &Replica,
+        origin: Origin,
+        message: &QueuedMessage,
+        out: &mut BatchBuilder,
+        cx: &GroupCx<'_>,
+    ) -> Result<u16, EncodeError> {
+        let encoder = Encoder::for_group(out.effective());
+        let QueuedMessage { head, body, attributes } = message;
+        if replica.declared.options.schedule_ids
+            && out.effective() >= MV6
+            && let Some(operation) = self.scheduled(replica, origin, message, cx)
+        {
+            return encoder.encode_operation(&operation, out);
+        }
+
+        // From another queue's outbox.
+        let (stamp, head) = Stamp::split(head);
+        if let Some(stamp) = stamp.filter(|_| out.effective() >= MV5) {
+            let handling = Directives::of(head).and_then(|directives| self.handling(replica, &directives, cx));
+            return encoder.encode_stamped(origin, stamp, attributes, handling.as_ref(), [head, &body[..]], out);
+        }
+
+        // From a restore, an import or a move, which brings its own due time.
+        if let Some((Mark { due_at_ms, put }, head)) = Mark::split(head) {
+            let Some(put) = put.filter(|_| out.effective() >= MV5) else {
+                return legacy_put::append(
+                    origin,
+                    message,
+                    head,
+                    || self.put_handling(replica, head, due_at_ms, cx),
+                    out,
+                );
+            };
+            let handling = self.put_handling(replica, head, due_at_ms, cx);
+            return encoder.encode_put(origin, attributes, (&handling, put), head, body, out);
+        }
+
+        // From a client.
+        if out.effective() >= MV4
+            && let Some(directives) = &Directives::of(head)
+            && let Some(handling) = self.handling(replica, directives, cx)
+        {
+            return encoder.encode_handled(origin, attributes, &handling, head, body, out);
+        }
+        encoder.encode_publish(origin, attributes, head, body, out)
+    }
+
+    fn put_handling(&self, replica: &Replica, head: &[u8], due_at_ms: u64, cx: &GroupCx<'_>) -> Handling {
+        let asked =
+            Directives::of(head).and_then(|directives| self.handling(replica, &directives, cx)).unwrap_or_default();
+        Handling { not_before_ms: Some(due_at_ms).filter(|at| *at > 0), ..asked }
+    }
+
+    /// What a message's headers ask of this queue; `None` for a plain publish.
+    fn handling(&self, replica: &Replica, directives: &Directives<'_>, cx: &GroupCx<'_>) -> Option<Handling> {
+        let delay_ms = match replica.declared.hold {
+            None => directives.queue_delay_ms(warren_env::time::wall_ms),
+            Some(Hold::Delay) => directives.exchange_delay_ms(),
+            Some(Hold::Deduplication) => None,
+        };
+        // The round's time may be from before the message was sent, the clock rounds down, and it may be behind
+        // the next leader's. Each would make the message early.
+        let now_ms = || local_ms().saturating_add_signed(cx.offset_ms).max(cx.now_ms) + 1 + max_lag_ms();
+
+        let key = self.settings.features(replica).deduplication.and_then(|_| directives.key());
+        let handling = Handling {
+            not_before_ms: delay_ms.map(|delay_ms| now_ms() + delay_ms),
+            key,
+            key_ttl_ms: key.filter(|_| replica.kind() == QueueKind::Quorum).and_then(|_| directives.key_ttl_ms()),
+            group: replica.declared.has_groups.then(|| directives.group()).flatten(),
+        };
+        (handling != Handling::default() && !Defect::IgnoreHandling.is_injected()).then_some(handling)
+    }
+
+    /// The operation for a publish that names a schedule id, in a queue that has opted in. `None` for any other.
+    fn scheduled(
+        &self,
+        replica: &Replica,
+        origin: Origin,
+        message: &QueuedMessage,
+        cx: &GroupCx<'_>,
+    ) -> Option<Operation> {
+        let (stamp, head) = Stamp::split(&message.head);
+        let (mark, head) = Mark::split(head).map_or((None, head), |(mark, head)| (Some(mark), head));
+        let directives = Directives::of(head)?;
+        let mut handling = self.handling(replica, &directives, cx).unwrap_or_default();
+        let via = match (stamp, mark) {
+            (Some(stamp), _) => Via::Outbox(stamp),
+            (None, Some(Mark { due_at_ms, put })) => {
+                handling.not_before_ms = Some(due_at_ms).filter(|at| *at > 0);
+                Via::Put(put?)
+            }
+            (None, None) => Via::Client,
+        };
+
+        // A reminder that is moved to a time which has just passed still replaces the old one.
+        let is_delayed = handling.not_before_ms.is_some() || directives.has_queue_delay();
+        let own_id = directives.schedule_id().filter(|_| is_delayed);
+        let schedule = match (directives.schedule_cancel(), own_id) {
+            // What these headers asked for was done when the message was published.
+            _ if mark.is_some() || directives.is_dead_letter() => Schedule::Keep(own_id?.ok()?),
+            (Some(Ok(id)), _) => Schedule::Cancel(id),
+            (None, Some(Ok(id))) => Schedule::Replace(id),
+            // An outbox would send a refused message again for ever, so it is stored as an ordinary one.
+            (Some(Err(_)), _) | (None, Some(Err(_))) if via == Via::Client => Schedule::Invalid,
+            _ => return None,
+        };
+
+        let stored = match schedule {
+            Schedule::Cancel(_) | Schedule::Invalid => StoredMessage::new(0, Bytes::new())?,
+            _ => StoredMessage::new(u32::try_from(head.len()).ok()?, [head, &message.body[..]].concat().into())?,
+        };
+        let Attributes { delivery_count, priority, ttl_ms } = message.attributes;
+        let enqueue = Enqueue { origin: Some(origin), delivery_count, priority, ttl_ms, message: stored };
+        Some(Operation::Scheduled(Box::new(Scheduled { schedule, via, enqueue, handling })))
+    }
+}

@@ -1,0 +1,167 @@
+//! Turns requests into log commands.
+
+use warren_proto::batch::BatchBuilder;
+use warren_proto::ids::SessionRef;
+use warren_queues::quorum::{Command, EncodeError, Encoder, MV3, Mirroring, Operation};
+use warren_queues::{ConsumerKey, Origin, SessionLoss};
+use warren_raft::machine::{GroupCx, Refusal};
+
+use super::pending::{Awaited, Awaits, Staged};
+use super::{Leader, sessions};
+use crate::queue::group::GroupRequest;
+use crate::queue::group::replica::Replica;
+use crate::queue::group::requests::{append, command, not_leader};
+use crate::queue::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest};
+
+impl Leader {
+    /// Appends the commands for a request, or answers it at once.
+    pub fn prepare(&mut self, replica: &mut Replica, request: GroupRequest, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
+        if self.settings.is_urgent() {
+            // Policies must apply from a new leader's first request on, and to a new queue's first message.
+            self.settings.sync(replica, out, cx);
+        }
+
+        match request {
+            GroupRequest::Session(to) => {
+                let is_sealed = to.publishes_or_subscribes() && replica.context.metadata.is_sealed(cx.group);
+                if is_sealed || !self.sequencer.admit(&to, cx.now_ms) {
+                    return replica.refuse(to, Refusal::Busy, cx);
+                }
+                for item in to.items {
+                    self.append_item(replica, to.from, item, out, cx);
+                }
+            }
+            GroupRequest::NodeDown(node) => self.sessions.node_down(replica, node, out, cx),
+            GroupRequest::NodeUp(node) => self.sessions.node_up(node, out),
+            GroupRequest::NodesLeft(nodes) => sessions::purge_nodes(replica, nodes, out),
+            GroupRequest::Configure => self.settings.sync(replica, out, cx),
+            GroupRequest::EvictKeys { keep } => self.settings.evict_keys(replica, keep, out, cx),
+        }
+    }
+
+    fn append_awaited(
+        &mut self,
+        replica: &Replica,
+        command: &Command,
+        (session, correlation): (SessionRef, u64),
+        awaits: Awaits,
+        out: &mut BatchBuilder,
+        cx: &GroupCx<'_>,
+    ) {
+        match append(command, out) {
+            Some(position) => self.pending.stage_command(Awaited { position, session, correlation, awaits }),
+            None => {
+                replica.send_event(session, cx, QueueEvent::Replied { correlation, reply: QueueReply::Unsupported })
+            }
+        }
+    }
+
+    fn append_operation(
+        &mut self,
+        replica: &Replica,
+        operation: &Operation,
+        (session, correlation): (SessionRef, u64),
+        out: &mut BatchBuilder,
+        cx: &GroupCx<'_>,
+    ) {
+        let awaits = match operation {
+            Operation::Mirroring(Mirroring::Withhold { key, .. }) => Awaits::Withholding(*key),
+            _ => Awaits::Reply,
+        };
+        match Encoder::for_group(out.effective()).encode_operation(operation, out) {
+            Ok(position) => self.pending.stage_command(Awaited { position, session, correlation, awaits }),
+            Err(EncodeError::BatchFull) => {
+                replica.send_event(session, cx, not_leader(None, vec![correlation], None, true))
+            }
+            Err(_) => {
+                replica.send_event(session, cx, QueueEvent::Replied { correlation, reply: QueueReply::Unsupported })
+            }
+        }
+    }
+
+    /// Whether the queue has `x-expires`. Only then does a declare cost a log entry.
+    fn may_expire(&self, replica: &Replica) -> bool {
+        let mut configs = self.settings.appended_config().into_iter().chain([replica.queue.config()]);
+        configs.any(|config| config.expires_ms.is_some())
+    }
+
+    /// Appends one item of a session's request, or replies at once if it changes nothing.
+    fn append_item(
+        &mut self,
+        replica: &Replica,
+        from: SessionRef,
+        item: QueueItem,
+        out: &mut BatchBuilder,
+        cx: &GroupCx<'_>,
+    ) {
+        if let QueueItem::Command { correlation, request } = &item
+            && let Some(operation) = replica.classic_operation(from, request)
+        {
+            return self.append_operation(replica, &operation, (from, *correlation), out, cx);
+        }
+
+        let idempotent = item.is_idempotent();
+        match item {
+            QueueItem::Publishes { first_seq, messages, .. } => {
+                let mut staged = Staged { session: from, first_seq, count: 0 };
+                for (seq, message) in (first_seq..).zip(&messages) {
+                    let origin = Origin { session: from, seq };
+                    if let Err(error) = self.append_publish(replica, origin, message, out, cx) {
+                        // The session resends from here on.
+                        tracing::debug!(%error, "failed to append publish");
+                        self.sequencer.reset();
+                        replica.send_event(from, cx, not_leader(None, Vec::new(), Some(seq), true));
+                        break;
+                    }
+                    staged.count += 1;
+                }
+                self.pending.stage_publishes(staged);
+            }
+            QueueItem::Command { correlation, request: QueueRequest::Sent { .. } } => {
+                // Credit already bounds what a quorum queue has under way.
+                replica.send_event(from, cx, QueueEvent::Replied { correlation, reply: QueueReply::Done });
+            }
+            QueueItem::Command { correlation, request: QueueRequest::Withhold { .. } } => {
+                // Its session has yet to learn that the queue was converted.
+                replica.send_event(from, cx, QueueEvent::Replied { correlation, reply: QueueReply::Unsupported });
+            }
+            QueueItem::Command { correlation, request: QueueRequest::Probe }
+            | QueueItem::Stat { correlation, renew: true }
+                if replica.queue.is_expired() =>
+            {
+                replica.send_event(from, cx, QueueEvent::Replied { correlation, reply: QueueReply::NotFound });
+            }
+            QueueItem::Command { correlation, request: QueueRequest::Probe } => {
+                replica.send_event(from, cx, QueueEvent::Replied { correlation, reply: QueueReply::Done });
+            }
+            QueueItem::Command { correlation, request: QueueRequest::Delete(selection) } => {
+                self.append_operation(replica, &Operation::Delete(selection), (from, correlation), out, cx);
+            }
+            QueueItem::Command { correlation, request: QueueRequest::Pause(epoch) } => {
+                self.append_operation(replica, &Operation::Pause(epoch), (from, correlation), out, cx);
+            }
+            QueueItem::Command { correlation, request: QueueRequest::CancelScheduled { id, call } } => {
+                self.append_operation(replica, &Operation::CancelScheduled { id, call }, (from, correlation), out, cx);
+            }
+            QueueItem::Command { correlation, request } => {
+                if let QueueRequest::Settle { ids, .. } = &request {
+                    self.pending.count_settled(ids);
+                }
+                let awaits = match request {
+                    QueueRequest::Credit { key, .. } => Awaits::Credit(ConsumerKey(key.0)),
+                    _ if idempotent => Awaits::Reply,
+                    _ => Awaits::ReplyWithoutRetry,
+                };
+                self.append_awaited(replica, &command(from, request), (from, correlation), awaits, out, cx);
+            }
+            QueueItem::Stat { correlation, renew: true } if out.effective() >= MV3 && self.may_expire(replica) => {
+                self.append_awaited(replica, &Command::Renew, (from, correlation), Awaits::Stats, out, cx);
+            }
+            QueueItem::Stat { correlation, renew } => replica.send_stats(from, correlation, renew, cx),
+            QueueItem::Redeliver { tag, from_msg_id } => replica.redeliver(from, tag, from_msg_id, cx),
+            QueueItem::Ended => {
+                append(&Command::SessionDown { session: from, loss: SessionLoss::Gone }, out);
+            }
+        }
+    }
+}

@@ -1,0 +1,251 @@
+//! Compares the settings that a queue should have with those at the end of its log, and appends the difference.
+//!
+//! All members therefore switch at the same message, whatever their own metadata says.
+
+use warren_cluster::policy::QuorumSettings;
+use warren_metastore::records::QueueKind;
+use warren_proto::batch::BatchBuilder;
+use warren_proto::ids::MachineVersion;
+use warren_queues::quorum::{
+    ClassicRules, Command, Config, Deduplication, EncodeError, Encoder, Features, MV1, MV3, MV4, MV5, MV6, Mirroring,
+    Operation, Options, PriorityMode,
+};
+use warren_raft::machine::GroupCx;
+
+use super::{CONFIGURE_MS, RECHECK_MS};
+use crate::queue::group::replica::Replica;
+
+/// A part of a queue's settings that has a log command of its own.
+#[derive(Debug)]
+enum Setting {
+    Config(Config),
+    PriorityMode(PriorityMode),
+    /// `None` makes a mirrored queue a quorum queue.
+    Rules(Option<ClassicRules>),
+    Features(Features),
+    Options(Options),
+}
+
+impl Setting {
+    /// The operation that sets it, and the first machine version that has that operation.
+    fn operation(&self) -> (Operation, MachineVersion) {
+        match self {
+            Setting::Config(config) => (Operation::Command(Command::UpdateConfig(config.clone())), MV1),
+            Setting::PriorityMode(mode) => (Operation::Command(Command::SetPriorityMode(*mode)), MV3),
+            Setting::Rules(rules) => (Operation::Mirroring(Mirroring::SetRules(*rules)), MV4),
+            Setting::Features(features) => (Operation::SetFeatures(*features), MV4),
+            Setting::Options(options) => (Operation::SetOptions(*options), MV6),
+        }
+    }
+}
+
+/// What this leader has appended last. The queue has it once its entry is applied.
+#[derive(Default)]
+struct Appended {
+    config: Option<Config>,
+    features: Option<Features>,
+    options: Option<Options>,
+}
+
+#[derive(Default)]
+pub(in crate::queue::group) struct SettingsSync {
+    appended: Appended,
+    /// When the settings are compared next; 0 is before the next request.
+    due_at: u64,
+    is_unknown: bool,
+}
+
+impl SettingsSync {
+    pub fn due_at(&self) -> u64 {
+        self.due_at
+    }
+
+    /// Whether the settings must be compared before the next request.
+    pub fn is_urgent(&self) -> bool {
+        self.due_at == 0
+    }
+
+    /// Whether the last comparison lacked the policies, since this node had not caught up with the metadata.
+    pub fn is_unknown(&self) -> bool {
+        self.is_unknown
+    }
+
+    /// Has the settings compared before the next request.
+    pub fn compare_soon(&mut self) {
+        self.due_at = 0;
+    }
+
+    /// A batch was refused, so what was appended may never commit.
+    pub fn forget_appended(&mut self) {
+        self.appended = Appended::default();
+        self.compare_soon();
+    }
+
+    pub fn appended_config(&self) -> Option<&Config> {
+        self.appended.config.as_ref()
+    }
+
+    /// The features at the end of the log.
+    pub fn features(&self, replica: &Replica) -> Features {
+        self.appended.features.unwrap_or_else(|| replica.queue.features())
+    }
+
+    /// The options at the end of the log.
+    fn options(&self, replica: &Replica) -> Options {
+        self.appended.options.unwrap_or_else(|| replica.queue.options())
+    }
+
+    /// Appends each setting that the queue should have and lacks.
+    pub fn sync(&mut self, replica: &mut Replica, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
+        let known = replica.context.metadata.settings(cx.group);
+        self.is_unknown = known.is_none();
+        self.due_at = cx.now_ms + if self.is_unknown { RECHECK_MS } else { CONFIGURE_MS };
+        if let Some(known) = &known {
+            self.warn_of_unused_options(replica, known, out);
+        }
+
+        for setting in self.wanted(replica, known) {
+            self.propose(replica, setting, out, cx);
+        }
+
+        // The configuration and the machine version decide who passes on the dead letters that the queue keeps.
+        if out.effective() < MV5 {
+            replica.attach_legacy_worker(self.appended_config(), out);
+        } else {
+            if replica.end_legacy_checkout() {
+                self.compare_soon();
+            }
+            replica.leave_kept_to_outbox(out);
+        }
+    }
+
+    /// Appends only the features, ahead of the state that a handover imports.
+    pub fn sync_features(&mut self, replica: &Replica, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
+        let features = self.wanted_features(replica, replica.context.metadata.settings(cx.group).as_ref());
+        self.propose(replica, Setting::Features(features), out, cx);
+    }
+
+    /// Evicts all but `keep` keys, by lowering the queue's limit and raising it again. Every member that has keys knows
+    /// these commands, whatever its release.
+    pub fn evict_keys(&mut self, replica: &Replica, keep: u64, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
+        let latest = self.features(replica);
+        if let Some(deduplication) = latest.deduplication
+            && replica.queue.gate_counts().keys > keep
+        {
+            let lowered = Deduplication { max_keys: keep, ..deduplication };
+            self.append(Setting::Features(Features { deduplication: Some(lowered), ..latest }), out, cx);
+            self.append(Setting::Features(latest), out, cx);
+        }
+    }
+
+    /// All that the queue should have, in the order in which it must get it.
+    ///
+    /// `known` is `None` on a node that is starting. Its leader gives a new queue what the arguments say, and must not
+    /// undo what policies have set.
+    fn wanted(&self, replica: &Replica, known: Option<QuorumSettings>) -> Vec<Setting> {
+        let mut wanted = Vec::new();
+
+        // A mirrored queue has its priorities among its rules.
+        if replica.kind() == QueueKind::Quorum {
+            wanted.push(Setting::PriorityMode(replica.declared.priority_mode));
+        } else if let Some(known) = &known {
+            wanted.push(Setting::Rules(known.classic_rules));
+        } else if let Some(mirror) = &replica.mirror
+            && replica.queue.custody().is_none()
+        {
+            wanted.push(Setting::Config(Config::mirrored(mirror.declared())));
+            wanted.push(Setting::Rules(Some(ClassicRules::new(mirror.declared(), false))));
+        }
+        wanted.push(Setting::Features(self.wanted_features(replica, known.as_ref())));
+
+        // A queue that rejects by its options has `drop-head` in its configuration. It must not have that configuration
+        // alone for even one command, so the option is switched on before it, and off after it.
+        let options = self.wanted_options(replica, known.as_ref());
+        let config = known.map(|known| Setting::Config(known.config));
+        if options.dead_letters_rejected {
+            wanted.push(Setting::Options(options));
+            wanted.extend(config);
+        } else {
+            wanted.extend(config);
+            wanted.push(Setting::Options(options));
+        }
+        wanted
+    }
+
+    fn wanted_features(&self, replica: &Replica, known: Option<&QuorumSettings>) -> Features {
+        let latest = self.features(replica);
+        let wanted = known.map_or_else(|| or_declared(latest, replica.declared.features), |known| known.features);
+        // Old metadata must not undo a pause or a resumption.
+        Features { pause: wanted.pause.max(latest.pause), ..wanted }
+    }
+
+    fn wanted_options(&self, replica: &Replica, known: Option<&QuorumSettings>) -> Options {
+        let Some(known) = known else { return or_declared(self.options(replica), replica.declared.options) };
+        let mut options = known.options;
+        options.requeues_to_back = replica.context.requeues_to_back
+            && known.config.delivery_limit.is_none()
+            && replica.kind() == QueueKind::Quorum;
+        options
+    }
+
+    /// Appends a setting, unless the queue has it.
+    fn propose(&mut self, replica: &Replica, setting: Setting, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
+        let queue = &replica.queue;
+        let is_set = match &setting {
+            Setting::Config(config) => config == self.appended_config().unwrap_or(queue.config()),
+            Setting::PriorityMode(mode) => *mode == queue.priority_mode(),
+            Setting::Rules(rules) => *rules == queue.classic_rules() && queue.custody().is_some(),
+            Setting::Features(features) => *features == self.features(replica),
+            Setting::Options(options) => *options == self.options(replica),
+        };
+        if !is_set {
+            self.append(setting, out, cx);
+        }
+    }
+
+    /// Appends a setting, if the group's machine version has it.
+    fn append(&mut self, setting: Setting, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
+        let (operation, since) = setting.operation();
+        if out.effective() < since {
+            return;
+        }
+
+        match Encoder::for_group(out.effective()).encode_operation(&operation, out) {
+            Ok(_) => tracing::debug!(group = %cx.group, ?setting, "appended queue setting"),
+            Err(EncodeError::BatchFull) => return self.compare_soon(),
+            Err(error) => {
+                tracing::debug!(group = %cx.group, ?setting, %error, "failed to append queue setting");
+                return;
+            }
+        }
+
+        match setting {
+            Setting::Config(config) => self.appended.config = Some(config),
+            Setting::Features(features) => self.appended.features = Some(features),
+            Setting::Options(options) => self.appended.options = Some(options),
+            // These count only once they are applied: the queue may refuse rules, and a repeat of either is harmless.
+            Setting::PriorityMode(_) | Setting::Rules(_) => {}
+        }
+    }
+
+    /// Warns once of a setting that the queue has and does not act on.
+    fn warn_of_unused_options(&self, replica: &mut Replica, settings: &QuorumSettings, out: &BatchBuilder) {
+        let problem = if settings.has_outdated_overflow {
+            "queue is older than its overflow reject-publish-dlx and keeps dropping its head: \
+             set a policy with that overflow once warren_0.5.0 is enabled, or create the queue anew"
+        } else if out.effective() < MV6 && self.wanted_options(replica, Some(settings)) != Options::default() {
+            "queue has settings that wait for machine version 6"
+        } else {
+            replica.has_warned = false;
+            return;
+        };
+        if !std::mem::replace(&mut replica.has_warned, true) {
+            tracing::warn!(queue = %settings.name, vhost = %settings.vhost, "{problem}");
+        }
+    }
+}
+
+/// What the log has, or what the arguments say if the log has never set anything.
+fn or_declared<T: Default + PartialEq>(latest: T, declared: T) -> T {
+    if latest == T::default() { declared } else { latest }
+}

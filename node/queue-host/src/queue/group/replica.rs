@@ -1,0 +1,159 @@
+//! What every member of a queue has, whatever its role.
+
+use std::sync::Arc;
+
+use warren_cluster::policy;
+use warren_metastore::records::{Definition, Hold};
+use warren_proto::ids::{MachineVersion, NodeId, SessionRef};
+use warren_proto::table::FieldTable;
+use warren_queues::ConsumerKey;
+use warren_queues::outbox::SourceName;
+use warren_queues::quorum::{Config, Effects, Features, MV1, Options, PriorityMode, Queue, TimerKey};
+use warren_raft::machine::{GroupCx, Role};
+
+use super::GroupContext;
+use super::checkpoint::Snapshots;
+use super::headers::HeaderBytes;
+use super::legacy_outbox::LegacyOutbox;
+use super::mirror::MirrorState;
+use crate::key_budget::KeyCharge;
+use crate::queue::pins::Pins;
+use crate::queue::protocol::{QueueEvent, ToSession};
+use crate::queue_rpc::evictions::Losses;
+
+/// The replicated queue, and the local state that outlasts a term.
+pub(super) struct Replica {
+    pub context: Arc<GroupContext>,
+    pub declared: Declared,
+    pub queue: Queue,
+    /// The machine version of the last entry applied.
+    pub version: MachineVersion,
+    /// A buffer for the queue's effects, which is empty between two calls of the host.
+    pub fx: Effects,
+    /// A buffer that the host empties: the nodes with deliveries to make once they learn the commit index.
+    pub urgent: Vec<NodeId>,
+    /// Entries whose messages have left the queue, and are still to be read.
+    pub pins: Pins,
+    pub headers: HeaderBytes,
+    pub snapshots: Snapshots,
+    pub mirror: Option<Box<MirrorState>>,
+    /// A former leader keeps it, since no other member has the letters that the queue has forgotten.
+    pub legacy: Option<Box<LegacyOutbox>>,
+    /// What the queue was called, once this node has seen its deletion.
+    pub deleted: Option<Box<SourceName>>,
+    /// Whether this process has warned of a setting that has no effect yet.
+    pub has_warned: bool,
+    keys: KeyCharge,
+}
+
+/// What a queue's arguments alone say.
+#[derive(Debug, Default)]
+pub(super) struct Declared {
+    /// The queue gets it through the log, since older members ignore the argument.
+    pub priority_mode: PriorityMode,
+    pub hold: Option<Hold>,
+    pub has_groups: bool,
+    pub features: Features,
+    pub options: Options,
+}
+
+impl Declared {
+    fn of_quorum_queue(arguments: &FieldTable, priority_mode: PriorityMode) -> Self {
+        let mut options = policy::quorum_options(arguments, &Definition::new());
+        // Only the metadata tells whether the queue is new enough for that overflow.
+        options.dead_letters_rejected = false;
+
+        Declared {
+            priority_mode,
+            hold: policy::hold(arguments),
+            has_groups: policy::has_message_groups(arguments),
+            features: policy::quorum_features(arguments, &Definition::new()),
+            options,
+        }
+    }
+}
+
+impl Replica {
+    pub fn new(context: Arc<GroupContext>, arguments: &FieldTable) -> Self {
+        let mirror = MirrorState::of(arguments).map(Box::new);
+        let priority_mode = policy::priority_mode(arguments).unwrap_or(context.default_priority_mode);
+        let declared = match mirror {
+            // The mode counts once the queue is converted to a quorum queue.
+            Some(_) => Declared { priority_mode, ..Declared::default() },
+            None => Declared::of_quorum_queue(arguments, priority_mode),
+        };
+
+        Replica {
+            keys: context.sessions.budget().deduplication.charge(),
+            context,
+            declared,
+            queue: Queue::new(policy::quorum_config(arguments, &Definition::new(), &Config::default())),
+            version: MV1,
+            fx: Effects::new(),
+            urgent: Vec::new(),
+            pins: Pins::default(),
+            headers: HeaderBytes::default(),
+            snapshots: Snapshots::default(),
+            mirror,
+            legacy: None,
+            deleted: None,
+            has_warned: false,
+        }
+    }
+
+    /// Counts the queue's deduplication keys in the node's budget.
+    pub fn charge_keys(&mut self, cx: &GroupCx<'_>) {
+        self.keys.set(cx.group, self.queue.gate_counts().keys);
+    }
+
+    pub fn is_deleted(&self) -> bool {
+        self.deleted.is_some() || self.queue.closed().is_some()
+    }
+
+    pub fn send_event(&self, session: SessionRef, cx: &GroupCx<'_>, event: QueueEvent) {
+        let group = cx.group;
+        let leader = self.context.me;
+        let term = cx.term;
+        self.context.queue_transport.to_session(ToSession { session, group, leader, term, event });
+    }
+
+    /// Tells the sessions that the queue is gone. Each member tells those of its node, since there may be no leader.
+    pub fn end_sessions(&self, cx: &GroupCx<'_>) {
+        for (session, _) in self.queue.sessions() {
+            if cx.role == Role::Leader || session.node == self.context.me {
+                self.send_event(session, cx, QueueEvent::Eol);
+            }
+        }
+    }
+
+    /// Tells a publisher what became of its messages.
+    pub fn confirm(&self, session: SessionRef, cx: &GroupCx<'_>, outcome: QueueEvent) {
+        warren_raft::failpoint!("queue.confirm", ());
+        self.send_event(session, cx, outcome);
+    }
+
+    /// Notes who loses a consumer by an eviction. Nothing else tells that session, so every member does this, and also
+    /// if the session's node is back by now. A session's own removal names its consumer by tag, and not by key.
+    pub fn note_eviction(&self, removed: ConsumerKey) {
+        // `NodeUp` follows this command in the log, so the consumer still counts as cut off.
+        let find_idle =
+            || self.queue.suspected_consumers().find_map(|(key, session)| (key == removed).then_some(session));
+        let session = self.queue.disconnected_holder(removed).or_else(find_idle);
+        let Some(session) = session.filter(|session| session.node != self.context.me) else { return };
+
+        let evictions = self.context.queue_transport.evictions();
+        evictions.add_losses(session.node, Losses { sessions: [session].into(), ..Losses::default() });
+        evictions.changed.notify_one();
+    }
+
+    /// Notes who loses deliveries by a timer that is due. The leader does so when it appends the timeout, and every
+    /// member when it applies it, since that leader may be down when the session's node returns.
+    pub fn note_timeout(&self, timer: TimerKey) {
+        if let TimerKey::ConsumerDisconnected(key) = timer
+            && let Some(session) = self.queue.disconnected_holder(key)
+            && !self.context.queue_transport.is_up(session.node)
+        {
+            self.context.queue_transport.evictions().note_loss(session);
+        }
+    }
+}
