@@ -68,12 +68,12 @@ impl Defect {
             Defect::FormerLeader => NodeDefect::FormerLeader.inject_in_process(),
             Defect::ReleaseDeadLetters => NodeDefect::ReleaseDeadLetters.inject_in_process(),
             Defect::DropLastCopy => NodeDefect::DropLastCopy.inject_in_process(),
-            Defect::CreditNotRefilled => std::mem::forget(break_rule(Rule::CreditNotRefilled)),
-            Defect::ReturnLost => std::mem::forget(break_rule(Rule::ReturnLost)),
-            Defect::Duplicates => std::mem::forget(break_rule(Rule::Duplicates)),
-            Defect::ReturnToLane => std::mem::forget(break_rule(Rule::ReturnToLane)),
-            Defect::TwoActive => std::mem::forget(break_rule(Rule::TwoActive)),
-            Defect::QuiescingServed => std::mem::forget(break_rule(Rule::QuiescingServed)),
+            Defect::CreditNotRefilled => break_queue_rule(Rule::CreditNotRefilled),
+            Defect::ReturnLost => break_queue_rule(Rule::ReturnLost),
+            Defect::Duplicates => break_queue_rule(Rule::Duplicates),
+            Defect::ReturnToLane => break_queue_rule(Rule::ReturnToLane),
+            Defect::TwoActive => break_queue_rule(Rule::TwoActive),
+            Defect::QuiescingServed => break_queue_rule(Rule::QuiescingServed),
             Defect::IgnoreHandling => NodeDefect::IgnoreHandling.inject_in_process(),
             Defect::DeleteUnconfirmed => NodeDefect::DeleteUnconfirmed.inject_in_process(),
             Defect::UnstampedCopies => NodeDefect::UnstampedCopies.inject_in_process(),
@@ -90,4 +90,10 @@ impl Defect {
             Defect::SettleDeadLetters => NodeDefect::SettleDeadLetters.inject_in_process(),
         }
     }
+}
+
+/// The ledger must find such a defect from what clients see, so the queues do not check themselves.
+fn break_queue_rule(rule: Rule) {
+    std::mem::forget(break_rule(rule));
+    NodeDefect::SkipQueueChecks.inject_in_process();
 }

@@ -69,6 +69,9 @@ pub enum Defect {
     UnmarkedRedelivery,
     /// Quorum queues ignore delays, deduplication keys and groups.
     IgnoreHandling,
+    /// Hosts do not check their queues' invariants. It goes with a defect of `warren-queues`, which would otherwise stop
+    /// the queue before a client could notice it.
+    SkipQueueChecks,
 
     // MQTT.
     /// A publisher waits for the suspected node of a QoS 0 subscriber.

@@ -35,6 +35,7 @@ use warren_raft::machine::{
 
 use self::leader::Leader;
 use self::replica::Replica;
+use crate::queue::check_budget::CheckBudget;
 use crate::queue::protocol::ToQueue;
 use crate::queue_rpc::small::{SMALL_BYTES, SMALL_ITEMS};
 use crate::standby::Content as _;
@@ -82,18 +83,31 @@ pub struct QuorumMachine {
     replica: Replica,
     /// Boxed, since most members of a node follow.
     leader: Option<Box<Leader>>,
+    checks: CheckBudget,
 }
 
 impl QuorumMachine {
     /// A member that has applied nothing. Its state depends on the arguments alone: policies arrive through the log.
     pub fn new(context: Arc<GroupContext>, arguments: &FieldTable) -> Self {
-        QuorumMachine { replica: Replica::new(context, arguments), leader: None }
+        QuorumMachine { replica: Replica::new(context, arguments), leader: None, checks: CheckBudget::default() }
     }
 
     /// The replica, and the leader if it may act in this call. A group that faults, or becomes a standby's copy, is
     /// called as a follower before it is told of the change.
     fn parts(&mut self, cx: &GroupCx<'_>) -> (&mut Replica, Option<&mut Leader>) {
         (&mut self.replica, self.leader.as_deref_mut().filter(|_| cx.role == Role::Leader))
+    }
+
+    /// Panics unless the member is sound after the entry at index `applied`.
+    fn check_invariants(&self, applied: u64, cx: &GroupCx<'_>) {
+        assert_eq!(self.replica.queue.check_invariants(), Ok(()), "group {} at index {applied}", cx.group);
+        assert!(self.replica.fx.iter().next().is_none(), "effects were not carried out");
+
+        let led_term = (cx.role == Role::Leader).then_some(cx.term);
+        assert_eq!(self.leader.as_deref().map(Leader::term), led_term, "the leader's state is not of this term");
+        if let Some(leader) = &self.leader {
+            leader.check_invariants(&self.replica, applied);
+        }
     }
 }
 
@@ -149,6 +163,11 @@ impl StateMachine for QuorumMachine {
         }
         self.ensure_workers(cx);
         self.replica.charge_keys(cx);
+
+        let queue = &self.replica.queue;
+        if self.checks.is_due(|| queue.message_count() + queue.gate_counts().keys) {
+            self.check_invariants(place.0, cx);
+        }
     }
 
     fn is_deferrable(&self, request: &GroupRequest) -> bool {

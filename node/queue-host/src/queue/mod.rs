@@ -1,6 +1,7 @@
 //! The queues that run on this node.
 
 mod ages;
+mod check_budget;
 pub mod classic;
 pub mod cursor;
 pub mod exclusive;

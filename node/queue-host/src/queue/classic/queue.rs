@@ -18,6 +18,7 @@ use warren_raft::meter::Charge;
 use super::context::Context;
 use super::outbox::Outbound;
 use crate::key_budget::KeyCharge;
+use crate::queue::check_budget::CheckBudget;
 use crate::queue::protocol::{NO_TERM, QueueEvent, ToSession};
 use crate::queue_rpc::sequencer::Sequencer;
 
@@ -59,6 +60,7 @@ pub(super) struct State {
     timer: Option<Timer>,
     /// Set from its first deduplication key on.
     keys: Option<KeyCharge>,
+    checks: CheckBudget,
 }
 
 impl State {
@@ -163,6 +165,10 @@ impl ClassicQueue {
         self.ensure_worker(state);
         self.arm_timer(state, now_ms);
         self.charge_keys(state);
+
+        if state.checks.is_due(|| state.machine.overview().messages) {
+            assert_eq!(state.machine.check_invariants(), Ok(()), "classic queue {}", self.record.name);
+        }
     }
 
     /// Whether the queue has been unused for its `x-expires`, not counting pauses of nodes.

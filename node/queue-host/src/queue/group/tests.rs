@@ -346,6 +346,7 @@ async fn a_leader_appends_the_configuration_that_the_metadata_says_until_the_que
         member.prepare(GroupRequest::Session(to), out, &cx);
     });
     assert_eq!(asked, [Command::UpdateConfig(limit(4)), Command::Purge]);
+    f.member.proposed(Ok((2, 1)), &cx);
     f.member.role_changed(&cx);
     assert_eq!(f.tick(), [Command::UpdateConfig(limit(4))]);
     let mut batch = BatchBuilder::new(VERSION);

@@ -167,4 +167,17 @@ impl Leader {
         }
         replica.perform(Some(self), None, cx);
     }
+
+    /// Panics unless each part agrees with the queue after the entry at index `applied`.
+    pub fn check_invariants(&self, replica: &Replica, applied: u64) {
+        self.pending.check_invariants(applied);
+        self.outbox.check_invariants(applied);
+        assert!(self.delivers_to(replica.context.me), "the leader is among its followers");
+
+        // A handover replaces the queue without effects, and `start_serving` catches up.
+        if replica.serves() {
+            self.sessions.check_invariants(replica);
+            assert!(!replica.queue.work_owed() || self.follow_ups.contains(&Command::Continue), "owed work is left");
+        }
+    }
 }

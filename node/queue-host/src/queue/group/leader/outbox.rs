@@ -64,4 +64,10 @@ impl OutboxLeader {
             self.answer(replica, call);
         }
     }
+
+    /// Each staged call was proposed or dropped, and only those of later entries wait.
+    pub fn check_invariants(&self, applied: u64) {
+        assert!(self.staged.is_empty(), "a call is in no batch");
+        assert!(self.proposed.iter().all(|((index, _), _)| *index > applied), "an applied call is unanswered");
+    }
 }

@@ -128,4 +128,13 @@ impl Pending {
             replica.send_event(awaited.session, cx, not_leader(cx.leader, vec![awaited.correlation], None, false));
         }
     }
+
+    /// Each staged request was proposed or refused, and only later entries are awaited, in log order.
+    pub fn check_invariants(&self, applied: u64) {
+        assert!(self.staged.commands.is_empty(), "a command is in no batch");
+        assert!(self.staged.publishes.iter().all(|staged| staged.count == 0), "a publish is in no batch");
+
+        let indexes = std::iter::once(applied).chain(self.awaited.iter().map(|entry| entry.index));
+        assert!(indexes.is_sorted_by(|a, b| a < b), "awaited after index {applied}: {:?}", self.awaited);
+    }
 }

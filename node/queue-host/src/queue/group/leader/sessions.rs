@@ -59,6 +59,12 @@ impl SessionMonitor {
             }
         }
     }
+
+    /// Exactly the queue's sessions are monitored. The loss of any other would go unreported.
+    pub fn check_invariants(&self, replica: &Replica) {
+        let known: BTreeSet<SessionRef> = replica.queue.sessions().map(|(session, _)| session).collect();
+        assert_eq!(self.monitored, known, "the monitored sessions are not the queue's");
+    }
 }
 
 /// The commands that bring the queue's view of its sessions up to date.
