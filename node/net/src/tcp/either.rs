@@ -64,7 +64,7 @@ pub fn listen_dual_stack(address: SocketAddr, backlog: u32) -> io::Result<TcpLis
 pub async fn connect(address: impl Address) -> io::Result<TcpStream> {
     Ok(TcpStream(match Interface::current() {
         Some(interface) => {
-            let address = interface.resolve(&address)?;
+            let address = interface.look_up(address.host_and_port()).await?;
             Either::Simulated(interface.connect(address).await?)
         }
         None => Either::Os(os::connect(address).await?),
@@ -74,7 +74,7 @@ pub async fn connect(address: impl Address) -> io::Result<TcpStream> {
 /// The addresses of a host.
 pub async fn resolve(address: impl Address) -> io::Result<Vec<SocketAddr>> {
     match Interface::current() {
-        Some(interface) => Ok(vec![interface.resolve(&address)?]),
+        Some(interface) => Ok(vec![interface.look_up(address.host_and_port()).await?]),
         None => os::resolve(address).await,
     }
 }

@@ -217,7 +217,8 @@ impl Transport {
         let node = match target {
             CallTarget::Node(node) => node,
             CallTarget::Address(address) => {
-                let dialing = dial::tcp(&address, &inner.secret, &inner.identity, QUIET_KEEPALIVE);
+                let open = || inner.resolver.connect(&address);
+                let dialing = dial::over(open, &address, &inner.secret, &inner.identity, QUIET_KEEPALIVE);
                 let dialed = within(deadline, timeout, dialing).await?;
                 return start(dialed, method, payload, deadline, timeout).await;
             }

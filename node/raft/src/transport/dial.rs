@@ -1,6 +1,7 @@
 //! One attempt to reach a listener: connect, prove the secret, and check who replied.
 
 use std::io;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -140,10 +141,15 @@ pub(crate) async fn unix(path: &Path) -> Result<Dialed, DialError> {
     Ok(Dialed { client: connect(format!("unix://{path}"), QUIET_KEEPALIVE).await?, listener: None, tls: false })
 }
 
-/// Gives each of the host's addresses its own timeout, so that a dead one does not hide the others.
+/// Waits for a lookup of its own. A running node connects through its [`Resolver`](super::resolver::Resolver).
 pub(super) async fn connect_tcp(address: &str) -> Result<TcpStream, DialError> {
+    connect_any(tcp::resolve(address).await.map_err(|e| not_connected(&e))?).await
+}
+
+/// Gives each of a host's addresses its own timeout, so that a dead one does not hide the others.
+pub(super) async fn connect_any(addresses: Vec<SocketAddr>) -> Result<TcpStream, DialError> {
     let mut failure = DialError::Unreachable("the host has no address".into());
-    for resolved in tcp::resolve(address).await.map_err(|e| not_connected(&e))? {
+    for resolved in addresses {
         failure = match timeout(CONNECT_TIME, tcp::connect(resolved)).await {
             Ok(Ok(stream)) => return stream.set_nodelay(true).map(|()| stream).map_err(|e| not_connected(&e)),
             Ok(Err(error)) => not_connected(&error),

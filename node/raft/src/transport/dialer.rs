@@ -115,7 +115,7 @@ impl RemotePeer {
         let open = || async move {
             match relay {
                 Some(relay) => inner.connect_through(relay, self.node, &[]).await,
-                None => dial::connect_tcp(&self.address).await,
+                None => inner.resolver.connect(&self.address).await,
             }
         };
         let dialed = dial::over(open, &self.address, &inner.secret, &inner.identity, keepalive).await?;
@@ -179,7 +179,7 @@ impl RemotePeer {
     }
 }
 
-/// Starts the tasks that keep a peer's lanes open.
+/// Starts the tasks that keep a peer's lanes open, and its name resolved.
 pub(crate) fn start(inner: &Arc<Inner>, remote: &Arc<RemotePeer>) {
     for lane in Lane::ALL {
         let dialer = LaneDialer { inner: inner.clone(), remote: remote.clone(), lane };
@@ -192,6 +192,13 @@ pub(crate) fn start(inner: &Arc<Inner>, remote: &Arc<RemotePeer>) {
         };
         inner.tasks.spawn_on(dialing, inner.threads.of(remote.node, lane));
     }
+
+    let refreshing = {
+        let inner = Arc::clone(inner);
+        let remote = Arc::clone(remote);
+        async move { remote.stop.run_until_cancelled(inner.resolver.keep_fresh(&remote.address)).await }
+    };
+    inner.tasks.spawn_on(refreshing, inner.threads.first());
 }
 
 /// Keeps one lane open.
@@ -340,7 +347,7 @@ impl LaneDialer {
     /// Confirms a refusal. A reset that hits one dial looks the same, but a closed port refuses every dial.
     async fn is_port_closed(&self) -> bool {
         for _ in 0..CONFIRMING_DIALS {
-            if !matches!(dial::connect_tcp(&self.remote.address).await, Err(DialError::Refused(_))) {
+            if !matches!(self.inner.resolver.connect(&self.remote.address).await, Err(DialError::Refused(_))) {
                 return false;
             }
         }

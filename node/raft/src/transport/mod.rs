@@ -29,6 +29,7 @@ mod pauses;
 mod peer_status;
 mod receipt;
 mod relay;
+mod resolver;
 mod round_trip;
 mod secret;
 mod send;
@@ -80,6 +81,7 @@ use dial::Identity;
 use dialer::RemotePeer;
 use listener::Inlet;
 use liveness::{Departure, Detector};
+use resolver::Resolver;
 use threads::Threads;
 
 /// The version of the peer protocol that this binary speaks.
@@ -140,6 +142,7 @@ pub(crate) struct Inner {
     secret: Bytes,
     tls: Option<PeerTls>,
     suspicion: Suspicion,
+    resolver: Resolver,
     /// Ordered, like `detectors`: beats and events go out in this order, which a simulation must be able to repeat.
     remotes: RwLock<BTreeMap<NodeId, Arc<RemotePeer>>>,
     /// Nodes that were forgotten: their lanes are refused until they are peers again.
@@ -212,6 +215,7 @@ impl Transport {
         let listeners = serve::Listeners::bind(config.listen, threads.first(), config.unix_socket.as_deref())?;
 
         let (events, _) = broadcast::channel(EVENTS);
+        let stop = CancellationToken::new();
         let inner = Arc::new(Inner {
             me: config.me,
             identity: Identity {
@@ -224,6 +228,7 @@ impl Transport {
             secret: config.secret,
             tls: config.tls,
             suspicion: config.suspicion,
+            resolver: Resolver::new(threads.first().clone(), stop.clone()),
             remotes: RwLock::default(),
             removed: RwLock::default(),
             inlets: Mutex::default(),
@@ -245,7 +250,7 @@ impl Transport {
             accepted_proofs: AtomicU64::new(0),
             refusal_logged: Mutex::default(),
             incompatible_logged: Mutex::default(),
-            stop: CancellationToken::new(),
+            stop,
             beat_arrived: Notify::new(),
             notice: AtomicU32::new(0),
             notice_changes: watch::Sender::new(0),

@@ -27,7 +27,7 @@ use warren_net::tcp::TcpStream;
 use warren_proto::ids::NodeId;
 use warren_proto::peer::{RelayGrant, RelayRequest};
 
-use super::dial::{self, CONNECT_TIME, DialError, not_connected};
+use super::dial::{CONNECT_TIME, DialError, not_connected};
 use super::dialer::RemotePeer;
 use super::secret::{self, NONCE_LEN};
 use super::wire::peer_client::PeerClient;
@@ -156,7 +156,7 @@ impl Inner {
 
         // A refusal here says nothing about the target's process.
         let unreachable = |error: DialError| DialError::Unreachable(format!("relay {}: {error}", relay.name));
-        let mut stream = dial::connect_tcp(&relay.address).await.map_err(unreachable)?;
+        let mut stream = self.resolver.connect(&relay.address).await.map_err(unreachable)?;
         let redeeming = async {
             stream.write_all(&[&PREAMBLE[..], &grant.ticket].concat()).await?;
             stream.read_u8().await
@@ -220,7 +220,7 @@ impl Inner {
         let remote = self.remote(ticket.target).ok_or_else(|| io::Error::other("the target was removed"))?;
         let connected = match remote.next_relay() {
             Some(next) => self.connect_through(next, ticket.target, &ticket.visited).await,
-            None => dial::connect_tcp(&remote.address).await,
+            None => self.resolver.connect(&remote.address).await,
         };
         let mut target = connected.map_err(io::Error::other)?;
         dialer.write_u8(CONNECTED).await?;

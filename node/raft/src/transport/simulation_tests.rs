@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use tokio::runtime::{Builder, Runtime};
 use warren_env::simulation::Host;
-use warren_net::tcp::simulation::Network;
+use warren_net::tcp::simulation::{NameServer, Network};
 
 use super::tests::{config, frame, number};
 use super::*;
@@ -177,4 +177,67 @@ fn windows_follow_the_round_trip_of_a_link_that_carries_data() {
         });
         assert!(b.transport.window_scale() < 4, "the idle direction is not measured");
     }
+}
+
+#[test]
+fn peers_reconnect_while_the_name_server_fails_or_is_silent() {
+    for delay in [Duration::ZERO, Duration::from_secs(3_600)] {
+        let (network, a, b) = pair();
+        network.set_name_server(NameServer { delay, fails: true });
+        network.cut(a.ip, b.ip);
+        network.cut(b.ip, a.ip);
+        network.reset(a.ip, b.ip);
+        run_until(&network, &[&a, &b], || !a.sees(&b) && !b.sees(&a));
+
+        network.heal(a.ip, b.ip);
+        network.heal(b.ip, a.ip);
+        let remote = a.transport.inner.remote(b.transport.me()).unwrap();
+        run_until(&network, &[&a, &b], || a.sees(&b) && b.sees(&a) && remote.lanes.iter().all(|lane| lane.is_open()));
+    }
+}
+
+#[test]
+fn a_peer_that_has_moved_is_found_through_a_slow_name_server() {
+    let (network, a, b) = pair();
+    network.set_name_server(NameServer { delay: Duration::from_secs(5), fails: false });
+    let peer = b.transport.me();
+    drop(b);
+    run_until(&network, &[&a], || !a.transport.has_route(peer));
+
+    let moved = Node::start(&network, "b", 3, "a");
+    run_until(&network, &[&a, &moved], || a.transport.has_route(peer));
+}
+
+#[test]
+fn a_lookup_outlives_the_call_that_gave_up_on_it() {
+    let network = Network::default();
+    network.set_name_server(NameServer { delay: Duration::from_secs(5), fails: false });
+    let a = Node::start(&network, "a", 1, "nobody");
+    let b = Node::start(&network, "b", 2, "nobody");
+
+    let transport = a.transport.clone();
+    let calling = a.runtime.spawn(async move {
+        loop {
+            let target = CallTarget::Address(format!("b:{PORT}"));
+            match transport.call(target, "hello", Bytes::new(), Duration::from_secs(2)).await {
+                Err(CallError::TimedOut(_) | CallError::Unreachable(_)) => tokio::time::sleep(STEP).await,
+                // The other node serves no calls, but it has replied.
+                Ok(_) | Err(_) => return,
+            }
+        }
+    });
+    run_until(&network, &[&a, &b], || calling.is_finished());
+    a.run(calling).unwrap();
+}
+
+#[test]
+fn the_name_of_a_connected_peer_is_reported_while_it_does_not_resolve() {
+    let (network, a, b) = pair();
+    network.set_name_server(NameServer { fails: true, ..NameServer::default() });
+    run_until(&network, &[&a, &b], || !a.transport.unresolved_hosts().is_empty());
+    assert!(a.transport.unresolved_hosts().contains_key("b"));
+    assert!(a.sees(&b));
+
+    network.set_name_server(NameServer::default());
+    run_until(&network, &[&a, &b], || a.transport.unresolved_hosts().is_empty());
 }

@@ -25,9 +25,17 @@ use std::{fmt, io};
 use parking_lot::Mutex;
 use warren_env::simulation::Host;
 
-use super::Address;
 pub(super) use sockets::{Listener, Stream};
 use state::State;
+
+/// How the lookups of host names go. By default they succeed at once.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct NameServer {
+    /// What a lookup takes, by the clock of the host that asks.
+    pub delay: Duration,
+    /// Whether it then fails.
+    pub fails: bool,
+}
 
 /// Connects simulated hosts. Clones share it.
 #[derive(Clone, Default)]
@@ -47,6 +55,11 @@ impl Network {
     /// nothing that a crashed process would not. What it has sent still arrives, and its sockets close as usual.
     pub fn detach(&self, ip: IpAddr) {
         self.with(|state| state.detached.insert(ip));
+    }
+
+    /// Applies to the lookups that begin from now on.
+    pub fn set_name_server(&self, name_server: NameServer) {
+        self.with(|state| state.name_server = name_server);
     }
 
     /// Lets time pass, and delivers the segments that are due.
@@ -132,12 +145,18 @@ impl Interface {
         Host::current().map(|host| host.device::<Mutex<Interface>>().lock().clone())
     }
 
-    pub fn resolve(&self, address: &impl Address) -> io::Result<SocketAddr> {
-        let (host, port) = address.host_and_port().ok_or(io::ErrorKind::InvalidInput)?;
+    pub async fn look_up(&self, host_and_port: Option<(String, u16)>) -> io::Result<SocketAddr> {
+        let (host, port) = host_and_port.ok_or(io::ErrorKind::InvalidInput)?;
         let ip = match host.parse() {
             Ok(ip) => Some(ip),
             Err(_) if host == "localhost" => Some(Ipv4Addr::LOCALHOST.into()),
-            Err(_) => self.network.with(|state| state.names.get(&host).copied()),
+            Err(_) => {
+                let NameServer { delay, fails } = self.network.with(|state| state.name_server);
+                if !delay.is_zero() {
+                    tokio::time::sleep(delay).await;
+                }
+                self.network.with(|state| state.names.get(&host).copied()).filter(|_| !fails)
+            }
         };
         let ip = ip.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("unknown host {host}")))?;
         Ok(SocketAddr::new(ip, port))

@@ -28,6 +28,7 @@ pub(super) type Port = (IpAddr, u16);
 pub(super) struct State {
     pub now: Duration,
     pub names: BTreeMap<String, IpAddr>,
+    pub name_server: super::NameServer,
     /// The hosts that have crashed, and are not replaced yet.
     pub detached: BTreeSet<IpAddr>,
     /// By the sending and the receiving host.
