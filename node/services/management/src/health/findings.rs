@@ -15,7 +15,7 @@ pub enum Severity {
     Critical,
     /// They are, but something is broken.
     Warning,
-    /// An operator has chosen it. It fails no check.
+    /// An operator has chosen it, or it does no harm by itself. It fails no check.
     Info,
 }
 
@@ -71,6 +71,8 @@ pub enum Problem {
     QuotaReached,
     /// A warm standby does not keep up with its primary, or its promotion is stuck.
     StandbyBehind,
+    /// A node cannot resolve a peer's host name. If that cuts the peer off, another finding says so.
+    NameUnresolved,
     /// Groups were given too few replicas to survive a failure.
     FewReplicas,
     /// Bindings of headers exchanges have a list or a table as a value.
@@ -85,7 +87,7 @@ pub enum Problem {
 
 impl Problem {
     /// Each has a sample in the metrics at all times.
-    pub const ALL: [Problem; 24] = [
+    pub const ALL: [Problem; 25] = [
         Problem::NoMetadataLeader,
         Problem::Alarm,
         Problem::Unavailable,
@@ -105,6 +107,7 @@ impl Problem {
         Problem::OutboxStalled,
         Problem::QuotaReached,
         Problem::StandbyBehind,
+        Problem::NameUnresolved,
         Problem::FewReplicas,
         Problem::ListInBinding,
         Problem::IneffectivePolicy,
@@ -134,6 +137,7 @@ impl Problem {
             Problem::OutboxStalled => "outbox_stalled",
             Problem::QuotaReached => "quota_reached",
             Problem::StandbyBehind => "standby_behind",
+            Problem::NameUnresolved => "name_unresolved",
             Problem::FewReplicas => "few_replicas",
             Problem::ListInBinding => "list_in_binding",
             Problem::IneffectivePolicy => "ineffective_policy",
@@ -146,7 +150,8 @@ impl Problem {
     pub fn severity(self) -> Severity {
         match self {
             Problem::NoMetadataLeader | Problem::Alarm | Problem::Unavailable => Severity::Critical,
-            Problem::FewReplicas
+            Problem::NameUnresolved
+            | Problem::FewReplicas
             | Problem::ListInBinding
             | Problem::IneffectivePolicy
             | Problem::Maintenance

@@ -1,6 +1,6 @@
 //! A node in the model, and what it reports for it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -20,6 +20,8 @@ const OUTBOX_STALL: Duration = Duration::from_secs(15);
 pub(crate) struct Signs {
     /// The peers to which it has no route.
     pub unreachable: Vec<String>,
+    /// The host names of peers that it cannot resolve, each with the error. Releases before 0.6 report none.
+    pub unresolved: BTreeMap<String, String>,
     pub lacks_metadata_leader: bool,
     pub slow_disk: bool,
     /// The name and address of each second process of a peer that it has refused lately.
@@ -45,6 +47,7 @@ impl Signs {
         let stalled = broker.dead_letters().stalled(OUTBOX_STALL);
         Signs {
             unreachable: peers::names(broker, &unreachable),
+            unresolved: transport.unresolved_hosts(),
             lacks_metadata_leader: !broker.metadata().reaches_leader(),
             slow_disk: broker.queues().disk_is_slow()
                 || broker.metadata().host().is_some_and(|host| host.disk_is_slow()),

@@ -6,6 +6,7 @@ use warren_broker::policy::Kind;
 use warren_broker::symptoms;
 use warren_metastore::records::QueueKind;
 
+use super::node::Signs;
 use super::roster::Shortfall;
 use super::{Condition, Finding, Group, GroupName, Health, MAX_NAMED, Member, Node, NodeState, Outage, Problem};
 use crate::disk::{Usage, readable};
@@ -34,6 +35,7 @@ impl Health {
         }
         for node in self.running() {
             rules.links(node);
+            rules.host_names(node);
             rules.replicas(node);
             rules.outboxes(node);
         }
@@ -336,6 +338,21 @@ impl<'a> Rules<'a> {
             let command = format!("warren upgrade -n {name} await_online_quorum_plus_one");
             self.add(Problem::SoleRelay, &[node], &queues, reason, remedy, command);
         }
+    }
+
+    fn host_names(&mut self, node: &Node) {
+        let Some(Signs { unresolved, .. }) = node.signs() else { return };
+        let Some((first, error)) = unresolved.first_key_value() else { return };
+
+        let name = &node.name;
+        let hosts: Vec<&str> = unresolved.keys().map(String::as_str).collect();
+        let reason = format!(
+            "Node {name} cannot resolve {} ({error}). It dials the last addresses that it knows, until it restarts.",
+            hosts.join(", ")
+        );
+        let remedy = "Mend the name server or its records before you restart the node. Test a name with:";
+        let command = format!("warren diagnostics -n {name} resolve_hostname {}", quoted(first));
+        self.add(Problem::NameUnresolved, &[node], &[], reason, remedy, command);
     }
 
     fn replicas(&mut self, node: &Node) {

@@ -169,6 +169,23 @@ fn no_leader_returns_to_a_node_with_a_fault() {
 }
 
 #[test]
+fn a_name_that_does_not_resolve_fails_a_check_only_through_a_broken_link() {
+    let findings = |cut: &[(u64, u64)]| {
+        let mut nodes = nodes(4, cut);
+        nodes[0].facts.as_mut().unwrap().signs.unresolved.insert("mq3".into(), "no reply".into());
+        Health::new(nodes, Vec::new(), Vec::new()).findings()
+    };
+
+    let connected = findings(&[]);
+    let [finding] = connected.as_slice() else { panic!("{connected:?}") };
+    assert!(!finding.fails(Severity::Warning, None));
+    assert_eq!(finding.command, "warren diagnostics -n n1 resolve_hostname 'mq3'");
+
+    let problems: Vec<Problem> = findings(&[(1, 3)]).iter().map(|finding| finding.problem).collect();
+    assert_eq!(problems, [Problem::LinkDown, Problem::NameUnresolved]);
+}
+
+#[test]
 fn the_stalled_outbox_of_a_deleted_queue_is_reported() {
     let mut nodes = nodes(3, &[]);
     nodes[0].facts.as_mut().unwrap().signs.stalled_outboxes.push(8);
