@@ -9,6 +9,7 @@ mod peers;
 mod pending;
 mod publish;
 mod reads;
+mod resend;
 pub mod visibility;
 mod window;
 
@@ -34,11 +35,12 @@ pub use machine::MetaMachine;
 
 use follow::Followed;
 use pending::Pending;
+use resend::Resends;
 use visibility::Visibility;
 
 use crate::events::{Attributed, INTERNAL_USER, acting_user};
 
-/// Pause before a command that was not applied yet is sent again. The machine applies it once.
+/// Shortest pause before a command that was not applied yet is sent again. The machine applies it once.
 const RETRY: Duration = Duration::from_millis(200);
 /// Other nodes' applied indexes usually arrive within a millisecond. After this long a write asks for them.
 const VISIBILITY_QUERY_DELAY: Duration = Duration::from_millis(10);
@@ -350,18 +352,22 @@ impl Metadata {
         }
 
         let mut copies = 0;
-        let mut next_copy = Instant::now();
-        let mut ask_peers_at = Some(next_copy + VISIBILITY_QUERY_DELAY);
+        let mut resends = Resends::default();
+        let mut next_round = Instant::now();
+        let mut ask_peers_at = Some(next_round + VISIBILITY_QUERY_DELAY);
         let outcome = loop {
-            if Instant::now() >= next_copy {
-                next_copy = Instant::now() + RETRY;
-                if let Some(leader) = self.leader() {
+            if Instant::now() >= next_round {
+                next_round = Instant::now() + RETRY;
+                let leader = self.leader();
+                if resends.is_due(leader.filter(|leader| self.reaches(*leader)))
+                    && let Some(leader) = leader
+                {
                     self.forward(leader, command.clone());
                     copies += 1;
                 }
             }
 
-            let pause = next_copy.min(deadline).min(ask_peers_at.unwrap_or(deadline));
+            let pause = next_round.min(deadline).min(ask_peers_at.unwrap_or(deadline));
             match tokio::time::timeout_at(pause, &mut reply).await {
                 Ok(Ok(reply)) => break reply.map_err(WriteError::from),
                 Ok(Err(_)) => break Err(WriteError::Timeout),

@@ -43,6 +43,12 @@ impl Metadata {
         node == self.shared.node || self.transport.get().is_some_and(|transport| transport.is_up(node))
     }
 
+    /// Whether what this node sends should arrive at `node`. Hearing a node says nothing of that direction.
+    pub(super) fn reaches(&self, node: NodeId) -> bool {
+        node == self.shared.node
+            || self.transport.get().is_some_and(|transport| transport.is_up(node) && transport.has_route(node))
+    }
+
     /// Waits until each of `nodes` is unreachable or has applied `revision`, which this node has. Returns those that
     /// have applied it.
     #[warren_env::boxed]

@@ -1,0 +1,62 @@
+//! When a command that has not been applied yet is sent again.
+//!
+//! A writer cannot tell a lost command from a slow one, and every copy that arrives is written to the log. So copies to
+//! one leader back off, lest they slow a busy cluster further. A command is mostly lost with its leader or with the link
+//! to it, and then the next copy does not wait.
+
+use warren_proto::ids::NodeId;
+
+/// The most rounds from one copy to the next. It bounds the delay after a loss that nothing shows, as in a full mailbox.
+const MAX_INTERVAL: u32 = 16;
+
+/// The backoff of one command, in rounds of [`RETRY`](super::RETRY).
+#[derive(Debug, Default)]
+pub(super) struct Resends {
+    /// The leader that the last copy should have reached.
+    leader: Option<NodeId>,
+    interval: u32,
+    /// Rounds since the last copy.
+    waited: u32,
+}
+
+impl Resends {
+    /// Counts a round, and returns whether to send a copy. `leader` is `None` unless one is known and reachable.
+    pub fn is_due(&mut self, leader: Option<NodeId>) -> bool {
+        if leader.is_none() || leader != self.leader {
+            *self = Resends { leader, interval: 1, waited: 0 };
+            return true;
+        }
+
+        self.waited += 1;
+        let is_due = self.waited >= self.interval;
+        if is_due {
+            self.interval = (2 * self.interval).min(MAX_INTERVAL);
+            self.waited = 0;
+        }
+        is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn due_rounds(resends: &mut Resends, leader: Option<u64>, rounds: u32) -> Vec<u32> {
+        (0..rounds).filter(|_| resends.is_due(leader.map(NodeId))).collect()
+    }
+
+    #[test]
+    fn copies_to_one_leader_back_off_up_to_a_bound() {
+        assert_eq!(due_rounds(&mut Resends::default(), Some(1), 64), [0, 1, 3, 7, 15, 31, 47, 63]);
+    }
+
+    #[test]
+    fn a_new_leader_and_one_that_is_reachable_again_get_a_copy_at_once() {
+        let mut resends = Resends::default();
+        due_rounds(&mut resends, Some(1), 20);
+        assert_eq!(due_rounds(&mut resends, Some(2), 20), [0, 1, 3, 7, 15]);
+
+        due_rounds(&mut resends, None, 1);
+        assert_eq!(due_rounds(&mut resends, Some(2), 4), [0, 1, 3]);
+    }
+}
