@@ -258,6 +258,29 @@ fn a_forced_boot_can_diverge_and_blocks_the_migration_until_one_side_restarts() 
 }
 
 #[test]
+fn any_majority_resumes_with_the_newest_tables() {
+    let mut cluster = legacy().line("cluster_partition_handling = pause_minority").start(3);
+    let runtime = runtime();
+    let serves = |node: &Node| runtime.block_on(amqp::connect(node)).is_ok();
+    cluster[0].stop(Stop::Kill);
+    cluster[1].ctl_ok(&["add_vhost", "first"]);
+    cluster[1].stop(Stop::Kill);
+    wait_for("the last node to pause", SOON, || (!serves(&cluster[2])).then_some(()));
+
+    cluster.restart(0);
+    wait_for("it to resume", SOON, || serves(&cluster[2]).then_some(()));
+    cluster[0].ctl_ok(&["add_vhost", "second"]);
+
+    // Now the node that outlives the others stays away, and the one that has missed a write is there first.
+    cluster[0].stop(Stop::Kill);
+    cluster[2].stop(Stop::Kill);
+    cluster[1].start();
+    cluster.restart(0);
+    cluster[1].wait_ready(SOON);
+    assert_eq!(names(&cluster[1], "list_vhosts"), ["/", "first", "second"]);
+}
+
+#[test]
 fn a_minority_refuses_clients_until_a_majority_is_back() {
     let mut cluster = legacy().line("cluster_partition_handling = pause_minority").start(3);
     fill_queues(&cluster[0]);

@@ -1,8 +1,9 @@
 //! The legacy metadata store, and the online migration from it to the Raft group.
 //!
 //! Every node has all tables. A node commits its clients' writes in a [`round`] of two phases: it locks all running
-//! nodes in name order, then has each apply and sync the batch. There is no quorum, so the sides of a partition
-//! diverge. [`recovery`] decides where a starting node gets its tables; [`migration`] ends the store's life.
+//! nodes in name order, then has each apply and sync the batch. Without `pause_minority` there is no quorum, so the
+//! sides of a partition diverge. [`recovery`] decides where a starting node gets its tables; [`migration`] ends the
+//! store's life.
 //!
 //! The protocol does all I/O through an [`Environment`]. [`runtime`] is the real one, and the simulation has another.
 
@@ -97,6 +98,8 @@ trait Environment: Send + Sync {
     fn publish(&self, committed: Committed, digest: u64) -> Vec<MetaResult>;
     /// Shows freshly loaded tables to the broker, and admits clients.
     fn resume(&self, replica: &Replica);
+    /// Whether every node is of a release that acknowledges a write under `pause_minority` only once a majority has it.
+    fn has_majority_writes(&self) -> bool;
     /// Disconnects and refuses clients.
     fn pause(&self);
     /// Proposes a command to the Raft group. It may get lost.
@@ -182,4 +185,17 @@ impl LegacyStore {
         let nodes = Node::list(self.tables().await.tree()).unwrap_or_default();
         nodes.iter().map(|node| node.name.to_string()).collect()
     }
+
+    /// The nodes of which a write needs a majority: the members under `pause_minority`, and otherwise none.
+    async fn voters(self: &Arc<Self>) -> Vec<String> {
+        match self.partition_handling {
+            PartitionHandling::Ignore => Vec::new(),
+            PartitionHandling::PauseMinority => self.members().await,
+        }
+    }
+}
+
+/// Whether more than half of `voters` count. Without voters, no majority is needed.
+fn is_majority(voters: &[String], counts: impl Fn(&str) -> bool) -> bool {
+    voters.is_empty() || 2 * voters.iter().filter(|node| counts(node)).count() > voters.len()
 }

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use warren_metastore::legacy::{Position, Replica, Tables};
 
-use super::LegacyStore;
 use super::messages::{Call, Header};
 use super::round::Locked;
+use super::{LegacyStore, is_majority};
 
 impl LegacyStore {
     /// Makes the local tables current and shows them to the broker. `None` if the node has to wait.
@@ -27,7 +27,9 @@ impl LegacyStore {
                 })
                 .await;
             }
-        } else if let Err(missing) = may_start_first(&self.name, locked) {
+        } else if let Err(missing) = may_start_first(&self.name, locked)
+            && !self.is_newest_of_majority(locked).await
+        {
             self.health.lock().missing = missing;
             return None;
         }
@@ -39,6 +41,22 @@ impl LegacyStore {
         .await;
         tracing::info!(from = source.unwrap_or(&self.name), "legacy tables loaded");
         Some(())
+    }
+
+    /// Whether this node may start first although absent nodes may have outlived it. Under `pause_minority` a majority
+    /// has each acknowledged write, so the newest tables of any majority have them all.
+    async fn is_newest_of_majority(self: &Arc<Self>, locked: &Locked) -> bool {
+        let voters = self.voters().await;
+        let header_of = |node: &str| locked.get(node).map(|peer| &peer.header).filter(|it| !it.view.nodes.is_empty());
+        let Some(own) = header_of(&self.name) else { return false };
+
+        // If the longest history is that of a dropped node, no node qualifies, and all wait for the absent ones.
+        let may_be_newer =
+            |other: &Header| other.position.index > own.position.index || has_dropped(other, &self.name, own);
+        self.env.has_majority_writes()
+            && voters.iter().any(|node| !locked.contains_key(node))
+            && is_majority(&voters, |node| header_of(node).is_some())
+            && !locked.keys().filter_map(|node| header_of(node)).any(may_be_newer)
     }
 
     /// Applies the batches that `node` has beyond this one. `None` if it cannot supply them.
@@ -82,14 +100,16 @@ fn may_start_first(me: &str, locked: &Locked) -> Result<(), Vec<String>> {
     }
 
     // A node that was dropped from the view may have a longer history, but its extra batches were never acknowledged.
-    let was_dropped = |node: &str, header: &Header| {
-        let mut views = present.iter().map(|(_, other)| &other.view);
-        views.any(|view| view.number >= header.view.number && !view.nodes.iter().any(|member| member == node))
-    };
+    let was_dropped = |node: &str, header: &Header| present.iter().any(|(_, other)| has_dropped(other, node, header));
     let newest =
         present.iter().max_by_key(|(node, header)| (!was_dropped(node, header), header.position.index, *node == me));
     match newest {
         Some((node, _)) if *node == me => Ok(()),
         other => Err(other.iter().map(|(node, _)| (*node).to_owned()).collect()),
     }
+}
+
+/// Whether the node with the header `other` went on without `node`, which has `header`.
+fn has_dropped(other: &Header, node: &str, header: &Header) -> bool {
+    other.view.number >= header.view.number && !other.view.nodes.iter().any(|member| member == node)
 }

@@ -13,7 +13,7 @@ use warren_metastore::legacy::Batch;
 
 use super::lock::ActiveRound;
 use super::messages::{Call, Commit, Header, Response, View};
-use super::{Health, LegacyStore, PartitionHandling};
+use super::{Health, LegacyStore, is_majority};
 use crate::metadata::gate::MetaResult;
 
 /// Bounds the retries under an asymmetric partition, where the view changes with every round.
@@ -111,19 +111,28 @@ impl<'s> Round<'s> {
         let own = self.locked.get_mut(&store.name)?;
         own.header = store.read(|state| state.header.clone()).await;
         own.loaded = true;
+
+        // A node that is still loading ends a pause, but stores no batch. So writes wait until it has its tables.
+        let mut voters = store.voters().await;
+        if !is_majority(&voters, |node| self.is_loaded(node)) {
+            voters.retain(|node| !self.is_loaded(node));
+            store.health.lock().missing = voters;
+            return None;
+        }
         Some(())
     }
 
+    fn is_loaded(&self, node: &str) -> bool {
+        self.locked.get(node).is_some_and(|peer| peer.loaded)
+    }
+
     async fn pause_in_minority(&self) -> bool {
-        if self.store.partition_handling != PartitionHandling::PauseMinority {
-            return false;
-        }
-        let (reached, missing): (Vec<_>, Vec<_>) =
-            self.store.members().await.into_iter().partition(|node| self.locked.contains_key(node));
-        if missing.is_empty() || reached.len() > missing.len() {
+        let voters = self.store.voters().await;
+        if is_majority(&voters, |node| self.locked.contains_key(node)) {
             return false;
         }
 
+        let missing: Vec<String> = voters.into_iter().filter(|node| !self.locked.contains_key(node)).collect();
         if self.store.with_state(|_, state| std::mem::take(&mut state.loaded)).await {
             tracing::warn!(?missing, "node is in a minority, pausing");
             self.store.env.pause();
@@ -136,6 +145,7 @@ impl<'s> Round<'s> {
     /// With `freeze`, those nodes accept no more writes until that migration attempt is aborted.
     pub async fn commit(mut self, commands: Vec<Bytes>, freeze: Option<u64>) -> RoundResult {
         let store = self.store;
+        let voters = store.voters().await;
         let parent = store.read(|state| state.header.position).await;
         let batch = (!commands.is_empty()).then_some(Batch { parent, commands });
 
@@ -172,7 +182,7 @@ impl<'s> Round<'s> {
 
         // A node that was cut off between the phases must not acknowledge what the majority may never get.
         self.locked.retain(|node, _| headers.contains_key(node) || !view.nodes.contains(node));
-        if self.pause_in_minority().await {
+        if self.pause_in_minority().await || !is_majority(&voters, |node| headers.contains_key(node)) {
             replies = None;
         }
 

@@ -23,6 +23,8 @@ use super::disk::Disk;
 use super::messages::{Header, Request, Response};
 use crate::abandon::{EXIT_INTERNAL, EXIT_LOG_WRITE_FAILED, abandon};
 use crate::alarms::{self, Alarms};
+use crate::feature_flags::catalogue::WARREN_0_6;
+use crate::feature_flags::states::States;
 use crate::metadata::Metadata;
 use crate::metadata::gate::MetaResult;
 
@@ -39,6 +41,7 @@ pub(super) struct NodeEnvironment {
     pub transport: Transport,
     pub metadata: Metadata,
     pub alarms: Arc<Alarms>,
+    pub flags: Arc<States>,
     pub close_connections: Box<dyn Fn() + Send + Sync>,
     pub runtime: Handle,
     pub data: PathBuf,
@@ -125,6 +128,10 @@ impl Environment for NodeEnvironment {
     fn resume(&self, replica: &Replica) {
         self.metadata.reload_legacy(replica);
         self.paused.store(false, Ordering::Release);
+    }
+
+    fn has_majority_writes(&self) -> bool {
+        self.flags.registry().id(WARREN_0_6).is_some_and(|id| self.flags.is_on(id))
     }
 
     fn pause(&self) {

@@ -61,7 +61,7 @@ impl LegacyService {
         calls: &PeerCalls,
         tasks: &Tasks,
     ) -> Result<Arc<Self>, StoreError> {
-        let service = Arc::new(LegacyService::open(context).await?);
+        let service = Arc::new(LegacyService::open(context, flags).await?);
         calls.register(METHOD, Callers::Nodes, Arc::downgrade(&service), |service, payload, replies| async move {
             let Ok(request) = Request::decode(payload) else {
                 return replies.fail("invalid", "undecodable request").await;
@@ -96,13 +96,14 @@ impl LegacyService {
         Ok(service)
     }
 
-    async fn open(context: LegacyContext) -> Result<Self, StoreError> {
+    async fn open(context: LegacyContext, flags: &Member) -> Result<Self, StoreError> {
         let LegacyContext { name, cluster, data, partition_handling, transport, metadata, alarms, close_connections } =
             context;
         let env = Arc::new(NodeEnvironment {
             transport,
             metadata,
             alarms,
+            flags: Arc::clone(flags.states()),
             close_connections,
             runtime: Handle::current(),
             disk: Mutex::new(Disk::new(&data)),

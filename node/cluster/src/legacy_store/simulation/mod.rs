@@ -178,11 +178,16 @@ impl World {
         let log = self.log.clone();
         self.on(name, |store| async move {
             if LegacyWrite::submit(&writes, Some(command.clone())).await.is_none() {
+                // The round has lost its majority between its phases.
+                if store.partition_handling == PartitionHandling::PauseMinority && !store.has_switched() {
+                    return None;
+                }
                 assert!(store.has_switched());
                 log.send_modify(|log| log.push(command));
             }
+            Some(())
         })
-        .await
+        .await?
     }
 
     async fn migrate(&self, name: &str) -> Result<(), String> {
@@ -261,6 +266,10 @@ impl Environment for SimEnvironment {
 
     fn resume(&self, replica: &Replica) {
         *self.tree.lock() = Some(replica.tables().tree().clone());
+    }
+
+    fn has_majority_writes(&self) -> bool {
+        true
     }
 
     fn pause(&self) {

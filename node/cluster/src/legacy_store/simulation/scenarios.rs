@@ -129,10 +129,19 @@ fn a_node_may_be_cut_off_in_any_phase() {
 
 #[test]
 fn crashes_and_restarts_lose_no_acknowledged_write() {
+    crash_and_restart(PartitionHandling::Ignore);
+}
+
+#[test]
+fn majorities_that_resume_without_the_other_nodes_lose_no_acknowledged_write() {
+    crash_and_restart(PartitionHandling::PauseMinority);
+}
+
+fn crash_and_restart(partition_handling: PartitionHandling) {
     for seed in seeds().flat_map(|seed| seed * 8..seed * 8 + 8) {
         println!("seed {seed}");
         simulate(async {
-            let world = World::form(seed, 3, PartitionHandling::Ignore).await;
+            let world = World::form(seed, 3, partition_handling).await;
             let churn = async {
                 for _ in 0..30 {
                     world.delay(100).await;
