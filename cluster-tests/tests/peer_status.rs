@@ -164,6 +164,24 @@ fn a_node_that_was_declared_gone_closes_the_clients_that_lost_something() {
 }
 
 #[test]
+fn a_restarted_node_gives_up_a_forgotten_founder() {
+    let mut cluster = start(600);
+    let founder = cluster[2].name().to_owned();
+    cluster[2].stop(Stop::Kill);
+    cluster[0].ctl_ok(&["forget_cluster_node", &founder]);
+    wait_for("the contact to go", SOON, || {
+        cluster[0].own_file("contacts.json").filter(|saved| !saved.contains(&founder))
+    });
+
+    cluster[0].stop(Stop::Terminate);
+    cluster.restart(0);
+    wait_for("one link to remain", SOON, || {
+        let metrics = cluster[0].ctl_ok(&["metrics"]);
+        (metrics.matches("warren_peer_up{").count() == 1 && !metrics.contains(&founder)).then_some(())
+    });
+}
+
+#[test]
 fn the_consumers_of_a_crashed_node_keep_no_queue_alive() {
     let mut cluster = start(600);
     runtime().block_on(async {

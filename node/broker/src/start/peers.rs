@@ -18,17 +18,17 @@ use crate::node::Broker;
 const FIRST_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of the consistent read that confirms a node's removal.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay before that read is repeated. A node that starts first may wait long for a majority.
+const FENCE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs until the broker is dropped.
 pub(super) async fn follow(broker: Weak<Broker>, events: &mut broadcast::Receiver<PeerEvent>) {
     let Some(mut changes) = broker.upgrade().map(|b| b.metadata.nodes_changed()) else { return };
     // The first pass handles the nodes that exist already.
     changes.mark_changed();
-    // Saved contacts may have been removed since this node last ran. The empty address makes that pass look each one
-    // up.
-    let noted = broker.upgrade().map(|b| contacts::contacts(&b.config.data)).unwrap_or_default();
-    let mut addresses: HashMap<NodeId, String> =
-        noted.into_iter().map(|peer| (NodeId::of_name(&peer.name), String::new())).collect();
+    // The boot dials nodes that may have been removed since. The empty address makes that pass look each one up.
+    let remembered = broker.upgrade().map(|b| b.remembered_peers()).unwrap_or_default();
+    let mut addresses: HashMap<NodeId, String> = remembered.into_iter().map(|node| (node, String::new())).collect();
     // Yields the nodes whose removal a consistent read has confirmed.
     let mut left = JoinSet::new();
     // Removed nodes that may still be running, to vote for their own removal.
@@ -52,7 +52,7 @@ pub(super) async fn follow(broker: Weak<Broker>, events: &mut broadcast::Receive
             }
             Some(Ok(node)) = left.join_next() => {
                 let Some(broker) = broker.upgrade() else { return };
-                leaving.extend(node);
+                leaving.push(node);
                 broker.remove_departed(&mut leaving);
             }
             event = events.recv() => {
@@ -82,8 +82,12 @@ pub(super) async fn follow(broker: Weak<Broker>, events: &mut broadcast::Receive
                     // A replayed log names nodes that left and came back long ago. Such a node may be the only one that
                     // can send the rest of the log, so it is not dropped before its removal is confirmed.
                     let metadata = broker.metadata.clone();
-                    let sure = async move { metadata.fence(FENCE_TIMEOUT).await.is_ok().then_some(node) };
-                    left.spawn(sure);
+                    left.spawn(async move {
+                        while metadata.fence(FENCE_TIMEOUT).await.is_err() {
+                            tokio::time::sleep(FENCE_RETRY_DELAY).await;
+                        }
+                        node
+                    });
                 }
 
                 for node in nodes {
@@ -100,6 +104,13 @@ pub(super) async fn follow(broker: Weak<Broker>, events: &mut broadcast::Receive
 }
 
 impl Broker {
+    /// The other nodes that this one knows from its own files: the saved contacts and the cluster's founders.
+    fn remembered_peers(&self) -> Vec<NodeId> {
+        let saved = contacts::contacts(&self.config.data).into_iter().map(|peer| NodeId::of_name(&peer.name));
+        let founders = self.member.cluster.initial_members.iter().map(|founder| NodeId::of_name(&founder.name));
+        saved.chain(founders).filter(|node| *node != self.me).collect()
+    }
+
     /// Stops dialling the nodes in `leaving` that have left. Nodes that have neither left nor rejoined stay in the
     /// list.
     fn remove_departed(&self, leaving: &mut Vec<NodeId>) {
