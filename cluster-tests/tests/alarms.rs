@@ -230,6 +230,24 @@ fn a_blocked_client_that_leaves_is_noticed_and_one_can_be_told_to_go() {
 }
 
 #[test]
+fn a_failed_check_writes_one_document_to_joined_outputs() {
+    let cluster = Cluster::start(1);
+    let node = &cluster[0];
+    node.ctl_ok(&["set_vm_memory_high_watermark", "absolute", "1MB"]);
+    wait_for("the alarm", SOON, || (check(node, &["check_alarms"]).0 == Some(69)).then_some(()));
+
+    let path = cluster.directory().join("output");
+    for words in [&["check_alarms"][..], &["check_port_listener", "1"]] {
+        let file = std::fs::File::create(&path).unwrap();
+        let mut command = node.command();
+        command.args(["diagnostics", "-n", node.name(), "--formatter", "json"]).args(words);
+        assert!(!command.stdout(file.try_clone().unwrap()).stderr(file).status().unwrap().success());
+        let document: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).expect("one document");
+        assert_eq!(document["result"], "error");
+    }
+}
+
+#[test]
 fn limits_are_set_shown_and_refused_as_with_rabbitmqctl() {
     let cluster = Cluster::start(1);
     let node = &cluster[0];

@@ -683,6 +683,7 @@ fn transient_queues_are_permitted_with_one_warning_until_they_are_denied() {
     assert_eq!(used(&cluster[0]), ["transient_nonexcl_queues"]);
     let found = check(&cluster[0]);
     assert_eq!(found.status.code(), Some(69));
+    assert_eq!(found.stderr, found.stdout);
     let found: Value = serde_json::from_slice(&found.stdout).unwrap();
     assert_eq!(
         (&found["result"], &found["deprecated_features"]),

@@ -39,6 +39,14 @@ pub fn error_line(text: Arguments<'_>) {
     let _ = writeln!(std::io::stderr().lock(), "{}", escape_controls(&text.to_string()));
 }
 
+/// Whether standard output and standard error are one file, pipe or terminal, as after `2>&1`.
+pub fn is_joined() -> bool {
+    match (rustix::fs::fstat(std::io::stdout()), rustix::fs::fstat(std::io::stderr())) {
+        (Ok(out), Ok(error)) => (out.st_dev, out.st_ino) == (error.st_dev, error.st_ino),
+        _ => false,
+    }
+}
+
 /// `println!` that does not mind if nobody reads.
 macro_rules! say {
     ($($text:tt)*) => { $crate::output::line(format_args!($($text)*)) };

@@ -50,8 +50,8 @@ pub async fn run(call: &Call, question: Question) -> Exit {
     if call.formatter().is_for_programs() {
         let document = found.document(question);
         super::print(&format::document(call.formatter(), &document));
-        if fails && call.is_check() && call.formatter().is_json() {
-            complain!("{document}");
+        if fails {
+            call.repeat_failure(&document);
         }
     } else if fails {
         if !call.globals.silent {

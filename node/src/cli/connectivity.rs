@@ -56,8 +56,12 @@ pub async fn check(call: &Call) -> Exit {
 
 fn fail(call: &Call, text: &str, missed: &[Value]) -> Exit {
     if call.formatter().is_for_programs() {
-        say!("{}", json!({"result": "error", "message": text, "listeners": missed}));
+        let document = json!({"result": "error", "message": text, "listeners": missed});
+        say!("{document}");
+        call.repeat_failure(&document);
     }
-    complain!("Error:\n{text}");
+    if !call.formatter().is_json() {
+        complain!("Error:\n{text}");
+    }
     Exit::Unavailable
 }

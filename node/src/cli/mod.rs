@@ -432,14 +432,21 @@ impl Call {
             }
             say!("{told}");
             if self.is_check() {
-                complain!("{told}");
+                self.repeat_failure(&told);
                 return self.exit_of(refusal);
             }
         }
         self.complain_of(refusal)
     }
 
-    /// Scripts that were written for RabbitMQ parse all that a failed check writes to standard error as JSON.
+    /// Repeats the JSON of a failed check on standard error, where scripts that were written for RabbitMQ parse it. A
+    /// reader of both outputs together must get only one document.
+    fn repeat_failure(&self, document: &Value) {
+        if self.is_check() && self.formatter().is_json() && !crate::output::is_joined() {
+            complain!("{document}");
+        }
+    }
+
     fn is_check(&self) -> bool {
         self.command.name.starts_with("check_")
     }

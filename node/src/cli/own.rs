@@ -110,7 +110,9 @@ async fn check_deprecated(call: &Call) -> Exit {
     }
     let message = format!("deprecated features are in use on node {}", call.target.node);
     if for_programs {
-        say!("{}", json!({"result": "error", "deprecated_features": used, "message": message}));
+        let document = json!({"result": "error", "deprecated_features": used, "message": message});
+        say!("{document}");
+        call.repeat_failure(&document);
     } else {
         complain!("Error:\nCluster reported that these deprecated features are in use:\n{}", used.join("\n"));
     }
