@@ -1,8 +1,10 @@
 """Each kind of destination with stomp.py, and what AMQP clients see of it."""
 
+from urllib.error import HTTPError
+
 import pika
 
-from .case import VERSIONS, Case, becomes, equal
+from .case import TIMEOUT, VERSIONS, Case, becomes, equal
 
 DURABLE = {"durable": "true", "auto_delete": "false"}
 
@@ -31,6 +33,37 @@ def test_topics_and_exchanges_route_to_queues_that_end_with_their_subscriptions(
         client.call("unsubscribe", "one")
         client.call("unsubscribe", "two")
     becomes(case.queues, {})
+
+
+def test_http_reads_purges_and_deletes_the_queue_of_a_topic(case: Case) -> None:
+    client = case.client()
+    client.subscribe("/topic/slow", ack="client", prefetch_count="1")
+    client.send("/topic/slow", "held", "read", "purged")
+    (name,) = case.queues()
+    path = "queues/{}/" + name
+
+    def read() -> list[str]:
+        return [got["payload"] for got in case.api("POST", path + "/get", {"count": 1, "ackmode": "ack_requeue_false", "encoding": "auto"})]
+
+    equal(read(), ["read"])
+    case.api("DELETE", path + "/contents")
+    equal(read(), [])
+    case.api("DELETE", path)
+    equal(client.replies.get(timeout=TIMEOUT).headers["message"], "Server cancelled subscription")
+    equal(case.queues(), {})
+
+
+def test_http_cannot_purge_the_queue_of_an_exclusive_subscription(case: Case) -> None:
+    client = case.client()
+    client.subscribe("/topic/mine", "asked", exclusive="true")
+    client.subscribe("/exchange/amq.fanout", "default")
+    refusals = []
+    for name in case.queues():
+        try:
+            case.api("DELETE", "queues/{}/" + name + "/contents")
+        except HTTPError as error:
+            refusals.append(error.code)
+    equal(refusals, [400, 400])
 
 
 def test_a_durable_subscription_collects_messages_until_it_is_deleted(case: Case) -> None:

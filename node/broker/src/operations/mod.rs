@@ -59,6 +59,9 @@ pub use binding::BindingSpec;
 pub use exchange::{ExchangeSpec, check_type as check_exchange_type};
 pub use queue::{QueueDeclared, QueueSpec};
 
+/// Begins the name of a STOMP topic's queue that is exclusive although its subscriber has not asked for that.
+pub const TOPIC_SUBSCRIPTION_PREFIX: &str = "stomp-subscription-topic-";
+
 /// On whose behalf an operation runs.
 #[derive(Debug, Clone)]
 pub struct Context {
@@ -68,6 +71,11 @@ pub struct Context {
     pub vhost: Arc<str>,
     /// The connection, owner of the exclusive queues that it declares.
     pub connection: u64,
+}
+
+impl Context {
+    /// The `connection` of a caller that has none, such as a request of the HTTP API.
+    pub const NO_CONNECTION: u64 = 0;
 }
 
 /// A metadata write that failed, as the client of an operation on `object` sees it.

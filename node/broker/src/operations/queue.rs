@@ -468,6 +468,7 @@ impl Topology {
     pub(super) fn check_exclusive(&self, cx: &Context, queue: &Queue) -> Result<(), BrokerError> {
         let mine = SessionOwner { node: self.me, incarnation: self.sessions.incarnation(), connection: cx.connection };
         match queue.exclusive_owner {
+            Some(_) if cx.connection == Context::NO_CONNECTION && is_topic_subscription(queue) => Ok(()),
             Some(owner) if owner != mine => Err(locked(queue)),
             _ => Ok(()),
         }
@@ -478,6 +479,12 @@ impl Topology {
         let owner = SessionOwner { node: self.me, incarnation: self.sessions.incarnation(), connection: cx.connection };
         self.new_queue(&cx.vhost, &cx.user.name, kind, spec, spec.exclusive.then_some(owner))
     }
+}
+
+/// Whether a queue is exclusive only so that it goes with its subscriber's node. It is not locked against the HTTP API,
+/// since RabbitMQ has an ordinary queue in its place.
+pub(super) fn is_topic_subscription(queue: &Queue) -> bool {
+    queue.name.starts_with(super::TOPIC_SUBSCRIPTION_PREFIX)
 }
 
 pub(super) fn locked(queue: &Queue) -> BrokerError {

@@ -149,7 +149,7 @@ impl Call {
 
     /// The user in `{vhost}`, for operations that check permissions. It owns no exclusive queue.
     pub fn context(&self) -> Context {
-        Context { user: Arc::clone(&self.user), vhost: self.param("vhost").into(), connection: 0 }
+        Context { user: Arc::clone(&self.user), vhost: self.param("vhost").into(), connection: Context::NO_CONNECTION }
     }
 
     /// Whether the user has a role.

@@ -4,6 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use md5::{Digest, Md5};
 use warren_broker::operations::QueueSpec;
+use warren_broker::operations::TOPIC_SUBSCRIPTION_PREFIX;
 use warren_proto::amqp091::ShortStr;
 use warren_proto::stomp::{Destination, DestinationError, Headers, InvalidHeader};
 use warren_proto::table::{FieldTable, FieldValue};
@@ -77,7 +78,8 @@ pub fn queue(destination: &Destination<'_>, headers: &Headers<'_>) -> Result<Que
             // and fails every publish to its topic.
             let is_private =
                 !durable && name(headers, "x-queue-name")?.is_none() && headers.flag("auto-delete") != Some(false);
-            (subscription_queue(key, headers)?, is_private, true)
+            let is_implied = is_private && headers.flag("exclusive").is_none();
+            (if is_implied { topic_queue() } else { subscription_queue(key, headers)? }, is_private, true)
         }
         Destination::Exchange { key, .. } => (subscription_queue(key, headers)?, true, true),
     };
@@ -95,6 +97,13 @@ pub fn queue(destination: &Destination<'_>, headers: &Headers<'_>) -> Result<Que
     let exclusive = headers.flag("exclusive").unwrap_or(exclusive);
     let auto_delete = headers.flag("auto-delete").unwrap_or(auto_delete);
     Ok(QueueSpec { name: queue_name, passive: false, durable, exclusive, auto_delete, nowait: true, arguments })
+}
+
+/// A random name that leaves its queue open to the HTTP API. It is as long as the names of other subscriptions.
+fn topic_queue() -> String {
+    let mut name = random_name(SUBSCRIPTION_PREFIX);
+    name.replace_range(..TOPIC_SUBSCRIPTION_PREFIX.len(), TOPIC_SUBSCRIPTION_PREFIX);
+    name
 }
 
 /// The name of the queue of a subscription with this binding key.

@@ -10,7 +10,7 @@ use warren_queue_host::queue::protocol::QueueStats;
 
 use super::AdminError;
 use crate::access::{Permission, Resource};
-use crate::operations::queue::locked;
+use crate::operations::queue::{is_topic_subscription, locked};
 use crate::operations::seal::Deletion;
 use crate::operations::{Actor, Topology};
 
@@ -131,7 +131,7 @@ impl Topology {
             self.check_holder(user, permission, &record)?;
         }
         // As in RabbitMQ, only the command line overrides a connection's exclusive use.
-        if record.exclusive_owner.is_some() && matches!(actor, Actor::User(_)) {
+        if record.exclusive_owner.is_some() && matches!(actor, Actor::User(_)) && !is_topic_subscription(&record) {
             return Err(locked(&record).into());
         }
         Ok(queue)
