@@ -14,6 +14,12 @@ pub async fn provision(configuration: &Configuration, broker: &Broker) -> Result
     let has_users = broker.metadata().projections().peek().users().next().is_some();
     if configuration.bitnami.has_user && !has_users {
         accounts.put_user(&Actor::Operator, &defaults.user, Password::Plain(&defaults.pass), &defaults.tags).await?;
+        tracing::info!(user = defaults.user, "default user created");
+    }
+    if configuration.bitnami.has_application_login && broker.metadata().user("guest").is_some() {
+        tracing::warn!(
+            "user guest remains: beside RABBITMQ_USER, RABBITMQ_PASSWORD makes no account; set RABBITMQ_DEFAULT_USER and RABBITMQ_DEFAULT_PASS"
+        );
     }
 
     for vhost in configuration.bitnami.vhosts.iter().filter(|vhost| broker.metadata().vhost(vhost).is_none()) {
@@ -35,5 +41,8 @@ pub fn has_made(configuration: &Configuration, broker: &Broker, name: &str) -> b
 
 /// Whether a user is missing since Bitnami's variables made another in its place. Such a script may delete it.
 pub fn has_replaced(configuration: &Configuration, broker: &Broker, name: &str) -> bool {
-    configuration.bitnami.has_user && name == "guest" && broker.metadata().user(name).is_none()
+    // With 0.5.0, an application's login replaced that user too.
+    (configuration.bitnami.has_user || configuration.bitnami.has_application_login)
+        && name == "guest"
+        && broker.metadata().user(name).is_none()
 }

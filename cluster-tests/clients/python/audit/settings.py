@@ -2,7 +2,7 @@
 
 import signal
 
-from audit.nodes import wait
+from audit.nodes import Broker, wait
 
 
 def test_a_policy_that_misses_its_queues_is_set_with_a_warning_and_a_finding(node):
@@ -25,6 +25,14 @@ def test_a_policy_that_misses_its_queues_is_set_with_a_warning_and_a_finding(nod
     assert "lack a delayed-retry-min" in node.ctl(*retries).stderr
     node.api("PUT", "queues/%2F/orders.us", {"durable": True, "arguments": {"x-queue-type": "quorum", "x-delayed-retry-min": 5}})
     assert findings() == []
+
+
+def test_an_applications_login_leaves_guest_and_says_so(node: Broker) -> None:
+    node.environment |= {"RABBITMQ_USER": "billing", "RABBITMQ_PASSWORD": "hunter2", "RABBITMQ_VHOST": "invoices"}
+    node.boot("log.console = true")
+    assert [user["name"] for user in node.api("GET", "users")] == ["guest"]
+    assert [vhost["name"] for vhost in node.api("GET", "vhosts")] == ["/", "invoices"]
+    wait(lambda: "default user created" in node.console() and "user guest remains" in node.console())
 
 
 def test_two_containers_for_bitnamis_image_form_a_cluster_in_their_volumes(nodes):

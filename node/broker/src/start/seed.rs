@@ -64,7 +64,11 @@ impl Broker {
         // All or nothing, and only once: several nodes of a new cluster come here at the same time.
         let defaults = founded.and(user.create()).and(vhost).and(permission.set());
         match self.metadata.write(defaults).await {
-            Ok(_) | Err(WriteError::Refused(_)) => Ok(()),
+            Ok(_) => {
+                tracing::info!(user = self.config.defaults.user, "default user created");
+                Ok(())
+            }
+            Err(WriteError::Refused(_)) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }

@@ -17,7 +17,6 @@ const PLAIN: &[(&str, &str, Rivals)] = &[
     ("DISK_FREE_ABSOLUTE_LIMIT", "disk_free_limit.absolute", &["disk_free_limit"]),
     ("DISK_FREE_RELATIVE_LIMIT", "disk_free_limit.relative", &["disk_free_limit"]),
     ("NODE_PORT_NUMBER", "listeners.tcp.default", &["listeners.tcp", "NODE_IP_ADDRESS", "NODE_PORT"]),
-    ("VHOST", "default_vhost", &["DEFAULT_VHOST"]),
 ];
 
 impl Bitnami<'_> {
@@ -31,6 +30,7 @@ impl Bitnami<'_> {
         for &(name, key, rivals) in PLAIN {
             lines.copy(name, key, rivals);
         }
+        self.replaces_default_vhost.set(lines.copy("VHOST", "default_vhost", &["DEFAULT_VHOST"]));
         lines.definitions();
         let has_user = lines.user();
         lines.listeners();
@@ -94,6 +94,17 @@ impl Lines<'_> {
     }
 
     fn user(&mut self) -> bool {
+        // A `default_user` without a password of its own would get that of guest, and could use it from any host.
+        let is_application = self.bitnami.has_application_login()
+            && self.rival("default_user", &["DEFAULT_USER"]).is_none()
+            && self.rival("default_pass", &["DEFAULT_PASS"]).is_none();
+        if is_application {
+            self.bitnami.leaves_password.set(true);
+            // A node that 0.5.0 created has this user. The variable must not open `guest` in its place.
+            self.web_access("user".to_owned());
+            return false;
+        }
+
         let has_password = self.copy("PASSWORD", "default_pass", &["DEFAULT_PASS"]);
         let is_named = self.copy("USERNAME", "default_user", &["DEFAULT_USER"]);
         let own_name = self.rival("default_user", &["DEFAULT_USER"]).map(|(_, name)| name);
@@ -115,16 +126,21 @@ impl Lines<'_> {
             list.push(Problem::new(origin, "is not set, and Bitnami's default password is not assumed"));
         }
 
+        self.web_access(name.unwrap_or_else(|| "guest".to_owned()));
+        has_password
+    }
+
+    /// Says whether the user `name` may log in from other hosts.
+    fn web_access(&mut self, name: String) {
         if let Some((is_open, origin)) = self.bitnami.switch("MANAGEMENT_ALLOW_WEB_ACCESS", self.findings) {
             // A line of this list replaces its default, and an older node may still have the user guest.
             if self.rival("loopback_users", &["loopback_users"]).is_none() {
                 self.push("loopback_users.guest", "true", &origin);
             }
             // A name may have dots. A line of a file for the same user comes later, and so wins.
-            let key = vec!["loopback_users".to_owned(), name.unwrap_or_else(|| "guest".to_owned())];
+            let key = vec!["loopback_users".to_owned(), name];
             self.added.push(Assignment { key, value: (!is_open).to_string(), origin });
         }
-        has_password
     }
 
     fn listeners(&mut self) {

@@ -8,7 +8,7 @@ mod lines;
 #[cfg(test)]
 mod tests;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
@@ -48,6 +48,8 @@ const OTHERS: &[&str] = &[
 pub struct Provisions {
     /// Whether the default user's password is that of `RABBITMQ_PASSWORD`.
     pub has_user: bool,
+    /// Whether `RABBITMQ_PASSWORD` was left to the application that `RABBITMQ_USER` names.
+    pub has_application_login: bool,
     /// Further virtual hosts of a new cluster.
     pub vhosts: Vec<String>,
     /// Whether the secret is that of `RABBITMQ_ERL_COOKIE`.
@@ -62,6 +64,10 @@ pub struct Bitnami<'a> {
     identity: Identity,
     /// The variables that were applied or reported, without their prefix.
     taken: RefCell<BTreeSet<String>>,
+    /// Whether `RABBITMQ_PASSWORD` was left to an application.
+    leaves_password: Cell<bool>,
+    /// Whether `RABBITMQ_VHOST` was applied.
+    replaces_default_vhost: Cell<bool>,
     /// Files of `NAME_FILE` variables that cannot be read.
     unreadable: RefCell<Vec<Problem>>,
 }
@@ -79,10 +85,21 @@ impl<'a> Bitnami<'a> {
             volume: is_meant.then_some(volume),
             identity: Identity::default(),
             taken: RefCell::default(),
+            leaves_password: Cell::default(),
+            replaces_default_vhost: Cell::default(),
             unreadable: RefCell::default(),
         };
         bitnami.identity = Identity::choose(&bitnami, overrides);
         bitnami
+    }
+
+    /// Whether the password goes with `RABBITMQ_USER`, which start scripts and applications read, and Bitnami's image
+    /// does not.
+    fn has_application_login(&self) -> bool {
+        let is_set = |name: &str| self.environment.raw(name).is_some_and(|value| !value.is_empty());
+        (is_set("RABBITMQ_USER") || is_set("RABBITMQ_USER_FILE"))
+            && self.get("USERNAME").is_none()
+            && self.volume.as_ref().is_some_and(|volume| !volume.is_dir())
     }
 
     /// A variable by its full name, where Bitnami's stand in for those of RabbitMQ.
@@ -213,7 +230,12 @@ impl<'a> Bitnami<'a> {
         findings.warnings.extend(self.identity.warnings.iter().cloned());
         findings.first_boot.append(&mut self.unreadable.borrow_mut());
 
-        let vhosts = vhosts.split_whitespace().map(str::to_owned).collect();
-        Provisions { has_user, vhosts, has_secret: self.identity.secret.is_some() }
+        let mut vhosts: Vec<String> = vhosts.split_whitespace().map(str::to_owned).collect();
+        let has_application_login = self.leaves_password.get();
+        // The application's virtual host must not take the place of the usual one.
+        if has_application_login && self.replaces_default_vhost.get() {
+            vhosts.push("/".to_owned());
+        }
+        Provisions { has_user, has_application_login, vhosts, has_secret: self.identity.secret.is_some() }
     }
 }

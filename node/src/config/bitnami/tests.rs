@@ -34,6 +34,20 @@ fn the_password_replaces_guest_unless_rabbitmqs_own_settings_say_more() {
 }
 
 #[test]
+fn an_applications_password_makes_no_account() {
+    let application = ("RABBITMQ_USER", "shop");
+    assert_eq!(user("", &[application, PASSWORD]), "guest:guest");
+    assert_eq!(user("", &[application, PASSWORD, ("RABBITMQ_USERNAME", "app")]), "app:hunter2");
+    assert_eq!(user("default_user = a", &[application, PASSWORD]), "a:hunter2");
+
+    let volume: (&str, &[u8]) = ("volume/mnesia/empty", b"");
+    assert_eq!(boot(&[volume], &[application, PASSWORD]).unwrap().settings.defaults.user, "user");
+
+    let open = [application, PASSWORD, ("RABBITMQ_MANAGEMENT_ALLOW_WEB_ACCESS", "yes")];
+    assert_eq!(load_text("", &open).unwrap().settings.auth.loopback_users, ["guest"]);
+}
+
+#[test]
 fn a_first_boot_needs_the_password_of_a_named_user() {
     let volume: (&str, &[u8]) = ("volume/mnesia/empty", b"");
     assert!(boot(&[volume], &[("RABBITMQ_USERNAME", "app")]).unwrap_err()[0].text.contains("not assumed"));
