@@ -48,6 +48,8 @@ impl Nodes {
 fn clients_work_on_any_node() {
     let mut nodes = Nodes::start(3, "mqtt.tcp_listen_options.send_timeout = 120s");
     nodes.pass("connections,sessions,messages,shares,rights,retained,interop,operations", &Value::Null);
+    let names_origin = |line: &str| line.contains("https://elsewhere.test") && line.contains("web_mqtt.allow_origins");
+    assert!((0..nodes.count).any(|index| nodes.cluster[index].log().lines().any(names_origin)));
     Program::node("mqtt.js").arg("--ports", format!("{},{}", nodes.ports.amqp(0), nodes.ports.peer(1))).pass();
 
     nodes.pass("maintenance:before_the_stop", &Value::Null);

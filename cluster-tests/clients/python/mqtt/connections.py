@@ -109,7 +109,7 @@ def test_a_bridge_may_report_its_state(case: Case) -> None:
 
 
 def test_a_page_of_another_site_is_no_loopback_user(case: Case) -> None:
-    for origin, code in [("http://localhost:3000", 0), ("https://elsewhere.test", 5)]:
+    for origin, code in [("http://localhost:3000", 0), ("http://shop.localhost", 0), ("https://elsewhere.test", 5)]:
         _, page = case.upgrade(headers=f"Sec-WebSocket-Protocol: mqtt\r\nOrigin: {origin}\r\n")
         page.version = 4
         connect = page.connect_packet("", f"{case.vhost}:guest")

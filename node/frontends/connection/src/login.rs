@@ -27,8 +27,13 @@ impl LoginAttempt<'_> {
         let name = self.user.map_or(self.claimed, |user| &*user.name);
         broker.stats().login(self.protocol, transport.peer_addr().ip(), name, self.user.is_some());
         if self.user.is_some() {
-            transport.set_logged_in();
-        } else if !self.failure_delay.is_zero() {
+            return transport.set_logged_in();
+        }
+
+        if let Some(page) = transport.foreign_local_page() {
+            tracing::warn!(peer = %transport.peer_addr(), origin = page.origin, key = page.origins_key, "login failed from a page that counts as remote");
+        }
+        if !self.failure_delay.is_zero() {
             tokio::time::sleep(self.failure_delay).await;
         }
     }

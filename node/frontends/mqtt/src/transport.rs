@@ -19,7 +19,7 @@ pub const OPTIONS: TransportOptions = TransportOptions {
 };
 
 pub fn endpoint(settings: &Settings) -> Endpoint<'_> {
-    Endpoint::new(&settings.websocket, &["mqtt", "mqttv3.1"])
+    Endpoint::new(&settings.websocket, "web_mqtt.allow_origins", &["mqtt", "mqttv3.1"])
 }
 
 /// A failed write mutes the transport and does not end the connection: a client may publish and leave without reading,

@@ -64,7 +64,11 @@ impl Stomp {
             // Many pages open a plain `new WebSocket(url)` and hand it to their library.
             requires_subprotocol: false,
             accepts_text: true,
-            ..Endpoint::new(&self.settings.websocket, &["v12.stomp", "v11.stomp", "v10.stomp"])
+            ..Endpoint::new(
+                &self.settings.websocket,
+                "web_stomp.allow_origins",
+                &["v12.stomp", "v11.stomp", "v10.stomp"],
+            )
         }
     }
 }

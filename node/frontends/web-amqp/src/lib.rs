@@ -62,7 +62,7 @@ impl WebAmqp {
         Endpoint {
             // No subprotocol is registered for AMQP 0-9-1, and its clients offer none.
             requires_subprotocol: false,
-            ..Endpoint::new(&self.websocket, SUBPROTOCOLS)
+            ..Endpoint::new(&self.websocket, "web_amqp.allow_origins", SUBPROTOCOLS)
         }
     }
 

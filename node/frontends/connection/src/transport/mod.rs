@@ -25,7 +25,7 @@ pub(crate) use carrier::Carrier;
 pub use carrier::Peer;
 pub use options::TransportOptions;
 
-use crate::websocket::{CloseStatus, MessageKind, WebSocket};
+use crate::websocket::{CloseStatus, ForeignPage, MessageKind, WebSocket};
 
 /// How long a connection keeps its read size without reading.
 const READ_SIZE_TIMEOUT: Duration = Duration::from_millis(100);
@@ -134,8 +134,13 @@ impl Transport {
     /// Where the client connects from, and how. Parses or copies its certificate at each call.
     pub fn peer(&self) -> Peer {
         let mut peer = self.carrier.peer();
-        peer.loopback &= !self.websocket.as_ref().is_some_and(|websocket| websocket.is_remote);
+        peer.loopback &= self.websocket.as_ref().is_none_or(|websocket| websocket.foreign_page.is_none());
         peer
+    }
+
+    /// The page because of which a client on this machine counts as remote.
+    pub(crate) fn foreign_local_page(&self) -> Option<&ForeignPage> {
+        self.websocket.as_ref()?.foreign_page.as_deref().filter(|_| self.carrier.peer().loopback)
     }
 
     /// The client's address.

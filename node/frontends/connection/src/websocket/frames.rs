@@ -13,6 +13,7 @@ use tungstenite::protocol::frame::coding::{CloseCode, Control, Data, OpCode};
 use warren_proto::egress::Egress;
 
 use super::Carrier;
+use super::ForeignPage;
 use super::deflate::{self, Deflate, Inflater};
 
 /// The largest payload of a control frame.
@@ -48,8 +49,8 @@ pub enum CloseStatus {
 pub struct WebSocket {
     pub input: BytesMut,
     pub accepts_text: bool,
-    /// The client has none of the rights of this machine, wherever its socket is.
-    pub is_remote: bool,
+    /// Set if the client has none of the rights of this machine, wherever its socket is.
+    pub foreign_page: Option<Box<ForeignPage>>,
     /// That header of the upgrade request.
     pub authorization: Option<Box<str>>,
     max_frame_size: usize,

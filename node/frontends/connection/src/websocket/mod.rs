@@ -20,6 +20,7 @@ pub use frames::{CloseStatus, MessageKind};
 pub use http2::serve_http2;
 pub(crate) use http2_stream::Http2Stream;
 pub use settings::{Endpoint, RequestLimits, WebSocketSettings};
+pub(crate) use upgrade::ForeignPage;
 
 use crate::transport::{Carrier, Peer};
 

@@ -7,6 +7,8 @@ use std::time::Duration;
 pub struct Endpoint<'a> {
     /// What the operator has set.
     pub settings: &'a WebSocketSettings,
+    /// The configuration key of the allowed origins, for the log.
+    pub origins_key: &'static str,
     /// The protocol's names in `Sec-WebSocket-Protocol`. The client's first match is chosen.
     pub subprotocols: &'static [&'static str],
     /// Whether a client that offers none of them is refused.
@@ -17,8 +19,12 @@ pub struct Endpoint<'a> {
 
 impl<'a> Endpoint<'a> {
     /// For a binary protocol, which clients must name.
-    pub fn new(settings: &'a WebSocketSettings, subprotocols: &'static [&'static str]) -> Self {
-        Endpoint { settings, subprotocols, requires_subprotocol: true, accepts_text: false }
+    pub fn new(
+        settings: &'a WebSocketSettings,
+        origins_key: &'static str,
+        subprotocols: &'static [&'static str],
+    ) -> Self {
+        Endpoint { settings, origins_key, subprotocols, requires_subprotocol: true, accepts_text: false }
     }
 }
 

@@ -10,7 +10,7 @@ use crate::transport::tests::{pair, receive};
 use crate::{Framing, Transport};
 
 async fn upgrade(transport: &mut Transport) -> std::io::Result<()> {
-    transport.upgrade(Endpoint::new(&WebSocketSettings::default(), &["amqp"])).await
+    transport.upgrade(Endpoint::new(&WebSocketSettings::default(), "web_amqp.allow_origins", &["amqp"])).await
 }
 
 fn request(subprotocols: &str) -> Vec<u8> {

@@ -43,7 +43,7 @@ impl Transport {
 pub(super) fn accept(
     request: &Request,
     response: Option<Response>,
-    Endpoint { settings, subprotocols, requires_subprotocol, accepts_text }: Endpoint<'_>,
+    Endpoint { settings, origins_key, subprotocols, requires_subprotocol, accepts_text }: Endpoint<'_>,
 ) -> Result<(Response, Box<WebSocket>), StatusCode> {
     check_limits(request, &settings.request)?;
     if request.uri().path().trim_end_matches('/') != settings.path.trim_end_matches('/') {
@@ -53,6 +53,7 @@ pub(super) fn accept(
         && !settings.allowed_origins.is_empty()
         && !settings.allowed_origins.iter().any(|allowed| allowed == "*" || allowed.as_bytes() == origin.as_bytes())
     {
+        tracing::info!(origin = loggable(origin), key = origins_key, "WebSocket origin is not allowed");
         return Err(StatusCode::FORBIDDEN);
     }
 
@@ -75,11 +76,26 @@ pub(super) fn accept(
 
     let mut websocket = Box::new(WebSocket::new(settings.max_frame_size, deflate));
     websocket.accepts_text = accepts_text;
-    websocket.is_remote =
-        request.headers().get(header::ORIGIN).is_some_and(|origin| is_foreign(origin, &settings.allowed_origins));
+    let foreign = request.headers().get(header::ORIGIN).filter(|origin| is_foreign(origin, &settings.allowed_origins));
+    websocket.foreign_page = foreign.map(|origin| Box::new(ForeignPage { origin: loggable(origin), origins_key }));
     websocket.authorization =
         request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()).map(Box::from);
     Ok((response, websocket))
+}
+
+/// A page of another site that has opened a WebSocket.
+#[derive(Debug)]
+pub struct ForeignPage {
+    /// Its `Origin` header, cut to a length that suits the log.
+    pub origin: String,
+    /// The configuration key that would give it the rights of its machine.
+    pub origins_key: &'static str,
+}
+
+fn loggable(origin: &HeaderValue) -> String {
+    // Room for a scheme, the longest host name and a port.
+    const MAX_CHARS: usize = 300;
+    String::from_utf8_lossy(origin.as_bytes()).chars().take(MAX_CHARS).collect()
 }
 
 /// Whether a page came neither from this machine nor from a site that the operator has named. A match with the `Host`
@@ -87,7 +103,9 @@ pub(super) fn accept(
 fn is_foreign(origin: &HeaderValue, named: &[String]) -> bool {
     let uri = Uri::try_from(origin.as_bytes()).unwrap_or_default();
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-    let is_local = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    // Names below `localhost` are reserved for the loopback address too (RFC 6761, section 6.3).
+    let is_local =
+        host == "localhost" || host.ends_with(".localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     !is_local && !named.iter().any(|site| site.as_bytes() == origin.as_bytes())
 }
 
@@ -135,6 +153,10 @@ mod tests {
         assert_eq!(
             ["null", "", "http://localhost.test", "http://127.0.0.1.test", "http://shop.test"].map(foreign),
             [true; 5]
+        );
+        assert_eq!(
+            ["http://app.localhost:81", "http://applocalhost", "http://app.localhost.test"].map(foreign),
+            [false, true, true]
         );
     }
 }
