@@ -204,6 +204,22 @@ pub async fn qos_0_to_silent_node(world: &World) -> Attempt {
     Ok(())
 }
 
+pub async fn mqtt_connect_across_pause(world: &World) -> Attempt {
+    // Connections resume in a random order. In some rounds a claim overtakes the heartbeat that ends the suspicion.
+    const ROUNDS: usize = 20;
+    const PAUSE_MS: u64 = 1_500;
+
+    for round in 0..ROUNDS {
+        world.order.set(Some(Order { fault: Fault::Pause, node: AWAY, lasts_ms: PAUSE_MS }));
+        let resumes_at = now() + PAUSE_MS;
+        sleep(Duration::from_millis(PAUSE_MS / 2)).await;
+        mqtt::Connection::open(AWAY, &format!("device{round}"), false, None).await?;
+        assert!(now() < resumes_at + 2_000, "connected {} ms after pause {round}", now() - resumes_at);
+        sleep(Duration::from_secs(2)).await;
+    }
+    Ok(())
+}
+
 async fn first_byte(subscriber: &mut mqtt::Connection) -> Attempt<u8> {
     loop {
         let Some(frame) = subscriber.next(Duration::from_secs(1)).await? else { continue };

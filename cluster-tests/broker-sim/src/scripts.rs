@@ -80,6 +80,8 @@ pub enum Script {
     DeletedSourceAwaitsRoom,
     /// A job on a replica that is behind sees no message that has left the queue
     JobAtStaleReplica,
+    /// An MQTT client that connects to a paused node is served as soon as that resumes
+    MqttConnectAcrossPause,
     /// A crashed node's exclusive queue fails no publish, and its transient queue gives way to a declaration
     CrashFreesQueues,
     /// Its single active consumers make way at once, except where their queue has set a timeout
@@ -127,6 +129,7 @@ impl Script {
             Script::DeletionBehindRejections => deletion_behind_rejections(&world).await,
             Script::DeletedSourceAwaitsRoom => deleted_source_awaits_room().await,
             Script::JobAtStaleReplica => job_at_stale_replica(&world).await,
+            Script::MqttConnectAcrossPause => absence::mqtt_connect_across_pause(&world).await,
             Script::CrashFreesQueues => absence::crash_frees_queues(&world).await,
             Script::CrashFreesConsumers => absence::crash_frees_consumers(&world).await,
             Script::FullChannelReattaches => absence::full_channel_reattaches(&world).await,

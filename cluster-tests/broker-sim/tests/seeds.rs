@@ -262,6 +262,11 @@ fn a_node_that_is_away_holds_up_no_client_of_the_others() {
 }
 
 #[test]
+fn an_mqtt_client_of_a_paused_node_connects_when_that_resumes() {
+    passes("run 1 --script mqtt-connect-across-pause");
+}
+
+#[test]
 fn a_fan_out_crosses_the_network_once_for_each_node() {
     passes("run 1 --script fan-out");
 }

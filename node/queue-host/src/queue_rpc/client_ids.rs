@@ -24,6 +24,8 @@ use super::router::QueueRouter;
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval at which it checks whether the nodes that it waits for are still up.
 const PEER_CHECK: Duration = Duration::from_millis(100);
+/// Time after which it first sends its claim again. That doubles, so a peer that is only busy gets few copies.
+const RESEND_AFTER: Duration = Duration::from_millis(200);
 /// Claims that are repeated at a time, and the pause after them. The peer handles them on the thread of its heartbeats.
 const REPEAT_BATCH: usize = 1024;
 const BATCH_PAUSE: Duration = Duration::from_millis(10);
@@ -140,6 +142,8 @@ impl QueueTransport {
 
         // A node that goes down or stays silent is not waited for. The frontend fences it instead.
         let deadline = Instant::now() + TAKEOVER_TIMEOUT;
+        let mut backoff = RESEND_AFTER;
+        let mut resend_at = Instant::now() + backoff;
         while timeout(PEER_CHECK, &mut granted).await.is_err() {
             for node in nodes.iter().filter(|node| !self.is_up(**node)) {
                 missed_by.push(*node);
@@ -151,6 +155,19 @@ impl QueueTransport {
             {
                 ids.silent.extend(late.iter().filter(|node| **node != self.me));
                 missed_by.extend(late);
+            }
+
+            // A peer drops its grant while it suspects this node, as it does just after a pause of this node. No
+            // event here tells of that.
+            if Instant::now() >= resend_at
+                && let Some((awaited, _)) = ids.waiting.get(&epoch)
+            {
+                for node in awaited.iter().filter(|node| **node != self.me) {
+                    tracing::debug!(peer = self.name_of(*node), "resending MQTT claim");
+                    self.send_claim(*node, &claim.key, epoch, order.cancel_will);
+                }
+                backoff *= 2;
+                resend_at = Instant::now() + backoff;
             }
         }
 
@@ -225,7 +242,10 @@ impl QueueTransport {
             let _ = takeover.send(order);
         }
         if let Some(predecessor) = older.last_mut() {
-            return predecessor.successors.push((from, epoch));
+            if !predecessor.successors.contains(&(from, epoch)) {
+                predecessor.successors.push((from, epoch));
+            }
+            return;
         }
         drop(ids);
         self.grant(from, epoch);
