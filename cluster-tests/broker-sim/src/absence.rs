@@ -3,14 +3,16 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde_json::json;
 use tokio::time::sleep;
 use warren_broker::operations::members::{InitialRole, MemberError};
 use warren_client::amqp091::Client;
 use warren_metastore::records::QueueKind;
-use warren_proto::amqp091::{BasicAck, BasicConsume, BasicQos, ConfirmSelect, QueueBind, QueueDeclare};
+use warren_proto::amqp091::{BasicAck, BasicConsume, BasicQos, ConfirmSelect, Method, QueueBind, QueueDeclare};
 use warren_proto::mqtt::{Packet, Publish, Qos};
 
 use crate::clients::{Queue, connect_without_heartbeats as connect, mqtt, publisher, short};
+use crate::drawn::policy;
 use crate::faults::{Fault, Order};
 use crate::node::{Status, name};
 use crate::scripts::{confirmed, delivery};
@@ -99,6 +101,43 @@ pub async fn crash_frees_consumers(world: &World) -> Attempt {
         assert!((from_ms..from_ms + EVICTION_MS).contains(&waited_ms), "{queue} took {waited_ms} ms");
     }
     await_return(world).await
+}
+
+pub async fn gone_consumers_unlisted(world: &World) -> Attempt {
+    policy::set(world, "mirrored", json!({"ha-mode": "all"})).await?;
+    let queues = [
+        Queue::new("classic", QueueKind::Classic, 1),
+        Queue::new("mirrored", QueueKind::Classic, 1),
+        Queue::new("quorum", QueueKind::Quorum, 3),
+        Queue::new("stream", QueueKind::Stream, 3),
+    ];
+    let mut near = connect(0).await?;
+    let mut away = connect(AWAY).await?;
+    for client in [&mut near, &mut away] {
+        client.call(BasicQos { prefetch_count: 1, ..Default::default() }).await?;
+        for queue in &queues {
+            queue.declare(client).await?;
+            client.call(BasicConsume { queue: short(&queue.name), ..Default::default() }).await?;
+        }
+    }
+    sleep(Duration::from_secs(1)).await;
+
+    world.order.set(Some(Order { fault: Fault::Pause, node: AWAY, lasts_ms: 75_000 }));
+    for (status, after_s, expected) in [("suspected", 30, 2), ("gone", 40, 1), ("back", 15, 2)] {
+        sleep(Duration::from_secs(after_s)).await;
+        let listing = world.operate(1, |broker| async move {
+            warren_management::queues::consumers(&broker, "/", Duration::from_secs(5)).await
+        });
+        assert_eq!(listing.await?.items.len(), expected * queues.len(), "listed while a node is {status}");
+
+        for queue in &queues {
+            let Method::QueueDeclareOk(declared) = near.call(queue.declaration()).await? else {
+                return Err("no reply to a declare".into());
+            };
+            assert_eq!(declared.consumer_count as usize, expected, "at {} while a node is {status}", queue.name);
+        }
+    }
+    Ok(())
 }
 
 pub async fn full_channel_reattaches(world: &World) -> Attempt {

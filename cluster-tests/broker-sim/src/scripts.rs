@@ -82,6 +82,8 @@ pub enum Script {
     JobAtStaleReplica,
     /// An MQTT client that connects to a paused node is served as soon as that resumes
     MqttConnectAcrossPause,
+    /// A node's consumers are neither listed nor counted while it is gone
+    GoneConsumersUnlisted,
     /// A crashed node's exclusive queue fails no publish, and its transient queue gives way to a declaration
     CrashFreesQueues,
     /// Its single active consumers make way at once, except where their queue has set a timeout
@@ -130,6 +132,7 @@ impl Script {
             Script::DeletedSourceAwaitsRoom => deleted_source_awaits_room().await,
             Script::JobAtStaleReplica => job_at_stale_replica(&world).await,
             Script::MqttConnectAcrossPause => absence::mqtt_connect_across_pause(&world).await,
+            Script::GoneConsumersUnlisted => absence::gone_consumers_unlisted(&world).await,
             Script::CrashFreesQueues => absence::crash_frees_queues(&world).await,
             Script::CrashFreesConsumers => absence::crash_frees_consumers(&world).await,
             Script::FullChannelReattaches => absence::full_channel_reattaches(&world).await,

@@ -267,6 +267,11 @@ fn an_mqtt_client_of_a_paused_node_connects_when_that_resumes() {
 }
 
 #[test]
+fn the_consumers_of_a_gone_node_are_not_listed() {
+    passes("run 1 --script gone-consumers-unlisted");
+}
+
+#[test]
 fn a_fan_out_crosses_the_network_once_for_each_node() {
     passes("run 1 --script fan-out");
 }

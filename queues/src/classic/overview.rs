@@ -1,5 +1,7 @@
 //! A queue's counts and consumers, for listings.
 
+use warren_proto::ids::NodeId;
+
 use super::consumer::Consumer;
 use super::messages::Totals;
 use super::state::Machine;
@@ -60,6 +62,12 @@ impl Machine {
     /// The numbers of ready messages and of attached consumers.
     pub fn ready_and_consumers(&self) -> (u64, u64) {
         (self.messages.ready(), self.attached)
+    }
+
+    /// The number of attached consumers whose sessions are on `node`.
+    pub fn consumers_on(&self, node: NodeId) -> u64 {
+        let keys = self.consumers.of_node(node).into_iter();
+        keys.filter(|key| self.consumers.get(*key).is_some_and(Consumer::attached)).count() as u64
     }
 
     /// An upper bound on the ready messages that are marked as redelivered, or wait ahead of such a message of their

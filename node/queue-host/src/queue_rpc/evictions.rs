@@ -126,6 +126,16 @@ impl Evictions {
         evicted
     }
 
+    /// The nodes that are evicted.
+    pub(crate) fn evicted(&self) -> Vec<NodeId> {
+        let nodes = self.nodes.lock();
+        nodes
+            .iter()
+            .filter(|(_, absence)| matches!(absence.stage, Stage::Evicted { .. }))
+            .map(|(node, _)| *node)
+            .collect()
+    }
+
     pub(super) fn is_evicted(&self, node: NodeId) -> bool {
         self.nodes.lock().get(&node).is_some_and(|absence| matches!(absence.stage, Stage::Evicted { .. }))
     }

@@ -262,7 +262,7 @@ impl ClassicHost {
             None => self.queues.read().running.values().cloned().collect(),
         };
         let read = |queue: Arc<ClassicQueue>| {
-            let mut stats = super::stats::stats(&queue.state.lock());
+            let mut stats = super::stats::stats(&queue.state.lock(), self.cx.queue_transport.evictions());
             if stats.messages() > 0 {
                 (stats.in_memory, stats.memory_bytes) = self.cx.store.in_memory(queue.record.group);
             }

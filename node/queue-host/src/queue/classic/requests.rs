@@ -57,7 +57,12 @@ impl ClassicQueue {
                     self.reply(state, session, correlation, Response::NotFound);
                 }
                 QueueItem::Stat { correlation, renew } => {
-                    let mut stats = if renew && self.cx.flags.has_warren_0_3() { counts(state) } else { stats(state) };
+                    let evictions = self.cx.queue_transport.evictions();
+                    let mut stats = if renew && self.cx.flags.has_warren_0_3() {
+                        counts(state, evictions)
+                    } else {
+                        stats(state, evictions)
+                    };
                     // Without the flag, a declare through another node looks like a listing.
                     if renew || session.node != self.cx.me && !self.cx.flags.has_warren_0_2() {
                         state.machine.renew(now_ms);

@@ -1,18 +1,25 @@
 //! What listings show of a classic queue.
+//!
+//! The queue keeps the consumers of an evicted node, so that they go on if it returns. They hold nothing and get
+//! nothing, so they are neither listed nor counted.
 
 use super::queue::State;
 use crate::queue::protocol::{ConsumerStats, ConsumerStatus, QueueStats};
+use crate::queue_rpc::evictions::Evictions;
 
 /// The counts that the reply to a declare needs.
-pub(super) fn counts(state: &State) -> QueueStats {
+pub(super) fn counts(state: &State, evictions: &Evictions) -> QueueStats {
     let (ready, consumers) = state.machine.ready_and_consumers();
-    QueueStats::of_declare(ready, consumers)
+    let evicted: u64 = evictions.evicted().into_iter().map(|node| state.machine.consumers_on(node)).sum();
+    QueueStats::of_declare(ready, consumers - evicted)
 }
 
-pub(super) fn stats(state: &State) -> QueueStats {
+pub(super) fn stats(state: &State, evictions: &Evictions) -> QueueStats {
     let machine = &state.machine;
     let overview = machine.overview();
-    let consumers = machine.consumers().map(|consumer| ConsumerStats {
+    let evicted = evictions.evicted();
+    let present = machine.consumers().filter(|consumer| !evicted.contains(&consumer.id.session.node));
+    let consumers = present.map(|consumer| ConsumerStats {
         tag: consumer.id.tag,
         session: consumer.id.session,
         ack_required: consumer.meta.ack,

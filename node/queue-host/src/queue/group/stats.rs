@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use warren_proto::ids::NodeId;
 use warren_proto::ids::SessionRef;
-use warren_queues::quorum::{GroupSize, Mode};
+use warren_queues::quorum::{ConsumerStatus, GroupSize, Mode};
 use warren_queues::{ConsumerKey, ConsumerRef, Inventory};
 use warren_raft::machine::GroupCx;
 
@@ -89,7 +90,14 @@ impl Replica {
             return self.stats();
         }
         let (ready, consumers) = self.queue.ready_and_consumers();
-        QueueStats::of_declare(ready, consumers)
+        let absent = self.queue.suspected_consumers().filter(|(key, session)| self.is_absent(*key, session.node));
+        QueueStats::of_declare(ready, consumers.saturating_sub(absent.count() as u64))
+    }
+
+    /// Whether a suspected consumer is kept only in case its evicted node returns, and so is neither listed nor
+    /// counted. One that still has messages or its turn is shown, since others wait for it.
+    fn is_absent(&self, key: ConsumerKey, node: NodeId) -> bool {
+        self.queue.disconnected_holder(key).is_none() && self.context.queue_transport.is_evicted(node)
     }
 
     fn stats(&self) -> QueueStats {
@@ -125,6 +133,7 @@ impl Replica {
             consumers: self
                 .queue
                 .consumers()
+                .filter(|c| c.status != ConsumerStatus::Suspected || !self.is_absent(c.key, c.id.session.node))
                 .map(|c| ConsumerStats {
                     tag: c.id.tag.clone(),
                     session: c.id.session,

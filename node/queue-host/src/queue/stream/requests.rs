@@ -47,7 +47,7 @@ impl StreamMachine {
                 }
                 QueueItem::Stat { correlation, renew: true } if self.streams.flags.has_warren_0_3() => {
                     let extent = self.stream.extent();
-                    let consumers = self.stream.consumers().len() as u64;
+                    let consumers = self.listed_consumers().count() as u64;
                     let stats = Box::new(QueueStats::of_declare(extent.next_offset - extent.first_offset, consumers));
                     self.send_event(to.from, cx, QueueEvent::Stats { correlation, stats });
                 }
@@ -116,9 +116,18 @@ impl StreamMachine {
             publishers: self.stream.publishers() as u64,
             publisher_sessions: self.stream.publisher_sessions().take(QueueStats::LISTED_PUBLISHERS).collect(),
             oldest: (extent.chunks > 0).then_some(warren_queues::Arrival::InStream(extent.first_offset)),
-            consumers: self.stream.consumers().iter().map(|consumer| self.consumer_stats(consumer)).collect(),
+            consumers: self.listed_consumers().map(|consumer| self.consumer_stats(consumer)).collect(),
             ..QueueStats::default()
         }
+    }
+
+    /// Leaves out the consumers of evicted nodes, except for those that still have a place in their group.
+    fn listed_consumers(&self) -> impl Iterator<Item = &StreamConsumer> {
+        let evicted = self.context.queue_transport.evictions().evicted();
+        let consumers = self.stream.consumers().iter();
+        consumers.filter(move |consumer| {
+            !consumer.group.is_empty() || !evicted.contains(&SessionRef::from(consumer.session).node)
+        })
     }
 
     fn consumer_stats(&self, consumer: &StreamConsumer) -> ConsumerStats {
