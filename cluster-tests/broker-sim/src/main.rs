@@ -20,6 +20,7 @@ mod faults;
 mod health;
 mod impact;
 mod interruptions;
+mod jobs;
 mod ledger;
 mod node;
 mod pairs;

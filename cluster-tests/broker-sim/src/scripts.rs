@@ -84,6 +84,8 @@ pub enum Script {
     MqttConnectAcrossPause,
     /// A node's consumers are neither listed nor counted while it is gone
     GoneConsumersUnlisted,
+    /// A job whose node was away stops once another has taken over its queue
+    JobOvertaken,
     /// A crashed node's exclusive queue fails no publish, and its transient queue gives way to a declaration
     CrashFreesQueues,
     /// Its single active consumers make way at once, except where their queue has set a timeout
@@ -133,6 +135,7 @@ impl Script {
             Script::JobAtStaleReplica => job_at_stale_replica(&world).await,
             Script::MqttConnectAcrossPause => absence::mqtt_connect_across_pause(&world).await,
             Script::GoneConsumersUnlisted => absence::gone_consumers_unlisted(&world).await,
+            Script::JobOvertaken => crate::jobs::overtaken(&world).await,
             Script::CrashFreesQueues => absence::crash_frees_queues(&world).await,
             Script::CrashFreesConsumers => absence::crash_frees_consumers(&world).await,
             Script::FullChannelReattaches => absence::full_channel_reattaches(&world).await,

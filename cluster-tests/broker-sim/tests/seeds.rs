@@ -272,6 +272,11 @@ fn the_consumers_of_a_gone_node_are_not_listed() {
 }
 
 #[test]
+fn a_job_that_was_overtaken_takes_no_further_batch() {
+    passes("run 1 --script job-overtaken");
+}
+
+#[test]
 fn a_fan_out_crosses_the_network_once_for_each_node() {
     passes("run 1 --script fan-out");
 }

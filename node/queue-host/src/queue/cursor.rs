@@ -143,8 +143,9 @@ impl Cursor {
 
     /// Waits until this node's member has applied all that is committed. It may have been deposed without knowing, and
     /// would show messages that have long been consumed or moved.
-    async fn catch_up(&self) -> Result<(), CursorError> {
-        if Defect::StaleCursor.is_injected() {
+    #[warren_env::boxed]
+    pub async fn catch_up(&self) -> Result<(), CursorError> {
+        if self.classic.is_some() || Defect::StaleCursor.is_injected() {
             return Ok(());
         }
 

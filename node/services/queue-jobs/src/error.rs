@@ -3,6 +3,7 @@
 use warren_broker::BrokerError;
 use warren_broker::queue::cursor::CursorError;
 use warren_management::{Code, Error};
+use warren_metastore::records::Invalid;
 
 #[derive(Debug, thiserror::Error)]
 pub enum JobError {
@@ -28,6 +29,16 @@ pub enum JobError {
     Unresponsive { nodes: Vec<String> },
     #[error("the job was interrupted")]
     Interrupted,
+    #[error("the job was interrupted, since job {by} has taken over its queue: {}", repeats(*copies))]
+    Overtaken { by: String, copies: usize },
+    #[error("the job was interrupted, since its node reaches no majority of the cluster: {}", repeats(*copies))]
+    CutOff { copies: usize },
+    #[error("a job on a replicated queue needs a majority of the cluster's nodes")]
+    NoMajority,
+    #[error("the queue has just got another job, or is no longer available")]
+    ClaimRefused,
+    #[error(transparent)]
+    Record(#[from] Invalid),
     #[error("user '{user}' no longer has the permissions for this job")]
     Revoked { user: String },
     #[error("the token of user '{user}' has expired")]
@@ -38,6 +49,14 @@ pub enum JobError {
     Cursor(#[from] CursorError),
     #[error(transparent)]
     Broker(#[from] BrokerError),
+}
+
+fn repeats(copies: usize) -> String {
+    match copies {
+        0 => "it has repeated no message".to_owned(),
+        1 => "its last message may have arrived twice".to_owned(),
+        _ => format!("its last {copies} messages may have arrived twice"),
+    }
 }
 
 /// Why a selected message was not moved or deleted.
@@ -67,16 +86,24 @@ impl From<JobError> for Error {
     fn from(error: JobError) -> Self {
         let code = match error {
             JobError::Broker(error) | JobError::Cursor(CursorError::Queue(error)) => return error.into(),
+            JobError::Record(error) => return error.into(),
             JobError::NoTarget
             | JobError::TargetOfDeletion
             | JobError::Zero { .. }
             | JobError::LongFilter { .. }
             | JobError::QueueType { .. }
             | JobError::Target(_) => Code::Invalid,
-            JobError::Busy { .. } | JobError::TooMany { .. } | JobError::Interrupted => Code::Unavailable,
+            JobError::Busy { .. }
+            | JobError::TooMany { .. }
+            | JobError::Interrupted
+            | JobError::Overtaken { .. }
+            | JobError::CutOff { .. }
+            | JobError::ClaimRefused => Code::Unavailable,
             JobError::Revoked { .. } | JobError::Expired { .. } => Code::AccessRefused,
             JobError::Unknown => Code::NotFound,
-            JobError::NoLeader | JobError::Unresponsive { .. } | JobError::Cursor(_) => Code::Timeout,
+            JobError::NoLeader | JobError::NoMajority | JobError::Unresponsive { .. } | JobError::Cursor(_) => {
+                Code::Timeout
+            }
         };
         Error::new(code, error.to_string())
     }

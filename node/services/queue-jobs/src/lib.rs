@@ -7,7 +7,9 @@
 //! nothing.
 //!
 //! Jobs are not stored. One that dies with its node is started again by the operator, and finds what is left.
+//! If the node was only away, its job finds that it has lost its claim on the queue, and stops.
 
+mod claim;
 mod cluster;
 mod error;
 mod job;

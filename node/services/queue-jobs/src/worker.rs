@@ -15,6 +15,7 @@ use warren_broker::queue::cursor::Cursor;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::message::Message;
 
+use crate::claim::Claim;
 use crate::error::{JobError, Skip};
 use crate::job::{Job, State};
 use crate::message::Candidate;
@@ -57,7 +58,11 @@ pub async fn spawn(broker: &Arc<Broker>, queue: Arc<QueueTarget>, owner: Owner, 
         skip_reasons: Default::default(),
     };
     let running = broker.service::<Registry>().add(job.clone(), owner.is_administrator)?;
+    // After the registry has admitted the job: one that it refuses must not stop another.
+    let claim = Claim::take(broker, &queue, &job).await?;
+
     let mut worker = Worker {
+        claim,
         broker: Arc::clone(broker),
         queue,
         spec,
@@ -69,6 +74,7 @@ pub async fn spawn(broker: &Arc<Broker>, queue: Arc<QueueTarget>, owner: Owner, 
     };
     tokio::spawn(async move {
         let outcome = worker.run().await;
+        let outcome = worker.conclude(outcome).await;
         worker.sender.close();
         worker.running.end(outcome);
     });
@@ -99,6 +105,7 @@ struct Worker {
     cursor: Cursor,
     sender: Sender,
     running: Running,
+    claim: Option<Claim>,
     owner: Owner,
     /// Set while the next message waits for room in its target.
     stalled_since: Option<Instant>,
@@ -106,6 +113,11 @@ struct Worker {
 
 impl Worker {
     async fn run(&mut self) -> Result<State, JobError> {
+        // An earlier job may have moved messages between the opening of the cursor and the claim.
+        if self.claim.is_some() {
+            self.cursor.catch_up().await?;
+        }
+
         let rate = self.spec.rate.filter(|_| !self.spec.dry_run);
         let per_batch = rate.map_or(PAGE_MESSAGES as u64, |rate| rate.div_ceil(BATCHES_PER_SECOND).into());
         let mut left = self.spec.count.unwrap_or(u64::MAX);
@@ -114,6 +126,7 @@ impl Worker {
             if self.running.is_cancelled() {
                 return Ok(State::Cancelled);
             }
+            self.claim.as_ref().map_or(Ok(()), Claim::check)?;
             self.owner.check(&self.broker, &self.queue, self.spec.action)?;
             let is_blocked =
                 self.spec.action != Action::Delete && !self.spec.dry_run && !self.broker.alarms().now().is_empty();
@@ -135,6 +148,9 @@ impl Worker {
             let batch = self.select(page, quota).await;
             let selected = batch.ids.len() as u64;
             (left, scanned) = (left - selected, batch.scanned);
+            if let Some(claim) = self.claim.as_mut().filter(|_| selected > 0) {
+                claim.confirm(batch.copies.len()).await?;
+            }
             self.carry_out(batch).await?;
             drop(charge);
             if let Some(to) = &self.spec.to {
@@ -147,6 +163,15 @@ impl Worker {
             }
         }
         Ok(State::Completed)
+    }
+
+    /// A job that was overtaken during its last batch ends as interrupted, whatever else has ended it.
+    async fn conclude(&mut self, outcome: Result<State, JobError>) -> Result<State, JobError> {
+        let Some(claim) = &mut self.claim else { return outcome };
+        if !matches!(outcome, Err(JobError::Overtaken { .. } | JobError::CutOff { .. })) {
+            claim.confirm(0).await?;
+        }
+        outcome
     }
 
     /// Moves the cursor over a page, until `quota` messages are selected or one has to wait.
