@@ -124,6 +124,7 @@ fi
 needs has_loop_devices "root and loop devices" real_disks:: host_disks::ext4_ host_disks::xfs_ host_disks::a_frozen_disk_
 needs has_network_namespaces "root and network namespaces" host_netns::exactly_ host_netns::two_nodes_ host_netns::loss_ \
   operators::a_run_takes_ operators::the_standard_test_
+needs is_root root operators::root_leaves_
 needs has_tap_devices "root and TAP devices" host_tap::
 needs has_loop_devices_and_namespaces "root, loop devices and network namespaces" real_faults:: host_netns::hosts_
 needs has_user_namespaces "user namespaces" released_data:: deployment::discovery_follows_

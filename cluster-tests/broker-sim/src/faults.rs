@@ -362,7 +362,7 @@ impl Faults {
             world.impact.borrow_mut().set_machine(number, machine);
 
             let stays_down = self.has(&Effect::Down(number)) || self.is_off(number) || space == Space::Full;
-            if node.status() == Status::Down && !stays_down {
+            if node.status() == Status::Down && !stays_down && !node.is_given_up {
                 note!("starting {}", HOSTS[number]);
                 node.start(self.rng.u64(..), &world.plan, &world.network);
             }

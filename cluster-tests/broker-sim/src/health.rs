@@ -12,6 +12,8 @@ pub const RECONNECT_MS: u64 = 3_000;
 const OPERATION_MS: u64 = 1_000;
 /// A running node reads a client's socket, and writes to each peer, within this time.
 const CONTACT_MS: u64 = 500;
+/// A drained node leaves an election to the others for this long, although it may be the only one that can win.
+const ABSTENTION_MS: u64 = 4_000;
 
 /// Something that the guarantees name as a cause, or that holds the cluster up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,6 +55,8 @@ pub enum Needs {
 pub struct Health {
     condition: Condition,
     changed_at: u64,
+    /// The nodes that an operator has drained, or has tried to.
+    pub drained: std::collections::BTreeSet<usize>,
     /// For each node, how many ready nodes it reaches, itself included.
     reach: Vec<usize>,
     /// The node, and from when to when. Ordered by their beginnings.
@@ -100,7 +104,8 @@ impl Health {
         // A member that lost its disk counts for no majority until it is replaced.
         let needs_all = needs == Needs::AllNodes || self.had(&[Incident::DiskLoss], None, 0, NEVER);
         let is_served = self.reach[node] >= if needs_all { nodes } else { nodes / 2 + 1 };
-        (is_served && !self.condition.is_strained && self.condition.slow_links.is_empty()).then_some(self.changed_at)
+        let since = self.changed_at + if self.drained.is_empty() { 0 } else { ABSTENTION_MS };
+        (is_served && !self.condition.is_strained && self.condition.slow_links.is_empty()).then_some(since)
     }
 
     /// The first boot is no restart.

@@ -9,6 +9,7 @@
 mod absence;
 mod aim;
 mod bystanders;
+mod careless;
 mod clients;
 mod controls;
 mod costs;

@@ -110,7 +110,12 @@ impl Run {
         self.pass(500)?;
         self.wait(UPKEEP_TIMEOUT_MS, costs::excess_on_disk)?;
         let compared = self.tasks.spawn_local(replicas::compare(Rc::clone(&self.world)));
-        self.wait(RELEASE_TIMEOUT_MS, |_| (!compared.is_finished()).then(|| "the replicas are not compared".into()))
+        self.wait(RELEASE_TIMEOUT_MS, |_| (!compared.is_finished()).then(|| "the replicas are not compared".into()))?;
+
+        if self.world.plan.workloads.contains(&Workload::Operator) {
+            self.play(Script::ForcedRecovery.run(Rc::clone(&self.world)))?;
+        }
+        Some(())
     }
 
     fn play(&mut self, story: impl Future<Output = ()> + 'static) -> Option<()> {
@@ -158,6 +163,7 @@ impl Run {
             if now().is_multiple_of(self.world.plan.writeback_ms) {
                 self.world.nodes.iter().for_each(|node| node.borrow().write_back());
             }
+            self.world.nodes.iter().for_each(|node| node.borrow_mut().intervene(&self.world));
             self.faults.step(&self.world);
             if trace::has_failed() {
                 return None;

@@ -19,6 +19,7 @@ use warren_proto::amqp091::{
 use warren_proto::mqtt::{Packet, Qos};
 
 use crate::absence;
+use crate::careless;
 use crate::clients::{Queue, connect_without_heartbeats as connect, mqtt, publisher, short};
 use crate::faults::{Fault, Order};
 use crate::node::{Status, ip, name};
@@ -96,6 +97,12 @@ pub enum Script {
     ClosedSessionsEnd,
     /// A node that has missed the removal of its replica cannot add it again, which would cost the queue its majority
     RemovedReplicaStaysOut,
+    /// Beside a node that is drained or has just died, only that node's replica can be removed
+    RemovalKeepsMajority,
+    /// A replica that is added while it is being removed ends up in both its group and its record, or in neither
+    AdditionAmidRemoval,
+    /// Nodes that return after a forced recovery stop, have no effect on the survivor, and can join as new ones
+    ForcedRecovery,
     /// A paused node's QoS 0 subscriber holds up no other, and loses nothing
     Qos0ToSilentNode,
     /// A message for many classic queues on another node crosses the network once
@@ -141,6 +148,9 @@ impl Script {
             Script::FullChannelReattaches => absence::full_channel_reattaches(&world).await,
             Script::ClosedSessionsEnd => absence::closed_sessions_end(&world).await,
             Script::RemovedReplicaStaysOut => absence::removed_replica_stays_out(&world).await,
+            Script::RemovalKeepsMajority => careless::scripts::removal_keeps_majority(&world).await,
+            Script::AdditionAmidRemoval => careless::scripts::addition_amid_removal(&world).await,
+            Script::ForcedRecovery => careless::recovery::run(&world).await,
             Script::Qos0ToSilentNode => absence::qos_0_to_silent_node(&world).await,
             Script::FanOut => crate::costs::fan_out(&world).await,
         };

@@ -152,6 +152,23 @@ fn a_consumer_that_is_cut_off_for_a_minute_loses_its_messages() {
 }
 
 #[test]
+fn a_removal_leaves_a_working_majority() {
+    passes("run 1 --script removal-keeps-majority");
+}
+
+#[test]
+fn an_addition_amid_a_removal_leaves_the_group_and_its_record_alike() {
+    passes("run 1 --script addition-amid-removal");
+}
+
+#[test]
+fn nodes_that_a_forced_recovery_left_behind_are_fenced() {
+    for seed in 1..=4 {
+        passes(&format!("run {seed} --script forced-recovery"));
+    }
+}
+
+#[test]
 fn a_first_publish_that_a_leader_lost_is_soon_sent_again() {
     passes("run 1 --script first-publish-lost");
 }

@@ -1,6 +1,7 @@
 //! A machine of the cluster: its disk and clock, which last, and the broker's process, which comes and goes.
 
 mod config;
+mod intervention;
 mod server;
 
 use std::net::IpAddr;
@@ -24,6 +25,7 @@ use crate::system::now;
 use crate::trace::{EXIT, note, violation};
 use crate::world::CLIENTS_IP;
 use config::{DISK_FREE_LIMIT, MemoryPressure};
+pub use intervention::Intervention;
 use server::Control;
 
 pub const HOSTS: [&str; 5] = ["n0", "n1", "n2", "n3", "n4"];
@@ -38,6 +40,8 @@ const SMALL_DISK: u64 = 1 << 30;
 const LAST_BYTES: u64 = 8 << 10;
 /// The exit status after a failed write.
 const EXIT_WRITE_FAILED: i32 = 74;
+/// The exit status of a node that its cluster has gone on without.
+const EXIT_NEEDS_OPERATOR: i32 = 78;
 
 pub fn number(id: NodeId) -> Option<usize> {
     static IDS: LazyLock<Vec<NodeId>> =
@@ -101,6 +105,10 @@ pub struct Node {
     clock_offset_ms: i64,
     running: Option<Running>,
     pub is_paused: bool,
+    /// See [`Intervention::GiveUp`].
+    pub is_given_up: bool,
+    /// What an operator has asked for in this step.
+    pub interventions: Vec<Intervention>,
     /// The spans of time in which it has dropped dead letters as refused: one step each, or a boot.
     pub drops: Vec<(u64, u64)>,
 }
@@ -140,7 +148,7 @@ impl Node {
             process.run(async { warren_files::create_dir_all(DATA).and_then(|()| warren_files::sync_dir("/")) });
         created.expect("a directory needs no space");
         let config = config::config(self.number, plan);
-        let control = Arc::<Control>::default();
+        let control = Arc::new(Control { is_given_up: self.is_given_up, ..Control::default() });
         let server = process.handle().spawn(server::serve(config, plan.mqtt_queue_type, Arc::clone(&control)));
         self.running = Some(Running {
             process,
@@ -161,6 +169,9 @@ impl Node {
             note!("{} has exited on its full disk", HOSTS[self.number]);
             // Its other tasks ran to the end of the step. What they sent must not arrive.
             (0..HOSTS.len()).map(ip).chain([CLIENTS_IP]).for_each(|other| network.reset(ip(self.number), other));
+            self.kill(Unsynced::Kept);
+        } else if exit == Some(EXIT_NEEDS_OPERATOR) && self.is_given_up {
+            note!("{} has exited, since its cluster has gone on without it", HOSTS[self.number]);
             self.kill(Unsynced::Kept);
         } else if let Some(status) = exit {
             violation!("{} exited with status {status}", HOSTS[self.number]);

@@ -6,6 +6,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use tokio::sync::Notify;
+use warren_broker::membership::identity_file::IdentityError;
+use warren_broker::start::StartError;
 use warren_broker::{Broker, NodeConfig};
 use warren_management::wire::{LOCAL_CONNECTIONS, Reply};
 use warren_metastore::records::QueueKind;
@@ -23,6 +25,8 @@ pub struct Control {
     /// Set once clients are served.
     pub broker: OnceLock<Weak<Broker>>,
     pub stop: Notify,
+    /// Its cluster may have gone on without it.
+    pub is_given_up: bool,
 }
 
 /// The management calls that nodes make among themselves here.
@@ -63,6 +67,9 @@ pub async fn serve(config: NodeConfig, mqtt_queue_type: QueueKind, control: Arc<
     let broker = tokio::select! {
         started = Broker::start(config, admin, Arc::new(|phase| note!("boot: {phase}"))) => match started {
             Ok(broker) => broker,
+            Err(StartError::Removed | StartError::Identity(IdentityError::LeftBehind { .. })) if control.is_given_up => {
+                return note!("the node refuses to boot with its old data");
+            }
             Err(error) => return violation!("a node failed to boot: {error}"),
         },
         () = control.stop.notified() => return,

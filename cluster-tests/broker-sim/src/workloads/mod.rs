@@ -44,7 +44,7 @@ pub enum Workload {
     Shovel,
     Bindings,
     Users,
-    /// Policies, leaders and members change.
+    /// Policies, leaders and members change, nodes are drained, and the run ends with a forced recovery.
     Operator,
     MqttSessions,
     MqttRetained,
@@ -118,7 +118,10 @@ pub async fn start(world: Rc<World>) {
             Workload::Shovel => pipelines::start_shovel(world, name).await,
             Workload::Bindings => bindings::start(world, name).await,
             Workload::Users => world.spawn_duty(users::run(Rc::clone(world))),
-            Workload::Operator => world.spawn_duty(operator::run(Rc::clone(world))),
+            Workload::Operator => {
+                world.spawn_duty(operator::run(Rc::clone(world)));
+                world.spawn_duty(crate::careless::run(Rc::clone(world)));
+            }
             Workload::MqttSessions => mqtt::start_sessions(world, name).await,
             Workload::MqttRetained => mqtt::start_retained(world, name),
             Workload::MqttWills => mqtt::start_wills(world, name).await,

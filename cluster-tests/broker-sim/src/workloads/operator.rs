@@ -4,13 +4,12 @@ use std::rc::Rc;
 
 use serde_json::json;
 use warren_broker::operations::Actor;
-use warren_broker::operations::members::{InitialRole, MemberError};
+use warren_broker::operations::members::MemberError;
 use warren_broker::operations::policy::PolicySpec;
 use warren_broker::policy::Kind;
 use warren_metastore::records::QueueKind;
 
 use crate::bystanders;
-use crate::faults::Fault;
 use crate::health::{Incident, Needs};
 use crate::node::{HOSTS, name};
 use crate::system::now;
@@ -23,11 +22,10 @@ const DAY_MS: u64 = 24 * 3600 * 1000;
 pub async fn run(world: Rc<World>) {
     while world.phase.get() <= Phase::Faults {
         world.sleep(200..4_000).await;
-        let result = match world.number(0..4) {
+        let result = match world.number(0..3) {
             0 => set_policy(&world).await,
             1 => clear_policy(&world).await,
-            2 => move_leader(&world).await,
-            _ => move_member(&world).await,
+            _ => move_leader(&world).await,
         };
         if let Err(error) = result {
             note!("the operator failed: {error}");
@@ -72,45 +70,16 @@ fn any_queue(world: &World) -> Attempt<(String, Vec<usize>)> {
     Ok((queue.name.to_string(), (0..world.plan.nodes).filter(is_member).collect()))
 }
 
-#[derive(Debug, Clone, Copy)]
-enum Change {
-    Lead,
-    Add,
-    Remove,
-}
-
-async fn change(world: &World, queue: String, change: Change, node: usize) -> Attempt {
-    note!("{change:?} {} of {queue}", HOSTS[node]);
-    world.health.borrow_mut().note(Incident::LeaderMoved, node);
-    let changed = world.operate(world.any_node(), |broker| async move {
-        let target = broker.metadata().queue_target("/", &queue).ok_or(MemberError::NotFound)?;
-        match change {
-            Change::Lead => broker.replicas().transfer_leadership(&target, &name(node)).await,
-            Change::Add => broker.replicas().add_member(&target, &name(node), InitialRole::Promotable).await,
-            Change::Remove => broker.replicas().delete_member(&target, &name(node), Default::default()).await,
-        }
-    });
-    changed.await
-}
-
 async fn move_leader(world: &World) -> Attempt {
     let (queue, members) = any_queue(world)?;
-    change(world, queue, Change::Lead, world.pick(&members)).await
-}
-
-async fn move_member(world: &World) -> Attempt {
-    let (queue, members) = any_queue(world)?;
-    let node = world.any_node();
-    // Two members do not survive the loss of a disk.
-    let fewest = if world.plan.faults.contains(&Fault::DiskLoss) { world.plan.nodes } else { 2 };
-    match members.contains(&node) {
-        false => change(world, queue, Change::Add, node).await,
-        true if members.len() > fewest => {
-            world.shrunk.borrow_mut().insert(queue.clone());
-            change(world, queue, Change::Remove, node).await
-        }
-        true => Ok(()),
-    }
+    let node = world.pick(&members);
+    note!("{} is to lead {queue}", HOSTS[node]);
+    world.health.borrow_mut().note(Incident::LeaderMoved, node);
+    let moved = world.operate(world.any_node(), |broker| async move {
+        let target = broker.metadata().queue_target("/", &queue).ok_or(MemberError::NotFound)?;
+        broker.replicas().transfer_leadership(&target, &name(node)).await
+    });
+    moved.await
 }
 
 /// Enables feature flags in turn, each at some time during the faults. In the end, every node must have them.
