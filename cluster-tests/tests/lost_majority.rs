@@ -101,6 +101,9 @@ fn nodes_that_return_after_a_forced_recovery_stop_and_keep_their_data() {
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         amqp::declare_quorum(&channel, "orders").await.unwrap();
+        let (_connection, channel) = amqp::confirm_channel(&cluster[2]).await.unwrap();
+        let durable = lapin::options::QueueDeclareOptions { durable: true, ..Default::default() };
+        channel.queue_declare("invoices".into(), durable, Default::default()).await.unwrap();
     });
     cluster[0].ctl_ok(&["await_online_quorum_plus_one"]);
     cluster[2].stop(Stop::Kill);
@@ -114,8 +117,13 @@ fn nodes_that_return_after_a_forced_recovery_stop_and_keep_their_data() {
         (orders["term"].as_u64().unwrap(), orders["index"].as_u64().unwrap())
     };
     assert!(end_of_log(&cluster[0]) > end_of_log(&cluster[2]));
-    cluster[0].ctl_ok(&["force_standalone_boot", "--i-accept-data-loss"]);
+
+    let warnings = |arguments: &[&str], node: &Node| String::from_utf8_lossy(&node.ctl(arguments).stderr).into_owned();
+    let said = warnings(&["force_standalone_boot", "--i-accept-data-loss"], &cluster[0]);
+    assert!(said.contains("queue 'invoices'") && !said.contains("queue 'orders'"), "{said}");
     cluster.restart(0);
+    let said = warnings(&["check_health"], &cluster[0]);
+    assert!(said.contains("w2@localhost is left behind") && !said.contains("start_app"), "{said}");
 
     // The survivor no longer dials the third node, which learns of the recovery from being refused.
     cluster[0].ctl_ok(&["forget_cluster_node", "w3@localhost"]);

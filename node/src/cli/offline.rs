@@ -7,6 +7,8 @@ use nix::unistd::{self, Gid, Uid};
 use warren_backup::StoppedNode;
 use warren_broker::legacy_store;
 use warren_broker::membership::standalone::{Standalone, StandaloneError, make_standalone};
+use warren_management::forget;
+use warren_metastore::records::Queue;
 use warren_proto::ids::NodeId;
 use warren_raft::log_store::StoreError;
 
@@ -67,6 +69,7 @@ pub(super) fn force_standalone(call: &Call) -> Exit {
                  the nodes that do not come back with forget_cluster_node."
             );
             print(&format::text(call.formatter(), &text));
+            warn_of_lost_queues(&config, &data);
             Exit::Ok
         }
         Err(error) => {
@@ -79,6 +82,28 @@ pub(super) fn force_standalone(call: &Call) -> Exit {
     }
 }
 
+/// Names the durable queues of which the node has no copy.
+fn warn_of_lost_queues(config: &Configuration, data: &DataDir) {
+    let me = NodeId::of_name(config.node.as_str());
+    let is_here = |queue: &Queue| match queue.is_replicated() {
+        true => queue.members.iter().any(|member| member.node == me),
+        false => queue.home == me,
+    };
+    match read(config, data) {
+        Ok(stopped) => {
+            for queue in stopped.queues.iter().filter(|queue| queue.durable && !is_here(queue)) {
+                complain!("Warning: only the lost nodes have the messages of {}", forget::describe(queue));
+            }
+        }
+        Err(error) => complain!("Warning: failed to list the queues that only the lost nodes have: {error}"),
+    }
+    complain!("Before you wipe a lost node, `warren messages salvage` can rescue the messages in its directory.");
+}
+
+fn read(config: &Configuration, data: &DataDir) -> Result<StoppedNode, StoreError> {
+    StoppedNode::read(&data.node, &config.settings.queues_dir(&config.node, &data.node))
+}
+
 /// Lists where each of the node's logs ends.
 pub(super) fn list_replicas(call: &Call) -> Exit {
     let (config, data) = match open(call) {
@@ -86,8 +111,7 @@ pub(super) fn list_replicas(call: &Call) -> Exit {
         Err(exit) => return exit,
     };
 
-    let stopped = StoppedNode::read(&data.node, &config.settings.queues_dir(&config.node, &data.node));
-    match stopped.and_then(|stopped| stopped.replicas(NodeId::of_name(config.node.as_str()))) {
+    match read(&config, &data).and_then(|stopped| stopped.replicas(NodeId::of_name(config.node.as_str()))) {
         Ok(replicas) => {
             let rows: Vec<_> = replicas.iter().flat_map(to_row).collect();
             let columns = ["vhost", "name", "type", "term", "index"].map(str::to_owned);

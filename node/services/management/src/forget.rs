@@ -115,7 +115,8 @@ pub fn name_deleted<'a>(queues: impl Iterator<Item = &'a Queue>, verb: &str) -> 
     warnings
 }
 
-fn describe(queue: &Queue) -> String {
+/// A queue as messages name it, on one line whatever its name.
+pub fn describe(queue: &Queue) -> String {
     format!("queue '{}' in vhost '{}'", queue.name.escape_debug(), queue.vhost.escape_debug())
 }
 

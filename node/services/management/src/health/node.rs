@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use warren_broker::Broker;
-use warren_proto::ids::NodeId;
+use warren_proto::ids::{GroupId, NodeId};
 
 use super::roster::Shortfall;
 use crate::cluster::NodeFacts;
@@ -36,6 +36,8 @@ pub(crate) struct Signs {
     pub damaged: BTreeSet<u64>,
     /// Since when its stop hook has been running, in ms of cluster time. Releases before 0.6 do not report it.
     pub stopping_since: Option<u64>,
+    /// The nodes that a forced recovery has left behind, and that have not joined again. Releases before 0.6 report none.
+    pub left_behind: Vec<String>,
 }
 
 impl Signs {
@@ -55,10 +57,20 @@ impl Signs {
             stalled_outboxes: stalled.iter().map(|outbox| outbox.group.0).collect(),
             shortfall: Shortfall::read(process, broker),
             stopping_since: broker.maintenance().stopping_since(),
+            left_behind: left_behind(broker),
             lacks_room: broker.lacks_room_to_catch_up(),
             damaged: broker.repairs().damaged_groups().iter().map(|group| group.0).collect(),
         }
     }
+}
+
+/// A recovery takes nodes out of the metadata group, and leaves their records.
+fn left_behind(broker: &Broker) -> Vec<String> {
+    let status = broker.metadata().host().and_then(|host| host.status(GroupId::METADATA));
+    let Some(status) = status.filter(|_| !broker.cluster().recoveries.is_empty()) else { return Vec::new() };
+    let mut nodes = peers::all(broker);
+    nodes.retain(|node| status.membership.on_node(*node).is_none());
+    peers::names(broker, &nodes)
 }
 
 /// How a node answered the survey.

@@ -152,8 +152,16 @@ impl<'a> Rules<'a> {
     fn presence(&mut self, node: &Node) {
         let name = &node.name;
         if !node.state.is_reachable() {
+            let is_left_behind =
+                self.health.nodes.iter().filter_map(Node::signs).any(|signs| signs.left_behind.contains(name));
             // The command is there to be pasted, so it must be harmless for a node that is only restarting.
             let (state, remedy, command) = match node.state {
+                _ if is_left_behind => (
+                    "left behind by force_standalone_boot",
+                    "It cannot return with its data. Salvage its messages and start it with an empty data directory, or \
+                     forget it. This shows what that would delete:",
+                    format!("warren ctl forget_cluster_node {name} --dry-run"),
+                ),
                 NodeState::Down => (
                     "down",
                     "Start it, or mend its network. Use forget_cluster_node only if it is lost for good. This shows \
@@ -173,15 +181,18 @@ impl<'a> Rules<'a> {
             let queues = self.visible(self.health.only_on(node.id));
             if !queues.is_empty() {
                 let reason = format!("Queues that only node {name} has are unavailable.");
-                let remedy = "Start the node on its host, or its app if only that is stopped:";
-                self.add(
-                    Problem::Unavailable,
-                    &[node],
-                    &queues,
-                    reason,
-                    remedy,
-                    format!("warren ctl -n {name} start_app"),
-                );
+                let (remedy, command) = if is_left_behind {
+                    (
+                        "Rescue their messages on its host, if its disk is left:",
+                        "warren messages salvage DIRECTORY FILE".to_owned(),
+                    )
+                } else {
+                    (
+                        "Start the node on its host, or its app if only that is stopped:",
+                        format!("warren ctl -n {name} start_app"),
+                    )
+                };
+                self.add(Problem::Unavailable, &[node], &queues, reason, remedy, command);
             }
         } else if node.state == NodeState::Unresponsive {
             let reason = format!("Node {name} is connected, but is booting, stopping or too busy to reply.");
@@ -428,7 +439,8 @@ impl<'a> Rules<'a> {
             (
                 Outage::Minority,
                 "Queues are unavailable, because too few of their replicas are up to form a majority.",
-                "Start their nodes, or use force_shrink if those are lost for good. This shows which are missing:",
+                "Start their nodes. If those are lost for good, use force_shrink on a node that still has a replica, or delete \
+                 a queue that has none. This shows which are missing:",
             ),
             (
                 Outage::NoLeader,
