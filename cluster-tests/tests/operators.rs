@@ -52,7 +52,7 @@ fn a_replica_that_its_queue_needs_is_removed_only_by_force() {
 
 #[test]
 fn a_stop_hook_waits_beside_a_drained_node_until_all_nodes_stop() {
-    let cluster = Cluster::start(3);
+    let mut cluster = Cluster::start(3);
     place_order(&cluster[0]);
     let hook = |node: usize, seconds| cluster[node].ctl(&["await_online_quorum_plus_one", "--stopping", "-t", seconds]);
 
@@ -65,6 +65,12 @@ fn a_stop_hook_waits_beside_a_drained_node_until_all_nodes_stop() {
     let mut third = cluster[2].start_ctl(&["await_online_quorum_plus_one", "--stopping"]);
     let second = hook(1, "120");
     assert!(third.wait().unwrap().success() && second.status.success(), "{second:?}");
+
+    // The last node has no majority to tell.
+    cluster[0].stop(Stop::Kill);
+    cluster[1].stop(Stop::Kill);
+    cluster[2].ctl_ok(&["await_online_quorum_plus_one", "--stopping"]);
+    cluster[2].ctl_ok(&["drain"]);
 }
 
 #[test]

@@ -17,6 +17,8 @@ const REASON: &str = "Node was put into maintenance mode";
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between comparisons of the node with its stored state.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a stop hook's drain waits for the metadata. It is longer than an election takes.
+const STOP_HOOK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Queues that a drain names as still led by the node.
 const MAX_NAMED: usize = 100;
 
@@ -40,7 +42,7 @@ pub async fn drain(process: &dyn Process, actor: &Actor) -> Result<Drained> {
     process.require_client_listeners()?;
     let broker = process.broker()?;
     let mut drained = broker.maintenance().drained().lock().await;
-    broker.maintenance().begin_maintenance().await?;
+    mark(broker).await?;
     tracing::info!(%actor, "entering maintenance mode");
     // Shovels and links stop by themselves. Those that are connected to this node still need their confirms.
     await_closed(|| broker.parameters().extension().is_none_or(|extension| extension.worker_states().is_empty())).await;
@@ -52,6 +54,20 @@ pub async fn drain(process: &dyn Process, actor: &Actor) -> Result<Drained> {
     let leaders = broker.maintenance().hand_over().await;
     tracing::info!(moved = leaders.moved, kept = leaders.kept, connections, "node drained");
     Ok(Drained { moved: leaders.moved, kept: leaders.kept, connections, warnings: name_kept(broker) })
+}
+
+/// Stores the node's maintenance mode. The last nodes of a cluster that is being stopped have no majority for that, and
+/// do without: their announced stop already tells the others not to count on them.
+async fn mark(broker: &Broker) -> Result<()> {
+    let maintenance = broker.maintenance();
+    if maintenance.stopping_since().is_none() {
+        return Ok(maintenance.begin_maintenance().await?);
+    }
+    if !matches!(tokio::time::timeout(STOP_HOOK_TIMEOUT, maintenance.begin_maintenance()).await, Ok(Ok(()))) {
+        tracing::warn!("failed to store maintenance mode; draining for the announced stop");
+        maintenance.set_abstains(true);
+    }
+    Ok(())
 }
 
 /// Logs and describes the queues that are still led here, since they may stop with the node.
@@ -109,7 +125,8 @@ pub async fn follow(process: &dyn Process) -> Infallible {
 async fn apply_stored_state(process: &dyn Process) -> Result<()> {
     let broker = process.broker()?;
     let mut drained = broker.maintenance().drained().lock().await;
-    let marked = broker.maintenance().is_in_maintenance();
+    let is_about_to_stop = *drained && broker.maintenance().stopping_since().is_some();
+    let marked = is_about_to_stop || broker.maintenance().is_in_maintenance();
     if marked != *drained {
         broker.maintenance().set_abstains(marked);
         if marked {
