@@ -5,7 +5,7 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use lapin::options::QueueDeclareOptions;
-use lapin::types::FieldTable;
+use lapin::types::{AMQPValue, FieldTable};
 use warren_cluster_tests::{Cluster, Node, Stop, amqp, runtime, wait_for};
 
 const SOON: Duration = Duration::from_secs(60);
@@ -23,11 +23,11 @@ fn place_order(node: &Node) {
     });
 }
 
-fn declare_classic(node: &Node, queue: &str) {
+fn declare_durable(node: &Node, queue: &str, arguments: FieldTable) {
     runtime().block_on(async {
         let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
         let durable = QueueDeclareOptions { durable: true, ..QueueDeclareOptions::default() };
-        channel.queue_declare(queue.into(), durable, FieldTable::default()).await.unwrap();
+        channel.queue_declare(queue.into(), durable, arguments).await.unwrap();
     });
 }
 
@@ -35,19 +35,25 @@ fn declare_classic(node: &Node, queue: &str) {
 fn a_replica_that_its_queue_needs_is_removed_only_by_force() {
     let mut cluster = Cluster::start(3);
     place_order(&cluster[0]);
+    let mut stream = FieldTable::default();
+    stream.insert("x-queue-type".into(), AMQPValue::LongString("stream".into()));
+    declare_durable(&cluster[0], "events", stream);
     cluster[2].stop(Stop::Kill);
     place_order(&cluster[0]);
     let needed = cluster[1].name();
 
-    let refused = cluster[0].ctl(&["delete_member", "orders", needed]);
-    assert_eq!(refused.status.code(), Some(69));
-    assert!(stderr(&refused).contains("w3@localhost does not reply"), "{refused:?}");
+    for (command, queue) in [("delete_member", "orders"), ("delete_replica", "events")] {
+        let refused = cluster[0].ctl(&[command, queue, needed]);
+        assert_eq!(refused.status.code(), Some(69));
+        assert!(stderr(&refused).contains("w3@localhost does not reply"), "{refused:?}");
+    }
     let shrunk = cluster[0].ctl(&["shrink", needed]);
     assert!(shrunk.status.success() && stderr(&shrunk).contains("failed for 1 of 1 queues"), "{shrunk:?}");
     place_order(&cluster[0]);
 
     let forced = cluster[0].ctl_rows(&["shrink", needed, "--force"]).unwrap();
     assert!(forced[0]["result"] == "ok" && forced[0]["size"] == 2, "{forced:?}");
+    cluster[0].ctl_ok(&["delete_replica", "events", needed, "--force"]);
 }
 
 #[test]
@@ -77,7 +83,7 @@ fn a_stop_hook_waits_beside_a_drained_node_until_all_nodes_stop() {
 fn commands_that_remove_a_node_or_its_data_name_its_durable_queues() {
     let mut cluster = Cluster::start(3);
     for (node, queue) in cluster.iter().zip(["first", "second", "third"]) {
-        declare_classic(node, queue);
+        declare_durable(node, queue, FieldTable::default());
     }
     let names_only = |output: Output, queue: &str, verb: &str| {
         let said = stderr(&output);

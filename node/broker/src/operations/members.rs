@@ -328,7 +328,7 @@ impl Replicas {
         if stored.members.len() == 1 {
             return Err(MemberError::LastNode);
         }
-        self.await_history(target, id).await?;
+        self.await_history(target, id, safety).await?;
         self.remove_member(target, member.uid, safety).await
     }
 

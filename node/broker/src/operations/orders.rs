@@ -291,7 +291,7 @@ impl Replicas {
         }
     }
 
-    fn describe(&self, shortfall: NoMajority) -> String {
+    pub(super) fn describe(&self, shortfall: NoMajority) -> String {
         let Some((node, fitness)) = shortfall.nearest else { return "it has no other voter".to_owned() };
         let name = self.name_of(node).unwrap_or_else(|_| node.to_string());
         match fitness {

@@ -10,8 +10,9 @@ use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, MemberUid, NodeId};
+use warren_raft::majority::{Fitness, NoMajority};
 
-use super::members::{MemberError, REMOVE_TIME};
+use super::members::{MemberError, REMOVE_TIME, Safety};
 use super::orders::Refused;
 use crate::operations::members::Replicas;
 
@@ -19,8 +20,13 @@ const CATCH_UP_POLL: Duration = Duration::from_millis(200);
 
 impl Replicas {
     /// Waits until a majority of the other replicas have all messages of the leaving replica. If the leaving replica
-    /// does not reply, one complete replica is enough.
-    pub(crate) async fn await_history(&self, target: &QueueTarget, leaving: NodeId) -> Result<(), MemberError> {
+    /// does not reply, or its removal is forced, one complete replica is enough.
+    pub(crate) async fn await_history(
+        &self,
+        target: &QueueTarget,
+        leaving: NodeId,
+        safety: Safety,
+    ) -> Result<(), MemberError> {
         let streams = self.router.streams();
         let deadline = Instant::now() + REMOVE_TIME;
         // Read anew for each check: a replica that is removed meanwhile would never catch up.
@@ -35,11 +41,17 @@ impl Replicas {
             Some(own) => (own, true),
             None => (self.router.stream_extent(target).await.map_err(|_| MemberError::Timeout)?, false),
         };
-        let needed = || if replied { others().len() / 2 + 1 } else { 1 };
+        let needed = || if replied && safety == Safety::KeepMajority { others().len() / 2 + 1 } else { 1 };
 
         while self.complete_replicas(target.group, &others(), own.next_offset).await < needed() {
             if Instant::now() >= deadline {
-                return Err(MemberError::HistoryIncomplete);
+                // The advice on missing segments would mislead where a node only has to be started.
+                let down = others().into_iter().find(|node| !self.queue_transport.is_up(*node));
+                let nearest = down.map(|node| (node, Fitness::Unreachable));
+                return Err(match nearest {
+                    Some(_) => MemberError::NoMajority(self.describe(NoMajority { nearest })),
+                    None => MemberError::HistoryIncomplete,
+                });
             }
             tokio::time::sleep(CATCH_UP_POLL).await;
         }

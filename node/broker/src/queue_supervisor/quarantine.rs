@@ -12,7 +12,7 @@ use warren_metastore::records::{self, Queue};
 use warren_proto::ids::{GroupId, MemberUid};
 use warren_raft::runtime::HostError;
 
-use crate::operations::members::{MemberError, Replicas};
+use crate::operations::members::{MemberError, Replicas, Safety};
 
 /// A copy must leave this much disk space free, above the limit of the disk alarm.
 const ROOM: u64 = 256 << 20;
@@ -190,7 +190,7 @@ impl Replicas {
         if self.queue_leader(&target).await.is_none_or(|leader| leader == self.me) {
             return Err(MemberError::Timeout);
         }
-        self.await_history(&target, self.me).await?;
+        self.await_history(&target, self.me, Safety::KeepMajority).await?;
 
         let local = self.quarantine.store.member(queue.group);
         if local.is_none_or(|local| local == own.uid) {
