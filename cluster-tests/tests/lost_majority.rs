@@ -155,6 +155,24 @@ fn nodes_that_return_after_a_forced_recovery_stop_and_keep_their_data() {
 }
 
 #[test]
+fn a_new_node_stays_connected_to_only_one_of_two_recovered_clusters() {
+    let mut cluster = Cluster::start(3);
+    cluster.kill_all();
+    for node in [0, 2] {
+        cluster[node].ctl_ok(&["force_standalone_boot", "--i-accept-data-loss"]);
+        cluster.restart(node);
+    }
+    cluster[1].wipe();
+    cluster.restart(1);
+
+    let running =
+        |node: usize| Some(cluster[node].ctl_rows(&["cluster_status"])?[0]["running_nodes"].as_array()?.len());
+    wait_for("clusters of two nodes and of one", SOON, || {
+        (running(0)? + running(2)? == 3 && running(1)? == 2).then_some(())
+    });
+}
+
+#[test]
 fn a_queue_whose_majority_is_lost_is_reduced_to_the_member_that_is_left() {
     let mut cluster = Cluster::start(5);
     let queue = "reduced";

@@ -6,6 +6,8 @@ use std::path::Path;
 use nix::unistd::{self, Gid, Uid};
 use warren_backup::StoppedNode;
 use warren_broker::legacy_store;
+use warren_broker::membership::fence;
+use warren_broker::membership::identity_file::IdentityError;
 use warren_broker::membership::standalone::{Standalone, StandaloneError, make_standalone};
 use warren_management::forget;
 use warren_metastore::records::Queue;
@@ -60,6 +62,9 @@ pub(super) fn force_standalone(call: &Call) -> Exit {
     };
 
     let node = &config.node;
+    if let Err(IdentityError::LeftBehind { by, .. }) = fence::check(&data.node) {
+        complain!("Warning: the cluster of node {by} was recovered before; unless that is lost too, you will have two");
+    }
     match make_standalone(node.as_str(), &data.node, &config.settings.queues_dir(node, &data.node)) {
         Ok(Standalone { queues, reduced }) => {
             offline_operations::note(&data.node, "force_standalone_boot");

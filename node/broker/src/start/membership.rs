@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use warren_cluster::feature_flags::FlagsError;
 use warren_cluster::legacy_store;
 use warren_cluster::membership::discovery::Candidates;
-use warren_cluster::membership::formation::{self, Membership, Peer};
+use warren_cluster::membership::formation::{self, Membership, NoHello, Peer};
 use warren_cluster::membership::identity_file::{Cluster, NodeIdentity};
 use warren_cluster::membership::{LocalMember, contacts, known_peers, voters};
 use warren_cluster::metadata::MetaMachine;
@@ -16,6 +17,7 @@ use warren_proto::ids::{GroupId, MemberUid, NodeId};
 use warren_raft::driver::GroupSpec;
 use warren_raft::log_store::{Member, StoreError};
 use warren_raft::runtime::Host;
+use warren_raft::transport::Transport;
 
 use super::{Boot, StartError};
 use crate::config::NodeConfig;
@@ -111,9 +113,8 @@ async fn join_or_form(boot: &mut Boot, own: &Peer, host: &Host<MetaMachine>) -> 
 
     fence.joined(&cluster);
     if !returns && !cluster.recoveries.is_empty() {
-        // Nodes that were left behind may have connected while this one was blank. A new handshake ends them.
-        let others: Vec<&Peer> = config.peers.iter().filter(|peer| peer.name != own.name).collect();
-        formation::ask_all(&others, transport).await;
+        let others = config.peers.iter().filter(|peer| peer.name != own.name);
+        join_all(others.map(|peer| repeat_handshake(peer, transport))).await;
     }
 
     if !host.has_group(GroupId::METADATA) {
@@ -155,6 +156,16 @@ async fn join_or_form(boot: &mut Boot, own: &Peer, host: &Host<MetaMachine>) -> 
         "cluster membership established"
     );
     Ok(cluster)
+}
+
+/// Nodes of another lineage may have connected while this one was blank. A new handshake ends one that was left behind,
+/// and one from another recovery loses its lanes.
+async fn repeat_handshake(peer: &Peer, transport: &Transport) {
+    if let Err(NoHello::Incompatible(_)) = formation::ask(peer, transport).await {
+        let node = NodeId::of_name(&peer.name);
+        transport.remove_peer(node);
+        transport.set_peer(node, &peer.name, &peer.address);
+    }
 }
 
 /// Waits until the local metadata has caught up with a leader, or the legacy tables are loaded.

@@ -265,7 +265,7 @@ pub async fn join_again(
 
 /// The replies of the nodes that have the expected name, and the entries at whose address a node of another name
 /// replied.
-pub async fn ask_all(others: &[&Peer], transport: &Transport) -> (Vec<Hello>, Vec<(Peer, Hello)>) {
+async fn ask_all(others: &[&Peer], transport: &Transport) -> (Vec<Hello>, Vec<(Peer, Hello)>) {
     let mut asking = tokio::task::JoinSet::new();
     for peer in others {
         let transport = transport.clone();
