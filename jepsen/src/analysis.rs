@@ -14,7 +14,7 @@ use crate::check::availability::{self, Queues};
 use crate::check::conditions::{self, Conditions};
 use crate::check::dead_letter::Strategy;
 use crate::check::faults::Faults;
-use crate::check::outcome::{CheckResult, Validity};
+use crate::check::outcome::{CheckResult, Example, Validity};
 use crate::check::run_rules::LogLine;
 use crate::check::{
     append, dead_letter, flags, membership, migration, neighbours, ownership, propagation, queue_records, references,
@@ -83,6 +83,33 @@ impl TestInfo {
     }
 }
 
+/// What a checker's findings mean to users, the gravest first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Severity {
+    Loss,
+    WrongResult,
+    BrokenNode,
+    Outage,
+    Leak,
+}
+
+impl Severity {
+    fn of(checker: &str, outcome: &CheckResult) -> Self {
+        match checker.rsplit('/').next().unwrap_or(checker) {
+            _ if outcome.count("lost") + outcome.count("abandoned") > 0 => Severity::Loss,
+            "recovery" | "logs" => Severity::BrokenNode,
+            "availability" | "liveness" | "neighbours" | "served" => Severity::Outage,
+            "groups" | "leaks" => Severity::Leak,
+            _ => Severity::WrongResult,
+        }
+    }
+}
+
+/// Whether a finding is about one lost message.
+pub(crate) fn is_loss(example: &Example) -> bool {
+    [" is lost", "neither queue", "for nowhere"].iter().any(|words| example.what.contains(words))
+}
+
 /// What all checkers say.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Results {
@@ -107,8 +134,27 @@ impl Results {
         }
     }
 
-    /// The verdict in one sentence, for a reader who does not know the checkers.
+    /// All examples of what is wrong, the gravest first.
+    pub fn findings(&self) -> Vec<&Example> {
+        let mut findings = Vec::new();
+        for (name, outcome) in &self.checkers {
+            findings.extend(outcome.examples.iter().map(|example| (Severity::of(name, outcome), example)));
+        }
+        findings.sort_by_key(|(severity, example)| (*severity, !is_loss(example)));
+        findings.into_iter().map(|(_, example)| example).collect()
+    }
+
+    /// The verdict in one line, with what it does not cover, for a reader who does not know the checkers.
     pub fn verdict(&self) -> String {
+        let checkers = self.skipped.keys().filter_map(|what| what.strip_prefix("checker "));
+        let unjudged: Vec<String> = self.overview.unjudged().into_iter().chain(checkers.map(str::to_owned)).collect();
+        if unjudged.is_empty() {
+            return self.headline();
+        }
+        format!("{} Not judged: {}.", self.headline(), unjudged.join(", "))
+    }
+
+    fn headline(&self) -> String {
         let outcomes = self.checkers.values();
         match self.valid {
             Validity::Valid => "PASSED: the cluster kept every guarantee that was checked, and recovered.".to_owned(),
@@ -117,7 +163,7 @@ impl Results {
                 format!("INCONCLUSIVE: nothing wrong was found, but the run shows too little: {why}.")
             }
             Validity::Invalid => {
-                let example = outcomes.flat_map(|outcome| &outcome.examples).next();
+                let example = self.findings().into_iter().next();
                 let what: String = example.into_iter().flat_map(|example| example.what.chars()).take(SHOWN).collect();
                 format!("FAILED: the cluster broke a guarantee. For example: {what}.")
             }
@@ -365,6 +411,25 @@ fn node_logs(directory: &Path) -> io::Result<Vec<(String, PathBuf)>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_verdict_quotes_a_loss_before_anything_else() {
+        let mut results = Results::default();
+        for (checker, what) in [("dead-letter/availability", "a gap"), ("logs", "a panic"), ("queue/order", "a swap")] {
+            let mut outcome = CheckResult::new();
+            outcome.wrong(what, 1);
+            results.add(checker, outcome);
+        }
+        let mut lost = CheckResult::new();
+        lost.wrong("a stranger", 2);
+        lost.wrong("a message is lost", 3);
+        lost.add("lost", 1);
+        results.add("queue/total-queue", lost);
+
+        let findings: Vec<&str> = results.findings().into_iter().map(|example| example.what.as_str()).collect();
+        assert_eq!(findings, ["a message is lost", "a stranger", "a swap", "a panic", "a gap"]);
+        assert!(results.verdict().contains("For example: a message is lost."));
+    }
 
     #[test]
     fn a_control_is_found_out_by_the_checker_that_it_names() {

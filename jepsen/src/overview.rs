@@ -136,6 +136,19 @@ impl Overview {
         text + "."
     }
 
+    /// The part of the run whose availability was not judged, unless it is only some seconds between the faults.
+    pub(crate) fn unjudged(&self) -> Option<String> {
+        let faults = self.faults.len() - self.judged_faults();
+        match self.judged_seconds {
+            None => Some("availability".to_owned()),
+            Some(_) if faults > 0 => Some(format!("availability during {faults} of {} faults", self.faults.len())),
+            Some(judged) if judged * 2 < self.seconds => {
+                Some(format!("availability for {} of {} s", self.seconds - judged, self.seconds))
+            }
+            Some(_) => None,
+        }
+    }
+
     fn judged_faults(&self) -> usize {
         self.faults.iter().filter(|fault| fault.is_judged).count()
     }
@@ -313,5 +326,14 @@ mod tests {
         assert!(warnings(60, vec![fault(true), fault(false)]).is_empty());
         assert!(warnings(7, Vec::new())[0].contains("says little"));
         assert!(warnings(60, vec![fault(false)])[0].contains("says little"));
+
+        let verdict = |judged_seconds, faults| {
+            let overview = Overview { seconds: 100, judged_seconds, faults, ..Overview::default() };
+            Results { overview, ..Results::default() }.verdict()
+        };
+        assert!(verdict(Some(60), vec![fault(true)]).ends_with("and recovered."));
+        assert!(verdict(Some(60), vec![fault(false); 6]).ends_with("Not judged: availability during 6 of 6 faults."));
+        assert!(verdict(Some(7), Vec::new()).ends_with("Not judged: availability for 93 of 100 s."));
+        assert!(verdict(None, Vec::new()).ends_with("Not judged: availability."));
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Run;
 use super::svg::{Mark, Plot, Scale, Series};
+use crate::analysis::is_loss;
 use crate::check::neighbours::ROUND_TRIP;
 use crate::check::spans::text;
 use crate::history::{Actor, Kind, Record};
@@ -214,7 +215,7 @@ fn lost(run: &Run<'_>) -> Plot {
         .checkers
         .values()
         .flat_map(|outcome| &outcome.examples)
-        .filter(|example| example.what.contains(" is lost") || example.what.contains("neither queue"))
+        .filter(|example| is_loss(example))
         .filter_map(|example| example.at)
         .collect();
     let delivered: BTreeSet<(&str, &str)> = run

@@ -37,7 +37,7 @@ pub(super) fn head(run: &Run<'_>, page: &mut String) {
         );
     }
 
-    let examples = run.results.checkers.values().flat_map(|outcome| &outcome.examples);
+    let examples = run.results.findings().into_iter();
     let further: String =
         examples.take(MOST_FINDINGS).skip(1).map(|example| format!("<li>{}</li>", escape(&example.what))).collect();
     if !further.is_empty() {
