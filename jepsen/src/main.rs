@@ -293,7 +293,11 @@ fn check_again(directory: &std::path::Path, checker: Option<&str>) -> u8 {
         }
     };
     match checker {
-        None => println!("{results}"),
+        // The validity stays the last line, which scripts read.
+        None if options.expect.verdict == Validity::Valid => {
+            println!("{}\n\n{}\n\n{results}", results.overview, results.in_plain_words());
+        }
+        None => println!("{}\n\n{results}", results.overview),
         Some(name) if results.verdict_of(name).is_some() => println!("{}", results.only(name)),
         Some(name) => {
             let known: Vec<_> = results.checkers.keys().cloned().collect();

@@ -67,7 +67,10 @@ fn a_run_takes_the_users_files_and_names_what_it_leaves_out() {
     let of_node = |name: &str| fs::read_to_string(path.join("store/latest/nodes/n2").join(name)).unwrap();
     assert!(of_node("warren.conf").contains("heartbeat = 17"));
     assert!(of_node("groups-after.json").contains("//jepsen.mine"));
-    assert_eq!(harness(path, "check store/latest").0, Some(0));
+
+    let (status, output) = harness(path, "check store/latest");
+    assert_eq!(status, Some(0), "{output}");
+    assert!(output.contains("Messages: ") && output.contains("PASSED") && output.ends_with("\nvalid\n"), "{output}");
 }
 
 #[test]
