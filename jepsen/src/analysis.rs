@@ -24,6 +24,7 @@ use crate::coverage;
 use crate::history::Record;
 use crate::options::{Expect, Options};
 use crate::overview::Overview;
+use crate::workload::QUEUE_THREE;
 
 /// Words in a node's log that must not be there.
 const ALARMS: [&str; 4] = ["panicked at", "PANIC", "assertion", "FATAL"];
@@ -293,7 +294,7 @@ struct Run<'a> {
 
 fn of_workload(workload: &str, records: &[&Record], run: &Run<'_>) -> Vec<(&'static str, CheckResult)> {
     let Run { test, faults, conditions, has_flags_off } = *run;
-    let replicas = test.options.replicas();
+    let replicas = if workload == QUEUE_THREE { test.options.few_replicas() } else { test.options.replicas() };
     let failovers = |may_refuse| {
         ("availability", availability::failovers(records, Queues { replicas, may_refuse }, conditions, faults))
     };
@@ -319,6 +320,14 @@ fn of_workload(workload: &str, records: &[&Record], run: &Run<'_>) -> Vec<(&'sta
             ("order", queue_records::order(records, faults)),
             ("repeats", repeats::check(records, replicas, conditions)),
         ]),
+        // A fault of two nodes may stop this queue, so no confirm is owed in every second.
+        QUEUE_THREE => vec![
+            ("total-queue", queue_records::total_queue(records, faults)),
+            ("redelivery", queue_records::redelivery(records, faults)),
+            ("order", queue_records::order(records, faults)),
+            ("repeats", repeats::check(records, replicas, conditions)),
+            failovers(false),
+        ],
         "rolling" => queue(vec![
             ("order", queue_records::order(records, faults)),
             ("served", run_rules::served_within(ROLLING_LIMIT, "rolling", records, conditions, faults)),

@@ -6,6 +6,7 @@ use clap::ArgMatches;
 use clap::parser::ValueSource;
 use warren_jepsen::cluster::is_program;
 use warren_jepsen::options::Options;
+use warren_jepsen::workload::QUEUE_THREE;
 
 /// How long each fault of the standard test lasts, and how long the cluster is then left alone.
 const FAULT_SECONDS: u32 = 10;
@@ -28,6 +29,9 @@ pub(crate) fn apply(options: &mut Options, arguments: &ArgMatches) {
     }
 
     options.workload = ["queue", "dead-letter", "meta-set"].map(str::to_owned).to_vec();
+    if options.replicas.is_none() && options.nodes > options.few_replicas() {
+        options.workload.push(QUEUE_THREE.to_owned());
+    }
     options.nemesis = ["kill", "pause"].map(str::to_owned).to_vec();
     if options.nodes > 1 {
         options.nemesis.push("partition-random-node".to_owned());

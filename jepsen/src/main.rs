@@ -44,7 +44,7 @@ enum Command {
     ///
     /// Without --workload and --nemesis this is the standard test: the workloads queue, dead-letter and meta-set under
     /// crashes, pauses and partitions, with --time-limit 120 --calm 20 --rate 10 --fault-duration 10 --fault-spacing 8
-    /// as defaults.
+    /// as defaults. With more than three nodes it adds queue-three.
     Run {
         #[command(flatten)]
         options: Box<Options>,

@@ -400,6 +400,11 @@ impl Options {
         self.replicas.unwrap_or(self.nodes).min(self.nodes)
     }
 
+    /// Members of the queue of `queue-three`.
+    pub fn few_replicas(&self) -> usize {
+        self.replicas().min(3)
+    }
+
     /// Mean pause of one process between two operations.
     pub fn pause(&self) -> Duration {
         Duration::from_secs_f64(1.0 / self.rate.clamp(0.01, 100_000.0))

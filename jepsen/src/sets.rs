@@ -62,7 +62,8 @@ const RELAYED_CUTS: &str = "--time-before-partition 3 --partition-duration 24";
 /// With a short `net_ticktime`, a node that is cut off is declared gone. In the other runs it is only suspected.
 const CI: &[(&str, &str)] = &[
     (
-        "--workload queue --nemesis partition-random-halves --nodes 5 --rate 10 --time-limit 50 --node-setting net_ticktime=4",
+        "--workload queue,queue-three --nemesis partition-random-halves --nodes 5 --rate 10 --time-limit 50 \
+         --node-setting net_ticktime=4",
         LONG_CUTS,
     ),
     (

@@ -77,11 +77,12 @@ fn a_run_takes_the_users_files_and_names_what_it_leaves_out() {
 fn the_standard_test_is_chosen_and_a_value_that_the_nodes_refuse_is_named() {
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join("my.conf"), "heartbeat = often\n").unwrap();
-    let (status, output) = harness(directory.path(), "run --disk dir --config my.conf");
+    let (status, output) = harness(directory.path(), "run --disk dir --config my.conf --nodes 5");
     assert!(status != Some(0) && output.contains("heartbeat"), "{output}");
 
     let test: Value =
         serde_json::from_slice(&fs::read(directory.path().join("store/latest/test.json")).unwrap()).unwrap();
+    assert_eq!(test["options"]["workload"], json!(["queue", "dead-letter", "meta-set", "queue-three"]));
     assert_eq!(test["options"]["time_limit"], 120);
     assert_eq!(test["options"]["fault_spacing"], 8);
     assert_eq!(test["options"]["nemesis"], json!(["kill", "pause", "partition-random-node"]));

@@ -267,7 +267,11 @@ async fn behind(field: &Field, members: &[NodeIndex]) -> Option<String> {
         let Some(leader) = all().find(|other| other.name == group.name && other.role == "leader") else {
             return Some(format!("nobody leads {}", group.name));
         };
-        let wanted = if group.name == "metadata" { members.len() } else { field.context.options.replicas() };
+        let wanted = match group.name.as_str() {
+            "metadata" => members.len(),
+            name if name.contains(crate::workload::QUEUE_THREE) => field.context.options.few_replicas(),
+            _ => field.context.options.replicas(),
+        };
         if leader.members.len() < wanted {
             return Some(format!("{} has {} members", group.name, leader.members.len()));
         }

@@ -57,6 +57,8 @@ pub use unique_create::UniqueCreate;
 
 /// The group of the metadata, as nodes call it.
 pub const METADATA: &str = "metadata";
+/// The workload whose queue has three replicas in a cluster of any size.
+pub const QUEUE_THREE: &str = "queue-three";
 
 /// Something that clients do. Records carry its name.
 pub trait Workload: Send + Sync {
@@ -99,6 +101,9 @@ type Make = fn(&Options) -> Arc<dyn Workload>;
 /// Every workload: its name, one line of help, and how it is made.
 const ALL: &[(&str, &str, Make)] = &[
     ("queue", "publishers and consumers of one quorum queue", |options| Arc::new(queue::QueueWorkload::new(options))),
+    (QUEUE_THREE, "the same with three replicas, however many nodes there are", |options| {
+        Arc::new(queue::QueueWorkload::three_replicas(options))
+    }),
     ("queue-order", "one consumer of each of two queues, which must see each publisher's order", |options| {
         Arc::new(queue_order::QueueOrder::new(options))
     }),

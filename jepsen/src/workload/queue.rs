@@ -28,6 +28,13 @@ impl QueueWorkload {
         Self::with_queues("queue", 1, options)
     }
 
+    /// One queue with three replicas, so that some clients of a larger cluster use a node without one.
+    ///
+    /// It has its own clients, because a fault can take its majority while the other queues must go on confirming.
+    pub fn three_replicas(options: &Options) -> Self {
+        QueueWorkload { replicas: options.few_replicas(), ..Self::with_queues(super::QUEUE_THREE, 1, options) }
+    }
+
     /// Three queues while nodes restart one at a time.
     pub fn rolling(options: &Options) -> Self {
         Self::with_queues("rolling", 3, options)
