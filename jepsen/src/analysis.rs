@@ -10,6 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::attach::{self, Attachment};
 use crate::check::availability::{self, Queues};
 use crate::check::conditions::{self, Conditions};
 use crate::check::dead_letter::Strategy;
@@ -57,6 +58,9 @@ pub struct TestInfo {
     /// What was left out.
     #[serde(default)]
     pub skipped: Skipped,
+    /// The cluster that the run was attached to, if it started no nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub attached: Option<Attachment>,
 }
 
 impl TestInfo {
@@ -68,6 +72,7 @@ impl TestInfo {
             host,
             programs,
             skipped: Skipped::new(),
+            attached: None,
         }
     }
 
@@ -127,7 +132,7 @@ pub struct Results {
 }
 
 impl Results {
-    fn add(&mut self, name: impl Into<String>, outcome: CheckResult) {
+    pub(crate) fn add(&mut self, name: impl Into<String>, outcome: CheckResult) {
         let name: String = name.into();
         if !self.skipped.contains_key(&format!("checker {name}")) {
             self.valid = self.valid.max(outcome.valid);
@@ -147,7 +152,8 @@ impl Results {
 
     /// The verdict in one line, with what it does not cover, for a reader who does not know the checkers.
     pub fn verdict(&self) -> String {
-        let checkers = self.skipped.keys().filter_map(|what| what.strip_prefix("checker "));
+        let checkers =
+            self.skipped.keys().filter_map(|what| what.strip_prefix("checker ").or(what.strip_prefix("check of ")));
         let unjudged: Vec<String> = self.overview.unjudged().into_iter().chain(checkers.map(str::to_owned)).collect();
         if unjudged.is_empty() {
             return self.headline();
@@ -156,10 +162,15 @@ impl Results {
     }
 
     fn headline(&self) -> String {
-        let outcomes = self.checkers.values();
         match self.valid {
+            Validity::Valid if self.overview.is_attached => {
+                "PASSED: the cluster kept every guarantee that was checked.".to_owned()
+            }
             Validity::Valid => "PASSED: the cluster kept every guarantee that was checked, and recovered.".to_owned(),
             Validity::Unknown => {
+                // A failed fault or drain is also why other checkers have seen too little.
+                let causes = self.named("nemesis-effect").chain(self.named("total-queue"));
+                let outcomes = causes.map(|(_, outcome)| outcome).chain(self.checkers.values());
                 let why = outcomes.flat_map(|outcome| &outcome.unknown).next().cloned().unwrap_or_default();
                 format!("INCONCLUSIVE: nothing wrong was found, but the run shows too little: {why}.")
             }
@@ -247,6 +258,10 @@ impl fmt::Display for Results {
 
 /// Judges a run.
 pub fn analyse(test: &TestInfo, history: &[Record], logs: &[LogLine]) -> Results {
+    if let Some(attachment) = &test.attached {
+        return attach::analyse(attachment, &test.options, history);
+    }
+
     let faults = Faults::of(history);
     let mut results = Results { skipped: test.skipped.clone(), ..Results::default() };
     results.add("recovery", run_rules::recovery(history));

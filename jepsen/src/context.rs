@@ -8,8 +8,11 @@ use std::time::Duration;
 use rand::Rng;
 use tokio_util::sync::CancellationToken;
 
+use crate::attach::Remote;
+use crate::client::amqp::{Session, SessionError};
 use crate::cluster::Cluster;
 use crate::history::{Actor, Record, Recorder};
+use crate::host::NodeIndex;
 use crate::options::Options;
 use crate::random::Streams;
 
@@ -23,8 +26,10 @@ pub struct Context {
     pub options: Options,
     /// Its random numbers.
     pub streams: Streams,
-    /// Its nodes.
+    /// The nodes that it starts.
     pub cluster: Cluster,
+    /// The cluster that its clients use instead, if it is attached to one.
+    pub(crate) remote: Option<Arc<Remote>>,
     /// Its history.
     pub recorder: Recorder,
     /// Cancelled when clients are to stop.
@@ -45,7 +50,37 @@ impl Context {
     ) -> Arc<Self> {
         let stop = CancellationToken::new();
         let processes = AtomicU64::new(FIRST_PROCESS);
-        Arc::new(Context { options, streams, cluster, recorder, stop, directory, processes })
+        Arc::new(Context { options, streams, cluster, remote: None, recorder, stop, directory, processes })
+    }
+
+    /// A run that starts no nodes.
+    pub(crate) fn attached(options: Options, remote: Arc<Remote>, recorder: Recorder, directory: PathBuf) -> Arc<Self> {
+        Arc::new(Context {
+            streams: Streams::new(options.seed.unwrap_or_default()),
+            options,
+            cluster: Cluster::empty(),
+            remote: Some(remote),
+            recorder,
+            stop: CancellationToken::new(),
+            directory,
+            processes: AtomicU64::new(FIRST_PROCESS),
+        })
+    }
+
+    /// Where clients can connect: the members of the run's own cluster, or the URIs of a remote one.
+    pub(crate) fn endpoints(&self) -> Vec<NodeIndex> {
+        match &self.remote {
+            Some(remote) => (0..remote.uris.len()).collect(),
+            None => self.cluster.members(),
+        }
+    }
+
+    /// Connects to one of the [endpoints](Self::endpoints).
+    pub(crate) async fn connect(&self, endpoint: NodeIndex) -> Result<Session, SessionError> {
+        match &self.remote {
+            Some(remote) => Session::dial(&remote.uris[endpoint]).await,
+            None => Session::open(self.cluster.node(endpoint).amqp()).await,
+        }
     }
 
     /// A number for a process, never given before.

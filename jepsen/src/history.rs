@@ -64,14 +64,19 @@ impl Recorder {
         look(&self.written.lock().unwrap_or_else(PoisonError::into_inner).records)
     }
 
-    /// Writes out what is buffered, and returns all records. An error if the file could not be written.
-    pub fn finish(&self) -> io::Result<Vec<Record>> {
+    /// Writes out what is buffered. An error if the file could not be written.
+    pub fn flush(&self) -> io::Result<()> {
         let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(error) = written.failed.take() {
             return Err(error);
         }
-        written.file.flush()?;
-        Ok(written.records.clone())
+        written.file.flush()
+    }
+
+    /// The same, and returns all records.
+    pub fn finish(&self) -> io::Result<Vec<Record>> {
+        self.flush()?;
+        Ok(self.look(<[Record]>::to_vec))
     }
 }
 

@@ -14,6 +14,7 @@
 //! | [`host`] | networks, disks and processes that can be broken |
 //! | [`nemesis`] | faults from a seeded schedule |
 //! | [`run`], [`sets`] | the phases of a run, and sets of runs |
+//! | [`attach`] | a run against a cluster that someone else operates |
 //! | [`analysis`] | the verdict of a run |
 //! | [`overview`] | what the run cost its clients, for operators |
 //! | [`report`] | what is left of a run for people to read |
@@ -23,6 +24,7 @@
 pub use warren_check as check;
 
 pub mod analysis;
+pub mod attach;
 pub mod client;
 pub mod cluster;
 pub mod context;

@@ -4,18 +4,19 @@ mod compare;
 mod defaults;
 mod test_all;
 
+use std::io::{self, Write};
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use warren_jepsen::analysis::Results;
+use warren_jepsen::analysis::{Results, TestInfo};
 use warren_jepsen::check::outcome::Validity;
 use warren_jepsen::host::{doctor, runs, userns};
 use warren_jepsen::options::{NetKind, Options};
 use warren_jepsen::run::{self, Failure};
 use warren_jepsen::sets::{self, Part, Set};
-use warren_jepsen::{nemesis, report, self_test, workload};
+use warren_jepsen::{attach, nemesis, report, self_test, workload};
 
 /// As expected.
 const EXPECTED: u8 = 0;
@@ -52,6 +53,11 @@ enum Command {
         #[arg(long, default_value_t = 1)]
         test_count: u64,
     },
+    /// Loads a running cluster as an ordinary client, and judges what it saw
+    ///
+    /// It uses only its own queues, and breaks nothing without --faults. Upgrade the cluster or pull a cable meanwhile.
+    /// Ctrl-C ends the load early, with a verdict.
+    Attach(Box<attach::Arguments>),
     /// Puts Warren and RabbitMQ through the same faults, and prints a table
     Compare(compare::Comparison),
     /// Makes a set of runs
@@ -140,6 +146,10 @@ fn main() -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return fail(HARNESS, &error.to_string()),
     };
+    // An attached run handles interrupts itself, and leaves nothing on this host to clean.
+    if matches!(program.command, Command::Attach(_)) {
+        return ExitCode::from(runtime.block_on(carry_out(program.command)));
+    }
     let code = runtime.block_on(async {
         tokio::select! {
             code = carry_out(program.command) => code,
@@ -186,6 +196,7 @@ fn fail(code: u8, what: &str) -> ExitCode {
 async fn carry_out(command: Command) -> u8 {
     match command {
         Command::Run { options, test_count } => repeat(*options, test_count).await,
+        Command::Attach(arguments) => run_attached(&arguments).await,
         Command::Compare(comparison) => comparison.run().await,
         Command::TestAll { set, bin, store, seed, part, time_limit, list, jobs } => {
             let mut runs = part.of(sets::runs(set, &bin, &store, seed.unwrap_or_else(rand_seed)));
@@ -208,6 +219,26 @@ async fn carry_out(command: Command) -> u8 {
         Command::Doctor => doctor().await,
         Command::Clean => clean().await,
         Command::SelfTest => try_checkers(),
+    }
+}
+
+async fn run_attached(arguments: &attach::Arguments) -> u8 {
+    let run::Made { directory, results } = match attach::run(arguments, rand_seed()).await {
+        Ok(made) => made,
+        Err(failure) => {
+            eprintln!("warren-jepsen: {failure}");
+            return status_of(&failure);
+        }
+    };
+
+    // Ctrl-C also ends a `tee` that reads this, which must not change the status.
+    let report = directory.join("index.html");
+    let verdict = results.in_plain_words();
+    let _ = writeln!(io::stdout(), "{results}\n\n{}\n\n{verdict} The report:\n{}", results.overview, report.display());
+    match results.valid {
+        Validity::Valid => EXPECTED,
+        Validity::Unknown => UNKNOWN,
+        Validity::Invalid => UNEXPECTED,
     }
 }
 
@@ -309,8 +340,12 @@ fn check_again(directory: &std::path::Path, checker: Option<&str>) -> u8 {
 }
 
 async fn replay(directory: PathBuf, bin: Option<PathBuf>) -> u8 {
-    match run::options_of(&directory) {
-        Ok(mut options) => {
+    match TestInfo::read(&directory) {
+        Ok(TestInfo { attached: Some(_), .. }) => {
+            eprintln!("warren-jepsen: an attached run stores neither credentials nor commands: run `attach` again");
+            ARGUMENTS
+        }
+        Ok(TestInfo { mut options, .. }) => {
             options.bin = bin.unwrap_or(options.bin);
             once(options).await.code
         }

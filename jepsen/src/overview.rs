@@ -17,6 +17,8 @@ use crate::report::Impact;
 const AFTERMATH_NS: u64 = 3_000_000_000;
 /// The queues that a warning names. The report has the others.
 const MOST_NAMED: usize = 10;
+/// A shorter wait for a confirm is not listed as an outage.
+const SHORTEST_OUTAGE_MS: u64 = 1000;
 
 /// The figures of a run.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -40,6 +42,19 @@ pub struct Overview {
     pub faults: Vec<FaultRow>,
     /// The queues of `--definitions`.
     pub queues: Vec<QueueRow>,
+    /// The outages of a second or more. Of those that overlap, only the longest is listed.
+    pub outages: Vec<OutageRow>,
+    /// Whether the run was attached to a cluster, so that it knows neither nodes nor majorities.
+    pub is_attached: bool,
+}
+
+/// A time in which a queue confirmed nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OutageRow {
+    /// When it began, counted from the start of the run.
+    pub second: u64,
+    /// How long it lasted.
+    pub length: Gap,
 }
 
 /// A time without confirms.
@@ -117,12 +132,26 @@ impl Overview {
             stalled_seconds: conditions.stalled_ns(clients.start, clients.end) / 1_000_000_000,
             faults: faults.all.iter().map(|fault| FaultRow::of(fault, faults, &outages, results)).collect(),
             queues: queues.into_iter().map(|queue| QueueRow::of(queue, history, faults, results)).collect(),
+            outages: OutageRow::all(outages),
+            is_attached: false,
         }
+    }
+
+    /// The outages in one sentence.
+    pub fn list_outages(&self) -> String {
+        let rows: Vec<_> =
+            self.outages.iter().map(|row| format!("{} from second {}", row.length, row.second)).collect();
+        let list = if rows.is_empty() { "none".to_owned() } else { rows.join(", ") };
+        format!("Outages of a second or more: {list}.")
     }
 
     /// How much of the run the check of availability covers.
     pub fn coverage(&self) -> String {
-        let Some(judged) = self.judged_seconds else { return "These workloads do not check availability.".to_owned() };
+        let judged = match self.judged_seconds {
+            Some(judged) => judged,
+            None if self.is_attached => return "Outages fail the run only with --max-outage.".to_owned(),
+            None => return "These workloads do not check availability.".to_owned(),
+        };
         let mut text = format!("Availability was judged for {judged} of {} s", self.seconds);
         if !self.faults.is_empty() {
             text += &format!(", and during {} of {} faults", self.judged_faults(), self.faults.len());
@@ -203,6 +232,27 @@ impl Overview {
     }
 }
 
+impl OutageRow {
+    fn all(mut outages: Vec<Outage>) -> Vec<Self> {
+        outages.retain(|outage| outage.ms() >= SHORTEST_OUTAGE_MS);
+        outages.sort_by_key(|outage| std::cmp::Reverse(outage.ms()));
+
+        let mut listed: Vec<Outage> = Vec::new();
+        for outage in outages {
+            if listed.iter().all(|longer| longer.to_ns <= outage.from_ns || outage.to_ns <= longer.from_ns) {
+                listed.push(outage);
+            }
+        }
+
+        listed.sort_by_key(|outage| outage.from_ns);
+        let row = |outage: Outage| OutageRow {
+            second: outage.from_ns / 1_000_000_000,
+            length: Gap { ms: outage.ms(), is_open: outage.is_open },
+        };
+        listed.into_iter().map(row).collect()
+    }
+}
+
 impl FaultRow {
     fn of(fault: &Fault, faults: &Faults, outages: &[Outage], results: &Results) -> Self {
         let later = faults.all.iter().filter(|other| other.start_ns > fault.end_ns()).map(|other| other.asked_ns);
@@ -274,8 +324,13 @@ impl fmt::Display for Gap {
 
 impl fmt::Display for Overview {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if !self.faults.is_empty() {
-            let width = self.faults.iter().map(|fault| fault.id.len()).fold("fault".len(), usize::max);
+        let width = self.faults.iter().map(|fault| fault.id.len()).fold("fault".len(), usize::max);
+        if self.is_attached {
+            for fault in &self.faults {
+                writeln!(f, "{:width$}  outage {}", fault.id, or_dash(fault.outage))?;
+            }
+            writeln!(f, "{}", self.list_outages())?;
+        } else if !self.faults.is_empty() {
             writeln!(
                 f,
                 "{:width$}  {:9}  {:>11}  {:>18}  {:>17}  judged",

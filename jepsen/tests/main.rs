@@ -1,5 +1,6 @@
 //! One program for all of these, so that what they test is linked once.
 
+mod attach;
 mod host_disks;
 mod host_netns;
 mod host_proxy;

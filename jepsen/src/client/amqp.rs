@@ -7,16 +7,19 @@ use std::time::Duration;
 
 use lapin::options::{
     BasicAckOptions, BasicCancelOptions, BasicConsumeOptions, BasicGetOptions, BasicNackOptions, BasicPublishOptions,
-    BasicQosOptions, BasicRejectOptions, ConfirmSelectOptions, QueueDeclareOptions,
+    BasicQosOptions, BasicRejectOptions, ConfirmSelectOptions, QueueDeclareOptions, QueueDeleteOptions,
 };
 use lapin::tcp::{AMQPUriTcpExt, AsyncTcpStream};
 use lapin::types::{AMQPValue, FieldTable};
-use lapin::uri::AMQPUri;
+use lapin::uri::{AMQPUri, AMQPUserInfo};
 use lapin::{
     BasicProperties, Channel, Confirmation, Connection, ConnectionProperties, Consumer, PublisherConfirm, message,
 };
 use serde_json::{Value, json};
 use tokio::time::timeout;
+use warren_client::Uri;
+
+use super::tunnel::Tunnel;
 
 /// Longest time until a node has let a client in.
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);
@@ -25,7 +28,7 @@ const LIMIT: Duration = Duration::from_secs(5);
 /// Longest time for an orderly end.
 const CLOSE_LIMIT: Duration = Duration::from_secs(2);
 /// Seconds between two heartbeats.
-const HEARTBEAT: u32 = 5;
+const HEARTBEAT: u16 = 5;
 
 /// Why an operation of a [`Session`] did not complete.
 #[derive(Debug, thiserror::Error)]
@@ -49,6 +52,24 @@ pub enum SessionError {
     /// A delivery cannot be settled any more.
     #[error("the channel is gone")]
     ChannelClosed,
+}
+
+impl SessionError {
+    /// Whether the broker refused for want of a permission, or because of an argument or a limit.
+    pub fn is_refusal(&self) -> bool {
+        self.reply().is_some_and(|reply| matches!(reply.get_id(), 403 | 406))
+    }
+
+    /// Whether the queue does not exist. The code 404 alone is also that of a queue whose nodes are down.
+    pub fn is_missing_queue(&self) -> bool {
+        self.reply().is_some_and(|reply| reply.get_id() == 404 && reply.get_message().as_str().contains("no queue"))
+    }
+
+    fn reply(&self) -> Option<&lapin::protocol::AMQPError> {
+        let SessionError::Failed { error, .. } = self else { return None };
+        let lapin::ErrorKind::ProtocolError(reply) = error.kind() else { return None };
+        Some(reply)
+    }
 }
 
 /// What became of a publish.
@@ -138,6 +159,14 @@ async fn limited<T>(
     }
 }
 
+fn guest_uri(address: SocketAddr, vhost: &str) -> AMQPUri {
+    let mut uri = AMQPUri { vhost: vhost.to_owned(), ..AMQPUri::default() };
+    uri.authority.host = address.ip().to_string();
+    uri.authority.port = address.port();
+    uri.query.heartbeat = Some(HEARTBEAT);
+    uri
+}
+
 impl Session {
     /// Connects as `guest` and opens a channel.
     pub async fn open(address: SocketAddr) -> Result<Session, SessionError> {
@@ -146,19 +175,33 @@ impl Session {
 
     /// The same in another virtual host.
     pub async fn open_in(address: SocketAddr, vhost: &str) -> Result<Session, SessionError> {
+        Session::open_within(CONNECT_LIMIT, guest_uri(address, vhost), None).await
+    }
+
+    /// Connects to any broker, with the credentials and the options of a URI.
+    pub async fn dial(broker: &Uri) -> Result<Session, SessionError> {
+        let failed = |error: std::io::Error| SessionError::Failed { operation: "connect", error: error.into() };
+        let tunnel = Tunnel::to(broker).await.map_err(failed)?;
+
+        let mut uri = guest_uri(tunnel.address().map_err(failed)?, &broker.vhost);
+        uri.authority.userinfo = AMQPUserInfo { username: broker.user.clone(), password: broker.password.clone() };
+        uri.query.heartbeat = broker.heartbeat.or(Some(HEARTBEAT));
+        uri.query.frame_max = (broker.frame_max > 0).then_some(broker.frame_max);
+        uri.query.channel_max = (broker.channel_max > 0).then_some(broker.channel_max);
+        uri.query.auth_mechanism = broker.mechanisms.first().and_then(|name| name.to_lowercase().parse().ok());
+        Session::open_within(broker.timeout, uri, Some(tunnel)).await
+    }
+
+    async fn open_within(limit: Duration, uri: AMQPUri, tunnel: Option<Tunnel>) -> Result<Session, SessionError> {
         let socket = Arc::<Socket>::default();
-        let opened = limited(CONNECT_LIMIT, "connect", Session::connect(address, vhost, socket.clone())).await;
+        let opened = limited(limit, "connect", Session::connect(uri, tunnel, socket.clone())).await;
         if opened.is_err() {
             socket.cut();
         }
         opened
     }
 
-    async fn connect(address: SocketAddr, vhost: &str, socket: Arc<Socket>) -> lapin::Result<Session> {
-        let mut uri: AMQPUri = format!("amqp://guest:guest@{address}/%2f?heartbeat={HEARTBEAT}")
-            .parse()
-            .map_err(|error: String| std::io::Error::other(error))?;
-        uri.vhost = vhost.to_owned();
+    async fn connect(uri: AMQPUri, tunnel: Option<Tunnel>, socket: Arc<Socket>) -> lapin::Result<Session> {
         let runtime = lapin::runtime::default_runtime()?;
         let kept = socket.clone();
         let own = runtime.clone();
@@ -168,6 +211,9 @@ impl Session {
             if let AsyncTcpStream::Plain(plain) = &stream {
                 plain.get_ref().set_nodelay(true)?;
                 let _ = kept.0.set(TcpStream::from(plain.get_ref().as_fd().try_clone_to_owned()?));
+                if let Some(tunnel) = &tunnel {
+                    tunnel.join(plain.get_ref().local_addr()?).await?;
+                }
             }
             Ok(stream)
         };
@@ -185,6 +231,12 @@ impl Session {
     pub async fn declare(&self, queue: &str, arguments: FieldTable) -> Result<(), SessionError> {
         let declared = self.channel.queue_declare(queue.into(), QueueDeclareOptions::durable(), arguments);
         limited(LIMIT, "queue.declare", declared).await.map(drop)
+    }
+
+    /// Deletes a queue with its messages.
+    pub async fn delete(&self, queue: &str) -> Result<(), SessionError> {
+        let deleted = self.channel.queue_delete(queue.into(), QueueDeleteOptions::default());
+        limited(LIMIT, "queue.delete", deleted).await.map(drop)
     }
 
     /// Publishes a persistent, mandatory message to a queue. What comes of it is for [`outcome`] to wait for.
@@ -219,10 +271,10 @@ impl Session {
     }
 
     /// What still comes to a subscription that has ended, to which nothing may. The client library drops messages for a
-    /// tag that it does not know, so the tag gets another subscription, to a queue that nobody publishes to.
-    pub async fn listen(&self, tag: &str) -> Result<Consumer, SessionError> {
+    /// tag that it does not know, so the tag gets another subscription, to a new exclusive queue of this name.
+    pub async fn listen(&self, tag: &str, queue: &str) -> Result<Consumer, SessionError> {
         let options = QueueDeclareOptions { exclusive: true, ..QueueDeclareOptions::default() };
-        let declared = self.channel.queue_declare("".into(), options, FieldTable::default());
+        let declared = self.channel.queue_declare(queue.into(), options, FieldTable::default());
         let queue = limited(LIMIT, "queue.declare", declared).await?;
         self.consume(queue.name().as_str(), tag, FieldTable::default()).await
     }

@@ -4,3 +4,4 @@ pub mod amqp;
 pub mod meta_kv;
 pub mod mqtt;
 pub mod stream;
+mod tunnel;

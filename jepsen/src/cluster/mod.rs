@@ -1,5 +1,6 @@
 //! The nodes of a run: real broker processes, each at its own place of the network and on its own disk.
 
+mod empty;
 mod node;
 mod program;
 mod rabbitmq;

@@ -49,15 +49,19 @@ pub(super) fn page(run: &Run<'_>, plots: &[Drawn]) -> String {
          <title>{title}</title><style>{STYLE}</style></head><body><main>\n<h1>{title}</h1>\n"
     );
     let seconds = run.results.overview.seconds;
-    let _ = writeln!(
-        page,
-        "<p class=\"meta\">{} nodes, {seconds} s of load, seed {}</p>",
-        run.test.options.nodes, run.test.seed
-    );
+    let cluster = match &run.test.attached {
+        Some(attachment) => escape(&attachment.uris.join(", ")),
+        None => format!("{} nodes", run.test.options.nodes),
+    };
+    let _ = writeln!(page, "<p class=\"meta\">{cluster}, {seconds} s of load, seed {}</p>", run.test.seed);
     summary::head(run, &mut page);
     let (timeline, plots): (Vec<&Drawn>, Vec<&Drawn>) = plots.iter().partition(|plot| plot.name == CONFIRMS);
     draw(&timeline, &mut page);
-    summary::faults(run, &mut page);
+    if run.test.attached.is_some() {
+        summary::outages(run, &mut page);
+    } else {
+        summary::faults(run, &mut page);
+    }
     summary::queues(run, &mut page);
 
     if !run.results.skipped.is_empty() {
@@ -67,10 +71,12 @@ pub(super) fn page(run: &Run<'_>, plots: &[Drawn]) -> String {
         }
         page.push_str("</ul>\n");
     }
-    let _ = writeln!(page, "<h2>To run it again</h2>\n<code>{}</code>", escape(&run.test.options.command_line()));
+    if run.test.attached.is_none() {
+        let _ = writeln!(page, "<h2>To run it again</h2>\n<code>{}</code>", escape(&run.test.options.command_line()));
+    }
 
     page.push_str("<h2>Details</h2>\n");
-    links(&mut page);
+    links(run, &mut page);
     page.push_str("<details><summary>Each checker's counts and findings</summary>\n");
     page.push_str("<table><tr><th>checker</th><th>verdict</th><th>counts and examples</th></tr>\n");
     let mut checkers: Vec<_> = run.results.checkers.iter().collect();
@@ -90,18 +96,14 @@ fn draw(plots: &[&Drawn], page: &mut String) {
     page.push_str("</div>\n");
 }
 
-fn links(page: &mut String) {
+fn links(run: &Run<'_>, page: &mut String) {
+    let mut files = vec!["timeline.html", "results.json", "history.jsonl", "history.edn", "test.json", "harness.log"];
+    if run.test.attached.is_none() {
+        files.extend(["net.jsonl", "nodes/"]);
+    }
+
     page.push_str("<nav>");
-    for file in [
-        "timeline.html",
-        "results.json",
-        "history.jsonl",
-        "history.edn",
-        "test.json",
-        "net.jsonl",
-        "nodes/",
-        "harness.log",
-    ] {
+    for file in files {
         let _ = write!(page, "<a href=\"{file}\">{file}</a>");
     }
     page.push_str("</nav>\n");

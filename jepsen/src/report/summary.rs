@@ -64,7 +64,6 @@ pub(super) fn faults(run: &Run<'_>, page: &mut String) {
          <th class=\"num\">judged</th></tr>\n",
     );
     let colours = colours(run.faults);
-    let seconds = |ns: u64| format!("{:.1} s", ns as f64 / 1e9);
     for (fault, row) in run.faults.all.iter().zip(&overview.faults) {
         let colour = colours.get(fault.nemesis.as_str()).unwrap_or(&"#fff");
         let effect = match fault.effective {
@@ -88,6 +87,29 @@ pub(super) fn faults(run: &Run<'_>, page: &mut String) {
          run. Time in which the host stalled is shown, but fails nothing. A fault is <i>judged</i> if it left a \
          majority, and publishers used that majority for 5 s besides such time.</p>\n",
     );
+}
+
+/// The outages of an attached run, and those during each of the operator's faults.
+pub(super) fn outages(run: &Run<'_>, page: &mut String) {
+    let overview = &run.results.overview;
+    let _ = writeln!(page, "<h2>Outages</h2>\n<p>{} {}</p>", overview.list_outages(), overview.coverage());
+    if run.faults.all.is_empty() {
+        return;
+    }
+
+    page.push_str(
+        "<table><tr><th>fault</th><th class=\"num\">began at</th><th class=\"num\">healed at</th>\
+         <th class=\"num\">outage</th></tr>\n",
+    );
+    for (fault, row) in run.faults.all.iter().zip(&overview.faults) {
+        let cells = [seconds(fault.start_ns), fault.stop_ns.map_or("never".to_owned(), seconds), or_dash(row.outage)];
+        let _ = writeln!(page, "<tr><td>{}</td>{}</tr>", escape(&fault.id), numbers(cells));
+    }
+    page.push_str("</table>\n");
+}
+
+fn seconds(ns: u64) -> String {
+    format!("{:.1} s", ns as f64 / 1e9)
 }
 
 /// The queues of `--definitions`, those at risk first.

@@ -6,19 +6,15 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::options::Options;
-
 /// Makes the run's directory in the store, and links to it.
-pub(super) fn create(options: &Options, seed: u64) -> io::Result<PathBuf> {
-    let kind = format!("{}+{}", options.workload.join(","), options.nemesis.join(","));
-    let above = options.store.join(&kind);
+pub(crate) fn create(store: &Path, kind: &str, seed: u64) -> io::Result<PathBuf> {
+    let above = store.join(kind);
     fs::create_dir_all(&above)?;
     let name = format!("{}-{seed}", utc(SystemTime::now()));
     let directory = above.join(&name);
     fs::create_dir(&directory)?;
-    fs::create_dir(directory.join("nodes"))?;
     relink(&above.join("latest"), Path::new(&name))?;
-    relink(&options.store.join("latest"), &Path::new(&kind).join(&name))?;
+    relink(&store.join("latest"), &Path::new(kind).join(&name))?;
     directory.canonicalize()
 }
 

@@ -1,13 +1,13 @@
 //! The phases of a run: nodes start, clients work, faults come and go, everything is healed, and the cluster has to be
 //! well again before the last reads.
 
-mod directory;
+pub(crate) mod directory;
 mod gate;
 mod metrics;
-mod progress;
+pub(crate) mod progress;
 mod remains;
 mod skip;
-mod stalls;
+pub(crate) mod stalls;
 mod user_files;
 
 use std::io;
@@ -137,7 +137,9 @@ pub async fn run(mut options: Options) -> Result<Made, Failure> {
     }
 
     println!("Testing {}: {}", options.bin.display(), options.title());
-    let directory = directory::create(&options, seed)?;
+    let kind = format!("{}+{}", options.workload.join(","), options.nemesis.join(","));
+    let directory = directory::create(&options.store, &kind, seed)?;
+    std::fs::create_dir(directory.join("nodes"))?;
     let spare = if nemesis::joins(&options) || options.workload.iter().any(|name| name == "members") {
         nemesis::SPARE
     } else {
@@ -164,7 +166,7 @@ pub async fn run(mut options: Options) -> Result<Made, Failure> {
     Ok(Made { directory, results })
 }
 
-fn workloads(options: &Options) -> Result<Vec<Arc<dyn Workload>>, Failure> {
+pub(crate) fn workloads(options: &Options) -> Result<Vec<Arc<dyn Workload>>, Failure> {
     options.processes()?;
     let find =
         |name: &String| workload::by_name(name, options).ok_or_else(|| Failure::Arguments(workload::unknown(name)));
@@ -265,15 +267,7 @@ async fn phases(
         gate::save_state(context, "before").await;
     }
     phase(context, "quiet");
-    let mut clients = JoinSet::new();
-    let asked = context.options.processes()?;
-    for workload in workloads {
-        for slot in 0..workload.processes(asked) {
-            let workload = workload.clone();
-            let context = context.clone();
-            clients.spawn(async move { workload.process(context, slot).await });
-        }
-    }
+    let clients = start_clients(context, workloads)?;
     let shown = progress::show(context.clone());
     let kept = metrics::keep(context.clone());
     let watched = stalls::watch(context.clone());
@@ -288,16 +282,10 @@ async fn phases(
     if carried_out.is_err() {
         context.note("stuck", json!({"nemesis": true}));
     }
-    phase(context, "stop");
-    context.stop.cancel();
-    let ended = timeout(CLIENT_LIMIT, async { while clients.join_next().await.is_some() {} }).await;
+    stop_clients(context, clients).await;
     shown.abort();
     kept.abort();
     watched.abort();
-    clients.abort_all();
-    if ended.is_err() {
-        context.note("stuck", json!({"clients": clients.len()}));
-    }
     phase(context, "heal");
     driver.heal().await?;
     phase(context, "gate");
@@ -316,6 +304,28 @@ async fn phases(
     Ok(())
 }
 
+pub(crate) fn start_clients(context: &Arc<Context>, workloads: &[Arc<dyn Workload>]) -> Result<JoinSet<()>, Failure> {
+    let mut clients = JoinSet::new();
+    let asked = context.options.processes()?;
+    for workload in workloads {
+        for slot in 0..workload.processes(asked) {
+            let workload = workload.clone();
+            let context = context.clone();
+            clients.spawn(async move { workload.process(context, slot).await });
+        }
+    }
+    Ok(clients)
+}
+
+/// Tells the clients to stop, and aborts those that do not in time.
+pub(crate) async fn stop_clients(context: &Context, mut clients: JoinSet<()>) {
+    phase(context, "stop");
+    context.stop.cancel();
+    if timeout(CLIENT_LIMIT, async { while clients.join_next().await.is_some() {} }).await.is_err() {
+        context.note("stuck", json!({"clients": clients.len()}));
+    }
+}
+
 async fn import(context: &Context, definitions: &Value) -> Result<(), Failure> {
     let file = context.directory.join("definitions.json");
     std::fs::write(&file, definitions.to_string())?;
@@ -324,7 +334,7 @@ async fn import(context: &Context, definitions: &Value) -> Result<(), Failure> {
     imported.map(drop).map_err(|error| Failure::Arguments(format!("--definitions: {error}")))
 }
 
-fn phase(context: &Context, name: &str) {
+pub(crate) fn phase(context: &Context, name: &str) {
     progress::say(context, &format!("phase {name}"));
     context.note("phase", json!({"phase": name}));
 }

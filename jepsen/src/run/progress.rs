@@ -1,7 +1,7 @@
 //! What a person sees while a run goes on, also kept in `harness.log`.
 
 use std::fs::OpenOptions;
-use std::io::Write;
+use std::io::{self, IsTerminal, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,11 +13,32 @@ use crate::history::{Actor, Kind};
 
 /// Time between two lines.
 const EVERY: Duration = Duration::from_secs(5);
+/// Makes a terminal erase the line of its cursor.
+const ERASE_LINE: &str = "\r\x1b[K";
+
+/// Prints a line. Unlike `println!`, it outlasts a closed pipe or terminal, after which faults must still be healed.
+pub(crate) fn print(line: &str) {
+    let erase = if io::stdout().is_terminal() { ERASE_LINE } else { "" };
+    let _ = writeln!(io::stdout(), "{erase}{line}");
+}
+
+/// Shows a line on a terminal until the next one replaces it.
+pub(crate) fn update(context: &Context, text: &str) {
+    let mut output = io::stdout();
+    if output.is_terminal() {
+        let _ = write!(output, "{ERASE_LINE}{}", stamped(context, text));
+        let _ = output.flush();
+    }
+}
+
+fn stamped(context: &Context, text: &str) -> String {
+    format!("[{:>6.1} s] {text}", context.recorder.now() as f64 / 1e9)
+}
 
 /// Prints a line with the run's time before it.
 pub(crate) fn say(context: &Context, text: &str) {
-    let line = format!("[{:>6.1} s] {text}", context.recorder.now() as f64 / 1e9);
-    println!("{line}");
+    let line = stamped(context, text);
+    print(&line);
     let log = OpenOptions::new().create(true).append(true).open(context.directory.join("harness.log"));
     if let Ok(mut log) = log {
         let _ = writeln!(log, "{line}");

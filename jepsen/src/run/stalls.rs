@@ -22,7 +22,7 @@ const NOTICEABLE: Duration = Duration::from_millis(250);
 /// A late timer shows that the harness or the whole machine stood still. It does not show that a node was starved,
 /// because the scheduler favours a process that mostly sleeps. The kernel's count of each thread's wait for a processor
 /// does, and it does not grow while a node is paused, blocked or computing.
-pub(super) fn watch(context: Arc<Context>) -> AbortHandle {
+pub(crate) fn watch(context: Arc<Context>) -> AbortHandle {
     let watching = async move {
         let mut before = run_queue_waits(&context);
         let mut looked = Instant::now();

@@ -16,6 +16,8 @@ use crate::options::Options;
 
 const NAME: &str = "backlog";
 const MESSAGES: usize = 20_000;
+/// Enough to show a loss, in a cluster that has other work to do.
+const REMOTE_MESSAGES: usize = BATCH;
 const BODY_BYTES: usize = 1024;
 /// Publishes whose confirms are awaited together.
 const BATCH: usize = 500;
@@ -35,10 +37,11 @@ impl BacklogWorkload {
 }
 
 async fn fill(context: &Arc<Context>) -> Result<(), OperationError> {
-    let session = Session::open(context.cluster.node(0).amqp()).await?;
+    let session = context.connect(0).await?;
     session.confirm().await?;
     let scribe = Scribe::new(context, NAME, 0);
-    for first in (0..MESSAGES).step_by(BATCH) {
+    let messages = if context.remote.is_some() { REMOTE_MESSAGES } else { MESSAGES };
+    for first in (0..messages).step_by(BATCH) {
         publish(&session, &scribe, first..first + BATCH).await?;
     }
     session.close().await;

@@ -367,7 +367,7 @@ impl Subscribed {
         let Some(receiver) = self.receivers.values().next().copied().filter(|_| listens) else {
             return self.acknowledge_kept().await;
         };
-        let mut late = self.session.listen(&tag(receiver.consumer)).await?;
+        let mut late = self.session.listen(&tag(receiver.consumer), &self.scribe.exclusive_queue()).await?;
         self.acknowledge_kept().await?;
         self.record_late(receiver, &mut late).await;
         Ok(())
@@ -375,7 +375,7 @@ impl Subscribed {
 
     /// Listens to a subscription that the node has cancelled.
     async fn listen(&mut self, receiver: Receiver) -> Result<(), OperationError> {
-        let mut late = self.session.listen(&tag(receiver.consumer)).await?;
+        let mut late = self.session.listen(&tag(receiver.consumer), &self.scribe.exclusive_queue()).await?;
         self.record_late(receiver, &mut late).await;
         Ok(())
     }

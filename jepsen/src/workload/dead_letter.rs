@@ -73,10 +73,10 @@ impl DeadLetter {
         DeadLetter { name, strategy, replicas: options.replicas(), publisher, unwilling, willing }
     }
 
-    fn source(&self) -> lapin::types::FieldTable {
+    fn source(&self, context: &Context) -> lapin::types::FieldTable {
         let mut arguments = queues::quorum(self.replicas);
         set_text(&mut arguments, "x-dead-letter-exchange", "");
-        set_text(&mut arguments, "x-dead-letter-routing-key", &queues::name(self.name, TARGET));
+        set_text(&mut arguments, "x-dead-letter-routing-key", &queues::name_in(context, self.name, TARGET));
         set_text(&mut arguments, "x-dead-letter-strategy", self.strategy);
         set_text(&mut arguments, "x-overflow", "reject-publish");
         set_number(&mut arguments, "x-max-length", LENGTH);
@@ -96,9 +96,9 @@ impl Workload for DeadLetter {
     }
 
     fn set_up<'a>(&'a self, context: &'a Arc<Context>) -> BoxFuture<'a, Result<(), Broken>> {
-        Box::pin(
-            async move { queues::declare(context, self.name, &[self.source(), queues::quorum(self.replicas)]).await },
-        )
+        Box::pin(async move {
+            queues::declare(context, self.name, &[self.source(context), queues::quorum(self.replicas)]).await
+        })
     }
 
     fn processes(&self, asked: usize) -> usize {

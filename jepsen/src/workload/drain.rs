@@ -1,5 +1,6 @@
 //! Takes everything out of queues at the end.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,8 +9,8 @@ use lapin::types::FieldTable;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::OperationError;
 use super::queues::{self, Receiver, Scribe};
+use super::{OperationError, remote_drain};
 use crate::client::amqp::{Session, Settlement};
 use crate::context::Context;
 use crate::host::NodeIndex;
@@ -46,13 +47,17 @@ type Depth = (u64, u64);
 /// Takes out of a workload's queues 0, 1, ... what is in them, by way of every node, until all nodes say that they are
 /// empty; writes down what the nodes say at last.
 pub async fn drain(context: &Arc<Context>, workload: &'static str, queues: usize, how: How) {
+    if context.remote.is_some() {
+        return remote_drain::drain(context, workload, queues).await;
+    }
+
     let deadline = Instant::now() + LIMIT;
     let mut stuck = Instant::now() + STALL_TIMEOUT;
     let members = context.cluster.members();
     loop {
         let mut found = 0;
         for node in &members {
-            let taken = take_all(context, workload, *node, queues, how, deadline).await;
+            let taken = take_all(context, workload, *node, 0..queues, how, deadline).await;
             if taken.as_ref().is_ok_and(|taken| *taken > 0) {
                 stuck = Instant::now() + STALL_TIMEOUT;
             }
@@ -71,19 +76,19 @@ pub async fn drain(context: &Arc<Context>, workload: &'static str, queues: usize
 }
 
 /// Takes all that is ready by way of one node; returns how many messages that were.
-async fn take_all(
+pub(super) async fn take_all(
     context: &Arc<Context>,
     workload: &'static str,
     node: NodeIndex,
-    queues: usize,
+    queues: Range<usize>,
     how: How,
     deadline: Instant,
 ) -> Result<usize, OperationError> {
-    let session = Session::open(context.cluster.node(node).amqp()).await?;
+    let session = context.connect(node).await?;
     session.prefetch(PREFETCH).await?;
     let scribe = Scribe::new(context, workload, node);
     let mut taken = 0;
-    for queue in 0..queues {
+    for queue in queues {
         let receiver = |gets| Receiver { queue, consumer: context.new_process(), gets };
         let mut got = 0;
         if how == How::Get {

@@ -30,6 +30,7 @@ mod queue_multi;
 mod queue_order;
 mod queues;
 mod register;
+mod remote_drain;
 mod sac;
 mod session;
 mod shovel;

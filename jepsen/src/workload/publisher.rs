@@ -141,7 +141,7 @@ impl Publisher {
 
     /// Publishes one message to each queue by way of a node, as proof that it works.
     pub async fn probe(&self, context: &Arc<Context>, node: usize) -> Result<(), OperationError> {
-        let session = Session::open(context.cluster.node(node).amqp()).await?;
+        let session = context.connect(node).await?;
         session.confirm().await?;
         let scribe = Scribe::new(context, self.workload, node);
         for (counter, queue) in self.queues.iter().enumerate() {

@@ -20,9 +20,17 @@ const DECLARE_LIMIT: Duration = Duration::from_secs(30);
 /// Pause after something that failed.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// The name of a workload's queue.
+/// The name of a workload's queue in a cluster of the run's own.
 pub fn name(workload: &str, queue: usize) -> String {
     format!("jepsen.{workload}.{queue}")
+}
+
+/// The same in whichever cluster the run uses.
+pub fn name_in(context: &Context, workload: &str, queue: usize) -> String {
+    match &context.remote {
+        Some(remote) => format!("{}{workload}.{queue}", remote.prefix),
+        None => name(workload, queue),
+    }
 }
 
 /// The group of a workload's first queue, as nodes call it.
@@ -56,15 +64,20 @@ pub async fn declare(context: &Context, workload: &str, queues: &[FieldTable]) -
         match declare_once(context, workload, queues).await {
             Ok(()) => return Ok(()),
             Err(error) if Instant::now() > deadline => return Err(Broken::Declare(error)),
+            Err(error) if context.remote.is_some() && error.is_refusal() => return Err(Broken::Declare(error)),
             Err(_) => sleep(RETRY).await,
         }
     }
 }
 
 async fn declare_once(context: &Context, workload: &str, queues: &[FieldTable]) -> Result<(), SessionError> {
-    let session = Session::open(context.cluster.node(0).amqp()).await?;
+    let session = context.connect(0).await?;
     for (queue, arguments) in queues.iter().enumerate() {
-        session.declare(&name(workload, queue), arguments.clone()).await?;
+        let name = name_in(context, workload, queue);
+        match &context.remote {
+            Some(remote) => remote.declare(&session, &name, arguments.clone()).await?,
+            None => session.declare(&name, arguments.clone()).await?,
+        }
     }
     session.close().await;
     Ok(())
@@ -84,7 +97,7 @@ impl Place {
 
     /// The node to connect to now.
     pub fn choose(&mut self, context: &Context, random: &mut impl Rng) -> NodeIndex {
-        let members = context.cluster.members();
+        let members = context.endpoints();
         match self.first.take() {
             _ if members.is_empty() => 0,
             Some(slot) => members[slot % members.len()],
@@ -95,7 +108,7 @@ impl Place {
 
 /// Connects to a node. `None`, after a pause, if it does not let the client in.
 pub async fn open(context: &Context, node: NodeIndex) -> Option<Session> {
-    match Session::open(context.cluster.node(node).amqp()).await {
+    match context.connect(node).await {
         Ok(session) => Some(session),
         Err(_) => {
             context.rest(RETRY).await;
@@ -122,7 +135,13 @@ impl Scribe {
 
     /// The name of one of the workload's queues.
     pub fn name_of(&self, queue: usize) -> String {
-        name(self.workload, queue)
+        name_in(&self.context, self.workload, queue)
+    }
+
+    /// The name for an exclusive queue of this process. The broker chooses it, unless names need the run's prefix.
+    pub fn exclusive_queue(&self) -> String {
+        let remote = self.context.remote.as_ref();
+        remote.map_or_else(String::new, |remote| format!("{}exclusive.{}", remote.prefix, self.process))
     }
 
     fn record(&self, kind: Kind, f: &str, value: Value) -> Record {
