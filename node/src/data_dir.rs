@@ -9,6 +9,8 @@ use crate::config::settings::NodeName;
 
 /// The file that holds the cluster's secret.
 const SECRET_FILE: &str = ".erlang.cookie";
+/// The file that holds the secret before it.
+const PREVIOUS_SECRET_FILE: &str = ".erlang.cookie.previous";
 /// A longer secret is not one.
 const MAX_SECRET: u64 = 4096;
 
@@ -180,6 +182,22 @@ fn create_secret(path: &Path) -> Result<String, DataDirError> {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => read_secret(path).map_err(at(path)),
         Err(error) => Err(DataDirError::Io { path: path.to_owned(), error }),
     }
+}
+
+/// The secret that the cluster had before, if the environment, the data directory or the home directory has it.
+pub fn previous_secret(data_dir: &Path, given: Option<&str>) -> Result<Option<String>, DataDirError> {
+    if let Some(secret) = given {
+        return Ok(Some(secret.to_owned()));
+    }
+    let home = std::env::var_os("HOME").map(|home| PathBuf::from(home).join(PREVIOUS_SECRET_FILE));
+    // A home directory that the node may not enter has none.
+    let mut paths = [Some(data_dir.join(PREVIOUS_SECRET_FILE)), home].into_iter().flatten();
+    let Some(path) = paths.find(|path| path.exists()) else { return Ok(None) };
+
+    if fs::metadata(&path).map_err(at(&path))?.permissions().mode() & 0o077 != 0 {
+        return Err(DataDirError::SecretExposed(path));
+    }
+    read_secret(&path).map(Some).map_err(at(&path))
 }
 
 fn at(path: &Path) -> impl FnOnce(io::Error) -> DataDirError {

@@ -197,7 +197,7 @@ struct Server {
 }
 
 impl Server {
-    fn prepare(configuration: Configuration) -> Result<Self, BootError> {
+    fn prepare(mut configuration: Configuration) -> Result<Self, BootError> {
         first_boot::check_directory(&configuration)?;
         release_reserves(&configuration);
         let dir = &configuration.data_dir;
@@ -214,6 +214,10 @@ impl Server {
             complain!("Warning: peers without TLS are still accepted; set peer.tls.required = true once all have it");
         }
         let secret = data_dir::secret(dir, configuration.secret.as_deref())?;
+        configuration.previous_secret = data_dir::previous_secret(dir, configuration.previous_secret.as_deref())?;
+        if configuration.settings.peer.accept_previous_secret && configuration.previous_secret.is_none() {
+            tracing::warn!("peer.accept_previous_secret has no effect: there is no previous secret");
+        }
         Ok(Server { configuration, data, secret, log_file })
     }
 
@@ -514,6 +518,7 @@ impl Server {
             listen: config.peer_listen,
             unix_socket: Some(config.data.join("admin.sock")),
             secret: config.secret.clone(),
+            previous_secret: config.accepted_previous_secret().cloned(),
             tls: config.peer_tls.clone(),
             suspicion: Suspicion::default(),
             receive_window: config.budget().receive_window(),

@@ -30,6 +30,7 @@ mod queue_supervisor;
 pub mod quota;
 pub mod repair;
 mod sampler;
+pub mod secret_rotation;
 pub mod session_state;
 pub mod start;
 #[cfg(feature = "test-service")]

@@ -3,6 +3,8 @@
 //! The value of a URI key is stored as a prefix and `base64(nonce[12] ++ AES-256-GCM(its JSON))`. The key is derived
 //! from the cluster secret, so every node that can join has it. A value that no key decrypts is passed on unchanged.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use aes_gcm::aead::Aead;
 use aes_gcm::{Aes256Gcm, KeyInit};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -31,6 +33,7 @@ pub fn is_encrypted(text: &str) -> bool {
 pub struct UriCipher {
     current: Aes256Gcm,
     previous: Option<Aes256Gcm>,
+    uses_previous: AtomicBool,
 }
 
 impl UriCipher {
@@ -38,13 +41,22 @@ impl UriCipher {
         let derive = |secret: &[u8]| {
             Aes256Gcm::new(&Sha256::new_with_prefix("warren parameter uri\0").chain_update(secret).finalize())
         };
-        UriCipher { current: derive(secret), previous: previous.map(derive) }
+        UriCipher { current: derive(secret), previous: previous.map(derive), uses_previous: AtomicBool::new(false) }
+    }
+
+    /// Whether it still encrypts with the previous secret, since some peers may have no other.
+    pub fn uses_previous(&self) -> bool {
+        self.uses_previous.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_uses_previous(&self, uses_previous: bool) {
+        self.uses_previous.store(uses_previous, Ordering::Relaxed);
     }
 
     /// A parameter's value as it was set.
     pub fn decrypt(&self, mut value: Value) -> Value {
         for uri in uris(&mut value) {
-            if let Some(plain) = open(&self.current, uri).or_else(|| self.outdated(uri)) {
+            if let Some(plain) = open(&self.current, uri).or_else(|| open(self.previous.as_ref()?, uri)) {
                 *uri = plain;
             }
         }
@@ -66,23 +78,24 @@ impl UriCipher {
             let Some(plain) = self.outdated(uri) else { continue };
             let mut nonce = [0; NONCE_BYTES];
             warren_env::random::fill(&mut nonce).map_err(|_| EncryptError)?;
-            let sealed = self.current.encrypt(&nonce.into(), plain.to_string().as_bytes()).map_err(|_| EncryptError)?;
+            let key = self.previous.as_ref().filter(|_| self.uses_previous()).unwrap_or(&self.current);
+            let sealed = key.encrypt(&nonce.into(), plain.to_string().as_bytes()).map_err(|_| EncryptError)?;
             *uri = format!("{PREFIX}{}", BASE64_STANDARD.encode([&nonce[..], &sealed].concat())).into();
         }
         Ok(value)
     }
 
-    /// Whether a stored value has a URI in plain text or under the previous secret.
+    /// Whether a stored value has a URI in plain text, or under a secret that is no longer used.
     pub fn is_outdated(&self, value: &Value) -> bool {
         uris(&mut value.clone()).any(|uri| self.outdated(uri).is_some())
     }
 
-    /// The plain text of a URI that is unencrypted or encrypted with the previous secret. `None` for any other URI.
+    /// The plain text of a URI that is unencrypted or under a secret that is no longer used. `None` for any other URI.
     fn outdated(&self, uri: &Value) -> Option<Value> {
         if !uri.as_str().is_some_and(is_encrypted) {
             return Some(uri.clone());
         }
-        open(self.previous.as_ref()?, uri).filter(|_| open(&self.current, uri).is_none())
+        open(self.previous.as_ref()?, uri).filter(|_| !self.uses_previous() && open(&self.current, uri).is_none())
     }
 }
 
@@ -133,6 +146,20 @@ mod tests {
         assert!(both.is_outdated(&old));
         assert_eq!(both.decrypt(old.clone()), plain);
         assert_eq!(cipher("b", None).decrypt(both.encrypt(old).unwrap()), plain);
+    }
+
+    #[test]
+    fn peers_with_only_the_previous_secret_can_read_everything_until_the_switch() {
+        let plain = json!({"uri": "amqp://"});
+        let both = cipher("b", Some("a"));
+        both.set_uses_previous(true);
+        let stored = both.encrypt(plain.clone()).unwrap();
+        assert_eq!(cipher("a", None).decrypt(stored.clone()), plain);
+        assert_eq!(both.decrypt(stored.clone()), plain);
+        assert!(!both.is_outdated(&stored));
+
+        both.set_uses_previous(false);
+        assert!(both.is_outdated(&stored));
     }
 
     #[test]

@@ -36,6 +36,7 @@ pub fn node_config(configuration: &Configuration, node_dir: &Path, secret: &str)
         peer_address: address(node.host(), settings.peer.port),
         secret: Bytes::copy_from_slice(secret.as_bytes()),
         previous_secret: configuration.previous_secret.clone().map(Bytes::from),
+        accept_previous_secret: settings.peer.accept_previous_secret,
         peer_tls: settings.tls.peers.clone(),
         peers: peers.collect(),
         discovery: settings.discovery(),

@@ -59,7 +59,7 @@ pub struct Configuration {
     pub pid_file: Option<PathBuf>,
     /// The cluster's secret, if the environment gives it.
     pub secret: Option<String>,
-    /// The secret that the cluster had before, if the environment gives it.
+    /// The secret that the cluster had before, if the environment gives it. A node adds that of a file as it starts.
     pub previous_secret: Option<String>,
     /// Feature flags that were enabled before their file was lost.
     pub recreate_flags: Option<Vec<String>>,

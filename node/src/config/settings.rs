@@ -330,6 +330,8 @@ pub struct Peer {
     pub ip: Option<IpAddr>,
     /// The port to bind.
     pub port: u16,
+    /// Whether the previous cluster secret opens links too.
+    pub accept_previous_secret: bool,
 }
 
 /// The default port of the peer and admin listener.
@@ -468,7 +470,7 @@ impl Default for Settings {
             metadata: Default::default(),
             queues: Default::default(),
             commands_soft_limit: 0,
-            peer: Peer { ip: None, port: PEER_PORT },
+            peer: Peer { ip: None, port: PEER_PORT, accept_previous_secret: false },
             log: Log {
                 console: output(true),
                 file: output(false),

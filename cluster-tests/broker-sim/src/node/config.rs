@@ -89,6 +89,7 @@ pub fn config(node: usize, plan: &Plan) -> NodeConfig {
         peer_address: peer(node).address,
         secret: "simulated".into(),
         previous_secret: None,
+        accept_previous_secret: false,
         peer_tls: None,
         peers: (0..plan.nodes).map(peer).collect(),
         discovery: Discovery::Static,

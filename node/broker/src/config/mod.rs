@@ -53,8 +53,10 @@ pub struct NodeConfig {
     pub peer_address: String,
     /// The cluster's shared secret.
     pub secret: Bytes,
-    /// The previous secret, which only decrypts stored URIs.
+    /// The previous secret, which decrypts stored URIs.
     pub previous_secret: Option<Bytes>,
+    /// Whether the previous secret opens links too.
+    pub accept_previous_secret: bool,
     /// Mutual TLS between nodes.
     pub peer_tls: Option<warren_net::PeerTls>,
     /// The nodes of the cluster as configured, this one included; empty = a cluster of one.

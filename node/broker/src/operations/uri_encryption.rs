@@ -32,7 +32,7 @@ impl Parameters {
     }
 
     /// Returns the number of outdated parameters. The writes are conditional, so nodes and operators may race.
-    async fn encrypt_outdated(&self, view: &View) -> Result<usize, SetError> {
+    pub(crate) async fn encrypt_outdated(&self, view: &View) -> Result<usize, SetError> {
         let cipher = &self.uri_cipher;
         let mut writes = Vec::new();
         for stored in view.vhosts().flat_map(|vhost| Parameter::list(view.tree(), &vhost.name).unwrap_or_default()) {
@@ -61,9 +61,10 @@ pub(crate) async fn run(parameters: Weak<Parameters>) {
     let mut searched = None;
     while let Some(parameters) = parameters.upgrade() {
         let view = parameters.metadata.projections().load();
-        if searched != Some(view.applied()) && parameters.flags.has_warren_0_2() && parameters.metadata.has_majority() {
+        let state = Some((view.applied(), parameters.uri_cipher.uses_previous()));
+        if searched != state && parameters.flags.has_warren_0_2() && parameters.metadata.has_majority() {
             match parameters.encrypt_outdated(&view).await {
-                Ok(0) => searched = Some(view.applied()),
+                Ok(0) => searched = state,
                 Ok(parameters) => tracing::info!(parameters, "encrypted stored URIs"),
                 Err(error) => tracing::warn!(%error, "failed to encrypt stored URIs"),
             }

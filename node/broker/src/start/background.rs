@@ -92,6 +92,9 @@ pub(super) fn spawn(
 
     broker.metadata.observe(Arc::new(sampler::QueueChurn(broker.me, Arc::clone(broker.stats()))));
     tasks.spawn("URI encryption", Arc::downgrade(&broker.parameters), crate::operations::uri_encryption::run);
+    if broker.config().accepted_previous_secret().is_some() {
+        tasks.spawn("secret rotation", Arc::downgrade(broker), crate::secret_rotation::run);
+    }
     tasks.spawn("recent history", Arc::clone(&broker.router.history), |history| history.maintain());
     let state = (broker.me, broker.metadata.clone(), broker.transport.clone());
     tasks.spawn("deletion log", state, |(me, metadata, transport)| Deletions::run(me, metadata, transport));

@@ -254,6 +254,7 @@ impl Boot {
             listen: config.peer_listen,
             unix_socket: Some(config.data.join("admin.sock")),
             secret: config.secret.clone(),
+            previous_secret: config.accepted_previous_secret().cloned(),
             tls: config.peer_tls.clone(),
             suspicion: Suspicion { net_ticktime: config.net_ticktime, ..Suspicion::default() },
             receive_window: budget.receive_window(),

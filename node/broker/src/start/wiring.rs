@@ -90,6 +90,7 @@ fn register_calls(broker: &Arc<Broker>, calls: &Arc<PeerCalls>) {
     broker.replicas.register_member_calls(calls);
     broker.reply_addresses.register_reply_calls(calls);
     broker.register_browse_calls(calls);
+    crate::secret_rotation::register_calls(broker, calls);
     broker.register_eviction_calls(calls);
     #[cfg(feature = "test-service")]
     broker.transport.on_test(Arc::new(crate::test_service::TestService::new(broker)));
@@ -193,11 +194,13 @@ impl Shared {
     }
 
     fn parameters(&self) -> Arc<Parameters> {
+        let uri_cipher = UriCipher::new(&self.config.secret, self.config.previous_secret.as_deref());
+        uri_cipher.set_uses_previous(self.config.accepted_previous_secret().is_some());
         Arc::new(Parameters {
             config: Arc::clone(&self.config),
             metadata: self.metadata.clone(),
             flags: Arc::clone(&self.flags),
-            uri_cipher: Arc::new(UriCipher::new(&self.config.secret, self.config.previous_secret.as_deref())),
+            uri_cipher: Arc::new(uri_cipher),
             extension: Default::default(),
         })
     }

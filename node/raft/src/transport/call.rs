@@ -218,12 +218,13 @@ impl Transport {
             CallTarget::Node(node) => node,
             CallTarget::Address(address) => {
                 let open = || inner.resolver.connect(&address);
-                let dialing = dial::over(open, &address, &inner.secret, &inner.identity, QUIET_KEEPALIVE);
+                let secrets = inner.secrets.accepted();
+                let dialing = dial::over(open, &address, &secrets, &inner.identity, QUIET_KEEPALIVE);
                 let dialed = within(deadline, timeout, dialing).await?;
                 return start(dialed, method, payload, deadline, timeout).await;
             }
             CallTarget::Unix(_) => {
-                return client_call(target, &inner.secret, None, method, payload, timeout).await;
+                return client_call(target, &inner.secrets.current, None, method, payload, timeout).await;
             }
         };
 

@@ -29,6 +29,8 @@ pub struct TransportConfig {
     pub unix_socket: Option<PathBuf>,
     /// The cluster's secret; not empty.
     pub secret: Bytes,
+    /// A second secret that opens links in both directions, while the cluster changes from it to `secret`.
+    pub previous_secret: Option<Bytes>,
     /// Mutual TLS on the peer port.
     pub tls: Option<PeerTls>,
     /// When a silent peer is suspected, and when it is gone.

@@ -161,15 +161,15 @@ pub(super) async fn connect_any(addresses: Vec<SocketAddr>) -> Result<TcpStream,
 
 /// `host:port`, with the challenge passed both ways.
 pub(crate) async fn tcp(address: &str, secret: &[u8], me: &Identity, keepalive: Duration) -> Result<Dialed, DialError> {
-    over(|| connect_tcp(address), address, secret, me, keepalive).await
+    over(|| connect_tcp(address), address, &[secret], me, keepalive).await
 }
 
 /// [`tcp`] over a stream that `open` makes, which may lead through a relay. It is called a second time if the listener
-/// turns out to have no TLS.
+/// turns out to have no TLS. The `secrets` are tried in order.
 pub(super) async fn over<F: Future<Output = Result<TcpStream, DialError>>>(
     open: impl Fn() -> F,
     address: &str,
-    secret: &[u8],
+    secrets: &[&[u8]],
     me: &Identity,
     keepalive: Duration,
 ) -> Result<Dialed, DialError> {
@@ -187,7 +187,15 @@ pub(super) async fn over<F: Future<Output = Result<TcpStream, DialError>>>(
     };
 
     let mut client = connect_over(socket, format!("http://{address}"), keepalive).await?;
-    let handshake = timeout(me.handshake_time(HANDSHAKE_TIME), challenge(&mut client, secret, me)).await;
+    let mut handshake = Ok(Err(DialError::AuthenticationFailed("there is no secret".into())));
+    for secret in secrets {
+        // A wrong proof uses up its challenge, but leaves the connection open for another.
+        handshake = timeout(me.handshake_time(HANDSHAKE_TIME), challenge(&mut client, secret, me)).await;
+        if !matches!(handshake, Ok(Err(DialError::AuthenticationFailed(_)))) {
+            break;
+        }
+    }
+
     if let (Ok(Err(DialError::Incompatible(reason))), Some(introduction)) = (&handshake, &me.introduction) {
         introduction.refused(reason);
     }

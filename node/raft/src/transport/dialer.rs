@@ -118,7 +118,7 @@ impl RemotePeer {
                 None => inner.resolver.connect(&self.address).await,
             }
         };
-        let dialed = dial::over(open, &self.address, &inner.secret, &inner.identity, keepalive).await?;
+        let dialed = dial::over(open, &self.address, &inner.secrets.accepted(), &inner.identity, keepalive).await?;
         match &dialed.listener {
             Some(listener) if listener.name != self.name => {
                 Err(DialError::Unreachable(format!("found node {} at the address of {}", listener.name, self.name)))

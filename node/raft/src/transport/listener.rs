@@ -214,15 +214,16 @@ impl PeerService {
                 return Err(Status::failed_precondition("the connection has passed the challenge already"));
             }
         };
-        if !secret::verify(&self.inner.secret, Side::Dialer, &hello, &nonce, proof) {
+        let mut accepted = self.inner.secrets.accepted().into_iter();
+        let Some(shared) = accepted.find(|own| secret::verify(own, Side::Dialer, &hello, &nonce, proof)) else {
             if self.inner.may_log_refusal() {
                 warn!(peer = %hello.name, remote = %connection.remote(), "authentication failed: wrong cluster secret");
             }
             return Err(Status::unauthenticated("wrong cluster secret"));
-        }
+        };
 
         // A refusal carries the proof too, so that the dialer may believe what this node has said of itself.
-        let own_proof = secret::prove(&self.inner.secret, Side::Listener, &hello, &nonce);
+        let own_proof = secret::prove(shared, Side::Listener, &hello, &nonce);
         let proved = |refusal: Status| Status::with_details(refusal.code(), refusal.message(), own_proof.clone());
 
         // This check precedes `verify_handshake`, which would make this node dial the duplicate.

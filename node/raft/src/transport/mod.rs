@@ -55,7 +55,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize};
 use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, broadcast, watch};
@@ -139,7 +138,7 @@ pub struct Transport {
 pub(crate) struct Inner {
     me: NodeId,
     identity: Identity,
-    secret: Bytes,
+    secrets: secret::Secrets,
     tls: Option<PeerTls>,
     suspicion: Suspicion,
     resolver: Resolver,
@@ -194,7 +193,7 @@ pub(crate) struct Inner {
 impl Transport {
     /// Listens and is ready for peers. Called within a tokio runtime.
     pub fn start(config: TransportConfig) -> Result<Transport, TransportError> {
-        if config.secret.is_empty() {
+        if config.secret.is_empty() || config.previous_secret.as_ref().is_some_and(|secret| secret.is_empty()) {
             return Err(TransportError::Config("the cluster's secret is empty"));
         }
         if config.me != NodeId::of_name(&config.name) {
@@ -225,7 +224,7 @@ impl Transport {
                 introduction: config.introduction,
                 tls: config.tls.clone().map(tls::DialTls::Node),
             },
-            secret: config.secret,
+            secrets: secret::Secrets::new(config.secret, config.previous_secret),
             tls: config.tls,
             suspicion: config.suspicion,
             resolver: Resolver::new(threads.first().clone(), stop.clone()),

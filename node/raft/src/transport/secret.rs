@@ -4,6 +4,8 @@
 //! side, and the nonce, name, protocol version, incarnation and start of both, so a proof fits one connection and one
 //! direction. The dialer proves first, so a listener reveals nothing that a stranger could test guesses against.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use bytes::Bytes;
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
@@ -11,6 +13,35 @@ use warren_proto::peer::{Hello, Nonce};
 
 /// Length of the random part of a challenge.
 pub(crate) const NONCE_LEN: usize = 32;
+
+/// The secrets that open a link: the cluster's, and while that is being changed, the one before it.
+pub(crate) struct Secrets {
+    pub current: Bytes,
+    previous: Option<Bytes>,
+    peers_have_current: AtomicBool,
+}
+
+impl Secrets {
+    pub(crate) fn new(current: Bytes, previous: Option<Bytes>) -> Self {
+        Secrets { current, previous, peers_have_current: AtomicBool::new(false) }
+    }
+
+    /// The likelier one comes first, since a listener logs each wrong proof.
+    pub(crate) fn accepted(&self) -> Vec<&[u8]> {
+        let mut secrets: Vec<&[u8]> = self.previous.as_deref().into_iter().chain([&self.current[..]]).collect();
+        if self.peers_have_current.load(Ordering::Relaxed) {
+            secrets.reverse();
+        }
+        secrets
+    }
+}
+
+impl super::Transport {
+    /// Offers the current secret before the previous one from now on. Both stay accepted.
+    pub fn prefer_current_secret(&self) {
+        self.inner.secrets.peers_have_current.store(true, Ordering::Relaxed);
+    }
+}
 
 /// Whose proof it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

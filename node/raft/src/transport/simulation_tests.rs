@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use bytes::Bytes;
 use tokio::runtime::{Builder, Runtime};
 use warren_env::simulation::Host;
 use warren_net::tcp::simulation::{NameServer, Network};

@@ -77,5 +77,5 @@ pub(super) async fn reply(inner: Arc<Inner>, request: http::Request<Body>) -> Re
 
 fn knows_secret(inner: &Inner, request: &http::Request<Body>) -> bool {
     let given = request.headers().get(SECRET);
-    given.is_some_and(|given| secret::is_secret(&inner.secret, given.as_bytes()))
+    given.is_some_and(|given| secret::is_secret(&inner.secrets.current, given.as_bytes()))
 }

@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::Bytes;
 use warren_proto::peer::frame::Kind;
 
 use super::*;
@@ -31,6 +32,7 @@ pub(super) fn config(name: &str, listen: SocketAddr) -> TransportConfig {
         listen,
         unix_socket: None,
         secret: Bytes::from_static(b"the secret"),
+        previous_secret: None,
         tls: None,
         suspicion: Suspicion::default(),
         receive_window: super::BASE_WINDOW,
@@ -483,5 +485,25 @@ async fn peers_share_one_limit_and_none_is_shut_out() {
         taken
     });
     assert_eq!(taken, [20, 10]);
+    a.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_with_two_secrets_calls_and_serves_peers_that_have_either() {
+    let addr_a = free_address();
+    let previous_secret = Some(Bytes::from_static(b"the old secret"));
+    let a = Transport::start(TransportConfig { previous_secret, ..config(A, addr_a) }).unwrap();
+    a.on_call(Arc::new(Echo));
+
+    for (secret, is_accepted) in [("the old secret", true), ("the secret", true), ("another secret", false)] {
+        let addr_b = free_address();
+        let b = Transport::start(TransportConfig { secret: secret.into(), ..config(B, addr_b) }).unwrap();
+        b.on_call(Arc::new(Echo));
+        for (from, to) in [(&a, addr_b), (&b, addr_a)] {
+            let called = from.call(CallTarget::Address(to.to_string()), "who", Bytes::new(), NEVER).await;
+            assert_eq!(called.is_ok(), is_accepted, "{secret}");
+        }
+        b.shutdown().await;
+    }
     a.shutdown().await;
 }

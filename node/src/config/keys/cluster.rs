@@ -25,6 +25,13 @@ pub(super) const FORMATION: &[Key] = &[
         .shown(|s| s.peer.port.into()),
     key("distribution.listener.port_range.max", "", "validated only: a node uses one port")
         .parsed(|_, _, v| value::port(v).map(drop)),
+    key(
+        "peer.accept_previous_secret",
+        "false",
+        "whether the previous secret opens links too, while you [change the secret](clustering.md#the-cluster-secret)",
+    )
+    .boolean(|s| &mut s.peer.accept_previous_secret)
+    .shown_parsed(),
     key("cluster_name", "", "the cluster's name")
         .parsed(|d, _, v| set(&mut d.settings.cluster.name, Ok(Some(v.to_owned()))))
         .shown(|s| json!(s.cluster.name)),

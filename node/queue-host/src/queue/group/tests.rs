@@ -83,6 +83,7 @@ impl Fixture {
             listen,
             unix_socket: None,
             secret: Bytes::from_static(b"secret"),
+            previous_secret: None,
             tls: None,
             suspicion: Suspicion::default(),
             receive_window: warren_raft::transport::BASE_WINDOW,

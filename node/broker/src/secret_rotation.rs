@@ -1,0 +1,131 @@
+//! Changing the cluster secret node by node.
+//!
+//! A node that accepts the previous secret may have peers that know no other. So it goes on encrypting URIs with the
+//! previous one, and asks its peers which they have. Once they have the new one, it switches for good, and the stored
+//! URIs are encrypted again.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use warren_cluster::peer_calls::{Callers, PeerCalls, reply_json};
+use warren_proto::ids::NodeId;
+use warren_raft::transport::CallTarget;
+
+use crate::config::NodeConfig;
+use crate::node::Broker;
+
+/// Replies with the node's [`Fingerprints`]. Only a node that accepts a previous secret calls it.
+const FINGERPRINTS: &str = "secret/fingerprints";
+/// Interval between two rounds of calls, and the timeout of each call.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Identifies the secrets that a node accepts. 32 bits of a hash tell secrets apart, and do not give one away.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fingerprints {
+    current: u32,
+    previous: Option<u32>,
+}
+
+impl Fingerprints {
+    /// `previous` is given only if it opens links.
+    pub fn new(current: &[u8], previous: Option<&[u8]>) -> Self {
+        let hash = |secret: &[u8]| {
+            let hash = Sha256::new_with_prefix("warren secret fingerprint\0").chain_update(secret).finalize();
+            u32::from_le_bytes([hash[0], hash[1], hash[2], hash[3]])
+        };
+        Fingerprints { current: hash(current), previous: previous.map(hash) }
+    }
+
+    /// Whether two nodes have a secret in common.
+    pub fn overlaps(self, other: Fingerprints) -> bool {
+        self.contains(other.current) || other.previous.is_some_and(|previous| self.contains(previous))
+    }
+
+    fn contains(self, fingerprint: u32) -> bool {
+        self.current == fingerprint || self.previous == Some(fingerprint)
+    }
+
+    /// Whether to encrypt with the current secret. A peer that did not reply is `None`.
+    fn is_adopted_by(self, peers: &[Option<Fingerprints>]) -> bool {
+        let has_current = |peer: &Fingerprints| peer.current == self.current;
+        // Such a peer could not read what the previous secret encrypts, so an absent one is no reason to wait.
+        let has_only_current = |peer: &Fingerprints| has_current(peer) && peer.previous != self.previous;
+        peers.iter().flatten().all(has_current)
+            && (peers.iter().all(Option::is_some) || peers.iter().flatten().any(has_only_current))
+    }
+}
+
+impl NodeConfig {
+    /// The previous secret, if it opens links.
+    pub fn accepted_previous_secret(&self) -> Option<&Bytes> {
+        self.previous_secret.as_ref().filter(|previous| self.accept_previous_secret && **previous != self.secret)
+    }
+
+    /// Those of the secrets that open links.
+    pub fn secret_fingerprints(&self) -> Fingerprints {
+        Fingerprints::new(&self.secret, self.accepted_previous_secret().map(|secret| &secret[..]))
+    }
+}
+
+pub(crate) fn register_calls(broker: &Arc<Broker>, calls: &PeerCalls) {
+    calls.register(FINGERPRINTS, Callers::Nodes, Arc::downgrade(broker), |broker, _, replies| async move {
+        reply_json(&broker.config().secret_fingerprints(), &replies).await;
+    });
+}
+
+/// Switches to the current secret once the peers have it, and ends.
+pub(crate) async fn run(broker: Weak<Broker>) {
+    while let Some(broker) = broker.upgrade() {
+        let mut peers: Vec<NodeId> = broker.metadata().nodes().iter().map(|node| node.id).collect();
+        // A node that joins has no list of nodes at first.
+        let is_member = peers.contains(&broker.me());
+        peers.retain(|peer| *peer != broker.me());
+
+        let replies = join_all(peers.into_iter().map(|peer| ask(&broker, peer))).await;
+        if is_member && broker.config().secret_fingerprints().is_adopted_by(&replies) {
+            broker.parameters().uri_cipher().set_uses_previous(false);
+            broker.transport().prefer_current_secret();
+            tracing::info!("switched to the new cluster secret");
+
+            // A script may remove the previous secret before the periodic search, which makes up for a failure here.
+            let view = broker.metadata().projections().load();
+            if broker.feature_flags().has_warren_0_2()
+                && let Ok(parameters @ 1..) = broker.parameters().encrypt_outdated(&view).await
+            {
+                tracing::info!(parameters, "encrypted stored URIs");
+            }
+            return;
+        }
+        drop(broker);
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+async fn ask(broker: &Broker, peer: NodeId) -> Option<Fingerprints> {
+    let replies = broker.transport().call(CallTarget::Node(peer), FINGERPRINTS, Bytes::new(), INTERVAL).await.ok()?;
+    serde_json::from_slice(&replies.one().await.ok()?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_new_secret_is_used_once_no_peer_needs_the_old_one() {
+        let node =
+            |current: &str, previous: Option<&str>| Fingerprints::new(current.as_bytes(), previous.map(str::as_bytes));
+        let both = node("new", Some("old"));
+
+        assert!(both.is_adopted_by(&[]));
+        assert!(both.is_adopted_by(&[Some(both), Some(both)]));
+        assert!(both.is_adopted_by(&[Some(node("new", None)), None]));
+        assert!(!both.is_adopted_by(&[Some(both), None]));
+        assert!(!both.is_adopted_by(&[Some(both), Some(node("old", None))]));
+        // These two would undo each other's encryption for ever.
+        assert!(!both.is_adopted_by(&[Some(node("old", Some("new")))]));
+    }
+}
