@@ -147,8 +147,13 @@ pub fn create_private(dir: &Path) -> Result<(), DataDirError> {
 /// The cluster's secret: from the environment, the data directory or the home directory; a new one is made where there
 /// is none.
 pub fn secret(data_dir: &Path, given: Option<&str>) -> Result<String, DataDirError> {
+    existing_secret(data_dir, given)?.map_or_else(|| create_secret(&data_dir.join(SECRET_FILE)), Ok)
+}
+
+/// The same without making one.
+pub fn existing_secret(data_dir: &Path, given: Option<&str>) -> Result<Option<String>, DataDirError> {
     if let Some(secret) = given {
-        return Ok(secret.to_owned());
+        return Ok(Some(secret.to_owned()));
     }
     let own = data_dir.join(SECRET_FILE);
     let home = std::env::var_os("HOME").map(|home| PathBuf::from(home).join(SECRET_FILE));
@@ -157,12 +162,12 @@ pub fn secret(data_dir: &Path, given: Option<&str>) -> Result<String, DataDirErr
             Ok(metadata) if metadata.permissions().mode() & 0o077 != 0 => {
                 return Err(DataDirError::SecretExposed(path.clone()));
             }
-            Ok(_) => return read_secret(path).map_err(at(path)),
+            Ok(_) => return read_secret(path).map(Some).map_err(at(path)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(DataDirError::Io { path: path.clone(), error }),
         }
     }
-    create_secret(&own)
+    Ok(None)
 }
 
 /// Writes a new secret. Several nodes of one data directory may start at once: the first to create the file wins.

@@ -45,6 +45,7 @@ mod peer_lookup;
 mod process_status;
 mod processor;
 mod server;
+mod server_check;
 
 use std::ffi::OsString;
 use std::path::Path;

@@ -60,6 +60,9 @@ pub struct Options {
     /// Runs in the background and logs to a file; also written -detached
     #[arg(long)]
     detached: bool,
+    /// Only checks the configuration, secrets and definitions, and prints JSON
+    #[arg(long)]
+    check: bool,
     /// Marks the process that `--detached` started.
     #[arg(long, hide = true)]
     background: bool,
@@ -120,6 +123,7 @@ impl Switches {
 
 /// Runs a node until it is stopped.
 pub fn run(options: Options) -> Exit {
+    std::sync::LazyLock::force(&app::INSTALLED);
     let overrides = Overrides {
         config: options.config,
         data_dir: options.data_dir,
@@ -137,6 +141,9 @@ pub fn run(options: Options) -> Exit {
         }
     };
 
+    if options.check {
+        return crate::server_check::run(&configuration);
+    }
     if options.detached || options.background {
         detach::log_to_file(&mut configuration.settings.log);
     }
@@ -160,8 +167,8 @@ pub fn run(options: Options) -> Exit {
     exit
 }
 
-/// Creates the directory under `stream.data_dir`. Fails if that would leave stored streams behind.
-fn prepare_streams(configuration: &Configuration, own: &Path) -> Result<(), BootError> {
+/// Fails if `stream.data_dir` would leave stored streams behind.
+pub fn check_streams(configuration: &Configuration, own: &Path) -> Result<(), BootError> {
     let Configuration { node, settings, .. } = configuration;
     if settings.stream_data_dir.is_none() {
         return Ok(());
@@ -169,7 +176,6 @@ fn prepare_streams(configuration: &Configuration, own: &Path) -> Result<(), Boot
     let parent = settings.streams_dir(node, own);
     let old = settings.queues_dir(node, own).join("streams");
     let new = parent.join("streams");
-    data_dir::create_private(&parent)?;
     let has_streams = old.read_dir().is_ok_and(|mut entries| entries.next().is_some());
     if has_streams && old.canonicalize().ok() != new.canonicalize().ok() {
         return Err(BootError::StreamsLeftBehind { old, new });
@@ -204,7 +210,8 @@ impl Server {
         let node = &configuration.node;
         let data = DataDir::open(dir, node, configuration.pid_file.as_deref())?;
         data_dir::create_private(&configuration.settings.queues_dir(node, &data.node))?;
-        prepare_streams(&configuration, &data.node)?;
+        data_dir::create_private(&configuration.settings.streams_dir(node, &data.node))?;
+        check_streams(&configuration, &data.node)?;
         first_boot::note_secret(&configuration).map_err(BootError::Initialized)?;
         let log_file =
             logging::start(&configuration.settings.log, &dir.join("log"), node.as_str()).map_err(BootError::LogFile)?;
@@ -261,12 +268,8 @@ impl Server {
 
         let exit = match outcome {
             Ok(Transition::Exit) => Exit::Ok,
-            Ok(Transition::Restart(app)) => {
-                logging::flush();
-                let error = app::start_again(app);
-                tracing::error!(%error, "failed to restart the process");
-                Exit::Software
-            }
+            Ok(Transition::Restart(app)) => restart(Path::new(app::RUNNING), app),
+            Ok(Transition::Upgrade) => restart(&app::INSTALLED, App::Started),
             Err(error) => {
                 tracing::error!("{error}");
                 if !logging::prints_errors(&self.configuration.settings.log) {
@@ -372,7 +375,7 @@ impl Server {
             Err(refused) => Err(refused),
         };
 
-        if !matches!(result, Ok(Transition::Restart(_))) {
+        if !matches!(result, Ok(Transition::Restart(_) | Transition::Upgrade)) {
             notify::tell("STOPPING=1");
         }
         state.clear_ready();
@@ -552,6 +555,14 @@ impl Server {
             }
         });
     }
+}
+
+/// Returns only if the program could not be executed.
+fn restart(program: &Path, app: App) -> Exit {
+    logging::flush();
+    let error = app::start_again(program, app);
+    tracing::error!(program = %program.display(), %error, "failed to restart the process");
+    Exit::Software
 }
 
 /// Reports the settings without effect, on standard error if the log would hide them.

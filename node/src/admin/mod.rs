@@ -17,6 +17,7 @@ pub mod plugins;
 pub mod policies;
 pub mod queues;
 pub mod response;
+pub mod rolling_restart;
 pub mod shovels;
 pub mod standby;
 pub mod state;

@@ -129,6 +129,11 @@ impl NodeState {
         *self.ready.lock() = false;
     }
 
+    /// Whether an exit or a restart has been requested.
+    pub fn is_ending(&self) -> bool {
+        self.transition.lock().is_some()
+    }
+
     /// Waits for a request to exit or restart.
     pub async fn requested(&self) -> Transition {
         loop {

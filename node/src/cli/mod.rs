@@ -23,6 +23,7 @@ mod plugins;
 #[cfg(test)]
 mod reference;
 mod report;
+mod rolling_restart;
 mod secrets;
 mod target;
 mod usage;
@@ -104,7 +105,10 @@ pub fn run(tool: Tool, words: impl IntoIterator<Item = String>) -> Exit {
         return Exit::Ok;
     }
     match Call::new(command, arguments) {
-        Ok(call) if call.globals.dry_run && !matches!(command.kind, Kind::Own(commands::Own::Job(_))) => {
+        Ok(call)
+            if call.globals.dry_run
+                && !matches!(command.kind, Kind::Own(commands::Own::Job(_) | commands::Own::RollingRestart)) =>
+        {
             call.rehearse()
         }
         Ok(call) => call.run(tool),

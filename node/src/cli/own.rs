@@ -42,6 +42,7 @@ pub async fn run(call: &Call, own: Own) -> Exit {
         Own::Stop => stop(call).await,
         Own::Shutdown => shutdown(call).await,
         Own::Restart => again(call).await,
+        Own::RollingRestart => super::rolling_restart::run(call).await,
         Own::AwaitQuorumPlusOne => await_quorum_plus_one(call).await,
         Own::CheckConfig => check_config(call),
         Own::Version => {

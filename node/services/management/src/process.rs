@@ -89,6 +89,8 @@ pub enum Transition {
     Exit,
     /// It restarts in place, with its app in this state.
     Restart(App),
+    /// It restarts in place, with the binary that is now installed.
+    Upgrade,
 }
 
 /// The part of a node's status that the process supplies.

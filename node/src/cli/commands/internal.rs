@@ -7,7 +7,7 @@ use warren_queue_jobs::{self as jobs, Spec};
 
 use super::{Command, Kind, command, query};
 use crate::admin::response::{reply, rows, value};
-use crate::admin::{OPERATOR, cluster, connections, node, plugins, queues};
+use crate::admin::{OPERATOR, cluster, connections, node, plugins, queues, rolling_restart};
 
 const fn reads(name: &'static str) -> Command {
     query(name, &[], "", Kind::Document)
@@ -29,6 +29,9 @@ pub const COMMANDS: &[Command] = &[
     reads(wire::PLAN_FEATURE_FLAG).runs(&async |c| cluster::plan_flags(c.state, c.request).await),
     reads(wire::PLAN_FORGET).runs(&async |c| cluster::plan_forget(c.state, c.request).await),
     reads("plugin_status").runs_anytime(&async |c| plugins::status(c.state)),
+    reads(rolling_restart::PLAN).runs(&async |c| reply(rolling_restart::plan(c.state, c.request).await)),
+    reads(rolling_restart::CHECK).runs(&async |c| reply(rolling_restart::check(c.state).await)),
+    changes(rolling_restart::STEP, &[]).own_entries().runs(&async |c| rolling_restart::step(c.state, c.request).await),
     changes("reload_plugins", &["action?", "plugin*"]).runs_anytime(&async |c| plugins::reload(c.state).await),
     reads("get_job").runs(&async |c| {
         reply(jobs::find(c.broker()?, OPERATOR, c.vhost(), c.arg("queue")?, c.request.optional("id")).await)

@@ -74,6 +74,8 @@ pub enum Own {
     Shutdown,
     /// Restarts the node's process and waits for it.
     Restart,
+    /// Restarts all nodes in turn.
+    RollingRestart,
     /// Asks until the node may be stopped.
     AwaitQuorumPlusOne,
     /// Reads the configuration without a node.

@@ -52,6 +52,17 @@ pub const COMMANDS: &[Command] = &[
     .about("Leaves maintenance mode")
     .runs(&async |c| reply(maintenance::revive(c.state, OPERATOR).await)),
     command(
+        "rolling_restart",
+        &[],
+        "Checking the binary and the configuration of every node ...",
+        Kind::Own(Own::RollingRestart),
+    )
+    .of(UPGRADE)
+    .within(600)
+    .about("Restarts all nodes in turn, with the installed binary and configuration")
+    .options(&["accept-pause"])
+    .meanings(&[("accept-pause", "Lets queues and metadata without a spare voter pause while their nodes restart")]),
+    command(
         "post_upgrade",
         &[],
         "Executing post upgrade tasks on node {node} ...",

@@ -104,6 +104,7 @@ const OPTIONS: &[(&str, Option<char>, bool)] = &[
     ("force", None, false),
     ("stopping", None, false),
     ("only-down", None, false),
+    ("accept-pause", None, false),
     ("description", None, true),
     ("tags", None, true),
     ("default-queue-type", None, true),

@@ -112,7 +112,7 @@ pub fn unreplicated_queues(broker: &Broker) -> Vec<Affected> {
     by_name(queues.iter().filter(|queue| queue.home == broker.me() && !queue.is_exclusive).map(|queue| &queue.id))
 }
 
-fn by_name<'a>(groups: impl Iterator<Item = &'a GroupName>) -> Vec<Affected> {
+pub(super) fn by_name<'a>(groups: impl Iterator<Item = &'a GroupName>) -> Vec<Affected> {
     let mut affected: Vec<Affected> = groups.map(Affected::group).collect();
     affected.sort_by(|a, b| (&a.virtual_host, &a.name).cmp(&(&b.virtual_host, &b.name)));
     affected

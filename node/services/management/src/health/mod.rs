@@ -9,6 +9,7 @@ mod findings;
 mod group;
 mod network;
 mod node;
+mod restart;
 mod roster;
 mod rules;
 mod summary;
@@ -25,6 +26,7 @@ pub use findings::{Finding, Problem, Severity, describe, status_of};
 pub use group::{Condition, Group, GroupName, Member};
 pub(crate) use node::Signs;
 pub use node::{Node, NodeState};
+pub use restart::Pauses;
 pub use roster::keep_roster;
 pub use summary::{CatchingUp, Link, NodeSummary};
 

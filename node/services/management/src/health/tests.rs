@@ -80,6 +80,21 @@ fn a_member_that_trails_a_busy_leader_counts_and_one_that_catches_up_does_not() 
 }
 
 #[test]
+fn an_accepted_pause_covers_neither_a_lagging_replica_nor_a_lost_node() {
+    let waits = |nodes: Vec<Node>, applied: &[u64], pauses: Pauses| {
+        !Health::new(nodes, vec![queue(applied)], Vec::new()).blocking_restart(NodeId(1), pauses).is_empty()
+    };
+    assert!(!waits(nodes(3, &[]), &[100; 3], Pauses::Refused));
+    assert!(waits(nodes(3, &[]), &[100; 2], Pauses::Refused));
+    assert!(!waits(nodes(3, &[]), &[100; 2], Pauses::Accepted));
+    assert!(waits(nodes(3, &[]), &[100, 100, 9], Pauses::Accepted));
+
+    let mut one_down = nodes(3, &[]);
+    one_down[2].state = NodeState::Down;
+    assert!(waits(one_down, &[100; 2], Pauses::Accepted));
+}
+
+#[test]
 fn a_relay_is_needed_unless_another_could_take_its_place() {
     assert_eq!(verdict(nodes(3, &[(1, 3)]), queue(&[100; 3])), "n2 link_down sole_relay at_risk");
     assert_eq!(verdict(nodes(4, &[(1, 3), (3, 1)]), queue(&[100; 3])), "link_down");

@@ -1,0 +1,56 @@
+//! What a rolling restart asks of the model.
+
+use warren_proto::ids::{GroupId, NodeId};
+
+use super::checks::by_name;
+use super::{Affected, Group, Health, NodeState};
+
+/// Whether a group without a spare voter may stop while one of its nodes restarts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Pauses {
+    /// The restart waits for it.
+    Refused,
+    /// The operator has said so.
+    Accepted,
+}
+
+impl Health {
+    /// Leaves out the metadata group, which does not run while the legacy store is in use.
+    pub fn ignore_metadata(&mut self) {
+        self.groups.retain(|group| group.group != GroupId::METADATA);
+    }
+
+    /// Describes each node that is not in service.
+    pub fn nodes_out_of_service(&self) -> Vec<String> {
+        let described = self.nodes.iter().filter_map(|node| match node.state {
+            NodeState::Running if node.is_drained => Some(format!("node {} is drained: revive it", node.name)),
+            NodeState::Running => None,
+            NodeState::Unresponsive => Some(format!("node {} is booting, stopping or slow to reply", node.name)),
+            NodeState::Suspected | NodeState::Down => Some(format!("node {} is down: start or forget it", node.name)),
+        });
+        described.collect()
+    }
+
+    /// The groups that stop with one of their nodes, however long their replicas have had to catch up.
+    pub fn without_spare_voter(&self) -> Vec<Affected> {
+        by_name(self.groups.iter().filter(|group| lacks_spare_voter(group)).map(|group| &group.id))
+    }
+
+    /// The groups for which a node's restart has to wait.
+    pub fn blocking_restart(&self, node: NodeId, pauses: Pauses) -> Vec<Affected> {
+        // The consent does not cover groups that have lost their spare voter with a node.
+        let may_pause = pauses == Pauses::Accepted && self.running().count() == self.nodes.len();
+        let blocking = self.depending_on(node).filter(|group| !(may_pause && lacks_spare_voter(group)));
+        by_name(blocking.map(|group| &group.id))
+    }
+
+    /// The groups whose replica on a node is not up to date.
+    pub fn behind_on(&self, node: NodeId) -> Vec<Affected> {
+        let is_behind = |group: &&Group| group.member(node).is_some_and(|member| !member.up_to_date);
+        by_name(self.groups.iter().filter(is_behind).map(|group| &group.id))
+    }
+}
+
+fn lacks_spare_voter(group: &Group) -> bool {
+    group.voters().filter(|voter| voter.state.is_online()).count() <= group.quorum()
+}

@@ -1,0 +1,245 @@
+//! A node's part in `rolling_restart`: the plan, and its own restart.
+//!
+//! The command line talks to one node, which forwards each step to the member that it is for. No node keeps any state
+//! of the operation, and a member drains and restarts within one step. So the command may end at any moment.
+//!
+//! The two ends are of different releases during an upgrade: names and fields only get added.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use warren_broker::Broker;
+use warren_broker::secret_rotation::Fingerprints;
+use warren_management::health::{self, Affected, Health, Pauses};
+use warren_management::history::Operation;
+use warren_management::wire::Request;
+use warren_management::{Process, Progress, Result, Transition, maintenance, peers};
+use warren_proto::ids::NodeId;
+
+use super::response::{CommandResult, reply};
+use super::state::NodeState;
+use super::{OPERATOR, operation_timeout, unavailable};
+use crate::app;
+use crate::server_check::{self, NextBoot};
+
+/// Checks the cluster and all nodes, and replies with a [`Plan`].
+pub const PLAN: &str = "plan_rolling_restart";
+/// Checks one node, and replies with its [`Member`].
+pub const CHECK: &str = "local_restart_check";
+/// Advances the restart of the node `member` from the process `boot`, and replies with a [`Stage`].
+pub const STEP: &str = "restart_step";
+/// The option that accepts the pause of groups without a spare voter.
+pub const ACCEPT_PAUSE: &str = "accept-pause";
+
+/// Longer than the installed binary may take.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(70);
+/// Queues that one list names. The others are only counted.
+const MAX_NAMED: usize = 20;
+
+/// Tells this program from the next one, which has the same process id.
+static BOOT: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(0_u8));
+
+/// A rolling restart that can begin.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Plan {
+    /// In the order of their restarts.
+    pub members: Vec<Member>,
+    /// What will pause or be lost.
+    pub warnings: Vec<String>,
+}
+
+/// A node that has passed its check.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Member {
+    pub name: String,
+    /// Identifies the program that runs now, so that a repeated step restarts it only once.
+    pub boot: u64,
+    /// The release that runs now.
+    pub version: String,
+    /// The path of the installed binary.
+    pub binary: String,
+    pub next: NextBoot,
+    secrets: Fingerprints,
+    warnings: Vec<String>,
+}
+
+/// How far a node's restart is.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Stage {
+    /// These groups cannot do without the node yet.
+    Waiting(Vec<String>),
+    /// Its files have changed since the plan, and it would not boot.
+    Refused(String),
+    /// It has drained, and stops or boots.
+    Restarting,
+    /// It is back, and its replicas of these groups are behind.
+    CatchingUp(Vec<String>),
+    /// It is back, and up to date.
+    Done,
+}
+
+/// Serves [`PLAN`].
+pub async fn plan(state: &NodeState, request: &Request) -> Result<Plan> {
+    let broker = state.broker()?;
+    let health = survey(state).await?;
+    refuse_if_any(&health.nodes_out_of_service())?;
+
+    // This node goes last, so that it can still report on another that does not return.
+    let mut names: Vec<String> = broker.metadata().nodes().iter().map(|node| node.name.to_string()).collect();
+    names.sort_by_key(|name| (name == broker.name(), name.clone()));
+    let mut members = Vec::new();
+    let mut problems = Vec::new();
+    for name in names {
+        let checked = if name == broker.name() {
+            check(state).await
+        } else {
+            let node = NodeId::of_name(&name);
+            peers::forward(broker, node, CHECK, Request::default(), CHECK_TIMEOUT, &Progress::default()).await
+        };
+        match checked {
+            Ok(member) => members.push(member),
+            Err(error) => problems.push(format!("node {name}: {}", error.message)),
+        }
+    }
+    problems.extend(secret_mismatch(&members));
+
+    let fragile = health.without_spare_voter();
+    let mut warnings = describe(&fragile, |group| format!("{} has no spare voter, and pauses", group.readable_name));
+    if !fragile.is_empty() && !request.flag(ACCEPT_PAUSE) {
+        problems.append(&mut warnings);
+        problems.push(format!("A spare voter takes three running replicas. Add some, or use --{ACCEPT_PAUSE}."));
+    }
+    refuse_if_any(&problems)?;
+
+    warnings.extend(members.iter().flat_map(|member| member.warnings.clone()));
+    Ok(Plan { members, warnings })
+}
+
+fn refuse_if_any(problems: &[String]) -> Result<()> {
+    if problems.is_empty() {
+        return Ok(());
+    }
+    Err(unavailable(format!("{}\nNo node was restarted.", problems.join("\n"))))
+}
+
+/// A restarted node must reach each later one, both before and after that one's restart.
+fn secret_mismatch(members: &[Member]) -> Option<String> {
+    members.iter().enumerate().find_map(|(index, member)| {
+        let reaches = |other: Option<Fingerprints>| member.next.secrets.zip(other).is_some_and(|(a, b)| a.overlaps(b));
+        let mut later = members.iter().skip(index + 1);
+        let other = later.find(|other| !reaches(Some(other.secrets)) || !reaches(other.next.secrets))?;
+        Some(format!(
+            "nodes {} and {} would have no secret in common. To change the secret, give every node the new one, the old \
+             one in .erlang.cookie.previous, and peer.accept_previous_secret = true.",
+            member.name, other.name
+        ))
+    })
+}
+
+/// Serves [`CHECK`].
+pub async fn check(state: &NodeState) -> Result<Member> {
+    let broker = state.broker()?;
+    let binary = app::INSTALLED.display().to_string();
+    let next = server_check::run_installed().await.map_err(|error| unavailable(format!("{binary} {error}")))?;
+
+    let directories = server_check::directories(&state.configuration);
+    if let Some((old, new)) = directories.iter().zip(&next.directories).find(|(old, new)| old != new) {
+        return Err(unavailable(format!("it would use {new}, but its data is in {old}: stop it to move the data")));
+    }
+    Ok(Member {
+        name: broker.name().to_owned(),
+        boot: *BOOT,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        binary,
+        next,
+        secrets: broker.config().secret_fingerprints(),
+        warnings: unreplicated(broker),
+    })
+}
+
+fn unreplicated(broker: &Broker) -> Vec<String> {
+    let view = broker.metadata().projections().load();
+    describe(&health::unreplicated_queues(broker), |queue| {
+        let target = queue.virtual_host.as_ref().and_then(|vhost| view.queue(vhost, &queue.name));
+        let effect = match target.is_none_or(|target| target.record().durable) {
+            true => "pauses, and loses its transient messages",
+            false => "is transient, so it is deleted with its messages",
+        };
+        format!("{} is only on {}: it {effect}", queue.readable_name, broker.name())
+    })
+}
+
+/// Serves [`STEP`].
+pub async fn step(state: &NodeState, request: &Request) -> CommandResult {
+    let broker = state.broker()?;
+    let node = NodeId::of_name(request.text("member")?);
+    if node == broker.me() {
+        return reply(advance(state, request).await);
+    }
+    let forwarded = Request { args: request.args.clone(), ..Request::default() };
+    reply(
+        peers::forward::<Value>(broker, node, STEP, forwarded, operation_timeout(request), &Progress::default()).await,
+    )
+}
+
+async fn advance(state: &NodeState, request: &Request) -> Result<Stage> {
+    let broker = state.broker()?;
+    if !state.is_ready() || state.is_ending() {
+        return Ok(Stage::Restarting);
+    }
+    if request.integer("boot")? != *BOOT {
+        let behind = survey(state).await?.behind_on(broker.me());
+        return Ok(if behind.is_empty() { Stage::Done } else { Stage::CatchingUp(names(&behind)) });
+    }
+
+    // The wait may have been long, so the files are checked again. That takes time too, so safety has the last word.
+    if let Some(waiting) = claim_turn(state, request).await? {
+        return Ok(waiting);
+    }
+    if let Err(error) = check(state).await {
+        return Ok(Stage::Refused(error.message));
+    }
+    if let Some(waiting) = claim_turn(state, request).await? {
+        return Ok(waiting);
+    }
+
+    Operation::new("rolling_restart", OPERATOR.name()).with(ACCEPT_PAUSE, request.flag(ACCEPT_PAUSE)).record(broker);
+    maintenance::drain(state, OPERATOR).await?;
+    // An operator's `stop` during the drain wins.
+    if !state.is_ending() {
+        tracing::info!(binary = %app::INSTALLED.display(), "restarting with the installed binary");
+        state.request(Transition::Upgrade);
+    }
+    Ok(Stage::Restarting)
+}
+
+/// `None` if the node may stop. The announcement makes it take turns with stop hooks and other rolling restarts.
+async fn claim_turn(state: &NodeState, request: &Request) -> Result<Option<Stage>> {
+    let broker = state.broker()?;
+    broker.maintenance().announce_stop();
+
+    let pauses = if request.flag(ACCEPT_PAUSE) { Pauses::Accepted } else { Pauses::Refused };
+    let blocking = survey(state).await?.blocking_restart(broker.me(), pauses);
+    Ok((!blocking.is_empty()).then(|| Stage::Waiting(names(&blocking))))
+}
+
+async fn survey(state: &NodeState) -> Result<Health> {
+    let mut health = Health::survey(state).await?;
+    if state.broker()?.metadata().host().is_none() {
+        health.ignore_metadata();
+    }
+    Ok(health)
+}
+
+fn names(groups: &[Affected]) -> Vec<String> {
+    describe(groups, |group| group.readable_name.clone())
+}
+
+fn describe(groups: &[Affected], line: impl Fn(&Affected) -> String) -> Vec<String> {
+    let more = (groups.len() > MAX_NAMED).then(|| format!("and {} more queues", groups.len() - MAX_NAMED));
+    groups.iter().take(MAX_NAMED).map(line).chain(more).collect()
+}

@@ -1,0 +1,161 @@
+//! `rolling_restart`: gets a plan, and takes one node after the other through its steps.
+//!
+//! It runs here because the command line is the one process that outlives the restart of every node.
+
+use std::collections::BTreeSet;
+use std::mem::discriminant;
+use std::time::{Duration, Instant};
+
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use warren_management::wire::PLAN_FEATURE_FLAG;
+use warren_management::{Code, Error, Result};
+
+use super::Call;
+use super::target::{Failure, NodeReply};
+use crate::admin::rolling_restart::{Member, PLAN, Plan, STEP, Stage};
+use crate::exit::Exit;
+
+/// Pause between two steps. Each surveys the cluster.
+const POLL: Duration = Duration::from_millis(300);
+/// The least time for the plan and for each step. A step that the caller gives up on could still restart its node.
+const CALL_TIMEOUT: Duration = Duration::from_secs(120);
+/// Interval between lines on a stage that lasts.
+const REPORT_INTERVAL: Duration = Duration::from_secs(15);
+
+pub async fn run(call: &Call) -> Exit {
+    let plan: Plan = match call.call(PLAN, call.timeout.max(CALL_TIMEOUT)).await.map(decode) {
+        Ok(Ok(plan)) => plan,
+        Ok(Err(refusal)) => return call.refused(&refusal),
+        Err(failure) => return call.failed(&failure),
+    };
+    for Member { name, version, binary, next, .. } in &plan.members {
+        report(call, &format!("{name}: runs {version}, and can restart with {} from {binary}", next.version));
+    }
+    for warning in &plan.warnings {
+        complain!("Warning: {warning}");
+    }
+
+    let names: Vec<&str> = plan.members.iter().map(|member| member.name.as_str()).collect();
+    if call.globals.dry_run {
+        let document = json!({"result": "ok", "would_restart": names, "warnings": plan.warnings});
+        return finish(call, "The nodes would restart in this order.", &document);
+    }
+
+    for (index, member) in plan.members.iter().enumerate() {
+        let label = format!("[{}/{}] {}", index + 1, names.len(), member.name);
+        if let Err(error) = restart(call, member, &label).await {
+            let restarted = &names[..index];
+            let untouched = &names[index + 1..];
+            let message = format!(
+                "node {} {}\nRestarted: {}\nLeft running as they were: {}",
+                member.name,
+                error.message,
+                list(restarted),
+                list(untouched)
+            );
+            let details = json!({"restarted": restarted, "failed": member.name, "untouched": untouched});
+            return call.refused_with(&Error::new(error.code, message), &details);
+        }
+    }
+
+    let flags = flags_to_enable(call).await;
+    let mut text = "All nodes have restarted.".to_owned();
+    if !flags.is_empty() {
+        text += &format!(
+            "\nThese feature flags can now be enabled, which rules out a downgrade: {}\n    warren ctl enable_feature_flag all",
+            flags.join(", ")
+        );
+    }
+    let document = json!({"result": "ok", "restarted": names, "warnings": plan.warnings, "feature_flags": flags});
+    finish(call, &text, &document)
+}
+
+/// Repeats the step until the node is back and up to date. Each stage has the command's timeout.
+async fn restart(call: &Call, member: &Member, label: &str) -> Result<()> {
+    report(call, &format!("{label}: draining as soon as it is safe to stop"));
+    let mut stage = Stage::Waiting(Vec::new());
+    let mut seen = vec![discriminant(&stage)];
+    let mut began = Instant::now();
+    let mut reported = began;
+
+    loop {
+        // Errors are expected while a node is away, so they only explain a timeout.
+        let error = step(call, member).await.map(|next| stage = next).err();
+        let status = match &stage {
+            Stage::Waiting(groups) if groups.is_empty() => "has not confirmed its drain".to_owned(),
+            Stage::Waiting(groups) => format!("is needed for the majority of {}", groups.join(", ")),
+            Stage::Refused(why) => return Err(Error::new(Code::Unavailable, format!("was not restarted: {why}"))),
+            Stage::Restarting => "has drained, and is not back yet".to_owned(),
+            Stage::CatchingUp(groups) => format!("is back, and behind on {}", groups.join(", ")),
+            Stage::Done => {
+                report(call, &format!("{label}: is back and up to date"));
+                return Ok(());
+            }
+        };
+
+        // A node that crashes again and again returns to earlier stages, and gets no more time for that.
+        let is_new = !seen.contains(&discriminant(&stage));
+        if is_new {
+            seen.push(discriminant(&stage));
+            began = Instant::now();
+        }
+        if began.elapsed() >= call.timeout {
+            let cause = error.map(|error| format!("\nSee its log. The last error was: {}", error.message));
+            let seconds = call.timeout.as_secs();
+            let message = format!("{status}; gave up after {seconds} seconds.{}", cause.unwrap_or_default());
+            return Err(Error::new(Code::Timeout, message));
+        }
+        if is_new || reported.elapsed() >= REPORT_INTERVAL {
+            report(call, &format!("{label}: {status}"));
+            reported = Instant::now();
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+async fn step(call: &Call, member: &Member) -> Result<Stage> {
+    let arguments = [("member", Value::from(member.name.as_str())), ("boot", Value::from(member.boot))];
+    match call.call_with(STEP, call.timeout.max(CALL_TIMEOUT), arguments).await {
+        Ok(reply) => decode(reply),
+        Err(Failure::Unreachable(why) | Failure::Authentication(why)) => Err(Error::new(Code::Unavailable, why)),
+        Err(Failure::Timeout) => Err(Error::new(Code::Timeout, "no reply")),
+    }
+}
+
+async fn flags_to_enable(call: &Call) -> Vec<String> {
+    let planned = call.call_with(PLAN_FEATURE_FLAG, CALL_TIMEOUT, [("name", Value::from("all"))]).await;
+    let Some(reply) = planned.ok().filter(|reply| reply.refusal.is_none()) else {
+        complain!("Warning: failed to find the feature flags that can be enabled; see list_feature_flags");
+        return Vec::new();
+    };
+    call.warn(&reply);
+
+    let names: BTreeSet<&str> = reply.rows.iter().filter_map(|row| row.get("name")?.as_str()).collect();
+    names.into_iter().map(str::to_owned).collect()
+}
+
+fn decode<T: DeserializeOwned>(reply: NodeReply) -> Result<T> {
+    match reply.refusal {
+        Some(refusal) => Err(refusal),
+        None => serde_json::from_value(reply.value).map_err(Error::internal),
+    }
+}
+
+fn list(nodes: &[&str]) -> String {
+    if nodes.is_empty() { "none".to_owned() } else { nodes.join(", ") }
+}
+
+fn report(call: &Call, line: &str) {
+    if !call.globals.quiet && !call.globals.silent && !call.formatter().is_for_programs() {
+        say!("{line}");
+    }
+}
+
+fn finish(call: &Call, text: &str, document: &Value) -> Exit {
+    if call.formatter().is_for_programs() {
+        say!("{document}");
+    }
+    report(call, text);
+    Exit::Ok
+}

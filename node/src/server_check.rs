@@ -1,0 +1,124 @@
+//! `warren server --check`: reads what a boot would read, and changes nothing.
+//!
+//! A running node executes it with the installed binary, which may be of a later release. So the option and the fields
+//! of [`NextBoot`] must stay.
+
+use std::io::{self, Read};
+use std::path::PathBuf;
+use std::process::{Child, ExitStatus, Stdio};
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde::{Deserialize, Serialize};
+use warren_broker::secret_rotation::Fingerprints;
+
+use crate::boot_definitions::Definitions;
+use crate::boot_error::BootError;
+use crate::config::Configuration;
+use crate::exit::Exit;
+use crate::{app, data_dir, server};
+
+/// How long the installed binary may take. Large definitions need seconds.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Bytes that are read of each of its outputs.
+const MAX_OUTPUT: u64 = 32 << 10;
+
+/// What a node would be after its next boot.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct NextBoot {
+    /// Warren's release.
+    pub version: String,
+    /// `None` if it would generate a secret.
+    pub secrets: Option<Fingerprints>,
+    /// As [`directories`] gives them.
+    pub directories: Vec<String>,
+}
+
+/// Why the installed binary would not boot.
+#[derive(Debug, thiserror::Error)]
+pub enum CheckError {
+    #[error("cannot be run: {0}")]
+    Io(#[from] io::Error),
+    #[error("would not start ({status}):\n{output}")]
+    Failed { status: ExitStatus, output: String },
+    #[error("refuses the node's arguments with --check, as releases before 0.6 do: restart the nodes one by one")]
+    Usage,
+    #[error("did not reply as Warren does: {0}")]
+    Malformed(#[from] serde_json::Error),
+    #[error("did not finish its check within {} seconds", TIMEOUT.as_secs())]
+    TimedOut,
+}
+
+/// Prints the [`NextBoot`], or what would stop it.
+pub fn run(configuration: &Configuration) -> Exit {
+    match next_boot(configuration) {
+        Ok(next) => {
+            say!("{}", serde_json::json!(next));
+            Exit::Ok
+        }
+        Err(error) => {
+            complain!("Error: {error}");
+            error.exit()
+        }
+    }
+}
+
+fn next_boot(configuration: &Configuration) -> Result<NextBoot, BootError> {
+    let Configuration { data_dir: dir, node, settings, .. } = configuration;
+    Definitions::read(&settings.definitions)?;
+    server::check_streams(configuration, &data_dir::node_dir(dir, node))?;
+
+    let secret = data_dir::existing_secret(dir, configuration.secret.as_deref())?;
+    let previous = data_dir::previous_secret(dir, configuration.previous_secret.as_deref())?;
+    let accepted = previous.as_deref().filter(|_| settings.peer.accept_previous_secret).map(str::as_bytes);
+    Ok(NextBoot {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        secrets: secret.map(|secret| Fingerprints::new(secret.as_bytes(), accepted)),
+        directories: directories(configuration),
+    })
+}
+
+/// The node's own directory and that of its queues, without links.
+pub fn directories(Configuration { data_dir: dir, node, settings, .. }: &Configuration) -> Vec<String> {
+    let own = data_dir::node_dir(dir, node);
+    let queues = settings.queues_dir(node, &own);
+    [own, queues].map(|path: PathBuf| path.canonicalize().unwrap_or(path).display().to_string()).into()
+}
+
+/// Runs the check with the installed binary, and with this process's arguments, environment and user.
+pub async fn run_installed() -> Result<NextBoot, CheckError> {
+    let mut command = app::command(&app::INSTALLED);
+    command.arg("--check").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let child = warren_env::blocking::in_place(|| command.spawn())?;
+
+    let pid = Pid::from_child(&child);
+    match tokio::time::timeout(TIMEOUT, warren_env::blocking::spawn(move || collect(child))).await {
+        Ok(joined) => joined.map_err(io::Error::other)?,
+        Err(_) => {
+            let _ = kill_process(pid, Signal::KILL);
+            Err(CheckError::TimedOut)
+        }
+    }
+}
+
+fn collect(mut child: Child) -> Result<NextBoot, CheckError> {
+    // Only the errors can be more than a pipe holds, so they are read first.
+    let errors = read(child.stderr.take());
+    let report = read(child.stdout.take());
+    let status = child.wait()?;
+    if status.code() == Some(Exit::Usage as i32) {
+        return Err(CheckError::Usage);
+    }
+    if !status.success() {
+        return Err(CheckError::Failed { status, output: errors? });
+    }
+    Ok(serde_json::from_str(&report?)?)
+}
+
+fn read(pipe: Option<impl Read>) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    if let Some(pipe) = pipe {
+        pipe.take(MAX_OUTPUT).read_to_end(&mut bytes)?;
+    }
+    Ok(String::from_utf8_lossy(&bytes).trim_end().to_owned())
+}
