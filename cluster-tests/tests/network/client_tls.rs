@@ -133,6 +133,8 @@ fn certificates_are_reloaded_and_health_checks_follow() {
     assert_exit(&pki.s_client(port, ""), 1, "certificate has expired");
     assert_exit(&node.ctl(&["check_port_connectivity"]), 69, "has expired");
     assert_exit(&node.ctl(&["check_certificate_expiration"]), 69, "CN=expired");
+    assert_exit(&node.ctl(&["cluster_status"]), 0, "certificate_expiring");
+    assert_exit(&node.ctl(&["metrics"]), 0, "warren_certificate_expiry_timestamp_seconds{file=");
 
     pki.join("server.pem", &["renewed.pem"]);
     pki.join("server.key", &["renewed.key"]);
@@ -144,6 +146,7 @@ fn certificates_are_reloaded_and_health_checks_follow() {
     assert_exit(&node.ctl(&["certificates"]), 0, "CN=renewed");
     assert_eq!(node.ctl_ok(&["-q", "tls_versions"]), "tlsv1.3\ntlsv1.2\n");
     assert_exit(&node.ctl(&["check_certificate_expiration"]), 0, "within 4 weeks");
+    assert!(!node.ctl_ok(&["cluster_status"]).contains("certificate_expiring"));
     assert_exit(&node.ctl(&["check_certificate_expiration", "--within", "1", "--unit", "years"]), 69, "CN=sub");
 
     pki.join("server.key", &["client.key"]);

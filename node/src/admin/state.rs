@@ -1,6 +1,7 @@
 //! The state of the process from its start: the boot phase, the listeners, and the broker once there is one.
 
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -12,10 +13,12 @@ use warren_broker::membership::formation::Peer;
 use warren_broker::membership::identity_file::NodeIdentity;
 use warren_broker::stats::MetricFamily;
 use warren_env::time::Instant;
+use warren_management::health::ConfigStatus;
 use warren_management::{App, Code, Error, Listening, Process, ProcessFuture, ProcessInfo, Transition};
 use warren_raft::transport::Transport;
 
 use crate::config::Configuration;
+use crate::config::drift::Drift;
 use crate::listeners::{ClientListeners, ListenError};
 use crate::logging::LogFile;
 use crate::{allocator, data_dir, frontends, memory};
@@ -39,6 +42,7 @@ pub struct NodeState {
     pub blank_flags: Arc<FeatureFlags>,
     /// Told each time that a peer asks the stopped app to vote for its removal.
     pub vote_requested: Notify,
+    drift: Arc<Drift>,
     phase: Mutex<String>,
     broker: OnceLock<Arc<Broker>>,
     /// The way to other nodes while there is no broker.
@@ -61,6 +65,7 @@ impl NodeState {
         blank_flags: Arc<FeatureFlags>,
     ) -> Self {
         NodeState {
+            drift: Arc::new(Drift::new(&configuration)),
             configuration,
             started: Instant::now(),
             log_file,
@@ -178,6 +183,14 @@ impl Process for NodeState {
 
     fn effective_config(&self) -> serde_json::Value {
         super::environment::effective(&self.configuration)
+    }
+
+    fn reread_config(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
+        Box::pin(Arc::clone(&self.drift).refresh())
+    }
+
+    fn config_status(&self) -> ConfigStatus {
+        self.drift.status()
     }
 
     fn is_ready(&self) -> bool {

@@ -10,6 +10,7 @@ pub mod bitnami;
 pub mod components;
 mod discovery;
 mod discovery_variables;
+pub mod drift;
 mod env_file;
 pub mod erlang;
 #[doc(hidden)]
@@ -77,6 +78,8 @@ pub struct Configuration {
     pub settings: Settings,
     /// The keys that take effect and their values, without secrets.
     pub in_force: std::collections::BTreeMap<String, serde_json::Value>,
+    /// What is needed to notice a later change of the files.
+    pub baseline: drift::Baseline,
     /// What has no effect; to be logged once.
     pub warnings: Vec<Problem>,
     /// Ignored keys that resemble a known one; errors that do not stop the boot.
@@ -169,6 +172,7 @@ pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Conf
         secret,
         previous_secret: environment.value("PREVIOUS_ERLANG_COOKIE"),
         recreate_flags: overrides.recreate_flags.clone(),
+        baseline: drift::Baseline::new(overrides, &files, &written),
         files,
         translation: twins.iter().map(|twin| format!("{}  # {}", twin.redacted(), twin.origin)).collect(),
         rabbitmq_data_dir: is_in_place.then(|| "/var/lib/rabbitmq".into()),

@@ -88,7 +88,9 @@ fn relays(broker: &Broker) -> Relays {
 }
 
 /// This node's contribution to [`status`].
-pub fn local_facts(process: &dyn Process) -> NodeFacts {
+#[warren_env::boxed]
+pub async fn local_facts(process: &dyn Process) -> NodeFacts {
+    process.reread_config().await;
     NodeFacts {
         cpu_cores: warren_env::blocking::cores(),
         listeners: node::listeners(process),

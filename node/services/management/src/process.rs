@@ -16,6 +16,7 @@ use warren_net::TlsAcceptor;
 use warren_raft::transport::Transport;
 
 use crate::Result;
+use crate::health::ConfigStatus;
 
 /// The future of an asynchronous method of [`Process`].
 pub type ProcessFuture<'a> = Pin<Box<dyn Future<Output = Result<()>> + Send + 'a>>;
@@ -46,6 +47,10 @@ pub trait Process: Send + Sync {
     fn info(&self) -> ProcessInfo;
     /// The effective configuration by key, without secrets.
     fn effective_config(&self) -> serde_json::Value;
+    /// Compares the configuration files with those of the boot. It waits only briefly for the result.
+    fn reread_config(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>>;
+    /// The latest result of that.
+    fn config_status(&self) -> ConfigStatus;
 
     /// Resident memory in bytes, if the system reports it.
     fn resident_memory(&self) -> Option<u64>;

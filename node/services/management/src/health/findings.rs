@@ -79,6 +79,16 @@ pub enum Problem {
     ListInBinding,
     /// A policy has keys without effect, or applies to none of its queues.
     IneffectivePolicy,
+    /// A certificate in use expires soon, or has expired.
+    CertificateExpiring,
+    /// A node's configuration files no longer load.
+    ConfigInvalid,
+    /// A node's configuration files have changed since its boot.
+    ConfigChanged,
+    /// A key that must be the same on all nodes is not.
+    ConfigDiffers,
+    /// Nodes still accept the previous cluster secret.
+    PreviousSecret,
     /// A node is drained.
     Maintenance,
     /// The cluster is a warm standby.
@@ -87,7 +97,7 @@ pub enum Problem {
 
 impl Problem {
     /// Each has a sample in the metrics at all times.
-    pub const ALL: [Problem; 25] = [
+    pub const ALL: [Problem; 30] = [
         Problem::NoMetadataLeader,
         Problem::Alarm,
         Problem::Unavailable,
@@ -111,6 +121,11 @@ impl Problem {
         Problem::FewReplicas,
         Problem::ListInBinding,
         Problem::IneffectivePolicy,
+        Problem::CertificateExpiring,
+        Problem::ConfigInvalid,
+        Problem::ConfigChanged,
+        Problem::ConfigDiffers,
+        Problem::PreviousSecret,
         Problem::Maintenance,
         Problem::Standby,
     ];
@@ -141,6 +156,11 @@ impl Problem {
             Problem::FewReplicas => "few_replicas",
             Problem::ListInBinding => "list_in_binding",
             Problem::IneffectivePolicy => "ineffective_policy",
+            Problem::CertificateExpiring => "certificate_expiring",
+            Problem::ConfigInvalid => "config_invalid",
+            Problem::ConfigChanged => "config_changed",
+            Problem::ConfigDiffers => "config_differs",
+            Problem::PreviousSecret => "previous_secret",
             Problem::Maintenance => "maintenance",
             Problem::Standby => "standby",
         }
@@ -154,6 +174,11 @@ impl Problem {
             | Problem::FewReplicas
             | Problem::ListInBinding
             | Problem::IneffectivePolicy
+            | Problem::CertificateExpiring
+            | Problem::ConfigInvalid
+            | Problem::ConfigChanged
+            | Problem::ConfigDiffers
+            | Problem::PreviousSecret
             | Problem::Maintenance
             | Problem::Standby => Severity::Info,
             _ => Severity::Warning,

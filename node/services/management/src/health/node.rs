@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use warren_broker::Broker;
 use warren_proto::ids::{GroupId, NodeId};
 
+use super::outlook::Outlook;
 use super::roster::Shortfall;
 use crate::cluster::NodeFacts;
 use crate::{Process, peers};
@@ -30,6 +31,8 @@ pub(crate) struct Signs {
     pub stalled_outboxes: Vec<u64>,
     /// Releases before 0.5 report none.
     pub shortfall: Shortfall,
+    /// Releases before 0.6 report none.
+    pub outlook: Outlook,
     /// Catching up and repairing wait for disk space. Releases before 0.5 do not report it.
     pub lacks_room: bool,
     /// The groups whose replica has damaged entries. Releases before 0.5 report none.
@@ -56,6 +59,7 @@ impl Signs {
             duplicates: transport.duplicates(),
             stalled_outboxes: stalled.iter().map(|outbox| outbox.group.0).collect(),
             shortfall: Shortfall::read(process, broker),
+            outlook: Outlook::read(process, broker),
             stopping_since: broker.maintenance().stopping_since(),
             left_behind: left_behind(broker),
             lacks_room: broker.lacks_room_to_catch_up(),

@@ -40,6 +40,7 @@ impl Health {
             rules.outboxes(node);
         }
         rules.formation();
+        rules.found.extend(self.outlook());
         rules.outages();
         rules.redundancy();
         rules.quotas();

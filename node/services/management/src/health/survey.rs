@@ -86,7 +86,7 @@ impl Health {
 async fn nodes(process: &dyn Process, broker: &Broker) -> Vec<Node> {
     let replies = peers::ask::<NodeFacts>(broker, &peers::all(broker), LOCAL_FACTS, Request::default()).await;
     let mut replies: BTreeMap<NodeId, NodeFacts> = replies.into_iter().collect();
-    replies.insert(broker.me(), cluster::local_facts(process));
+    replies.insert(broker.me(), cluster::local_facts(process).await);
     let drained = broker.maintenance().nodes_in_maintenance();
     let alarms = broker.alarms().all();
 

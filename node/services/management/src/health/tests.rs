@@ -95,6 +95,20 @@ fn an_accepted_pause_covers_neither_a_lagging_replica_nor_a_lost_node() {
 }
 
 #[test]
+fn a_shared_key_is_compared_among_the_nodes_that_report_it() {
+    let with_values = |values: &[&str]| {
+        let mut nodes = nodes(3, &[]);
+        for (node, value) in nodes.iter_mut().zip(values) {
+            let config = &mut node.facts.as_mut().unwrap().signs.outlook.config;
+            config.shared.insert("net_ticktime".to_owned(), (*value).to_owned());
+        }
+        verdict(nodes, queue(&[100; 3]))
+    };
+    assert_eq!(with_values(&["60", "60"]), "");
+    assert_eq!(with_values(&["60", "60", "10"]), "config_differs");
+}
+
+#[test]
 fn a_relay_is_needed_unless_another_could_take_its_place() {
     assert_eq!(verdict(nodes(3, &[(1, 3)]), queue(&[100; 3])), "n2 link_down sole_relay at_risk");
     assert_eq!(verdict(nodes(4, &[(1, 3), (3, 1)]), queue(&[100; 3])), "link_down");

@@ -2,6 +2,9 @@
 
 pub mod page;
 
+use std::collections::BTreeMap;
+use std::time::UNIX_EPOCH;
+
 use warren_broker::Broker;
 use warren_broker::alarms::Resource;
 use warren_broker::dead_letter::{REASONS, Treatment};
@@ -121,6 +124,23 @@ fn recent_history(page: &mut Page, broker: &Broker) {
     page.single("warren_recent_history_evicted_total", "Messages that histories had no room for.", usage.evicted);
 }
 
+fn certificates(page: &mut Page, process: &dyn Process) {
+    // Listeners may share a file.
+    let mut ends = BTreeMap::new();
+    for listener in process.listeners() {
+        for file in listener.tls.iter().flat_map(|tls| [tls.certfile(), tls.cacertfile()]).flatten() {
+            let Some(end) = file.certificates.iter().map(|certificate| certificate.not_after()).min() else { continue };
+            let seconds = end.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+            ends.insert(labels(&[("file", &file.path.display().to_string())]), seconds);
+        }
+    }
+    page.metric(
+        "warren_certificate_expiry_timestamp_seconds",
+        "When the first certificate of a file in use expires.",
+        ends,
+    );
+}
+
 fn repairs(page: &mut Page, broker: &Broker) {
     let stats = broker.repairs().stats();
     let replicas = broker.repairs().damaged_groups().len() as u64;
@@ -166,6 +186,7 @@ pub fn write(page: &mut Page, process: &dyn Process, databases: &[Database]) -> 
     streams(page, broker);
     repairs(page, broker);
     recent_history(page, broker);
+    certificates(page, process);
     for family in process.frontend_metrics(broker) {
         page.metric(family.name, family.help, family.samples);
     }
