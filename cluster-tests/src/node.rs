@@ -127,6 +127,11 @@ impl Node {
         secret.clone_into(&mut self.secret);
     }
 
+    /// Replaces the program: it counts for commands at once, and for the node from its next start on.
+    pub fn set_binary(&mut self, binary: &Path) {
+        binary.clone_into(&mut self.binary);
+    }
+
     /// Adds an argument of `warren server`: it counts from the next start on.
     pub fn add_argument(&mut self, argument: &str) {
         self.arguments.push(argument.to_owned());

@@ -1,0 +1,185 @@
+//! `rolling_restart`, and the change of the cluster secret that it makes possible.
+
+use std::fs;
+use std::net::TcpListener;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::Path;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use warren_cluster_tests::{Cluster, Load, Node, Setup, amqp, runtime, wait_for, warren_binary};
+
+const SOON: Duration = Duration::from_secs(60);
+const SECRET: &str = ".erlang.cookie";
+const PREVIOUS_SECRET: &str = ".erlang.cookie.previous";
+const ACCEPT: &str = "peer.accept_previous_secret = true";
+
+fn write_secret(node: &Node, file: &str, secret: &str) {
+    let path = node.data_dir().join(file);
+    fs::create_dir_all(node.data_dir()).unwrap();
+    fs::write(&path, secret).unwrap();
+    fs::set_permissions(path, fs::Permissions::from_mode(0o600)).unwrap();
+}
+
+fn add_line(node: &Node, line: &str) {
+    node.configure(|text| format!("{text}\n{line}\n"));
+}
+
+fn remove_line(node: &Node, line: &str) {
+    node.configure(|text| text.replace(line, ""));
+}
+
+fn install(release: &Path, link: &Path) {
+    let _ = fs::remove_file(link);
+    symlink(release, link).unwrap();
+}
+
+fn document(node: &Node, command: &str) -> Value {
+    node.ctl_ok(&[command, "--formatter", "json"]).parse().unwrap()
+}
+
+/// Waits until these are the findings about configurations and secrets.
+fn await_outlook(node: &Node, expected: &[&str]) {
+    wait_for(&format!("the findings {expected:?}"), SOON, || {
+        let status = document(node, "cluster_status");
+        let problems = status["findings"].as_array()?.iter().filter_map(|finding| finding["problem"].as_str());
+        let mut found: Vec<&str> = problems.filter(|name| name.contains("config") || name.contains("secret")).collect();
+        found.dedup();
+        (found == expected).then_some(())
+    });
+}
+
+fn boots(cluster: &Cluster) -> Vec<usize> {
+    cluster.iter().map(|node| node.log().matches("Server startup complete").count()).collect()
+}
+
+fn assert_fails(node: &Node, options: &[&str], status: i32, words: &str) {
+    let output = node.ctl(&[&["rolling_restart"], options].concat());
+    assert_eq!(output.status.code(), Some(status), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains(words), "{output:?}");
+}
+
+/// Passes a message through the shovel, and a new policy from the primary to its standby.
+fn assert_links_work(node: &Node, primary: &Node, name: &str) {
+    runtime().block_on(async {
+        let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
+        assert_eq!(amqp::publish(&channel, "from", name.as_bytes(), SOON).await.unwrap(), Some(true));
+    });
+    wait_for("the shovel", SOON, || {
+        runtime().block_on(async {
+            let (_connection, channel) = amqp::confirm_channel(node).await.ok()?;
+            amqp::drain(&channel, "to").await.ok()?.iter().any(|body| body == name.as_bytes()).then_some(())
+        })
+    });
+
+    primary.ctl_ok(&["set_policy", "-p", "followed", name, "^$", r#"{"max-length": 1}"#]);
+    wait_for("the standby", SOON, || {
+        node.ctl_rows(&["list_policies", "-p", "followed"])?.iter().any(|row| row["name"] == name).then_some(())
+    });
+}
+
+/// Gives the cluster a shovel, and makes it the standby of a new one, which it returns.
+fn start_links(node: &Node) -> Cluster {
+    runtime().block_on(async {
+        let (_connection, channel) = amqp::confirm_channel(node).await.unwrap();
+        for queue in ["from", "to"] {
+            amqp::declare_quorum(&channel, queue).await.unwrap();
+        }
+    });
+    let shovel = json!({"src-uri": "amqp://", "src-queue": "from", "dest-uri": "amqp://", "dest-queue": "to"});
+    node.ctl_ok(&["set_parameter", "shovel", "link", &shovel.to_string()]);
+
+    let primary = Setup::new().named("primary").http().start(1);
+    primary[0].ctl_ok(&["add_vhost", "followed"]);
+    primary[0].ctl_ok(&["set_permissions", "-p", "followed", "guest", ".*", ".*", ".*"]);
+    let url = format!("http://guest:guest@127.0.0.1:{}", primary.http_port(0));
+    let follow = node.command().args(["standby", "-n", node.name(), "follow", &url, "--vhost", "followed"]).output();
+    assert!(follow.as_ref().unwrap().status.success(), "{follow:?}");
+    primary
+}
+
+#[test]
+fn loaded_nodes_take_a_new_setting_binary_and_secret() {
+    let mut cluster = Setup::new().shovels().lay_out(3);
+    let installed = cluster.directory().join("warren");
+    install(&warren_binary(), &installed);
+    for index in 0..3 {
+        cluster[index].set_binary(&installed);
+        cluster[index].set_variable("WARREN_ERLANG_COOKIE", "");
+        write_secret(&cluster[index], SECRET, "the old secret");
+    }
+    cluster.start_all();
+    let primary = start_links(&cluster[0]);
+    let load = Load::start(&cluster, "load");
+
+    // One mistake, on the node that would go last, keeps all of them running.
+    add_line(&cluster[0], "hartbeat = 17");
+    await_outlook(&cluster[1], &["config_invalid"]);
+    assert_fails(&cluster[0], &[], 69, "hartbeat");
+    remove_line(&cluster[0], "hartbeat = 17");
+    for node in cluster.iter() {
+        write_secret(node, SECRET, "the new secret");
+        write_secret(node, PREVIOUS_SECRET, "the old secret");
+    }
+    assert_fails(&cluster[0], &[], 69, "no secret in common");
+
+    let release = cluster.directory().join("next-release");
+    fs::hard_link(warren_binary(), &release).or_else(|_| fs::copy(warren_binary(), &release).map(drop)).unwrap();
+    install(&release, &installed);
+    for node in cluster.iter() {
+        add_line(node, ACCEPT);
+        add_line(node, "net_ticktime = 77");
+    }
+    await_outlook(&cluster[1], &["config_changed"]);
+    cluster[0].ctl_ok(&["rolling_restart", "--dry-run"]);
+    assert_eq!(boots(&cluster), [1, 1, 1]);
+
+    cluster[0].ctl_ok(&["rolling_restart"]);
+    for node in cluster.iter() {
+        let running = fs::read_link(format!("/proc/{}/exe", node.pid().unwrap())).unwrap();
+        assert_eq!(running.file_name(), release.file_name());
+        assert_eq!(document(node, "environment")["net_ticktime"], 77);
+    }
+    await_outlook(&cluster[1], &["previous_secret"]);
+    assert_links_work(&cluster[0], &primary[0], "both-secrets");
+    load.await_confirms(100);
+
+    for node in cluster.iter() {
+        remove_line(node, ACCEPT);
+        fs::remove_file(node.data_dir().join(PREVIOUS_SECRET)).unwrap();
+    }
+    cluster[1].ctl_ok(&["rolling_restart"]);
+    await_outlook(&cluster[1], &[]);
+    assert_links_work(&cluster[0], &primary[0], "new-secret");
+    assert_eq!(boots(&cluster), [3, 3, 3]);
+    assert!(cluster.iter().all(|node| !node.log().contains("cannot be decrypted")));
+    load.await_confirms(100);
+    load.finish();
+
+    // No check can know that a port will be taken.
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    add_line(&cluster[1], &format!("listeners.tcp.taken = {}", taken.local_addr().unwrap()));
+    let untouched = format!("as they were: {}, {}", cluster[2].name(), cluster[0].name());
+    assert_fails(&cluster[0], &["--timeout", "3"], 75, &untouched);
+    for index in [0, 2] {
+        assert_eq!(cluster[index].log().matches("entering maintenance mode").count(), 2);
+    }
+}
+
+#[test]
+fn a_lone_node_restarts_with_consent_and_names_the_flags_to_enable() {
+    let mut cluster = Setup::new().lay_out(1);
+    cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.6.0");
+    cluster.start_all();
+    runtime().block_on(async {
+        let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
+        let durable = lapin::options::QueueDeclareOptions { durable: true, ..Default::default() };
+        channel.queue_declare("lone".into(), durable, Default::default()).await.unwrap();
+    });
+
+    assert_fails(&cluster[0], &["--dry-run"], 69, "--accept-pause");
+    let done: Value = cluster[0].ctl_ok(&["rolling_restart", "--accept-pause", "--formatter", "json"]).parse().unwrap();
+    assert_eq!(done["feature_flags"], json!(["warren_0.6.0"]));
+    assert!(done["warnings"].to_string().contains("queue 'lone'"), "{done}");
+    assert_eq!(boots(&cluster), [2]);
+}
