@@ -21,6 +21,9 @@ export BENCH_SYNCS=0
 drill_mb=${FIGURES_DRILL_MB:-2000}
 # A lone publisher's rate follows the disk's latency, which drifts for seconds at a time.
 lone_seconds=$(awk "BEGIN { print 2 * $BENCH_SECONDS }")
+# Without root it prints a notice, and the page says that those rows are missing.
+cloud=yes
+"$here/cloud/run.sh" check || cloud=no
 
 mkdir -p "$BENCH_RESULTS"
 cat >"$BENCH_RESULTS/run.txt" <<END
@@ -35,6 +38,7 @@ lone_seconds=$lone_seconds
 rounds=$BENCH_ROUNDS
 scale=$BENCH_SCALE
 drill_mb=$drill_mb
+cloud=$cloud
 END
 
 # bench WARREN_NODES RABBITMQ CASE...: the last step reports the failures
@@ -53,6 +57,16 @@ bench 1 rabbit1 idle mqtt-qos0 mqtt-qos1 classic-small classic-large classic-4k 
 # RabbitMQ needs minutes to declare that many quorum queues.
 bench 3 "" http-quorum
 bench 1 rabbit1 amqp091-idle amqp10-idle mqtt-idle fill-quorum fill-classic shovel http-classic backup
+
+# cloud BROKER [CASE]: on modelled disks and links
+cloud() {
+  local left=$((BENCH_DEADLINE - EPOCHSECONDS))
+  [[ $cloud = yes && $left -gt 0 ]] || return 0
+  timeout --foreground "$left" "$here/cloud/run.sh" bench "$warren" "$@" || true
+  echo "figures.sh: $SECONDS s so far"
+}
+cloud warren3
+cloud rabbit3
 
 # drill NAME BROKER: leaves its result as bench.sh does
 drill() {
@@ -84,6 +98,7 @@ for directory in "$BENCH_RESULTS"/{warren,rabbit}[13]/*; do
   case $broker:$case in
     warren3:drill) drill warren3 "$warren" ;;
     rabbit3:drill) drill rabbit3 rabbitmq ;;
+    *:cloud-*) cloud "$broker" "$case" ;;
     warren*) bench "${broker#warren}" "" "$case" ;;
     *) bench "" "$broker" "$case" ;;
   esac

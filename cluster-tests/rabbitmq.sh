@@ -1,5 +1,5 @@
 #!/bin/bash
-# Runs the RabbitMQ that bench.sh compares with, on loopback: rabbitmq.sh version|prefix|start|url|pids|wipe rabbit1|rabbit3
+# Runs the RabbitMQ that bench.sh compares with, on loopback: rabbitmq.sh version|prefix|start|url|pids|kill|wipe rabbit1|rabbit3
 # BENCH_RABBITMQ names an installation's prefix. Without it, micromamba installs BENCH_RABBITMQ_VERSION from conda-forge.
 set -euo pipefail
 [[ $# = 2 && $2 = rabbit[13] ]] || { sed -n 2,3p "$0" >&2; exit 64; }
@@ -76,13 +76,13 @@ case $1 in
     for node in $(seq "$count"); do start_node "$node"; done ;;
   url) seq -s, -f '127.0.0.1:%g' $((amqp_base + 1)) $((amqp_base + count)) ;;
   pids) paste -d, "$data"/*/pid ;;
-  wipe)
+  kill | wipe)
     for file in "$data"/*/pid "$data/epmd.pid"; do
       [ -s "$file" ] || continue
       pid=$(<"$file")
       kill -KILL "$pid" 2>/dev/null || continue
       timeout 10 tail --pid="$pid" -s 0.1 -f /dev/null || true
     done
-    rm -rf "$data" ;;
+    [ "$1" = kill ] || rm -rf "$data" ;;
   *) fail "unknown command: $1" ;;
 esac

@@ -141,6 +141,18 @@ OTHER = {
     "HTTP API with 10,000 queues": many_queues(1, "classic", compared=True) + many_queues(3, "quorum", compared=False),
 }
 
+# The cases of cloud/bench.py, which need root.
+CLOUD = [
+    Figure("waiting for each confirm, 1 KiB", 3, "cloud-lone", unit="/s"),
+    Figure("200 services on 100 queues, 1 KiB", 3, "cloud-services", unit="/s"),
+    Figure("many messages in flight, 1 KiB", 3, "cloud-batched", unit="/s"),
+    Figure("large messages, 100 KiB", 3, "cloud-large", unit=" MB/s", factor=0.1024),
+    Figure("the same on disks of 4 ms, 500 IOPS and 100 MB/s", 3, "cloud-large-small", unit=" MB/s", factor=0.1024),
+    Figure("the leader's disk stalls for 8 s: slowest confirm", 3, "cloud-leader-stalls", "max_ms", " ms"),
+    Figure("the leader's disk takes 75 ms: p99 of confirms", 3, "cloud-leader-slow", "p99_ms", " ms"),
+    Figure("the clients' own node's disk takes 300 ms: p99 until delivery", 3, "cloud-own-node-slow", "end_to_end_us.p99", " ms", 1e-3),
+]
+
 # What the brokers reach, and the key of the same measurement in the case `limit`.
 LIMITS = [
     (Figure("confirms", 3, "confirm-only", unit="/s"), "confirms_per_second"),
