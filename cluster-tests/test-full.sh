@@ -4,7 +4,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 seed=${1:-$((RANDOM * 32768 + RANDOM))}
-all_steps=(semver raft brokers pairs jepsen tests ignored memory containers plain)
+all_steps=(semver raft brokers pairs jepsen tests ignored memory power containers plain)
 programs=$CARGO_TARGET_DIR/debug
 
 # size FULL SHORT
@@ -51,6 +51,13 @@ step_memory() {
   build_binary
   [ -n "${SHORT:-}" ] || export WARREN_TEST_FULL_SIZE=1
   WARREN_BIN=$binary cluster-tests/run-tests.sh memory_budget:: growth::
+}
+
+step_power() {
+  # Without root it prints a notice.
+  cluster-tests/cloud/run.sh check || return 0
+  build_binary
+  cluster-tests/cloud/run.sh power_cuts "$binary" --seed "$seed" --cuts "$(size 20 2)"
 }
 
 step_containers() {
