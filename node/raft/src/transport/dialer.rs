@@ -345,9 +345,14 @@ impl LaneDialer {
     }
 
     /// Confirms a refusal. A reset that hits one dial looks the same, but a closed port refuses every dial.
+    /// An outdated address proves nothing: the peer may have moved, and left it to a host that refuses.
     async fn is_port_closed(&self) -> bool {
         for _ in 0..CONFIRMING_DIALS {
-            if !matches!(self.inner.resolver.connect(&self.remote.address).await, Err(DialError::Refused(_))) {
+            let began = tokio::time::Instant::now();
+            let dialed = self.inner.resolver.connect(&self.remote.address).await;
+            if !matches!(dialed, Err(DialError::Refused(_)))
+                || !self.inner.resolver.is_current(&self.remote.address, began)
+            {
                 return false;
             }
         }

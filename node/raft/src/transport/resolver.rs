@@ -60,6 +60,8 @@ struct Name {
 struct NameState {
     /// The answer of the last lookup that succeeded.
     addresses: Vec<SocketAddr>,
+    /// When a lookup last gave other addresses than the one before.
+    moved_at: Option<Instant>,
     /// Set if the last lookup failed.
     error: Option<String>,
     was_slow: bool,
@@ -79,6 +81,17 @@ impl Resolver {
             return dial::connect_tcp(address).await;
         }
         dial::connect_any(self.resolve(address).await?).await
+    }
+
+    /// Whether a dial that began at `began` went to where the name server says that the host is. It did not if the last
+    /// lookup failed, the running one is slow, or the answer has changed since.
+    pub fn is_current(&self, address: &str, began: Instant) -> bool {
+        let names = self.names.lock();
+        let Some(name) = names.get(address) else { return true };
+        let state = name.state.borrow();
+        state.error.is_none()
+            && state.lookup_since.is_none_or(|since| since.elapsed() < FRESH_ANSWER_WAIT)
+            && state.moved_at.is_none_or(|at| at < began)
     }
 
     /// Keeps a peer's name known and its answer current, until the future is dropped.
@@ -175,6 +188,9 @@ impl Name {
             state.was_slow = was_slow;
             state.error = answer.as_ref().err().map(ToString::to_string);
             if let Ok(addresses) = answer {
+                if addresses.iter().any(|address| !state.addresses.contains(address)) {
+                    state.moved_at = Some(Instant::now());
+                }
                 state.addresses = addresses;
             }
         });

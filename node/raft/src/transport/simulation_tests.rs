@@ -210,6 +210,24 @@ fn a_peer_that_has_moved_is_found_through_a_slow_name_server() {
 }
 
 #[test]
+fn a_refusal_at_an_address_that_may_be_outdated_is_no_exit() {
+    for delay in [Duration::ZERO, Duration::from_secs(8)] {
+        let (network, a, b) = pair();
+        network.set_name_server(NameServer { delay, fails: true });
+        let peer = b.transport.me();
+        drop(b);
+
+        let now = || a.run(async { tokio::time::Instant::now() });
+        let until = now() + Duration::from_secs(5);
+        run_until(&network, &[&a], || now() >= until);
+        assert!(!a.transport.is_gone(peer));
+
+        network.set_name_server(NameServer::default());
+        run_until(&network, &[&a], || a.run(async { a.transport.has_exited(peer) }));
+    }
+}
+
+#[test]
 fn a_lookup_outlives_the_call_that_gave_up_on_it() {
     let network = Network::default();
     network.set_name_server(NameServer { delay: Duration::from_secs(5), fails: false });
