@@ -37,6 +37,8 @@ pub enum Defect {
     NoEviction,
     /// The last notice of a suspected peer, and so its alarms, still count.
     StaleAlarms,
+    /// A node routes although it has heard that its metadata is behind.
+    StaleRoutes,
 
     // Feature flags.
     /// A node takes a lease while another one is in force.

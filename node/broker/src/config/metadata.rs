@@ -10,8 +10,9 @@ use warren_cluster::metadata::WriteLimits;
 pub struct MetadataSettings {
     /// How long writes wait for a majority.
     pub limits: WriteLimits,
-    /// How long the reply to a write waits for other nodes to have seen it; zero: not at all.
-    pub visibility_wait: Duration,
+    /// How long the reply to a write waits for other nodes to have applied it; zero: not at all. `None`: until each
+    /// reachable node has at least heard of it.
+    pub visibility_wait: Option<Duration>,
     /// How long a booting node waits for a leader.
     pub leader_wait_timeout: Duration,
     /// A voter that is unreachable for this long is replaced by a non-voter, if there is one.
@@ -26,7 +27,7 @@ impl Default for MetadataSettings {
     fn default() -> Self {
         MetadataSettings {
             limits: WriteLimits { timeout: Duration::from_secs(30), fail_fast_after: None },
-            visibility_wait: Duration::from_millis(50),
+            visibility_wait: None,
             leader_wait_timeout: Duration::from_secs(5 * 60),
             voter_replacement: Duration::from_secs(10 * 60),
             snapshot_interval: 50_000,

@@ -60,6 +60,14 @@ impl Topology {
     /// Declares an exchange, or checks that it exists.
     #[warren_env::boxed]
     pub async fn exchange_declare(&self, cx: &Context, spec: ExchangeSpec) -> Result<(), BrokerError> {
+        // A node that is behind could find an exchange whose deletion has been answered.
+        self.metadata.await_routes(&cx.vhost).await;
+        self.find_or_create_exchange(cx, spec).await?;
+        self.metadata.announce_routes(&cx.vhost).await;
+        Ok(())
+    }
+
+    async fn find_or_create_exchange(&self, cx: &Context, spec: ExchangeSpec) -> Result<(), BrokerError> {
         let name = clean_name(&spec.name);
         if name.is_empty() {
             return Err(Refusal::DefaultExchange.into());

@@ -118,7 +118,9 @@ impl Topology {
         prefix: &str,
     ) -> Result<QueueDeclared, BrokerError> {
         if spec.passive {
-            return self.declare_passive(cx, &spec).await;
+            let declared = self.declare_passive(cx, &spec).await?;
+            self.metadata.announce_routes(&cx.vhost).await;
+            return Ok(declared);
         }
         self.stats.node().add(Metric::QueueDeclared, 1);
 
@@ -141,6 +143,9 @@ impl Topology {
         }
         self.access.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Queue(&spec.name))?;
 
+        // A node that is behind could find a queue whose deletion has been answered.
+        self.metadata.await_routes(&cx.vhost).await;
+
         // An attempt starts over when a concurrent declare or delete has changed whether the queue exists.
         for _ in 0..DECLARE_ATTEMPTS {
             let declared = match self.metadata.queue_target(&cx.vhost, &spec.name) {
@@ -151,6 +156,9 @@ impl Topology {
                 // This tells a cutover which of the queues that it has imported a client relies on.
                 if let Some(target) = self.metadata.queue_target(&cx.vhost, &spec.name) {
                     self.stats.meter(Subject::Queue(target.group)).add(Metric::Declarations, 1);
+                }
+                if !declared.created {
+                    self.metadata.announce_routes(&cx.vhost).await;
                 }
                 return Ok(declared);
             }

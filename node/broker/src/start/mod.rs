@@ -111,7 +111,8 @@ impl Broker {
         let metadata = broker.metadata.clone();
         let reserve = move || SNAPSHOT_COPIES * metadata.projections().peek().size().bytes;
         alarms::start(&broker.alarms, broker.sessions.budget().exhaustion.clone(), reserve, &broker.tasks).await;
-        broker.metadata.show_to_others(broker.transport.clone(), broker.config.metadata.visibility_wait);
+        broker.metadata.show_to_others(broker.transport.clone(), broker.config.metadata.visibility_wait, &broker.flags);
+        broker.tasks.spawn("metadata lag", broker.metadata.clone(), Metadata::watch_lag);
         progress("running");
         Ok(broker)
     }
@@ -265,6 +266,7 @@ impl Boot {
 
         let calls = Arc::new(PeerCalls::new(admin));
         calls.reserve(&[formation::JOIN, removal::MEMBERSHIP_STATUS, orders::ORDER, visibility::APPLIED, limits::USED]);
+        calls.reserve(&[visibility::ANNOUNCE]);
         flags.register_calls(&calls);
         let founder = config.discovery.founder(&config.name, &config.peers);
         let hello = HelloService::register(&identity, founder, Arc::clone(&flags), &calls);

@@ -3,6 +3,7 @@
 pub mod batch;
 mod follow;
 pub(crate) mod gate;
+mod lag;
 pub mod leader_watch;
 mod machine;
 mod peers;
@@ -31,6 +32,7 @@ use warren_queues::quorum::Config;
 use warren_raft::runtime::Host;
 use warren_raft::transport::Transport;
 
+pub use lag::RouteBarrier;
 pub use machine::MetaMachine;
 
 use follow::Followed;
@@ -39,6 +41,7 @@ use resend::Resends;
 use visibility::Visibility;
 
 use crate::events::{Attributed, INTERNAL_USER, acting_user};
+use crate::feature_flags::FeatureFlags;
 
 /// Shortest pause before a command that was not applied yet is sent again. The machine applies it once.
 const RETRY: Duration = Duration::from_millis(200);
@@ -105,6 +108,7 @@ struct Shared {
     /// What quorum queues do where neither their arguments nor policies say so.
     queue_defaults: Config,
     visibility: OnceLock<Visibility>,
+    lag: Arc<lag::Lag>,
     followed: Followed,
     events: Arc<crate::events::Events>,
     gate: gate::Gate,
@@ -134,6 +138,11 @@ impl Shared {
     /// The index that all other running nodes are known to have applied; `u64::MAX` if replies do not wait for them.
     fn visible_index(&self) -> u64 {
         self.visibility.get().map_or(u64::MAX, |visibility| visibility.min_applied(self.others().into_iter()))
+    }
+
+    /// The index of a revision in the group's log. After a migration, revisions go on from those of the legacy store.
+    fn log_index(&self, revision: Reference) -> u64 {
+        revision.index().saturating_sub(self.gate.attempt.borrow().base())
     }
 
     /// The nodes of the cluster besides this one.
@@ -193,6 +202,7 @@ impl Metadata {
                 current: AtomicBool::new(false),
                 queue_defaults,
                 visibility: OnceLock::new(),
+                lag: Arc::default(),
                 followed: Followed::default(),
                 gate: gate::Gate::default(),
                 window: window::Window::default(),
@@ -225,21 +235,41 @@ impl Metadata {
         let _ = self.host.set(host);
     }
 
-    /// Makes replies wait, for at most `wait`, until the other nodes have applied their writes. Only the first call has
+    /// Makes replies [wait for the other nodes](visibility), for at most `wait` if that is set. Only the first call has
     /// an effect.
-    pub fn show_to_others(&self, transport: Transport, wait: Duration) {
-        if !wait.is_zero() {
-            let _ = self.shared.visibility.set(Visibility::new(transport, wait));
+    pub fn show_to_others(&self, transport: Transport, wait: Option<Duration>, flags: &Arc<FeatureFlags>) {
+        if wait != Some(Duration::ZERO) {
+            let flags = Arc::downgrade(flags);
+            let may_announce = Box::new(move || flags.upgrade().is_some_and(|flags| flags.has_warren_0_6()));
+            let lag = Arc::clone(&self.shared.lag);
+            let _ = self.shared.visibility.set(Visibility::new(transport, wait, lag, may_announce));
         }
     }
 
-    /// Waits until the other nodes have applied what this one has.
-    async fn seen_by_others(&self) {
+    /// Waits until the other nodes have applied what this one has, or know that they are behind.
+    async fn seen_by_others(&self, timeout: Duration) {
         let Some(visibility) = self.shared.visibility.get() else { return };
         // Taken from the projections, since the group's status can lag behind the last reply.
-        let applied = self.shared.projections.peek().applied().index();
-        let applied = applied.saturating_sub(self.shared.gate.attempt.borrow().base());
-        visibility.wait(applied, self.shared.others().into_iter()).await;
+        let applied = self.shared.log_index(self.shared.projections.peek().applied());
+        let changed = self.shared.lag.last_change(None);
+        let others = self.shared.others();
+        tokio::join!(
+            visibility.announce(changed, self.shared.log_index(changed), &others, timeout),
+            visibility.await_applied(applied, &others),
+        );
+    }
+
+    /// Waits until publishes through all reachable nodes follow the routes that this node has for `vhost`. A write does
+    /// so by itself. This is for a declaration that finds its object, whose creator may still be waiting.
+    #[warren_env::boxed]
+    pub async fn announce_routes(&self, vhost: &str) {
+        let Some(visibility) = self.shared.visibility.get().filter(|_| !self.is_legacy()) else { return };
+        // The projections show a change a moment before it is noted.
+        let shown = self.shared.projections.peek().applied();
+        self.shared.lag.reach(|| shown).await;
+
+        let changed = self.shared.lag.last_change(Some(vhost));
+        visibility.announce(changed, self.shared.log_index(changed), &self.shared.others(), self.limits.timeout).await;
     }
 
     /// The Raft host of the metadata group.
@@ -355,6 +385,12 @@ impl Metadata {
         let mut resends = Resends::default();
         let mut next_round = Instant::now();
         let mut ask_peers_at = Some(next_round + VISIBILITY_QUERY_DELAY);
+        if self.shared.visibility.get().is_some_and(Visibility::has_slow_peer) {
+            // The leader's report would not come in time.
+            ask_peers_at = None;
+            self.shared.pending.lock().stop_waiting(seq);
+        }
+
         let outcome = loop {
             if Instant::now() >= next_round {
                 next_round = Instant::now() + RETRY;
@@ -392,7 +428,7 @@ impl Metadata {
             self.acknowledge(request.id);
         }
         if outcome.is_ok() && ask_peers_at.is_none() {
-            self.seen_by_others().await;
+            Box::pin(self.seen_by_others(deadline.saturating_duration_since(Instant::now()))).await;
         }
         (outcome, copies)
     }
@@ -422,22 +458,31 @@ impl Metadata {
 
     /// Whether a majority of the group's voters is there, as far as this node knows. The legacy store needs none.
     pub fn has_majority(&self) -> bool {
-        if self.is_legacy() {
-            return true;
-        }
+        self.is_legacy() || self.leader().is_some() && self.reaches_majority()
+    }
+
+    /// Whether this node hears a majority of the group's voters, which may be electing a leader.
+    fn reaches_majority(&self) -> bool {
         let Some(host) = self.host.get() else { return false };
         host.status(GroupId::METADATA).is_some_and(|status| {
             let voters = status.membership.voters().count();
             let up = status.membership.voters().filter(|voter| self.is_up(voter.node)).count();
-            status.leader.is_some() && up * 2 > voters
+            up * 2 > voters
         })
     }
 
     /// Runs `look` on this node's tree. What it misses may just have been created through another node, so it runs
-    /// again once this node has caught up, if there is a majority and that takes under a second. It is too slow for
-    /// message paths.
+    /// again once this node has caught up: with what was announced to it, and then with the leader, if there is a
+    /// majority and that takes under a second. It is too slow for message paths.
     pub async fn find<T>(&self, look: impl Fn() -> Option<T>) -> Option<T> {
-        let found = look();
+        // Read before the lookup, so that catching up just after it leads to another.
+        let is_behind = self.shared.lag.is_behind();
+        let mut found = look();
+        if found.is_none() && is_behind {
+            let _ = Box::pin(tokio::time::timeout(self.limits.timeout, self.shared.lag.catch_up())).await;
+            found = look();
+        }
+
         if found.is_none() && self.has_majority() && self.fence(CATCH_UP_TIMEOUT).await.is_ok() {
             return look();
         }

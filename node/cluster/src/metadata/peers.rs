@@ -9,7 +9,7 @@ use warren_proto::ids::{GroupId, NodeId, Reference};
 use warren_proto::peer;
 use warren_raft::transport::{Lane, Transport};
 
-use super::visibility::{APPLIED, VISIBILITY_TIMEOUT, query_applied};
+use super::visibility::{ANNOUNCE, APPLIED, VISIBILITY_TIMEOUT, query_applied};
 use super::{Metadata, RETRY, WriteError};
 use crate::peer_calls::{Callers, PeerCalls, reply_not_ready};
 
@@ -59,7 +59,7 @@ impl Metadata {
         timeout: Duration,
     ) -> Result<Vec<NodeId>, WriteError> {
         let transport = self.transport.get().ok_or(WriteError::Timeout)?;
-        let index = revision.index().saturating_sub(self.shared.gate.attempt.borrow().base());
+        let index = self.shared.log_index(revision);
 
         let wait = async {
             let mut informed = Vec::new();
@@ -79,9 +79,21 @@ impl Metadata {
         tokio::time::timeout(timeout, wait).await.map_err(|_| WriteError::Timeout)
     }
 
-    /// Registers [`APPLIED`], which replies with the applied index once that has reached the requested one, or on
-    /// timeout.
+    /// Registers [`ANNOUNCE`], and [`APPLIED`], which replies with the applied index once that has reached the requested
+    /// one, or on timeout.
     pub fn register_calls(&self, calls: &PeerCalls) {
+        calls.register(
+            ANNOUNCE,
+            Callers::Nodes,
+            Arc::downgrade(&self.shared.lag),
+            |lag, payload, replies| async move {
+                match lag.hear(&payload) {
+                    true => drop(replies.send(Vec::<u8>::new()).await),
+                    false => replies.fail("invalid", "the announcement has the wrong length").await,
+                }
+            },
+        );
+
         calls.register(APPLIED, Callers::Any, Arc::downgrade(&self.host), |host, payload, replies| async move {
             let Some(host) = host.get() else { return reply_not_ready(&replies).await };
             let Ok(index) = payload.as_ref().try_into().map(u64::from_be_bytes) else {

@@ -1,7 +1,7 @@
 //! Shows applied changes to the rest of the node, whichever store they come from.
 
 use warren_metastore::machine::Outcome;
-use warren_metastore::records::{RecordChange, object_changes};
+use warren_metastore::records::{RecordChange, binding_changes, object_changes};
 use warren_metastore::tree::{Changes, Tree};
 use warren_proto::ids::{GroupId, Reference};
 
@@ -47,7 +47,7 @@ impl Shared {
     pub(super) fn publish(&self, revision: Reference, changes: Changes, tree: Tree, own: Option<u64>) {
         let _publishing = self.publishing.lock();
         self.project(&changes, tree, revision);
-        self.notify(&changes, Absent::Deleted, own);
+        self.notify(&changes, revision, Absent::Deleted, own);
         self.followed.push(revision, changes);
     }
 
@@ -56,7 +56,7 @@ impl Shared {
         let _publishing = self.publishing.lock();
         let changes = tree.changes_since(self.projections.load().tree());
         self.projections.install(tree, revision);
-        self.notify(&changes, absent, None);
+        self.notify(&changes, revision, absent, None);
         self.followed.replace(revision);
     }
 
@@ -69,10 +69,11 @@ impl Shared {
         self.observers.read().iter().for_each(|observer| observer.vhost_changed(name));
     }
 
-    fn notify(&self, changes: &Changes, absent: Absent, own: Option<u64>) {
+    fn notify(&self, changes: &Changes, revision: Reference, absent: Absent, own: Option<u64>) {
         let mut policies = false;
         let mut nodes = false;
         for change in object_changes(changes) {
+            self.lag.note_change(&change, revision);
             match change {
                 RecordChange::Queue(mut delta) => {
                     if absent == Absent::Unknown {
@@ -103,6 +104,11 @@ impl Shared {
                 _ => {}
             }
         }
+
+        for change in binding_changes(changes) {
+            self.lag.note_routes_changed(&change.of.vhost, revision);
+        }
+        self.lag.set_applied(revision);
 
         if policies {
             self.policies.send_replace(());

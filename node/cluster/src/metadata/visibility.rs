@@ -1,9 +1,18 @@
-//! Delays the reply to a write until the other nodes have applied it.
+//! Delays the reply to a write until the other nodes have applied it, or know that they are behind.
 //!
 //! A client always finds what it declared on its own node. But it may tell a client on another node, which then gets
-//! there before the change does. So a reply waits, for at most `metadata_store.visibility_wait`, until every running
-//! node has applied the write. The leader learns that from its followers' Raft responses, and tells the nodes that
-//! recently forwarded commands. A node that hears nothing soon asks the others itself, with one call at a time to each.
+//! there before the change does. Usually all nodes apply a write within a millisecond. The leader learns that from its
+//! followers' Raft responses, and tells the nodes that recently forwarded commands.
+//!
+//! A writer that hears nothing soon makes two calls to each node, one of each kind at a time:
+//!
+//! | call | the other node | the reply waits for it |
+//! |---|---|---|
+//! | [`ANNOUNCE`] | answers at once, and [holds its publishes](super::lag) until it has caught up | while the node is reachable |
+//! | [`APPLIED`] | answers once it has applied the write | for [`DEFAULT_WAIT`], unless the node is known to be slow |
+//!
+//! If `metadata_store.visibility_wait` is set, the reply waits that long at most for both, and for slow nodes too.
+//! Without `warren_0.6.0` nothing is announced.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,15 +24,28 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use warren_proto::ids::NodeId;
+use warren_proto::ids::{NodeId, Reference};
 use warren_proto::peer::broker_message::Kind;
-use warren_raft::transport::{CallTarget, Transport};
+use warren_raft::transport::{CallError, CallTarget, Transport};
 
+use super::lag::Lag;
 use super::peers::send_one;
 
 /// The peer call that returns once a node has applied a given index.
 pub const APPLIED: &str = "metadata.applied";
+/// The peer call that tells a node when routes last changed.
+pub const ANNOUNCE: &str = "metadata.announce";
 
+/// How long a reply waits for other nodes to apply its write, which lets their listings and logins follow it too.
+pub const DEFAULT_WAIT: Duration = Duration::from_millis(50);
+/// A node is slow if it takes longer than this to apply what the writer has.
+const SLOW_APPLY: Duration = Duration::from_millis(25);
+/// How long a node then counts as slow. A single quick answer says little, since its sync may have been nearly done.
+const SLOW_PERIOD: Duration = Duration::from_secs(2);
+/// After this long an announcement is repeated. It outlasts the round trip of any link that works.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval at which a reply checks that the node it waits for is still reachable.
+const REACH_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a node waits for the requested index before it replies with the one that it has.
 pub const VISIBILITY_TIMEOUT: Duration = Duration::from_millis(200);
 /// Pause after a question that got no reply.
@@ -35,7 +57,11 @@ const WRITER_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct Visibility {
     transport: Transport,
     runtime: Handle,
-    wait: Duration,
+    /// `metadata_store.visibility_wait`, if it is set.
+    wait: Option<Duration>,
+    lag: Arc<Lag>,
+    /// Whether all nodes know [`ANNOUNCE`].
+    may_announce: Box<dyn Fn() -> bool + Send + Sync>,
     /// This node's applied index. A leader with a slow disk applies entries after its followers.
     applied: AtomicU64,
     peers: Mutex<HashMap<NodeId, Arc<Peer>>>,
@@ -44,10 +70,28 @@ pub(super) struct Visibility {
 }
 
 struct Peer {
-    /// A lower bound of its applied index.
-    applied: Arc<watch::Sender<u64>>,
-    /// The highest index that a reply waits for.
+    known: Arc<Progress>,
+    /// The highest index that a reply waits for it to apply.
     wanted: watch::Sender<u64>,
+    /// The highest revision that a reply waits for it to hear of.
+    to_announce: watch::Sender<u64>,
+}
+
+/// What the calls to a node have found out.
+#[derive(Default)]
+struct Progress {
+    /// A lower bound of its applied index.
+    applied: watch::Sender<u64>,
+    /// The revision up to which it has heard of all changes of routes.
+    heard: watch::Sender<u64>,
+    /// When it was last slow to apply a write.
+    slow_at: Mutex<Option<Instant>>,
+}
+
+impl Progress {
+    fn is_slow(&self) -> bool {
+        self.slow_at.lock().is_some_and(|at| at.elapsed() < SLOW_PERIOD)
+    }
 }
 
 struct Waiting {
@@ -59,11 +103,18 @@ struct Waiting {
 
 impl Visibility {
     /// Must be called inside the runtime that will make the calls to other nodes.
-    pub fn new(transport: Transport, wait: Duration) -> Self {
+    pub fn new(
+        transport: Transport,
+        wait: Option<Duration>,
+        lag: Arc<Lag>,
+        may_announce: Box<dyn Fn() -> bool + Send + Sync>,
+    ) -> Self {
         Visibility {
             transport,
             runtime: Handle::current(),
             wait,
+            lag,
+            may_announce,
             applied: Default::default(),
             peers: Default::default(),
             waiting: Default::default(),
@@ -80,7 +131,7 @@ impl Visibility {
 
     /// On the leader: records a follower's applied index. `others` are all nodes but this one.
     pub fn applied_by(&self, node: NodeId, index: u64, others: &[NodeId]) {
-        if raise(&self.peer(node).applied, index) {
+        if raise(&self.peer(node).known.applied, index) {
             self.tell_waiting(others);
         }
     }
@@ -110,43 +161,94 @@ impl Visibility {
         let peers = self.peers.lock();
         let up = peers.iter().filter(|(node, _)| **node == leader || self.transport.is_up(**node));
         for (_, peer) in up {
-            raise(&peer.applied, index);
+            raise(&peer.known.applied, index);
         }
     }
 
-    /// Asks all of these nodes that are up, and waits until they have applied `index`, or for as long as a reply may be
-    /// held back.
-    pub async fn wait(&self, index: u64, nodes: impl Iterator<Item = NodeId>) {
-        let deadline = Instant::now() + self.wait;
-        let others = nodes.filter(|node| self.transport.is_up(*node));
-        let behind: Vec<Arc<Peer>> =
-            others.map(|node| self.peer(node)).filter(|peer| *peer.applied.borrow() < index).collect();
+    /// Whether a reachable node is so slow that replies do not wait for it to apply their writes.
+    pub fn has_slow_peer(&self) -> bool {
+        let has_any = self.peers.lock().iter().any(|(node, peer)| peer.known.is_slow() && self.transport.is_up(*node));
+        has_any && self.skips_slow_peers()
+    }
 
-        // All are asked before the first reply is awaited, so that the calls overlap.
-        for peer in &behind {
+    fn skips_slow_peers(&self) -> bool {
+        self.wait.is_none() && (self.may_announce)()
+    }
+
+    /// Those of `nodes` that are up and not known to have applied `index`.
+    fn behind(&self, index: u64, nodes: &[NodeId]) -> Vec<(NodeId, Arc<Peer>)> {
+        let up = nodes.iter().filter(|node| self.transport.is_up(**node));
+        up.map(|node| (*node, self.peer(*node))).filter(|(_, peer)| *peer.known.applied.borrow() < index).collect()
+    }
+
+    /// Waits until `nodes` have applied `index`, or for as long as a reply may be held back for that.
+    pub async fn await_applied(&self, index: u64, nodes: &[NodeId]) {
+        let deadline = Instant::now() + self.wait.unwrap_or(DEFAULT_WAIT);
+        let mut behind = self.behind(index, nodes);
+
+        // All are asked before the first reply is awaited, so that the calls overlap. Slow ones are asked too, which
+        // shows whether they still are.
+        for (_, peer) in &behind {
             raise(&peer.wanted, index);
         }
-        for peer in behind {
-            let mut applied = peer.applied.subscribe();
-            if tokio::time::timeout_at(deadline, applied.wait_for(|applied| *applied >= index)).await.is_err() {
-                return;
+        if self.skips_slow_peers() {
+            behind.retain(|(_, peer)| !peer.known.is_slow());
+        }
+
+        for (_, peer) in behind {
+            if tokio::time::timeout_at(deadline, reach(&peer.known.applied, index)).await.is_err() {
+                *peer.known.slow_at.lock() = Some(Instant::now());
             }
         }
+    }
+
+    /// Waits until each of `nodes` has heard of the change at `revision`, has applied its log `index`, or is
+    /// unreachable. `timeout` applies unless a wait is configured.
+    pub async fn announce(&self, revision: Reference, index: u64, nodes: &[NodeId], timeout: Duration) {
+        let behind = self.behind(index, nodes);
+        if behind.is_empty() || !(self.may_announce)() {
+            return;
+        }
+        for (_, peer) in &behind {
+            raise(&peer.to_announce, revision.0);
+        }
+
+        let all_know = async {
+            for (node, peer) in behind {
+                while self.transport.is_up(node) && self.transport.has_route(node) {
+                    tokio::select! {
+                        biased;
+                        () = reach(&peer.known.heard, revision.0) => break,
+                        () = reach(&peer.known.applied, index) => break,
+                        () = tokio::time::sleep(REACH_CHECK_INTERVAL) => {}
+                    }
+                }
+            }
+        };
+        let _ = tokio::time::timeout(self.wait.unwrap_or(timeout), all_know).await;
     }
 
     /// The lowest known applied index among the `nodes` that are up; `u64::MAX` if none is.
     pub fn min_applied(&self, nodes: impl Iterator<Item = NodeId>) -> u64 {
         let up = nodes.filter(|node| self.transport.is_up(*node));
-        up.map(|node| *self.peer(node).applied.borrow()).min().unwrap_or(u64::MAX)
+        up.map(|node| *self.peer(node).known.applied.borrow()).min().unwrap_or(u64::MAX)
     }
 
     fn peer(&self, node: NodeId) -> Arc<Peer> {
         let mut peers = self.peers.lock();
         let peer = peers.entry(node).or_insert_with(|| {
-            let applied = Arc::new(watch::Sender::new(0));
-            let wanted = watch::Sender::new(0);
-            self.runtime.spawn(ask(node, self.transport.clone(), Arc::clone(&applied), wanted.subscribe()));
-            Arc::new(Peer { applied, wanted })
+            let peer =
+                Peer { known: Arc::default(), wanted: watch::Sender::new(0), to_announce: watch::Sender::new(0) };
+            let lag = Arc::clone(&self.lag);
+            self.runtime.spawn(ask(node, self.transport.clone(), Arc::clone(&peer.known), peer.wanted.subscribe()));
+            self.runtime.spawn(send_announcements(
+                node,
+                self.transport.clone(),
+                lag,
+                Arc::clone(&peer.known),
+                peer.to_announce.subscribe(),
+            ));
+            Arc::new(peer)
         });
         Arc::clone(peer)
     }
@@ -161,19 +263,51 @@ fn raise(number: &watch::Sender<u64>, to: u64) -> bool {
     })
 }
 
+async fn reach(number: &watch::Sender<u64>, least: u64) {
+    let _ = number.subscribe().wait_for(|number| *number >= least).await;
+}
+
 /// Polls a node's applied index whenever a reply waits for a higher one. Ends when its [`Peer`] is dropped.
-async fn ask(node: NodeId, transport: Transport, applied: Arc<watch::Sender<u64>>, mut wanted: watch::Receiver<u64>) {
+async fn ask(node: NodeId, transport: Transport, known: Arc<Progress>, mut wanted: watch::Receiver<u64>) {
     loop {
-        let index = match wanted.wait_for(|wanted| *wanted > *applied.borrow()).await {
+        let index = match wanted.wait_for(|wanted| *wanted > *known.applied.borrow()).await {
             Ok(index) => *index,
             Err(_) => return,
         };
 
+        let asked_at = Instant::now();
         match query_applied(&transport, node, index).await {
             Some(told) => {
-                raise(&applied, told);
+                raise(&known.applied, told);
+                if asked_at.elapsed() > SLOW_APPLY {
+                    *known.slow_at.lock() = Some(Instant::now());
+                }
             }
             None => tokio::time::sleep(PAUSE).await,
+        }
+    }
+}
+
+/// Calls [`ANNOUNCE`] whenever a reply waits for a node to hear of a change. Ends when its [`Peer`] is dropped.
+async fn send_announcements(
+    node: NodeId,
+    transport: Transport,
+    lag: Arc<Lag>,
+    known: Arc<Progress>,
+    mut wanted: watch::Receiver<u64>,
+) {
+    while wanted.wait_for(|wanted| *wanted > *known.heard.borrow()).await.is_ok() {
+        // Read first, so that the announcement has all changes up to it.
+        let complete = lag.applied();
+        let call = async {
+            transport.call(CallTarget::Node(node), ANNOUNCE, lag.announcement(), ANNOUNCE_TIMEOUT).await?.one().await
+        };
+        match call.await {
+            // A node that refuses the call is not running its broker, and will catch up before it serves.
+            Ok(_) | Err(CallError::Failed { .. }) => {
+                raise(&known.heard, complete.0);
+            }
+            Err(_) => tokio::time::sleep(PAUSE).await,
         }
     }
 }

@@ -122,9 +122,15 @@ pub(super) const METADATA: &[Key] = &[
     key("metadata_store.leader_wait_timeout", "5m", "wait for a leader at boot, before exit status 75")
         .duration(|s| &mut s.metadata.leader_wait_timeout)
         .shown_parsed(),
-    key("metadata_store.visibility_wait", "50ms", "how long a reply waits for other nodes to apply the change")
-        .duration(|s| &mut s.metadata.visibility_wait)
-        .shown_parsed(),
+    key(
+        "metadata_store.visibility_wait",
+        "",
+        "how long a reply waits for other nodes to apply the change; if it is set, a slower node may \
+         [route without the change](guarantees.md#declarations)",
+    )
+    .parsed(|d, _, v| set(&mut d.settings.metadata.visibility_wait, value::milliseconds(v).map(Some)))
+    .unset("50 ms, and until they have heard of it")
+    .shown(|s| millis(s.metadata.visibility_wait.unwrap_or(warren_broker::metadata::visibility::DEFAULT_WAIT))),
     key("metadata_store.voter_replacement_after", "10m", "downtime after which a non-voter replaces a voter")
         .duration(|s| &mut s.metadata.voter_replacement)
         .shown_parsed(),
