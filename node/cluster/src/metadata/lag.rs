@@ -184,9 +184,11 @@ impl RouteBarrier {
         self.lag.announced.get(self.slot)
     }
 
-    /// Like [`arm`](Self::arm), for a message that arrived when [`announced`](Self::announced) was `revision`.
-    pub fn arm_at(&mut self, revision: Reference) {
+    /// Arms the barrier for a message that arrived when [`announced`](Self::announced) was `revision`, and returns
+    /// whether it is open.
+    pub fn admits(&mut self, revision: Reference) -> bool {
         self.awaited = Some(revision.min(self.announced())).filter(|revision| *revision > self.lag.applied());
+        !self.is_closed()
     }
 
     /// Whether publishes have to wait. It never changes by itself, so it can guard [`pass`](Self::pass) in a `select!`.

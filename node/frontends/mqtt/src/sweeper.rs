@@ -166,6 +166,7 @@ impl Mqtt {
         // Retained before it is routed, so that no new subscriber misses both.
         let will = will.with_received_at(now_ms());
         self.retain_will(&vhost, &will, guard).await?;
+        self.broker.metadata().await_routes(&vhost).await;
         let mut publisher = Publisher::new(Arc::clone(&self.broker), Principal::system("mqtt-will"), vhost);
         let route = publisher.route(will.exchange(), &[will.routing_key()], Some(&will))?;
         let mut session = Session::open(self.broker.router(), Sessions::channel(self.broker.entry_reader()).0);

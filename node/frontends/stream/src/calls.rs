@@ -27,9 +27,9 @@ pub async fn respond(cx: Arc<Context>, call: Call, response: FrameWriter) -> Fra
         Call::DeleteSuperStream(name) => {
             write(response, cx.broker.topology().super_stream_delete(&cx.caller, &name).await.map_err(code), nothing)
         }
-        Call::Partitions(name) => write(response, partitions(&cx, &name, None), strings),
+        Call::Partitions(name) => write(response, partitions(&cx, &name, None).await, strings),
         Call::Route { routing_key, super_stream } => {
-            write(response, partitions(&cx, &super_stream, Some(&routing_key)), strings)
+            write(response, partitions(&cx, &super_stream, Some(&routing_key)).await, strings)
         }
         Call::QueryPublisherSequence { reference, stream } => {
             let sequence = tracked(&cx, &stream, reference, Operation::QuerySequence).await;
@@ -110,8 +110,10 @@ async fn create_super(
     if created { Ok(()) } else { Err(Code::StreamAlreadyExists) }
 }
 
-fn partitions(cx: &Context, name: &str, key: Option<&str>) -> Result<Vec<String>, Code> {
+async fn partitions(cx: &Context, name: &str, key: Option<&str>) -> Result<Vec<String>, Code> {
     cx.broker.access().check_any(&cx.caller.user, &cx.caller.vhost, Resource::Exchange(name)).map_err(code)?;
+    // The client routes by this answer.
+    cx.broker.metadata().await_routes(&cx.caller.vhost).await;
     let all = cx.broker.topology().stream_partitions(&cx.caller.vhost, name).map_err(code)?.into_iter();
     Ok(all
         .filter(|partition| key.is_none_or(|key| key == partition.binding_key))

@@ -13,6 +13,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use warren_broker::meter::Charge;
 use warren_broker::moves::Mover;
+use warren_proto::ids::Reference;
 use warren_proto::message::Message;
 
 use crate::end::{Delivery, End, Event};
@@ -45,6 +46,8 @@ pub type Transform = Box<dyn FnMut(Delivery) -> Result<Option<Message>> + Send>;
 struct Held {
     tag: u64,
     message: Message,
+    /// The revision of the routes that it has to follow.
+    announced: Reference,
 }
 
 pub struct Pump {
@@ -253,7 +256,8 @@ impl Pump {
             Some(message) => {
                 self.quota = self.quota.map(|quota| quota - 1);
                 self.held_bytes += message.encoded_len();
-                self.pending.push_back(Held { tag, message });
+                let announced = self.destination.routes().map(|routes| routes.announced()).unwrap_or_default();
+                self.pending.push_back(Held { tag, message, announced });
             }
             None => _ = self.acknowledge(tag),
         }
@@ -263,6 +267,7 @@ impl Pump {
     fn publish(&mut self) -> Result {
         while self.retry_at.is_none()
             && let Some(next) = self.pending.front()
+            && self.destination.routes().is_none_or(|routes| routes.admits(next.announced))
             && let Some(sequence) = self.destination.publish(&next.message)?
             && let Some(held) = self.pending.pop_front()
         {

@@ -18,6 +18,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::time::Sleep;
+use warren_broker::metadata::RouteBarrier;
 use warren_broker::quota::{Blockers, PublishGate};
 use warren_broker::{BackPressure, Broker, ConnectionInfo, EventReceiver, EventSender, Output, operations};
 use warren_connection::{OpenConnection, Registration};
@@ -106,6 +107,8 @@ pub struct Running {
     touched: Vec<u16>,
     /// Channels to which a queue applies back-pressure.
     blocking: FxHashSet<u16>,
+    /// Armed for the frames that were last taken from the socket.
+    routes: RouteBarrier,
     gate: PublishGate,
     /// What the gate said when the socket was last read. Unless it is empty, the client may not publish.
     blockers: Blockers,
@@ -158,6 +161,7 @@ impl Running {
         let peer = info.peer;
         let (registration, sender, events) = admission.register(&broker, info);
         let connection = registration.connection().id;
+        let routes = broker.metadata().route_barrier(&vhost);
         let gate = broker.publish_gate(&vhost.as_str().into());
         Running {
             framed,
@@ -186,6 +190,7 @@ impl Running {
             assembling: Vec::new(),
             touched: Vec::new(),
             blocking: FxHashSet::default(),
+            routes,
             gate,
             blockers: Blockers::default(),
             holding: false,
@@ -210,8 +215,10 @@ impl Running {
         self.received()?;
 
         loop {
-            // A connection whose socket has ended lasts until its last method has finished.
+            // A connection whose socket has ended lasts until its last method has finished, and its last publish
+            // can be routed.
             if !self.has_unfinished_methods()
+                && !self.routes.is_closed()
                 && let Some(error) = self.left.take()
             {
                 return Err(error.into());
@@ -256,6 +263,7 @@ impl Running {
                     self.end_batch()?;
                     self.resume()?;
                 }
+                () = self.routes.pass(), if self.routes.is_closed() => self.resume()?,
                 () = self.gate.opened(), if self.blocked => self.resume()?,
                 () = timer.as_mut() => {
                     self.tick()?;

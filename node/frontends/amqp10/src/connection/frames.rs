@@ -15,7 +15,8 @@ use crate::session::Session;
 /// How long a connection waits for its queues without looking whether the client is still there.
 const HANGUP_DELAY: Duration = Duration::from_secs(2);
 
-/// Frames that wait until a session has sent its publishes on. Nothing is read meanwhile.
+/// Frames that wait until a session has sent its publishes on, or the node has current routes. Nothing is read
+/// meanwhile.
 pub struct Unhandled {
     buffer: Bytes,
     /// What is wrong with the input behind them.
@@ -29,6 +30,8 @@ enum Stop {
     End,
     Begin,
     Saturated(u16),
+    /// The next frame is a transfer on this channel, and the node's routes are out of date.
+    Behind(u16),
 }
 
 impl Running {
@@ -37,7 +40,10 @@ impl Running {
         self.note_activity();
         let (buffer, framing) = match self.unhandled.take() {
             Some(unhandled) => (unhandled.buffer, unhandled.framing),
-            None => take_frames(&mut self.io.transport.input, self.cx.settings.max_frame_size),
+            None => {
+                self.routes.arm();
+                take_frames(&mut self.io.transport.input, self.cx.settings.max_frame_size)
+            }
         };
         let mut rest = &buffer[..];
         loop {
@@ -49,7 +55,8 @@ impl Running {
                     admitted.map_err(|error| self.cx.fault(error))?;
                 }
                 Stop::Saturated(_) if self.has_hung_up => {}
-                Stop::Saturated(channel) => {
+                Stop::Behind(_) if self.has_hung_up => self.routes.pass().await,
+                Stop::Saturated(channel) | Stop::Behind(channel) => {
                     self.unhandled = Some(Box::new(Unhandled {
                         buffer: buffer.slice_ref(rest),
                         framing,
@@ -64,7 +71,9 @@ impl Running {
 
     /// Whether frames wait for a session that can take them now.
     pub(super) fn can_resume(&self) -> bool {
-        self.unhandled.as_ref().is_some_and(|unhandled| !self.is_saturated(unhandled.channel))
+        self.unhandled
+            .as_ref()
+            .is_some_and(|unhandled| !self.routes.is_closed() && !self.is_saturated(unhandled.channel))
     }
 
     /// Whether frames have begun to wait a moment ago. A client that has published and left keeps its pace meanwhile.
@@ -78,7 +87,9 @@ impl Running {
 
     fn handle_some(&mut self, rest: &mut &[u8], buffer: &Bytes) -> Result<Stop, End> {
         let channel_max = self.cx.connection.info.channel_max;
-        while let Some(Frame { channel, body }) = Frame::read(rest, FrameKind::Amqp, u32::MAX)? {
+        loop {
+            let unread = *rest;
+            let Some(Frame { channel, body }) = Frame::read(rest, FrameKind::Amqp, u32::MAX)? else { break };
             if body.is_empty() {
                 continue;
             }
@@ -97,6 +108,10 @@ impl Running {
                 Performative::End(_) => {
                     self.end_session(channel, None);
                     self.sessions.remove(&channel);
+                }
+                Performative::Transfer(_) if self.routes.is_closed() => {
+                    *rest = unread;
+                    return Ok(Stop::Behind(channel));
                 }
                 _ => {
                     let mut is_saturated = false;

@@ -10,6 +10,7 @@ use rustc_hash::FxHashMap;
 use tokio::time::Instant;
 use warren_broker::access::Revoked;
 use warren_broker::limits::ClientClaim;
+use warren_broker::metadata::RouteBarrier;
 use warren_broker::{BackPressure, Broker, EventReceiver, SessionEvent, operations};
 use warren_connection::{Registration, Transport};
 use warren_proto::amqp10::{EMPTY_FRAME, condition};
@@ -53,6 +54,8 @@ pub struct Running {
     /// Channels to flush at the end of the batch.
     touched: Vec<u16>,
     pub(super) unhandled: Option<Box<Unhandled>>,
+    /// Armed for the frames that were last taken from the socket.
+    pub(super) routes: RouteBarrier,
     /// The client left while frames waited, so they wait no more.
     pub(super) has_hung_up: bool,
     pub(super) alarm: bool,
@@ -86,6 +89,7 @@ impl Running {
             registration,
             claim,
             io: Io::new(transport, cx.connection.info.frame_max),
+            routes: cx.broker.metadata().route_barrier(&cx.caller.vhost),
             cx: Arc::new(cx),
             sessions: FxHashMap::default(),
             touched: Vec::new(),
@@ -140,6 +144,7 @@ impl Running {
                 Some((session, completion)) = self.io.operations.next() => {
                     self.with_owner(session, |session, io| session.complete(completion, io));
                 }
+                () = self.routes.pass(), if self.routes.is_closed() => {}
                 () = gate.changed() => self.set_alarm(!gate.now().is_empty()),
                 () = transport.intake_retry() => {}
                 () = &mut timer => {

@@ -84,6 +84,9 @@ impl Connection {
         let message = message.with_received_at(now_ms());
         self.confirm_will(&message, stopping).await?;
         drop(turn);
+        if !stopping {
+            mqtt.broker.metadata().await_routes(&self.caller.vhost).await;
+        }
         let mut route = self.route(&message)?;
         held_wills::hold(&mqtt.broker, &self.caller.vhost, &mut route, &message);
         Ok(self.session.submit(&route, queued(&message), PublishOptions { token: None, mandatory: false })?)

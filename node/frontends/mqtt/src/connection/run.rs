@@ -146,6 +146,7 @@ impl Connection {
 
     /// Handles the packets that were read, until the session can take no more publishes.
     async fn handle_input(&mut self) -> Result<(), End> {
+        let mut routes = self.mqtt.broker.metadata().route_barrier(&self.caller.vhost);
         while !self.hold_first_publish()
             && let Some(frame) = Frame::split(&mut self.transport.input, self.mqtt.settings.max_packet_size)?
         {
@@ -153,6 +154,7 @@ impl Connection {
             match frame.packet(self.version)? {
                 Packet::Publish(_) if self.skips_publishes => {}
                 Packet::Publish(publish) => {
+                    routes.pass().await;
                     if publish.topic.starts_with(super::delayed::PREFIX) {
                         Box::pin(self.ensure_holding_queue()).await?;
                     }

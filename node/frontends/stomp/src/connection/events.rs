@@ -50,6 +50,7 @@ impl Connection {
         let event = tokio::select! {
             () = self.socket.wait(reading, latest) => None,
             Some(event) = self.events.recv() => Some(event),
+            () = self.routes.pass(), if self.routes.is_closed() => None,
         };
         self.catch_up(event)
     }

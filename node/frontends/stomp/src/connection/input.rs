@@ -14,6 +14,8 @@ impl Connection {
     /// Handles all complete frames of the input.
     pub(super) async fn handle_input(&mut self) -> Result<(), End> {
         let mut allowance = 0_usize;
+        // Bytes of input that had arrived when the barrier was armed. More are read ahead during any wait.
+        let mut armed_for = 0_usize;
         loop {
             if self.reply_hold() != BackPressure::Nothing {
                 self.wait_out(Self::reply_hold).await?;
@@ -23,7 +25,18 @@ impl Connection {
                 self.wait_out(Self::message_hold).await?;
                 allowance = BATCH_BYTES;
             }
+
+            let buffered = self.socket.transport.input.len();
             let Some(frame) = self.socket.next_frame()? else { return Ok(()) };
+            let left = self.socket.transport.input.len();
+            armed_for = armed_for.checked_sub(buffered - left).unwrap_or_else(|| {
+                self.routes.arm();
+                left
+            });
+            if self.routes.is_closed() && matches!(frame.command(), b"SEND" | b"COMMIT") {
+                Box::pin(self.wait_until(Duration::MAX, |this| !this.routes.is_closed())).await?;
+            }
+
             self.note_activity();
             allowance = allowance.saturating_sub(frame.size());
             let headers = frame.headers_in(self.state.version);

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use rustc_hash::FxHashSet;
+use warren_broker::metadata::RouteBarrier;
 use warren_broker::operations::Context;
 use warren_broker::quota::PublishGate;
 use warren_broker::stats::Protocol;
@@ -50,6 +51,7 @@ pub struct Connection {
     /// Events that came while the session was busy.
     postponed: Vec<SessionEvent>,
     gate: PublishGate,
+    routes: RouteBarrier,
     next_tick: Instant,
     /// The time between ticks; zero if something has happened since the last.
     pause: Duration,
@@ -99,6 +101,7 @@ impl Connection {
             state,
             publisher: Publisher::new(Arc::clone(broker), Arc::clone(&user), Arc::clone(&vhost)),
             gate: broker.publish_gate(&vhost),
+            routes: broker.metadata().route_barrier(&vhost),
             caller: Context { user, vhost, connection: listed.id },
             registration,
             session,

@@ -37,6 +37,9 @@ impl Worker {
             return false;
         }
 
+        // No letter is added while this waits, so each follows the bindings that were answered before it died.
+        self.cx.router.metadata().route_barrier(&self.cx.name.vhost).pass().await;
+
         let letters: Vec<Letter> = self.intake.letters().take(CHUNK).cloned().collect();
         let is_busy = self.link.is_routing() || self.pipelines.values().any(Pipeline::is_flowing);
         let contents = self.reader.read(&self.cx, &self.outbox, &letters, is_busy).await;

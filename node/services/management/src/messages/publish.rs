@@ -37,6 +37,9 @@ pub struct Publication<'a> {
 #[warren_env::boxed]
 pub async fn publish(broker: &Arc<Broker>, caller: &Context, publication: Publication<'_>) -> Result<bool> {
     broker.check_not_standby(&caller.vhost)?;
+    if !broker.metadata().await_routes(&caller.vhost).await {
+        return Err(Error::new(Code::Timeout, "the message was rejected: this node's metadata is behind"));
+    }
     let (route, message) = prepare(broker, caller, publication)?;
     let (mut session, mut events) = open_session(broker, caller);
     session.submit(&route, message, PublishOptions { token: Some(1), mandatory: true })?;

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep_until};
 use warren_broker::access::{Client, Permission, Principal, Resource, Watch};
 use warren_broker::alarms::Resource as Alarm;
 use warren_broker::error::Refusal;
+use warren_broker::metadata::RouteBarrier;
 use warren_broker::moves::{Moved, Put};
 use warren_broker::operations::{BindingSpec, Context, ExchangeSpec, QueueSpec};
 use warren_broker::quota::PublishGate;
@@ -61,6 +62,7 @@ pub struct Local {
     sender: EventSender,
     receiver: EventReceiver,
     gate: PublishGate,
+    routes: RouteBarrier,
     next_tick: Instant,
     outputs: Vec<Output>,
     consumer: Option<Bytes>,
@@ -92,6 +94,7 @@ impl Local {
             sender,
             receiver,
             gate: broker.publish_gate(&vhost.into()),
+            routes: broker.metadata().route_barrier(vhost),
             next_tick: Instant::now(),
             outputs: Vec::new(),
             consumer: None,
@@ -320,6 +323,10 @@ impl End for Local {
         })
     }
 
+    fn routes(&mut self) -> Option<&mut RouteBarrier> {
+        Some(&mut self.routes)
+    }
+
     fn publish(&mut self, message: &Message) -> Result<Option<u64>> {
         let blockers = self.gate.now();
         if blockers.quota || blockers.alarms.contains(Alarm::Disk) || self.session.is_blocked() {
@@ -365,6 +372,7 @@ impl End for Local {
             tokio::select! {
                 Some(event) = self.receiver.recv() => self.handle(event),
                 () = self.gate.changed() => {}
+                () = self.routes.pass(), if self.routes.is_closed() => {}
                 () = sleep_until(self.next_tick), if self.session.needs_tick() || self.caller.user.is_revocable() => {
                     self.next_tick = Instant::now() + TICK;
                     self.session.tick(&mut self.outputs);

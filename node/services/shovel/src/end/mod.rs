@@ -109,6 +109,11 @@ pub trait End: Send {
 
     fn start_publishing<'a>(&'a mut self, sink: Sink<'a>) -> BoxFuture<'a, Result>;
 
+    /// Where messages wait for current routes, if this node routes them. [`wait`](Self::wait) returns once it opens.
+    fn routes(&mut self) -> Option<&mut warren_broker::metadata::RouteBarrier> {
+        None
+    }
+
     /// Publishes a message and returns its sequence number, or `None` if there is no room for it now.
     fn publish(&mut self, message: &Message) -> Result<Option<u64>>;
 

@@ -19,6 +19,7 @@ impl Running {
         let Some(bytes) = self.framed.take_frames() else {
             return Ok(());
         };
+        self.routes.arm();
         let frames = self.framed.limits().frames(bytes);
         self.frames(frames)
     }
@@ -105,12 +106,12 @@ impl Running {
 
     /// Whether any frame might have to be held, or to wait behind a method of its channel.
     pub(super) fn may_hold(&self) -> bool {
-        self.framed.is_full() || self.holding || self.has_unfinished_methods()
+        self.framed.is_full() || self.holding || self.routes.is_closed() || self.has_unfinished_methods()
     }
 
     pub(super) fn must_hold(&self, frame: &Frame) -> bool {
         self.framed.is_full()
-            || (self.holding && is_publish(frame))
+            || ((self.holding || self.routes.is_closed()) && is_publish(frame))
             || (self.has_unfinished_methods() && self.must_wait(frame))
     }
 
