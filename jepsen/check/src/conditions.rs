@@ -108,7 +108,7 @@ impl Conditions {
 
         let settled_ns = if slows(fault) {
             fault.end_ns()
-        } else if fault.nemesis.starts_with("disk-") {
+        } else if ["disk-full", "disk-eio"].iter().any(|failure| fault.nemesis.starts_with(failure)) {
             fault.end_ns().min(fault.start_ns + DISK_NS)
         } else {
             fault.start_ns

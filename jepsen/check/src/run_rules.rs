@@ -211,7 +211,9 @@ enum Effect {
 fn effect(fault: &Fault) -> Effect {
     let name = fault.nemesis.as_str();
     let stops = ["kill", "pause", "power-loss", "disk-full", "disk-stall", "disk-eio", "wipe"];
-    if stops.iter().any(|stop| name.starts_with(stop)) {
+    // The other nodes set the pace, as they do without that node.
+    let is_one_slow_disk = name == "disk-slow" && fault.targets.len() == 1;
+    if is_one_slow_disk || stops.iter().any(|stop| name.starts_with(stop)) {
         Effect::Stops
     } else if ["packet", "slow-net", "disk-slow", "partition-blip", "partition-client", "clock"].contains(&name)
         || name.starts_with("rolling")

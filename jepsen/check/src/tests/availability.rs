@@ -104,6 +104,18 @@ fn a_failover_is_reported_and_a_longer_wait_with_a_majority_fails() {
 }
 
 #[test]
+fn one_slow_or_stalled_disk_excuses_only_its_own_node() {
+    let held = |nemesis, disks: &[usize], node| {
+        story().stop(nemesis, disks, 10.0..20.0).clients(PUBLISH, &[node], 10.0..18.0).availability().valid
+    };
+    for nemesis in ["disk-slow", "disk-stall"] {
+        assert_eq!(held(nemesis, &[0], 0), Validity::Valid);
+        assert_eq!(held(nemesis, &[0], 1), Validity::Invalid);
+    }
+    assert_eq!(held("disk-slow", &[0, 1, 2], 1), Validity::Valid);
+}
+
+#[test]
 fn only_the_nodes_with_a_majority_are_owed_confirms() {
     let held = |node| story().isolate_node_0(10.0..30.0).clients(PUBLISH, &[node], 10.0..30.0).availability();
     assert_eq!(held(0).valid, Validity::Valid);
