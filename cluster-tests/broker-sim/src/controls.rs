@@ -75,6 +75,8 @@ pub enum Control {
     OwnerCrashes,
     /// A node crashes during its memory alarm
     CrashInAlarm,
+    /// A leader loses power while its disk stalls, and returns without the one follower that has its last entry
+    PowerLossInStall,
 }
 
 impl Control {
@@ -112,6 +114,7 @@ impl Control {
             }
             Control::Groups => let_run(gates::start_groups(&world, TARGET)).await,
             Control::SilentSubscriber => story.beside_bystanders(&[(Fault::Pause, 6_000)]).await,
+            Control::PowerLossInStall => story.power_loss_in_stall().await,
             Control::OwnerCrashes => story.beside_bystanders(&[(Fault::Kill, 13_000)]).await,
             Control::CrashInAlarm => {
                 story.beside_bystanders(&[(Fault::MemoryAlarm, 2_000), (Fault::Kill, 4_000)]).await
@@ -179,6 +182,29 @@ impl Story {
         };
         tokio::join!(self.publish(&mut sender), kill).0?;
         self.drain(self.consumer(QUEUE, 0).await?).await
+    }
+
+    async fn power_loss_in_stall(&self) -> Attempt {
+        quorum().declare_at(HOME).await?;
+        let mut sender = sender(HOME).await?;
+        self.publish(&mut sender).await?;
+
+        self.inject(Fault::Kill, NEAR, 1_000).await;
+        self.inject(Fault::StalledDisk, HOME, 1_000).await;
+        let _ = tokio::time::timeout(Duration::from_millis(400), self.publish(&mut sender)).await;
+        self.inject(Fault::PowerLoss, HOME, 1_000).await;
+        self.inject(Fault::Kill, FAR, 12_000).await;
+
+        sleep(Duration::from_secs(7)).await;
+        self.drain(self.consumer(QUEUE, 0).await?).await?;
+        // The ledger is asked now, because Raft's own assertions would find the conflict when the follower returns.
+        if let lost @ 1.. = self.ledger.owed(&self.world, u64::MAX).len() {
+            return Err(format!("{lost} confirmed messages are lost").into());
+        }
+        while !self.world.health.borrow().condition().is_sound() {
+            sleep(TICK).await;
+        }
+        Ok(())
     }
 
     async fn late_announcement(&self) -> Attempt {

@@ -57,6 +57,10 @@ pub enum Defect {
     NoEviction,
     /// The alarms of a node that is down still count
     StaleAlarms,
+    /// A node routes although it has heard that its metadata is behind
+    StaleRoutes,
+    /// A leader counts itself for an entry that its disk has not synced
+    CountUnsynced,
 }
 
 impl Defect {
@@ -85,6 +89,8 @@ impl Defect {
             Defect::WaitForSubscriber => NodeDefect::WaitForSubscriber.inject_in_process(),
             Defect::NoEviction => NodeDefect::NoEviction.inject_in_process(),
             Defect::StaleAlarms => NodeDefect::StaleAlarms.inject_in_process(),
+            Defect::StaleRoutes => NodeDefect::StaleRoutes.inject_in_process(),
+            Defect::CountUnsynced => NodeDefect::CountUnsynced.inject_in_process(),
             Defect::Unmarked => NodeDefect::UnmarkedRedelivery.inject_in_process(),
             Defect::SendRefused => NodeDefect::SendRefused.inject_in_process(),
             Defect::SettleDeadLetters => NodeDefect::SettleDeadLetters.inject_in_process(),

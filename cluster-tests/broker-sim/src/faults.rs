@@ -8,6 +8,7 @@ use fastrand::Rng;
 
 use crate::aim;
 use crate::departure::Departure;
+use crate::grey;
 use crate::health::{Condition, Incident, NEVER};
 use crate::impact::Machine;
 use crate::ledger::{Loss, body};
@@ -45,6 +46,11 @@ pub enum Fault {
     FullDisk,
     SlowDisk,
     ResetClients,
+    /// No write of one disk ends before the fault does. Like the next two, only [grey plans](crate::grey) draw it.
+    StalledDisk,
+    /// All disks are equally slow.
+    AllDisksSlow,
+    AllDisksStall,
 }
 
 impl Fault {
@@ -105,6 +111,8 @@ enum Effect {
     DiskFull(usize),
     /// With the ms that a write takes.
     DiskSlow(usize, u64),
+    AllDisksSlow(u64),
+    DisksStalled(Vec<usize>),
 }
 
 pub struct Faults {
@@ -153,11 +161,12 @@ impl Faults {
         }
     }
 
-    /// Repairs all but a departure, and injects no more.
+    /// Repairs all but a departure and stalled disks, and injects no more.
     pub fn end(&mut self, world: &World) {
         note!("all faults end");
         (self.next_at, self.aimed, self.consequences, self.scheduled) = Default::default();
-        self.active.retain(|(_, until)| *until == NEVER);
+        // A stalled write has been told when it ends.
+        self.active.retain(|(effect, until)| *until == NEVER || matches!(effect, Effect::DisksStalled(_)));
         self.apply(world);
     }
 
@@ -193,6 +202,7 @@ impl Faults {
         if has_changed || !statuses.eq(world.health.borrow().condition().statuses.iter().copied()) {
             self.apply(world);
         }
+        self.pace_disks(world);
         world.impact.borrow_mut().observe(world);
     }
 
@@ -256,7 +266,14 @@ impl Faults {
             Fault::MemoryAlarm => Some(Effect::MemoryFull(a)),
             Fault::DiskAlarm => Some(Effect::DiskLow(a)),
             Fault::FullDisk => Some(Effect::DiskFull(a)),
-            Fault::SlowDisk => Some(Effect::DiskSlow(a, pick(rng, &[20, 150, 900]))),
+            Fault::SlowDisk => {
+                Some(Effect::DiskSlow(a, world.disks.ordered_ms.take().unwrap_or_else(|| pick(rng, &[20, 150, 900]))))
+            }
+            Fault::AllDisksSlow => {
+                Some(Effect::AllDisksSlow(world.disks.ordered_ms.take().unwrap_or_else(|| pick(rng, &[75, 300, 700]))))
+            }
+            Fault::StalledDisk => Some(Effect::DisksStalled(vec![a])),
+            Fault::AllDisksStall => Some(Effect::DisksStalled((0..nodes).collect())),
             Fault::NarrowLinks => {
                 let links = all_links.filter(|(from, to)| a == *from || a == *to).collect();
                 Some(Effect::Narrow(links, pick(rng, &[4_000, 30_000, 500_000])))
@@ -284,6 +301,9 @@ impl Faults {
         if is_unresponsive && world.phase.get() == Phase::Faults && self.rng.u8(..4) == 0 {
             // An operator gives the node up, and restarts it.
             self.consequences.push((now() + lasts_ms - 1, Order { fault: Fault::Kill, node: a, lasts_ms: 500 }));
+        }
+        if world.plan.is_grey() && grey::FAULTS.contains(&fault) {
+            self.consequences.extend(grey::draw_power_loss(&mut self.rng, Order { fault, node: a, lasts_ms }, b));
         }
         if let Some(effect) = effect {
             note!("for {lasts_ms} ms: {effect:?}");
@@ -335,11 +355,22 @@ impl Faults {
     }
 
     fn disk_latency_ms(&self, node: usize) -> u64 {
-        let latencies = self.active.iter().map(|(effect, _)| match effect {
+        let latencies = self.active.iter().map(|(effect, until)| match effect {
             Effect::DiskSlow(slow, ms) if *slow == node => *ms,
+            Effect::AllDisksSlow(ms) => *ms,
+            Effect::DisksStalled(nodes) if nodes.contains(&node) => until.saturating_sub(now()),
             _ => 0,
         });
         latencies.max().unwrap_or(0)
+    }
+
+    /// Runs after each step, since a write to a stalled disk takes the rest of the stall.
+    fn pace_disks(&self, world: &World) {
+        let latencies: Vec<u64> = (0..world.plan.nodes).map(|node| self.disk_latency_ms(node)).collect();
+        for (node, ms) in world.nodes.iter().zip(&latencies) {
+            node.borrow().set_disk_latency(*ms);
+        }
+        world.disks.record(latencies);
     }
 
     /// Makes nodes and network what the active faults say, and tells the invariants.
@@ -351,7 +382,6 @@ impl Faults {
             let latency_ms = self.disk_latency_ms(number);
             let is_memory_full = self.has(&Effect::MemoryFull(number));
             node.set_space(space, &world.plan);
-            node.set_disk_latency(latency_ms);
             node.fill_memory(is_memory_full);
             let machine = Machine {
                 is_short: is_memory_full || space != Space::Plenty,

@@ -18,6 +18,7 @@ mod defects;
 mod departure;
 mod drawn;
 mod faults;
+mod grey;
 mod health;
 mod impact;
 mod interruptions;

@@ -105,7 +105,7 @@ impl Plan {
 
     /// The plan that a run of this seed draws.
     pub fn of_seed(seed: u64) -> Self {
-        Plan::draw(seed, &mut Rng::with_seed(seed))
+        Plan::draw(seed, &mut Rng::with_seed(seed)).with_grey_faults(seed)
     }
 
     /// Consecutive seeds take their first workload in turn, so that a few of them run every workload.

@@ -59,7 +59,7 @@ pub fn run(seed: u64, script: Option<Script>, control: Option<Control>) -> Stats
         Some(Script::SparseBacklog) => Plan { segment_bytes: Some(costs::SEGMENT_BYTES), ..Plan::quiet(3, &mut rng) },
         Some(script) => Plan::quiet(script.nodes(), &mut rng),
         None if control.is_some() => Plan::quiet(controls::NODES, &mut rng),
-        None => Plan::draw(seed, &mut rng),
+        None => Plan::draw(seed, &mut rng).with_grey_faults(seed),
     };
     note!("{plan:?}");
     if plan.has_narrow_windows() {
@@ -187,6 +187,9 @@ impl Run {
 }
 
 async fn set_up(world: Rc<World>) {
+    if world.plan.is_grey() {
+        crate::grey::start(&world).await;
+    }
     tokio::join!(bystanders::start(&world, Cast::draw(&world)), workloads::start(Rc::clone(&world)));
 }
 

@@ -71,6 +71,18 @@ pub enum Script {
     DamageAtLeader,
     /// A replica stays itself although its peers have dropped an entry that it cannot replay
     DamageBehindSnapshots,
+    /// Quorum and mirrored queues go on while their leader's disk stands still
+    LeaderStalls,
+    /// They keep the pace of their followers' disks
+    LeaderSlow,
+    /// The clients of a follower do not wait for its disk
+    OwnNodeSlow,
+    /// Disks that are slow together move no leader, and an election among them ends
+    AllDisksSlow,
+    /// A node with a slow disk routes to queues that were just declared, and paces no declaration
+    RepliesToNewQueues,
+    /// On slow disks, the metadata's traffic grows in proportion to the declarations
+    BusyMetadata,
     /// A scrub has damage repaired while the queue hibernates
     Scrub,
     /// A deleted classic queue passes on its dead letters after a stop or crash of its node, and then leaves the store
@@ -135,6 +147,12 @@ impl Script {
             Script::DamageEverywhere => crate::damage::everywhere(&world).await,
             Script::DamageAtLeader => crate::damage::at_leader(&world).await,
             Script::DamageBehindSnapshots => crate::damage::behind_snapshots(&world).await,
+            Script::LeaderStalls => crate::grey::scripts::leader_stalls(&world).await,
+            Script::LeaderSlow => crate::grey::scripts::leader_slow(&world).await,
+            Script::OwnNodeSlow => crate::grey::scripts::own_node_slow(&world).await,
+            Script::AllDisksSlow => crate::grey::scripts::all_disks_slow(&world).await,
+            Script::RepliesToNewQueues => crate::grey::scripts::replies_to_new_queues(&world).await,
+            Script::BusyMetadata => crate::grey::scripts::busy_metadata(&world).await,
             Script::Scrub => crate::damage::scrub(&world).await,
             Script::DeletedSourceRestarts => deleted_source_restarts(&world).await,
             Script::DeletionBehindRejections => deletion_behind_rejections(&world).await,

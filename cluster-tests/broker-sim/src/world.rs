@@ -16,6 +16,7 @@ use warren_net::tcp::simulation::Network;
 use warren_proto::ids::GroupId;
 
 use crate::faults::Order;
+use crate::grey::Disks;
 use crate::health::{Health, NEVER, Needs};
 use crate::impact::Impact;
 use crate::ledger::Ledger;
@@ -54,6 +55,7 @@ pub struct World {
     pub network: Network,
     pub health: RefCell<Health>,
     pub impact: RefCell<Impact>,
+    pub disks: Disks,
     pub placements: Placements,
     pub phase: Cell<Phase>,
     pub ledgers: RefCell<Vec<Rc<Ledger>>>,
@@ -86,6 +88,7 @@ impl World {
             network: Network::default(),
             health: RefCell::default(),
             impact: RefCell::default(),
+            disks: Disks::default(),
             phase: Cell::new(Phase::SetUp),
             ledgers: RefCell::default(),
             rush_ends_at: Cell::new(0),

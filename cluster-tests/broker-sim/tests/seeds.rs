@@ -46,7 +46,7 @@ fn those_seeds_enable_the_newest_feature_flag() {
 
 #[test]
 fn a_sweep_of_pairs_plans_each_workload_with_each_fault() {
-    let plans = simulate("sweep --from 1 --count 400 --pairs --list").unwrap();
+    let plans = simulate("sweep --from 1 --count 500 --pairs --list").unwrap();
     let last = plans.lines().last().unwrap();
     assert!(last.starts_with("reached "), "{last}");
 }
@@ -237,6 +237,35 @@ fn a_node_with_outdated_metadata_cannot_bring_back_its_removed_replica() {
 #[test]
 fn a_late_removal_of_a_mirror_spares_the_quorum_queue() {
     passes("run 1 --script late-removal-of-mirror");
+}
+
+#[test]
+fn a_majority_of_disks_sets_the_pace_of_quorum_and_mirrored_queues() {
+    for script in ["leader-stalls", "leader-slow", "own-node-slow", "all-disks-slow"] {
+        passes(&format!("run 1 --script {script}"));
+    }
+}
+
+#[test]
+fn a_node_with_a_slow_disk_follows_declarations_and_paces_none() {
+    passes("run 1 --script replies-to-new-queues");
+    let failure = simulate("run 1 --script replies-to-new-queues --defect stale-routes").unwrap_err();
+    assert!(failure.contains("has no route"), "{failure}");
+}
+
+#[test]
+fn the_traffic_of_busy_metadata_follows_its_writes() {
+    passes("run 1 --script busy-metadata");
+}
+
+#[test]
+fn seeds_with_slow_and_stalled_disks() {
+    passes("sweep --from 2000 --count 15 --jobs 1 --with StalledDisk");
+}
+
+#[test]
+fn a_leader_that_counts_an_unsynced_entry_is_found() {
+    is_shown("count-unsynced", "are lost", "power-loss-in-stall");
 }
 
 #[test]

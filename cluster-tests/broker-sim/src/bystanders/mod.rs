@@ -76,7 +76,7 @@ fn other_node(world: &World, node: usize) -> usize {
 
 /// Waits until the publishes with the sequence numbers `unconfirmed` are confirmed, and `wanted` is delivered.
 /// Acknowledges every delivery, since earlier connections may have left messages.
-async fn confirms_and_delivery(client: &mut Client, mut unconfirmed: BTreeSet<u64>, wanted: &Bytes) -> Attempt {
+pub async fn confirms_and_delivery(client: &mut Client, mut unconfirmed: BTreeSet<u64>, wanted: &Bytes) -> Attempt {
     let mut is_delivered = false;
     while !is_delivered || !unconfirmed.is_empty() {
         match client.events().pop_front() {
