@@ -3,10 +3,11 @@
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, getsid, kill_process};
-use warren_cluster_tests::{Claim, Node, Setup, Stop, wait_for};
+use warren_cluster_tests::{Claim, Node, Setup, Stop, compile_preload, wait_for};
 
 const LIMIT: Duration = Duration::from_secs(60);
 const REACHED_SIZE: &str = "rabbit_nodes:reached_target_cluster_size().";
@@ -146,4 +147,27 @@ fn a_node_is_ready_on_every_port_once_its_amqp_port_is_open() {
     let url = format!("http://guest:guest@127.0.0.1:{}", cluster.http_port(0));
     let follow = cluster[0].command().args(["standby", "-n", cluster[0].name(), "follow", &url]).output().unwrap();
     assert!(String::from_utf8_lossy(&follow.stderr).contains("leads to this cluster itself"), "{follow:?}");
+}
+
+#[test]
+fn commands_reach_a_node_whose_directory_cannot_hold_a_private_socket() {
+    let mut cluster = Setup::new().lay_out(1);
+    let library = compile_preload("faults/shared_folder.c", &cluster.directory());
+    let node = &mut cluster[0];
+    node.set_variable("LD_PRELOAD", library.to_str().unwrap());
+    node.set_variable("SHARED_FOLDER", node.data_dir().to_str().unwrap());
+
+    for _ in ["the first container", "a new one, which has only the data"] {
+        node.start();
+        node.wait_ready(LIMIT);
+        // With that secret, only the socket lets a command in.
+        node.ctl_ok(&["--erlang-cookie", "wrong", "list_users"]);
+        node.stop(Stop::Kill);
+
+        let pointer = node.own_file("admin-socket-dir").unwrap();
+        let (_, directory) = pointer.trim_end().split_once(' ').unwrap();
+        assert_eq!(fs::metadata(directory).unwrap().mode() & 0o777, 0o700);
+        fs::remove_file(format!("{directory}/admin.sock")).unwrap();
+        fs::remove_dir(directory).unwrap();
+    }
 }

@@ -26,7 +26,7 @@ pub fn has_node(dir: &Path) -> bool {
 
 /// A node's admin socket.
 pub fn admin_socket(data_dir: &Path, node: &NodeName) -> PathBuf {
-    node_dir(data_dir, node).join("admin.sock")
+    crate::admin_socket::find(&node_dir(data_dir, node))
 }
 
 /// Connects to a Unix socket, however long its path is.
@@ -121,6 +121,11 @@ impl DataDir {
             .and_then(|()| lock.write_all(pid.as_bytes()))
             .map_err(at(&lock_path))?;
         Ok(DataDir { node: dir, pid_file: None, _lock: lock })
+    }
+
+    /// Decides where the admin socket will be.
+    pub fn place_admin_socket(&self) -> Result<(), DataDirError> {
+        crate::admin_socket::place(&self.node).map_err(at(&self.node))
     }
 
     /// Removes the pid file; the lock goes with the process.

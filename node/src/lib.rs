@@ -18,6 +18,7 @@
 mod output;
 
 mod admin;
+mod admin_socket;
 mod allocator;
 mod app;
 mod bitnami;

@@ -216,6 +216,7 @@ impl Server {
         let log_file =
             logging::start(&configuration.settings.log, &dir.join("log"), node.as_str()).map_err(BootError::LogFile)?;
         report_ignored(&configuration);
+        data.place_admin_socket()?;
         if configuration.settings.tls.peers.as_ref().is_some_and(|tls| !tls.is_required()) {
             // On standard error, where no log level hides it.
             complain!("Warning: peers without TLS are still accepted; set peer.tls.required = true once all have it");
@@ -519,7 +520,7 @@ impl Server {
             name: config.name.clone(),
             incarnation: state.identity.incarnation,
             listen: config.peer_listen,
-            unix_socket: Some(config.data.join("admin.sock")),
+            unix_socket: config.admin_socket.clone(),
             secret: config.secret.clone(),
             previous_secret: config.accepted_previous_secret().cloned(),
             tls: config.peer_tls.clone(),

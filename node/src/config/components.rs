@@ -32,6 +32,7 @@ pub fn node_config(configuration: &Configuration, node_dir: &Path, secret: &str)
         data: node_dir.to_path_buf(),
         queues_data,
         streams_data: settings.streams_dir(node, node_dir),
+        admin_socket: Some(crate::admin_socket::find(node_dir)),
         peer_listen: SocketAddr::new(settings.peer.ip.unwrap_or_else(any_address), settings.peer.port),
         peer_address: address(node.host(), settings.peer.port),
         secret: Bytes::copy_from_slice(secret.as_bytes()),

@@ -25,7 +25,7 @@ pub struct Node {
     pub layout: Layout,
     pub log: PathBuf,
     process: Child,
-    admin_socket: PathBuf,
+    node_dir: PathBuf,
     /// Where the lines of this run begin in the log.
     log_start: u64,
     started: Instant,
@@ -58,9 +58,9 @@ impl Node {
             // Ctrl-C must not reach it too: a second signal cuts its shutdown short.
             .process_group(0)
             .spawn()?;
-        let admin_socket = directory.data().join(node).join("admin.sock");
+        let node_dir = directory.data().join(node);
         let started = Instant::now();
-        Ok(Node { layout, log, process, admin_socket, log_start, started, reported: started })
+        Ok(Node { layout, log, process, node_dir, log_start, started, reported: started })
     }
 
     pub fn pid(&self) -> u32 {
@@ -97,7 +97,7 @@ impl Node {
     /// Why it is not ready. An open port would not tell: a node binds all its ports first, and exits if one is taken.
     async fn obstacle(&self) -> Option<String> {
         let request = Request { node: format!("{}@localhost", self.layout.name), ..Request::default() };
-        let socket = CallTarget::Unix(self.admin_socket.clone());
+        let socket = CallTarget::Unix(crate::admin_socket::find(&self.node_dir));
         let method = format!("{AREA}check_running");
         let payload = serde_json::to_vec(&request).unwrap_or_default();
         let reply = match client_call(socket, &[], None, &method, payload, QUERY_TIMEOUT).await {

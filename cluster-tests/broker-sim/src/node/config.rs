@@ -85,6 +85,7 @@ pub fn config(node: usize, plan: &Plan) -> NodeConfig {
         data: DATA.into(),
         queues_data: DATA.into(),
         streams_data: DATA.into(),
+        admin_socket: None,
         peer_listen: SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), PEER_PORT),
         peer_address: peer(node).address,
         secret: "simulated".into(),

@@ -47,6 +47,8 @@ pub struct NodeConfig {
     pub queues_data: PathBuf,
     /// The parent of the `streams` directory; `queues_data` if not moved (`stream.data_dir`).
     pub streams_data: PathBuf,
+    /// Where local commands reach the node.
+    pub admin_socket: Option<PathBuf>,
     /// Where the peer port listens.
     pub peer_listen: SocketAddr,
     /// `host:port` under which other nodes reach it.

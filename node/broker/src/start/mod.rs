@@ -253,7 +253,7 @@ impl Boot {
             name: config.name.clone(),
             incarnation: identity.incarnation,
             listen: config.peer_listen,
-            unix_socket: Some(config.data.join("admin.sock")),
+            unix_socket: config.admin_socket.clone(),
             secret: config.secret.clone(),
             previous_secret: config.accepted_previous_secret().cloned(),
             tls: config.peer_tls.clone(),
