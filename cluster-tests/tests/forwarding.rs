@@ -337,8 +337,13 @@ fn uris_are_encrypted_at_rest_and_outlive_the_cluster_secret() {
     restart(node, "WARREN_ERLANG_COOKIE", "another secret");
     await_status(node, "termination_reason", "WARREN_PREVIOUS_ERLANG_COOKIE");
     assert_eq!(export_and_import(node), 0);
+    let status = node.ctl_ok(&["cluster_status"]);
+    for text in ["undecryptable_uri (warning)", "shovel 'p'", "federation-upstream 'p'"] {
+        assert!(status.contains(text), "{status}");
+    }
 
     restart(node, "WARREN_PREVIOUS_ERLANG_COOKIE", &old_secret);
+    assert!(!node.ctl_ok(&["cluster_status"]).contains("undecryptable_uri"));
     wait_for("the new key", TIMEOUT, || node.log().contains("encrypted stored URIs").then_some(()));
     node.ctl_ok(&["enable_feature_flag", "khepri_db"]);
 

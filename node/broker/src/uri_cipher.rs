@@ -63,6 +63,11 @@ impl UriCipher {
         value
     }
 
+    /// Whether a stored value has a URI that neither secret decrypts.
+    pub fn is_undecryptable(&self, value: &Value) -> bool {
+        uris(&mut self.decrypt(value.clone())).any(|uri| uri.as_str().is_some_and(is_encrypted))
+    }
+
     /// [`Self::decrypt`] for an export, which logs what stays encrypted.
     pub(crate) fn decrypt_for_export(&self, name: &str, value: Value) -> Value {
         let mut value = self.decrypt(value);

@@ -67,6 +67,8 @@ pub enum Problem {
     AtRisk,
     /// Queues cannot pass on their dead letters or held messages.
     OutboxStalled,
+    /// Shovels or federation upstreams have URIs that were stored under another cluster secret.
+    UndecryptableUri,
     /// A virtual host is at its quota of bytes.
     QuotaReached,
     /// A warm standby does not keep up with its primary, or its promotion is stuck.
@@ -97,7 +99,7 @@ pub enum Problem {
 
 impl Problem {
     /// Each has a sample in the metrics at all times.
-    pub const ALL: [Problem; 30] = [
+    pub const ALL: [Problem; 31] = [
         Problem::NoMetadataLeader,
         Problem::Alarm,
         Problem::Unavailable,
@@ -115,6 +117,7 @@ impl Problem {
         Problem::ReplicaBehind,
         Problem::AtRisk,
         Problem::OutboxStalled,
+        Problem::UndecryptableUri,
         Problem::QuotaReached,
         Problem::StandbyBehind,
         Problem::NameUnresolved,
@@ -150,6 +153,7 @@ impl Problem {
             Problem::ReplicaBehind => "replica_behind",
             Problem::AtRisk => "at_risk",
             Problem::OutboxStalled => "outbox_stalled",
+            Problem::UndecryptableUri => "undecryptable_uri",
             Problem::QuotaReached => "quota_reached",
             Problem::StandbyBehind => "standby_behind",
             Problem::NameUnresolved => "name_unresolved",

@@ -17,6 +17,7 @@ mod summary;
 mod survey;
 #[cfg(test)]
 mod tests;
+mod uris;
 
 pub use checks::{
     Affected, ClusterSize, NO_METADATA_LEADER, QuorumCheck, announce_stop, at_minimum_quorum, canonical_protocol,
@@ -37,7 +38,7 @@ use std::sync::Arc;
 
 use network::Network;
 use warren_broker::quota::Usage;
-use warren_metastore::records::Binding;
+use warren_metastore::records::{Binding, Parameter};
 use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::majority::{self, Fitness};
 
@@ -62,6 +63,8 @@ pub struct Health {
     standby: Option<Lag>,
     /// The bindings of headers exchanges that have a list or a table as a value.
     compound_bindings: Vec<Binding>,
+    /// The parameters with a URI that the surveying node cannot decrypt.
+    undecryptable: Vec<Parameter>,
     policies: Vec<Ineffective>,
     /// The virtual hosts that have a quota of bytes.
     quotas: Vec<(Arc<str>, Usage)>,
@@ -88,6 +91,7 @@ impl Health {
             unreplicated,
             standby: None,
             compound_bindings: Vec::new(),
+            undecryptable: Vec::new(),
             policies: Vec::new(),
             quotas: Vec::new(),
             full_disks: BTreeMap::new(),

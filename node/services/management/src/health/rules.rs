@@ -45,6 +45,7 @@ impl Health {
         rules.redundancy();
         rules.quotas();
         rules.standby();
+        rules.uris();
         rules.bindings();
         rules.policies();
 
@@ -120,6 +121,27 @@ impl<'a> Rules<'a> {
             lag.lag_bytes
         );
         self.add(problem, &[], &[], reason, remedy, "warren standby status".to_owned());
+    }
+
+    fn uris(&mut self) {
+        let found: Vec<_> = self.health.undecryptable.iter().filter(|link| (self.is_visible)(&link.vhost)).collect();
+        let Some(first) = found.first() else { return };
+
+        let named = found.iter().take(MAX_NAMED);
+        let named = named.map(|link| format!("{} '{}' in vhost '{}'", link.component, link.name, link.vhost));
+        let more = (found.len() > MAX_NAMED).then(|| format!("and {} more", found.len() - MAX_NAMED));
+        let reason = format!(
+            "These cannot connect, because their URIs were stored under another cluster secret: {}.",
+            named.chain(more).collect::<Vec<_>>().join(", ")
+        );
+        let remedy = "Restart with the old secret in WARREN_PREVIOUS_ERLANG_COOKIE, or set each again:";
+        let command = format!(
+            "warren ctl set_parameter -p {} {} {} DEFINITION",
+            quoted(&first.vhost),
+            quoted(&first.component),
+            quoted(&first.name)
+        );
+        self.add(Problem::UndecryptableUri, &[], &[], reason, remedy, command);
     }
 
     fn bindings(&mut self) {

@@ -43,6 +43,7 @@ impl Health {
             unreplicated: unreplicated(broker),
             standby: Lag::read(broker),
             compound_bindings,
+            undecryptable: super::uris::undecryptable(broker),
             policies,
             quotas: broker.quotas().all(),
             full_disks,
