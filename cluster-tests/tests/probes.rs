@@ -171,3 +171,20 @@ fn commands_reach_a_node_whose_directory_cannot_hold_a_private_socket() {
         fs::remove_dir(directory).unwrap();
     }
 }
+
+#[test]
+fn commands_take_the_name_from_the_env_file_and_a_new_node_names_the_data_beside_it() {
+    let mut cluster = Setup::new().lay_out(1);
+    let node = &mut cluster[0];
+    let other = node.data_dir().join("rabbit@old-container");
+    fs::create_dir_all(&other).unwrap();
+    fs::write(other.join("node.json"), "").unwrap();
+    node.start();
+    node.wait_ready(LIMIT);
+    assert!(node.log().lines().any(|line| line.contains("starting empty") && line.contains("rabbit@old-container")));
+
+    let script = node.log_path().with_file_name("rabbitmq-env.conf");
+    fs::write(&script, format!("NODENAME={}\n", node.name())).unwrap();
+    let ping = node.command().env("RABBITMQ_CONF_ENV_FILE", &script).args(["ctl", "ping"]).output().unwrap();
+    assert!(ping.status.success(), "{ping:?}");
+}

@@ -6,12 +6,14 @@ use std::path::{Path, PathBuf};
 use warren_broker::WeakPassword;
 
 use crate::config::Configuration;
-use crate::data_dir::{has_node, node_dir};
+use crate::data_dir::{connect, has_node, node_dir};
 
 /// Each of these is only in the directory of a RabbitMQ node.
 const RABBITMQ_FILES: [&str; 5] = ["schema.DAT", "rabbit_serial", "msg_stores", "coordination", "cluster_nodes.config"];
 /// Entries of one directory that are searched for RabbitMQ's nodes.
 const MAX_ENTRIES: usize = 10_000;
+/// Other nodes that a warning names.
+const MAX_NAMED: usize = 10;
 
 /// Why a blank node must not start.
 #[derive(Debug, thiserror::Error)]
@@ -47,6 +49,30 @@ pub fn check_directory(configuration: &Configuration) -> Result<(), FirstBootErr
     });
     let is_rabbitmq = |dir: &PathBuf| RABBITMQ_FILES.iter().any(|name| dir.join(name).exists()) && !has_node(dir);
     [own].into_iter().chain(others).find(is_rabbitmq).map_or(Ok(()), |dir| Err(FirstBootError::RabbitMqData(dir)))
+}
+
+/// Warns if a node that has never booted may be meant to be another, as in a container with a new host name.
+pub fn report_other_names(Configuration { data_dir, node, settings, .. }: &Configuration) {
+    if has_node(&node_dir(data_dir, node)) {
+        return;
+    }
+
+    // Nodes that run, or that are listed as peers, share the directory on purpose.
+    let is_stopped = |dir: &Path| dir.join("node.json").is_file() && connect(&crate::admin_socket::find(dir)).is_err();
+    let entries = data_dir.read_dir().into_iter().flatten().flatten().take(MAX_ENTRIES);
+    let others: Vec<String> = entries
+        .filter(|entry| is_stopped(&entry.path()))
+        .filter_map(|entry| entry.file_name().into_string().ok())
+        .filter(|name| settings.cluster.seeds.iter().all(|seed| seed.node.as_str() != name))
+        .take(MAX_NAMED)
+        .collect();
+    if !others.is_empty() {
+        tracing::warn!(
+            %node,
+            others = others.join(", "),
+            "starting empty beside another node's data; to use that, restore the host name or set WARREN_NODENAME"
+        );
+    }
 }
 
 /// Only Mnesia's tables can be read without RabbitMQ.

@@ -216,6 +216,7 @@ impl Server {
         let log_file =
             logging::start(&configuration.settings.log, &dir.join("log"), node.as_str()).map_err(BootError::LogFile)?;
         report_ignored(&configuration);
+        first_boot::report_other_names(&configuration);
         data.place_admin_socket()?;
         if configuration.settings.tls.peers.as_ref().is_some_and(|tls| !tls.is_required()) {
             // On standard error, where no log level hides it.

@@ -15,6 +15,7 @@ use warren_raft::transport::{CallError, CallReplies, CallTarget, client_call};
 use super::arguments::Globals;
 use super::error::InputError;
 use crate::config::bitnami::Bitnami;
+use crate::config::env_file::EnvFile;
 use crate::config::environment::{self, Environment};
 use crate::config::settings::{NodeName, PEER_PORT};
 use crate::config::{self, Overrides};
@@ -71,6 +72,12 @@ impl Target {
             long_names: globals.long_names,
             ..Overrides::default()
         };
+        let (_, rabbitmq) = warren_config::files::locate(Path::new("/etc"), &overrides, environment);
+        // The file's problems are for the node to report.
+        let mut script = EnvFile::load(rabbitmq.as_deref(), environment, &mut Vec::new());
+        let is_named_by_file = script.take_name(&overrides, environment);
+        let read = |name: &str| script.variable(name, environment);
+        let environment = &Environment::new(&read);
         let bitnami = Bitnami::detect(&overrides, environment);
         let read = |name: &str| bitnami.variable(name);
         let environment = &Environment::new(&read);
@@ -81,7 +88,9 @@ impl Target {
             .map_err(|error| InputError::InvalidNodeName(error.into()))?;
         let data_dir = config::data_dir(&overrides, environment);
         let is_directed = globals.address.is_some() || data_dir::node_dir(&data_dir, &node).exists();
-        let local = if is_directed { None } else { local_cluster_node(name.as_deref(), &data_dir) };
+        // The file may be that of a RabbitMQ on this machine, which must not hide a local cluster.
+        let asked = name.as_deref().filter(|_| !is_named_by_file);
+        let local = if is_directed { None } else { local_cluster_node(asked, &data_dir) };
         let (node, data_dir) = local.unwrap_or((node, data_dir));
         let secret = match (&globals.secret, &globals.secret_file) {
             (Some(secret), _) => Some(secret.clone()),

@@ -1,16 +1,22 @@
-//! `rabbitmq-env.conf`. The script is not run; literal values of protective variables and of arguments are taken from
-//! it.
+//! `rabbitmq-env.conf`. The script is not run; literal values of protective variables, of arguments and of the node's
+//! name are taken from it.
 //!
-//! The node's name, data directory and ports never are: a node that has run without them would come back empty, or
-//! where its peers do not look for it.
+//! The data directory and the ports never are: a node that has run without them would come back empty, or where its
+//! peers do not look for it.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::environment::Environment;
+use super::bitnami::Bitnami;
+use super::environment::{Environment, host_name};
 use super::files::{may_exist, read};
-use super::variables::{ARGUMENTS, Unread};
-use super::{Origin, Problem};
+use super::settings::NodeName;
+use super::variables::{ARGUMENTS, HAS_FORMER_NAME, Unread};
+use super::{Origin, Overrides, Problem};
+use crate::data_dir::{has_node, node_dir};
+
+/// The variables that make up a node's name. They apply together or not at all.
+const NAMING: [&str; 2] = ["NODENAME", "USE_LONGNAME"];
 
 /// Variables of `rabbitmq-env.conf` without which a node would be more open than intended.
 const PROTECTIVE: [&str; 7] = [
@@ -60,6 +66,47 @@ impl EnvFile {
             }
         }
         file
+    }
+
+    /// Applies `NODENAME` and returns true, unless something else names the node, or it has data only under the name
+    /// that it has without the file. Releases before 0.6 ignored the variable.
+    pub fn take_name(&mut self, overrides: &Overrides, environment: &Environment<'_>) -> bool {
+        let is_naming = |line: &Unread| NAMING.contains(&line.name.as_str());
+        let mut named = EnvFile { taken: self.taken.clone(), unread: Vec::new() };
+        for line in self.unread.iter().filter(|line| is_naming(line)) {
+            let Some(value) = &line.value else { return false };
+            named.taken.insert(line.name.clone(), value.clone());
+        }
+        if named.taken.get("NODENAME").is_none_or(String::is_empty) {
+            return false;
+        }
+
+        // As with RabbitMQ's own variable in the environment, the file is outranked in silence.
+        if overrides.node.is_some() || Bitnami::detect(overrides, environment).names_node() {
+            self.unread.retain(|line| line.name != "NODENAME");
+            return false;
+        }
+        if self.finds_data(overrides, environment) && !named.finds_data(overrides, environment) {
+            self.unread.iter_mut().filter(|line| is_naming(line)).for_each(|line| line.reason = HAS_FORMER_NAME);
+            return false;
+        }
+
+        self.taken = named.taken;
+        self.unread.retain(|line| !is_naming(line));
+        true
+    }
+
+    /// Whether the node that these assignments lead to has booted before.
+    fn finds_data(&self, overrides: &Overrides, environment: &Environment<'_>) -> bool {
+        let with_file = |name: &str| self.variable(name, environment);
+        let environment = &Environment::new(&with_file);
+        let bitnami = Bitnami::detect(overrides, environment);
+        let with_bitnami = |name: &str| bitnami.variable(name);
+        let environment = &Environment::new(&with_bitnami);
+
+        let host = host_name(overrides.long_names || environment.flag("USE_LONGNAME"));
+        let node = NodeName::parse(environment.value("NODENAME").as_deref().unwrap_or("rabbit"), &host);
+        node.is_ok_and(|node| has_node(&node_dir(&super::data_dir(overrides, environment), &node)))
     }
 
     /// A variable by its full name. The file holds none that the environment sets.

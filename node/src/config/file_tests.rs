@@ -161,7 +161,6 @@ fn the_env_file_protects_a_node_but_never_moves_it() {
         export RABBITMQ_NODE_IP_ADDRESS=127.0.0.1 # note
         DEFAULT_USER=overridden
         DEFAULT_PASS='a $b'
-        NODENAME=other
         MNESIA_BASE=/other"
     );
     std::fs::write(root.path().join("env"), script).unwrap();
@@ -173,11 +172,38 @@ fn the_env_file_protects_a_node_but_never_moves_it() {
     };
     let found = load(&Overrides::default(), &Environment::new(&read)).unwrap();
     assert_eq!(found.settings.listeners.amqp()[0].to_string(), "127.0.0.1:5672");
-    assert!(found.node.as_str().starts_with("rabbit@"));
     assert_eq!(found.data_dir, Path::new("/data"));
-    assert!(found.warnings[0].text.contains("NODENAME") && found.warnings[1].text.contains("MNESIA_BASE"));
+    assert!(found.warnings[0].text.contains("MNESIA_BASE"));
     let defaults = found.settings.defaults;
     assert_eq!([defaults.user, defaults.pass, defaults.vhost], ["admin", "a $b", "shop"]);
+}
+
+#[test]
+fn the_env_file_names_a_node_unless_that_would_hide_its_data() {
+    let boot = |with_data: &[&str], given: Option<&str>| {
+        let root = tree(&[("w.conf", b""), ("env", b"NODENAME=shop@mq.example\nUSE_LONGNAME=true")]);
+        for node in with_data {
+            std::fs::create_dir(root.path().join(node)).unwrap();
+            std::fs::write(root.path().join(node).join("node.json"), "").unwrap();
+        }
+        let path = |name: &str| Some(root.path().join(name).display().to_string());
+        let read = |name: &str| match name {
+            "WARREN_CONFIG_FILE" => path("w.conf"),
+            "WARREN_CONF_ENV_FILE" => path("env"),
+            "WARREN_DATA_DIR" => path(""),
+            "WARREN_NODENAME" => given.map(str::to_owned),
+            _ => None,
+        };
+        let found = load(&Overrides::default(), &Environment::new(&read)).unwrap();
+        (found.node.to_string(), found.warnings.iter().any(|warning| warning.text.contains("former name")))
+    };
+
+    let former = format!("rabbit@{}", environment::host_name(false));
+    let named = "shop@mq.example".to_owned();
+    assert_eq!(boot(&[], None), (named.clone(), false));
+    assert_eq!(boot(&[former.as_str(), named.as_str()], None), (named.clone(), false));
+    assert_eq!(boot(&[former.as_str()], None), (former.clone(), true));
+    assert_eq!(boot(&[named.as_str()], Some("own@host")), ("own@host".to_owned(), false));
 }
 
 #[test]

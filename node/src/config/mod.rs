@@ -11,7 +11,7 @@ pub mod components;
 mod discovery;
 mod discovery_variables;
 pub mod drift;
-mod env_file;
+pub mod env_file;
 pub mod erlang;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -91,7 +91,8 @@ pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Conf
     let mut findings = Findings::default();
     let (_, rabbitmq) = files::locate(Path::new("/etc"), overrides, environment);
     let takes_over = rabbitmq.is_some();
-    let script = env_file::EnvFile::load(rabbitmq.as_deref(), environment, &mut findings.problems);
+    let mut script = env_file::EnvFile::load(rabbitmq.as_deref(), environment, &mut findings.problems);
+    script.take_name(overrides, environment);
     let read = |name: &str| script.variable(name, environment);
     let environment = &Environment::new(&read);
     let bitnami = bitnami::Bitnami::detect(overrides, environment);

@@ -121,6 +121,9 @@ const ERLANG: [&str; 8] = [
 /// Erlang's own variables with arguments: the first goes before the command line, the others after it.
 pub const ERLANG_ARGUMENTS: [&str; 3] = ["ERL_AFLAGS", "ERL_FLAGS", "ERL_ZFLAGS"];
 
+/// A [reason](Unread::reason) for which the variable must not be set elsewhere either: the node would come back empty.
+pub const HAS_FORMER_NAME: &str = "the node has data under its former name";
+
 /// A variable that is set, and that the node does not take.
 #[derive(Debug)]
 pub struct Unread {
@@ -173,7 +176,9 @@ impl Unread {
         let Unread { name, reason, .. } = self;
         let instead =
             |variable: String| format!("{reason}, so {name} has no effect: set {variable} in the environment");
-        let text = if APPLIED.iter().any(|(known, _)| known == name) {
+        let text = if *reason == HAS_FORMER_NAME {
+            format!("{reason}, so {name} has no effect")
+        } else if APPLIED.iter().any(|(known, _)| known == name) {
             instead(format!("WARREN_{name}"))
         } else if ARGUMENTS.contains(&name.as_str()) {
             instead(format!("RABBITMQ_{name}"))

@@ -102,6 +102,11 @@ impl<'a> Bitnami<'a> {
             && self.volume.as_ref().is_some_and(|volume| !volume.is_dir())
     }
 
+    /// Whether Bitnami's variable for the node's name is set.
+    pub(super) fn names_node(&self) -> bool {
+        self.get("NODE_NAME").is_some()
+    }
+
     /// A variable by its full name, where Bitnami's stand in for those of RabbitMQ.
     pub fn variable(&self, name: &str) -> Option<String> {
         let stand_in = match name {
