@@ -22,8 +22,17 @@ pub async fn provision(configuration: &Configuration, broker: &Broker) -> Result
         );
     }
 
-    for vhost in configuration.bitnami.vhosts.iter().filter(|vhost| broker.metadata().vhost(vhost).is_none()) {
-        accounts.add_vhost(&Actor::Operator, vhost, &VhostChange::default()).await?;
+    for (vhost, kind) in &configuration.bitnami.vhosts {
+        let change = VhostChange { default_queue_type: *kind, ..VhostChange::default() };
+        if let Some(existing) = broker.metadata().vhost(vhost) {
+            // The list may name the default virtual host, to give it a type.
+            if kind.is_some() && existing.default_queue_type.is_none() {
+                accounts.update_vhost(&Actor::Operator, vhost, &change).await?;
+            }
+            continue;
+        }
+
+        accounts.add_vhost(&Actor::Operator, vhost, &change).await?;
         if broker.metadata().user(&defaults.user).is_some() {
             accounts.set_permissions(&Actor::Operator, Permission::full(&defaults.user, vhost)).await?;
         }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use warren_broker::WeakPassword;
 
 use crate::config::Configuration;
+use crate::config::bitnami::{DEFAULTS_MARKER, SECRET_MARKER};
 use crate::data_dir::{connect, has_node, node_dir};
 
 /// Each of these is only in the directory of a RabbitMQ node.
@@ -96,11 +97,13 @@ pub fn check(configuration: &Configuration) -> Result<(), FirstBootError> {
     Ok(())
 }
 
-/// Records that the secret is that of Bitnami's variable, before the node has data: one with data ignores it otherwise.
-pub fn note_secret(Configuration { data_dir, node, bitnami, .. }: &Configuration) -> io::Result<()> {
+/// Records what the node takes from Bitnami's variables, before it has data: one with data ignores that otherwise.
+pub fn note_bitnami(Configuration { data_dir, node, bitnami, .. }: &Configuration) -> io::Result<()> {
     let own = node_dir(data_dir, node);
-    if bitnami.has_secret && !has_node(&own) {
-        std::fs::File::create(own.join(crate::config::bitnami::SECRET_MARKER))?.sync_all()?;
+    for (applies, marker) in [(bitnami.has_secret, SECRET_MARKER), (bitnami.has_defaults, DEFAULTS_MARKER)] {
+        if applies && !has_node(&own) {
+            std::fs::File::create(own.join(marker))?.sync_all()?;
+        }
     }
     Ok(())
 }

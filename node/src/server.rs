@@ -212,7 +212,7 @@ impl Server {
         data_dir::create_private(&configuration.settings.queues_dir(node, &data.node))?;
         data_dir::create_private(&configuration.settings.streams_dir(node, &data.node))?;
         check_streams(&configuration, &data.node)?;
-        first_boot::note_secret(&configuration).map_err(BootError::Initialized)?;
+        first_boot::note_bitnami(&configuration).map_err(BootError::Initialized)?;
         let log_file =
             logging::start(&configuration.settings.log, &dir.join("log"), node.as_str()).map_err(BootError::LogFile)?;
         report_ignored(&configuration);

@@ -8,10 +8,17 @@ case "${1:-} ${2:-}" in
   *) exec "$@" ;;
 esac
 
-# Compose files for Bitnami's image mount their volume at this directory, or above it.
+# Set-ups for Bitnami's image mount their volume at one of these directories, or above it.
 bitnami=/bitnami/rabbitmq/mnesia
+above=(/bitnami /bitnami/rabbitmq)
+bitnami_home=/opt/bitnami/rabbitmq/.rabbitmq
+if [ ! -d "$bitnami" ] && { [ -d "$bitnami_home/mnesia" ] || mountpoint --quiet "$bitnami_home"; }; then
+  bitnami=$bitnami_home/mnesia
+  above=("$bitnami_home")
+fi
+
 has_volume_above=false
-for mount in /bitnami /bitnami/rabbitmq; do
+for mount in "${above[@]}"; do
   if $is_server && findmnt --options rw --mountpoint "$mount" >/dev/null; then
     has_volume_above=true
     mkdir -p "$bitnami" 2>/dev/null || true

@@ -68,6 +68,11 @@ impl EnvFile {
         file
     }
 
+    /// Whether a node could be more open without the file.
+    pub fn protects(&self) -> bool {
+        !self.taken.is_empty() || self.unread.iter().any(|line| ARGUMENTS.contains(&line.name.as_str()))
+    }
+
     /// Applies `NODENAME` and returns true, unless something else names the node, or it has data only under the name
     /// that it has without the file. Releases before 0.6 ignored the variable.
     pub fn take_name(&mut self, overrides: &Overrides, environment: &Environment<'_>) -> bool {

@@ -100,7 +100,7 @@ pub fn load(overrides: &Overrides, environment: &Environment<'_>) -> Result<Conf
     let environment = &Environment::new(&read);
     let mut files = Files::load(Path::new("/etc"), overrides, environment, &mut findings.problems);
     if takes_over {
-        bitnami.add_files(&mut files, &mut findings.problems);
+        bitnami.add_files(&mut files, &mut findings);
     }
     let (twins, arguments) = overlay::translate(&mut files, environment, takes_over, &mut findings);
     let has_bitnami_user = bitnami.add_lines(&mut files.assignments, &mut findings);

@@ -11,6 +11,8 @@ use crate::data_dir::{has_node, node_dir};
 
 /// A file in the directory of a node whose secret has been `RABBITMQ_ERL_COOKIE` since its first boot.
 pub const SECRET_MARKER: &str = "uses-erl-cookie";
+/// A file in the directory of a node that has had the aliases and defaults of that image since its first boot.
+pub const DEFAULTS_MARKER: &str = "uses-bitnami-defaults";
 /// The value of `RABBITMQ_MNESIA_BASE` that Warren's image sets, and which thus is nobody's choice.
 const IMAGE_DATA_DIR: &str = "/var/lib/rabbitmq/mnesia";
 /// The name in Bitnami's volume, which does not follow the host name of a container that is made anew.
@@ -24,6 +26,8 @@ pub(super) struct Identity {
     pub name: Option<String>,
     pub data_dir: Option<PathBuf>,
     pub secret: Option<String>,
+    /// Whether the node has data and no [`DEFAULTS_MARKER`].
+    pub predates_defaults: bool,
     pub warnings: Vec<Problem>,
 }
 
@@ -36,7 +40,7 @@ impl Identity {
             || environment.value("DATA_DIR").is_some()
             || environment.raw("WARREN_MNESIA_BASE").is_some()
             || environment.value("MNESIA_BASE").is_some_and(|dir| dir != IMAGE_DATA_DIR);
-        let mounted = Some(volume.join("mnesia")).filter(|dir| dir.is_dir());
+        let mounted = [volume, &bitnami.home].into_iter().map(|parent| parent.join("mnesia")).find(|dir| dir.is_dir());
         let volume = mounted.clone().filter(|_| !is_chosen);
 
         // A new node takes the first of the names and of the directories, and one with data keeps its own.
@@ -60,10 +64,13 @@ impl Identity {
         let existing = candidates.find(|(name, dir)| directory_of(name, dir).is_some_and(|own| has_node(&own)));
         let (name, dir) = existing.unwrap_or((&names[0], directories[0]));
 
-        let had_other_secret =
-            existing.is_some() && !directory_of(name, dir).is_some_and(|own| own.join(SECRET_MARKER).exists());
+        let lacks =
+            |marker: &str| existing.is_some() && !directory_of(name, dir).is_some_and(|own| own.join(marker).exists());
+        let had_other_secret = lacks(SECRET_MARKER);
         let own_secret = environment.value("ERLANG_COOKIE");
-        let given_secret = bitnami.take("ERL_COOKIE");
+        // The second adds only `RABBITMQ_ERLANG_COOKIE_FILE`.
+        let given_secret =
+            bitnami.take("ERL_COOKIE").or_else(|| bitnami.get("ERLANG_COOKIE").filter(|_| own_secret.is_none()));
         let secret = given_secret.clone().filter(|_| own_secret.is_none() && !had_other_secret);
 
         let mut warnings = Vec::new();
@@ -84,6 +91,7 @@ impl Identity {
             name: (own_name.is_none() && name != USUAL_NAME).then(|| name.clone()),
             data_dir: (dir != usual_dir).then(|| dir.to_owned()),
             secret: secret.map(|(secret, _)| secret),
+            predates_defaults: lacks(DEFAULTS_MARKER),
             warnings,
         }
     }

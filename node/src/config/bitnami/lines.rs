@@ -31,6 +31,9 @@ impl Bitnami<'_> {
             lines.copy(name, key, rivals);
         }
         self.replaces_default_vhost.set(lines.copy("VHOST", "default_vhost", &["DEFAULT_VHOST"]));
+        if self.has_defaults() {
+            lines.copy("NODE_DEFAULT_QUEUE_TYPE", "default_queue_type", &[]);
+        }
         lines.definitions();
         let has_user = lines.user();
         lines.listeners();
@@ -144,13 +147,17 @@ impl Lines<'_> {
     }
 
     fn listeners(&mut self) {
-        let has_certificate = self.tls("SSL", "ssl_options");
+        // Without a certificate, the other variables are left to be reported.
+        let has_certificate = self.bitnami.get("SSL_CERTFILE").is_some();
+        if has_certificate {
+            self.tls("SSL", "ssl_options");
+        }
         if has_certificate || self.has("ssl_options.certfile") {
             self.tls_port("NODE_SSL_PORT_NUMBER", "listeners.ssl.default", has_certificate.then_some("5671"));
         }
 
         // As in Bitnami's image, the management API has either TLS or none.
-        if self.tls("MANAGEMENT_SSL", "management.ssl") {
+        if self.management_tls() {
             self.tls_port("MANAGEMENT_SSL_PORT_NUMBER", "management.ssl.port", Some("15671"));
             self.copy("MANAGEMENT_BIND_IP", "management.ssl.ip", &[]);
         } else {
@@ -159,18 +166,72 @@ impl Lines<'_> {
         }
     }
 
-    /// Returns whether the variables give a certificate. Without one, the others are left to be reported.
-    fn tls(&mut self, variables: &str, keys: &str) -> bool {
-        if self.bitnami.get(&format!("{variables}_CERTFILE")).is_none() {
+    /// Returns whether the variables put the HTTP API behind TLS.
+    fn management_tls(&mut self) -> bool {
+        let own = self.bitnami.get("MANAGEMENT_SSL_CERTFILE");
+        let has_own = own.is_some();
+        // Files that give the API a certificate have said how it is protected.
+        let is_configured = self.rival("management.ssl.certfile", &["management.listener.ssl"]).is_some();
+        let shared = self.bitnami.get("SSL_CERTFILE").filter(|_| !is_configured);
+        let Some((_, origin)) = own.or(shared) else { return false };
+
+        if !has_own && !self.bitnami.has_defaults() {
+            let text =
+                "does not protect this node's HTTP API, as it would in Bitnami's image: set RABBITMQ_MANAGEMENT_SSL_*";
+            self.findings.warnings.push(Problem::new(origin, text));
             return false;
         }
+
+        self.tls("MANAGEMENT_SSL", "management.ssl");
+        if is_configured {
+            return true;
+        }
+        if self.bitnami.has_defaults() {
+            self.management_tls_defaults(&origin);
+        } else if !self.has("management.ssl.verify") || self.lacks_certificate_rule() {
+            let text = "this node's HTTP API needs no client certificate, as it would in Bitnami's image: set \
+                        RABBITMQ_MANAGEMENT_SSL_VERIFY and RABBITMQ_MANAGEMENT_SSL_FAIL_IF_NO_PEER_CERT";
+            self.findings.warnings.push(Problem::new(origin, text));
+        }
+        true
+    }
+
+    /// The HTTP API shares the files of AMQP, but unlike AMQP it requires client certificates.
+    fn management_tls_defaults(&mut self, origin: &Origin) {
+        for option in ["cacertfile", "certfile", "keyfile", "password"] {
+            let key = format!("management.ssl.{option}");
+            if !self.has(&key) {
+                self.copy(&format!("SSL_{}", option.to_uppercase()), &key, &[]);
+            }
+        }
+
+        if !self.has("management.ssl.verify") {
+            if self.has("management.ssl.cacertfile") {
+                self.push("management.ssl.verify", "verify_peer", origin);
+            } else {
+                let text = "the HTTP API cannot verify client certificates: set RABBITMQ_SSL_CACERTFILE, or \
+                            RABBITMQ_MANAGEMENT_SSL_VERIFY=verify_none";
+                self.findings.problems.push(Problem::new(origin.clone(), text));
+            }
+        }
+        if self.lacks_certificate_rule() {
+            self.push("management.ssl.fail_if_no_peer_cert", "true", origin);
+        }
+    }
+
+    /// Whether the HTTP API verifies client certificates, and nothing says what becomes of a client without one.
+    fn lacks_certificate_rule(&self) -> bool {
+        let verify = self.added.iter().chain(self.own).rfind(|line| line.name() == "management.ssl.verify");
+        verify.is_some_and(|line| line.value == "verify_peer") && !self.has("management.ssl.fail_if_no_peer_cert")
+    }
+
+    fn tls(&mut self, variables: &str, keys: &str) {
         for option in ["cacertfile", "certfile", "depth", "keyfile", "password", "verify"] {
             self.copy(&format!("{variables}_{}", option.to_uppercase()), &format!("{keys}.{option}"), &[]);
         }
         if let Some((on, origin)) = self.bitnami.switch(&format!("{variables}_FAIL_IF_NO_PEER_CERT"), self.findings) {
             self.add(&format!("{keys}.fail_if_no_peer_cert"), &on.to_string(), &origin, &[]);
         }
-        true
     }
 
     fn tls_port(&mut self, name: &str, key: &str, default: Option<&str>) {

@@ -2,9 +2,13 @@
 //!
 //! Applications use names such as `RABBITMQ_USERNAME` for their own purposes, so these variables count only beside
 //! Bitnami's password variable or its volume. They rank below all of RabbitMQ's own variables and keys.
+//!
+//! Release 0.5 knew neither that image's aliases nor its defaults for the HTTP API. They would move or close the ports
+//! of a node that it has created, so such a node only warns of them.
 
 mod identity;
 mod lines;
+mod mounts;
 #[cfg(test)]
 mod tests;
 
@@ -12,25 +16,39 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use warren_metastore::records::QueueKind;
+
 use super::environment::Environment;
-use super::files::{self, Files};
+use super::files;
 use super::problem::Findings;
 use super::settings::{NodeName, Seed, Settings};
 use super::variables::Unread;
-use super::{Origin, Overrides, Problem};
+use super::{Origin, Overrides, Problem, value};
 use identity::Identity;
-pub use identity::SECRET_MARKER;
+pub use identity::{DEFAULTS_MARKER, SECRET_MARKER};
 
 /// Holds `mnesia` and `conf`, unless `RABBITMQ_VOLUME_DIR` names another directory.
 const VOLUME: &str = "/bitnami/rabbitmq";
-/// The other place where configuration is mounted.
-const INSTALLED_CONF: &str = "/opt/bitnami/rabbitmq/etc/rabbitmq";
+/// Holds the `mnesia` of Bitnami's chart, unless `RABBITMQ_HOME_DIR` names another directory.
+const HOME: &str = "/opt/bitnami/rabbitmq/.rabbitmq";
+
+/// Variables with their second names, and whether they protect something.
+const ALIASES: [(&str, &str, bool); 5] = [
+    ("MANAGEMENT_BIND_IP", "MANAGER_BIND_IP", true),
+    ("MANAGEMENT_PORT_NUMBER", "MANAGER_PORT_NUMBER", false),
+    ("SSL_CACERTFILE", "SSL_CACERT_FILE", true),
+    ("SSL_CERTFILE", "SSL_CERT_FILE", true),
+    ("SSL_KEYFILE", "SSL_KEY_FILE", true),
+];
 
 /// Variables that draw a warning unless something has taken them. The rest are in the table of replaced variables.
 const OTHERS: &[&str] = &[
     "CLUSTER_NODE_NAME",
     "CLUSTER_REBALANCE",
+    "CLUSTER_REBALANCE_ATTEMPTS",
+    "COMBINED_CERT_PATH",
     "COMMUNITY_PLUGINS",
+    "DEFAULT_VHOST_FILE",
     "DEFINITIONS_FILE",
     "FORCE_BOOT",
     "LDAP_SERVERS",
@@ -38,9 +56,13 @@ const OTHERS: &[&str] = &[
     "LDAP_TLS",
     "LDAP_USER_DN_PATTERN",
     "MANAGEMENT_PORT_NUMBER",
+    "MANAGEMENT_SSL_PASSWORD",
     "MANAGEMENT_SSL_PORT_NUMBER",
+    "NODE_DEFAULT_QUEUE_TYPE",
     "NODE_SSL_PORT_NUMBER",
+    "SSL_PASSWORD",
     "UPDATE_PASSWORD",
+    "USE_LONGNAME_FILE",
 ];
 
 /// What is left to do once the configuration is read.
@@ -50,10 +72,12 @@ pub struct Provisions {
     pub has_user: bool,
     /// Whether `RABBITMQ_PASSWORD` was left to the application that `RABBITMQ_USER` names.
     pub has_application_login: bool,
-    /// Further virtual hosts of a new cluster.
-    pub vhosts: Vec<String>,
+    /// Further virtual hosts of a new cluster, with their default queue types.
+    pub vhosts: Vec<(String, Option<QueueKind>)>,
     /// Whether the secret is that of `RABBITMQ_ERL_COOKIE`.
     pub has_secret: bool,
+    /// Whether the aliases and defaults of Bitnami's image apply.
+    pub has_defaults: bool,
 }
 
 /// The environment of a container that was made for Bitnami's image.
@@ -61,6 +85,7 @@ pub struct Bitnami<'a> {
     environment: &'a Environment<'a>,
     /// `None` if nothing suggests that image.
     volume: Option<PathBuf>,
+    home: PathBuf,
     identity: Identity,
     /// The variables that were applied or reported, without their prefix.
     taken: RefCell<BTreeSet<String>>,
@@ -77,12 +102,15 @@ impl<'a> Bitnami<'a> {
     pub fn detect(overrides: &Overrides, environment: &'a Environment<'a>) -> Self {
         let given = |name: &str| environment.raw(name).filter(|value| !value.is_empty());
         let volume = PathBuf::from(given("RABBITMQ_VOLUME_DIR").unwrap_or_else(|| VOLUME.to_owned()));
-        let is_meant =
-            ["RABBITMQ_PASSWORD", "RABBITMQ_PASSWORD_FILE"].iter().any(|name| given(name).is_some()) || volume.is_dir();
+        let home = PathBuf::from(given("RABBITMQ_HOME_DIR").unwrap_or_else(|| HOME.to_owned()));
+        let is_meant = ["RABBITMQ_PASSWORD", "RABBITMQ_PASSWORD_FILE"].iter().any(|name| given(name).is_some())
+            || volume.is_dir()
+            || home.join("mnesia").is_dir();
 
         let mut bitnami = Bitnami {
             environment,
             volume: is_meant.then_some(volume),
+            home,
             identity: Identity::default(),
             taken: RefCell::default(),
             leaves_password: Cell::default(),
@@ -100,6 +128,12 @@ impl<'a> Bitnami<'a> {
         (is_set("RABBITMQ_USER") || is_set("RABBITMQ_USER_FILE"))
             && self.get("USERNAME").is_none()
             && self.volume.as_ref().is_some_and(|volume| !volume.is_dir())
+            && !self.home.join("mnesia").is_dir()
+    }
+
+    /// Whether aliases and defaults apply. Beside an application's login, `SSL_CERT_FILE` is the application's too.
+    fn has_defaults(&self) -> bool {
+        self.volume.is_some() && !self.identity.predates_defaults && !self.has_application_login()
     }
 
     /// Whether Bitnami's variable for the node's name is set.
@@ -119,8 +153,14 @@ impl<'a> Bitnami<'a> {
         stand_in.or_else(|| self.environment.raw(name))
     }
 
-    /// The value of `RABBITMQ_<name>`, or the content of the file that `RABBITMQ_<name>_FILE` names, which wins.
+    /// The value of a variable, or else of its alias.
     fn get(&self, name: &str) -> Option<(String, Origin)> {
+        let alias = ALIASES.iter().find(|(known, ..)| *known == name && self.has_defaults());
+        self.read(name).or_else(|| self.read(alias?.1))
+    }
+
+    /// The value of `RABBITMQ_<name>`, or the content of the file that `RABBITMQ_<name>_FILE` names, which wins.
+    fn read(&self, name: &str) -> Option<(String, Origin)> {
         self.volume.as_ref()?;
         let given = |full: String| {
             let value = self.environment.raw(&full).filter(|value| !value.is_empty())?;
@@ -162,11 +202,6 @@ impl<'a> Bitnami<'a> {
         }
     }
 
-    fn conf_directories(&self) -> Vec<PathBuf> {
-        let both = self.volume.iter().flat_map(|volume| [volume.join("conf"), INSTALLED_CONF.into()]);
-        both.filter(|directory| directory.is_dir()).collect()
-    }
-
     /// `RABBITMQ_PLUGINS` replaces the list that the image comes with.
     fn plugins(&self) -> Option<String> {
         let is_listed = self.environment.given("ENABLED_PLUGINS").is_some()
@@ -178,21 +213,14 @@ impl<'a> Bitnami<'a> {
         Some(format!("rabbitmq_prometheus,{}", self.take("PLUGINS")?.0.replace(';', ",")))
     }
 
-    /// Reads the files that are mounted where Bitnami's image looks for them.
-    pub(super) fn add_files(&self, files: &mut Files, problems: &mut Vec<Problem>) {
-        for directory in self.conf_directories().into_iter().rev() {
-            for path in ["rabbitmq.conf", "custom.conf", "advanced.config"].map(|name| directory.join(name)) {
-                if files::may_exist(&path) && !files.paths.contains(&path) {
-                    files.add(&path, self.environment, problems);
-                }
-            }
-            files.directories.insert(0, directory);
-        }
-    }
-
     /// Has a blank node wait for the node that `RABBITMQ_CLUSTER_NODE_NAME` names, and join it.
     pub(super) fn join(&self, settings: &mut Settings, node: &NodeName, findings: &mut Findings) {
         let Some((name, origin)) = self.seed() else { return };
+        if let Some((_, origin)) = self.get("SSL_CERTFILE").filter(|_| settings.tls.peers.is_none()) {
+            let text = "does not encrypt the links between nodes, as it does in Bitnami's image: set peer.tls.*";
+            findings.first_boot.push(Problem::new(origin, text));
+        }
+
         let cluster = &mut settings.cluster;
         let finds_peers = !cluster.seeds.is_empty() || !cluster.pods.is_empty();
         if finds_peers || cluster.dns.is_some() || cluster.registry.is_some() {
@@ -223,9 +251,10 @@ impl<'a> Bitnami<'a> {
 
     /// Reports what has no effect. `has_user` is what [`add_lines`](Self::add_lines) returned.
     pub(super) fn finish(&self, has_user: bool, findings: &mut Findings) -> Provisions {
-        let vhosts = self.take("VHOSTS").map(|(names, _)| names).unwrap_or_default();
+        let mut vhosts = self.vhosts(findings);
+        self.report_aliases(findings);
         for name in OTHERS.iter().filter(|name| !self.taken.borrow().contains(**name)) {
-            if let Some((_, origin)) = self.get(name).filter(|(value, _)| !["no", "false"].contains(&value.as_str())) {
+            if let Some((_, origin)) = self.read(name).filter(|(value, _)| !["no", "false"].contains(&value.as_str())) {
                 findings.warnings.push(Problem::new(origin, format!("{name} has no effect")));
             }
         }
@@ -235,12 +264,50 @@ impl<'a> Bitnami<'a> {
         findings.warnings.extend(self.identity.warnings.iter().cloned());
         findings.first_boot.append(&mut self.unreadable.borrow_mut());
 
-        let mut vhosts: Vec<String> = vhosts.split_whitespace().map(str::to_owned).collect();
         let has_application_login = self.leaves_password.get();
         // The application's virtual host must not take the place of the usual one.
         if has_application_login && self.replaces_default_vhost.get() {
-            vhosts.push("/".to_owned());
+            vhosts.push(("/".to_owned(), None));
         }
-        Provisions { has_user, has_application_login, vhosts, has_secret: self.identity.secret.is_some() }
+        Provisions {
+            has_user,
+            has_application_login,
+            vhosts,
+            has_secret: self.identity.secret.is_some(),
+            has_defaults: self.has_defaults(),
+        }
+    }
+
+    /// Each is written `NAME` or `NAME:TYPE`.
+    fn vhosts(&self, findings: &mut Findings) -> Vec<(String, Option<QueueKind>)> {
+        let Some((list, origin)) = self.take("VHOSTS") else { return Vec::new() };
+        let kinds = [QueueKind::Classic, QueueKind::Quorum, QueueKind::Stream].map(|kind| (kind.name(), kind));
+
+        let mut vhosts = Vec::new();
+        for entry in list.split_whitespace() {
+            let (name, kind) = entry.split_once(':').unwrap_or((entry, ""));
+            let mut refuse =
+                |why: String| findings.first_boot.push(Problem::new(origin.clone(), format!("`{entry}`: {why}")));
+            match (!kind.is_empty()).then(|| value::word(kind, &kinds)).transpose() {
+                Ok(_) if name.is_empty() => refuse("expected NAME or NAME:TYPE".to_owned()),
+                Ok(kind) => vhosts.push((name.to_owned(), kind)),
+                Err(why) => refuse(why.to_string()),
+            }
+        }
+        vhosts
+    }
+
+    fn report_aliases(&self, findings: &mut Findings) {
+        for (name, alias, protects) in ALIASES {
+            let Some((given, origin)) = self.read(alias) else { continue };
+            let (list, why) = match self.get(name) {
+                None => (&mut findings.warnings, format!("on this node: set RABBITMQ_{name}")),
+                Some((used, _)) if used != given => (&mut findings.warnings, format!("beside RABBITMQ_{name}")),
+                Some(_) if self.taken.borrow().contains(name) => continue,
+                Some(_) if protects => (&mut findings.first_boot, "without RABBITMQ_SSL_CERTFILE".to_owned()),
+                Some(_) => (&mut findings.warnings, "on an HTTP API with TLS".to_owned()),
+            };
+            list.push(Problem::new(origin, format!("{alias} has no effect {why}")));
+        }
     }
 }

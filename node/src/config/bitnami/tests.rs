@@ -129,3 +129,69 @@ fn the_node_of_a_volume_outlasts_a_change_of_its_variable() {
     assert_eq!(renamed.node.as_str(), "first@localhost");
     assert!(renamed.warnings.iter().any(|warning| warning.text.contains("NODE_NAME has no effect")));
 }
+
+/// The lines about the HTTP API that variables come to, and the findings. The node's directory has these files.
+fn management_lines(files: &[&str], variables: &[(&str, &str)]) -> (String, Findings) {
+    let root = tree(&[("mnesia/rabbit@localhost/empty", b"")]);
+    for name in files {
+        std::fs::write(root.path().join("mnesia/rabbit@localhost").join(name), "").unwrap();
+    }
+    let given = [PASSWORD, ("RABBITMQ_VOLUME_DIR", root.path().to_str().unwrap())];
+    let read = |name: &str| Some(given.iter().chain(variables).find(|(known, _)| *known == name)?.1.to_owned());
+    let environment = Environment::new(&read);
+    let bitnami = Bitnami::detect(&Overrides::default(), &environment);
+
+    let mut lines = Vec::new();
+    let mut findings = Findings::default();
+    bitnami.add_lines(&mut lines, &mut findings);
+    bitnami.finish(true, &mut findings);
+    let lines =
+        lines.iter().filter_map(|line| Some(format!("{}={}", line.name().strip_prefix("management.")?, line.value)));
+    (lines.collect::<Vec<_>>().join(" "), findings)
+}
+
+#[test]
+fn certificates_and_aliases_protect_the_http_api_of_a_new_node_and_an_older_one_warns() {
+    let variables = [
+        ("RABBITMQ_SSL_CACERT_FILE", "ca"),
+        ("RABBITMQ_SSL_CERTFILE", "cert"),
+        ("RABBITMQ_SSL_KEYFILE", "key"),
+        ("RABBITMQ_MANAGER_BIND_IP", "::1"),
+    ];
+    let protected = "ssl.cacertfile=ca ssl.certfile=cert ssl.keyfile=key ssl.verify=verify_peer \
+                     ssl.fail_if_no_peer_cert=true ssl.port=15671 ssl.ip=::1";
+    let (lines, findings) = management_lines(&[], &variables);
+    assert_eq!(lines, protected);
+    assert!(findings.warnings.is_empty() && findings.first_boot.is_empty());
+    assert_eq!(management_lines(&["node.json", DEFAULTS_MARKER], &variables).0, protected);
+
+    let (lines, findings) = management_lines(&["node.json"], &variables);
+    let named: Vec<String> = findings.warnings.iter().map(|warning| warning.origin.to_string()).collect();
+    assert_eq!(lines, "");
+    assert_eq!(named, ["$RABBITMQ_SSL_CERTFILE", "$RABBITMQ_MANAGER_BIND_IP", "$RABBITMQ_SSL_CACERT_FILE"]);
+}
+
+#[test]
+fn half_a_protection_stops_a_new_node() {
+    let certificate = ("RABBITMQ_SSL_CERT_FILE", "cert");
+    assert_eq!(management_lines(&[], &[certificate]).1.problems.len(), 1);
+    assert_eq!(management_lines(&[], &[("RABBITMQ_SSL_KEY_FILE", "key")]).1.first_boot.len(), 1);
+
+    let (lines, findings) = management_lines(&[], &[certificate, ("RABBITMQ_MANAGEMENT_SSL_VERIFY", "verify_none")]);
+    assert_eq!(lines, "ssl.verify=verify_none ssl.certfile=cert ssl.port=15671");
+    assert!(findings.problems.is_empty());
+}
+
+#[test]
+fn a_listed_virtual_host_may_have_a_queue_type() {
+    let listed = |list: &str| boot(&[], &[PASSWORD, ("WARREN_DATA_DIR", "ROOT"), ("RABBITMQ_VHOSTS", list)]);
+    let vhosts = listed("a:stream b").unwrap().bitnami.vhosts;
+    assert_eq!(vhosts, [("a".to_owned(), Some(QueueKind::Stream)), ("b".to_owned(), None)]);
+    assert_eq!(listed("a:quorom :quorum").unwrap_err().len(), 2);
+}
+
+#[test]
+fn the_data_directory_of_the_chart_is_a_volume_too() {
+    let found = boot(&[("home/mnesia/empty", b"")], &[("RABBITMQ_HOME_DIR", "ROOT/home")]).unwrap();
+    assert!(found.data_dir.ends_with("home/mnesia") && found.node.as_str() == "rabbit@localhost");
+}
