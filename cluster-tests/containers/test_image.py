@@ -64,6 +64,28 @@ class Image(unittest.TestCase):
             self.assertEqual(node.exec("rabbitmqctl", "-s", "list_users"), "shop\t[administrator]\n")
             self.assertTrue((site.directory / "data/rabbitmq/mnesia/rabbit@localhost").is_dir())
 
+    def test_a_generated_secret_stays_with_the_data_and_a_supplied_one_wins(self):
+        with Site() as site:
+            data = {f"{HOME}/mnesia": volume(site, "data", 0)}
+            supplied = site.directory / "secret"
+            supplied.touch(0o600)
+            supplied.write_text("a supplied secret")
+
+            hashes = []
+            for mounts in [data, data | {f"{HOME}/.erlang.cookie": (supplied, False)}, data]:
+                node = Container(site, Spec("mq", mounts=mounts, read_only=False))
+                node.await_healthy()
+                hashes.append(node.exec("rabbitmqctl", "-q", "erlang_cookie_hash"))
+                node.stop()
+            self.assertNotEqual(hashes[0], hashes[1])
+            self.assertEqual(hashes[0], hashes[2])
+
+    def test_a_volume_at_the_path_of_bitnamis_chart_gets_the_data(self):
+        with Site() as site:
+            mounts = {"/opt/bitnami/rabbitmq/.rabbitmq/mnesia": volume(site, "data", 0)}
+            Container(site, Spec("mq", mounts=mounts, read_only=False)).await_healthy()
+            self.assertTrue((site.directory / "data/rabbit@localhost/node.json").is_file())
+
     @unittest.skipIf(os.environ.get("RABBITMQADMIN") == "no", "the image was built without it")
     def test_rabbitmqadmin_declares_a_queue(self):
         with Site() as site:

@@ -48,8 +48,27 @@ fi
 # Left alone, a node creates its secret in the data directory, where it would hide one that is later mounted here.
 # With Bitnami's volume that is the right place, since no other outlasts the container.
 secret=$HOME/.erlang.cookie
-if $is_server && [ ! -d "$bitnami" ] && [ -z "${WARREN_ERLANG_COOKIE:-}${RABBITMQ_ERLANG_COOKIE:-}" ] && [ ! -e "$secret" ] && [ -w "$HOME" ]; then
-  (umask 077 && head -c 30 /dev/urandom | base32 >"$secret")
+# The volume may hold only the data, whose stored URIs the next container must decrypt. The node never reads this copy.
+kept=$chosen/.erlang.cookie.generated
+
+# A supplied secret stays out of the data. The form also tells a secret that an earlier image has generated.
+is_generated() { ! mountpoint --quiet "$secret" && [ ! -L "$secret" ] && grep -Eqsx '[A-Z2-7]{48}' "$secret"; }
+
+provide_secret() (
+  umask 077
+  if [ ! -e "$secret" ]; then
+    generated=$(if [ -s "$kept" ]; then cat "$kept"; else head -c 30 /dev/urandom | base32; fi)
+    echo "$generated" >"$secret"
+  fi
+
+  # If the directory cannot be written, the node says so.
+  if [ ! -s "$kept" ] && is_generated; then
+    (umask 027 && mkdir -p "$chosen" && install -m 600 "$secret" "$kept" && sync "$kept") || true
+  fi
+)
+
+if $is_server && [ ! -d "$bitnami" ] && [ -z "${WARREN_ERLANG_COOKIE:-}${RABBITMQ_ERLANG_COOKIE:-}" ] && [ -w "$HOME" ]; then
+  provide_secret
 fi
 
 exec "$@"
