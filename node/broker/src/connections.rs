@@ -1,5 +1,7 @@
 //! The client connections of this node.
 
+mod counts;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
@@ -14,6 +16,7 @@ use warren_proto::ids::SessionRef;
 use warren_proto::table::{FieldTable, TableRef, ValueRef};
 use warren_queue_host::stats::{Metric, Stats};
 
+pub(crate) use self::counts::Counts;
 use crate::session_state::SessionState;
 
 /// The counters of a connection's socket. The frontend updates them at each read and write.
@@ -162,6 +165,8 @@ pub struct Connection {
     pub connected_at: u64,
     protocol_state: OnceLock<Box<dyn ProtocolState>>,
     channels: Mutex<BTreeMap<u16, Arc<Channel>>>,
+    /// The node's counts, until the connection is removed from them. Locked while `channels` is.
+    counts: Mutex<Option<Arc<Mutex<Counts>>>>,
     hold: AtomicU8,
     stats: Arc<Stats>,
     events: Arc<Events>,
@@ -208,13 +213,24 @@ impl Connection {
         let channel = Arc::new(Channel { number, session, stats: Mutex::default(), session_state: Mutex::default() });
         self.stats.node().add(Metric::ChannelCreated, 1);
         self.report_channel(EventKind::ChannelCreated, number);
-        self.channels.lock().insert(number, Arc::clone(&channel));
+        self.change_channels(|channels| channels.insert(number, Arc::clone(&channel)));
         channel
+    }
+
+    /// Changes the channels, and the node's counts with them.
+    fn change_channels<T>(&self, change: impl FnOnce(&mut BTreeMap<u16, Arc<Channel>>) -> T) -> T {
+        let mut channels = self.channels.lock();
+        let before = channels.len();
+        let result = change(&mut channels);
+        if let Some(counts) = &*self.counts.lock() {
+            counts.lock().add_channels(&self.info.user, channels.len() as i64 - before as i64);
+        }
+        result
     }
 
     /// Forgets a channel.
     pub fn close_channel(&self, number: u16) {
-        if self.channels.lock().remove(&number).is_some() {
+        if self.change_channels(|channels| channels.remove(&number)).is_some() {
             self.stats.node().add(Metric::ChannelClosed, 1);
             self.report_channel(EventKind::ChannelClosed, number);
         }
@@ -286,6 +302,8 @@ pub struct Connections {
     internal: Mutex<std::collections::HashSet<u64>>,
     events: Arc<Events>,
     open: Mutex<BTreeMap<u64, Arc<Connection>>>,
+    /// They include the connections that are admitted and not added yet.
+    pub(crate) counts: Arc<Mutex<Counts>>,
 }
 
 impl Connections {
@@ -302,6 +320,7 @@ impl Connections {
             connected_at: now_ms(),
             protocol_state: OnceLock::new(),
             channels: Mutex::default(),
+            counts: Mutex::new(Some(Arc::clone(&self.counts))),
             stats: Arc::clone(&self.stats),
             events: Arc::clone(&self.events),
             hold: AtomicU8::new(BackPressure::Nothing as u8),
@@ -309,6 +328,7 @@ impl Connections {
 
         self.stats.node().add(Metric::ConnectionCreated, 1);
         connection.report(EventKind::ConnectionCreated);
+        self.counts.lock().add_connections(&connection.info.user, &connection.info.vhost, 1);
         self.open.lock().insert(id, Arc::clone(&connection));
         connection
     }
@@ -316,7 +336,17 @@ impl Connections {
     /// Forgets a connection.
     pub fn remove(&self, id: u64) {
         let Some(connection) = self.open.lock().remove(&id) else { return };
-        let channels = std::mem::take(&mut *connection.channels.lock());
+        let channels = connection.change_channels(|channels| {
+            // Nothing would take a channel off the counts that is opened after this.
+            *connection.counts.lock() = None;
+            std::mem::take(channels)
+        });
+
+        let mut counts = self.counts.lock();
+        counts.add_channels(&connection.info.user, -(channels.len() as i64));
+        counts.add_connections(&connection.info.user, &connection.info.vhost, -1);
+        drop(counts);
+
         self.stats.node().add(Metric::ChannelClosed, channels.len() as u64);
         self.stats.node().add(Metric::ConnectionClosed, 1);
 
@@ -341,7 +371,7 @@ impl Connections {
 
     /// The number of channels on all connections.
     pub fn channel_count(&self) -> usize {
-        self.open.lock().values().map(|connection| connection.channel_count()).sum()
+        self.counts.lock().channels
     }
 
     /// Whether no connection is open.

@@ -18,7 +18,7 @@ use warren_proto::ids::NodeId;
 use warren_queue_host::error::{BrokerError, Restriction};
 use warren_raft::transport::{CallTarget, Transport};
 
-use crate::connections::Connections;
+use crate::connections::{Connections, Counts};
 
 /// The peer call that returns a node's counts for a user and a virtual host.
 pub(crate) const USED: &str = "broker/used";
@@ -56,26 +56,17 @@ impl Used {
     }
 }
 
-/// Connections that were admitted and are not registered yet, as (user, virtual host).
-#[derive(Debug, Default)]
-pub(crate) struct Admissions(Mutex<Vec<(String, String)>>);
-
 /// Makes an admitted connection count until it is registered or abandoned.
 #[derive(Debug)]
 pub struct Admission {
-    admissions: Arc<Admissions>,
+    counts: Arc<Mutex<Counts>>,
     user: String,
     vhost: String,
 }
 
 impl Drop for Admission {
     fn drop(&mut self) {
-        let mut waiting = self.admissions.0.lock();
-        let own = waiting.iter().position(|(user, vhost)| *user == self.user && *vhost == self.vhost);
-        debug_assert!(own.is_some(), "an admitted connection was not counted");
-        if let Some(at) = own {
-            waiting.swap_remove(at);
-        }
+        self.counts.lock().add_connections(&self.user, &self.vhost, -1);
     }
 }
 
@@ -102,13 +93,12 @@ pub(crate) struct ConnectionLimits {
     metadata: Metadata,
     transport: Transport,
     connections: Arc<Connections>,
-    admissions: Arc<Admissions>,
     claims: Arc<Claims>,
 }
 
 impl ConnectionLimits {
     pub fn new(me: NodeId, metadata: Metadata, transport: Transport, connections: Arc<Connections>) -> Self {
-        ConnectionLimits { me, metadata, transport, connections, admissions: Arc::default(), claims: Arc::default() }
+        ConnectionLimits { me, metadata, transport, connections, claims: Arc::default() }
     }
 
     /// Whether the user may open one more connection to the virtual host.
@@ -119,9 +109,9 @@ impl ConnectionLimits {
 
         // The connection counts from here on, so that of two concurrent connections to this node at least one sees the
         // other.
-        self.admissions.0.lock().push((user.to_owned(), vhost.to_owned()));
-        let admission =
-            Admission { admissions: Arc::clone(&self.admissions), user: user.to_owned(), vhost: vhost.to_owned() };
+        let counts = Arc::clone(&self.connections.counts);
+        counts.lock().add_connections(user, vhost, 1);
+        let admission = Admission { counts, user: user.to_owned(), vhost: vhost.to_owned() };
         if of_vhost.is_none() && of_user.is_none() {
             return Ok(admission);
         }
@@ -224,20 +214,10 @@ impl ConnectionLimits {
             return used;
         }
 
-        for connection in self.connections.list() {
-            if connection.info.vhost == of.vhost {
-                used.vhost_connections += 1;
-            }
-            if connection.info.user == of.user {
-                used.user_connections += 1;
-                used.user_channels += connection.channel_count() as u64;
-            }
-        }
-
-        for (user, vhost) in self.admissions.0.lock().iter() {
-            used.vhost_connections += u64::from(*vhost == of.vhost);
-            used.user_connections += u64::from(*user == of.user);
-        }
+        let counts = self.connections.counts.lock();
+        used.vhost_connections = counts.vhost_connections.get(&of.vhost);
+        used.user_connections = counts.user_connections.get(&of.user);
+        used.user_channels = counts.user_channels.get(&of.user);
         used
     }
 
