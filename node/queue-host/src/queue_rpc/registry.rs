@@ -78,7 +78,8 @@ impl Sessions {
         self.dropped_publishes.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn count_dropped_publishes(&self, count: u64) {
+    /// Counts publishes that are lost without their publishers being told.
+    pub fn count_dropped_publishes(&self, count: u64) {
         self.dropped_publishes.fetch_add(count, Ordering::Relaxed);
     }
 

@@ -12,7 +12,7 @@ use warren_broker::queue_rpc::client_ids::Takeover;
 use warren_broker::{BackPressure, CloseReason, Output, SessionEvent};
 use warren_connection::close_text;
 use warren_proto::egress::FrameSink;
-use warren_proto::mqtt::{Frame, Packet, Reason, Violation, kind, write};
+use warren_proto::mqtt::{Frame, Packet, Qos, Reason, Violation, kind, write};
 
 use super::Connection;
 use super::pacing::Pacing;
@@ -152,7 +152,10 @@ impl Connection {
         {
             self.transport.took(frame.body.len());
             match frame.packet(self.version)? {
-                Packet::Publish(_) if self.skips_publishes => {}
+                Packet::Publish(publish) if self.skips_publishes => {
+                    // With a higher QoS, the missing acknowledgement tells the client.
+                    self.mqtt.broker.sessions().count_dropped_publishes(u64::from(publish.qos == Qos::Zero));
+                }
                 Packet::Publish(publish) => {
                     routes.pass().await;
                     if publish.topic.starts_with(super::delayed::PREFIX) {

@@ -291,7 +291,11 @@ fn gates(page: &mut Page, broker: &Broker) {
     let paced = broker.sessions().paced_publishes();
     page.single("warren_paced_publishes_total", "Publishes whose confirm waited for consumers.", paced);
     let dropped = broker.sessions().dropped_publishes();
-    page.single("warren_publishes_dropped_total", "Publishes without a confirm that a queue did not take.", dropped);
+    page.single(
+        "warren_publishes_dropped_total",
+        "Publishes without a confirm that a queue or a quota refused.",
+        dropped,
+    );
     let replies = broker.sessions().dropped_replies();
     page.single("warren_direct_replies_dropped_total", "Direct replies that did not reach their requester.", replies);
 }
