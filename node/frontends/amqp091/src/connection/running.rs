@@ -215,6 +215,15 @@ impl Running {
         self.received()?;
 
         loop {
+            // Frames that were held only to free the thread go on before anything can end the connection.
+            let was_interrupted = self.framed.transport.must_yield();
+            self.framed.transport.cooperate().await;
+            if was_interrupted {
+                self.resume()?;
+                armed = self.arm(timer.as_mut(), armed);
+                continue;
+            }
+
             // A connection whose socket has ended lasts until its last method has finished, and its last publish
             // can be routed.
             if !self.has_unfinished_methods()
@@ -234,7 +243,6 @@ impl Running {
                         self.waiting = true;
                         self.check_access()?;
                         self.received()?;
-                        self.framed.transport.cooperate().await;
                     }
                     Ok(Wake::Wrote) => self.resume()?,
                     Ok(Wake::Budget) => {}
@@ -299,6 +307,7 @@ impl Running {
 
     /// Hands a frame to its channel, or keeps it while that is parked or busy.
     fn frame(&mut self, frame: Frame) -> Result<(), End> {
+        self.framed.transport.count_frame();
         if frame.channel == 0 {
             return self.connection_frame(frame);
         }
@@ -335,6 +344,7 @@ impl Running {
         let Some(Slot::Open(channel)) = self.channels.get_mut(&number) else { return Ok(false) };
         let Some(publish) = frames.next_publish() else { return Ok(false) };
         prepare(number, &mut self.touched, &mut self.arena);
+        self.framed.transport.count_frame();
         let published = channel.publish_whole(publish, &self.context, &mut self.arena);
         let step = published.map(|()| Step::Done).map_err(|error| error.in_method(BasicPublish::IDS));
         let is_saturated = channel.is_saturated();

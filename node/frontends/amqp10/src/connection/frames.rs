@@ -32,6 +32,8 @@ enum Stop {
     Saturated(u16),
     /// The next frame is a transfer on this channel, and the node's routes are out of date.
     Behind(u16),
+    /// The connection has had its thread for long enough.
+    Yield,
 }
 
 impl Running {
@@ -54,6 +56,7 @@ impl Running {
                     let admitted = Box::pin(self.cx.broker.admit_channel(&self.cx.caller.user.name)).await;
                     admitted.map_err(|error| self.cx.fault(error))?;
                 }
+                Stop::Yield => self.io.transport.cooperate().await,
                 Stop::Saturated(_) if self.has_hung_up => {}
                 Stop::Behind(_) if self.has_hung_up => self.routes.pass().await,
                 Stop::Saturated(channel) | Stop::Behind(channel) => {
@@ -93,6 +96,7 @@ impl Running {
             if body.is_empty() {
                 continue;
             }
+            self.io.transport.count_frame();
             let (performative, payload) = Performative::decode(body)?;
             match &performative {
                 Performative::Close(_) => return Err(End::Closed),
@@ -122,6 +126,9 @@ impl Running {
                     });
                     if is_saturated {
                         return Ok(Stop::Saturated(channel));
+                    }
+                    if self.io.transport.must_yield() {
+                        return Ok(Stop::Yield);
                     }
                 }
             }

@@ -4,11 +4,11 @@ mod carrier;
 mod options;
 #[cfg(test)]
 pub(crate) mod tests;
+mod time_slice;
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -24,14 +24,12 @@ use warren_proto::egress::Egress;
 pub(crate) use carrier::Carrier;
 pub use carrier::Peer;
 pub use options::TransportOptions;
+use time_slice::TimeSlice;
 
 use crate::websocket::{CloseStatus, ForeignPage, MessageKind, WebSocket};
 
 /// How long a connection keeps its read size without reading.
 const READ_SIZE_TIMEOUT: Duration = Duration::from_millis(100);
-/// Input after which a connection yields. A consumer that a publish wakes waits on the publisher's thread, where no
-/// other thread can take it, and would fall behind a publisher whose socket is never empty.
-const TURN_BYTES: usize = 256 << 10;
 /// Bytes of unsent replies at which a handshake waits for the client to read. Anyone can send requests before login,
 /// and a reply can be many times the size of its request.
 const MAX_UNSENT_BEFORE_LOGIN: usize = 16 << 10;
@@ -76,8 +74,7 @@ pub struct Transport {
     traffic: Arc<Traffic>,
     inflow: Inflow,
     read_size: usize,
-    /// Bytes read since [`cooperate`](Self::cooperate) last yielded.
-    read_in_turn: AtomicUsize,
+    slice: TimeSlice,
     /// Output is discarded. Input is still read: a client may publish and leave without reading.
     muted: bool,
 }
@@ -107,7 +104,7 @@ impl Transport {
             traffic: Arc::default(),
             inflow: Inflow::default(),
             read_size: options.min_read,
-            read_in_turn: AtomicUsize::new(0),
+            slice: TimeSlice::default(),
             muted: false,
         }
     }
@@ -226,11 +223,22 @@ impl Transport {
         self.carrier.writable()
     }
 
-    /// Lets the thread's other tasks run: now and then, after much input, and after each step of a large compressed
-    /// message. Readiness does not yield by itself.
-    pub async fn cooperate(&self) {
-        if self.has_backlog() || self.is_between_fragments() || self.read_in_turn.load(Relaxed) >= TURN_BYTES {
-            self.read_in_turn.store(0, Relaxed);
+    /// To be called before each frame is handled, so that the time which frames take is measured.
+    #[inline]
+    pub fn count_frame(&mut self) {
+        self.slice.count_frame();
+    }
+
+    /// Whether the frames since the last [`cooperate`](Self::cooperate) took so long that the next must wait for another.
+    #[inline]
+    pub fn must_yield(&self) -> bool {
+        self.slice.is_overrun()
+    }
+
+    /// Lets the thread's other tasks run: now and then, after much input or work, and after each step of a large
+    /// compressed message. Readiness does not yield by itself.
+    pub async fn cooperate(&mut self) {
+        if self.slice.end_batch() || self.has_backlog() || self.is_between_fragments() {
             tokio::task::yield_now().await;
         } else {
             tokio::task::consume_budget().await;
@@ -266,7 +274,7 @@ impl Transport {
         };
         self.read_size = self.options.next_read_size(self.read_size, len, room);
         self.traffic.read(len);
-        *self.read_in_turn.get_mut() += len;
+        self.slice.count_bytes(len);
         self.last_read = Instant::now();
         self.websocket.as_mut().map_or(Ok(()), |websocket| websocket.decode(&mut self.input)).map(|()| true)
     }

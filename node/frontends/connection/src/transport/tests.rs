@@ -5,6 +5,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use warren_proto::egress::FrameSink;
 
+use super::time_slice::TURN_BYTES;
 use super::*;
 
 const OPTIONS: TransportOptions = TransportOptions {
@@ -35,7 +36,7 @@ async fn a_connection_yields_once_after_a_turn_of_input() {
     while transport.input.len() < TURN_BYTES {
         transport.exchange(true).await.unwrap();
     }
-    let yields = || tokio::task::unconstrained(transport.cooperate()).now_or_never().is_none();
+    let mut yields = || tokio::task::unconstrained(transport.cooperate()).now_or_never().is_none();
     assert_eq!([yields(), yields()], [true, false]);
 }
 

@@ -151,6 +151,11 @@ impl Connection {
             && let Some(frame) = Frame::split(&mut self.transport.input, self.mqtt.settings.max_packet_size)?
         {
             self.transport.took(frame.body.len());
+            self.transport.count_frame();
+            if self.transport.must_yield() {
+                self.transport.cooperate().await;
+            }
+
             match frame.packet(self.version)? {
                 Packet::Publish(publish) if self.skips_publishes => {
                     // With a higher QoS, the missing acknowledgement tells the client.

@@ -37,6 +37,11 @@ impl Connection {
                 Box::pin(self.wait_until(Duration::MAX, |this| !this.routes.is_closed())).await?;
             }
 
+            self.socket.transport.count_frame();
+            if self.socket.transport.must_yield() {
+                self.socket.transport.cooperate().await;
+            }
+
             self.note_activity();
             allowance = allowance.saturating_sub(frame.size());
             let headers = frame.headers_in(self.state.version);

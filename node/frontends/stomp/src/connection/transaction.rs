@@ -123,7 +123,11 @@ impl Connection {
             let headers = frame.headers_in(self.state.version);
             self.send(&frame, &headers).await?;
             self.add_receipt(&headers);
-            tokio::task::consume_budget().await;
+
+            self.socket.transport.count_frame();
+            if self.socket.transport.must_yield() {
+                self.socket.transport.cooperate().await;
+            }
         }
         if acknowledgements.is_empty() {
             return Ok(());

@@ -106,12 +106,18 @@ impl Running {
 
     /// Whether any frame might have to be held, or to wait behind a method of its channel.
     pub(super) fn may_hold(&self) -> bool {
-        self.framed.is_full() || self.holding || self.routes.is_closed() || self.has_unfinished_methods()
+        self.framed.is_full()
+            || self.framed.transport.must_yield()
+            || self.holding
+            || self.routes.is_closed()
+            || self.has_unfinished_methods()
     }
 
     pub(super) fn must_hold(&self, frame: &Frame) -> bool {
         self.framed.is_full()
-            || ((self.holding || self.routes.is_closed()) && is_publish(frame))
+            || self.framed.transport.must_yield()
+            || (self.holding && is_publish(frame))
+            || (self.routes.is_closed() && is_publish(frame))
             || (self.has_unfinished_methods() && self.must_wait(frame))
     }
 
