@@ -151,7 +151,7 @@ pub struct Budget {
     pub publishes: Meter,
     /// What [`Part::Deliveries`] uses.
     pub deliveries: Meter,
-    /// Large messages on their way in.
+    /// What connections hold, and large messages until their queues have replied.
     pub intake: Arc<Intake>,
     /// Publishes that wait for a suspected node or for a leader, counted once per queue.
     pub held_publishes: Meter,

@@ -122,7 +122,7 @@ def test_a_quota_lets_a_large_message_leave_the_intake(case: Case) -> None:
     publisher, large = case.raw("p", version=4), packet(0x32, b"\0\1t\0\1" + bytes(1_000_000))
     publisher.publish("t")
     publisher.send(large[:600_000])
-    becomes(lambda: case.rows("memory_breakdown")["budget"]["intake"]["used"] >= 600_000, True)
+    becomes(lambda: case.rows("memory_breakdown")["budget"]["intake"]["used"] > 500_000, True)
     reach_quota(case)
     publisher.send(large[600_000:])
     publisher.expect(PUBACK)

@@ -126,7 +126,8 @@ async fn run(api: &Arc<Api>, route: &Route, peer: Peer, segments: &[&str], reque
     };
     auth::require(&user, route.role).inspect_err(|error| audit::record_refusal(&api.broker, &user, peer, error))?;
     let mut call = Call::new(api, route, segments, head, peer, user)?;
-    let (bytes, inflow) = body::read(body, call.head.version, limit, &api.broker.sessions().budget().intake).await?;
+    let account = body::account(&call, &body);
+    let (bytes, inflow) = body::read(body, call.head.version, limit, &account).await?;
     call.body = bytes;
     call.check_vhost().await?;
     let missing = Arc::clone(&call.missing_nodes);

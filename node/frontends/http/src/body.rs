@@ -9,9 +9,10 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use serde_json::{Map, Value};
 use warren_broker::field_json;
-use warren_broker::intake::{Inflow, Intake};
+use warren_broker::intake::{ALLOWANCE, Account, Held, Inflow};
 use warren_proto::table::FieldTable;
 
+use crate::call::Call;
 use crate::{ApiError, Result};
 
 /// Time for a whole body.
@@ -25,19 +26,27 @@ const MAX_VALUES: usize = 100_000;
 /// Bytes of a name or routing key: an AMQP short string.
 pub const MAX_NAME: usize = 255;
 
+/// Who pays for a request's body: the virtual host in its path, if the user has access to that.
+pub fn account(call: &Call, body: &Body) -> Arc<Account> {
+    // A small body costs nothing, and checking the access may ask an authorisation backend.
+    let is_small = body.size_hint().upper().is_some_and(|bytes| bytes <= ALLOWANCE as u64);
+    let vhost = call.optional_param("vhost").filter(|vhost| !is_small && call.sees_vhost(vhost));
+    call.broker.sessions().budget().intake.account(vhost.unwrap_or_default())
+}
+
 /// Reads a body. One above `limit` is read to its end and dropped, so that the client gets to see the error.
-/// It counts against the intake until the [`Inflow`] is dropped.
-pub async fn read(mut body: Body, version: Version, limit: usize, intake: &Arc<Intake>) -> Result<(Bytes, Inflow)> {
+/// It counts against `account` until the [`Inflow`] is dropped.
+pub async fn read(mut body: Body, version: Version, limit: usize, account: &Arc<Account>) -> Result<(Bytes, Inflow)> {
     let reading = async {
         let mut kept = BytesMut::new();
         let mut total = 0;
-        let mut inflow = Inflow::default();
+        let mut inflow = Inflow::new(account);
         while let Some(frame) = body.frame().await {
             let data = frame.map_err(ApiError::bad_request)?.into_data().unwrap_or_default();
             total += data.len();
             if total <= limit {
                 kept.extend_from_slice(&data);
-                while !inflow.admit(intake, total) {
+                while !inflow.admit(Held { incomplete: total, ..Held::default() }) {
                     inflow.retry().await;
                 }
             }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes};
 use tokio::time::Sleep;
 use warren_broker::CloseReason;
-use warren_broker::intake::LARGE;
+use warren_broker::intake::{Held, LARGE};
 use warren_connection::websocket::{CloseStatus, MessageKind};
 use warren_connection::{Framing, Transport, TransportOptions};
 use warren_env::time::Instant;
@@ -196,9 +196,12 @@ impl FramedSocket {
         self.write();
     }
 
-    /// Charges an incomplete frame to the node's intake. To be called before each [`wait`](Self::wait) for frames.
-    pub fn admit_input(&mut self, reading: Reading) -> Result<(), Fault> {
-        let admitted = self.transport.admit_input(&self.stomp.broker.sessions().budget().intake, 0, true);
+    /// Charges the input and the `uncommitted` bytes to the node's intake. To be called before each
+    /// [`wait`](Self::wait) for frames.
+    pub fn admit_input(&mut self, reading: Reading, uncommitted: usize) -> Result<(), Fault> {
+        // A SEND can be held before it is complete, and read-ahead is never that large.
+        let parsing = reading == Reading::Frames || self.transport.input.len() > LARGE;
+        let admitted = self.transport.admit_input(Held { uncommitted, ..Held::default() }, parsing);
         Ok(self.transport.check_progress(admitted && reading == Reading::Frames)?)
     }
 
@@ -208,7 +211,7 @@ impl FramedSocket {
             // The client's silence was not its fault.
             self.transport.last_read = Instant::now();
         }
-        let has_room = reading == Reading::Frames || self.transport.input.len() < READ_AHEAD;
+        let has_room = reading == Reading::Frames || self.transport.may_read_ahead(READ_AHEAD);
         self.paused = !has_room || self.ended.is_some() || self.transport.is_throttled();
         let deadlines = [self.read_deadline(), self.write_deadline(), self.heartbeat_time(), self.ping_time()];
         let due = deadlines.into_iter().flatten().fold(latest, Instant::min);

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use warren_broker::access::{Permission, Revoked};
+use warren_broker::intake::Held;
 use warren_broker::stats::{Protocol, Recorder};
 use warren_broker::{BackPressure, Broker, CloseReason, EventReceiver, Session, SessionEvent, operations};
 use warren_connection::{OpenConnection, Registration, Slots, close_text};
@@ -101,9 +102,10 @@ pub struct Connection {
 }
 
 impl Connection {
-    fn new(wire: Wire, opened: Opened, broker: Arc<Broker>, settings: Arc<Settings>) -> Self {
+    fn new(mut wire: Wire, opened: Opened, broker: Arc<Broker>, settings: Arc<Settings>) -> Self {
         let Opened { user, info, admission } = opened;
         let (registration, sender, events) = admission.register(&broker, info);
+        wire.transport.charge_to(&registration);
         let connection = Arc::clone(registration.connection());
         let caller =
             operations::Context { user, vhost: connection.info.vhost.as_str().into(), connection: connection.id };
@@ -138,11 +140,13 @@ impl Connection {
             self.write_confirms();
             self.recorder.flush();
 
-            let intake = &self.cx.broker.sessions().budget().intake;
-            let admitted = self.wire.transport.admit_input(intake, 0, self.held.is_none());
+            // A request is held only once it is complete. It keeps its claim, or every connection could bring one in.
+            let parsing = self.held.is_none();
+            let incomplete = if parsing { 0 } else { self.wire.request_bytes };
+            let admitted = self.wire.transport.admit_input(Held { incomplete, ..Held::default() }, parsing);
             self.wire
                 .transport
-                .check_progress(admitted)
+                .check_progress(admitted && parsing)
                 .map_err(|why| End::Refused(Code::InternalError, why.to_string()))?;
 
             self.subscriptions.release_written(self.wire.transport.output.len());

@@ -43,12 +43,14 @@ impl From<FrameError> for End {
 pub struct Wire {
     pub transport: Transport,
     pub frame_max: usize,
+    /// The size of the latest request.
+    pub request_bytes: usize,
     stats: Arc<Stats>,
 }
 
 impl Wire {
     pub fn new(socket: Socket, frame_max: usize, stats: Arc<Stats>) -> Self {
-        Wire { transport: Transport::new(socket, &OPTIONS), frame_max, stats }
+        Wire { transport: Transport::new(socket, &OPTIONS), frame_max, request_bytes: 0, stats }
     }
 
     pub fn send(&mut self, frame: FrameWriter) {
@@ -72,6 +74,7 @@ impl Wire {
 
     fn decode(&mut self, frame: Bytes) -> Result<Request, FrameError> {
         self.transport.took(frame.len());
+        self.request_bytes = frame.len();
         Request::decode(frame)
     }
 

@@ -63,6 +63,11 @@ impl Transaction {
         (self.publishes.len(), self.settlements.len())
     }
 
+    /// Memory that the buffered publishes take.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Buffers a publish. The first always fits, so that any message the node accepts can be committed.
     pub fn publish(&mut self, route: &Route, message: QueuedMessage, mandatory: bool) -> Result<(), BrokerError> {
         let route_bytes = size_of_val(&route.queues[..]) + size_of_val(&route.replies[..]);

@@ -148,6 +148,11 @@ impl Channel {
         self.assembly.received()
     }
 
+    /// The memory of the publishes in its transaction.
+    pub fn uncommitted_bytes(&self) -> usize {
+        self.session.uncommitted_bytes()
+    }
+
     /// Handles one frame: dispatches a method, or adds content to the publish that is being assembled.
     pub fn frame(
         &mut self,

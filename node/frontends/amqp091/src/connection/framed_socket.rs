@@ -22,8 +22,7 @@ pub const HIGH_WATER: usize = 1 << 20;
 const MAX_UNSENT_REPLIES: usize = 8 << 20;
 /// Output after which a batch is written before it ends.
 pub const FLUSH_AT: usize = 64 << 10;
-/// Unparsed input that is still read while parsing waits, so that a lost peer and a closed socket are noticed. A larger
-/// frame is read to its end; what was negotiated bounds it.
+/// Unparsed input that is still read while parsing waits, so that a lost peer and a closed socket are noticed.
 const READ_AHEAD: usize = 256 << 10;
 /// How long a client that has got `connection.close-ok` may take to close the socket.
 const CLIENT_CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -51,6 +50,8 @@ pub struct FramedSocket {
     paused: bool,
     /// The memory budget stops all reading. If the client hangs up meanwhile, its input is still read afterwards.
     pub throttled: bool,
+    /// No frame waits, so the input is needed and is not read ahead.
+    pub parsing: bool,
     /// `connection.close-ok` was sent, so closing the socket is up to the client.
     client_closes: bool,
     /// Heartbeats, once they are agreed.
@@ -90,6 +91,7 @@ impl FramedSocket {
             limits: FrameLimits::new(frame_max),
             paused: false,
             throttled: false,
+            parsing: true,
             client_closes: false,
             heartbeat: Heartbeat::new(0, Instant::now()),
         }
@@ -116,11 +118,10 @@ impl FramedSocket {
 
     /// Whether anything is read: it is not paused, and there is room to read ahead.
     pub fn can_read(&self) -> bool {
-        let unread = self.unread();
         !self.paused
             && !self.throttled
             && !self.transport.is_muted()
-            && (unread.len() < READ_AHEAD || self.limits.needs_more(unread))
+            && (self.transport.may_read_ahead(READ_AHEAD) || (self.parsing && self.limits.needs_more(self.unread())))
     }
 
     /// Stops or resumes reading. A paused socket still sends heartbeats, and does not expect any.

@@ -5,6 +5,7 @@ mod busy;
 mod close;
 mod events;
 mod input;
+mod intake;
 mod parked;
 
 use std::collections::VecDeque;
@@ -101,6 +102,10 @@ pub struct Running {
     heartbeat: u16,
     /// Frames that were received and are not handled yet, because a queue or the client is slow.
     held: Option<(Frame, Frames)>,
+    /// The size of the buffer that the latest frames are slices of.
+    batch_bytes: usize,
+    /// Channels with publishes in a transaction, oldest first.
+    transacting: Vec<u16>,
     /// Channels with an incomplete message, oldest first.
     assembling: Vec<u16>,
     /// Channels that the current batch touched.
@@ -148,7 +153,7 @@ impl OpenConnection for Running {
 
 impl Running {
     /// Registers the connection.
-    pub fn new(framed: FramedSocket, opened: Opened, broker: Arc<Broker>, settings: Arc<Settings>) -> Self {
+    pub fn new(mut framed: FramedSocket, opened: Opened, broker: Arc<Broker>, settings: Arc<Settings>) -> Self {
         let Opened { user, vhost, mechanism, tuning, client, admission } = opened;
         let info = ConnectionInfo {
             client_name: client.name,
@@ -160,6 +165,7 @@ impl Running {
         };
         let peer = info.peer;
         let (registration, sender, events) = admission.register(&broker, info);
+        framed.transport.charge_to(&registration);
         let connection = registration.connection().id;
         let routes = broker.metadata().route_barrier(&vhost);
         let gate = broker.publish_gate(&vhost.as_str().into());
@@ -187,6 +193,8 @@ impl Running {
             channel_max: tuning.channel_max,
             heartbeat: tuning.heartbeat,
             held: None,
+            batch_bytes: 0,
+            transacting: Vec::new(),
             assembling: Vec::new(),
             touched: Vec::new(),
             blocking: FxHashSet::default(),
@@ -244,8 +252,7 @@ impl Running {
                         self.check_access()?;
                         self.received()?;
                     }
-                    Ok(Wake::Wrote) => self.resume()?,
-                    Ok(Wake::Budget) => {}
+                    Ok(Wake::Wrote | Wake::Budget) => self.resume()?,
                     // What the client sent before still takes effect, even if it waits for a busy channel or a queue.
                     Err(error) if self.has_unfinished_methods() || self.held.is_some() || !self.late.is_empty() => {
                         self.framed.end();
@@ -503,6 +510,9 @@ impl Running {
                 channel.end_batch(&self.context, &mut self.framed.transport.output);
                 if channel.incomplete_bytes() > 0 && !self.assembling.contains(&number) {
                     self.assembling.push(number);
+                }
+                if channel.uncommitted_bytes() > 0 && !self.transacting.contains(&number) {
+                    self.transacting.push(number);
                 }
                 match channel.is_blocked() {
                     true => self.blocking.insert(number),

@@ -30,6 +30,7 @@ impl Running {
         }
 
         self.sessions.drain().filter_map(|(_, session)| session).for_each(|session| session.end(&mut self.io));
+        self.io.transport.release_intake();
         let _ = timeout(TEARDOWN_TIMEOUT, std::mem::take(&mut self.io.operations).count()).await;
         self.registration.unlist().await;
         // Before the client is told, since it may reconnect at once.

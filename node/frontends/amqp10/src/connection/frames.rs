@@ -25,6 +25,12 @@ pub struct Unhandled {
     since: Instant,
 }
 
+impl Unhandled {
+    pub fn bytes(&self) -> usize {
+        self.buffer.len()
+    }
+}
+
 /// Why the handling of frames stopped.
 enum Stop {
     End,

@@ -9,6 +9,7 @@ use futures_util::StreamExt as _;
 use rustc_hash::FxHashMap;
 use tokio::time::Instant;
 use warren_broker::access::Revoked;
+use warren_broker::intake::Held;
 use warren_broker::limits::ClientClaim;
 use warren_broker::metadata::RouteBarrier;
 use warren_broker::{BackPressure, Broker, EventReceiver, SessionEvent, operations};
@@ -66,10 +67,11 @@ pub struct Running {
 }
 
 impl Running {
-    pub fn new(transport: Transport, opened: Opened, broker: Arc<Broker>, settings: Arc<Settings>) -> Self {
+    pub fn new(mut transport: Transport, opened: Opened, broker: Arc<Broker>, settings: Arc<Settings>) -> Self {
         let Opened { login, info, idle_timeout, admission, claim } = opened;
         tracing::info!(peer = %info.peer, user = info.user, vhost = info.vhost, container_id = info.container_id, "AMQP 1.0 connection opened");
         let (registration, sender, events) = admission.register(&broker, info);
+        transport.charge_to(&registration);
         let connection = Arc::clone(registration.connection());
         let vhost = connection.info.vhost.as_str().into();
 
@@ -243,8 +245,9 @@ impl Running {
     fn apply_back_pressure(&mut self) -> bool {
         let unsent = self.io.transport.output.len();
         self.events.pause_for_output(unsent, HIGH_WATER);
-        let assembling = self.cx.partial_bytes.load(Relaxed);
-        let admitted = self.io.transport.admit_input(&self.cx.broker.sessions().budget().intake, assembling, true);
+        let incomplete = self.cx.partial_bytes.load(Relaxed);
+        let buffers = self.unhandled.as_ref().map_or(0, |unhandled| unhandled.bytes());
+        let admitted = self.io.transport.admit_input(Held { buffers, incomplete, uncommitted: 0 }, true);
         // Credit counts messages, so it is no bound on memory.
         let max_unconfirmed = self.cx.broker.sessions().budget().publishes.limit();
         let held = !admitted

@@ -1,6 +1,7 @@
 //! A client's byte stream, with or without WebSocket framing. An idle one holds no buffers.
 
 mod carrier;
+mod intake;
 mod options;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -14,8 +15,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use tokio::time::timeout;
-use warren_broker::intake::{Inflow, Intake, LARGE, Stalled};
-use warren_broker::quota::Blockers;
+use warren_broker::intake::{Inflow, SMALL_READ};
 use warren_broker::{ConnectionInfo, Traffic};
 use warren_env::time::Instant;
 use warren_net::Socket;
@@ -74,6 +74,8 @@ pub struct Transport {
     traffic: Arc<Traffic>,
     inflow: Inflow,
     read_size: usize,
+    /// The room that was last made for reads. The input keeps it allocated, however little of it is left.
+    reserved: usize,
     slice: TimeSlice,
     /// Output is discarded. Input is still read: a client may publish and leave without reading.
     muted: bool,
@@ -104,6 +106,7 @@ impl Transport {
             traffic: Arc::default(),
             inflow: Inflow::default(),
             read_size: options.min_read,
+            reserved: 0,
             slice: TimeSlice::default(),
             muted: false,
         }
@@ -260,12 +263,17 @@ impl Transport {
             self.last_read = Instant::now();
             return websocket.decode(&mut self.input).map(|()| true);
         }
+
+        let max_read = if self.is_short_of_buffers() { SMALL_READ } else { self.options.max_read };
+        self.read_size = self.read_size.min(max_read);
         let buffer = self.websocket.as_mut().map_or(&mut self.input, |websocket| &mut websocket.input);
         // A quarter is still worth a system call, and saves an allocation for each read.
         if buffer.capacity() - buffer.len() < self.read_size / 4 {
             buffer.reserve(self.read_size);
+            self.reserved = self.read_size;
         }
-        let room = (buffer.capacity() - buffer.len()).min(self.options.max_read);
+        let room = (buffer.capacity() - buffer.len()).min(max_read);
+
         let len = match self.carrier.try_read_buf(&mut buffer.limit(room)) {
             Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
             // An interrupted read leaves the socket ready, so the caller's next wait returns at once.
@@ -286,49 +294,6 @@ impl Transport {
         if len > self.options.large_frame {
             self.input = self.input[..].into();
         }
-    }
-
-    /// Charges the incomplete messages to the node's budget, and returns whether more may be read. They are the
-    /// `assembling` bytes that the frontend holds and, while it is `parsing`, the input. Behind a frame that has to
-    /// wait, the input is only read-ahead.
-    #[inline]
-    pub fn admit_input(&mut self, intake: &Arc<Intake>, assembling: usize, parsing: bool) -> bool {
-        self.inflow.admit(intake, assembling + if parsing { self.input.len() } else { 0 })
-    }
-
-    /// Replaces [`admit_input`](Self::admit_input), with the answer no, while the `assembling` bytes are known to be
-    /// for a paused queue.
-    pub fn pause_input(&mut self, intake: &Arc<Intake>, assembling: usize) {
-        self.inflow.pause(intake, assembling);
-    }
-
-    /// Fails if the client keeps others waiting for the budget. To be called after [`admit_input`](Self::admit_input).
-    /// Time in which the node is not `reading` is not held against the client.
-    #[inline]
-    pub fn check_progress(&mut self, reading: bool) -> Result<(), Stalled> {
-        self.inflow.check_progress(reading)
-    }
-
-    /// Whether `blockers` stop the publish at the start of the input. A quota lets a large one finish, which would
-    /// otherwise keep its room and its turn in the intake from the other virtual hosts.
-    #[inline]
-    pub fn is_blocked_by(&self, blockers: Blockers) -> bool {
-        !blockers.alarms.is_empty() || (blockers.quota && self.input.len() <= LARGE)
-    }
-
-    /// Whether the latest [`admit_input`](Self::admit_input) said no.
-    pub fn is_throttled(&self) -> bool {
-        self.inflow.is_waiting()
-    }
-
-    /// Completes when [`admit_input`](Self::admit_input) should be asked again. Cancel safe.
-    pub fn intake_retry(&self) -> impl Future<Output = ()> {
-        self.inflow.retry()
-    }
-
-    /// Frees the connection's share of the budget, when its incomplete messages will never be finished.
-    pub fn release_intake(&mut self) {
-        self.inflow.release();
     }
 
     /// Whether anything waits to be written.
@@ -449,6 +414,7 @@ impl Transport {
     pub fn shrink(&mut self) {
         if self.input.is_empty() {
             self.input = BytesMut::new();
+            self.reserved = 0;
             // A busy connection whose input happens to be empty would need several reads to grow it again.
             if self.last_read.elapsed() >= READ_SIZE_TIMEOUT {
                 self.read_size = self.options.min_read;

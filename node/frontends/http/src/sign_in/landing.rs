@@ -20,8 +20,8 @@ pub fn serves(path: &str, method: &Method) -> bool {
 
 pub async fn page(api: &Api, sign_in: &SignIn, peer: Peer, request: Request) -> Result {
     let (head, body) = request.into_parts();
-    let intake = &api.broker.sessions().budget().intake;
-    let (bytes, _inflow) = body::read(body, head.version, MAX_ANONYMOUS_BODY, intake).await?;
+    let account = api.broker.sessions().budget().intake.account("");
+    let (bytes, _inflow) = body::read(body, head.version, MAX_ANONYMOUS_BODY, &account).await?;
     let [form, query] = [&bytes[..], head.uri.query().unwrap_or_default().as_bytes()]
         .map(|text| form_urlencoded::parse(text).into_owned().collect::<HashMap<String, String>>());
     let header = |name: &str| head.headers.get(name)?.to_str().ok();

@@ -190,12 +190,13 @@ fn info(transport: &Transport, connect: &Connect<'_>, login: &Login, keep_alive:
 }
 
 impl Connection {
-    fn new(mqtt: Arc<Mqtt>, transport: Transport, connect: &Connect<'_>, admitted: Admitted) -> Box<Self> {
+    fn new(mqtt: Arc<Mqtt>, mut transport: Transport, connect: &Connect<'_>, admitted: Admitted) -> Box<Self> {
         let Admitted { login, admission, claim } = admitted;
         let broker = &mqtt.broker;
         let settings = &mqtt.settings;
         let keep_alive = keep_alive(connect, settings);
         let (registration, sender, events) = admission.register(broker, info(&transport, connect, &login, keep_alive));
+        transport.charge_to(&registration);
         let connection = registration.connection();
 
         let mut session = Session::open(broker.router(), sender);

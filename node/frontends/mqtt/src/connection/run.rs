@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use warren_broker::access::{Permission, Revoked};
 use warren_broker::events::Attributed;
-use warren_broker::intake::LARGE;
+use warren_broker::intake::{Held, LARGE};
 use warren_broker::queue_rpc::client_ids::Takeover;
 use warren_broker::{BackPressure, CloseReason, Output, SessionEvent};
 use warren_connection::close_text;
@@ -47,7 +47,8 @@ impl Connection {
 
         loop {
             let throttled = self.flush().await?;
-            let reading = self.apply_back_pressure(self.transport.is_blocked_by(gate.now()));
+            let is_blocked = self.transport.is_blocked_by(gate.now(), self.mqtt.broker.sessions().budget());
+            let reading = self.apply_back_pressure(is_blocked);
             self.transport.check_progress(reading).map_err(|why| Fault::new(Reason::QUOTA_EXCEEDED, why))?;
             let due = self.next_tick();
             if due < timer.deadline() {
@@ -283,8 +284,7 @@ impl Connection {
     /// Returns whether to read from the client.
     fn apply_back_pressure(&mut self, alarm: bool) -> bool {
         self.events.pause_deliveries(!self.backlog.is_empty() || !self.has_room());
-        let admitted =
-            self.transport.admit_input(&self.mqtt.broker.sessions().budget().intake, 0, !self.pacing.is_waiting());
+        let admitted = self.transport.admit_input(Held::default(), !self.pacing.is_waiting());
         let hold = match self.has_published {
             true if alarm => BackPressure::Alarm,
             true if self.session.is_blocked() || self.acks.count() >= MAX_UNCONFIRMED => BackPressure::Queues,

@@ -39,7 +39,7 @@ impl Connection {
 
     /// Waits for the socket, a queue or the next tick. Frames that arrive stay in the input.
     pub(super) async fn wait(&mut self, reading: Reading) -> Result<(), Fault> {
-        self.socket.admit_input(reading)?;
+        self.socket.admit_input(reading, self.transactions.held_bytes())?;
         if reading == Reading::Frames {
             let hold = if self.socket.transport.is_throttled() { BackPressure::Queues } else { BackPressure::Nothing };
             self.registration.connection().set_hold(hold);

@@ -23,7 +23,8 @@ impl Connection {
             // Before the frame is complete, so that the rest of a large one stays in the socket.
             if self.socket.is_at_send() && (allowance == 0 || self.session.is_saturated()) {
                 self.wait_out(Self::message_hold).await?;
-                allowance = BATCH_BYTES;
+                // What may pass a shut gate takes no other frames with it.
+                allowance = if self.gate.now().is_empty() { BATCH_BYTES } else { 0 };
             }
 
             let buffered = self.socket.transport.input.len();
@@ -61,7 +62,10 @@ impl Connection {
     async fn handle_frame(&mut self, frame: &Frame, headers: &Headers<'_>) -> Result<(), End> {
         match frame.command() {
             b"SEND" if headers.get("transaction").is_some() => return Ok(self.defer_send(frame, headers)?),
-            b"SEND" => self.send(frame, headers).await?,
+            b"SEND" => {
+                self.transactions.note_plain_send();
+                self.send(frame, headers).await?;
+            }
             b"ACK" => self.ack(headers)?,
             b"NACK" => self.nack(headers)?,
             b"SUBSCRIBE" => return Ok(Box::pin(self.subscribe(headers)).await?),
@@ -86,7 +90,12 @@ impl Connection {
     }
 
     fn message_hold(&self) -> BackPressure {
-        match self.socket.transport.is_blocked_by(self.gate.now()) {
+        let transport = &self.socket.transport;
+        let blockers = self.gate.now();
+        let budget = self.stomp.broker.sessions().budget();
+        let is_blocked = transport.is_blocked_by(blockers, budget)
+            && !transport.may_finish(self.transactions.growing_bytes(), blockers, budget);
+        match is_blocked {
             true => BackPressure::Alarm,
             false if self.session.is_blocked() => BackPressure::Queues,
             false => BackPressure::Nothing,

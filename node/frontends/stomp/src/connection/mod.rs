@@ -84,11 +84,12 @@ struct Scratch {
 }
 
 impl Connection {
-    pub fn new(stomp: Arc<Stomp>, socket: FramedSocket, opened: Opened) -> Box<Self> {
+    pub fn new(stomp: Arc<Stomp>, mut socket: FramedSocket, opened: Opened) -> Box<Self> {
         let Opened { user, admission, info, state } = opened;
         let broker = &stomp.broker;
         let vhost = Arc::<str>::from(info.vhost.as_str());
         let (registration, sender, events) = admission.register(broker, info);
+        socket.transport.charge_to(&registration);
         let listed = registration.connection();
         listed.set_protocol_state(state.clone());
 

@@ -22,6 +22,28 @@ pub struct Transactions {
     open: HashMap<String, Transaction>,
     /// Memory that all of them take.
     bytes: usize,
+    /// Memory that their SENDs take.
+    uncommitted: usize,
+    /// Memory of the SENDs that a commit has yet to publish.
+    committing: usize,
+    /// The size of the transaction that the latest SEND was for, or zero after a SEND outside any and after a commit.
+    growing: usize,
+}
+
+impl Transactions {
+    /// What counts against the intake. Only publishes do, since nothing else may be held back without a time limit.
+    pub fn held_bytes(&self) -> usize {
+        self.uncommitted + self.committing
+    }
+
+    /// The size of the transaction that the next SEND is expected to be for. A SEND is held before its headers are known.
+    pub fn growing_bytes(&self) -> usize {
+        self.growing
+    }
+
+    pub fn note_plain_send(&mut self) {
+        self.growing = 0;
+    }
 }
 
 #[derive(Default)]
@@ -31,6 +53,10 @@ struct Transaction {
     /// A SEND was refused. The client may have sent its COMMIT before it saw the ERROR.
     incomplete: bool,
     bytes: usize,
+}
+
+fn memory_of(send: &Frame) -> usize {
+    size_of::<Frame>() + send.size()
 }
 
 fn unknown(name: &str) -> Fault {
@@ -65,6 +91,8 @@ impl Connection {
         let name = required(headers, "transaction")?;
         let transaction = self.transactions.open.remove(name).ok_or_else(|| unknown(name))?;
         self.transactions.bytes -= transaction.bytes;
+        self.transactions.uncommitted -= transaction.sends.iter().map(memory_of).sum::<usize>();
+        self.transactions.growing = 0;
         Ok(transaction)
     }
 
@@ -84,11 +112,13 @@ impl Connection {
             arguments::queue(&destination, headers)?;
         }
         let limit = self.stomp.settings.max_transaction_messages;
-        let transaction = self.grow_transaction(name, size_of::<Frame>() + frame.size())?;
+        let transaction = self.grow_transaction(name, memory_of(frame))?;
         if transaction.sends.len() >= limit {
             return Err(BrokerError::from(Precondition::TransactionTooLong { limit }).into());
         }
         transaction.sends.push(frame.detached());
+        self.transactions.growing = transaction.bytes;
+        self.transactions.uncommitted += memory_of(frame);
         Ok(())
     }
 
@@ -112,23 +142,12 @@ impl Connection {
         if incomplete {
             return Err(Fault::IncompleteTransaction);
         }
-        let mut allowance = 0_usize;
-        for frame in sends {
-            // An alarm does not stop it: the messages are in memory already, and publishing them frees that.
-            if allowance == 0 || self.session.is_saturated() {
-                self.await_queues(|this| !this.session.is_blocked() || this.is_abandoned()).await?;
-                allowance = BATCH_BYTES;
-            }
-            allowance = allowance.saturating_sub(frame.size());
-            let headers = frame.headers_in(self.state.version);
-            self.send(&frame, &headers).await?;
-            self.add_receipt(&headers);
 
-            self.socket.transport.count_frame();
-            if self.socket.transport.must_yield() {
-                self.socket.transport.cooperate().await;
-            }
-        }
+        self.transactions.committing = sends.iter().map(memory_of).sum();
+        let published = self.publish_all(sends).await;
+        self.transactions.committing = 0;
+        published?;
+
         if acknowledgements.is_empty() {
             return Ok(());
         }
@@ -137,6 +156,28 @@ impl Connection {
         if headers.get("receipt").is_some() {
             let checkpoint = self.session.checkpoint();
             self.await_queues(|this| this.session.has_settled(&checkpoint)).await?;
+        }
+        Ok(())
+    }
+
+    async fn publish_all(&mut self, sends: Vec<Frame>) -> Result<(), Fault> {
+        let mut allowance = 0_usize;
+        for frame in sends {
+            // An alarm does not stop it: the messages are in memory already, and publishing them frees that.
+            if allowance == 0 || self.session.is_saturated() {
+                self.await_queues(|this| !this.session.is_blocked() || this.is_abandoned()).await?;
+                allowance = BATCH_BYTES;
+            }
+            allowance = allowance.saturating_sub(frame.size());
+            self.transactions.committing -= memory_of(&frame);
+            let headers = frame.headers_in(self.state.version);
+            self.send(&frame, &headers).await?;
+            self.add_receipt(&headers);
+
+            self.socket.transport.count_frame();
+            if self.socket.transport.must_yield() {
+                self.socket.transport.cooperate().await;
+            }
         }
         Ok(())
     }

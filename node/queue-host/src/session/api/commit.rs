@@ -25,6 +25,12 @@ impl Session {
         self.transaction.as_ref().map_or((0, 0), |tx| tx.uncommitted())
     }
 
+    /// The memory of the publishes that a commit has yet to send.
+    #[inline]
+    pub fn uncommitted_bytes(&self) -> usize {
+        self.transaction.as_ref().map_or(0, |tx| tx.bytes())
+    }
+
     /// Drops the buffered publishes. Settled deliveries become unacknowledged again; they are not redelivered.
     pub fn rollback(&mut self) -> Result<(), BrokerError> {
         let tx = self.transaction.as_mut().ok_or_else(not_transactional)?;

@@ -173,7 +173,7 @@ impl Driver {
         for stream in self.streams.values().filter(|stream| stream.pending().may_have_large()) {
             let is_paused = self.router.is_paused(stream.target());
             if is_paused || intake.has_paused() {
-                stream.pending().charges().for_each(|charge| intake.set_paused(charge, is_paused));
+                stream.pending().charges().for_each(|charge| charge.set_paused(is_paused));
             }
         }
     }

@@ -114,7 +114,7 @@ impl Driver {
         self.router.queue_transport().to_queues(&mut self.requests.list, &self.router.flags);
 
         let waits = self.streams.has_deferred();
-        self.turns.report(&self.router, self.id(), self.streams.load().memory_in_flight, waits);
+        self.turns.report(&self.router, self.id(), self.streams.load(), waits);
         if !waits && !self.streams.has_dirty() {
             self.gathered = 0;
         }

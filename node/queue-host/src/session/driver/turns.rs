@@ -14,6 +14,7 @@ use warren_raft::failpoint;
 
 use super::table::Load;
 use crate::admission::{TenantWindow, Waiter};
+use crate::intake::UnsentCharge;
 use crate::queue_rpc::protocol::{NO_TERM, QueueEvent, ToSession};
 use crate::queue_rpc::router::QueueRouter;
 
@@ -44,6 +45,8 @@ pub(in crate::session) struct Turns {
     window: Option<Arc<Mutex<TenantWindow>>>,
     /// The bytes in flight that the window knows of.
     reported: usize,
+    /// What waits for a turn, in the intake of the virtual host. It is set together with `window`.
+    unsent: Option<Box<UnsentCharge>>,
 }
 
 impl Turns {
@@ -60,7 +63,10 @@ impl Turns {
             return true;
         }
 
-        self.window.get_or_insert_with(|| router.sessions().windows.of(&target.vhost));
+        if self.window.is_none() {
+            self.window = Some(router.sessions().windows.of(&target.vhost));
+            self.unsent = Some(Box::new(UnsentCharge::new(&router.sessions().budget().intake.account(&target.vhost))));
+        }
         self.reported = load.memory_in_flight;
         let has_turn = self.update(router, session, |window| {
             window.set_in_flight(session, weigh(load.memory_in_flight));
@@ -74,7 +80,12 @@ impl Turns {
 
     /// Ends the turn, and tells the window what was sent and answered. The session stays in line while it `waits`.
     #[inline]
-    pub fn report(&mut self, router: &QueueRouter, session: SessionRef, in_flight: usize, waits: bool) {
+    pub fn report(&mut self, router: &QueueRouter, session: SessionRef, load: Load, waits: bool) {
+        let in_flight = load.memory_in_flight;
+        if let Some(unsent) = &mut self.unsent {
+            unsent.set(if waits { load.memory - in_flight } else { 0 });
+        }
+
         let ends_turn = self.state == State::Sending || (self.state == State::Waiting && !waits);
         if self.window.is_none() || (!ends_turn && in_flight == self.reported) {
             return;
@@ -96,6 +107,7 @@ impl Turns {
     pub fn leave(&mut self, router: &QueueRouter, session: SessionRef) {
         self.update(router, session, |window| window.remove(session));
         self.window = None;
+        self.unsent = None;
     }
 
     /// Changes the window, and wakes the other sessions that get their turns by that. Returns whether this one has it.

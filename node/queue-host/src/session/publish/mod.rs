@@ -148,7 +148,7 @@ impl Publishing {
             self.confirms.add_targets(number, 0, true);
         }
 
-        let charge = driver.router.sessions().budget().intake.charge(message.len());
+        let charge = driver.router.sessions().budget().intake.charge(&targets[0].vhost, message.len());
         self.enqueue_at_all(driver, targets, PendingPublish { confirm, message, addressing, charge });
     }
 

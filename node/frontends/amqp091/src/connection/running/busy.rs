@@ -12,6 +12,7 @@ use rustc_hash::FxHashSet;
 use tokio::sync::oneshot;
 use tracing::{info, warn};
 use warren_broker::direct_reply::NO_QUEUE;
+use warren_broker::intake::SMALL_READ;
 use warren_broker::queue::protocol::ToSession;
 use warren_proto::amqp091::{ChannelClose, ChannelCloseOk, ConnectionClose, Frame, FrameSink, Method, ProtocolError};
 use warren_proto::ids::{GroupId, NodeId};
@@ -65,6 +66,8 @@ pub struct Busy {
     _abort: Option<oneshot::Sender<()>>,
     /// The user's permissions have changed meanwhile.
     pub recheck: bool,
+    /// The memory of the publishes in the channel's transaction.
+    pub uncommitted_bytes: usize,
     /// The channel is closing with an error, so all frames but the client's own `channel.close` are dropped.
     failed: bool,
 }
@@ -127,7 +130,8 @@ impl Running {
             // `connection.close` waits until all earlier methods have taken effect.
             0 => method_of(frame) == Some(ConnectionClose::IDS),
             number => {
-                self.backlog >= MAX_BACKLOG_BYTES
+                let limit = if self.framed.transport.is_short_of_buffers() { SMALL_READ } else { MAX_BACKLOG_BYTES };
+                self.backlog >= limit
                     && (self.parked.contains_key(&number) || matches!(self.channels.get(&number), Some(Slot::Busy(_))))
             }
         }
@@ -140,7 +144,7 @@ impl Running {
 
         let Some(Slot::Open(mut channel)) = self.channels.remove(&number) else { return Ok(()) };
         let (abort, aborted) = oneshot::channel();
-        let busy = Busy { _abort: Some(abort), ..Busy::default() };
+        let busy = Busy { _abort: Some(abort), uncommitted_bytes: channel.uncommitted_bytes(), ..Busy::default() };
         self.channels.insert(number, Slot::Busy(Box::new(busy)));
 
         // Events must find the channel's slot while the operation owns the channel.

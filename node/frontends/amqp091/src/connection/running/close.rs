@@ -36,6 +36,7 @@ impl Running {
         // Read again despite alarms, since `connection.close-ok` arrives behind whatever the client has published.
         self.framed.pause(false);
         self.framed.throttled = false;
+        self.framed.parsing = true;
         self.framed.transport.release_intake();
 
         // The sessions end in a task of their own, which finishes even if the socket breaks meanwhile.

@@ -1,12 +1,9 @@
 //! Takes frames from the socket, and holds them back under back-pressure and alarms.
 
 use warren_broker::BackPressure;
-use warren_broker::intake::LARGE;
-use warren_proto::amqp091::{
-    BasicPublish, ConnectionClose, ConnectionUnblocked, Frame, Frames, ProtocolError, ReplyCode,
-};
+use warren_proto::amqp091::{BasicPublish, ConnectionClose, ConnectionUnblocked, Frame, Frames};
 
-use super::{End, FLUSH_AT, Running, Slot, method_of};
+use super::{End, FLUSH_AT, Running, method_of};
 use crate::connection::blocked;
 
 impl Running {
@@ -20,6 +17,7 @@ impl Running {
             return Ok(());
         };
         self.routes.arm();
+        self.batch_bytes = bytes.len();
         let frames = self.framed.limits().frames(bytes);
         self.frames(frames)
     }
@@ -55,55 +53,6 @@ impl Running {
         Ok(())
     }
 
-    /// Stops reading while the node has no room for more of this connection's incomplete messages.
-    pub(super) fn throttle(&mut self) -> Result<(), End> {
-        let mut bodies = 0;
-        self.assembling.retain(|number| {
-            let Some(Slot::Open(channel)) = self.channels.get(number) else { return false };
-            bodies += channel.incomplete_bytes();
-            channel.incomplete_bytes() > 0
-        });
-
-        // Behind held frames, unread bytes are read-ahead and not one large frame.
-        let parsing = self.held.is_none() && self.late.is_empty();
-        let budget = self.context.broker.sessions().budget();
-        // Held input is not charged to the memory budget, so reads are large only while nothing is likely to be held.
-        self.framed.allow_large_reads(parsing && self.blockers.is_empty() && !budget.publishes.is_spent());
-        let intake = &budget.intake;
-
-        // The rest of a message for a paused queue stays with its client, where it takes no room from other publishers.
-        let is_for_paused_queue = bodies > LARGE
-            && intake.has_paused()
-            && self.assembling.iter().any(|number| {
-                let Some(Slot::Open(channel)) = self.channels.get_mut(number) else { return false };
-                channel.is_publishing_to_paused_queue(&self.context)
-            });
-        if is_for_paused_queue {
-            self.framed.transport.pause_input(intake, bodies);
-        }
-        let throttled = is_for_paused_queue || !self.framed.transport.admit_input(intake, bodies, parsing);
-
-        let reading = parsing && self.framed.can_read();
-        let progress = self.framed.transport.check_progress(reading);
-        progress.map_err(|stalled| ProtocolError::new(ReplyCode::ResourceError, stalled.to_string()))?;
-
-        // Channels that each hold part of a message could wait for each other's memory for ever. Closing the channel
-        // with the newest incomplete message breaks that deadlock.
-        if bodies as u64 > self.context.settings.max_message_size
-            && intake.is_overdrawn()
-            && let Some(newest) = self.assembling.pop()
-        {
-            let text =
-                format!("no memory for {bodies} bytes of incomplete messages; publish on fewer channels at once");
-            self.fault(newest, ProtocolError::new(ReplyCode::ContentTooLarge, text).in_method(BasicPublish::IDS))?;
-        }
-
-        if std::mem::replace(&mut self.framed.throttled, throttled) != throttled {
-            self.update_holding();
-        }
-        Ok(())
-    }
-
     /// Whether any frame might have to be held, or to wait behind a method of its channel.
     pub(super) fn may_hold(&self) -> bool {
         self.framed.is_full()
@@ -116,7 +65,7 @@ impl Running {
     pub(super) fn must_hold(&self, frame: &Frame) -> bool {
         self.framed.is_full()
             || self.framed.transport.must_yield()
-            || (self.holding && is_publish(frame))
+            || (self.holding && is_publish(frame) && !self.finishes_transaction(frame.channel))
             || (self.routes.is_closed() && is_publish(frame))
             || (self.has_unfinished_methods() && self.must_wait(frame))
     }
@@ -132,7 +81,7 @@ impl Running {
 
     /// Blocks the connection if the held frame is a publish during an alarm or at the quota.
     pub(super) fn block_if_alarmed(&mut self, held: &Frame) {
-        if !self.blockers.is_empty() && !self.blocked && is_publish(held) {
+        if !self.blockers.is_empty() && !self.blocked && is_publish(held) && !self.finishes_transaction(held.channel) {
             self.blocked = true;
             self.framed.pause(true);
             if self.blocked_notify {
@@ -142,15 +91,18 @@ impl Running {
         }
     }
 
-    /// Asks the gate, and unblocks the connection once it is open.
+    /// Asks the gate, and unblocks the connection once it is open, or lets the held publish pass.
     fn refresh_blockers(&mut self) {
         let blockers = self.gate.now();
-        if blockers == self.blockers {
+        if blockers == self.blockers && !self.blocked {
             return;
         }
 
         self.blockers = blockers;
-        if blockers.is_empty() && std::mem::take(&mut self.blocked) {
+        let late = self.late.front().map(|late| late.number);
+        let channel = late.or(self.held.as_ref().map(|(first, _)| first.channel));
+        let may_pass = blockers.is_empty() || channel.is_some_and(|number| self.finishes_transaction(number));
+        if may_pass && std::mem::take(&mut self.blocked) {
             self.framed.pause(false);
             if self.blocked_notify {
                 self.framed.send(0, &ConnectionUnblocked::default().into());

@@ -1,0 +1,202 @@
+//! Counts the bytes of one virtual host, and says whether it has room for more.
+
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+
+use super::{ALLOWANCE, Intake, LARGE};
+
+/// A virtual host that holds less than this part of the limit has room although others have filled the budget.
+const RESERVE_DIVISOR: usize = 8;
+
+/// What bytes are held for.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Kind {
+    /// Read buffers, frames that wait, and the first [`LARGE`] bytes of each claim.
+    Buffers,
+    /// The rest of incomplete messages.
+    Incomplete,
+    /// The rest of open transactions.
+    Uncommitted,
+    /// Publishes that wait in their sessions for admission.
+    Unsent,
+    /// Large messages that wait for their queues.
+    Unconfirmed,
+    /// Large messages for paused queues. They free nothing for up to `net_ticktime`, so they have room of their own, as
+    /// large as the limit. Only what exceeds it holds up publishers to other queues.
+    Paused,
+}
+
+/// Bytes of each [`Kind`].
+#[derive(Debug, Default)]
+pub(super) struct Usage([AtomicUsize; Kind::Paused as usize + 1]);
+
+impl Usage {
+    #[inline]
+    pub fn get(&self, kind: Kind) -> usize {
+        self.0[kind as usize].load(Relaxed)
+    }
+
+    pub fn sum(&self) -> usize {
+        self.0.iter().map(|bytes| bytes.load(Relaxed)).sum()
+    }
+
+    #[inline]
+    fn buffers(&self) -> usize {
+        self.get(Kind::Buffers) + self.get(Kind::Unsent)
+    }
+
+    fn in_connections(&self) -> usize {
+        self.get(Kind::Buffers) + self.get(Kind::Incomplete) + self.get(Kind::Uncommitted)
+    }
+
+    fn awaiting_queues(&self, intake: &Intake) -> usize {
+        let excess = intake.usage.get(Kind::Paused).saturating_sub(intake.limit);
+        self.get(Kind::Unsent) + self.get(Kind::Unconfirmed) + self.get(Kind::Paused).min(excess)
+    }
+}
+
+/// A virtual host's part of the [`Intake`].
+#[derive(Debug)]
+pub struct Account {
+    pub(super) intake: Arc<Intake>,
+    pub(super) vhost: Arc<str>,
+    usage: Usage,
+}
+
+impl Account {
+    pub(super) fn new(intake: Arc<Intake>, vhost: Arc<str>) -> Self {
+        Account { intake, vhost, usage: Usage::default() }
+    }
+
+    /// Whether its connections must do with small buffers.
+    #[inline]
+    pub(super) fn is_short_of_buffers(&self) -> bool {
+        let all = self.intake.usage.buffers();
+        all >= self.intake.limit / 2 && !self.is_within_reserve(self.usage.buffers(), all)
+    }
+
+    /// Whether its claims may grow without taking turns. The node's `largest` claim is on top of the budget.
+    pub(super) fn has_room(&self, largest: usize) -> bool {
+        let used = |usage: &Usage| usage.in_connections() + usage.awaiting_queues(&self.intake);
+        let all = used(&self.intake.usage).saturating_sub(largest);
+        all < self.intake.limit || self.is_within_reserve(used(&self.usage), all)
+    }
+
+    /// The reserves of all virtual hosts together are as large as the limit.
+    fn is_within_reserve(&self, own: usize, all: usize) -> bool {
+        own < self.intake.limit / RESERVE_DIVISOR && all / 2 < self.intake.limit
+    }
+
+    /// Whether so much waits for queues that finishing another message would only add to it.
+    pub(super) fn queues_lag(&self) -> bool {
+        let intake = &self.intake;
+        if self.usage.awaiting_queues(intake) >= intake.limit {
+            return true;
+        }
+        if intake.usage.awaiting_queues(intake) / 2 < intake.limit {
+            return false;
+        }
+
+        // Each virtual host counts for at most the limit, so that one alone stops no other.
+        let accounts: Vec<Arc<Account>> = intake.accounts.lock().values().filter_map(Weak::upgrade).collect();
+        let all: usize = accounts.iter().map(|account| account.usage.awaiting_queues(intake).min(intake.limit)).sum();
+        all / 2 >= intake.limit
+    }
+
+    pub(super) fn is_overdrawn(&self) -> bool {
+        self.usage.get(Kind::Incomplete) / 2 > self.intake.limit
+    }
+}
+
+impl Drop for Account {
+    fn drop(&mut self) {
+        debug_assert_eq!(self.usage.sum(), 0, "a charge has outlived its account");
+        let mut accounts = self.intake.accounts.lock();
+        // The name may have a new account already.
+        if accounts.get(&self.vhost).is_some_and(|account| account.strong_count() == 0) {
+            accounts.remove(&self.vhost);
+        }
+    }
+}
+
+/// Bytes that count against an account and its node until this is dropped.
+#[derive(Debug)]
+pub(super) struct Charge {
+    pub account: Arc<Account>,
+    kind: Kind,
+    bytes: usize,
+}
+
+impl Charge {
+    pub fn new(account: &Arc<Account>, kind: Kind, bytes: usize) -> Self {
+        let mut charge = Charge { account: Arc::clone(account), kind, bytes: 0 };
+        charge.set(bytes);
+        charge
+    }
+
+    /// Counts for at most the limit, so that one message alone never holds up others.
+    pub fn paused(account: &Arc<Account>, bytes: usize) -> Self {
+        Charge::new(account, Kind::Paused, bytes.min(account.intake.limit))
+    }
+
+    #[inline]
+    pub fn set(&mut self, bytes: usize) {
+        if bytes == self.bytes {
+            return;
+        }
+        for usage in [&self.account.usage, &self.account.intake.usage] {
+            // The addition wraps, which subtracts where the charge shrinks.
+            usage.0[self.kind as usize].fetch_add(bytes.wrapping_sub(self.bytes), Relaxed);
+        }
+        self.bytes = bytes;
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+/// A complete message's part of the [`Intake`].
+#[derive(Debug)]
+pub(crate) struct MessageCharge {
+    bytes: usize,
+    charge: Mutex<Charge>,
+}
+
+impl MessageCharge {
+    pub(super) fn new(account: &Arc<Account>, bytes: usize) -> Self {
+        MessageCharge { bytes, charge: Mutex::new(Charge::new(account, Kind::Unconfirmed, bytes)) }
+    }
+
+    /// Moves the message to the room for paused queues, or back.
+    pub fn set_paused(&self, is_paused: bool) {
+        let mut charge = self.charge.lock();
+        charge.set(0);
+        *charge = match is_paused {
+            true => Charge::paused(&charge.account, self.bytes),
+            false => Charge::new(&charge.account, Kind::Unconfirmed, self.bytes),
+        };
+    }
+}
+
+/// The publishes of one session that wait for admission.
+#[derive(Debug)]
+pub(crate) struct UnsentCharge(Charge);
+
+impl UnsentCharge {
+    pub fn new(account: &Arc<Account>) -> Self {
+        UnsentCharge(Charge::new(account, Kind::Unsent, 0))
+    }
+
+    /// A session that waits takes no more than one read. What exceeds that is a large message, which has a charge of
+    /// its own, or the copies of a fan-out, which share their bodies.
+    #[inline]
+    pub fn set(&mut self, bytes: usize) {
+        self.0.set(bytes.min(2 * LARGE).saturating_sub(ALLOWANCE));
+    }
+}

@@ -1,0 +1,216 @@
+//! Charges what one connection holds, and says whether it may read more.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use warren_env::time::Instant;
+
+use super::account::{Account, Charge, Kind};
+use super::turns::{ClaimId, STALL_TIMEOUT, Verdict};
+use super::{ALLOWANCE, LARGE, SMALL_READ};
+
+/// A connection whose incomplete message others wait for is closed if it takes this long for [`LARGE`] bytes.
+pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often a connection that has the turn looks whether queues have caught up.
+const QUEUES_POLL: Duration = Duration::from_millis(2);
+/// How often any other that waits looks for room. It is woken for its turn.
+const ROOM_POLL: Duration = Duration::from_millis(200);
+/// The start of a message for a paused queue that counts as a buffer: what can arrive before its queue is known.
+const PAUSED_START: usize = 2 * LARGE;
+
+/// The bytes that a connection holds.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Held {
+    /// Buffers and complete frames, which are freed without further input.
+    pub buffers: usize,
+    /// Messages of which more has to arrive.
+    pub incomplete: usize,
+    /// Publishes in transactions.
+    pub uncommitted: usize,
+}
+
+impl Held {
+    #[inline]
+    fn unfinished(self) -> usize {
+        self.incomplete + self.uncommitted
+    }
+}
+
+/// A client keeps others waiting, and its connection must close.
+#[derive(Debug, thiserror::Error)]
+#[error("an incomplete message stalled for {CLOSE_TIMEOUT:?} while other clients waited for its memory")]
+pub struct Stalled;
+
+/// One connection's use of an [`Account`]. The default has none, and admits everything.
+#[derive(Debug, Default)]
+pub struct Inflow {
+    buffers: Option<Charge>,
+    state: State,
+}
+
+#[derive(Debug, Default)]
+enum State {
+    /// It holds too little to need a turn.
+    #[default]
+    Small,
+    Claiming(Box<Claim>),
+    Paused {
+        _charge: Box<Charge>,
+    },
+}
+
+impl Inflow {
+    /// For a connection that holds nothing yet.
+    pub fn new(account: &Arc<Account>) -> Self {
+        Inflow { buffers: Some(Charge::new(account, Kind::Buffers, 0)), state: State::Small }
+    }
+
+    /// Notes what the connection holds. Returns whether it may read more.
+    #[inline]
+    pub fn admit(&mut self, held: Held) -> bool {
+        let Some(buffers) = &mut self.buffers else { return true };
+        let unfinished = held.unfinished();
+        // Rounded, so that most reads write to no shared counter.
+        buffers.set((held.buffers + unfinished.min(LARGE)).saturating_sub(ALLOWANCE) / SMALL_READ * SMALL_READ);
+        if unfinished <= ALLOWANCE || (unfinished <= LARGE && !buffers.account.is_short_of_buffers()) {
+            self.state = State::Small;
+            return true;
+        }
+
+        let mut claim = match std::mem::take(&mut self.state) {
+            State::Claiming(claim) => claim,
+            State::Small | State::Paused { .. } => Claim::new(&buffers.account),
+        };
+        claim.update(held);
+        self.state = State::Claiming(claim);
+        !self.is_waiting()
+    }
+
+    /// Replaces [`admit`](Self::admit) while the incomplete message is known to be for a paused queue. The connection
+    /// gives up its turn and may not read.
+    pub fn pause(&mut self, held: Held) {
+        let Some(buffers) = &self.buffers else { return };
+        // The old charge goes first, so that nobody sees both.
+        self.state = State::Small;
+        let charge = Charge::paused(&buffers.account, held.unfinished().saturating_sub(PAUSED_START));
+        self.state = State::Paused { _charge: Box::new(charge) };
+    }
+
+    /// To be called after [`admit`](Self::admit). Time in which the node is not `reading` is not held against the
+    /// client.
+    #[inline]
+    pub fn check_progress(&mut self, reading: bool) -> Result<(), Stalled> {
+        let State::Claiming(claim) = &mut self.state else { return Ok(()) };
+        claim.awaited.take_if(|_| !reading);
+        if claim.awaited.is_some_and(|(since, _)| since.elapsed() >= CLOSE_TIMEOUT) {
+            self.state = State::Small;
+            return Err(Stalled);
+        }
+        Ok(())
+    }
+
+    /// Whether the connection should read [`SMALL_READ`] at a time, and not ahead of frames that wait.
+    #[inline]
+    pub fn is_short_of_buffers(&self) -> bool {
+        self.buffers.as_ref().is_some_and(|buffers| buffers.account.is_short_of_buffers())
+    }
+
+    /// Whether a connection that interleaves messages must give some up. Not reading would keep all of them from
+    /// finishing.
+    pub fn is_overdrawn(&self) -> bool {
+        self.buffers.as_ref().is_some_and(|buffers| buffers.account.is_overdrawn())
+    }
+
+    /// Whether it has the largest claim of a node whose budget is full. Blocking it would keep that memory for good.
+    #[inline]
+    pub fn must_finish(&self) -> bool {
+        matches!(&self.state, State::Claiming(claim) if claim.must_finish)
+    }
+
+    /// Whether the latest [`admit`](Self::admit) said no.
+    pub fn is_waiting(&self) -> bool {
+        match &self.state {
+            State::Small => false,
+            State::Claiming(claim) => claim.wait.is_some(),
+            State::Paused { .. } => true,
+        }
+    }
+
+    /// Completes when a connection with a claim should ask again, and never for another. Cancel safe.
+    pub async fn retry(&self) {
+        // Boxed to keep the tasks of idle connections small.
+        match &self.state {
+            State::Small => std::future::pending().await,
+            State::Claiming(claim) => {
+                let _ =
+                    Box::pin(tokio::time::timeout(claim.wait.unwrap_or(STALL_TIMEOUT), claim.wake.notified())).await;
+            }
+            State::Paused { .. } => Box::pin(tokio::time::sleep(ROOM_POLL)).await,
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Claim {
+    id: ClaimId,
+    incomplete: Charge,
+    uncommitted: Charge,
+    wake: Arc<Notify>,
+    /// How long to wait before asking again; `None` if it may grow.
+    wait: Option<Duration>,
+    must_finish: bool,
+    /// Since when others have waited for its incomplete message without progress, and its size then.
+    awaited: Option<(Instant, usize)>,
+}
+
+impl Claim {
+    fn new(account: &Arc<Account>) -> Box<Self> {
+        let wake = Arc::new(Notify::new());
+        let id = account.intake.turns.lock().add(Arc::clone(&wake), Instant::now());
+        Box::new(Claim {
+            id,
+            incomplete: Charge::new(account, Kind::Incomplete, 0),
+            uncommitted: Charge::new(account, Kind::Uncommitted, 0),
+            wake,
+            wait: None,
+            must_finish: false,
+            awaited: None,
+        })
+    }
+
+    fn update(&mut self, held: Held) {
+        let bytes = held.unfinished();
+        let uncommitted = held.uncommitted.saturating_sub(LARGE);
+        self.uncommitted.set(uncommitted);
+        self.incomplete.set(bytes.saturating_sub(LARGE) - uncommitted);
+
+        let account = &self.incomplete.account;
+        let now = Instant::now();
+        let mut turns = account.intake.turns.lock();
+        let verdict =
+            turns.update(&account.vhost, self.id, bytes - ALLOWANCE, now, |largest| account.has_room(largest));
+        self.wait = match verdict {
+            Verdict::Free => None,
+            Verdict::Turn | Verdict::Awaited => account.queues_lag().then_some(QUEUES_POLL),
+            Verdict::Wait => Some(ROOM_POLL),
+        };
+        if self.wait.is_some() {
+            turns.hold(self.id, now);
+        }
+        self.must_finish = turns.is_overdraft(self.id);
+        drop(turns);
+
+        // A client may keep a transaction open for as long as it likes.
+        let is_awaited = verdict == Verdict::Awaited && self.wait.is_none() && held.uncommitted == 0;
+        let stalled = self.awaited.filter(|(_, then)| bytes.abs_diff(*then) < LARGE);
+        self.awaited = is_awaited.then_some(stalled.unwrap_or((now, bytes)));
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        let account = &self.incomplete.account;
+        account.intake.turns.lock().remove(&account.vhost, self.id);
+    }
+}

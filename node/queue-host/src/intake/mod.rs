@@ -1,0 +1,90 @@
+//! Bounds what connections hold on its way into a node: read buffers, incomplete messages, open transactions, and large
+//! messages until their queues have replied. Each byte is charged to the [`Account`] of a virtual host.
+//!
+//! A lone virtual host may fill the budget. One that holds little has room beyond it, so only those that hold much
+//! notice these steps:
+//!
+//! | when | the virtual host's connections |
+//! |---|---|
+//! | buffers take half of the limit | read [`SMALL_READ`] at a time, and not ahead |
+//! | all but the largest claim take the limit | take turns, since unfinished messages and transactions free nothing |
+//! | stalled turns have left twice the limit behind | wait for the largest claim to finish |
+//!
+//! A *claim* is what one connection has not finished. Only bytes that have arrived count, not those that a header
+//! announces. `account` counts without a lock, `turns` orders the claims, and an [`Inflow`] asks both for a connection.
+
+mod account;
+mod inflow;
+#[cfg(test)]
+mod tests;
+mod turns;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+
+pub use account::Account;
+use account::{Kind, Usage};
+pub(crate) use account::{MessageCharge, UnsentCharge};
+pub use inflow::{Held, Inflow, Stalled};
+use turns::Turns;
+
+/// What any connection may hold without being counted or held back.
+pub const ALLOWANCE: usize = 32 << 10;
+/// Messages and transactions up to this size count as buffers, so a few larger ones do not hold them back.
+pub const LARGE: usize = 256 << 10;
+/// The size of reads while a virtual host is short of buffers. A few of them fit into the allowance.
+pub const SMALL_READ: usize = 8 << 10;
+
+/// The node's budget for what is on its way in.
+#[derive(Debug)]
+pub struct Intake {
+    limit: usize,
+    /// The sum of all accounts.
+    usage: Usage,
+    /// An account removes itself, so none may be dropped under this lock.
+    accounts: Mutex<BTreeMap<Arc<str>, Weak<Account>>>,
+    turns: Mutex<Turns>,
+}
+
+impl Intake {
+    /// Empty, with room for `limit` bytes.
+    pub fn new(limit: usize) -> Arc<Self> {
+        let turns = Mutex::new(Turns::new(limit));
+        Arc::new(Intake { limit, usage: Usage::default(), accounts: Mutex::default(), turns })
+    }
+
+    /// The account of a virtual host. The empty name stands for requests that belong to none.
+    pub fn account(self: &Arc<Self>, vhost: &str) -> Arc<Account> {
+        let mut accounts = self.accounts.lock();
+        if let Some(account) = accounts.get(vhost).and_then(Weak::upgrade) {
+            return account;
+        }
+
+        let account = Arc::new(Account::new(Arc::clone(self), vhost.into()));
+        accounts.insert(Arc::clone(&account.vhost), Arc::downgrade(&account));
+        account
+    }
+
+    /// Bytes in use.
+    pub fn used(&self) -> usize {
+        self.usage.sum()
+    }
+
+    /// Bytes from which connections take turns.
+    pub fn limit(&self) -> usize {
+        self.limit
+    }
+
+    /// Whether any message waits for a paused queue.
+    pub fn has_paused(&self) -> bool {
+        self.usage.get(Kind::Paused) > 0
+    }
+
+    /// Counts a complete message, if it is large, until all of its queues have dropped the charge.
+    #[inline]
+    pub(crate) fn charge(self: &Arc<Self>, vhost: &str, bytes: usize) -> Option<Arc<MessageCharge>> {
+        (bytes > LARGE).then(|| Arc::new(MessageCharge::new(&self.account(vhost), bytes)))
+    }
+}

@@ -1,0 +1,212 @@
+//! Decides which claims may grow while there is no room for all.
+//!
+//! Each virtual host has its own line, whose oldest claim has the turn. A turn that stalls passes on, and leaves its
+//! bytes behind. That ends at a *ceiling*, from where only the largest claim grows. So the claims take at most the
+//! ceiling and one more claim, and one of them can always finish.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use warren_env::time::Instant;
+
+use super::LARGE;
+
+/// A claim loses its turn if it takes longer than this to change by [`LARGE`] bytes.
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The ceiling of a virtual host, in multiples of the limit.
+const VHOST_CEILING: usize = 2;
+/// The node's is higher, so that no virtual host reaches it alone.
+const NODE_CEILING: usize = 3;
+/// A turn ends once its claim has freed this many times what it still holds. So a commit keeps it until most of its
+/// memory is free, and a connection that always has something unfinished does not keep it for ever.
+const FREED_PER_HELD: usize = 3;
+
+pub(super) type ClaimId = u64;
+
+/// Whether a claim may grow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// It needs no turn: there is room, or its client has been silent.
+    Free,
+    /// It has the turn, as long as it makes progress.
+    Turn,
+    /// It is the largest at a ceiling, so others wait for it however long it takes.
+    Awaited,
+    Wait,
+}
+
+/// Claims by size.
+#[derive(Debug, Default)]
+struct Ranking {
+    sizes: BTreeSet<(usize, ClaimId)>,
+    bytes: usize,
+}
+
+impl Ranking {
+    fn resize(&mut self, id: ClaimId, from: usize, to: usize) {
+        self.sizes.remove(&(from, id));
+        self.sizes.extend((to > 0).then_some((to, id)));
+        self.bytes = self.bytes - from + to;
+    }
+
+    /// The largest claim, if the others have reached `ceiling`.
+    fn awaited(&self, ceiling: usize) -> Option<ClaimId> {
+        self.sizes.last().filter(|(largest, _)| self.bytes - largest >= ceiling).map(|(_, id)| *id)
+    }
+}
+
+/// The claims of one virtual host.
+#[derive(Debug, Default)]
+struct Line {
+    ranking: Ranking,
+    /// The claims that want to grow, by ticket.
+    queue: BTreeMap<u64, ClaimId>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    bytes: usize,
+    /// Its place in the line.
+    ticket: Option<u64>,
+    /// Bytes that it has freed since it took its ticket.
+    freed: usize,
+    /// When it last made progress or had to wait, and its size then.
+    progress: (Instant, usize),
+    is_waiting: bool,
+    wake: Arc<Notify>,
+}
+
+impl Entry {
+    fn leave(&mut self, line: &mut Line) {
+        if let Some(ticket) = self.ticket.take() {
+            line.queue.remove(&ticket);
+        }
+    }
+}
+
+/// The claims of a node.
+#[derive(Debug, Default)]
+pub(super) struct Turns {
+    limit: usize,
+    entries: BTreeMap<ClaimId, Entry>,
+    ranking: Ranking,
+    lines: BTreeMap<Arc<str>, Line>,
+    /// The latest id or ticket.
+    last_number: u64,
+}
+
+impl Turns {
+    pub fn new(limit: usize) -> Self {
+        Turns { limit, ..Turns::default() }
+    }
+
+    /// Adds an empty claim. `wake` is notified when its turn comes.
+    pub fn add(&mut self, wake: Arc<Notify>, now: Instant) -> ClaimId {
+        self.last_number += 1;
+        let entry = Entry { bytes: 0, ticket: None, freed: 0, progress: (now, 0), is_waiting: false, wake };
+        self.entries.insert(self.last_number, entry);
+        self.last_number
+    }
+
+    pub fn remove(&mut self, vhost: &str, id: ClaimId) {
+        let (Some(mut entry), Some(line)) = (self.entries.remove(&id), self.lines.get_mut(vhost)) else { return };
+        entry.leave(line);
+        line.ranking.resize(id, entry.bytes, 0);
+        self.ranking.resize(id, entry.bytes, 0);
+
+        if line.ranking.sizes.is_empty() {
+            debug_assert!(line.queue.is_empty(), "a ticket has outlived its claim");
+            self.lines.remove(vhost);
+        }
+        self.wake_next(vhost);
+    }
+
+    /// Whether the claims fill the budget, and this one is the largest.
+    pub fn is_overdraft(&self, id: ClaimId) -> bool {
+        self.ranking.bytes >= self.limit && self.ranking.awaited(0) == Some(id)
+    }
+
+    /// Notes a claim's size. `has_room` is asked with the size of the node's largest claim.
+    pub fn update(
+        &mut self,
+        vhost: &Arc<str>,
+        id: ClaimId,
+        bytes: usize,
+        now: Instant,
+        has_room: impl FnOnce(usize) -> bool,
+    ) -> Verdict {
+        debug_assert!(bytes > 0, "an empty claim was kept");
+        let Some(entry) = self.entries.get_mut(&id) else { return Verdict::Free };
+        let line = self.lines.entry(Arc::clone(vhost)).or_default();
+        let before = std::mem::replace(&mut entry.bytes, bytes);
+        line.ranking.resize(id, before, bytes);
+        self.ranking.resize(id, before, bytes);
+        let has_room = has_room(self.ranking.sizes.last().map_or(0, |(largest, _)| *largest));
+
+        if std::mem::take(&mut entry.is_waiting) || bytes.abs_diff(entry.progress.1) >= LARGE {
+            entry.progress = (now, bytes);
+        }
+        entry.freed = entry.freed.saturating_add(before.saturating_sub(bytes));
+        if entry.freed / FREED_PER_HELD >= bytes {
+            entry.leave(line);
+        }
+
+        // A silent client needs no turn until it sends more, so its heartbeats and its commit are read.
+        if !has_room && bytes > before && entry.ticket.is_none() {
+            self.last_number += 1;
+            line.queue.insert(self.last_number, id);
+            entry.ticket = Some(self.last_number);
+            entry.freed = 0;
+            entry.progress = (now, bytes);
+        }
+
+        self.end_stalled_turns(vhost, now);
+        self.wake_next(vhost);
+        match self.next(vhost) {
+            _ if has_room => Verdict::Free,
+            Some((next, verdict)) if next == id => verdict,
+            _ if self.entries.get(&id).is_some_and(|entry| entry.ticket.is_some()) => Verdict::Wait,
+            _ => Verdict::Free,
+        }
+    }
+
+    /// Notes that the node keeps a claim from growing, which is not held against its client.
+    pub fn hold(&mut self, id: ClaimId, now: Instant) {
+        if let Some(entry) = self.entries.get_mut(&id) {
+            entry.is_waiting = true;
+            entry.progress = (now, entry.bytes);
+        }
+    }
+
+    /// The claim that the others of a virtual host wait for.
+    fn next(&self, vhost: &str) -> Option<(ClaimId, Verdict)> {
+        if let Some(id) = self.ranking.awaited(self.limit.saturating_mul(NODE_CEILING)) {
+            return Some((id, Verdict::Awaited));
+        }
+
+        let line = self.lines.get(vhost)?;
+        let oldest = *line.queue.values().next()?;
+        let awaited = line.ranking.awaited(self.limit.saturating_mul(VHOST_CEILING));
+        Some(awaited.map_or((oldest, Verdict::Turn), |id| (id, Verdict::Awaited)))
+    }
+
+    /// A stalled connection may never ask again, so any other ends its turn.
+    fn end_stalled_turns(&mut self, vhost: &str, now: Instant) {
+        while let Some((id, Verdict::Turn)) = self.next(vhost)
+            && let (Some(entry), Some(line)) = (self.entries.get_mut(&id), self.lines.get_mut(vhost))
+            && now - entry.progress.0 >= STALL_TIMEOUT
+        {
+            entry.leave(line);
+        }
+    }
+
+    fn wake_next(&self, vhost: &str) {
+        if let Some(entry) = self.next(vhost).and_then(|(id, _)| self.entries.get(&id))
+            && entry.is_waiting
+        {
+            entry.wake.notify_one();
+        }
+    }
+}
