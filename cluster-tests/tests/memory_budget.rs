@@ -184,6 +184,30 @@ fn large_messages_that_arrive_at_once_stay_within_memory() {
     assert_peaks(&cluster, total);
 }
 
+/// Runs cases of `tenants.py` on one node.
+fn tenants(watermark_mib: u64, cases: &str) -> Cluster {
+    let ports = Claim::new();
+    let cluster = Setup::new()
+        .line(&format!("vm_memory_high_watermark.absolute = {watermark_mib}MiB"))
+        .line(&format!("mqtt.listeners.tcp.1 = 127.0.0.1:{}", ports.amqp(0)))
+        .line(&format!("stomp.listeners.tcp.1 = 127.0.0.1:{}", ports.amqp(1)))
+        .http()
+        .start(1);
+    let program = Program::python("tenants.py").arg("--ports", cluster.ports()).arg("--cases", cases);
+    program.arg("--mqtt", ports.amqp(0)).arg("--stomp", ports.amqp(1)).arg("--http", cluster.http_port(0)).pass();
+    cluster
+}
+
+#[test]
+fn one_tenant_neither_holds_up_another_nor_sets_the_alarm() {
+    assert_peaks(&tenants(256, "transactions,uploads,bindings,publishers"), 256);
+}
+
+#[test]
+fn a_transaction_that_sets_the_alarm_is_read_to_its_commit() {
+    tenants(140, "alarm");
+}
+
 #[test]
 fn a_mixed_load_with_kills_stays_within_memory() {
     let mut cluster = start(3, 512);

@@ -145,6 +145,7 @@ def test_clients_that_publish_and_leave_do_not_pass_a_quota(case: Case) -> None:
     reach_quota(case)
     subscriber = case.raw("s")
     subscriber.subscribe("readings", "will/#")
+    dropped = case.metric("warren_publishes_dropped_total")
     replaced, hasty = case.raw("replaced"), case.raw("hasty", will={})
     replaced.publish("readings", b"unacknowledged", 1)
     await_blocked(case, "replaced")
@@ -153,6 +154,7 @@ def test_clients_that_publish_and_leave_do_not_pass_a_quota(case: Case) -> None:
     hasty.send(packet(0xE0))
     hasty.close()
     becomes(lambda: {"client_id": "hasty"} in case.rows("list_mqtt_connections", "client_id"), False)
+    assert case.metric("warren_publishes_dropped_total") > dropped
 
     # No will comes either, since the DISCONNECT was read.
     case.ctl("clear_vhost_limits", "-p", case.vhost)
