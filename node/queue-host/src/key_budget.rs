@@ -36,7 +36,7 @@ pub struct KeyCharge {
     keys: u64,
 }
 
-/// What brings a node back within its limit.
+/// What brings one virtual host back within its share.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Eviction {
     /// How many keys each of the queues may keep.
@@ -74,23 +74,44 @@ impl KeyBudget {
         self.exceeded.notified().await;
     }
 
-    /// `None` within the limit. Shares are max-min fair, so no queue loses a key while another keeps more than it.
-    pub fn eviction(&self) -> Option<Eviction> {
-        let counts = Some(self.counts.lock()).filter(|counts| counts.total > self.max_keys)?;
-        let mut queues: Vec<(GroupId, u64)> = counts.queues.values().copied().collect();
-        drop(counts);
-        queues.sort_by_key(|(_, keys)| *keys);
-
-        let mut room = self.max_keys - self.max_keys / HEADROOM_DIVISOR;
-        for (at, (_, keys)) in queues.iter().enumerate() {
-            let share = room / (queues.len() - at) as u64;
-            if *keys > share {
-                return Some(Eviction { keep: share, queues: queues[at..].iter().map(|(group, _)| *group).collect() });
-            }
-            room -= keys;
+    /// Empty within the limit. Shares are max-min fair between virtual hosts, and then between the queues of each, so a
+    /// virtual host gains nothing by spreading its keys over many queues.
+    pub fn evictions<V: Ord>(&self, vhost_of: impl Fn(GroupId) -> V) -> Vec<Eviction> {
+        let counts = self.counts.lock();
+        if counts.total <= self.max_keys {
+            return Vec::new();
         }
-        None
+        let all: Vec<(GroupId, u64)> = counts.queues.values().copied().collect();
+        drop(counts);
+
+        let mut vhosts: BTreeMap<V, Vec<(GroupId, u64)>> = BTreeMap::new();
+        for (group, keys) in all {
+            vhosts.entry(vhost_of(group)).or_default().push((group, keys));
+        }
+        let totals = vhosts.values().map(|queues| queues.iter().map(|(_, keys)| keys).sum::<u64>());
+        let room = self.max_keys - self.max_keys / HEADROOM_DIVISOR;
+        let Some(vhost_share) = fair_share(room, totals.collect()) else { return Vec::new() };
+
+        let eviction = |queues: Vec<(GroupId, u64)>| {
+            let keep = fair_share(vhost_share, queues.iter().map(|(_, keys)| *keys).collect())?;
+            let above = queues.into_iter().filter(|(_, keys)| *keys > keep);
+            Some(Eviction { keep, queues: above.map(|(group, _)| group).collect() })
+        };
+        vhosts.into_values().filter_map(eviction).collect()
     }
+}
+
+/// The highest cap on each demand at which their sum fits into `room`. `None` if they fit without one.
+fn fair_share(mut room: u64, mut demands: Vec<u64>) -> Option<u64> {
+    demands.sort_unstable();
+    for (at, demand) in demands.iter().enumerate() {
+        let share = room / (demands.len() - at) as u64;
+        if *demand > share {
+            return Some(share);
+        }
+        room -= demand;
+    }
+    None
 }
 
 impl KeyCharge {
@@ -131,13 +152,25 @@ mod tests {
         small.set(GroupId(1), 100);
         medium.set(GroupId(2), 310);
         large.set(GroupId(3), 390);
-        assert_eq!((budget.eviction(), budget.exceeded().now_or_never()), (None, None));
+        assert_eq!((budget.evictions(|_| "/"), budget.exceeded().now_or_never()), (vec![], None));
 
         large.set(GroupId(3), 391);
         assert_eq!(budget.exceeded().now_or_never(), Some(()));
-        assert_eq!(budget.eviction(), Some(Eviction { keep: 300, queues: vec![GroupId(2), GroupId(3)] }));
+        assert_eq!(budget.evictions(|_| "/"), [Eviction { keep: 300, queues: vec![GroupId(2), GroupId(3)] }]);
 
         drop((medium, large));
-        assert_eq!((budget.eviction(), budget.used() as u64), (None, 100 * Deduplication::KEY_BYTES));
+        assert_eq!((budget.evictions(|_| "/"), budget.used() as u64), (vec![], 100 * Deduplication::KEY_BYTES));
+    }
+
+    #[test]
+    fn the_virtual_host_with_the_most_keys_gives_way_although_its_queues_are_small() {
+        let budget = KeyBudget::new(800 * Deduplication::KEY_BYTES as usize);
+        let mut charges = [(); 11].map(|()| budget.charge());
+        for (group, charge) in (0..).zip(&mut charges) {
+            charge.set(GroupId(group), if group == 0 { 300 } else { 60 });
+        }
+
+        let evictions = budget.evictions(|group| if group == GroupId(0) { "shop" } else { "sensors" });
+        assert_eq!(evictions, [Eviction { keep: 40, queues: (1..=10).map(GroupId).collect() }]);
     }
 }

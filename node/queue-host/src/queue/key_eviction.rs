@@ -43,7 +43,8 @@ pub async fn run(hosts: Arc<QueueHosts>, transport: Transport, flags: Arc<Featur
     // One call at a time to each peer, so that a slow one holds up no other.
     let mut calls: BTreeMap<NodeId, JoinHandle<()>> = BTreeMap::new();
     loop {
-        let Some(eviction) = budget.eviction() else {
+        let evictions = budget.evictions(|group| hosts.metadata.queue_of_group(group).map(|queue| queue.vhost.clone()));
+        let Some(fewest_kept) = evictions.iter().map(|eviction| eviction.keep).min() else {
             budget.exceeded().await;
             continue;
         };
@@ -51,18 +52,18 @@ pub async fn run(hosts: Arc<QueueHosts>, transport: Transport, flags: Arc<Featur
             warned_at = Some(Instant::now());
             tracing::warn!(
                 limit_bytes = budget.limit(),
-                queues = eviction.queues.len(),
-                keys_per_queue = eviction.keep,
+                queues = evictions.iter().map(|eviction| eviction.queues.len()).sum::<usize>(),
+                keys_per_queue = fewest_kept,
                 "deduplication keys exceed the node's limit; evicting keys early"
             );
         }
 
         calls.retain(|_, call| !call.is_finished());
-        for (leader, request) in hosts.requests_by_leader(eviction) {
+        for (leader, requests) in hosts.requests_by_leader(evictions) {
             if leader == hosts.me {
-                hosts.evict_keys(&request);
+                requests.iter().for_each(|request| hosts.evict_keys(request));
             } else if flags.has_warren_0_4() {
-                calls.entry(leader).or_insert_with(|| tokio::spawn(ask(transport.clone(), leader, request)));
+                calls.entry(leader).or_insert_with(|| tokio::spawn(ask(transport.clone(), leader, requests)));
             }
         }
 
@@ -72,10 +73,13 @@ pub async fn run(hosts: Arc<QueueHosts>, transport: Transport, flags: Arc<Featur
 }
 
 /// The outcome shows in the budget, so a failure needs no handling.
-async fn ask(transport: Transport, leader: NodeId, request: Request) {
-    let payload = Bytes::from(request.encode_to_vec());
-    if let Ok(replies) = transport.call(CallTarget::Node(leader), EVICT, payload, RETRY).await {
-        let _ = replies.one().await;
+async fn ask(transport: Transport, leader: NodeId, requests: Vec<Request>) {
+    for request in requests {
+        let payload = Bytes::from(request.encode_to_vec());
+        let Ok(replies) = transport.call(CallTarget::Node(leader), EVICT, payload, RETRY).await else { return };
+        if replies.one().await.is_err() {
+            return;
+        }
     }
 }
 
@@ -90,13 +94,18 @@ pub fn register_calls(hosts: &Arc<QueueHosts>, calls: &PeerCalls) {
 }
 
 impl QueueHosts {
-    fn requests_by_leader(&self, Eviction { keep, queues }: Eviction) -> BTreeMap<NodeId, Request> {
-        let mut requests = BTreeMap::new();
-        for group in queues {
-            let leader = self.quorum.leader(group).unwrap_or(self.me);
-            requests.entry(leader).or_insert(Request { keep, groups: Vec::new() }).groups.push(group.0);
+    fn requests_by_leader(&self, evictions: Vec<Eviction>) -> BTreeMap<NodeId, Vec<Request>> {
+        let mut by_leader: BTreeMap<NodeId, Vec<Request>> = BTreeMap::new();
+        for Eviction { keep, queues } in evictions {
+            for group in queues {
+                let requests = by_leader.entry(self.quorum.leader(group).unwrap_or(self.me)).or_default();
+                match requests.last_mut() {
+                    Some(request) if request.keep == keep => request.groups.push(group.0),
+                    _ => requests.push(Request { keep, groups: vec![group.0] }),
+                }
+            }
         }
-        requests
+        by_leader
     }
 
     fn evict_keys(&self, request: &Request) {
