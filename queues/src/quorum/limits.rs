@@ -2,7 +2,9 @@
 
 use super::config::Overflow;
 use super::effects::{DeadReason, Effect, Effects};
+use super::messages::Message;
 use super::state::{Meta, Queue};
+use super::version::MV7;
 use crate::defect::{Defect, broken};
 use crate::drops::Drops;
 
@@ -64,6 +66,17 @@ impl Queue {
             && !self.refuses_each_publish()
     }
 
+    /// Takes the message that makes room. Fair groups are compared in the unit of the limit that is exceeded.
+    fn take_dropped(&mut self, meta: &Meta) -> Option<Message> {
+        if meta.version >= MV7
+            && self.puts.allowance.is_exceeded(self.counted(), None, self.config.max_length_bytes)
+            && let Some(message) = self.messages.take_from_largest_group()
+        {
+            return Some(message);
+        }
+        self.messages.take_dropped(meta.version)
+    }
+
     /// Enforces the length limits: drops the excess messages, or tells publishers to stop and later to resume. Each
     /// dropped message takes one from `budget`.
     pub(super) fn enforce_limits(&mut self, meta: &Meta, budget: &mut usize, fx: &mut Effects) {
@@ -73,7 +86,7 @@ impl Queue {
         }
 
         while *budget > 0 && self.drops_owed() {
-            let Some(message) = self.messages.take_dropped(meta.version) else {
+            let Some(message) = self.take_dropped(meta) else {
                 break;
             };
             *budget -= 1;

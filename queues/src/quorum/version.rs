@@ -16,7 +16,9 @@ pub const MV4: MachineVersion = MachineVersion(4);
 pub const MV5: MachineVersion = MachineVersion(5);
 /// The sixth version.
 pub const MV6: MachineVersion = MachineVersion(6);
+/// The seventh version.
+pub const MV7: MachineVersion = MachineVersion(7);
 /// The version that a new group starts at if all its members support it.
-pub const LATEST: MachineVersion = MV6;
+pub const LATEST: MachineVersion = MV7;
 /// What this binary can apply.
-pub const SUPPORTED: RangeInclusive<MachineVersion> = MV1..=MV6;
+pub const SUPPORTED: RangeInclusive<MachineVersion> = MV1..=MV7;

@@ -60,6 +60,7 @@ struct Line {
 struct Group {
     active: u32,
     blocked: u64,
+    blocked_bytes: u64,
     /// By descending band.
     lines: SmallVec<[Line; 1]>,
 }
@@ -77,6 +78,8 @@ pub(in crate::quorum) struct FairGroups {
     index: LazyIndex<LineId>,
     /// The groups by their number of blocked messages, once the queue has overflowed. Snapshots do not store it.
     by_length: Option<BTreeSet<(u64, u64)>>,
+    /// The same by the bytes of those messages, once the queue has exceeded a limit in bytes.
+    by_bytes: Option<BTreeSet<(u64, u64)>>,
     blocked: u64,
     blocked_bytes: u64,
 }
@@ -127,7 +130,8 @@ impl FairGroups {
     }
 
     pub fn memory(&self) -> usize {
-        let entries = self.members.len() + self.expiring.len() + self.by_length.as_ref().map_or(0, BTreeSet::len);
+        let ranks: usize = self.by_length.iter().chain(&self.by_bytes).map(BTreeSet::len).sum();
+        let entries = self.members.len() + self.expiring.len() + ranks;
         self.by_id.len() * GROUP_BYTES
             + self.blocked as usize * BLOCKED_BYTES
             + entries * ENTRY_BYTES
@@ -140,13 +144,16 @@ impl FairGroups {
         if let Some(at) = message.expiry.get() {
             self.expiring.insert((at, message.reference), line);
         }
+        let size = u64::from(message.size);
         self.blocked += 1;
-        self.blocked_bytes += u64::from(message.size);
+        self.blocked_bytes += size;
 
         let group = self.by_id.entry(line.group).or_default();
         group.line_or_insert(line.band).backlog.insert(message.reference, message);
         group.blocked += 1;
         rank(&mut self.by_length, line.group, group.blocked - 1, group.blocked);
+        group.blocked_bytes += size;
+        rank(&mut self.by_bytes, line.group, group.blocked_bytes - size, group.blocked_bytes);
     }
 
     fn unblock(&mut self, line: LineId, reference: Reference) -> Option<Message> {
@@ -154,13 +161,16 @@ impl FairGroups {
         let message = group.line_or_insert(line.band).backlog.remove(&reference)?;
         group.blocked -= 1;
         rank(&mut self.by_length, line.group, group.blocked + 1, group.blocked);
+        let size = u64::from(message.size);
+        group.blocked_bytes -= size;
+        rank(&mut self.by_bytes, line.group, group.blocked_bytes + size, group.blocked_bytes);
 
         self.index.remove(reference);
         if let Some(at) = message.expiry.get() {
             self.expiring.remove(&(at, reference));
         }
         self.blocked -= 1;
-        self.blocked_bytes -= u64::from(message.size);
+        self.blocked_bytes -= size;
         Some(message)
     }
 
@@ -228,7 +238,7 @@ impl FairGroups {
         Some((band, message))
     }
 
-    /// Takes the oldest message of the lowest priority from the longest backlog, so that a flood evicts only its own.
+    /// Takes a message from the longest backlog, so that a flood evicts only its own.
     pub fn take_from_longest(&mut self) -> Option<Message> {
         if self.blocked == 0 {
             return None;
@@ -236,6 +246,21 @@ impl FairGroups {
 
         let lengths = self.by_id.iter().filter(|(_, group)| group.blocked > 0).map(|(id, group)| (group.blocked, *id));
         let (_, group) = *self.by_length.get_or_insert_with(|| lengths.collect()).last()?;
+        self.take_oldest(group)
+    }
+
+    /// The most bytes that one group has blocked, and that group.
+    pub fn largest_backlog(&mut self) -> Option<(u64, u64)> {
+        if self.blocked_bytes == 0 {
+            return None;
+        }
+
+        let sizes = self.by_id.iter().map(|(id, group)| (group.blocked_bytes, *id)).filter(|(bytes, _)| *bytes > 0);
+        self.by_bytes.get_or_insert_with(|| sizes.collect()).last().copied()
+    }
+
+    /// Takes the oldest blocked message of a group's lowest priority.
+    pub fn take_oldest(&mut self, group: u64) -> Option<Message> {
         let mut lines = self.by_id.get(&group)?.lines.iter().rev();
         let (band, reference) = lines.find_map(|line| Some((line.band, line.backlog.first_key()?)))?;
         self.unblock(LineId { group, band }, reference)
@@ -336,6 +361,7 @@ impl FairGroups {
                 && (concurrency == 0 || group.active <= concurrency)
                 && group.owed_offer(concurrency).is_none()
                 && group.blocked == group.messages().count() as u64
+                && group.blocked_bytes == group.messages().map(|m| u64::from(m.size)).sum::<u64>()
         };
         let has_offer = |line: &LineId| {
             self.by_id.get(&line.group).and_then(|group| group.line(line.band)).is_some_and(|line| line.has_offer)
@@ -410,12 +436,12 @@ impl LineId {
     }
 }
 
-/// Moves a group whose number of blocked messages has changed.
-fn rank(by_length: &mut Option<BTreeSet<(u64, u64)>>, group: u64, before: u64, after: u64) {
-    let Some(by_length) = by_length else { return };
-    by_length.remove(&(before, group));
+/// Moves a group whose backlog has changed, if the ranking is in use.
+fn rank(ranking: &mut Option<BTreeSet<(u64, u64)>>, group: u64, before: u64, after: u64) {
+    let Some(ranking) = ranking else { return };
+    ranking.remove(&(before, group));
     if after > 0 {
-        by_length.insert((after, group));
+        ranking.insert((after, group));
     }
 }
 

@@ -12,6 +12,10 @@ use crate::quorum::options::Options;
 use crate::quorum::state::Meta;
 use crate::wire::{DecodeError, Reader};
 
+/// The offered messages that a drop compares with the largest backlog. It bounds the work of a drop, and is a
+/// replicated rule.
+const COMPARED_OFFERS: usize = 64;
+
 /// All state of version 6. It is one of the [`Gates`](super::Gates), and a snapshot has it as one prefix.
 #[derive(Debug, Default)]
 pub(in crate::quorum) struct OptionalState {
@@ -122,6 +126,18 @@ impl Messages {
         let Some(line) = gates.optional.fair.remove(reference) else { return };
         gates.optional.fair.add(reference, line, Place::Delayed);
         self.admit_offers(line.group);
+    }
+
+    /// Takes a message of the fair group whose backlog has the most bytes. `None` if no backlog has any.
+    pub fn take_from_largest_group(&mut self) -> Option<Message> {
+        let (bytes, group) = self.gates.as_mut()?.optional.fair.largest_backlog()?;
+
+        // A group's offer is in no backlog, and can be larger than all backlogs.
+        let offers = self.bands.admitted().take(COMPARED_OFFERS).map(|(_, _, offer)| (offer.size, offer.reference));
+        if let Some((_, reference)) = offers.max().filter(|(size, _)| u64::from(*size) > bytes) {
+            return self.take_selected(&std::iter::once(reference.0).collect()).pop();
+        }
+        self.gates.as_mut()?.optional.fair.take_oldest(group)
     }
 
     /// Drops the delayed message with this schedule id unless it is due, and returns whether there was one.

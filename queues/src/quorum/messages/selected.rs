@@ -52,7 +52,7 @@ impl Messages {
     }
 
     /// Takes them out of their lists. They keep their keys, and the heads among them their groups.
-    fn take_selected(&mut self, selection: &Selection) -> Vec<Message> {
+    pub(super) fn take_selected(&mut self, selection: &Selection) -> Vec<Message> {
         let mut deleted = self.bands.delete(selection);
         deleted.extend(self.returns.delete(selection));
         deleted.iter().for_each(|message| self.uncount_ready(message));

@@ -101,6 +101,22 @@ fn a_full_queue_drops_the_oldest_blocked_message_of_its_longest_group() {
 }
 
 #[test]
+fn from_version_7_a_limit_in_bytes_drops_from_the_group_with_the_most_bytes() {
+    for (version, left) in [(MV6, vec![11, 91, 13, 93, 14]), (MV7, vec![11, 91, 12, 93, 13, 14])] {
+        let mut m = Member { version, ..fair(0, Config { max_length_bytes: Some(240), ..Config::default() }) };
+        send(&mut m, [11, 12, 13, 14, 91, 92, 93]);
+        assert_eq!(drain(&mut m), left);
+    }
+}
+
+#[test]
+fn a_lone_message_that_is_larger_than_every_backlog_is_dropped_first() {
+    let mut m = Member { version: MV7, ..fair(0, Config { max_length_bytes: Some(100), ..Config::default() }) };
+    send(&mut m, [11, 12, 13, 91]);
+    assert_eq!(drain(&mut m), [11, 12, 13]);
+}
+
+#[test]
 fn blocked_messages_expire_on_time_and_can_be_listed_deleted_and_purged() {
     let mut m = fair(2, Config::default());
     send(&mut m, [11, 12, 13, 14, 21, 22, 31]);
