@@ -8,6 +8,7 @@
 mod gate;
 mod ledger;
 mod monitor;
+mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -8,11 +8,12 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use warren_cluster::peer_calls::{Callers, PeerCalls, reply_json};
 use warren_env::time::Instant;
+use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::transport::CallTarget;
 
 use super::ledger::Shares;
-use super::{Quotas, setting};
+use super::{Quotas, setting, streams};
 use crate::node::Broker;
 
 /// The peer call that carries a [`Report`]. A quota needs `warren_0.5.0`, so older nodes never get it.
@@ -105,7 +106,8 @@ async fn measure(broker: &Broker, groups: &[GroupId]) -> Shares {
     for (group, stats) in led {
         let bytes = stats.ready_bytes + stats.unacknowledged_bytes + stats.delayed_bytes + stats.dead_bytes;
         if let Some(queue) = view.queue_of_group(group).filter(|_| bytes > 0) {
-            *shares.entry(queue.vhost.to_string()).or_default() += bytes;
+            let cap = if queue.kind == QueueKind::Stream { streams::max_charge(broker, group) } else { None };
+            *shares.entry(queue.vhost.to_string()).or_default() += bytes.min(cap.unwrap_or(u64::MAX));
         }
     }
     shares

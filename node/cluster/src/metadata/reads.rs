@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use warren_metastore::projections::{Applied, QueueTarget};
 use warren_metastore::records::{
-    Claim, Definition, Exchange, Hold, Node, Queue, QueueKind, Standby, StandbyRole, Stored, User, Vhost,
+    Claim, Definition, Exchange, Hold, Node, Parameter, Queue, QueueKind, Standby, StandbyRole, Stored, User, Vhost,
 };
 use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::table::FieldTable;
@@ -108,12 +108,15 @@ impl Metadata {
 
     /// [`quorum_config`](Self::quorum_config) for a stream.
     pub fn stream_config(&self, group: GroupId) -> Option<warren_proto::peer::StreamConfig> {
-        let queue = self.queue_of_group(group).filter(|_| self.shared.current.load(Ordering::Acquire))?;
-        let arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
-        Some(policy::stream_config(
-            &arguments,
-            &policy::merged(&self.queue_policies(&queue.vhost, &queue.name, queue.kind)),
-        ))
+        let (queue, arguments, policies) = self.queue_settings(group)?;
+        let config = policy::stream_config(&arguments, &policies);
+        Some(self.quota_bytes(&queue.vhost).map_or(config, |quota| policy::stream_config_under_quota(config, quota)))
+    }
+
+    /// A virtual host's `max-bytes`. A negative value means none.
+    fn quota_bytes(&self, vhost: &str) -> Option<u64> {
+        let limits = Parameter::get(&self.tree(), vhost, "vhost-limits", "limits").ok()??;
+        limits.value.get("max-bytes")?.as_u64()
     }
 
     /// How long a consumer's node may be unreachable before the consumer is passed over, by default.

@@ -31,4 +31,4 @@ pub use options::{
 };
 pub use priority_mode::priority_mode;
 pub use protection::PROTECTION_KEY;
-pub use stream::{initial_cluster_size, stream_config};
+pub use stream::{initial_cluster_size, stream_config, stream_config_under_quota};

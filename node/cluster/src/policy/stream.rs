@@ -8,6 +8,10 @@ use warren_proto::table::FieldTable;
 
 const DEFAULT_SEGMENT_BYTES: u64 = 500_000_000;
 const DEFAULT_FILTER_BYTES: u64 = 16;
+/// A quota has room for this many segments. Retention spares the newest one of each stream.
+const SEGMENTS_PER_QUOTA: u64 = 256;
+/// Each segment costs files and syncs, so a small retention makes it no smaller than this. Only a small quota does.
+const SMALL_SEGMENT_BYTES: u64 = 4 << 20;
 
 fn number(key: &str, arguments: &FieldTable, policies: &Definition) -> Option<u64> {
     policies.get(key).and_then(Value::as_u64).or_else(|| arguments.get(&format!("x-{key}"))?.as_int()?.try_into().ok())
@@ -27,9 +31,36 @@ pub fn stream_config(arguments: &FieldTable, policies: &Definition) -> StreamCon
     }
 }
 
+/// Closes segments early enough that what is past retention takes only a small part of the virtual host's quota.
+pub fn stream_config_under_quota(config: StreamConfig, quota: u64) -> StreamConfig {
+    if config.max_bytes.is_none() && config.max_age_ms.is_none() {
+        return config;
+    }
+
+    let by_retention = config.max_bytes.unwrap_or(u64::MAX).max(SMALL_SEGMENT_BYTES);
+    let by_quota = (quota / SEGMENTS_PER_QUOTA).max(1);
+    StreamConfig { segment_bytes: config.segment_bytes.min(by_retention).min(by_quota), ..config }
+}
+
 /// The replicas of a new stream; by default, one on every node.
 pub fn initial_cluster_size(arguments: &FieldTable, policies: &Definition) -> usize {
     number("initial-cluster-size", arguments, policies)
         .filter(|size| *size > 0)
         .map_or(usize::MAX, |size| size as usize)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quota_shortens_only_the_segments_that_retention_can_delete() {
+        let plain = stream_config(&FieldTable::new(), &Definition::new());
+        let segment = |config| stream_config_under_quota(config, 25_600_000_000).segment_bytes;
+
+        assert_eq!(segment(plain), DEFAULT_SEGMENT_BYTES);
+        assert_eq!(segment(StreamConfig { max_age_ms: Some(1), ..plain }), 100_000_000);
+        assert_eq!(segment(StreamConfig { max_bytes: Some(1), ..plain }), SMALL_SEGMENT_BYTES);
+        assert_eq!(segment(StreamConfig { max_bytes: Some(1), segment_bytes: 1000, ..plain }), 1000);
+    }
 }
