@@ -17,8 +17,14 @@ use warren_proto::message::Message;
 
 /// Returns from which a message is in a loop.
 pub(crate) const MIN_RETURNS: u64 = 10;
-/// Messages that are remembered. The one that was returned longest ago makes room.
+/// Messages that are remembered. Of those that are not pinned, the one that was returned longest ago makes room.
 const MAX_MESSAGES: usize = 256;
+/// In a loop of more messages than the table holds, each would be evicted before it came round again. So the first few
+/// of a queue are *pinned*. Half of the table stays free for the others.
+const MAX_PINNED_PER_QUEUE: usize = 8;
+const MAX_PINNED: usize = MAX_MESSAGES / 2;
+/// How long a pin waits for its message's next return, unless the loop is known to be slower.
+const PIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Bytes from each end of a body that tell it from others.
 const SAMPLED_BYTES: usize = 512;
 /// A loop has ended once its message has stayed away for this many of its usual rounds, within these bounds.
@@ -68,9 +74,14 @@ struct Entry {
     last_at: Instant,
     /// The returns that were seen here between those two times.
     rounds: u32,
+    has_pin: bool,
 }
 
 impl Entry {
+    fn is_pinned(&self, now: Instant) -> bool {
+        self.has_pin && (now <= self.last_at + PIN_TIMEOUT || self.is_going_on(now))
+    }
+
     fn is_going_on(&self, now: Instant) -> bool {
         let Some(round) = (self.last_at - self.first_at).checked_div(self.rounds) else { return false };
         now <= self.last_at + (round * QUIET_ROUNDS).clamp(MIN_QUIET, MAX_QUIET)
@@ -107,11 +118,16 @@ impl Loops {
         }
 
         if table.len() == MAX_MESSAGES
-            && let Some(oldest) = table.iter().min_by_key(|(_, entry)| entry.last_at).map(|(key, _)| *key)
+            && let Some(oldest) =
+                table.iter().min_by_key(|(_, entry)| (entry.is_pinned(now), entry.last_at)).map(|(key, _)| *key)
         {
             table.remove(&oldest);
         }
-        table.insert(key, Entry { state: outcome, first_at: now, last_at: now, rounds: 0 });
+
+        let pinned = || table.values().filter(|entry| entry.is_pinned(now));
+        let has_pin = pinned().filter(|entry| entry.state.group == outcome.group).count() < MAX_PINNED_PER_QUEUE
+            && pinned().count() < MAX_PINNED;
+        table.insert(key, Entry { state: outcome, first_at: now, last_at: now, rounds: 0, has_pin });
     }
 
     /// The message has left its queue.
@@ -169,6 +185,17 @@ mod tests {
         let out: Vec<Return> = (0..100).map(|_| deliver(&loops, 1, now)).collect();
         out.into_iter().for_each(|one| loops.returned(one, now));
         assert_eq!(loops.returns(QUEUE, 1, now), 1);
+    }
+
+    #[test]
+    fn a_loop_of_more_messages_than_the_table_holds_is_found() {
+        let loops = Loops::default();
+        let mut now = Instant::now();
+        for fingerprint in (0..MIN_RETURNS).flat_map(|_| 0..500) {
+            now += Duration::from_millis(1);
+            loops.returned(deliver(&loops, fingerprint, now), now);
+        }
+        assert_eq!(loops.list(now).len(), MAX_PINNED_PER_QUEUE);
     }
 
     #[test]
