@@ -1,4 +1,4 @@
-//! The publishes of this node's clients that were dropped because no binding matched.
+//! The messages that this node dropped because no binding matched: publishes, and releases from holding queues.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

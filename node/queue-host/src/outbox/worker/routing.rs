@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use smallvec::SmallVec;
 use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
+use warren_proto::message::Message;
 use warren_queues::outbox::Letter;
 
 use super::Worker;
@@ -16,6 +17,7 @@ use crate::outbox::outgoing::{Outgoing, Route};
 use crate::outbox::pipeline::Pipeline;
 use crate::outbox::reader::CHUNK;
 use crate::outbox::source::Strategy;
+use crate::symptoms::UnroutablePublishes;
 
 impl Worker {
     /// Reads and routes the next letters. Returns whether there were any.
@@ -94,12 +96,34 @@ impl Worker {
                 self.link.route(id, &targets);
                 self.link.keep(letter.position, content);
             }
-            Err(cause) => self.drop_unroutable(id, letter, cause),
+            Err(cause) => {
+                // A message that an exchange remembers has not gone astray.
+                if route.history.exchanges.is_empty() {
+                    self.report_unroutable_release(message);
+                }
+                self.drop_unroutable(id, letter, cause);
+            }
         }
     }
 
     fn route_of(&self, content: &Outgoing) -> Route {
         content.route(&self.cx.router, &self.cx.name, &self.outbox.address.exchange)
+    }
+
+    /// Reports a held message as it would have been without its hold.
+    fn report_unroutable_release(&self, message: &Message) {
+        if !matches!(self.outbox.config.strategy, Strategy::Release(_)) {
+            return;
+        }
+
+        let vhost: Arc<str> = Arc::from(self.cx.name.vhost.as_str());
+        let exchange: Arc<str> = Arc::from(&*self.outbox.address.exchange);
+        // An exchange of another type holds only MQTT's delayed publishes, and a topic without subscribers is the rule.
+        if self.cx.router.metadata().exchange(&vhost, &exchange).is_none_or(|record| record.hold().is_none()) {
+            return;
+        }
+        let keys = vec![message.routing_key_lossy().to_string()];
+        self.cx.router.stats.totals::<UnroutablePublishes>().add(&vhost, &exchange, 1, keys);
     }
 
     fn drop_unroutable(&mut self, id: u64, letter: &Letter, cause: DropCause) {

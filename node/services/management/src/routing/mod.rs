@@ -24,7 +24,7 @@ const MAX_KEY_BYTES: usize = 255;
 pub struct Explanation {
     /// The outcome, in a sentence or two.
     pub summary: String,
-    /// Whether the message reaches a queue.
+    /// Whether the message reaches a queue other than a holding queue.
     pub routed: bool,
     /// The tree of its way, depth first.
     pub steps: Vec<Step>,

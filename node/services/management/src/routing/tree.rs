@@ -53,10 +53,10 @@ impl<'a> Builder<'a> {
 
     pub fn explain(mut self, exchange: &str, keys: &[&[u8]]) -> Explanation {
         let (mut pass, is_repeatable) = self.route(exchange, false, keys);
-        let queues: BTreeSet<String> = pass.hops.values().flatten().filter_map(queue_of).collect();
+        let (queues, is_held) = self.final_queues(&pass);
         self.exchange(&mut pass, 0, Via::Publish, format!("publish with key {}", quoted(keys[0])), exchange);
 
-        let mut summary = summary(&queues);
+        let mut summary = summary(&queues, is_held);
         if !is_repeatable {
             summary += " An exchange chooses at random, so the next message may go elsewhere.";
         }
@@ -64,6 +64,26 @@ impl<'a> Builder<'a> {
             summary += &format!(" Only the first {MAX_STEPS} steps are shown.");
         }
         Explanation { summary, routed: !queues.is_empty(), ..self.found }
+    }
+
+    /// The queues that have the message once all holding queues have released it, and whether it passes any.
+    fn final_queues(&self, first: &Pass<'_>) -> (BTreeSet<String>, bool) {
+        let mut queues = BTreeSet::new();
+        let mut holding = BTreeSet::new();
+        let mut passes = vec![first.hops.clone()];
+
+        while let Some(pass) = passes.pop() {
+            for (exchange, hop) in pass.iter().flat_map(|(from, hops)| hops.iter().map(move |hop| (from, hop))) {
+                match hop {
+                    Hop::Binding(Destination::Queue(queue)) => _ = queues.insert(queue.name.to_string()),
+                    Hop::Held(queue) if holding.insert(queue.group) => {
+                        passes.push(self.route(exchange, true, first.keys).0.hops);
+                    }
+                    _ => {}
+                }
+            }
+        }
+        (queues, !holding.is_empty())
     }
 
     fn route<'k>(&self, exchange: &str, is_released: bool, keys: &'k [&'k [u8]]) -> (Pass<'k>, bool) {
@@ -179,17 +199,13 @@ impl<'a> Builder<'a> {
     }
 }
 
-fn queue_of(hop: &Hop) -> Option<String> {
-    match hop {
-        Hop::Binding(Destination::Queue(queue)) | Hop::Held(queue) => Some(queue.name.to_string()),
-        _ => None,
-    }
-}
-
-fn summary(queues: &BTreeSet<String>) -> String {
+fn summary(queues: &BTreeSet<String>, is_held: bool) -> String {
     let named: Vec<String> = queues.iter().take(MAX_NAMED).map(|name| quoted(name.as_bytes())).collect();
     let named = named.join(", ");
     match queues.len() {
+        0 if is_held => {
+            "The message reaches no queue. It is held, and then dropped even if it is mandatory.".to_owned()
+        }
         0 => "The message reaches no queue. It is dropped, or returned if it is mandatory.".to_owned(),
         1 => format!("The message reaches queue {named}."),
         count @ 2..=MAX_NAMED => format!("The message reaches {count} queues: {named}."),
