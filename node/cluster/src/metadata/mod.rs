@@ -80,6 +80,9 @@ pub trait Observer: Send + Sync {
 
     /// A virtual host, or one of its runtime parameters, was created, updated or deleted.
     fn vhost_changed(&self, _name: &str) {}
+
+    /// A virtual host was created, deleted, or replaced by another of its name.
+    fn vhost_created_or_deleted(&self, _name: &str) {}
 }
 
 /// What the metadata group's member on this node shares with everybody else on it.

@@ -90,6 +90,12 @@ impl Shared {
                 }
                 RecordChange::Vhost(delta) => {
                     policies = true;
+                    if let Some(vhost) = delta.created().or(delta.removed()) {
+                        self.observers
+                            .read()
+                            .iter()
+                            .for_each(|observer| observer.vhost_created_or_deleted(&vhost.name));
+                    }
                     if let Some(vhost) = delta.new.or(delta.old) {
                         self.notify_of_vhost(&vhost.name);
                     }

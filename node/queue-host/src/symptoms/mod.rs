@@ -15,7 +15,7 @@ pub use loops::{Loop, Loops};
 pub(crate) use loops::{MIN_RETURNS, Return, fingerprint};
 pub use takeovers::Takeovers;
 pub(crate) use unroutable::remember_key;
-pub use unroutable::{Unroutable, UnroutablePublishes};
+pub use unroutable::{Unroutable, UnroutableCleanup, UnroutablePublishes};
 
 /// Bytes of a payload that a description shows.
 const SHOWN_BYTES: usize = 64;

@@ -6,9 +6,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use warren_cluster::metadata::Observer;
 use warren_env::time::{Instant, wall_ms};
+use warren_metastore::records::{Delta, Queue};
 
 use super::quoted;
+use crate::stats::Stats;
 
 /// Exchanges that are remembered. The one with the oldest drop makes room.
 const MAX_EXCHANGES: usize = 256;
@@ -95,6 +98,18 @@ impl UnroutablePublishes {
             let routing_keys = keys.iter().map(|key| quoted(key.as_bytes())).collect::<Vec<_>>().join(", ");
             tracing::info!(%vhost, %exchange, messages, %routing_keys, "dropped unroutable messages");
         }
+    }
+}
+
+/// Forgets the drops of a deleted virtual host, whose name may go to another team.
+pub struct UnroutableCleanup(pub Arc<Stats>);
+
+impl Observer for UnroutableCleanup {
+    fn queue_changed(&self, _: &Delta<Queue>) {}
+
+    // Also at a creation, since connections can still note drops just after the deletion.
+    fn vhost_created_or_deleted(&self, name: &str) {
+        self.0.totals::<UnroutablePublishes>().0.lock().exchanges.retain(|(vhost, _), _| **vhost != *name);
     }
 }
 
