@@ -258,7 +258,7 @@ declare namespace Api {
   }
 
   interface Finding extends Named {
-    kind: "queue" | "exchange";
+    kind: "queue" | "exchange" | "vhost";
     problem: string;
     reason: string;
     client?: Client;

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use warren_broker::access::Resource;
+use warren_broker::quota::Usage;
 use warren_metastore::projections::QueueTarget;
 
 use crate::stats::{self, Kind, Query};
@@ -37,6 +38,8 @@ const UNROUTABLE: &str = "unroutable";
 pub enum Problem {
     /// The queue has no leader.
     Unavailable,
+    /// The virtual host is at its quota, so its publishers are blocked.
+    QuotaReached,
     /// Messages left it unconsumed and reached no other queue.
     Dropping,
     /// Consumers keep returning one message.
@@ -66,23 +69,25 @@ pub enum Object {
     Queue,
     /// An exchange.
     Exchange,
+    /// A virtual host.
+    Vhost,
 }
 
-/// One problem of one queue or exchange.
+/// One problem of one queue, exchange or virtual host.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Finding {
     /// Its virtual host.
     pub vhost: String,
     /// Its name.
     pub name: String,
-    /// Which of the two it is.
+    /// Which of these it is.
     #[serde(default)]
     pub kind: Object,
     /// What is wrong.
     pub problem: Problem,
     /// The evidence, in a sentence or two.
     pub reason: String,
-    /// The queue's depth, except for `Unavailable`, `Dropping`, `RedeliveryLoop` and `Unroutable`.
+    /// The queue's depth, except for `Unavailable`, `Dropping` and `RedeliveryLoop`.
     pub messages: Option<u64>,
     /// The session of the consumer at fault.
     pub channel_pid: Option<String>,
@@ -97,6 +102,21 @@ impl Finding {
         let name = queue.name.to_string();
         let kind = Object::Queue;
         Finding { vhost, name, kind, problem, reason, messages: None, channel_pid: None, routing_keys: Vec::new() }
+    }
+
+    fn quota_reached(vhost: &str, Usage { limit, used }: Usage) -> Self {
+        Finding {
+            vhost: vhost.to_owned(),
+            name: vhost.to_owned(),
+            kind: Object::Vhost,
+            problem: Problem::QuotaReached,
+            reason: format!(
+                "The virtual host holds {used} bytes, and its max-bytes is {limit}. Its publishers are blocked."
+            ),
+            messages: None,
+            channel_pid: None,
+            routing_keys: Vec::new(),
+        }
     }
 }
 
@@ -190,6 +210,11 @@ pub async fn list(
             let may_read = may_read(&drops.vhost, Resource::Exchange(name));
             items.push(clients::unroutable_finding(drops, may_read));
         }
+    }
+
+    if let Scope::Vhosts(passes) = scope {
+        let reached = broker.quotas().all().into_iter().filter(|(vhost, usage)| usage.is_reached() && passes(vhost));
+        items.extend(reached.map(|(vhost, usage)| Finding::quota_reached(&vhost, usage)));
     }
 
     items.sort_by(|a, b| rank(a).cmp(&rank(b)));

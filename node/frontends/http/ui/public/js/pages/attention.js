@@ -26,7 +26,7 @@ import { explainRoute } from "./route.js";
 
 /** The overview shows this many findings, the most urgent. */
 const ON_OVERVIEW = 8;
-const URGENT = ["unavailable", "dropping", "redelivery_loop", "not_acknowledging"];
+const URGENT = ["unavailable", "quota_reached", "dropping", "redelivery_loop", "not_acknowledging"];
 
 /** @param {Api.Finding} finding */
 const tone = ({ problem }) => (URGENT.includes(problem) ? "bad" : "warn");
@@ -42,7 +42,11 @@ const explanation = ({ vhost, name, reason, client, routing_keys: keys }) => [
 ];
 
 /** @param {Api.Finding} finding */
-const subjectLink = ({ kind, vhost, name }) => (kind === "exchange" ? exchangeLink : queueLink)(vhost, name);
+const subjectLink = ({ kind, vhost, name }) => {
+  // Only administrators can open a virtual host's page.
+  if (kind === "vhost") return name;
+  return (kind === "exchange" ? exchangeLink : queueLink)(vhost, name);
+};
 
 /** @param {Api.Finding} finding */
 export const findingNotice = (finding) => notice(tone(finding), explanation(finding));
@@ -50,7 +54,7 @@ export const findingNotice = (finding) => notice(tone(finding), explanation(find
 /** @param {Api.Finding} finding */
 const item = (finding) =>
   html`<li>
-    <div>${subjectLink(finding)}${note(when(finding.vhost !== "/", `in ${finding.vhost}`))}</div>
+    <div>${subjectLink(finding)}${note(when(finding.vhost !== "/" && finding.kind !== "vhost", `in ${finding.vhost}`))}</div>
     <div>${problemBadge(finding)}</div>
     <p>${explanation(finding)}</p>
   </li>`;
