@@ -87,6 +87,13 @@ impl Lag {
     }
 }
 
+/// During a drill, for how many seconds nothing has been copied.
+pub(crate) fn drill_lag_seconds(broker: &Broker) -> Option<f64> {
+    let tree = broker.metadata().tree();
+    let standby = Standby::get(&tree).ok()?.filter(|_| StandbyDrill::exists(&tree))?;
+    Some(clock::now_ms().saturating_sub(standby.complete_ms.max(standby.epoch)) as f64 / 1000.0)
+}
+
 /// All that `warren standby status` shows.
 #[derive(Debug, Clone, Serialize)]
 pub struct Status {

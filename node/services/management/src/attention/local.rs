@@ -36,7 +36,7 @@ pub async fn rows(broker: &Broker, query: &Query, led: &[(GroupId, QueueStats)])
             oldest: ages.get(group).copied(),
             has_dead_letters: head.is_dead_letter,
             paused_by: pause.is_paused().then_some(pause.user),
-            is_meant_to_hold: is_meant_to_hold(queue, stats),
+            is_meant_to_hold: is_meant_to_hold(queue, stats) || broker.metadata().is_standby_vhost(&queue.vhost),
             ready_history: ready_history(broker, *group, query.thresholds.growing_for.into()),
         };
         let finding = |(problem, reason)| {

@@ -61,6 +61,8 @@ pub struct Health {
     network: Network,
     /// Set if the cluster is a warm standby.
     standby: Option<Lag>,
+    /// Set while it is promoted for a drill.
+    drill_lag_seconds: Option<f64>,
     /// The bindings of headers exchanges that have a list or a table as a value.
     compound_bindings: Vec<Binding>,
     /// The parameters with a URI that the surveying node cannot decrypt.
@@ -90,6 +92,7 @@ impl Health {
             groups,
             unreplicated,
             standby: None,
+            drill_lag_seconds: None,
             compound_bindings: Vec::new(),
             undecryptable: Vec::new(),
             policies: Vec::new(),

@@ -16,7 +16,7 @@ use super::{Group, GroupName, Health, Member, Node, NodeState, Unreplicated};
 use crate::cluster::{self, NodeFacts};
 use crate::groups::{RaftState, Replicas};
 use crate::queues::{self, Selector};
-use crate::standby::Lag;
+use crate::standby::{Lag, drill_lag_seconds};
 use crate::wire::{LOCAL_FACTS, Request};
 use crate::{Process, Result, disk, peers, policy_effect};
 
@@ -42,6 +42,7 @@ impl Health {
         Ok(Health {
             unreplicated: unreplicated(broker),
             standby: Lag::read(broker),
+            drill_lag_seconds: drill_lag_seconds(broker),
             compound_bindings,
             undecryptable: super::uris::undecryptable(broker),
             policies,

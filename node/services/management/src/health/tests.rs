@@ -256,3 +256,15 @@ fn a_disk_alarm_names_the_largest_queues_that_the_user_sees() {
                The largest: 'orders' in vhost 'shop' (quorum, 1.5 GB).";
     assert!(reason.ends_with(end), "{reason}");
 }
+
+#[test]
+fn a_drill_counts_as_behind_once_a_standby_would() {
+    for (lag, problem) in [(5.0, Problem::Standby), (31.0, Problem::StandbyBehind)] {
+        let health = Health { drill_lag_seconds: Some(lag), ..Health::new(nodes(1, &[]), Vec::new(), Vec::new()) };
+        let findings = health.findings();
+        assert!(
+            findings.iter().any(|found| found.problem == problem && found.reason.contains("drill")),
+            "{findings:?}"
+        );
+    }
+}
