@@ -248,8 +248,7 @@ impl<'a> Run<'a> {
         };
         self.each(&document.topic_permissions, what, |permission| self.topic_permission(permission)).await?;
 
-        let what = |of: &document::GlobalParameter| format!("global parameter '{}'", of.name);
-        self.each(&document.global_parameters, what, |parameter| self.global_parameter(parameter)).await?;
+        self.global_parameters(&document.global_parameters).await?;
         let what = |of: &document::Policy| format!("policy '{}' in virtual host '{}'", of.name, of.vhost);
         self.each(&document.policies, what, |policy| self.policy(policy)).await?;
 

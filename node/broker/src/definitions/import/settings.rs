@@ -1,12 +1,13 @@
 //! Virtual hosts, policies and parameters.
 
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
+use warren_cluster::events::acting_user;
 use warren_cluster::metadata::WriteError;
 use warren_cluster::policy::Kind;
 use warren_metastore::records::{self, GlobalParameter, OperatorPolicy, Unknown};
 use warren_metastore::tree::MetaError;
 
-use super::{Failure, Prepared, Rejection, Run, is_nothing, name};
+use super::{Failure, ImportError, Prepared, Rejection, Run, is_nothing, name};
 use crate::definitions::document::{self, tags};
 use crate::definitions::unsupported::{KEPT_POLICY_KEYS, queue_type, take_mirroring};
 use crate::extension::{SHOVEL, UPSTREAM, UPSTREAM_SET};
@@ -89,7 +90,26 @@ impl Run<'_> {
         Ok(())
     }
 
-    pub(super) fn global_parameter(&self, of: &document::GlobalParameter) -> Prepared {
+    /// Global parameters have no events, so the history is told here of those that the import has changed.
+    pub(super) async fn global_parameters(&self, all: &[document::GlobalParameter]) -> Result<(), ImportError> {
+        let metadata = &self.broker.metadata;
+        let before = metadata.tree();
+        let what = |of: &document::GlobalParameter| format!("global parameter '{}'", of.name);
+        let outcome = self.each(all, what, |parameter| self.global_parameter(parameter)).await;
+
+        // An import that fails may have set some of them.
+        let after = metadata.tree();
+        let user = acting_user().unwrap_or_else(|| self.actor.name().into());
+        for of in all {
+            let value = |tree| GlobalParameter::get(tree, &of.name).ok().flatten().map(|stored| stored.record.value);
+            if value(&before) != value(&after) {
+                metadata.events().history.record("parameter.global.set", Some(&*user), || json!({"name": of.name}));
+            }
+        }
+        outcome
+    }
+
+    fn global_parameter(&self, of: &document::GlobalParameter) -> Prepared {
         name(&of.name)?;
         if of.name == CLUSTER_ID {
             return Ok(None);
