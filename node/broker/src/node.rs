@@ -14,7 +14,7 @@ use warren_cluster::membership::identity_file::Cluster;
 use warren_cluster::metadata::Metadata;
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
-use warren_proto::ids::{GroupId, NodeId, SessionRef};
+use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};
 use warren_queue_host::error::BrokerError;
 use warren_raft::driver::STAGING_BYTES;
 use warren_raft::log_store::{LogStore, LogStoreStats};
@@ -392,10 +392,10 @@ impl Broker {
         Arc::clone(&self.hosts).read_heads(groups).await
     }
 
-    /// The cluster time of one log entry, given by its index, of each of these local queues.
+    /// For each of these local queues, the cluster time since which one of the given messages waits for a consumer.
     #[warren_env::boxed]
-    pub async fn entry_times(&self, indexes: Vec<(GroupId, u64)>) -> Vec<(GroupId, u64)> {
-        Arc::clone(&self.hosts).entry_times(indexes).await
+    pub async fn waiting_since(&self, queues: Vec<(GroupId, Vec<Reference>)>) -> Vec<(GroupId, u64)> {
+        Arc::clone(&self.hosts).waiting_since(queues).await
     }
 
     /// The cluster time of one message, given by its offset, of each of these streams.

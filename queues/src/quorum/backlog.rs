@@ -1,6 +1,6 @@
 //! How long messages have waited, and who sends them.
 
-use warren_proto::ids::SessionRef;
+use warren_proto::ids::{Reference, SessionRef};
 
 use super::state::Queue;
 use crate::ConsumerKey;
@@ -15,12 +15,24 @@ impl Queue {
 
     /// The arrival of the oldest message that is ready or unacknowledged.
     pub fn oldest_arrival(&self) -> Option<Arrival> {
+        self.longest_waiting().first().map(|oldest| Arrival::InLog(oldest.index()))
+    }
+
+    /// The few ready or unacknowledged messages that may have waited longest, in the order of their publishing. The
+    /// first has, unless it was delayed, which only its log entry tells.
+    pub fn longest_waiting(&self) -> Vec<Reference> {
         let bands = self.messages.bands();
         let fresh = bands.iter().filter_map(|(_, fifo)| fifo.head());
         let admitted = bands.admitted().take(SEARCH_DEPTH).map(|(_, _, message)| message.reference);
         let returned = self.messages.returns().iter().take(SEARCH_DEPTH).map(|message| message.reference);
         let held = self.consumers.iter().flat_map(|c| c.held.iter().take(SEARCH_DEPTH)).map(|(_, m)| m.reference);
-        fresh.chain(admitted).chain(returned).chain(held).min().map(|oldest| Arrival::InLog(oldest.index()))
+        let first_admitted = bands.admitted().next().map(|(_, _, message)| message.reference);
+
+        let candidates = [fresh.min(), admitted.min(), first_admitted, returned.min(), held.min()];
+        let mut candidates: Vec<Reference> = candidates.into_iter().flatten().collect();
+        candidates.sort_unstable();
+        candidates.dedup();
+        candidates
     }
 
     /// The delivery that a consumer has held the longest.

@@ -54,7 +54,7 @@ mod time;
 mod version;
 mod withhold;
 
-pub use codec::{Decoder, stored_message};
+pub use codec::{Decoder, stored_due_time, stored_message};
 pub use command::{Attach, Attributes, Command, Enqueue, Mode, Modify, Request, Traits};
 pub use config::{Config, DeadLetter, DeadLetterStrategy, DelayedRetry, Overflow, PriorityMode, RetryOn};
 pub use effects::{CreditReply, DeadReason, Delivered, Effect, Effects, TimerKey};

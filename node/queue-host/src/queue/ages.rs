@@ -8,9 +8,10 @@ use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use warren_cluster::clock::{from_wall, now_ms};
 use warren_env::time::Instant;
-use warren_proto::ids::GroupId;
+use warren_proto::ids::{GroupId, Reference};
 use warren_proto::stream::OffsetSpec;
 use warren_queues::ConsumerKey;
+use warren_queues::quorum::stored_due_time;
 
 use super::heads::READ_BUDGET;
 use super::hosts::QueueHosts;
@@ -20,45 +21,78 @@ use crate::stream::Reader;
 /// When each delivery, by consumer and id, was first seen.
 type FirstSeen = BTreeMap<(ConsumerKey, u64), u64>;
 
+/// Since when a message waits for a consumer.
+#[derive(Clone, Copy)]
+struct Wait {
+    reference: Reference,
+    since_ms: u64,
+    was_delayed: bool,
+}
+
 #[derive(Default)]
 pub(super) struct AgeCache {
-    /// The position and time of each queue's entry or chunk that was last read.
-    entries: Mutex<FxHashMap<GroupId, (u64, u64)>>,
+    /// The messages of each queue that were last read.
+    waits: Mutex<FxHashMap<GroupId, Vec<Wait>>>,
+    /// The offset and time of each stream's chunk that was last read.
+    chunks: Mutex<FxHashMap<GroupId, (u64, u64)>>,
     deliveries: Mutex<FxHashMap<GroupId, FirstSeen>>,
 }
 
 impl QueueHosts {
-    /// The cluster time of one log entry of each queue, as far as they can be read soon.
+    /// For each queue, the earliest cluster time at which one of these messages arrived or, if it was delayed, was
+    /// due. Queues whose log entries cannot be read soon are left out.
     #[warren_env::boxed]
-    pub async fn entry_times(self: Arc<Self>, indexes: Vec<(GroupId, u64)>) -> Vec<(GroupId, u64)> {
+    pub async fn waiting_since(self: Arc<Self>, queues: Vec<(GroupId, Vec<Reference>)>) -> Vec<(GroupId, u64)> {
         let read = move || {
             let view = self.metadata.projections().load();
-            let cache = &self.heads.ages.entries;
-            cache.lock().retain(|group, _| view.queue_of_group(*group).is_some());
-            let entries = self.entry_reader();
-            let deadline = Instant::now() + READ_BUDGET;
+            let cache = &self.heads.ages;
+            cache.waits.lock().retain(|group, _| view.queue_of_group(*group).is_some());
+            cache.chunks.lock().retain(|group, _| view.queue_of_group(*group).is_some());
 
-            let time = |(group, index)| {
-                if let Some((_, at_ms)) = cache.lock().get(&group).filter(|(known, _)| *known == index) {
-                    return Some((group, *at_ms));
-                }
-                if Instant::now() > deadline {
-                    return None;
-                }
-                let at_ms = entries.read(group, &[index]).ok()?.pop()??.ts_ms();
-                cache.lock().insert(group, (index, at_ms));
-                Some((group, at_ms))
+            let deadline = Instant::now() + READ_BUDGET;
+            let time = |(group, messages): (GroupId, Vec<Reference>)| {
+                Some((group, self.earliest_wait(group, &messages, deadline)?))
             };
-            indexes.into_iter().filter_map(time).collect()
+            queues.into_iter().filter_map(time).collect()
         };
         warren_env::blocking::spawn(read).await.unwrap_or_default()
+    }
+
+    /// `messages` are in the order of the log.
+    fn earliest_wait(&self, group: GroupId, messages: &[Reference], deadline: Instant) -> Option<u64> {
+        let cache = &self.heads.ages.waits;
+        let known = cache.lock().get(&group).cloned().unwrap_or_default();
+
+        let mut waits = Vec::new();
+        for &reference in messages {
+            let cached = known.iter().find(|wait| wait.reference == reference).copied();
+            let Some(wait) = cached.or_else(|| self.read_wait(group, reference, deadline)) else { break };
+            waits.push(wait);
+            // The others arrived later, so they cannot have waited longer.
+            if !wait.was_delayed {
+                break;
+            }
+        }
+
+        let earliest = waits.iter().map(|wait| wait.since_ms).min();
+        cache.lock().insert(group, waits);
+        earliest
+    }
+
+    fn read_wait(&self, group: GroupId, reference: Reference, deadline: Instant) -> Option<Wait> {
+        if Instant::now() > deadline {
+            return None;
+        }
+        let entry = self.entry_reader().read(group, &[reference.index()]).ok()?.pop()??;
+        let due_ms = entry.get(reference.position().into()).and_then(|command| stored_due_time(&command));
+        Some(Wait { reference, since_ms: entry.ts_ms().max(due_ms.unwrap_or(0)), was_delayed: due_ms.is_some() })
     }
 
     /// The time of the chunk at one offset of each stream, as far as it is cached or can be read soon.
     #[warren_env::boxed]
     pub async fn chunk_times(&self, offsets: Vec<(GroupId, u64)>) -> Vec<(GroupId, u64)> {
         let mut times = Vec::new();
-        let cache = &self.heads.ages.entries;
+        let cache = &self.heads.ages.chunks;
         let deadline = Instant::now() + READ_BUDGET;
         for (group, offset) in offsets {
             let cached = cache.lock().get(&group).filter(|(known, _)| *known == offset).map(|(_, at_ms)| *at_ms);

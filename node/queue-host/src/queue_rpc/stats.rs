@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use warren_proto::ids::SessionRef;
+use warren_proto::ids::{Reference, SessionRef};
 use warren_queues::Drops;
 use warren_queues::quorum::ConsumerStatus;
 
@@ -24,6 +24,8 @@ pub struct QueueStats {
     pub publisher_sessions: Vec<SessionRef>,
     /// When the oldest ready or unacknowledged message arrived. Not sent to other nodes.
     pub oldest: Option<warren_queues::Arrival>,
+    /// In its place, the messages of a replicated queue that may have waited longest. Not sent to other nodes.
+    pub longest_waiting: Vec<Reference>,
     /// Consumers.
     pub consumers: Vec<ConsumerStats>,
     /// Further consumers, which are only counted.

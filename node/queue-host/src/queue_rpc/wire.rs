@@ -282,6 +282,7 @@ fn decode_stats(s: peer::Stats) -> Result<QueueStats, WireError> {
         publishers: s.publishers,
         publisher_sessions: Vec::new(),
         oldest: None,
+        longest_waiting: Vec::new(),
         unlisted_consumers: s.consumers.saturating_sub(s.consumer_infos.len() as u64),
         dead: s.dead,
         dead_bytes: s.dead_bytes,

@@ -64,7 +64,7 @@ pub(super) use consumer::{
     MAX_ANNOTATIONS, attach, consumer_id, ids, meta, mode, put_attach, put_consumer_id, put_ids, put_meta, put_mode,
 };
 pub(super) use enqueue::{Source, put_enqueue, put_publish};
-pub use read::{Decoder, stored_message};
+pub use read::{Decoder, stored_due_time, stored_message};
 pub(super) use tags::PUT;
 pub(super) use write::{
     encode, put_cancel_scheduled, put_delete, put_features, put_handling, put_mirroring, put_options, put_pause,

@@ -255,25 +255,34 @@ fn decode(version: MachineVersion, bytes: Bytes) -> Result<Command, DecodeError>
 /// The message inside an encoded enqueue, sharing its buffer: how bodies are read back from the log. `None` if the
 /// command is another one.
 pub fn stored_message(command: &Bytes) -> Option<StoredMessage> {
+    stored_publish(command).map(|(message, _)| message)
+}
+
+/// The time until which the message of an encoded enqueue is delayed, if it is.
+pub fn stored_due_time(command: &Bytes) -> Option<u64> {
+    stored_publish(command)?.1?.not_before_ms
+}
+
+#[inline]
+fn stored_publish(command: &Bytes) -> Option<(StoredMessage, Option<Handling>)> {
     if let Some(publish) = behind_schedule(command) {
-        return stored_message(&publish);
+        return stored_publish(&publish);
     }
     if let [PUT, _, HANDLING, ..] = command[..] {
-        return stored_message(&command.slice(2..));
+        return stored_publish(&command.slice(2..));
     }
 
-    // Skips the prefixes that may stand before the enqueue.
+    // Reads the prefixes that may stand before the enqueue.
     let mut r = Reader::new(command);
-    if command.first() == Some(&HANDLING) {
-        r.u8().and_then(|_| Handling::decode(&mut r)).ok()?;
-    }
-    if command.first() == Some(&STAMPED) {
-        stamp_prefix(&mut r, command).ok()?;
-    }
+    let handling = match command.first() {
+        Some(&HANDLING) => Some(r.u8().and_then(|_| Handling::decode(&mut r)).ok()?),
+        Some(&STAMPED) => stamp_prefix(&mut r, command).ok()?.1,
+        _ => None,
+    };
 
     if r.u8() != Ok(ENQUEUE) {
         return None;
     }
     let head = enqueue_head(&mut r).ok()?;
-    StoredMessage::new(head.meta_size, command.slice(r.position()..))
+    Some((StoredMessage::new(head.meta_size, command.slice(r.position()..))?, handling))
 }

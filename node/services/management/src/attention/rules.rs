@@ -87,8 +87,7 @@ impl Evidence<'_> {
     }
 
     fn old(&self) -> Option<String> {
-        // An age counts from the publish, so where publishers ask for delays it also takes a lasting backlog.
-        let age = self.oldest.filter(|_| self.stats.gates.scheduled == 0 || !self.ready_history.contains(&0))?;
+        let age = self.oldest?;
         let bound = if age.is_lower_bound { "at least " } else { "" };
         (age.seconds >= u64::from(self.thresholds.older_than))
             .then(|| format!("Its oldest message has waited for {bound}{}.", duration(age.seconds)))

@@ -8,7 +8,7 @@ use warren_broker::queue::protocol::{ConsumerStats, QueueStats};
 use warren_proto::ids::GroupId;
 use warren_queues::Arrival;
 
-/// The time since a message arrived.
+/// The time since a message arrived or, if it was delayed, was due.
 #[derive(Debug, Clone, Copy)]
 pub struct Age {
     pub seconds: u64,
@@ -32,12 +32,12 @@ pub async fn oldest_messages(broker: &Broker, led: &[(GroupId, QueueStats)]) -> 
         match stats.oldest {
             Some(Arrival::At(at_ms)) => _ = ages.insert(*group, since(at_ms)),
             Some(Arrival::Restored) => _ = ages.insert(*group, uptime),
-            Some(Arrival::InLog(index)) => in_log.push((*group, index)),
             Some(Arrival::InStream(offset)) => in_stream.push((*group, offset)),
-            None => {}
+            None if stats.longest_waiting.is_empty() => {}
+            Some(Arrival::InLog(_)) | None => in_log.push((*group, stats.longest_waiting.clone())),
         }
     }
-    let (entries, chunks) = tokio::join!(broker.entry_times(in_log), broker.chunk_times(in_stream));
+    let (entries, chunks) = tokio::join!(broker.waiting_since(in_log), broker.chunk_times(in_stream));
     ages.extend(entries.into_iter().chain(chunks).map(|(group, at_ms)| (group, since(at_ms))));
     ages
 }
