@@ -18,19 +18,24 @@ pub enum Put {
     BeyondLimit = 2,
     /// The limits treat it as a publish, because the operator asked for that.
     Overflowing = 3,
+    /// A publish in all respects, deduplication included, except that a full queue which refuses it makes no dead
+    /// letter: its sender keeps it and tries again. From machine version 7.
+    Retried = 4,
 }
 
 impl Put {
     /// The inverse of `put as u8`, which logs store.
     pub fn from_code(code: u8) -> Option<Put> {
-        [Put::WithinLimit, Put::AfterPrevious, Put::BeyondLimit, Put::Overflowing].get(usize::from(code)).copied()
+        [Put::WithinLimit, Put::AfterPrevious, Put::BeyondLimit, Put::Overflowing, Put::Retried]
+            .get(usize::from(code))
+            .copied()
     }
 
     pub(crate) fn is_refused(self, is_full: bool, previous_was_refused: bool) -> bool {
         match self {
             Put::WithinLimit => is_full,
             Put::AfterPrevious => is_full || previous_was_refused,
-            Put::BeyondLimit | Put::Overflowing => false,
+            Put::BeyondLimit | Put::Overflowing | Put::Retried => false,
         }
     }
 }

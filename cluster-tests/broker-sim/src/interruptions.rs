@@ -1,4 +1,4 @@
-//! When shovels have reconnected or were refused, and moves were interrupted. Clients cannot see that, so it is read
+//! When shovels have reconnected and moves were interrupted. Clients cannot see that, so it is read
 //! from the nodes' log events, whatever `--log` selects for the trace.
 
 use std::cell::RefCell;
@@ -18,8 +18,6 @@ use crate::trace::SOURCE;
 thread_local! {
     /// By shovel, when and on which host it connected or disconnected.
     static SHOVELS: RefCell<BTreeMap<String, Vec<(u64, &'static str)>>> = RefCell::default();
-    /// By shovel, when it paused because its target had rejected a message.
-    static REFUSALS: RefCell<BTreeMap<String, Vec<u64>>> = RefCell::default();
     /// By id, the queue and the start of each job that has not ended with all its copies confirmed.
     static JOBS: RefCell<BTreeMap<String, (String, u64)>> = RefCell::default();
 }
@@ -28,11 +26,6 @@ thread_local! {
 pub fn shovel_reconnected(name: &str, from: u64, to: u64) -> bool {
     SHOVELS
         .with_borrow(|shovels| shovels.get(name).into_iter().flatten().skip(1).any(|(at, _)| (from..=to).contains(at)))
-}
-
-/// Whether this shovel's target rejected a message in the time `from..=to`.
-pub fn shovel_was_refused(name: &str, from: u64, to: u64) -> bool {
-    REFUSALS.with_borrow(|refusals| refusals.get(name).into_iter().flatten().any(|at| (from..=to).contains(at)))
 }
 
 /// The nodes that have run this shovel by the time `by`.
@@ -69,9 +62,6 @@ impl<S: Subscriber> Layer<S> for Recorder {
         match text("message").as_str() {
             "forwarding started" | "forwarding failed" | "forwarding stopped" => SHOVELS.with_borrow_mut(|shovels| {
                 shovels.entry(quoted("worker")).or_default().push((now(), SOURCE.get()));
-            }),
-            "destination rejected a message" => REFUSALS.with_borrow_mut(|refusals| {
-                refusals.entry(quoted("worker")).or_default().push(now());
             }),
             "queue job started" => JOBS.with_borrow_mut(|jobs| _ = jobs.insert(text("id"), (quoted("queue"), now()))),
             // A job also skips a batch whose confirms it has given up on.

@@ -1,5 +1,6 @@
 //! How a classic queue stores a message that is moved or restored: see [`Put`].
 
+use super::config::Overflow;
 use super::event::Events;
 use super::publish::{Publish, Published};
 use super::state::Machine;
@@ -9,6 +10,10 @@ use crate::put::{Allowance, Put};
 impl Machine {
     /// Stores a message that is moved or restored, or returns `Rejected`.
     pub fn put(&mut self, now_ms: u64, mut publish: Publish, put: Put, fx: &mut Events) -> Published {
+        if put == Put::Retried {
+            return self.enqueue_retried(now_ms, publish, fx);
+        }
+
         // A put is never dropped as a duplicate, so a known key is ignored. A new key is recorded as usual.
         if let Some(deduplicator) = &mut self.departures.deduplicator {
             publish.handling.key.take_if(|key| deduplicator.knows(now_ms, key));
@@ -38,6 +43,16 @@ impl Machine {
         self.config.max_length_bytes = max_length_bytes;
 
         self.allowance = self.needed_allowance();
+        outcome
+    }
+
+    fn enqueue_retried(&mut self, now_ms: u64, publish: Publish, fx: &mut Events) -> Published {
+        let overflow = self.config.overflow;
+        if overflow == Overflow::RejectPublishDlx {
+            self.config.overflow = Overflow::RejectPublish;
+        }
+        let outcome = self.enqueue(now_ms, publish, fx);
+        self.config.overflow = overflow;
         outcome
     }
 

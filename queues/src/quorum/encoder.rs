@@ -11,7 +11,7 @@ use super::command::{Attributes, Command, Request};
 use super::handling::{Handling, Operation};
 use super::options::{Scheduled, Via};
 use super::outbox::codec::{is_too_long, put_close, put_stamp, put_steps};
-use super::version::{MV1, MV2, MV4, MV5, MV6};
+use super::version::{MV1, MV2, MV4, MV5, MV6, MV7};
 use crate::enqueuer::Origin;
 use crate::msg_ids::MsgIds;
 use crate::outbox::Stamp;
@@ -180,9 +180,10 @@ impl Encoder {
         body: &[u8],
         out: &mut BatchBuilder,
     ) -> Result<u16, EncodeError> {
-        self.check_version(MV5, out)?;
+        let version = if put == Put::Retried { MV7 } else { MV5 };
+        self.check_version(version, out)?;
         let source = self.source(origin, out);
-        Ok(out.push(MV5, |bytes| {
+        Ok(out.push(version, |bytes| {
             bytes.extend_from_slice(&[PUT, put as u8]);
             put_handling(bytes, handling);
             put_publish(bytes, source, attributes, meta, body);

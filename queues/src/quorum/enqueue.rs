@@ -12,6 +12,15 @@ use super::outbox::Stamped;
 use super::state::{Meta, Queue};
 use crate::enqueuer::{Admission, Enqueuer, Origin};
 
+/// What becomes of a publish that a full queue refuses.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnRefusal {
+    /// It is dead-lettered if the queue's overflow says so.
+    FollowOverflow,
+    /// Its sender tries again, so each dead letter would be one more copy.
+    SenderRetries,
+}
+
 impl Queue {
     pub(super) fn register(&mut self, session: SessionRef, fx: &mut Effects) -> Reply {
         self.sessions.enqueuer_or_insert(session, fx);
@@ -27,6 +36,7 @@ impl Queue {
         Reply::Registered { next_seq, blocked }
     }
 
+    #[inline]
     pub(super) fn enqueue(
         &mut self,
         meta: &Meta,
@@ -35,17 +45,30 @@ impl Queue {
         schedule: Option<Schedule>,
         fx: &mut Effects,
     ) -> Reply {
+        self.enqueue_with(meta, enqueue, handling, schedule, OnRefusal::FollowOverflow, fx)
+    }
+
+    pub(super) fn enqueue_with(
+        &mut self,
+        meta: &Meta,
+        enqueue: &Enqueue,
+        handling: Option<&Handling>,
+        schedule: Option<Schedule>,
+        on_refusal: OnRefusal,
+        fx: &mut Effects,
+    ) -> Reply {
         let size = enqueue.message.body_size();
         let refusal = match enqueue.origin {
             None => None,
             Some(origin) => self.admit(origin, fx),
         };
-        if let (None, Some(rules)) = (&refusal, self.classic_rules()) {
+        if let (None, Some(mut rules)) = (&refusal, self.classic_rules()) {
+            rules.dead_letters_rejected &= on_refusal == OnRefusal::FollowOverflow;
             return self.enqueue_by_rules(meta, rules, enqueue, handling, fx);
         }
         if refusal.is_none()
             && (schedule.is_some() || self.refuses_each_publish())
-            && let Some(reply) = self.screen(meta, enqueue, handling, schedule, fx)
+            && let Some(reply) = self.screen(meta, enqueue, handling, schedule, on_refusal, fx)
         {
             return reply;
         }
@@ -94,6 +117,7 @@ impl Queue {
         enqueue: &Enqueue,
         handling: Option<&Handling>,
         schedule: Option<Schedule>,
+        on_refusal: OnRefusal,
         fx: &mut Effects,
     ) -> Option<Reply> {
         let size = enqueue.message.body_size();
@@ -120,7 +144,7 @@ impl Queue {
         }
 
         self.note_refusal(enqueue.origin);
-        if self.options().dead_letters_rejected {
+        if self.options().dead_letters_rejected && on_refusal == OnRefusal::FollowOverflow {
             let message = Message::fresh(meta.reference, size, enqueue.delivery_count, When::NEVER);
             self.dead_letter(DeadReason::MaxLen, message, fx);
         } else {

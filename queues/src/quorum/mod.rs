@@ -11,7 +11,7 @@
 //! | [`MV4`] | A publish may have a [`Handling`]: a time before which it is not ready, a deduplication key, a message group. [`Features`] switch on deduplication, and the forwarding of ready messages. [`ClassicRules`] make it a mirrored classic queue. Deliveries can be paused, and waiting messages deleted by their references. |
 //! | [`MV5`] | Dead letters of either strategy, and forwarded messages, wait in the [outbox](crate::outbox), which outlasts a change of the configuration and the queue's deletion. A [`Stamped`] publish is taken once. A mirrored classic queue deduplicates. A message can be [put](crate::Put). When it becomes a quorum queue, its backlog is served first, and earlier failures do not count for the delivery limit. A message expires while its group blocks it. The queue knows its [last move](Queue::last_move). The queue counts its [drops](crate::Drops). |
 //! | [`MV6`] | [`Options`] let groups take turns without an order, limit the rate of deliveries, and dead-letter the publishes that a full queue refuses. A publish with a [`Schedule`] replaces or cancels a delayed message. A mirrored queue can [withhold](Mirroring::Withhold) deliveries. |
-//! | [`MV7`] | A fair queue that exceeds its limit in bytes drops from the group with the most bytes. |
+//! | [`MV7`] | A fair queue that exceeds its limit in bytes drops from the group with the most bytes. A [retried](crate::Put::Retried) publish that is refused is not dead-lettered. |
 //!
 //! What a released version does is frozen: a fix that changes state is a new version.
 

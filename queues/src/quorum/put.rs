@@ -7,6 +7,7 @@ use warren_proto::ids::SessionRef;
 use super::Reply;
 use super::command::Enqueue;
 use super::effects::Effects;
+use super::enqueue::OnRefusal;
 use super::handling::{Handling, Key};
 use super::options::Schedule;
 use super::state::{Meta, Queue};
@@ -59,6 +60,11 @@ impl Queue {
         schedule: Option<Schedule>,
         fx: &mut Effects,
     ) -> Reply {
+        if put == Put::Retried {
+            let handling = Some(&handling).filter(|handling| **handling != Handling::default());
+            return self.enqueue_with(meta, &enqueue, handling, schedule, OnRefusal::SenderRetries, fx);
+        }
+
         // A put is never dropped as a duplicate, so a known key is ignored. A new key is recorded as usual.
         let handling = Handling { key: handling.key.filter(|key| !self.knows_key(key)), ..handling };
         let handling = Some(&handling).filter(|handling| **handling != Handling::default());

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use warren_queue_features::{Kind, Overflow};
+use warren_queue_features::Kind;
 
 use super::DrawnQueue;
 use crate::clients::Queue;
@@ -68,8 +68,7 @@ impl Chain {
             queue.arrival = arrival;
             let stage = Stage::new(&queue.set_up(world).await, arrival);
             let stay_ms = queue.features.declared.message_ttl_ms.filter(|_| settlement.is_none() && expires_in_time);
-            let dead_letters_rejected = queue.features.overflow == Overflow::RejectPublishDlx;
-            stages.push(Stage { dead_letters_rejected, longest_stay_ms: stay_ms.map(|ms| ms as u64), ..stage });
+            stages.push(Stage { longest_stay_ms: stay_ms.map(|ms| ms as u64), ..stage });
             arrival = queue.departure();
         }
 

@@ -4,7 +4,7 @@ use super::subscription::{Consumer, Delivery};
 use super::{Arrival, Entries, Ledger, Message};
 use crate::clients::receiver::Settlement;
 use crate::health::{Health, Incident, NEVER};
-use crate::interruptions::{job_was_interrupted, shovel_nodes, shovel_reconnected, shovel_was_refused};
+use crate::interruptions::{job_was_interrupted, shovel_nodes, shovel_reconnected};
 use crate::world::World;
 
 /// A consumer notices within this time that the broker has closed its connection.
@@ -105,12 +105,7 @@ impl History<'_> {
             Arrival::DeadLettered | Arrival::Retried => {
                 message.sent_at < self.world.baseline_at() && self.health.was_disturbed(message.sent_at, by)
             }
-            Arrival::Shovelled(node) => {
-                // A shovel publishes a rejected message again, and each rejected attempt is a dead letter.
-                let gets_rejected_attempts = stages[step].dead_letters_rejected && step < stage;
-                gets_rejected_attempts && shovel_was_refused(&self.ledger.name, message.sent_at, by)
-                    || self.may_be_shovelled_again(step, node, message.sent_at, by)
-            }
+            Arrival::Shovelled(node) => self.may_be_shovelled_again(step, node, message.sent_at, by),
             Arrival::Moved => stages.iter().any(|stage| job_was_interrupted(&stage.queue, message.sent_at, by)),
         };
         let furthest = if self.ledger.promises.can_go_back() { stages.len() - 1 } else { stage };

@@ -38,8 +38,6 @@ pub struct Stage {
     pub ownership: Ownership,
     pub deduplicates: bool,
     pub has_groups: bool,
-    /// Its overflow is `reject-publish-dlx`.
-    pub dead_letters_rejected: bool,
     /// The TTL of a queue without consumers.
     pub longest_stay_ms: Option<u64>,
 }
@@ -53,7 +51,6 @@ impl Stage {
             ownership: Ownership::Message,
             deduplicates: false,
             has_groups: false,
-            dead_letters_rejected: false,
             longest_stay_ms: None,
         }
     }

@@ -17,6 +17,18 @@ pub struct Mark {
 }
 
 impl Mark {
+    /// Marks a publish whose sender retries it. Its headers decide its delay. Needs `warren_0.6.0`.
+    pub const RETRIED: Mark = Mark { due_at_ms: 0, put: Some(Put::Retried) };
+
+    /// Whether a head has the mark [`RETRIED`](Self::RETRIED), and the head without that mark.
+    #[inline]
+    pub fn split_retried(head: &[u8]) -> (bool, &[u8]) {
+        match Mark::split(head) {
+            Some((Mark::RETRIED, own)) => (true, own),
+            _ => (false, head),
+        }
+    }
+
     /// The head to publish.
     pub fn prefix(self, head: &[u8]) -> Bytes {
         let due = self.due_at_ms.to_be_bytes();

@@ -130,7 +130,13 @@ impl Client {
     /// Connects under a connection name, logs in and opens the channel.
     #[warren_env::boxed]
     pub async fn open(uri: &Uri, name: &str) -> Result<Self, Error> {
-        let (mut client, _) = Client::connect(uri, name).await?;
+        Client::open_with(uri, name, &[]).await
+    }
+
+    /// [`open`](Self::open) that announces further capabilities.
+    #[warren_env::boxed]
+    pub async fn open_with(uri: &Uri, name: &str, capabilities: &[&'static str]) -> Result<Self, Error> {
+        let (mut client, _) = Client::connect(uri, name, capabilities).await?;
         client.open_channel().await?;
         Ok(client)
     }
@@ -145,14 +151,15 @@ impl Client {
     }
 
     /// Also returns the limit on channels.
-    async fn connect(uri: &Uri, name: &str) -> Result<(Self, u16), Error> {
+    async fn connect(uri: &Uri, name: &str, capabilities: &[&'static str]) -> Result<(Self, u16), Error> {
         let wire = Wire::new(uri.dial().await?, BytesMut::from(&b"AMQP\x00\x00\x09\x01"[..]), HEARTBEAT);
         let mut client = Client { awaited: 1, ..Client::new(Transport::Socket(Box::new(wire))) };
-        let channel_max = timeout(uri.timeout, client.login(uri, name)).await.map_err(io::Error::from)??;
+        let channel_max =
+            timeout(uri.timeout, client.login(uri, name, capabilities)).await.map_err(io::Error::from)??;
         Ok((client, channel_max))
     }
 
-    async fn login(&mut self, uri: &Uri, name: &str) -> Result<u16, Error> {
+    async fn login(&mut self, uri: &Uri, name: &str, capabilities: &[&'static str]) -> Result<u16, Error> {
         let Method::ConnectionStart(start) = self.reply().await? else { return Err(Error::Unexpected) };
         let (mechanism, response) =
             uri.sasl(|name| start.mechanisms.split(|byte| *byte == b' ').any(|m| m == name.as_bytes()))?;
@@ -160,7 +167,7 @@ impl Client {
         self.request_on(
             0,
             &ConnectionStartOk {
-                client_properties: client_properties(name),
+                client_properties: client_properties(name, capabilities),
                 mechanism: ShortStr::from_static(mechanism),
                 response: response.into(),
                 locale: ShortStr::from_static("en_US"),
@@ -371,7 +378,7 @@ impl Client {
     }
 }
 
-fn client_properties(name: &str) -> FieldTable {
+fn client_properties(name: &str, further: &[&'static str]) -> FieldTable {
     let capabilities = [
         "publisher_confirms",
         "basic.nack",
@@ -383,5 +390,8 @@ fn client_properties(name: &str) -> FieldTable {
         .with("product", "Warren")
         .with("version", env!("CARGO_PKG_VERSION"))
         .with("connection_name", name)
-        .with("capabilities", capabilities.iter().fold(FieldTable::new(), |table, name| table.with(name, true)))
+        .with(
+            "capabilities",
+            capabilities.iter().chain(further).fold(FieldTable::new(), |table, name| table.with(name, true)),
+        )
 }

@@ -20,7 +20,7 @@ use crate::quorum::mirror::Mirroring;
 use crate::quorum::options::{Options, Schedule, Scheduled, Via};
 use crate::quorum::outbox::Stamped;
 use crate::quorum::outbox::codec::{self as outbox, CLOSE, STAMPED, STEPS};
-use crate::quorum::version::{MV2, MV3, MV4, MV5, MV6};
+use crate::quorum::version::{MV2, MV3, MV4, MV5, MV6, MV7};
 use crate::selection::Selection;
 use crate::session::SessionLoss;
 use crate::wire::{DecodeError, Reader, option};
@@ -120,7 +120,8 @@ impl Decoder {
 
     fn put(&mut self, bytes: &Bytes) -> Result<Operation, DecodeError> {
         let [_, code, HANDLING, ..] = bytes[..] else { return Err(DecodeError::Value("put")) };
-        match (Put::from_code(code), self.handled(bytes.slice(2..))?) {
+        let put = Put::from_code(code).filter(|put| *put != Put::Retried || self.version >= MV7);
+        match (put, self.handled(bytes.slice(2..))?) {
             (Some(put), Operation::Enqueue(enqueue, handling)) => Ok(Operation::Put(enqueue, handling, put)),
             _ => Err(DecodeError::Value("put")),
         }

@@ -1,6 +1,6 @@
 //! The overflow `reject-publish-dlx`.
 
-use super::version_6::{drain, member, message, operate};
+use super::version_6::{drain, member, message, operate, operate_unchecked};
 use super::*;
 use crate::outbox::{Epoch, Stamp};
 use crate::put::Put;
@@ -49,4 +49,16 @@ fn a_dead_letter_overflows_once_and_a_put_is_only_refused() {
     assert_eq!([(); 2].map(|()| operate(&mut m, &letter)), [Reply::Ok, Reply::Ok]);
     assert_eq!(operate(&mut m, &Operation::Put(message(4), Handling::default(), Put::WithinLimit)), Reply::NotFound);
     assert_eq!(dead_sizes(&m), [3]);
+}
+
+#[test]
+fn a_retried_publish_makes_no_dead_letter_and_is_taken_once_there_is_room() {
+    let mut m = Member { version: MV7, ..limited(dead_letter(false)) };
+    m.publish(2);
+    let retry = |m: &mut Member| operate_unchecked(m, Operation::Put(message(4), Handling::default(), Put::Retried));
+    assert_eq!([(); 2].map(|()| retry(&mut m)), [Reply::NotFound, Reply::NotFound]);
+
+    drain(&mut m);
+    assert_eq!(retry(&mut m), Reply::Ok);
+    assert_eq!((dead_sizes(&m), drain(&mut m)), (vec![], vec![4]));
 }

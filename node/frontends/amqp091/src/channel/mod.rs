@@ -45,6 +45,8 @@ pub struct Context {
     pub frame_max: u32,
     /// Whether the client understands a `basic.cancel` from the server.
     pub cancel_notify: bool,
+    /// The client publishes a rejected message again.
+    pub retries_rejected: bool,
     /// Whether the client has left.
     pub departure: Departure,
 }
@@ -100,6 +102,9 @@ impl Channel {
         let mut session = Session::open(broker.router(), events);
         session.report_as(connection, number);
         session.wait_for_crashed_nodes();
+        if context.retries_rejected {
+            session.retry_refused();
+        }
         session.count_as(warren_broker::stats::Protocol::Amqp091, &caller.vhost);
         Channel {
             number,

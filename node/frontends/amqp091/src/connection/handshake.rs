@@ -47,6 +47,8 @@ pub struct ClientProperties {
     pub name: Option<String>,
     /// Whether it understands a `basic.cancel` from the server.
     pub consumer_cancel_notify: bool,
+    /// It publishes a rejected message again, as a shovel of Warren does.
+    pub retries_rejected: bool,
     /// Whether it understands `connection.blocked`, which tells a publisher that the server has stopped reading.
     pub connection_blocked: bool,
     /// Whether it wants to be told of a failed login.
@@ -65,6 +67,7 @@ impl ClientProperties {
             encoded: table.to_bytes(),
             name: table.get("connection_name").and_then(|n| n.as_str()).map(str::to_owned),
             consumer_cancel_notify: can("consumer_cancel_notify"),
+            retries_rejected: can("retries_rejected_publishes"),
             connection_blocked: can("connection.blocked"),
             authentication_failure_close: can("authentication_failure_close"),
         }

@@ -177,6 +177,7 @@ impl Running {
                 settings,
                 frame_max: tuning.frame_max,
                 cancel_notify: client.consumer_cancel_notify,
+                retries_rejected: client.retries_rejected,
                 departure: Default::default(),
             }),
             registration,

@@ -36,6 +36,11 @@ impl Session {
         self.driver.options.in_doubt = InDoubt::Resend;
     }
 
+    /// Promises that the caller publishes a refused message again, so that a full queue does not also dead-letter it.
+    pub fn retry_refused(&mut self) {
+        self.driver.options.retries_refused = true;
+    }
+
     /// Lets publishes pass admission control. It is for messages that are in the cluster already, whose senders bound
     /// them. Call it before the session uses a queue.
     pub(crate) fn skip_admission(&mut self) {

@@ -49,6 +49,8 @@ pub(super) struct Options {
     pub waits_for_homes: bool,
     /// See [`resend_after_restarts`](super::Session::resend_after_restarts).
     pub in_doubt: InDoubt,
+    /// See [`retry_refused`](super::Session::retry_refused).
+    pub retries_refused: bool,
 }
 
 /// Requests that the current call has yet to hand to the transport.
@@ -87,7 +89,12 @@ impl Driver {
             router: Arc::clone(router),
             streams: StreamTable::default(),
             requests: Requests { session: router.sessions().register(events.clone()), list: Vec::new() },
-            options: Options { waits_for_leaders: false, waits_for_homes: false, in_doubt: InDoubt::Refuse },
+            options: Options {
+                waits_for_leaders: false,
+                waits_for_homes: false,
+                in_doubt: InDoubt::Refuse,
+                retries_refused: false,
+            },
             events,
             turns: Turns::default(),
             gathered: 0,

@@ -5,10 +5,13 @@
 //! to one queue, so a session that waits for the budget is woken by its own queues.
 
 use warren_env::time::Instant;
+use warren_metastore::records::QueueKind;
 use warren_proto::ids::GroupId;
 
 use super::Driver;
 use super::turns::Turns;
+use crate::queue::put::Mark;
+use crate::queue_rpc::protocol::{QueueItem, ToQueue};
 use crate::session::ordered::{Events, OrderedStream};
 
 /// Copies of messages, one for each queue, that a session gathers before it sends them.
@@ -102,9 +105,16 @@ impl Driver {
         let scale = if is_local { 1 } else { self.router.queue_transport().window_scale() };
         stream.scale_window(scale, self.router.sessions().budget().publishes.limit() / 2);
 
+        let marks_retried = self.options.retries_refused
+            && matches!(stream.target().kind, QueueKind::Classic | QueueKind::Quorum)
+            && self.router.flags.has_warren_0_6();
+
         let mut events = Events::new();
-        while let Some(request) = stream.poll_transmit(now, &*self.router, &mut events) {
-            self.requests.list.push(request);
+        while let Some((leader, mut request)) = stream.poll_transmit(now, &*self.router, &mut events) {
+            if marks_retried {
+                mark_retried(&mut request);
+            }
+            self.requests.list.push((leader, request));
         }
         Some(events)
     }
@@ -117,6 +127,16 @@ impl Driver {
         self.turns.report(&self.router, self.id(), self.streams.load(), waits);
         if !waits && !self.streams.has_dirty() {
             self.gathered = 0;
+        }
+    }
+}
+
+/// Marks only the copies that are sent, since a stream's own may be routed again to a queue of another type.
+fn mark_retried(request: &mut ToQueue) {
+    for item in &mut request.items {
+        let QueueItem::Publishes { messages, .. } = item else { continue };
+        for message in messages.iter_mut().filter(|message| Mark::split(&message.head).is_none()) {
+            message.head = Mark::RETRIED.prefix(&message.head);
         }
     }
 }

@@ -16,6 +16,8 @@ use crate::error::{Error, Result};
 
 /// Bytes that are allocated at a time for the heads of messages.
 const ARENA: usize = 16 << 10;
+/// The capability that keeps a full queue of Warren from dead-lettering each attempt. RabbitMQ ignores it.
+const RETRIES_REJECTED: &str = "retries_rejected_publishes";
 
 pub struct Remote {
     client: Client,
@@ -31,7 +33,7 @@ pub struct Remote {
 impl Remote {
     #[warren_env::boxed]
     pub async fn open(uri: &Uri, name: &str) -> Result<Self> {
-        Ok(Remote::new(Client::open(uri, name).await?))
+        Ok(Remote::new(Client::open_with(uri, name, &[RETRIES_REJECTED]).await?))
     }
 
     pub fn new(client: Client) -> Self {

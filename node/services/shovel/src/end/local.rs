@@ -84,6 +84,7 @@ impl Local {
         let (sender, receiver) = Sessions::channel(broker.entry_reader());
         let mut session = Session::open(broker.router(), sender.clone());
         session.resend_after_restarts();
+        session.retry_refused();
         session.count_as(warren_broker::stats::Protocol::Amqp091, &Arc::from(vhost));
         Ok(Local {
             publisher: Publisher::new(Arc::clone(&broker), Arc::clone(&user), vhost.into()),

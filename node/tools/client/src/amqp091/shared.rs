@@ -65,7 +65,7 @@ impl Connection {
     /// Connects under a connection name and logs in.
     #[warren_env::boxed]
     pub async fn open(uri: &Uri, name: &str) -> Result<Arc<Self>, Error> {
-        let (client, channel_max) = Client::connect(uri, name).await?;
+        let (client, channel_max) = Client::connect(uri, name, &[]).await?;
         let Client { transport: Transport::Socket(wire), frame_max, server_properties, .. } = client else {
             return Err(Error::Unexpected);
         };

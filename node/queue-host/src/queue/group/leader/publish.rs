@@ -4,12 +4,13 @@
 use bytes::Bytes;
 use warren_metastore::records::{Hold, QueueKind};
 use warren_proto::batch::BatchBuilder;
+use warren_proto::ids::MachineVersion;
 use warren_proto::message::directives::Directives;
 use warren_queues::outbox::Stamp;
 use warren_queues::quorum::{
-    Attributes, EncodeError, Encoder, Enqueue, Handling, MV4, MV5, MV6, Operation, Schedule, Scheduled, Via,
+    Attributes, EncodeError, Encoder, Enqueue, Handling, MV4, MV5, MV6, MV7, Operation, Schedule, Scheduled, Via,
 };
-use warren_queues::{Origin, StoredMessage};
+use warren_queues::{Origin, Put, StoredMessage};
 use warren_raft::defect::Defect;
 use warren_raft::machine::GroupCx;
 use warren_raft::runtime::clock::{local_ms, max_lag_ms};
@@ -34,7 +35,7 @@ impl Leader {
         let QueuedMessage { head, body, attributes } = message;
         if replica.declared.options.schedule_ids
             && out.effective() >= MV6
-            && let Some(operation) = self.scheduled(replica, origin, message, cx)
+            && let Some(operation) = self.scheduled(replica, origin, message, out.effective(), cx)
         {
             return encoder.encode_operation(&operation, out);
         }
@@ -44,6 +45,13 @@ impl Leader {
         if let Some(stamp) = stamp.filter(|_| out.effective() >= MV5) {
             let handling = Directives::of(head).and_then(|directives| self.handling(replica, &directives, cx));
             return encoder.encode_stamped(origin, stamp, attributes, handling.as_ref(), [head, &body[..]], out);
+        }
+
+        // From a shovel or a federation link. Older versions take it for a client's.
+        let (is_retried, head) = Mark::split_retried(head);
+        if is_retried && out.effective() >= MV7 {
+            let asked = Directives::of(head).and_then(|directives| self.handling(replica, &directives, cx));
+            return encoder.encode_put(origin, attributes, (&asked.unwrap_or_default(), Put::Retried), head, body, out);
         }
 
         // From a restore, an import or a move, which brings its own due time.
@@ -104,9 +112,11 @@ impl Leader {
         replica: &Replica,
         origin: Origin,
         message: &QueuedMessage,
+        version: MachineVersion,
         cx: &GroupCx<'_>,
     ) -> Option<Operation> {
         let (stamp, head) = Stamp::split(&message.head);
+        let (is_retried, head) = Mark::split_retried(head);
         let (mark, head) = Mark::split(head).map_or((None, head), |(mark, head)| (Some(mark), head));
         let directives = Directives::of(head)?;
         let mut handling = self.handling(replica, &directives, cx).unwrap_or_default();
@@ -116,6 +126,7 @@ impl Leader {
                 handling.not_before_ms = Some(due_at_ms).filter(|at| *at > 0);
                 Via::Put(put?)
             }
+            (None, None) if is_retried && version >= MV7 => Via::Put(Put::Retried),
             (None, None) => Via::Client,
         };
 
@@ -128,7 +139,7 @@ impl Leader {
             (Some(Ok(id)), _) => Schedule::Cancel(id),
             (None, Some(Ok(id))) => Schedule::Replace(id),
             // An outbox would send a refused message again for ever, so it is stored as an ordinary one.
-            (Some(Err(_)), _) | (None, Some(Err(_))) if via == Via::Client => Schedule::Invalid,
+            (Some(Err(_)), _) | (None, Some(Err(_))) if stamp.is_none() => Schedule::Invalid,
             _ => return None,
         };
 
