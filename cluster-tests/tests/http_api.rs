@@ -29,6 +29,7 @@ pub fn suite(cluster: &Cluster, modules: &str) -> Pytest {
 fn the_api_replies_as_rabbitmqs_clients_expect() {
     let cluster = Setup::new().http().line("track_auth_attempt_source = true").start(3);
     suite(&cluster, "access,bad_input,listings,topology,messages,clients,administration,definitions,quota,v2").pass();
+    suite(&cluster, "attention").pass();
     assert!(cluster.iter().all(|node| !node.log().contains("panicked")));
 }
 
@@ -97,4 +98,9 @@ fn a_listener_keeps_to_its_max_connections() {
         connect();
     }
     assert!(cluster[0].log().contains("max_connections reached"));
+}
+
+#[test]
+fn a_shovel_into_a_full_queue_makes_no_copies() {
+    suite(&Setup::new().http().shovels().start(2), "full_targets").pass();
 }

@@ -41,7 +41,9 @@ def test_changes_name_their_user_and_hold_no_secret(node):
     node.api("PUT", "queues/%2F/orders/pause", {}, ADA)
     node.ctl("resume", "orders")
     node.ctl("delete_queue", "orders")
-    node.api("POST", "definitions", {"users": [{"name": "eve", "password": "hunter2", "tags": "monitoring"}]}, ADA)
+    users = [{"name": "eve", "password": "hunter2", "tags": "monitoring"}]
+    parameters = [{"name": name, "value": "hunter2"} for name in ("key", "imported")]
+    node.api("POST", "definitions", {"users": users, "global_parameters": parameters}, ADA)
     node.refuse(AWKWARD)
     with pytest.raises(pika.exceptions.AMQPConnectionError):
         node.connect("eve", "hunter2")
@@ -58,6 +60,7 @@ def test_changes_name_their_user_and_hold_no_secret(node):
         ("operation.resume", "rmq-cli", "orders"),
         ("queue.deleted", "rmq-cli", "orders"),
         ("user.created", "ada", "eve"),
+        ("parameter.global.set", "ada", "imported"),
         ("operation.import_definitions", "ada", None),
         ("user.authentication.failure", None, AWKWARD),
         ("user.access.refused", "eve", "eve"),

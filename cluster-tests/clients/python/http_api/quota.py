@@ -60,6 +60,8 @@ def test_a_quota_blocks_only_its_own_publishers(case: Case) -> None:
     has(case.publish("full", status=503), reason=reason)
     findings = case.get("health/findings")["findings"]
     assert any(found["problem"] == "quota_reached" and case.vhost in found["reason"] for found in findings), findings
+    has(case.user("member", "management").get("attention")[0], problem="quota_reached", kind="vhost", name=case.vhost)
+    equal(case.user("stranger", "management", None).get("attention"), [])
     assert f'warren_vhost_quota_used_bytes{{vhost="{case.vhost}"}} 1000' in case.ctl(2, "metrics")
     listed = json.loads(case.ctl(2, "list_vhosts", "name", "quota_bytes", "--formatter", "json"))
     assert {"name": case.vhost, "quota_bytes": 1000} in listed, listed
@@ -72,3 +74,19 @@ def test_a_quota_blocks_only_its_own_publishers(case: Case) -> None:
     equal(consumer.basic_get("full", auto_ack=True)[2], b"m" * 1000)
     becomes(heard, [reason, "unblocked"])
     becomes(lambda: consumer.basic_get("full", auto_ack=True)[2], b"held")
+
+
+def test_what_is_past_a_streams_retention_does_not_block_its_virtual_host(case: Case) -> None:
+    case.queue("log", arguments={"x-queue-type": "stream", "x-max-length-bytes": 20_000})
+    case.publish("log", "s" * 300_000)
+    set_quota(case, 256_000)
+    await_use(case, 21_000)
+
+    def depth_after_a_publish() -> int:
+        case.publish("log", "s" * 15_000)
+        return channel.queue_declare("log", passive=True).method.message_count
+
+    # The oversized segment is closed and deleted, and two messages cover the retention.
+    channel = case.channel()
+    depth_after_a_publish()
+    becomes(depth_after_a_publish, 2)

@@ -13,6 +13,10 @@ def shovels(region: Region) -> dict[str, str]:
     return {shovel["name"]: shovel.get("reason") or shovel["state"] for shovel in json.loads(region.http("GET", "shovels"))}
 
 
+def without_consumers(region: Region) -> list[str]:
+    return [found["name"] for found in json.loads(region.http("GET", "attention")) if found["problem"] == "no_consumers"]
+
+
 def test_a_drill_begins_with_the_links_named(east: Region, west: Region) -> None:
     source = {"src-uri": f"amqp://guest:guest@127.0.0.1:{east.nodes[0]['amqp']}", "src-queue": east.declare("incoming", "quorum")}
     shovel = {**source, "dest-uri": "amqp://", "dest-queue": east.declare("payments", "quorum")}
@@ -23,6 +27,7 @@ def test_a_drill_begins_with_the_links_named(east: Region, west: Region) -> None
     west.run("standby", "promote", "--drill", "--planned", status=REFUSED, says="cannot be --planned")
     west.run("standby", "promote", "--drill", says="shovel 'intake'")
     west.publish("payments", ["rehearsed"])
+    assert any("drill" in found["reason"] for found in json.loads(west.http("GET", "health/findings"))["findings"])
 
 
 def test_its_links_stay_off_after_a_restart(east: Region, west: Region) -> None:
@@ -40,6 +45,7 @@ def test_its_links_stay_off_after_a_restart(east: Region, west: Region) -> None:
     west.run("standby", "follow", east.url(0), east.url(1), "--discard")
     west.catch_up()
     assert not west.status()["drill"]
+    assert "payments" in without_consumers(east) and without_consumers(west) == []
     assert eventually(lambda: west.definitions() == east.definitions(), WAIT)
 
 
