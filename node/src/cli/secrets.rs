@@ -7,7 +7,7 @@ use super::commands::Secret;
 use super::{Call, format};
 use crate::exit::Exit;
 
-/// What stands before an encrypted value in a configuration file.
+/// The prefix of an encrypted value in a configuration file.
 const PREFIX: &str = "encrypted:";
 
 /// Encrypts or decrypts the value.
@@ -34,8 +34,10 @@ pub fn run(call: &Call, secret: Secret) -> Exit {
         Secret::Encode => {
             Ok(format!("{{encrypted,<<\"{}\">>}}", scheme.encrypt(&Term::parse(value), passphrase, random)))
         }
-        // Where nothing is said of how, the form that says it itself.
-        Secret::EncryptConfValue if ["cipher", "hash", "iterations"].iter().all(|how| call.text(how).is_empty()) => {
+        // The default is Warren's own format, which needs no cipher settings to decrypt, and detects corruption.
+        Secret::EncryptConfValue
+            if ["cipher", "hash", "iterations"].iter().all(|option| call.text(option).is_empty()) =>
+        {
             let [random @ .., _, _, _, _] = random;
             Ok(format!("{PREFIX}{}", sealed::seal(value, passphrase, random)))
         }

@@ -25,10 +25,10 @@ use crate::queue::group::{EncodedBacklog, FrozenBacklog};
 const MAX_SPANS: usize = 2048;
 /// Each probe lies this many times further back than the one before.
 const PROBE_FACTOR: usize = 4;
-/// Counts as reclaimable when a state is dropped. Only a snapshot finds out how much it was.
+/// Reported as reclaimable when a queue state is dropped. The true size is unknown, so this forces a snapshot.
 const REPLACED_BYTES: u64 = 1 << 40;
 
-/// What a group has beside its machine, from its first record on.
+/// A group's standby state, kept beside its queue machine from the first standby record in its log on.
 pub(super) struct CopyLog {
     state: State,
     pub map: SharedMap,
@@ -46,7 +46,7 @@ struct State {
     /// The machine's clock minus this group's.
     #[prost(sint64, tag = "3")]
     shift_ms: i64,
-    /// What the machine's indexes and terms are ahead of the log's, since the last promotion.
+    /// How far the machine's indexes and terms are ahead of the log's, since the last promotion.
     #[prost(sint64, tag = "4")]
     index_shift: i64,
     #[prost(uint64, tag = "5")]
@@ -63,14 +63,14 @@ struct State {
     fallback: Option<Fallback>,
 }
 
-/// A state that is arriving.
+/// A snapshot of the primary's queue that is being received, with the entries that hold its messages.
 #[derive(Clone, PartialEq, Message)]
 struct Transfer {
     #[prost(fixed64, tag = "1")]
     id: u64,
     #[prost(bytes = "vec", tag = "2")]
     state: Vec<u8>,
-    /// Its entries that are in this log. A transfer takes them over from one that it interrupts.
+    /// The snapshot's entries that this log already has. A new transfer inherits those of an interrupted one.
     #[prost(message, required, tag = "3")]
     entries: IndexMap,
     /// Whether all of `state` is here, and decodes.
@@ -88,21 +88,22 @@ struct Transfer {
     next_offset: Option<u64>,
 }
 
-/// The last state that a copy has reached without skipping a departure.
+/// The copy's state before a snapshot skipped over messages that left for other queues. A promotion returns to it
+/// while the copies of those queues may lack the messages.
 #[derive(Clone, PartialEq, Message)]
 struct Fallback {
     #[prost(bytes = "bytes", tag = "1")]
     state: Bytes,
     #[prost(message, required, tag = "2")]
     head: Head,
-    /// Exactly the entries that it needs.
+    /// Exactly the entries that `state` refers to.
     #[prost(message, required, tag = "3")]
     entries: IndexMap,
     #[prost(bytes = "vec", tag = "4")]
     settled: Vec<u8>,
     #[prost(sint64, tag = "5")]
     shift_ms: i64,
-    /// When the last transfer ended that has skipped departures since.
+    /// When the latest such snapshot was fetched. The fallback is dropped once the standby is complete beyond this.
     #[prost(uint64, tag = "6")]
     until_ms: u64,
     #[prost(bytes = "vec", tag = "7")]
@@ -132,7 +133,7 @@ pub(super) struct Target<'a, M> {
 }
 
 impl CopyLog {
-    /// That of a group whose entries are all its own.
+    /// The state of a group that has copied no entry yet.
     pub fn new() -> Self {
         let map = SharedMap::default();
         map.write().open(1, 1);
@@ -176,7 +177,7 @@ impl CopyLog {
             (Some(Action::Reuse(last)), Some(transfer)) => transfer.reuse(last),
             (Some(Action::Body(position)), Some(transfer)) => transfer.add(position.index, locate(position, &entry)),
             (Some(Action::Chunks(run)), Some(_)) => {
-                // Its messages are ahead of the rest of its state now, so no entry follows on from it.
+                // The stream's chunks are now ahead of its position. No entry of the primary matches the mark 0.
                 target.head.position.mark = 0;
                 let now_ms = entry.batch.ts_ms().saturating_add_signed(self.state.shift_ms);
                 target.machine.adopt(run.segment, run.stored, now_ms, target.cx);
@@ -202,7 +203,7 @@ impl CopyLog {
             self.map.write().truncate(head.position.index);
 
             // The primary may log an entry with this index in this millisecond. Its feed would take that for the copy's
-            // position, and go on from there without the messages before it. So no entry follows on from this one.
+            // position, and go on from there without the messages before it. The mark 0 matches no entry.
             if round.is_unplanned {
                 head.position.mark = 0;
             }
@@ -358,7 +359,7 @@ impl CopyLog {
         }
     }
 
-    /// Its status, and the entries whose positions are yet to be read for the probes.
+    /// The copy's status, and the entries whose positions are yet to be read for the probes.
     pub fn status(&self, machine: &impl Content) -> (Status, Vec<(u64, Location)>) {
         let State { epoch, is_copy, fetched_ms, .. } = self.state;
         let transfer = self.state.transfer.as_ref().map(|transfer| TransferStatus {
@@ -433,7 +434,7 @@ impl CopyLog {
         })
     }
 
-    /// What a snapshot begins with.
+    /// The prefix that goes before the machine's state in a snapshot.
     pub fn encode(&self, head: Head) -> Vec<u8> {
         self.prefix(head).to_bytes()
     }
@@ -448,7 +449,7 @@ impl CopyLog {
         }
     }
 
-    /// Takes that off a snapshot, if it is there.
+    /// Removes and decodes the prefix of a snapshot, if it has one.
     pub fn decode(snapshot: &mut &[u8]) -> Result<Option<(Self, Head)>, RestoreError> {
         let Some((&TAG, rest)) = snapshot.split_first() else { return Ok(None) };
         *snapshot = rest;
@@ -496,7 +497,7 @@ fn locate(position: Position, entry: &Applied) -> Location {
 }
 
 impl State {
-    /// The entries of a state that is arriving, and of one to fall back on.
+    /// The entries of the transfer and of the fallback.
     fn other_states(&self) -> impl Iterator<Item = &IndexMap> {
         let arriving = self.transfer.iter().map(|transfer| &transfer.entries);
         arriving.chain(self.fallback.iter().map(|fallback| &fallback.entries))
@@ -536,8 +537,8 @@ impl Transfer {
         self.entries.truncate(last);
     }
 
-    /// Takes the oldest missing entry, and no other. So all below an entry of the primary's are the primary's too, on
-    /// which the probes of a later transfer rely.
+    /// Accepts only the oldest missing entry. If an entry matches the primary's, all entries below it then do too,
+    /// which the probes of a later transfer rely on.
     fn add(&mut self, index: u64, location: Location) {
         if self.is_verified
             && let Some(span) = self.missing.pop_if(|span| span.first == index)

@@ -1,4 +1,4 @@
-//! What one queue of the target was given, over all runs of a transfer, and whether it has kept that.
+//! Counts the messages that all runs of a transfer have given one target queue, and checks that it has kept them.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -20,38 +20,38 @@ use crate::error::Result;
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub struct Moved {
     pub counted: u64,
-    /// Further ones that killed runs may have moved.
+    /// Further messages that a run may have moved before it was killed.
     pub uncounted: u64,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Account {
     pub target: Name,
-    /// The first queue that was moved there.
+    /// The first source queue whose messages went to `target`.
     pub source: Name,
     #[serde(default)]
     pub sources: Sources,
-    /// For the messages of which no loss is known.
+    /// Covers the moved messages that have passed every check so far.
     pub receipt: Receipt,
-    /// All that it has confirmed, as far as they were counted.
+    /// Messages that the target queue has confirmed.
     pub moved: u64,
-    /// Further ones that killed runs may have moved.
+    /// Further messages that a run may have moved before it was killed.
     pub uncounted: u64,
-    /// Those of both that it may have lost.
+    /// Messages among `moved` and `uncounted` that the target queue may have lost.
     pub unverified: u64,
-    /// The latest cause of that. Without one, a batch could not be watched.
+    /// The latest reason for `unverified`. `None` if the only reason is that a batch could not be checked.
     pub loss: Option<Loss>,
     /// What the queue's own limits had removed at the latest check.
     #[serde(default)]
     pub removed: Removed,
-    /// The unverified ones that a cutover has listed among its losses.
+    /// The unverified messages that a cutover has listed among its losses.
     pub reported: u64,
-    /// What a cutover has entered in its ledger.
+    /// The counts that a cutover has already entered in its ledger.
     #[serde(default)]
     entered: Moved,
-    /// What the current round is about to move. It is stored beforehand, since the command can be killed.
+    /// Messages that the current round is about to move. Stored beforehand, since the command can be killed.
     pub pending: u64,
-    /// What earlier runs have moved, at most.
+    /// An upper bound on the messages that earlier runs have moved.
     #[serde(skip)]
     pub earlier: u64,
     /// The latest check got no answer.
@@ -60,7 +60,7 @@ pub struct Account {
     /// How many messages expire in each second since 1970, for a target whose counts have to add up.
     #[serde(skip)]
     deadlines: BTreeMap<u64, u64>,
-    /// Those whose deadlines had passed at the latest check.
+    /// Messages whose deadlines had passed at the latest check.
     expired: u64,
 }
 
@@ -69,23 +69,23 @@ impl Account {
         Account { source: source.clone(), target: target.clone(), ..Account::default() }
     }
 
-    /// Whether a repeated run would find nothing to check in it.
+    /// Whether a repeated run would find nothing to check in this account.
     pub fn is_blank(&self) -> bool {
         self.moved + self.uncounted + self.pending == 0 && self.sources.is_empty()
     }
 
-    /// Takes it over from an earlier run.
+    /// Continues the account of an earlier run, whose pending messages may or may not have arrived.
     pub fn resume(&mut self) {
         let pending = std::mem::take(&mut self.pending);
         self.uncounted += pending;
         self.receipt.uncounted += pending;
-        // The receipt of a cutover that Warren 0.4 has begun also has what a link has brought.
+        // If Warren 0.4 began the cutover, the receipt also counts messages that a federation link has moved.
         self.earlier = (self.moved + self.uncounted).max(self.unverified + self.receipt.given());
     }
 
     /// Begins a new receipt, for the messages of this source.
     pub fn open(&mut self, mut before: QueueMark, source: &Queue) {
-        // All that the queue has now is gone by then.
+        // The messages that the queue already has will all have expired one TTL from now.
         let older = before.message_ttl_ms.map(|ttl_ms| (now_ms().saturating_add(ttl_ms) / 1000, before.depth));
         self.deadlines = older.into_iter().collect();
         self.expired = 0;
@@ -106,7 +106,7 @@ impl Account {
         }
     }
 
-    /// What it has got since the last call.
+    /// The messages that were moved since the last call.
     pub fn take_moved(&mut self) -> Moved {
         let now = Moved { counted: self.moved, uncounted: self.uncounted + self.pending };
         let last = std::mem::replace(&mut self.entered, now);
@@ -128,7 +128,8 @@ impl Account {
                 break;
             }
 
-            // The count of deliveries has to catch up with this depth. It never would with one that goes on falling.
+            // RabbitMQ's count of deliveries lags behind its depth. Keep the highest depth seen, or the two would
+            // never add up while consumers drain the queue.
             std::thread::sleep(STATS_POLL);
             let depth = after.map_or(0, |mark| mark.depth);
             after =
