@@ -15,7 +15,7 @@ for page in docs/*.md; do
   [ "$page" = docs/SUMMARY.md ] || grep -qF "](${page#docs/})" docs/SUMMARY.md ||
     { echo "manual: docs/SUMMARY.md does not list $page" >&2; exit 1; }
 done
-check_links ./*.md docs/*.md
+check_links ./*.md docs/*.md cluster-tests/{.,sim,broker-sim}/README.md jepsen/README.md
 
 # Pages link to files outside docs/, so the book gets those too, in the layout of the repository.
 mkdir "$work/src"
