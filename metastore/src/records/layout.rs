@@ -46,6 +46,7 @@ const MQTT_SHARES: &str = "mqtt_shares";
 const MQTT_ASSIGNMENTS: &str = "mqtt_assignments";
 const MQTT_RETAINED: &str = "mqtt_retained";
 const MARKS: &str = "marks";
+const RELOCATION: &str = "relocation";
 const RESTORES: &str = "restores";
 const STANDBY: &str = "standby";
 const STANDBY_DRILL: &str = "standby_drill";
@@ -203,6 +204,10 @@ pub(crate) fn standby() -> Path {
 
 pub(crate) fn standby_drill() -> Path {
     path([word(ROOT), word(STANDBY_DRILL)])
+}
+
+pub(crate) fn relocation() -> Path {
+    path([word(ROOT), word(RELOCATION)])
 }
 
 pub(crate) fn standby_origin() -> Path {

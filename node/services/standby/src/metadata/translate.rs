@@ -109,11 +109,15 @@ fn is_copy_of(tree: &Tree, own: &Stored<Queue>, original: &Queue) -> bool {
 
 fn with_placement(original: Queue, placed: Queue) -> Queue {
     let preferred_leader = placed.preferred_leader().unwrap_or(placed.home);
+    let replica_move = placed.replica_move();
+    let owed_size = placed.owed_size();
     let Queue { group, home, members, leader, machine_version, founders, .. } = placed;
     let queue = Queue { group, home, members, leader, machine_version, founders, ..original };
 
     let mut queue = queue.with_conversion(Conversion::default()).with_seal(false);
     queue.set_preferred_leader(preferred_leader);
+    queue.set_replica_move(replica_move);
+    queue.set_owed_size(owed_size);
     queue
 }
 
