@@ -24,6 +24,7 @@ pub mod mirroring;
 pub mod moves;
 pub mod node;
 pub mod operations;
+pub mod placement;
 pub mod plugins;
 pub mod publisher;
 mod queue_supervisor;

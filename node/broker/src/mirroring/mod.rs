@@ -25,7 +25,7 @@ use warren_env::time::Instant;
 use warren_metastore::records::{Delta, Queue, QueueKind};
 use warren_proto::ids::{GroupId, NodeId};
 
-use self::plan::Step;
+use self::plan::{Step, is_moving};
 use crate::operations::members::{InitialRole, MemberError, Replicas, Safety};
 
 pub use differences::Difference;
@@ -95,14 +95,14 @@ enum StepError {
     DeadLetters,
 }
 
-/// Notifies of an operator's request for a quorum queue.
+/// Notifies of an operator's request for a quorum queue, and of the start and end of a move.
 pub(crate) struct Requests(pub Arc<Notify>);
 
 impl Observer for Requests {
     fn queue_changed(&self, delta: &Delta<Queue>) {
         if let (Some(old), Some(new)) = (&delta.old, delta.changed())
-            && new.conversion().to_quorum
-            && !old.conversion().to_quorum
+            && new.kind == QueueKind::Classic
+            && ((new.conversion().to_quorum && !old.conversion().to_quorum) || is_moving(new) != is_moving(old))
         {
             self.0.notify_one();
         }

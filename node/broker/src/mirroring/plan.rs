@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use warren_cluster::policy::{self, Mirrors};
-use warren_metastore::records::{Handover, Member, Queue, QueueKind};
+use warren_metastore::records::{Handover, Member, MoveStage, Queue, QueueKind};
 use warren_proto::ids::{MemberUid, NodeId};
-use warren_proto::table::FieldTable;
 use warren_queues::quorum::MV4;
 use warren_raft::log_store::{MemberRole, Membership};
 use warren_raft::machine::Role;
@@ -26,6 +25,11 @@ pub(super) enum Step {
     Wait,
 }
 
+/// Whether the executor of a move decides on the queue's members.
+pub(super) fn is_moving(queue: &Queue) -> bool {
+    queue.replica_move().is_some_and(|change| change.stage() != MoveStage::Restoring)
+}
+
 impl Replicas {
     /// What the policies of a classic queue of this name ask for.
     pub(crate) fn mirrors_by_policy(&self, vhost: &str, name: &str) -> Option<Mirrors> {
@@ -36,6 +40,11 @@ impl Replicas {
 
     /// Where a classic queue is to have members, if anywhere.
     pub fn wanted_mirrors(&self, queue: &Queue) -> Option<Mirrors> {
+        self.lasting_mirrors(queue).or_else(|| is_moving(queue).then_some(Mirrors::Exactly(1)))
+    }
+
+    /// The same, without the group that a queue needs only to move to another node.
+    pub(crate) fn lasting_mirrors(&self, queue: &Queue) -> Option<Mirrors> {
         if queue.conversion().to_quorum {
             return Some(Mirrors::Exactly(queue.members.len().max(self.config.queues.initial_cluster_size)));
         }
@@ -50,7 +59,8 @@ impl Replicas {
             return None;
         }
         if queue.is_replicated() {
-            let status = self.queues.status(queue.group).filter(|status| status.role == Role::Leader)?;
+            let status =
+                self.queues.status(queue.group).filter(|status| status.role == Role::Leader && !is_moving(queue))?;
             return self.member_step(queue, &status.membership, lost);
         }
 
@@ -81,7 +91,7 @@ impl Replicas {
         // New members catch up together, since a queue with two voters needs both.
         let lost = if queue.conversion().to_quorum { &[] } else { lost };
         if kept.iter().filter(|member| !lost.contains(&member.node)).count() < mirrors.size()
-            && let Some(node) = self.node_to_mirror_on(queue, &mirrors)
+            && let Some(node) = self.node_to_mirror_on(queue)
         {
             return Some(Step::Add(node));
         }
@@ -113,23 +123,13 @@ impl Replicas {
         (wanted.is_none() && group.members.len() == 1).then_some(Step::HandOver(Handover::ToStore))
     }
 
-    fn node_to_mirror_on(&self, queue: &Queue, mirrors: &Mirrors) -> Option<Arc<str>> {
-        let members: Vec<NodeId> = queue.members.iter().map(|member| member.node).collect();
-        let version = self.queues.status(queue.group).map_or(MV4, |status| status.version);
-        let mut free = self.metadata.nodes();
-        free.retain(|node| {
-            !members.contains(&node.id)
-                && mirrors.allows(node.id)
-                && self.queue_transport.is_up(node.id)
-                && self.knows_version(node.id, version)
-                && !self.maintenance.nodes_in_maintenance().contains(&node.id)
-        });
-
-        // Group ids are random, so this spreads the queues without counting them, and gives the same answer each time.
-        let turn = queue.group.0.checked_rem(free.len() as u64)?;
-        free.rotate_left(turn as usize);
-        let policies = policy::merged(&self.metadata.queue_policies(&queue.vhost, &queue.name, queue.kind));
-        let zones = self.zones_by(&FieldTable::new(), &policies);
-        free.into_iter().min_by_key(|node| zones.occupancy(node.id, &members)).map(|node| Arc::clone(&node.name))
+    fn node_to_mirror_on(&self, queue: &Queue) -> Option<Arc<str>> {
+        // Each scan asks this of every queue that is mirrored to all nodes.
+        if self.metadata.nodes().iter().all(|node| queue.members.iter().any(|member| member.node == node.id)) {
+            return None;
+        }
+        // Without loads, the answer is the same each time.
+        let node = self.model_group(queue).next_member(&self.model_nodes(&Default::default()))?;
+        self.name_of(node).ok().map(Arc::from)
     }
 }

@@ -16,7 +16,7 @@ use warren_queue_host::capabilities::Capabilities;
 use warren_queue_host::error::{BrokerError, Precondition};
 use warren_queues::quorum::{MV3, MV4, MV6, PriorityMode};
 
-use super::zones;
+use crate::placement::ZONE_ARGUMENT;
 
 /// How a queue type takes an argument.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -55,7 +55,7 @@ const ARGUMENTS: &[(&str, Support, Support)] = {
         ("x-quorum-target-group-size", No, Yes),
         ("x-delivery-limit", No, Yes),
         ("x-priority-mode", No, Yes),
-        (zones::ARGUMENT, No, Yes),
+        (ZONE_ARGUMENT, No, Yes),
         ("x-delayed-retry-type", No, Yes),
         ("x-delayed-retry-min", No, Yes),
         ("x-delayed-retry-max", No, Yes),
@@ -89,7 +89,7 @@ const STREAM_ARGUMENTS: &[&str] = &[
     "x-stream-max-segment-size-bytes",
     "x-stream-filter-size-bytes",
     "x-initial-cluster-size",
-    zones::ARGUMENT,
+    ZONE_ARGUMENT,
 ];
 
 /// Arguments that RabbitMQ accepts for every queue type, and does not compare when a queue is declared again.
@@ -182,8 +182,8 @@ pub(crate) fn check_flags(kind: QueueKind, arguments: &FieldTable, flags: &Featu
     if arguments.get("x-delivery-limit").is_some_and(|limit| limit.as_int().is_none()) {
         flags.require_warren_0_3("an 'x-delivery-limit' that is not an integer")?;
     }
-    if arguments.get(zones::ARGUMENT).is_some() && Capabilities::of(kind).replicated {
-        flags.require_warren_0_3(&format!("arg '{}'", zones::ARGUMENT))?;
+    if arguments.get(ZONE_ARGUMENT).is_some() && Capabilities::of(kind).replicated {
+        flags.require_warren_0_3(&format!("arg '{}'", ZONE_ARGUMENT))?;
     }
     if let Some(name) = first_option(arguments).filter(|_| kind == QueueKind::Quorum) {
         flags.require_warren_0_5(&format!("arg '{name}'"))?;
@@ -237,7 +237,7 @@ fn check_value(name: &str, value: &FieldValue, arguments: &FieldTable, queue: Na
             Some(n) if n < 1 => wrong(&format!("{{value_non_positive,{n}}}")),
             _ => integer(name, value, queue, 1..=i64::MAX),
         },
-        zones::ARGUMENT => match text(name, value, queue)? {
+        ZONE_ARGUMENT => match text(name, value, queue)? {
             "" => wrong("expected the name of a node tag"),
             _ => Ok(()),
         },
@@ -342,7 +342,7 @@ pub(super) fn warn(kind: QueueKind, arguments: &FieldTable, queue: Named<'_>) {
 }
 
 /// How many members a quorum queue's arguments ask for.
-pub(super) fn initial_group_size(arguments: &FieldTable) -> Option<usize> {
+pub(crate) fn initial_group_size(arguments: &FieldTable) -> Option<usize> {
     size(arguments, "x-quorum-initial-group-size")
 }
 
@@ -491,7 +491,7 @@ mod tests {
 
     #[test]
     fn only_replicated_queues_take_a_placement_tag() {
-        let tag = |name: &str| FieldTable::new().with(zones::ARGUMENT, FieldValue::text(name));
+        let tag = |name: &str| FieldTable::new().with(ZONE_ARGUMENT, FieldValue::text(name));
         for kind in [QueueKind::Quorum, QueueKind::Stream] {
             assert_eq!(check(kind, &tag("az"), QUEUE), Ok(()));
             assert!(error(kind, &tag("")).ends_with("expected the name of a node tag"));

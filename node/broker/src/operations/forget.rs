@@ -285,10 +285,30 @@ impl NodeRemoval {
         Ok(deleted + self.delete_queues_alone_on(node).await?)
     }
 
+    /// The last step of a decommission, on the metadata's leader. The node may be running, and has no queues but
+    /// `remaining`, which are deleted.
+    pub(crate) async fn remove_emptied(&self, name: &str, remaining: &[Arc<Stored<Queue>>]) -> Result<(), ForgetError> {
+        let node = NodeId::of_name(name);
+        self.delete_with_node(remaining).await?;
+        self.leave_metadata_group(node).await?;
+        self.unlist(node).await?;
+        if self.metadata.has_node(node) {
+            return Err(ForgetError::Unfinished("the node has just restarted".to_owned()));
+        }
+
+        // Only now, or the node would open its listeners again.
+        self.metadata.write(NodeMaintenance::delete(name)).await.map_err(unfinished)?;
+        tracing::info!(node = name, queues = remaining.len(), "node removed from the cluster");
+        Ok(())
+    }
+
     async fn delete_queues_alone_on(&self, node: NodeId) -> Result<usize, ForgetError> {
-        let queues = self.queues_alone_on(node);
+        self.delete_with_node(&self.queues_alone_on(node)).await
+    }
+
+    async fn delete_with_node(&self, queues: &[Arc<Stored<Queue>>]) -> Result<usize, ForgetError> {
         // Somebody asked for this, perhaps through another node, so it must not pass for an expiry.
-        let deleted = self.topology.delete_queues(&queues).by(UNKNOWN_USER).await;
+        let deleted = self.topology.delete_queues(queues).by(UNKNOWN_USER).await;
         deleted.map_err(|error| ForgetError::Unfinished(error.to_string()))?;
         queues.iter().filter(|queue| queue.durable).for_each(|queue| Self::log_lost_queue(queue));
         Ok(queues.len())

@@ -8,6 +8,7 @@
 //! leader changes the record before each addition, and a removal writes only the record that it read before it began.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
@@ -187,6 +188,8 @@ pub struct Replicas {
     pub(crate) change_locks: ChangeLocks,
     /// Triggers a round of membership reconciliation.
     pub(crate) may_grow: Arc<Notify>,
+    /// This node has learnt from its peers that its decommission is done.
+    pub(crate) is_decommissioned: AtomicBool,
     pub(crate) maintenance: Arc<Maintenance>,
     pub(crate) legacy: Arc<Legacy>,
 }
@@ -198,7 +201,7 @@ impl Replicas {
         self.router.locate_leader(target, Duration::from_secs(1)).await
     }
 
-    pub(super) fn stored(&self, target: &QueueTarget) -> Result<Stored<Queue>, MemberError> {
+    pub(crate) fn stored(&self, target: &QueueTarget) -> Result<Stored<Queue>, MemberError> {
         let found = Queue::get(&self.metadata.tree(), &target.vhost, &target.name);
         let stored = found.map_err(|e| MemberError::Metadata(e.to_string()))?;
         let stored = stored.filter(|queue| queue.group == target.group).ok_or(MemberError::NotFound)?;
@@ -215,7 +218,7 @@ impl Replicas {
     }
 
     /// Changes a queue's record, and retries after a concurrent update.
-    pub(super) async fn write_record(
+    pub(crate) async fn write_record(
         &self,
         target: &QueueTarget,
         change: impl Fn(&mut Queue),
@@ -262,6 +265,11 @@ impl Replicas {
         let id = NodeId::of_name(name);
         let found = self.metadata.nodes().into_iter().find(|known| known.id == id);
         found.ok_or_else(|| MemberError::NoSuchNode(name.to_owned()))
+    }
+
+    pub(crate) fn name_of(&self, id: NodeId) -> Result<String, MemberError> {
+        let name = self.metadata.nodes().iter().find(|node| node.id == id).map(|node| node.name.to_string());
+        name.ok_or_else(|| MemberError::NoSuchNode(id.to_string()))
     }
 
     /// A node of the cluster that runs.

@@ -28,7 +28,6 @@ pub mod stream;
 mod stream_history;
 pub(crate) mod uri_encryption;
 pub mod vhost;
-pub mod zones;
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -55,6 +55,11 @@ pub(crate) enum Order {
     },
     /// Say whether all members vote.
     Settled,
+    /// Say whether a member has caught up. Needs `warren_0.6.0`.
+    CaughtUp {
+        /// Its id.
+        uid: u64,
+    },
 }
 
 impl Order {
@@ -67,7 +72,7 @@ impl Order {
         let node = match self {
             Order::Add { node, .. } => node,
             Order::Transfer { to } => to,
-            Order::Remove { .. } | Order::Settled => return String::new(),
+            Order::Remove { .. } | Order::Settled | Order::CaughtUp { .. } => return String::new(),
         };
         let known = replicas.metadata.nodes().into_iter().find(|n| n.id == NodeId(node));
         known.map_or_else(|| NodeId(node).to_string(), |n| n.name.to_string())
@@ -191,7 +196,7 @@ impl Replicas {
     async fn execute_order(&self, group: GroupId, order: Order) -> Result<(), Refused> {
         let _lock = match order {
             Order::Add { .. } | Order::Remove { .. } => Some(self.change_locks.try_lock(group).ok_or(Refused::Again)?),
-            Order::Transfer { .. } | Order::Settled => None,
+            Order::Transfer { .. } | Order::Settled | Order::CaughtUp { .. } => None,
         };
         let status = self.status_as_leader(group)?;
 
@@ -212,6 +217,10 @@ impl Replicas {
             Order::Transfer { to } => {
                 Ok(self.queues.transfer_leadership(group, Some(NodeId(to)), TRANSFER_TIME).await?)
             }
+            Order::CaughtUp { uid } => match status.membership.member(MemberUid(uid)).map(|member| member.role) {
+                Some(MemberRole::Voter | MemberRole::NonVoter) if !status.membership.is_joint() => Ok(()),
+                _ => Err(Refused::NonVoters),
+            },
             Order::Settled => {
                 let all = status.membership.members.iter().all(|m| m.role == MemberRole::Voter);
                 if all && !status.membership.is_joint() { Ok(()) } else { Err(Refused::NonVoters) }
@@ -337,7 +346,7 @@ impl Replicas {
     }
 
     /// Sends an order to a queue's leader, and retries until it is executed or the time is up.
-    pub(super) async fn order(&self, target: &QueueTarget, order: Order, time: Duration) -> Result<(), MemberError> {
+    pub(crate) async fn order(&self, target: &QueueTarget, order: Order, time: Duration) -> Result<(), MemberError> {
         let deadline = Instant::now() + time;
         let mut member = 0;
         let mut known = None;

@@ -16,9 +16,10 @@ use warren_metastore::tree::{AbortCode, MetaError};
 use warren_queues::quorum::MV6;
 
 use super::rules::{ATTEMPTS, MAX_NAME};
-use super::{Actor, Denied, zones};
+use super::{Actor, Denied};
 use crate::config::NodeConfig;
 use crate::extension::{Extension, SHOVEL, UPSTREAM, UPSTREAM_SET};
+use crate::placement::ZONE_POLICY_KEY;
 use crate::quota::MAX_BYTES;
 use crate::uri_cipher::UriCipher;
 
@@ -183,7 +184,7 @@ impl Parameters {
 
         let mut flagged = warren_cluster::policy::DEDUPLICATION_KEYS
             .into_iter()
-            .chain([zones::POLICY_KEY, warren_cluster::policy::PROTECTION_KEY]);
+            .chain([ZONE_POLICY_KEY, warren_cluster::policy::PROTECTION_KEY]);
         match flagged.find(|key| policy.definition.contains_key(*key)) {
             Some(key) => self.flags.require_warren_0_3(&format!("the policy key '{key}'")),
             None => Ok(()),

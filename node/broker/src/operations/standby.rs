@@ -57,7 +57,7 @@ impl Broker {
             Queue { group: original.group, ..placed }
         } else {
             // It keeps the new id, so that it never adopts what a store here has left of the original.
-            Queue { group: placed.group, home, ..Queue::default() }
+            Queue { group: placed.group, home: placed.home, ..Queue::default() }
         }
     }
 }

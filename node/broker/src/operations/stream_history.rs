@@ -58,6 +58,21 @@ impl Replicas {
         Ok(())
     }
 
+    /// Whether the replica on a node has the segments of all that a stream holds now. Other queues have no segments.
+    pub(crate) async fn has_history(&self, target: &QueueTarget, node: NodeId) -> Result<bool, MemberError> {
+        if target.kind != QueueKind::Stream {
+            return Ok(true);
+        }
+        let end = self.router.stream_extent(target).await.map_err(|_| MemberError::Timeout)?.next_offset;
+        if self.complete_replicas(target.group, &[node], end).await > 0 {
+            return Ok(true);
+        }
+
+        // The follower of a busy stream always trails a little.
+        tokio::time::sleep(CATCH_UP_POLL).await;
+        Ok(self.complete_replicas(target.group, &[node], end).await > 0)
+    }
+
     /// On the leader, under the group's change lock: checks that a complete replica stays. Concurrent removals may each
     /// have counted on the other's replica.
     pub(super) async fn check_history(&self, group: GroupId, leaving: MemberUid) -> Result<(), Refused> {

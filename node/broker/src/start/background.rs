@@ -16,7 +16,8 @@ use warren_queue_host::symptoms::UnroutableCleanup;
 use super::queues::QueueReports;
 use super::{peers, stores};
 use crate::node::Broker;
-use crate::operations::{expiry, forget, maintenance, orphans, reconcile};
+use crate::operations::{expiry, forget, maintenance, orphans};
+use crate::placement::{coordinator, regrowth};
 use crate::queue_supervisor::{self, QueueChange};
 use crate::{mirroring, quota, sampler};
 
@@ -75,8 +76,8 @@ pub(super) fn spawn(
     });
 
     tasks.spawn("evictions", Arc::downgrade(broker), crate::eviction::run);
-    tasks.spawn("membership reconciliation", Arc::downgrade(&broker.replicas), reconcile::run);
-    tasks.spawn("internal queues", Arc::downgrade(&broker.replicas), reconcile::regrow_internal);
+    tasks.spawn("membership reconciliation", Arc::downgrade(&broker.replicas), regrowth::run);
+    tasks.spawn("relocation", Arc::downgrade(broker), coordinator::run);
     let requests = Arc::default();
     broker.metadata.observe(Arc::new(mirroring::Requests(Arc::clone(&requests))));
     tasks.spawn("mirroring", (Arc::downgrade(&broker.replicas), requests), |(replicas, requests)| {

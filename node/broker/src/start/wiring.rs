@@ -88,6 +88,7 @@ fn register_calls(broker: &Arc<Broker>, calls: &Arc<PeerCalls>) {
     broker.quotas.register_calls(calls);
     broker.metadata.events().deletions.register_calls(calls);
     broker.replicas.register_member_calls(calls);
+    broker.replicas.register_placement_calls(calls);
     broker.reply_addresses.register_reply_calls(calls);
     broker.register_browse_calls(calls);
     crate::secret_rotation::register_calls(broker, calls);
@@ -251,6 +252,7 @@ impl Shared {
             classic: Arc::clone(&self.hosts.classic),
             quarantine,
             change_locks: Default::default(),
+            is_decommissioned: Default::default(),
             may_grow: Arc::clone(&self.may_grow),
             maintenance: Arc::clone(maintenance),
             legacy: Arc::clone(legacy),

@@ -109,21 +109,16 @@ impl<'a> Bulk<'a> {
     /// Adds replicas on running nodes until each queue has `count`, or as many as there are running nodes. Zones with
     /// the fewest replicas of a queue come first.
     pub async fn grow_to_count(mut self, count: usize, strategy: Strategy, role: InitialRole) -> Vec<QueueOutcome> {
-        let running = peers::running(self.broker);
-        let count = count.min(running.len());
+        let count = count.min(peers::running(self.broker).len());
         self.queues.retain(|queue| queue.members().len() < count && strategy.includes(queue));
-        self.run(|broker, queue| {
-            let candidates = running.clone();
-            async move {
-                let zones = broker.replicas().zones(&queue);
-                for _ in 0..count {
-                    let now = broker.metadata().queue_target(&queue.vhost, &queue.name).ok_or(MemberError::NotFound)?;
-                    let members: Vec<NodeId> = now.members().iter().map(|member| member.node).collect();
-                    let Some(node) = zones.next(&members, &candidates).filter(|_| members.len() < count) else { break };
-                    broker.replicas().add_member(&now, &peers::name(&broker, node), role).await?;
-                }
-                Ok(())
+        self.run(|broker, queue| async move {
+            for _ in 0..count {
+                let now = broker.metadata().queue_target(&queue.vhost, &queue.name).ok_or(MemberError::NotFound)?;
+                let next = broker.replicas().node_to_grow_on(&now.record());
+                let Some(node) = next.filter(|_| now.members().len() < count) else { break };
+                broker.replicas().add_member(&now, &peers::name(&broker, node), role).await?;
             }
+            Ok(())
         })
         .await
     }

@@ -1,6 +1,6 @@
 //! Spreading the leaders of quorum queues evenly over the nodes, and their replicas over zones.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use warren_broker::Broker;
 use warren_broker::operations::members::Placement;
+use warren_broker::placement::planner::{Leadership, spread_leaders};
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::NodeId;
 
@@ -67,23 +68,25 @@ async fn rebalance_here(broker: &Arc<Broker>, selector: &Selector, progress: &Pr
     let mut nodes = peers::running(broker);
     let drained = broker.maintenance().nodes_in_maintenance();
     nodes.retain(|node| !drained.contains(node));
-    spread_replicas(broker, &targets, &nodes, progress).await;
-    let members: Vec<_> = targets.iter().map(|target| queues::hosts(target)).collect();
+    spread_replicas(broker, &targets, progress).await;
+
+    // Those with the shortest logs move first: it costs least.
     let before = leaders(broker, &targets).await;
-    let moves = moves(&members, &before, &nodes, targets.len().div_ceil(nodes.len().max(1)));
+    let mut led: Vec<_> = targets.iter().zip(before).filter_map(|(queue, leader)| Some((queue, leader?))).collect();
+    led.sort_by_key(|(_, (_, log))| *log);
+    let groups: Vec<_> =
+        led.iter().map(|(queue, (leader, _))| Leadership { members: queues::hosts(queue), leader: *leader }).collect();
 
     // The plan is recorded first, so that no leader returns to where it was. It includes the leaders that stay.
-    let mut planned: Vec<Option<NodeId>> = before.iter().map(|leader| leader.map(|(node, _)| node)).collect();
-    for (at, to) in &moves {
-        planned[*at] = Some(*to);
+    let mut placements = Vec::new();
+    let mut moves = Vec::new();
+    for ((queue, (leader, _)), to) in led.into_iter().zip(spread_leaders(&groups, &nodes)) {
+        placements.push((Arc::clone(queue), to));
+        moves.extend((to != leader).then(|| (Arc::clone(queue), to)));
     }
-    let mut placements: Vec<_> =
-        targets.iter().zip(planned).filter_map(|(queue, node)| Some((Arc::clone(queue), node?))).collect();
     // A node that is away had no share in the plan, and keeps its claims.
     placements.retain(|(queue, _)| queue.record().preferred_leader().is_none_or(|node| nodes.contains(&node)));
     record(broker, placements, Placement::Chosen).await;
-
-    let moves = moves.into_iter().map(|(at, to)| (Arc::clone(&targets[at]), to)).collect();
     transfer(broker, moves, progress).await;
 
     let mut counts: BTreeMap<String, u64> = nodes.iter().map(|node| (peers::name(broker, *node), 0)).collect();
@@ -122,13 +125,11 @@ pub(crate) async fn record(broker: &Arc<Broker>, leaders: Vec<(Arc<QueueTarget>,
     .await;
 }
 
-async fn spread_replicas(broker: &Arc<Broker>, targets: &[Arc<QueueTarget>], nodes: &[NodeId], progress: &Progress) {
-    let nodes: Arc<[NodeId]> = nodes.into();
+async fn spread_replicas(broker: &Arc<Broker>, targets: &[Arc<QueueTarget>], progress: &Progress) {
     concurrently(CONCURRENT_MOVES, targets.iter().cloned(), progress, |queue| {
         let broker = Arc::clone(broker);
-        let nodes = Arc::clone(&nodes);
         async move {
-            if let Err(error) = broker.replicas().spread(&queue, &nodes).await {
+            if let Err(error) = broker.replicas().spread(&queue).await {
                 tracing::warn!(queue = %queue.name, vhost = %queue.vhost, %error, "failed to spread replicas over zones");
             }
         }
@@ -142,89 +143,4 @@ async fn leaders(broker: &Broker, targets: &[Arc<QueueTarget>]) -> Vec<Option<(N
     let leader =
         |group| replicas.in_state(group, RaftState::Leader).or_else(|| replicas.in_state(group, RaftState::Elected));
     targets.iter().map(|target| leader(target.group).map(|(node, replica)| (*node, replica.log))).collect()
-}
-
-/// Plans transfers, as (queue index, new leader), so that no node leads more than `most` queues.
-fn moves(
-    members: &[Vec<NodeId>],
-    leaders: &[Option<(NodeId, u64)>],
-    nodes: &[NodeId],
-    most: usize,
-) -> Vec<(usize, NodeId)> {
-    let mut counts: HashMap<NodeId, usize> = nodes.iter().map(|node| (*node, 0)).collect();
-    for (leader, _) in leaders.iter().flatten() {
-        *counts.entry(*leader).or_default() += 1;
-    }
-    // Those with the shortest logs move first: it costs least.
-    let mut order: Vec<(u64, usize)> =
-        leaders.iter().enumerate().filter_map(|(at, leader)| leader.map(|(_, log)| (log, at))).collect();
-    order.sort_unstable();
-    let mut moves = Vec::new();
-    for (_, at) in order {
-        let Some((leader, _)) = &leaders[at] else { continue };
-        let load = counts.get(leader).copied().unwrap_or_default();
-        let to = members[at].iter().filter(|node| nodes.contains(*node)).min_by_key(|node| (counts[*node], **node));
-        // One that is over the limit gives to whoever is below it, or clearly has less.
-        if let Some(to) = to.copied().filter(|to| load > most || counts[to] + 1 < load)
-            && counts[&to] < load.saturating_sub(1)
-        {
-            counts.entry(*leader).and_modify(|n| *n -= 1);
-            counts.entry(to).and_modify(|n| *n += 1);
-            moves.push((at, to));
-        }
-    }
-
-    debug_assert_eq!(counts.values().sum::<usize>(), leaders.iter().flatten().count(), "the plan miscounts leaders");
-    moves
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const A: NodeId = NodeId(1);
-    const B: NodeId = NodeId(2);
-    const C: NodeId = NodeId(3);
-
-    fn after(leaders: &[Option<(NodeId, u64)>], moves: &[(usize, NodeId)]) -> Vec<usize> {
-        let mut leaders: Vec<_> = leaders.iter().map(|leader| leader.map(|(node, _)| node)).collect();
-        for (at, to) in moves {
-            leaders[*at] = Some(*to);
-        }
-        [A, B, C].iter().map(|node| leaders.iter().filter(|l| **l == Some(*node)).count()).collect()
-    }
-
-    fn led_by(node: NodeId) -> Option<(NodeId, u64)> {
-        Some((node, 0))
-    }
-
-    #[test]
-    fn the_leaders_with_the_shortest_logs_move() {
-        let members = vec![vec![A, B]; 4];
-        let leaders: Vec<_> = [40, 10, 30, 20].into_iter().map(|log| Some((A, log))).collect();
-        let moved: Vec<usize> = moves(&members, &leaders, &[A, B], 2).into_iter().map(|(at, _)| at).collect();
-        assert_eq!(moved, [1, 3]);
-    }
-
-    #[test]
-    fn leaders_of_one_node_are_spread_over_all() {
-        let members = vec![vec![A, B, C]; 30];
-        let leaders = vec![led_by(A); 30];
-        let moves = moves(&members, &leaders, &[A, B, C], 10);
-        assert_eq!(after(&leaders, &moves), [10, 10, 10]);
-        assert!(super::moves(&members, &[A, B, C].map(led_by).repeat(10), &[A, B, C], 10).is_empty());
-    }
-
-    #[test]
-    fn a_leader_goes_only_where_its_queue_has_a_member_that_runs() {
-        let members = vec![vec![A, B], vec![A, B], vec![A], vec![A, C]];
-        let leaders = vec![led_by(A); 4];
-        let moves = moves(&members, &leaders, &[A, B], 2);
-        assert_eq!(after(&leaders, &moves), [2, 2, 0]);
-    }
-
-    #[test]
-    fn a_queue_without_a_leader_is_left_alone() {
-        assert!(moves(&[vec![A, B]], &[None], &[A, B], 1).is_empty());
-    }
 }

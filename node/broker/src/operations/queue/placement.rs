@@ -12,9 +12,9 @@ use warren_queue_host::capabilities::Capabilities;
 use warren_queues::quorum::{MV4, SUPPORTED};
 
 use super::QueueSpec;
+use crate::operations::Topology;
 use crate::operations::exchange::bare;
-use crate::operations::zones::Zones;
-use crate::operations::{Topology, arguments};
+use crate::placement::planner::{State, Zones};
 
 /// With this many queues or more, new ones are placed at random instead of by counting.
 const MANY_QUEUES: usize = 1000;
@@ -50,16 +50,18 @@ impl Topology {
         spec: &QueueSpec,
         owner: Option<SessionOwner>,
     ) -> Queue {
+        // Only an exclusive queue has to be on a node that is leaving.
+        let is_leaving = !spec.exclusive && kind != QueueKind::MqttQos0 && self.replicas.leaving_node() == Some(home);
+        let home = if is_leaving { self.node_to_lead(kind) } else { home };
+
+        let mut full_size = 0;
         let members = match kind {
             QueueKind::Classic if owner.is_none() => self.place_mirrors(home, vhost, &spec.name).unwrap_or_default(),
             QueueKind::Classic | QueueKind::MqttQos0 => Vec::new(),
             QueueKind::Quorum | QueueKind::Stream => {
                 let policies = policy::merged(&self.metadata.queue_policies(vhost, &spec.name, kind));
-                let size = if kind == QueueKind::Stream {
-                    Some(policy::initial_cluster_size(&spec.arguments, &policies))
-                } else {
-                    arguments::initial_group_size(&spec.arguments)
-                };
+                let size = self.replicas.asked_size(kind, &spec.arguments, &policies);
+                full_size = size.min(self.config.target_cluster_size.max(self.metadata.nodes().len()));
                 self.place(home, size, &self.replicas.zones_by(&spec.arguments, &policies), |_| true)
             }
         };
@@ -86,6 +88,9 @@ impl Topology {
         if queue.is_replicated() && self.flags.has_warren_0_4() {
             queue.set_preferred_leader(home);
         }
+        if queue.members.len() < full_size && self.flags.has_warren_0_6() {
+            queue.set_owed_size(Some(full_size));
+        }
         queue
     }
 
@@ -97,7 +102,7 @@ impl Topology {
         let policies = policy::merged(&self.metadata.queue_policies(vhost, name, QueueKind::Classic));
         let zones = self.replicas.zones_by(&FieldTable::new(), &policies);
         let fits = |node| mirrors.allows(node) && self.replicas.knows_version(node, MV4);
-        let mut members = self.place(home, Some(mirrors.size()), &zones, fits);
+        let mut members = self.place(home, mirrors.size(), &zones, fits);
         let is_up = |member: &Member| self.queue_transport.is_up(member.node);
         if members.iter().filter(|member| is_up(member)).count() <= members.len() / 2 {
             members.retain(is_up);
@@ -113,10 +118,8 @@ impl Topology {
     /// The node in service that leads the fewest queues of this type. This node wins a tie. With many queues, the
     /// choice is random.
     fn node_to_lead(&self, kind: QueueKind) -> NodeId {
-        let nodes = self.metadata.nodes();
-        let away = self.maintenance.nodes_in_maintenance();
-        let serves = |id: &NodeId| self.queue_transport.is_up(*id) && !away.contains(id);
-        let running: Vec<NodeId> = nodes.iter().map(|n| n.id).filter(serves).collect();
+        let nodes = self.replicas.model_nodes(&HashMap::new());
+        let running: Vec<NodeId> = nodes.iter().filter(|n| n.state == State::Serving).map(|n| n.id).collect();
         if self.has_many_queues() {
             return running
                 .get((warren_env::random::id() % running.len().max(1) as u64) as usize)
@@ -137,10 +140,12 @@ impl Topology {
     /// Chooses the members of a new replicated queue. The leader's node comes first, and then the spread over zones
     /// decides. Within that, it prefers nodes in service, then this node, then running nodes, then those with the
     /// fewest members.
-    fn place(&self, home: NodeId, size: Option<usize>, zones: &Zones, fits: impl Fn(NodeId) -> bool) -> Vec<Member> {
-        let size = size.unwrap_or(self.config.queues.initial_cluster_size).max(1);
+    fn place(&self, home: NodeId, size: usize, zones: &Zones, fits: impl Fn(NodeId) -> bool) -> Vec<Member> {
+        let size = size.max(1);
+        // A leaving node is the home only if no other is in service.
+        let leaving = self.replicas.leaving_node().filter(|node| *node != home);
         let mut nodes = self.metadata.nodes();
-        nodes.retain(|node| fits(node.id));
+        nodes.retain(|node| fits(node.id) && Some(node.id) != leaving);
 
         // The sort is stable, so this breaks its ties at random.
         let turn = (warren_env::random::id() % nodes.len().max(1) as u64) as usize;

@@ -1,0 +1,359 @@
+//! Carries out the cluster's relocation while this node leads the metadata.
+//!
+//! All that it keeps can be made again from the metadata and a survey.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+use warren_env::time::Instant;
+use warren_metastore::records::{Relocation, RelocationState, ReplicaMove, Stored};
+use warren_proto::ids::{GroupId, NodeId};
+
+use super::REDUNDANT;
+use super::commands::RelocationError;
+use super::departure::Departure;
+use super::model::hosts;
+use super::planner::{Leadership, spread_leaders};
+use super::proposal::{PlannedMove, Proposal, describe};
+use super::survey::Survey;
+use crate::node::Broker;
+use crate::operations::members::{MemberError, Placement, Replicas};
+
+/// Moves under way. They share disks and links with the clients.
+const MAX_MOVES: usize = 4;
+/// The most bytes that they have together, unless there is only one.
+const MAX_BYTES: u64 = 32 << 20;
+/// Leadership transfers under way. Each pauses its queue briefly.
+const MAX_TRANSFERS: usize = 8;
+/// Rounds of transfers after which a rebalance leaves the rest to the return of leaders.
+const MAX_LEADER_ROUNDS: u32 = 5;
+/// The interval between rounds in which no move ends, and between two writes of the progress.
+const TICK: Duration = Duration::from_secs(1);
+/// A plan is made again at this age, since sizes and room change.
+const PLAN_LIFETIME: Duration = Duration::from_secs(10);
+/// The interval between searches for moves that no task here works on, such as a late write of a former leader.
+const SCAN_INTERVAL: Duration = Duration::from_secs(30);
+/// How long the clients of a leaving node have to close. Some are exempt from maintenance, and never do.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Queues that the progress names for each obstacle.
+const MAX_NAMED: usize = 3;
+
+/// Runs until the broker is gone.
+pub(crate) async fn run(broker: Weak<Broker>) {
+    let mut moves = Moves::default();
+    let mut coordinator: Option<Coordinator> = None;
+    let mut departure = Departure::default();
+    loop {
+        moves.await_any().await;
+        let Some(broker) = broker.upgrade() else { return };
+        let Some(relocation) = broker.replicas.relocation() else { continue };
+        departure.follow(&broker, &relocation).await;
+
+        if broker.metadata.leader() != Some(broker.me) {
+            coordinator = None;
+            continue;
+        }
+        coordinator.take_if(|earlier| earlier.relocation != relocation.id);
+        let coordinator =
+            coordinator.get_or_insert_with(|| Coordinator { relocation: relocation.id, ..Default::default() });
+        coordinator.round(&broker, &relocation, &mut moves).await;
+    }
+}
+
+fn is_due(last: Option<Instant>, interval: Duration) -> bool {
+    last.is_none_or(|last| last.elapsed() >= interval)
+}
+
+/// The tasks that execute moves. None is aborted, since it may hold the lock on a change of members.
+#[derive(Default)]
+struct Moves {
+    tasks: JoinSet<(GroupId, Result<(), MemberError>)>,
+    running: BTreeMap<GroupId, ReplicaMove>,
+    /// The moves whose last attempt has failed.
+    failed: BTreeMap<GroupId, MemberError>,
+}
+
+impl Moves {
+    /// Waits until a task ends, or for a tick.
+    async fn await_any(&mut self) {
+        tokio::select! {
+            Some(ended) = self.tasks.join_next() => match ended {
+                Ok((group, outcome)) => {
+                    self.running.remove(&group);
+                    self.failed.remove(&group);
+                    self.failed.extend(outcome.err().map(|error| (group, error)));
+                }
+                // It is not known which one has panicked. The next scan finds them all again.
+                Err(_) => self.running.clear(),
+            },
+            () = sleep(TICK) => {}
+        }
+    }
+
+    fn spawn(&mut self, replicas: &Arc<Replicas>, planned: PlannedMove) {
+        let group = planned.queue.group;
+        if self.running.contains_key(&group) {
+            return;
+        }
+        self.running.insert(group, planned.change);
+
+        let replicas = Arc::clone(replicas);
+        let earlier = self.failed.get(&group).cloned();
+        self.tasks.spawn(async move {
+            let queue = &planned.queue;
+            let work = async {
+                if queue.replica_move().is_none() {
+                    replicas.begin_move(&planned).await?;
+                }
+                replicas.execute_move(group).await
+            };
+            let outcome = work.await;
+            if let Err(error) = &outcome {
+                if earlier.as_ref() != Some(error) && replicas.metadata.has_queue(group) {
+                    tracing::warn!(queue = %queue.name, vhost = %queue.vhost, %error, "failed to move replica, will retry");
+                }
+                sleep(TICK).await;
+            }
+            (group, outcome)
+        });
+    }
+
+    /// Works on every move that is in a record.
+    fn adopt(&mut self, replicas: &Arc<Replicas>) {
+        for recorded in replicas.moves_under_way() {
+            self.spawn(replicas, recorded);
+        }
+        self.failed.retain(|group, _| self.running.contains_key(group));
+    }
+
+    /// The number and the bytes of a relocation's moves. Those of an earlier one are only being wound up.
+    fn load(&self, relocation: u64) -> (usize, u64) {
+        let own = || self.running.values().filter(|change| change.relocation == relocation);
+        (own().count(), own().map(|change| change.bytes).sum())
+    }
+}
+
+/// The work on one relocation, in one term as the leader.
+#[derive(Default)]
+struct Coordinator {
+    relocation: u64,
+    backlog: VecDeque<PlannedMove>,
+    /// Second moves of a queue. They wait for the next plan, which sees the outcome of the first.
+    deferred: Vec<PlannedMove>,
+    /// The queues that obstacles keep out of the plan. `None` while there is no plan.
+    obstructed: Option<usize>,
+    waiting: Option<String>,
+    planned_at: Option<Instant>,
+    scanned_at: Option<Instant>,
+    reported_at: Option<Instant>,
+    draining_since: Option<Instant>,
+    leader_rounds: u32,
+}
+
+impl Coordinator {
+    #[warren_env::boxed]
+    async fn round(&mut self, broker: &Broker, relocation: &Stored<Relocation>, moves: &mut Moves) {
+        let replicas = &broker.replicas;
+        let is_idle = self.backlog.is_empty() && moves.load(relocation.id).0 == 0;
+        let replans = relocation.is_active() && (is_idle || is_due(self.planned_at, PLAN_LIFETIME));
+        if replans || !moves.failed.is_empty() || is_due(self.scanned_at, SCAN_INTERVAL) {
+            self.scanned_at = Some(Instant::now());
+            moves.adopt(replicas);
+        }
+        if !relocation.is_active() {
+            return;
+        }
+
+        let mut state = relocation.state();
+        if replans {
+            match self.replan(broker, relocation, moves).await {
+                Ok(next) => state = next,
+                Err(error) => self.waiting = Some(error.to_string()),
+            }
+        }
+        self.dispatch(replicas, moves);
+        if state != relocation.state() || is_due(self.reported_at, TICK) {
+            self.report(replicas, relocation, state, moves).await;
+        }
+    }
+
+    /// Plans the remaining moves, or takes the next step after the last. Returns the relocation's new state.
+    async fn replan(
+        &mut self,
+        broker: &Broker,
+        relocation: &Stored<Relocation>,
+        moves: &Moves,
+    ) -> Result<RelocationState, RelocationError> {
+        let replicas = &broker.replicas;
+        let survey = replicas.survey().await;
+        // A node is removed only if current metadata shows it empty.
+        if replicas.current_relocation().await?.is_none_or(|current| current.mod_revision != relocation.mod_revision) {
+            return Ok(relocation.state());
+        }
+        let mut proposal = warren_env::blocking::in_place(|| replicas.propose(relocation, &survey));
+        self.planned_at = Some(Instant::now());
+
+        let mut seen = BTreeSet::new();
+        let (first, deferred): (Vec<_>, _) = proposal
+            .moves
+            .drain(..)
+            .partition(|planned| planned.queue.replica_move().is_none() && seen.insert(planned.queue.group));
+        self.backlog = first.into();
+        self.deferred = deferred;
+
+        let absence = proposal.awaited.map(|node| {
+            format!(
+                "node {} is out of service; bring it back, or cancel and start again",
+                replicas.queue_transport.name_of(node)
+            )
+        });
+        let has_plan = absence.is_none() || relocation.node.is_some();
+        self.obstructed = has_plan.then(|| proposal.obstacles.values().map(Vec::len).sum());
+        let is_held = self.obstructed != Some(0);
+        self.waiting = absence
+            .or_else(|| proposal.describe_obstacles(MAX_NAMED))
+            .or_else(|| held_by_dead_letters(replicas, moves, &survey));
+        if is_held || proposal.has_moves_under_way || !self.backlog.is_empty() || moves.load(relocation.id).0 > 0 {
+            return Ok(relocation.state());
+        }
+
+        self.waiting = None;
+        if let Some(name) = &relocation.node {
+            return self.dismiss(broker, name, relocation.state(), &proposal, &survey).await;
+        }
+        self.leader_rounds += 1;
+        let is_even = balance_leaders(replicas, relocation, &proposal.absent, &survey).await;
+        Ok(if is_even || self.leader_rounds >= MAX_LEADER_ROUNDS { RelocationState::Done } else { relocation.state() })
+    }
+
+    /// The steps of a decommission once its node is empty. The node drains itself, and gives up the metadata's lead.
+    async fn dismiss(
+        &mut self,
+        broker: &Broker,
+        name: &str,
+        state: RelocationState,
+        proposal: &Proposal,
+        survey: &Survey,
+    ) -> Result<RelocationState, RelocationError> {
+        let node = NodeId::of_name(name);
+        if state == RelocationState::Removing {
+            broker.node_removal.remove_emptied(name, &proposal.deleted).await?;
+            return Ok(RelocationState::Done);
+        }
+        broker.replicas.check_majority_without(node)?;
+
+        let since = *self.draining_since.get_or_insert_with(Instant::now);
+        let is_marked = broker.maintenance.nodes_in_maintenance().contains(&node);
+        let is_drained = survey.0.get(&node).is_none_or(|report| is_marked && report.connections == 0);
+        let may_go = node != broker.me && (is_drained || since.elapsed() >= DRAIN_TIMEOUT);
+        Ok(if may_go { RelocationState::Removing } else { RelocationState::Draining })
+    }
+
+    fn dispatch(&mut self, replicas: &Arc<Replicas>, moves: &mut Moves) {
+        while let Some(next) = self.backlog.pop_front() {
+            let (count, bytes) = moves.load(self.relocation);
+            if count >= MAX_MOVES || (count > 0 && bytes + next.change.bytes > MAX_BYTES) {
+                self.backlog.push_front(next);
+                break;
+            }
+            if next.change.to.is_none_or(|to| replicas.queue_transport.is_up(NodeId(to))) {
+                moves.spawn(replicas, next);
+            } else {
+                self.deferred.push(next);
+            }
+        }
+    }
+
+    async fn report(
+        &mut self,
+        replicas: &Replicas,
+        stored: &Stored<Relocation>,
+        state: RelocationState,
+        moves: &Moves,
+    ) {
+        let mut relocation = stored.record.clone();
+        relocation.set_state(state);
+
+        if let Some(obstructed) = self.obstructed {
+            let (count, bytes) = moves.load(self.relocation);
+            let planned = || self.backlog.iter().chain(&self.deferred);
+            relocation.moves_left = (count + obstructed + planned().count()) as u64;
+            relocation.bytes_left = bytes + planned().map(|planned| planned.change.bytes).sum::<u64>();
+            relocation.moves = relocation.moves.max(relocation.moves_left);
+        }
+        let waiting =
+            replicas.stalled_moves().pop().or_else(|| self.waiting.clone()).or_else(|| hindrance(replicas, moves));
+        relocation.waiting = waiting.filter(|_| relocation.is_active());
+        if relocation == stored.record {
+            return;
+        }
+
+        // After a failure, or an operator's write in between, the next round starts from what is stored.
+        self.reported_at = Some(Instant::now());
+        if replicas.metadata.write(relocation.replace(Some(stored.mod_revision))).await.is_ok()
+            && state != stored.state()
+        {
+            tracing::info!(node = relocation.node, ?state, moves = relocation.moves, "relocation advanced");
+        }
+    }
+}
+
+fn held_by_dead_letters(replicas: &Replicas, moves: &Moves, survey: &Survey) -> Option<String> {
+    let group =
+        moves.running.keys().find(|group| survey.replicas(**group).any(|(_, replica)| replica.has_dead_letters))?;
+    let queue = replicas.metadata.queue_of_group(*group)?;
+    Some(format!("{} moves once the targets of its dead letters have taken them", describe(&queue)))
+}
+
+/// Why one of the moves under way does not get on, if that is known.
+fn hindrance(replicas: &Replicas, moves: &Moves) -> Option<String> {
+    let alarms = replicas.alarms.all();
+    moves.running.iter().find_map(|(group, change)| {
+        let queue = replicas.metadata.queue_of_group(*group)?;
+        let alarm = alarms.iter().find(|(node, _)| node.0 == change.from || Some(node.0) == change.to);
+        let alarm = alarm.map(|(node, resource)| {
+            format!("node {} has a {} alarm", replicas.queue_transport.name_of(*node), resource.name())
+        });
+        // A dead node's replica is rebuilt from the others, if there are any.
+        let source = Some(change.from).filter(|_| queue.members.len() < REDUNDANT);
+        let down = change.to.into_iter().chain(source).map(NodeId).find(|node| !replicas.queue_transport.is_up(*node));
+        let down = down.map(|node| format!("node {} is down", replicas.queue_transport.name_of(node)));
+        let reason = down.or_else(|| moves.failed.get(group).map(MemberError::to_string)).or(alarm)?;
+        Some(format!("{}: {reason}", describe(&queue)))
+    })
+}
+
+/// Returns whether every queue with all its nodes in service has the leader that it is to have.
+#[warren_env::boxed]
+async fn balance_leaders(replicas: &Replicas, relocation: &Relocation, absent: &[NodeId], survey: &Survey) -> bool {
+    let mut is_complete = true;
+    let mut groups = Vec::new();
+    let mut leaderships = Vec::new();
+    for queue in replicas.covered_queues(relocation) {
+        let mut members = hosts(&queue);
+        members.retain(|node| !survey.is_non_voter(queue.group, *node));
+        if let Some((leader, _)) = survey.replicas(queue.group).find(|(_, replica)| replica.leads) {
+            groups.push((queue.group, leader));
+            leaderships.push(Leadership { members, leader });
+        } else {
+            is_complete &= members.iter().any(|node| absent.contains(node));
+        }
+    }
+
+    let serving: Vec<NodeId> = survey.0.keys().copied().filter(|node| !absent.contains(node)).collect();
+    let planned = groups.into_iter().zip(spread_leaders(&leaderships, &serving));
+    let transfers = stream::iter(planned).map(|((group, leader), to)| async move {
+        let Some(target) = replicas.metadata.projections().peek().queue_of_group(group).cloned() else { return Ok(()) };
+        // Recorded first, so that the leader does not return to where it was. An absent node keeps its claim.
+        if target.record().preferred_leader().is_none_or(|node| !absent.contains(&node)) {
+            replicas.prefer_leader(&target, to, Placement::Chosen).await?;
+        }
+        if to == leader { Ok(()) } else { replicas.transfer_leadership(&target, &replicas.name_of(to)?).await }
+    });
+    let outcomes: Vec<Result<(), MemberError>> = transfers.buffer_unordered(MAX_TRANSFERS).collect().await;
+    is_complete && outcomes.iter().all(Result::is_ok)
+}

@@ -1,0 +1,126 @@
+//! The planner's nodes and groups, as far as the metadata tells. Bytes and room come from a survey.
+
+use std::collections::HashMap;
+
+use serde_json::Value;
+use warren_cluster::policy::{self, Mirrors};
+use warren_metastore::projections::QueueTarget;
+use warren_metastore::records::{Definition, Queue, QueueKind};
+use warren_proto::ids::{MachineVersion, NodeId};
+use warren_proto::table::{FieldTable, FieldValue};
+
+use super::REDUNDANT;
+use super::planner::{Group, Node, State, Zones};
+use crate::operations::arguments;
+use crate::operations::members::Replicas;
+
+/// The queue argument that names the tag of the zones.
+pub(crate) const ZONE_ARGUMENT: &str = "x-member-placement-tag";
+/// The policy key that names it.
+pub(crate) const ZONE_POLICY_KEY: &str = "member-placement-tag";
+/// The size that a queue asks for if it wants a replica on every node.
+pub(super) const ALL_NODES: usize = usize::MAX;
+
+/// The nodes that have a queue's messages.
+pub(super) fn hosts(queue: &Queue) -> Vec<NodeId> {
+    if queue.members.is_empty() { vec![queue.home] } else { queue.members.iter().map(|member| member.node).collect() }
+}
+
+impl Replicas {
+    /// The zones by the tag that the policies name, else the arguments, else this node's configuration.
+    pub(crate) fn zones_by(&self, arguments: &FieldTable, policies: &Definition) -> Zones {
+        let tag = policies
+            .get(ZONE_POLICY_KEY)
+            .and_then(Value::as_str)
+            .or_else(|| arguments.get(ZONE_ARGUMENT).and_then(FieldValue::as_str))
+            .or(self.config.queues.member_placement_tag.as_deref());
+        let Some(tag) = tag else { return Zones::default() };
+        let value = |pair: &String| Some(pair.strip_prefix(tag)?.strip_prefix('=')?.to_owned());
+        let nodes = self.metadata.nodes();
+        nodes.iter().filter_map(|node| Some((node.id, node.tags.iter().find_map(value)?))).collect()
+    }
+
+    /// The zones over which a queue is spread.
+    pub fn zones(&self, queue: &QueueTarget) -> Zones {
+        let (arguments, policies) = self.settings_of(&queue.record());
+        self.zones_by(&arguments, &policies)
+    }
+
+    pub(super) fn settings_of(&self, queue: &Queue) -> (FieldTable, Definition) {
+        // A classic queue stores the arguments of the other types, and ignores them.
+        let arguments = FieldTable::decode_bare(&queue.arguments).ok().filter(|_| queue.kind != QueueKind::Classic);
+        let policies = policy::merged(&self.metadata.queue_policies(&queue.vhost, &queue.name, queue.kind));
+        (arguments.unwrap_or_default(), policies)
+    }
+
+    /// The members that a new queue with these settings gets in a cluster that is large enough.
+    pub(crate) fn asked_size(&self, kind: QueueKind, arguments: &FieldTable, policies: &Definition) -> usize {
+        match kind {
+            QueueKind::Stream => policy::initial_cluster_size(arguments, policies),
+            QueueKind::Quorum => {
+                arguments::initial_group_size(arguments).unwrap_or(self.config.queues.initial_cluster_size)
+            }
+            QueueKind::Classic | QueueKind::MqttQos0 => Mirrors::of(policies).map_or(1, |mirrors| mirrors.size()),
+        }
+    }
+
+    /// How many members of replicated queues each node has.
+    pub(crate) fn members_by_node(&self) -> HashMap<NodeId, usize> {
+        let mut loads: HashMap<NodeId, usize> = HashMap::new();
+        for target in self.metadata.projections().load().queues() {
+            target.with_members(|member| *loads.entry(member.node).or_default() += 1);
+        }
+        loads
+    }
+
+    /// The cluster's nodes, each with unlimited room. Those that `loads` lacks count as empty.
+    pub(crate) fn model_nodes(&self, loads: &HashMap<NodeId, usize>) -> Vec<Node> {
+        let drained = self.maintenance.nodes_in_maintenance();
+        let leaving = self.leaving_node();
+        let node = |id: NodeId| {
+            let state = match id {
+                _ if leaving == Some(id) => State::Leaving,
+                _ if !self.queue_transport.is_up(id) => State::Down,
+                _ if drained.contains(&id) => State::Drained,
+                _ => State::Serving,
+            };
+            Node { id, state, room: u64::MAX, load: loads.get(&id).copied().unwrap_or_default() }
+        };
+        self.metadata.nodes().iter().map(|known| node(known.id)).collect()
+    }
+
+    /// A queue as a group without bytes.
+    pub(crate) fn model_group(&self, queue: &Queue) -> Group {
+        let (arguments, policies) = self.settings_of(queue);
+        let members = hosts(queue);
+
+        // A standby's policies name the nodes of its primary.
+        let follows_policy = queue.kind == QueueKind::Classic && !self.metadata.is_standby_vhost(&queue.vhost);
+        let mirrors = follows_policy.then(|| self.wanted_mirrors(queue)).flatten();
+        let version = self.queues.status(queue.group).map_or(MachineVersion(queue.machine_version), |own| own.version);
+        let is_barred = |node: &NodeId| {
+            !self.knows_version(*node, version) || mirrors.as_ref().is_some_and(|mirrors| !mirrors.allows(*node))
+        };
+
+        let follows_cluster = self.asked_size(queue.kind, &arguments, &policies) == ALL_NODES;
+        Group {
+            id: queue.group,
+            zones: self.zones_by(&arguments, &policies),
+            barred: self.metadata.nodes().iter().map(|node| node.id).filter(is_barred).collect(),
+            min_size: if follows_cluster { members.len().min(REDUNDANT) } else { members.len() },
+            members,
+            ..Group::default()
+        }
+    }
+
+    /// The node for a further member that an operator asks for. A drained node is the last resort within a zone.
+    pub fn node_to_grow_on(&self, queue: &Queue) -> Option<NodeId> {
+        let mut nodes = self.model_nodes(&HashMap::new());
+        for node in nodes.iter_mut().filter(|node| node.state == State::Drained) {
+            node.state = State::Serving;
+            node.load = usize::MAX;
+        }
+        // A node that is too old is not passed over, so that the operator gets its refusal.
+        Group { barred: Vec::new(), ..self.model_group(queue) }.next_member(&nodes)
+    }
+}

@@ -1,0 +1,253 @@
+//! Chooses nodes for replicas and leaders. It has no I/O, clock or randomness.
+//!
+//! One rule ranks the nodes for a replica: the zone where its group has the fewest, and then the node with the fewest
+//! replicas. A plan can be dropped after any move and made again, since each move is an improvement by itself.
+
+mod leaders;
+#[cfg(test)]
+mod tests;
+mod zones;
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use warren_proto::ids::{GroupId, NodeId};
+
+pub use leaders::{Leadership, spread_leaders};
+pub use zones::Zones;
+
+/// Only a node that is `Serving` gets replicas.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum State {
+    Serving,
+    Drained,
+    Down,
+    /// It is being decommissioned, whether it runs or not.
+    Leaving,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Node {
+    pub id: NodeId,
+    pub state: State,
+    /// Bytes that it can take without an alarm.
+    pub room: u64,
+    /// Its replicas, with those of groups that the planner is not given.
+    pub load: usize,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Group {
+    pub id: GroupId,
+    pub members: Vec<NodeId>,
+    pub zones: Zones,
+    /// Nodes that its policy or its machine version rules out.
+    pub barred: Vec<NodeId>,
+    /// It shrinks below this size only with consent.
+    pub min_size: usize,
+    /// The live bytes of one replica.
+    pub bytes: u64,
+    /// Further bytes that a node needs while the replica arrives.
+    pub scratch: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Goal {
+    /// Each group is spread evenly over its zones.
+    Zones,
+    /// That, and the nodes have equal numbers of replicas as far as the zones allow.
+    Balance,
+    /// Leaving nodes have no replicas.
+    Evacuate { allows_fewer: bool },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Move {
+    pub group: GroupId,
+    pub from: NodeId,
+    /// `None` if the replica is not replaced.
+    pub to: Option<NodeId>,
+}
+
+/// What the cluster lacks for a replica that has to move.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Shortage {
+    Nodes,
+    Zones,
+    Room,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Plan {
+    /// Those of one group are to be made in this order.
+    pub moves: Vec<Move>,
+    pub shortages: Vec<(GroupId, Shortage)>,
+    /// The nodes that get less than their share for lack of room.
+    pub full: BTreeSet<NodeId>,
+}
+
+impl Group {
+    /// The nodes that could get a further member if they had room.
+    pub fn candidates<'a>(&self, nodes: &'a [Node]) -> impl Iterator<Item = &'a Node> {
+        nodes.iter().filter(|node| self.admits(node))
+    }
+
+    /// The node for a further member.
+    pub fn next_member(&self, nodes: &[Node]) -> Option<NodeId> {
+        self.best_beside(&self.members, nodes)
+    }
+
+    fn admits(&self, node: &Node) -> bool {
+        node.state == State::Serving && !self.members.contains(&node.id) && !self.barred.contains(&node.id)
+    }
+
+    fn fits(&self, node: &Node) -> bool {
+        self.bytes + self.scratch < node.room
+    }
+
+    fn best_beside(&self, staying: &[NodeId], nodes: &[Node]) -> Option<NodeId> {
+        // Group ids are random, so ties fall evenly, and the same way each time.
+        let lot = |node: &Node| (self.id.0 ^ node.id.0).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        let rank = |node: &&Node| (self.zones.occupancy(node.id, staying), node.load, lot(node));
+        self.candidates(nodes).filter(|node| self.fits(node)).min_by_key(rank).map(|node| node.id)
+    }
+
+    fn without(&self, node: NodeId) -> Vec<NodeId> {
+        self.members.iter().copied().filter(|member| *member != node).collect()
+    }
+
+    /// Whether a replica would share its zone with fewer, as many or more others after a move.
+    fn crowding(&self, from: NodeId, to: NodeId) -> std::cmp::Ordering {
+        let staying = self.without(from);
+        self.zones.occupancy(to, &staying).cmp(&self.zones.occupancy(from, &staying))
+    }
+
+    /// Where the member on a leaving node goes. `None` if the group does without it.
+    fn replacement(&self, from: NodeId, nodes: &[Node], allows_fewer: bool) -> Result<Option<NodeId>, Shortage> {
+        let mut after = self.without(from);
+        let to = self.best_beside(&after, nodes);
+        after.extend(to);
+        let is_weaker = self.zones.survives_loss(&self.members) && !self.zones.survives_loss(&after);
+
+        // Room can be made, so the lack of it is never a reason to weaken a group.
+        let would_help = |node: &Node| to.is_none() || (is_weaker && self.crowding(from, node.id).is_le());
+        if self.candidates(nodes).any(would_help) {
+            return Err(Shortage::Room);
+        }
+        if after.is_empty() || (after.len() < self.min_size && !allows_fewer) {
+            return Err(Shortage::Nodes);
+        }
+
+        // A group on all nodes has to pass through four members on its way from five to three.
+        let is_passing = to.is_none() && self.zones.count(&after) == self.zones.count(&self.members);
+        if is_weaker && !is_passing && !allows_fewer { Err(Shortage::Zones) } else { Ok(to) }
+    }
+}
+
+/// All moves that lead to the goal.
+pub(crate) fn plan(nodes: Vec<Node>, mut groups: Vec<Group>, goal: Goal) -> Plan {
+    groups.sort_by_key(|group| group.id);
+    let mut planner = Planner { nodes, groups, plan: Plan::default() };
+    if let Goal::Evacuate { allows_fewer } = goal {
+        planner.evacuate(allows_fewer);
+        return planner.plan;
+    }
+
+    // A group with an absent member may be short of replicas already.
+    let serves = |id: &NodeId| planner.nodes.iter().any(|node| node.id == *id && node.state == State::Serving);
+    planner.groups.retain(|group| group.members.iter().all(serves));
+    loop {
+        let planned = planner.plan.moves.len();
+        planner.plan.full.clear();
+        planner.spread_over_zones();
+        if goal == Goal::Balance {
+            planner.balance();
+        }
+        if planner.plan.moves.len() == planned {
+            return planner.plan;
+        }
+    }
+}
+
+/// The cluster as it will be after the moves so far.
+struct Planner {
+    nodes: Vec<Node>,
+    groups: Vec<Group>,
+    plan: Plan,
+}
+
+impl Planner {
+    fn push(&mut self, at: usize, from: NodeId, to: Option<NodeId>) {
+        let group = &mut self.groups[at];
+        debug_assert!(group.members.contains(&from) && to.is_none_or(|to| !group.members.contains(&to)));
+        group.members = group.without(from);
+        group.members.extend(to);
+
+        // The old node gains no room, since its store frees the space only later.
+        for node in &mut self.nodes {
+            if node.id == from {
+                node.load = node.load.saturating_sub(1);
+            } else if Some(node.id) == to {
+                node.load += 1;
+                node.room -= group.bytes;
+            }
+        }
+        self.plan.moves.push(Move { group: group.id, from, to });
+    }
+
+    fn evacuate(&mut self, allows_fewer: bool) {
+        // The largest choose first, while there is most room.
+        self.groups.sort_by_key(|group| Reverse(group.bytes));
+        for at in 0..self.groups.len() {
+            let group = &self.groups[at];
+            let leaves = |node: &&Node| node.state == State::Leaving && group.members.contains(&node.id);
+            let Some(from) = self.nodes.iter().find(leaves).map(|node| node.id) else { continue };
+            match group.replacement(from, &self.nodes, allows_fewer) {
+                Ok(to) => self.push(at, from, to),
+                Err(shortage) => self.plan.shortages.push((group.id, shortage)),
+            }
+        }
+    }
+
+    /// Moves one replica of each uneven group from its fullest zone to its emptiest.
+    fn spread_over_zones(&mut self) {
+        for at in 0..self.groups.len() {
+            let group = &self.groups[at];
+            let hosts = self.nodes.iter().filter(|node| group.members.contains(&node.id));
+            let fullest = hosts.max_by_key(|node| (group.zones.occupancy(node.id, &group.members), node.load));
+            if let Some(from) = fullest.map(|node| node.id)
+                && let Some(to) = group.best_beside(&group.without(from), &self.nodes)
+                && group.crowding(from, to).is_lt()
+            {
+                self.push(at, from, Some(to));
+            }
+        }
+    }
+
+    /// Moves replicas from the fullest nodes to the emptiest. Each move lowers the sum of the squared loads, so it ends.
+    fn balance(&mut self) {
+        // These two keep the work for a move from growing with the number of groups.
+        let mut exhausted = BTreeSet::new();
+        let mut cursor = 0;
+
+        while let Some((from, to)) = self.widest_gap(&exhausted) {
+            let may_move = |group: &Group| {
+                group.members.contains(&from) && group.admits(&to) && group.crowding(from, to.id).is_le()
+            };
+            let mut order = (cursor..self.groups.len()).chain(0..cursor);
+            if let Some(at) = order.find(|at| may_move(&self.groups[*at]) && self.groups[*at].fits(&to)) {
+                self.push(at, from, Some(to.id));
+                cursor = at + 1;
+            } else {
+                exhausted.insert((from, to.id));
+                self.plan.full.extend(self.groups.iter().any(may_move).then_some(to.id));
+            }
+        }
+    }
+
+    fn widest_gap(&self, exhausted: &BTreeSet<(NodeId, NodeId)>) -> Option<(NodeId, Node)> {
+        let pairs = self.nodes.iter().flat_map(|from| self.nodes.iter().map(move |to| (from, to)));
+        let uneven = pairs.filter(|(from, to)| from.load > to.load + 1 && !exhausted.contains(&(from.id, to.id)));
+        uneven.max_by_key(|(from, to)| from.load - to.load).map(|(from, to)| (from.id, to.clone()))
+    }
+}

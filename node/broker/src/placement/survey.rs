@@ -1,0 +1,131 @@
+//! Asks the nodes for what the metadata does not tell: their room, and the sizes and leaders of their replicas.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use warren_cluster::peer_calls::{Callers, PeerCalls, reply_json};
+use warren_proto::ids::{GroupId, NodeId};
+use warren_raft::log_store::MemberRole;
+use warren_raft::machine::Role;
+use warren_raft::transport::CallTarget;
+
+use crate::operations::members::Replicas;
+
+/// The peer call that is answered with the pages of a [`Report`]. Needs `warren_0.6.0`.
+const REPORT: &str = "placement/report";
+const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
+/// Replicas in one reply, which keeps it below the transport's limit.
+const PAGE: usize = 4_000;
+/// Free bytes above a node's limit that moves leave to its clients.
+const MARGIN: u64 = 64 << 20;
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Report {
+    /// Bytes that the node can take.
+    pub room: u64,
+    pub connections: usize,
+    /// Its running replicas and classic queues, by group.
+    replicas: BTreeMap<u64, Replica>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct Replica {
+    pub bytes: u64,
+    pub leads: bool,
+    /// A classic queue has dead letters to pass on, which keep it in its store.
+    pub has_dead_letters: bool,
+    /// The nodes of the group's members that never vote.
+    pub non_voters: Vec<u64>,
+}
+
+/// The reports of the nodes that have replied.
+#[derive(Debug, Default)]
+pub(super) struct Survey(pub BTreeMap<NodeId, Report>);
+
+impl Survey {
+    pub fn replicas(&self, group: GroupId) -> impl Iterator<Item = (NodeId, &Replica)> {
+        self.0.iter().filter_map(move |(node, report)| Some((*node, report.replicas.get(&group.0)?)))
+    }
+
+    pub fn bytes(&self, group: GroupId) -> u64 {
+        self.replicas(group).map(|(_, replica)| replica.bytes).max().unwrap_or_default()
+    }
+
+    pub fn is_non_voter(&self, group: GroupId, node: NodeId) -> bool {
+        self.replicas(group).any(|(_, replica)| replica.non_voters.contains(&node.0))
+    }
+}
+
+impl Replicas {
+    pub(crate) fn register_placement_calls(self: &Arc<Self>, calls: &PeerCalls) {
+        calls.register(REPORT, Callers::Nodes, Arc::downgrade(self), |replicas, _, replies| async move {
+            let mut page = replicas.local_report().await;
+            while let Some(next) = page.replicas.keys().nth(PAGE).copied() {
+                let rest = page.replicas.split_off(&next);
+                reply_json(&page, &replies).await;
+                page.replicas = rest;
+            }
+            reply_json(&page, &replies).await;
+        });
+    }
+
+    #[warren_env::boxed]
+    pub(super) async fn survey(&self) -> Survey {
+        let nodes: Vec<NodeId> = self.metadata.nodes().iter().map(|node| node.id).collect();
+        let reports = nodes.into_iter().map(|node| async move {
+            Some((node, tokio::time::timeout(REPORT_TIMEOUT, self.report_of(node)).await.ok()??))
+        });
+        Survey(join_all(reports).await.into_iter().flatten().collect())
+    }
+
+    async fn report_of(&self, node: NodeId) -> Option<Report> {
+        if node == self.me {
+            return Some(self.local_report().await);
+        }
+        if !self.queue_transport.is_up(node) {
+            return None;
+        }
+
+        let mut pages = self.transport.call(CallTarget::Node(node), REPORT, Bytes::new(), REPORT_TIMEOUT).await.ok()?;
+        let mut report: Report = serde_json::from_slice(&pages.next().await?.ok()?).ok()?;
+        while let Some(page) = pages.next().await {
+            report.replicas.extend(serde_json::from_slice::<Report>(&page.ok()?).ok()?.replicas);
+        }
+        Some(report)
+    }
+
+    #[warren_env::boxed]
+    async fn local_report(&self) -> Report {
+        let logs = self.queues.inspect(&self.queues.groups(), |machine| machine.log_usage()).await;
+        let mut replicas: BTreeMap<u64, Replica> = BTreeMap::new();
+        warren_env::blocking::in_place(|| {
+            for (group, (live, _)) in logs {
+                let Some(status) = self.queues.status(group).filter(|status| status.stopped.is_none()) else {
+                    continue;
+                };
+                let segments = self.router.streams().local_status(group).and_then(|stream| stream.extent);
+                let non_voters = status.membership.members.iter().filter(|member| member.role == MemberRole::NonVoter);
+                let replica = Replica {
+                    bytes: segments.map_or(live, |extent| extent.bytes),
+                    leads: status.role != Role::Follower,
+                    has_dead_letters: false,
+                    non_voters: non_voters.map(|member| member.node.0).collect(),
+                };
+                replicas.insert(group.0, replica);
+            }
+            for (group, stats) in self.classic.stats(None) {
+                let replica = replicas.entry(group.0).or_default();
+                replica.has_dead_letters = stats.dead_bytes > 0;
+                replica.bytes = stats.ready_bytes + stats.unacknowledged_bytes + stats.dead_bytes;
+            }
+        });
+
+        let disk = self.alarms.stats();
+        let room = disk.disk_free.map_or(u64::MAX, |free| free.saturating_sub(disk.disk_limit).saturating_sub(MARGIN));
+        Report { room, connections: self.router.sessions().connection_count(), replicas }
+    }
+}

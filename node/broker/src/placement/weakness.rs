@@ -1,0 +1,49 @@
+//! Finds the queues that would survive less than their settings ask for, even with all nodes running.
+
+use warren_metastore::records::{Queue, QueueKind};
+use warren_proto::ids::NodeId;
+
+use super::REDUNDANT;
+use super::model::hosts;
+use crate::operations::members::Replicas;
+
+/// Why a queue stops with one node or zone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Weakness {
+    /// It has one replica, although it asks for three or more and the cluster has the nodes.
+    SingleReplica,
+    /// One zone has half of its replicas or more, and the same number could be spread better.
+    Crowded,
+    /// No spread of so many replicas survives a zone. The one on this node is in the fullest.
+    Oversized(NodeId),
+    /// The cluster has two zones, so one of them has half of any group.
+    TwoZones,
+}
+
+impl Replicas {
+    /// Judges a replicated queue by its record. One that is being moved has a replica more for a moment, and passes.
+    pub fn weakness(&self, queue: &Queue) -> Option<Weakness> {
+        if queue.replica_move().is_some() {
+            return None;
+        }
+        let members = hosts(queue);
+        let nodes: Vec<NodeId> = self.metadata.nodes().iter().map(|node| node.id).collect();
+        let (arguments, policies) = self.settings_of(queue);
+
+        if members.len() < REDUNDANT {
+            // Mirrors grow by themselves.
+            let asked = self.asked_size(queue.kind, &arguments, &policies).min(nodes.len());
+            let is_short = members.len() == 1 && asked >= REDUNDANT && queue.kind != QueueKind::Classic;
+            return is_short.then_some(Weakness::SingleReplica);
+        }
+
+        let zones = self.zones_by(&arguments, &policies);
+        match zones.count(&nodes) {
+            0 | 1 => None,
+            _ if zones.survives_loss(&members) => None,
+            2 => Some(Weakness::TwoZones),
+            _ if zones.survives_loss(&zones.choose(&nodes, members.len(), |_| true)) => Some(Weakness::Crowded),
+            _ => members.iter().copied().max_by_key(|node| zones.occupancy(*node, &members)).map(Weakness::Oversized),
+        }
+    }
+}
