@@ -103,7 +103,7 @@ pub async fn plan_forget(state: &NodeState, request: &Request) -> CommandResult 
     value(json!({"warnings": warnings}))
 }
 
-fn member(state: &NodeState, request: &Request) -> Result<NodeName> {
+pub(super) fn member(state: &NodeState, request: &Request) -> Result<NodeName> {
     NodeName::parse(request.text("member")?, state.configuration.node.host())
         .map_err(|error| invalid(error.to_string()))
 }

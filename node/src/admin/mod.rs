@@ -16,6 +16,7 @@ pub mod node;
 pub mod plugins;
 pub mod policies;
 pub mod queues;
+pub mod relocation;
 pub mod response;
 pub mod rolling_restart;
 pub mod shovels;

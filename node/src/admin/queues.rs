@@ -193,7 +193,7 @@ fn strategy(request: &Request) -> Result<Strategy> {
     }
 }
 
-fn selector(request: &Request) -> Result<Selector> {
+pub(super) fn selector(request: &Request) -> Result<Selector> {
     let all = Selector::new(request.optional("vhost-pattern"), request.optional("queue-pattern"))?;
     Ok(match request.optional("type") {
         Some("classic") => all.of_kind(QueueKind::Classic),

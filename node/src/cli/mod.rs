@@ -22,6 +22,7 @@ mod own;
 mod plugins;
 #[cfg(test)]
 mod reference;
+mod relocation;
 mod report;
 mod rolling_restart;
 mod secrets;
@@ -105,6 +106,7 @@ pub fn run(tool: Tool, words: impl IntoIterator<Item = String>) -> Exit {
         return Exit::Ok;
     }
     match Call::new(command, arguments) {
+        Ok(call) if relocation::handles(&call) => block_on(relocation::run(&call)),
         Ok(call)
             if call.globals.dry_run
                 && !matches!(command.kind, Kind::Own(commands::Own::Job(_) | commands::Own::RollingRestart)) =>

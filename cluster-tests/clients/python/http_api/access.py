@@ -16,6 +16,7 @@ RULES = [
     (r"GET /health/checks/metadata-store/leader$", "anyone"),
     (r"POST /oauth/(authorize|callback|refresh|logout)$", "anyone"),
     (r"GET /(nodes|cluster$|cluster/|history$|standby$|raft|auth/attempts|shovels|federation-links)", "monitoring"),
+    (r"GET /moves$", "monitoring"),
     (r"GET /(policies|operator-policies|users/.*/queues)", "management"),
     (r"\w+ /(policies|parameters|shovels|federation-links)|GET /global-parameters", "policymaker"),
     (r"\w+ /(user|definitions|all-conf|auth/|.*permissions)|(POST|DELETE) /queues/quorum/", "administrator"),

@@ -49,6 +49,7 @@ pub mod prune;
 pub mod queues;
 pub mod raft;
 pub mod rebalance;
+pub mod relocation;
 pub mod routing;
 pub mod scrub;
 pub mod standby;

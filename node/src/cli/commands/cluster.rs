@@ -4,7 +4,7 @@ use warren_management::{self as management, groups};
 
 use super::{Command, DIAGNOSTICS, Kind, MEMBERS, Own, Tool, command, query};
 use crate::admin::response::{Response, reply, rows};
-use crate::admin::{OPERATOR, checks, cluster, metadata};
+use crate::admin::{OPERATOR, checks, cluster, metadata, relocation};
 
 pub const COMMANDS: &[Command] = &[
     query("cluster_status", &[], "Cluster status of node {node} ...", Kind::Document)
@@ -48,6 +48,16 @@ pub const COMMANDS: &[Command] = &[
     command("reset", &[], "Resetting node {node} ...", Kind::Own(Own::Restart))
         .about("Leaves the cluster and deletes the node's data; needs stop_app first")
         .runs_anytime(&async |c| cluster::reset(c.state, c.request).await),
+    command("decommission", &["member"], "Decommissioning node {member} ...", Kind::Done(""))
+        .options(&["allow-fewer-replicas", "i-accept-data-loss", "no-wait"])
+        .about("Moves a node's queues and replicas to the others, and removes it from the cluster")
+        .example("w5@host5")
+        .meanings(&[
+            ("allow-fewer-replicas", "Accepts fewer replicas, or fewer zones, where no node can take one over"),
+            ("i-accept-data-loss", "Deletes the queues that only this node has, if it is down"),
+            ("no-wait", "Returns once the decommission has begun"),
+        ])
+        .runs(&async |c| relocation::start(c).await),
     command("forget_cluster_node", &["member"], "Removing node {member} from the cluster", Kind::Done(""))
         .options(&["offline"])
         .within(3600)

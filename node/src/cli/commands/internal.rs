@@ -7,7 +7,7 @@ use warren_queue_jobs::{self as jobs, Spec};
 
 use super::{Command, Kind, command, query};
 use crate::admin::response::{reply, rows, value};
-use crate::admin::{OPERATOR, cluster, connections, node, plugins, queues, rolling_restart};
+use crate::admin::{OPERATOR, cluster, connections, node, plugins, queues, relocation, rolling_restart};
 
 const fn reads(name: &'static str) -> Command {
     query(name, &[], "", Kind::Document)
@@ -28,6 +28,11 @@ pub const COMMANDS: &[Command] = &[
     reads(wire::PLAN_CONVERSION).runs(&async |c| queues::plan_conversion(c.broker()?, &*c.queue()?, c.request).await),
     reads(wire::PLAN_FEATURE_FLAG).runs(&async |c| cluster::plan_flags(c.state, c.request).await),
     reads(wire::PLAN_FORGET).runs(&async |c| cluster::plan_forget(c.state, c.request).await),
+    reads(management::relocation::PLAN).runs(&async |c| relocation::plan(c).await),
+    reads(management::relocation::STATUS).runs(&async |c| value(management::relocation::status(c.broker()?))),
+    changes(management::relocation::REBALANCE, &["type"])
+        .options(&["vhost-pattern", "queue-pattern"])
+        .runs(&async |c| relocation::start(c).await),
     reads("plugin_status").runs_anytime(&async |c| plugins::status(c.state)),
     reads(rolling_restart::PLAN).runs(&async |c| reply(rolling_restart::plan(c.state, c.request).await)),
     reads(rolling_restart::CHECK).runs(&async |c| reply(rolling_restart::check(c.state).await)),

@@ -4,7 +4,7 @@ use warren_management::{self as management, members};
 
 use super::{Command, Kind, MEMBERS, QUEUES, Tool, command, query};
 use crate::admin::response::{reply, rows};
-use crate::admin::{OPERATOR, checks, queues};
+use crate::admin::{OPERATOR, checks, queues, relocation};
 
 /// The columns of what changes the members of many queues.
 const CHANGED: &[&str] = &["vhost", "name", "size", "result"];
@@ -92,11 +92,30 @@ pub const COMMANDS: &[Command] = &[
         Kind::Grid(&["Node name", "Number of quorum queue leaders"]),
     )
     .of(QUEUES)
-    .options(&["vhost-pattern", "queue-pattern"])
+    .options(&["vhost-pattern", "queue-pattern", "replicas", "no-wait"])
+    .meanings(&[
+        ("replicas", "Spreads the replicas evenly first, which copies them; then there is no default timeout"),
+        ("no-wait", "With `--replicas`: returns once the rebalance has begun"),
+    ])
     .within(3600)
     .about("Spreads leaders evenly; the type is `all`, `classic`, `quorum` or `stream`")
     .example("quorum")
     .runs(&async |c| queues::rebalance(c.broker()?, c.request, c.arg("type")?, c.progress).await),
+    query(
+        "list_moves",
+        &[],
+        "Listing the replicas that are being moved ...",
+        Kind::Listing { columns: &["vhost", "name", "type", "from", "to", "bytes", "stage"], default: &[] },
+    )
+    .of(&[Tool::Queues, Tool::Diagnostics])
+    .within(60)
+    .about("Lists the moves that a rebalance or decommission has under way")
+    .runs(&async |c| relocation::list(c.broker()?)),
+    command("cancel_moves", &[], "Cancelling the moves of replicas ...", Kind::Result("{text}"))
+        .of(QUEUES)
+        .within(60)
+        .about("Ends a rebalance of replicas or a decommission; finished moves stay")
+        .runs(&async |c| relocation::cancel(c.broker()?).await),
     command(
         "transfer_leadership",
         &["queue", "member"],

@@ -127,6 +127,8 @@ const OPTIONS: &[(&str, Option<char>, bool)] = &[
     ("preferred-leader-node", None, true),
     ("vhost-pattern", None, true),
     ("queue-pattern", None, true),
+    ("replicas", None, false),
+    ("allow-fewer-replicas", None, false),
     ("errors-only", None, false),
     ("across-all-vhosts", None, false),
     ("by-source", None, false),

@@ -24,6 +24,7 @@ mod policies;
 mod queue_actions;
 mod queue_views;
 mod queues;
+mod relocation;
 mod replicas;
 mod shovels;
 mod standby;
@@ -58,6 +59,7 @@ pub fn routes() -> Vec<Route> {
         queues::routes(),
         queue_actions::routes(),
         replicas::routes(),
+        relocation::routes(),
         streams::routes(),
         bindings::routes(),
         messages::routes(),

@@ -43,7 +43,7 @@ pub fn routes() -> Vec<Route> {
 }
 
 /// The body of a change of members, unless those are restricted.
-fn change(call: &Call) -> Result<Json> {
+pub fn change(call: &Call) -> Result<Json> {
     if call.api.settings.restrict_replica_operations { Err(ApiError::restricted("replicas")) } else { call.json() }
 }
 
