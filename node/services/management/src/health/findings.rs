@@ -77,6 +77,8 @@ pub enum Problem {
     NameUnresolved,
     /// Groups were given too few replicas to survive a failure.
     FewReplicas,
+    /// Queues stop with one node or zone, although their settings ask for more.
+    WeakPlacement,
     /// Bindings of headers exchanges have a list or a table as a value.
     ListInBinding,
     /// A policy has keys without effect, or applies to none of its queues.
@@ -99,7 +101,7 @@ pub enum Problem {
 
 impl Problem {
     /// Each has a sample in the metrics at all times.
-    pub const ALL: [Problem; 31] = [
+    pub const ALL: [Problem; 32] = [
         Problem::NoMetadataLeader,
         Problem::Alarm,
         Problem::Unavailable,
@@ -122,6 +124,7 @@ impl Problem {
         Problem::StandbyBehind,
         Problem::NameUnresolved,
         Problem::FewReplicas,
+        Problem::WeakPlacement,
         Problem::ListInBinding,
         Problem::IneffectivePolicy,
         Problem::CertificateExpiring,
@@ -158,6 +161,7 @@ impl Problem {
             Problem::StandbyBehind => "standby_behind",
             Problem::NameUnresolved => "name_unresolved",
             Problem::FewReplicas => "few_replicas",
+            Problem::WeakPlacement => "weak_placement",
             Problem::ListInBinding => "list_in_binding",
             Problem::IneffectivePolicy => "ineffective_policy",
             Problem::CertificateExpiring => "certificate_expiring",
@@ -176,6 +180,7 @@ impl Problem {
             Problem::NoMetadataLeader | Problem::Alarm | Problem::Unavailable => Severity::Critical,
             Problem::NameUnresolved
             | Problem::FewReplicas
+            | Problem::WeakPlacement
             | Problem::ListInBinding
             | Problem::IneffectivePolicy
             | Problem::CertificateExpiring

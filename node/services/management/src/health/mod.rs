@@ -10,6 +10,7 @@ mod group;
 mod network;
 mod node;
 mod outlook;
+mod placement;
 mod restart;
 mod roster;
 mod rules;
@@ -58,6 +59,7 @@ pub struct Health {
     pub groups: Vec<Group>,
     /// The queues that live on one node.
     unreplicated: Vec<Unreplicated>,
+    weak_placements: Vec<placement::WeakPlacement>,
     network: Network,
     /// Set if the cluster is a warm standby.
     standby: Option<Lag>,
@@ -91,6 +93,7 @@ impl Health {
             nodes,
             groups,
             unreplicated,
+            weak_placements: Vec::new(),
             standby: None,
             drill_lag_seconds: None,
             compound_bindings: Vec::new(),

@@ -43,6 +43,7 @@ impl Health {
         rules.found.extend(self.outlook());
         rules.outages();
         rules.redundancy();
+        rules.placement();
         rules.quotas();
         rules.standby();
         rules.uris();
@@ -488,6 +489,24 @@ impl<'a> Rules<'a> {
         }
     }
 
+    fn placement(&mut self) {
+        let health = self.health;
+        for weak in &health.weak_placements {
+            let queues = self.visible(weak.queues.iter());
+            if !queues.is_empty() {
+                let (reason, remedy) = weak.explain();
+                self.add(
+                    Problem::WeakPlacement,
+                    &[],
+                    &queues,
+                    reason.to_owned(),
+                    remedy,
+                    weak.command(health, &queues),
+                );
+            }
+        }
+    }
+
     fn redundancy(&mut self) {
         let health = self.health;
         // A single node promises no redundancy.
@@ -549,6 +568,6 @@ fn status_command(group: &GroupName) -> String {
 }
 
 /// Clients choose these names, and operators paste the command into a shell.
-fn quoted(word: &str) -> String {
+pub(super) fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }

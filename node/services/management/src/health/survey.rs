@@ -41,6 +41,7 @@ impl Health {
         let compound_bindings = super::bindings::with_compound_values(broker);
         Ok(Health {
             unreplicated: unreplicated(broker),
+            weak_placements: super::placement::find(broker, &queues),
             standby: Lag::read(broker),
             drill_lag_seconds: drill_lag_seconds(broker),
             compound_bindings,
