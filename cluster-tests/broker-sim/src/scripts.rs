@@ -115,6 +115,8 @@ pub enum Script {
     AdditionAmidRemoval,
     /// Nodes that return after a forced recovery stop, have no effect on the survivor, and can join as new ones
     ForcedRecovery,
+    /// A rebalance and two decommissions go on through cancellations and faults, and keep all voters and messages
+    FiveToThree,
     /// A paused node's QoS 0 subscriber holds up no other, and loses nothing
     Qos0ToSilentNode,
     /// A message for many classic queues on another node crosses the network once
@@ -123,7 +125,7 @@ pub enum Script {
 
 impl Script {
     pub fn nodes(self) -> usize {
-        if self == Script::ChainOfRelays { 5 } else { 3 }
+        if matches!(self, Script::ChainOfRelays | Script::FiveToThree) { 5 } else { 3 }
     }
 
     pub async fn run(self, world: Rc<World>) {
@@ -169,6 +171,7 @@ impl Script {
             Script::RemovalKeepsMajority => careless::scripts::removal_keeps_majority(&world).await,
             Script::AdditionAmidRemoval => careless::scripts::addition_amid_removal(&world).await,
             Script::ForcedRecovery => careless::recovery::run(&world).await,
+            Script::FiveToThree => careless::relocation::five_to_three(&world).await,
             Script::Qos0ToSilentNode => absence::qos_0_to_silent_node(&world).await,
             Script::FanOut => crate::costs::fan_out(&world).await,
         };

@@ -157,6 +157,11 @@ fn a_removal_leaves_a_working_majority() {
 }
 
 #[test]
+fn two_of_five_nodes_are_decommissioned_amid_faults() {
+    passes("run 1 --script five-to-three");
+}
+
+#[test]
 fn an_addition_amid_a_removal_leaves_the_group_and_its_record_alike() {
     passes("run 1 --script addition-amid-removal");
 }

@@ -1,7 +1,8 @@
-//! An operator who changes members and drains nodes at any moment, two commands at once and during faults, but never
+//! An operator who changes members, rebalances and drains nodes at any moment, two commands at once and during faults, but never
 //! with `--force`. The cluster has to refuse what would stop a queue.
 
 pub mod recovery;
+pub mod relocation;
 pub mod scripts;
 
 use std::cell::{Cell, RefCell};
@@ -48,6 +49,7 @@ pub async fn run(world: Rc<World>) {
             world.sleep(200..500).await;
         }
     }
+    relocation::await_end(world).await;
 
     while world.is_publishing() {
         world.sleep(200..300).await;
@@ -67,6 +69,7 @@ impl Operator {
                     ran_at.set(now());
                 }
             }
+            relocation::note_moves(&self.world);
             tokio::time::sleep(Duration::from_millis(self.world.plan.step_ms)).await;
         }
     }
@@ -87,11 +90,12 @@ impl Operator {
     async fn give_command(&self) -> Attempt {
         let world = &self.world;
         let node = world.any_node();
-        match world.number(0..8) {
+        match world.number(0..10) {
             0 => drain(world, node).await,
             1 => revive(world, node).await,
             // Fewer replicas do not survive the loss of a disk.
             2..=4 if !world.plan.faults.contains(&Fault::DiskLoss) => self.shrink(node).await,
+            8 | 9 => relocation::rebalance(world, &self.some_queues()).await,
             _ => {
                 for queue in self.some_queues() {
                     add(world, world.any_node(), &queue, node).await?;
