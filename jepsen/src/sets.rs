@@ -187,6 +187,7 @@ const NIGHTLY: &[(&str, &str, &str)] = &[
     ("rolling", "rolling-restart", ""),
     ("queue", "leader-transfer", ""),
     ("queue", "wipe", ""),
+    ("queue", "relocation,kill", ""),
     ("queue-order", "pause-leader", ""),
     ("queue-multi", "kill,pause", ""),
     ("amqp10", "kill,partition-leader", ""),

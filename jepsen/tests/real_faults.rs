@@ -343,6 +343,8 @@ async fn operators_faults_are_carried_out_and_members_change_one_at_a_time() {
             ("add", 300, member(Change::Add)),
             ("forget", 300, member(Change::Forget)),
             ("forget-again", 5, member(Change::Forget)),
+            ("expand", 300, member(Change::Expand)),
+            ("decommission", 300, member(Change::Decommission)),
         ])
         .await;
     for (id, effect) in &effects {
@@ -351,9 +353,9 @@ async fn operators_faults_are_carried_out_and_members_change_one_at_a_time() {
             _ => assert_eq!(*effect, Effect::Effective, "{id}"),
         }
     }
-    assert_eq!(effects.len(), 9);
+    assert_eq!(effects.len(), 11);
     let lines = ground.journal();
-    for id in ["join", "remove", "add", "forget"] {
+    for id in ["join", "remove", "add", "forget", "expand", "decommission"] {
         let stop = lines.iter().find(|line| line["id"] == id && line["action"] == "stop").unwrap();
         assert_eq!(stop["done"], true, "{stop}");
     }

@@ -72,12 +72,13 @@ impl Conditions {
         let clients = tick_of(faults.phase("quiet").unwrap_or(0))..tick_of(faults.clients_stop_ns());
         let mut conditions = Conditions { nodes, ticks: vec![Tick::default(); tick_of(faults.last_ns) + 1], clients };
 
-        let first_member_change = faults.all.iter().find(|fault| fault.nemesis == "member");
+        let moves_replicas = |fault: &Fault| matches!(fault.nemesis.as_str(), "member" | "relocation");
+        let first_member_change = faults.all.iter().find(|fault| moves_replicas(fault));
         for fault in &faults.all {
             conditions.mark_fault(fault);
 
             // Once replicas have moved, the history does not tell whether a fault leaves a queue its majority.
-            if let Some(change) = first_member_change.filter(|_| fault.nemesis != "member") {
+            if let Some(change) = first_member_change.filter(|_| !moves_replicas(fault)) {
                 let span = conditions.span_mut(fault.asked_ns.max(change.asked_ns), fault.end_ns());
                 span.iter_mut().for_each(|tick| tick.is_unsettled = true);
             }

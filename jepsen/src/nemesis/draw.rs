@@ -51,7 +51,7 @@ pub(super) fn takes_aim(name: &str) -> bool {
 
 /// Whether `all` has it in its mix.
 pub(super) fn is_mixed(name: &str, options: &Options) -> bool {
-    let outside = ["none", "all", "partition-client", "slow-net", "rolling-upgrade"];
+    let outside = ["none", "all", "partition-client", "slow-net", "rolling-upgrade", "relocation"];
     !outside.contains(&name) && possible(name, options).is_ok()
 }
 
@@ -60,7 +60,9 @@ pub(super) fn possible(name: &str, options: &Options) -> Result<(), OptionsError
     let apart = is_partition(name) && name != "partition-client";
     let least = match name {
         "partition-majorities-ring" | "partition-bridge" => 3,
-        "power-loss-then-pause" | "power-loss-leader-last" | "kill-all-outdated" | "member" | "wipe" => 3,
+        "power-loss-then-pause" | "power-loss-leader-last" | "kill-all-outdated" | "member" | "relocation" | "wipe" => {
+            3
+        }
         _ if apart => 2,
         "leader-transfer" | "rolling-upgrade" => 2,
         _ => 1,
@@ -111,6 +113,10 @@ pub(super) fn fault(name: &str, aim: Option<&Aim>, number: usize, options: &Opti
         }
         "slow-net" => Fault::Bandwidth { target: draw.target(&[Aim::One, Aim::Leader]), bits: SLOW_BITS },
         "member" => Fault::Member { candidates: draw.candidates(), order: draw.order_of(options.nodes + super::SPARE) },
+        "relocation" => Fault::Member {
+            candidates: vec![Change::Decommission, Change::Expand],
+            order: draw.order_of(options.nodes + super::SPARE),
+        },
         "wipe" => Fault::Wipe { target: draw.target(&[Aim::One]) },
         "leader-transfer" if draw.random.random_bool(0.5) => Fault::Transfer { order: draw.order() },
         "leader-transfer" => Fault::Drain { target: draw.target(&[Aim::Leader, Aim::MetaLeader]) },
@@ -148,7 +154,7 @@ impl Draw<'_> {
             "power-loss-then-pause" | "power-loss-leader-last" | "disk-eio" => self.seconds(5, 15),
             "leader-transfer" => self.seconds(3, 10),
             "kill-all-outdated" => self.seconds(14, 18),
-            "member" => Duration::from_secs(30),
+            "member" | "relocation" => Duration::from_secs(30),
             "rolling-restart" => each,
             // A cluster is upgraded once.
             "rolling-upgrade" => options.time_limit(),

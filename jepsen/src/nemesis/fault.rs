@@ -130,6 +130,10 @@ pub enum Change {
     Add,
     /// The queue under test loses a copy.
     Remove,
+    /// A spare node joins, and a rebalance moves replicas to it.
+    Expand,
+    /// A running node is emptied and removed.
+    Decommission,
 }
 
 /// A fault, as it is planned.

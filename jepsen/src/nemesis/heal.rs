@@ -7,7 +7,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::field::Field;
-use super::{clock, member};
+use super::{clock, member, relocation};
 use crate::cluster::Node;
 use crate::workload::Broken;
 
@@ -30,6 +30,7 @@ pub(super) async fn heal(field: &Field) -> Result<(), Broken> {
     for index in field.context.cluster.members() {
         field.node(index).start().map_err(Broken::Heal)?;
     }
+    let unfinished = unfinished.or(relocation::finish(field, deadline).await);
     let missing = wait_for_all(field, deadline).await.map_err(Broken::Heal)?;
     let line = json!({
         "action": "heal", "probes": probed.matrix, "took_ms": began.elapsed().as_millis() as u64,

@@ -11,6 +11,7 @@ use warren_proto::test_service::Group;
 use super::action::{Action, Seen};
 use super::fault::Change;
 use super::field::{Field, Held, Stop};
+use super::relocation;
 use super::service::ask;
 use crate::cluster::{Node, PEER_PORT};
 use crate::host::NodeIndex;
@@ -18,13 +19,15 @@ use crate::host::NodeIndex;
 /// A cluster, and a queue, is never made smaller than this.
 const FEWEST: usize = 3;
 /// Pause between two attempts.
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What is known of changes under way.
 #[derive(Debug, Default)]
 pub(super) struct Membership {
     /// The node whose removal was asked for and is not confirmed yet.
     leaving: Option<NodeIndex>,
+    /// The same for a decommission.
+    pub decommissioning: Option<NodeIndex>,
 }
 
 /// A change that is possible now, for a node.
@@ -38,11 +41,11 @@ struct Possible {
 fn choose(candidates: &[Change], nodes: &[NodeIndex], members: &[NodeIndex], copies: &[NodeIndex]) -> Option<Possible> {
     let first = |fits: &dyn Fn(&NodeIndex) -> bool| nodes.iter().copied().find(|node| fits(node));
     let node_for = |change: Change| match change {
-        Change::Join => first(&|node| !members.contains(node)),
-        Change::Forget if members.len() > FEWEST => first(&|node| members.contains(node)),
+        Change::Join | Change::Expand => first(&|node| !members.contains(node)),
+        Change::Forget | Change::Decommission if members.len() > FEWEST => first(&|node| members.contains(node)),
         Change::Add => first(&|node| members.contains(node) && !copies.contains(node)),
         Change::Remove if copies.len() > FEWEST => first(&|node| copies.contains(node)),
-        Change::Forget | Change::Remove => None,
+        Change::Forget | Change::Decommission | Change::Remove => None,
     };
     candidates.iter().find_map(|change| Some(Possible { change: *change, node: node_for(*change)? }))
 }
@@ -63,14 +66,15 @@ async fn copies(field: &Field) -> Vec<NodeIndex> {
 pub(super) async fn member(action: &mut Action, candidates: &[Change], order: &[NodeIndex]) -> Result<(), Stop> {
     let field = action.field.clone();
     let mut membership = field.membership.lock().await;
-    let possible = match membership.leaving {
-        Some(node) => Some(Possible { change: Change::Forget, node }),
-        None => {
+    let possible = match (membership.leaving, membership.decommissioning) {
+        (Some(node), _) => Some(Possible { change: Change::Forget, node }),
+        (None, Some(node)) => Some(Possible { change: Change::Decommission, node }),
+        (None, None) => {
             let known: Vec<_> =
                 order.iter().copied().filter(|node| *node < field.context.cluster.nodes.len()).collect();
             let mut candidates = candidates.to_vec();
             // The metadata has a member on every node.
-            candidates.retain(|change| field.queue().is_some() || matches!(change, Change::Join | Change::Forget));
+            candidates.retain(|change| field.queue().is_some() || !matches!(change, Change::Add | Change::Remove));
             choose(&candidates, &known, &field.context.cluster.members(), &copies(&field).await)
         }
     };
@@ -83,7 +87,13 @@ pub(super) async fn member(action: &mut Action, candidates: &[Change], order: &[
     action.started(&[node], start)?;
     action.now();
     let (done, responds) = match change {
-        Change::Join => join(action, &held).await?,
+        Change::Join | Change::Expand => join(action, &held, change).await?,
+        Change::Decommission => {
+            membership.decommissioning = Some(node);
+            let (is_out, replies) = relocation::decommission(&field, node, || action.is_over()).await;
+            membership.decommissioning.take_if(|_| is_out);
+            (is_out, replies)
+        }
         Change::Forget => forget(action, &held, &mut membership).await?,
         Change::Add => add(action, node).await,
         Change::Remove => remove(action, node).await,
@@ -99,14 +109,14 @@ pub(super) async fn member(action: &mut Action, candidates: &[Change], order: &[
 }
 
 /// Another member that works, to be asked.
-fn other(field: &Field, node: NodeIndex) -> Option<&Node> {
+pub(super) fn other(field: &Field, node: NodeIndex) -> Option<&Node> {
     let members = field.context.cluster.members();
     let other = members.into_iter().find(|other| *other != node && field.node(*other).is_working());
     other.map(|other| field.node(other).as_ref())
 }
 
 /// Whether every queue has a copy on the node is for `grow` to see to, which is asked once the node is in.
-async fn join(action: &Action, held: &Held) -> Result<(bool, Vec<Value>), Stop> {
+async fn join(action: &Action, held: &Held, change: Change) -> Result<(bool, Vec<Value>), Stop> {
     let field = &action.field;
     let index = held.nodes[0];
     let node = field.node(index);
@@ -124,6 +134,9 @@ async fn join(action: &Action, held: &Held) -> Result<(bool, Vec<Value>), Stop> 
         responds.push(reply);
         if code == Some(0) {
             node.set_member(true);
+            if change == Change::Expand {
+                return Ok(relocation::rebalance(field, index, || action.is_over()).await);
+            }
             let (_, reply) = ask(other, "queues", &["grow", node.name(), "all"]).await;
             responds.push(reply);
             return Ok((true, responds));

@@ -13,7 +13,7 @@
 //! | `shapes` | who does not hear whom |
 //! | `field` | what the faults of a run share: the network's state, whose turn each node is, the journal |
 //! | `action` | one fault under way, and what is recorded of it |
-//! | `network`, `process`, `disk`, `clock`, `member`, `service`, `upgrade` | carry faults out |
+//! | `network`, `process`, `disk`, `clock`, `member`, `relocation`, `service`, `upgrade` | carry faults out |
 //! | `driver`, `heal` | all of them, and the end |
 
 mod action;
@@ -30,6 +30,7 @@ mod names;
 mod network;
 mod plan;
 mod process;
+mod relocation;
 mod service;
 mod shapes;
 mod upgrade;
@@ -48,7 +49,7 @@ pub const SPARE: usize = 2;
 
 /// Whether nodes beyond the first ones join in the course of the run.
 pub fn joins(options: &Options) -> bool {
-    asks_for(options, "member")
+    asks_for(options, "member") || asks_for(options, "relocation")
 }
 
 /// Whether the nodes begin with the older program.

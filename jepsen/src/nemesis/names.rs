@@ -33,6 +33,7 @@ pub(super) const ALL: &[(&str, &str)] = &[
     ("disk-slow", "each sync takes 50 to 500 ms longer"),
     ("disk-eio", "one sync fails, later ones do not"),
     ("member", "nodes join and are forgotten, queues gain and lose copies"),
+    ("relocation", "nodes join and get replicas by a rebalance, and are decommissioned"),
     ("wipe", "a node comes back with its name and without its data"),
     ("leader-transfer", "leaders are moved, nodes are taken out of service and back"),
     ("rolling-restart", "nodes are restarted one at a time"),

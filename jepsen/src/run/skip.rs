@@ -14,7 +14,7 @@ const TEST_SERVICE_WORKLOADS: [&str; 3] = ["register", "register-local", "meta-a
 const WARREN_WORKLOADS: [&str; 9] =
     ["amqp10", "classic-fsync", "flag-enable", "log", "members", "migrate", "mqtt", "mqtt-shared", "shovel"];
 /// Nemeses that use Warren's own commands, or rely on a node rejoining without its data.
-const WARREN_NEMESES: [&str; 5] = ["all", "leader-transfer", "member", "rolling-upgrade", "wipe"];
+const WARREN_NEMESES: [&str; 6] = ["all", "leader-transfer", "member", "relocation", "rolling-upgrade", "wipe"];
 
 /// Removes the workloads and nemeses that cannot run. Returns them with the checkers that cannot judge.
 ///
