@@ -67,6 +67,7 @@ mod real_disks;
 mod redeclared_queues;
 mod registries;
 mod released_data;
+mod relocation;
 mod rolling_restart;
 mod routing;
 mod runbook;
