@@ -35,6 +35,21 @@ module.exports = {
     await ui.page.unrouteAll();
   },
 
+  async 'the moves of a decommission are drawn'(ui) {
+    const [from, to] = (await ui.api('GET', ['cluster'])).nodes.map(({ name }) => name);
+    const moves = [{ vhost: '/', name: MARKUP, from, to, bytes: 2048, stage: 'copying' }];
+    const idle = await ui.api('GET', ['moves']);
+    const json = { ...idle, state: 'moving', node: from, done: 1, total: 2, bytes_left: 2048, moves };
+    await ui.page.route('**/api/moves', (route) => route.fulfill({ json }));
+
+    await ui.open('nodes');
+    await ui.sees('1 of 2 moves done, 2 KiB to go', ui.card(`Decommission of ${from}`));
+    await ui.sees('leaving', ui.card('Map').locator('a', { hasText: from }));
+    assert.equal(await ui.card('Map').locator('path.move').textContent(), `To ${to}: ${MARKUP}`);
+    await ui.fitsPhone();
+    await ui.page.unrouteAll();
+  },
+
   async 'messages are paged and searched, and stay as they are'(ui) {
     const channel = await ui.connect(1);
     await declare(channel, QUEUE, 'quorum');

@@ -587,6 +587,23 @@ declare namespace Api {
     deprecation_phase?: string;
   }
 
+  interface Move extends Named {
+    from: string;
+    to: string | null;
+    bytes: number;
+    stage: string;
+  }
+
+  interface Relocation {
+    state: "none" | "moving" | "draining" | "removing" | "done" | "cancelled";
+    node: string | null;
+    total: number;
+    done: number;
+    bytes_left: number;
+    waiting: string | null;
+    moves: Move[];
+  }
+
   interface Shovel extends Named, Table {
     type: string;
     state: string;

@@ -1,4 +1,4 @@
-// A picture of the nodes, on a ring, and of the links between them.
+// A picture of the nodes, on a ring, of the links between them, and of the replicas that move along those.
 
 import { count } from "../format.js";
 import { href } from "../state.js";
@@ -65,8 +65,15 @@ const nodeBox = (node, { x, y }, roles) => {
   </a>`;
 };
 
-/** @param {Api.Cluster} cluster */
-export function clusterMap({ nodes, links, metadata_leader }) {
+/** An arrow halfway from one node to another. @type {(a: Point, b: Point, text: string) => View} */
+const arrow = (a, b, text) => {
+  const degrees = (Math.atan2(b.y - a.y, b.x - a.x) * 180) / Math.PI;
+  const place = `translate(${(a.x + b.x) / 2} ${(a.y + b.y) / 2}) rotate(${degrees})`;
+  return svg`<path class="move" d="M-9 -9 L12 0 L-9 9 L-4 0 Z" transform=${place}><title>${text}</title></path>`;
+};
+
+/** @param {Api.Cluster} cluster @param {Api.Move[]} moves @param {string | null} leaving */
+export function clusterMap({ nodes, links, metadata_leader }, moves, leaving) {
   const centres = ring(nodes.length);
   /** @type {(axis: keyof Point, size: number) => [start: number, length: number]} */
   const extent = (axis, size) => {
@@ -87,9 +94,16 @@ export function clusterMap({ nodes, links, metadata_leader }) {
     ({ a, b, state, text }) =>
       svg`<line class="${state} ${LINK_TONES[state]}" x1=${a.x} y1=${a.y} x2=${b.x} y2=${b.y}><title>${text}</title></line>`,
   );
+  const arrows = nodes.flatMap((source, from) =>
+    nodes.flatMap((target, to) => {
+      const names = moves.filter((move) => move.from === source.name && move.to === target.name).map(({ name }) => name);
+      return names.length ? [arrow(centres[from], centres[to], `To ${target.name}: ${names.join(", ")}`)] : [];
+    }),
+  );
   const boxes = nodes.map((node, index) => {
     const isRelay = links.some(({ via }) => via.includes(node.name));
     const roles = [node.name === metadata_leader ? "metadata leader" : "", isRelay ? "relay" : ""];
+    if (node.name === leaving) roles.push("leaving");
     return nodeBox(node, centres[index], roles.filter(Boolean));
   });
 
@@ -98,7 +112,7 @@ export function clusterMap({ nodes, links, metadata_leader }) {
   return html`<figure class="cluster-map">
     <div>
       <svg viewBox="${left} ${top} ${width} ${height}" width=${width} class=${nodes.length > 4 ? "large" : ""}>
-        ${lines}${boxes}
+        ${lines}${arrows}${boxes}
       </svg>
     </div>
     <figcaption>

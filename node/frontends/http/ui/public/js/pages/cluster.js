@@ -10,6 +10,7 @@ import { bytes, count, UNKNOWN } from "../format.js";
 import { hasRole } from "../session.js";
 import { html } from "../vendor.js";
 import { groupLink, healthCard, someGroups } from "./health.js";
+import { isActive, movesCard } from "./moves.js";
 import { maintenanceButton, nodeState } from "./node.js";
 
 /** The replicas that are furthest behind. The table of groups has all. */
@@ -87,6 +88,9 @@ const GROUP_COLUMNS = [
 export const clusterPage = async () => {
   /** @type {Api.Cluster} */
   const cluster = await get("cluster");
+  /** @type {Api.Relocation} */
+  const relocation = await get("moves");
+  const map = clusterMap(cluster, relocation.moves, isActive(relocation) ? relocation.node : null);
   const rebalance = confirmButton(
     "Rebalance",
     "leaders",
@@ -100,7 +104,8 @@ export const clusterPage = async () => {
       when(hasRole("administrator"), rebalance),
     ),
     healthCard(cluster),
-    sideBySide(card("Map", clusterMap(cluster)), catchUpCard(cluster)),
+    sideBySide(card("Map", map), catchUpCard(cluster)),
+    movesCard(relocation),
     card("Nodes", table("nodes", cluster.nodes, NODE_COLUMNS)),
     await pagedTable("groups", "cluster/groups", [...GROUP_COLUMNS, ...cluster.nodes.map(replicaColumn)]),
   ];
