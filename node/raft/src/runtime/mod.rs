@@ -175,8 +175,8 @@ struct Inner<M: StateMachine> {
 
 impl<M: StateMachine> Drop for Inner<M> {
     fn drop(&mut self) {
-        // The threads end by themselves. The timeout is for a shard that waits for a stalled disk, and so empties no
-        // mailbox.
+        // The threads end by themselves. The timeout is for a shard that reads from a stalled disk, and so empties
+        // no mailbox.
         for mailbox in &self.mailboxes {
             let _ = mailbox.send_timeout(Mail::Stop, Duration::from_secs(1));
         }

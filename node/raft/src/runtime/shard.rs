@@ -1,7 +1,6 @@
 //! A shard works in rounds: it delivers the waiting mail to its driver, polls it once, and dispatches the output. One
 //! thread at a time runs a round: the shard's own, or the [sender of a mail](super::mailbox).
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -112,8 +111,6 @@ pub(super) struct Core<M: StateMachine> {
     /// Writes up to this number are durable.
     pub persisted: Arc<AtomicU64>,
     pub writer: Sender<PendingWrite>,
-    /// What the writer had no room for, at most one batch a tick.
-    pub held: VecDeque<PendingWrite>,
     /// Bytes that wait for the disk, of all shards.
     pub backlog: Meter,
     /// Keeps the appends received in this round counted in `backlog` until their write has a charge of its own.
@@ -139,7 +136,7 @@ pub(super) struct Core<M: StateMachine> {
 pub(super) struct Schedule {
     /// Length of a tick.
     tick: Duration,
-    pub next_tick: Instant,
+    next_tick: Instant,
     /// The thread wakes by itself at this time.
     sleeps_until: Instant,
     /// There is more to do at once.
@@ -169,8 +166,6 @@ pub(super) enum Next {
     Round,
     /// It waits for mail, until then at most.
     Sleep(Instant),
-    /// The writer is full, so there is no round: [`Core::wait_for_disk`] follows at the next tick.
-    WriterFull,
 }
 
 /// Runs a shard's thread, until the shard is told to stop or every handle is gone.
@@ -183,10 +178,6 @@ pub(super) fn run<M: StateMachine>(inbox: Inbox<M>, core: &SharedCore<M>) {
                 Some(first) => first,
                 None => break,
             },
-            Next::WriterFull => {
-                core.wait_for_disk();
-                continue;
-            }
         };
         let Some(core) = locked.as_mut() else { break };
         if !core.round(&inbox, first) {
@@ -194,23 +185,14 @@ pub(super) fn run<M: StateMachine>(inbox: Inbox<M>, core: &SharedCore<M>) {
         }
     }
     if let Some(core) = locked.take() {
-        core.stop(|writer, write| drop(writer.send(write)));
+        core.stop();
     }
     inbox.close();
 }
 
 impl<M: StateMachine> Core<M> {
-    /// Offers the held batches to the writer, waiting until the next tick at most, and decides what the shard does
-    /// next.
+    /// Decides what the shard does next.
     pub fn plan(&mut self) -> Next {
-        if !self.held.is_empty() {
-            if !self.hand_over_held() {
-                return Next::WriterFull;
-            }
-            // Ticks must go on even if the writer is full again and again.
-            self.schedule.next_tick = Instant::now();
-        }
-
         if self.schedule.more {
             return Next::Round;
         }
@@ -228,12 +210,9 @@ impl<M: StateMachine> Core<M> {
         true
     }
 
-    /// Whether a round may run in place: it will neither take long nor wait for the writer.
+    /// Whether a round may run in place, since it will not take long.
     pub fn is_brief(&self) -> bool {
-        self.held.is_empty()
-            && self.writer.len() < writer::QUEUE / 2
-            && self.writing_shards.load(Ordering::Relaxed) <= MAX_SHARDS_IN_PLACE
-            && self.driver.is_brief()
+        self.writing_shards.load(Ordering::Relaxed) <= MAX_SHARDS_IN_PLACE && self.driver.is_brief()
     }
 
     /// Begins a round: mails may be delivered.
@@ -303,14 +282,10 @@ impl<M: StateMachine> Core<M> {
         }
     }
 
-    /// Writes and sends what still can be, and ends the groups. `hand_over` must get each batch into the writer's
-    /// queue.
-    pub fn stop(mut self, mut hand_over: impl FnMut(&Sender<PendingWrite>, PendingWrite)) {
+    /// Writes and sends what still can be, and ends the groups.
+    pub fn stop(mut self) {
         self.driver.prepare_to_stop();
         self.poll();
-        for write in self.held.drain(..) {
-            hand_over(&self.writer, write);
-        }
         self.driver.stop_all();
         self.registry.close_all(self.number);
     }
@@ -423,47 +398,14 @@ impl<M: StateMachine> Core<M> {
         more
     }
 
-    /// Gives the writer a batch. The disk sets the pace: where there is no room, this waits, but no longer than a tick.
-    fn hand_over(&mut self, write: PendingWrite) {
-        if self.held.is_empty() {
-            if let Some(write) = writer::offer(&self.writer, write, Instant::now() + self.schedule.tick) {
-                self.held.push_back(write);
-            }
-        } else {
-            self.held.push_back(write);
-        }
-    }
-
-    /// Replaces a round while the writer is full. No mail is delivered, but once the disk counts as stalled the groups
-    /// are ticked, so that their leaders step down.
-    pub fn wait_for_disk(&mut self) {
-        if self.driver.has_stalled(clock::local_ms()) {
-            self.begin();
-            self.work(true);
-        } else {
-            self.schedule.next_tick = Instant::now() + self.schedule.tick;
-        }
-    }
-
-    /// Offers the writer the writes that it had no room for, waiting until the next tick at most. Returns whether it
-    /// took them all.
-    fn hand_over_held(&mut self) -> bool {
-        while let Some(write) = self.held.pop_front() {
-            if let Some(write) = writer::offer(&self.writer, write, self.schedule.next_tick) {
-                self.held.push_front(write);
-                return false;
-            }
-        }
-        true
-    }
-
     fn dispatch(&mut self, out: &mut Output) {
         // First to the disk, then to the network: both then work at the same time.
         if let Some(batch) = out.write.take() {
             crate::failpoint!("raft.before_persist");
             self.last_write = batch.number;
             let charge = self.backlog.charge(batch.writes.iter().map(writer::size).sum());
-            self.hand_over(PendingWrite { shard: self.number, batch, charge });
+            // The writer is gone only when the host is, and then nothing is acknowledged any more either.
+            let _ = self.writer.send(PendingWrite { shard: self.number, batch, charge });
         }
         self.message_charges.clear();
         self.batcher.send(&mut out.messages, &*self.peers, |node| self.driver.peer_lost(node));

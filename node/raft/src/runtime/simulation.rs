@@ -85,7 +85,7 @@ impl<M: StateMachine> Steps<M> {
                     due.push(next);
                     self.shards.push(shard);
                 }
-                None => shard.stop(log),
+                None => shard.stop(),
             }
         }
         if self.shards.is_empty() {
@@ -100,7 +100,7 @@ impl<M: StateMachine> Steps<M> {
 
     fn step_bulk(&mut self, now: Instant) -> Option<Instant> {
         // Skip the worker while a mailbox is full, since its reply would block the only thread. The full shard has a
-        // step due anyway, at once or when the writer has room.
+        // step due anyway.
         let bulk = self.bulk.as_mut().filter(|bulk| !bulk.shards.iter().any(Mailbox::is_full))?;
         let job = bulk.queue.try_recv().ok();
         if job.is_none() && now < bulk.next_maintenance {
@@ -121,7 +121,7 @@ impl<M: StateMachine> Stop for Steps<M> {
             while shard.inbox.has_mail()
                 && shard.core.lock().as_mut().is_some_and(|core| core.round(&shard.inbox, None))
             {}
-            shard.stop(&mut log);
+            shard.stop();
         }
         log.flush();
         self.bulk = None;
@@ -141,17 +141,10 @@ impl<M: StateMachine> Shard<M> {
     fn step(&mut self, now: Instant) -> Option<Instant> {
         let mut locked = self.core.lock();
         let core = locked.as_mut()?;
-        if self.sleeps_until.is_none() {
-            match core.plan() {
-                Next::Round => {}
-                Next::Sleep(until) => self.sleeps_until = Some(until),
-                Next::WriterFull => {
-                    if now >= core.schedule.next_tick {
-                        core.wait_for_disk();
-                    }
-                    return Some(core.schedule.next_tick);
-                }
-            }
+        if self.sleeps_until.is_none()
+            && let Next::Sleep(until) = core.plan()
+        {
+            self.sleeps_until = Some(until);
         }
 
         if self.sleeps_until.is_some_and(|until| now < until) && !self.inbox.has_mail() {
@@ -161,13 +154,10 @@ impl<M: StateMachine> Shard<M> {
         core.round(&self.inbox, None).then_some(now)
     }
 
-    fn stop(self, log: &mut Log) {
+    fn stop(self) {
         let core = self.core.lock().take();
         if let Some(core) = core {
-            core.stop(|writer, write| {
-                log.flush();
-                drop(writer.send(write));
-            });
+            core.stop();
         }
     }
 }

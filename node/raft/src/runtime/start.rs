@@ -1,6 +1,5 @@
 //! Starts a host: recovers its groups, and connects the shards, the writer and the bulk worker.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
@@ -69,7 +68,6 @@ impl<M: StateMachine> Host<M> {
                 peer_statuses: peer_statuses.clone(),
                 persisted: persisted.clone(),
                 writer: write_to.clone(),
-                held: VecDeque::new(),
                 backlog: backlog.meter.clone(),
                 message_charges: Vec::new(),
                 last_write: 0,

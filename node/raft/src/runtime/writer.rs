@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crossbeam_channel::{Receiver, Select, SendTimeoutError, Sender};
+use crossbeam_channel::{Receiver, Select, Sender};
 use parking_lot::Mutex;
 use warren_env::time::Instant;
 
@@ -18,9 +18,6 @@ use crate::meter::Charge;
 /// One write takes no further batches once it has this many bytes or changes.
 const MAX_BYTES: usize = 4 << 20;
 const MAX_WRITES: usize = 4096;
-
-/// Batches that may wait for the writer. A shard that would exceed it waits: the disk sets the pace.
-pub(super) const QUEUE: usize = 256;
 
 /// A shard's writes on their way to the disk.
 pub(super) struct PendingWrite {
@@ -60,22 +57,11 @@ impl WriterStats {
     }
 }
 
+/// A shard never waits for the writer, since it must go on replying and replicating while its disk stands still. The
+/// bytes in the queue are bounded where they come in: by the [backlog](super::backlog) for followers, and for leaders by
+/// their clients' windows and by what may be applied before it is synced.
 pub(super) fn channel() -> (Sender<PendingWrite>, Receiver<PendingWrite>) {
-    crossbeam_channel::bounded(QUEUE)
-}
-
-/// Queues a batch, or returns it if there is no room by `deadline`.
-pub(super) fn offer(queue: &Sender<PendingWrite>, write: PendingWrite, deadline: Instant) -> Option<PendingWrite> {
-    // A simulated writer cannot make room while its only thread waits here.
-    #[cfg(feature = "simulation")]
-    if warren_env::simulation::is_active() {
-        return queue.try_send(write).err().filter(|error| error.is_full()).map(|error| error.into_inner());
-    }
-    match queue.send_deadline(write, deadline.into_std()) {
-        // The writer is gone only when the host is: then nothing is acknowledged any more either.
-        Ok(()) | Err(SendTimeoutError::Disconnected(_)) => None,
-        Err(SendTimeoutError::Timeout(write)) => Some(write),
-    }
+    crossbeam_channel::unbounded()
 }
 
 /// Makes the shards' batches durable. After a failed write it calls `fatal` and never reports anything durable again.
@@ -121,7 +107,7 @@ impl Writer {
     /// Writes `first` and what waits behind it with one sync, and tells the shards.
     pub fn step(&mut self, first: PendingWrite, queue: &Receiver<PendingWrite>) {
         if self.failed {
-            // The batch is dropped: shards must not block on a queue that nobody empties.
+            // The batch is dropped, so that the queue does not grow.
             return;
         }
 
