@@ -46,6 +46,7 @@ mod tail_share;
 mod tests;
 mod verified_prefix;
 mod versions;
+mod vote_wait;
 pub(crate) mod wire;
 
 use std::collections::VecDeque;
@@ -98,6 +99,7 @@ pub struct Driver<M: StateMachine> {
     deadlines: deadlines::Deadlines,
     /// The writes that are not durable yet: their number, the time at which they were handed out, and their groups.
     in_flight: VecDeque<(u64, u64, Vec<GroupId>)>,
+    disk_advanced_ms: u64,
     early: EarlyVotes,
     /// Groups whose data could not be opened and stays as it is.
     unopened: FxHashSet<GroupId>,
@@ -125,7 +127,6 @@ impl<M: StateMachine> Driver<M> {
                 stalled: false,
                 disk: Arc::default(),
                 disk_is_slow: false,
-                congested: false,
                 window_scale: 1,
                 backlog: Meter::new(usize::MAX),
                 persisted: 0,
@@ -156,6 +157,7 @@ impl<M: StateMachine> Driver<M> {
             timers: Timers::default(),
             deadlines: Default::default(),
             in_flight: VecDeque::new(),
+            disk_advanced_ms: 0,
             early: EarlyVotes::default(),
             unopened: FxHashSet::default(),
         }
@@ -198,11 +200,6 @@ impl<M: StateMachine> Driver<M> {
     pub fn set_window_scale(&mut self, scale: usize) {
         debug_assert!(scale > 0);
         self.shared.window_scale = scale;
-    }
-
-    /// Says whether so much waits for the disk that responses to heartbeats should not wait behind it.
-    pub fn set_congested(&mut self, congested: bool) {
-        self.shared.congested = congested;
     }
 
     /// Runs `f` on a group and marks it as having work. A panic stops that group alone. `None`: no such group, or it
@@ -252,10 +249,15 @@ impl<M: StateMachine> Driver<M> {
         self.with(group, |g, shared| g.proposals.enqueue(&mut g.replica, requests, shared)).is_some()
     }
 
-    /// Whether the oldest write has been under way for too long.
-    pub fn has_stalled(&self, now_ms: u64) -> bool {
+    /// Reports that the disk has finished a write, possibly another shard's. A long queue is then no stall.
+    pub fn disk_advanced(&mut self) {
+        self.disk_advanced_ms = self.shared.now_ms;
+    }
+
+    /// Whether a write waits, and the disk has finished none for too long.
+    fn has_stalled(&self, now_ms: u64) -> bool {
         let oldest = self.in_flight.front().map_or(now_ms, |(_, at, _)| *at);
-        now_ms.saturating_sub(oldest) > self.shared.config.disk_stall_ms
+        now_ms.saturating_sub(oldest.max(self.disk_advanced_ms)) > self.shared.config.disk_stall_ms
     }
 
     /// One tick of Raft's clock, at the node's time `now_ms`.

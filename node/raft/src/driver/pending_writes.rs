@@ -44,6 +44,11 @@ impl PendingWrites {
         !self.pending.is_empty() || !self.held.is_empty()
     }
 
+    /// Whether the member's term or vote is not durable yet.
+    pub fn is_writing_vote(&self, shared: &Shared) -> bool {
+        self.vote_write > shared.persisted
+    }
+
     /// Ends the writes of a `Ready` with its hard state, if that is needed. Returns whether it has any write now.
     pub fn write_hard_state(
         &mut self,
@@ -113,9 +118,12 @@ impl PendingWrites {
             | RaftMessageKind::RaftHeartbeat
             | RaftMessageKind::RaftTimeoutNow
             | RaftMessageKind::RaftReadIndexResponse => leads,
-            // A heartbeat response acknowledges the term and no entry. Held behind a large write, it would make the
-            // leader step down.
-            RaftMessageKind::RaftHeartbeatResponse => shared.congested && !shared.stalled && !message.reject,
+            // A heartbeat response proves the term and no entry. Held behind a slow write, it would make the leader
+            // step down. That is wanted only if a majority has stalled, so that the group is reported as unavailable.
+            RaftMessageKind::RaftHeartbeatResponse => !shared.stalled && !message.reject,
+            RaftMessageKind::RaftPreVote | RaftMessageKind::RaftPreVoteResponse | RaftMessageKind::RaftReadIndex => {
+                true
+            }
             _ => false,
         };
         if promises_no_entry { self.vote_write } else { self.last_write }

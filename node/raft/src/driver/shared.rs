@@ -29,8 +29,6 @@ pub(crate) struct Shared {
     pub disk: Arc<DiskHealth>,
     /// What `disk` said at the last tick.
     pub disk_is_slow: bool,
-    /// So much waits for the disk that a healthy one may need longer than an election timeout.
-    pub congested: bool,
     /// Multiplies the configured limits on appends in flight and on uncommitted entries.
     pub window_scale: usize,
     /// Bytes that wait for the disk, of all shards.

@@ -17,7 +17,7 @@ use super::clock;
 use super::mailbox::{Inbox, SharedCore};
 use super::outgoing::Batcher;
 use super::registry::Registry;
-use super::writer::{self, PendingWrite};
+use super::writer::{self, PendingWrite, WriterStats};
 use super::{HostHooks, PeerSink};
 use crate::driver::{
     AdoptError, ChangeError, Counters, Driver, DriverStats, Event, GroupSpec, MemberChange, MemberStatus, OpenError,
@@ -29,8 +29,6 @@ use crate::repair::PeerSnapshot;
 
 /// The most ticks that a shard skips while all its groups hibernate.
 const MAX_IDLE_TICKS: u32 = 50;
-/// Bytes waiting for the disk from which it counts as congested.
-const CONGESTED_BYTES: usize = 4 << 20;
 /// The most messages in a mail that is handled in place.
 const BRIEF_ITEMS: usize = 32;
 /// With more shards writing at once, each works on its own thread. In place, the log's writer and the peer threads
@@ -111,6 +109,9 @@ pub(super) struct Core<M: StateMachine> {
     /// Writes up to this number are durable.
     pub persisted: Arc<AtomicU64>,
     pub writer: Sender<PendingWrite>,
+    pub writer_stats: Arc<WriterStats>,
+    /// The writer's count of syncs at the last tick.
+    pub syncs: u64,
     /// Bytes that wait for the disk, of all shards.
     pub backlog: Meter,
     /// Keeps the appends received in this round counted in `backlog` until their write has a charge of its own.
@@ -240,7 +241,6 @@ impl<M: StateMachine> Core<M> {
     pub fn work(&mut self, on_thread: bool) {
         let durable = self.persisted.load(Ordering::Acquire);
         self.driver.persisted(durable);
-        self.driver.set_congested(self.backlog.used() >= CONGESTED_BYTES);
         if on_thread {
             self.take_peer_statuses();
             self.driver.meet_deadlines();
@@ -249,6 +249,10 @@ impl<M: StateMachine> Core<M> {
         let now = Instant::now();
         let ticks = on_thread && now >= self.schedule.next_tick;
         if ticks {
+            let syncs = self.writer_stats.syncs.load(Ordering::Relaxed);
+            if std::mem::replace(&mut self.syncs, syncs) != syncs {
+                self.driver.disk_advanced();
+            }
             self.driver.set_window_scale(self.peers.window_scale());
             self.driver.tick(clock::local_ms());
             self.schedule.next_tick += self.schedule.tick;

@@ -68,6 +68,8 @@ impl<M: StateMachine> Host<M> {
                 peer_statuses: peer_statuses.clone(),
                 persisted: persisted.clone(),
                 writer: write_to.clone(),
+                writer_stats: stats.clone(),
+                syncs: 0,
                 backlog: backlog.meter.clone(),
                 message_charges: Vec::new(),
                 last_write: 0,

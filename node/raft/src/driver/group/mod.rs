@@ -37,6 +37,7 @@ use super::snapshot_take::{Snapshots, StateSize};
 use super::tail_share::TailShare;
 use super::verified_prefix::VerifiedPrefix;
 use super::versions::MemberVersions;
+use super::vote_wait::VoteWait;
 use crate::log_store::HardState;
 use crate::machine::{Role, StateMachine};
 
@@ -46,6 +47,7 @@ const ROUNDS: usize = 16;
 pub(crate) struct Group<M: StateMachine> {
     pub replica: Replica<M>,
     election: Election,
+    vote_wait: VoteWait,
     pub sleep: Sleep,
     reads: Reads,
     pub schedule: Schedule,
@@ -113,6 +115,7 @@ impl<M: StateMachine> Group<M> {
             lengthy: 0,
             writes: PendingWrites::new(hard),
             election: Election::default(),
+            vote_wait: VoteWait::default(),
             sleep: Sleep::default(),
             reads: Reads::new(shared.config.seed, me),
             versions: MemberVersions::default(),
@@ -190,7 +193,10 @@ impl<M: StateMachine> Group<M> {
 
         self.replica.raw.mut_store().set_tick(shared.tick);
         let may_campaign = self.may_campaign(shared);
-        self.election.tick(&mut self.replica, may_campaign, shared);
+        let waits_for_votes = self.vote_wait.tick(&self.replica, self.writes.is_writing_vote(shared), shared);
+        if !(may_campaign && waits_for_votes) {
+            self.election.tick(&mut self.replica, may_campaign, shared);
+        }
         self.disk.tick(&mut self.replica, shared);
         self.replica.resize_windows(shared);
         self.proposals.broadcast_commit(&mut self.replica);

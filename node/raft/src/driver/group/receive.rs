@@ -77,6 +77,9 @@ impl<M: StateMachine> Group<M> {
             MessageType::MsgHeartbeat => {
                 self.verified.clamp_commit(&self.replica, &mut self.writes, &mut message, shared)
             }
+            MessageType::MsgRequestVoteResponse if !message.reject => {
+                self.vote_wait.granted(&self.replica, message.term, shared)
+            }
             MessageType::MsgHeartbeatResponse if message.reject => self.reverify_follower(&message, shared),
             MessageType::MsgAppendResponse if message.reject && is_stale_rejection(&mut self.replica, &message) => {
                 return;

@@ -41,16 +41,13 @@ fn appends_that_raft_merges_beyond_its_own_limit_are_split() {
 }
 
 #[test]
-fn a_leader_stays_while_its_followers_write_something_large() {
-    for congested in [true, false] {
-        let mut c = Cluster::new(3, 3, 2, plain);
-        let leader = c.wait_leader();
-        c.wait_equal();
-        c.stuck = vec![(leader + 1) % 3, (leader + 2) % 3];
-        (0..3).for_each(|n| c.driver(n).set_congested(congested));
-        c.ask(leader, &[Ask::Push(1)]);
-        c.run(5_000);
-        assert_eq!(c.leader() == Some(leader), congested);
-        assert!(c.machine(leader).waiting.is_empty(), "committed without a majority's disks");
-    }
+fn a_leader_stays_while_its_followers_write() {
+    let mut c = Cluster::new(3, 3, 2, plain);
+    let leader = c.wait_leader();
+    c.wait_equal();
+    c.stuck = vec![(leader + 1) % 3, (leader + 2) % 3];
+    c.ask(leader, &[Ask::Push(1)]);
+    c.run(5_000);
+    assert_eq!(c.leader(), Some(leader));
+    assert!(c.machine(leader).waiting.is_empty(), "committed without a majority's disks");
 }

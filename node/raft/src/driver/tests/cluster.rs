@@ -168,10 +168,7 @@ impl Cluster {
         config.snapshot_interval_ms = 0;
         (self.config)(&mut config);
         n.cache = Arc::new(EntryCache::new(n.store.clone(), 1 << 20, 1));
-        // Tiny limits stand for large entries, and those congest the disk.
-        let congested = config.max_piece_bytes < 1 << 10;
         let mut driver = Driver::new(config, n.store.clone(), n.cache.clone());
-        driver.set_congested(congested);
         driver.set_clock(clock);
         for record in n.store.groups().expect("readable") {
             assert_eq!(record.init, "test");
