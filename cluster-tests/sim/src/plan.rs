@@ -453,6 +453,7 @@ fn driver_config(seed: u64, r: &mut Random) -> DriverConfig {
     // Drawn apart, so that recorded seeds stay what they were.
     config.hibernate_ticks = Random::part(seed, "sleep").pick(&[0, 1, 2, 5, 20]);
     config.max_retained_bytes = Random::part(seed, "retention").spread(1, 1 << 20) as usize;
+    config.max_unsynced_bytes = Random::part(seed, "unsynced").spread(1 << 10, 16 << 20) as usize;
     config.max_catch_up_bytes = Random::part(seed, "catch-up").spread(64 << 10, 8 << 20) as usize;
     config
 }

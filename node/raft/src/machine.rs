@@ -225,6 +225,12 @@ pub trait StateMachine: Send + 'static {
     /// A committed entry, in log order, each exactly once per life of the in-memory state, on every member.
     fn apply(&mut self, entry: Applied, cx: &GroupCx<'_>);
 
+    /// Whether a committed entry may be applied before this member's own disk has it. After a crash the member's log
+    /// can then end before that entry, so applying must leave nothing on disk.
+    fn applies_unsynced(&self) -> bool {
+        false
+    }
+
     /// Whether [`apply`](Self::apply) handles this batch so quickly that it may run on any thread, including the log's
     /// writer and the network threads.
     fn is_brief(&self, _batch: &Bytes) -> bool {
@@ -250,7 +256,7 @@ pub trait StateMachine: Send + 'static {
     fn tick(&mut self, out: &mut BatchBuilder, cx: &GroupCx<'_>);
 
     /// Ready leader only, before each [`tick`](Self::tick): the other nodes whose voters hold what was committed about
-    /// a second ago.
+    /// a second ago, and are sent what is committed now.
     fn followers(&mut self, _keeping_up: &[NodeId], _cx: &GroupCx<'_>) {}
 
     /// Leader only: the nodes whose members have work to do for what was applied here. The host empties the list and

@@ -168,6 +168,10 @@ impl StateMachine for Member {
         each!(self, m => m.tick(out, cx));
     }
 
+    fn applies_unsynced(&self) -> bool {
+        matches!(self, Member::Shelf(_))
+    }
+
     fn is_small(_: &Ask) -> bool {
         true
     }

@@ -87,9 +87,7 @@ impl ShelfMember {
     fn check_body(&self, value: &Value, cx: &GroupCx<'_>) -> Result<(), Finding> {
         let reference = value.reference;
         let Some(batch) = cx.entries.read(cx.group, &[reference.index()]).map_err(Finding::new)?.pop().flatten() else {
-            // Committed by others, and on its way to this disk.
-            let is_late = self.desk.disk.written(cx.group, self.desk.me) < reference.index();
-            return if is_late { Ok(()) } else { Err(Finding::new(format!("lost the body of {reference:?}"))) };
+            return Err(Finding::new(format!("lost the body of {reference:?}")));
         };
         match batch.get(usize::from(reference.position())).and_then(|bytes| Command::decode(&bytes)) {
             Some((_, Command::Request(put))) if (put.client, put.seq) == (value.client, value.seq) => Ok(()),

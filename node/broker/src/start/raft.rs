@@ -70,6 +70,8 @@ fn fit(settings: &mut HostConfig, budget: &Budget) {
     settings.cache_bytes = budget.share(Part::EntryCache);
     settings.driver.max_entry_bytes = ENTRY_BYTES;
     settings.backlog_bytes = budget.share(Part::LogWrites);
+    // Half, so that leaders are slowed down before the node stops taking appends.
+    settings.driver.max_unsynced_bytes = settings.backlog_bytes / 2 / settings.shards;
     settings.driver.tails_bytes = budget.share(Part::LogTails) / settings.shards;
     // A busy queue has to release its entries before their segment is flushed.
     settings.driver.snapshot_eager_bytes = settings.driver.snapshot_min_bytes;

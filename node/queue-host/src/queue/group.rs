@@ -170,6 +170,10 @@ impl StateMachine for QuorumMachine {
         }
     }
 
+    fn applies_unsynced(&self) -> bool {
+        true
+    }
+
     fn is_deferrable(&self, request: &GroupRequest) -> bool {
         matches!(request, GroupRequest::Session(to) if to.items.iter().all(|item| self.replica.is_idle_ack(item)))
     }

@@ -134,6 +134,10 @@ impl StateMachine for GroupMachine {
         forward!(self.apply(entry, cx))
     }
 
+    fn applies_unsynced(&self) -> bool {
+        forward!(self.applies_unsynced())
+    }
+
     fn is_small(request: &MemberRequest) -> bool {
         Member::<QuorumMachine>::is_small(request)
     }

@@ -291,6 +291,10 @@ impl<M: Content> StateMachine for Member<M> {
         }
     }
 
+    fn applies_unsynced(&self) -> bool {
+        self.machine.applies_unsynced()
+    }
+
     fn is_brief(&self, batch: &Bytes) -> bool {
         !self.is_passive() && self.machine.is_brief(batch)
     }

@@ -48,6 +48,8 @@ pub struct DriverConfig {
     pub max_piece_bytes: usize,
     /// Bytes of committed entries applied before other groups get their turn.
     pub max_apply_bytes: u64,
+    /// Bytes of entries that the driver's groups may have applied before their own disk has them.
+    pub max_unsynced_bytes: usize,
     /// Entries that a leader may have appended and not yet committed. What arrives meanwhile waits, and is batched.
     pub max_uncommitted_entries: u64,
     /// Bytes of entries that a leader may have appended and not yet committed.
@@ -116,6 +118,7 @@ impl DriverConfig {
             max_retained_bytes: 1 << 30,
             max_piece_bytes: 4 << 20,
             max_apply_bytes: 4 << 20,
+            max_unsynced_bytes: 16 << 20,
             max_uncommitted_entries: 64,
             max_uncommitted_bytes: 16 << 20,
             max_queued_requests: 1 << 16,

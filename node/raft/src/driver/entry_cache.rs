@@ -52,6 +52,9 @@ struct Part {
     unreleased: usize,
     /// The batches that were last read from disk, with their cost. They take at most half of the limit.
     loaded: VecDeque<(GroupId, u64, Batch, usize)>,
+    /// Batches that the store does not have yet, by group and index, with the number of the write that ends the pin.
+    /// The [driver](super::unsynced) bounds them.
+    pinned: FxHashMap<(GroupId, u64), (u64, Batch)>,
 }
 
 impl Part {
@@ -122,6 +125,19 @@ impl EntryCache {
         part.evict(limit.min(self.part_limit - part.loaded_bytes()));
     }
 
+    /// Keeps a committed batch readable, whatever is evicted, until it is unpinned with the same `write`.
+    pub(crate) fn pin(&self, group: GroupId, index: u64, batch: Batch, write: u64) {
+        self.part(group).write().pinned.insert((group, index), (write, batch));
+    }
+
+    /// Ends a pin, unless a later member of the group has pinned its own entry at that index.
+    pub(crate) fn unpin(&self, group: GroupId, index: u64, write: u64) {
+        let pinned = &mut self.part(group).write().pinned;
+        if pinned.get(&(group, index)).is_some_and(|(until, _)| *until == write) {
+            pinned.remove(&(group, index));
+        }
+    }
+
     /// Forgets a group's entries below `first_live`, which nobody will read.
     pub(crate) fn release(&self, group: GroupId, first_live: u64) {
         let part = &mut *self.part(group).write();
@@ -190,6 +206,10 @@ impl EntryCache {
 impl EntryReader for EntryCache {
     fn cached(&self, group: GroupId, index: u64) -> Option<Batch> {
         let part = self.part(group).read();
+        if let Some((_, batch)) = part.pinned.get(&(group, index)) {
+            return Some(batch.clone());
+        }
+
         let entries = &part.groups.get(&group)?.entries;
         let at = entries.partition_point(|(i, ..)| *i < index);
         entries.get(at).filter(|(i, ..)| *i == index).map(|(_, batch, _)| batch.clone())

@@ -37,7 +37,7 @@ impl Gap {
             self.passed_over = self.passed_over.max(entry.index);
             return true;
         }
-        // An adopted snapshot may include it.
+        // It may have been applied before it was durable, or be part of an adopted snapshot.
         entry.index <= replica.state.applied
     }
 

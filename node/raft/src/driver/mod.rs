@@ -44,6 +44,7 @@ mod status;
 mod tail_share;
 #[cfg(test)]
 mod tests;
+mod unsynced;
 mod verified_prefix;
 mod versions;
 mod vote_wait;
@@ -129,6 +130,7 @@ impl<M: StateMachine> Driver<M> {
                 disk_is_slow: false,
                 window_scale: 1,
                 backlog: Meter::new(usize::MAX),
+                unsynced: Default::default(),
                 persisted: 0,
                 number: 1,
                 writes: Vec::new(),
@@ -350,6 +352,7 @@ impl<M: StateMachine> Driver<M> {
     /// Writes up to `number` are durable.
     pub fn persisted(&mut self, number: u64) {
         self.shared.persisted = self.shared.persisted.max(number);
+        self.shared.unsynced.persisted(number, &self.shared.cache);
         while self.in_flight.front().is_some_and(|(n, ..)| *n <= number) {
             let Some((n, began_ms, groups)) = self.in_flight.pop_front() else { break };
             self.shared.disk.wrote(self.shared.now_ms.saturating_sub(began_ms), self.shared.now_ms);

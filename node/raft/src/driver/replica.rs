@@ -100,6 +100,15 @@ impl<M: StateMachine> Replica<M> {
         self.raw.raft.raft_log.committed
     }
 
+    /// Tells Raft how far the log is applied. It accepts no index that is not durable here.
+    pub fn report_applied(&mut self) {
+        let log = &self.raw.raft.raft_log;
+        let applied = self.state.applied.min(log.persisted);
+        if applied > log.applied {
+            self.raw.advance_apply_to(applied);
+        }
+    }
+
     pub fn snapshot_index(&self) -> u64 {
         self.raw.store().snapshot_meta().map_or(0, |m: &Arc<_>| m.index)
     }

@@ -11,6 +11,7 @@ use super::counters::Counters;
 use super::entry_cache::EntryCache;
 use super::output::{Event, Outgoing, Work};
 use super::slow_disk::DiskHealth;
+use super::unsynced::Unsynced;
 use crate::log_store::{LogStore, Write};
 use crate::meter::Meter;
 
@@ -33,6 +34,7 @@ pub(crate) struct Shared {
     pub window_scale: usize,
     /// Bytes that wait for the disk, of all shards.
     pub backlog: Meter,
+    pub unsynced: Unsynced,
     /// Highest number of a durable write.
     pub persisted: u64,
     /// Number that the writes gathered now will have.
@@ -77,6 +79,11 @@ impl Shared {
     /// Deducts sent snapshot bytes from this tick's budget.
     pub fn spend(&mut self, bytes: usize) {
         self.transfer_budget = self.transfer_budget.saturating_sub(bytes as u64);
+    }
+
+    /// The number of the newest write that has any change.
+    pub fn last_write(&self) -> u64 {
+        self.number - u64::from(self.writes.is_empty())
     }
 
     /// Adds a change to this round's write and returns its number.

@@ -172,7 +172,8 @@ impl SnapshotReceiver {
         }
 
         // What this member has applied is committed, so it stays, and the leader sends only the rest.
-        let held = replica.state.applied.min(shared.store.keepable_up_to(replica.id));
+        let held =
+            replica.state.applied.min(replica.raw.store().written()).min(shared.store.keepable_up_to(replica.id));
         self.receiving = Some(Receiving {
             transfer,
             from,

@@ -48,6 +48,8 @@ pub(crate) struct Snapshots {
     /// The number and metadata of the snapshot that is being encoded. What comes from its checkpoint is not
     /// set yet.
     encoding: Option<(u64, SnapshotMeta)>,
+    /// Its checkpoint, if that is encoded and waits for the entries that it covers to be durable.
+    held: Option<Box<Checkpoint>>,
     /// The snapshot that is being written, with the number of its write.
     writing: Option<(u64, Arc<SnapshotMeta>)>,
     /// The commands that the pending snapshot needs. The store gets them only once that snapshot is durable, because
@@ -115,6 +117,7 @@ impl Snapshots {
             size,
             costly: false,
             encoding: None,
+            held: None,
             writing: None,
             live_commands: LiveCommands::default(),
         };
@@ -229,6 +232,27 @@ impl Snapshots {
         (self.taken, snapshot)
     }
 
+    /// Keeps the checkpoint of the snapshot with this number while it is ahead of the durable log, or gives it back.
+    /// Taking it only later would not do: under load, a member's state may always be ahead of its disk.
+    pub fn hold_if_ahead(
+        &mut self,
+        replica: &Replica<impl StateMachine>,
+        number: u64,
+        checkpoint: Checkpoint,
+    ) -> Option<Checkpoint> {
+        let written = replica.raw.store().written();
+        if self.encoding.as_ref().is_some_and(|(taken, meta)| *taken == number && meta.index > written) {
+            self.held = Some(Box::new(checkpoint));
+            return None;
+        }
+        Some(checkpoint)
+    }
+
+    /// The held checkpoint with its number, for another attempt.
+    pub fn take_held(&mut self) -> Option<(u64, Checkpoint)> {
+        Some((self.taken, *self.held.take()?))
+    }
+
     /// Returns the metadata of the snapshot with this number, unless another has replaced it.
     pub fn finish_encoding(&mut self, number: u64) -> Option<SnapshotMeta> {
         self.encoding.take_if(|(taken, _)| *taken == number).map(|(_, meta)| meta)
@@ -274,6 +298,7 @@ impl Snapshots {
     /// A snapshot from the leader took the place of the state at `applied`.
     pub fn replaced(&mut self, replica: &Replica<impl StateMachine>, applied: u64, state_len: u64, shared: &Shared) {
         self.encoding = None;
+        self.held = None;
         self.writing = None;
         self.live_commands = LiveCommands::default();
         shared.store.retain(replica.id, replica.state.machine.live_commands());
@@ -286,6 +311,7 @@ impl Snapshots {
     pub fn check_invariants(&self, replica: &Replica<impl StateMachine>) {
         assert!(self.at <= replica.state.applied, "a snapshot is ahead of the state");
         assert!(self.encoding.is_none() || self.writing.is_none(), "two snapshots are under way");
+        assert!(self.held.is_none() || self.encoding.is_some(), "a replaced snapshot is still held");
         if let Some((number, meta)) = &self.encoding {
             assert_eq!((*number, meta.index), (self.taken, self.at), "an outdated snapshot is being encoded");
         }

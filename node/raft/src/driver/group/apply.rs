@@ -7,7 +7,7 @@ use super::Group;
 use crate::driver::applier::Effect;
 use crate::driver::output::Event;
 use crate::driver::shared::Shared;
-use crate::driver::{membership, wire};
+use crate::driver::{membership, unsynced, wire};
 use crate::log_store::Write;
 use crate::machine::StateMachine;
 
@@ -28,22 +28,45 @@ impl<M: StateMachine> Group<M> {
             }
         }
 
-        let applied = self.replica.state.applied;
-        self.replica.raw.advance_apply_to(applied);
+        self.replica.report_applied();
         self.update_role(shared);
         self.maybe_snapshot(false, shared);
         self.tail.trim(&mut self.replica, &self.gap, shared);
+    }
+
+    /// Applies committed entries that are not durable here yet, and returns whether there were any.
+    pub(super) fn apply_unsynced(&mut self, shared: &mut Shared) -> bool {
+        if self.replica.stop.is_some() || self.receiver.is_installing() || self.gap.is_open(&self.replica) {
+            return false;
+        }
+        let entries = unsynced::next_entries(&self.replica, shared);
+        if entries.is_empty() {
+            return false;
+        }
+
+        self.apply_committed(entries, shared);
+        self.reads.finish(&self.replica, shared);
+        true
     }
 
     fn apply_entry(&mut self, entry: &eraftpb::Entry, shared: &mut Shared) {
         let index = entry.index;
         let term = entry.term;
         self.snapshots.count_applied(entry.data.len());
-        let cx = self.replica.cx(shared);
+
         let id = self.replica.id;
+        let pinned_until = (index > self.replica.raw.store().written()).then(|| shared.last_write());
+        if let Some(write) = pinned_until {
+            shared.unsynced.add(id, index, entry.data.len(), write);
+        }
+
+        let cx = self.replica.cx(shared);
         let cache = &shared.cache;
         let effect = self.replica.state.apply(wire::entry_from_raft(entry), true, &cx, |batch, size| {
             cache.insert(id, index, batch.clone(), size);
+            if let Some(write) = pinned_until {
+                cache.pin(id, index, batch.clone(), write);
+            }
             crate::failpoint!("raft.before_apply");
         });
         self.replica.follow_time(shared);

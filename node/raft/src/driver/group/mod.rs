@@ -175,11 +175,12 @@ impl<M: StateMachine> Group<M> {
             self.reads.ask(&mut self.replica);
             self.proposals.announce_commit(&mut self.replica);
 
-            if !self.replica.raw.has_ready() {
+            if self.replica.raw.has_ready() {
+                self.handle_ready(shared);
+            } else if !self.apply_unsynced(shared) {
                 self.election.reseed_timeout(&mut self.replica, shared);
                 return has_more_to_apply;
             }
-            self.handle_ready(shared);
             self.election.reseed_timeout(&mut self.replica, shared);
         }
         true

@@ -100,8 +100,13 @@ impl<M: StateMachine> Group<M> {
         }
 
         self.writes.persisted(&mut self.replica, number);
+        // Before a snapshot compacts the log, since Raft reads from its applied index on when it campaigns.
+        self.replica.report_applied();
 
         self.snapshots.persisted(&mut self.replica, number, shared);
+        if let Some((number, checkpoint)) = self.snapshots.take_held() {
+            self.write_snapshot(number, checkpoint, shared);
+        }
         if let Some(index) = self.receiver.acknowledge_install(&mut self.replica, shared) {
             self.verified.covered_to(&self.replica, index);
             self.reads.finish(&self.replica, shared);

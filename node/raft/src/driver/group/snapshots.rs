@@ -63,7 +63,8 @@ impl<M: StateMachine> Group<M> {
 
     /// Writes the checkpoint of the snapshot with this number, unless one from the leader has replaced it or is
     /// about to.
-    fn write_snapshot(&mut self, number: u64, checkpoint: Checkpoint, shared: &mut Shared) {
+    pub(super) fn write_snapshot(&mut self, number: u64, checkpoint: Checkpoint, shared: &mut Shared) {
+        let Some(checkpoint) = self.snapshots.hold_if_ahead(&self.replica, number, checkpoint) else { return };
         let Some(meta) = self.snapshots.finish_encoding(number) else { return };
         if self.replica.stop.is_some() || self.receiver.is_installing() {
             return;

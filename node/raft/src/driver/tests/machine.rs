@@ -76,6 +76,10 @@ impl StateMachine for TestMachine {
         self.supported.clone()
     }
 
+    fn applies_unsynced(&self) -> bool {
+        true
+    }
+
     fn prepare(&mut self, request: Ask, out: &mut BatchBuilder, cx: &GroupCx<'_>) {
         assert_eq!(cx.role, Role::Leader);
         let (needs, tag, value) = match request {

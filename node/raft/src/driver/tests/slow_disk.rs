@@ -73,3 +73,76 @@ fn an_election_among_slow_disks_ends() {
         assert!(c.leader().is_some(), "{leader:?} was deposed with {delays:?} under seed {seed}");
     }
 }
+
+/// Three members that have applied the same. Node 0 leads, and the syncs of `node` take five seconds from now on.
+fn with_stalling_disk(node: usize, config: fn(&mut DriverConfig)) -> Cluster {
+    let mut c = Cluster::new(3, 3, 1, config);
+    assert_eq!(c.wait_leader(), 0);
+    c.wait_equal();
+    c.run(300);
+    c.sync_delay.insert(node, 5_000);
+    c
+}
+
+#[test]
+fn what_a_majority_has_synced_is_applied_and_readable_ahead_of_the_own_disk() {
+    for node in [0, 1] {
+        let mut c = with_stalling_disk(node, plain);
+        c.ask(0, &pushes(0..3));
+        c.run(500);
+
+        let status = c.status(node).unwrap();
+        assert!(status.applied > status.last_written, "{status:?}");
+        assert_eq!(c.machine(node).pushed, 3);
+        c.nodes[node].cache.release(GROUP, u64::MAX);
+        c.check_bodies(node);
+
+        c.crash(node);
+        c.sync_delay.clear();
+        c.start(node);
+        c.wait_equal();
+        c.check_bodies(node);
+    }
+}
+
+#[test]
+fn a_leader_does_not_count_its_own_unsynced_entry() {
+    let mut c = with_stalling_disk(0, plain);
+    c.crash(2);
+    c.ask(0, &pushes(0..3));
+    c.run(1_500);
+    assert_eq!([0, 1].map(|node| c.machine(node).pushed), [0, 0]);
+}
+
+#[test]
+fn at_the_bound_a_leader_waits_and_then_leaves_its_disk() {
+    let mut c = with_stalling_disk(0, |config| config.max_unsynced_bytes = 1);
+    for n in 0..5 {
+        c.ask(0, &[Ask::Push(n)]);
+        c.run(100);
+    }
+    assert_eq!(c.machine(0).pushed, 1);
+
+    c.run_until(3_000, |c| c.leader().is_some_and(|leader| leader != 0));
+    assert_eq!(c.machine(c.leader().unwrap()).pushed, 5);
+}
+
+#[test]
+fn snapshots_and_changes_of_members_wait_for_the_own_disk() {
+    let mut c = with_stalling_disk(1, plain);
+    c.ask(0, &pushes(0..3));
+    c.run(500);
+    let applied = c.status(1).unwrap().applied;
+    let writes = c.nodes[1].store.pending();
+    c.driver(1).force_snapshot(GROUP);
+    c.poll(1);
+    assert_eq!(c.nodes[1].store.pending(), writes);
+
+    c.replace(2);
+    c.run(500);
+    assert_eq!([0, 1].map(|node| c.status(node).unwrap().membership.members.len()), [2, 3]);
+
+    c.run(12_000);
+    let status = c.status(1).unwrap();
+    assert_eq!((status.snapshot_index, status.membership.members.len()), (applied, 2));
+}
