@@ -4,6 +4,7 @@ use warren_proto::ids::{MemberUid, NodeId};
 
 use super::replica::Replica;
 use super::shared::Shared;
+use super::starved::StarvedFollowers;
 use super::versions::MemberVersions;
 use crate::machine::StateMachine;
 
@@ -17,6 +18,7 @@ pub(crate) struct MachineTimer {
     /// When the next tick is due, in the group's time. 0 until the member has led.
     next_ms: u64,
     commit_mark: CommitMark,
+    starved: StarvedFollowers,
 }
 
 /// Where the log was committed to lately, to tell followers that keep up from those that do not.
@@ -34,6 +36,16 @@ impl MachineTimer {
     /// Makes a new leader's first tick due at once.
     pub fn start(&mut self, now_ms: u64) {
         self.next_ms = now_ms;
+        self.starved = StarvedFollowers::default();
+    }
+
+    /// Makes a tick due at once if a follower has just been starved, and returns whether it did.
+    pub fn watch_followers(&mut self, replica: &Replica<impl StateMachine>, shared: &Shared) -> bool {
+        let is_due = replica.is_raft_leader() && self.starved.update(replica, shared.now_ms);
+        if is_due {
+            self.next_ms = self.next_ms.min(replica.now_ms(shared));
+        }
+        is_due
     }
 
     pub fn was_started(&self) -> bool {
@@ -50,7 +62,8 @@ impl MachineTimer {
     }
 
     /// The other nodes whose voters support the machine version and hold all that was committed at the previous mark.
-    /// Marks are at least [`KEEPING_UP_MS`] apart. The list is empty until the second mark of a term.
+    /// Marks are at least [`KEEPING_UP_MS`] apart. The list is empty until the second mark of a term, and has no
+    /// starved follower.
     pub fn keeping_up(
         &mut self,
         replica: &Replica<impl StateMachine>,
@@ -72,7 +85,7 @@ impl MachineTimer {
         let version = replica.state.version.0;
         let applies = |uid: MemberUid| versions.of(uid).is_none_or(|(min, max)| (min..=max).contains(&version));
         let holds = |uid| applies(uid) && raft.prs().get(uid.0).is_some_and(|p| p.matched >= needed);
-        let voters = replica.state.membership.voters();
+        let voters = replica.state.membership.voters().filter(|m| !self.starved.contains(m.uid, shared.now_ms));
         voters.filter(|m| m.uid != replica.me && holds(m.uid)).map(|m| m.node).collect()
     }
 }

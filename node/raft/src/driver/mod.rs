@@ -39,6 +39,7 @@ mod slow_disk;
 mod snapshot_receive;
 mod snapshot_send;
 mod snapshot_take;
+mod starved;
 mod stats;
 mod status;
 mod tail_share;

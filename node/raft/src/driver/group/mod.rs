@@ -172,6 +172,9 @@ impl<M: StateMachine> Group<M> {
             self.proposals.time_commit(&self.replica, shared);
             self.disk.compare(&self.replica, shared);
             self.proposals.propose_waiting(&mut self.replica, &mut self.disk, shared);
+            if self.machine_timer.watch_followers(&self.replica, shared) {
+                self.tick_machine(shared);
+            }
             self.reads.ask(&mut self.replica);
             self.proposals.announce_commit(&mut self.replica);
 
@@ -203,6 +206,7 @@ impl<M: StateMachine> Group<M> {
         self.proposals.broadcast_commit(&mut self.replica);
         self.reads.tick(&mut self.replica, shared);
         self.changes.release(&mut self.replica, shared);
+        self.machine_timer.watch_followers(&self.replica, shared);
         self.tick_machine(shared);
         self.sender.tick(&mut self.replica, shared);
         self.receiver.tick(&self.replica, shared);
