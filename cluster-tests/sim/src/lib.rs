@@ -25,5 +25,6 @@ pub mod regressions;
 pub mod run;
 pub mod scripts;
 pub mod shelf;
+mod slow_disks;
 pub mod sweep;
 pub mod world;

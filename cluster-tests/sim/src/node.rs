@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use warren_proto::ids::{GroupId, NodeId};
+use warren_raft::disk::{DiskReport, TimedWrite};
 use warren_raft::driver::{Driver, EntryCache};
 
 use crate::disk::SimDisk;
@@ -41,6 +42,10 @@ pub struct Process {
     pub down: Vec<NodeId>,
     /// When it last heard of each node.
     pub heard_us: Vec<u64>,
+    /// The sync under way.
+    pub timed: Option<TimedWrite>,
+    /// What its heartbeats say of its disk.
+    pub disk_report: DiskReport,
 }
 
 impl Node {

@@ -514,6 +514,8 @@ impl World {
             out: Arc::default(),
             down: Vec::new(),
             heard_us: vec![self.now_us; count],
+            timed: None,
+            disk_report: Default::default(),
         });
         self.journal.note(self.now_us, &[7, node as u64], || format!("node {node} starts, life {life}"));
         self.recover(node);
@@ -611,6 +613,7 @@ impl World {
             return;
         }
         self.nodes[node].syncing = None;
+        self.time_sync(node);
         if self.dies_at(node, Point::Sync) {
             return;
         }
@@ -638,6 +641,7 @@ impl World {
         }
         self.journal.note(self.now_us, &[10, node as u64], || format!("node {node} ticks"));
         self.look_around(node);
+        self.compare_disks(node);
         let clock = self.nodes[node].clock_ms(self.now_us);
         if let Some(driver) = self.nodes[node].driver() {
             driver.tick(clock);
@@ -823,6 +827,7 @@ impl World {
         let takes = factor * (disk.least_us + self.disks.below(disk.jitter_us));
         let life = self.life(node);
         self.nodes[node].syncing = Some(newest);
+        self.time_sync(node);
         self.after(takes, Happening::Synced { node, life, number: newest });
     }
 

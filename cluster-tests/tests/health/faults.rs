@@ -150,10 +150,10 @@ fn every_surface_reports_a_stalled_outbox_and_a_slow_disk() {
     declare(&site.cluster, 0, "dead", "quorum");
     site.expect("dead letters with a target", HEALTHY);
 
-    // Only a leader compares its disk with the others'.
+    // The node need not lead anything.
+    site.lead_on(0);
     site.cluster[2].break_disk(DiskFault::Slow);
     wait_for("the disk to count as slow", LIMIT, || {
-        site.lead_on(2);
         publish(&site.cluster[0], "orders", b"slowly", 3);
         site.cluster[2].log().contains("disk is much slower").then_some(())
     });

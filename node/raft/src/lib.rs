@@ -9,12 +9,14 @@
 //! | [`driver`] | Raft for the groups of one shard, without I/O or a clock |
 //! | [`runtime`] | feeds the drivers and carries out their output, on threads or in a simulation |
 //! | [`log_store`], [`storage`] | the interface of the log, and its implementation in RocksDB |
+//! | [`disk`] | how long writes take, here and on the peers |
 //! | [`repair`] | what members ask of each other to replace damaged entries |
 //! | [`transport`] | connections between nodes: ordered lanes, heartbeats and calls |
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files, sockets and threads"))]
 
 pub mod defect;
+pub mod disk;
 pub mod driver;
 pub mod failpoint;
 pub mod histogram;

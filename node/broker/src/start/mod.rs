@@ -150,6 +150,7 @@ impl Broker {
         boot.metadata.connect(meta_host.clone(), boot.transport.clone());
         let router = queues::connect(&boot, &hosts);
         raft::receive_frames(&boot.transport, &meta_host, &hosts);
+        raft::compare_disks(&boot.transport, meta_host.disk().clone(), hosts.quorum.disk().clone());
 
         progress("looking for the cluster");
         let member = membership::join(&mut boot, &meta_host).await?;
@@ -228,7 +229,7 @@ struct Boot {
     clock: Arc<ClusterClock>,
     sessions: Arc<Sessions>,
     metadata: Metadata,
-    disk: Arc<warren_raft::driver::DiskHealth>,
+    disk: Arc<warren_raft::disk::DiskHealth>,
 }
 
 impl Boot {

@@ -72,12 +72,12 @@ pub use output::{
 };
 pub use read_quota::ReadQuota;
 pub use removal::Removal;
-pub use slow_disk::DiskHealth;
 pub(crate) use snapshot_receive::meta_of as snapshot_of_offer;
 pub(crate) use snapshot_send::offer_of;
 pub use stats::DriverStats;
 pub use status::{GroupStatus, MemberStatus};
 
+use crate::disk::DiskHealth;
 use crate::log_store::{LogStore, SnapshotMeta, Write};
 use crate::machine::StateMachine;
 use crate::meter::Meter;
@@ -129,6 +129,7 @@ impl<M: StateMachine> Driver<M> {
                 stalled: false,
                 disk: Arc::default(),
                 disk_is_slow: false,
+                slow_peers: Vec::new(),
                 window_scale: 1,
                 backlog: Meter::new(usize::MAX),
                 unsynced: Default::default(),
@@ -355,8 +356,7 @@ impl<M: StateMachine> Driver<M> {
         self.shared.persisted = self.shared.persisted.max(number);
         self.shared.unsynced.persisted(number, &self.shared.cache);
         while self.in_flight.front().is_some_and(|(n, ..)| *n <= number) {
-            let Some((n, began_ms, groups)) = self.in_flight.pop_front() else { break };
-            self.shared.disk.wrote(self.shared.now_ms.saturating_sub(began_ms), self.shared.now_ms);
+            let Some((n, _, groups)) = self.in_flight.pop_front() else { break };
             for group in groups {
                 self.with(group, |g, shared| g.persisted(n, shared));
             }
@@ -404,7 +404,7 @@ impl<M: StateMachine> Driver<M> {
             g.wake(shared);
             match to {
                 Some(node) => g.replica.transfer_leader(node),
-                None => g.replica.step_down(),
+                None => g.replica.step_down(shared),
             }
         })
         .unwrap_or(Err(ChangeError::NoSuchGroup))

@@ -11,7 +11,6 @@ use super::commit_latency::CommitLatency;
 use super::output::StopReason;
 use super::replica::Replica;
 use super::shared::Shared;
-use super::slow_disk::DiskComparison;
 use super::wire;
 use crate::log_store::{Entry, EntryKind};
 use crate::machine::{Refusal, Role, StateMachine};
@@ -127,7 +126,7 @@ impl<M: StateMachine> Proposals<M> {
     }
 
     /// A ready leader appends what waits, as far as the limits on uncommitted entries allow.
-    pub fn propose_waiting(&mut self, replica: &mut Replica<M>, disk: &mut DiskComparison, shared: &mut Shared) {
+    pub fn propose_waiting(&mut self, replica: &mut Replica<M>, shared: &mut Shared) {
         if self.queue.is_empty() || replica.role != Role::Leader || replica.raw.raft.lead_transferee.is_some() {
             return;
         }
@@ -141,11 +140,11 @@ impl<M: StateMachine> Proposals<M> {
                 replica.state.machine.prepare(request, &mut self.builder, &cx);
                 for data in replica.state.machine.take_entries() {
                     // The commands of earlier requests go first.
-                    self.propose_batch(replica, disk, shared);
+                    self.propose_batch(replica, shared);
                     self.propose_entry(replica, eraftpb::Entry { data, ..eraftpb::Entry::default() });
                 }
             }
-            self.propose_batch(replica, disk, shared);
+            self.propose_batch(replica, shared);
         }
         if self.deferred_since_ms.take().is_some() {
             shared.lingering.remove(&replica.id);
@@ -195,17 +194,11 @@ impl<M: StateMachine> Proposals<M> {
     }
 
     /// Ticks the machine, and appends the resulting commands. `current` are the nodes whose followers keep up.
-    pub fn propose_tick(
-        &mut self,
-        replica: &mut Replica<M>,
-        disk: &mut DiskComparison,
-        current: &[NodeId],
-        shared: &Shared,
-    ) {
+    pub fn propose_tick(&mut self, replica: &mut Replica<M>, current: &[NodeId], shared: &Shared) {
         let cx = replica.cx(shared);
         replica.state.machine.followers(current, &cx);
         replica.state.machine.tick(&mut self.builder, &cx);
-        self.propose_batch(replica, disk, shared);
+        self.propose_batch(replica, shared);
     }
 
     /// Appends a version entry, once the machine is ready for it.
@@ -222,7 +215,7 @@ impl<M: StateMachine> Proposals<M> {
     }
 
     /// Appends the batch gathered so far, if there is anything in it.
-    fn propose_batch(&mut self, replica: &mut Replica<M>, disk: &mut DiskComparison, shared: &Shared) {
+    fn propose_batch(&mut self, replica: &mut Replica<M>, shared: &Shared) {
         if self.builder.is_empty() {
             return;
         }
@@ -232,7 +225,6 @@ impl<M: StateMachine> Proposals<M> {
         let outcome = self.propose_entry(replica, entry).ok_or(Refusal::Busy);
         if let Ok((index, _)) = &outcome {
             self.commit_latency.appended(*index, shared.now_ms);
-            disk.appended(*index, shared.now_ms);
         }
         let cx = replica.cx(shared);
         replica.state.machine.proposed(outcome, &cx);
@@ -353,7 +345,7 @@ mod tests {
         let mut proposals = Proposals::new(MachineVersion(1));
         for _ in 0..2 {
             proposals.enqueue(&mut replica, (0..3).map(Ask::Push), &mut shared);
-            proposals.propose_waiting(&mut replica, &mut DiskComparison::default(), &mut shared);
+            proposals.propose_waiting(&mut replica, &mut shared);
             proposals.check_invariants(&replica, &shared);
         }
         assert_eq!(replica.state.machine.proposed, [Ok((2, 1))]);

@@ -11,6 +11,7 @@ use super::log::GroupLog;
 use super::output::{ChangeError, Outgoing, StopReason};
 use super::shared::Shared;
 use super::wire;
+use crate::log_store::Member;
 use crate::machine::{GroupCx, Role, StateMachine};
 
 pub(crate) struct Replica<M> {
@@ -228,25 +229,24 @@ impl<M: StateMachine> Replica<M> {
         Ok(())
     }
 
-    /// Hands leadership to the voter that has most of the log, on a node other than this one.
-    pub fn step_down(&mut self) -> Result<(), ChangeError> {
+    /// Hands leadership to its [successor](Self::successor).
+    pub fn step_down(&mut self, shared: &Shared) -> Result<(), ChangeError> {
         if !self.is_raft_leader() {
             return Err(ChangeError::NotLeader(self.leader));
         }
-
-        let prs = self.raw.raft.prs();
-        let best = self
-            .state
-            .membership
-            .voters()
-            .filter(|m| m.uid != self.me)
-            .filter_map(|m| Some((prs.get(m.uid.0)?, m)))
-            .filter(|(p, _)| p.recent_active && p.state == ProgressState::Replicate)
-            .max_by_key(|(p, m)| (p.matched, m.uid))
-            .map(|(_, m)| m.uid)
-            .ok_or(ChangeError::NoSuchMember)?;
-        self.raw.transfer_leader(best.0);
+        let successor = self.successor(shared).ok_or(ChangeError::NoSuchMember)?;
+        self.raw.transfer_leader(successor.uid.0);
         Ok(())
+    }
+
+    /// The other voter that has most of this leader's log. Those with a slow disk come last.
+    pub fn successor(&self, shared: &Shared) -> Option<Member> {
+        let others = self.state.membership.voters().filter(|m| m.uid != self.me);
+        others
+            .filter_map(|m| Some((self.raw.raft.prs().get(m.uid.0)?, m)))
+            .filter(|(p, _)| p.recent_active && p.state == ProgressState::Replicate)
+            .max_by_key(|(p, m)| (!shared.slow_peers.contains(&m.node), p.matched, m.uid))
+            .map(|(_, m)| *m)
     }
 
     fn voter_on(&self, node: NodeId) -> Option<MemberUid> {

@@ -10,8 +10,8 @@ use super::config::DriverConfig;
 use super::counters::Counters;
 use super::entry_cache::EntryCache;
 use super::output::{Event, Outgoing, Work};
-use super::slow_disk::DiskHealth;
 use super::unsynced::Unsynced;
+use crate::disk::DiskHealth;
 use crate::log_store::{LogStore, Write};
 use crate::meter::Meter;
 
@@ -28,8 +28,9 @@ pub(crate) struct Shared {
     /// The disk has not finished a write for too long.
     pub stalled: bool,
     pub disk: Arc<DiskHealth>,
-    /// What `disk` said at the last tick.
+    /// What `disk` said at the last tick, of this node and of its peers.
     pub disk_is_slow: bool,
+    pub slow_peers: Vec<NodeId>,
     /// Multiplies the configured limits on appends in flight and on uncommitted entries.
     pub window_scale: usize,
     /// Bytes that wait for the disk, of all shards.

@@ -32,9 +32,10 @@ use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::peer::{RaftBatch, RaftMessage};
 
+use crate::disk::DiskHealth;
 use crate::driver::{
-    AdoptError, ChangeError, DiskHealth, DriverConfig, EntryCache, Event, GroupSpec, GroupStatus, MemberChange,
-    MemberStatus, OpenError, Removal, TrafficClass, shard_of,
+    AdoptError, ChangeError, DriverConfig, EntryCache, Event, GroupSpec, GroupStatus, MemberChange, MemberStatus,
+    OpenError, Removal, TrafficClass, shard_of,
 };
 use crate::log_store::{GroupRecord, StoreError};
 use crate::machine::{EntryReader, Role, StateMachine};
@@ -252,9 +253,14 @@ impl<M: StateMachine> Host<M> {
         })
     }
 
-    /// See [`DiskHealth::is_slow`].
+    /// The disk that the host writes to.
+    pub fn disk(&self) -> &Arc<DiskHealth> {
+        &self.inner.disk
+    }
+
+    /// See [`DiskHealth::is_outlier`].
     pub fn disk_is_slow(&self) -> bool {
-        self.inner.disk.is_slow()
+        self.inner.disk.is_outlier()
     }
 
     /// Whether the disk is so far behind that appends should not be [delivered](Self::deliver) for the moment.

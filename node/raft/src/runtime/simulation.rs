@@ -13,10 +13,12 @@ use warren_env::time::Instant;
 use warren_files::simulation::Disk;
 
 use super::bulk::BulkWorker;
+use super::clock;
 use super::mailbox::{Inbox, Mailbox, SharedCore};
 use super::shard::Next;
 use super::workers::Workers;
 use super::writer::{PendingWrite, Writer};
+use crate::disk::TimedWrite;
 use crate::machine::StateMachine;
 
 /// How long a batch waits for its write. Messages overtake it meanwhile, as they do a real sync, and a crash loses it.
@@ -39,7 +41,7 @@ impl Task {
         shards.iter().for_each(|(inbox, _)| inbox.notify(wake.clone()));
         let steps = Arc::new(Mutex::new(Steps {
             shards: shards.into_iter().map(|(inbox, core)| Shard { inbox, core, sleeps_until: None }).collect(),
-            log: Some(Log { writer, queue: to_write, write_at: None }),
+            log: Some(Log { writer, queue: to_write, write_at: None, timed: None }),
             bulk: Some(bulk),
         }));
 
@@ -176,6 +178,8 @@ struct Log {
     queue: Receiver<PendingWrite>,
     /// When the batches that wait are written.
     write_at: Option<Instant>,
+    /// The write itself takes no time, so the wait for it is what the disk is measured by.
+    timed: Option<TimedWrite>,
 }
 
 impl Log {
@@ -183,7 +187,14 @@ impl Log {
     fn step(&mut self, now: Instant) -> Option<Instant> {
         if self.write_at.take_if(|at| *at <= now).is_some() {
             self.write();
+            if let Some(timed) = self.timed.take() {
+                self.writer.disk.end_write(timed, clock::local_ms());
+            }
             return Some(now);
+        }
+
+        if !self.queue.is_empty() {
+            self.timed.get_or_insert_with(|| self.writer.disk.begin_write(0, clock::local_ms()));
         }
         (!self.queue.is_empty())
             .then(|| *self.write_at.get_or_insert_with(|| now + WRITE_DELAY + Disk::current_latency()))

@@ -102,7 +102,7 @@ impl<M: StateMachine> Host<M> {
         let fatal: Fatal = Arc::new(move |error| (hooks.on_fatal)(error));
         let workers = Workers {
             shards: start.shards,
-            writer: Writer::new(store.clone(), start.notified, stats.clone(), fatal.clone()),
+            writer: Writer::new(store.clone(), start.notified, stats.clone(), config.disk.clone(), fatal.clone()),
             to_write,
             bulk: BulkWorker::new(store, to_bulk, start.mailboxes, fatal),
         };

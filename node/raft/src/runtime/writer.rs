@@ -7,9 +7,10 @@ use crossbeam_channel::{Receiver, Select, Sender};
 use parking_lot::Mutex;
 use warren_env::time::Instant;
 
-use super::Fatal;
 use super::mailbox::Waker;
 use super::watch::Progress;
+use super::{Fatal, clock};
+use crate::disk::DiskHealth;
 use crate::driver::WriteBatch;
 use crate::histogram::Histogram;
 use crate::log_store::{LogStore, Write};
@@ -69,6 +70,7 @@ pub(super) struct Writer {
     store: Arc<dyn LogStore>,
     shards: Vec<ShardNotifier>,
     stats: Arc<WriterStats>,
+    pub disk: Arc<DiskHealth>,
     pub progress: Arc<Progress>,
     pub fatal: Fatal,
     failed: bool,
@@ -80,12 +82,19 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub fn new(store: Arc<dyn LogStore>, shards: Vec<ShardNotifier>, stats: Arc<WriterStats>, fatal: Fatal) -> Self {
+    pub fn new(
+        store: Arc<dyn LogStore>,
+        shards: Vec<ShardNotifier>,
+        stats: Arc<WriterStats>,
+        disk: Arc<DiskHealth>,
+        fatal: Fatal,
+    ) -> Self {
         Writer {
             store,
             newest: vec![None; shards.len()],
             shards,
             stats,
+            disk,
             progress: Arc::default(),
             fatal,
             failed: false,
@@ -111,7 +120,7 @@ impl Writer {
             return;
         }
 
-        let Writer { store, shards, stats, progress, writes, charges, newest, .. } = self;
+        let Writer { store, shards, stats, disk, progress, writes, charges, newest, .. } = self;
         let mut bytes = 0;
         let mut next = Some(first);
         while let Some(write) = next.take() {
@@ -128,6 +137,7 @@ impl Writer {
 
         stats.waiting.store(queue.len() as u64, Ordering::Relaxed);
         progress.step();
+        let timed = disk.begin_write(bytes, clock::local_ms());
         let began = Instant::now();
         let written = store.write(writes);
         progress.step();
@@ -153,6 +163,7 @@ impl Writer {
         progress.step();
         store.make_room();
         progress.step();
+        disk.end_write(timed, clock::local_ms());
     }
 }
 

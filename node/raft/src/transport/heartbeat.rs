@@ -1,4 +1,7 @@
 //! Sends and receives heartbeats, and the *notice* that they carry: a few bits of state for the layer above.
+//!
+//! The lowest byte of a notice changes seldom, and its changes are announced. The rest is a *gauge*, which is read
+//! anew for each heartbeat.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,7 +19,24 @@ const FOLLOW_AFTER: Duration = Duration::from_millis(80);
 /// Added to the interval after a peer has triggered a heartbeat, so that the same peer's timer fires first again.
 const FOLLOWER_BEAT_DELAY: Duration = Duration::from_millis(10);
 
+/// The position of the gauge in a notice.
+const GAUGE_SHIFT: u32 = 8;
+
+/// See [`Transport::exchange_gauges`].
+pub(super) type Gauge = Box<dyn Fn(&[(NodeId, u32)]) -> u32 + Send + Sync>;
+
+/// A notice without its gauge.
+pub(super) fn announced_part(notice: u32) -> u32 {
+    notice & ((1 << GAUGE_SHIFT) - 1)
+}
+
 impl Transport {
+    /// Calls `gauge` before each heartbeat with the gauges of the reachable peers, and sends them the 24 bits that it
+    /// returns. It must not block. The first call counts.
+    pub fn exchange_gauges(&self, gauge: impl Fn(&[(NodeId, u32)]) -> u32 + Send + Sync + 'static) {
+        let _ = self.inner.gauge.set(Box::new(gauge));
+    }
+
     /// Sets the bits that every heartbeat carries from now on. Since they are repeated, they also reach peers that lost
     /// a message or connect later.
     pub fn set_notice(&self, notice: u32) {
@@ -29,7 +49,7 @@ impl Transport {
             self.inner.remotes.read().values().map(|remote| (remote.node, remote.has_control_lane())).collect();
         let detectors = self.inner.detectors.lock().clone();
 
-        let notice = |node: NodeId| detectors.get(&node)?.lock().notice();
+        let notice = |node: NodeId| detectors.get(&node)?.lock().notice().map(announced_part);
         let told = peers.into_iter().map(|(node, reached)| (node, reached, notice(node)));
         told.filter(|(_, reached, notice)| *reached || notice.is_some())
             .map(|(node, _, notice)| (node, notice))
@@ -66,7 +86,7 @@ impl Inner {
             let stalled = if late > BEAT_INTERVAL { late } else { Duration::ZERO };
             last = now;
 
-            let notice = self.notice.load(Ordering::Relaxed);
+            let notice = self.notice.load(Ordering::Relaxed) | (self.read_gauge() << GAUGE_SHIFT);
             for remote in self.remotes.read().values() {
                 remote.beat(sequence, notice);
                 remote.check_replies(now, self.suspicion.max, stalled);
@@ -74,6 +94,13 @@ impl Inner {
             self.check_peers(now, stalled);
             self.update_window_scale();
         }
+    }
+
+    fn read_gauge(&self) -> u32 {
+        let Some(gauge) = self.gauge.get() else { return 0 };
+        let detectors = self.detectors.lock().clone();
+        let peers = detectors.iter().filter_map(|(node, peer)| Some((*node, peer.lock().notice()? >> GAUGE_SHIFT)));
+        gauge(&peers.collect::<Vec<_>>())
     }
 
     fn check_peers(&self, now: Instant, stalled: Duration) {

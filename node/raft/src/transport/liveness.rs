@@ -8,6 +8,7 @@ use std::time::Duration;
 use warren_env::time::Instant;
 
 use super::duplicate::Incumbent;
+use super::heartbeat::announced_part;
 use crate::defect::Defect;
 
 /// How often a heartbeat is sent.
@@ -212,7 +213,7 @@ impl Detector {
             return false;
         }
         let before = self.notice.replace((sequence, notice));
-        before.is_none_or(|(_, known)| known != notice)
+        before.is_none_or(|(_, known)| announced_part(known) != announced_part(notice))
     }
 
     /// The peer's notice, once a heartbeat has arrived since it became reachable.

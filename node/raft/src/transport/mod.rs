@@ -181,6 +181,7 @@ pub(crate) struct Inner {
     beat_arrived: Notify,
     /// The bits that every heartbeat carries. See [`Transport::set_notice`].
     notice: AtomicU32,
+    gauge: std::sync::OnceLock<heartbeat::Gauge>,
     /// See [`Transport::notice_changes`].
     notice_changes: watch::Sender<u64>,
     tasks: TaskTracker,
@@ -252,6 +253,7 @@ impl Transport {
             stop,
             beat_arrived: Notify::new(),
             notice: AtomicU32::new(0),
+            gauge: std::sync::OnceLock::new(),
             notice_changes: watch::Sender::new(0),
             tasks: TaskTracker::new(),
             threads,

@@ -51,7 +51,7 @@ impl<M: StateMachine> Group<M> {
         }
         if self.machine_timer.fire(self.replica.now_ms(shared), self.replica.state.machine.wake_at()) {
             let current = self.machine_timer.keeping_up(&self.replica, &self.versions, shared);
-            self.proposals.propose_tick(&mut self.replica, &mut self.disk, &current, shared);
+            self.proposals.propose_tick(&mut self.replica, &current, shared);
         }
     }
 

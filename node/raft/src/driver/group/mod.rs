@@ -30,7 +30,7 @@ use super::propose::Proposals;
 use super::reads::Reads;
 use super::replica::Replica;
 use super::shared::Shared;
-use super::slow_disk::DiskComparison;
+use super::slow_disk::DiskHandover;
 use super::snapshot_receive::SnapshotReceiver;
 use super::snapshot_send::SnapshotSender;
 use super::snapshot_take::{Snapshots, StateSize};
@@ -65,7 +65,7 @@ pub(crate) struct Group<M: StateMachine> {
     pub changes: Changes,
     pub versions: MemberVersions,
     pub followers: Followers,
-    pub disk: DiskComparison,
+    disk: DiskHandover,
 
     // Snapshots.
     pub snapshots: Snapshots,
@@ -111,7 +111,7 @@ impl<M: StateMachine> Group<M> {
             verified: VerifiedPrefix::default(),
             gap: Gap::default(),
             proposals: Proposals::new(version),
-            disk: DiskComparison::default(),
+            disk: DiskHandover::default(),
             lengthy: 0,
             writes: PendingWrites::new(hard),
             election: Election::default(),
@@ -170,8 +170,7 @@ impl<M: StateMachine> Group<M> {
             self.changes.release(&mut self.replica, shared);
             self.election.count_candidacy(&self.replica, shared);
             self.proposals.time_commit(&self.replica, shared);
-            self.disk.compare(&self.replica, shared);
-            self.proposals.propose_waiting(&mut self.replica, &mut self.disk, shared);
+            self.proposals.propose_waiting(&mut self.replica, shared);
             if self.machine_timer.watch_followers(&self.replica, shared) {
                 self.tick_machine(shared);
             }
@@ -261,7 +260,7 @@ impl<M: StateMachine> Group<M> {
 
     fn lost_leadership(&mut self, shared: &mut Shared) {
         self.proposals.lost_leadership(&mut self.replica, shared);
-        self.disk = DiskComparison::default();
+        self.disk = DiskHandover::default();
         self.sender = SnapshotSender::default();
         self.followers = Followers::default();
         self.changes.fail(&self.replica, shared);

@@ -2,7 +2,7 @@
 //! a seed.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
 use warren_proto::peer::RaftMessage;
 
 use super::machine::{Ask, TestMachine};
+use crate::disk::{DiskReport, TimedWrite};
 use crate::driver::config::mix;
 use crate::driver::mem_store::MemStore;
 use crate::driver::{
@@ -35,6 +36,8 @@ pub struct Node {
     /// When each node was last heard of, and those that count as down.
     heard: BTreeMap<usize, u64>,
     down: Vec<usize>,
+    writes: VecDeque<TimedWrite>,
+    disk_report: DiskReport,
 }
 
 /// Silence after which a node counts as down.
@@ -119,6 +122,8 @@ impl Cluster {
                 life: 0,
                 heard: BTreeMap::new(),
                 down: Vec::new(),
+                writes: VecDeque::new(),
+                disk_report: DiskReport::default(),
             });
             cluster.start(n);
         }
@@ -164,6 +169,7 @@ impl Cluster {
         n.life += 1;
         n.heard.clear();
         n.down.clear();
+        n.writes.clear();
         let mut config = DriverConfig::new(n.id, mix(&[seed, n.life]));
         config.snapshot_interval_ms = 0;
         (self.config)(&mut config);
@@ -187,6 +193,7 @@ impl Cluster {
         let survive = self.draw(pending as u64 + 1) as usize;
         let n = &mut self.nodes[node];
         n.driver = None;
+        n.disk_report = DiskReport::default();
         n.life += 1;
         n.store.crash(survive);
     }
@@ -257,7 +264,9 @@ impl Cluster {
                 }
                 let clock = self.clock(node);
                 let number = self.nodes[node].store.sync(1).expect("sync");
+                let timed = self.nodes[node].writes.pop_front();
                 if let (Some(number), Some(driver)) = (number, &mut self.nodes[node].driver) {
+                    timed.into_iter().for_each(|timed| driver.disk().end_write(timed, clock));
                     driver.set_clock(clock);
                     driver.persisted(number);
                     self.note(&[2, self.now, node as u64, number]);
@@ -269,6 +278,7 @@ impl Cluster {
                     return;
                 }
                 self.look_around(node);
+                self.compare_disks(node);
                 let clock = self.clock(node);
                 if let Some(driver) = &mut self.nodes[node].driver {
                     driver.tick(clock);
@@ -277,6 +287,13 @@ impl Cluster {
                 }
             }
         }
+    }
+
+    fn compare_disks(&mut self, node: usize) {
+        let Some(driver) = &self.nodes[node].driver else { return };
+        let peers = self.nodes.iter().filter(|peer| peer.id != self.nodes[node].id);
+        let peers: Vec<_> = peers.map(|peer| (peer.id, peer.disk_report)).collect();
+        self.nodes[node].disk_report = driver.disk().sample(&peers, self.clock(node));
     }
 
     /// What a node's failure detector finds.
@@ -332,6 +349,9 @@ impl Cluster {
 
     fn submit(&mut self, node: usize, number: u64, writes: Vec<Write>) {
         self.nodes[node].store.submit(number, writes);
+        let clock = self.clock(node);
+        let timed = self.driver(node).disk().begin_write(0, clock);
+        self.nodes[node].writes.push_back(timed);
         let most = if self.slow.contains(&node) { 300 } else { 8 };
         let life = self.nodes[node].life;
         let ms = 1 + self.draw(most);

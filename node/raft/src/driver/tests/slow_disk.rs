@@ -1,4 +1,4 @@
-//! Leaders on disks whose syncs take half a second.
+//! Groups on slow and stalled disks.
 
 use super::*;
 
@@ -21,11 +21,11 @@ fn run_with_slow_disks(nodes: &[usize], seconds: u64) -> Cluster {
 fn a_leader_with_the_only_slow_disk_hands_over_until_the_disk_recovers() {
     let mut c = run_with_slow_disks(&[0], 10);
     assert_ne!(c.wait_leader(), 0);
-    assert!(c.driver(0).shared.disk.is_slow());
+    assert!(c.driver(0).disk().is_outlier());
 
     c.sync_delay.clear();
     c.run(40_000);
-    assert!(!c.driver(0).shared.disk.is_slow());
+    assert!(!c.driver(0).disk().is_outlier());
     c.wait_equal();
 }
 
@@ -37,7 +37,7 @@ fn one_long_sync_moves_no_leader() {
 #[test]
 fn no_disk_counts_as_slow_among_equally_slow_ones() {
     let mut c = run_with_slow_disks(&[0, 1, 2], 10);
-    assert!((0..3).all(|node| !c.driver(node).shared.disk.is_slow()));
+    assert!((0..3).all(|node| !c.driver(node).disk().is_outlier()));
 }
 
 #[test]
