@@ -73,6 +73,8 @@ pub enum Problem {
     QuotaReached,
     /// A warm standby does not keep up with its primary, or its promotion is stuck.
     StandbyBehind,
+    /// Disks are slow, and no peer's is known to be much better.
+    SlowWrites,
     /// A node cannot resolve a peer's host name. If that cuts the peer off, another finding says so.
     NameUnresolved,
     /// Groups were given too few replicas to survive a failure.
@@ -101,7 +103,7 @@ pub enum Problem {
 
 impl Problem {
     /// Each has a sample in the metrics at all times.
-    pub const ALL: [Problem; 32] = [
+    pub const ALL: [Problem; 33] = [
         Problem::NoMetadataLeader,
         Problem::Alarm,
         Problem::Unavailable,
@@ -122,6 +124,7 @@ impl Problem {
         Problem::UndecryptableUri,
         Problem::QuotaReached,
         Problem::StandbyBehind,
+        Problem::SlowWrites,
         Problem::NameUnresolved,
         Problem::FewReplicas,
         Problem::WeakPlacement,
@@ -159,6 +162,7 @@ impl Problem {
             Problem::UndecryptableUri => "undecryptable_uri",
             Problem::QuotaReached => "quota_reached",
             Problem::StandbyBehind => "standby_behind",
+            Problem::SlowWrites => "slow_writes",
             Problem::NameUnresolved => "name_unresolved",
             Problem::FewReplicas => "few_replicas",
             Problem::WeakPlacement => "weak_placement",
@@ -178,7 +182,8 @@ impl Problem {
     pub fn severity(self) -> Severity {
         match self {
             Problem::NoMetadataLeader | Problem::Alarm | Problem::Unavailable => Severity::Critical,
-            Problem::NameUnresolved
+            Problem::SlowWrites
+            | Problem::NameUnresolved
             | Problem::FewReplicas
             | Problem::WeakPlacement
             | Problem::ListInBinding

@@ -25,6 +25,8 @@ pub(crate) struct Signs {
     pub unresolved: BTreeMap<String, String>,
     pub lacks_metadata_leader: bool,
     pub slow_disk: bool,
+    /// The time of a write in ms, if that has been slow for a while. Releases before 0.6 do not report it.
+    pub slow_write_ms: Option<u64>,
     /// The name and address of each second process of a peer that it has refused lately.
     pub duplicates: Vec<(String, String)>,
     /// The groups of the queues whose outboxes are stalled.
@@ -50,12 +52,13 @@ impl Signs {
         unreachable.retain(|peer| *peer != broker.me() && !transport.has_route(*peer));
 
         let stalled = broker.dead_letters().stalled(OUTBOX_STALL);
+        let disks = || [broker.queues().disk()].into_iter().chain(broker.metadata().host().map(|host| host.disk()));
         Signs {
             unreachable: peers::names(broker, &unreachable),
             unresolved: transport.unresolved_hosts(),
             lacks_metadata_leader: !broker.metadata().reaches_leader(),
-            slow_disk: broker.queues().disk_is_slow()
-                || broker.metadata().host().is_some_and(|host| host.disk_is_slow()),
+            slow_disk: disks().any(|disk| disk.is_outlier()),
+            slow_write_ms: disks().filter_map(|disk| disk.slow_latency_ms()).max(),
             duplicates: transport.duplicates(),
             stalled_outboxes: stalled.iter().map(|outbox| outbox.group.0).collect(),
             shortfall: Shortfall::read(process, broker),

@@ -39,6 +39,7 @@ impl Health {
             rules.replicas(node);
             rules.outboxes(node);
         }
+        rules.slow_writes();
         rules.formation();
         rules.found.extend(self.outlook());
         rules.outages();
@@ -270,6 +271,21 @@ impl<'a> Rules<'a> {
             let remedy = "Take the node out of service, and repair or replace the disk:";
             self.add(Problem::SlowDisk, &[node], &queues, reason, remedy, format!("warren upgrade -n {name} drain"));
         }
+    }
+
+    fn slow_writes(&mut self) {
+        let others = self.health.nodes.iter().filter(|node| !node.has_slow_disk());
+        let slow: Vec<(&Node, u64)> = others.filter_map(|node| Some((node, node.signs()?.slow_write_ms?))).collect();
+        if slow.is_empty() {
+            return;
+        }
+
+        let times: Vec<String> = slow.iter().map(|(node, ms)| format!("{ms} ms on {}", node.name)).collect();
+        let reason =
+            format!("A synced write has lately taken {}. Confirms may wait for these disks.", times.join(", "));
+        let remedy = "See whether the volumes are throttled or out of burst credit. On each host, run:";
+        let nodes: Vec<&Node> = slow.into_iter().map(|(node, _)| node).collect();
+        self.add(Problem::SlowWrites, &nodes, &[], reason, remedy, "iostat -x 1".to_owned());
     }
 
     /// The sentences of a disk alarm that say how full the disk is, and of what.

@@ -182,6 +182,18 @@ fn a_queue_is_named_only_to_those_who_see_it_and_is_quoted_for_the_shell() {
 }
 
 #[test]
+fn disks_that_are_all_slow_are_named_and_fail_no_check() {
+    let mut nodes = nodes(3, &[]);
+    nodes.iter_mut().for_each(|node| node.facts.as_mut().unwrap().signs.slow_write_ms = Some(700));
+    assert!(nodes.iter().all(Node::is_fit_to_lead));
+
+    let findings = Health::new(nodes, Vec::new(), Vec::new()).findings();
+    let named: Vec<_> = findings.iter().map(|finding| (finding.problem.name(), finding.nodes.len())).collect();
+    assert_eq!(named, [("slow_writes", 3)]);
+    assert_eq!(super::status_of(&findings), "ok");
+}
+
+#[test]
 fn no_leader_returns_to_a_node_with_a_fault() {
     let faults: [fn(&mut Node); 4] = [
         |node| node.is_drained = true,
