@@ -33,6 +33,7 @@ enum Fault {
     Members,
     MetadataMembers,
     Wipe,
+    SlowDisks,
 }
 
 impl World {
@@ -76,6 +77,7 @@ impl World {
             (w.members, Fault::Members),
             (w.metadata_members, Fault::MetadataMembers),
             (w.wipe, Fault::Wipe),
+            (w.slow_disks, Fault::SlowDisks),
         ];
         let mut at = self.faults.below(table.iter().map(|(weight, _)| weight).sum());
         table
@@ -140,6 +142,10 @@ impl World {
             Fault::Members => self.plan_member_change(),
             Fault::MetadataMembers => self.plan_metadata_member_change(),
             Fault::Wipe => self.wipe_some(node),
+            Fault::SlowDisks => {
+                let led = self.some_leader().filter(|_| self.faults.chance(500));
+                self.slow_disks(led.unwrap_or(node));
+            }
         }
     }
 

@@ -26,6 +26,10 @@ pub struct Node {
     pub syncing: Option<u64>,
     /// The disk stands still until then.
     pub stalled_until_us: u64,
+    /// What each sync takes at least while the disk is slow.
+    pub slow_sync_us: u64,
+    /// The disk is slow until then.
+    pub slow_until_us: u64,
 }
 
 /// One life of a node.
@@ -59,6 +63,8 @@ impl Node {
             skew_ms: 0,
             syncing: None,
             stalled_until_us: 0,
+            slow_sync_us: 0,
+            slow_until_us: 0,
         }
     }
 

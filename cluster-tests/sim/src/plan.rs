@@ -133,6 +133,8 @@ pub struct FaultWeights {
     pub reset: u64,
     /// A disk stands still.
     pub stall: u64,
+    /// One disk or all of them are slow for a while, often with a power loss in the middle.
+    pub slow_disks: u64,
     /// Leadership is handed over.
     pub transfer: u64,
     /// A member takes a snapshot, or stands for election.
@@ -250,6 +252,7 @@ fn weights(r: &mut Random) -> FaultWeights {
         transfer: one(4),
         nudge: one(6),
         clock: one(2),
+        slow_disks: 0,
         members: 0,
         metadata_members: 0,
         wipe: 0,
@@ -391,6 +394,7 @@ impl Plan {
                 members: member_changes(seed, nodes),
                 metadata_members: metadata_changes(seed, nodes, metadata_clients),
                 wipe: wipes(seed),
+                slow_disks: Random::part(seed, "slow disks").pick(&[0, 0, 2, 10]),
                 install_cuts: install_cuts(seed),
                 crash_points_every_ms: crash_points(seed),
                 ..faults

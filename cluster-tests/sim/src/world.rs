@@ -827,6 +827,7 @@ impl World {
         let takes = factor * (disk.least_us + self.disks.below(disk.jitter_us));
         let life = self.life(node);
         self.nodes[node].syncing = Some(newest);
+        self.delay_sync(node);
         self.time_sync(node);
         self.after(takes, Happening::Synced { node, life, number: newest });
     }
