@@ -160,7 +160,7 @@ impl World {
             driver.remove_group(group);
         }
         if let Some(me) = wanted
-            && let Some(desk) = self.desk(node, me)
+            && let Some(desk) = self.desk(node)
         {
             let Some(plan) = self.plan.groups.iter().find(|g| g.group == group) else { return };
             // Who joins the metadata group is told of its initial members: there is nobody else to say who its members

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
+use warren_proto::ids::{GroupId, MachineVersion, NodeId};
 use warren_raft::driver::{Driver, EntryCache, Event, GroupSpec, GroupStatus, Output, Work, WorkDone};
 use warren_raft::log_store::LogStore;
 use warren_raft::machine::Role;
@@ -196,7 +196,7 @@ impl World {
             let plan = self.plan.groups[g].clone();
             for (n, member) in plan.members.iter().enumerate() {
                 let Some(node) = self.nodes.iter().position(|node| node.id == member.node) else { continue };
-                let Some(desk) = self.desk(node, member.uid) else { continue };
+                let Some(desk) = self.desk(node) else { continue };
                 let spec = GroupSpec {
                     group: plan.group,
                     me: member.uid,
@@ -480,12 +480,10 @@ impl World {
         self.nodes[node].lives == 1 && self.plan.old_nodes.contains(&node)
     }
 
-    pub(crate) fn desk(&self, node: usize, me: MemberUid) -> Option<Desk> {
+    pub(crate) fn desk(&self, node: usize) -> Option<Desk> {
         let process = self.nodes[node].process.as_ref()?;
         Some(Desk {
             node: self.nodes[node].id,
-            me,
-            disk: self.nodes[node].disk.clone(),
             out: process.out.clone(),
             oracle: self.oracle.clone(),
             max_version: if self.is_old(node) { MachineVersion(1) } else { shelf::LATEST },
@@ -534,7 +532,7 @@ impl World {
         };
         for record in records {
             let group = record.group;
-            let Some(desk) = self.desk(node, record.me) else { return };
+            let Some(desk) = self.desk(node) else { return };
             let machine = Member::new(group, desk);
             if let Some(driver) = self.nodes[node].driver()
                 && let Err(error) = driver.recover(record, machine)

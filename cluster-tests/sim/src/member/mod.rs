@@ -8,13 +8,12 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use warren_proto::batch::BatchBuilder;
-use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
+use warren_proto::ids::{GroupId, MachineVersion, NodeId};
 use warren_raft::machine::{Applied, GroupCx, MachineSnapshot, Refusal, RestoreError, StateMachine};
 
 pub use shelf::ShelfMember;
 pub use tree::{MetaResult, TreeMember};
 
-use crate::disk::SimDisk;
 use crate::message::{Ask, ShelfReply};
 use crate::oracle::{Finding, SharedOracle};
 use crate::plan::Defect;
@@ -51,10 +50,6 @@ pub enum Said {
 pub struct Desk {
     /// The node.
     pub node: NodeId,
-    /// The member.
-    pub me: MemberUid,
-    /// Its disk, for checks.
-    pub disk: Arc<SimDisk>,
     /// What is said.
     pub out: Arc<Mutex<Vec<Said>>>,
     /// Who watches.
