@@ -62,6 +62,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -160,6 +161,8 @@ pub struct RocksStore {
     disk_limit: OnceLock<Box<dyn Fn() -> u64 + Send + Sync>>,
     liveness: sparse::Liveness,
     lost_writes: bool,
+    /// The segments with entries when the stats could last count them.
+    counted_segments: AtomicU64,
     blobs: Blobs,
     shared: SharedBlobs,
     space: Space,
@@ -236,6 +239,7 @@ impl RocksStore {
             disk_limit: OnceLock::new(),
             liveness: sparse::Liveness::default(),
             lost_writes,
+            counted_segments: AtomicU64::new(0),
             blobs: Blobs::open(path)?,
             shared,
             space: Space::unknown(),

@@ -1,5 +1,8 @@
 //! The disk space and memory that a store takes, for metrics.
 
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
 use rocksdb::{Range, properties};
 use warren_proto::ids::GroupId;
 
@@ -7,8 +10,12 @@ use super::RocksStore;
 use super::keys::{self, LOG, META, SNAP};
 use crate::log_store::LogStoreStats;
 
+/// How long a figure waits for a write that is under way. Metrics matter most while the disk stands still.
+const SEGMENTS_WAIT: Duration = Duration::from_millis(50);
+const STORED_BYTES_WAIT: Duration = Duration::from_secs(1);
+
 impl RocksStore {
-    /// Looks at the directory's files and asks the database; waits for a write that is under way.
+    /// Looks at the directory's files and asks the database.
     pub(super) fn read_stats(&self) -> LogStoreStats {
         let files: Vec<_> = std::fs::read_dir(&self.path).into_iter().flatten().flatten().collect();
         let wal_files =
@@ -22,7 +29,11 @@ impl RocksStore {
         let cache = self.sum_of(properties::BLOCK_CACHE_USAGE, &[LOG]);
         let mem_tables = 1 + self.sum_of(properties::NUM_IMMUTABLE_MEM_TABLE, &[LOG]);
 
-        let segments = self.writer.lock().segments.values().filter(|s| s.entries > 0).count() as u64;
+        if let Some(writer) = self.writer.try_lock_for(SEGMENTS_WAIT) {
+            let used = writer.segments.values().filter(|s| s.entries > 0).count();
+            self.counted_segments.store(used as u64, Ordering::Relaxed);
+        }
+        let segments = self.counted_segments.load(Ordering::Relaxed);
         let catalog = self.shared.catalog.lock().memory_bytes();
         let memory_bytes = tables + cache + self.liveness.memory_bytes() + catalog;
         LogStoreStats { disk_bytes, memory_bytes, segments, wal_files, mem_tables }
@@ -31,9 +42,10 @@ impl RocksStore {
     /// What a group has written to the open segment, what the table files with its alive entries hold of it, and its
     /// alive records in the shared blob files of closed segments.
     pub(super) fn read_stored_bytes(&self, groups: &[GroupId]) -> Vec<u64> {
-        let (open, open_bytes) = {
-            let writer = self.writer.lock();
-            (writer.open, writer.open_bytes.clone())
+        // Behind a stalled write, what is only in the write-ahead log goes uncounted.
+        let (open, open_bytes) = match self.writer.try_lock_for(STORED_BYTES_WAIT) {
+            Some(writer) => (writer.open, writer.open_bytes.clone()),
+            None => (u32::MAX, Default::default()),
         };
 
         let in_files = |group: GroupId| {

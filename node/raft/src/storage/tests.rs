@@ -924,3 +924,16 @@ fn cpu_seconds() -> f64 {
     let ticks = |i: usize| fields.get(i).and_then(|f| f.parse::<f64>().ok()).unwrap_or_default();
     (ticks(11) + ticks(12)) / 100.0
 }
+
+#[test]
+fn stats_do_not_wait_for_a_stalled_write() {
+    let dir = TempDir::new().unwrap();
+    let store = open(&dir);
+    store.write(&[Write::Create(record(G))]).unwrap();
+    append(&store, G, entries(1..=2, 1, 10));
+    assert_eq!(store.stats().segments, 1);
+
+    let _stalled = store.writer.lock();
+    assert_eq!(store.stats().segments, 1);
+    assert_eq!(store.stored_bytes(&[G]), [0]);
+}
