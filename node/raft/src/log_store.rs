@@ -148,7 +148,7 @@ pub enum Write {
     /// Stores a snapshot received from the leader in place of the log. The member keeps its own live entries up to the
     /// given index, which it has applied. Those above it were written before, through [`LogStore::stage`].
     Install(GroupId, SnapshotMeta, Bytes, u64),
-    /// Deletes the member: a tombstone first, then its data.
+    /// Deletes the member and its data.
     Delete(GroupId),
 }
 

@@ -937,3 +937,18 @@ fn stats_do_not_wait_for_a_stalled_write() {
     assert_eq!(store.stats().segments, 1);
     assert_eq!(store.stored_bytes(&[G]), [0]);
 }
+
+#[test]
+fn a_deleted_group_leaves_no_tombstone_and_those_of_earlier_releases_go() {
+    let dir = TempDir::new().unwrap();
+    let store = open(&dir);
+    let meta = store.family(keys::META).unwrap();
+    let key = |group| keys::group(keys::GroupKey::Tombstone, GroupId(group));
+    let tombstones = || (0..5_000).filter(|group| store.db.get_cf(meta, key(*group)).unwrap().is_some()).count();
+    store.write(&[Write::Create(record(G)), Write::Delete(G)]).unwrap();
+    assert_eq!(tombstones(), 0);
+
+    (0..5_000).for_each(|group| store.db.put_cf(meta, key(group), [values::VERSION]).unwrap());
+    store.forget_tombstones().unwrap();
+    assert_eq!(tombstones(), 0);
+}

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use rocksdb::{CompactOptions, LiveFile, WriteBatch, properties};
 use warren_env::time::Instant;
-use warren_proto::peer::StoredTombstone;
 
 use super::keys::{self, GroupKey};
 use super::recovery::for_each;
-use super::{RocksStore, Segment, Writer, read_error, values, write_error};
+use super::{RocksStore, Segment, Writer, read_error, write_error};
 use crate::log_store::StoreError;
 
 /// An open segment smaller than this is left open however idle it is.
@@ -20,6 +19,8 @@ const IDLE_GROWTH: usize = 256 << 10;
 const OVERFULL: usize = 8 << 20;
 /// How long upkeep waits for a flush that it started.
 const FLUSH_WAIT: Duration = Duration::from_secs(10);
+/// The most tombstones that one write deletes.
+const TOMBSTONES_PER_WRITE: usize = 4096;
 /// Column families smaller than this are not compacted when idle.
 const MIN_COMPACT_BYTES: usize = 1 << 20;
 
@@ -218,22 +219,22 @@ impl RocksStore {
         Ok(files)
     }
 
-    /// Tombstones are kept until every segment that may hold the group's data is gone.
-    fn forget_tombstones(&self) -> Result<(), StoreError> {
+    /// Deletes the tombstones of releases before 0.6. No release depends on them, so the scan needs no lock.
+    pub(super) fn forget_tombstones(&self) -> Result<(), StoreError> {
         let meta = self.family(keys::META)?;
-        let mut writer = self.writer.lock();
-        let oldest = writer.segments.keys().next().copied().unwrap_or(writer.open);
+        let commit = |batch: WriteBatch| {
+            let mut writer = self.writer.lock();
+            self.check_failed(&mut writer)?;
+            self.commit(&mut writer, batch)
+        };
 
         let mut batch = WriteBatch::default();
         let range = ([GroupKey::Tombstone as u8], [GroupKey::Tombstone as u8 + 1]);
-        for_each(&self.db, keys::META, range, |key, value| {
-            let tombstone: StoredTombstone = values::parse_message("tombstone", value)?;
-            if tombstone.segment < oldest {
-                batch.delete_cf(meta, key);
-            }
-            Ok(())
+        for_each(&self.db, keys::META, range, |key, _| {
+            batch.delete_cf(meta, key);
+            if batch.len() < TOMBSTONES_PER_WRITE { Ok(()) } else { commit(std::mem::take(&mut batch)) }
         })?;
-        if batch.is_empty() { Ok(()) } else { self.commit(&mut writer, batch) }
+        if batch.is_empty() { Ok(()) } else { commit(batch) }
     }
 
     /// Frees what replaced snapshots and records left behind.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use rocksdb::{ColumnFamily, WriteBatch};
 use rustc_hash::{FxHashMap, FxHashSet};
 use warren_proto::ids::GroupId;
-use warren_proto::peer::{StoredGroup, StoredRun, StoredRuns, StoredSegment, StoredTombstone};
+use warren_proto::peer::{StoredGroup, StoredRun, StoredRuns, StoredSegment};
 
 use super::blobs::Pointers;
 use super::index::{self, Index, Run, Staging};
@@ -331,7 +331,6 @@ impl Batch<'_> {
         self.put_meta(GroupKey::HardState, group, &values::hard_state(&record.hard_state));
         let membership = values::message(&values::membership(&record.membership));
         self.put_meta(GroupKey::Membership, group, &membership);
-        self.batch.delete_cf(self.meta, keys::group(GroupKey::Tombstone, group));
 
         // A deleted member of this group may have listed its live commands while the deletion was under way. That list
         // must not prune the new member's entries, which reuse the same indexes.
@@ -377,10 +376,7 @@ impl Batch<'_> {
             return Ok(());
         };
 
-        // The batch is atomic, so a group is never half deleted. The tombstone stays until the segments that may hold
-        // the group's data are gone.
-        let tombstone = StoredTombstone { segment: self.writer.open };
-        self.put_meta(GroupKey::Tombstone, group, &values::message(&tombstone));
+        // The batch is atomic, so a group is never half deleted.
         for kind in [GroupKey::Member, GroupKey::HardState, GroupKey::Membership, GroupKey::Snapshot] {
             self.batch.delete_cf(self.meta, keys::group(kind, group));
         }
