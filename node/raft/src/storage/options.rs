@@ -11,6 +11,8 @@ use crate::log_store::StoreError;
 
 /// All WAL files together; beyond it RocksDB flushes by itself. Segments close long before.
 const MAX_WAL: u64 = 512 << 20;
+/// The manifest is rewritten at this size. It grows with each flush, and a start reads all of it.
+const MAX_MANIFEST: usize = 4 << 20;
 /// Table files kept open, if the descriptor limit allows.
 const OPEN_FILES: usize = 512;
 /// A number of level 0 files that is never reached: `log` is not compacted by itself, so it must not stall either.
@@ -34,6 +36,7 @@ pub(super) fn database(config: &StoreConfig) -> Result<Options, StoreError> {
     options.set_track_and_verify_wals_in_manifest(true);
     options.set_recycle_log_file_num(0);
     options.set_max_total_wal_size(MAX_WAL);
+    options.set_max_manifest_file_size(MAX_MANIFEST);
     options.set_manual_wal_flush(false);
     options.set_wal_bytes_per_sync(0);
     options.set_atomic_flush(true);
