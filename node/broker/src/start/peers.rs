@@ -37,6 +37,7 @@ pub(super) async fn follow(broker: Weak<Broker>, events: &mut broadcast::Receive
     // groups must learn that it is down.
     let mut reported: HashSet<NodeId> = HashSet::new();
     let mut look = tokio::time::interval_at(Instant::now() + FIRST_HEARTBEAT_TIMEOUT, FIRST_HEARTBEAT_TIMEOUT);
+    look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
 
     loop {
         tokio::select! {

@@ -179,6 +179,7 @@ pub(super) fn log_write_failed(database: &'static str, error: StoreError) -> ! {
 /// Runs periodic maintenance on both databases.
 pub(super) async fn maintain(stores: [Arc<dyn LogStore>; 2]) {
     let mut tick = tokio::time::interval(MAINTENANCE_INTERVAL);
+    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
     loop {
         tick.tick().await;
         let stores = stores.clone();

@@ -63,6 +63,7 @@ pub async fn run(worker: &Worker, upstream: &Upstream, slot: &mut Option<Pump>) 
         .await?;
     worker.started([("uri".into(), uri.to_string())]);
     let mut poll = tokio::time::interval(BINDING_POLL);
+    poll.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
     loop {
         tokio::select! {
             turned = pump.turn() => turned?,
