@@ -20,17 +20,21 @@ def start_shovel(case: Case, channel: BlockingChannel, destination: dict[str, st
     becomes(lambda: [shovel["state"] for shovel in case.get("shovels/$")], ["flow"])
 
 
+def second_node(case: Case) -> str:
+    return f"amqp://guest:guest@127.0.0.1:{case.nodes[1]['amqp']}/{case.vhost}"
+
+
 def take(channel: BlockingChannel, queue: str, count: int) -> list[bytes]:
     return [get_within(channel, queue, 60, True)[2] for _ in range(count)]
 
 
-def check_that_refused_messages_wait(case: Case, kind: str, uri: str) -> None:
+def check_that_refused_messages_wait(case: Case, kind: str, destination: dict[str, str]) -> None:
     case.queue("dead")
     route = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     case.queue("target", arguments={"x-queue-type": kind, "x-max-length": 2, "x-overflow": "reject-publish-dlx", **route})
     channel = case.channel()
     channel.confirm_delivery()
-    start_shovel(case, channel, {"dest-uri": uri, "dest-queue": "target"})
+    start_shovel(case, channel, destination)
 
     # Dead letters keep their order, so one of the shovel's would come first.
     with pytest.raises(pika.exceptions.NackError):
@@ -41,11 +45,16 @@ def check_that_refused_messages_wait(case: Case, kind: str, uri: str) -> None:
 
 
 def test_a_quorum_queue_makes_no_dead_letter_for_a_local_shovel(case: Case) -> None:
-    check_that_refused_messages_wait(case, "quorum", f"amqp:///{case.vhost}")
+    check_that_refused_messages_wait(case, "quorum", {"dest-queue": "target"})
 
 
 def test_a_classic_queue_makes_none_for_a_shovel_with_a_connection(case: Case) -> None:
-    check_that_refused_messages_wait(case, "classic", f"amqp://guest:guest@127.0.0.1:{case.nodes[1]['amqp']}/{case.vhost}")
+    check_that_refused_messages_wait(case, "classic", {"dest-uri": second_node(case), "dest-queue": "target"})
+
+
+def test_no_dead_letter_is_made_for_a_shovel_over_amqp_10(case: Case) -> None:
+    destination = {"dest-protocol": "amqp10", "dest-uri": second_node(case), "dest-address": "/queues/target"}
+    check_that_refused_messages_wait(case, "quorum", destination)
 
 
 def test_a_retry_leaves_out_the_queues_that_took_the_message(case: Case) -> None:

@@ -92,6 +92,11 @@ impl Session {
             return self.fail(handle, fault, io);
         }
 
+        // A shovel retries what is rejected, and has its session to itself.
+        if attach.role == Role::Sender && attach.properties.get(MOVER_ARGUMENT).is_some() {
+            self.queues.retry_refused();
+        }
+
         let cx = Arc::clone(&self.cx);
         let session = self.id();
         let mut resolving = async move { terminus::resolve(&cx, &decoded(&request)).await }.boxed();

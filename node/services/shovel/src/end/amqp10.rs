@@ -139,8 +139,10 @@ impl End for Remote {
     fn start_publishing<'a>(&'a mut self, sink: Sink<'a>) -> BoxFuture<'a, Result> {
         Box::pin(async move {
             let Sink::Address(address) = sink else { return Err(Error::Unsupported("publishing without an address")) };
-            self.handle =
-                self.client.attach_link(LinkSpec { name: &self.name, address, ..LinkSpec::default() }).await?;
+            // The property keeps a full queue of Warren from dead-lettering each attempt.
+            let properties = Encoded::map(|map| map.entry(Symbol(MOVER_ARGUMENT), true));
+            let spec = LinkSpec { name: &self.name, address, properties: properties.as_map(), ..LinkSpec::default() };
+            self.handle = self.client.attach_link(spec).await?;
             Ok(())
         })
     }
