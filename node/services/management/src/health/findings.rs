@@ -99,11 +99,13 @@ pub enum Problem {
     Maintenance,
     /// The cluster is a warm standby.
     Standby,
+    /// A standby is promoted for a drill, and copies nothing.
+    StandbyDrill,
 }
 
 impl Problem {
     /// Each has a sample in the metrics at all times.
-    pub const ALL: [Problem; 33] = [
+    pub const ALL: [Problem; 34] = [
         Problem::NoMetadataLeader,
         Problem::Alarm,
         Problem::Unavailable,
@@ -137,6 +139,7 @@ impl Problem {
         Problem::PreviousSecret,
         Problem::Maintenance,
         Problem::Standby,
+        Problem::StandbyDrill,
     ];
 
     /// As in JSON and in metrics.
@@ -175,6 +178,7 @@ impl Problem {
             Problem::PreviousSecret => "previous_secret",
             Problem::Maintenance => "maintenance",
             Problem::Standby => "standby",
+            Problem::StandbyDrill => "standby_drill",
         }
     }
 
@@ -194,7 +198,8 @@ impl Problem {
             | Problem::ConfigDiffers
             | Problem::PreviousSecret
             | Problem::Maintenance
-            | Problem::Standby => Severity::Info,
+            | Problem::Standby
+            | Problem::StandbyDrill => Severity::Info,
             _ => Severity::Warning,
         }
     }

@@ -147,13 +147,11 @@ impl<'a> Rules<'a> {
         self.add(Problem::UndecryptableUri, &[], &[], reason, remedy, command);
     }
 
-    /// A drill protects the primary no better than a standby that has lost its link.
     fn drill(&mut self) {
         let Some(lag) = self.health.drill_lag_seconds.filter(|_| self.health.standby.is_none()) else { return };
-        let problem = if lag >= MAX_STANDBY_LAG_SECONDS { Problem::StandbyBehind } else { Problem::Standby };
         let reason = format!("This standby is promoted for a drill, and has copied nothing for {lag:.0} s.");
         let remedy = "End the drill, which discards its changes:";
-        self.add(problem, &[], &[], reason, remedy, "warren standby follow URL --discard".to_owned());
+        self.add(Problem::StandbyDrill, &[], &[], reason, remedy, "warren standby follow URL --discard".to_owned());
     }
 
     fn bindings(&mut self) {

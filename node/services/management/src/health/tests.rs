@@ -270,13 +270,8 @@ fn a_disk_alarm_names_the_largest_queues_that_the_user_sees() {
 }
 
 #[test]
-fn a_drill_counts_as_behind_once_a_standby_would() {
-    for (lag, problem) in [(5.0, Problem::Standby), (31.0, Problem::StandbyBehind)] {
-        let health = Health { drill_lag_seconds: Some(lag), ..Health::new(nodes(1, &[]), Vec::new(), Vec::new()) };
-        let findings = health.findings();
-        assert!(
-            findings.iter().any(|found| found.problem == problem && found.reason.contains("drill")),
-            "{findings:?}"
-        );
-    }
+fn a_drill_is_reported_and_fails_no_check() {
+    let health = Health { drill_lag_seconds: Some(3600.0), ..Health::new(nodes(1, &[]), Vec::new(), Vec::new()) };
+    assert!(health.findings().iter().any(|found| found.problem == Problem::StandbyDrill));
+    assert_eq!(Problem::StandbyDrill.severity(), Problem::Standby.severity());
 }

@@ -16,7 +16,7 @@ use warren_raft::transport::Lane;
 
 use self::page::{Column, Page, labels};
 use crate::health::{Health, NodeSummary, Problem};
-use crate::standby::{Lag, State};
+use crate::standby::{Lag, State, drill_lag_seconds};
 use crate::{Process, Result, peers};
 
 /// One of a database's two sets of groups.
@@ -153,6 +153,10 @@ fn repairs(page: &mut Page, broker: &Broker) {
 }
 
 fn standby(page: &mut Page, broker: &Broker) {
+    if let Some(seconds) = drill_lag_seconds(broker) {
+        page.gauge("warren_standby_drill_seconds", "For how long a drill has stopped the copy.", [("", seconds)]);
+    }
+
     let Some(lag) = Lag::read(broker) else { return };
     let is_following = u64::from(lag.state == State::Following);
     page.single(
