@@ -344,12 +344,17 @@ async fn balance_leaders(replicas: &Replicas, relocation: &Relocation, absent: &
         }
     }
 
-    let serving: Vec<NodeId> = survey.0.keys().copied().filter(|node| !absent.contains(node)).collect();
+    let serving: Vec<NodeId> =
+        survey.0.keys().copied().filter(|node| !absent.contains(node) && !replicas.has_slow_disk(*node)).collect();
     let planned = groups.into_iter().zip(spread_leaders(&leaderships, &serving));
     let transfers = stream::iter(planned).map(|((group, leader), to)| async move {
         let Some(target) = replicas.metadata.projections().peek().queue_of_group(group).cloned() else { return Ok(()) };
-        // Recorded first, so that the leader does not return to where it was. An absent node keeps its claim.
-        if target.record().preferred_leader().is_none_or(|node| !absent.contains(&node)) {
+        // Recorded first, so that the leader does not return to where it was. An absent or slow node keeps its claim.
+        if target
+            .record()
+            .preferred_leader()
+            .is_none_or(|node| !absent.contains(&node) && !replicas.has_slow_disk(node))
+        {
             replicas.prefer_leader(&target, to, Placement::Chosen).await?;
         }
         if to == leader { Ok(()) } else { replicas.transfer_leadership(&target, &replicas.name_of(to)?).await }

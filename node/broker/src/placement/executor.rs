@@ -174,7 +174,7 @@ impl Replicas {
         member: Member,
         successor: Option<NodeId>,
     ) -> Result<(), MemberError> {
-        if let Some(to) = successor.filter(|node| self.queue_transport.is_up(*node))
+        if let Some(to) = successor.filter(|node| self.queue_transport.is_up(*node) && !self.has_slow_disk(*node))
             && self.queue_leader(target).await == Some(member.node)
         {
             // If this fails, the removal hands the leadership to any voter.

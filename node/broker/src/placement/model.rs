@@ -89,6 +89,11 @@ impl Replicas {
         self.metadata.nodes().iter().map(|known| node(known.id)).collect()
     }
 
+    /// Whether a node would give up a leadership at once, because its disk is much slower than its peers'.
+    pub fn has_slow_disk(&self, node: NodeId) -> bool {
+        if node == self.me { self.queues.disk_is_slow() } else { self.queues.disk().outlying_peers().contains(&node) }
+    }
+
     /// A queue as a group without bytes.
     pub(crate) fn model_group(&self, queue: &Queue) -> Group {
         let (arguments, policies) = self.settings_of(queue);

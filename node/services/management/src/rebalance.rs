@@ -68,6 +68,7 @@ async fn rebalance_here(broker: &Arc<Broker>, selector: &Selector, progress: &Pr
     let mut nodes = peers::running(broker);
     let drained = broker.maintenance().nodes_in_maintenance();
     nodes.retain(|node| !drained.contains(node));
+    let fit: Vec<NodeId> = nodes.iter().copied().filter(|node| !broker.replicas().has_slow_disk(*node)).collect();
     spread_replicas(broker, &targets, progress).await;
 
     // Those with the shortest logs move first: it costs least.
@@ -80,12 +81,12 @@ async fn rebalance_here(broker: &Arc<Broker>, selector: &Selector, progress: &Pr
     // The plan is recorded first, so that no leader returns to where it was. It includes the leaders that stay.
     let mut placements = Vec::new();
     let mut moves = Vec::new();
-    for ((queue, (leader, _)), to) in led.into_iter().zip(spread_leaders(&groups, &nodes)) {
+    for ((queue, (leader, _)), to) in led.into_iter().zip(spread_leaders(&groups, &fit)) {
         placements.push((Arc::clone(queue), to));
         moves.extend((to != leader).then(|| (Arc::clone(queue), to)));
     }
-    // A node that is away had no share in the plan, and keeps its claims.
-    placements.retain(|(queue, _)| queue.record().preferred_leader().is_none_or(|node| nodes.contains(&node)));
+    // A node that is away or slow had no share in the plan, and keeps its claims.
+    placements.retain(|(queue, _)| queue.record().preferred_leader().is_none_or(|node| fit.contains(&node)));
     record(broker, placements, Placement::Chosen).await;
     transfer(broker, moves, progress).await;
 

@@ -119,7 +119,10 @@ impl Topology {
     /// choice is random.
     fn node_to_lead(&self, kind: QueueKind) -> NodeId {
         let nodes = self.replicas.model_nodes(&HashMap::new());
-        let running: Vec<NodeId> = nodes.iter().filter(|n| n.state == State::Serving).map(|n| n.id).collect();
+        let mut running: Vec<NodeId> = nodes.iter().filter(|n| n.state == State::Serving).map(|n| n.id).collect();
+        if !running.iter().all(|id| self.replicas.has_slow_disk(*id)) {
+            running.retain(|id| !self.replicas.has_slow_disk(*id));
+        }
         if self.has_many_queues() {
             return running
                 .get((warren_env::random::id() % running.len().max(1) as u64) as usize)
