@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::Notify;
 use warren_env::time::Instant;
+use warren_metastore::records::Relocation;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::transport::{Incompatibility, Introduction, Transport};
 
@@ -169,7 +170,12 @@ pub async fn watch(member: Arc<LocalMember>) {
     let LocalMember { callers, metadata, transport, .. } = &*member;
     loop {
         tokio::time::sleep(LOOK_INTERVAL).await;
-        callers.heard.lock().retain(|name, _| !metadata.has_node(NodeId::of_name(name)));
+        // A decommissioned node runs on for a moment, with its old list of nodes.
+        let dismissed = Relocation::get(&metadata.tree()).ok().flatten().and_then(|latest| latest.record.node);
+        callers
+            .heard
+            .lock()
+            .retain(|name, _| !metadata.has_node(NodeId::of_name(name)) && dismissed.as_ref() != Some(name));
         if metadata.nodes().len() > 1 || callers.heard.lock().is_empty() {
             continue;
         }
