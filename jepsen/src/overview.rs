@@ -12,6 +12,7 @@ use crate::check::user_queues::{self, UserQueue};
 use crate::check::waits::{BY_FAULT, JUDGED_FAULTS};
 use crate::history::{Kind, Record};
 use crate::report::Impact;
+use crate::workload::QUEUE_THREE;
 
 /// An outage that begins this soon after a fault has ended is put down to that fault, unless the next has begun. In ns.
 const AFTERMATH_NS: u64 = 3_000_000_000;
@@ -114,13 +115,20 @@ pub(crate) fn outages(history: &[Record], faults: &Faults) -> Vec<Outage> {
     availability::outages(history.iter().filter(|record| record.workload != user_queues::WORKLOAD), faults)
 }
 
+/// The shortest time for which a workload's availability was judged. `queue-three` counts only if it is alone: it is
+/// owed nothing while two nodes are away, which is when the others are tested.
+fn judged_seconds(results: &Results) -> Option<u64> {
+    let checkers = results.named("availability");
+    let judged = checkers.filter_map(|(name, outcome)| Some((name, outcome.counts.get("seconds")?.as_u64()?)));
+    judged.min_by_key(|(name, seconds)| (name.starts_with(QUEUE_THREE), *seconds)).map(|(_, seconds)| seconds)
+}
+
 impl Overview {
     /// Measures a history whose checkers have run.
     pub fn of(history: &[Record], faults: &Faults, conditions: &Conditions, results: &Results) -> Self {
         let Impact { confirmed, lost, repeated, .. } = Impact::of(history, results);
         let outages = outages(history, faults);
         let clients = conditions.clients_ns();
-        let judged = results.named("availability").filter_map(|(_, outcome)| outcome.counts.get("seconds")?.as_u64());
         let queues = user_queues::listed(history).unwrap_or_default();
         Overview {
             confirmed,
@@ -128,7 +136,7 @@ impl Overview {
             repeated,
             longest_outage: longest(&outages),
             seconds: clients.end.saturating_sub(clients.start) / 1_000_000_000,
-            judged_seconds: judged.min(),
+            judged_seconds: judged_seconds(results),
             stalled_seconds: conditions.stalled_ns(clients.start, clients.end) / 1_000_000_000,
             faults: faults.all.iter().map(|fault| FaultRow::of(fault, faults, &outages, results)).collect(),
             queues: queues.into_iter().map(|queue| QueueRow::of(queue, history, faults, results)).collect(),
