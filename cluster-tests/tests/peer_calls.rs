@@ -18,6 +18,7 @@ const NAMES: &str = "
     streams/read streams/status
     deduplication/evict standby/append standby/drains standby/outboxes standby/outflows standby/read queues/browse
     broker/quota local_history queues/repair
+    local_restart_check placement/report secret/fingerprints
 ";
 
 /// The text of the Rust files in a directory and below it.
