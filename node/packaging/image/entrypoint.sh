@@ -10,17 +10,18 @@ esac
 
 # Set-ups for Bitnami's image mount their volume at one of these directories, or above it.
 bitnami=/bitnami/rabbitmq/mnesia
-above=(/bitnami /bitnami/rabbitmq)
+mounts=(/bitnami /bitnami/rabbitmq)
 bitnami_home=/opt/bitnami/rabbitmq/.rabbitmq
-if [ ! -d "$bitnami" ] && { [ -d "$bitnami_home/mnesia" ] || mountpoint --quiet "$bitnami_home"; }; then
+is_volume() { findmnt --options rw --mountpoint "$1" >/dev/null; }
+if [ ! -d "$bitnami" ] && { is_volume "$bitnami_home/mnesia" || is_volume "$bitnami_home"; }; then
   bitnami=$bitnami_home/mnesia
-  above=("$bitnami_home")
+  mounts=("$bitnami_home")
 fi
 
-has_volume_above=false
-for mount in "${above[@]}"; do
-  if $is_server && findmnt --options rw --mountpoint "$mount" >/dev/null; then
-    has_volume_above=true
+has_volume=false
+for mount in "${mounts[@]}" "$bitnami"; do
+  if $is_server && is_volume "$mount"; then
+    has_volume=true
     mkdir -p "$bitnami" 2>/dev/null || true
   fi
 done
@@ -40,7 +41,7 @@ fi
 # A new node that cannot see the directory would keep its data outside the volume, and lose it with the container.
 usual=/var/lib/rabbitmq/mnesia
 chosen=${WARREN_DATA_DIR:-${RABBITMQ_DATA_DIR:-${WARREN_MNESIA_BASE:-${RABBITMQ_MNESIA_BASE:-$usual}}}}
-if $has_volume_above && [ ! -d "$bitnami" ] && [ "$chosen" = "$usual" ] && ! compgen -G "$usual/*@*/" >/dev/null; then
+if $has_volume && [ ! -d "$bitnami" ] && [ "$chosen" = "$usual" ] && ! compgen -G "$usual/*@*/" >/dev/null; then
   echo "Error: user $(id -u) cannot create or reach $bitnami. Give it the volume, or set WARREN_DATA_DIR." >&2
   exit 78
 fi
