@@ -9,7 +9,8 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
-from sandbox import Container, Site, Spec, until
+from commands import until
+from sandbox import Container, Site, Spec
 
 Manifest = dict[str, Any]
 

@@ -10,31 +10,8 @@ env_dir=${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-# The images stay out of the machine's own storage. Neither setting needs cgroups or overlay mounts.
-export BUILDAH_ISOLATION=chroot CONTAINERS_STORAGE_CONF=$work/storage.conf
-printf '[storage]\ndriver = "vfs"\ngraphroot = "%s"\nrunroot = "%s"\n' "$work/images" "$work/run" >"$CONTAINERS_STORAGE_CONF"
-
-# Debian without what its slim image lacks too.
-make_base() {
-  local archive=$env_dir/containers-base.tar container
-  if [ ! -f "$archive" ]; then
-    debootstrap --variant=minbase trixie "$work/base" >/dev/null
-    rm -rf "$work"/base/usr/share/{doc,info,locale,man}/* "$work"/base/var/{cache/apt,lib/apt/lists}/*
-    tar -C "$work/base" -cf "$archive.partial" .
-    mv "$archive.partial" "$archive"
-  fi
-  container=$(buildah from scratch)
-  buildah add --quiet "$container" "$archive" /
-  buildah config --env PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin "$container"
-  buildah commit --quiet --rm "$container" "$1" >/dev/null
-}
-
-if [ -z "${BASE:-}" ]; then
-  export BASE=localhost/base
-  make_base "$BASE"
-fi
-make -s -C "$here/../.." image ENGINE=buildah IMAGE=localhost/warren BINARY="$(realpath "$1")" >"$work/build.log" 2>&1 ||
-  { cat "$work/build.log"; exit 1; }
+# shellcheck source=/dev/null
+source "$here/buildah.sh" "$1" "$work"
 buildah bud --pull-never --format docker --file "$here/derived.Containerfile" "$here" >"$work/build.log" 2>&1 ||
   { cat "$work/build.log"; exit 1; }
 buildah push --quiet localhost/warren "oci:$work/oci:warren"

@@ -6,36 +6,18 @@ import os
 import signal
 import subprocess
 import tempfile
-import time
-from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
-from typing import TypeVar
+
+from commands import TIMEOUT, run, until
 
 PACKAGING = Path(__file__).resolve().parents[2] / "node/packaging"
 IMAGE = Path(os.environ["WARREN_TEST_IMAGE"])
 CONFIG = json.loads((IMAGE / "inspect.json").read_text())["Docker"]["config"]
 RABBITMQ = 999
-TIMEOUT = 120
 HOST_NUMBERS = itertools.count(2)
-
-T = TypeVar("T")
-
-
-def run(*command: str | Path) -> str:
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
-    return done.stdout
-
-
-def until(what: str, find: Callable[[], T]) -> T:
-    deadline = time.monotonic() + TIMEOUT
-    while not (found := find()):
-        assert time.monotonic() < deadline, f"timed out waiting for {what}"
-        time.sleep(0.1)
-    return found
 
 
 @cache
@@ -108,6 +90,8 @@ class Container:
         command += ["--unshare-pid", "--as-pid-1", "--unshare-uts", "--hostname", spec.hostname.split(".")[0]]
         command += ["--proc", "/proc", "--dev", "/dev", "--chdir", "/"]
         for target, (source, read_only) in sorted(mounts.items()):
+            # Bubblewrap would create the parents for root alone.
+            (root / target.lstrip("/")).parent.mkdir(parents=True, exist_ok=True)
             command += ["--ro-bind" if read_only else "--bind", str(source), target]
         command += ["--remount-ro", "/"] if spec.read_only else []
         reader, writer = os.pipe()

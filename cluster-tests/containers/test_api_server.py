@@ -5,7 +5,8 @@ import shutil
 import subprocess
 import unittest
 
-from sandbox import PACKAGING, Site, bridge, run, until
+from commands import run, until
+from sandbox import PACKAGING, Site, bridge
 
 TOOLS = ["etcd", "helm", "kube-apiserver", "kubectl"]
 

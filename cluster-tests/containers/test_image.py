@@ -7,7 +7,8 @@ import unittest
 
 import pika
 import yaml
-from sandbox import CONFIG, PACKAGING, RABBITMQ, Container, Site, Spec, until
+from commands import until
+from sandbox import CONFIG, PACKAGING, RABBITMQ, Container, Site, Spec
 from traffic import Traffic
 
 HOME = "/var/lib/rabbitmq"

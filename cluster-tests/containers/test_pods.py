@@ -10,8 +10,9 @@ from pathlib import Path
 
 import pika
 import yaml
+from commands import TIMEOUT, run, until
 from pods import StatefulSet
-from sandbox import PACKAGING, TIMEOUT, Site, run, until
+from sandbox import PACKAGING, Site
 from traffic import QUEUE, Traffic
 
 needs_helm = unittest.skipUnless(shutil.which("helm"), "helm is not installed")

@@ -8,8 +8,8 @@ from collections.abc import Callable
 from contextlib import suppress
 
 import pika
+from commands import until
 from pika.exceptions import AMQPError
-from sandbox import until
 
 QUEUE = "orders"
 Parameters = Callable[[], list[pika.ConnectionParameters]]
