@@ -30,7 +30,7 @@ export ROCKSDB_STATIC ?= 1
 export AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE ?= 16
 
 .DEFAULT_GOAL := help
-.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-nextest setup-jepsen setup-release build release release-jepsen install dist docs sbom image run migration-demo check test test-slow test-all test-times test-full semver lint fuzz differential bench figures jepsen jepsen-full jepsen-upgrade simulate
+.PHONY: help env setup setup-build setup-clients setup-browser setup-lint setup-nextest setup-jepsen setup-release build release release-jepsen install dist docs sbom image run migration-demo check test test-slow test-all test-times test-full test-hosts semver lint fuzz differential bench figures jepsen jepsen-full jepsen-upgrade simulate
 
 # Where `make install` puts things; DESTDIR before it for packagers.
 PREFIX ?= /usr/local
@@ -148,6 +148,10 @@ test-times: ## the slowest tests of the last run (COUNT)
 
 test-full: $(TEST_PREREQUISITES) ## every test with new seeds, more rounds and at scale: hours (SEED repeats a run; SHORT=1, STEPS)
 	@SHORT="$(SHORT)" STEPS="$(STEPS)" cluster-tests/test-full.sh $(SEED)
+
+test-hosts: $(if $(BINARY),,release) ## the package under systemd, the image under Docker, the alerts in Prometheus (BINARY, STEPS, GUEST=1)
+	@cluster-tests/setup.sh hosts
+	@cluster-tests/hosts/run.sh "$(or $(BINARY),$(CARGO_TARGET_DIR)/release/warren)" $(ALLOW_SKIPS)
 
 semver: setup-build ## check the three public crates against the last release (BASELINE)
 	@cluster-tests/setup.sh semver

@@ -6,6 +6,7 @@
 #   setup.sh jepsen    what breaks networks, disks and clocks in the consistency tests; Chromium, which shows their reports
 #   setup.sh browser   Chromium, in which the web UI is tested
 #   setup.sh containers  what builds and runs the image without an engine, and its tests' packages under $WARREN_TEST_ENV
+#   setup.sh hosts     the same, QEMU and Testcontainers; Helm and Prometheus from conda-forge, under $WARREN_TOOLS
 #   setup.sh registries  etcd from Debian and Consul from conda-forge, under $WARREN_TOOLS
 #   setup.sh dist      dpkg-dev and rpm, on systems that have dpkg
 #   setup.sh docs      mdBook and the link checker lychee, under $WARREN_TOOLS
@@ -88,6 +89,12 @@ missing_for() {
       have ip || echo iproute2
       have bwrap || echo bubblewrap
       for tool in buildah debootstrap umoci; do have "$tool" || echo "$tool"; done ;;
+    hosts)
+      missing_for containers
+      [ "$(id -u) $(uname -m)" = "0 x86_64" ] || return 0
+      have dpkg-shlibdeps || echo dpkg-dev
+      have mke2fs || echo e2fsprogs
+      have qemu-system-x86_64 || echo qemu-system-x86 ;;
     dist)
       ! have dpkg || have dpkg-shlibdeps || echo dpkg-dev
       ! have dpkg || have rpmbuild || echo rpm ;;
@@ -189,11 +196,11 @@ clients() {
 
 has_conda() { have micromamba || have conda; }
 
-# conda_tool PROGRAM VERSION: installs conda-forge's build
+# conda_tool PROGRAM VERSION [PACKAGE]: installs conda-forge's build
 conda_tool() {
   say "$1 $2 into $tools"
   "$(command -v micromamba || command -v conda)" create --quiet --yes --prefix "$tools/$1" \
-    --override-channels --channel conda-forge "$1=$2" || return 1
+    --override-channels --channel conda-forge "${3:-$1}=$2" || return 1
   mkdir -p "$tools/bin"
   ln -sf "$tools/$1/bin/$1" "$tools/bin/"
 }
@@ -210,6 +217,13 @@ unpack_etcd() (
 registries() {
   if [ ! -x "$tools/bin/etcd" ] && have apt-get; then attempt unpack_etcd; fi
   if [ ! -x "$tools/bin/consul" ] && has_conda; then attempt conda_tool consul 1.7.3; fi
+}
+
+hosts() {
+  python_env "$here/hosts" "$env_dir/hosts"
+  has_conda || return 0
+  PATH=$tools/bin:$PATH have helm || attempt conda_tool helm 4.2.0 kubernetes-helm
+  PATH=$tools/bin:$PATH have prometheus || attempt conda_tool prometheus 2.34.0
 }
 
 linters() {
@@ -274,7 +288,7 @@ attempt packages "${optional[@]}"
 
 for part in "$@"; do
   case $part in
-    build | clients | docs | lint | linters | nextest | registries | semver) "$part" ;;
+    build | clients | docs | hosts | lint | linters | nextest | registries | semver) "$part" ;;
     containers) python_env "$here/containers" "$env_dir/containers" ;;
     figures) python_env "$here/figures" "$tools/figures" ;;
     browser | dist | jepsen) ;; # packages alone

@@ -1,0 +1,22 @@
+#!/bin/bash
+# Runs the script FOLDER/job as root, in a copy of FOLDER on a fresh Debian 13 without a network: guest.sh FOLDER
+set -euo pipefail
+[ $# = 1 ] || { sed -n 2p "$0"; exit 64; }
+guest=${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}/hosts-guest
+"$(dirname "$0")/install-guest.sh" "$guest"
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+tar -C "$1" -cf "$work/job.tar" .
+
+# Westmere is the oldest processor that Warren runs on, and the cheapest to emulate.
+if [ -w /dev/kvm ]; then machine=(-accel kvm -cpu host); else machine=(-accel tcg -cpu Westmere); fi
+kernel='root=/dev/vda rw console=ttyS0 panic=-1 mitigations=off no_timer_check nosoftlockup'
+kernel+=' systemd.service_watchdogs=no systemd.default_timeout_start_sec=3000 systemd.default_device_timeout_sec=3000'
+qemu-system-x86_64 "${machine[@]}" -smp 2 -m 3072 -display none -monitor none -nic none -no-reboot \
+  -kernel "$guest/kernel" -initrd "$guest/initrd" -append "$kernel" \
+  -drive "file=$guest/disk,format=raw,if=virtio,snapshot=on" -drive "file=$work/job.tar,format=raw,if=virtio,readonly=on" \
+  -serial "file:$work/console" -serial stdio -serial "file:$work/status"
+
+status=$(tr -dc 0-9 <"$work/status")
+[ -n "$status" ] || { tail -n 40 "$work/console"; echo "hosts: the guest stopped before its job had ended"; exit 1; }
+exit "$status"

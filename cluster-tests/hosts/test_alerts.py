@@ -1,0 +1,113 @@
+"""The chart's alert rules, in a Prometheus that scrapes three nodes. It runs in a network namespace of its own."""
+
+import json
+import os
+import resource
+import subprocess
+import tempfile
+import unittest
+from http.client import HTTPConnection
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+import pika
+import yaml
+from commands import run, until
+
+CHART = Path(__file__).resolve().parents[2] / "node/packaging/helm/warren"
+BINARY = os.environ["WARREN_TEST_BINARY"]
+NUMBERS = range(3)
+
+
+def render(template: str) -> dict[str, Any]:
+    options = ["--namespace", "shop", "--set", "alerts.enabled=true,serviceMonitor.enabled=true,image.repository=warren"]
+    return yaml.safe_load(run("helm", "template", "warren", CHART, *options, "--show-only", f"templates/{template}.yaml"))
+
+
+def query(expression: str) -> list[dict[str, str]]:
+    """The labels of each series. There is none until Prometheus is ready."""
+    connection = HTTPConnection("127.0.0.1", 9090)
+    try:
+        connection.request("GET", f"/api/v1/query?query={quote(expression)}")
+        reply = connection.getresponse()
+        return [] if reply.status == 503 else [series["metric"] for series in json.load(reply)["data"]["result"]]
+    except ConnectionRefusedError:
+        return []
+    finally:
+        connection.close()
+
+
+def firing() -> set[str]:
+    return {alert["alertname"] for alert in query('ALERTS{alertstate="firing",severity=~"warning|critical"}')}
+
+
+class Alerts(unittest.TestCase):
+    def setUp(self) -> None:
+        run("ip", "link", "set", "lo", "up")
+        self.directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.nodes = [self.start_node(number) for number in NUMBERS]
+
+        [group] = render("prometheusrule")["spec"]["groups"]
+        for rule in group["rules"]:
+            rule.pop("for", None)
+        self.unseen = {rule["alert"] for rule in group["rules"]}
+        (self.directory / "rules.yaml").write_text(yaml.safe_dump({"groups": [group]}))
+        self.start_prometheus()
+
+    def start(self, *command: str) -> subprocess.Popen[bytes]:
+        process = self.enterContext(subprocess.Popen(command, cwd=self.directory, stdout=subprocess.DEVNULL))
+        self.addCleanup(process.kill)
+        return process
+
+    def start_node(self, number: int) -> subprocess.Popen[bytes]:
+        lines = [f"cluster_formation.classic_config.nodes.{n} = w{n}@localhost:{25672 + n}" for n in NUMBERS]
+        lines += [f"listeners.tcp.1 = {5672 + number}", f"prometheus.tcp.port = {15692 + number}"]
+        (self.directory / f"w{number}.conf").write_text("\n".join(lines))
+        return self.start(BINARY, "server", "--config", f"w{number}.conf", "--data-dir", ".", "--node", f"w{number}@localhost")
+
+    def start_prometheus(self) -> None:
+        """Scrapes the ServiceMonitor's paths, with the labels that Prometheus' operator would add."""
+        labels = {"namespace": "shop", "service": render("service-nodes")["metadata"]["name"]}
+        targets = [{"targets": [f"127.0.0.1:{15692 + n}"], "labels": labels | {"pod": f"warren-{n}"}} for n in NUMBERS]
+        paths = [endpoint.get("path", "/metrics") for endpoint in render("servicemonitor")["spec"]["endpoints"]]
+        settings = {
+            "global": {"scrape_interval": "10s", "evaluation_interval": "2s"},
+            "rule_files": ["rules.yaml"],
+            "scrape_configs": [{"job_name": path, "metrics_path": path, "static_configs": targets} for path in paths],
+        }
+        (self.directory / "prometheus.yml").write_text(yaml.safe_dump(settings))
+
+        self.start("prometheus", "--log.level=warn", "--web.listen-address=127.0.0.1:9090")
+        until("a scrape of every target", lambda: len(query("up == 1")) == len(paths) * len(targets))
+
+    def ctl(self, *arguments: str) -> None:
+        run(BINARY, "ctl", "--data-dir", self.directory, "--node", "w0@localhost", *arguments)
+
+    def expect(self, *names: str) -> None:
+        for name in names:
+            until(name, lambda name=name: name in firing())
+            self.unseen.discard(name)
+
+    def test_each_rule_is_silent_on_a_healthy_cluster_and_fires_for_its_fault(self) -> None:
+        # A forecast for a day from seconds of samples means nothing.
+        until("silence", lambda: firing() <= {"WarrenDiskFilling"})
+
+        with pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1")) as connection:
+            connection.channel().basic_publish("amq.direct", "unbound", b"")
+        self.expect("WarrenUnroutableMessages")
+
+        self.ctl("set_vm_memory_high_watermark", "0")
+        self.ctl("set_disk_free_limit", "900000GB")
+        self.expect("WarrenMemoryAlarm", "WarrenDiskAlarm", "WarrenDiskFilling", "WarrenHealthFinding")
+
+        process = self.nodes[2].pid
+        limit = len(os.listdir(f"/proc/{process}/fd")) * 9 // 8
+        resource.prlimit(process, resource.RLIMIT_NOFILE, (limit, limit))
+        self.expect("WarrenFileDescriptorsNearLimit")
+
+        self.nodes[2].kill()
+        self.expect("WarrenNodeDown", "WarrenPeerUnreachable")
+        self.nodes[1].kill()
+        self.expect("WarrenNoMetadataLeader")
+        self.assertEqual(self.unseen, set())
