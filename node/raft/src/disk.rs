@@ -2,6 +2,7 @@
 //!
 //! The *latency* is the time of the last synced write, or of one that is still under way if that is longer. It leaves
 //! out the wait for the writer and a generous time for the write's bytes, so load on a healthy disk does not raise it.
+//! Nor does it count against a device that moves many bytes meanwhile, as when the kernel writes its cache back.
 //! Each node takes a [sample](DiskHealth::sample) for each of its heartbeats, which carries the result to its peers.
 //! Verdicts count samples instead of reading a clock, so that a pause of the process is not blamed on the disk.
 
@@ -14,6 +15,8 @@ const SLOW_MS: u64 = 100;
 const OUTLIER_FACTOR: u64 = 10;
 /// Any working disk writes at least this many bytes in a millisecond.
 const MIN_BYTES_PER_MS: u64 = 16_000;
+/// The longest that bytes which the device has moved excuse its latency.
+const MAX_BUSY_MS: u64 = 1_000;
 /// For how long a finished write tells of its disk. It outlasts the time that a peer needs for its verdict.
 const FRESH_MS: u64 = 5_000;
 
@@ -67,6 +70,10 @@ struct State {
     running: Vec<u64>,
     /// When the last write ended, and its latency.
     last: Option<(u64, u64)>,
+    /// When the device's count of bytes was last read, and that count.
+    device: Option<(u64, u64)>,
+    /// The time at which the slowest working disk would have moved those bytes.
+    busy_until_ms: u64,
     outlier: Verdict,
     slow: Verdict,
     /// The last latency that was slow.
@@ -80,6 +87,8 @@ struct Verdict {
     evidence: u32,
     /// Samples for which it still holds.
     left: u32,
+    /// Samples since the last bad one.
+    since_bad: u32,
 }
 
 impl Verdict {
@@ -90,11 +99,13 @@ impl Verdict {
     /// `is_bad` is `None` for a sample that says nothing.
     fn count(&mut self, is_bad: Option<bool>, needed: u32) {
         self.left = self.left.saturating_sub(1);
+        self.since_bad = if is_bad == Some(true) { 0 } else { self.since_bad.saturating_add(1) };
         match is_bad {
             Some(true) if self.evidence + 1 < needed => self.evidence += 1,
             Some(true) => self.left = RECOVERY_SAMPLES,
             // A single sample does not clear the evidence, since a peer has a long write now and then too.
             Some(false) => self.evidence = self.evidence.saturating_sub(2),
+            None if self.since_bad > RECOVERY_SAMPLES => self.evidence = 0,
             None => {}
         }
     }
@@ -126,6 +137,20 @@ impl DiskHealth {
         state.last = Some((now_ms, now_ms.saturating_sub(write.from_ms)));
     }
 
+    /// Notes what the device has read and written for all its users. `total_bytes` is asked only while writes are slow.
+    pub fn note_load(&self, now_ms: u64, total_bytes: impl FnOnce() -> Option<u64>) {
+        let is_slow = self.0.lock().latency_ms(now_ms).is_some_and(|ms| ms >= SLOW_MS);
+        let Some(total) = is_slow.then(total_bytes).flatten() else { return };
+
+        let mut state = self.0.lock();
+        if let Some((then_ms, before)) = state.device.replace((now_ms, total))
+            && now_ms <= then_ms + MAX_BUSY_MS
+        {
+            let needed_ms = total.saturating_sub(before) / MIN_BYTES_PER_MS;
+            state.busy_until_ms = (state.busy_until_ms.max(then_ms) + needed_ms).min(now_ms + MAX_BUSY_MS);
+        }
+    }
+
     /// Compares the disk with the last reports of the reachable peers, and returns this node's. Call it every 100 ms.
     pub fn sample(&self, peers: &[(NodeId, DiskReport)], now_ms: u64) -> DiskReport {
         // The upper median: while half of the peers are slow too, no other leader would do better.
@@ -140,7 +165,8 @@ impl DiskHealth {
         state.slow_ms = latency_ms.filter(|ms| *ms >= SLOW_MS).unwrap_or(state.slow_ms);
 
         // Only the time of writing counts against the disk, or one long sync before a lull would condemn it.
-        let is_slow = own_ms.map(|ms| ms >= SLOW_MS).filter(|is_slow| !is_slow || !state.running.is_empty());
+        let is_to_blame = !state.running.is_empty() && now_ms > state.busy_until_ms;
+        let is_slow = own_ms.map(|ms| ms >= SLOW_MS).filter(|is_slow| !is_slow || is_to_blame);
         let was_outlier = state.outlier.holds();
         let is_worse = own_ms.zip(peers_ms).map_or(was_outlier, |(own, peers)| own >= OUTLIER_FACTOR * peers);
         state.slow.count(is_slow, SLOW_SAMPLES);
@@ -217,6 +243,20 @@ mod tests {
     #[test]
     fn large_writes_do_not_make_a_disk_slow() {
         assert_eq!(verdicts(&write_for(20_000, 250, 4 << 20, &[0, 0])), (false, None));
+    }
+
+    #[test]
+    fn a_device_that_moves_many_bytes_is_busy_and_not_slow() {
+        let quick = [(NodeId(1), DiskReport { latency_ms: Some(1), is_outlier: false })];
+        for (bytes_per_ms, is_slow) in [(100_000, false), (2_000, true)] {
+            let disk = DiskHealth::default();
+            let _waiting = disk.begin_write(0, 0);
+            for now_ms in (0..8_000).step_by(100) {
+                disk.note_load(now_ms, || Some(now_ms * bytes_per_ms));
+                disk.sample(&quick, now_ms);
+            }
+            assert_eq!((disk.is_outlier(), disk.slow_latency_ms().is_some()), (is_slow, is_slow));
+        }
     }
 
     #[test]

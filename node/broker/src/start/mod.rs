@@ -1,6 +1,7 @@
 //! Boot and shutdown: builds the components in order and wires them together.
 
 mod background;
+mod disks;
 mod error;
 mod group_metadata;
 mod membership;
@@ -150,7 +151,7 @@ impl Broker {
         boot.metadata.connect(meta_host.clone(), boot.transport.clone());
         let router = queues::connect(&boot, &hosts);
         raft::receive_frames(&boot.transport, &meta_host, &hosts);
-        raft::compare_disks(&boot.transport, meta_host.disk().clone(), hosts.quorum.disk().clone());
+        disks::compare(&boot, meta_host.disk(), &hosts);
 
         progress("looking for the cluster");
         let member = membership::join(&mut boot, &meta_host).await?;

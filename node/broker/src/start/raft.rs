@@ -10,10 +10,9 @@ use warren_queue_host::budget::{Budget, Part};
 use warren_queue_host::queue::group::GroupContext;
 use warren_queue_host::queue::hosts::QueueHosts;
 use warren_queue_host::queue::machine::GroupMachine;
-use warren_raft::disk::{DiskHealth, DiskReport};
 use warren_raft::driver::{Event, OpenError, StopReason};
 use warren_raft::log_store::LogStore;
-use warren_raft::runtime::{Host, HostConfig, HostHooks, PeerSink, clock};
+use warren_raft::runtime::{Host, HostConfig, HostHooks, PeerSink};
 use warren_raft::transport::{Lane, Transport};
 
 use super::stores::log_write_failed;
@@ -99,19 +98,6 @@ fn host_config(boot: &Boot) -> HostConfig {
     settings.in_place = true;
     settings.stall_limit = config.disk_stall * STALLS_TO_EXIT;
     settings
-}
-
-/// Has each heartbeat carry the reports of both disks, which are usually the same, and compares them with the peers'.
-pub(super) fn compare_disks(transport: &Transport, metadata: Arc<DiskHealth>, queues: Arc<DiskHealth>) {
-    transport.exchange_gauges(move |peers| {
-        let sample = |disk: &DiskHealth, shift: u32| {
-            let reports = peers.iter().map(|(node, gauge)| (*node, DiskReport::from_bits(gauge >> shift)));
-            disk.sample(&reports.collect::<Vec<_>>(), clock::local_ms()).to_bits()
-        };
-        let of_queues = sample(&queues, 0);
-        let of_metadata = if Arc::ptr_eq(&metadata, &queues) { of_queues } else { sample(&metadata, DiskReport::BITS) };
-        of_queues | (of_metadata << DiskReport::BITS)
-    });
 }
 
 /// Logs a host's events. A failed log write always exits the process; a faulted group only with `exit_on_fault`.
