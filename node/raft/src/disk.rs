@@ -68,6 +68,8 @@ pub struct DiskHealth(Mutex<State>);
 struct State {
     /// See [`TimedWrite::from_ms`].
     running: Vec<u64>,
+    /// See [`DiskHealth::set_stalled_write`].
+    stalled_ms: Option<u64>,
     /// When the last write ended, and its latency.
     last: Option<(u64, u64)>,
     /// When the device's count of bytes was last read, and that count.
@@ -116,7 +118,7 @@ impl State {
         let running = self.running.iter().map(|from_ms| now_ms.saturating_sub(*from_ms));
         // A disk that is seldom written still counts as slow from the beginning of its next write.
         let last = self.last.filter(|(ended_ms, _)| now_ms <= ended_ms + FRESH_MS || !self.running.is_empty());
-        running.chain(last.map(|(_, latency_ms)| latency_ms)).max()
+        running.chain(self.stalled_ms).chain(last.map(|(_, latency_ms)| latency_ms)).max()
     }
 }
 
@@ -135,6 +137,11 @@ impl DiskHealth {
             state.running.swap_remove(at);
         }
         state.last = Some((now_ms, now_ms.saturating_sub(write.from_ms)));
+    }
+
+    /// Sets for how long a write has stood still that is not timed here, if one does.
+    pub fn set_stalled_write(&self, stalled_ms: Option<u64>) {
+        self.0.lock().stalled_ms = stalled_ms;
     }
 
     /// Notes what the device has read and written for all its users. `total_bytes` is asked only while writes are slow.
@@ -165,7 +172,7 @@ impl DiskHealth {
         state.slow_ms = latency_ms.filter(|ms| *ms >= SLOW_MS).unwrap_or(state.slow_ms);
 
         // Only the time of writing counts against the disk, or one long sync before a lull would condemn it.
-        let is_to_blame = !state.running.is_empty() && now_ms > state.busy_until_ms;
+        let is_to_blame = (!state.running.is_empty() || state.stalled_ms.is_some()) && now_ms > state.busy_until_ms;
         let is_slow = own_ms.map(|ms| ms >= SLOW_MS).filter(|is_slow| !is_slow || is_to_blame);
         let was_outlier = state.outlier.holds();
         let is_worse = own_ms.zip(peers_ms).map_or(was_outlier, |(own, peers)| own >= OUTLIER_FACTOR * peers);
@@ -257,6 +264,16 @@ mod tests {
             }
             assert_eq!((disk.is_outlier(), disk.slow_latency_ms().is_some()), (is_slow, is_slow));
         }
+    }
+
+    #[test]
+    fn a_stall_is_named_although_no_log_is_written() {
+        let disk = DiskHealth::default();
+        for now_ms in (1_000..=7_000).step_by(100) {
+            disk.set_stalled_write(Some(now_ms));
+            disk.sample(&[], now_ms);
+        }
+        assert_eq!(verdicts(&disk), (false, Some(7_000)));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use warren_proto::ids::NodeId;
 use warren_queue_host::queue::hosts::QueueHosts;
@@ -11,6 +12,8 @@ use warren_raft::runtime::clock;
 
 use super::Boot;
 
+/// The classic store writes rounds of any size, mostly to the page cache. So their time shows only a stall.
+const CLASSIC_STALL: Duration = Duration::from_secs(1);
 /// The kernel counts in sectors of this size, whatever the device's own are.
 const SECTOR_BYTES: u64 = 512;
 
@@ -18,8 +21,12 @@ const SECTOR_BYTES: u64 = 512;
 pub(super) fn compare(boot: &Boot, own: &Arc<DiskHealth>, hosts: &Arc<QueueHosts>) {
     let queues = Disk::at(&boot.config.queues_data, hosts.quorum.disk());
     let own = Disk::at(&boot.config.data, own);
+    let hosts = Arc::downgrade(hosts);
 
     boot.transport.exchange_gauges(move |peers| {
+        let writing = hosts.upgrade().and_then(|hosts| hosts.classic.writing_for());
+        own.health.set_stalled_write(writing.filter(|time| *time >= CLASSIC_STALL).map(|time| time.as_millis() as u64));
+
         let of_queues = queues.sample(peers, 0);
         let is_same = Arc::ptr_eq(&own.health, &queues.health);
         let of_own = if is_same { of_queues } else { own.sample(peers, DiskReport::BITS) };

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use warren_env::time::Instant;
 use warren_proto::ids::GroupId;
 use warren_queues::MsgIds;
 
@@ -86,6 +87,8 @@ pub(crate) struct State {
     /// See [`Store::after_removals`].
     pub after_removals: Vec<Callback>,
     pub closing: bool,
+    /// When the writer's thread began the round that it is in.
+    pub round_began: Option<Instant>,
 }
 
 /// The messages of all classic queues of a node. Appends to one queue must not overlap in time.
@@ -243,6 +246,11 @@ impl Store {
     pub fn traffic(&self, queue: Option<GroupId>) -> DiskTraffic {
         let traffic = &self.shared.state.lock().index.traffic;
         queue.map_or(traffic.total, |queue| traffic.by_queue.get(&queue).copied().unwrap_or_default())
+    }
+
+    /// For how long the writer has been in its current round. It never waits, so `None` may also mean a busy lock.
+    pub fn writing_for(&self) -> Option<Duration> {
+        Some(self.shared.state.try_lock()?.round_began?.elapsed())
     }
 
     /// Disk and memory in use.

@@ -298,6 +298,11 @@ impl ClassicHost {
         self.cx.store.traffic(queue)
     }
 
+    /// For how long the store's current write has been under way.
+    pub fn writing_for(&self) -> Option<std::time::Duration> {
+        self.cx.store.writing_for()
+    }
+
     /// Disk and memory that the messages of all classic queues take.
     pub fn store_stats(&self) -> StoreStats {
         self.cx.store.stats()

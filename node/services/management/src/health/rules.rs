@@ -279,8 +279,7 @@ impl<'a> Rules<'a> {
         }
 
         let times: Vec<String> = slow.iter().map(|(node, ms)| format!("{ms} ms on {}", node.name)).collect();
-        let reason =
-            format!("A synced write has lately taken {}. Confirms may wait for these disks.", times.join(", "));
+        let reason = format!("A write has lately taken {}. Confirms may wait for these disks.", times.join(", "));
         let remedy = "See whether the volumes are throttled or out of burst credit. On each host, run:";
         let nodes: Vec<&Node> = slow.into_iter().map(|(node, _)| node).collect();
         self.add(Problem::SlowWrites, &nodes, &[], reason, remedy, "iostat -x 1".to_owned());

@@ -62,12 +62,15 @@ impl Driver {
 fn run(shared: &Shared, mut writer: Writer) -> Result<()> {
     loop {
         let mut state = shared.state.lock();
+        state.round_began = None;
         while let Some(deadline) = writer.idle_until(&state) {
             if shared.work.thread.wait_until(&mut state, deadline.into_std()).timed_out() {
                 break;
             }
         }
         let round = writer.take_round(&mut state);
+        // The last round syncs all segments, however long that takes.
+        state.round_began = (!state.closing).then(warren_env::time::Instant::now);
         drop(state);
         if writer.step(round)?.is_break() {
             return Ok(());
