@@ -40,6 +40,16 @@ pub async fn provision(configuration: &Configuration, broker: &Broker) -> Result
     Ok(())
 }
 
+/// Warns of the administrator that 0.5.0 made from an application's password, for as long as that password opens it.
+pub fn report_stray_user(configuration: &Configuration, broker: &Broker) {
+    let Some(password) = &configuration.bitnami.application_password else { return };
+    if broker.metadata().user("user").is_some_and(|user| user.verify(password.as_bytes())) {
+        tracing::warn!(
+            "the application's RABBITMQ_PASSWORD opens the account `user`, which 0.5.0 created; delete it if unused"
+        );
+    }
+}
+
 /// Whether a user is as Bitnami's variables made it. A start script that reads the same variables adds it again.
 pub fn has_made(configuration: &Configuration, broker: &Broker, name: &str) -> bool {
     let defaults = &configuration.settings.defaults;

@@ -71,7 +71,7 @@ pub fn report_other_names(Configuration { data_dir, node, settings, .. }: &Confi
         tracing::warn!(
             %node,
             others = others.join(", "),
-            "starting empty beside another node's data; to use that, restore the host name or set WARREN_NODENAME"
+            "starting empty beside another node's data; to use that, restore the host name or the NODENAME"
         );
     }
 }

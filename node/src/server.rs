@@ -465,6 +465,7 @@ impl Server {
         if state.identity.cluster.is_none() {
             crate::bitnami::provision(&self.configuration, broker).await.map_err(BootError::Provision)?;
         }
+        crate::bitnami::report_stray_user(&self.configuration, broker);
         first_boot::complete(&self.configuration).map_err(BootError::Initialized)?;
         let shovels = warren_shovel::Service::start(broker, settings.shovel.clone());
         let standby = warren_standby::Service::start(broker, Arc::new(warren_standby::HttpDialer));

@@ -72,6 +72,8 @@ pub struct Provisions {
     pub has_user: bool,
     /// Whether `RABBITMQ_PASSWORD` was left to the application that `RABBITMQ_USER` names.
     pub has_application_login: bool,
+    /// That application's password, if the variable itself holds it and the application is not named `user`.
+    pub application_password: Option<String>,
     /// Further virtual hosts of a new cluster, with their default queue types.
     pub vhosts: Vec<(String, Option<QueueKind>)>,
     /// Whether the secret is that of `RABBITMQ_ERL_COOKIE`.
@@ -272,6 +274,10 @@ impl<'a> Bitnami<'a> {
         Provisions {
             has_user,
             has_application_login,
+            application_password: self
+                .environment
+                .raw("RABBITMQ_PASSWORD")
+                .filter(|_| has_application_login && self.environment.raw("RABBITMQ_USER").as_deref() != Some("user")),
             vhosts,
             has_secret: self.identity.secret.is_some(),
             has_defaults: self.has_defaults(),
