@@ -21,6 +21,7 @@ const REMOTE_MESSAGES: usize = BATCH;
 const BODY_BYTES: usize = 1024;
 /// Publishes whose confirms are awaited together.
 const BATCH: usize = 500;
+const CONNECT_ATTEMPTS: usize = 10;
 const CONFIRM_LIMIT: Duration = Duration::from_secs(60);
 
 /// Fills one queue before the faults, and keeps publishing to it.
@@ -37,7 +38,16 @@ impl BacklogWorkload {
 }
 
 async fn fill(context: &Arc<Context>) -> Result<(), OperationError> {
-    let session = context.connect(0).await?;
+    // A load balancer may try its dead nodes first.
+    let mut connected = context.connect(0).await;
+    for _ in 1..CONNECT_ATTEMPTS {
+        if connected.is_ok() {
+            break;
+        }
+        connected = context.connect(0).await;
+    }
+
+    let session = connected?;
     session.confirm().await?;
     let scribe = Scribe::new(context, NAME, 0);
     let messages = if context.remote.is_some() { REMOTE_MESSAGES } else { MESSAGES };
