@@ -12,6 +12,8 @@ use super::{ALLOWANCE, LARGE, SMALL_READ};
 
 /// A connection whose incomplete message others wait for is closed if it takes this long for [`LARGE`] bytes.
 pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A transaction that others wait for counts as idle if it takes this long for as much.
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a connection that has the turn looks whether queues have caught up.
 const QUEUES_POLL: Duration = Duration::from_millis(2);
 /// How often any other that waits looks for room. It is woken for its turn.
@@ -103,7 +105,13 @@ impl Inflow {
     pub fn check_progress(&mut self, reading: bool) -> Result<(), Stalled> {
         let State::Claiming(claim) = &mut self.state else { return Ok(()) };
         claim.awaited.take_if(|_| !reading);
-        if claim.awaited.is_some_and(|(since, _)| since.elapsed() >= CLOSE_TIMEOUT) {
+        let Some((since, _)) = claim.awaited else { return Ok(()) };
+
+        // A client may keep a transaction open for as long as it likes.
+        if claim.has_transaction && since.elapsed() >= IDLE_TIMEOUT {
+            claim.awaited = None;
+            claim.incomplete.account.intake.turns.lock().mark_idle(claim.id);
+        } else if since.elapsed() >= CLOSE_TIMEOUT {
             self.state = State::Small;
             return Err(Stalled);
         }
@@ -160,7 +168,8 @@ struct Claim {
     /// How long to wait before asking again; `None` if it may grow.
     wait: Option<Duration>,
     must_finish: bool,
-    /// Since when others have waited for its incomplete message without progress, and its size then.
+    has_transaction: bool,
+    /// Since when others have waited for it without progress, and its size then.
     awaited: Option<(Instant, usize)>,
 }
 
@@ -175,6 +184,7 @@ impl Claim {
             wake,
             wait: None,
             must_finish: false,
+            has_transaction: false,
             awaited: None,
         })
     }
@@ -201,8 +211,8 @@ impl Claim {
         self.must_finish = turns.is_overdraft(self.id);
         drop(turns);
 
-        // A client may keep a transaction open for as long as it likes.
-        let is_awaited = verdict == Verdict::Awaited && self.wait.is_none() && held.uncommitted == 0;
+        self.has_transaction = held.uncommitted > 0;
+        let is_awaited = verdict == Verdict::Awaited && self.wait.is_none();
         let stalled = self.awaited.filter(|(_, then)| bytes.abs_diff(*then) < LARGE);
         self.awaited = is_awaited.then_some(stalled.unwrap_or((now, bytes)));
     }

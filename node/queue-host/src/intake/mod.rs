@@ -23,6 +23,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use warren_cluster::alarms::Exhaustion;
 
 pub use account::Account;
 use account::{Kind, Usage};
@@ -50,8 +51,8 @@ pub struct Intake {
 
 impl Intake {
     /// Empty, with room for `limit` bytes.
-    pub fn new(limit: usize) -> Arc<Self> {
-        let turns = Mutex::new(Turns::new(limit));
+    pub fn new(limit: usize, memory: Exhaustion) -> Arc<Self> {
+        let turns = Mutex::new(Turns::new(limit, memory));
         Arc::new(Intake { limit, usage: Usage::default(), accounts: Mutex::default(), turns })
     }
 

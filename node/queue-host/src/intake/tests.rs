@@ -2,7 +2,7 @@
 
 use futures_util::FutureExt as _;
 
-use super::inflow::CLOSE_TIMEOUT;
+use super::inflow::{CLOSE_TIMEOUT, IDLE_TIMEOUT};
 use super::turns::STALL_TIMEOUT;
 use super::*;
 
@@ -31,7 +31,7 @@ async fn is_admitted(inflow: &mut Inflow, held: Held) -> bool {
 
 /// Has a connection for each of `vhosts` send `size` bytes at one pace. Returns the most that they held together.
 fn peak(vhosts: &[&str], size: usize, held: fn(usize) -> Held) -> usize {
-    let intake = Intake::new(LIMIT);
+    let intake = Intake::new(LIMIT, Exhaustion::default());
     let mut connections: Vec<(Inflow, usize)> = vhosts.iter().map(|vhost| (connect(&intake, vhost), 0)).collect();
     let mut peak = 0;
     while !connections.is_empty() {
@@ -65,7 +65,7 @@ async fn many_virtual_hosts_share_one_ceiling() {
 
 #[tokio::test(start_paused = true)]
 async fn only_the_virtual_host_that_holds_the_buffers_is_short_of_them() {
-    let intake = Intake::new(LIMIT);
+    let intake = Intake::new(LIMIT, Exhaustion::default());
     let [mut loud, mut quiet] = ["a", "b"].map(|vhost| connect(&intake, vhost));
     assert!(loud.admit(Held { buffers: LIMIT, ..Held::default() }));
     assert!(quiet.admit(Held { buffers: LARGE, ..Held::default() }));
@@ -76,7 +76,7 @@ async fn only_the_virtual_host_that_holds_the_buffers_is_short_of_them() {
 
 #[tokio::test(start_paused = true)]
 async fn the_next_in_line_is_woken_for_its_turn() {
-    let intake = Intake::new(LIMIT);
+    let intake = Intake::new(LIMIT, Exhaustion::default());
     let [mut idle, mut first, mut second] = ["a"; 3].map(|vhost| connect(&intake, vhost));
     assert!(idle.admit(transaction(2 * LIMIT)) && first.admit(message(LIMIT + LARGE)));
     assert!(!second.admit(message(2 * LARGE)) && second.retry().now_or_never().is_none());
@@ -87,7 +87,7 @@ async fn the_next_in_line_is_woken_for_its_turn() {
 
 #[tokio::test(start_paused = true)]
 async fn unconfirmed_messages_hold_back_only_the_large_ones_of_their_virtual_host() {
-    let intake = Intake::new(LIMIT);
+    let intake = Intake::new(LIMIT, Exhaustion::default());
     let mut inflow = connect(&intake, "a");
     let unconfirmed = intake.charge("a", 5 * LIMIT);
     assert!(inflow.admit(message(LARGE)));
@@ -101,7 +101,7 @@ async fn unconfirmed_messages_hold_back_only_the_large_ones_of_their_virtual_hos
 #[tokio::test(start_paused = true)]
 async fn at_the_ceiling_a_stalled_message_is_closed_and_a_transaction_is_awaited() {
     for (held, closes) in [(message as fn(usize) -> Held, true), (transaction, false)] {
-        let intake = Intake::new(LIMIT);
+        let intake = Intake::new(LIMIT, Exhaustion::default());
         let [mut largest, mut stalled, mut last] = ["a"; 3].map(|vhost| connect(&intake, vhost));
         assert!(largest.admit(held(3 * LIMIT)) && stalled.admit(held(LIMIT + LARGE)));
         assert!(!last.admit(held(2 * LARGE)) && is_admitted(&mut last, held(2 * LARGE)).await);
@@ -119,7 +119,7 @@ async fn at_the_ceiling_a_stalled_message_is_closed_and_a_transaction_is_awaited
 
 #[tokio::test(start_paused = true)]
 async fn messages_for_a_paused_queue_hold_back_others_only_beyond_their_own_room() {
-    let intake = Intake::new(LIMIT);
+    let intake = Intake::new(LIMIT, Exhaustion::default());
     let [mut next_in_turn, mut other] = ["a"; 2].map(|vhost| connect(&intake, vhost));
     let first = intake.charge("a", 5 * LIMIT).unwrap();
     assert!(!next_in_turn.admit(message(2 * LARGE)) && !other.admit(message(2 * LARGE)));
@@ -135,4 +135,21 @@ async fn messages_for_a_paused_queue_hold_back_others_only_beyond_their_own_room
     first.set_paused(false);
     drop((first, second, other, next_in_turn));
     assert_eq!(intake.used(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_transaction_is_awaited_only_close_to_the_watermark() {
+    let memory = Exhaustion::default();
+    memory.measure_headroom(400, 800);
+    let intake = Intake::new(LIMIT, memory.clone());
+    let [mut idle, mut next] = ["a"; 2].map(|vhost| connect(&intake, vhost));
+    assert!(idle.admit(transaction(5 * LIMIT)) && !next.admit(transaction(2 * LIMIT + LARGE)));
+
+    assert!(idle.admit(transaction(5 * LIMIT)));
+    tokio::time::sleep(IDLE_TIMEOUT).await;
+    assert!(idle.check_progress(true).is_ok() && next.admit(transaction(3 * LIMIT)));
+
+    memory.measure_headroom(700, 800);
+    assert!(!is_admitted(&mut next, transaction(4 * LIMIT)).await);
+    assert!(connect(&intake, "b").admit(message(LIMIT / 2)));
 }

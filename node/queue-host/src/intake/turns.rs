@@ -3,12 +3,16 @@
 //! Each virtual host has its own line, whose oldest claim has the turn. A turn that stalls passes on, and leaves its
 //! bytes behind. That ends at a *ceiling*, from where only the largest claim grows. So the claims take at most the
 //! ceiling and one more claim, and one of them can always finish.
+//!
+//! A client may not go on with that largest claim before its other connections are read. So an idle transaction is
+//! awaited only while the process is close to its watermark.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
+use warren_cluster::alarms::Exhaustion;
 use warren_env::time::Instant;
 
 use super::LARGE;
@@ -51,9 +55,13 @@ impl Ranking {
         self.bytes = self.bytes - from + to;
     }
 
-    /// The largest claim, if the others have reached `ceiling`.
-    fn awaited(&self, ceiling: usize) -> Option<ClaimId> {
-        self.sizes.last().filter(|(largest, _)| self.bytes - largest >= ceiling).map(|(_, id)| *id)
+    /// The bytes of all claims but the largest.
+    fn rest(&self) -> usize {
+        self.bytes - self.sizes.last().map_or(0, |(largest, _)| *largest)
+    }
+
+    fn largest(&self) -> Option<ClaimId> {
+        self.sizes.last().map(|(_, id)| *id)
     }
 }
 
@@ -75,6 +83,8 @@ struct Entry {
     /// When it last made progress or had to wait, and its size then.
     progress: (Instant, usize),
     is_waiting: bool,
+    /// It is a transaction that was idle while it was awaited.
+    was_idle: bool,
     wake: Arc<Notify>,
 }
 
@@ -90,6 +100,7 @@ impl Entry {
 #[derive(Debug, Default)]
 pub(super) struct Turns {
     limit: usize,
+    memory: Exhaustion,
     entries: BTreeMap<ClaimId, Entry>,
     ranking: Ranking,
     lines: BTreeMap<Arc<str>, Line>,
@@ -98,14 +109,15 @@ pub(super) struct Turns {
 }
 
 impl Turns {
-    pub fn new(limit: usize) -> Self {
-        Turns { limit, ..Turns::default() }
+    pub fn new(limit: usize, memory: Exhaustion) -> Self {
+        Turns { limit, memory, ..Turns::default() }
     }
 
     /// Adds an empty claim. `wake` is notified when its turn comes.
     pub fn add(&mut self, wake: Arc<Notify>, now: Instant) -> ClaimId {
         self.last_number += 1;
-        let entry = Entry { bytes: 0, ticket: None, freed: 0, progress: (now, 0), is_waiting: false, wake };
+        let entry =
+            Entry { bytes: 0, ticket: None, freed: 0, progress: (now, 0), is_waiting: false, was_idle: false, wake };
         self.entries.insert(self.last_number, entry);
         self.last_number
     }
@@ -125,7 +137,7 @@ impl Turns {
 
     /// Whether the claims fill the budget, and this one is the largest.
     pub fn is_overdraft(&self, id: ClaimId) -> bool {
-        self.ranking.bytes >= self.limit && self.ranking.awaited(0) == Some(id)
+        self.ranking.bytes >= self.limit && self.ranking.largest() == Some(id)
     }
 
     /// Notes a claim's size. `has_room` is asked with the size of the node's largest claim.
@@ -180,16 +192,43 @@ impl Turns {
         }
     }
 
+    /// Notes that an awaited transaction makes no progress.
+    pub fn mark_idle(&mut self, id: ClaimId) {
+        if let Some(entry) = self.entries.get_mut(&id) {
+            entry.was_idle = true;
+        }
+    }
+
     /// The claim that the others of a virtual host wait for.
     fn next(&self, vhost: &str) -> Option<(ClaimId, Verdict)> {
-        if let Some(id) = self.ranking.awaited(self.limit.saturating_mul(NODE_CEILING)) {
+        if self.is_at_node_ceiling()
+            && let Some(id) = self.awaited(&self.ranking)
+        {
             return Some((id, Verdict::Awaited));
         }
 
         let line = self.lines.get(vhost)?;
         let oldest = *line.queue.values().next()?;
-        let awaited = line.ranking.awaited(self.limit.saturating_mul(VHOST_CEILING));
+        let awaited = self.awaited(&line.ranking).filter(|_| line.ranking.rest() >= self.vhost_ceiling());
         Some(awaited.map_or((oldest, Verdict::Turn), |id| (id, Verdict::Awaited)))
+    }
+
+    fn vhost_ceiling(&self) -> usize {
+        self.limit.saturating_mul(VHOST_CEILING)
+    }
+
+    /// What a virtual host holds above its own ceiling does not count, or it could stop all others by itself.
+    fn is_at_node_ceiling(&self) -> bool {
+        let excess = |line: &Line| line.ranking.rest().saturating_sub(self.vhost_ceiling());
+        let above = self.ranking.rest().checked_sub(self.limit.saturating_mul(NODE_CEILING));
+        above.is_some_and(|above| above >= self.lines.values().map(excess).sum::<usize>())
+    }
+
+    /// The claim that is awaited once `ranking` is at its ceiling.
+    fn awaited(&self, ranking: &Ranking) -> Option<ClaimId> {
+        let id = ranking.largest()?;
+        let may_pass = self.entries.get(&id)?.was_idle && self.memory.has_headroom();
+        (!may_pass).then_some(id)
     }
 
     /// A stalled connection may never ask again, so any other ends its turn.
