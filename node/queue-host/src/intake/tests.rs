@@ -16,6 +16,12 @@ fn transaction(uncommitted: usize) -> Held {
     Held { uncommitted, ..Held::default() }
 }
 
+fn ample_memory() -> Exhaustion {
+    let memory = Exhaustion::default();
+    memory.measure_headroom(400, 800);
+    memory
+}
+
 fn connect(intake: &Arc<Intake>, vhost: &str) -> Inflow {
     Inflow::new(&intake.account(vhost))
 }
@@ -31,7 +37,7 @@ async fn is_admitted(inflow: &mut Inflow, held: Held) -> bool {
 
 /// Has a connection for each of `vhosts` send `size` bytes at one pace. Returns the most that they held together.
 fn peak(vhosts: &[&str], size: usize, held: fn(usize) -> Held) -> usize {
-    let intake = Intake::new(LIMIT, Exhaustion::default());
+    let intake = Intake::new(LIMIT, ample_memory());
     let mut connections: Vec<(Inflow, usize)> = vhosts.iter().map(|vhost| (connect(&intake, vhost), 0)).collect();
     let mut peak = 0;
     while !connections.is_empty() {
@@ -65,7 +71,7 @@ async fn many_virtual_hosts_share_one_ceiling() {
 
 #[tokio::test(start_paused = true)]
 async fn only_the_virtual_host_that_holds_the_buffers_is_short_of_them() {
-    let intake = Intake::new(LIMIT, Exhaustion::default());
+    let intake = Intake::new(LIMIT, ample_memory());
     let [mut loud, mut quiet] = ["a", "b"].map(|vhost| connect(&intake, vhost));
     assert!(loud.admit(Held { buffers: LIMIT, ..Held::default() }));
     assert!(quiet.admit(Held { buffers: LARGE, ..Held::default() }));
@@ -76,7 +82,7 @@ async fn only_the_virtual_host_that_holds_the_buffers_is_short_of_them() {
 
 #[tokio::test(start_paused = true)]
 async fn the_next_in_line_is_woken_for_its_turn() {
-    let intake = Intake::new(LIMIT, Exhaustion::default());
+    let intake = Intake::new(LIMIT, ample_memory());
     let [mut idle, mut first, mut second] = ["a"; 3].map(|vhost| connect(&intake, vhost));
     assert!(idle.admit(transaction(2 * LIMIT)) && first.admit(message(LIMIT + LARGE)));
     assert!(!second.admit(message(2 * LARGE)) && second.retry().now_or_never().is_none());
@@ -87,7 +93,7 @@ async fn the_next_in_line_is_woken_for_its_turn() {
 
 #[tokio::test(start_paused = true)]
 async fn unconfirmed_messages_hold_back_only_the_large_ones_of_their_virtual_host() {
-    let intake = Intake::new(LIMIT, Exhaustion::default());
+    let intake = Intake::new(LIMIT, ample_memory());
     let mut inflow = connect(&intake, "a");
     let unconfirmed = intake.charge("a", 5 * LIMIT);
     assert!(inflow.admit(message(LARGE)));
@@ -99,9 +105,9 @@ async fn unconfirmed_messages_hold_back_only_the_large_ones_of_their_virtual_hos
 }
 
 #[tokio::test(start_paused = true)]
-async fn at_the_ceiling_a_stalled_message_is_closed_and_a_transaction_is_awaited() {
+async fn at_the_ceiling_a_stalled_message_is_closed_and_a_transaction_is_not() {
     for (held, closes) in [(message as fn(usize) -> Held, true), (transaction, false)] {
-        let intake = Intake::new(LIMIT, Exhaustion::default());
+        let intake = Intake::new(LIMIT, ample_memory());
         let [mut largest, mut stalled, mut last] = ["a"; 3].map(|vhost| connect(&intake, vhost));
         assert!(largest.admit(held(3 * LIMIT)) && stalled.admit(held(LIMIT + LARGE)));
         assert!(!last.admit(held(2 * LARGE)) && is_admitted(&mut last, held(2 * LARGE)).await);
@@ -113,13 +119,13 @@ async fn at_the_ceiling_a_stalled_message_is_closed_and_a_transaction_is_awaited
             assert!(largest.admit(held(3 * LIMIT)) && largest.must_finish() && !last.must_finish());
             assert_eq!(largest.check_progress(reading).is_err(), closes);
         }
-        assert_eq!(is_admitted(&mut last, held(LIMIT)).await, closes);
+        assert!(is_admitted(&mut last, held(LIMIT)).await);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn messages_for_a_paused_queue_hold_back_others_only_beyond_their_own_room() {
-    let intake = Intake::new(LIMIT, Exhaustion::default());
+    let intake = Intake::new(LIMIT, ample_memory());
     let [mut next_in_turn, mut other] = ["a"; 2].map(|vhost| connect(&intake, vhost));
     let first = intake.charge("a", 5 * LIMIT).unwrap();
     assert!(!next_in_turn.admit(message(2 * LARGE)) && !other.admit(message(2 * LARGE)));
@@ -139,8 +145,7 @@ async fn messages_for_a_paused_queue_hold_back_others_only_beyond_their_own_room
 
 #[tokio::test(start_paused = true)]
 async fn an_idle_transaction_is_awaited_only_close_to_the_watermark() {
-    let memory = Exhaustion::default();
-    memory.measure_headroom(400, 800);
+    let memory = ample_memory();
     let intake = Intake::new(LIMIT, memory.clone());
     let [mut idle, mut next] = ["a"; 2].map(|vhost| connect(&intake, vhost));
     assert!(idle.admit(transaction(5 * LIMIT)) && !next.admit(transaction(2 * LIMIT + LARGE)));
@@ -152,4 +157,15 @@ async fn an_idle_transaction_is_awaited_only_close_to_the_watermark() {
     memory.measure_headroom(700, 800);
     assert!(!is_admitted(&mut next, transaction(4 * LIMIT)).await);
     assert!(connect(&intake, "b").admit(message(LIMIT / 2)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn close_to_the_watermark_only_the_limit_fits_beside_a_huge_transaction() {
+    let memory = ample_memory();
+    let intake = Intake::new(LIMIT, memory.clone());
+    let [mut huge, mut next] = ["a"; 2].map(|vhost| connect(&intake, vhost));
+    assert!(huge.admit(transaction(3 * LIMIT)) && next.admit(transaction(LIMIT + LARGE)));
+
+    memory.measure_headroom(700, 800);
+    assert!(!is_admitted(&mut next, transaction(LIMIT + 2 * LARGE)).await);
 }

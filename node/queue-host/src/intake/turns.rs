@@ -209,12 +209,20 @@ impl Turns {
 
         let line = self.lines.get(vhost)?;
         let oldest = *line.queue.values().next()?;
-        let awaited = self.awaited(&line.ranking).filter(|_| line.ranking.rest() >= self.vhost_ceiling());
+        let awaited = self.awaited(&line.ranking).filter(|_| self.is_at_vhost_ceiling(&line.ranking));
         Some(awaited.map_or((oldest, Verdict::Turn), |id| (id, Verdict::Awaited)))
     }
 
     fn vhost_ceiling(&self) -> usize {
         self.limit.saturating_mul(VHOST_CEILING)
+    }
+
+    /// Beside a claim that exceeds the limit by itself, the ceiling is lower while the process is close to its watermark.
+    /// That leaves the remaining memory to other virtual hosts.
+    fn is_at_vhost_ceiling(&self, ranking: &Ranking) -> bool {
+        let rest = ranking.rest();
+        let is_tight = ranking.bytes - rest >= self.limit && !self.memory.has_headroom();
+        rest >= if is_tight { self.limit } else { self.vhost_ceiling() }
     }
 
     /// What a virtual host holds above its own ceiling does not count, or it could stop all others by itself.
