@@ -119,6 +119,9 @@ fn loaded_nodes_take_a_new_setting_binary_and_secret() {
     remove_line(&cluster[0], "hartbeat = 17");
     for node in cluster.iter() {
         write_secret(node, SECRET, "the new secret");
+    }
+    assert_fails(&cluster[0], &[], 69, "would not decrypt");
+    for node in cluster.iter() {
         write_secret(node, PREVIOUS_SECRET, "the old secret");
     }
     assert_fails(&cluster[0], &[], 69, "no secret in common");
@@ -156,7 +159,7 @@ fn loaded_nodes_take_a_new_setting_binary_and_secret() {
     load.await_confirms(100);
     load.finish();
 
-    // No check can know that a port will be taken.
+    // The check does not look for other programs' ports.
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     add_line(&cluster[1], &format!("listeners.tcp.taken = {}", taken.local_addr().unwrap()));
     let untouched = format!("as they were: {}, {}", cluster[2].name(), cluster[0].name());
@@ -182,4 +185,19 @@ fn a_lone_node_restarts_with_consent_and_names_the_flags_to_enable() {
     assert_eq!(done["feature_flags"], json!(["warren_0.6.0"]));
     assert!(done["warnings"].to_string().contains("queue 'lone'"), "{done}");
     assert_eq!(boots(&cluster), [2]);
+
+    let node = &cluster[0];
+    let clash = format!("listeners.tcp.clash = {}", node.peer_address());
+    for (line, words) in [(clash.as_str(), "another listener"), ("log.file = /dev/null/log", "/dev/null/log")] {
+        add_line(node, line);
+        assert_fails(node, &["--accept-pause"], 69, words);
+        remove_line(node, line);
+    }
+
+    // An interrupted command must not leave its node drained.
+    let mut command = node.start_ctl(&["rolling_restart", "--accept-pause"]);
+    wait_for("the drain", SOON, || (node.log().matches("entering maintenance mode").count() == 2).then_some(()));
+    command.kill().unwrap();
+    command.wait().unwrap();
+    wait_for("the restart", SOON, || (boots(&cluster) == [3]).then_some(()));
 }

@@ -71,6 +71,21 @@ fn add_metrics_listeners(listeners: &mut ClientListeners, state: &Arc<NodeState>
     }
 }
 
+/// The addresses without which the node does not start. It does without a default port that is taken.
+pub fn required_addresses(settings: &Settings) -> Vec<Listen> {
+    let Settings { management, prometheus, plugins, .. } = settings;
+    let mut addresses = Vec::new();
+    if plugins.contains(Plugin::Management.name()) {
+        addresses.extend(management.http(default_ip(settings)).filter(|_| management.names_http_port()));
+        addresses.extend(management.https());
+    }
+    if plugins.contains(Plugin::Prometheus.name()) {
+        addresses.extend(prometheus.http(default_ip(settings)).filter(|_| prometheus.tcp.port.is_some()));
+        addresses.extend(prometheus.https().filter(|_| prometheus.ssl.port.is_some()));
+    }
+    addresses
+}
+
 fn listener_options(
     plain: &ListenerOptions,
     tls: Option<TlsAcceptor>,

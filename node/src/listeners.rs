@@ -227,6 +227,35 @@ pub fn any_address() -> IpAddr {
     }
 }
 
+/// Finds addresses that the host lacks or that two listeners claim. It binds no configured port: the node may have it.
+pub fn check(settings: &Settings) -> Result<(), ListenError> {
+    let enabled =
+        frontends::listeners().filter(|kind| kind.plugin.is_none_or(|plugin| settings.plugins.contains(plugin)));
+    let mut all: Vec<Listen> = enabled.flat_map(|kind| (kind.addresses)(settings)).collect();
+    all.extend(crate::http::required_addresses(settings));
+    all.push(Listen::Tcp { ip: settings.peer.ip, port: settings.peer.port });
+
+    let mut claimed: Vec<(Option<IpAddr>, u16)> = Vec::new();
+    for listen in all {
+        let Listen::Tcp { ip, port } = listen else { return Err(ListenError::Unsupported(listen.to_string())) };
+        let unusable = |error| ListenError::Unusable(listen.to_string(), error);
+        if let Some(ip) = ip {
+            std::net::TcpListener::bind((ip, 0)).map_err(unusable)?;
+        }
+
+        let overlaps = |other: Option<IpAddr>| {
+            ip.zip(other).is_none_or(|(a, b)| {
+                a == b || (a.is_ipv4() == b.is_ipv4() && (a.is_unspecified() || b.is_unspecified()))
+            })
+        };
+        if port != 0 && claimed.iter().any(|(other, taken)| *taken == port && overlaps(*other)) {
+            return Err(unusable(io::Error::other("another listener of this node has that port")));
+        }
+        claimed.push((ip, port));
+    }
+    Ok(())
+}
+
 fn bind(listen: &Listen, options: &ListenerOptions) -> Result<Listener, ListenError> {
     let address = match listen {
         Listen::Tcp { ip, port } => SocketAddr::new(ip.unwrap_or_else(any_address), *port),

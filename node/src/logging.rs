@@ -62,13 +62,12 @@ pub fn start(log: &Log, default_dir: &Path, node: &str) -> io::Result<Option<Log
         LogFile::open(path.clone(), rotation, mode)
             .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
     };
-    let name = log.file_name.clone().unwrap_or_else(|| format!("{node}.log"));
+    let [name, audit_name] = file_names(log, node);
     let file = log.file.enabled.then(|| open(&name, log.rotation, LOG_MODE)).transpose()?;
 
     let mut outputs = Outputs { settings: log.clone(), filters: Vec::new(), spools: Vec::new(), audit: None };
     if log.audit.enabled {
-        let name = log.audit.file_name.clone().unwrap_or_else(|| format!("{node}.audit.jsonl"));
-        let audit = AuditFile::start(open(&name, log.audit.rotation, AUDIT_MODE)?)?;
+        let audit = AuditFile::start(open(&audit_name, log.audit.rotation, AUDIT_MODE)?)?;
         outputs.spools.push(("audit", Arc::clone(&audit.spool)));
         outputs.audit = Some(audit);
     }
@@ -87,6 +86,28 @@ pub fn start(log: &Log, default_dir: &Path, node: &str) -> io::Result<Option<Log
     let _ = tracing::subscriber::set_global_default(tracing_subscriber::registry().with(layers));
     let _ = OUTPUTS.set(outputs);
     Ok(file)
+}
+
+/// Those of the log and of the audit log.
+fn file_names(log: &Log, node: &str) -> [String; 2] {
+    [
+        log.file_name.clone().unwrap_or_else(|| format!("{node}.log")),
+        log.audit.file_name.clone().unwrap_or_else(|| format!("{node}.audit.jsonl")),
+    ]
+}
+
+/// Fails if [`start`] could not write its files. It creates nothing.
+pub fn check(log: &Log, default_dir: &Path, node: &str) -> io::Result<()> {
+    let files = file_names(log, node).into_iter().zip([log.file.enabled, log.audit.enabled]);
+    for (name, _) in files.filter(|(_, is_enabled)| *is_enabled) {
+        let path = std::path::absolute(log.dir.as_deref().unwrap_or(default_dir).join(name))?;
+        // What is missing would be created in the nearest directory that exists.
+        let mut results = path.ancestors().map(|path| rustix::fs::access(path, rustix::fs::Access::WRITE_OK));
+        if let Some(Err(error)) = results.find(|result| *result != Err(rustix::io::Errno::NOENT)) {
+            return Err(io::Error::other(format!("{}: {error}", path.display())));
+        }
+    }
+    Ok(())
 }
 
 /// Opens those that are enabled, and gives each with its name and its settings.

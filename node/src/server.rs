@@ -498,6 +498,7 @@ impl Server {
         };
 
         drop(maintenance);
+        let transition = if transition == Transition::Upgrade { drain(state, signals).await } else { transition };
         tasks.shutdown().await;
         tracing::info!("stopping");
         standby.stop().await;
@@ -558,6 +559,20 @@ impl Server {
             }
         });
     }
+}
+
+/// Drains for a rolling restart. A signal or a command that stops the node meanwhile wins over the restart.
+async fn drain(state: &NodeState, signals: &mut Signals) -> Transition {
+    tracing::info!(binary = %app::INSTALLED.display(), "restarting with the installed binary");
+    let drained = tokio::select! {
+        drained = warren_management::maintenance::drain(state, crate::admin::OPERATOR) => drained,
+        () = signals.stop() => return Transition::Exit,
+    };
+    if let Err(error) = drained {
+        // The shutdown closes clients and transfers leaders too.
+        tracing::warn!(%error, "failed to drain before the restart");
+    }
+    state.requested().await
 }
 
 /// Returns only if the program could not be executed.

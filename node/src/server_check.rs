@@ -16,7 +16,7 @@ use crate::boot_definitions::Definitions;
 use crate::boot_error::BootError;
 use crate::config::Configuration;
 use crate::exit::Exit;
-use crate::{app, data_dir, server};
+use crate::{app, data_dir, listeners, logging, server};
 
 /// How long the installed binary may take. Large definitions need seconds.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -28,8 +28,10 @@ const MAX_OUTPUT: u64 = 32 << 10;
 pub struct NextBoot {
     /// Warren's release.
     pub version: String,
-    /// `None` if it would generate a secret.
+    /// Those that open links. `None` if it would generate a secret.
     pub secrets: Option<Fingerprints>,
+    /// Those that decrypt stored URIs.
+    pub uri_secrets: Option<Fingerprints>,
     /// As [`directories`] gives them.
     pub directories: Vec<String>,
 }
@@ -66,14 +68,18 @@ pub fn run(configuration: &Configuration) -> Exit {
 fn next_boot(configuration: &Configuration) -> Result<NextBoot, BootError> {
     let Configuration { data_dir: dir, node, settings, .. } = configuration;
     Definitions::read(&settings.definitions)?;
+    listeners::check(settings)?;
+    logging::check(&settings.log, &dir.join("log"), node.as_str()).map_err(BootError::LogFile)?;
     server::check_streams(configuration, &data_dir::node_dir(dir, node))?;
 
     let secret = data_dir::existing_secret(dir, configuration.secret.as_deref())?;
     let previous = data_dir::previous_secret(dir, configuration.previous_secret.as_deref())?;
-    let accepted = previous.as_deref().filter(|_| settings.peer.accept_previous_secret).map(str::as_bytes);
+    let previous = previous.as_deref().map(str::as_bytes);
+    let accepted = previous.filter(|_| settings.peer.accept_previous_secret);
     Ok(NextBoot {
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        secrets: secret.map(|secret| Fingerprints::new(secret.as_bytes(), accepted)),
+        secrets: secret.as_ref().map(|secret| Fingerprints::new(secret.as_bytes(), accepted)),
+        uri_secrets: secret.map(|secret| Fingerprints::new(secret.as_bytes(), previous)),
         directories: directories(configuration),
     })
 }

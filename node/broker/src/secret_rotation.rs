@@ -12,11 +12,13 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use warren_cluster::peer_calls::{Callers, PeerCalls, reply_json};
+use warren_metastore::records::{GlobalParameter, Parameter, Standby};
 use warren_proto::ids::NodeId;
 use warren_raft::transport::CallTarget;
 
 use crate::config::NodeConfig;
 use crate::node::Broker;
+use crate::uri_cipher::UriCipher;
 
 /// Replies with the node's [`Fingerprints`]. Only a node that accepts a previous secret calls it.
 const FINGERPRINTS: &str = "secret/fingerprints";
@@ -31,7 +33,7 @@ pub struct Fingerprints {
 }
 
 impl Fingerprints {
-    /// `previous` is given only if it opens links.
+    /// Of the secrets that open links, or of those that decrypt URIs.
     pub fn new(current: &[u8], previous: Option<&[u8]>) -> Self {
         let hash = |secret: &[u8]| {
             let hash = Sha256::new_with_prefix("warren secret fingerprint\0").chain_update(secret).finalize();
@@ -69,6 +71,28 @@ impl NodeConfig {
     pub fn secret_fingerprints(&self) -> Fingerprints {
         Fingerprints::new(&self.secret, self.accepted_previous_secret().map(|secret| &secret[..]))
     }
+}
+
+/// Whether a stored URI is encrypted with a secret that this node has, and that is not among the `next` ones.
+pub fn would_lose_uris(broker: &Broker, next: Option<Fingerprints>) -> bool {
+    let view = broker.metadata().projections().load();
+    let tree = view.tree();
+    let parameters = view.vhosts().flat_map(|vhost| Parameter::list(tree, &vhost.name).unwrap_or_default());
+    let mut values: Vec<serde_json::Value> = parameters.map(|stored| stored.record.value).collect();
+    values.extend(GlobalParameter::list(tree).unwrap_or_default().into_iter().map(|(_, stored)| stored.record.value));
+    // A halted standby neither uses its URLs nor encrypts them again.
+    if let Ok(Some(standby)) = Standby::get(tree)
+        && !standby.is_halted
+    {
+        values.push(serde_json::from_str(&standby.sealed_urls).unwrap_or_default());
+    }
+
+    let config = broker.config();
+    let own = config.previous_secret.iter().chain([&config.secret]);
+    own.filter(|secret| next.is_none_or(|next| !next.overlaps(Fingerprints::new(secret, None)))).any(|dropped| {
+        let cipher = UriCipher::new(dropped, None);
+        values.iter().any(|value| cipher.decrypt(value.clone()) != *value)
+    })
 }
 
 pub(crate) fn register_calls(broker: &Arc<Broker>, calls: &PeerCalls) {

@@ -1,22 +1,22 @@
 //! A node's part in `rolling_restart`: the plan, and its own restart.
 //!
 //! The command line talks to one node, which forwards each step to the member that it is for. No node keeps any state
-//! of the operation, and a member drains and restarts within one step. So the command may end at any moment.
+//! of the operation, and a member drains and restarts by itself. So the command may end at any moment.
 //!
 //! The two ends are of different releases during an upgrade: names and fields only get added.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::LazyLock;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use warren_broker::Broker;
-use warren_broker::secret_rotation::Fingerprints;
+use warren_broker::secret_rotation::{self, Fingerprints};
 use warren_management::health::{self, Affected, Health, Pauses};
 use warren_management::history::Operation;
 use warren_management::wire::Request;
-use warren_management::{Process, Progress, Result, Transition, maintenance, peers};
+use warren_management::{Process, Progress, Result, Transition, peers};
 use warren_proto::ids::NodeId;
 
 use super::response::{CommandResult, reply};
@@ -35,7 +35,9 @@ pub const STEP: &str = "restart_step";
 pub const ACCEPT_PAUSE: &str = "accept-pause";
 
 /// Longer than the installed binary may take.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(70);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(80);
+/// How long a check waits for URIs to be encrypted again, which follows the restart that brought a new secret.
+const ENCRYPTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Queues that one list names. The others are only counted.
 const MAX_NAMED: usize = 20;
 
@@ -74,7 +76,7 @@ pub enum Stage {
     Waiting(Vec<String>),
     /// Its files have changed since the plan, and it would not boot.
     Refused(String),
-    /// It has drained, and stops or boots.
+    /// It drains, stops or boots.
     Restarting,
     /// It is back, and its replicas of these groups are behind.
     CatchingUp(Vec<String>),
@@ -87,6 +89,7 @@ pub async fn plan(state: &NodeState, request: &Request) -> Result<Plan> {
     let broker = state.broker()?;
     let health = survey(state).await?;
     refuse_if_any(&health.nodes_out_of_service())?;
+    refuse_if_any(&health.nodes_without_rolling_restart())?;
 
     // This node goes last, so that it can still report on another that does not return.
     let mut names: Vec<String> = broker.metadata().nodes().iter().map(|node| node.name.to_string()).collect();
@@ -133,8 +136,8 @@ fn secret_mismatch(members: &[Member]) -> Option<String> {
         let mut later = members.iter().skip(index + 1);
         let other = later.find(|other| !reaches(Some(other.secrets)) || !reaches(other.next.secrets))?;
         Some(format!(
-            "nodes {} and {} would have no secret in common. To change the secret, give every node the new one, the old \
-             one in .erlang.cookie.previous, and peer.accept_previous_secret = true.",
+            "nodes {} and {} would have no secret in common during or after the restart. To change the secret, give \
+             every node the new one, the old one in .erlang.cookie.previous, and peer.accept_previous_secret = true.",
             member.name, other.name
         ))
     })
@@ -150,6 +153,8 @@ pub async fn check(state: &NodeState) -> Result<Member> {
     if let Some((old, new)) = directories.iter().zip(&next.directories).find(|(old, new)| old != new) {
         return Err(unavailable(format!("it would use {new}, but its data is in {old}: stop it to move the data")));
     }
+    check_uris(broker, next.uri_secrets).await?;
+
     Ok(Member {
         name: broker.name().to_owned(),
         boot: *BOOT,
@@ -159,6 +164,21 @@ pub async fn check(state: &NodeState) -> Result<Member> {
         secrets: broker.config().secret_fingerprints(),
         warnings: unreplicated(broker),
     })
+}
+
+/// Fails if the node could no longer decrypt the stored URIs.
+async fn check_uris(broker: &Broker, next: Option<Fingerprints>) -> Result<()> {
+    let deadline = Instant::now() + ENCRYPTION_TIMEOUT;
+    while secret_rotation::would_lose_uris(broker, next) {
+        if broker.config().previous_secret.is_none() || Instant::now() >= deadline {
+            return Err(unavailable(
+                "its secrets would not decrypt the stored URIs of shovels, upstreams or the standby. Restart once with \
+                 the new secret in .erlang.cookie and the old one in .erlang.cookie.previous.",
+            ));
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    Ok(())
 }
 
 fn unreplicated(broker: &Broker) -> Vec<String> {
@@ -207,11 +227,11 @@ async fn advance(state: &NodeState, request: &Request) -> Result<Stage> {
         return Ok(waiting);
     }
 
-    Operation::new("rolling_restart", OPERATOR.name()).with(ACCEPT_PAUSE, request.flag(ACCEPT_PAUSE)).record(broker);
-    maintenance::drain(state, OPERATOR).await?;
-    // An operator's `stop` during the drain wins.
+    // The server drains, since a call ends when its caller leaves.
     if !state.is_ending() {
-        tracing::info!(binary = %app::INSTALLED.display(), "restarting with the installed binary");
+        Operation::new("rolling_restart", OPERATOR.name())
+            .with(ACCEPT_PAUSE, request.flag(ACCEPT_PAUSE))
+            .record(broker);
         state.request(Transition::Upgrade);
     }
     Ok(Stage::Restarting)

@@ -73,7 +73,7 @@ pub async fn run(call: &Call) -> Exit {
 
 /// Repeats the step until the node is back and up to date. Each stage has the command's timeout.
 async fn restart(call: &Call, member: &Member, label: &str) -> Result<()> {
-    report(call, &format!("{label}: draining as soon as it is safe to stop"));
+    report(call, &format!("{label}: waiting until it is safe to stop"));
     let mut stage = Stage::Waiting(Vec::new());
     let mut seen = vec![discriminant(&stage)];
     let mut began = Instant::now();
@@ -83,10 +83,10 @@ async fn restart(call: &Call, member: &Member, label: &str) -> Result<()> {
         // Errors are expected while a node is away, so they only explain a timeout.
         let error = step(call, member).await.map(|next| stage = next).err();
         let status = match &stage {
-            Stage::Waiting(groups) if groups.is_empty() => "has not confirmed its drain".to_owned(),
+            Stage::Waiting(groups) if groups.is_empty() => "has not confirmed its restart".to_owned(),
             Stage::Waiting(groups) => format!("is needed for the majority of {}", groups.join(", ")),
             Stage::Refused(why) => return Err(Error::new(Code::Unavailable, format!("was not restarted: {why}"))),
-            Stage::Restarting => "has drained, and is not back yet".to_owned(),
+            Stage::Restarting => "has begun to restart, and is not back yet".to_owned(),
             Stage::CatchingUp(groups) => format!("is back, and behind on {}", groups.join(", ")),
             Stage::Done => {
                 report(call, &format!("{label}: is back and up to date"));

@@ -94,7 +94,7 @@ pub enum Transition {
     Exit,
     /// It restarts in place, with its app in this state.
     Restart(App),
-    /// It restarts in place, with the binary that is now installed.
+    /// It restarts in place, with the binary that is now installed. It drains before the shutdown.
     Upgrade,
 }
 

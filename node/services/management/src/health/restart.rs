@@ -31,6 +31,13 @@ impl Health {
         described.collect()
     }
 
+    /// Describes each node of a release that has no rolling restart. Such a node reports no configuration either.
+    pub fn nodes_without_rolling_restart(&self) -> Vec<String> {
+        let old =
+            self.running().filter(|node| node.signs().is_some_and(|signs| signs.outlook.config.shared.is_empty()));
+        old.map(|node| format!("node {} is older than 0.6: restart it with its supervisor", node.name)).collect()
+    }
+
     /// The groups that stop with one of their nodes, however long their replicas have had to catch up.
     pub fn without_spare_voter(&self) -> Vec<Affected> {
         by_name(self.groups.iter().filter(|group| lacks_spare_voter(group)).map(|group| &group.id))
