@@ -221,6 +221,7 @@ async fn advance(state: &NodeState, request: &Request) -> Result<Stage> {
         return Ok(waiting);
     }
     if let Err(error) = check(state).await {
+        broker.maintenance().withdraw_stop();
         return Ok(Stage::Refused(error.message));
     }
     if let Some(waiting) = claim_turn(state, request).await? {

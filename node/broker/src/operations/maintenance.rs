@@ -79,6 +79,11 @@ impl Maintenance {
         *self.announced_stop.lock() = Some(AnnouncedStop { since, renewed: Instant::now() });
     }
 
+    /// Takes an announced stop back, so that other nodes do not wait for its lease to end.
+    pub fn withdraw_stop(&self) {
+        *self.announced_stop.lock() = None;
+    }
+
     /// Since when this node has been announcing its stop, in ms of cluster time.
     pub fn stopping_since(&self) -> Option<u64> {
         self.announced_stop.lock().filter(|stop| stop.renewed.elapsed() < ANNOUNCEMENT_LEASE).map(|stop| stop.since)
