@@ -8,11 +8,19 @@ from collections.abc import Callable
 from contextlib import suppress
 
 import pika
-from commands import until
+from commands import TIMEOUT, until
+from pika.adapters.utils.connection_workflow import AMQPConnectorException
 from pika.exceptions import AMQPError
 
 QUEUE = "orders"
+# An IndexError means that no node runs.
+OUTAGES = (AMQPError, AMQPConnectorException, OSError, IndexError)
 Parameters = Callable[[], list[pika.ConnectionParameters]]
+
+
+def loopback(port: int) -> pika.ConnectionParameters:
+    """A node on this machine, which may be emulated and too slow for pika's own limits."""
+    return pika.ConnectionParameters("127.0.0.1", port, heartbeat=0, socket_timeout=TIMEOUT, stack_timeout=TIMEOUT)
 
 
 class Traffic:
@@ -29,8 +37,7 @@ class Traffic:
     def publish(self) -> None:
         numbers = itertools.count()
         while not self.stopping.wait(0.1):
-            # An IndexError means that no node runs.
-            with suppress(AMQPError, OSError, IndexError), pika.BlockingConnection(random.choice(self.nodes())) as connection:
+            with suppress(*OUTAGES), pika.BlockingConnection(random.choice(self.nodes())) as connection:
                 channel = connection.channel()
                 channel.confirm_delivery()
                 while not self.stopping.is_set():
@@ -45,14 +52,14 @@ class Traffic:
 
     def stop(self) -> None:
         self.stopping.set()
-        self.thread.join(60)
+        self.thread.join(TIMEOUT)
 
     def lost(self) -> set[bytes]:
         """Stops, empties the queue, and returns the confirmed messages that it did not have."""
         self.stop()
         missing = set(self.confirmed)
         with pika.BlockingConnection(self.nodes()) as connection:
-            for method, _, body in connection.channel().consume(QUEUE, auto_ack=True, inactivity_timeout=30):
+            for method, _, body in connection.channel().consume(QUEUE, auto_ack=True, inactivity_timeout=TIMEOUT):
                 missing.discard(body)
                 if method is None or not missing:
                     break

@@ -16,7 +16,7 @@ import yaml
 from commands import TIMEOUT, run
 from testcontainers.community.rabbitmq import RabbitMqContainer
 from testcontainers.core.config import testcontainers_config
-from traffic import Traffic
+from traffic import Traffic, loopback
 
 ROOT = Path(__file__).resolve().parents[2]
 IMAGE = os.environ["WARREN_IMAGE"]
@@ -49,8 +49,8 @@ def project(text: str, directory: Path) -> Iterator[Compose]:
 
 
 def address(compose: Compose, service: str) -> pika.ConnectionParameters:
-    host, port = compose("port", service, "5672").split(":")
-    return pika.ConnectionParameters(host, int(port))
+    _, port = compose("port", service, "5672").split(":")
+    return loopback(int(port))
 
 
 class Docker(unittest.TestCase):

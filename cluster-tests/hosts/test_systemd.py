@@ -5,9 +5,8 @@ import subprocess
 import unittest
 from pathlib import Path
 
-import pika
 from commands import TIMEOUT, run, until
-from traffic import Traffic
+from traffic import Traffic, loopback
 
 PACKAGE = os.environ["WARREN_TEST_PACKAGE"]
 # The packaged unit, and two copies with other nodes.
@@ -41,7 +40,7 @@ class Package(unittest.TestCase):
             run("timeout", str(TIMEOUT), "systemctl", "enable", "--now", *UNITS)
 
             # A unit that has started serves clients and commands.
-            traffic = Traffic(lambda: [pika.ConnectionParameters("127.0.0.1", port) for port in PORTS])
+            traffic = Traffic(lambda: [loopback(port) for port in PORTS])
             self.addCleanup(traffic.stop)
             run("warren", "ctl", "await_online_nodes", "3")
             for check in [self.check_crash, self.check_upgrade]:
