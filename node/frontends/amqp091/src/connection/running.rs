@@ -229,6 +229,11 @@ impl Running {
             self.framed.transport.cooperate().await;
             if was_interrupted {
                 self.resume()?;
+                // The batch is still open if something else holds its frames now.
+                if !self.framed.transport.must_yield() {
+                    self.end_batch()?;
+                    self.resume()?;
+                }
                 armed = self.arm(timer.as_mut(), armed);
                 continue;
             }

@@ -129,6 +129,11 @@ impl Running {
 
             if self.must_hold(&frame) {
                 self.keep(frame, frames);
+                // A yield leaves the batch open. Ending it costs a request to each queue, and the wider a fan-out is,
+                // the more often it yields: the work would grow with the square of the queues.
+                if self.framed.transport.must_yield() {
+                    return Ok(());
+                }
                 break;
             }
             self.frame(frame)?;
