@@ -53,10 +53,11 @@ fn a_leader_whose_file_system_is_frozen_is_replaced_and_takes_part_again_after_t
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[(frozen + 1) % 3]).await.unwrap();
         publish(&channel, queue, 20..21, Duration::from_secs(60)).await;
-        println!("another leader confirmed {:?} after the freeze", began.elapsed());
+        println!("the queue confirmed {:?} after the freeze", began.elapsed());
         publish(&channel, queue, 21..100, amqp::REPLY_TIMEOUT).await;
     });
-    assert_ne!(cluster.wait_leader(queue), frozen);
+    // The followers' disks make a majority, so the confirms come before the leadership moves.
+    wait_for("another leader", Duration::from_secs(25), || (cluster.wait_leader(queue) != frozen).then_some(()));
     std::thread::sleep(Duration::from_secs(30).saturating_sub(began.elapsed()));
     assert!(cluster[frozen].exited().is_none(), "it ended after half a minute");
     cluster.thaw_disk(frozen);
