@@ -46,6 +46,8 @@ pub(super) enum Verdict {
 struct Ranking {
     sizes: BTreeSet<(usize, ClaimId)>,
     bytes: usize,
+    /// The size and id of the claim that counts as the largest.
+    leader: Option<(usize, ClaimId)>,
 }
 
 impl Ranking {
@@ -53,6 +55,12 @@ impl Ranking {
         self.sizes.remove(&(from, id));
         self.sizes.extend((to > 0).then_some((to, id)));
         self.bytes = self.bytes - from + to;
+
+        // The lead changes only by a clear margin. Claims that grow at one pace would otherwise overtake each other
+        // with every read, and all pass a ceiling as the largest.
+        let top = self.sizes.last().copied();
+        let leader = self.leader.map(|(size, leader)| (if leader == id { to } else { size }, leader));
+        self.leader = leader.filter(|&(size, _)| size > 0 && top.is_some_and(|(top, _)| top <= size + LARGE)).or(top);
     }
 
     /// The bytes of all claims but the largest.
@@ -61,7 +69,7 @@ impl Ranking {
     }
 
     fn largest(&self) -> Option<ClaimId> {
-        self.sizes.last().map(|(_, id)| *id)
+        self.leader.map(|(_, id)| id)
     }
 }
 
