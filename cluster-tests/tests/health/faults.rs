@@ -91,7 +91,7 @@ const FAULTS: &[Fault] = &[
             site.cluster[2].break_disk(DiskFault::Stall);
             publish(&site.cluster[0], "orders", b"missed", 1);
         },
-        expected: says("warning", &["replica_behind", "at_risk"], [false, false, true]),
+        expected: says("warning", &["slow_disk", "replica_behind", "at_risk"], [false, false, true]),
         mend: |site| site.cluster[2].mend_disk(),
     },
     Fault {

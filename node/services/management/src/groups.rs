@@ -119,7 +119,7 @@ pub struct Replica {
     pub supported: (u16, u16),
     /// The last index of its log. Older releases report neither this nor `voter`.
     pub last_index: Option<u64>,
-    /// The last index that it has applied. Releases before 0.4 do not report it.
+    /// The last index that it has applied and synced. Releases before 0.4 do not report it.
     pub applied: Option<u64>,
     /// Whether it votes.
     pub voter: Option<bool>,
@@ -187,7 +187,8 @@ pub fn local_replicas(broker: &Broker, request: &Request) -> Vec<Replica> {
             log: status.last_index.saturating_sub(status.snapshot_index),
             effective: status.version.0,
             last_index: Some(status.last_index),
-            applied: Some(status.applied),
+            // A member may apply entries ahead of its disk, but stands in for others only with what it has synced.
+            applied: Some(status.applied.min(status.last_written)),
             voter: status.membership.member(status.me).map(|own| own.role == MemberRole::Voter),
             incomplete: streams.is_incomplete(status.group) || damaged.binary_search(&status.group).is_ok(),
             missing_bytes: streams.local_status(status.group).map(|stream| stream.missing_bytes),
