@@ -70,7 +70,7 @@ fn a_member_whose_disk_was_slower_than_the_others_says_what_it_has_applied_since
     c.record_sent = true;
     c.ask(leader, &pushes(0..1));
     let appended = c.status(leader).expect("leads").last_index;
-    c.run_until(5000, |c| c.status(slow).is_some_and(|s| s.applied == appended));
+    c.run_until(5000, |c| c.status(slow).is_some_and(|s| s.applied == appended && s.last_written == appended));
     let node = c.nodes[slow].id;
     let said = c.sent.iter().filter(|(from, ..)| *from == node).map(|(.., message)| message.applied);
     assert_eq!(said.max(), Some(appended));
