@@ -68,9 +68,16 @@ fn an_election_among_slow_disks_ends() {
         c.sync_delay.extend((1..).zip(delays.iter().copied()));
         c.crash(0);
         c.run_until(45_000, |c| c.leader().is_some());
-        let leader = c.leader();
-        c.run(10_000);
-        assert!(c.leader().is_some(), "{leader:?} was deposed with {delays:?} under seed {seed}");
+
+        // The first to write can look slower than its idle peers. Only such a leader may be replaced.
+        let first = c.leader().unwrap();
+        if c.driver(first).disk().is_outlier() {
+            c.run(30_000);
+        }
+        let reign = |c: &Cluster| c.leader().map(|leader| (leader, c.status(leader).unwrap().term));
+        let settled = reign(&c);
+        c.run(30_000);
+        assert!(settled.is_some() && reign(&c) == settled, "{settled:?} did not last with {delays:?}, seed {seed}");
     }
 }
 
