@@ -228,7 +228,7 @@ impl Running {
             let was_interrupted = self.framed.transport.must_yield();
             self.framed.transport.cooperate().await;
             if was_interrupted {
-                self.resume()?;
+                self.resume_held()?;
                 // The batch is still open if something else holds its frames now.
                 if !self.framed.transport.must_yield() {
                     self.end_batch()?;

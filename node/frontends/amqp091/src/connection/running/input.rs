@@ -32,6 +32,11 @@ impl Running {
         // Frames keep their order: late ones, then held ones, then what is still in the socket's buffer.
         self.refresh_blockers();
         self.handle_late()?;
+        self.resume_held()
+    }
+
+    /// Goes on with the held frames, in the batch that is open.
+    pub(super) fn resume_held(&mut self) -> Result<(), End> {
         if !self.late.is_empty() {
             return Ok(());
         }
