@@ -169,7 +169,7 @@ fuzz: setup-build ## fuzz each parser for ten minutes (SECONDS, JOBS, TARGETS)
 
 differential: setup-clients build ## compare with RabbitMQ 4.2.5 on generated programs (PROGRAMS, SEED, MINUTES)
 	WARREN_TEST_PROGRAMS=$(or $(PROGRAMS),2000) WARREN_TEST_SEED=$(or $(SEED),1) WARREN_TEST_SECONDS=$$((60 * $(or $(MINUTES),60))) \
-	  $(CARGO) test --locked --workspace --features warren/tested --test clusters -- --ignored --nocapture differential::rabbitmq
+	  $(CARGO) test --locked --workspace --features warren/tested --test clusters -- --ignored --nocapture protocols::differential::rabbitmq
 
 SIMULATE = $(CARGO_TARGET_DIR)/debug/warren-broker-sim
 

@@ -105,29 +105,30 @@ fi
 needed_by_modules python-clients 'Program::(python|paste)|Pytest::|pass_package|suite\('
 needed_by_modules node-clients 'Program::node'
 needed_by_modules openssl 'Pki::|openssl '
-needs_program chromium report::tests::a_browser_ web_ui:: web_amqp::a_browser_ stomp::a_browser_ network::sign_in::
-needs_program consul registries::five_nodes_form_one_cluster_through_consul registries::consul_
-needs_program etcd registries::five_nodes_form_one_cluster_through_etcd registries::etcd_
-needs_program etcdctl registries::five_nodes_form_one_cluster_through_etcd registries::etcd_
-needs_program mosquitto_pub mqtt::clients_work_on_any_node
+needs_program chromium report::tests::a_browser_ management::web_ui:: protocols::web_amqp::a_browser_ \
+  protocols::stomp::a_browser_ network::sign_in::
+needs_program consul clustering::registries::five_nodes_form_one_cluster_through_consul clustering::registries::consul_
+needs_program etcd clustering::registries::five_nodes_form_one_cluster_through_etcd clustering::registries::etcd_
+needs_program etcdctl clustering::registries::five_nodes_form_one_cluster_through_etcd clustering::registries::etcd_
+needs_program mosquitto_pub protocols::mqtt::clients_work_on_any_node
 needs_program python3 host_tap::
-needs_program rsyslogd audit::logs_reach_syslog
+needs_program rsyslogd management::audit::logs_reach_syslog
 needs_program slapd network::ldap::
-needs_program xz released_data::
+needs_program xz upgrades::released_data::
 needs_program iptables-restore host_netns:: host_tap:: real_faults:: operators::a_run_takes_ operators::the_standard_test_ without_root::
 if is_root; then
   needs_program ip host_netns::
-  needs_program mkfs.ext4 real_disks:: host_disks:: host_netns::hosts_ real_faults::
+  needs_program mkfs.ext4 faults::real_disks:: host_disks:: host_netns::hosts_ real_faults::
   needs_program mkfs.xfs host_disks::xfs_
 fi
 
-needs has_loop_devices "root and loop devices" real_disks:: host_disks::ext4_ host_disks::xfs_ host_disks::a_frozen_disk_
+needs has_loop_devices "root and loop devices" faults::real_disks:: host_disks::ext4_ host_disks::xfs_ host_disks::a_frozen_disk_
 needs has_network_namespaces "root and network namespaces" host_netns::exactly_ host_netns::two_nodes_ host_netns::loss_ \
   operators::a_run_takes_ operators::the_standard_test_
-needs is_root root operators::root_leaves_
+needs is_root root operations::operators::root_leaves_
 needs has_tap_devices "root and TAP devices" host_tap::
 needs has_loop_devices_and_namespaces "root, loop devices and network namespaces" real_faults:: host_netns::hosts_
-needs has_user_namespaces "user namespaces" released_data:: deployment::discovery_follows_
+needs has_user_namespaces "user namespaces" upgrades::released_data:: operations::deployment::discovery_follows_
 needs nobody_has_user_namespaces "root, and user namespaces for other users" without_root::
 
 # .config/nextest.toml keeps the cluster tests from crowding each other

@@ -18,7 +18,7 @@ use crate::{Cluster, Node};
 
 pub(crate) const GIVEN_BACK: u8 = b'.';
 /// The ignored test that calls [`run`]. The keeper is the tests' own program, so it needs no build of its own.
-const ENTRY_POINT: &str = "shared_clusters::keeper";
+const ENTRY_POINT: &str = "harness::shared_clusters::keeper";
 /// The variable with the id of the process that runs the tests.
 const RUNNER: &str = "WARREN_TEST_RUNNER";
 /// Idle nodes exchange heartbeats, which soon costs more than a new start.

@@ -90,7 +90,7 @@ fn operators_clear_the_cache_and_add_signing_keys() {
         .arg("--ports", cluster.ports())
         .arg("--pki", pki.path(""))
         .arg("--listen", claim.amqp(0))
-        .arg("--ctl", &crate::amqp10::describe(&cluster[0])["ctl"])
+        .arg("--ctl", &crate::protocols::amqp10::describe(&cluster[0])["ctl"])
         .pass();
 }
 

@@ -27,7 +27,7 @@ fn the_http_api_follows_its_settings() {
         .line(SETTINGS)
         .line(&pki.options("management.ssl", "server"));
     let cluster = setup.line(&format!("management.ssl.port = {}", ports.amqp(0))).start(1);
-    crate::http_api::suite(&cluster, "settings")
+    crate::management::http_api::suite(&cluster, "settings")
         .arg("--other-port", ports.amqp(0))
         .arg("--ca-file", pki.path("ca.pem"))
         .pass();

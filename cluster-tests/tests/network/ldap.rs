@@ -37,7 +37,7 @@ fn passes(case: &str, logged: &[&str]) {
         .arg("--listen", ldap)
         .arg("--log", cluster[0].log_path().display())
         .arg("--pki", pki.path(""))
-        .arg("--ctl", &crate::amqp10::describe(&cluster[0])["ctl"])
+        .arg("--ctl", &crate::protocols::amqp10::describe(&cluster[0])["ctl"])
         .pass();
     let log = cluster[0].log();
     for text in logged {

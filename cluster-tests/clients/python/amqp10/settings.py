@@ -1,4 +1,4 @@
-"""A node with the configuration in tests/amqp10.rs."""
+"""A node with the configuration in tests/protocols/amqp10.rs."""
 
 from proton import symbol
 

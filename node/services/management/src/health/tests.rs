@@ -1,4 +1,4 @@
-//! Clusters and faults that would take many processes. `cluster-tests/tests/health.rs` compares the surfaces.
+//! Clusters and faults that would take many processes. `cluster-tests/tests/management/health` compares the surfaces.
 
 use serde_json::json;
 use warren_metastore::records::QueueKind;

@@ -122,5 +122,5 @@ fn every_protocol_waits_for_the_routes_of_a_node_that_is_behind() {
         service(&cluster[followers[1]]).await.failpoint(slow_disk).await.expect("the failpoint is set");
         followers
     });
-    crate::gates::pass_package(&cluster, &claim, &followers, "gates", "behind");
+    crate::queues::gates::pass_package(&cluster, &claim, &followers, "gates", "behind");
 }

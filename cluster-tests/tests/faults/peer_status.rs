@@ -10,7 +10,7 @@ use lapin::{BasicProperties, Channel, Connection, Consumer};
 use serde_json::Value;
 use warren_cluster_tests::{Cluster, Node, Setup, Stop, amqp, runtime, wait_for};
 
-use crate::message_safety::{self, wait_ready};
+use crate::queues::message_safety::{self, wait_ready};
 
 const SOON: Duration = Duration::from_secs(60);
 const REPLY_TO: &str = "amq.rabbitmq.reply-to";

@@ -1,4 +1,4 @@
-//! What Testcontainers, the cluster operator and start scripts wait for. The image itself is tested in `../containers`.
+//! What Testcontainers, the cluster operator and start scripts wait for. The image itself is tested in `../../containers`.
 
 use std::fs;
 use std::io::{Read as _, Write as _};

@@ -2,7 +2,7 @@
 
 use warren_cluster_tests::{Program, Setup, Stop};
 
-use crate::gates::{pass_package, start};
+use crate::queues::gates::{pass_package, start};
 
 #[test]
 fn access_rules_hold_and_clients_get_what_they_ask_for() {

@@ -2,7 +2,7 @@
 
 use warren_cluster_tests::{Claim, Pytest, Setup, warren_binary};
 
-use crate::rabbitmq::RabbitMq;
+use crate::harness::rabbitmq::RabbitMq;
 
 fn variable(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().expect("a number"))

@@ -58,7 +58,7 @@ fn sessions_survive_mutated_frames() {
 
 #[test]
 fn the_frontend_does_not_go_through_amqp_091() {
-    assert!(!include_str!("../../node/frontends/amqp10/Cargo.toml").contains("warren-amqp091"));
+    assert!(!include_str!("../../../node/frontends/amqp10/Cargo.toml").contains("warren-amqp091"));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use warren_cluster_tests::{Claim, Pytest, Setup};
 
-use crate::amqp10::describe;
+use crate::protocols::amqp10::describe;
 
 fn suite(setup: Setup, count: usize, modules: &str) {
     let ports = Claim::new();

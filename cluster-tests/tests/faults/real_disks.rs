@@ -8,7 +8,7 @@ use lapin::Channel;
 use lapin::types::AMQPValue;
 use warren_cluster_tests::{Cluster, Load, Setup, amqp, rounds, runtime, wait_for};
 
-use crate::message_safety::declare;
+use crate::queues::message_safety::declare;
 
 /// The exit status of a node that stopped since its log cannot be written.
 const LOG_FAILED: i32 = 74;

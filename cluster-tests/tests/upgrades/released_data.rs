@@ -111,7 +111,7 @@ fn check_contents(release: &str, source: &str, cluster: &Cluster) {
     };
     Pytest::new("released", modules)
         .arg("--ports", cluster.ports())
-        .arg("--nodes", crate::http_api::describe(cluster))
+        .arg("--nodes", crate::management::http_api::describe(cluster))
         .arg("--source", source)
         .pass();
 }

@@ -8,7 +8,7 @@ use lapin::types::AMQPValue;
 use lapin::{Channel, ExchangeKind};
 use warren_cluster_tests::{Cluster, Node, Program, Setup, Stop, amqp, runtime, wait_for};
 
-use crate::message_safety::{declare, set_failpoint, text, wait_ready};
+use crate::queues::message_safety::{declare, set_failpoint, text, wait_ready};
 
 const SOON: Duration = Duration::from_secs(60);
 

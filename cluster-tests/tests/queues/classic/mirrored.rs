@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use warren_cluster_tests::{Node, Program, Setup, Stop, runtime, wait_for};
 
 use super::{Client, PERSISTENT};
-use crate::gates::{pass_package, start};
-use crate::message_safety::set_failpoint;
+use crate::queues::gates::{pass_package, start};
+use crate::queues::message_safety::set_failpoint;
 
 const SOON: Duration = Duration::from_secs(60);
 const MIRROR_ALL: [&str; 4] = ["set_policy", "ha", ".*", r#"{"ha-mode": "all"}"#];

@@ -251,7 +251,7 @@ fn a_node_starts_reloads_and_stops_as_its_systemd_unit_expects() {
     await_state(b"READY=1");
     TcpStream::connect(("127.0.0.1", cluster[0].amqp_port())).unwrap();
 
-    let unit = include_str!("../../node/packaging/warren.service");
+    let unit = include_str!("../../../node/packaging/warren.service");
     let reload = unit.lines().find_map(|line| line.strip_prefix("ExecReload=")).unwrap();
     let pid = cluster[0].pid().unwrap().to_string();
     expect(Command::new("sh").args(["-c", reload]).env("MAINPID", pid).output().unwrap(), 0, "");

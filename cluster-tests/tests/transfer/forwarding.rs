@@ -8,8 +8,8 @@ use warren_cluster_tests::{Claim, Cluster, Node, Program, Pytest, Setup, Stop, w
 use warren_proto::table::{FieldTable, FieldValue};
 use warren_queue_features::{Features, Scale};
 
+use crate::harness::rabbitmq::RabbitMq;
 use crate::network::pki::Pki;
-use crate::rabbitmq::RabbitMq;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -370,7 +370,7 @@ fn a_shovel_moves_from_a_silent_node_only_after_its_lease() {
 #[test]
 fn the_commands_of_the_manual_run() {
     let cluster = Setup::new().shovels().start(1);
-    let pages = [include_str!("../../docs/shovels.md"), include_str!("../../docs/federation.md")].concat();
+    let pages = [include_str!("../../../docs/shovels.md"), include_str!("../../../docs/federation.md")].concat();
     for line in pages.lines().filter_map(|line| line.strip_prefix("    warren ctl -n w1@localhost ")) {
         cluster[0].ctl_ok(&line.split(' ').map(|word| word.trim_matches('\'')).collect::<Vec<_>>());
     }

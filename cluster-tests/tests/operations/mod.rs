@@ -1,0 +1,11 @@
+//! Deploying nodes and operating them from the command line.
+
+mod command_line;
+mod deployment;
+mod local_cluster;
+mod maintenance;
+mod operators;
+mod perf;
+mod probes;
+mod rolling_restart;
+mod runbook;

@@ -1,0 +1,11 @@
+//! The queue types and their features.
+
+mod classic;
+mod classic_queues;
+pub mod gates;
+pub mod message_safety;
+mod outbox;
+mod queue_actions;
+mod quorum_queues;
+mod redeclared_queues;
+mod streams;
