@@ -56,7 +56,7 @@ else
 # The link keeps the folder that cargo has been told of, should the installation fail.
 setup-build:
 	@cluster-tests/setup.sh build
-	@cluster-tests/rocksdb-prebuilt.sh "$(ROCKSDB_LIB_DIR)" || \
+	@cluster-tests/setup/rocksdb-prebuilt.sh "$(ROCKSDB_LIB_DIR)" || \
 	  { cluster-tests/rocksdb.sh "$(ROCKSDB_COMPILED)" && ln -sfr "$(ROCKSDB_COMPILED)/librocksdb.a" "$(ROCKSDB_LIB_DIR)/"; }
 endif
 
@@ -115,17 +115,17 @@ image: ## the container image, with Docker, Podman or buildah (IMAGE, BASE, BUIL
 	@node/packaging/image.sh $(if $(BINARY),"$(BINARY)")
 
 run: setup-build ## three unoptimised nodes on loopback for a trial, until Ctrl-C
-	@CARGO="$(CARGO)" cluster-tests/trial.sh
+	@CARGO="$(CARGO)" cluster-tests/runners/trial.sh
 
 QUEUES ?= 20000
 BINDINGS ?= 100000
 CLIENTS ?= 20
 
 migration-demo: setup-clients release ## migrate three local nodes from the legacy store under load (QUEUES, BINDINGS, CLIENTS)
-	@cluster-tests/migration-demo.sh $(CARGO_TARGET_DIR)/release/warren $(QUEUES) $(BINDINGS) $(CLIENTS)
+	@cluster-tests/runners/migration-demo.sh $(CARGO_TARGET_DIR)/release/warren $(QUEUES) $(BINDINGS) $(CLIENTS)
 
 check: setup-nextest lint ## lint, unit and property tests: starts no cluster
-	@cluster-tests/run-tests.sh --quick
+	@cluster-tests/runners/run-tests.sh --quick
 
 TEST_PREREQUISITES = setup-clients setup-browser setup-jepsen setup-nextest build
 # nextest runs no doctests, so cargo does, with the features of `make build`.
@@ -133,18 +133,18 @@ DOCTESTS = $(CARGO) test --quiet --locked --workspace --features warren/tested -
 
 test: $(TEST_PREREQUISITES) ## unit tests, some simulations, and real clients of every protocol and queue type
 	$(DOCTESTS)
-	@cluster-tests/run-tests.sh --fast
+	@cluster-tests/runners/run-tests.sh --fast
 	@echo '"make test-slow" runs the other tests: scale, memory and the long scenarios.'
 
 test-slow: $(TEST_PREREQUISITES) ## the other tests: scale, memory and the long scenarios
-	@cluster-tests/run-tests.sh --slow
+	@cluster-tests/runners/run-tests.sh --slow
 
 test-all: $(TEST_PREREQUISITES) ## test and test-slow in one run, with one summary
 	$(DOCTESTS)
-	@cluster-tests/run-tests.sh
+	@cluster-tests/runners/run-tests.sh
 
 test-times: ## the slowest tests of the last run (COUNT)
-	@cluster-tests/test-times.sh $(COUNT)
+	@cluster-tests/runners/test-times.sh $(COUNT)
 
 test-full: $(TEST_PREREQUISITES) ## every test with new seeds, more rounds and at scale: hours (SEED repeats a run; SHORT=1, STEPS)
 	@SHORT="$(SHORT)" STEPS="$(STEPS)" cluster-tests/test-full.sh $(SEED)
@@ -155,7 +155,7 @@ test-hosts: $(if $(BINARY),,release) ## the package under systemd, the image und
 
 semver: setup-build ## check the three public crates against the last release (BASELINE)
 	@cluster-tests/setup.sh semver
-	@cluster-tests/semver.sh $(BASELINE)
+	@cluster-tests/runners/semver.sh $(BASELINE)
 
 lint: setup-lint ## formatting, clippy, ruff, shellcheck, eslint, tsc, licences and sources of dependencies
 	$(CARGO) fmt --all --check
@@ -180,7 +180,7 @@ bench: release ## throughput and latency of one node and of three, printed
 	@cluster-tests/bench.sh $(CARGO_TARGET_DIR)/release/warren
 
 figures: release ## measure beside RabbitMQ for up to an hour, and rewrite docs/performance.md (raw results in bench-results/)
-	@cluster-tests/figures.sh $(CARGO_TARGET_DIR)/release/warren
+	@cluster-tests/figures/figures.sh $(CARGO_TARGET_DIR)/release/warren
 
 JEPSEN = $(CARGO_TARGET_DIR)/debug/warren-jepsen
 JEPSEN_RUN = $(JEPSEN) test-all --bin $(CARGO_TARGET_DIR)/debug/warren-tested --store $(or $(JEPSEN_STORE),store)

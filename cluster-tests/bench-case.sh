@@ -142,7 +142,7 @@ backup() {
 neighbours() {
   local second=()
   [ ! -d "${BENCH_WARREN_DIR:-}" ] || second=(--second-cluster)
-  "$python" -B "$here/bench_neighbours.py" "$warren" "$first" "http://127.0.0.1:$(port 4)" --seconds "$seconds" "${second[@]}"
+  "$python" -B "$here/figures/bench_neighbours.py" "$warren" "$first" "http://127.0.0.1:$(port 4)" --seconds "$seconds" "${second[@]}"
 }
 
 case $case in
@@ -170,7 +170,7 @@ case $case in
     "$here/shovel-bench.sh" "$warren" "${first%/*}" "http://guest:guest@127.0.0.1:$(port 4)" "$(scaled 200000)" |
       awk '{ printf "{\"%s\": %d}\n", $1, $2 }' ;;
   http-classic | http-quorum)
-    python3 "$here/bench_http.py" "http://127.0.0.1:$(port 4)" --metrics "http://127.0.0.1:$(port 40)/metrics" \
+    python3 "$here/figures/bench_http.py" "http://127.0.0.1:$(port 4)" --metrics "http://127.0.0.1:$(port 40)/metrics" \
       --type "${case#http-}" --queues "$(scaled 10000)" --keep ;;
   # The queues are on the first node, and all clients on the others.
   fanout-classic)

@@ -10,8 +10,8 @@ broker=(--warren "$1")
 if [ "$1" = rabbitmq ]; then
   export BENCH_RABBITMQ_DATA=${TMPDIR:-/tmp}
   # Asking for the version installs it.
-  version=$("$here/rabbitmq.sh" version rabbit3)
+  version=$("$here/setup/rabbitmq.sh" version rabbit3)
   echo "RabbitMQ $version" >&2
-  broker=(--rabbitmq "$("$here/rabbitmq.sh" prefix rabbit3)")
+  broker=(--rabbitmq "$("$here/setup/rabbitmq.sh" prefix rabbit3)")
 fi
 PYTHONPATH=$here/clients/python exec "${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}/python/bin/python" -B -m drill "${broker[@]}" "${@:2}"

@@ -111,7 +111,7 @@ def warren(binary: Path, options: Sequence[str] = ()) -> Iterator[Warren]:
 @contextmanager
 def rabbitmq() -> Iterator[list[Disk]]:
     """It must be installed already, since the namespace has no route to a registry."""
-    script = Path(__file__).resolve().parents[1] / "rabbitmq.sh"
+    script = Path(__file__).resolve().parents[1] / "setup/rabbitmq.sh"
     with tempfile.TemporaryDirectory() as directory:
         os.environ.update(BENCH_RABBITMQ_DATA=directory, BENCH_RABBITMQ_PORT=str(AMQP_PORTS[0]))
         with cloud([Path(directory, "rabbit3", str(node + 1)) for node in NODES], PEER_PORTS) as disks:

@@ -1,7 +1,7 @@
 #!/bin/bash
 # Fails if a public crate has an incompatible change since the last release, or since REVISION: semver.sh [REVISION]
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 # 0.4.0 has no tag. A tag on HEAD is the release that is being checked, not its predecessor.
 baseline=${1:-$(git describe --tags --abbrev=0 --match 'v[0-9]*' HEAD^ 2>/dev/null || echo 789ff0dc)}
 

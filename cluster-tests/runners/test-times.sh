@@ -1,7 +1,7 @@
 #!/bin/bash
 # Prints the seconds of the slowest tests in nextest's last report, and the sum of all: test-times.sh [COUNT]
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 report=target/nextest/default/junit.xml
 [ -f "$report" ] || { echo "there is no $report: run make test first" >&2; exit 66; }
 

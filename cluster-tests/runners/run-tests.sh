@@ -9,7 +9,7 @@
 # A Rust test cannot report itself as skipped, so a test fails where the host lacks what it needs. This script finds out
 # what the host lacks and tells the runner to skip those tests. In CI, a missing program is an error.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 env_dir=${WARREN_TEST_ENV:-$HOME/.cache/warren-test-env}
 
 have() { command -v "$1" >/dev/null 2>&1; }

@@ -4,7 +4,7 @@
 # Warren names its codec, LZ4, so a binary with the compiled RocksDB reads what this one writes.
 set -euo pipefail
 [ $# = 1 ] || { sed -n 2p "$0"; exit 64; }
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 mkdir -p "$1"
 out=$(cd "$1" && pwd)
 exec 9>"$out/lock"
