@@ -17,5 +17,6 @@ files '\.py$' | xargs -r -d '\n' "$tools/python/bin/ruff" check --quiet --no-cac
 files '\.(ba)?sh$|^\.ci/run$' | xargs -r -d '\n' shellcheck || status=1
 files '\.[cm]?js$' | NODE_PATH=$tools/node/node_modules \
   xargs -r -d '\n' "$tools/node/node_modules/.bin/eslint" --config "$here/eslint.config.cjs" || status=1
+"$tools/python/bin/python" "$here/pytest_modules.py" || status=1
 node/frontends/http/ui/check.sh || status=1
 exit "$status"
