@@ -4,7 +4,8 @@
 //! [announces](super::visibility) the revision at which the routes of each virtual host last changed, and replies to
 //! its client. A publish that arrives here afterwards waits at a [`RouteBarrier`] until that revision is applied.
 //!
-//! Only queues, exchanges, bindings and policies count, so a leader that moves holds up no publish.
+//! Only queues, exchanges, bindings and the policies of exchanges count, so neither a leader that moves nor a queue's
+//! policy holds up a publish.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -14,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
-use warren_metastore::records::RecordChange;
+use warren_metastore::records::{ApplyTo, Policy, RecordChange};
 use warren_proto::ids::Reference;
 use warren_raft::defect::Defect;
 
@@ -29,6 +30,11 @@ const MAJORITY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 fn slot(vhost: &str) -> usize {
     let hash = vhost.bytes().fold(0_u32, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
     hash as usize % SLOTS
+}
+
+/// Whether a policy can give an exchange an alternate, or outrank a policy that does.
+fn can_reroute(policy: &Policy) -> bool {
+    matches!(policy.apply_to, ApplyTo::All | ApplyTo::Exchanges)
 }
 
 /// A revision for each slot.
@@ -81,7 +87,10 @@ impl Lag {
                 (old, new) => new.as_ref().or(old.as_ref()).map(|queue| &queue.vhost),
             },
             RecordChange::Exchange(delta) => delta.new.as_ref().or(delta.old.as_ref()).map(|exchange| &exchange.vhost),
-            RecordChange::Policy(delta) => delta.new.as_ref().or(delta.old.as_ref()).map(|policy| &policy.vhost),
+            RecordChange::Policy(delta) => {
+                let mut versions = delta.old.iter().chain(&delta.new);
+                versions.find(|policy| can_reroute(policy)).map(|policy| &policy.vhost)
+            }
             _ => None,
         };
         if let Some(vhost) = vhost {
