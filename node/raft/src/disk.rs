@@ -80,6 +80,8 @@ struct State {
     slow: Verdict,
     /// The last latency that was slow.
     slow_ms: u64,
+    /// Samples in a row in which the peers were about that slow too.
+    matched: u32,
     outlying_peers: Vec<NodeId>,
 }
 
@@ -119,6 +121,17 @@ impl State {
         // A disk that is seldom written still counts as slow from the beginning of its next write.
         let last = self.last.filter(|(ended_ms, _)| now_ms <= ended_ms + FRESH_MS || !self.running.is_empty());
         running.chain(self.stalled_ms).chain(last.map(|(_, latency_ms)| latency_ms)).max()
+    }
+
+    /// When all disks turn slow, the first node to write is compared with its peers' earlier writes, and looks like an
+    /// outlier. That verdict ends once theirs prove to be no better.
+    fn acquit_if_matched(&mut self, peers_ms: Option<u64>) {
+        let own_ms = self.slow_ms.min(DiskReport::MAX_LATENCY_MS);
+        let is_matched = peers_ms.is_some_and(|ms| ms >= SLOW_MS && OUTLIER_FACTOR * ms > own_ms);
+        self.matched = if is_matched { self.matched.saturating_add(1) } else { 0 };
+        if self.matched >= OUTLIER_SAMPLES / 2 {
+            self.outlier = Verdict::default();
+        }
     }
 }
 
@@ -178,6 +191,7 @@ impl DiskHealth {
         let is_worse = own_ms.zip(peers_ms).map_or(was_outlier, |(own, peers)| own >= OUTLIER_FACTOR * peers);
         state.slow.count(is_slow, SLOW_SAMPLES);
         state.outlier.count(is_slow.map(|is_slow| is_slow && is_worse), OUTLIER_SAMPLES);
+        state.acquit_if_matched(peers_ms);
         let is_outlier = state.outlier.holds();
         drop(state);
 

@@ -69,9 +69,9 @@ fn an_election_among_slow_disks_ends() {
         c.crash(0);
         c.run_until(45_000, |c| c.leader().is_some());
 
-        // The first to write can look slower than its idle peers. Only such a leader may be replaced.
+        // Only a leader whose peers have better disks may be replaced.
         let first = c.leader().unwrap();
-        if c.driver(first).disk().is_outlier() {
+        if delays[first - 1] > delays[0] {
             c.run(30_000);
         }
         let reign = |c: &Cluster| c.leader().map(|leader| (leader, c.status(leader).unwrap().term));
