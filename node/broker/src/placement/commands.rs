@@ -203,7 +203,7 @@ impl Replicas {
         }
 
         let survey = self.survey().await;
-        let proposal = warren_env::blocking::in_place(|| self.propose(wish, &survey));
+        let proposal = warren_env::blocking::in_place(|| self.propose(wish, &survey, &[]));
         proposal.describe_obstacles(MAX_NAMED).map_or(Ok(proposal), |text| Err(RelocationError::Obstacles(text)))
     }
 

@@ -17,7 +17,7 @@ use super::REDUNDANT;
 use super::commands::RelocationError;
 use super::departure::Departure;
 use super::model::hosts;
-use super::planner::{Leadership, spread_leaders};
+use super::planner::{Leadership, Move, spread_leaders};
 use super::proposal::{PlannedMove, Proposal, describe};
 use super::survey::Survey;
 use crate::node::Broker;
@@ -141,6 +141,8 @@ impl Moves {
 #[derive(Default)]
 struct Coordinator {
     relocation: u64,
+    /// The last plan that had moves.
+    plan: Vec<Move>,
     backlog: VecDeque<PlannedMove>,
     /// Second moves of a queue. They wait for the next plan, which sees the outcome of the first.
     deferred: Vec<PlannedMove>,
@@ -194,8 +196,11 @@ impl Coordinator {
         if replicas.current_relocation().await?.is_none_or(|current| current.mod_revision != relocation.mod_revision) {
             return Ok(relocation.state());
         }
-        let mut proposal = warren_env::blocking::in_place(|| replicas.propose(relocation, &survey));
+        let mut proposal = warren_env::blocking::in_place(|| replicas.propose(relocation, &survey, &self.plan));
         self.planned_at = Some(Instant::now());
+        if !proposal.plan.is_empty() {
+            self.plan = std::mem::take(&mut proposal.plan);
+        }
 
         let mut seen = BTreeSet::new();
         let (first, deferred): (Vec<_>, _) = proposal

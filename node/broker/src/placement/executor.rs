@@ -191,7 +191,7 @@ impl Replicas {
         let queue = target.record();
         let group = self.model_group(&queue);
         let is_claimed = queue.replica_move().is_some() || self.relocation().is_some_and(|latest| latest.is_active());
-        let moves = |loads| planner::plan(self.model_nodes(&loads), vec![group.clone()], Goal::Zones).moves;
+        let moves = |loads| planner::plan(self.model_nodes(&loads), vec![group.clone()], Goal::Zones, &[]).moves;
         // Counting the loads reads all queues, and most need no move.
         if is_claimed || moves(Default::default()).is_empty() {
             return Ok(());

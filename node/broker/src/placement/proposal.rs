@@ -61,6 +61,8 @@ pub struct Proposal {
     pub full: Vec<NodeId>,
     /// Whether one of the queues is being moved. It is planned for as it will be afterwards.
     pub(super) has_moves_under_way: bool,
+    /// The moves in the planner's terms, for its next plan.
+    pub(super) plan: Vec<planner::Move>,
     /// A participant that is out of service.
     pub(super) awaited: Option<NodeId>,
 }
@@ -121,7 +123,7 @@ impl Replicas {
         queues
     }
 
-    pub(super) fn propose(&self, relocation: &Relocation, survey: &Survey) -> Proposal {
+    pub(super) fn propose(&self, relocation: &Relocation, survey: &Survey, earlier: &[planner::Move]) -> Proposal {
         let queues = self.covered_queues(relocation);
         let leaving = relocation.leaving();
         let nodes = self.surveyed_nodes(&queues, relocation, survey);
@@ -166,9 +168,9 @@ impl Replicas {
             }
         }
 
-        let plan = planner::plan(nodes, groups, goal);
+        let plan = planner::plan(nodes, groups, goal, earlier);
         let by_group: BTreeMap<GroupId, _> = queues.iter().map(|queue| (queue.group, queue)).collect();
-        for planner::Move { group, from, to } in plan.moves {
+        for &planner::Move { group, from, to } in &plan.moves {
             let mut change = ReplicaMove::new(relocation.id, from, to, to.map_or(0, |_| survey.bytes(group)));
             change.is_non_voter = survey.is_non_voter(group, from);
             proposal.moves.push(PlannedMove { queue: Arc::clone(by_group[&group]), change });
@@ -182,7 +184,7 @@ impl Replicas {
             };
             proposal.obstruct(obstacle, by_group[&group]);
         }
-        Proposal { full: plan.full.into_iter().collect(), ..proposal }
+        Proposal { full: plan.full.into_iter().collect(), plan: plan.moves, ..proposal }
     }
 
     /// Whether mirroring is about to change a queue's members, or would undo a move.

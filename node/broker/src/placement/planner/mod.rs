@@ -144,8 +144,9 @@ impl Group {
     }
 }
 
-/// All moves that lead to the goal.
-pub(crate) fn plan(nodes: Vec<Node>, mut groups: Vec<Group>, goal: Goal) -> Plan {
+/// All moves that lead to the goal. A rebalance has many equally good plans, and keeps to the `earlier` one where it
+/// can, so that it moves the replicas that its dry run has listed.
+pub(crate) fn plan(nodes: Vec<Node>, mut groups: Vec<Group>, goal: Goal, earlier: &[Move]) -> Plan {
     groups.sort_by_key(|group| group.id);
     let mut planner = Planner { nodes, groups, plan: Plan::default() };
     if let Goal::Evacuate { allows_fewer } = goal {
@@ -156,6 +157,7 @@ pub(crate) fn plan(nodes: Vec<Node>, mut groups: Vec<Group>, goal: Goal) -> Plan
     // A group with an absent member may be short of replicas already.
     let serves = |id: &NodeId| planner.nodes.iter().any(|node| node.id == *id && node.state == State::Serving);
     planner.groups.retain(|group| group.members.iter().all(serves));
+    earlier.iter().for_each(|step| planner.keep(*step));
     loop {
         let planned = planner.plan.moves.len();
         planner.plan.full.clear();
@@ -206,6 +208,19 @@ impl Planner {
                 Ok(to) => self.push(at, from, to),
                 Err(shortage) => self.plan.shortages.push((group.id, shortage)),
             }
+        }
+    }
+
+    /// Takes over a move of an earlier plan, if it has yet to be made and still evens out the zones or the nodes.
+    fn keep(&mut self, step: Move) {
+        let node = |id| self.nodes.iter().find(|node| node.id == id);
+        let Some((from, to)) = node(step.from).zip(step.to.and_then(node)) else { return };
+        let Ok(at) = self.groups.binary_search_by_key(&step.group, |group| group.id) else { return };
+
+        let group = &self.groups[at];
+        let is_possible = group.members.contains(&from.id) && group.admits(to) && group.fits(to);
+        if is_possible && group.crowding(from.id, to.id).then((to.load + 1).cmp(&from.load)).is_lt() {
+            self.push(at, step.from, step.to);
         }
     }
 

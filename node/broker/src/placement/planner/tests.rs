@@ -34,8 +34,12 @@ impl Cluster {
     }
 
     fn plan(&self, goal: Goal) -> Plan {
+        self.replan(goal, &[])
+    }
+
+    fn replan(&self, goal: Goal, earlier: &[Move]) -> Plan {
         let nodes = self.nodes.iter().map(|node| Node { load: self.load(node.id), ..node.clone() });
-        plan(nodes.collect(), self.groups.clone(), goal)
+        plan(nodes.collect(), self.groups.clone(), goal, earlier)
     }
 
     /// Makes a move, which must not lower what its group survives.
@@ -73,11 +77,25 @@ fn clusters() -> impl Strategy<Value = Cluster> {
     })
 }
 
+#[test]
+fn a_rebalance_that_is_planned_again_keeps_its_remaining_moves() {
+    let groups = (0..50).map(|id| group(id, &[0, 1, 2], &[], 1)).collect();
+    let mut cluster = Cluster { nodes: (0..5).map(serving).collect(), groups };
+    let first = cluster.plan(Goal::Balance).moves;
+    assert_eq!(first.len(), 60);
+
+    for (done, step) in first.iter().enumerate() {
+        assert_eq!(cluster.replan(Goal::Balance, &first).moves, first[done..]);
+        cluster.apply(*step);
+    }
+}
+
 proptest! {
     #[test]
     fn a_rebalance_ends_however_often_it_is_planned_again(mut cluster in clusters(), batch in 1..40_usize) {
+        let mut moves = Vec::new();
         for round in 0..=300 {
-            let moves = cluster.plan(Goal::Balance).moves;
+            moves = cluster.replan(Goal::Balance, &moves).moves;
             for step in moves.iter().take(batch) {
                 prop_assert_eq!(cluster.nodes[step.from.0 as usize].state, State::Serving);
                 cluster.apply(*step);
