@@ -105,7 +105,6 @@ impl Admin {
                 }
                 Ok(()) = reports.changed(), if request.flag(PROGRESS) => {
                     let (done, total) = *reports.borrow_and_update();
-                    // The operation goes on even if the caller has left.
                     response::send(replies, &Reply::Progress { done, total }).await?;
                 }
             }

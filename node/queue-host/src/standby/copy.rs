@@ -110,7 +110,7 @@ struct Fallback {
     moved: Vec<u8>,
 }
 
-/// Stands in front of the machine's state in a snapshot.
+/// The header of a snapshot, which the machine's own state follows.
 #[derive(Clone, Message)]
 struct SnapshotPrefix {
     #[prost(message, required, tag = "1")]
@@ -516,8 +516,8 @@ impl Transfer {
             merge(ranges).iter().rev().map(|range| Span { first: *range.start(), last: *range.end() }).collect();
     }
 
-    /// The newest of the unverified entries, and ever fewer of the older ones. Histories differ at their ends, if at
-    /// all.
+    /// A sample of the unverified entries, to compare with the source's. It is densest among the newest, since two logs
+    /// that have diverged differ at their ends.
     fn probes(&self) -> Vec<(u64, Location)> {
         if self.is_verified || !self.has_state {
             return Vec::new();

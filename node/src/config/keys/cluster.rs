@@ -129,7 +129,7 @@ pub(super) const METADATA: &[Key] = &[
          [route without the change](guarantees.md#declarations)",
     )
     .parsed(|d, _, v| set(&mut d.settings.metadata.visibility_wait, value::milliseconds(v).map(Some)))
-    .unset("50 ms, and until they have heard of it")
+    .unset("50 ms, or until all reachable nodes know of the change")
     .shown(|s| millis(s.metadata.visibility_wait.unwrap_or(warren_broker::metadata::visibility::DEFAULT_WAIT))),
     key("metadata_store.voter_replacement_after", "10m", "downtime after which a non-voter replaces a voter")
         .duration(|s| &mut s.metadata.voter_replacement)

@@ -95,7 +95,7 @@ impl Account {
         self.receipt = Receipt { before, ..Receipt::default() };
     }
 
-    /// `deadline` is the earliest that the queue's time to live gives the turn's messages.
+    /// Adds the counts of one turn. `deadline` is when the first of its messages expires by the queue's TTL.
     pub fn record(&mut self, turn: &TurnStats, deadline: Option<u64>) {
         self.moved += turn.ledger.arrived();
         self.unverified += turn.unverified;
@@ -139,7 +139,7 @@ impl Account {
         Ok(())
     }
 
-    /// The messages that are not shown to have stayed.
+    /// The number of messages that the target has confirmed, but that no check has found in its queue.
     pub fn in_doubt(&self) -> u64 {
         self.unverified + if self.is_unchecked { self.receipt.given() } else { 0 }
     }
