@@ -13,6 +13,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <linux/fuse.h>
+#include <malloc.h>
 #include <math.h>
 #include <poll.h>
 #include <sched.h>
@@ -247,6 +248,9 @@ int main(int argc, char **argv) {
     capacity = atol(argv[2]) << 20;
     content = mmap(NULL, capacity, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
     if (content == MAP_FAILED) err(1, "mmap");
+    // The model shares the processors with the nodes, and would spend most of its time on page faults.
+    madvise(content, capacity, MADV_HUGEPAGE);
+    mallopt(M_TOP_PAD, 64 << 20);
 
     fuse = open("/dev/fuse", O_RDWR | O_NONBLOCK);
     if (fuse < 0) err(1, "/dev/fuse");
