@@ -6,6 +6,9 @@
 //! Each node takes a [sample](DiskHealth::sample) for each of its heartbeats, which carries the result to its peers.
 //! Verdicts count samples instead of reading a clock, so that a pause of the process is not blamed on the disk.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
 use parking_lot::Mutex;
 use warren_proto::ids::NodeId;
 
@@ -25,6 +28,11 @@ const OUTLIER_SAMPLES: u32 = 20;
 const SLOW_SAMPLES: u32 = 50;
 /// Samples for which a verdict outlasts its evidence.
 const RECOVERY_SAMPLES: u32 = 300;
+
+/// Windows grow by their basic size for each such time that a sync takes. A large publish waits for about ten in a row.
+const SYNC_US_PER_WINDOW: u64 = 500;
+/// At this scale a session's window holds two of the largest writes: one under way, and one that waits.
+const MAX_WINDOW_SCALE: u64 = 4;
 
 /// What a node tells its peers of a disk. The default says nothing, as a release before 0.6 does.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -62,7 +70,11 @@ pub struct TimedWrite {
 
 /// A disk's latency and the verdicts on it. All hosts that write to one disk share it. Times are the node's, in ms.
 #[derive(Debug, Default)]
-pub struct DiskHealth(Mutex<State>);
+pub struct DiskHealth {
+    state: Mutex<State>,
+    /// Outside the lock, since every session reads it.
+    sync_latency_us: AtomicU64,
+}
 
 #[derive(Debug, Default)]
 struct State {
@@ -139,30 +151,42 @@ impl DiskHealth {
     /// A synced write of this size begins.
     pub fn begin_write(&self, bytes: usize, now_ms: u64) -> TimedWrite {
         let from_ms = now_ms + bytes as u64 / MIN_BYTES_PER_MS;
-        self.0.lock().running.push(from_ms);
+        self.state.lock().running.push(from_ms);
         TimedWrite { from_ms }
     }
 
     /// The write is durable.
     pub fn end_write(&self, write: TimedWrite, now_ms: u64) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         if let Some(at) = state.running.iter().position(|from_ms| *from_ms == write.from_ms) {
             state.running.swap_remove(at);
         }
         state.last = Some((now_ms, now_ms.saturating_sub(write.from_ms)));
     }
 
+    /// Takes a store's [estimate](crate::log_store::LogStore::sync_latency), unless it has none yet.
+    pub fn set_sync_latency(&self, latency: Duration) {
+        if !latency.is_zero() {
+            self.sync_latency_us.store(latency.as_micros() as u64, Ordering::Relaxed);
+        }
+    }
+
+    /// By how much publishers' windows have to grow to keep this disk busy: from 1 on a local SSD to 4.
+    pub fn window_scale(&self) -> usize {
+        (self.sync_latency_us.load(Ordering::Relaxed) / SYNC_US_PER_WINDOW).clamp(1, MAX_WINDOW_SCALE) as usize
+    }
+
     /// Sets for how long a write has stood still that is not timed here, if one does.
     pub fn set_stalled_write(&self, stalled_ms: Option<u64>) {
-        self.0.lock().stalled_ms = stalled_ms;
+        self.state.lock().stalled_ms = stalled_ms;
     }
 
     /// Notes what the device has read and written for all its users. `total_bytes` is asked only while writes are slow.
     pub fn note_load(&self, now_ms: u64, total_bytes: impl FnOnce() -> Option<u64>) {
-        let is_slow = self.0.lock().latency_ms(now_ms).is_some_and(|ms| ms >= SLOW_MS);
+        let is_slow = self.state.lock().latency_ms(now_ms).is_some_and(|ms| ms >= SLOW_MS);
         let Some(total) = is_slow.then(total_bytes).flatten() else { return };
 
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         if let Some((then_ms, before)) = state.device.replace((now_ms, total))
             && now_ms <= then_ms + MAX_BUSY_MS
         {
@@ -178,7 +202,7 @@ impl DiskHealth {
         latencies.sort_unstable();
         let peers_ms = latencies.get(latencies.len() / 2).copied();
 
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         state.outlying_peers = peers.iter().filter(|(_, report)| report.is_outlier).map(|(node, _)| *node).collect();
         let latency_ms = state.latency_ms(now_ms);
         let own_ms = latency_ms.map(|ms| ms.min(DiskReport::MAX_LATENCY_MS));
@@ -205,17 +229,17 @@ impl DiskHealth {
 
     /// Whether the disk is much slower than its peers', so that the node leaves leading to them.
     pub fn is_outlier(&self) -> bool {
-        self.0.lock().outlier.holds()
+        self.state.lock().outlier.holds()
     }
 
     /// The peers that say so of their own disks.
     pub fn outlying_peers(&self) -> Vec<NodeId> {
-        self.0.lock().outlying_peers.clone()
+        self.state.lock().outlying_peers.clone()
     }
 
     /// The latency in ms if it has been slow for some seconds, whatever the peers' is.
     pub fn slow_latency_ms(&self) -> Option<u64> {
-        let state = self.0.lock();
+        let state = self.state.lock();
         state.slow.holds().then_some(state.slow_ms)
     }
 }

@@ -227,6 +227,11 @@ pub trait LogStore: Send + Sync + 'static {
     /// acknowledged.
     fn make_room(&self) {}
 
+    /// The time that even the smallest write has taken lately. It does not block.
+    fn sync_latency(&self) -> std::time::Duration {
+        std::time::Duration::ZERO
+    }
+
     /// The store's present demand for disk space. May block, but is cheap enough to ask many times a second.
     fn disk_demand(&self) -> DiskDemand {
         DiskDemand::default()

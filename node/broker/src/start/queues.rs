@@ -143,6 +143,7 @@ pub(super) fn connect(boot: &Boot, hosts: &Arc<QueueHosts>) -> Arc<QueueRouter> 
         flags: Arc::clone(&boot.flags),
         stats: Arc::new(Stats::new(boot.config.statistics).with_login_sources(boot.config.track_login_sources)),
         entries,
+        disk: Arc::clone(hosts.quorum.disk()),
         settings: ClientSettings {
             consumer_timeout_ms: boot.config.queues.consumer_timeout_ms(),
             dead_letter_prefetch: boot.config.queues.dead_letter_prefetch,

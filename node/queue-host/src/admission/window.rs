@@ -18,8 +18,7 @@ use warren_proto::ids::{GroupId, SessionRef};
 
 /// The delay up to which a window grows. It covers a commit on a local network, so that disks and links stay busy.
 const TARGET_DELAY: Duration = Duration::from_millis(20);
-/// What a virtual host may have in flight at any rate. It is all that keeps a disk busy which takes much longer
-/// than the target.
+/// What a virtual host may have in flight at any rate.
 const BASE_BYTES: usize = 1 << 20;
 /// The headroom is this many publishes, up to [`BASE_BYTES`]. Each flood adds the time for it to the delay, and small
 /// publishes take time by their number.
@@ -106,6 +105,8 @@ pub(crate) struct TenantWindow {
     interval_start: Instant,
     /// Multiplies all times and sizes where peers are far away.
     scale: u32,
+    /// Multiplies only the headroom where syncs take long, so that each of them has more to write.
+    disk_scale: usize,
     /// The sum of the flows' charges.
     charged: Recent,
     /// What has left the flight.
@@ -120,6 +121,7 @@ impl TenantWindow {
             interval: 0,
             interval_start: now,
             scale: 1,
+            disk_scale: 1,
             charged: Recent::default(),
             completed: Recent::default(),
             flows: FxHashMap::default(),
@@ -144,6 +146,10 @@ impl TenantWindow {
         self.completed = self.completed.after(passed);
     }
 
+    pub fn set_disk_scale(&mut self, scale: usize) {
+        self.disk_scale = scale;
+    }
+
     /// The limit is soft: whoever finds room sends all that it has read.
     fn has_room(&self, waiter: &Waiter) -> bool {
         // The unfinished interval counts as soon as it has more, so a new flood grows within its first one.
@@ -151,7 +157,7 @@ impl TenantWindow {
         let within_target = per_interval / INTERVAL.as_millis() as usize * TARGET_DELAY.as_millis() as usize;
         let headroom = BASE_BYTES.min(waiter.publish_bytes * HEADROOM_PUBLISHES);
         let scale = self.scale as usize;
-        self.charged.total() < (within_target + headroom * scale).max(BASE_BYTES * scale)
+        self.charged.total() < (within_target + headroom * scale.max(self.disk_scale)).max(BASE_BYTES * scale)
     }
 
     /// Takes the bytes that a session has in flight now. Replies are assumed to come for its oldest publishes.

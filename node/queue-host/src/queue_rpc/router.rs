@@ -7,6 +7,7 @@ use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::metadata::Metadata;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{NodeId, SessionRef};
+use warren_raft::disk::DiskHealth;
 use warren_raft::machine::EntryReader;
 use warren_raft::transport::PeerStatus;
 
@@ -58,6 +59,8 @@ pub struct QueueRouter {
     pub stats: Arc<crate::stats::Stats>,
     /// Reads bodies from this node's log.
     pub entries: Arc<dyn EntryReader>,
+    /// The disk of that log. Sessions size their windows by it, and assume that the other nodes' disks are alike.
+    pub disk: Arc<DiskHealth>,
     /// What sessions are configured with.
     pub settings: ClientSettings,
     /// Finds a queue's leader.

@@ -164,6 +164,7 @@ impl Writer {
         store.make_room();
         progress.step();
         disk.end_write(timed, clock::local_ms());
+        disk.set_sync_latency(store.sync_latency());
     }
 }
 

@@ -50,6 +50,7 @@ mod sparse;
 mod split;
 mod state_blocks;
 mod stats;
+mod sync_latency;
 mod upkeep;
 mod values;
 mod wal_loss;
@@ -89,6 +90,7 @@ use index::Index;
 pub use quarantine::Quarantined;
 use shared::SharedBlobs;
 use space::Space;
+use sync_latency::SyncLatency;
 pub use wal_loss::lacks_wal;
 use wal_room::Room;
 
@@ -166,6 +168,7 @@ pub struct RocksStore {
     blobs: Blobs,
     shared: SharedBlobs,
     space: Space,
+    sync_latency: SyncLatency,
     db: DB,
     /// Declared last, so that the directory stays locked until the database is closed.
     _lock: File,
@@ -243,6 +246,7 @@ impl RocksStore {
             blobs: Blobs::open(path)?,
             shared,
             space: Space::unknown(),
+            sync_latency: SyncLatency::default(),
             db,
             _lock: lock,
         };
@@ -351,9 +355,11 @@ impl RocksStore {
 
         // RocksDB writes and syncs in one call, so its time counts for both.
         let write = || WRITES.transfer(bytes, || self.db.write_opt(batch, &options));
+        let began = Instant::now();
         let written = if self.config.sync { SYNCS.time(write) } else { write() };
         written.map_err(|e| fail(writer, e.to_string()))?;
 
+        self.sync_latency.record(bytes, began.elapsed());
         writer.room.wrote(bytes);
         self.space.wrote(bytes);
         crate::failpoint!("wal.fsync", Err(fail(writer, "failpoint wal.fsync".to_owned())));
@@ -438,6 +444,10 @@ impl LogStore for RocksStore {
 
     fn has_room_above_limit(&self, bytes: usize, waiting: usize) -> bool {
         self.space.has_room_above(self.disk_limit.get().map_or(0, |limit| limit()), bytes, waiting)
+    }
+
+    fn sync_latency(&self) -> Duration {
+        self.sync_latency.estimate()
     }
 
     fn make_room(&self) {

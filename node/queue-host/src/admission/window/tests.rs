@@ -33,9 +33,14 @@ struct Outcome {
 
 /// Runs a flood for each entry of `sessions`, which is its number of sessions. Each always has more to send.
 fn flood(sessions: &[usize], publish_bytes: usize, latency_ms: usize, scale: u32) -> Outcome {
+    flood_on_disk(sessions, publish_bytes, latency_ms, scale, 1)
+}
+
+fn flood_on_disk(sessions: &[usize], publish_bytes: usize, latency_ms: usize, scale: u32, disk: usize) -> Outcome {
     const STEPS: usize = 20_000;
     let start = Instant::now();
     let mut windows: Vec<TenantWindow> = sessions.iter().map(|_| TenantWindow::new(start)).collect();
+    windows.iter_mut().for_each(|window| window.set_disk_scale(disk));
     let mut in_flight: Vec<Vec<usize>> = sessions.iter().map(|count| vec![0; *count]).collect();
     let mut stage = VecDeque::new();
     let mut replies: VecDeque<(usize, usize, usize)> = VecDeque::new();
@@ -102,6 +107,15 @@ fn a_distant_cluster_is_kept_busy() {
         let Outcome { shares, .. } = flood(&[4], size, 80, 8);
         assert!(shares[0] > 0.99, "{size}: {shares:?}");
     }
+}
+
+#[test]
+fn a_disk_with_long_syncs_is_kept_busy_and_shared_equally() {
+    assert!(flood(&[4], READ, 45, 1).shares[0] < 0.5);
+    assert!(flood_on_disk(&[4], READ, 45, 1, 4).shares[0] > 0.99);
+
+    let Outcome { shares, .. } = flood_on_disk(&[1, 100], READ, 45, 1, 4);
+    assert!(shares.iter().all(|share| (0.45..0.55).contains(share)), "{shares:?}");
 }
 
 #[test]

@@ -102,7 +102,8 @@ impl Driver {
 
         // One stream leaves half of the budget to the others.
         let is_local = stream.target().sole_node() == Some(self.router.me);
-        let scale = if is_local { 1 } else { self.router.queue_transport().window_scale() };
+        let link_scale = if is_local { 1 } else { self.router.queue_transport().window_scale() };
+        let scale = link_scale.max(self.router.disk.window_scale());
         stream.scale_window(scale, self.router.sessions().budget().publishes.limit() / 2);
 
         let marks_retried = self.options.retries_refused

@@ -115,6 +115,7 @@ impl Turns {
         let Some(window) = &self.window else { return false };
         let mut window = window.lock();
         window.advance(Instant::now(), router.queue_transport().window_scale() as u32);
+        window.set_disk_scale(router.disk.window_scale());
         change(&mut window);
         let granted: SmallVec<[Waiter; 4]> = std::iter::from_fn(|| window.grant_turn()).collect();
         let has_turn = window.has_turn(me);

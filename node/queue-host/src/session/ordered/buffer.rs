@@ -17,7 +17,7 @@ use crate::intake::{LARGE, MessageCharge};
 use crate::queue_rpc::protocol::{QueueItem, QueueRequest, QueuedMessage};
 use crate::session::publish::reroute::Addressing;
 
-/// Bytes of messages without a reply at which the publisher has to wait, unless the queue is far away.
+/// Bytes of messages without a reply at which the publisher has to wait, with a near queue and a quick disk.
 pub(in crate::session) const BYTES_SOFT_LIMIT: usize = 2 << 20;
 /// Unanswered requests with publishes at which the publisher has to wait, unless the queue is far away. All that one
 /// read of a socket gives a queue is one request.
