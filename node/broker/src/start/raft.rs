@@ -72,7 +72,8 @@ fn fit(settings: &mut HostConfig, budget: &Budget) {
     settings.backlog_bytes = budget.share(Part::LogWrites);
     // Half, so that leaders are slowed down before the node stops taking appends.
     settings.driver.max_unsynced_bytes = settings.backlog_bytes / 2 / settings.shards;
-    settings.driver.tails_bytes = budget.share(Part::LogTails) / settings.shards;
+    // A follower lags by as many bytes whether they belong to one queue or to many.
+    settings.driver.tails_bytes = (budget.share(Part::LogTails) / settings.shards).min(settings.driver.tail_bytes);
     // A busy queue has to release its entries before their segment is flushed.
     settings.driver.snapshot_eager_bytes = settings.driver.snapshot_min_bytes;
     // A third each for appends, the entries of snapshots and their states.
