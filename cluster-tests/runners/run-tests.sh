@@ -114,6 +114,7 @@ needs_program mosquitto_pub protocols::mqtt::clients_work_on_any_node
 needs_program python3 host_tap::
 needs_program rsyslogd management::audit::logs_reach_syslog
 needs_program slapd network::ldap::
+needs_program ss clustering::relocation::a_cluster_ clustering::relocation::a_thousand_
 needs_program xz upgrades::released_data::
 needs_program iptables-restore host_netns:: host_tap:: real_faults:: operators::a_run_takes_ operators::the_standard_test_ without_root::
 if is_root; then

@@ -4,7 +4,7 @@ mod traffic;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::Child;
+use std::process::{Child, Command};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -98,10 +98,14 @@ fn supervise(cluster: &Cluster, mut command: Child, traffic: &Traffic, phase: &s
     traffic.report(&format!("{phase} in {:.0?}", began.elapsed()));
 }
 
-/// All that a node has received from its peers.
-fn received(cluster: &Cluster, index: usize) -> u64 {
-    let node = get(cluster, &format!("nodes/{}", cluster[index].name()));
-    items(&node["cluster_links"]).filter_map(|link| link["stats"]["recv_bytes"].as_u64()).sum()
+/// All that a node's open connections have received, by the kernel's count. The node's own leaves out streams' segments.
+fn received(node: &Node) -> u64 {
+    let output =
+        Command::new("ss").args(["--tcp", "--numeric", "--info", "--processes", "--oneline"]).output().unwrap();
+    let sockets = String::from_utf8_lossy(&output.stdout);
+    let owner = format!("pid={},", node.pid().unwrap());
+    let fields = sockets.lines().filter(|socket| socket.contains(&owner)).flat_map(str::split_whitespace);
+    fields.filter_map(|field| field.strip_prefix("bytes_received:")?.parse::<u64>().ok()).sum()
 }
 
 fn grow_to_five(cluster: &mut Cluster, traffic: &Traffic) {
@@ -126,10 +130,9 @@ fn grow_to_five(cluster: &mut Cluster, traffic: &Traffic) {
     }
 
     let live: u64 = plan.iter().map(|planned| planned["bytes"].as_u64().unwrap()).sum();
-    let sampled = || Some(received(cluster, 3) + received(cluster, 4)).filter(|sent| *sent >= live / 100 * 95);
-    let sent = wait_for("the statistics of the links", LIMIT, sampled);
+    let sent = received(&cluster[3]) + received(&cluster[4]);
     println!("{} moves have sent {sent} bytes for {live} live ones", plan.len());
-    assert!(sent <= live * 3 / 2);
+    assert!((live / 100 * 95..=live * 3 / 2).contains(&sent));
 }
 
 fn shrink_to_three(cluster: &mut Cluster, traffic: &Traffic) {
@@ -156,7 +159,7 @@ fn shrink_to_three(cluster: &mut Cluster, traffic: &Traffic) {
 
 /// `count` is a multiple of 20, so that five nodes get equal shares.
 fn three_five_three(count: usize, backlog: usize) {
-    let mut cluster = found(Setup::new().line("collect_statistics_interval = 1000"), 5, 3);
+    let mut cluster = found(Setup::new(), 5, 3);
     cluster[0].ctl_ok(&MIRRORING);
     let runtime = runtime();
     let clients = [0, 1, 2].map(|index| runtime.block_on(amqp::confirm_channel(&cluster[index])).unwrap());
