@@ -146,8 +146,10 @@ impl TenantWindow {
         self.completed = self.completed.after(passed);
     }
 
-    pub fn set_disk_scale(&mut self, scale: usize) {
-        self.disk_scale = scale;
+    /// Takes this virtual host's part of the disk's `scale`. Whose bytes keep the disk busy does not matter, and every
+    /// one of the `tenants` waits behind them all.
+    pub fn share_disk(&mut self, scale: usize, tenants: usize) {
+        self.disk_scale = (scale / tenants.max(1)).max(1);
     }
 
     /// The limit is soft: whoever finds room sends all that it has read.

@@ -68,6 +68,11 @@ impl Intake {
         account
     }
 
+    /// How many virtual hosts have clients on this node.
+    pub(crate) fn tenants(&self) -> usize {
+        self.accounts.lock().len()
+    }
+
     /// Bytes in use.
     pub fn used(&self) -> usize {
         self.usage.sum()

@@ -40,7 +40,7 @@ fn flood_on_disk(sessions: &[usize], publish_bytes: usize, latency_ms: usize, sc
     const STEPS: usize = 20_000;
     let start = Instant::now();
     let mut windows: Vec<TenantWindow> = sessions.iter().map(|_| TenantWindow::new(start)).collect();
-    windows.iter_mut().for_each(|window| window.set_disk_scale(disk));
+    windows.iter_mut().for_each(|window| window.share_disk(disk, sessions.len()));
     let mut in_flight: Vec<Vec<usize>> = sessions.iter().map(|count| vec![0; *count]).collect();
     let mut stage = VecDeque::new();
     let mut replies: VecDeque<(usize, usize, usize)> = VecDeque::new();
@@ -116,6 +116,12 @@ fn a_disk_with_long_syncs_is_kept_busy_and_shared_equally() {
 
     let Outcome { shares, .. } = flood_on_disk(&[1, 100], READ, 45, 1, 4);
     assert!(shares.iter().all(|share| (0.45..0.55).contains(share)), "{shares:?}");
+}
+
+#[test]
+fn several_floods_leave_no_longer_a_queue_on_a_disk_with_long_syncs() {
+    let longest_wait = |disk| flood_on_disk(&[4, 4, 4], READ, 10, 1, disk).longest_wait;
+    assert_eq!(longest_wait(4), longest_wait(1));
 }
 
 #[test]

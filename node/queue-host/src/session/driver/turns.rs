@@ -113,9 +113,10 @@ impl Turns {
     /// Changes the window, and wakes the other sessions that get their turns by that. Returns whether this one has it.
     fn update(&self, router: &QueueRouter, me: SessionRef, change: impl FnOnce(&mut TenantWindow)) -> bool {
         let Some(window) = &self.window else { return false };
+        let tenants = router.sessions().budget().intake.tenants();
         let mut window = window.lock();
         window.advance(Instant::now(), router.queue_transport().window_scale() as u32);
-        window.set_disk_scale(router.disk.window_scale());
+        window.share_disk(router.disk.window_scale(), tenants);
         change(&mut window);
         let granted: SmallVec<[Waiter; 4]> = std::iter::from_fn(|| window.grant_turn()).collect();
         let has_turn = window.has_turn(me);
