@@ -9,7 +9,9 @@ trap 'rm -rf "$work"' EXIT
 tar -C "$1" -cf "$work/job.tar" .
 
 # Westmere is the oldest processor that Warren runs on, and the cheapest to emulate.
-if [ -w /dev/kvm ]; then machine=(-accel kvm -cpu host); else machine=(-accel tcg -cpu Westmere); fi
+machine=(-accel tcg -cpu Westmere)
+# Inside a virtual machine KVM can fail during the boot, and QEMU then pauses for good.
+if [ -w /dev/kvm ] && ! grep -qw hypervisor /proc/cpuinfo; then machine=(-accel kvm -cpu host); fi
 kernel='root=/dev/vda rw console=ttyS0 panic=-1 mitigations=off no_timer_check nosoftlockup'
 kernel+=' systemd.service_watchdogs=no systemd.default_timeout_start_sec=3000 systemd.default_device_timeout_sec=3000'
 qemu-system-x86_64 "${machine[@]}" -smp 2 -m 3072 -display none -monitor none -nic none -no-reboot \
