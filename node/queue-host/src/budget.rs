@@ -161,6 +161,8 @@ pub struct Budget {
     pub classic_outboxes: Meter,
     /// Messages that shovels and federation links have read and not yet handed over.
     pub forwarding: Meter,
+    /// The records of which queues have refused a message that a shovel or federation link will retry.
+    pub refusals: Meter,
     /// The records of deliveries that clients have not settled.
     pub unacknowledged: Meter,
     /// The second indexes and the buffers of queues that are being converted.
@@ -194,6 +196,7 @@ impl Budget {
             dead_letters: Pools::new(total),
             classic_outboxes: Meter::new(total),
             forwarding: Meter::new(total),
+            refusals: Meter::new(total),
             unacknowledged: Meter::new(total),
             conversions: Reservations::new(total),
             deduplication: KeyBudget::new(total),
@@ -215,6 +218,7 @@ impl Budget {
             dead_letters: Pools::new(eighth),
             classic_outboxes: Meter::new(eighth),
             forwarding: Meter::new(eighth),
+            refusals: Meter::new(eighth),
             unacknowledged: Meter::new(eighth.saturating_mul(2)),
             conversions: Reservations::new(eighth),
             deduplication: KeyBudget::new(eighth),

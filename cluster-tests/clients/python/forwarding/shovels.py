@@ -113,6 +113,36 @@ def test_a_full_destination_loses_nothing(home: Site, peer: Site) -> None:
     home.expect("a", range(200, 300))
 
 
+def test_retries_reach_only_the_queue_that_refused(home: Site) -> None:
+    ends = {
+        "local": {"dest_exchange": "local"},
+        "amqp091": {"dest_uri": home.uri, "dest_exchange": "amqp091"},
+        "amqp10": {"dest_uri": home.uri, "dest_protocol": "amqp10", "dest_address": "/exchanges/amqp10"},
+    }
+    home.queue("dead")
+    for name, end in ends.items():
+        dead_letters = {"x_dead_letter_exchange": "", "x_dead_letter_routing_key": "dead"}
+        home.queue(f"{name}-full", x_queue_type="quorum", x_max_length=5, x_overflow="reject-publish-dlx", **dead_letters)
+        home.queue(f"{name}-free")
+        home.channel.exchange_declare(name, "fanout")
+        for queue in "full", "free":
+            home.channel.queue_bind(f"{name}-{queue}", name)
+
+        # Each message has an equal one.
+        home.fill(name, 10)
+        home.publish(name, range(10))
+        home.shovel(name, src_queue=name, **end)
+        home.shovel_status(name, state="flow")
+
+        home.channel.queue_purge(f"{name}-full")
+        until(lambda name=name: home.depth(f"{name}-full") >= 5)
+        home.channel.queue_unbind(f"{name}-full", name)
+        home.shovel_status(name, forwarded=20)
+        assert home.depth(f"{name}-free") == 20
+        assert sorted(int(body) for _, _, body in home.take(f"{name}-free", 20)) == sorted([*range(10)] * 2)
+    assert home.depth("dead") == 0
+
+
 def test_a_missing_destination_loses_nothing(home: Site, peer: Site) -> None:
     home.queue("a")
     for site, uri in [(home, home.local), (peer, peer.uri)]:

@@ -51,6 +51,7 @@ pub async fn usage(broker: &Broker) -> BTreeMap<&'static str, Usage> {
         ("dead_letters", budget.dead_letters.used(), budget.dead_letters.limit()),
         ("classic_outboxes", budget.classic_outboxes.used(), budget.classic_outboxes.limit()),
         ("forwarding", budget.forwarding.used(), budget.forwarding.limit()),
+        ("refusals", budget.refusals.used(), budget.refusals.limit()),
         ("unacknowledged", budget.unacknowledged.used(), budget.unacknowledged.limit()),
         ("conversions", budget.conversions.used(), budget.conversions.limit()),
         ("deduplication", budget.deduplication.used(), budget.deduplication.limit()),

@@ -48,8 +48,6 @@ struct Held {
     message: Message,
     /// The revision of the routes that it has to follow.
     announced: Reference,
-    /// The sequence number of its last publish to the present destination.
-    attempt: Option<u64>,
 }
 
 pub struct Pump {
@@ -214,7 +212,6 @@ impl Pump {
     pub async fn resume(&mut self, destination: Box<dyn End>, transform: Transform) {
         let failed = std::mem::replace(&mut self.destination, destination);
         self.pending.extend(std::mem::take(&mut self.unconfirmed).into_values());
-        self.pending.iter_mut().for_each(|held| held.attempt = None);
         (self.transform, self.destination_failed, self.retry_at) = (transform, false, Some(Instant::now()));
         let _ = timeout(STOP_TIMEOUT, failed.close()).await;
     }
@@ -260,7 +257,7 @@ impl Pump {
                 self.quota = self.quota.map(|quota| quota - 1);
                 self.held_bytes += message.encoded_len();
                 let announced = self.destination.routes().map(|routes| routes.announced()).unwrap_or_default();
-                self.pending.push_back(Held { tag, message, announced, attempt: None });
+                self.pending.push_back(Held { tag, message, announced });
             }
             None => _ = self.acknowledge(tag),
         }
@@ -271,16 +268,13 @@ impl Pump {
         while self.retry_at.is_none()
             && let Some(next) = self.pending.front()
             && self.destination.routes().is_none_or(|routes| routes.admits(next.announced))
-            && let Some(sequence) = match next.attempt {
-                None => self.destination.publish(&next.message)?,
-                Some(rejected) => self.destination.retry(&next.message, rejected)?,
-            }
+            && let Some(sequence) = self.destination.publish(&next.message)?
             && let Some(held) = self.pending.pop_front()
         {
             if self.mode == AckMode::OnPublish && self.unacknowledged.contains(&held.tag) {
                 self.early_acks.push(held.tag);
             }
-            self.unconfirmed.insert(sequence, Held { attempt: Some(sequence), ..held });
+            self.unconfirmed.insert(sequence, held);
         }
         Ok(())
     }

@@ -36,9 +36,11 @@ impl Session {
         self.driver.options.in_doubt = InDoubt::Resend;
     }
 
-    /// Promises that the caller publishes a refused message again, so that a full queue does not also dead-letter it.
+    /// Promises that the caller publishes a refused message again. A full queue then does not dead-letter it, and the
+    /// queues that have taken it get no second copy.
     pub fn retry_refused(&mut self) {
         self.driver.options.retries_refused = true;
+        self.publishing.expect_retries(&self.driver.router.sessions().budget().refusals);
     }
 
     /// Lets publishes pass admission control. It is for messages that are in the cluster already, whose senders bound
@@ -68,11 +70,11 @@ impl Session {
         mut message: QueuedMessage,
         options: PublishOptions,
     ) -> Result<(), BrokerError> {
-        route.stamp(&mut message);
         if let Some(tx) = &mut self.transaction {
+            route.stamp(&mut message);
             return tx.publish(route, message, options.mandatory);
         }
-        self.publishing.dispatch(&mut self.driver, &mut self.reporting, route, message, options);
+        self.publishing.submit(&mut self.driver, &mut self.reporting, route, message, options);
         Ok(())
     }
 

@@ -9,6 +9,7 @@ pub mod confirms;
 pub(super) mod fanout;
 pub(super) mod mail;
 pub(super) mod reroute;
+mod retries;
 
 use std::num::NonZeroU64;
 use std::ops::Range;
@@ -17,11 +18,13 @@ use std::sync::Arc;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::GroupId;
 use warren_raft::defect::Defect;
+use warren_raft::meter::Meter;
 
 use self::confirms::{Cause, Confirms, Resolved, Token, Unroutable};
 use self::fanout::FanoutBacklog;
 use self::mail::Mail;
 use self::reroute::{Addressing, Stranded};
+use self::retries::Retries;
 use super::driver::Driver;
 use super::driver::table::StreamTable;
 use super::ordered::PendingPublish;
@@ -52,6 +55,8 @@ pub(super) struct Publishing {
     mail: Mail,
     /// Publishes whose queue was deleted before it replied.
     stranded: Option<Box<Stranded>>,
+    /// Set if the publisher retries what is refused.
+    retries: Option<Box<Retries>>,
     /// The generation of the newest route that a client's message took.
     routed_at: u64,
     /// The sequence number of the next publish; `None` outside confirm mode.
@@ -67,6 +72,11 @@ impl Publishing {
         self.confirms.all_failures = true;
     }
 
+    pub fn expect_retries(&mut self, meter: &Meter) {
+        self.report_all_failures();
+        self.retries.get_or_insert_with(|| Box::new(Retries::new(meter)));
+    }
+
     pub fn confirms_selected(&self) -> bool {
         self.next_token.is_some()
     }
@@ -76,6 +86,27 @@ impl Publishing {
         let token = self.next_token?;
         self.next_token = Some(token.saturating_add(1));
         Some(token.get())
+    }
+
+    /// Stamps and [dispatches](Self::dispatch) a client's message. A retry goes only where it is still needed.
+    #[inline]
+    pub fn submit(
+        &mut self,
+        driver: &mut Driver,
+        reporting: &mut Reporting,
+        route: &Route,
+        mut message: QueuedMessage,
+        options: PublishOptions,
+    ) {
+        // Stamps come second, because they differ between attempts.
+        let rest = self.retries.as_mut().and_then(|retries| retries.begin(options.token?, route, &message));
+        route.stamp(&mut message);
+        match &rest {
+            Some(rest) if rest.is_empty() => {
+                self.enqueue(driver, &[], message, Addressing::Direct, options.token, None)
+            }
+            _ => self.dispatch(driver, reporting, rest.as_ref().unwrap_or(route), message, options),
+        }
     }
 
     /// Counts and traces a client's message, and hands it to all destinations of its route.
@@ -212,7 +243,10 @@ impl Publishing {
 
     /// Takes and counts the outcomes since the last call.
     pub fn take_confirms(&mut self, reporting: &mut Reporting) -> Option<Resolved> {
-        let resolved = self.confirms.take()?;
+        let mut resolved = self.confirms.take()?;
+        if let Some(retries) = &mut self.retries {
+            retries.resolve(&mut resolved);
+        }
         reporting.count_confirms(&mut self.confirms, &resolved);
         Some(resolved)
     }

@@ -16,7 +16,7 @@ use crate::error::{Error, Result};
 
 /// Bytes that are allocated at a time for the heads of messages.
 const ARENA: usize = 16 << 10;
-/// The capability that keeps a full queue of Warren from dead-lettering each attempt. RabbitMQ ignores it.
+/// The capability that keeps Warren from making a dead letter or a second copy of a retry. RabbitMQ ignores it.
 const RETRIES_REJECTED: &str = "retries_rejected_publishes";
 
 pub struct Remote {

@@ -1,6 +1,5 @@
 //! An end inside this node: a session without a connection.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,7 +23,6 @@ use warren_broker::{
 use warren_client::Uri;
 use warren_metastore::records::DestinationKind::{self, Exchange, Queue};
 use warren_proto::amqp091::{FieldTable, FieldValue, Method, QueueDeclareOk};
-use warren_proto::ids::GroupId;
 use warren_proto::message::{KeysHeader, Message};
 
 use super::topology::short;
@@ -76,8 +74,6 @@ pub struct Local {
     /// The queue of [`Sink::Put`].
     put_into: Option<String>,
     published: u64,
-    /// By sequence number, the queues that have refused a publish which is yet to be retried.
-    refusals: BTreeMap<u64, BTreeSet<GroupId>>,
 }
 
 impl Local {
@@ -89,7 +85,6 @@ impl Local {
         let mut session = Session::open(broker.router(), sender.clone());
         session.resend_after_restarts();
         session.retry_refused();
-        session.report_all_failures();
         session.count_as(warren_broker::stats::Protocol::Amqp091, &Arc::from(vhost));
         Ok(Local {
             publisher: Publisher::new(Arc::clone(&broker), Arc::clone(&user), vhost.into()),
@@ -109,7 +104,6 @@ impl Local {
             mandatory: false,
             put_into: None,
             published: 0,
-            refusals: BTreeMap::new(),
             broker,
         })
     }
@@ -151,8 +145,7 @@ impl Local {
         Ok(())
     }
 
-    /// `rejected` is the sequence number of the message's previous attempt.
-    fn submit(&mut self, message: &Message, rejected: Option<u64>) -> Result<Option<u64>> {
+    fn submit(&mut self, message: &Message) -> Result<Option<u64>> {
         let blockers = self.gate.now();
         if blockers.quota || blockers.alarms.contains(Alarm::Disk) || self.session.is_blocked() {
             return Ok(None);
@@ -166,10 +159,6 @@ impl Local {
         }
 
         let (head, route, attributes) = &self.cached;
-        let refused_by = rejected.and_then(|sequence| self.refusals.remove(&sequence));
-        let remaining = refused_by.and_then(|queues| narrow(route, &queues));
-        let route = remaining.as_ref().unwrap_or(route);
-
         self.published += 1;
         let queued = match self.put_into {
             Some(_) => self.publisher.put(route, Moved::ready(message.clone()), Put::WithinLimit),
@@ -207,9 +196,6 @@ impl Local {
         if self.mandatory && resolved.failures.iter().any(|failure| failure.cause == Cause::Deleted) {
             return Err(Error::Unroutable);
         }
-        for failure in resolved.failures.iter().filter(|failure| failure.cause != Cause::Deleted) {
-            self.refusals.entry(failure.token).or_default().insert(failure.group);
-        }
         events.extend(
             resolved.acks.chunk_by(|a, b| a + 1 == *b).map(|run| Event::Confirmed(run[0]..=run[run.len() - 1])),
         );
@@ -239,15 +225,6 @@ impl Drop for Local {
         broker.connections().remove_internal(connection);
         tokio::spawn(async move { broker.topology().delete_exclusive_queues(connection).await });
     }
-}
-
-/// The route to only these queues. `None` if it has lost one of them: another queue may have taken its place, and a
-/// second copy is the lesser harm.
-fn narrow(route: &Route, queues: &BTreeSet<GroupId>) -> Option<Route> {
-    let mut rest = Route { history: Default::default(), replies: Vec::new(), ..route.clone() };
-    rest.queues.retain(|queue| queues.contains(&queue.group));
-    rest.narrowed |= rest.queues.len() < route.queues.len();
-    (rest.queues.len() == queues.len()).then_some(rest)
 }
 
 fn binding(source: &str, kind: DestinationKind, destination: &str, key: &str, arguments: FieldTable) -> BindingSpec {
@@ -375,11 +352,7 @@ impl End for Local {
     }
 
     fn publish(&mut self, message: &Message) -> Result<Option<u64>> {
-        self.submit(message, None)
-    }
-
-    fn retry(&mut self, message: &Message, rejected: u64) -> Result<Option<u64>> {
-        self.submit(message, Some(rejected))
+        self.submit(message)
     }
 
     fn is_blocked(&self) -> bool {

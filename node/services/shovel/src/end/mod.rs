@@ -117,11 +117,6 @@ pub trait End: Send {
     /// Publishes a message and returns its sequence number, or `None` if there is no room for it now.
     fn publish(&mut self, message: &Message) -> Result<Option<u64>>;
 
-    /// Repeats the rejected publish with this sequence number. An end that knows which queues took it leaves them out.
-    fn retry(&mut self, message: &Message, _rejected: u64) -> Result<Option<u64>> {
-        self.publish(message)
-    }
-
     /// Whether a resource alarm holds publishes back.
     fn is_blocked(&self) -> bool;
 
