@@ -6,6 +6,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
+use warren_broker::intake::SMALL_READ;
 use warren_connection::websocket::CloseStatus;
 use warren_connection::{Framing, Transport, TransportOptions};
 use warren_env::time::Instant;
@@ -80,6 +81,12 @@ pub enum Wake {
     Wrote,
     /// The node's budget may have room for more input.
     Budget,
+}
+
+/// The length of the frame at the start of `input`: its type, channel, size, payload and end octet.
+fn first_frame_len(input: &[u8]) -> Option<usize> {
+    let [_, _, _, size @ ..] = *input.first_chunk::<7>()?;
+    Some(7 + u32::from_be_bytes(size) as usize + 1)
 }
 
 impl FramedSocket {
@@ -157,12 +164,23 @@ impl FramedSocket {
         result
     }
 
-    /// Takes the whole frames that were received, as one buffer.
+    /// Takes whole frames that were received, as one buffer. Call it until there are none.
     pub fn take_frames(&mut self) -> Option<Bytes> {
-        let whole = self.limits.whole_frames(&self.transport.input);
+        let input = &self.transport.input;
+        let mut whole = self.limits.whole_frames(input);
         if whole == 0 {
             return None;
         }
+
+        // What came with the last small read of a long frame may have to wait, and would pin that frame's memory.
+        if self.transport.is_short_of_buffers()
+            && let Some(first) = first_frame_len(input)
+            && first > SMALL_READ
+            && input.len() <= first + SMALL_READ
+        {
+            whole = whole.min(first);
+        }
+
         let frames = self.transport.input.split_to(whole).freeze();
         self.transport.took(whole);
         Some(frames)

@@ -50,7 +50,9 @@ impl Running {
             Some(unhandled) => (unhandled.buffer, unhandled.framing),
             None => {
                 self.routes.arm();
-                take_frames(&mut self.io.transport.input, self.cx.settings.max_frame_size)
+                let (buffer, framing) = take_frames(&mut self.io.transport.input, self.cx.settings.max_frame_size);
+                self.io.transport.took(buffer.len());
+                (buffer, framing)
             }
         };
         let mut rest = &buffer[..];

@@ -291,7 +291,9 @@ impl Transport {
     /// does.
     #[inline]
     pub fn took(&mut self, len: usize) {
-        if len > self.options.large_frame {
+        // Small reads have grown the buffer to the frame's size, and nobody is charged for that once the frame is gone.
+        let has_outgrown_reads = len > SMALL_READ && self.input.len() <= SMALL_READ && self.is_short_of_buffers();
+        if len > self.options.large_frame || has_outgrown_reads {
             self.input = self.input[..].into();
         }
     }

@@ -13,13 +13,16 @@ impl Running {
             return Ok(());
         }
         self.refresh_blockers();
-        let Some(bytes) = self.framed.take_frames() else {
-            return Ok(());
-        };
-        self.routes.arm();
-        self.batch_bytes = bytes.len();
-        let frames = self.framed.limits().frames(bytes);
-        self.frames(frames)
+        while self.held.is_none()
+            && self.late.is_empty()
+            && let Some(bytes) = self.framed.take_frames()
+        {
+            self.routes.arm();
+            self.batch_bytes = bytes.len();
+            let frames = self.framed.limits().frames(bytes);
+            self.frames(frames)?;
+        }
+        Ok(())
     }
 
     /// Goes on with frames that came late or were held, if nothing holds them any more.
