@@ -126,19 +126,55 @@ def transactions(run: Scenario, vhost: str) -> None:
         run.equal("commits", len(list(commits)), 8)
 
 
-def alarm(run: Scenario, vhost: str) -> None:
-    """One transaction exceeds the watermark."""
-
-    def await_alarm(expected: bool) -> None:
-        run.check(f"alarm: {expected}", scenario.eventually(lambda: api(run, "GET", "nodes")[0]["mem_alarm"] == expected, TIMEOUT, 0.2))
-
-    for kind in AmqpTransaction, StompTransaction:
-        transaction = kind(run, vhost)
-        fill(transaction, 122)
-        await_alarm(True)
-        fill(transaction, 3)
+def idle(run: Scenario, vhost: str) -> None:
+    """One thread fills transactions of nearly the largest size, and leaves each open while it fills the next."""
+    opened = [kind(run, vhost) for kind in (AmqpTransaction, StompTransaction) * 2]
+    for transaction in opened:
+        fill(transaction, 125)
+    check_neighbour(run)
+    for transaction in reversed(opened):
         transaction.commit()
-        await_alarm(False)
+
+
+def channels(run: Scenario, vhost: str) -> None:
+    """The transactions of one connection exceed the watermark together. Those that commit arrive whole and in order."""
+    connection = run.connect(virtual_host=vhost, heartbeat=0)
+    reader = connection.channel()
+    reader.queue_declare("q", durable=True, arguments=scenario.QUORUM)
+    writers = [connection.channel() for _ in range(40)]
+    for writer in writers:
+        writer.tx_select()
+    text = StompTransaction(run, vhost)
+
+    def bodies(writer: int) -> Iterable[bytes]:
+        return (b"%3d %3d " % (writer, n) * (1, 1000, 50_000)[n % 3] for n in range(60))
+
+    for row in zip(*map(bodies, range(40)), strict=True):
+        for writer, body in zip(writers, row, strict=True):
+            writer.basic_publish("", "q", body)
+    for body in bodies(40):
+        text.socket.sendall(stomp.frame("SEND", body, destination="/amq/queue/q", transaction="t"))
+    check_neighbour(run)
+
+    for writer in writers[1:-1]:
+        writer.tx_rollback()
+    for writer in writers:
+        writer.tx_commit()
+    text.commit()
+    expected = [*bodies(0), *bodies(39), *bodies(40)]
+    run.equal("committed messages", reader.queue_declare("q", passive=True).method.message_count, len(expected))
+    _, deliveries = scenario.consume_within(reader, "q", len(expected), TIMEOUT, True)
+    run.check("their bodies", [body for _, _, body in deliveries] == expected)
+
+
+def crowd(run: Scenario, vhost: str) -> None:
+    """Hundreds of connections each have a transaction of long frames open, and none keeps the buffer of such a frame."""
+    opened = [AmqpTransaction(run, vhost) for _ in range(900)]
+    batch = message("nowhere", 130_000) * 5
+    with ThreadPoolExecutor(len(opened)) as pool:
+        list(pool.map(lambda transaction: transaction.socket.sendall(batch), opened))
+        check_neighbour(run)
+        list(pool.map(AmqpTransaction.commit, opened))
 
 
 def uploads(run: Scenario, vhost: str) -> None:
@@ -191,7 +227,7 @@ def publishers(run: Scenario, vhost: str) -> None:
     check_neighbour(run)
 
 
-CASES = {case.__name__: case for case in (transactions, alarm, uploads, bindings, publishers)}
+CASES = {case.__name__: case for case in (transactions, idle, channels, crowd, uploads, bindings, publishers)}
 
 
 def main(run: Scenario) -> None:

@@ -205,8 +205,13 @@ fn one_tenant_neither_holds_up_another_nor_sets_the_alarm() {
 }
 
 #[test]
-fn a_transaction_that_sets_the_alarm_is_read_to_its_commit() {
-    tenants(140, "alarm");
+fn open_transactions_larger_than_memory_set_no_alarm_and_all_commit() {
+    assert_peaks(&tenants(200, "idle,channels"), 200);
+}
+
+#[test]
+fn hundreds_of_open_transactions_set_no_alarm() {
+    assert_peaks(&tenants(280, "crowd"), 280);
 }
 
 #[test]

@@ -26,7 +26,6 @@ use crate::config::NodeConfig;
 use crate::connections::Connections;
 use crate::definitions_document::Document;
 use crate::limits::{Admission, ClientClaim, ConnectionLimits};
-use crate::operations::Topology;
 use crate::operations::admin::Accounts;
 use crate::operations::forget::NodeRemoval;
 use crate::operations::legacy::Legacy;
@@ -34,11 +33,13 @@ use crate::operations::maintenance::Maintenance;
 use crate::operations::members::Replicas;
 use crate::operations::policy::Parameters;
 use crate::operations::reply_address::ReplyAddresses;
+use crate::operations::{Context, Topology};
 use crate::plugins::Plugins;
 use crate::quota::Quotas;
 use crate::repair::Repairs;
 pub use warren_cluster::policy::LeaderLocator;
 use warren_cluster::tasks::Tasks;
+use warren_queue_host::intake::{SpoolDirectory, SpoolOwner};
 use warren_queue_host::queue::classic::ClassicHost;
 use warren_queue_host::queue::cursor::{Cursor, CursorError};
 use warren_queue_host::queue::hosts::QueueHosts;
@@ -48,6 +49,7 @@ use warren_queue_host::queue::queue_transport::QueueTransport;
 use warren_queue_host::queue::scan::Scan;
 pub use warren_queue_host::queue_rpc::router::QUEUE_TIMEOUT;
 use warren_queue_host::queue_rpc::router::QueueRouter;
+use warren_queue_host::session::Session;
 use warren_queue_host::session::registry::Sessions;
 use warren_queue_host::stats::Stats;
 
@@ -62,6 +64,7 @@ pub struct Broker {
     pub(crate) connections: Arc<Connections>,
     pub(crate) alarms: Arc<Alarms>,
     pub(crate) quotas: Arc<Quotas>,
+    pub(crate) spools: Arc<SpoolDirectory>,
     pub(crate) queue_transport: Arc<QueueTransport>,
     pub(crate) metadata: Metadata,
     pub(crate) flags: Arc<FeatureFlags>,
@@ -124,6 +127,16 @@ impl Broker {
     /// Starts, adds, removes and repairs the members of replicated queues.
     pub fn replicas(&self) -> &Arc<Replicas> {
         &self.replicas
+    }
+
+    /// What the transactions of a client's session need to hold their publishes.
+    pub fn spool_owner(&self, caller: &Context, session: &Session) -> Arc<SpoolOwner> {
+        Arc::new(SpoolOwner {
+            directory: Arc::clone(&self.spools),
+            account: self.sessions.budget().intake.account(&caller.vhost),
+            connection: caller.connection,
+            wake: Box::new(session.waker()),
+        })
     }
 
     /// Mends the damaged entries of this node's replicas.

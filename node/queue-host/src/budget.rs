@@ -185,13 +185,12 @@ impl Budget {
     /// Divides `total` bytes among the accounts.
     pub fn new(total: u64) -> Self {
         let total = usize::try_from(total).unwrap_or(usize::MAX);
-        let exhaustion = Exhaustion::default();
         let meter = |part: Part| Meter::new(part.share_of(total));
         Budget {
             total,
             publishes: meter(Part::Publishes),
             deliveries: meter(Part::Deliveries),
-            intake: Intake::new(total, exhaustion.clone()),
+            intake: Intake::new(total),
             held_publishes: Meter::new(total),
             dead_letters: Pools::new(total),
             classic_outboxes: Meter::new(total),
@@ -204,7 +203,7 @@ impl Budget {
             exports: Meter::new(total),
             listings: Reservations::new(total),
             replies: Meter::new(total),
-            exhaustion,
+            exhaustion: Exhaustion::default(),
         }
     }
 
@@ -213,7 +212,7 @@ impl Budget {
     pub fn with_watermark(self, watermark: u64) -> Self {
         let eighth = usize::try_from(watermark.max(2 * MIN_BYTES) / 8).unwrap_or(usize::MAX);
         Budget {
-            intake: Intake::new(eighth, self.exhaustion.clone()),
+            intake: Intake::new(eighth),
             held_publishes: Meter::new(eighth),
             dead_letters: Pools::new(eighth),
             classic_outboxes: Meter::new(eighth),

@@ -48,6 +48,16 @@ pub struct Frame {
 }
 
 impl Frame {
+    /// Puts a frame together again from its [`head`](Self::head) and its body.
+    pub fn from_parts(head: Bytes, body: Bytes) -> Frame {
+        Frame { head, body }
+    }
+
+    /// The lines of the command and the headers, as they were sent.
+    pub fn head(&self) -> &[u8] {
+        &self.head
+    }
+
     fn lines(&self) -> impl Iterator<Item = &[u8]> {
         let mut start = 0;
         memchr_iter(b'\n', &self.head)

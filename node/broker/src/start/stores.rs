@@ -11,6 +11,7 @@ use warren_cluster::membership::identity_file::{IdentityError, NodeIdentity, dat
 use warren_cluster::metadata::Metadata;
 use warren_proto::ids::NodeId;
 use warren_queue_host::budget::{Budget, Part};
+use warren_queue_host::intake::SpoolDirectory;
 use warren_queue_host::queue::classic;
 use warren_queue_host::queue::hosts::QueueHosts;
 use warren_raft::defect::Defect;
@@ -54,8 +55,11 @@ pub(super) async fn open(
     let [metadata, queues] = database_paths(&config.data, &config.queues_data);
     let sync = !Defect::NoFsync.is_injected();
     let (metadata_sizes, queue_sizes) = sizes(budget);
+    let queues_data = config.queues_data.clone();
     let opened = warren_env::blocking::spawn(move || {
         let metadata = storage::open(&metadata, StoreConfig { sync, ..metadata_sizes })?;
+        // The lock of that database shows that no other process uses these files. The next one may need their space.
+        SpoolDirectory::clear(&queues_data);
         let queues = storage::open(&queues, StoreConfig { sync, ..queue_sizes })?;
         Ok::<_, StoreError>((metadata, queues))
     });

@@ -12,6 +12,7 @@ use warren_cluster::peer_calls::PeerCalls;
 use warren_cluster::tasks::Tasks;
 use warren_env::time::Instant;
 use warren_proto::ids::NodeId;
+use warren_queue_host::intake::SpoolDirectory;
 use warren_queue_host::queue::hosts::QueueHosts;
 use warren_queue_host::queue::quarantine::Quarantine;
 use warren_queue_host::queue_rpc::router::QueueRouter;
@@ -136,6 +137,7 @@ impl Shared {
             node_removal: self.node_removal(&topology),
             reply_addresses: self.reply_addresses(),
             limits: self.limits(),
+            spools: self.spools(),
             access,
             accounts,
             maintenance,
@@ -175,6 +177,16 @@ impl Shared {
     fn limits(&self) -> Arc<ConnectionLimits> {
         let connections = Arc::clone(&self.connections);
         Arc::new(ConnectionLimits::new(self.me, self.metadata.clone(), self.transport.clone(), connections))
+    }
+
+    fn spools(&self) -> Arc<SpoolDirectory> {
+        let parent = self.config.queues_data.clone();
+        let alarms = Arc::downgrade(&self.alarms);
+        Arc::new(SpoolDirectory::new(&self.config.queues_data, move || {
+            // The alarm's own measurement of the free space can be seconds old.
+            let Some(stats) = alarms.upgrade().map(|alarms| alarms.stats()) else { return Ok(0) };
+            Ok(warren_files::free_space(&parent)?.saturating_sub(stats.disk_limit).saturating_sub(stats.disk_reserved))
+        }))
     }
 
     fn access(&self) -> Arc<Access> {

@@ -12,25 +12,12 @@ const MIN_DURATION: Duration = Duration::from_millis(200);
 
 /// Whether this node's memory is nearly exhausted. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub struct Exhaustion {
-    is_near: Arc<AtomicBool>,
-    has_headroom: Arc<AtomicBool>,
-}
+pub struct Exhaustion(Arc<AtomicBool>);
 
 impl Exhaustion {
     /// Whether new objects must be refused.
     pub fn is_near(&self) -> bool {
-        self.is_near.load(Ordering::Relaxed)
-    }
-
-    /// Whether the process is known to be well below its watermark.
-    pub fn has_headroom(&self) -> bool {
-        self.has_headroom.load(Ordering::Relaxed)
-    }
-
-    /// Takes a measurement for [`has_headroom`](Self::has_headroom). A failed one is zero.
-    pub fn measure_headroom(&self, resident: u64, watermark: u64) {
-        self.has_headroom.store((1..watermark / 8 * 7).contains(&resident), Ordering::Relaxed);
+        self.0.load(Ordering::Relaxed)
     }
 }
 
@@ -69,7 +56,7 @@ impl Watch {
         let is_near =
             resident > immediate || self.above_since.is_some_and(|since| now.duration_since(since) >= MIN_DURATION);
 
-        match (self.exhaustion.is_near.swap(is_near, Ordering::Relaxed), is_near) {
+        match (self.exhaustion.0.swap(is_near, Ordering::Relaxed), is_near) {
             (false, true) => {
                 tracing::error!(resident, threshold, "memory is nearly exhausted: new objects are refused")
             }

@@ -46,6 +46,8 @@ pub struct ResourceStats {
     pub disk_limit: u64,
     /// Free bytes, or `None` if they could not be read.
     pub disk_free: Option<u64>,
+    /// The free bytes that the stores are about to use, and which the alarm therefore does not count.
+    pub disk_reserved: u64,
 }
 
 /// The alarms of all nodes, as this one knows them.
@@ -82,6 +84,7 @@ impl Alarms {
             disk_setting: settings.disk,
             disk_limit: settings.disk.bytes(available),
             disk_free: None,
+            disk_reserved: 0,
         };
         Alarms {
             me: transport.me(),
@@ -176,6 +179,7 @@ impl Alarms {
                 Err(_) => {}
             }
             stats.disk_free = reading.as_ref().ok().map(|reading| reading.free);
+            stats.disk_reserved = reading.as_ref().map_or(0, |reading| reading.free.saturating_sub(reading.spare));
         }
 
         self.refresh();

@@ -65,7 +65,7 @@ async fn watch_memory(alarms: Weak<Alarms>) {
 /// Returns freed memory to the system, and watches for exhaustion. It does not slow down during an alarm, because
 /// deliveries and dead letters still allocate then.
 async fn trim_memory(alarms: Weak<Alarms>, exhaustion: Exhaustion, reserve: impl Fn() -> u64) {
-    let mut watch = exhaustion::Watch::new(exhaustion.clone());
+    let mut watch = exhaustion::Watch::new(exhaustion);
     while let Some(alarms) = alarms.upgrade() {
         let trim = alarms.settings.trim_memory;
         let interval = alarms.settings.memory_interval;
@@ -77,7 +77,6 @@ async fn trim_memory(alarms: Weak<Alarms>, exhaustion: Exhaustion, reserve: impl
         let resident = warren_env::blocking::spawn(move || trim(target)).await.ok().flatten().unwrap_or(0);
         let thresholds = exhaustion::Thresholds::new(watermark, available, reserve());
         watch.observe(resident, thresholds, warren_env::time::Instant::now());
-        exhaustion.measure_headroom(resident, watermark);
 
         let nearest = target.min(thresholds.lasting);
         tokio::time::sleep(memory::pause(resident.min(nearest), nearest).min(interval)).await;

@@ -196,12 +196,11 @@ impl FramedSocket {
         self.write();
     }
 
-    /// Charges the input and the `uncommitted` bytes to the node's intake. To be called before each
-    /// [`wait`](Self::wait) for frames.
-    pub fn admit_input(&mut self, reading: Reading, uncommitted: usize) -> Result<(), Fault> {
+    /// Charges the input to the node's intake. To be called before each [`wait`](Self::wait) for frames.
+    pub fn admit_input(&mut self, reading: Reading) -> Result<(), Fault> {
         // A SEND can be held before it is complete, and read-ahead is never that large.
         let parsing = reading == Reading::Frames || self.transport.input.len() > LARGE;
-        let admitted = self.transport.admit_input(Held { uncommitted, ..Held::default() }, parsing);
+        let admitted = self.transport.admit_input(Held::default(), parsing);
         Ok(self.transport.check_progress(admitted && reading == Reading::Frames)?)
     }
 

@@ -44,6 +44,8 @@ pub enum Unavailable {
 pub enum Failure {
     #[error("no random numbers: {cause}")]
     NoRandomNumbers { cause: String },
+    #[error("failed to read the transaction from disk, and it may be partly applied: {cause}")]
+    UnreadableTransaction { cause: String },
     #[error("failed to delete the legacy store: {cause}")]
     LegacyStorePurge { cause: String },
     #[error("{operation} '{object}' was refused: {cause}")]

@@ -6,23 +6,26 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
+use super::spool::DiskAccount;
 use super::{ALLOWANCE, Intake, LARGE};
 
 /// A virtual host that holds less than this part of the limit has room although others have filled the budget.
 const RESERVE_DIVISOR: usize = 8;
 
 /// What bytes are held for.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     /// Read buffers, frames that wait, and the first [`LARGE`] bytes of each claim.
     Buffers,
     /// The rest of incomplete messages.
     Incomplete,
-    /// The rest of open transactions.
+    /// Open transactions. They may free nothing for any time, so they have room of their own.
     Uncommitted,
+    /// Open transactions that have found no such room, and wait for the disk.
+    Unwritten,
     /// Publishes that wait in their sessions for admission.
     Unsent,
-    /// Large messages that wait for their queues.
+    /// Large messages that wait for their queues, and what commits have read from disk.
     Unconfirmed,
     /// Large messages for paused queues. They free nothing for up to `net_ticktime`, so they have room of their own, as
     /// large as the limit. Only what exceeds it holds up publishers to other queues.
@@ -45,16 +48,21 @@ impl Usage {
 
     #[inline]
     fn buffers(&self) -> usize {
-        self.get(Kind::Buffers) + self.get(Kind::Unsent)
+        self.get(Kind::Buffers) + self.get(Kind::Unsent) + self.get(Kind::Unwritten)
     }
 
     fn in_connections(&self) -> usize {
-        self.get(Kind::Buffers) + self.get(Kind::Incomplete) + self.get(Kind::Uncommitted)
+        self.get(Kind::Buffers) + self.get(Kind::Incomplete)
     }
 
     fn awaiting_queues(&self, intake: &Intake) -> usize {
         let excess = intake.usage.get(Kind::Paused).saturating_sub(intake.limit);
         self.get(Kind::Unsent) + self.get(Kind::Unconfirmed) + self.get(Kind::Paused).min(excess)
+    }
+
+    /// What is complete, and freed without further input.
+    fn draining(&self, intake: &Intake) -> usize {
+        self.awaiting_queues(intake) + self.get(Kind::Unwritten)
     }
 }
 
@@ -64,11 +72,12 @@ pub struct Account {
     pub(super) intake: Arc<Intake>,
     pub(super) vhost: Arc<str>,
     usage: Usage,
+    pub(super) disk: DiskAccount,
 }
 
 impl Account {
     pub(super) fn new(intake: Arc<Intake>, vhost: Arc<str>) -> Self {
-        Account { intake, vhost, usage: Usage::default() }
+        Account { intake, vhost, usage: Usage::default(), disk: DiskAccount::default() }
     }
 
     /// Whether its connections must do with small buffers.
@@ -80,7 +89,7 @@ impl Account {
 
     /// Whether its claims may grow without taking turns. The node's `largest` claim is on top of the budget.
     pub(super) fn has_room(&self, largest: usize) -> bool {
-        let used = |usage: &Usage| usage.in_connections() + usage.awaiting_queues(&self.intake);
+        let used = |usage: &Usage| usage.in_connections() + usage.draining(&self.intake);
         let all = used(&self.intake.usage).saturating_sub(largest);
         all < self.intake.limit || self.is_within_reserve(used(&self.usage), all)
     }
@@ -90,20 +99,35 @@ impl Account {
         own < self.intake.limit / RESERVE_DIVISOR && all / 2 < self.intake.limit
     }
 
-    /// Whether so much waits for queues that finishing another message would only add to it.
+    /// Whether so much waits for queues or the disk that finishing another message would only add to it.
     pub(super) fn queues_lag(&self) -> bool {
         let intake = &self.intake;
-        if self.usage.awaiting_queues(intake) >= intake.limit {
+        if self.usage.draining(intake) >= intake.limit {
             return true;
         }
-        if intake.usage.awaiting_queues(intake) / 2 < intake.limit {
+        if intake.usage.draining(intake) / 2 < intake.limit {
             return false;
         }
 
         // Each virtual host counts for at most the limit, so that one alone stops no other.
         let accounts: Vec<Arc<Account>> = intake.accounts.lock().values().filter_map(Weak::upgrade).collect();
-        let all: usize = accounts.iter().map(|account| account.usage.awaiting_queues(intake).min(intake.limit)).sum();
+        let all: usize = accounts.iter().map(|account| account.usage.draining(intake).min(intake.limit)).sum();
         all / 2 >= intake.limit
+    }
+
+    /// Whether a transaction may keep in memory the `bytes` that it has charged. A virtual host gets half of the room,
+    /// and large transactions half of that, so that idle ones do not send all others to disk.
+    pub(super) fn may_keep_uncommitted(&self, bytes: usize) -> bool {
+        let room = if bytes > LARGE { self.intake.limit / 2 } else { self.intake.limit };
+        self.usage.get(Kind::Uncommitted) <= room / 2 && self.intake.usage.get(Kind::Uncommitted) <= room
+    }
+
+    /// Whether a commit may read more of its transaction from disk. What waits for the disk does not count, since it may
+    /// need the space that this commit frees.
+    pub(super) fn may_read_back(&self) -> bool {
+        let intake = &self.intake;
+        let is_node_full = intake.usage.awaiting_queues(intake) / 2 >= intake.limit;
+        self.usage.awaiting_queues(intake) < if is_node_full { intake.limit / RESERVE_DIVISOR } else { intake.limit }
     }
 
     pub(super) fn is_overdrawn(&self) -> bool {
@@ -126,7 +150,7 @@ impl Drop for Account {
 #[derive(Debug)]
 pub(super) struct Charge {
     pub account: Arc<Account>,
-    kind: Kind,
+    pub kind: Kind,
     bytes: usize,
 }
 

@@ -12,12 +12,10 @@ use super::{ALLOWANCE, LARGE, SMALL_READ};
 
 /// A connection whose incomplete message others wait for is closed if it takes this long for [`LARGE`] bytes.
 pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// A transaction that others wait for counts as idle if it takes this long for as much.
-pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a connection that has the turn looks whether queues have caught up.
-const QUEUES_POLL: Duration = Duration::from_millis(2);
+pub(super) const QUEUES_POLL: Duration = Duration::from_millis(2);
 /// How often any other that waits looks for room. It is woken for its turn.
-const ROOM_POLL: Duration = Duration::from_millis(200);
+pub(super) const ROOM_POLL: Duration = Duration::from_millis(200);
 /// The start of a message for a paused queue that counts as a buffer: what can arrive before its queue is known.
 const PAUSED_START: usize = 2 * LARGE;
 
@@ -28,15 +26,6 @@ pub struct Held {
     pub buffers: usize,
     /// Messages of which more has to arrive.
     pub incomplete: usize,
-    /// Publishes in transactions.
-    pub uncommitted: usize,
-}
-
-impl Held {
-    #[inline]
-    fn unfinished(self) -> usize {
-        self.incomplete + self.uncommitted
-    }
 }
 
 /// A client keeps others waiting, and its connection must close.
@@ -48,6 +37,7 @@ pub struct Stalled;
 #[derive(Debug, Default)]
 pub struct Inflow {
     buffers: Option<Charge>,
+    connection: Option<u64>,
     state: State,
 }
 
@@ -63,16 +53,21 @@ enum State {
 }
 
 impl Inflow {
-    /// For a connection that holds nothing yet.
+    /// For a request that holds nothing yet.
     pub fn new(account: &Arc<Account>) -> Self {
-        Inflow { buffers: Some(Charge::new(account, Kind::Buffers, 0)), state: State::Small }
+        Inflow { buffers: Some(Charge::new(account, Kind::Buffers, 0)), connection: None, state: State::Small }
+    }
+
+    /// For the connection with this id, which may also have transactions.
+    pub fn of_connection(account: &Arc<Account>, connection: u64) -> Self {
+        Inflow { connection: Some(connection), ..Inflow::new(account) }
     }
 
     /// Notes what the connection holds. Returns whether it may read more.
     #[inline]
     pub fn admit(&mut self, held: Held) -> bool {
         let Some(buffers) = &mut self.buffers else { return true };
-        let unfinished = held.unfinished();
+        let unfinished = held.incomplete;
         // Rounded, so that most reads write to no shared counter.
         buffers.set((held.buffers + unfinished.min(LARGE)).saturating_sub(ALLOWANCE) / SMALL_READ * SMALL_READ);
         if unfinished <= ALLOWANCE || (unfinished <= LARGE && !buffers.account.is_short_of_buffers()) {
@@ -84,7 +79,7 @@ impl Inflow {
             State::Claiming(claim) => claim,
             State::Small | State::Paused { .. } => Claim::new(&buffers.account),
         };
-        claim.update(held);
+        claim.update(unfinished, self.connection);
         self.state = State::Claiming(claim);
         !self.is_waiting()
     }
@@ -95,7 +90,7 @@ impl Inflow {
         let Some(buffers) = &self.buffers else { return };
         // The old charge goes first, so that nobody sees both.
         self.state = State::Small;
-        let charge = Charge::paused(&buffers.account, held.unfinished().saturating_sub(PAUSED_START));
+        let charge = Charge::paused(&buffers.account, held.incomplete.saturating_sub(PAUSED_START));
         self.state = State::Paused { _charge: Box::new(charge) };
     }
 
@@ -107,11 +102,7 @@ impl Inflow {
         claim.awaited.take_if(|_| !reading);
         let Some((since, _)) = claim.awaited else { return Ok(()) };
 
-        // A client may keep a transaction open for as long as it likes.
-        if claim.has_transaction && since.elapsed() >= IDLE_TIMEOUT {
-            claim.awaited = None;
-            claim.incomplete.account.intake.turns.lock().mark_idle(claim.id);
-        } else if since.elapsed() >= CLOSE_TIMEOUT {
+        if since.elapsed() >= CLOSE_TIMEOUT {
             self.state = State::Small;
             return Err(Stalled);
         }
@@ -163,12 +154,10 @@ impl Inflow {
 struct Claim {
     id: ClaimId,
     incomplete: Charge,
-    uncommitted: Charge,
     wake: Arc<Notify>,
     /// How long to wait before asking again; `None` if it may grow.
     wait: Option<Duration>,
     must_finish: bool,
-    has_transaction: bool,
     /// Since when others have waited for it without progress, and its size then.
     awaited: Option<(Instant, usize)>,
 }
@@ -180,20 +169,15 @@ impl Claim {
         Box::new(Claim {
             id,
             incomplete: Charge::new(account, Kind::Incomplete, 0),
-            uncommitted: Charge::new(account, Kind::Uncommitted, 0),
             wake,
             wait: None,
             must_finish: false,
-            has_transaction: false,
             awaited: None,
         })
     }
 
-    fn update(&mut self, held: Held) {
-        let bytes = held.unfinished();
-        let uncommitted = held.uncommitted.saturating_sub(LARGE);
-        self.uncommitted.set(uncommitted);
-        self.incomplete.set(bytes.saturating_sub(LARGE) - uncommitted);
+    fn update(&mut self, bytes: usize, connection: Option<u64>) {
+        self.incomplete.set(bytes.saturating_sub(LARGE));
 
         let account = &self.incomplete.account;
         let now = Instant::now();
@@ -205,13 +189,14 @@ impl Claim {
             Verdict::Turn | Verdict::Awaited => account.queues_lag().then_some(QUEUES_POLL),
             Verdict::Wait => Some(ROOM_POLL),
         };
+        // The intake may be full of transactions that wait for the disk space which this connection's commit will free.
+        self.wait.take_if(|_| connection.is_some_and(|connection| account.disk.has_turn(connection)));
         if self.wait.is_some() {
             turns.hold(self.id, now);
         }
         self.must_finish = turns.is_overdraft(self.id);
         drop(turns);
 
-        self.has_transaction = held.uncommitted > 0;
         let is_awaited = verdict == Verdict::Awaited && self.wait.is_none();
         let stalled = self.awaited.filter(|(_, then)| bytes.abs_diff(*then) < LARGE);
         self.awaited = is_awaited.then_some(stalled.unwrap_or((now, bytes)));

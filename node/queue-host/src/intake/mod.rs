@@ -7,14 +7,17 @@
 //! | when | the virtual host's connections |
 //! |---|---|
 //! | buffers take half of the limit | read [`SMALL_READ`] at a time, and not ahead |
-//! | all but the largest claim take the limit | take turns, since unfinished messages and transactions free nothing |
+//! | all but the largest claim take the limit | take turns, since incomplete messages free nothing |
 //! | stalled turns have left twice the limit behind | wait for the largest claim to finish |
 //!
-//! A *claim* is what one connection has not finished. Only bytes that have arrived count, not those that a header
+//! A *claim* is the incomplete messages of one connection. Only bytes that have arrived count, not those that a header
 //! announces. `account` counts without a lock, `turns` orders the claims, and an [`Inflow`] asks both for a connection.
+//!
+//! Open transactions have separate room, and a [`Spool`] moves what exceeds it to disk.
 
 mod account;
 mod inflow;
+mod spool;
 #[cfg(test)]
 mod tests;
 mod turns;
@@ -23,17 +26,17 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use warren_cluster::alarms::Exhaustion;
 
 pub use account::Account;
 use account::{Kind, Usage};
 pub(crate) use account::{MessageCharge, UnsentCharge};
 pub use inflow::{Held, Inflow, Stalled};
+pub use spool::{Spool, SpoolDirectory, SpoolOwner};
 use turns::Turns;
 
 /// What any connection may hold without being counted or held back.
 pub const ALLOWANCE: usize = 32 << 10;
-/// Messages and transactions up to this size count as buffers, so a few larger ones do not hold them back.
+/// Messages up to this size count as buffers, so a few larger ones do not hold them back.
 pub const LARGE: usize = 256 << 10;
 /// The size of reads while a virtual host is short of buffers. A few of them fit into the allowance.
 pub const SMALL_READ: usize = 8 << 10;
@@ -51,9 +54,14 @@ pub struct Intake {
 
 impl Intake {
     /// Empty, with room for `limit` bytes.
-    pub fn new(limit: usize, memory: Exhaustion) -> Arc<Self> {
-        let turns = Mutex::new(Turns::new(limit, memory));
-        Arc::new(Intake { limit, usage: Usage::default(), accounts: Mutex::default(), turns })
+    pub fn new(limit: usize) -> Arc<Self> {
+        let turns = Mutex::new(Turns::new(limit));
+        Arc::new(Intake {
+            limit,
+            usage: Usage::default(),
+            accounts: Mutex::default(),
+            turns,
+        })
     }
 
     /// The account of a virtual host. The empty name stands for requests that belong to none.

@@ -2,7 +2,7 @@
 
 use futures_util::FutureExt as _;
 
-use super::inflow::{CLOSE_TIMEOUT, IDLE_TIMEOUT};
+use super::inflow::CLOSE_TIMEOUT;
 use super::turns::STALL_TIMEOUT;
 use super::*;
 
@@ -10,16 +10,6 @@ const LIMIT: usize = 64 * LARGE;
 
 fn message(incomplete: usize) -> Held {
     Held { incomplete, ..Held::default() }
-}
-
-fn transaction(uncommitted: usize) -> Held {
-    Held { uncommitted, ..Held::default() }
-}
-
-fn ample_memory() -> Exhaustion {
-    let memory = Exhaustion::default();
-    memory.measure_headroom(400, 800);
-    memory
 }
 
 fn connect(intake: &Arc<Intake>, vhost: &str) -> Inflow {
@@ -36,20 +26,20 @@ async fn is_admitted(inflow: &mut Inflow, held: Held) -> bool {
 }
 
 /// Has a connection for each of `vhosts` send `size` bytes at one pace. Returns the most that they held together.
-fn peak(vhosts: &[&str], size: usize, held: fn(usize) -> Held) -> usize {
-    let intake = Intake::new(LIMIT, ample_memory());
+fn peak(vhosts: &[&str], size: usize) -> usize {
+    let intake = Intake::new(LIMIT);
     let mut connections: Vec<(Inflow, usize)> = vhosts.iter().map(|vhost| (connect(&intake, vhost), 0)).collect();
     let mut peak = 0;
     while !connections.is_empty() {
         let mut has_read = false;
         connections.retain_mut(|(inflow, received)| {
-            if inflow.admit(held(*received)) {
+            if inflow.admit(message(*received)) {
                 *received += ALLOWANCE;
                 has_read = true;
             }
             *received < size
         });
-        assert!(has_read || connections.iter_mut().any(|(inflow, received)| inflow.admit(held(*received))));
+        assert!(has_read || connections.iter_mut().any(|(inflow, received)| inflow.admit(message(*received))));
         peak = peak.max(intake.used());
     }
 
@@ -58,20 +48,19 @@ fn peak(vhosts: &[&str], size: usize, held: fn(usize) -> Held) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn messages_and_transactions_all_finish_within_the_limit_and_one_of_them() {
-    assert!(peak(&["a"; 8], 3 * LIMIT, message) <= 4 * LIMIT + 8 * LARGE);
-    assert!(peak(&["a"; 8], 3 * LIMIT, transaction) <= 4 * LIMIT + 8 * LARGE);
-    assert!(peak(&["a"; 200], LARGE, message) <= LIMIT + 200 * ALLOWANCE + LARGE);
+async fn messages_all_finish_within_the_limit_and_one_of_them() {
+    assert!(peak(&["a"; 8], 3 * LIMIT) <= 4 * LIMIT + 8 * LARGE);
+    assert!(peak(&["a"; 200], LARGE) <= LIMIT + 200 * ALLOWANCE + LARGE);
 }
 
 #[tokio::test(start_paused = true)]
 async fn many_virtual_hosts_share_one_ceiling() {
-    assert!(peak(&["a", "b", "c", "d", "e", "f"], 2 * LIMIT, transaction) <= 5 * LIMIT + 6 * LARGE);
+    assert!(peak(&["a", "b", "c", "d", "e", "f"], 2 * LIMIT) <= 5 * LIMIT + 6 * LARGE);
 }
 
 #[tokio::test(start_paused = true)]
 async fn only_the_virtual_host_that_holds_the_buffers_is_short_of_them() {
-    let intake = Intake::new(LIMIT, ample_memory());
+    let intake = Intake::new(LIMIT);
     let [mut loud, mut quiet] = ["a", "b"].map(|vhost| connect(&intake, vhost));
     assert!(loud.admit(Held { buffers: LIMIT, ..Held::default() }));
     assert!(quiet.admit(Held { buffers: LARGE, ..Held::default() }));
@@ -82,9 +71,9 @@ async fn only_the_virtual_host_that_holds_the_buffers_is_short_of_them() {
 
 #[tokio::test(start_paused = true)]
 async fn the_next_in_line_is_woken_for_its_turn() {
-    let intake = Intake::new(LIMIT, ample_memory());
+    let intake = Intake::new(LIMIT);
     let [mut idle, mut first, mut second] = ["a"; 3].map(|vhost| connect(&intake, vhost));
-    assert!(idle.admit(transaction(2 * LIMIT)) && first.admit(message(LIMIT + LARGE)));
+    assert!(idle.admit(message(2 * LIMIT)) && first.admit(message(LIMIT + LARGE)));
     assert!(!second.admit(message(2 * LARGE)) && second.retry().now_or_never().is_none());
 
     assert!(first.admit(Held::default()));
@@ -93,7 +82,7 @@ async fn the_next_in_line_is_woken_for_its_turn() {
 
 #[tokio::test(start_paused = true)]
 async fn unconfirmed_messages_hold_back_only_the_large_ones_of_their_virtual_host() {
-    let intake = Intake::new(LIMIT, ample_memory());
+    let intake = Intake::new(LIMIT);
     let mut inflow = connect(&intake, "a");
     let unconfirmed = intake.charge("a", 5 * LIMIT);
     assert!(inflow.admit(message(LARGE)));
@@ -105,27 +94,25 @@ async fn unconfirmed_messages_hold_back_only_the_large_ones_of_their_virtual_hos
 }
 
 #[tokio::test(start_paused = true)]
-async fn at_the_ceiling_a_stalled_message_is_closed_and_a_transaction_is_not() {
-    for (held, closes) in [(message as fn(usize) -> Held, true), (transaction, false)] {
-        let intake = Intake::new(LIMIT, ample_memory());
-        let [mut largest, mut stalled, mut last] = ["a"; 3].map(|vhost| connect(&intake, vhost));
-        assert!(largest.admit(held(3 * LIMIT)) && stalled.admit(held(LIMIT + LARGE)));
-        assert!(!last.admit(held(2 * LARGE)) && is_admitted(&mut last, held(2 * LARGE)).await);
-        assert!(!is_admitted(&mut last, held(LIMIT)).await);
-        assert!(connect(&intake, "b").admit(held(LIMIT / 2)));
+async fn at_the_ceiling_a_stalled_message_is_closed() {
+    let intake = Intake::new(LIMIT);
+    let [mut largest, mut stalled, mut last] = ["a"; 3].map(|vhost| connect(&intake, vhost));
+    assert!(largest.admit(message(3 * LIMIT)) && stalled.admit(message(LIMIT + LARGE)));
+    assert!(!last.admit(message(2 * LARGE)) && is_admitted(&mut last, message(2 * LARGE)).await);
+    assert!(!is_admitted(&mut last, message(LIMIT)).await);
+    assert!(connect(&intake, "b").admit(message(LIMIT / 2)));
 
-        for (reading, closes) in [(false, false), (true, false), (true, closes)] {
-            tokio::time::sleep(CLOSE_TIMEOUT).await;
-            assert!(largest.admit(held(3 * LIMIT)) && largest.must_finish() && !last.must_finish());
-            assert_eq!(largest.check_progress(reading).is_err(), closes);
-        }
-        assert!(is_admitted(&mut last, held(LIMIT)).await);
+    for (reading, closes) in [(false, false), (true, false), (true, true)] {
+        tokio::time::sleep(CLOSE_TIMEOUT).await;
+        assert!(largest.admit(message(3 * LIMIT)) && largest.must_finish() && !last.must_finish());
+        assert_eq!(largest.check_progress(reading).is_err(), closes);
     }
+    assert!(is_admitted(&mut last, message(LIMIT)).await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn messages_for_a_paused_queue_hold_back_others_only_beyond_their_own_room() {
-    let intake = Intake::new(LIMIT, ample_memory());
+    let intake = Intake::new(LIMIT);
     let [mut next_in_turn, mut other] = ["a"; 2].map(|vhost| connect(&intake, vhost));
     let first = intake.charge("a", 5 * LIMIT).unwrap();
     assert!(!next_in_turn.admit(message(2 * LARGE)) && !other.admit(message(2 * LARGE)));
@@ -141,31 +128,4 @@ async fn messages_for_a_paused_queue_hold_back_others_only_beyond_their_own_room
     first.set_paused(false);
     drop((first, second, other, next_in_turn));
     assert_eq!(intake.used(), 0);
-}
-
-#[tokio::test(start_paused = true)]
-async fn an_idle_transaction_is_awaited_only_close_to_the_watermark() {
-    let memory = ample_memory();
-    let intake = Intake::new(LIMIT, memory.clone());
-    let [mut idle, mut next] = ["a"; 2].map(|vhost| connect(&intake, vhost));
-    assert!(idle.admit(transaction(5 * LIMIT)) && !next.admit(transaction(2 * LIMIT + LARGE)));
-
-    assert!(idle.admit(transaction(5 * LIMIT)));
-    tokio::time::sleep(IDLE_TIMEOUT).await;
-    assert!(idle.check_progress(true).is_ok() && next.admit(transaction(3 * LIMIT)));
-
-    memory.measure_headroom(700, 800);
-    assert!(!is_admitted(&mut next, transaction(4 * LIMIT)).await);
-    assert!(connect(&intake, "b").admit(message(LIMIT / 2)));
-}
-
-#[tokio::test(start_paused = true)]
-async fn close_to_the_watermark_only_the_limit_fits_beside_a_huge_transaction() {
-    let memory = ample_memory();
-    let intake = Intake::new(LIMIT, memory.clone());
-    let [mut huge, mut next] = ["a"; 2].map(|vhost| connect(&intake, vhost));
-    assert!(huge.admit(transaction(3 * LIMIT)) && next.admit(transaction(LIMIT + LARGE)));
-
-    memory.measure_headroom(700, 800);
-    assert!(!is_admitted(&mut next, transaction(LIMIT + 2 * LARGE)).await);
 }

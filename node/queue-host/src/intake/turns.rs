@@ -3,16 +3,12 @@
 //! Each virtual host has its own line, whose oldest claim has the turn. A turn that stalls passes on, and leaves its
 //! bytes behind. That ends at a *ceiling*, from where only the largest claim grows. So the claims take at most the
 //! ceiling and one more claim, and one of them can always finish.
-//!
-//! A client may not go on with that largest claim before its other connections are read. So an idle transaction is
-//! awaited only while the process is close to its watermark.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use warren_cluster::alarms::Exhaustion;
 use warren_env::time::Instant;
 
 use super::LARGE;
@@ -23,8 +19,8 @@ pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 const VHOST_CEILING: usize = 2;
 /// The node's is higher, so that no virtual host reaches it alone.
 const NODE_CEILING: usize = 3;
-/// A turn ends once its claim has freed this many times what it still holds. So a commit keeps it until most of its
-/// memory is free, and a connection that always has something unfinished does not keep it for ever.
+/// A turn ends once its claim has freed this many times what it still holds. So a connection that always has
+/// something unfinished does not keep it for ever.
 const FREED_PER_HELD: usize = 3;
 
 pub(super) type ClaimId = u64;
@@ -91,8 +87,6 @@ struct Entry {
     /// When it last made progress or had to wait, and its size then.
     progress: (Instant, usize),
     is_waiting: bool,
-    /// It is a transaction that was idle while it was awaited.
-    was_idle: bool,
     wake: Arc<Notify>,
 }
 
@@ -108,7 +102,6 @@ impl Entry {
 #[derive(Debug, Default)]
 pub(super) struct Turns {
     limit: usize,
-    memory: Exhaustion,
     entries: BTreeMap<ClaimId, Entry>,
     ranking: Ranking,
     lines: BTreeMap<Arc<str>, Line>,
@@ -117,15 +110,14 @@ pub(super) struct Turns {
 }
 
 impl Turns {
-    pub fn new(limit: usize, memory: Exhaustion) -> Self {
-        Turns { limit, memory, ..Turns::default() }
+    pub fn new(limit: usize) -> Self {
+        Turns { limit, ..Turns::default() }
     }
 
     /// Adds an empty claim. `wake` is notified when its turn comes.
     pub fn add(&mut self, wake: Arc<Notify>, now: Instant) -> ClaimId {
         self.last_number += 1;
-        let entry =
-            Entry { bytes: 0, ticket: None, freed: 0, progress: (now, 0), is_waiting: false, was_idle: false, wake };
+        let entry = Entry { bytes: 0, ticket: None, freed: 0, progress: (now, 0), is_waiting: false, wake };
         self.entries.insert(self.last_number, entry);
         self.last_number
     }
@@ -173,7 +165,7 @@ impl Turns {
             entry.leave(line);
         }
 
-        // A silent client needs no turn until it sends more, so its heartbeats and its commit are read.
+        // A silent client needs no turn until it sends more, so its heartbeats are read.
         if !has_room && bytes > before && entry.ticket.is_none() {
             self.last_number += 1;
             line.queue.insert(self.last_number, id);
@@ -200,24 +192,17 @@ impl Turns {
         }
     }
 
-    /// Notes that an awaited transaction makes no progress.
-    pub fn mark_idle(&mut self, id: ClaimId) {
-        if let Some(entry) = self.entries.get_mut(&id) {
-            entry.was_idle = true;
-        }
-    }
-
     /// The claim that the others of a virtual host wait for.
     fn next(&self, vhost: &str) -> Option<(ClaimId, Verdict)> {
         if self.is_at_node_ceiling()
-            && let Some(id) = self.awaited(&self.ranking)
+            && let Some(id) = self.ranking.largest()
         {
             return Some((id, Verdict::Awaited));
         }
 
         let line = self.lines.get(vhost)?;
         let oldest = *line.queue.values().next()?;
-        let awaited = self.awaited(&line.ranking).filter(|_| self.is_at_vhost_ceiling(&line.ranking));
+        let awaited = line.ranking.largest().filter(|_| line.ranking.rest() >= self.vhost_ceiling());
         Some(awaited.map_or((oldest, Verdict::Turn), |id| (id, Verdict::Awaited)))
     }
 
@@ -225,26 +210,11 @@ impl Turns {
         self.limit.saturating_mul(VHOST_CEILING)
     }
 
-    /// Beside a claim that exceeds the limit by itself, the ceiling is lower while the process is close to its watermark.
-    /// That leaves the remaining memory to other virtual hosts.
-    fn is_at_vhost_ceiling(&self, ranking: &Ranking) -> bool {
-        let rest = ranking.rest();
-        let is_tight = ranking.bytes - rest >= self.limit && !self.memory.has_headroom();
-        rest >= if is_tight { self.limit } else { self.vhost_ceiling() }
-    }
-
     /// What a virtual host holds above its own ceiling does not count, or it could stop all others by itself.
     fn is_at_node_ceiling(&self) -> bool {
         let excess = |line: &Line| line.ranking.rest().saturating_sub(self.vhost_ceiling());
         let above = self.ranking.rest().checked_sub(self.limit.saturating_mul(NODE_CEILING));
         above.is_some_and(|above| above >= self.lines.values().map(excess).sum::<usize>())
-    }
-
-    /// The claim that is awaited once `ranking` is at its ceiling.
-    fn awaited(&self, ranking: &Ranking) -> Option<ClaimId> {
-        let id = ranking.largest()?;
-        let may_pass = self.entries.get(&id)?.was_idle && self.memory.has_headroom();
-        (!may_pass).then_some(id)
     }
 
     /// A stalled connection may never ask again, so any other ends its turn.

@@ -12,6 +12,7 @@ use super::driver::table::StreamTable;
 use super::ordered::{Limit, OrderedStream, PendingPublish};
 use super::publish::reroute::Addressing;
 use crate::budget::{Budget, MIN_BYTES};
+use crate::intake::{SpoolDirectory, SpoolOwner};
 use crate::queue_rpc::protocol::QueuedMessage;
 
 /// The home of every queue.
@@ -33,6 +34,12 @@ pub(super) fn target(kind: QueueKind, group: GroupId) -> Arc<QueueTarget> {
 
 pub(super) fn budget() -> Budget {
     Budget::new(MIN_BYTES)
+}
+
+/// For transactions that stay in memory.
+pub(super) fn spool_owner() -> Arc<SpoolOwner> {
+    let directory = Arc::new(SpoolDirectory::new("unused".as_ref(), || Ok(0)));
+    Arc::new(SpoolOwner { directory, account: budget().intake.account("/"), connection: 1, wake: Box::new(|| ()) })
 }
 
 /// The stream to the quorum queue [`GROUP`], which is opened on first use.

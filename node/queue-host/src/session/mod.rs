@@ -101,8 +101,17 @@ impl Session {
         self.driver.identities()
     }
 
+    /// Returns a function that sends the session an event without effect, so that its connection wakes and flushes it.
+    pub fn waker(&self) -> impl Fn() + Send + Sync + use<> {
+        self.driver.waker()
+    }
+
     /// Sends every queue what was gathered for it.
     pub fn flush(&mut self) {
+        if let Some(transaction) = &mut self.transaction {
+            transaction.flush();
+        }
+
         self.publishing.reroute(&mut self.driver);
         let (_, uncommitted) = self.uncommitted();
         self.consuming.review_overdraft(&mut self.driver, uncommitted);

@@ -43,8 +43,10 @@ impl Channel {
             Method::BasicQos(qos) => self.qos(&qos, context.settings.compatibility),
 
             Method::TxSelect(_) => {
+                let owner = context.broker.spool_owner(&context.caller, &self.session);
                 self.session
                     .select_transactions(
+                        owner,
                         context.settings.max_transaction_size,
                         context.settings.max_transaction_messages,
                     )

@@ -136,10 +136,10 @@ impl Channel {
         self.session.owns(session)
     }
 
-    /// Whether a queue applies back-pressure to this channel's publishes.
+    /// Whether a queue or its transaction applies back-pressure to this channel's publishes.
     pub fn is_blocked(&self) -> bool {
         // A parked channel's publishes wait anyway, and those of other channels need not.
-        self.wait.is_none() && self.session.is_blocked()
+        (self.wait.is_none() && self.session.is_blocked()) || self.session.is_transaction_blocked()
     }
 
     /// Whether the batch has to end before the next publish.
@@ -153,9 +153,9 @@ impl Channel {
         self.assembly.received()
     }
 
-    /// The memory of the publishes in its transaction.
-    pub fn uncommitted_bytes(&self) -> usize {
-        self.session.uncommitted_bytes()
+    /// Whether a commit has yet to read publishes from disk.
+    pub fn is_transaction_on_disk(&self) -> bool {
+        self.session.is_transaction_on_disk()
     }
 
     /// Handles one frame: dispatches a method, or adds content to the publish that is being assembled.

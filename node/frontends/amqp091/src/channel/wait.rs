@@ -16,7 +16,8 @@ use crate::errors::from_broker;
 
 /// How long a cancel, delete or close waits for a queue without a leader. It then succeeds regardless.
 pub const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a commit may take. It outlasts elections, and ends the wait for a queue that has lost its majority.
+/// How long a commit may go without publishing. It outlasts elections, and ends the wait for a queue that has lost its
+/// majority.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a channel is parked, and until when at most.
@@ -108,6 +109,17 @@ impl Channel {
         self.poll_wait(context, egress)
     }
 
+    /// Advances the commit. Progress renews its deadline, since many large commits may share the queues and the disk.
+    fn poll_commit(&mut self) -> Result<bool, ProtocolError> {
+        let (before, _) = self.session.uncommitted();
+        let is_done = self.session.poll_commit().map_err(|e| from_broker(e).in_method(TxCommit::IDS))?;
+        let (after, _) = self.session.uncommitted();
+        if let Some(wait) = self.wait.as_mut().filter(|_| after < before) {
+            wait.deadline = Instant::now() + COMMIT_TIMEOUT;
+        }
+        Ok(is_done)
+    }
+
     fn park(&mut self, reason: Reason, timeout: Duration) -> Step {
         self.wait = Some(Box::new(Wait { reason, deadline: Instant::now() + timeout }));
         Step::Park
@@ -117,7 +129,7 @@ impl Channel {
     pub fn poll_wait(&mut self, context: &Context, egress: &mut Egress) -> Result<Step, ProtocolError> {
         let ready = match self.wait.as_ref().map(|wait| &wait.reason) {
             None => return Ok(Step::Done),
-            Some(Reason::Commit) => self.session.poll_commit().map_err(|e| from_broker(e).in_method(TxCommit::IDS))?,
+            Some(Reason::Commit) => self.poll_commit()?,
             Some(Reason::Order { method, .. }) if only_reads(method) && context.departure.is_overdue() => true,
             Some(Reason::Order { barrier, .. } | Reason::Cancel { barrier, .. }) => self.session.has_passed(*barrier),
         };

@@ -104,8 +104,6 @@ pub struct Running {
     held: Option<(Frame, Frames)>,
     /// The size of the buffer that the latest frames are slices of.
     batch_bytes: usize,
-    /// Channels with publishes in a transaction, oldest first.
-    transacting: Vec<u16>,
     /// Channels with an incomplete message, oldest first.
     assembling: Vec<u16>,
     /// Channels that the current batch touched.
@@ -195,7 +193,6 @@ impl Running {
             heartbeat: tuning.heartbeat,
             held: None,
             batch_bytes: 0,
-            transacting: Vec::new(),
             assembling: Vec::new(),
             touched: Vec::new(),
             blocking: FxHashSet::default(),
@@ -516,9 +513,6 @@ impl Running {
                 channel.end_batch(&self.context, &mut self.framed.transport.output);
                 if channel.incomplete_bytes() > 0 && !self.assembling.contains(&number) {
                     self.assembling.push(number);
-                }
-                if channel.uncommitted_bytes() > 0 && !self.transacting.contains(&number) {
-                    self.transacting.push(number);
                 }
                 match channel.is_blocked() {
                     true => self.blocking.insert(number),

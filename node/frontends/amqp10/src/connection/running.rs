@@ -247,7 +247,7 @@ impl Running {
         self.events.pause_for_output(unsent, HIGH_WATER);
         let incomplete = self.cx.partial_bytes.load(Relaxed);
         let buffers = self.unhandled.as_ref().map_or(0, |unhandled| unhandled.bytes());
-        let admitted = self.io.transport.admit_input(Held { buffers, incomplete, uncommitted: 0 }, true);
+        let admitted = self.io.transport.admit_input(Held { buffers, incomplete }, true);
         // Credit counts messages, so it is no bound on memory.
         let max_unconfirmed = self.cx.broker.sessions().budget().publishes.limit();
         let held = !admitted

@@ -12,7 +12,8 @@ impl Transport {
     /// Names the virtual host that pays from now on.
     pub fn charge_to(&mut self, registration: &Registration) {
         let intake = &registration.broker().sessions().budget().intake;
-        self.inflow = Inflow::new(&intake.account(&registration.connection().info.vhost));
+        let connection = registration.connection();
+        self.inflow = Inflow::of_connection(&intake.account(&connection.info.vhost), connection.id);
     }
 
     /// Charges the input and what the frontend has `held`, and returns whether more may be read. While the frontend is
@@ -75,14 +76,14 @@ impl Transport {
     pub fn is_blocked_by(&self, blockers: Blockers, budget: &Budget) -> bool {
         match blockers.alarms.is_empty() {
             true => blockers.quota && self.input.len() <= LARGE,
-            false => !self.may_finish(self.input.len(), blockers, budget),
+            false => !self.may_finish(blockers, budget),
         }
     }
 
-    /// Whether a message or transaction of which `bytes` have arrived is read on despite `blockers`. The one that
-    /// exceeds the budget may be the cause of a memory alarm, and only its end frees it.
-    pub fn may_finish(&self, bytes: usize, blockers: Blockers, budget: &Budget) -> bool {
-        bytes > LARGE
+    /// Whether the incomplete message in the input is read on despite `blockers`. The one that exceeds the budget may be
+    /// the cause of a memory alarm, and only its end frees it.
+    fn may_finish(&self, blockers: Blockers, budget: &Budget) -> bool {
+        self.input.len() > LARGE
             && self.inflow.must_finish()
             && blockers.alarms.iter().all(|resource| resource == Resource::Memory)
             && !budget.exhaustion.is_near()

@@ -22,6 +22,7 @@ const EVENTS_PER_BATCH: usize = 64;
 impl Connection {
     /// Ends a batch: sends queues and the client what it has gathered for them.
     pub(super) fn flush(&mut self) -> Result<(), Fault> {
+        self.transactions.flush();
         self.session.flush();
         if let Some(outcomes) = self.session.take_confirms() {
             self.receipts.resolve(&outcomes)?;
@@ -39,7 +40,7 @@ impl Connection {
 
     /// Waits for the socket, a queue or the next tick. Frames that arrive stay in the input.
     pub(super) async fn wait(&mut self, reading: Reading) -> Result<(), Fault> {
-        self.socket.admit_input(reading, self.transactions.held_bytes())?;
+        self.socket.admit_input(reading)?;
         if reading == Reading::Frames {
             let hold = if self.socket.transport.is_throttled() { BackPressure::Queues } else { BackPressure::Nothing };
             self.registration.connection().set_hold(hold);

@@ -21,7 +21,9 @@ impl Connection {
                 self.wait_out(Self::reply_hold).await?;
             }
             // Before the frame is complete, so that the rest of a large one stays in the socket.
-            if self.socket.is_at_send() && (allowance == 0 || self.session.is_saturated()) {
+            if self.socket.is_at_send()
+                && (allowance == 0 || self.session.is_saturated() || self.transactions.is_blocked())
+            {
                 self.wait_out(Self::message_hold).await?;
                 // What may pass a shut gate takes no other frames with it.
                 allowance = if self.gate.now().is_empty() { BATCH_BYTES } else { 0 };
@@ -62,10 +64,7 @@ impl Connection {
     async fn handle_frame(&mut self, frame: &Frame, headers: &Headers<'_>) -> Result<(), End> {
         match frame.command() {
             b"SEND" if headers.get("transaction").is_some() => return Ok(self.defer_send(frame, headers)?),
-            b"SEND" => {
-                self.transactions.note_plain_send();
-                self.send(frame, headers).await?;
-            }
+            b"SEND" => self.send(frame, headers).await?,
             b"ACK" => self.ack(headers)?,
             b"NACK" => self.nack(headers)?,
             b"SUBSCRIBE" => return Ok(Box::pin(self.subscribe(headers)).await?),
@@ -90,14 +89,9 @@ impl Connection {
     }
 
     fn message_hold(&self) -> BackPressure {
-        let transport = &self.socket.transport;
-        let blockers = self.gate.now();
-        let budget = self.stomp.broker.sessions().budget();
-        let is_blocked = transport.is_blocked_by(blockers, budget)
-            && !transport.may_finish(self.transactions.growing_bytes(), blockers, budget);
-        match is_blocked {
+        match self.socket.transport.is_blocked_by(self.gate.now(), self.stomp.broker.sessions().budget()) {
             true => BackPressure::Alarm,
-            false if self.session.is_blocked() => BackPressure::Queues,
+            false if self.session.is_blocked() || self.transactions.is_blocked() => BackPressure::Queues,
             false => BackPressure::Nothing,
         }
     }

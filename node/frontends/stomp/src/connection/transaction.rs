@@ -8,6 +8,7 @@ use std::collections::HashMap;
 
 use warren_broker::BrokerError;
 use warren_broker::error::Precondition;
+use warren_broker::intake::Spool;
 use warren_broker::session::unacked::UnknownTag;
 use warren_env::time::Instant;
 use warren_proto::stomp::{Destination, Frame, Headers};
@@ -20,43 +21,34 @@ use crate::fault::Fault;
 #[derive(Default)]
 pub struct Transactions {
     open: HashMap<String, Transaction>,
-    /// Memory that all of them take.
+    /// What all of them count for against `max_transaction_size`.
     bytes: usize,
-    /// Memory that their SENDs take.
-    uncommitted: usize,
-    /// Memory of the SENDs that a commit has yet to publish.
-    committing: usize,
-    /// The size of the transaction that the latest SEND was for, or zero after a SEND outside any and after a commit.
-    growing: usize,
+    /// The name of the one that has no room for more. Every SEND waits meanwhile, so no second one gets that far.
+    blocked: Option<String>,
 }
 
 impl Transactions {
-    /// What counts against the intake. Only publishes do, since nothing else may be held back without a time limit.
-    pub fn held_bytes(&self) -> usize {
-        self.uncommitted + self.committing
+    pub fn is_blocked(&self) -> bool {
+        self.blocked.is_some()
     }
 
-    /// The size of the transaction that the next SEND is expected to be for. A SEND is held before its headers are known.
-    pub fn growing_bytes(&self) -> usize {
-        self.growing
-    }
-
-    pub fn note_plain_send(&mut self) {
-        self.growing = 0;
+    /// Notices when the blocked transaction has room again, or has ended.
+    pub fn flush(&mut self) {
+        self.blocked.take_if(|name| {
+            let Some(transaction) = self.open.get_mut(name) else { return true };
+            transaction.sends.flush();
+            !transaction.sends.is_blocked()
+        });
     }
 }
 
-#[derive(Default)]
 struct Transaction {
-    sends: Vec<Frame>,
+    /// The head and the body of each frame.
+    sends: Box<Spool<2>>,
     acknowledgements: Vec<Acknowledgement>,
     /// A SEND was refused. The client may have sent its COMMIT before it saw the ERROR.
     incomplete: bool,
     bytes: usize,
-}
-
-fn memory_of(send: &Frame) -> usize {
-    size_of::<Frame>() + send.size()
 }
 
 fn unknown(name: &str) -> Fault {
@@ -70,7 +62,11 @@ impl Connection {
         let open = &mut self.transactions.open;
         if !open.contains_key(name) {
             self.stomp.broker.sessions().budget().check_room_beyond_allowance("a transaction", open.len())?;
-            open.insert(name.to_owned(), Transaction::default());
+            let sends = Box::new(Spool::new(self.stomp.broker.spool_owner(&self.caller, &self.session)));
+            open.insert(
+                name.to_owned(),
+                Transaction { sends, acknowledgements: Vec::new(), incomplete: false, bytes: 0 },
+            );
             self.grow_transaction(name, size_of::<(String, Transaction)>() + name.len())?;
         }
         Ok(())
@@ -91,8 +87,6 @@ impl Connection {
         let name = required(headers, "transaction")?;
         let transaction = self.transactions.open.remove(name).ok_or_else(|| unknown(name))?;
         self.transactions.bytes -= transaction.bytes;
-        self.transactions.uncommitted -= transaction.sends.iter().map(memory_of).sum::<usize>();
-        self.transactions.growing = 0;
         Ok(transaction)
     }
 
@@ -112,13 +106,16 @@ impl Connection {
             arguments::queue(&destination, headers)?;
         }
         let limit = self.stomp.settings.max_transaction_messages;
-        let transaction = self.grow_transaction(name, memory_of(frame))?;
+        let transaction = self.grow_transaction(name, size_of::<Frame>() + frame.size())?;
         if transaction.sends.len() >= limit {
             return Err(BrokerError::from(Precondition::TransactionTooLong { limit }).into());
         }
-        transaction.sends.push(frame.detached());
-        self.transactions.growing = transaction.bytes;
-        self.transactions.uncommitted += memory_of(frame);
+
+        transaction.sends.push([frame.head(), &frame.body]);
+        transaction.sends.flush();
+        if transaction.sends.is_blocked() {
+            self.transactions.blocked = Some(name.to_owned());
+        }
         Ok(())
     }
 
@@ -143,11 +140,7 @@ impl Connection {
             return Err(Fault::IncompleteTransaction);
         }
 
-        self.transactions.committing = sends.iter().map(memory_of).sum();
-        let published = self.publish_all(sends).await;
-        self.transactions.committing = 0;
-        published?;
-
+        self.publish_all(sends).await?;
         if acknowledgements.is_empty() {
             return Ok(());
         }
@@ -160,16 +153,24 @@ impl Connection {
         Ok(())
     }
 
-    async fn publish_all(&mut self, sends: Vec<Frame>) -> Result<(), Fault> {
+    async fn publish_all(&mut self, mut sends: Box<Spool<2>>) -> Result<(), Fault> {
         let mut allowance = 0_usize;
-        for frame in sends {
-            // An alarm does not stop it: the messages are in memory already, and publishing them frees that.
+        while !sends.is_empty() {
+            // An alarm does not stop it: the node holds the messages already.
             if allowance == 0 || self.session.is_saturated() {
-                self.await_queues(|this| !this.session.is_blocked() || this.is_abandoned()).await?;
+                match sends.is_on_disk() {
+                    true => self.await_commit(|this| !this.session.is_blocked()).await?,
+                    false => self.await_queues(|this| !this.session.is_blocked() || this.is_abandoned()).await?,
+                }
                 allowance = BATCH_BYTES;
             }
+            let Some([head, body]) = sends.pop()? else {
+                self.await_commit(|_| !sends.is_reading()).await?;
+                continue;
+            };
+
+            let frame = Frame::from_parts(head, body);
             allowance = allowance.saturating_sub(frame.size());
-            self.transactions.committing -= memory_of(&frame);
             let headers = frame.headers_in(self.state.version);
             self.send(&frame, &headers).await?;
             self.add_receipt(&headers);
@@ -180,6 +181,11 @@ impl Connection {
             }
         }
         Ok(())
+    }
+
+    /// Waits as long for a client that has left. What is on disk has no room in the session, and must not be dropped.
+    async fn await_commit(&mut self, is_done: impl Fn(&Self) -> bool) -> Result<(), Fault> {
+        self.wait_until(CONFIRM_TIMEOUT, is_done).await?.then_some(()).ok_or(Fault::QueueTimeout)
     }
 
     /// Gives up sooner once the client has left, whose unsettled messages then return to their queues.

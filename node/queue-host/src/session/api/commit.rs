@@ -1,17 +1,28 @@
 //! Starts, commits and rolls back a [transaction](crate::session::transaction).
 
+use std::sync::Arc;
+
 use crate::error::{BrokerError, Precondition};
+use crate::intake::SpoolOwner;
 use crate::session::publish::mail::is_mailbox;
 use crate::session::transaction::{BufferedPublish, Transaction};
 use crate::session::{PublishOptions, Session};
 
+/// Bytes that a commit publishes between two checks for back-pressure: about one read of a socket.
+const COMMIT_CHUNK_BYTES: usize = 128 << 10;
+
 impl Session {
     /// Makes the session transactional, with a buffer of `max_bytes` for publishes. Repeatable. Fails in confirm mode.
-    pub fn select_transactions(&mut self, max_bytes: usize, max_messages: usize) -> Result<(), BrokerError> {
+    pub fn select_transactions(
+        &mut self,
+        owner: Arc<SpoolOwner>,
+        max_bytes: usize,
+        max_messages: usize,
+    ) -> Result<(), BrokerError> {
         if self.confirms_selected() {
             return Err(Precondition::ConfirmMode.into());
         }
-        self.transaction.get_or_insert_with(|| Box::new(Transaction::new(max_bytes, max_messages)));
+        self.transaction.get_or_insert_with(|| Box::new(Transaction::new(owner, max_bytes, max_messages)));
         Ok(())
     }
 
@@ -25,10 +36,14 @@ impl Session {
         self.transaction.as_ref().map_or((0, 0), |tx| tx.uncommitted())
     }
 
-    /// The memory of the publishes that a commit has yet to send.
-    #[inline]
-    pub fn uncommitted_bytes(&self) -> usize {
-        self.transaction.as_ref().map_or(0, |tx| tx.bytes())
+    /// Whether the transaction has no room for more. The connection should then read no publishes, also during a commit.
+    pub fn is_transaction_blocked(&self) -> bool {
+        self.transaction.as_ref().is_some_and(|tx| tx.spool().is_blocked())
+    }
+
+    /// Whether a commit has yet to read publishes from disk.
+    pub fn is_transaction_on_disk(&self) -> bool {
+        self.transaction.as_ref().is_some_and(|tx| tx.spool().is_on_disk())
     }
 
     /// Drops the buffered publishes. Settled deliveries become unacknowledged again; they are not redelivered.
@@ -55,10 +70,12 @@ impl Session {
     /// Publishes as far as back-pressure allows. Returns whether all queues have accepted everything.
     fn commit_publishes(&mut self, tx: &mut Transaction) -> Result<bool, BrokerError> {
         while tx.has_publishes() && !self.is_blocked() {
-            let mut chunk = tx.next_chunk();
-            while !self.is_saturated()
-                && let Some(BufferedPublish { mut route, message, mandatory, .. }) = chunk.next()
+            let mut bytes = 0;
+            while bytes < COMMIT_CHUNK_BYTES
+                && !self.is_saturated()
+                && let Some(BufferedPublish { mut route, message, mandatory }) = tx.next_publish()?
             {
+                bytes += size_of::<BufferedPublish>() + message.len();
                 // A mailbox never replies, so nothing else would show that it was deleted since the message was routed.
                 route.queues.retain(|queue| !is_mailbox(queue) || self.driver.router.metadata().has_queue(queue.group));
                 // A transaction's publishes succeed or fail together, so one token serves for all.
@@ -67,6 +84,11 @@ impl Session {
             }
             self.publishing.strand_deleted(&mut self.driver);
             self.flush();
+
+            // The caller gets to write returned messages, and to yield, before more is read.
+            if tx.spool().awaits_block() {
+                break;
+            }
         }
 
         tx.note_outcomes(self.publishing.discard_tokens());

@@ -109,7 +109,7 @@ fn settle_one(
 mod tests {
 
     use super::*;
-    use crate::session::fixtures::{GROUP, budget, consumer, stream};
+    use crate::session::fixtures::{GROUP, budget, consumer, spool_owner, stream};
 
     /// One consumer with the delivery tags 1 and 2.
     fn with_two_deliveries() -> (Consuming, StreamTable) {
@@ -142,7 +142,7 @@ mod tests {
     #[test]
     fn a_rollback_lets_deliveries_be_settled_again() {
         let (mut consuming, streams) = with_two_deliveries();
-        let mut tx = Transaction::new(0, 0);
+        let mut tx = Transaction::new(spool_owner(), 0, 0);
         assert_eq!(consuming.defer_settlement(&mut tx, 2, true, Settlement::Ack), Ok(()));
         assert_eq!(consuming.defer_settlement(&mut tx, 1, false, Settlement::Ack), Err(UnknownTag(1)));
         consuming.check_invariants(&streams, 2);

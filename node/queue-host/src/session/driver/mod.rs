@@ -14,9 +14,10 @@ use warren_proto::ids::{GroupId, NodeId, SessionRef};
 use self::table::StreamTable;
 use self::turns::Turns;
 use super::ordered::{ClusterView, Events, InDoubt, Limit, OrderedStream};
+use crate::direct_reply::NO_QUEUE;
 use crate::error::BrokerError;
-use crate::queue_rpc::protocol::{QueueItem, QueueReply, QueueRequest, ToQueue};
-use crate::queue_rpc::registry::{EventReceiver, EventSender, Sessions};
+use crate::queue_rpc::protocol::{NO_TERM, QueueEvent, QueueItem, QueueReply, QueueRequest, ToQueue, ToSession};
+use crate::queue_rpc::registry::{EventReceiver, EventSender, SessionEvent, Sessions};
 use crate::queue_rpc::router::QueueRouter;
 
 impl ClusterView for QueueRouter {
@@ -111,6 +112,17 @@ impl Driver {
         let mut all = vec![self.id()];
         all.extend(self.streams.values().map(OrderedStream::enqueuer).filter(|e| *e != self.id()));
         all
+    }
+
+    /// See [`waker`](super::Session::waker).
+    pub fn waker(&self) -> impl Fn() + Send + Sync + use<> {
+        let events = self.events.clone();
+        let session = self.id();
+        move || {
+            let ping =
+                ToSession { session, group: NO_QUEUE, leader: session.node, term: NO_TERM, event: QueueEvent::Ping };
+            events.send(SessionEvent::Queue(ping));
+        }
     }
 
     /// The stream to a queue, which is opened on first use.

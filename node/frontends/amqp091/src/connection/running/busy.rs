@@ -66,8 +66,6 @@ pub struct Busy {
     _abort: Option<oneshot::Sender<()>>,
     /// The user's permissions have changed meanwhile.
     pub recheck: bool,
-    /// The memory of the publishes in the channel's transaction.
-    pub uncommitted_bytes: usize,
     /// The channel is closing with an error, so all frames but the client's own `channel.close` are dropped.
     failed: bool,
 }
@@ -144,7 +142,7 @@ impl Running {
 
         let Some(Slot::Open(mut channel)) = self.channels.remove(&number) else { return Ok(()) };
         let (abort, aborted) = oneshot::channel();
-        let busy = Busy { _abort: Some(abort), uncommitted_bytes: channel.uncommitted_bytes(), ..Busy::default() };
+        let busy = Busy { _abort: Some(abort), ..Busy::default() };
         self.channels.insert(number, Slot::Busy(Box::new(busy)));
 
         // Events must find the channel's slot while the operation owns the channel.

@@ -73,7 +73,7 @@ impl Running {
     pub(super) fn must_hold(&self, frame: &Frame) -> bool {
         self.framed.is_full()
             || self.framed.transport.must_yield()
-            || (self.holding && is_publish(frame) && !self.finishes_transaction(frame.channel))
+            || (self.holding && is_publish(frame))
             || (self.routes.is_closed() && is_publish(frame))
             || (self.has_unfinished_methods() && self.must_wait(frame))
     }
@@ -89,7 +89,7 @@ impl Running {
 
     /// Blocks the connection if the held frame is a publish during an alarm or at the quota.
     pub(super) fn block_if_alarmed(&mut self, held: &Frame) {
-        if !self.blockers.is_empty() && !self.blocked && is_publish(held) && !self.finishes_transaction(held.channel) {
+        if !self.blockers.is_empty() && !self.blocked && is_publish(held) {
             self.blocked = true;
             self.framed.pause(true);
             if self.blocked_notify {
@@ -99,18 +99,15 @@ impl Running {
         }
     }
 
-    /// Asks the gate, and unblocks the connection once it is open, or lets the held publish pass.
+    /// Asks the gate, and unblocks the connection once it is open.
     fn refresh_blockers(&mut self) {
         let blockers = self.gate.now();
-        if blockers == self.blockers && !self.blocked {
+        if blockers == self.blockers {
             return;
         }
 
         self.blockers = blockers;
-        let late = self.late.front().map(|late| late.number);
-        let channel = late.or(self.held.as_ref().map(|(first, _)| first.channel));
-        let may_pass = blockers.is_empty() || channel.is_some_and(|number| self.finishes_transaction(number));
-        if may_pass && std::mem::take(&mut self.blocked) {
+        if blockers.is_empty() && std::mem::take(&mut self.blocked) {
             self.framed.pause(false);
             if self.blocked_notify {
                 self.framed.send(0, &ConnectionUnblocked::default().into());

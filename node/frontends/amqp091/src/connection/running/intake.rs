@@ -4,20 +4,9 @@ use warren_broker::intake::{Held, LARGE};
 use warren_proto::amqp091::{BasicPublish, ProtocolError, ReplyCode};
 
 use super::{End, Running, Slot};
-use crate::errors::from_broker;
-
-impl Slot {
-    fn uncommitted_bytes(&self) -> usize {
-        match self {
-            Slot::Open(channel) => channel.uncommitted_bytes(),
-            Slot::Busy(busy) => busy.uncommitted_bytes,
-            Slot::Closing => 0,
-        }
-    }
-}
 
 impl Running {
-    /// Stops reading while the virtual host has no room for more of this connection's messages and transactions.
+    /// Stops reading while the virtual host has no room for more of this connection's messages.
     pub(super) fn throttle(&mut self) -> Result<(), End> {
         let held = self.count_held();
 
@@ -51,7 +40,7 @@ impl Running {
         Ok(())
     }
 
-    /// What the connection holds besides its input. Channels that hold nothing any more leave their lists.
+    /// What the connection holds besides its input. Channels that hold nothing any more leave their list.
     fn count_held(&mut self) -> Held {
         let buffers = self.backlog + if self.held.is_some() { self.batch_bytes } else { 0 };
         let mut held = Held { buffers, ..Held::default() };
@@ -59,11 +48,6 @@ impl Running {
             let Some(Slot::Open(channel)) = self.channels.get(number) else { return false };
             held.incomplete += channel.incomplete_bytes();
             channel.incomplete_bytes() > 0
-        });
-        self.transacting.retain(|number| {
-            let bytes = self.channels.get(number).map_or(0, Slot::uncommitted_bytes);
-            held.uncommitted += bytes;
-            bytes > 0
         });
         held
     }
@@ -80,21 +64,6 @@ impl Running {
                 format!("no memory for {bodies} bytes of incomplete messages; publish on fewer channels at once");
             self.fault(newest, ProtocolError::new(ReplyCode::ContentTooLarge, text).in_method(BasicPublish::IDS))?;
         }
-
-        // Transactions give way only when the process is about to run out of memory.
-        if held.uncommitted > self.context.settings.max_transaction_size
-            && let [_, .., newest] = self.transacting[..]
-            && matches!(self.channels.get(&newest), Some(Slot::Open(channel)) if !channel.is_waiting())
-            && let Err(error) = self.context.broker.sessions().budget().check_room("a transaction")
-        {
-            self.fault(newest, from_broker(error).in_method(BasicPublish::IDS))?;
-        }
         Ok(())
-    }
-
-    /// Whether a publish on this channel is read although publishers are held back, so that its transaction can end.
-    pub(super) fn finishes_transaction(&self, number: u16) -> bool {
-        let bytes = self.channels.get(&number).map_or(0, Slot::uncommitted_bytes);
-        self.framed.transport.may_finish(bytes, self.blockers, self.context.broker.sessions().budget())
     }
 }

@@ -19,6 +19,11 @@ impl Running {
         }
         for number in self.parked.keys().copied().collect::<SmallVec<[u16; 8]>>() {
             let Some(Slot::Open(channel)) = self.channels.get_mut(&number) else { continue };
+            // A commit would otherwise move its unroutable messages from the disk to output that nobody reads.
+            if self.framed.is_full() && channel.is_transaction_on_disk() {
+                continue;
+            }
+
             let step = channel.poll_wait(&self.context, &mut self.framed.transport.output);
             if !matches!(step, Ok(Step::Park)) {
                 self.active = true;

@@ -3,28 +3,27 @@
 //! A commit first publishes, and settles only when every queue has accepted every message. It is not atomic, but an
 //! interrupted one never acknowledges a delivery whose follow-up messages are missing.
 
-use std::collections::VecDeque;
+mod publishes;
 
-use bytes::Bytes;
+use std::sync::Arc;
 
 use super::Checkpoint;
 use super::consume::unacked::Unacked;
 use super::driver::table::StreamTable;
 use super::ordered::OrderedStream;
 use crate::error::{BrokerError, Precondition};
+use crate::intake::{Spool, SpoolOwner};
 use crate::queue_rpc::protocol::{QueuedMessage, Settlement};
 use crate::route::Route;
-
-/// Bytes that a commit publishes between two checks for back-pressure: about one read of a socket.
-const COMMIT_CHUNK_BYTES: usize = 128 << 10;
+pub(super) use publishes::BufferedPublish;
+use publishes::Publishes;
 
 /// The current transaction of a session.
 ///
 /// Invariant: the buffered publishes are within both limits, except that a single one may have any size.
-#[derive(Debug)]
 pub(super) struct Transaction {
-    publishes: VecDeque<BufferedPublish>,
-    /// Memory that `publishes` takes.
+    publishes: Publishes,
+    /// What the publishes count for against `max_bytes`, until the transaction ends.
     bytes: usize,
     max_bytes: usize,
     max_messages: usize,
@@ -32,23 +31,14 @@ pub(super) struct Transaction {
     settlements: Vec<(u64, Unacked, Settlement)>,
     /// The point behind the commit's settlements.
     settling: Checkpoint,
-    /// A queue has rejected a publish of the commit.
+    /// A publish of the commit was rejected by a queue, or could not be read.
     rejected: bool,
 }
 
-#[derive(Debug)]
-pub(super) struct BufferedPublish {
-    pub route: Route,
-    pub message: QueuedMessage,
-    pub mandatory: bool,
-    /// Memory that it takes.
-    bytes: usize,
-}
-
 impl Transaction {
-    pub fn new(max_bytes: usize, max_messages: usize) -> Self {
+    pub fn new(owner: Arc<SpoolOwner>, max_bytes: usize, max_messages: usize) -> Self {
         Transaction {
-            publishes: VecDeque::new(),
+            publishes: Publishes::new(owner),
             bytes: 0,
             max_bytes,
             max_messages,
@@ -60,30 +50,30 @@ impl Transaction {
 
     /// The numbers of buffered publishes and settlements.
     pub fn uncommitted(&self) -> (usize, usize) {
-        (self.publishes.len(), self.settlements.len())
+        (self.spool().len(), self.settlements.len())
     }
 
-    /// Memory that the buffered publishes take.
-    pub fn bytes(&self) -> usize {
-        self.bytes
+    pub fn spool(&self) -> &Spool<3> {
+        &self.publishes.spool
+    }
+
+    /// See [`Spool::flush`].
+    pub fn flush(&mut self) {
+        self.publishes.spool.flush();
     }
 
     /// Buffers a publish. The first always fits, so that any message the node accepts can be committed.
     pub fn publish(&mut self, route: &Route, message: QueuedMessage, mandatory: bool) -> Result<(), BrokerError> {
         let route_bytes = size_of_val(&route.queues[..]) + size_of_val(&route.replies[..]);
         let bytes = size_of::<BufferedPublish>() + route_bytes + message.len();
-        if !self.publishes.is_empty() && self.bytes + bytes > self.max_bytes {
+        if !self.spool().is_empty() && self.bytes + bytes > self.max_bytes {
             return Err(Precondition::TransactionTooLarge { limit: self.max_bytes }.into());
         }
-        if self.publishes.len() >= self.max_messages {
+        if self.spool().len() >= self.max_messages {
             return Err(Precondition::TransactionTooLong { limit: self.max_messages }.into());
         }
 
-        // Copied, because slices would pin socket buffers that the bound does not count.
-        let mut head = Bytes::from([&message.head[..], &message.body].concat());
-        let body = head.split_off(message.head.len());
-        let message = QueuedMessage { head, body, ..message };
-        self.publishes.push_back(BufferedPublish { route: route.clone(), message, mandatory, bytes });
+        self.publishes.push(route, &message, mandatory);
         self.bytes += bytes;
         Ok(())
     }
@@ -95,23 +85,23 @@ impl Transaction {
 
     /// Drops what is buffered. Returns the deliveries that are unacknowledged again, with their tags.
     pub fn rollback(&mut self) -> impl Iterator<Item = (u64, Unacked)> + use<> {
-        self.publishes = VecDeque::new();
+        self.publishes.clear();
         self.bytes = 0;
         std::mem::take(&mut self.settlements).into_iter().map(|(tag, delivery, _)| (tag, delivery))
     }
 
     pub fn has_publishes(&self) -> bool {
-        !self.publishes.is_empty()
+        !self.spool().is_empty()
     }
 
-    /// The oldest publishes, up to [`COMMIT_CHUNK_BYTES`]. Those that the caller does not take stay buffered.
-    pub fn next_chunk(&mut self) -> impl Iterator<Item = BufferedPublish> {
-        let rest = self.bytes.saturating_sub(COMMIT_CHUNK_BYTES);
-        std::iter::from_fn(move || {
-            let publish = self.publishes.pop_front_if(|_| self.bytes > rest)?;
-            self.bytes -= publish.bytes;
-            Some(publish)
-        })
+    /// Takes the oldest publish. `None` if there is none, or until it has been read from disk.
+    pub fn next_publish(&mut self) -> Result<Option<BufferedPublish>, BrokerError> {
+        let publish = self.publishes.pop().inspect_err(|_| self.rejected = true)?;
+        if !self.has_publishes() {
+            self.publishes.clear();
+            self.bytes = 0;
+        }
+        Ok(publish)
     }
 
     /// Notes whether a queue has rejected a publish. One rejection fails the commit.
@@ -124,7 +114,6 @@ impl Transaction {
         if self.has_publishes() || unconfirmed > 0 {
             return Ok(false);
         }
-        self.publishes.shrink_to_fit();
         if self.rejected { Err(Precondition::PartialCommit.into()) } else { Ok(true) }
     }
 
@@ -144,22 +133,45 @@ impl Transaction {
     }
 
     pub fn check_invariants(&self) {
-        let bytes: usize = self.publishes.iter().map(|publish| publish.bytes).sum();
-        assert_eq!(self.bytes, bytes, "wrong size of the buffered publishes");
-        assert!(self.bytes <= self.max_bytes || self.publishes.len() == 1, "a transaction is too large");
-        assert!(self.publishes.len() <= self.max_messages, "a transaction is too long");
+        assert!(self.bytes <= self.max_bytes || self.spool().len() <= 1, "a transaction is too large");
+        assert!(self.spool().len() <= self.max_messages, "a transaction is too long");
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use warren_metastore::records::QueueKind;
+    use warren_proto::ids::GroupId;
 
     use super::*;
-    use crate::session::fixtures::message;
+    use crate::direct_reply::ReplyAddress;
+    use crate::queue_rpc::protocol::Attributes;
+    use crate::session::fixtures::{SESSION, message, spool_owner, target};
+
+    #[test]
+    fn each_publish_keeps_its_route_and_attributes() {
+        let [a, b] = [1, 2].map(|group| target(QueueKind::Quorum, GroupId(group)));
+        let replies = vec![ReplyAddress::generate(SESSION, "/").unwrap()];
+        let routes = [
+            Route { exchange: Some("x".into()), queues: vec![a, b.clone()].into(), generation: 5, ..Route::default() },
+            Route { exchange: Some("".into()), queues: vec![b].into(), replies, narrowed: true, ..Route::default() },
+        ];
+        let attributes = Attributes { delivery_count: 1, priority: Some(2), ttl_ms: Some(3) };
+        let message = QueuedMessage { head: "head".into(), body: "body".into(), attributes };
+
+        let mut tx = Transaction::new(spool_owner(), usize::MAX, 10);
+        for route in &routes {
+            tx.publish(route, message.clone(), route.narrowed).unwrap();
+        }
+        for route in routes {
+            let expected = BufferedPublish { mandatory: route.narrowed, route, message: message.clone() };
+            assert_eq!(format!("{:?}", tx.next_publish().unwrap().unwrap()), format!("{expected:?}"));
+        }
+    }
 
     #[test]
     fn only_the_first_publish_may_exceed_the_size_limit() {
-        let mut tx = Transaction::new(100, 10);
+        let mut tx = Transaction::new(spool_owner(), 100, 10);
         for _ in 0..2 {
             assert!(tx.publish(&Route::default(), message(1000), false).is_ok());
             assert!(tx.publish(&Route::default(), message(1), false).is_err());
@@ -169,17 +181,17 @@ mod tests {
     }
 
     #[test]
-    fn a_commit_publishes_in_chunks_and_fails_after_one_rejection() {
-        let mut tx = Transaction::new(usize::MAX, 10);
-        for _ in 0..3 {
-            tx.publish(&Route::default(), message(COMMIT_CHUNK_BYTES / 2), false).unwrap();
+    fn a_commit_fails_after_one_rejection() {
+        let mut tx = Transaction::new(spool_owner(), usize::MAX, 10);
+        for _ in 0..2 {
+            tx.publish(&Route::default(), message(10), false).unwrap();
         }
-        assert_eq!(tx.next_chunk().count(), 2);
+        assert!(tx.next_publish().unwrap().is_some());
         assert!(!tx.poll_published(0).unwrap());
         tx.check_invariants();
 
         tx.note_outcomes(true);
-        assert_eq!(tx.next_chunk().count(), 1);
+        assert!(tx.next_publish().unwrap().is_some());
         assert!(!tx.poll_published(1).unwrap());
         tx.note_outcomes(false);
         assert!(tx.poll_published(0).is_err());
