@@ -77,6 +77,7 @@ pub struct Account {
 
 impl Account {
     pub(super) fn new(intake: Arc<Intake>, vhost: Arc<str>) -> Self {
+        intake.tenants.fetch_add(usize::from(!vhost.is_empty()), Relaxed);
         Account { intake, vhost, usage: Usage::default(), disk: DiskAccount::default() }
     }
 
@@ -138,6 +139,8 @@ impl Account {
 impl Drop for Account {
     fn drop(&mut self) {
         debug_assert_eq!(self.usage.sum(), 0, "a charge has outlived its account");
+        self.intake.tenants.fetch_sub(usize::from(!self.vhost.is_empty()), Relaxed);
+
         let mut accounts = self.intake.accounts.lock();
         // The name may have a new account already.
         if accounts.get(&self.vhost).is_some_and(|account| account.strong_count() == 0) {

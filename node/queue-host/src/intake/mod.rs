@@ -23,6 +23,8 @@ mod tests;
 mod turns;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
@@ -49,6 +51,8 @@ pub struct Intake {
     usage: Usage,
     /// An account removes itself, so none may be dropped under this lock.
     accounts: Mutex<BTreeMap<Arc<str>, Weak<Account>>>,
+    /// The accounts that belong to a virtual host. Every batch of publishes reads this, so it takes no lock.
+    tenants: AtomicUsize,
     turns: Mutex<Turns>,
 }
 
@@ -60,6 +64,7 @@ impl Intake {
             limit,
             usage: Usage::default(),
             accounts: Mutex::default(),
+            tenants: AtomicUsize::new(0),
             turns,
         })
     }
@@ -78,7 +83,7 @@ impl Intake {
 
     /// How many virtual hosts have clients on this node.
     pub(crate) fn tenants(&self) -> usize {
-        self.accounts.lock().len()
+        self.tenants.load(Relaxed)
     }
 
     /// Bytes in use.

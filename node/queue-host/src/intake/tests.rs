@@ -129,3 +129,12 @@ async fn messages_for_a_paused_queue_hold_back_others_only_beyond_their_own_room
     drop((first, second, other, next_in_turn));
     assert_eq!(intake.used(), 0);
 }
+
+#[test]
+fn only_virtual_hosts_with_clients_are_tenants() {
+    let intake = Intake::new(LIMIT);
+    let clients = ["a", "a", "b", ""].map(|vhost| connect(&intake, vhost));
+    assert_eq!(intake.tenants(), 2);
+    drop(clients);
+    assert_eq!(intake.tenants(), 0);
+}
