@@ -64,6 +64,8 @@ pub fn run(seed: u64, script: Option<Script>, control: Option<Control>) -> Stats
     note!("{plan:?}");
     if plan.has_narrow_windows() {
         warren_raft::failpoint::set("admission.heavy", "return").expect("a valid action");
+        // Memory is as tight for transactions, so that even these small ones go through the disk.
+        warren_raft::failpoint::set("spool.always", "return").expect("a valid action");
     }
     let world = Rc::new(World::new(plan, rng.fork()));
     let clients = Process::new("client", rng.u64(..), 0);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use warren_client::{amqp10, amqp091, stomp};
 use warren_proto::amqp10::{DeliveryState, Encode, Header, Role, Sections};
-use warren_proto::amqp091::{ConfirmSelect, Properties, RawPublish, TxCommit, TxRollback, TxSelect};
+use warren_proto::amqp091::{BasicQos, ConfirmSelect, Properties, RawPublish, TxCommit, TxRollback, TxSelect};
 
 use super::{connect, uri};
 use crate::ledger::{Ledger, PublishResult};
@@ -146,6 +146,11 @@ impl Sender {
                 }
             }
             Wire::Transactions(client) if is_pending => {
+                // A transaction reaches the disk only if it stays open for a moment.
+                if world.plan.has_narrow_windows() {
+                    client.call(BasicQos::default()).await?;
+                }
+
                 let commits = !world.one_in(5);
                 if commits {
                     client.call(TxCommit {}).await?
