@@ -11,7 +11,8 @@ use warren_connection::websocket::CloseStatus;
 use warren_connection::{Framing, Transport, TransportOptions};
 use warren_env::time::Instant;
 use warren_proto::amqp091::{
-    ConnectionCloseOk, Egress, Frame, FrameKind, FrameLimits, FrameSink, Method, ProtocolError, write_heartbeat,
+    ConnectionCloseOk, Egress, FRAME_OVERHEAD, Frame, FrameKind, FrameLimits, FrameSink, Method, ProtocolError,
+    write_heartbeat,
 };
 
 use super::heartbeat::Heartbeat;
@@ -86,7 +87,7 @@ pub enum Wake {
 /// The length of the frame at the start of `input`: its type, channel, size, payload and end octet.
 fn first_frame_len(input: &[u8]) -> Option<usize> {
     let [_, _, _, size @ ..] = *input.first_chunk::<7>()?;
-    Some(7 + u32::from_be_bytes(size) as usize + 1)
+    Some(FRAME_OVERHEAD + u32::from_be_bytes(size) as usize)
 }
 
 impl FramedSocket {
