@@ -70,7 +70,7 @@ pub(crate) struct Waiter {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum Turn {
+enum TurnState {
     #[default]
     None,
     /// The session is in [`TenantWindow::line`].
@@ -81,7 +81,7 @@ enum Turn {
 /// One session's part in the window.
 #[derive(Debug, Default)]
 struct Flow {
-    turn: Turn,
+    turn: TurnState,
     /// The bytes of its publishes without a reply, however old.
     in_flight: usize,
     /// The interval that is the current one in `sent` and `reserved`.
@@ -175,8 +175,8 @@ impl TenantWindow {
     /// Puts a session at the end of the line. One that waits already keeps its place, and one that has a turn keeps it.
     pub fn request_turn(&mut self, waiter: Waiter) {
         let flow = self.flows.entry(waiter.session).or_default();
-        if flow.turn == Turn::None {
-            flow.turn = Turn::Awaited;
+        if flow.turn == TurnState::None {
+            flow.turn = TurnState::Awaited;
             self.line.push_back(waiter);
         }
     }
@@ -186,15 +186,15 @@ impl TenantWindow {
         let has_room = self.has_room(self.line.front()?);
         let waiter = self.line.pop_front_if(|_| has_room)?;
         self.update(waiter.session, |flow| {
-            debug_assert_eq!(flow.turn, Turn::Awaited);
-            flow.turn = Turn::Granted;
+            debug_assert_eq!(flow.turn, TurnState::Awaited);
+            flow.turn = TurnState::Granted;
             flow.reserved.current = waiter.bytes;
         });
         Some(waiter)
     }
 
     pub fn has_turn(&self, session: SessionRef) -> bool {
-        self.flows.get(&session).is_some_and(|flow| flow.turn == Turn::Granted)
+        self.flows.get(&session).is_some_and(|flow| flow.turn == TurnState::Granted)
     }
 
     /// Ends a session's turn, or its wait for one.
@@ -203,7 +203,7 @@ impl TenantWindow {
             flow.reserved = Recent::default();
             std::mem::take(&mut flow.turn)
         });
-        if turn == Turn::Awaited {
+        if turn == TurnState::Awaited {
             self.line.retain(|waiter| waiter.session != session);
         }
     }

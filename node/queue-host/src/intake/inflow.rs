@@ -46,7 +46,7 @@ enum State {
     /// It holds too little to need a turn.
     #[default]
     Small,
-    Claiming(Box<Claim>),
+    Claiming(Box<IncompleteInput>),
     Paused {
         _charge: Box<Charge>,
     },
@@ -77,7 +77,7 @@ impl Inflow {
 
         let mut claim = match std::mem::take(&mut self.state) {
             State::Claiming(claim) => claim,
-            State::Small | State::Paused { .. } => Claim::new(&buffers.account),
+            State::Small | State::Paused { .. } => IncompleteInput::new(&buffers.account),
         };
         claim.update(unfinished, self.connection);
         self.state = State::Claiming(claim);
@@ -151,7 +151,7 @@ impl Inflow {
 }
 
 #[derive(Debug)]
-struct Claim {
+struct IncompleteInput {
     id: ClaimId,
     incomplete: Charge,
     wake: Arc<Notify>,
@@ -162,11 +162,11 @@ struct Claim {
     awaited: Option<(Instant, usize)>,
 }
 
-impl Claim {
+impl IncompleteInput {
     fn new(account: &Arc<Account>) -> Box<Self> {
         let wake = Arc::new(Notify::new());
         let id = account.intake.turns.lock().add(Arc::clone(&wake), Instant::now());
-        Box::new(Claim {
+        Box::new(IncompleteInput {
             id,
             incomplete: Charge::new(account, Kind::Incomplete, 0),
             wake,
@@ -203,7 +203,7 @@ impl Claim {
     }
 }
 
-impl Drop for Claim {
+impl Drop for IncompleteInput {
     fn drop(&mut self) {
         let account = &self.incomplete.account;
         account.intake.turns.lock().remove(&account.vhost, self.id);

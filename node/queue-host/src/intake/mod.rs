@@ -34,7 +34,7 @@ use account::{Kind, Usage};
 pub(crate) use account::{MessageCharge, UnsentCharge};
 pub use inflow::{Held, Inflow, Stalled};
 pub use spool::{Spool, SpoolDirectory, SpoolOwner};
-use turns::Turns;
+use turns::IntakeScheduler;
 
 /// What any connection may hold without being counted or held back.
 pub const ALLOWANCE: usize = 32 << 10;
@@ -53,13 +53,13 @@ pub struct Intake {
     accounts: Mutex<BTreeMap<Arc<str>, Weak<Account>>>,
     /// The accounts that belong to a virtual host. Every batch of publishes reads this, so it takes no lock.
     tenants: AtomicUsize,
-    turns: Mutex<Turns>,
+    turns: Mutex<IntakeScheduler>,
 }
 
 impl Intake {
     /// Empty, with room for `limit` bytes.
     pub fn new(limit: usize) -> Arc<Self> {
-        let turns = Mutex::new(Turns::new(limit));
+        let turns = Mutex::new(IntakeScheduler::new(limit));
         Arc::new(Intake {
             limit,
             usage: Usage::default(),

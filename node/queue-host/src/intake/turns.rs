@@ -100,7 +100,7 @@ impl Entry {
 
 /// The claims of a node.
 #[derive(Debug, Default)]
-pub(super) struct Turns {
+pub(super) struct IntakeScheduler {
     limit: usize,
     entries: BTreeMap<ClaimId, Entry>,
     ranking: Ranking,
@@ -109,9 +109,9 @@ pub(super) struct Turns {
     last_number: u64,
 }
 
-impl Turns {
+impl IntakeScheduler {
     pub fn new(limit: usize) -> Self {
-        Turns { limit, ..Turns::default() }
+        IntakeScheduler { limit, ..IntakeScheduler::default() }
     }
 
     /// Adds an empty claim. `wake` is notified when its turn comes.

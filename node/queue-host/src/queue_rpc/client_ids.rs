@@ -69,7 +69,7 @@ pub(super) struct ClientIds {
 }
 
 /// A connection's hold on its client identifier. Dropping it lets a successor proceed.
-pub struct Claim {
+pub struct ClientIdGuard {
     queue_transport: Arc<QueueTransport>,
     key: Key,
     epoch: u64,
@@ -79,14 +79,14 @@ pub struct Claim {
     pub missed_by: Box<[NodeId]>,
 }
 
-impl Claim {
+impl ClientIdGuard {
     /// Orders the connections of a client identifier: a later one has a higher epoch.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
 }
 
-impl Drop for Claim {
+impl Drop for ClientIdGuard {
     fn drop(&mut self) {
         let mut ids = self.queue_transport.client_ids.lock();
         ids.waiting.remove(&self.epoch);
@@ -104,7 +104,7 @@ impl Drop for Claim {
 impl QueueRouter {
     /// Takes an MQTT client identifier, and waits until other connections that had it have ended.
     #[warren_env::boxed]
-    pub async fn claim_client_id(&self, vhost: Arc<str>, client_id: Arc<str>, order: Takeover) -> Claim {
+    pub async fn claim_client_id(&self, vhost: Arc<str>, client_id: Arc<str>, order: Takeover) -> ClientIdGuard {
         let nodes = self.metadata.nodes().iter().map(|node| node.id).collect();
         self.queue_transport.claim(nodes, (vhost, client_id), order).await
     }
@@ -118,7 +118,7 @@ impl QueueRouter {
 
 impl QueueTransport {
     /// Takes a client identifier, and waits until its other connections have ended on those of `nodes` that are up.
-    async fn claim(self: &Arc<Self>, nodes: Vec<NodeId>, key: Key, order: Takeover) -> Claim {
+    async fn claim(self: &Arc<Self>, nodes: Vec<NodeId>, key: Key, order: Takeover) -> ClientIdGuard {
         let (sender, takeover) = oneshot::channel();
         let (done, mut granted) = oneshot::channel();
         let (nodes, mut missed_by): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| self.is_up(*node));
@@ -134,7 +134,8 @@ impl QueueTransport {
             ids.clock
         };
 
-        let mut claim = Claim { queue_transport: Arc::clone(self), key, epoch, takeover, missed_by: Box::default() };
+        let mut claim =
+            ClientIdGuard { queue_transport: Arc::clone(self), key, epoch, takeover, missed_by: Box::default() };
         for node in nodes.iter().filter(|node| **node != self.me) {
             self.send_claim(*node, &claim.key, epoch, order.cancel_will);
         }

@@ -47,12 +47,12 @@ struct Fetch {
 }
 
 /// Held during the fetch of one history. Binds with a lower ticket than its value need no further fetch.
-type Turn = tokio::sync::Mutex<u64>;
+type FetchLock = tokio::sync::Mutex<u64>;
 
 pub(super) struct State {
     /// For each peer, the time from which on it lacks this node's entries.
     pushed: Mutex<BTreeMap<NodeId, u64>>,
-    turns: Mutex<BTreeMap<Key, Weak<Turn>>>,
+    turns: Mutex<BTreeMap<Key, Weak<FetchLock>>>,
     tickets: AtomicU64,
     fetches: Semaphore,
 }
@@ -65,7 +65,7 @@ impl Default for State {
 }
 
 impl State {
-    fn turn(&self, key: &Key) -> Arc<Turn> {
+    fn turn(&self, key: &Key) -> Arc<FetchLock> {
         let mut turns = self.turns.lock();
         turns.retain(|_, turn| turn.strong_count() > 0);
         let turn = turns.get(key).and_then(Weak::upgrade).unwrap_or_default();

@@ -7,7 +7,7 @@ use tokio::sync::SemaphorePermit;
 use tokio::time::timeout;
 use warren_broker::PublishOptions;
 use warren_broker::clock::now_ms;
-use warren_broker::queue_rpc::client_ids::Claim;
+use warren_broker::queue_rpc::client_ids::ClientIdGuard;
 use warren_connection::Transport;
 use warren_metastore::machine::Write;
 use warren_proto::egress::FrameSink;
@@ -191,7 +191,7 @@ impl Connection {
 }
 
 /// Resolves once the majority is lost, if a successor or the node's stop waits for this connection.
-async fn awaited_in_vain(mqtt: &Mqtt, claim: &mut Claim, stopping: bool) {
+async fn awaited_in_vain(mqtt: &Mqtt, claim: &mut ClientIdGuard, stopping: bool) {
     if !stopping && !claim.takeover.is_terminated() {
         let _ = (&mut claim.takeover).await;
     }
@@ -199,7 +199,7 @@ async fn awaited_in_vain(mqtt: &Mqtt, claim: &mut Claim, stopping: bool) {
 }
 
 /// A connection whose client is back skips the queue: its will must precede what the new one publishes.
-async fn take_turn<'a>(mqtt: &'a Mqtt, claim: &mut Claim) -> Option<SemaphorePermit<'a>> {
+async fn take_turn<'a>(mqtt: &'a Mqtt, claim: &mut ClientIdGuard) -> Option<SemaphorePermit<'a>> {
     if claim.takeover.is_terminated() {
         return None;
     }

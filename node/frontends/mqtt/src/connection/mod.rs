@@ -28,7 +28,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use warren_broker::operations::Context;
-use warren_broker::queue_rpc::client_ids::Claim;
+use warren_broker::queue_rpc::client_ids::ClientIdGuard;
 use warren_broker::{Delivered, EventReceiver, Publisher, Session};
 use warren_connection::{Framing, OpenConnection, Transport};
 use warren_metastore::machine::Write;
@@ -55,7 +55,7 @@ struct Connection {
     client_id: Arc<str>,
     caller: Context,
     registration: Registration,
-    claim: Claim,
+    claim: ClientIdGuard,
     /// In seconds; 0 is off.
     keep_alive: u16,
     /// Time to the next tick; zero if something has happened since the last.

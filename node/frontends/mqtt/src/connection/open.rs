@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::time::timeout_at;
 use warren_broker::clock::now_ms;
 use warren_broker::operations::Context;
-use warren_broker::queue_rpc::client_ids::{Claim, Takeover};
+use warren_broker::queue_rpc::client_ids::{ClientIdGuard, Takeover};
 use warren_broker::{ConnectionInfo, Publisher, Session};
 use warren_connection::{Framing, Transport};
 use warren_metastore::records::MqttTakeover;
@@ -42,7 +42,7 @@ const MAX_CONNACK: usize = 55;
 struct Admitted {
     login: Login,
     admission: warren_connection::Admitted,
-    claim: Claim,
+    claim: ClientIdGuard,
 }
 
 pub(super) async fn open(mqtt: Arc<Mqtt>, mut transport: Transport, framing: Framing) -> Option<Box<Connection>> {

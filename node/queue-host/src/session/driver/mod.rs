@@ -12,7 +12,7 @@ use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
 
 use self::table::StreamTable;
-use self::turns::Turns;
+use self::turns::SendAdmission;
 use super::ordered::{ClusterView, Events, InDoubt, Limit, OrderedStream};
 use crate::direct_reply::NO_QUEUE;
 use crate::error::BrokerError;
@@ -78,7 +78,7 @@ pub(super) struct Driver {
     pub streams: StreamTable,
     pub requests: Requests,
     pub options: Options,
-    turns: Turns,
+    turns: SendAdmission,
     /// Copies of messages, one for each queue, that were gathered since all were last sent.
     gathered: usize,
 }
@@ -97,7 +97,7 @@ impl Driver {
                 retries_refused: false,
             },
             events,
-            turns: Turns::default(),
+            turns: SendAdmission::default(),
             gathered: 0,
         }
     }

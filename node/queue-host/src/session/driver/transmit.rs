@@ -9,7 +9,7 @@ use warren_metastore::records::QueueKind;
 use warren_proto::ids::GroupId;
 
 use super::Driver;
-use super::turns::Turns;
+use super::turns::SendAdmission;
 use crate::queue::put::Mark;
 use crate::queue_rpc::protocol::{QueueItem, ToQueue};
 use crate::session::ordered::{Events, OrderedStream};
@@ -33,7 +33,7 @@ impl Driver {
 
     /// Exempts the session from taking turns.
     pub fn skip_admission(&mut self) {
-        self.turns = Turns::exempt();
+        self.turns = SendAdmission::exempt();
     }
 
     /// Counts a copy of a message that was appended to a stream.

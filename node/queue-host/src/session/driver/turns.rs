@@ -39,7 +39,7 @@ enum State {
 }
 
 #[derive(Default)]
-pub(in crate::session) struct Turns {
+pub(in crate::session) struct SendAdmission {
     state: State,
     /// `None` until the session first needs a turn.
     window: Option<Arc<Mutex<TenantWindow>>>,
@@ -49,9 +49,9 @@ pub(in crate::session) struct Turns {
     unsent: Option<Box<UnsentCharge>>,
 }
 
-impl Turns {
+impl SendAdmission {
     pub fn exempt() -> Self {
-        Turns { state: State::Exempt, ..Turns::default() }
+        SendAdmission { state: State::Exempt, ..SendAdmission::default() }
     }
 
     /// Whether the session may send publishes, of which the first are for `target`. If not, it is in line, and is woken
