@@ -27,8 +27,8 @@ mod stats;
 mod subscriptions;
 mod sweeper;
 mod transport;
-mod turns;
 mod warnings;
+mod write_limiter;
 
 pub use metrics::metrics;
 pub use service::Mqtt;

@@ -15,8 +15,8 @@ use crate::majority::Outage;
 use crate::retained::Quotas;
 use crate::settings::Settings;
 use crate::transport::{OPTIONS, endpoint};
-use crate::turns::Turns;
 use crate::warnings::Warnings;
+use crate::write_limiter::WriteLimiter;
 use crate::{connection, sweeper};
 
 /// The MQTT frontend of a node.
@@ -27,9 +27,9 @@ pub struct Mqtt {
     pub(crate) outage: Outage,
     pub(crate) warnings: Warnings,
     /// For connections that end.
-    pub(crate) closing: Turns,
+    pub(crate) closing: WriteLimiter,
     /// For delayed wills and sessions that expire.
-    pub(crate) expiring: Turns,
+    pub(crate) expiring: WriteLimiter,
     connections: Slots,
     websockets: Slots,
     tasks: Tasks,

@@ -9,15 +9,15 @@ use warren_broker::Broker;
 /// Sessions that write at a time.
 const CONCURRENCY: usize = 96;
 
-pub struct Turns(Semaphore);
+pub struct WriteLimiter(Semaphore);
 
-impl Default for Turns {
+impl Default for WriteLimiter {
     fn default() -> Self {
-        Turns(Semaphore::new(CONCURRENCY))
+        WriteLimiter(Semaphore::new(CONCURRENCY))
     }
 }
 
-impl Turns {
+impl WriteLimiter {
     /// Waits for a turn. Without a majority it passes on at once, or the writes would time out one after another.
     pub async fn take(&self, broker: &Broker) -> Option<SemaphorePermit<'_>> {
         self.0.acquire().await.ok().filter(|_| broker.metadata().has_majority())
