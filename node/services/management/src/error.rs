@@ -12,7 +12,7 @@ use warren_broker::operations::{Denied, rules};
 use warren_metastore::records;
 use warren_metastore::tree::{AbortCode, MetaError};
 
-use crate::legacy;
+use crate::admin::legacy;
 
 /// The result of a management operation.
 pub type Result<T, E = Error> = std::result::Result<T, E>;

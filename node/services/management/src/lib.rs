@@ -7,59 +7,24 @@
 //!
 //! An interface parses its arguments, calls one function, and maps [`Code`] to its own statuses.
 
-pub mod access;
-pub mod any_node;
+mod admin;
 pub mod attention;
-pub mod budget;
-pub mod cluster;
-pub mod connections;
-pub mod consumer_groups;
-pub mod definitions;
-pub mod disk;
+mod clients;
 mod error;
-pub mod events;
-pub mod feature_flags;
-pub mod forget;
-pub mod groups;
 pub mod health;
 pub mod history;
-pub mod leader_return;
-mod legacy;
-pub mod lifecycle;
-pub mod listener_health;
-pub mod listings;
-pub mod logins;
-pub mod maintenance;
-pub mod members;
-pub mod message_groups;
-pub mod message_sizes;
 pub mod messages;
-pub mod metadata_tree;
+mod metadata;
 pub mod metrics;
-pub mod migration;
-pub mod node;
-pub mod peers;
+mod nodes;
 mod pid;
-pub mod policies;
-pub mod policy_effect;
-pub mod policy_preview;
 mod process;
 mod progress;
-pub mod prune;
 pub mod queues;
-pub mod raft;
-pub mod rebalance;
-pub mod relocation;
+mod replication;
+mod resources;
 pub mod routing;
-pub mod scrub;
-pub mod standby;
 pub mod stats;
-pub mod streams;
-pub mod topology;
-pub mod unacknowledged;
-pub mod vhost_definitions;
-pub mod vhosts;
-pub mod wire;
 
 pub use error::{Cause, Code, Error, Result};
 pub use peers::Listing;
@@ -67,3 +32,16 @@ pub use pid::Pid;
 pub use process::{App, Listening, Process, ProcessFuture, ProcessInfo, Transition};
 pub use progress::Progress;
 pub use warren_broker::operations::Actor;
+
+// The folders group the source by subject. Callers name these modules directly under the crate.
+pub use admin::{any_node, peers, wire};
+pub use clients::{connections, listener_health, logins};
+pub use metadata::{
+    access, definitions, metadata_tree, migration, policies, policy_effect, policy_preview, prune, topology,
+    vhost_definitions, vhosts,
+};
+pub use nodes::{cluster, events, feature_flags, forget, lifecycle, maintenance, node};
+pub use queues::{consumer_groups, message_groups, streams, unacknowledged};
+pub use replication::{groups, leader_return, members, raft, rebalance, relocation, scrub, standby};
+pub use resources::{budget, disk, listings};
+pub use stats::message_sizes;

@@ -1,8 +1,12 @@
 //! Queues and their consumers.
 
+pub mod consumer_groups;
 mod counts;
+pub mod message_groups;
 mod mirroring;
 mod selector;
+pub mod streams;
+pub mod unacknowledged;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -7,6 +7,7 @@ pub(crate) mod ages;
 mod clients;
 pub(crate) mod drops;
 mod flows;
+pub mod message_sizes;
 mod node;
 mod queues;
 mod reading;

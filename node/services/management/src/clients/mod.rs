@@ -1,0 +1,5 @@
+//! Client connections, their logins, and the listeners that accept them.
+
+pub mod connections;
+pub mod listener_health;
+pub mod logins;
