@@ -1,21 +1,22 @@
 //! Points in a session's streams that a caller can wait for.
 //!
-//! A request that is sent by itself, such as a get or a purge, would overtake the operations that a stream has to send
-//! again. It waits for a barrier first.
+//! A get or a purge is sent outside the ordered stream, so it could overtake operations that the stream has to resend.
+//! To keep the order, the caller waits for a barrier before it sends such a request.
 
 use warren_proto::ids::GroupId;
 
 use super::driver::table::StreamTable;
 use crate::session::ordered::OrderedStream;
 
-/// Acknowledgements that a get repeats rather than waits for. A loop of get and ack has one.
+/// The most unanswered acknowledgements that a get sends again with its own request instead of waiting for their
+/// replies. A client that alternates get and ack has only one.
 pub(in crate::session) const MAX_REPEATED_ACKS: usize = 8;
 
 /// A point in what a session has sent to one queue.
 #[derive(Debug, Clone, Copy)]
 pub struct Barrier {
     group: GroupId,
-    /// The number of the last command before it.
+    /// The number of the last command before the barrier.
     command: u64,
     /// How many acknowledgements may still lack a reply when the barrier passes, because the caller repeats them.
     repeated_acks: usize,
@@ -70,7 +71,7 @@ impl Checkpoint {
         Checkpoint(groups.iter().filter_map(|group| streams.get(group)).map(Barrier::at_end).collect())
     }
 
-    /// The streams whose queues have yet to apply the settlements before it.
+    /// The streams whose queues have yet to apply the settlements before this checkpoint.
     pub(super) fn unsettled<'a>(&'a self, streams: &'a StreamTable) -> impl Iterator<Item = &'a OrderedStream> {
         self.0.iter().filter_map(|barrier| streams.get(&barrier.group).filter(|stream| barrier.awaits_commands(stream)))
     }

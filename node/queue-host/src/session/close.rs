@@ -12,7 +12,7 @@ use super::ordered::OrderedStream;
 use super::registry::{EventReceiver, SessionEvent};
 use crate::queue_rpc::protocol::{QueueEvent, ToSession};
 
-/// How often an ended session looks at what is pending.
+/// The tick interval of a session that has ended but still has pending operations.
 const LINGER_TICK: Duration = Duration::from_millis(100);
 
 impl Session {
@@ -41,7 +41,8 @@ impl Session {
         // The connection reads no more events, so the session gets a channel of its own.
         let receiver = self.driver.redirect_events();
 
-        // Replies that were on their way to the connection are lost to the session.
+        // Resend the pending operations: replies that were already in the connection's channel will never reach the
+        // session.
         let now = Instant::now();
         for group in self.driver.streams.select(|stream| !stream.pending().is_empty()) {
             self.drive(group, now, |stream, _, events| stream.handle_lost_replies(now, events));
@@ -77,8 +78,8 @@ impl Session {
                 },
                 _ = tick.tick() => {
                     self.tick(&mut Vec::new());
-                    // Publishes may be dropped only once their queue's node is gone, so the session waits while it is
-                    // merely suspected. Suspicion ends in bounded time.
+                    // Extend the deadline while a queue's node is only suspected, because publishes may be dropped only
+                    // once that node counts as gone. A node stays suspected for a bounded time.
                     if self.waits_for_paused_queue() {
                         linger.extend(Instant::now());
                     }
@@ -86,7 +87,7 @@ impl Session {
                 () = tokio::time::sleep_until(linger.deadline()) => break,
             }
 
-            // Each round looks at all queues, so it takes all the replies that have come.
+            // Handle all replies that have arrived before looping, because each iteration scans all queues.
             while let Some(event) = receiver.try_recv() {
                 self.handle_while_closing(event);
             }
@@ -114,10 +115,11 @@ impl Session {
         }
     }
 
-    /// Leaves each queue that has replied to all operations. Its stream is dropped once it has replied to that too, so
-    /// that a wait for one absent queue holds nothing of the others.
+    /// Sends `SessionGone` to each queue that has replied to all operations, and drops the queue's stream once that
+    /// command is answered too. A session that waits for one unreachable queue thus holds nothing at its other queues.
     fn leave_idle_queues(&mut self, linger: &mut Linger) {
-        // A publish to a deleted queue will be routed again, possibly to any of the session's other queues.
+        // Leave no queue yet: a publish to a deleted queue will be routed again, possibly to any of the session's other
+        // queues.
         if self.publishing.has_stranded() {
             return self.flush();
         }

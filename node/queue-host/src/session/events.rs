@@ -43,11 +43,12 @@ impl Session {
                     self.cancelled(&tag);
                 }
             }
-            // Only a request for missed deliveries has neither commands nor publishes.
+            // The refused request had neither commands nor publishes, so it was a request for missed deliveries.
             QueueEvent::NotLeader { correlations, first_seq: None, busy, .. } if correlations.is_empty() => {
                 self.consuming.resync_refused(group, leader);
                 if busy {
-                    // A leader says the same in place of deliveries that it cannot read.
+                    // A leader also sends this event when it cannot read deliveries, so make all consumers of the queue
+                    // ask again later.
                     self.consuming.resync_later(group);
                 }
             }
@@ -88,7 +89,7 @@ impl Session {
         to
     }
 
-    /// Deliveries of a queue were dropped before they reached the session.
+    /// Requests a queue's deliveries again after some were dropped before they reached the session.
     pub fn missed(&mut self, group: GroupId) {
         if self.consuming.resend_feeds(group) {
             return;
@@ -109,8 +110,8 @@ impl Session {
         self.send();
     }
 
-    /// To be called a few times a second while [`needs_tick`](Self::needs_tick). What it means for the client goes to
-    /// `out`, as in [`handle`](Self::handle).
+    /// Handles timeouts and retries. Call it a few times a second while [`needs_tick`](Self::needs_tick). Output for
+    /// the client goes to `out`, as in [`handle`](Self::handle).
     pub fn tick(&mut self, out: &mut Vec<Output>) {
         let now = Instant::now();
 
@@ -136,7 +137,8 @@ impl Session {
         }
 
         self.driver.report_paused_publishes();
-        // A consumer whose queue does not answer must not keep the others waiting for their turns.
+        // Resume all waiting consumers if the window has room, so that one whose queue does not answer cannot hold up
+        // the others.
         self.share_window(usize::MAX);
         for (group, leader) in self.consuming.retry_resyncs(&mut self.driver, now) {
             self.drive(group, now, |stream, _, events| stream.follow(leader, events));
@@ -146,7 +148,8 @@ impl Session {
         self.flush_streams(now);
         self.send();
 
-        // A tick walks all streams and consumers anyway, and closing a session begins with one.
+        // The simulation checks the invariants here, because a tick visits all streams and consumers anyway, and also
+        // runs when a session closes.
         if warren_env::is_simulated() {
             self.check_invariants();
         }
@@ -220,7 +223,7 @@ impl Session {
         }
     }
 
-    /// Transmits what a stream has, now or in its turn.
+    /// Transmits a stream's unsent operations, or defers them until the budget and admission control allow.
     fn transmit(&mut self, group: GroupId, now: Instant) {
         if self.driver.admit_or_defer(group) {
             self.transmit_now(group, now);
@@ -241,7 +244,7 @@ impl Session {
         self.driver.streams.recount();
     }
 
-    /// Hands the requests to the transport. Every call that may have made some ends with this.
+    /// Hands the requests to the transport. Every method that may create requests must call this last.
     pub(super) fn send(&mut self) {
         self.admit();
         self.driver.send();

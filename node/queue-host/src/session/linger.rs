@@ -1,4 +1,4 @@
-//! What an ended session keeps track of until its queues have everything.
+//! The state of a session that has ended but whose queues have not yet applied all its operations.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ impl Linger {
         self.deadline
     }
 
-    /// Counts the time from `start`, unless that would shorten it.
+    /// Moves the deadline to [`LINGER`] after `start`, unless it is already later.
     pub fn extend(&mut self, start: Instant) {
         self.deadline = self.deadline.max(start + LINGER);
     }
@@ -47,12 +47,14 @@ impl Linger {
         }
     }
 
-    /// Takes the next step in leaving a queue that has replied to everything. Returns whether its stream can go.
+    /// Sends `SessionGone` to a queue that has replied to all operations. Returns true if the stream can be dropped
+    /// instead, because that command was answered or is not needed.
     pub fn leave(&mut self, stream: &mut OrderedStream, session: SessionRef) -> bool {
         debug_assert!(stream.pending().is_empty(), "a session leaves a queue that owes it replies");
         let group = stream.target().group;
 
-        // Clients that connect for each publish go on coming while a node is down, and none must wait for it.
+        // Skip `SessionGone` if the queue's node is gone and the queue never heard of this session. Otherwise clients
+        // that connect for each publish would pile up lingering sessions while that node is down.
         let is_unknown_there = stream.is_home_lost() && !stream.has_reached_queue();
         if self.leaving.remove(&group) || is_unknown_there || stream.is_closed() {
             self.leaving.shrink_to(2 * self.leaving.len());

@@ -1,4 +1,4 @@
-//! Sessions: what one AMQP channel (or its like in another protocol) is to the queues.
+//! Sessions. A session represents one AMQP channel, or its equivalent in another protocol, to the queues.
 //!
 //! A session lives inside its connection's task. Publishing, acknowledging and consuming only gather work; `flush`
 //! sends each queue what it got since the last flush as one request. Replies of queues arrive through the connection's
@@ -80,13 +80,13 @@ impl Session {
         }
     }
 
-    /// Makes `consume` and `get` wait up to a minute for a classic queue whose node has crashed. It is for callers that
-    /// hold up nothing else meanwhile.
+    /// Makes `consume` and `get` wait up to a minute for a classic queue whose node has crashed. Use this only if the
+    /// wait blocks no other work of the caller.
     pub fn wait_for_crashed_nodes(&mut self) {
         self.driver.options.waits_for_homes = true;
     }
 
-    /// Its identity at queues.
+    /// The identity by which queues know this session.
     pub fn id(&self) -> SessionRef {
         self.driver.id()
     }
@@ -96,7 +96,7 @@ impl Session {
         session == self.driver.id() || self.driver.streams.values().any(|stream| stream.enqueuer() == session)
     }
 
-    /// All identities that it has at queues by now.
+    /// The session's own identity, and those under which its streams currently publish.
     pub fn identities(&self) -> Vec<SessionRef> {
         self.driver.identities()
     }
@@ -136,7 +136,8 @@ impl Session {
         self.reporting.flush_counts(&self.driver.router.stats, self.consumer_count(), self.publishing.confirms());
     }
 
-    /// Gives queues their turns while there is room. It stops only for something whose reply wakes the session.
+    /// Moves publishes from the fan-out backlog to their queues' streams, one queue at a time, while there is room. If
+    /// it stops early, a pending reply will wake the session to continue.
     fn serve_backlog(&mut self, now: Instant) {
         let Some(mut round) = self.publishing.start_round(now) else { return };
         self.admit();

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 /// Empty slots that the ring may always have.
 const MIN_HOLES: usize = 64;
-/// Beyond those, it has at most this many empty slots for each item.
+/// Beyond [`MIN_HOLES`], the ring has at most this many empty slots for each item.
 const MAX_SPARSENESS: usize = 3;
 
 /// A ring up to this size does not shrink: it would grow again with the next batch.
@@ -22,7 +22,7 @@ pub struct Outstanding<T> {
     ring: VecDeque<Option<T>>,
     /// Empty slots.
     holes: usize,
-    /// What waits and has a number below `base`.
+    /// The items whose numbers are below `base`.
     old: BTreeMap<u64, T>,
 }
 
@@ -33,12 +33,12 @@ impl<T> Default for Outstanding<T> {
 }
 
 impl<T> Outstanding<T> {
-    /// How many wait.
+    /// The number of items.
     pub fn len(&self) -> usize {
         self.ring.len() - self.holes + self.old.len()
     }
 
-    /// Whether nothing waits.
+    /// Whether the table has no items.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -48,19 +48,19 @@ impl<T> Outstanding<T> {
         self.base + self.ring.len() as u64
     }
 
-    /// The lowest number that waits; the next one if none does.
+    /// The lowest number of any item, or the next number if the table is empty.
     pub fn lowest(&self) -> u64 {
         self.old.first_key_value().map_or(self.base, |(number, _)| *number)
     }
 
-    /// Adds something that waits, and returns its number.
+    /// Adds an item, and returns its number.
     pub fn push(&mut self, item: T) -> u64 {
         let number = self.next_number();
         self.ring.push_back(Some(item));
         number
     }
 
-    /// Uses up a number for something that does not wait, and returns it.
+    /// Uses up a number without adding an item, and returns the number.
     pub fn skip(&mut self) -> u64 {
         let number = self.next_number();
         if self.ring.is_empty() {
@@ -98,7 +98,7 @@ impl<T> Outstanding<T> {
         }
     }
 
-    /// Takes all up to a number, ascending.
+    /// Removes all items up to the number `last`, and passes them to `each` in ascending order.
     pub fn take_up_to(&mut self, last: u64, mut each: impl FnMut(u64, T)) {
         while let Some(first) = self.old.first_entry().filter(|first| *first.key() <= last) {
             each(*first.key(), first.remove());
@@ -114,7 +114,7 @@ impl<T> Outstanding<T> {
         self.trim();
     }
 
-    /// Visits what waits within a range of numbers, ascending, and takes it unless `keep` returns true.
+    /// Visits the items in a range of numbers in ascending order, and removes those for which `keep` returns false.
     pub fn retain(&mut self, numbers: RangeInclusive<u64>, mut keep: impl FnMut(u64, &mut T) -> bool) {
         if numbers.is_empty() {
             return;

@@ -76,7 +76,8 @@ impl Session {
                 && let Some(BufferedPublish { mut route, message, mandatory }) = tx.next_publish()?
             {
                 bytes += size_of::<BufferedPublish>() + message.len();
-                // A mailbox never replies, so nothing else would show that it was deleted since the message was routed.
+                // Remove deleted mailboxes (MQTT QoS 0 queues) from the route. A mailbox never replies, so only the
+                // metadata shows that it was deleted after the message was routed.
                 route.queues.retain(|queue| !is_mailbox(queue) || self.driver.router.metadata().has_queue(queue.group));
                 // A transaction's publishes succeed or fail together, so one token serves for all.
                 let options = PublishOptions { token: Some(0), mandatory };
@@ -85,7 +86,8 @@ impl Session {
             self.publishing.strand_deleted(&mut self.driver);
             self.flush();
 
-            // The caller gets to write returned messages, and to yield, before more is read.
+            // Stop until the spool has read its next block from disk, so that the caller can write returned messages
+            // and yield.
             if tx.spool().awaits_block() {
                 break;
             }

@@ -1,4 +1,4 @@
-//! What a session's owner calls. Each method passes the call to the parts that it concerns, in the right order.
+//! The methods that a session's owner calls. Each one calls the affected parts of the session in the required order.
 
 mod commit;
 mod consume;

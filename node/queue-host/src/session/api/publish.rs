@@ -19,7 +19,8 @@ impl Session {
         self.publishing.select_confirms();
     }
 
-    /// Reports every queue that does not take a publish, with its nack or earlier, rather than only the first.
+    /// Makes the session report a failure for every queue that refuses a publish, rather than only for the first queue.
+    /// The failures are reported no later than the publish's nack.
     pub fn report_all_failures(&mut self) {
         self.publishing.report_all_failures();
     }
@@ -30,8 +31,9 @@ impl Session {
         self.driver.options.waits_for_leaders = true;
     }
 
-    /// Sends again, marked as redelivered, what an unreplicated queue had not confirmed when it restarted. Later
-    /// messages would overtake a retry that followed a rejection. Call it before the session uses a queue.
+    /// Makes the session resend the publishes that an unreplicated queue had not confirmed when it restarted, marked as
+    /// redelivered. If they were rejected instead, later messages would overtake the caller's retry. Call this before
+    /// the session uses a queue.
     pub fn resend_after_restarts(&mut self) {
         self.driver.options.in_doubt = InDoubt::Resend;
     }
@@ -43,8 +45,8 @@ impl Session {
         self.publishing.expect_retries(&self.driver.router.sessions().budget().refusals);
     }
 
-    /// Lets publishes pass admission control. It is for messages that are in the cluster already, whose senders bound
-    /// them. Call it before the session uses a queue.
+    /// Exempts the session's publishes from admission control. Use this for messages that are already in the cluster
+    /// and whose sender limits how many are in flight. Call it before the session uses a queue.
     pub(crate) fn skip_admission(&mut self) {
         self.driver.skip_admission();
     }
@@ -78,7 +80,8 @@ impl Session {
         Ok(())
     }
 
-    /// Publishes a message to these very queues; one that is deleted rejects it. Returns its token in confirm mode.
+    /// Publishes a message directly to `targets`. If a target is deleted, the message is rejected rather than routed
+    /// again. Returns the publish's token in confirm mode.
     pub fn publish(&mut self, targets: &[Arc<QueueTarget>], message: QueuedMessage) -> Option<Token> {
         let token = self.next_token();
         self.publishing.enqueue(&mut self.driver, targets, message, Addressing::Direct, token, None);
@@ -110,8 +113,8 @@ impl Session {
         self.driver.is_blocked_at(queue) || self.publishing.is_backlog_full()
     }
 
-    /// Whether the connection should stop reading publishes: too many are waiting for their queues, it is not the
-    /// session's turn, or the node's budget is spent.
+    /// Whether the connection should stop reading publishes: too many are waiting for their queues, admission control
+    /// is making the session wait, or the node's budget is spent.
     pub fn is_blocked(&self) -> bool {
         self.publishing.is_blocked(&self.driver)
     }
@@ -129,7 +132,7 @@ impl Session {
         self.publishing.take_confirms(&mut self.reporting)
     }
 
-    /// Publishes whose confirm is owed.
+    /// The number of publishes that still await their confirm.
     pub fn unconfirmed(&self) -> usize {
         self.publishing.confirms().unresolved()
     }

@@ -6,8 +6,8 @@ use crate::session::Session;
 use crate::session::barrier::{Barrier, Checkpoint};
 
 impl Session {
-    /// A barrier behind everything sent to the queue so far. Publish nothing until it has passed, and keep calling
-    /// [`handle`](Self::handle) and [`tick`](Self::tick).
+    /// Returns a barrier that passes once the queue has applied everything sent to it so far. Publish nothing until it
+    /// has passed, and keep calling [`handle`](Self::handle) and [`tick`](Self::tick).
     pub fn barrier(&mut self, group: GroupId) -> Barrier {
         self.flush();
         Barrier::behind(&self.driver.streams, group)
@@ -23,7 +23,7 @@ impl Session {
         barrier.awaits_rejection(&self.driver.streams)
     }
 
-    /// A point behind all settlements so far, for [`has_settled`](Self::has_settled).
+    /// Returns a checkpoint that covers all settlements so far, to be passed to [`has_settled`](Self::has_settled).
     pub fn checkpoint(&mut self) -> Checkpoint {
         let busy = self.driver.streams.select(|stream| !stream.pending().is_empty());
         self.checkpoint_of(&busy)

@@ -8,7 +8,7 @@ use super::flow::credit::Credit;
 use crate::queue_rpc::protocol::QueueRequest;
 use crate::session::driver::Requests;
 
-/// What a client asks of `basic.consume` and its likes.
+/// The parameters of `basic.consume`, or of its equivalent in another protocol.
 #[derive(Debug, Clone)]
 pub struct ConsumerSpec {
     /// Unique in the session.
@@ -17,7 +17,7 @@ pub struct ConsumerSpec {
     pub no_ack: bool,
     /// Sole consumer of a classic queue.
     pub exclusive: bool,
-    /// Unsettled deliveries at most; 0 = no limit of the client's.
+    /// The most unsettled deliveries that the client allows; 0 means no limit.
     pub prefetch: u16,
     /// Higher is served first.
     pub priority: i32,
@@ -42,7 +42,7 @@ pub fn client_tag(tag: &[u8]) -> &[u8] {
 pub(in crate::session) struct ConsumerHandle {
     /// Chosen by the session.
     pub tag: Bytes,
-    /// Chosen by the queue, anew each time that it has forgotten the consumer.
+    /// Chosen by the queue. A queue that has forgotten the consumer assigns a new key when it attaches again.
     pub key: Reference,
 }
 
@@ -55,9 +55,11 @@ pub(in crate::session) struct SessionConsumer {
     pub handle: ConsumerHandle,
     /// The session acknowledges each delivery as it hands it to the client.
     pub no_ack: bool,
-    /// The client acknowledges nothing. Without `no_ack`, the frontend does once it has written a message.
+    /// Whether the client sends no acknowledgements. If `no_ack` is false, the frontend acknowledges each message after
+    /// writing it.
     pub presettled: bool,
-    /// A classic queue's consumer without a prefetch limit: the queue waits to hear what was sent.
+    /// Whether the session tells the queue how many deliveries it has sent to the client. A classic queue uses these
+    /// reports to pace a consumer that has no prefetch limit.
     pub reports_sent: bool,
     /// The number of deliveries that were sent to the client and not yet reported to the queue.
     pub unreported: u32,
@@ -65,27 +67,30 @@ pub(in crate::session) struct SessionConsumer {
     pub unsettled: usize,
     /// The next message id that is expected.
     pub next_msg_id: u64,
-    /// A gap was seen: only a reply to `Redeliver` is taken.
+    /// Set while deliveries may be missing. The consumer then ignores all deliveries except the reply to `Redeliver`.
     pub resync: Option<Resync>,
-    /// Its cancel is on the way to the queue. It still takes deliveries.
+    /// Whether a cancel is on its way to the queue. The consumer still takes deliveries meanwhile.
     pub cancelling: bool,
-    /// It has ended, and stays only so that its deliveries can be settled.
+    /// Whether the consumer has ended. It is then kept only so that its deliveries can be settled.
     pub cancelled: bool,
     /// Its own prefetch limit; 0 is none.
     pub prefetch: u16,
-    /// It gets nothing while the shared window is full, and its unacknowledged deliveries fill that window.
+    /// Whether the session's shared prefetch window applies. The consumer's unacknowledged deliveries then count
+    /// against that window, and it gets no deliveries while the window is full.
     pub shares_window: bool,
-    /// Its queue was told to assign it nothing until it attaches again, because the shared window was full.
+    /// Whether the queue was sent `Withhold` because the shared window was full. The queue assigns the consumer no
+    /// messages until it attaches again.
     pub is_withheld: bool,
-    /// The correlation of that request until its reply, which says from which id on deliveries count again.
+    /// The correlation of the unanswered `Withhold` request, if any. The reply gives the message id from which
+    /// deliveries are valid again.
     pub withholding: Option<u64>,
     /// The request that subscribed the consumer, kept for reattaching. `None` for the holder of a `basic.get` message.
     pub attach: Option<Box<QueueRequest>>,
     /// The correlation of the attach command that awaits the queue's reply, if there is one.
     pub attaching: Option<u64>,
-    /// Set if it grants credit instead of having a prefetch limit.
+    /// Set if the consumer grants credit instead of having a prefetch limit.
     pub credit: Option<Box<Credit>>,
-    /// Set if it reads a stream.
+    /// Set if the consumer reads a stream.
     pub feed: Option<super::feed::Feed>,
 }
 
@@ -96,9 +101,10 @@ pub(in crate::session) struct Resync {
     pub asked: Instant,
     /// The node that was asked, if one was.
     pub node: Option<NodeId>,
-    /// Later deliveries were ignored meanwhile. The reply may lack them, so another request has to follow.
+    /// Whether deliveries were ignored while this request was pending. The reply may lack them, so another request has
+    /// to follow.
     pub passed_over: bool,
-    /// The queue has sent them, but the shared window was full. Asking again is useless until there is room.
+    /// The queue has sent the deliveries, but the shared window was full. Asking again is useless until there is room.
     pub awaits_room: bool,
 }
 
@@ -135,7 +141,7 @@ impl SessionConsumer {
         }
     }
 
-    /// Asks the queue for what it holds from the next expected message on.
+    /// Asks the queue to resend this consumer's deliveries, starting at the next expected message id.
     pub fn request_missed(&mut self, leader: NodeId, requests: &mut Requests) {
         if let Some(feed) = &self.feed {
             return feed.resend();

@@ -11,9 +11,10 @@ use warren_proto::ids::GroupId;
 
 use super::consumer::{SessionConsumer, client_tag};
 
-/// A consumer outlives its subscription for as long as its client holds deliveries.
+/// The consumers of a session. A cancelled consumer stays here until its client has settled all its deliveries.
 ///
-/// Invariant: every consumer is listed under its queue, and a tag leads to a consumer of that tag that has not ended.
+/// Invariant: every consumer is listed in `by_queue`. Every entry of `by_tag` points to a consumer that has this tag
+/// and has not ended.
 #[derive(Default)]
 pub(in crate::session) struct Consumers {
     all: Slab<SessionConsumer>,
@@ -67,7 +68,8 @@ impl Consumers {
     pub fn remove_of(&mut self, group: GroupId) {
         let numbers: SmallVec<[usize; 4]> = self.of(group).map(|(number, _)| number).collect();
         for number in numbers {
-            // One that subscribed after the news of the queue's deletion still has its tag.
+            // Free the tag too. It is still registered if the consumer subscribed after the session learned that the
+            // queue was deleted.
             let tag = self.remove(number).tag;
             if self.number_of(&tag) == Some(number as u32) {
                 self.by_tag.remove(&tag);
@@ -75,7 +77,7 @@ impl Consumers {
         }
     }
 
-    /// Adds a consumer that its tag leads to, and returns its number.
+    /// Adds a consumer, registers its tag, and returns its number.
     pub fn subscribe(&mut self, consumer: SessionConsumer) -> u32 {
         let tag = consumer.tag.clone();
         let number = self.insert(consumer) as u32;
@@ -93,7 +95,7 @@ impl Consumers {
         self.by_tag.iter().map(|(tag, number)| (tag, *number))
     }
 
-    /// The consumer that has this tag of the client's, unless it has ended.
+    /// The number of the consumer whose client-chosen tag is `tag`, unless that consumer has ended.
     pub fn number_of(&self, tag: &[u8]) -> Option<u32> {
         self.by_tag.get(tag).copied()
     }
@@ -105,7 +107,7 @@ impl Consumers {
         (consumer.group == group && consumer.handle.tag == *tag).then_some(number)
     }
 
-    /// Keeps a consumer only for as long as it has unacknowledged deliveries.
+    /// Marks a consumer as ended. Removes it at once if it has no unacknowledged deliveries.
     pub fn retire(&mut self, number: u32) {
         let consumer = &mut self.all[number as usize];
         consumer.cancelled = true;

@@ -24,7 +24,7 @@ use crate::stats::Metric;
 pub enum Output {
     /// A message for a consumer.
     Deliver(Delivered),
-    /// News for a consumer that grants credit.
+    /// A flow-control event for a consumer that grants credit.
     Credit {
         /// The consumer's tag.
         tag: Bytes,
@@ -43,13 +43,13 @@ pub enum Output {
         /// What to tell the client.
         reason: String,
     },
-    /// Messages were held too long and are the queue's again. Their consumer ended.
+    /// The queue has requeued deliveries that stayed unsettled past the consumer timeout, and their consumer has ended.
     TimedOut {
-        /// The consumer's tag; `None` if a `basic.get` held one.
+        /// The consumer's tag; `None` if a `basic.get` held the message.
         tag: Option<Bytes>,
         /// The queue.
         queue: Arc<QueueTarget>,
-        /// How many.
+        /// The number of requeued messages.
         count: u64,
     },
 }
@@ -59,13 +59,14 @@ pub enum Output {
 pub struct Delivered {
     /// The consumer's tag; empty for `basic.get`.
     pub tag: Bytes,
-    /// To be named when it is settled.
+    /// The tag by which the client settles this delivery.
     pub delivery_tag: u64,
     /// Whether it was handed out before.
     pub redelivered: bool,
-    /// Times it was handed out before, as quorum queues count; 0 for others.
+    /// How often the message was delivered before. Always 0 unless the queue is a quorum queue.
     pub acquired_count: u32,
-    /// Times it failed before. Classic queues tell only consumers that grant credit.
+    /// How many earlier deliveries of the message failed. For a classic queue it is 0 unless the consumer grants
+    /// credit.
     pub delivery_count: u32,
     /// The stored container.
     pub container: Bytes,
@@ -73,10 +74,10 @@ pub struct Delivered {
 
 /// The deliveries of one event, which are all for one consumer.
 pub(in crate::session) struct DeliveryBatch {
-    /// The node to ask for any that are missing.
+    /// The node to ask for missing deliveries.
     pub leader: NodeId,
     pub messages: Vec<Delivery>,
-    /// They answer the consumer's request for missed ones.
+    /// Whether this batch is the reply to the consumer's request for missed deliveries.
     pub again: bool,
 }
 
@@ -101,7 +102,8 @@ impl Consuming {
             return self.requeue_unwanted(driver, group, leader, handle, messages, again);
         };
 
-        // Message ids count only under the key of the current attach.
+        // Ignore deliveries while an attach or a `Withhold` is unanswered: the reply determines which consumer key and
+        // message ids are valid.
         let key = handle.key;
         let consumer = &self.consumers[number as usize];
         if consumer.attaching.is_some() || consumer.withholding.is_some() {
@@ -113,7 +115,8 @@ impl Consuming {
             return;
         }
         if consumer.shares_window && key != consumer.handle.key && key != Reference::default() {
-            // A prefetch update reached a queue that had forgotten the consumer, and made a new one.
+            // A prefetch update reached a queue that had forgotten the consumer, so the queue created a new consumer.
+            // Continue under the new key, from message id 0.
             let number = self.replace_consumer(driver, number);
             let consumer = &mut self.consumers[number as usize];
             consumer.handle.key = key;
@@ -122,7 +125,7 @@ impl Consuming {
             return;
         }
 
-        // Behind a gap, only the answer to the request for missed deliveries is in order.
+        // After a gap, ignore deliveries until the request for missed ones is answered, to keep their order.
         let consumer = &mut self.consumers[number as usize];
         if let Some(resync) = consumer.resync.as_mut().filter(|_| !again) {
             resync.passed_over = true;
@@ -171,11 +174,12 @@ impl Consuming {
         let mut is_cut_short = false;
         out.reserve(messages.len());
         for message in messages {
-            // A follower and the leader may both have sent it.
+            // Skip a duplicate. A follower and the leader may both have sent the delivery.
             if message.msg_id < consumer.next_msg_id {
                 continue;
             }
-            // A gap in an answer is no loss: the consumer no longer holds those messages.
+            // A gap in the ids means that deliveries were lost, so ask for them. In the reply to such a request, a gap
+            // only means that the consumer no longer holds those messages.
             if message.msg_id > consumer.next_msg_id && !again {
                 consumer.request_missed(leader, &mut driver.requests);
                 break;
@@ -193,7 +197,8 @@ impl Consuming {
                 break;
             }
             if consumer.shares_window && self.window.is_full() {
-                // The message is asked for once there is room, unless `share_window` gives it back before that.
+                // Stop here, and request this message again once the window has room. `share_window` may return the
+                // message to its queue before then.
                 consumer.resync = Some(Resync { awaits_room: true, ..Resync::new(Some(leader)) });
                 self.window.wait(number);
                 is_cut_short = true;
@@ -203,7 +208,7 @@ impl Consuming {
             consumer.next_msg_id = message.msg_id + 1;
             sent += 1;
             let Body::Here(container) = message.body else {
-                // Settled elsewhere meanwhile; there is nothing to show.
+                // The message was settled elsewhere meanwhile, so there is no body to deliver.
                 continue;
             };
             delivered += 1;
@@ -302,7 +307,7 @@ impl Consuming {
     }
 }
 
-/// Only quorum queues show counts to clients.
+/// Returns `count` for a quorum queue and otherwise 0, because only quorum queues show delivery counts to clients.
 pub(in crate::session) fn counted(kind: QueueKind, count: u32) -> u32 {
     match kind {
         QueueKind::Quorum => count,

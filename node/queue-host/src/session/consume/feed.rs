@@ -21,10 +21,11 @@ use crate::stream::{ReadError, ReadOptions, Reader};
 
 /// Messages examined before other tasks get a turn.
 const SCAN_BUDGET: usize = 1024;
-/// A batch ends at this size if it has as many messages as the consumer takes at once.
+/// The size in bytes at which a batch ends, provided that it already has enough messages to use up the consumer's
+/// prefetch or credit.
 const SMALL_BATCH: usize = 16 << 10;
 
-/// What the session wants. Deliveries are numbered from 0.
+/// The flow-control state that the session passes to the feeder task. Deliveries are numbered from 0.
 #[derive(Debug, Clone, Copy, Default)]
 pub(in crate::session) struct Demand {
     /// The number of deliveries that the session has received.
@@ -49,11 +50,11 @@ pub(in crate::session) enum Report {
     },
 }
 
-/// The session's end. Dropping it ends the task.
+/// The session's handle to a [`Feeder`] task. Dropping the handle ends the task.
 #[derive(Debug)]
 pub(in crate::session) struct Feed {
     pub demand: watch::Sender<Demand>,
-    /// Each is announced by [`QueueEvent::ActivityChanged`].
+    /// Reports from the task, which announces each one to the session with [`QueueEvent::ActivityChanged`].
     pub reports: mpsc::Receiver<Report>,
 }
 
@@ -62,7 +63,8 @@ impl Feed {
         self.demand.send_modify(|demand| demand.taken = count);
     }
 
-    /// A settlement frees a place of the prefetch.
+    /// Allows one more delivery after a settlement, unless the consumer grants credit instead of using a prefetch
+    /// limit.
     pub fn settled(&self) {
         self.demand.send_if_modified(|demand| {
             demand.limit += u64::from(demand.grant.is_none());
@@ -83,13 +85,13 @@ impl Feed {
     }
 }
 
-/// Containers, and the offset up to which the stream was examined for them.
+/// Encoded messages that are ready for delivery, and the stream offset at which the next batch starts.
 struct Batch {
     messages: VecDeque<Bytes>,
     next_offset: u64,
 }
 
-/// The task's end.
+/// The task that reads a stream for one consumer. The session controls it through a [`Feed`].
 pub(in crate::session) struct Feeder {
     pub router: Arc<QueueRouter>,
     pub target: Arc<QueueTarget>,
@@ -121,7 +123,7 @@ impl Feeder {
             _ = &mut serving => return,
         };
 
-        // The consumer gets all messages before a lost chunk first.
+        // If a chunk is lost, deliver all messages that precede it before reporting the failure.
         if let Some(lost @ ReadError::Lost(_)) = error
             && serving.await.is_some()
         {
@@ -207,14 +209,16 @@ impl Feeder {
                 continue;
             }
 
-            // The next batch follows once the session has the last. Until then that one is repeated after each loss.
+            // Send the next batch once the session has taken the previous one. Until then, resend the previous batch
+            // whenever the session reports a loss.
             if demand.taken == sent {
                 let credit = if grant.drain && end.is_none() { 0 } else { demand.limit.saturating_sub(sent) };
                 in_flight = ready.messages.drain(..ready.messages.len().min(credit as usize)).collect();
                 sent += in_flight.len() as u64;
                 self.deliver(demand.taken, &in_flight);
 
-                // A drain is answered when credit or messages have run out, and an echo at the first pause.
+                // A drain is answered when credit or messages have run out, and an echo as soon as no batch is in
+                // flight.
                 let available = end.unwrap_or(0).saturating_sub(ready.next_offset) + ready.messages.len() as u64;
                 if in_flight.is_empty() && (!grant.drain || credit == 0 || available == 0) && end.take().is_some() {
                     self.report(Report::State { grant: number, available }).await;

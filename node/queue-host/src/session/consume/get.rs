@@ -55,7 +55,8 @@ impl Consuming {
 
         let stream = driver.stream_to(target);
         if no_ack {
-            // The queue must hold the message until its reply has arrived, or a lost reply would lose it.
+            // Acknowledge the message only now. If the queue removed it on its own, a lost reply would lose the
+            // message.
             stream.settle(key, Settlement::Ack, message.msg_id);
         }
 
@@ -89,8 +90,8 @@ impl Consuming {
     }
 }
 
-/// Asks a queue for a message. If this future is dropped, the queue may still hand one out. The session keeps a
-/// stream to it then, so that the queue hears of the session's end and takes the message back.
+/// Asks a queue for a message. If this future is dropped, the queue may still hand one out. In that case the ordered
+/// stream to the queue stays open, so that the queue hears of the session's end and takes the message back.
 async fn dequeue(
     driver: &mut Driver,
     target: &Arc<QueueTarget>,

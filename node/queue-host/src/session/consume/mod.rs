@@ -101,7 +101,8 @@ impl Consuming {
         driver.remove_stream(group);
     }
 
-    /// Forgets all consumers and deliveries. The queues requeue those when they learn that the session has ended.
+    /// Forgets all consumers and deliveries. The queues requeue the deliveries when they learn that the session has
+    /// ended.
     pub fn close(&mut self) {
         self.consumers = Consumers::default();
         self.unacked = UnackedDeliveries::default();

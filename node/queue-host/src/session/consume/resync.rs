@@ -1,7 +1,7 @@
 //! Asks queues again for deliveries that did not reach the session.
 //!
 //! A queue numbers each consumer's deliveries and keeps them until they are settled, so the session asks for all from
-//! the next number on. The question changes nothing at the queue, and so need not go through the ordered stream.
+//! the next number on. That request changes nothing at the queue, and so need not go through the ordered stream.
 
 use std::time::Duration;
 

@@ -34,7 +34,8 @@ impl Consuming {
         settled
     }
 
-    /// Like [`Self::settle`], but leaves the settlements with a transaction. Their consumers go on counting them.
+    /// Like [`Self::settle`], but leaves the settlements with a transaction. The deliveries count as unsettled until
+    /// the commit.
     pub fn defer_settlement(
         &mut self,
         tx: &mut Transaction,
@@ -70,7 +71,8 @@ impl Consuming {
     }
 }
 
-/// Passes one settlement on to its queue. It takes the fields singly, since callers borrow another.
+/// Passes one settlement on to its queue. This is not a method of `Consuming`, because it is called while the field
+/// `unacked` is borrowed.
 fn settle_one(
     streams: &mut StreamTable,
     consumers: &mut Consumers,

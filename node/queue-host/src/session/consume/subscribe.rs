@@ -37,7 +37,8 @@ impl Consuming {
 
         budget.check_room_beyond_allowance("a consumer", self.consumers.len())?;
         if usize::from(self.window.cap(spec.prefetch)) > super::flow::overdraft::RESERVE && !spec.no_ack {
-            // Its queue assigns that many at once, and the session cannot withhold them.
+            // Check the budget now: the queue assigns the whole prefetch at once, and the session cannot hold those
+            // deliveries back later.
             budget.check_room("a consumer with so large a prefetch")?;
         }
         Ok(())
@@ -59,8 +60,8 @@ impl Consuming {
                 if let Some(stream) = driver.streams.get_mut(&target.group) {
                     stream.heard_from(leader);
                 }
-                // The reply may be the one to a second attempt: what was delivered since the first waits in the
-                // connection's events.
+                // Take only the key, and leave `next_msg_id` at 0. The reply may answer a repeated attach, and
+                // deliveries made since the first attach are still waiting in the connection's event channel.
                 self.consumers[number as usize].handle.key = key;
                 return Ok(());
             }
@@ -80,7 +81,8 @@ impl Consuming {
 
     /// Registers a consumer. Returns its number and the request that attaches it.
     ///
-    /// The session flushes first, so that the request follows what was gathered, and a reused tag is reported anew.
+    /// The caller must flush first, so that the attach follows all earlier operations and a reused tag is reported as a
+    /// new consumer.
     pub(super) fn add_consumer(
         &mut self,
         driver: &mut Driver,
@@ -155,7 +157,8 @@ impl Consuming {
     pub fn cancelled(&mut self, driver: &mut Driver, tag: &[u8]) {
         let Some(number) = self.consumers.unsubscribe(tag) else { return };
         if self.window.limit() > 0 {
-            // What the shared window has held back must not be marked by the requeue below.
+            // Return the deliveries that the shared window held back first, or the requeue below would mark them as
+            // redelivered.
             self.withhold(driver, number);
         }
         let consumer = &self.consumers[number as usize];
@@ -170,7 +173,7 @@ impl Consuming {
         self.serve_waiting(driver);
     }
 
-    /// Reattaches a consumer that its queue has forgotten: the queue restarted, or took the session for lost.
+    /// Reattaches a consumer that its queue has forgotten: the queue restarted, or considered the session lost.
     pub(super) fn reattach(&mut self, driver: &mut Driver, number: u32) {
         let consumer = &self.consumers[number as usize];
         let Some(attach) = consumer.attach.clone().filter(|_| !consumer.cancelling) else { return };
@@ -179,7 +182,8 @@ impl Consuming {
         self.consumers[number as usize].attaching = Some(correlation);
     }
 
-    /// [Replaces](super::consumers::Consumers::replace) a consumer, and tells its queue what the old one was sent.
+    /// [Replaces](super::consumers::Consumers::replace) a consumer, and reports any deliveries to its queue that were
+    /// sent to the client but not yet reported.
     pub(super) fn replace_consumer(&mut self, driver: &mut Driver, number: u32) -> u32 {
         let number = self.consumers.replace(number);
         self.report_sent(driver, number);
@@ -232,13 +236,13 @@ impl Consuming {
             return self.advance_credit(number as u32, out);
         }
 
-        // Deliveries that came before this reply were ignored.
+        // Ask again for the deliveries that arrived before this reply, which were ignored.
         consumer.request_missed(leader, &mut driver.requests);
     }
 
     /// Handles deliveries that the queue has requeued after the consumer timeout. Returns the tag of the consumer if
-    /// the session has to cancel it, as it does unless that grants credit to a quorum queue. Late settlements have no
-    /// effect on the messages.
+    /// the session has to cancel it. Only a consumer that grants credit to a quorum queue survives a timeout. Late
+    /// settlements have no effect on the messages.
     pub fn on_consumer_timeout(
         &mut self,
         driver: &mut Driver,
@@ -256,7 +260,7 @@ impl Consuming {
             return None;
         }
 
-        // The next leader repeats the event, by when the consumer has ended.
+        // Ignore the event if the consumer has already ended, as it has when a new leader repeats the event.
         let number = self.consumers.subscription(group, &handle.tag)?;
         match queue.kind {
             QueueKind::Quorum if self.consumers[number as usize].credit.is_some() => {

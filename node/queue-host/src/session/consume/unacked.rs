@@ -15,7 +15,7 @@ pub struct Unacked {
     pub msg_id: u64,
 }
 
-/// Delivery tags from 1, dense, settled in any order.
+/// The unsettled deliveries by tag. Tags are consecutive from 1, and may be settled in any order.
 #[derive(Debug, Default)]
 pub struct UnackedDeliveries(Outstanding<Unacked>);
 
@@ -53,12 +53,12 @@ impl UnackedDeliveries {
         self.0.restore(tag, delivery);
     }
 
-    /// Deliveries that wait.
+    /// The number of unsettled deliveries.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether nothing waits.
+    /// Whether all deliveries are settled.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -42,7 +42,8 @@ impl ClusterView for QueueRouter {
     }
 }
 
-/// How patient a session is with its queues. A stream keeps the options with which it was opened.
+/// How a session reacts to queues that are unavailable, restart or refuse publishes. A stream keeps the options with
+/// which it was opened.
 pub(super) struct Options {
     /// See [`wait_for_leaders`](super::Session::wait_for_leaders).
     pub waits_for_leaders: bool,
@@ -67,14 +68,17 @@ impl Requests {
     }
 }
 
-/// A session's way to its queues. The other parts borrow it to add operations, and it decides when those are sent.
+/// Owns a session's ordered streams. The session's other parts add operations to them, and the driver decides when the
+/// operations are sent.
 ///
-/// Invariant: after [`send`](Self::send), the session has no turn, and is in line for one only if a stream waits.
+/// Invariant: after [`send`](Self::send), the session holds no turn (permission from admission control to send
+/// publishes), and waits for one only if a stream is deferred.
 pub(super) struct Driver {
     pub router: Arc<QueueRouter>,
     /// Where the events for all of the session's identities go.
     events: EventSender,
-    // A delivery borrows the next two at once, so they are fields. Each guards its own state.
+    // `streams` and `requests` are exposed as fields because a delivery borrows both at once. Each type maintains its
+    // own invariants.
     pub streams: StreamTable,
     pub requests: Requests,
     pub options: Options,
@@ -107,7 +111,8 @@ impl Driver {
         self.requests.session
     }
 
-    /// That identity, and those under which streams have restarted their sequences.
+    /// The session's own identity, and the further identities that streams took when they restarted their sequence
+    /// numbers.
     pub fn identities(&self) -> Vec<SessionRef> {
         let mut all = vec![self.id()];
         all.extend(self.streams.values().map(OrderedStream::enqueuer).filter(|e| *e != self.id()));
@@ -137,7 +142,7 @@ impl Driver {
                 stream.wait_for_leader();
             }
             legacy::prepare(&mut stream, &self.router.flags);
-            // An empty stream has no events.
+            // The events can be discarded, because an empty stream produces none.
             stream.set_home_lost(self.router.home_is_lost(target), &mut Events::new());
             stream
         })
@@ -157,7 +162,7 @@ impl Driver {
         stream.renew(self.router.sessions().register(self.events.clone()));
     }
 
-    /// Drops a queue's stream, and the identity that only it has used.
+    /// Drops a queue's stream. If the stream published under an identity of its own, unregisters that identity.
     pub fn remove_stream(&mut self, group: GroupId) {
         if let Some(stream) = self.streams.remove(&group)
             && stream.enqueuer() != self.id()
@@ -197,7 +202,7 @@ impl Driver {
         }
     }
 
-    /// Holds after [`send`](Self::send).
+    /// Checks the invariants, which hold after [`send`](Self::send).
     pub fn check_invariants(&self) {
         self.streams.check_invariants();
         self.turns.check_invariants(self.streams.load().memory_in_flight, self.streams.has_deferred());

@@ -1,7 +1,7 @@
-//! A session's streams, with sums over them that take no scan.
+//! A session's ordered streams, with running totals that can be read without visiting every stream.
 //!
 //! A channel may use thousands of queues, and is asked after every batch whether any of them is blocked, waits, or has
-//! something to send. A stream that is borrowed for a change leaves the sums, and rejoins them at the next
+//! something to send. A stream that is borrowed for a change is subtracted from the totals, and added again at the next
 //! [`recount`](StreamTable::recount).
 
 use std::collections::VecDeque;
@@ -26,9 +26,9 @@ pub(in crate::session) struct Load {
     pub rejecting: usize,
     /// The number of publishes without a reply in all streams.
     pub publishes: usize,
-    /// The bytes that they take.
+    /// The memory of those publishes, in bytes.
     pub memory: usize,
-    /// The bytes of those that are in flight, and so wait for a reply, a refusal or a timeout.
+    /// The part of `memory` for publishes that were sent and await a reply, a refusal or a timeout.
     pub memory_in_flight: usize,
 }
 
@@ -61,11 +61,12 @@ impl Load {
 
 struct Slot {
     stream: OrderedStream,
-    /// Its publishes in flight, in the node's budget.
+    /// Charges the stream's publishes in flight to the node's budget.
     in_flight: Charge,
-    /// Its held publishes. They have an account of their own, so that they slow no traffic to other queues.
+    /// Charges the publishes that wait for an unreachable queue. They have a separate budget, so that they do not slow
+    /// traffic to other queues.
     held: Charge,
-    /// Whether the sums include it.
+    /// Whether the sums include this stream.
     is_counted: bool,
     /// Whether it is listed in [`StreamTable::dirty`].
     is_dirty: bool,
@@ -96,7 +97,7 @@ impl Sums {
 /// stream with something to transmit is dirty or deferred, so none is forgotten.
 #[derive(Default)]
 pub(in crate::session) struct StreamTable {
-    /// Boxed, because a table keeps its size and a stream is large.
+    /// The slots are boxed because a stream is large and the map keeps spare capacity.
     slots: FxHashMap<GroupId, Box<Slot>>,
     sums: Sums,
     /// Streams that have something for the next flush.
@@ -155,12 +156,14 @@ impl StreamTable {
         self.slots.values().map(|slot| &slot.stream)
     }
 
-    /// The queues of some streams, for a caller that goes on to change the session.
+    /// The queue ids of the streams that match `is_wanted`. They are collected so that the caller can change the
+    /// session while it iterates.
     pub fn select(&self, is_wanted: impl Fn(&OrderedStream) -> bool) -> Vec<GroupId> {
         self.values().filter(|stream| is_wanted(stream)).map(|stream| stream.target().group).collect()
     }
 
-    /// The sums. It takes time for each stream that was changed since the last [`recount`](Self::recount).
+    /// The totals over all streams. The cost grows with the number of streams that were changed since the last
+    /// [`recount`](Self::recount).
     pub fn load(&self) -> Load {
         let changing = self.sums.changing.iter().filter_map(|group| self.get(group)).map(Load::of);
         changing.fold(self.sums.counted, |sum, part| sum.combine(part, |a, b| a + b))
@@ -247,7 +250,7 @@ impl StreamTable {
     }
 }
 
-/// Writes only a change, because all sessions of the node contend for the meter.
+/// Sets a charge only if its value has changed, because all sessions of the node contend for the same meter.
 fn update(charge: &mut Charge, bytes: usize) {
     if bytes != charge.bytes() {
         charge.set(bytes);

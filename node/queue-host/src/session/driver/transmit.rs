@@ -1,8 +1,8 @@
 //! Sends what the streams have gathered, in the session's [turn](super::turns) and as far as the node's budget allows.
 //!
-//! A body is shared while it waits here, but every queue that it is sent to copies it. So it is sending that is
-//! counted, and a fanout proceeds a few queues at a time. The budget always lets a session with nothing on its way send
-//! to one queue, so a session that waits for the budget is woken by its own queues.
+//! A body is shared while it waits here, but every queue that it is sent to copies it. The budget is therefore charged
+//! when a publish is sent, and a fanout proceeds a few queues at a time. The budget always lets a session with nothing
+//! in flight send to one queue, so a session that waits for the budget always has a reply coming that wakes it.
 
 use warren_env::time::Instant;
 use warren_metastore::records::QueueKind;
@@ -42,7 +42,7 @@ impl Driver {
         self.gathered += 1;
     }
 
-    /// Whether so many copies were gathered since all were last sent.
+    /// Whether at least `copies` message copies were appended since the streams last had nothing to send.
     #[inline]
     pub fn has_gathered(&self, copies: usize) -> bool {
         self.gathered >= copies
@@ -67,8 +67,8 @@ impl Driver {
         self.streams.get(&queue).is_some_and(is_blocked)
     }
 
-    /// Whether the node has room for more publishes to queues that cannot be reached. Without it, only the sessions
-    /// that hold some wait, and each of them has a tick to wake it.
+    /// Whether the node has room for more publishes to queues that cannot be reached. If not, only the sessions that
+    /// already hold such publishes are blocked, and their ticks check again.
     fn may_hold_more(&self) -> bool {
         !self.router.sessions().budget().held_publishes.is_spent()
     }
@@ -78,7 +78,8 @@ impl Driver {
         self.streams.has_deferred() || !self.has_room()
     }
 
-    /// Whether a stream has something that it may transmit now. One whose publishes have to wait is put in line.
+    /// Whether a stream has something that it may transmit now. Defers the stream if its publishes must wait for the
+    /// budget or for admission control.
     pub fn admit_or_defer(&mut self, group: GroupId) -> bool {
         self.streams.recount();
         let Some(stream) = self.streams.get(&group).filter(|stream| stream.wants_transmit()) else { return false };
@@ -96,11 +97,13 @@ impl Driver {
         Some(group)
     }
 
-    /// Makes requests of what an admitted stream has, and returns its events. `None` if the queue is forgotten.
+    /// Turns an admitted stream's unsent operations into requests, and returns the stream's events. `None` if the
+    /// stream was removed.
     pub fn transmit(&mut self, group: GroupId, now: Instant) -> Option<Events> {
         let stream = self.streams.get_mut(&group)?;
 
-        // One stream leaves half of the budget to the others.
+        // Widen the stream's window for a distant node or a slow disk, but to no more than half of the node's budget,
+        // so that other streams still have room.
         let is_local = stream.target().sole_node() == Some(self.router.me);
         let link_scale = if is_local { 1 } else { self.router.queue_transport().window_scale() };
         let scale = link_scale.max(self.router.disk.window_scale());
@@ -132,7 +135,8 @@ impl Driver {
     }
 }
 
-/// Marks only the copies that are sent, since a stream's own may be routed again to a queue of another type.
+/// Marks a request's messages as ones that the publisher retries if refused. The copies in the stream's buffer stay
+/// unmarked, because they may be routed again to a queue of another type.
 fn mark_retried(request: &mut ToQueue) {
     for item in &mut request.items {
         let QueueItem::Publishes { messages, .. } = item else { continue };

@@ -1,7 +1,8 @@
 //! A session's turns at the [window](crate::admission) of its virtual host.
 //!
-//! A turn lasts until the requests are handed to the transport, so that a fan-out still shares its bodies. Only
-//! publishes need one. A settlement waits only if it is behind a publish to the same queue.
+//! A *turn* is the window's permission to send publishes. It lasts until the requests are handed to the transport, so
+//! that a fan-out still shares its bodies. Only publishes need one. A settlement waits only if it is behind a publish
+//! to the same queue.
 
 use std::sync::Arc;
 
@@ -19,10 +20,11 @@ use crate::queue_rpc::protocol::{NO_TERM, QueueEvent, ToSession};
 use crate::queue_rpc::router::QueueRouter;
 
 /// A session with no more bytes of publishes than this needs no turn, like a sparse flow of fq_codel. So a client that
-/// waits for each confirm also passes a flood of its own virtual host.
+/// waits for each confirm is not delayed by heavy publishers in its own virtual host.
 const SPARSE_BYTES: usize = 16 << 10;
 
-/// What so many bytes count for. The simulation's few small messages fill a window only if they count for more.
+/// The size that the window counts for `bytes`. A failpoint multiplies it by 1024, because the simulation's few small
+/// messages would otherwise never fill a window.
 #[inline]
 fn weigh(bytes: usize) -> usize {
     if failpoint::is_set("admission.heavy") { bytes << 10 } else { bytes }
@@ -45,7 +47,7 @@ pub(in crate::session) struct SendAdmission {
     window: Option<Arc<Mutex<TenantWindow>>>,
     /// The bytes in flight that the window knows of.
     reported: usize,
-    /// What waits for a turn, in the intake of the virtual host. It is set together with `window`.
+    /// Charges the publishes that wait for a turn to the virtual host's intake account. Set together with `window`.
     unsent: Option<Box<UnsentCharge>>,
 }
 
@@ -54,8 +56,9 @@ impl SendAdmission {
         SendAdmission { state: State::Exempt, ..SendAdmission::default() }
     }
 
-    /// Whether the session may send publishes, of which the first are for `target`. If not, it is in line, and is woken
-    /// for its turn. Room that only time makes is found by its ticks.
+    /// Asks for a turn to send publishes, starting with those for `target`. If this returns false, the session is
+    /// queued at the window and is woken for its turn. The session's ticks ask again, because the window can also gain
+    /// room as time passes.
     pub fn take(&mut self, router: &QueueRouter, session: SessionRef, target: &QueueTarget, load: Load) -> bool {
         // A lone publish is not weighed, or the simulation would have no sparse session at all.
         let bytes = if load.publishes > 1 { weigh(load.memory) } else { load.memory };
@@ -110,7 +113,8 @@ impl SendAdmission {
         self.unsent = None;
     }
 
-    /// Changes the window, and wakes the other sessions that get their turns by that. Returns whether this one has it.
+    /// Applies `change` to the window, and wakes the other sessions that are granted a turn as a result. Returns
+    /// whether this session has a turn.
     fn update(&self, router: &QueueRouter, me: SessionRef, change: impl FnOnce(&mut TenantWindow)) -> bool {
         let Some(window) = &self.window else { return false };
         let tenants = router.sessions().budget().intake.tenants();
@@ -129,7 +133,8 @@ impl SendAdmission {
         has_turn
     }
 
-    /// Holds between a session's calls, given the streams' bytes in flight and whether any stream is deferred.
+    /// Checks the invariants that hold between a session's calls, given the streams' bytes in flight and whether any
+    /// stream is deferred.
     pub fn check_invariants(&self, in_flight: usize, waits: bool) {
         assert_ne!(self.state, State::Sending, "a session keeps its turn after sending");
         assert!(waits || self.state != State::Waiting, "a session is in line with nothing to send");

@@ -1,8 +1,8 @@
 //! The operations of a stream that have no reply, in their order, and how far they have been sent.
 //!
 //! Publishes and commands are answered independently: a classic queue replies to a command at once, and confirms the
-//! publish before it only after a write. So each kind has a list from whose front it leaves, and a command knows its
-//! place among the publishes. Places are *indexes*, which count the stream's publishes from 0 and, unlike sequence
+//! publish before it only after a write. So publishes and commands are kept in separate lists, and each command records
+//! its place among the publishes. Places are *indexes*, which count the stream's publishes from 0 and, unlike sequence
 //! numbers, never start again.
 
 use std::collections::VecDeque;
@@ -17,10 +17,11 @@ use crate::intake::{LARGE, MessageCharge};
 use crate::queue_rpc::protocol::{QueueItem, QueueRequest, QueuedMessage};
 use crate::session::publish::reroute::Addressing;
 
-/// Bytes of messages without a reply at which the publisher has to wait, with a near queue and a quick disk.
+/// Bytes of messages without a reply at which the publisher has to wait. The limit is scaled up for a distant queue or
+/// a slow disk.
 pub(in crate::session) const BYTES_SOFT_LIMIT: usize = 2 << 20;
-/// Unanswered requests with publishes at which the publisher has to wait, unless the queue is far away. All that one
-/// read of a socket gives a queue is one request.
+/// Unanswered requests with publishes at which the publisher has to wait, unless the queue is far away. The publishes
+/// for one queue from one socket read form one request.
 pub(super) const REQUESTS_SOFT_LIMIT: usize = 32;
 /// Bytes of messages at which a request is closed. A request goes into one log entry whole.
 pub(super) const REQUEST_BYTES: usize = 512 << 10;
@@ -47,7 +48,7 @@ pub(super) enum OperationId {
     Command { number: u64 },
 }
 
-/// How much may be without a reply.
+/// The limits on unanswered requests and bytes, at which the publisher has to wait.
 #[derive(Debug)]
 struct Window {
     requests: usize,
@@ -90,7 +91,7 @@ pub(in crate::session) struct SendBuffer {
     sequence_start: u64,
     /// The size of all `publishes`.
     bytes: usize,
-    /// The size of those before the cursor.
+    /// The size of the publishes before the cursor.
     bytes_in_flight: usize,
     /// Where the publishes of each request in flight end.
     request_ends: VecDeque<u64>,
@@ -111,9 +112,11 @@ impl SendBuffer {
         self.cursor < self.end()
     }
 
-    /// Whether the publisher should wait. The limits are soft: what it has read already still goes in.
+    /// Whether the publisher should wait. The limits are soft: publishes that were already read from the socket are
+    /// still accepted.
     pub fn is_full(&self) -> bool {
-        // A wider window is only for what is in flight, which counts in the node's budget.
+        // Unsent bytes stay limited to `BYTES_SOFT_LIMIT` even if the window was widened, because only bytes in flight
+        // count in the node's budget for publishes.
         self.request_ends.len() >= self.window.requests
             || self.bytes >= self.window.bytes.min(self.bytes_in_flight + BYTES_SOFT_LIMIT)
     }
@@ -128,7 +131,7 @@ impl SendBuffer {
         self.bytes > LARGE
     }
 
-    /// What the large messages take of the intake.
+    /// The intake charges of the large messages in this buffer.
     pub fn charges(&self) -> impl Iterator<Item = &MessageCharge> {
         self.publishes.iter().filter_map(|publish| publish.charge.as_deref())
     }
@@ -143,7 +146,7 @@ impl SendBuffer {
         self.bytes_in_flight + (self.cursor - self.head) as usize * PUBLISH_OVERHEAD
     }
 
-    /// The bytes of memory that the other publishes take.
+    /// The bytes of memory that the publishes take that are not in flight.
     pub(super) fn memory_unsent(&self) -> usize {
         self.memory() - self.memory_in_flight()
     }
@@ -226,7 +229,8 @@ impl SendBuffer {
         enqueuer: SessionRef,
         held_from: u64,
     ) -> (SessionRef, Vec<QueueItem>) {
-        // A request has one sender, so once the two identities differ, it ends where the other one's operation comes.
+        // Publishes and `Register` are sent as `enqueuer`, and other commands as `session`. A request has only one
+        // sender, so it ends where the sender would change.
         let next_sender = |buffer: &Self| match buffer.due_command() {
             None | Some(PendingCommand { request: QueueRequest::Register, .. }) => enqueuer,
             Some(_) => session,
@@ -254,7 +258,8 @@ impl SendBuffer {
         (from, items)
     }
 
-    /// Puts a run of publishes in flight. It ends at the next command, and where those in doubt end.
+    /// Puts a run of publishes in flight. The run ends at the next command. It also ends at `in_doubt_below`, because
+    /// `may_repeat` applies to a whole run.
     fn next_publishes(&mut self, held_from: u64, room: &mut Room) -> QueueItem {
         let start = self.cursor;
         let may_repeat = start < self.in_doubt_below;
@@ -349,7 +354,7 @@ impl SendBuffer {
         unanswered.min(self.high_water).max(self.resent_below)
     }
 
-    /// Has the publishes below an index sent as possible repeats.
+    /// Marks the publishes below an index, so that they are resent with `may_repeat`.
     pub(super) fn mark_in_doubt(&mut self, below: u64) {
         self.in_doubt_below = self.in_doubt_below.max(below);
     }

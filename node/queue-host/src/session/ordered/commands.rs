@@ -20,12 +20,13 @@ pub(in crate::session) struct PendingCommand {
 }
 
 impl PendingCommand {
-    /// Whether it only gives a consumer room for more. Such commands make no message ready, so a get may repeat them.
+    /// Whether the command only gives a consumer room for more deliveries. Such commands make no message ready, so a
+    /// get may repeat them.
     pub fn commutes(&self) -> bool {
         matches!(self.request, QueueRequest::Settle { settlement: Settlement::Ack, .. } | QueueRequest::Sent { .. })
     }
 
-    /// Whether it makes dead letters, if its queue has an exchange for them.
+    /// Whether the command discards deliveries, which the queue dead-letters if it has a dead-letter exchange.
     pub fn is_rejection(&self) -> bool {
         matches!(self.request, QueueRequest::Settle { settlement: Settlement::Discard { .. }, .. })
     }
@@ -62,7 +63,7 @@ impl Commands {
 
     /// Appends a command and returns its number.
     pub(super) fn push(&mut self, place: u64, request: QueueRequest) -> u64 {
-        // A late copy of an attach must not undo what the consumer did next.
+        // Drop any pending attach with the same tag: if it were resent, it could undo this newer command.
         if let QueueRequest::Attach { tag, .. } | QueueRequest::Cancel { tag } | QueueRequest::Remove { tag } = &request
         {
             self.list.retain(|earlier| !matches!(&earlier.request, QueueRequest::Attach { tag: of, .. } if of == tag));
@@ -73,8 +74,9 @@ impl Commands {
         self.last_number
     }
 
-    /// Adds a settlement to the last command if that is like it and has room, and otherwise appends one. It joins no
-    /// earlier command: even the order of two consumers' acknowledgements decides which of them gets the next message.
+    /// Adds a settlement to the last command if that command is unsent, has room, and has the same consumer and
+    /// outcome. Otherwise appends a new command. A settlement never joins an earlier command: even the order of two
+    /// consumers' acknowledgements decides which of them gets the next message.
     #[inline]
     pub(super) fn settle(&mut self, place: u64, key: Reference, settlement: Settlement, msg_id: u64) {
         if let Some(last) = self.list.back_mut()
@@ -97,13 +99,14 @@ impl Commands {
         self.list.get(self.list.partition_point(|command| command.number <= self.sent))
     }
 
-    /// Puts the commands up to `number` in flight. They are sealed for good, since a reply to any copy completes them.
+    /// Puts the commands up to `number` in flight. They must never change again, since a reply to any copy completes
+    /// them.
     pub(super) fn mark_sent(&mut self, number: u64) {
         self.sent = number;
         self.sealed = self.sealed.max(number);
     }
 
-    /// Has all commands sent again.
+    /// Marks all commands as unsent, so that they are sent again.
     pub(super) fn rewind(&mut self) {
         self.sent = 0;
     }
@@ -114,7 +117,8 @@ impl Commands {
         let Some(command) = self.list.remove(at) else { return false };
         debug_assert!(number <= self.sealed, "a reply to a command that was never sent");
 
-        // The replies to earlier commands are late or lost. Sending one of those again must not set an offset back.
+        // Drop earlier pending commands that store an offset under the same name. Their replies are late or lost, and
+        // resending one would overwrite the newer offset.
         if at > 0
             && let Some(name) = offset_name(&command.request)
         {

@@ -32,18 +32,19 @@ struct KnownLeader {
 }
 
 impl KnownLeader {
-    /// Whether an event of another node than the leader comes from one of its predecessors.
+    /// Whether an event, sent by a node other than the known leader, comes from an earlier leader.
     fn supersedes(self, term: u64, event: &QueueEvent) -> bool {
         if term != NO_TERM && self.term != NO_TERM && term != self.term {
             return term < self.term;
         }
-        // The local member decides where terms do not. It may be the last to hear of an election, though.
+        // If the terms are equal or unknown, trust the known leader if this node's member follows it too.
+        // `LeaderChanged` is still accepted, because the local member may be the last to hear of an election.
         self.corroborated && !matches!(event, QueueEvent::LeaderChanged)
     }
 }
 
-/// Whether only a leader sends it. Followers deliver and refuse too, and a stream consumer's own task reports its
-/// activity.
+/// Whether only a leader sends this event. Followers deliver and refuse too, and a stream consumer's own task reports
+/// its activity.
 fn claims_leadership(event: &QueueEvent) -> bool {
     match event {
         QueueEvent::Deliver { again, .. } => *again,
@@ -80,13 +81,14 @@ fn discount_stale(known: KnownLeader, to: ToSession) -> Option<ToSession> {
     if known.supersedes(to.term, &to.event) {
         return outlasts_term(&to.event).then_some(ToSession { leader: known.leader, term: known.term, ..to });
     }
-    // A follower's idea of the leader may be older than its term.
+    // Keep the known leader for an ordinary delivery. It may come from a follower, which can name an outdated leader
+    // even if its term is current.
     let may_be_from_follower = matches!(to.event, QueueEvent::Deliver { again: false, .. });
     Some(if may_be_from_follower { ToSession { leader: known.leader, ..to } } else { to })
 }
 
 impl OrderedStream {
-    /// The leader that the stream last heard of. An unreplicated queue has only one node that can be.
+    /// The leader that the stream last heard of. For an unreplicated queue, the default is the queue's only node.
     pub fn leader(&self) -> Option<NodeId> {
         self.leader.node.or_else(|| self.target.sole_node())
     }
@@ -119,7 +121,8 @@ impl OrderedStream {
         }
     }
 
-    /// Starts over with `node` even if it led before: it has a new term, or was out of reach.
+    /// Resends all pending operations to `node` and has consumers ask for missed deliveries, even if `node` was already
+    /// the leader. This is needed when the node has a new term or was unreachable.
     pub(super) fn reconnect(&mut self, node: NodeId, events: &mut Events) {
         self.leader.node = Some(node);
         self.rewind(events);
@@ -133,7 +136,8 @@ impl OrderedStream {
         cluster: &dyn ClusterView,
         events: &mut Events,
     ) -> Option<ToSession> {
-        // Without a reachable leader anybody is believed: terms start lower after a last member was forced to lead.
+        // Compare terms only while the known leader is reachable. Otherwise accept any node's event, because terms
+        // start lower after a queue's last member was forced to become leader.
         if let Some(leader) = self.leader().filter(|leader| *leader != to.leader && cluster.is_up(*leader))
             && !Defect::FormerLeader.is_injected()
         {

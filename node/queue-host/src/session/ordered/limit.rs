@@ -12,7 +12,8 @@ use super::{Event, Events, OrderedStream};
 use crate::queue_rpc::protocol::QueueRequest;
 use crate::session::confirms::Cause;
 
-/// Interval at which a full queue is asked again. It says by itself when it has room, but that may get lost.
+/// Interval at which a full queue is asked again. The queue announces when it has room, but the announcement may get
+/// lost.
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What a stream knows of the room in its queue.
@@ -26,7 +27,7 @@ pub(in crate::session) enum Limit {
     Asking { command: u64, held_from: u64 },
     /// The queue has a limit, and has room.
     Below,
-    /// It is full, and is asked again at `probe_at`.
+    /// The queue is full, and is asked again at `probe_at`.
     Reached { probe_at: Instant },
 }
 
@@ -42,14 +43,16 @@ impl Limit {
 }
 
 impl OrderedStream {
-    /// Whether the queue is known to be full at the end of the stream. A settlement on its way may make room.
+    /// Whether the queue is known to be full for a publish that is appended now. False while a settlement is pending,
+    /// because the settlement may make room.
     #[inline]
     pub(super) fn is_full(&self) -> bool {
         matches!(self.limit, Limit::Reached { .. })
             && !self.buffer.commands.iter().any(|command| command.is_settlement())
     }
 
-    /// Comes before each publish, and holds it back if only the queue can tell whether it fits.
+    /// Called before each publish. If it is uncertain whether the queue has room, sends `Register` to ask, and holds
+    /// publishes back until the reply.
     #[inline]
     pub(super) fn ask_for_room(&mut self) {
         if matches!(self.limit, Limit::Unknown | Limit::Reached { .. }) && !self.is_full() {
@@ -59,7 +62,8 @@ impl OrderedStream {
         }
     }
 
-    /// Asks again without holding anything back, because news of the limit may have been lost.
+    /// Asks the queue again whether it is full, because a `Status` event may have been lost. No publishes are held back
+    /// for the reply.
     pub(super) fn probe_limit(&mut self, now: Instant, events: &mut Events) {
         match &mut self.limit {
             Limit::Reached { probe_at } => *probe_at = now + PROBE_INTERVAL,
@@ -77,7 +81,8 @@ impl OrderedStream {
         if let Limit::Asking { command, held_from } = self.limit
             && command == correlation
         {
-            // One answer decides for all that wait. A question for each would slow their settlements to one per commit.
+            // Apply the reply to all held publishes. Asking once per publish would slow the settlements between them to
+            // one per commit.
             if is_full {
                 let refused = self.buffer.truncate(held_from).into_iter();
                 events.extend(refused.map(|publish| Event::Refused { confirm: publish.confirm, cause: Cause::Full }));
@@ -91,7 +96,7 @@ impl OrderedStream {
     /// Takes the queue's report that it has become full, or has room again.
     pub(super) fn on_status(&mut self, is_full: bool, now: Instant) {
         self.limit = match self.limit {
-            // The reply to a question will be newer than this.
+            // Ignore the report: the reply to the coming `Register` will be more recent.
             Limit::Unknown | Limit::Asking { .. } => return,
             _ if is_full => Limit::Reached { probe_at: now + PROBE_INTERVAL },
             Limit::Absent => Limit::Absent,
@@ -99,7 +104,8 @@ impl OrderedStream {
         };
     }
 
-    /// All publishes have left the buffer, and their indexes may be used again.
+    /// Updates the limit and the timer after all publishes were removed from the buffer, since their indexes may be
+    /// used again.
     pub(super) fn on_publishes_taken(&mut self) {
         if let Limit::Asking { held_from, .. } = &mut self.limit {
             *held_from = self.buffer.end();

@@ -16,8 +16,8 @@
 //! - **Nothing takes effect twice.** The machine drops a publish whose sequence number it has seen, and commands are
 //!   idempotent. An unreplicated queue forgets those numbers in a [`restart`].
 //! - **Nothing passes a gap.** The [`Sequencer`](crate::queue_rpc::sequencer::Sequencer) refuses a request unless it
-//!   accepted the one before. A node before 0.4.0 has none, so a loss on the way to it keeps only publishes in order,
-//!   and needs the precaution in [`legacy`].
+//!   accepted the one before. A node before 0.4.0 has no sequencer. After a lost request it keeps only publishes in
+//!   order, and the stream needs the precaution in [`legacy`].
 
 mod buffer;
 mod commands;
@@ -114,7 +114,7 @@ pub(super) struct OrderedStream {
     limit: Limit,
     pipelining: Pipelining,
     recovery: Recovery,
-    /// `None` unless a classic queue on another node was sent publishes of this sequence.
+    /// The process that last received publishes of this sequence. Set only for a classic queue on another node.
     recipient: Option<Recipient>,
     in_doubt: InDoubt,
 }
@@ -211,7 +211,7 @@ impl OrderedStream {
         (!self.is_closed()).then(|| self.buffer.commands.push(self.buffer.end(), request))
     }
 
-    /// Whether the end of this subscription is on its way.
+    /// Whether a cancel of the consumer with this tag is pending.
     pub fn is_cancelling(&self, tag: &Bytes) -> bool {
         let mut requests = self.buffer.commands.iter().map(|command| &command.request);
         requests.any(|request| matches!(request, QueueRequest::Cancel { tag: ending } if ending == tag))
@@ -264,10 +264,11 @@ impl OrderedStream {
         Some((leader, ToQueue { group: self.target.group, from, items, position }))
     }
 
-    /// Copies of the oldest acknowledgements. A request outside the stream keeps its place behind them by repeating
-    /// them.
+    /// Returns copies of the oldest pending acknowledgements. A request that is sent outside the stream includes them,
+    /// so that it cannot overtake them.
     pub fn repeat_acks(&mut self, at_most: usize) -> Vec<(u64, QueueRequest)> {
-        // The reply to a copy counts for the original, so the two must stay the same.
+        // Keep further settlements out of these commands: the reply to a copy also completes the original, so the two
+        // must stay equal.
         self.buffer.commands.seal();
         let leading = self.buffer.leading_commands().take_while(|command| command.commutes());
         let acks = leading.filter(|command| command.is_settlement()).take(at_most);

@@ -1,7 +1,8 @@
 //! When a stream sends again, and when it gives up.
 //!
 //! It gives up on publishes in two cases only: the queue's only node is gone or has [restarted](super::restart), or a
-//! replicated queue has no majority and certainly has none of them. Silence alone is never a reason.
+//! replicated queue has no majority and certainly has none of the publishes. A missing reply alone never makes the
+//! stream give up.
 
 use std::time::Duration;
 
@@ -13,12 +14,13 @@ use super::{ClusterView, Event, Events, Limit, OrderedStream, State};
 use crate::queue_rpc::protocol::QueueItem;
 use crate::session::confirms::Cause;
 
-/// Pause after a refusal, and between two looks for a leader.
+/// Pause after a refusal, and between two attempts to find a leader.
 pub(super) const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// How long the oldest operation may go without a reply before everything is sent again.
 pub(super) const RESEND_AFTER: Duration = Duration::from_secs(5);
 /// Replaces [`RESEND_AFTER`] where a resend is cheap, or the leader is in doubt. A new leader announces itself only to
-/// the sessions that the queue knows, so nothing else notices a first request that its predecessor lost.
+/// the sessions that the queue knows, so only this timeout recovers a session's first request if the previous leader
+/// lost it.
 const EARLY_RESEND_AFTER: Duration = Duration::from_secs(1);
 /// The least time between two early resends to a leader that is only slow.
 const EARLY_RESEND_INTERVAL: Duration = Duration::from_secs(10);
@@ -30,7 +32,7 @@ const CHEAP_RESEND_COMMANDS: usize = 64;
 const RESEND_BYTES_PER_SECOND: usize = 4 << 20;
 /// How long a session's first publishes wait for a queue without a majority.
 pub(super) const FIRST_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// A timeout that is handled this late shows that the session stood still, which says nothing about the queue.
+/// If a timeout is handled this late, the session itself was stalled, and the wait for a first leader starts over.
 const STALL: Duration = Duration::from_secs(2);
 
 /// What a stream remembers between attempts.
@@ -59,13 +61,14 @@ impl Default for Recovery {
 }
 
 impl Recovery {
-    /// The queue knows the publisher now, so its next leader will announce itself.
+    /// Stops the timeout for first publishes and resets the backoff. The queue knows the publisher now, so any new
+    /// leader will announce itself to this session.
     pub fn on_accepted(&mut self) {
         self.first_contact = None;
         self.backoff = RETRY_AFTER;
     }
 
-    /// One copy of the first publish is certainly in no log.
+    /// Records that one copy of the first publish was refused, and so is certainly in no log.
     pub fn on_first_publish_refused(&mut self) {
         if let Some(contact) = &mut self.first_contact {
             contact.attempts = contact.attempts.saturating_sub(1);
@@ -115,9 +118,10 @@ impl OrderedStream {
         debug_assert!(self.poll_timeout().is_none_or(|next| next > now));
     }
 
-    /// A node is reachable again. What went to or came from it may be lost.
+    /// Resends pending operations if the queue is on `node`, which is reachable again. Requests and replies may have
+    /// been lost while it was not.
     pub fn handle_node_up(&mut self, node: NodeId, now: Instant, events: &mut Events) {
-        // A queue may have ceased to be mirrored, so its last leader is not always its home.
+        // Check both the last leader and the queue's only node. They can differ if the queue is no longer mirrored.
         if self.is_closed() || ![self.leader(), self.target.sole_node()].contains(&Some(node)) {
             return;
         }
@@ -162,7 +166,7 @@ impl OrderedStream {
         }
     }
 
-    /// Times the next operation, after a reply to the oldest.
+    /// Restarts the retransmission timer after the oldest operation was answered.
     pub(super) fn restart_timer(&mut self, now: Instant) {
         if let State::InFlight { .. } = self.state {
             self.state = State::in_flight(now);
@@ -172,7 +176,7 @@ impl OrderedStream {
     pub(super) fn stop_timer_if_done(&mut self) {
         match self.state {
             State::InFlight { .. } if !self.buffer.has_in_flight() => self.state = State::Ready,
-            // A pause that nothing waits for would hold up the next operation.
+            // End the backoff if nothing is left to resend, because it would only delay the next operation.
             State::Backoff { .. } if self.buffer.is_empty() => self.state = State::Ready,
             _ => {}
         }
@@ -188,7 +192,8 @@ impl OrderedStream {
         debug_assert!(!self.buffer.has_in_flight());
     }
 
-    /// Rewinds later. The other requests in flight are refused too meanwhile, and one resend answers them all.
+    /// Schedules a rewind for `until`. The refusals of the other requests in flight arrive during the pause, so one
+    /// resend covers them all.
     pub(super) fn back_off(&mut self, until: Instant) {
         if let State::InFlight { .. } = self.state {
             self.state = State::Backoff { until };
@@ -196,7 +201,7 @@ impl OrderedStream {
     }
 
     /// Like [`Self::back_off`], with a pause that doubles, since an election may take long and each attempt carries all
-    /// that is pending. A new leader tells the sessions that it knows, and they do not wait.
+    /// that is pending. The pause ends early if a new leader announces itself.
     pub(super) fn back_off_without_leader(&mut self, now: Instant) {
         if let State::InFlight { .. } = self.state {
             let pause = self.recovery.backoff.min(self.resend_time()).max(RETRY_AFTER);
@@ -248,7 +253,8 @@ impl OrderedStream {
         }
 
         let is_overdue = now >= *contact.waiting_since.get_or_insert(due) + FIRST_LEADER_TIMEOUT;
-        // A leader that has lost its majority does not refuse a `Register`, but leaves it unanswered.
+        // Count an unanswered `Register` as having no leader: a leader that has lost its majority leaves the command
+        // unanswered instead of refusing it.
         let is_leaderless =
             self.leader.node.is_none_or(|node| !cluster.is_up(node)) || matches!(self.limit, Limit::Asking { .. });
         if is_overdue && is_leaderless && contact.attempts == 0 {

@@ -1,4 +1,4 @@
-//! What a stream makes of its queue's replies and refusals.
+//! How a stream handles its queue's replies and refusals.
 
 use std::time::Duration;
 
@@ -26,7 +26,8 @@ impl OrderedStream {
         let to = self.check_term(to, cluster, events)?;
         let oldest = self.buffer.oldest();
         let awaited_first_reply = self.awaits_first_reply();
-        // Sequence numbers under an earlier identity name other publishes.
+        // Ignore sequence numbers that are addressed to an earlier identity of this stream, because they refer to other
+        // publishes.
         let is_for_enqueuer = to.session == self.enqueuer;
 
         match to.event {
@@ -69,7 +70,8 @@ impl OrderedStream {
 
         self.unblock_after_first_reply(awaited_first_reply, events);
 
-        // Replies to later operations do not count, or steady traffic would hide a lost reply for good.
+        // Restart the timer only if the oldest operation was answered. If any reply restarted it, steady traffic would
+        // hide a lost reply forever.
         if self.buffer.oldest() != oldest {
             self.restart_timer(now);
         }
@@ -81,13 +83,13 @@ impl OrderedStream {
     fn on_enqueued(&mut self, first: u64, last: u64, outcome: EnqueueOutcome, now: Instant, events: &mut Events) {
         let head = self.buffer.head_seq();
         if last < head {
-            // The reply to a second copy.
+            // These publishes were already answered; this is the reply to a resend.
             return;
         }
 
         match outcome {
-            // The reply to earlier publishes is lost, and only the queue knows whether it rejected them. All further
-            // replies show the same gap, and must not cause a resend each.
+            // The reply to earlier publishes is lost, and only the queue knows whether it rejected them. Resend them,
+            // but only once, because all further replies show the same gap.
             EnqueueOutcome::Enqueued | EnqueueOutcome::Rejected if first > head => {
                 if !self.buffer.is_head_resent() {
                     self.rewind(events);
@@ -106,17 +108,19 @@ impl OrderedStream {
             EnqueueOutcome::UnknownEnqueuer if head > FIRST_SEQ => {
                 self.break_sequence(self.buffer.possibly_taken_below(first), events);
             }
-            // An earlier request is lost. If that began the sequence, a resend may be making it known just now, and the
-            // same messages under a new identity would be enqueued twice.
+            // An earlier request was lost, so resend under the same identity. If the lost request began the sequence, a
+            // resend of it may be arriving at the queue just now, and a new identity would then enqueue the same
+            // messages twice.
             EnqueueOutcome::UnknownEnqueuer | EnqueueOutcome::OutOfSequence => self.back_off(now + RETRY_AFTER),
             EnqueueOutcome::Unsupported => self.back_off(now + UNSUPPORTED_RETRY_AFTER),
         }
     }
 
-    /// A node has refused a request, whose publishes began at `first_seq`, and knows no other to turn to.
+    /// Handles a refusal by a node that names no other leader to try. `first_seq` is the first sequence number in the
+    /// refused request.
     fn on_refused(&mut self, node: NodeId, first_seq: Option<u64>, is_busy: bool, now: Instant) {
         if self.leader.node.is_some_and(|leader| leader != node) {
-            // The stream has turned to another since, and has sent everything there.
+            // Ignore the refusal: the stream has since resent everything to another leader.
             return;
         }
 

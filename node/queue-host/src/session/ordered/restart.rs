@@ -3,8 +3,9 @@
 //! The publishes that were sent and have no reply are then *in doubt*: the queue may have stored them, and would not
 //! recognise a resend. They are refused. The publishes behind them begin a new sequence.
 //!
-//! Such a queue rejects the middle of a sequence, but takes the start of one a second time. So the stream does not
-//! wait to be told, and notes which process it sends to.
+//! A restarted queue rejects publishes from the middle of a sequence, but would accept the start of a sequence a second
+//! time. So the stream cannot rely on a rejection. It records which process it sends to, and detects the restart
+//! itself.
 
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::NodeId;
@@ -15,9 +16,9 @@ use crate::session::confirms::Cause;
 /// What becomes of the publishes in doubt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::session) enum InDoubt {
-    /// The publisher decides whether to risk a second copy.
+    /// The publishes are refused, and the publisher decides whether to risk a duplicate.
     Refuse,
-    /// They keep their place, and are marked as redelivered.
+    /// The publishes are resent in their original order, and marked as redelivered.
     Resend,
 }
 
@@ -51,7 +52,8 @@ impl OrderedStream {
         }
     }
 
-    /// Whether there are publishes whose sequence may have ended with the process that knew it.
+    /// Whether publishes are pending and the node that knew their sequence numbers has restarted. False for a queue
+    /// that has stayed replicated, whose log keeps those numbers.
     pub(super) fn has_queue_restarted(&self, cluster: &dyn ClusterView) -> bool {
         let Some(Recipient { node, start, was_replicated }) = self.recipient else { return false };
         let is_in_log = was_replicated && self.target.is_replicated();

@@ -28,9 +28,10 @@ pub struct Unroutable {
 pub enum Cause {
     /// The queue is at its length limit.
     Full,
-    /// Its node is down, or it has no leader.
+    /// The queue's node is down, or the queue has no leader.
     Unavailable,
-    /// The queue was deleted. With an ack, the message has no route since, and no other queue took it.
+    /// The queue was deleted. If the publish is acked all the same, the message had no new route and reached no other
+    /// queue.
     Deleted,
 }
 
@@ -86,7 +87,8 @@ pub struct Confirms {
     waiting: Outstanding<Waiting>,
     resolved: Resolved,
     by_exchange: Vec<Tally>,
-    /// A rejected publish waits for its other queues, so that it has a [`Failure`] for each queue without it.
+    /// Whether a rejected publish waits for the replies of its other queues, so that every queue that refuses it is
+    /// reported as a [`Failure`].
     pub(super) all_failures: bool,
 }
 

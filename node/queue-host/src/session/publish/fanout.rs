@@ -18,11 +18,11 @@ use crate::session::driver::Driver;
 use crate::session::driver::transmit::MAX_PENDING;
 use crate::session::ordered::{BYTES_SOFT_LIMIT, PendingPublish};
 
-/// Targets from which a route counts as wide.
+/// The number of target queues from which a route counts as wide.
 pub(in crate::session) const WIDE: usize = 32;
 /// Copies that a session gathers for wide routes before it starts a backlog.
 const DIRECT_COPIES: usize = 2048;
-/// Messages that a queue gets in one turn, and that fill the backlog.
+/// The most messages that a queue gets in one turn. The backlog is also full at this number.
 const BATCH: usize = 1024;
 /// The number of runs at which the backlog is full. Messages that alternate between routes need a run for each copy.
 const MAX_RUNS: usize = 65_536;
@@ -31,7 +31,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of messages that each responsive queue may have in flight during such a stall.
 const STALLED_BATCH: usize = 16;
 
-/// What one queue has yet to get.
+/// The publishes in the backlog that one queue has yet to get.
 struct Share {
     target: Arc<QueueTarget>,
     /// Positions in the backlog, ascending. There is at least one.
@@ -40,7 +40,7 @@ struct Share {
 
 /// Publishes that some of their queues' streams do not have yet. They are newer than all that those streams hold.
 ///
-/// Invariant: a queue has a share and one turn exactly while it is owed a publish.
+/// Invariant: a queue is in `shares`, and once in `turns`, exactly while the backlog has a publish for it.
 pub(super) struct FanoutBacklog {
     publishes: Vec<PendingPublish>,
     shares: FxHashMap<GroupId, Share>,
@@ -90,12 +90,12 @@ impl FanoutBacklog {
         self.publishes.len() >= BATCH || self.bytes >= BYTES_SOFT_LIMIT || self.runs >= MAX_RUNS
     }
 
-    /// Whether it holds something for this queue.
+    /// Whether the backlog has a publish for this queue.
     pub fn holds(&self, group: GroupId) -> bool {
         self.shares.contains_key(&group)
     }
 
-    /// How many copies it still owes to queues.
+    /// The number of message copies that have yet to be handed to queues.
     pub fn copies(&self) -> usize {
         self.shares.values().flat_map(|share| &share.runs).map(ExactSizeIterator::len).sum()
     }

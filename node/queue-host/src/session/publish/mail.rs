@@ -1,7 +1,8 @@
 //! Gathers a session's publishes to MQTT QoS 0 queues. Nothing is kept after a flush.
 //!
 //! Neither these publishes nor direct replies are confirmed. Their publisher is therefore slowed down by congestion on
-//! the links that it uses. A paused node holds up only those who send it replies: its QoS 0 messages wait up to a bound.
+//! the links that it uses. A paused node blocks only the publishers of direct replies to it. QoS 0 messages for that
+//! node are buffered up to a limit instead.
 
 use std::sync::Arc;
 
@@ -30,7 +31,7 @@ pub(in crate::session) struct Mail {
     runs: Vec<Run>,
     /// The nodes of mailboxes that were congested at the last flush.
     nodes: Vec<NodeId>,
-    /// The nodes of requesters that were congested at the last flush, or have been sent to since.
+    /// The nodes that were sent a direct reply since the last flush, or were still congested for replies at that flush.
     requesters: Vec<NodeId>,
     is_held_up: bool,
 }

@@ -98,7 +98,7 @@ impl Publishing {
         mut message: QueuedMessage,
         options: PublishOptions,
     ) {
-        // Stamps come second, because they differ between attempts.
+        // Look for an earlier attempt before stamping the message, because the stamps differ between attempts.
         let rest = self.retries.as_mut().and_then(|retries| retries.begin(options.token?, route, &message));
         route.stamp(&mut message);
         match &rest {
@@ -139,7 +139,8 @@ impl Publishing {
         }
 
         if route.generation > self.routed_at {
-            // This message may be for the successor of a queue that earlier ones wait for, and must not overtake them.
+            // The routing has changed, so first reroute earlier publishes to deleted queues. This message may go to a
+            // redeclared queue, and must not overtake them.
             self.routed_at = route.generation;
             self.strand_deleted(driver);
             self.reroute_to_successors(driver, &route.queues);
@@ -225,7 +226,8 @@ impl Publishing {
         numbers.for_each(|number| self.confirms.ack(number));
     }
 
-    /// Tells the publisher that a queue did not take its message. If it asked for no confirm, only a counter tells.
+    /// Tells the publisher that a queue did not take its message. If it asked for no confirm, the publish is only
+    /// counted as dropped.
     pub fn refuse(&mut self, driver: &Driver, confirm: Option<u64>, group: GroupId, cause: Cause) {
         match confirm {
             Some(number) => self.confirms.nack(number, group, cause),
@@ -257,7 +259,7 @@ impl Publishing {
         self.is_saturated_for_all_queues(driver) || driver.holds_too_much()
     }
 
-    /// Like [`Self::is_saturated`], whatever the queue.
+    /// Like [`Self::is_saturated`], but ignores the limit on publishes held for unreachable queues.
     #[inline]
     pub fn is_saturated_for_all_queues(&self, driver: &Driver) -> bool {
         driver.is_saturated() || self.mail.is_held_up() || self.is_backlog_full()
@@ -277,7 +279,7 @@ impl Publishing {
         self.stranded.is_some() || self.backlog.is_some()
     }
 
-    /// Whether something waits that only a later flush moves on.
+    /// Whether a later flush is needed, to hand publishes to their streams or to check a congested link again.
     pub fn needs_flush(&self) -> bool {
         self.has_unplaced() || self.mail.is_held_up()
     }

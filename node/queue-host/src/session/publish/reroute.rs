@@ -1,8 +1,8 @@
 //! Routes publishes again whose queue was deleted before it replied.
 //!
 //! This node may have routed them by old metadata, when the queue had long been deleted and declared again. So a
-//! deleted queue confirms nothing: its publishes wait until the node has caught up, and then go where they would have
-//! gone.
+//! publish to a deleted queue is not simply confirmed. It waits until this node's metadata has caught up, and is then
+//! routed by the current bindings.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ pub(in crate::session) enum Addressing {
     Direct,
     /// An exchange chose the queue.
     Routed {
-        /// There was no other target, so it can take a whole new route without arriving twice.
+        /// There was no other target, so the message can take a whole new route without arriving twice.
         sole: bool,
         /// Its publisher wants it back if it reaches no queue.
         mandatory: bool,
@@ -89,7 +89,7 @@ impl Stranded {
 }
 
 impl StrandedPublish {
-    /// The queues that it goes to in place of the deleted one, as far as this node knows.
+    /// The queues that the publish goes to in place of the deleted one, as far as this node knows.
     fn new_route(&self, router: &QueueRouter) -> Routed {
         let mut queues = Routed::new();
         let Addressing::Routed { sole, .. } = self.publish.addressing else { return queues };
@@ -109,7 +109,8 @@ impl StrandedPublish {
         queues
     }
 
-    /// Whether its route leads to its queue, declared again, or to one of the queues that the `next` message takes.
+    /// Whether the new route includes a redeclared queue of the same name, or one of `next`, the targets of the
+    /// following message.
     fn has_successor(&self, router: &QueueRouter, next: &[Arc<QueueTarget>]) -> bool {
         let route = self.new_route(router);
         route.iter().any(|queue| queue.name == self.target.name || next.iter().any(|other| other.group == queue.group))
@@ -185,7 +186,7 @@ impl Publishing {
         }
     }
 
-    /// Decides the publishes that a finished fence covers, and starts a fence for the others.
+    /// Routes again or rejects the publishes whose fence has finished, and starts a fence for the remaining ones.
     #[inline]
     pub fn reroute(&mut self, driver: &mut Driver) {
         let Some(all) = &mut self.stranded else { return };

@@ -1,8 +1,8 @@
 //! Keeps the retry of a refused message away from the queues that have taken it.
 //!
-//! No protocol lets a publisher name those queues, or say that a publish is a retry. So a retry is known by its content.
-//! An equal message may be taken for it, which does no harm: the real retry then goes to all queues in its place, and its
-//! publisher keeps it until then.
+//! No protocol lets a publisher name those queues, or say that a publish is a retry. So a retry is known by its
+//! content. A different publish with equal content may be mistaken for the retry. That loses nothing: the real retry is
+//! then treated as new, and goes to all queues.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,7 +25,8 @@ fn digest(message: &QueuedMessage) -> Digest {
     Sha256::new_with_prefix(&message.head).chain_update(&message.body).finalize().into()
 }
 
-/// What the queues have made of a message so far. Messages in a row mostly share it.
+/// Which queues have accepted a message so far, and which have refused it. Consecutive messages usually share one
+/// value.
 struct Outcome {
     accepted: BTreeSet<GroupId>,
     refused: BTreeSet<GroupId>,
@@ -35,8 +36,9 @@ struct Outcome {
 impl Outcome {
     /// The part of `route` that still needs the message.
     fn narrow(&self, route: &Route) -> Route {
-        // An exchange that picks a queue at random must not add one with each attempt. But if a queue that refused has
-        // left the route, any new one may have taken its place.
+        // Retry only at the queues that refused, or an exchange that picks a queue at random would add a queue with
+        // each attempt. If one of those has left the route, a new queue may have replaced it, so retry at all queues
+        // that have not accepted.
         let refusers = route.queues.iter().filter(|queue| self.refused.contains(&queue.group)).count();
         let mut rest = Route { history: Default::default(), replies: Vec::new(), ..route.clone() };
         rest.queues.retain(|queue| match refusers == self.refused.len() {
@@ -56,7 +58,7 @@ struct Attempt {
 }
 
 enum Subject {
-    /// It gets its digest only if it is refused.
+    /// A first attempt. Its digest is computed only if it is refused.
     New(QueuedMessage),
     Retry(Digest, Arc<Outcome>),
 }
@@ -64,7 +66,7 @@ enum Subject {
 /// The publishes of a session that some, but not all, of their destinations may take.
 pub struct Retries {
     attempts: BTreeMap<Token, Attempt>,
-    /// The number tells equal messages apart.
+    /// The refused messages by digest. The number in the key tells equal messages apart.
     refused: BTreeMap<(Digest, u64), Arc<Outcome>>,
     last_number: u64,
     latest: Option<Arc<Outcome>>,
@@ -85,7 +87,8 @@ impl Retries {
         }
     }
 
-    /// Notes a publish. If it is a retry, returns the route to take instead. An empty one means that it is complete.
+    /// Notes a publish. If it is a retry, returns the route to take instead. An empty route means that no queue still
+    /// needs the message.
     pub fn begin(&mut self, token: Token, route: &Route, message: &QueuedMessage) -> Option<Route> {
         let (subject, rest) = match self.take_refused(message) {
             Some((digest, outcome)) => {
@@ -112,8 +115,9 @@ impl Retries {
         Some((digest, outcome))
     }
 
-    /// Takes outcomes, whose nacks must have waited for all queues. A failure is held back until its publish has ended,
-    /// or the publisher might retry before it is known which queues have the message.
+    /// Records the outcomes in `resolved`, whose nacks must have waited for the replies of all queues. A failure is
+    /// held back until its publish is resolved, or the publisher might retry before it is known which queues have the
+    /// message.
     pub fn resolve(&mut self, resolved: &mut Resolved) {
         resolved.failures.retain(|failure| {
             let Some(attempt) = self.attempts.get_mut(&failure.token) else { return true };
@@ -145,7 +149,7 @@ impl Retries {
 
         self.latest.take_if(|latest| latest.accepted != accepted || latest.refused != refused);
         let outcome = self.latest.get_or_insert_with(|| {
-            // The nodes of a tree are at least half full.
+            // Count each id twice, because the nodes of a B-tree may be only half full.
             let bytes = 3 * ENTRY_BYTES + 2 * size_of::<GroupId>() * (accepted.len() + refused.len());
             Arc::new(Outcome { accepted, refused, _charge: self.meter.charge(bytes) })
         });

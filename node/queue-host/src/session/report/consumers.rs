@@ -6,9 +6,9 @@ use bytes::Bytes;
 use warren_cluster::events::{EventKind, Events};
 use warren_proto::table::FieldTable;
 
-/// The consumers that events are about.
+/// The consumers of a session whose creation and deletion are reported as events.
 ///
-/// Invariant: those whose start was reported come first, so the last one tells whether any is new.
+/// Invariant: consumers whose creation was reported come first, so the last entry shows whether any is unreported.
 #[derive(Default)]
 pub(super) struct ConsumerEvents {
     consumers: Vec<ReportedConsumer>,

@@ -33,7 +33,7 @@ impl Reporting {
         }
     }
 
-    /// Returns the exchange that the message's confirm counts for.
+    /// Counts a publish. Returns the exchange to count its confirm for, if the client wants a confirm.
     #[inline]
     pub fn count_publish(&mut self, route: &Route, size: usize, options: PublishOptions) -> Option<ExchangeSlot> {
         let recorder = self.recorder.as_mut()?;

@@ -35,7 +35,7 @@ impl Reporting {
     pub fn trace_delivery(&self, metadata: &Metadata, queue: &QueueTarget, container: &[u8], redelivered: bool) {
         metadata.events().traces.push(|| {
             let fields = self.fields(&queue.vhost).with("redelivered", i64::from(redelivered)).to_bytes();
-            // A copy, or the backlog would pin the whole buffer that the message is part of.
+            // Copy the message, or the queued trace would keep alive the whole buffer that the message is part of.
             let vhost = Arc::clone(&queue.vhost);
             let container = Bytes::copy_from_slice(container);
             (fields.len() + container.len(), Trace { vhost, queue: Some(Arc::clone(&queue.name)), fields, container })

@@ -13,10 +13,12 @@ use crate::session::consume::unacked::Unacked;
 use crate::stats::{Protocol, Stats};
 use crate::symptoms::{Loop, Loops, MIN_RETURNS, Return, UnroutablePublishes, describe, fingerprint, remember_key};
 
-/// Redeliveries that a session follows at a time. A message in a loop comes by often enough to be among them.
+/// The most redeliveries that a session tracks at a time. A message in a requeue loop is redelivered so often that it
+/// is soon among them.
 const MAX_FOLLOWED: usize = 16;
 
-/// Notes nothing for the broker's own sessions, and allocates nothing while all goes well.
+/// Records a session's unroutable publishes and requeue loops. It records nothing for the broker's own sessions, and
+/// allocates only when there is something to record.
 #[derive(Default)]
 pub(in crate::session) struct Symptoms {
     /// The virtual host, if unroutable publishes are worth noting.
@@ -50,7 +52,7 @@ impl Drop for Followed {
 /// A message that its queue has handed out before.
 pub(in crate::session) struct Redelivery<'a> {
     pub delivery: Unacked,
-    /// How often at least.
+    /// A lower bound on how often the message was delivered before.
     pub acquired_count: u32,
     pub container: &'a Bytes,
     pub session: SessionRef,
@@ -60,9 +62,9 @@ pub(in crate::session) struct Redelivery<'a> {
 impl Symptoms {
     pub fn of_client(protocol: Protocol, vhost: &Arc<str>) -> Self {
         Symptoms {
-            // An MQTT topic without subscribers is the rule.
+            // Ignore unroutable MQTT publishes, because a topic without subscribers is normal.
             vhost: (protocol.family() != "mqtt").then(|| Arc::clone(vhost)),
-            // Fetching and requeueing is how the HTTP API's users look at messages.
+            // Ignore redeliveries over the HTTP API, whose users look at messages by fetching and requeueing them.
             follows_redeliveries: protocol != Protocol::Http,
             ..Symptoms::default()
         }
@@ -71,7 +73,8 @@ impl Symptoms {
     /// Notes a publish that reaches no queue, and whose publisher is not told.
     #[cold]
     pub fn dropped(&mut self, stats: &Stats, route: &Route, head: &Bytes) {
-        // The message has not gone astray if an exchange remembers it, or if the frontend has excluded its queues.
+        // Do not report the message if a recent-history exchange has stored it, or if the frontend has excluded its
+        // queues.
         let is_astray = self.vhost.is_some() && route.history.exchanges.is_empty() && !route.narrowed;
         let Some(exchange) = route.exchange.as_ref().filter(|_| is_astray) else { return };
         if self.dropped.as_ref().is_some_and(|dropped| dropped.exchange != *exchange) {
@@ -86,7 +89,7 @@ impl Symptoms {
         }
     }
 
-    /// Passes the drops on, so that the node's table is locked once for a batch of publishes.
+    /// Adds the gathered unroutable publishes to the node's table, which is thus locked only once per batch.
     #[inline]
     pub fn flush(&mut self, stats: &Stats) {
         if let Some(dropped) = self.dropped.take()
@@ -106,7 +109,8 @@ impl Symptoms {
             return;
         }
         if is_full {
-            // Their queues have taken them back without a settlement, as after a timeout.
+            // The session has no unsettled deliveries, so the tracked ones were requeued without a settlement, as after
+            // a consumer timeout. Stop tracking them.
             self.followed = None;
         }
 

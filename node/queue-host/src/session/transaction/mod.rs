@@ -29,7 +29,7 @@ pub(super) struct Transaction {
     max_messages: usize,
     /// The buffered settlements with their delivery tags. Their number is bounded by the unacknowledged deliveries.
     settlements: Vec<(u64, Unacked, Settlement)>,
-    /// The point behind the commit's settlements.
+    /// The checkpoint that passes once the queues have applied the commit's settlements.
     settling: Checkpoint,
     /// A publish of the commit was rejected by a queue, or could not be read.
     rejected: bool,
@@ -117,7 +117,7 @@ impl Transaction {
         if self.rejected { Err(Precondition::PartialCommit.into()) } else { Ok(true) }
     }
 
-    /// Gives the buffered settlements, if there are any, to `send`, which returns the point behind them.
+    /// Gives the buffered settlements, if there are any, to `send`, which returns a checkpoint that covers them.
     pub fn send_settlements(&mut self, send: impl FnOnce(Vec<(u64, Unacked, Settlement)>) -> Checkpoint) {
         if !self.settlements.is_empty() {
             self.settling = send(std::mem::take(&mut self.settlements));

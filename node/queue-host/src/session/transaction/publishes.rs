@@ -1,7 +1,7 @@
 //! Keeps the routed publishes of a transaction in a [`Spool`].
 //!
-//! A route goes into the spool with its message, since it can be the larger of the two. Each queue and exchange stays in
-//! memory once, so a publish still finds one that was deleted meanwhile.
+//! A route goes into the spool with its message, since it can be the larger of the two. The queues and exchanges that
+//! routes refer to stay in a table in memory, so a route can be rebuilt even if one of them was deleted meanwhile.
 
 use std::sync::Arc;
 
@@ -49,7 +49,8 @@ struct Envelope {
 #[derive(Default)]
 struct Destinations {
     exchanges: IndexSet<Arc<str>, FxBuildHasher>,
-    /// By address, because a queue keeps its id when it is moved or converted.
+    /// Keyed by the target's memory address. The queue's id would be ambiguous, because it stays the same when the
+    /// queue is moved or converted.
     queues: IndexMap<usize, Arc<QueueTarget>, FxBuildHasher>,
     history: IndexMap<usize, Arc<Stored<Exchange>>, FxBuildHasher>,
     /// The same for all traced publishes of a session.

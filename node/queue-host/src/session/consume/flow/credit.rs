@@ -1,7 +1,8 @@
 //! Mediates between a client's link credit and the credit that its queue holds.
 //!
 //! The queue gets the credit in bounded batches, with one request in flight. Requests name absolute counts, so they can
-//! be resent. A reply counts only once the deliveries before it have arrived, which may come by another way.
+//! be resent. A reply is acted on only after the deliveries that precede it have arrived, because deliveries can take a
+//! different path than the reply.
 
 use std::time::Duration;
 
@@ -11,39 +12,39 @@ use warren_queues::CreditState;
 
 use crate::queue_rpc::protocol::QueueRequest;
 
-/// How long deliveries may lag behind the reply that counts them before they are requested again.
+/// How long to wait for deliveries that a credit reply reports as sent, before requesting them again.
 const DELIVERY_LAG: Duration = Duration::from_millis(500);
 
 /// A client's flow state.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct CreditGrant {
-    /// Deliveries that it wants beyond those it has been given.
+    /// How many more deliveries the client wants.
     pub credit: u32,
     /// Credit that cannot be used now is to be given up.
     pub drain: bool,
-    /// It wants a [`CreditEvent::State`].
+    /// Whether the client wants a [`CreditEvent::State`].
     pub echo: bool,
 }
 
-/// News for a consumer that grants credit.
+/// A flow-control event for a consumer that grants credit.
 #[derive(Debug, PartialEq, Eq)]
 pub enum CreditEvent {
-    /// The queue has the consumer. Repeated if the queue had to be told again.
+    /// The queue has attached the consumer. This event is repeated if the consumer has to attach again.
     Attached,
     /// The queue has an exclusive consumer, so this one has ended.
     Locked,
     /// The reply to a drain or an echo, or a change of the single active consumer.
     State {
-        /// Messages ready for it.
+        /// The number of messages that are ready for the consumer.
         available: u64,
-        /// Its remaining credit is given up.
+        /// Whether a drain has used up the consumer's remaining credit.
         drained: bool,
         /// Whether the consumer is the single active one; `None` if unchanged.
         active: Option<bool>,
     },
     /// The queue took deliveries back after the consumer timeout. No more follow until they are settled.
     Released {
-        /// Ascending.
+        /// The tags of those deliveries, in ascending order.
         delivery_tags: Vec<u64>,
     },
 }
@@ -53,9 +54,9 @@ pub enum CreditEvent {
 enum Request {
     #[default]
     None,
-    /// It waits for the reply with this correlation.
+    /// The request waits for the reply with this correlation.
     Sent(u64),
-    /// The reply waits for the deliveries that it counts.
+    /// The reply has arrived, and is kept until the deliveries that it reports as sent have arrived too.
     Replied { state: CreditState, leader: NodeId, at: Instant },
 }
 
@@ -68,7 +69,7 @@ pub(in crate::session) struct Credit {
     batch: u32,
     /// Whether the queue has a single active consumer.
     single_active: bool,
-    /// Whether this is that consumer, as the client was last told.
+    /// Whether this consumer is the single active one, as last reported to the client.
     active: Option<bool>,
     /// The client's last grant, less the deliveries since.
     wanted: CreditGrant,
@@ -107,7 +108,8 @@ impl Credit {
         self.stale = true;
     }
 
-    /// Counts a delivery. Returns the notice that must precede it.
+    /// Counts a delivery against the credit. If the client has not been told that it is the single active consumer,
+    /// returns the event that says so, which must precede the delivery.
     #[inline]
     pub fn delivered(&mut self) -> Option<CreditEvent> {
         self.wanted.credit = self.wanted.credit.saturating_sub(1);
@@ -152,13 +154,14 @@ impl Credit {
         self.request = Request::Replied { state, leader, at: Instant::now() };
     }
 
-    /// Whether deliveries that the reply counts are overdue.
+    /// Whether deliveries that the credit reply reports as sent are overdue.
     pub fn misses_deliveries(&self, now: Instant) -> bool {
         matches!(self.request, Request::Replied { at, .. } if now >= at + DELIVERY_LAG)
     }
 
-    /// Handles an empty answer from the node `from` to a request for missed deliveries. Those that its credit reply
-    /// counted were requeued while this node was cut off, so the consumer skips their ids.
+    /// Handles an empty answer from the node `from` to a request for missed deliveries. If that node's credit reply
+    /// reported more deliveries than have arrived, they were requeued while this node was cut off, so the consumer
+    /// skips their ids.
     pub fn nothing_missed(&mut self, from: NodeId, next_msg_id: &mut u64) {
         self.stale = true;
         match self.request {

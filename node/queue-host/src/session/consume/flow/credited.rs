@@ -76,7 +76,7 @@ impl Consuming {
         }
     }
 
-    /// Ends the consumers whose queues have not answered their attach in the time that any request has.
+    /// Ends the consumers whose queues have not answered their attach within `QUEUE_TIMEOUT`.
     pub fn expire_attaches(
         &mut self,
         driver: &mut Driver,
@@ -99,7 +99,7 @@ impl Consuming {
         }
 
         for (tag, reason) in overdue {
-            // The attach may still be applied, so the queue has to hear of this.
+            // Remove the consumer at the queue too, because the queue may still apply the attach.
             self.remove_consumer(driver, reporting, &tag);
             out.push(Output::Failed { tag, reason });
         }

@@ -1,8 +1,8 @@
 //! Bounds the unacknowledged deliveries of consumers that set no limit of their own.
 //!
 //! Such a consumer gets more when the session tells its queue what was sent, or renews its credit. While the node's
-//! budget for unacknowledged deliveries is spent, the session withholds that from those that hold many, until they
-//! settle some.
+//! budget for unacknowledged deliveries is spent, the session sends neither reports nor credit for consumers that hold
+//! many deliveries, until they settle some.
 
 use warren_raft::meter::Charge;
 
@@ -13,7 +13,8 @@ use crate::session::driver::Driver;
 
 /// What an unacknowledged delivery costs in its session and its queue, with the spare room of their buffers.
 const UNACKNOWLEDGED_BYTES: usize = 128;
-/// Deliveries that any consumer may hold: as many as a quorum queue gives to one without a prefetch limit.
+/// The number of unsettled deliveries that a consumer may hold even when the budget is spent. A quorum queue gives this
+/// many to a consumer without a prefetch limit.
 pub(in crate::session) const RESERVE: usize = 2000;
 
 pub(in crate::session) struct Overdraft {
@@ -49,8 +50,8 @@ impl Overdraft {
 }
 
 impl Consuming {
-    /// Counts the unacknowledged deliveries in the budget, and lets the consumers go on that need not wait any more.
-    /// `uncommitted` counts those whose settlements a transaction holds.
+    /// Charges the unacknowledged deliveries to the budget, and resumes the consumers that no longer have to wait.
+    /// `uncommitted` is the number of deliveries whose settlements wait in a transaction.
     pub fn review_overdraft(&mut self, driver: &mut Driver, uncommitted: usize) {
         let bytes = (self.unacked.len() + uncommitted) * UNACKNOWLEDGED_BYTES;
         if bytes != self.overdraft.charge.bytes() {

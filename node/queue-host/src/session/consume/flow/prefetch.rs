@@ -4,8 +4,8 @@
 //! the [window](super::window) is full, the consumers are therefore *withheld*: their queues take back what the client
 //! has not seen, and serve other consumers. Once there is room, they attach again, in turn.
 //!
-//! Until the cluster is upgraded, queues lack that command. What they send beyond the limit then stays assigned until
-//! there is room.
+//! Queues accept the `Withhold` command only once the feature flag `warren_0.5.0` is enabled. Until then, deliveries
+//! beyond the limit stay assigned to their consumer until the window has room.
 
 use warren_env::time::Instant;
 use warren_metastore::records::QueueKind;
@@ -44,7 +44,7 @@ impl Consuming {
         }
         consumer.reports_sent = wanted == 0;
         if consumer.is_withheld {
-            // The attach that resumes it has the new prefetch.
+            // Send nothing now. The stored attach has the new prefetch, and is sent when the consumer resumes.
             return;
         }
 
@@ -67,7 +67,8 @@ impl Consuming {
         if self.window.is_full() { self.withhold_all(driver) } else { self.give_turns(driver, turns) }
     }
 
-    /// Returns whether it was time to withhold the consumers.
+    /// Withholds all consumers. Does nothing and returns false if they do not compete for the window, or if they were
+    /// withheld too recently.
     fn withhold_all(&mut self, driver: &mut Driver) -> bool {
         // The prefetch of a lone consumer already stops its queue, unless earlier consumers fill part of the window.
         let is_contended = self.consumers.tags().len() > 1 || self.window.has_waiting();
@@ -75,7 +76,8 @@ impl Consuming {
             return false;
         }
 
-        // Those that hold the least get the first turns. The sort also makes the order the same in every run.
+        // Consumers with the fewest unsettled deliveries resume first. The sort also makes the order the same in every
+        // run.
         let mut numbers: Vec<u32> = self.consumers.tags().map(|(_, number)| number).collect();
         numbers.sort_unstable_by_key(|number| (self.consumers[*number as usize].unsettled, *number));
         for number in numbers {
@@ -92,7 +94,7 @@ impl Consuming {
         let consumer = &mut self.consumers[number as usize];
         let Some(stream) = driver.streams.get_mut(&consumer.group) else { return false };
         let is_supported = stream.target().kind == QueueKind::Classic && driver.router.flags.has_warren_0_5();
-        // An attach in progress may change the key.
+        // Skip a consumer with an unanswered attach, because the reply may change the key that `Withhold` names.
         if !is_supported || !consumer.shares_window || consumer.is_withheld || consumer.attaching.is_some() {
             return false;
         }
@@ -128,8 +130,8 @@ impl Consuming {
         if let QueueReply::Credited(state) = reply {
             consumer.next_msg_id = consumer.next_msg_id.max(state.next_msg_id);
         }
-        // If it has resumed before this reply came, its new deliveries were ignored. If its queue has forgotten it, the
-        // answer makes it attach again.
+        // Ask for missed deliveries in two cases. If the consumer resumed before this reply, its new deliveries were
+        // ignored. If the queue has forgotten the consumer, the answer to the request makes it attach again.
         let must_ask = !consumer.is_withheld || matches!(reply, QueueReply::NotFound);
         if must_ask && !consumer.cancelled && consumer.attaching.is_none() {
             consumer.request_missed(leader, &mut driver.requests);
@@ -151,7 +153,7 @@ impl Consuming {
             let Some(stream) = driver.streams.get_mut(&consumer.group) else { continue };
 
             if consumer.is_withheld {
-                // An attach would undo a cancel.
+                // Do not resume a consumer that is being cancelled: the attach would undo the cancel.
                 let Some(attach) = consumer.attach.as_deref().filter(|_| !consumer.cancelling) else { continue };
                 consumer.attaching = stream.command(attach.clone());
                 consumer.is_withheld = false;

@@ -1,14 +1,15 @@
 //! A limit on the unsettled deliveries of all consumers of a session together (`basic.qos` with `global`).
 //!
-//! Queues know nothing of it, so consumers wait here for their turns. [`prefetch`](super::prefetch) tells the queues.
+//! Queues do not know this limit, so the session enforces it and keeps a list of waiting consumers.
+//! [`prefetch`](super::prefetch) tells the queues when to stop and resume deliveries.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use warren_env::time::Instant;
 
-/// The shortest time between two rounds of withholding. A round costs each consumer a few requests, and a fast client
-/// fills its window thousands of times a second, but makes room again before another client could be served.
+/// The shortest time between two rounds of withholding, each of which costs a few requests per consumer. A fast client
+/// fills its window thousands of times a second, and frees it again too soon for other clients to gain from a round.
 const WITHHOLDING_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The prefetch limit that all consumers of a session share.
@@ -16,7 +17,7 @@ const WITHHOLDING_INTERVAL: Duration = Duration::from_millis(100);
 pub struct SharedWindow {
     /// The most unsettled deliveries; 0 is no limit.
     limit: u16,
-    /// The unsettled deliveries that count against it.
+    /// The unsettled deliveries that count against the limit.
     held: usize,
     /// Consumers whose deliveries were held back, in the order in which that happened.
     waiting: VecDeque<u32>,
@@ -35,7 +36,7 @@ impl SharedWindow {
         self.limit = limit;
     }
 
-    /// The prefetch that a queue is given for a consumer: none may hold more than all together. 0 is no limit.
+    /// Caps a consumer's prefetch at the shared limit. The result is what its queue is told; 0 is no limit.
     pub fn cap(&self, prefetch: u16) -> u16 {
         [self.limit, prefetch].into_iter().filter(|limit| *limit > 0).min().unwrap_or(0)
     }
