@@ -15,9 +15,9 @@ use warren_proto::ids::MemberUid;
 use warren_proto::peer::{RaftMessage, RaftMessageKind};
 
 use super::Driver;
+use super::members::versions::MemberVersions;
 use super::replica::Replica;
 use super::shared::Shared;
-use super::versions::MemberVersions;
 use crate::log_store::MemberRole;
 use crate::machine::{Role, StateMachine};
 

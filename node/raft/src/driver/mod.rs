@@ -4,51 +4,26 @@
 //! [polled](Driver::poll), says what is to be done ([`Output`]). Messages whose promise depends on a write stay inside
 //! until that write is reported [durable](Driver::persisted). The same inputs and seed give the same outputs.
 
-mod alone;
-mod applier;
-mod catch_up;
-mod change;
-mod commit_latency;
 mod config;
-mod counters;
-mod dead_entries;
-mod deadlines;
 mod defects;
-mod election;
-mod entry_cache;
-mod full_disk;
-mod gap;
 mod group;
 mod hibernation;
+mod leadership;
 mod log;
-mod machine_timer;
 pub mod mem_store;
-mod membership;
+mod members;
+mod monitoring;
 mod open;
 mod output;
-mod pending_writes;
-mod probe;
-mod propose;
-mod read_quota;
-mod reads;
 mod receive;
-mod removal;
 mod replica;
+mod replication;
+mod requests;
 mod shared;
-mod slow_disk;
-mod snapshot_receive;
-mod snapshot_send;
-mod snapshot_take;
-mod starved;
-mod stats;
-mod status;
-mod tail_share;
+mod snapshot;
+mod state;
 #[cfg(test)]
 mod tests;
-mod unsynced;
-mod verified_prefix;
-mod versions;
-mod vote_wait;
 pub(crate) mod wire;
 
 use std::collections::VecDeque;
@@ -58,24 +33,24 @@ use std::sync::Arc;
 use rustc_hash::{FxHashMap, FxHashSet};
 use warren_proto::ids::{GroupId, NodeId};
 
-pub use alone::make_alone;
-pub(crate) use catch_up::CatchUpLimits;
 pub use config::DriverConfig;
-pub use counters::Counters;
-pub use entry_cache::{EntryCache, shard_of};
-pub use full_disk::STAGING_BYTES;
-pub use gap::AdoptError;
-pub(crate) use membership::{decode_change, encode_change};
+pub use log::entry_cache::{EntryCache, shard_of};
+pub use log::gap::AdoptError;
+pub use members::alone::make_alone;
+pub(crate) use members::membership::{decode_change, encode_change};
+pub use members::removal::Removal;
+pub use monitoring::counters::Counters;
+pub use monitoring::stats::DriverStats;
+pub use monitoring::status::{GroupStatus, MemberStatus};
 pub use open::{GroupSpec, OpenError};
 pub use output::{
     ChangeError, Event, MemberChange, Outgoing, Output, StopReason, TrafficClass, Work, WorkDone, WriteBatch,
 };
-pub use read_quota::ReadQuota;
-pub use removal::Removal;
-pub(crate) use snapshot_receive::meta_of as snapshot_of_offer;
-pub(crate) use snapshot_send::offer_of;
-pub use stats::DriverStats;
-pub use status::{GroupStatus, MemberStatus};
+pub(crate) use replication::catch_up::CatchUpLimits;
+pub use replication::full_disk::STAGING_BYTES;
+pub use replication::read_quota::ReadQuota;
+pub(crate) use snapshot::receive::meta_of as snapshot_of_offer;
+pub(crate) use snapshot::send::offer_of;
 
 use crate::disk::DiskHealth;
 use crate::log_store::{LogStore, SnapshotMeta, Write};
@@ -98,7 +73,7 @@ pub struct Driver<M: StateMachine> {
     /// Groups that are ticked: those that do not sleep, and a few that just fell asleep.
     awake: Vec<usize>,
     timers: Timers,
-    deadlines: deadlines::Deadlines,
+    deadlines: state::deadlines::Deadlines,
     /// The writes that are not durable yet: their number, the time at which they were handed out, and their groups.
     in_flight: VecDeque<(u64, u64, Vec<GroupId>)>,
     disk_advanced_ms: u64,

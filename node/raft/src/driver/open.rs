@@ -7,11 +7,11 @@ use bytes::Bytes;
 use raft::{RaftState, RawNode, ReadOnlyOption, eraftpb};
 use warren_proto::ids::{GroupId, MachineVersion, MemberUid};
 
-use super::applier::{Applier, Effect};
 use super::group::Group;
 use super::hibernation::wake_members;
 use super::log::{GroupLog, readable_prefix};
-use super::read_quota::ReadQuota;
+use super::replication::read_quota::ReadQuota;
+use super::state::applier::{Applier, Effect};
 use super::{Driver, panic_text};
 use crate::log_store::{
     GroupRecord, HardState, LogStore, Member, MemberRole, Membership, SnapshotMeta, StoreError, Write,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use warren_proto::ids::{GroupId, MemberUid, NodeId};
 use warren_proto::peer::RaftMessage;
 
-use super::read_quota::ReadQuota;
+use super::replication::read_quota::ReadQuota;
 use crate::log_store::{Entry, Membership, SnapshotMeta, Write};
 use crate::machine::{Checkpoint, Frozen, Role};
 

@@ -6,10 +6,10 @@ use raft::{ProgressState, RawNode, StateRole};
 use warren_proto::ids::{GroupId, MemberUid, NodeId};
 use warren_proto::peer::{RaftMessage, RaftMessageKind, VersionRange};
 
-use super::applier::Applier;
 use super::log::GroupLog;
 use super::output::{ChangeError, Outgoing, StopReason};
 use super::shared::Shared;
+use super::state::applier::Applier;
 use super::wire;
 use crate::log_store::Member;
 use crate::machine::{GroupCx, Role, StateMachine};

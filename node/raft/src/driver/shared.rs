@@ -5,12 +5,12 @@ use std::sync::Arc;
 use rustc_hash::{FxHashMap, FxHashSet};
 use warren_proto::ids::{GroupId, NodeId};
 
-use super::catch_up::CatchUpLimits;
 use super::config::DriverConfig;
-use super::counters::Counters;
-use super::entry_cache::EntryCache;
+use super::log::entry_cache::EntryCache;
+use super::log::unsynced::Unsynced;
+use super::monitoring::counters::Counters;
 use super::output::{Event, Outgoing, Work};
-use super::unsynced::Unsynced;
+use super::replication::catch_up::CatchUpLimits;
 use crate::disk::DiskHealth;
 use crate::log_store::{LogStore, Write};
 use crate::meter::Meter;

@@ -4,10 +4,12 @@ use raft::eraftpb;
 use warren_proto::ids::MachineVersion;
 
 use super::Group;
-use crate::driver::applier::Effect;
+use crate::driver::log::unsynced;
+use crate::driver::members::membership;
 use crate::driver::output::Event;
 use crate::driver::shared::Shared;
-use crate::driver::{membership, unsynced, wire};
+use crate::driver::state::applier::Effect;
+use crate::driver::wire;
 use crate::log_store::Write;
 use crate::machine::StateMachine;
 

@@ -1,8 +1,8 @@
 //! What the host and the timers ask of a group: reads, campaigns, and changes of its members or its version.
 
 use super::Group;
-use crate::driver::alone::{begin_era, remove_others, sole_membership};
-use crate::driver::change::promote_learner;
+use crate::driver::members::alone::{begin_era, remove_others, sole_membership};
+use crate::driver::members::change::promote_learner;
 use crate::driver::output::{ChangeError, Event};
 use crate::driver::shared::Shared;
 use crate::log_store::Write;

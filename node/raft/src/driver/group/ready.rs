@@ -5,7 +5,7 @@ use raft::eraftpb::{self, MessageType};
 
 use super::Group;
 use crate::defect::Defect;
-use crate::driver::probe::strip_repeated_probe;
+use crate::driver::replication::probe::strip_repeated_probe;
 use crate::driver::shared::Shared;
 use crate::driver::wire;
 use crate::log_store::{Entry, Write};

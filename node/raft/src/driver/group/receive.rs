@@ -7,13 +7,13 @@ use warren_proto::peer::{RaftMessage, RaftMessageKind, VersionRange};
 
 use super::Group;
 use crate::defect::Defect;
-use crate::driver::alone::is_of_earlier_era;
-use crate::driver::full_disk::{has_room_for_state, has_room_to_stage};
+use crate::driver::members::alone::is_of_earlier_era;
+use crate::driver::members::versions::may_lead;
 use crate::driver::output::{Event, StopReason};
-use crate::driver::probe::{intercept_probe_ack, is_stale_rejection, probe_after_drop};
+use crate::driver::replication::full_disk::{has_room_for_state, has_room_to_stage};
+use crate::driver::replication::probe::{intercept_probe_ack, is_stale_rejection, probe_after_drop};
+use crate::driver::replication::verified_prefix::{VerifiedPrefix, reset_progress};
 use crate::driver::shared::Shared;
-use crate::driver::verified_prefix::{VerifiedPrefix, reset_progress};
-use crate::driver::versions::may_lead;
 use crate::driver::wire;
 use crate::machine::{Role, StateMachine};
 

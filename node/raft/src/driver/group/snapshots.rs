@@ -3,11 +3,11 @@
 use warren_proto::peer::{SnapshotAckStatus, SnapshotStep, snapshot_step};
 
 use super::Group;
-use crate::driver::dead_entries::DeadEntries;
-use crate::driver::gap::AdoptError;
+use crate::driver::log::gap::AdoptError;
 use crate::driver::output::{Event, Work, WorkDone};
 use crate::driver::shared::Shared;
-use crate::driver::snapshot_take::Taken;
+use crate::driver::snapshot::dead_entries::DeadEntries;
+use crate::driver::snapshot::take::Taken;
 use crate::log_store::SnapshotMeta;
 use crate::machine::{Checkpoint, StateMachine};
 

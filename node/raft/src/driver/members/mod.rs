@@ -1,0 +1,7 @@
+//! A group's members: how they are added and removed, and which machine versions they support.
+
+pub(super) mod alone;
+pub(super) mod change;
+pub(super) mod membership;
+pub(super) mod removal;
+pub(super) mod versions;

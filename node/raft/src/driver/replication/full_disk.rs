@@ -1,0 +1,116 @@
+//! A follower whose disk is nearly full stays behind. The disk alarm does not stop a catch-up, and a failed write would
+//! end the process.
+//!
+//! A catch-up stops earlier, above the limit of that alarm, which would block the publishers of the whole cluster. Only
+//! a member without which its group has no majority goes on: nobody could drain the queue otherwise.
+
+use warren_proto::batch::Batch;
+use warren_proto::peer::{RaftEntry, RaftMessage};
+
+use crate::driver::Driver;
+use crate::driver::replica::Replica;
+use crate::driver::shared::Shared;
+use crate::machine::StateMachine;
+use crate::meter::Meter;
+
+/// For this many ticks after a dropped append, later ones are dropped too, unless there is room for it by then.
+/// Rejecting them would make the leader resend at once.
+const RETRY_TICKS: u64 = 50;
+/// An allowance for the pieces of snapshots that are being staged, which the writer's backlog does not count.
+pub const STAGING_BYTES: usize = 8 << 20;
+/// Committed entries of this age are a catch-up. Younger ones may have been on their way when an alarm was set.
+const CATCH_UP_AGE_MS: u64 = 10_000;
+
+/// Decides which appends a follower drops for want of disk space.
+#[derive(Default)]
+pub(crate) struct DiskGuard {
+    /// The last append that the disk had no room for.
+    dropped_append: Option<DroppedAppend>,
+}
+
+/// An append that the disk had no room for.
+#[derive(Clone, Copy)]
+struct DroppedAppend {
+    bytes: usize,
+    is_catch_up: bool,
+    /// The tick from which later appends are accepted again if they themselves fit.
+    retry_at: u64,
+}
+
+impl<M: StateMachine> Driver<M> {
+    /// Sets the meter of bytes that are queued for the disk. They count as used space.
+    pub fn set_backlog(&mut self, backlog: Meter) {
+        self.shared.backlog = backlog;
+    }
+}
+
+impl DiskGuard {
+    pub fn drops_append(
+        &mut self,
+        replica: &Replica<impl StateMachine>,
+        append: &RaftMessage,
+        shared: &Shared,
+    ) -> bool {
+        if let Some(dropped) = self.dropped_append.filter(|dropped| shared.tick < dropped.retry_at)
+            && !has_disk_room(replica, dropped.bytes, 0, dropped.is_catch_up, shared)
+        {
+            return true;
+        }
+
+        let bytes = size(&append.entries);
+        let committed = append.entries.last().filter(|last| last.index <= append.commit);
+        let batch = committed.and_then(|last| Batch::parse(last.data.clone()).ok());
+        let is_catch_up =
+            batch.is_some_and(|batch| replica.now_ms(shared).saturating_sub(batch.ts_ms()) > CATCH_UP_AGE_MS);
+        if has_disk_room(replica, bytes, 0, is_catch_up, shared) {
+            return false;
+        }
+
+        let dropped = DroppedAppend { bytes, is_catch_up, retry_at: shared.tick + RETRY_TICKS };
+        if self.dropped_append.replace(dropped).is_none() {
+            tracing::warn!(group = replica.id.0, "disk nearly full; replica stays behind until there is space");
+        }
+        true
+    }
+}
+
+fn size(entries: &[RaftEntry]) -> usize {
+    entries.iter().map(|entry| entry.data.len()).sum()
+}
+
+pub(in crate::driver) fn has_room_for_state(
+    replica: &Replica<impl StateMachine>,
+    state_len: u64,
+    shared: &Shared,
+) -> bool {
+    has_disk_room(replica, state_len as usize, 0, false, shared)
+}
+
+pub(in crate::driver) fn has_room_to_stage(
+    replica: &Replica<impl StateMachine>,
+    entries: &[RaftEntry],
+    shared: &Shared,
+) -> bool {
+    has_disk_room(replica, size(entries), STAGING_BYTES, true, shared)
+}
+
+fn has_disk_room(
+    replica: &Replica<impl StateMachine>,
+    bytes: usize,
+    staging: usize,
+    is_catch_up: bool,
+    shared: &Shared,
+) -> bool {
+    let waiting = shared.backlog.used() + staging;
+    if is_catch_up && !is_needed_for_majority(replica, shared) {
+        shared.store.has_room_above_limit(bytes, waiting)
+    } else {
+        shared.store.has_room_for(bytes, waiting)
+    }
+}
+
+fn is_needed_for_majority(replica: &Replica<impl StateMachine>, shared: &Shared) -> bool {
+    let voters = || replica.state.membership.voters();
+    let others_up = voters().filter(|m| m.uid != replica.me && !shared.down.contains(&m.node)).count();
+    voters().any(|m| m.uid == replica.me) && others_up <= voters().count() / 2
+}

@@ -1,0 +1,4 @@
+//! Requests to a group: proposals of commands, and linearizable reads.
+
+pub(super) mod propose;
+pub(super) mod reads;
